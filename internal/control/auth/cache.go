@@ -100,8 +100,8 @@ func (a *authCache) put(now time.Time, mark int64, secret string, c api.Caller, 
 	return until
 }
 
-// MayEndCredential reports whether the cache must be flushed after an audit action.
-func MayEndCredential(action string) bool {
+// mayEndCredential reports whether the cache must be flushed after an audit action.
+func mayEndCredential(action string) bool {
 	e := audit.EffectOf(action)
 	return e == audit.RevokesCredential || e == audit.Undeclared
 }
@@ -163,7 +163,7 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 		}
 		for _, e := range es {
 			a.seq = e.Seq
-			if MayEndCredential(e.Action) {
+			if mayEndCredential(e.Action) {
 				a.flush()
 			}
 		}

@@ -25,7 +25,7 @@ func TestRevokingEventsFlushCache(t *testing.T) {
 					continue
 				}
 				ends++
-				if !MayEndCredential(string(e.Event)) {
+				if !mayEndCredential(string(e.Event)) {
 					t.Errorf("%s revokes a key (registration %s, bundle %q) but does not flush the cache", e.Event, s, b)
 				}
 			}

@@ -25,8 +25,8 @@ func signDevice(passwordHash, id string) string {
 	return id + "." + hex.EncodeToString(mac.Sum(nil)[:16])
 }
 
-// IsKnownDevice reports whether device is a valid device token of the operator.
-func (s *Service) IsKnownDevice(ctx context.Context, operator, device string) (known bool, err error) {
+// isKnownDevice reports whether device is a valid device token of the operator.
+func (s *Service) isKnownDevice(ctx context.Context, operator, device string) (known bool, err error) {
 	id, _, ok := strings.Cut(device, ".")
 	if !ok {
 		return false, nil

@@ -21,6 +21,15 @@ FROM api_keys WHERE id = $1`)
 	dropKeyQuery        = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
 	releaseBootersQuery = db.Define("booter-keys/release", `DELETE FROM booter_keys WHERE key_id = $1`)
 	nodeOfKeyQuery      = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
+	rotateKeyQuery      = db.Define("keys/rotate", `
+UPDATE api_keys SET old_hash = secret_hash, secret_hash = $2, rotated_at = $3, old_until = $4
+WHERE id = $1`)
+	oldSecretQuery      = db.Define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
+	revokedKeyNodeQuery = db.Define("revoked-keys/node", `SELECT secret_hash, expunged, node_id FROM revoked_keys WHERE id = $1`)
+	InsertKeyQuery      = db.Define("keys/add", `
+INSERT INTO api_keys (id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+	getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)
 )
 
 // maxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
@@ -154,7 +163,7 @@ func (s *Service) AuthenticateExpunged(ctx context.Context, secret, source strin
 	}
 	c := api.Caller{Source: source}
 	err := s.Read(ctx, "authenticating", func(r *db.ReadTx) (err error) {
-		c.NodeID, err = FindExpungedKeyNode(r, id, store.HashSecret(secret))
+		c.NodeID, err = findExpungedKeyNode(r, id, store.HashSecret(secret))
 		return err
 	})
 	return c, err
@@ -208,7 +217,7 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			if err != nil {
 				return err
 			}
-			return CheckExpungedKey(r, id, given)
+			return checkExpungedKey(r, id, given)
 		}
 		if until = k.ExpiresAt; given != nil {
 			until, err = secretExpiry(r, k, hash, given)
@@ -228,13 +237,6 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 	s.Seen.RecordKeyUse(c.KeyID, now)
 	return c, until, nil
 }
-
-var (
-	rotateKeyQuery = db.Define("keys/rotate", `
-UPDATE api_keys SET old_hash = secret_hash, secret_hash = $2, rotated_at = $3, old_until = $4
-WHERE id = $1`)
-	oldSecretQuery = db.Define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
-)
 
 // RotateKey gives a key a new secret. The previous secret stays valid for the requested
 // overlap, which may be zero. Any older secret is revoked.
@@ -297,11 +299,9 @@ func secretExpiry(from db.Querier, k api.APIKey, now, given []byte) (*time.Time,
 	return at, nil
 }
 
-var revokedKeyNodeQuery = db.Define("revoked-keys/node", `SELECT secret_hash, expunged, node_id FROM revoked_keys WHERE id = $1`)
-
-// FindExpungedKeyNode authenticates the revoked key of an expunged machine. It returns the
+// findExpungedKeyNode authenticates the revoked key of an expunged machine. It returns the
 // node whose stop the key may confirm, or "" if there is none.
-func FindExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID string, err error) {
+func findExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID string, err error) {
 	var hash []byte
 	var expunged bool
 	found, err := from.Get(revokedKeyNodeQuery, []any{id}, &hash, &expunged, &nodeID)
@@ -313,10 +313,6 @@ func FindExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID strin
 	}
 	return nodeID, nil
 }
-
-var InsertKeyQuery = db.Define("keys/add", `
-INSERT INTO api_keys (id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 
 var KeyIDPattern = regexp.MustCompile(`^[a-z2-7]{12}$`)
 
@@ -336,12 +332,10 @@ func Unauthenticated() error {
 	return api.Problemf(api.CodeUnauthenticated, "this key or token is unknown, has expired, or was revoked")
 }
 
-var getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)
-
-// CheckExpungedKey returns the error for an unknown key. If the key, or a certificate issued
+// checkExpungedKey returns the error for an unknown key. If the key, or a certificate issued
 // for it, belonged to an expunged machine, the error reports that. Such a caller is not
 // guessing, and should stop retrying.
-func CheckExpungedKey(r db.Querier, id string, given []byte) error {
+func checkExpungedKey(r db.Querier, id string, given []byte) error {
 	var hash []byte
 	var uuid string
 	var expunged bool

@@ -56,7 +56,7 @@ type loginTurn struct {
 // reserveLogin chooses the limits of a login. The more is known about the client, the fewer
 // others can use up its attempts.
 func (op Operations) reserveLogin(ctx context.Context, l api.Login) (turn loginTurn, err error) {
-	knownDevice, err := op.IsKnownDevice(ctx, l.Name, l.Device)
+	knownDevice, err := op.isKnownDevice(ctx, l.Name, l.Device)
 	if err != nil {
 		return turn, err
 	}

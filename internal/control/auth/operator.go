@@ -29,8 +29,13 @@ SELECT name, role, password_hash, created_at, last_login FROM operators ORDER BY
 INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
 	tokenByIDQuery = db.Define("tokens/get", `
 SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
-	dropTokenQuery     = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
-	dropOldTokensQuery = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
+	dropTokenQuery          = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
+	dropOldTokensQuery      = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
+	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
+	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
+	setOperatorQuery        = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
+	dropOperatorQuery       = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
+	otherAdminsQuery        = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND issuer = '' AND name <> $1`)
 )
 
 // tokenTTL is the lifetime of an operator token.
@@ -133,11 +138,11 @@ func (s *Service) Operators(ctx context.Context) ([]api.Operator, error) {
 }
 
 func (op Operations) CurrentOperator(ctx context.Context) (api.Operator, error) {
-	return op.Operator(ctx, op.by.Operator)
+	return op.operator(ctx, op.by.Operator)
 }
 
-// Operator returns one operator, or CodeNotFound.
-func (s *Service) Operator(ctx context.Context, name string) (o api.Operator, err error) {
+// operator returns one operator, or CodeNotFound.
+func (s *Service) operator(ctx context.Context, name string) (o api.Operator, err error) {
 	err = s.Read(ctx, "reading an operator", func(r *db.ReadTx) error {
 		o, _, err = requireOperator(r, name)
 		return err
@@ -259,11 +264,6 @@ func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secr
 	return c, until, err
 }
 
-var (
-	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
-	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
-)
-
 // ResetPassword sets an operator's password and revokes their tokens.
 func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Caller, name, password string) error {
 	if err := checkNotSSO(name); err != nil {
@@ -289,12 +289,6 @@ func (s *Service) ResetPassword(ctx context.Context, now time.Time, by api.Calle
 		return err
 	})
 }
-
-var (
-	setOperatorQuery  = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
-	dropOperatorQuery = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
-	otherAdminsQuery  = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND issuer = '' AND name <> $1`)
-)
 
 func requireOperator(r db.Querier, name string) (api.Operator, string, error) {
 	o, hash, found, err := findOperator(r, name)

@@ -105,3 +105,19 @@ func (c *Core) MarkConnected(n *api.Node) { c.Presence.FillLink(c.Now(), n) }
 // LimitReports counts a report from a node's agent, or returns an error if the node
 // exceeded its rate limit.
 func (c *Core) LimitReports(by api.Caller) error { return c.reportLimiter.Take(c.Now(), by.NodeID) }
+
+// DurationBuckets are few, because every route has its own histogram.
+var DurationBuckets = []float64{.005, .025, .1, .5, 2.5, 10}
+
+// scrapeTimeout bounds the database reads of a scrape. It is below Prometheus's default
+// of ten seconds, so that a hung database is reported instead of failing the scrape.
+const scrapeTimeout = 5 * time.Second
+
+// Collect adds f's samples to every scrape. f's context ends after scrapeTimeout.
+func (c *Core) Collect(f func(context.Context, metrics.Scrape)) {
+	c.Metrics.MustRegister(metrics.Collector(func(scrape metrics.Scrape) {
+		ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
+		defer cancel()
+		f(ctx, scrape)
+	}))
+}

@@ -9,9 +9,9 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// FinishDiskReplacements records the disk replacements that the agent's pool report shows as
+// finishDiskReplacements records the disk replacements that the agent's pool report shows as
 // done.
-func FinishDiskReplacements(t *store.Tx, nodeID string, pool *inventory.Pool) error {
+func finishDiskReplacements(t *store.Tx, nodeID string, pool *inventory.Pool) error {
 	if pool == nil {
 		return nil
 	}
@@ -50,7 +50,7 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 		}
 	}
 	if synced {
-		seq, err := t.Audit(ActionReplaced, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ID})
+		seq, err := t.Audit(actionReplaced, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ID})
 		if err != nil {
 			return err
 		}
@@ -84,4 +84,4 @@ func reinstateReplacement(t *store.Tx, m *store.Machine, d, old api.NodeDisk) er
 	return nil
 }
 
-const ActionReplaced = "disk_replaced"
+const actionReplaced = "disk_replaced"

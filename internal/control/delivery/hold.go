@@ -15,8 +15,8 @@ import (
 
 // Audit actions of held nodes.
 const (
-	ActionHold           = "hold"
-	ActionAcceptRollback = "accept_rollback"
+	actionHold           = "hold"
+	actionAcceptRollback = "accept_rollback"
 )
 
 // maxLostGenerations is how far an agent may be ahead of the database. Without a bound, one
@@ -148,7 +148,7 @@ func (s *Service) updateHold(t *store.Tx, h hold, reported int64, mayRelease boo
 		first := h.generation < 0 // one event per hold, whatever the agent claims
 		h.generation, h.accepted, h.digests = reported, false, nil
 		if first {
-			if _, err := t.Audit(ActionHold, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": reported, "generation": h.issued}); err != nil {
+			if _, err := t.Audit(actionHold, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": reported, "generation": h.issued}); err != nil {
 				return h, err
 			}
 		}
@@ -236,7 +236,7 @@ func accept(t *store.Tx, h hold) (_ hold, err error) {
 	if err := h.save(t); err != nil {
 		return h, err
 	}
-	if _, err := t.Audit(ActionAcceptRollback, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": h.generation, "generation": h.issued}); err != nil || h.isSuperseded() {
+	if _, err := t.Audit(actionAcceptRollback, store.NodeSubject(h.nodeID), db.Detail{"agent_generation": h.generation, "generation": h.issued}); err != nil || h.isSuperseded() {
 		return h, err
 	}
 	if _, err := t.AmendDeclaration(h.nodeID); err != nil { // or the planner is about to publish one

@@ -22,8 +22,12 @@ ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_gene
  capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
  load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds`
 	})
-	countNodesQuery = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
-	getLoadQuery    = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
+	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
+	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
+	setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
+	agentVersionsQuery    = db.Define("links/versions", `
+SELECT l.version, l.capability, count(*) FROM node_links l JOIN nodes n ON n.node_id = l.node_id
+WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged' GROUP BY l.version, l.capability`)
 )
 
 // WriteLinks stores when nodes were last connected.
@@ -86,11 +90,11 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 	})
 }
 
-// SaveNewLink stores a connection at once if it is the node's first, because commands
+// saveNewLink stores a connection at once if it is the node's first, because commands
 // are refused while a node has no stored link. Concurrent calls share a commit. Later
 // connections are left to SaveLinks, so agents that return after a restart cause no
 // write here.
-func (s *Service) SaveNewLink(ctx context.Context, seen presence.NodeSeen) error {
+func (s *Service) saveNewLink(ctx context.Context, seen presence.NodeSeen) error {
 	var stored *api.NodeLink
 	err := s.Read(ctx, "reading a node's connection", func(r *db.ReadTx) (err error) {
 		stored, err = store.FindLink(r, seen.NodeID)
@@ -123,11 +127,11 @@ func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, 
 	return load, err
 }
 
-// RecordCertificate audits the issuance of a node certificate. caGeneration is as in
+// recordCertificate audits the issuance of a node certificate. caGeneration is as in
 // store.Tx.SetNodeAuthority.
-func (s *Service) RecordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caGeneration int64) error {
+func (s *Service) recordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caGeneration int64) error {
 	return s.Write(ctx, "recording a certificate", now, by, func(t *store.Tx) error {
-		if err := SetNodeAuthority(t, nodeID, caGeneration); err != nil {
+		if err := setNodeAuthority(t, nodeID, caGeneration); err != nil {
 			return err
 		}
 		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})
@@ -154,11 +158,25 @@ func (s *Service) SaveLinks(ctx context.Context) error {
 	return s.emitOutages(ctx, now)
 }
 
-var setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
-
-// SetNodeAuthority records the generation of the CA that signed a node's newest certificate, or 0
+// setNodeAuthority records the generation of the CA that signed a node's newest certificate, or 0
 // if the node has not confirmed that it trusts that CA.
-func SetNodeAuthority(t *store.Tx, nodeID string, generation int64) error {
+func setNodeAuthority(t *store.Tx, nodeID string, generation int64) error {
 	_, err := t.Exec(setNodeAuthorityQuery, nodeID, generation)
 	return err
+}
+
+// An AgentVersion counts the nodes that last reported one version of the agent.
+type AgentVersion struct {
+	Version           string
+	Capability, Nodes int
+}
+
+// CountAgentVersions returns the agent versions of the nodes that have not been removed.
+func (s *Service) CountAgentVersions(ctx context.Context) ([]AgentVersion, error) {
+	return db.Load(ctx, s.Read, "counting agent versions", func(r *db.ReadTx) ([]AgentVersion, error) {
+		return db.Collect(r, agentVersionsQuery, nil, func(scan func(...any) error) (v AgentVersion, err error) {
+			err = scan(&v.Version, &v.Capability, &v.Nodes)
+			return v, err
+		})
+	})
 }

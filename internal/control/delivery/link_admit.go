@@ -22,13 +22,13 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 	}
 	switch m := message.(type) {
 	case *api.LinkPoll: // a generation that was not issued holds the node; see checkPollGeneration
-		return CheckGeneration("holds", m.CurrentGeneration)
+		return checkGeneration("holds", m.CurrentGeneration)
 	case *resource.Report:
 		return op.admitReport(ctx, m)
 	case *[]api.PlacementHealth:
 		return op.admitHealth(ctx, m)
 	case *api.Profile:
-		return cmp.Or(op.LimitReports(op.by), CheckOverlayKey(*m, op.by.NodeID))
+		return cmp.Or(op.LimitReports(op.by), checkOverlayKey(*m, op.by.NodeID))
 	case *api.Hardware, *api.DeclarationDigests, *api.QuorumReport:
 		// They describe only the node itself.
 		return op.LimitReports(op.by)
@@ -49,7 +49,7 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 }
 
 func (op Operations) admitReport(ctx context.Context, r *resource.Report) error {
-	if err := cmp.Or(op.LimitReports(op.by), CheckGeneration("generation", r.Generation)); err != nil {
+	if err := cmp.Or(op.LimitReports(op.by), checkGeneration("generation", r.Generation)); err != nil {
 		return err
 	}
 	if len(r.Reverts) == 0 && op.generations.covers(op.by.NodeID, r.Generation) {
@@ -73,8 +73,8 @@ func (op Operations) admitHealth(ctx context.Context, all *[]api.PlacementHealth
 	return err
 }
 
-// CheckOverlayKey rejects a profile with a WireGuard key that the node does not prove to hold.
-func CheckOverlayKey(p api.Profile, nodeID string) error {
+// checkOverlayKey rejects a profile with a WireGuard key that the node does not prove to hold.
+func checkOverlayKey(p api.Profile, nodeID string) error {
 	var system inventory.Profile
 	if json.Unmarshal(p.Profile, &system) != nil || system.OverlayKey == "" {
 		return nil
@@ -85,9 +85,9 @@ func CheckOverlayKey(p api.Profile, nodeID string) error {
 	return nil
 }
 
-// CheckGeneration validates the declaration generation that an agent reports. It must
+// checkGeneration validates the declaration generation that an agent reports. It must
 // leave room for a higher, valid generation.
-func CheckGeneration(field string, generation int64) error {
+func checkGeneration(field string, generation int64) error {
 	if generation < 0 || generation > api.MaxGeneration {
 		return api.Invalid(field, "must be a generation from 0 to %d", api.MaxGeneration)
 	}

@@ -67,7 +67,7 @@ func (op Operations) LinkCertificate(ctx context.Context, r api.CertificateReque
 		return api.Certificate{}, err
 	}
 	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	if err := op.RecordCertificate(ctx, op.Now(), op.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter, confirmed); err != nil {
+	if err := op.recordCertificate(ctx, op.Now(), op.by, nodeID, cert.SerialNumber.Text(16), hex.EncodeToString(sum[:]), cert.NotAfter, confirmed); err != nil {
 		return api.Certificate{}, err
 	}
 	return api.Certificate{Certificate: string(pki.EncodeCertificate(cert.Raw)), NotAfter: cert.NotAfter, RenewAfter: cert.NotAfter.Add(-api.CertificateTTL / 2), NodeID: nodeID}, nil

@@ -25,24 +25,24 @@ type flapTracker struct {
 
 type flapState struct {
 	arrival    ratelimit.ArrivalTime
-	Suppressed int // changes suppressed since the time below
+	suppressed int // changes suppressed since the time below
 	Since      time.Time
 	emitting   bool
 }
 
 func newFlapTracker() *flapTracker { return &flapTracker{Nodes: map[string]*flapState{}} }
 
-// MayEmit reports whether the node's next health change gets its own event.
-func (f *flapTracker) MayEmit(now time.Time, node string) bool {
+// mayEmit reports whether the node's next health change gets its own event.
+func (f *flapTracker) mayEmit(now time.Time, node string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.Nodes[node]
-	return n == nil || n.Suppressed == 0 && !n.emitting && flapRate.Wait(n.arrival, now) == 0
+	return n == nil || n.suppressed == 0 && !n.emitting && flapRate.Wait(n.arrival, now) == 0
 }
 
-// RecordChanges records a node's health changes and whether events were emitted for
+// recordChanges records a node's health changes and whether events were emitted for
 // them.
-func (f *flapTracker) RecordChanges(now time.Time, node string, changes int, emitted bool) {
+func (f *flapTracker) recordChanges(now time.Time, node string, changes int, emitted bool) {
 	if changes == 0 {
 		return
 	}
@@ -57,38 +57,38 @@ func (f *flapTracker) RecordChanges(now time.Time, node string, changes int, emi
 		n.arrival = flapRate.Add(n.arrival, now)
 		return
 	}
-	if n.Suppressed == 0 {
+	if n.suppressed == 0 {
 		n.Since = now
 	}
-	n.Suppressed += changes
+	n.suppressed += changes
 }
 
-// TakeDue returns the nodes that are due for a summary of suppressed health changes,
+// takeDue returns the nodes that are due for a summary of suppressed health changes,
 // and drops nodes that have been stable for a long time.
-func (f *flapTracker) TakeDue(now time.Time) map[string]flapState {
+func (f *flapTracker) takeDue(now time.Time) map[string]flapState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	all := map[string]flapState{}
 	for node, n := range f.Nodes {
 		switch {
-		case n.Suppressed > 0 && flapRate.Wait(n.arrival, now) == 0:
+		case n.suppressed > 0 && flapRate.Wait(n.arrival, now) == 0:
 			all[node] = *n
-			n.arrival, n.Suppressed, n.emitting = flapRate.Add(n.arrival, now), 0, true
-		case n.Suppressed == 0 && !n.emitting && !n.arrival.After(now):
+			n.arrival, n.suppressed, n.emitting = flapRate.Add(n.arrival, now), 0, true
+		case n.suppressed == 0 && !n.emitting && !n.arrival.After(now):
 			delete(f.Nodes, node)
 		}
 	}
 	return all
 }
 
-// FinishSummary completes a summary returned by takeDue. If it failed, its changes are
+// finishSummary completes a summary returned by takeDue. If it failed, its changes are
 // included in the next one.
-func (f *flapTracker) FinishSummary(node string, n flapState, err error) {
+func (f *flapTracker) finishSummary(node string, n flapState, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	state := f.Nodes[node]
 	if state.emitting = false; err != nil {
-		state.Suppressed, state.Since = state.Suppressed+n.Suppressed, n.Since
+		state.suppressed, state.Since = state.suppressed+n.suppressed, n.Since
 	}
 }
 
@@ -96,11 +96,11 @@ func (f *flapTracker) FinishSummary(node string, n flapState, err error) {
 // that is due for one.
 func (s *Service) EmitFlapSummaries(ctx context.Context) (err error) {
 	now := s.Now()
-	due := s.flaps.TakeDue(now)
+	due := s.flaps.takeDue(now)
 	for _, node := range slices.Sorted(maps.Keys(due)) {
 		n := due[node]
-		e := s.EmitFlapping(ctx, now, node, n.Suppressed, n.Since)
-		s.flaps.FinishSummary(node, n, e)
+		e := s.EmitFlapping(ctx, now, node, n.suppressed, n.Since)
+		s.flaps.finishSummary(node, n, e)
 		err = errors.Join(err, e)
 	}
 	return err

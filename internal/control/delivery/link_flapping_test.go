@@ -13,19 +13,19 @@ func TestFlapTrackerSummarizesChanges(t *testing.T) {
 	emitted, sums, counted, last := 0, 0, 0, time.Time{}
 	at := start
 	sum := func() {
-		for node, n := range f.TakeDue(at) {
-			sums, counted, last = sums+1, counted+n.Suppressed, at
+		for node, n := range f.takeDue(at) {
+			sums, counted, last = sums+1, counted+n.suppressed, at
 			if n.Since.After(at) || n.Since.Before(start) {
 				t.Errorf("%v: since %v", at, n.Since)
 			}
-			f.FinishSummary(node, n, nil)
+			f.finishSummary(node, n, nil)
 		}
 	}
 	const changes = 24 * 3600 / 10
 	for range changes {
 		at = at.Add(10 * time.Second)
-		hasUpdate := f.MayEmit(at, "n")
-		if f.RecordChanges(at, "n", 1, hasUpdate); hasUpdate {
+		hasUpdate := f.mayEmit(at, "n")
+		if f.recordChanges(at, "n", 1, hasUpdate); hasUpdate {
 			emitted++
 		}
 		sum()
@@ -44,7 +44,7 @@ func TestFlapTrackerSummarizesChanges(t *testing.T) {
 	if last.Before(calm) || last.After(calm.Add(20*time.Minute)) {
 		t.Errorf("last summary at %v, but flapping stopped at %v", last, calm)
 	}
-	if len(f.Nodes) != 0 || !f.MayEmit(at, "n") {
+	if len(f.Nodes) != 0 || !f.mayEmit(at, "n") {
 		t.Errorf("a stable node is still tracked: %+v", f.Nodes)
 	}
 }

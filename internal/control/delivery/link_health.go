@@ -19,15 +19,15 @@ var allMirrorsQuery = db.Define("mirrors/all", `SELECT node_id, reported_at, doc
 const ActionFlapping = "placements_flapping"
 
 func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealth) error {
-	all, err := detachExcerpts(ctx, op, HealthExcerpts, all, HealthExcerpt)
+	all, err := detachExcerpts(ctx, op, HealthExcerpts, all, healthExcerpt)
 	if err != nil {
 		return err
 	}
 	now, node := op.Now(), op.by.NodeID
-	hasUpdate := op.flaps.MayEmit(now, node)
+	hasUpdate := op.flaps.mayEmit(now, node)
 	changes, err := op.SaveHealth(ctx, now, op.by, all, hasUpdate)
 	if err == nil {
-		op.flaps.RecordChanges(now, node, changes, hasUpdate)
+		op.flaps.recordChanges(now, node, changes, hasUpdate)
 	}
 	return err
 }
@@ -115,7 +115,7 @@ func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHea
 	if err != nil {
 		return h, err
 	}
-	if err := AttachExcerpts(ctx, op, nodeID, HealthExcerpts, h.Placements, HealthExcerpt); err != nil {
+	if err := attachExcerpts(ctx, op, nodeID, HealthExcerpts, h.Placements, healthExcerpt); err != nil {
 		return h, err
 	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)

@@ -122,8 +122,8 @@ type uptimeTracker struct {
 	lastFlush, resumed time.Time
 }
 
-// Flushed records that the database has just answered.
-func (u *uptimeTracker) Flushed(now time.Time) {
+// flushed records that the database has just answered.
+func (u *uptimeTracker) flushed(now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if !u.lastFlush.IsZero() && now.Sub(u.lastFlush) > maxFlushGap {
@@ -132,7 +132,7 @@ func (u *uptimeTracker) Flushed(now time.Time) {
 	u.lastFlush = now
 }
 
-func (u *uptimeTracker) ResumedAt() time.Time {
+func (u *uptimeTracker) resumedAt() time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.resumed
@@ -146,7 +146,7 @@ func (s *Service) flushContacts(ctx context.Context) error {
 	if _, err := s.ChangeHead(ctx); err != nil { // there may have been nothing to save
 		return err
 	}
-	s.uptime.Flushed(s.Now())
+	s.uptime.flushed(s.Now())
 	return s.SaveLinks(ctx)
 }
 
@@ -155,7 +155,7 @@ func (s *Service) flushContacts(ctx context.Context) error {
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		threshold := s.disconnectAfter
-		if now.Sub(s.History.ServingSince()) < presence.Grace || now.Sub(s.uptime.ResumedAt()) < presence.Grace {
+		if now.Sub(s.History.ServingSince()) < presence.Grace || now.Sub(s.uptime.resumedAt()) < presence.Grace {
 			threshold = 0
 		}
 		_, err := s.EmitOutages(ctx, now, threshold)

@@ -9,8 +9,8 @@ import (
 
 // Audit actions for a node's pool.
 const (
-	ActionPoolDegraded  = "pool_degraded"
-	ActionPoolRecovered = "pool_recovered"
+	actionPoolDegraded  = "pool_degraded"
+	actionPoolRecovered = "pool_recovered"
 )
 
 var setPoolDegradedQuery = db.Define("nodes/pool-degraded", `UPDATE nodes SET pool_degraded = $2 WHERE node_id = $1 AND pool_degraded <> $2`)
@@ -25,7 +25,7 @@ func emitPoolEvent(t *store.Tx, nodeID string, p *inventory.Pool) error {
 		return err
 	}
 	if !p.Degraded() {
-		return t.AuditNotice(ActionPoolRecovered, store.NodeSubject(nodeID), db.Detail{})
+		return t.AuditNotice(actionPoolRecovered, store.NodeSubject(nodeID), db.Detail{})
 	}
 	disks, err := store.FindNodeDisks(t, nodeID)
 	if err != nil {
@@ -37,5 +37,5 @@ func emitPoolEvent(t *store.Tx, nodeID string, p *inventory.Pool) error {
 			detail["serial"], detail["command"] = d.Disk.Serial, "muster "+explain.ReplacementCommand(d, explain.NewDisk)
 		}
 	}
-	return t.AuditNotice(ActionPoolDegraded, store.NodeSubject(nodeID), detail)
+	return t.AuditNotice(actionPoolDegraded, store.NodeSubject(nodeID), detail)
 }

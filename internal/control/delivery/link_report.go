@@ -37,7 +37,7 @@ ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, di
 const notableReportSlot = "notable"
 
 func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err error) {
-	if r.Lines, err = detachExcerpts(ctx, op, ReportExcerpts, r.Lines, reportExcerpt); err != nil {
+	if r.Lines, err = detachExcerpts(ctx, op, reportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
 	return op.SaveReport(ctx, op.Now(), op.by, r)
@@ -96,8 +96,8 @@ const (
 	maxEventRefBytes = 256
 )
 
-// ActionAgentRolledBack is the audit action for a failed update of a node's agent.
-const ActionAgentRolledBack = "agent_rolled_back"
+// actionAgentRolledBack is the audit action for a failed update of a node's agent.
+const actionAgentRolledBack = "agent_rolled_back"
 
 // emitReportEvents emits events for the conditions that are new since the previous report:
 // recurring drift, failed resources, reverted declarations and rollbacks of the agent.
@@ -120,7 +120,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 	}
 	if b := next.AgentRollback; b != nil && (prev.AgentRollback == nil || !prev.AgentRollback.At.Equal(b.At)) {
 		d := db.Detail{"version": b.Version, "reason": b.Reason, "running": next.Version}
-		if err := t.AuditNotice(ActionAgentRolledBack, store.NodeSubject(t.Caller.NodeID), d); err != nil {
+		if err := t.AuditNotice(actionAgentRolledBack, store.NodeSubject(t.Caller.NodeID), d); err != nil {
 			return err
 		}
 	}
@@ -181,7 +181,7 @@ func (op Operations) NodeReport(ctx context.Context, nodeID string) (api.NodeRep
 			r.Notable = new(r.Notable.WithHiddenHashes())
 		}
 	}
-	return r, AttachExcerpts(ctx, op, nodeID, ReportExcerpts, r.Report.Lines, reportExcerpt)
+	return r, attachExcerpts(ctx, op, nodeID, reportExcerpts, r.Report.Lines, reportExcerpt)
 }
 
 // LoadReport returns a node's latest apply report, and the latest one whose outcome was
@@ -193,14 +193,14 @@ func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport
 		if err != nil {
 			return err
 		}
-		newest, err := FindReport(r, nodeID, planning.NewestReportSlot)
+		newest, err := findReport(r, nodeID, planning.NewestReportSlot)
 		if err != nil {
 			return err
 		}
 		if !newest.Found {
 			return api.Problemf(api.CodeNotFound, "the agent of node %s has not reported yet", n.Title())
 		}
-		notable, err := FindReport(r, nodeID, notableReportSlot)
+		notable, err := findReport(r, nodeID, notableReportSlot)
 		out.ReportedAt, out.Report, out.Notable = newest.ReportedAt, newest.Report, nil
 		if notable.Found {
 			out.Notable = &notable.Report
@@ -281,11 +281,11 @@ func (s *Service) SaveOwnedJSON(ctx context.Context, now time.Time, by api.Calle
 }
 
 func (op Operations) LinkOwnedJSON(ctx context.Context) (json.RawMessage, error) {
-	return op.OwnedJSON(ctx, op.by.NodeID)
+	return op.ownedJSON(ctx, op.by.NodeID)
 }
 
-// OwnedJSON returns what SaveOwnedJSON stored for a node, or an empty list.
-func (s *Service) OwnedJSON(ctx context.Context, nodeID string) (json.RawMessage, error) {
+// ownedJSON returns what SaveOwnedJSON stored for a node, or an empty list.
+func (s *Service) ownedJSON(ctx context.Context, nodeID string) (json.RawMessage, error) {
 	list := []byte("[]")
 	err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		_, err := r.Get(store.MirrorQuery, []any{nodeID, store.OwnedMirror}, new(int64), new([]byte), &list)
@@ -322,7 +322,7 @@ func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
 		pool := hardware.PoolFromProfile(p)
-		if err := FinishDiskReplacements(t, op.by.NodeID, pool); err != nil {
+		if err := finishDiskReplacements(t, op.by.NodeID, pool); err != nil {
 			return err
 		}
 		return emitPoolEvent(t, op.by.NodeID, pool)
@@ -347,8 +347,8 @@ func (op Operations) SetLinkOwned(ctx context.Context, owned []resource.Owned) e
 	return op.SetLinkOwnedJSON(ctx, string(list), len(owned))
 }
 
-// FindReport returns a node's stored apply report; the slot selects which one. Found is
+// findReport returns a node's stored apply report; the slot selects which one. Found is
 // false if there is none.
-func FindReport(from db.Querier, nodeID, slot string) (planning.StoredReport, error) {
+func findReport(from db.Querier, nodeID, slot string) (planning.StoredReport, error) {
 	return planning.FindReport(from, nodeID, slot, func(document []byte, r *resource.Report) error { return json.Unmarshal(document, r) })
 }

@@ -22,12 +22,13 @@ var (
 	clearLogBatchQuery    = db.Define("log-streams/clear-batch", `UPDATE log_streams SET batch = NULL, expires_at = $2 WHERE stream_id = $1`)
 	dropLogStreamQuery    = db.Define("log-streams/drop", `DELETE FROM log_streams WHERE stream_id = $1`)
 	expireLogStreamsQuery = db.Define("log-streams/expire", `DELETE FROM log_streams WHERE expires_at <= $1 OR expires_at > $2`)
+	agentKeyHashQuery     = db.Define("keys/agent-hash", `SELECT secret_hash FROM api_keys WHERE server_uuid = $1 AND server_uuid <> ''`)
 )
 
 // Limits on open log streams, over all replicas. Each stream makes up to ten writes a
 // second.
 const (
-	MaxLogStreams        = 32
+	maxLogStreams        = 32
 	MaxLogStreamsPerNode = 4
 )
 
@@ -40,7 +41,7 @@ func logRequestOwner(id string) string { return "log request " + id }
 func logBatchOwner(id string) string { return "log batch " + id }
 
 // OpenLogStream audits a request for a node's logs, issues its console ticket and queues
-// it for the agent. placementID may be empty. The caller must call CloseLogStream.
+// it for the agent. placementID may be empty. The caller must call closeLogStream.
 func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Caller, n api.Node, placementID string, r api.LogRequest) (id string, err error) {
 	if r.ID, err = s.RandomHex(16); err != nil {
 		return "", err
@@ -49,7 +50,7 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 		if err := checkLogStreamLimits(t, n); err != nil {
 			return err
 		}
-		key, err := s.FindConsoleKey(t, n.ServerUUID)
+		key, err := s.findConsoleKey(t, n.ServerUUID)
 		if err != nil {
 			return err
 		}
@@ -73,7 +74,7 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 		if !r.Since.IsZero() {
 			d["since"] = r.Since
 		}
-		_, err = t.Audit(ActionReadLogs, store.NodeSubject(n.ID), d)
+		_, err = t.Audit(actionReadLogs, store.NodeSubject(n.ID), d)
 		return err
 	})
 }
@@ -88,10 +89,10 @@ func checkLogStreamLimits(t *store.Tx, n api.Node) error {
 	if _, err := t.Get(countLogStreamsQuery, []any{n.ID}, &all, &ofNode); err != nil {
 		return err
 	}
-	if ofNode < MaxLogStreamsPerNode && all < MaxLogStreams {
+	if ofNode < MaxLogStreamsPerNode && all < maxLogStreams {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "cannot read the logs of node %s: too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry", n.Title(), ofNode, MaxLogStreamsPerNode, all, MaxLogStreams)
+	p := api.Problemf(api.CodeTooMany, "cannot read the logs of node %s: too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry", n.Title(), ofNode, MaxLogStreamsPerNode, all, maxLogStreams)
 	p.RetryAfter = 5
 	return p
 }
@@ -145,9 +146,9 @@ func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller,
 	return accepted, err
 }
 
-// TakeLogBatch removes and returns a stream's batch and renews its lease. It returns nil
+// takeLogBatch removes and returns a stream's batch and renews its lease. It returns nil
 // if no batch is waiting.
-func (s *Service) TakeLogBatch(ctx context.Context, now time.Time, id string) (*api.LogUpload, error) {
+func (s *Service) takeLogBatch(ctx context.Context, now time.Time, id string) (*api.LogUpload, error) {
 	var sealed []byte
 	if err := s.Read(ctx, "reading log lines", func(r *db.ReadTx) error {
 		_, err := r.Get(getLogBatchQuery, []any{id}, &sealed)
@@ -165,8 +166,8 @@ func (s *Service) TakeLogBatch(ctx context.Context, now time.Time, id string) (*
 	})
 }
 
-// CloseLogStream deletes a stream. The agent stops at its next upload.
-func (s *Service) CloseLogStream(ctx context.Context, now time.Time, id string) error {
+// closeLogStream deletes a stream. The agent stops at its next upload.
+func (s *Service) closeLogStream(ctx context.Context, now time.Time, id string) error {
 	return s.writeWithoutPlanning(ctx, "closing a log stream", now, func(t *store.Tx) error {
 		_, err := t.Exec(dropLogStreamQuery, id)
 		return err
@@ -189,14 +190,12 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 	return json.Unmarshal(text, v)
 }
 
-var agentKeyHashQuery = db.Define("keys/agent-hash", `SELECT secret_hash FROM api_keys WHERE server_uuid = $1 AND server_uuid <> ''`)
+// actionReadLogs is the audit action of a request for a node's logs.
+const actionReadLogs = "read_logs"
 
-// ActionReadLogs is the audit action of a request for a node's logs.
-const ActionReadLogs = "read_logs"
-
-// FindConsoleKey returns the key with which a machine's agent verifies log requests: its
+// findConsoleKey returns the key with which a machine's agent verifies log requests: its
 // console key or, if it was enrolled without a setup, one derived from its agent key.
-func (s *Service) FindConsoleKey(from db.Querier, serverUUID string) ([]byte, error) {
+func (s *Service) findConsoleKey(from db.Querier, serverUUID string) ([]byte, error) {
 	if key, err := s.FindTicketKey(from, serverUUID, api.TicketConsole); err != nil || key != nil {
 		return key, err
 	}

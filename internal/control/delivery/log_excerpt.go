@@ -22,7 +22,7 @@ INSERT INTO log_excerpts (node_id, kind, sealed) VALUES ($1, $2, $3) ON CONFLICT
 type ExcerptKind string
 
 const (
-	ReportExcerpts ExcerptKind = "report" // keyed by resource
+	reportExcerpts ExcerptKind = "report" // keyed by resource
 	HealthExcerpts ExcerptKind = "health" // keyed by placement ID
 )
 
@@ -36,7 +36,7 @@ func excerptOwner(nodeID string, kind ExcerptKind) string {
 
 // SaveLogExcerpts replaces a node's excerpts of one kind, if they have changed.
 func (s *Service) SaveLogExcerpts(ctx context.Context, now time.Time, nodeID string, kind ExcerptKind, all LogExcerpts) error {
-	if prev, err := s.LogExcerpts(ctx, nodeID, kind); err != nil || maps.EqualFunc(prev, all, slices.Equal) {
+	if prev, err := s.logExcerpts(ctx, nodeID, kind); err != nil || maps.EqualFunc(prev, all, slices.Equal) {
 		return err
 	}
 	return s.writeWithoutPlanning(ctx, "saving log excerpts", now, func(t *store.Tx) error {
@@ -49,9 +49,9 @@ func (s *Service) SaveLogExcerpts(ctx context.Context, now time.Time, nodeID str
 	})
 }
 
-// LogExcerpts returns a node's excerpts of one kind. Those that were sealed with a lost
+// logExcerpts returns a node's excerpts of one kind. Those that were sealed with a lost
 // master key count as absent.
-func (s *Service) LogExcerpts(ctx context.Context, nodeID string, kind ExcerptKind) (all LogExcerpts, err error) {
+func (s *Service) logExcerpts(ctx context.Context, nodeID string, kind ExcerptKind) (all LogExcerpts, err error) {
 	var sealed []byte
 	err = s.Read(ctx, "reading log excerpts", func(r *db.ReadTx) error {
 		_, err := r.Get(getLogExcerptsQuery, []any{nodeID, string(kind)}, &sealed)
@@ -77,12 +77,12 @@ func detachExcerpts[T any](ctx context.Context, op Operations, kind ExcerptKind,
 	return items, op.SaveLogExcerpts(ctx, op.Now(), op.by.NodeID, kind, all)
 }
 
-// AttachExcerpts restores the log excerpts of items, if the caller may read logs.
-func AttachExcerpts[T any](ctx context.Context, op Operations, nodeID string, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string)) error {
+// attachExcerpts restores the log excerpts of items, if the caller may read logs.
+func attachExcerpts[T any](ctx context.Context, op Operations, nodeID string, kind ExcerptKind, items []T, field func(*T) (key string, log *[]string)) error {
 	if !op.by.May(api.ActLogRead) {
 		return nil
 	}
-	all, err := op.LogExcerpts(ctx, nodeID, kind)
+	all, err := op.logExcerpts(ctx, nodeID, kind)
 	for i := range items {
 		key, log := field(&items[i])
 		*log = all[key]
@@ -92,4 +92,4 @@ func AttachExcerpts[T any](ctx context.Context, op Operations, nodeID string, ki
 
 func reportExcerpt(l *resource.Line) (string, *[]string) { return string(l.Ref), &l.Log }
 
-func HealthExcerpt(h *api.PlacementHealth) (string, *[]string) { return h.ID, &h.Log }
+func healthExcerpt(h *api.PlacementHealth) (string, *[]string) { return h.ID, &h.Log }

@@ -85,7 +85,7 @@ func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string,
 		return err
 	}
 	defer func() {
-		if err := op.CloseLogStream(detached, op.Now(), id); err != nil {
+		if err := op.closeLogStream(detached, op.Now(), id); err != nil {
 			op.Log.Warn("cannot close a log stream; it will expire", "node", n.ID, "error", err)
 		}
 	}()
@@ -156,7 +156,7 @@ func (s *Service) awaitLogBatch(ctx context.Context, id string, updates <-chan s
 	silence := time.NewTimer(timeout)
 	defer silence.Stop()
 	for expired := false; ; {
-		if u, err := s.TakeLogBatch(ctx, s.Now(), id); err != nil || u != nil || expired {
+		if u, err := s.takeLogBatch(ctx, s.Now(), id); err != nil || u != nil || expired {
 			return u, cmp.Or(ctx.Err(), err)
 		}
 		select {

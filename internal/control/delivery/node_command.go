@@ -78,9 +78,9 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.No
 	return o, t.QueueCommand(m.Node.ID, kind, m.Node.Policy)
 }
 
-// QueueForcedReboots queues an immediate reboot for all the nodes or for none, and audits the
+// queueForcedReboots queues an immediate reboot for all the nodes or for none, and audits the
 // override with its impact, which r must confirm.
-func (s *Service) QueueForcedReboots(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
+func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.Caller, r api.ForceRebootRequest, impact api.RebootImpact) error {
 	if r.Reason != "" {
 		if err := store.ValidateReason(r.Reason); err != nil {
 			return err
@@ -104,9 +104,9 @@ func (s *Service) QueueForcedReboots(ctx context.Context, now time.Time, by api.
 	})
 }
 
-// HasStaleBooter reports whether a booter has yet to apply the latest change to a node's
+// hasStaleBooter reports whether a booter has yet to apply the latest change to a node's
 // boot records. It ignores booters that have stopped or were last seen before since.
-func (s *Service) HasStaleBooter(ctx context.Context, nodeID string, since time.Time) (stale bool, err error) {
+func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.Time) (stale bool, err error) {
 	err = s.Snapshot(ctx, "reading the booters' positions", func(r *db.ReadTx) error {
 		stale = false
 		var seq int64

@@ -12,10 +12,10 @@ import (
 func TestProfileWithAnotherNodesOverlayKey(t *testing.T) {
 	key := overlaykey.Derive(overlaykey.Seed{1}, "n1")
 	text, _ := json.Marshal(inventory.Profile{OverlayKey: key.Public, OverlayProof: key.Proof})
-	if err := CheckOverlayKey(api.Profile{Profile: text}, "n1"); err != nil {
+	if err := checkOverlayKey(api.Profile{Profile: text}, "n1"); err != nil {
 		t.Error(err)
 	}
-	if err := CheckOverlayKey(api.Profile{Profile: text}, "n2"); !api.IsCode(err, api.CodeInvalid) {
+	if err := checkOverlayKey(api.Profile{Profile: text}, "n2"); !api.IsCode(err, api.CodeInvalid) {
 		t.Errorf("got %v, want the profile rejected", err)
 	}
 }

@@ -144,7 +144,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 	}
 	p.CurrentGeneration = generation
 	if !s.Presence.IsTracked(by.NodeID) {
-		if err := s.SaveNewLink(ctx, presence.NodeSeen{NodeID: by.NodeID, At: s.Now(), Poll: p, Load: p.Load, ClockSkew: skew}); err != nil {
+		if err := s.saveNewLink(ctx, presence.NodeSeen{NodeID: by.NodeID, At: s.Now(), Poll: p, Load: p.Load, ClockSkew: skew}); err != nil {
 			return nil, err
 		}
 	}
@@ -256,7 +256,7 @@ func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool,
 	if since.Before(q.service.History.ServingSince()) { // running booters may not have reconnected yet
 		since = time.Time{}
 	}
-	return q.service.HasStaleBooter(ctx, q.by.NodeID, since)
+	return q.service.hasStaleBooter(ctx, q.by.NodeID, since)
 }
 
 // saveEvidence saves the node's connection state now rather than with the next batch,
@@ -291,7 +291,7 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
 	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)
-	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == ActionReadLogs || quiesced)
+	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == actionReadLogs || quiesced)
 }
 
 // wakePolls wakes the polls of the nodes that the entries concern.

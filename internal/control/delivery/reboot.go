@@ -53,10 +53,10 @@ func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) 
 		return impact, err
 	}
 	impact.Impacts = append(planner.RebootImpacts(in, r.NodeIDs), planner.QuorumImpacts(in, r.NodeIDs)...)
-	return impact, op.QueueForcedReboots(ctx, op.Now(), op.by, r, impact)
+	return impact, op.queueForcedReboots(ctx, op.Now(), op.by, r, impact)
 }
 
-func FindCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
+func findCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
 	for i := range n.Commands {
 		if n.Commands[i].Kind == kind {
 			return &n.Commands[i]
@@ -76,7 +76,7 @@ func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.Co
 	if kind != api.CommandReboot && kind != api.CommandRebootDrained {
 		return op.EnqueueCommand(ctx, op.Now(), op.by, nodeID, kind)
 	}
-	if o := FindCommand(node, kind); o != nil {
+	if o := findCommand(node, kind); o != nil {
 		return *o, nil
 	}
 	if kind == api.CommandReboot {

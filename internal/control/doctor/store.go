@@ -86,10 +86,10 @@ func (s *Service) checkDiskSpace(context.Context) (api.DoctorCheck, error) {
 			fullest, least = dir, free
 		}
 	}
-	return JudgeFreeSpace(fullest, least), nil
+	return judgeFreeSpace(fullest, least), nil
 }
 
-func JudgeFreeSpace(dir string, free int64) api.DoctorCheck {
+func judgeFreeSpace(dir string, free int64) api.DoctorCheck {
 	const next = "enlarge the file system, or remove unused images with muster image rm"
 	switch {
 	case free < criticalFreeBytes:

@@ -8,7 +8,7 @@ import (
 
 func TestDoctorJudgesFreeSpace(t *testing.T) {
 	for free, want := range map[int64]api.CheckStatus{0: api.CheckFailed, 15e6: api.CheckFailed, 900e6: api.CheckWarning, 2e9: api.CheckOK} {
-		if got := JudgeFreeSpace("/state", free); got.Status != want {
+		if got := judgeFreeSpace("/state", free); got.Status != want {
 			t.Errorf("%d bytes: got %+v, want %s", free, got, want)
 		}
 	}

@@ -283,8 +283,8 @@ func (s *Service) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[a
 	return db.QueryPage(ctx, s.DB, "listing erasures", q, store.ScanErasure)
 }
 
-// CountErasures returns the number of erasures in each state.
-func (s *Service) CountErasures(ctx context.Context) (counts map[string]int, err error) {
+// countErasures returns the number of erasures in each state.
+func (s *Service) countErasures(ctx context.Context) (counts map[string]int, err error) {
 	err = s.Read(ctx, "counting erasures", func(r *db.ReadTx) error {
 		counts = map[string]int{}
 		return r.Each(countErasuresQuery, nil, func(scan func(...any) error) error {

@@ -20,9 +20,9 @@ import (
 
 // Audit actions of a machine that boots to erase its disks.
 const (
-	ActionRegisterErasureKey = "register_erasure_key"
-	ActionRefuseErasureBoot  = "refuse_erasure_boot"
-	ActionBootToErase        = "boot_to_erase"
+	actionRegisterErasureKey = "register_erasure_key"
+	actionRefuseErasureBoot  = "refuse_erasure_boot"
+	actionBootToErase        = "boot_to_erase"
 )
 
 func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.ErasureKeyRequest) (api.ErasureContact, error) {
@@ -74,7 +74,7 @@ func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Call
 		} else if awaitsPowerCycle(b, x, t.Now) {
 			return api.Problemf(api.CodeConflict, "machine %s may not start to erase until its BMC has restarted it", x.ServerUUID)
 		}
-		if _, err := t.Audit(ActionRegisterErasureKey, store.NodeSubject(x.NodeID), db.Detail{"booter": r.Booter, "mac": mac}); err != nil {
+		if _, err := t.Audit(actionRegisterErasureKey, store.NodeSubject(x.NodeID), db.Detail{"booter": r.Booter, "mac": mac}); err != nil {
 			return err
 		}
 		x.KeyHash, x.Recognized = hash, false
@@ -154,7 +154,7 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 		return difference, refuseBoot(t, x, "the machine that booted "+difference)
 	}
 	t.AllowOverAuditBudget() // an admin approved the erasure, so its boot must not be refused
-	if _, err := t.Audit(ActionBootToErase, store.NodeSubject(x.NodeID), db.Detail{"server_uuid": x.ServerUUID}); err != nil {
+	if _, err := t.Audit(actionBootToErase, store.NodeSubject(x.NodeID), db.Detail{"server_uuid": x.ServerUUID}); err != nil {
 		return "", err
 	}
 	if err := noteUnapprovedDisks(t, x, booted.Disks); err != nil {
@@ -181,7 +181,7 @@ func refuseBoot(t *store.Tx, x *store.MachineErasure, problem string) error {
 		return nil
 	}
 	x.BootProblem = problem
-	if _, err := t.Audit(ActionRefuseErasureBoot, store.NodeSubject(x.NodeID), db.Detail{"problem": problem}); err != nil {
+	if _, err := t.Audit(actionRefuseErasureBoot, store.NodeSubject(x.NodeID), db.Detail{"problem": problem}); err != nil {
 		return err
 	}
 	return t.PutMachineErasure(x)

@@ -3,6 +3,8 @@
 package erasure
 
 import (
+	"context"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/netboot"
@@ -10,6 +12,7 @@ import (
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/replicas"
 	"muster.internal/internal/control/task"
+	"muster.internal/internal/sys/metrics"
 )
 
 // A Service is the feature on one replica. It is safe for concurrent use.
@@ -43,3 +46,11 @@ type Operations struct {
 
 // As returns the operations for a caller who has been authorized.
 func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
+
+var erasuresGauge = metrics.Gauge("muster_erasures", "Disk erasures by state, including all that have ended.", "state")
+
+func (s *Service) collectErasures(ctx context.Context, scrape metrics.Scrape) {
+	if counts, err := s.countErasures(ctx); err == nil { // muster_database_up reports a failure
+		metrics.AddCounts(scrape, erasuresGauge, counts, api.ErasureStates...)
+	}
+}

@@ -139,7 +139,7 @@ func (s *Service) addArchive(ctx context.Context, previous, a db.Archive) error 
 	}
 	var excerpts []api.AuditEntry
 	v, err := s.readArchive(ctx, a, previous.Hash, func(e api.AuditEntry) {
-		if IsAuditExcerpt(e) {
+		if isAuditExcerpt(e) {
 			excerpts = append(excerpts, e)
 		}
 	})
@@ -306,12 +306,12 @@ func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter) (api
 	return page, s.archiveProblem(err)
 }
 
-// ActionArchiveAudit is the audit action that records a new archive.
-const ActionArchiveAudit = "archive_audit"
+// actionArchiveAudit is the audit action that records a new archive.
+const actionArchiveAudit = "archive_audit"
 
-// IsAuditExcerpt reports whether the database must keep a copy of e when e is archived. It
+// isAuditExcerpt reports whether the database must keep a copy of e when e is archived. It
 // covers every query that uses db.SelectWithExcerpts.
-func IsAuditExcerpt(e api.AuditEntry) bool {
+func isAuditExcerpt(e api.AuditEntry) bool {
 	switch subjectType, _, _ := strings.Cut(e.Subject, "/"); {
 	case e.Seq == 1: // the planner's seed
 		return true
@@ -330,7 +330,7 @@ func (s *Service) RecordAuditArchive(ctx context.Context, now time.Time, a db.Ar
 		if err := t.AddArchive(a, excerpts); err != nil {
 			return err
 		}
-		_, err := t.Audit(ActionArchiveAudit, "store", db.Detail{"first": a.First, "last": a.Last, "digest": a.Digest})
+		_, err := t.Audit(actionArchiveAudit, "store", db.Detail{"first": a.First, "last": a.Last, "digest": a.Digest})
 		return err
 	})
 }

@@ -136,8 +136,8 @@ var pruners = []pruner{
 	newPruner("tokens", "id", 100, 0, `expires_at <= $1`),
 }
 
-// PrunedTables returns the tables that Prune deletes from.
-func PrunedTables() (tables []string) {
+// prunedTables returns the tables that Prune deletes from.
+func prunedTables() (tables []string) {
 	for _, p := range pruners {
 		tables = append(tables, p.table)
 	}

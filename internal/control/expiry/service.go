@@ -43,7 +43,7 @@ func New(
 		Name: "muster_pruned_rows_total",
 		Help: "Rows that this replica's hourly retention run deleted, by table.",
 	}, []string{"table"})
-	for _, table := range PrunedTables() {
+	for _, table := range prunedTables() {
 		s.prunedRows.WithLabelValues(table)
 	}
 	failures := promauto.With(c.Metrics).NewCounter(prometheus.CounterOpts{

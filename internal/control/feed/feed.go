@@ -24,7 +24,7 @@ type Watcher struct {
 	log       *slog.Logger
 	observers []func(context.Context, []api.AuditEntry)
 
-	Mu      sync.Mutex
+	mu      sync.Mutex
 	users   int
 	waiting map[string]map[chan struct{}]struct{} // keyed by subject or node ID
 	stop    context.CancelFunc
@@ -44,8 +44,8 @@ func (w *Watcher) Observe(f func(context.Context, []api.AuditEntry)) {
 
 // Retain keeps the change feed watcher running until release is called.
 func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	if w.users == 0 {
 		pos, err := w.db.Head(ctx)
 		if err != nil {
@@ -57,8 +57,8 @@ func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 	}
 	w.users++
 	return func() {
-		w.Mu.Lock()
-		defer w.Mu.Unlock()
+		w.mu.Lock()
+		defer w.mu.Unlock()
 		if w.users--; w.users == 0 {
 			w.stop()
 		}
@@ -104,8 +104,8 @@ func (w *Watcher) Subscribe(ctx context.Context, subject string) (updates <-chan
 	if err != nil {
 		return nil, nil, err
 	}
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	ch := make(chan struct{}, 1)
 	if w.waiting[subject] == nil {
 		w.waiting[subject] = map[chan struct{}]struct{}{}
@@ -113,8 +113,8 @@ func (w *Watcher) Subscribe(ctx context.Context, subject string) (updates <-chan
 	w.waiting[subject][ch] = struct{}{}
 	return ch, func() {
 		defer end()
-		w.Mu.Lock()
-		defer w.Mu.Unlock()
+		w.mu.Lock()
+		defer w.mu.Unlock()
 		delete(w.waiting[subject], ch)
 		if len(w.waiting[subject]) == 0 {
 			delete(w.waiting, subject)
@@ -124,11 +124,11 @@ func (w *Watcher) Subscribe(ctx context.Context, subject string) (updates <-chan
 
 // Close stops the watcher and waits for it to exit. There must be no remaining waiters.
 func (w *Watcher) Close() {
-	w.Mu.Lock()
+	w.mu.Lock()
 	if w.stop != nil {
 		w.stop()
 	}
-	w.Mu.Unlock()
+	w.mu.Unlock()
 	w.work.Wait()
 }
 
@@ -166,17 +166,17 @@ func (w *Watcher) run(ctx context.Context, pos int64) {
 }
 
 func (w *Watcher) WakeAll() {
-	w.Mu.Lock()
+	w.mu.Lock()
 	subjects := slices.Collect(maps.Keys(w.waiting))
-	w.Mu.Unlock()
+	w.mu.Unlock()
 	for _, s := range subjects {
 		w.Wake(s)
 	}
 }
 
 func (w *Watcher) Wake(subject string) {
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	for ch := range w.waiting[subject] {
 		select {
 		case ch <- struct{}{}:

@@ -56,11 +56,11 @@ FROM grants g JOIN providers p ON p.name = g.provider`
 
 // Audit actions for nodes' credentials (grants).
 const (
-	ActionGrant        = "grant"
-	ActionGrantLive    = "grant_live"
-	ActionGrantRevoke  = "revoke_grant"
-	ActionGrantRevoked = "grant_revoked"
-	ActionGrantFailed  = "grant_failed"
+	actionGrant        = "grant"
+	actionGrantLive    = "grant_live"
+	actionGrantRevoke  = "revoke_grant"
+	actionGrantRevoked = "grant_revoked"
+	actionGrantFailed  = "grant_failed"
 )
 
 // grantRow is a row of the grants table, with the credentials needed to call its
@@ -106,9 +106,9 @@ func providerFor(from db.Querier, n api.AddProviderRequest) (p api.Provider, err
 	return p, nil
 }
 
-// PreviewProvider returns the error that AddProvider would return, or else the roles that the
+// previewProvider returns the error that AddProvider would return, or else the roles that the
 // provider would offer and the accounts of its live grants.
-func (s *Service) PreviewProvider(ctx context.Context, n api.AddProviderRequest) (roles, accounts []string, err error) {
+func (s *Service) previewProvider(ctx context.Context, n api.AddProviderRequest) (roles, accounts []string, err error) {
 	err = s.Snapshot(ctx, "reading a provider", func(r *db.ReadTx) error {
 		p, err := providerFor(r, n)
 		if err != nil {
@@ -125,7 +125,7 @@ func (s *Service) PreviewProvider(ctx context.Context, n api.AddProviderRequest)
 }
 
 func (op Operations) AddProvider(ctx context.Context, n api.AddProviderRequest) (api.Provider, error) {
-	roles, accounts, err := op.PreviewProvider(ctx, n)
+	roles, accounts, err := op.previewProvider(ctx, n)
 	if err != nil {
 		return api.Provider{}, err
 	}
@@ -185,8 +185,8 @@ func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, seale
 	return nil
 }
 
-// ProviderWithURL returns a provider and its URL, which has its credential.
-func (s *Service) ProviderWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
+// providerWithURL returns a provider and its URL, which has its credential.
+func (s *Service) providerWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
 	var sealed []byte
 	err = s.Read(ctx, "reading a provider", func(r *db.ReadTx) error {
 		return r.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) (err error) {
@@ -227,7 +227,7 @@ func (op Operations) SetProviderRoles(ctx context.Context, name string, r api.Pr
 	if err := r.Validate(); err != nil {
 		return api.Provider{}, err
 	}
-	p, url, err := op.ProviderWithURL(ctx, name)
+	p, url, err := op.providerWithURL(ctx, name)
 	if err != nil {
 		return p, err
 	}
@@ -422,7 +422,7 @@ func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (
 	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, sealed, db.Micros(t.Now), g.CreatedBy); err != nil {
 		return g, err
 	}
-	_, err = t.Audit(ActionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
+	_, err = t.Audit(actionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
 	return g, err
 }
 
@@ -503,7 +503,7 @@ func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Cal
 			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), providerName)
 		}
 		if active.State == api.GrantLive {
-			if err := planning.RecordOverride(t, o, store.NodeSubject(nodeID), db.Detail{"operation": ActionGrantRevoke, "provider": providerName}); err != nil {
+			if err := planning.RecordOverride(t, o, store.NodeSubject(nodeID), db.Detail{"operation": actionGrantRevoke, "provider": providerName}); err != nil {
 				return err
 			}
 		}
@@ -521,7 +521,7 @@ func startRevocation(t *store.Tx, g *grantRow) (api.Grant, error) {
 	if err := setGrant(t, g); err != nil {
 		return g.Grant, err
 	}
-	_, err := t.Audit(ActionGrantRevoke, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name})
+	_, err := t.Audit(actionGrantRevoke, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name})
 	return g.Grant, err
 }
 

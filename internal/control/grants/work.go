@@ -156,11 +156,11 @@ func (s *Service) RecordGrantResult(ctx context.Context, now time.Time, w GrantW
 		case failure != nil:
 			return recordGrantFailure(t, g, failure)
 		}
-		action := ActionGrantRevoked
+		action := actionGrantRevoked
 		if g.State == api.GrantRevoking {
 			g.State, g.secret = api.GrantRevoked, []byte{}
 		} else {
-			action, g.State = ActionGrantLive, api.GrantLive
+			action, g.State = actionGrantLive, api.GrantLive
 			if g.secret, err = t.Seal([]byte(w.Secret), grantOwner(g.Name)); err != nil {
 				return err
 			}
@@ -185,7 +185,7 @@ func recordGrantFailure(t *store.Tx, g *grantRow, failure error) error {
 	if err := setGrant(t, g); err != nil || g.Attempts > 1 {
 		return err
 	}
-	_, err := t.Audit(ActionGrantFailed, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name, "state": g.State, "error": g.Error})
+	_, err := t.Audit(actionGrantFailed, store.NodeSubject(g.NodeID), db.Detail{"provider": g.Provider, "role": g.Name, "state": g.State, "error": g.Error})
 	return err
 }
 

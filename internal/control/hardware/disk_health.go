@@ -17,8 +17,8 @@ import (
 // Audit actions for a drive's verdict on itself. Their subject is the disk if it is in service,
 // and otherwise its node.
 const (
-	ActionDiskFailing   = "disk_failing"
-	ActionDiskRecovered = "disk_recovered"
+	actionDiskFailing   = "disk_failing"
+	actionDiskRecovered = "disk_recovered"
 )
 
 var (
@@ -113,10 +113,10 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 }
 
 func emitHealthEvent(t *store.Tx, nodeID string, c healthChange) error {
-	d, action := c.disk, ActionDiskRecovered
+	d, action := c.disk, actionDiskRecovered
 	detail := db.Detail{"node_id": nodeID, "serial": d.Serial, "disk": d.Describe(), "path": d.Path, "slot": d.Slot}
 	if c.is.Failing() {
-		action, detail["reason"] = ActionDiskFailing, c.is.Reason
+		action, detail["reason"] = actionDiskFailing, c.is.Reason
 	}
 	if !d.InService() {
 		return t.AuditNotice(action, store.NodeSubject(nodeID), detail)

@@ -14,9 +14,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var placementsOnDiskQuery = db.Define("placements/on-disk", `
+var (
+	placementsOnDiskQuery = db.Define("placements/on-disk", `
 SELECT name, module, placement_id FROM placements
 WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
+	SetDiskReplacedQuery = db.Define("disks/replaced", `UPDATE disks SET replaced_by = $2, seq = $3 WHERE disk_id = $1`)
+	SetPoolMemberQuery   = db.Define("disks/member", `UPDATE disks SET member = true, replaces = $2, seq = $3 WHERE disk_id = $1`)
+)
 
 // ReplaceDisk starts replacing a pool member with another disk of the same node,
 // adopting that disk if necessary. It is idempotent.
@@ -268,7 +272,7 @@ func WithdrawReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if at < 0 {
 		return nil
 	}
-	seq, err := t.Audit(ActionReplaceCanceled, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ReplacedBy})
+	seq, err := t.Audit(actionReplaceCanceled, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ReplacedBy})
 	if err != nil {
 		return err
 	}
@@ -278,15 +282,10 @@ func WithdrawReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	return TransitionPoolMember(t, m, at, lifecycle.RemoveDisk)
 }
 
-var (
-	SetDiskReplacedQuery = db.Define("disks/replaced", `UPDATE disks SET replaced_by = $2, seq = $3 WHERE disk_id = $1`)
-	SetPoolMemberQuery   = db.Define("disks/member", `UPDATE disks SET member = true, replaces = $2, seq = $3 WHERE disk_id = $1`)
-)
-
 // Audit actions for starting, canceling and completing a disk replacement.
 const (
 	ActionReplaceDisk     = "replace_disk"
-	ActionReplaceCanceled = "cancel_replace_disk"
+	actionReplaceCanceled = "cancel_replace_disk"
 )
 
 // TransitionPoolMember removes or keeps a disk of the storage pool, in cases where that

@@ -17,8 +17,8 @@ ON CONFLICT (vendor, part) DO UPDATE SET version = excluded.version, set_at = ex
 
 // Audit actions for firmware minimums.
 const (
-	ActionSetFirmwareMinimum    = "set_firmware_minimum"
-	ActionRemoveFirmwareMinimum = "remove_firmware_minimum"
+	actionSetFirmwareMinimum    = "set_firmware_minimum"
+	actionRemoveFirmwareMinimum = "remove_firmware_minimum"
 )
 
 // FirmwareMinimums returns all configured firmware minimums.
@@ -52,7 +52,7 @@ func (op Operations) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinim
 		if _, err := t.Exec(setMinimumQuery, m.Vendor, m.Part, m.Version, db.Micros(t.Now), m.SetBy); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionSetFirmwareMinimum, "firmware", db.Detail{"vendor": m.Vendor, "part": m.Part, "version": m.Version})
+		_, err = t.Audit(actionSetFirmwareMinimum, "firmware", db.Detail{"vendor": m.Vendor, "part": m.Part, "version": m.Version})
 		return err
 	})
 	return m, err
@@ -69,7 +69,7 @@ func (op Operations) RemoveFirmwareMinimum(ctx context.Context, vendor, part str
 		if n == 0 {
 			return api.Problemf(api.CodeNotFound, "no firmware minimum is set for part %.80q of vendor %.80q", part, vendor)
 		}
-		_, err = t.Audit(ActionRemoveFirmwareMinimum, "firmware", db.Detail{"vendor": vendor, "part": part})
+		_, err = t.Audit(actionRemoveFirmwareMinimum, "firmware", db.Detail{"vendor": vendor, "part": part})
 		return err
 	})
 }

@@ -73,16 +73,16 @@ func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, d
 	return allowed && err == nil, err
 }
 
-// EndBlobDeletion releases the lease that BeginBlobDeletion took with the same arguments.
-func (s *Service) EndBlobDeletion(ctx context.Context, now, until time.Time, digest string) error {
+// endBlobDeletion releases the lease that BeginBlobDeletion took with the same arguments.
+func (s *Service) endBlobDeletion(ctx context.Context, now, until time.Time, digest string) error {
 	return s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
 		_, err := t.Exec(endBlobDeletionQuery, digest, db.Micros(until))
 		return err
 	})
 }
 
-// ImageBlobs returns the digests that manifests refer to, each with the name of one such image.
-func (s *Service) ImageBlobs(ctx context.Context) (map[string]string, error) {
+// imageBlobs returns the digests that manifests refer to, each with the name of one such image.
+func (s *Service) imageBlobs(ctx context.Context) (map[string]string, error) {
 	return db.Load(ctx, s.Read, "listing the blobs of images", func(r *db.ReadTx) (map[string]string, error) {
 		return ImageBlobs(r)
 	})
@@ -131,7 +131,7 @@ func (s *Service) OpenBlobs(ctx context.Context, location string) (err error) {
 
 // IncompleteImages returns the sorted names of the images whose files this replica cannot serve.
 func (s *Service) IncompleteImages(ctx context.Context) ([]string, error) {
-	used, err := s.ImageBlobs(ctx)
+	used, err := s.imageBlobs(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -201,11 +201,11 @@ func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFil
 // CollectBlobs deletes the blobs that no manifest or package references and that nobody has
 // stored or asked for within blobGrace.
 func (s *Service) CollectBlobs(ctx context.Context) error {
-	used, err := s.ImageBlobs(ctx)
+	used, err := s.imageBlobs(ctx)
 	if err != nil {
 		return err
 	}
-	packages, err := s.PackageBlobs(ctx)
+	packages, err := s.packageBlobs(ctx)
 	if err != nil {
 		return err
 	}
@@ -239,5 +239,5 @@ func (s *Service) deleteUnusedBlob(ctx context.Context, digest string) error {
 		return err // the request may still arrive, so the lease is left to expire
 	}
 	s.Log.Info("deleted an unreferenced blob", "blob", digest)
-	return s.EndBlobDeletion(ctx, now, until, digest)
+	return s.endBlobDeletion(ctx, now, until, digest)
 }

@@ -76,7 +76,7 @@ func (s *Service) Blob(ctx context.Context, digest string) (io.ReadCloser, error
 	if !errors.Is(err, fs.ErrNotExist) {
 		return f, s.blobProblem("read", digest, err)
 	}
-	if used, err := s.ImageBlobs(ctx); err == nil && used[digest] != "" {
+	if used, err := s.imageBlobs(ctx); err == nil && used[digest] != "" {
 		return nil, api.Problemf(api.CodeNotFound, "cannot read blob %s: files of image %s are missing from this control plane; %s", digest, used[digest], s.MissingBlobAdvice())
 	}
 	return nil, api.Problemf(api.CodeNotFound, "blob %s not found on this control plane", digest)
@@ -139,6 +139,7 @@ ON CONFLICT (digest) DO UPDATE SET current = true`)
 SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
 UNION ALL SELECT 'machine ' || server_uuid FROM registrations WHERE pi_digest = $1
 ORDER BY 1 LIMIT 4`)
+	activeRebootsQuery = db.Define("feed/reboots", `SELECT document FROM rollouts WHERE active AND module = '' ORDER BY seq`)
 )
 
 // Images returns one page of images: the newest of each name.
@@ -317,8 +318,6 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 	})
 	return users, err
 }
-
-var activeRebootsQuery = db.Define("feed/reboots", `SELECT document FROM rollouts WHERE active AND module = '' ORDER BY seq`)
 
 // FindRolloutImages returns the images of the unfinished reboot rollouts.
 func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {

@@ -26,6 +26,7 @@ var (
 	dropPackagesQuery      = db.Define("packages/drop", `DELETE FROM packages WHERE version = $1`)
 	addPackageQuery        = db.Define("packages/add", `
 INSERT INTO packages (name, version, arch, format, digest, size, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+	packageBlobsQuery = db.Define("packages/blobs", `SELECT digest, name FROM packages`)
 )
 
 func scanPackage(scan func(...any) error) (p api.AgentPackage, err error) {
@@ -77,8 +78,8 @@ func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPac
 	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster package add", ref, only)
 }
 
-// PackageBlobs returns the digests of all packages, each with a file name.
-func (s *Service) PackageBlobs(ctx context.Context) (map[string]string, error) {
+// packageBlobs returns the digests of all packages, each with a file name.
+func (s *Service) packageBlobs(ctx context.Context) (map[string]string, error) {
 	return db.Load(ctx, s.Read, "listing the blobs of packages", func(r *db.ReadTx) (map[string]string, error) {
 		return PackageBlobs(r)
 	})
@@ -139,15 +140,15 @@ func (op Operations) RemovePackages(ctx context.Context, version string) error {
 	if err := core.CheckText("version", version); err != nil {
 		return err
 	}
-	if err := op.DeletePackages(ctx, op.Now(), op.by, version); err != nil {
+	if err := op.deletePackages(ctx, op.Now(), op.by, version); err != nil {
 		return err
 	}
 	op.collectAfterRemoval(ctx)
 	return nil
 }
 
-// DeletePackages deletes every package of a version. It fails if the version is in use.
-func (s *Service) DeletePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
+// deletePackages deletes every package of a version. It fails if the version is in use.
+func (s *Service) deletePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
 	return s.Write(ctx, "removing packages", now, by, func(t *store.Tx) error {
 		all, err := findPackages(t, version)
 		if err != nil {
@@ -269,8 +270,6 @@ func (op Operations) LinkPackageFile(ctx context.Context, ref api.PackageRef) (i
 	}
 	return f, op.blobProblem("read", p.Digest, err)
 }
-
-var packageBlobsQuery = db.Define("packages/blobs", `SELECT digest, name FROM packages`)
 
 // PackageBlobs returns the digests of the agent's packages, each with a file name.
 func PackageBlobs(from db.Querier) (map[string]string, error) {

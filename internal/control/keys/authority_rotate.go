@@ -22,8 +22,8 @@ func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
 }
 
-// RotateAuthority adds a generation of the CA from create.
-func (s *Service) RotateAuthority(ctx context.Context, now time.Time, by api.Caller, create func(generation int64) (store.Authority, error)) error {
+// rotateAuthority adds a generation of the CA from create.
+func (s *Service) rotateAuthority(ctx context.Context, now time.Time, by api.Caller, create func(generation int64) (store.Authority, error)) error {
 	return s.Write(ctx, "rotating the CA", now, by, func(t *store.Tx) error {
 		all, err := s.ReadAuthorities(t)
 		if err != nil {
@@ -44,8 +44,8 @@ func (s *Service) RotateAuthority(ctx context.Context, now time.Time, by api.Cal
 	})
 }
 
-// RetireAuthorities retires every generation of the CA but the newest.
-func (s *Service) RetireAuthorities(ctx context.Context, now time.Time, by api.Caller, force bool) error {
+// retireAuthorities retires every generation of the CA but the newest.
+func (s *Service) retireAuthorities(ctx context.Context, now time.Time, by api.Caller, force bool) error {
 	return s.Write(ctx, "retiring the old CA", now, by, func(t *store.Tx) error {
 		all, status, err := s.findAuthorityStatus(t, t.Now)
 		if err != nil {
@@ -66,8 +66,8 @@ func (s *Service) RetireAuthorities(ctx context.Context, now time.Time, by api.C
 	})
 }
 
-// AuthorityStatus returns the generations of the CA, and its status without them.
-func (s *Service) AuthorityStatus(ctx context.Context, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
+// authorityStatus returns the generations of the CA, and its status without them.
+func (s *Service) authorityStatus(ctx context.Context, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
 	err = s.Snapshot(ctx, "reading the CA's status", func(r *db.ReadTx) (err error) {
 		all, status, err = s.findAuthorityStatus(r, now)
 		return err

@@ -25,7 +25,7 @@ func (s *Service) RefreshAuthority(ctx context.Context) error {
 }
 
 func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
-	stored, status, err := s.AuthorityStatus(ctx, s.Now())
+	stored, status, err := s.authorityStatus(ctx, s.Now())
 	if err != nil {
 		return status, err
 	}
@@ -44,7 +44,7 @@ func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
 }
 
 func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
-	return op.afterCAChange(ctx, op.RotateAuthority(ctx, op.Now(), op.by, func(generation int64) (store.Authority, error) {
+	return op.afterCAChange(ctx, op.rotateAuthority(ctx, op.Now(), op.by, func(generation int64) (store.Authority, error) {
 		return NewStoredCA(generation, op.Clock.Latest())
 	}))
 }
@@ -53,7 +53,7 @@ func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.C
 	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost dependents
 		return api.CAStatus{}, err
 	}
-	return op.afterCAChange(ctx, op.RetireAuthorities(ctx, op.Now(), op.by, r.Force))
+	return op.afterCAChange(ctx, op.retireAuthorities(ctx, op.Now(), op.by, r.Force))
 }
 
 func (s *Service) afterCAChange(ctx context.Context, err error) (api.CAStatus, error) {
@@ -72,7 +72,7 @@ var (
 )
 
 func (s *Service) collectCA(ctx context.Context, scrape metrics.Scrape) {
-	if _, status, err := s.AuthorityStatus(ctx, s.Now()); err == nil { // muster_database_up reports a failure
+	if _, status, err := s.authorityStatus(ctx, s.Now()); err == nil { // muster_database_up reports a failure
 		scrape.AddBool(caRotatingGauge, status.Rotating)
 		metrics.AddCounts(scrape, caDependentsGauge, status.DependentCounts, api.CADependentKinds...)
 	}

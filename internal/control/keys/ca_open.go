@@ -61,7 +61,7 @@ func ErrUnusedDatabase(dir string) error {
 
 // loadCAs returns every generation of the CA, oldest first.
 func (s *Service) loadCAs(ctx context.Context) ([]pki.CA, error) {
-	stored, err := s.Authorities(ctx)
+	stored, err := s.authorities(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -92,8 +92,8 @@ func NewStoredCA(generation int64, latest time.Time) (store.Authority, error) {
 	return storedForm(ca)
 }
 
-// Authorities returns every generation of the CA, oldest first.
-func (s *Service) Authorities(ctx context.Context) ([]store.Authority, error) {
+// authorities returns every generation of the CA, oldest first.
+func (s *Service) authorities(ctx context.Context) ([]store.Authority, error) {
 	return db.Load(ctx, s.Read, "reading the CA", func(r *db.ReadTx) ([]store.Authority, error) {
 		return s.ReadAuthorities(r)
 	})

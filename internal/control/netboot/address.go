@@ -15,7 +15,7 @@ import (
 // selectNetwork selects the admin network for a request by DHCP option 82, then by relay,
 // then by interface. If the policy has a single network with no selector, that network
 // is the default.
-func (a *Admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
+func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	ns := a.Policy.Networks
 	by := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
 		for i := range ns {
@@ -49,7 +49,7 @@ func (a *Admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 
 // lowestFreeAddress returns the lowest unreserved address in the network. The single writer
 // and the unique index on addresses prevent an address from being assigned twice.
-func (a *Admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
+func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 	if a.reserved == nil {
 		a.reserved = map[netip.Addr]bool{}
 		if err := a.Tx.Each(reservedAddressesQuery, nil, func(scan func(...any) error) error {
@@ -65,13 +65,13 @@ func (a *Admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		}
 	}
 	if a.booterAddrs == nil {
-		hosts, err := BooterAddresses(a.Tx)
+		hosts, err := booterAddresses(a.Tx)
 		if err != nil {
 			return netip.Addr{}, err
 		}
 		a.booterAddrs = append([]string{}, hosts...)
 	}
-	p := NewAddressPool(n, a.booterAddrs)
+	p := newAddressPool(n, a.booterAddrs)
 	for at := p.from; !p.to.Less(at); at = at.Next() {
 		if !a.reserved[at] && !p.excluded[at] {
 			return at, nil
@@ -83,7 +83,7 @@ func (a *Admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 // addressForDiscovered returns the lowest free address for an automatically discovered NIC. NICs
 // with no identified machine may not use the part of the network that is reserved for
 // operators; in that case it returns a reason instead of an address.
-func (a *Admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, quotaReason string, err error) {
+func (a *admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, quotaReason string, err error) {
 	free, err = a.lowestFreeAddress(n)
 	if err != nil || !free.IsValid() {
 		return free, "", err
@@ -92,7 +92,7 @@ func (a *Admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, 
 	if err != nil {
 		return netip.Addr{}, "", err
 	}
-	p := NewAddressPool(n, a.booterAddrs)
+	p := newAddressPool(n, a.booterAddrs)
 	if held := count.ByNetwork[n.Name]; held >= p.total-p.reserve {
 		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, and the rest are reserved for operators; run muster boot enroll %s to assign a reserved one", held, n.Name, "NIC"), nil
 	}
@@ -101,8 +101,8 @@ func (a *Admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, 
 
 const maxOperatorReserve = 64 // addresses per network reserved for operators, up to an eighth of the range
 
-// AddressPool is the assignable address range of one network.
-type AddressPool struct {
+// addressPool is the assignable address range of one network.
+type addressPool struct {
 	Network  *api.AdminNetwork
 	from, to netip.Addr
 	excluded map[netip.Addr]bool // addresses in the range that infrastructure uses
@@ -110,10 +110,10 @@ type AddressPool struct {
 	reserve  int // addresses reserved for operators
 }
 
-// NewAddressPool returns a network's address pool, excluding the gateway, resolvers, relays
+// newAddressPool returns a network's address pool, excluding the gateway, resolvers, relays
 // and booters. A validated range never includes the network or broadcast address.
-func NewAddressPool(n *api.AdminNetwork, booters []string) AddressPool {
-	p := AddressPool{Network: n, from: netip.MustParseAddr(n.Start), to: netip.MustParseAddr(n.End), excluded: map[netip.Addr]bool{}}
+func newAddressPool(n *api.AdminNetwork, booters []string) addressPool {
+	p := addressPool{Network: n, from: netip.MustParseAddr(n.Start), to: netip.MustParseAddr(n.End), excluded: map[netip.Addr]bool{}}
 	for _, s := range slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, booters) {
 		if at, err := netip.ParseAddr(s); err == nil && p.contains(at) {
 			p.excluded[at] = true
@@ -124,7 +124,7 @@ func NewAddressPool(n *api.AdminNetwork, booters []string) AddressPool {
 	return p
 }
 
-func (p AddressPool) contains(at netip.Addr) bool {
+func (p addressPool) contains(at netip.Addr) bool {
 	return at.Is4() && !at.Less(p.from) && !p.to.Less(at)
 }
 
@@ -134,9 +134,9 @@ func rangeSize(from, to netip.Addr) int {
 	return n(b) - n(a) + 1
 }
 
-// BooterAddresses returns the booters' own addresses, which are never assigned to
+// booterAddresses returns the booters' own addresses, which are never assigned to
 // machines.
-func BooterAddresses(from db.Querier) ([]string, error) {
+func booterAddresses(from db.Querier) ([]string, error) {
 	var all []string
 	err := from.Each(store.AllBootersQuery, nil, func(scan func(...any) error) error {
 		var document string
@@ -153,8 +153,8 @@ func BooterAddresses(from db.Querier) ([]string, error) {
 	return all, err
 }
 
-// Usage summarizes the pool, given the addresses in use.
-func (p AddressPool) Usage(used map[netip.Addr]string, unannounced int) api.NetworkUsage {
+// usage summarizes the pool, given the addresses in use.
+func (p addressPool) usage(used map[netip.Addr]string, unannounced int) api.NetworkUsage {
 	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: unannounced, UnannouncedCap: p.total - p.reserve}
 	for at, network := range used {
 		switch {
@@ -178,20 +178,20 @@ func (p AddressPool) Usage(used map[netip.Addr]string, unannounced int) api.Netw
 func ParseIPv4(field, s string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(s)
 	switch {
-	case LooksLikeIPv6(s):
-		return a, IPv6Unsupported(field, s)
+	case looksLikeIPv6(s):
+		return a, iPv6Unsupported(field, s)
 	case err != nil:
 		return a, api.Invalid(field, "%.64q is not an IPv4 address", s)
 	}
 	return a, nil
 }
 
-// LooksLikeIPv6 reports whether s looks like an IPv6 address, with or without a prefix length,
+// looksLikeIPv6 reports whether s looks like an IPv6 address, with or without a prefix length,
 // brackets or a zone.
-func LooksLikeIPv6(s string) bool { return strings.Count(s, ":") >= 2 }
+func looksLikeIPv6(s string) bool { return strings.Count(s, ":") >= 2 }
 
-// IPv6Unsupported returns the validation error for an IPv6 address in field.
-func IPv6Unsupported(field, s string) error {
+// iPv6Unsupported returns the validation error for an IPv6 address in field.
+func iPv6Unsupported(field, s string) error {
 	return api.Invalid(field, "%.64s is an IPv6 address; machines boot and are managed over IPv4 only, so give an IPv4 address", s)
 }
 

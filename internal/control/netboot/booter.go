@@ -114,7 +114,7 @@ func (s *Service) SaveBooterStatus(ctx context.Context, now time.Time, by api.Ca
 	}
 	return s.Write(ctx, "saving a booter's status", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or end a session whose announcement was counted
-		if err := ReconcileBusSessions(t, b); err != nil {
+		if err := reconcileBusSessions(t, b); err != nil {
 			return err
 		}
 		b := b
@@ -196,7 +196,7 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 			p.State = "reporting"
 			return p
 		}
-		lost, err := BooterSessions(t, name, math.MaxInt64)
+		lost, err := booterSessions(t, name, math.MaxInt64)
 		if err != nil {
 			return err
 		}

@@ -16,6 +16,9 @@ ON CONFLICT (booter, scope) DO UPDATE SET key_id = excluded.key_id`)
 	countBooterNamesQuery = db.Define("booter-keys/count", `SELECT count(*) FROM booter_keys WHERE key_id = $1`)
 	dropBooterKeysQuery   = db.Define("booter-keys/drop", `DELETE FROM booter_keys WHERE booter = $1`)
 	sessionBooterQuery    = db.Define("booter-keys/session", `SELECT session_booter, session FROM registrations WHERE server_uuid IN ($1, $2)`)
+	booterKeyQuery        = db.Define("booter-keys/get", `
+SELECT b.key_id FROM booter_keys b JOIN api_keys k ON k.id = b.key_id
+WHERE b.booter = $1 AND b.scope = $2 AND (k.expires_at IS NULL OR k.expires_at > $3)`)
 )
 
 // maxBootersPerKey limits the names that one key can take. Booters may share a key.
@@ -76,10 +79,6 @@ func CheckBooter(name string) error {
 	}
 	return nil
 }
-
-var booterKeyQuery = db.Define("booter-keys/get", `
-SELECT b.key_id FROM booter_keys b JOIN api_keys k ON k.id = b.key_id
-WHERE b.booter = $1 AND b.scope = $2 AND (k.expires_at IS NULL OR k.expires_at > $3)`)
 
 // FindBooterKey returns the ID of the key that owns a booter's name in a scope, or "".
 func FindBooterKey(from db.Querier, name string, scope api.Scope, now time.Time) (keyID string, err error) {

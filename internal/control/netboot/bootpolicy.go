@@ -224,8 +224,8 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		return zero, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	prefix, err := netip.ParsePrefix(n.Prefix)
-	if LooksLikeIPv6(n.Prefix) {
-		return zero, IPv6Unsupported(field+".prefix", n.Prefix)
+	if looksLikeIPv6(n.Prefix) {
+		return zero, iPv6Unsupported(field+".prefix", n.Prefix)
 	}
 	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 {
 		return zero, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)

@@ -73,7 +73,7 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 			return err
 		}
 		if e == lifecycle.Reactivate && m.UUID == "" { // an expunged machine's other NICs are unbound, so find it by the MACs that it reported
-			holder, err := MACOwner(t, mac)
+			holder, err := macOwner(t, mac)
 			if err != nil {
 				return err
 			}
@@ -252,8 +252,8 @@ func checkChange(c api.BootChange) error {
 }
 
 func checkNetworking(n *api.Networking) error {
-	if LooksLikeIPv6(n.Address) {
-		return IPv6Unsupported("networking.address", n.Address)
+	if looksLikeIPv6(n.Address) {
+		return iPv6Unsupported("networking.address", n.Address)
 	}
 	// An empty address keeps the current one.
 	if _, err := netip.ParsePrefix(n.Address); err != nil && n.Address != "" {
@@ -280,9 +280,6 @@ var (
 
 	recordList = db.DefineList(&db.List{Name: "boot-records/list", Key: []db.Key{db.TextKey("mac")},
 		Select: `SELECT ` + store.BootRecordColumns + ` FROM boot_records`})
-)
-
-var (
 	touchRecordQuery = db.Define("boot-records/seen", `
 UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
 

@@ -16,10 +16,13 @@ import (
 var (
 	isAnnouncedQuery = db.Define("unannounced/is-announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
 	expiredNICsQuery = db.Define("expiry/nics", `
-SELECT mac FROM boot_records WHERE `+UnannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
+SELECT mac FROM boot_records WHERE `+unannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
  AND last_seen <= CASE WHEN state = 'enrolling' THEN CAST($1 AS bigint) ELSE CAST($2 AS bigint) END ORDER BY last_seen, mac LIMIT 5000`)
-	dropRecordQuery    = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
-	usedAddressesQuery = db.Define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
+	dropRecordQuery       = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
+	usedAddressesQuery    = db.Define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
+	countUnannouncedQuery = db.Define("unannounced/count", `
+SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+unannouncedCondition+`
+GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
 )
 
 // NetworkUsage returns address usage for every admin network.
@@ -31,11 +34,11 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 		if err != nil {
 			return err
 		}
-		booters, err := BooterAddresses(r)
+		booters, err := booterAddresses(r)
 		if err != nil {
 			return err
 		}
-		n, err := CountUnannounced(r)
+		n, err := countUnannounced(r)
 		if err != nil {
 			return err
 		}
@@ -52,8 +55,8 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 			return err
 		}
 		for i := range policy.Networks {
-			p := NewAddressPool(&policy.Networks[i], booters)
-			all = append(all, p.Usage(used, n.ByNetwork[p.Network.Name]))
+			p := newAddressPool(&policy.Networks[i], booters)
+			all = append(all, p.usage(used, n.ByNetwork[p.Network.Name]))
 		}
 		return nil
 	})
@@ -65,7 +68,7 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
 	var all []api.DiscoveryQuota
 	err := s.Snapshot(ctx, "reading discovery quotas", func(r *db.ReadTx) error {
-		n, err := CountUnannounced(r)
+		n, err := countUnannounced(r)
 		if err != nil {
 			return err
 		}
@@ -84,7 +87,7 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 			{Name: "conflicting machines", Used: conflicts, Cap: store.MaxConflictingMachines, Expires: seconds(lifecycle.ConflictDeadline)},
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.ByBooter)) {
-			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: MaxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
+			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: maxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
 		}
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
@@ -163,31 +166,27 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 // Quotas on the records that unapproved machines can create. They stop a flood of
 // spoofed addresses from filling the disk. All such records expire.
 const (
-	MaxDiscoveredNICsPerBooter = 5000  // discovered NICs per booter that first saw them
+	maxDiscoveredNICsPerBooter = 5000  // discovered NICs per booter that first saw them
 	MaxUnannouncedNICs         = 10000 // discovered or enrolling NICs with no identified machine
 	MaxUnapprovedMachines      = 10000 // machines in pending or awaiting_setup
 )
 
-// UnannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
+// unannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
 // bound to no machine, and that no machine has reported.
-const UnannouncedCondition = `operator_modified = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
+const unannouncedCondition = `operator_modified = 0 AND server_uuid = '' AND state IN ('discovered', 'enrolling')
  AND NOT EXISTS (SELECT 1 FROM evidence e WHERE e.kind = 'mac' AND e.value = boot_records.mac)`
 
-var countUnannouncedQuery = db.Define("unannounced/count", `
-SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+UnannouncedCondition+`
-GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
-
-// UnannouncedCounts holds the counts of NICs that requested a network boot but belong
+// unannouncedCounts holds the counts of NICs that requested a network boot but belong
 // to no identified machine.
-type UnannouncedCounts struct {
+type unannouncedCounts struct {
 	Total     int
 	ByBooter  map[string]int // NICs without an address, by booter
 	ByNetwork map[string]int // NICs with an address, by network
 }
 
-// CountUnannounced counts the NICs that have no identified machine.
-func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
-	n := UnannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
+// countUnannounced counts the NICs that have no identified machine.
+func countUnannounced(from db.Querier) (unannouncedCounts, error) {
+	n := unannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
 	err := from.Each(countUnannouncedQuery, nil, func(scan func(...any) error) error {
 		var origin, network string
 		var has, count int
@@ -207,9 +206,9 @@ func CountUnannounced(from db.Querier) (UnannouncedCounts, error) {
 
 // unannouncedCounts returns the counts of NICs that belong to no identified machine,
 // loading them once per transaction.
-func (a *Admission) unannouncedCounts() (*UnannouncedCounts, error) {
+func (a *admission) unannouncedCounts() (*unannouncedCounts, error) {
 	if a.unannounced == nil {
-		n, err := CountUnannounced(a.Tx)
+		n, err := countUnannounced(a.Tx)
 		if err != nil {
 			return nil, err
 		}
@@ -219,9 +218,9 @@ func (a *Admission) unannouncedCounts() (*UnannouncedCounts, error) {
 }
 
 // takeNICQuota reports whether the quotas allow another NIC, and counts it if so.
-func (a *Admission) takeNICQuota() (bool, error) {
+func (a *admission) takeNICQuota() (bool, error) {
 	n, err := a.unannouncedCounts()
-	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= MaxDiscoveredNICsPerBooter {
+	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= maxDiscoveredNICsPerBooter {
 		return false, err
 	}
 	n.Total++

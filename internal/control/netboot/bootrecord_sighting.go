@@ -44,7 +44,7 @@ func (op Operations) ReportSightings(ctx context.Context, booter string, seen []
 	if err != nil {
 		return nil, err
 	}
-	return rs, op.MarkPasswords(ctx, rs)
+	return rs, op.markPasswords(ctx, rs)
 }
 
 // RecordSightings records the boot requests that a booter saw, applies the boot policy, and
@@ -83,9 +83,9 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 		if err != nil {
 			return err
 		}
-		a := &Admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
+		a := &admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
 		for _, v := range canonical {
-			r, err := a.RecordSighting(v)
+			r, err := a.recordSighting(v)
 			if err != nil {
 				return err
 			}
@@ -99,20 +99,20 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 	return found, err
 }
 
-// Admission applies the boot policy to newly seen NICs within one transaction.
-type Admission struct {
+// admission applies the boot policy to newly seen NICs within one transaction.
+type admission struct {
 	Tx          *store.Tx
 	Policy      api.BootPolicy
 	Booter      string
 	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
 	Shared      *inventory.Shared
-	unannounced *UnannouncedCounts // loaded on first use
+	unannounced *unannouncedCounts // loaded on first use
 	booterAddrs []string           // the booters' own addresses, loaded on first use
 }
 
-// RecordSighting applies one network boot request seen by a booter, advancing the NIC's
+// recordSighting applies one network boot request seen by a booter, advancing the NIC's
 // boot record as far as the lifecycle rules allow.
-func (a *Admission) RecordSighting(v api.Sighting) (*store.BootRecord, error) {
+func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	r, err := store.FindBootRecord(a.Tx, v.MAC)
 	if err != nil {
 		return nil, err
@@ -169,7 +169,7 @@ func (a *Admission) RecordSighting(v api.Sighting) (*store.BootRecord, error) {
 }
 
 // saveRecord writes the boot record and its audit entry.
-func (a *Admission) saveRecord(r *store.BootRecord, e api.Event) error {
+func (a *admission) saveRecord(r *store.BootRecord, e api.Event) error {
 	seq, err := a.Tx.Audit(string(e), store.BootRecordSubject(r.MAC), db.Detail{
 		"state": r.State, "address": r.Address, "network": r.Network, "service_tag": r.ServiceTag, "uuid": r.SeenUUID,
 		"booter": a.Booter, "note": r.Note})
@@ -182,7 +182,7 @@ func (a *Admission) saveRecord(r *store.BootRecord, e api.Event) error {
 // applyPolicy tries the boot policy's transitions on a discovered boot record, in
 // order. It returns the event that was applied, or "". If only the reason for not
 // serving the NIC changed, it returns the event for a plain sighting.
-func (a *Admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api.Event, error) {
+func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api.Event, error) {
 	if installed, err := a.hasOwnSystem(r); err != nil || installed && r.Note == ownSystemNote {
 		return "", err
 	} else if installed {
@@ -240,7 +240,7 @@ const ownSystemNote = "it is a node that runs " + lifecycle.NoteOwnSystem
 
 // hasOwnSystem reports whether r is a NIC of a node that enrolled from its own operating system.
 // If its firmware tries the network first, the enrollment image would keep that system from starting.
-func (a *Admission) hasOwnSystem(r *store.BootRecord) (bool, error) {
+func (a *admission) hasOwnSystem(r *store.BootRecord) (bool, error) {
 	uuid, err := a.machineForNIC(r.MAC)
 	// The firmware's UUID must agree, so that a node cannot block a new machine by claiming its NIC.
 	if err != nil || uuid == "" || !api.SameUUID(uuid, r.SeenUUID) {
@@ -253,7 +253,7 @@ func (a *Admission) hasOwnSystem(r *store.BootRecord) (bool, error) {
 	return m.Registration.State == api.Approved && m.Registration.EnrollmentMethod != api.EnrollByNetboot, nil
 }
 
-func (a *Admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
+func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
 	hadAddress := r.Address
 	r.ApplyState(next, "", nil)
 	if next.Address == lifecycle.AddressReserved && hadAddress == "" {
@@ -284,7 +284,7 @@ func (a *Admission) applyTransition(r *store.BootRecord, e api.Event, next lifec
 
 // checkAllowlist reports whether the allowlist admits the boot record, and whether the
 // answer depends on a service tag that is not known yet.
-func (a *Admission) checkAllowlist(r *store.BootRecord) (on, tagWanted bool) {
+func (a *admission) checkAllowlist(r *store.BootRecord) (on, tagWanted bool) {
 	if len(a.Policy.Allow) == 0 {
 		return true, false
 	}
@@ -303,7 +303,7 @@ const awaitsUUIDNote = "its UUID is shared by many boards; waiting for its first
 
 // assignUniqueUUID assigns a unique UUID to a machine whose firmware reports a vendor default.
 // The UUID is derived once and stored.
-func (a *Admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (changed bool, err error) {
+func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (changed bool, err error) {
 	row, isShared := a.Shared.UUID(v.UUID)
 	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !isShared && !r.AwaitsUUID {
 		return false, nil
@@ -333,16 +333,16 @@ func (a *Admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (chang
 
 // machineForNIC returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
 // or has no single owner.
-func (a *Admission) machineForNIC(mac string) (uuid string, err error) {
+func (a *admission) machineForNIC(mac string) (uuid string, err error) {
 	if _, ok := a.Shared.MAC(mac); ok {
 		return "", nil
 	}
-	return MACOwner(a.Tx, mac)
+	return macOwner(a.Tx, mac)
 }
 
-// MACOwner returns the UUID of the only registered machine that has a NIC, or "" if
+// macOwner returns the UUID of the only registered machine that has a NIC, or "" if
 // none or several do.
-func MACOwner(t *store.Tx, mac string) (uuid string, err error) {
+func macOwner(t *store.Tx, mac string) (uuid string, err error) {
 	n := 0
 	err = t.Each(store.EvidenceHoldersQuery, []any{"mac", mac}, func(scan func(...any) error) error {
 		n++

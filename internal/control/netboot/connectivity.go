@@ -64,9 +64,9 @@ func AppendSetupMessage(t *store.Tx, m *store.Machine, text string) error {
 // believed to be open.
 type HeldSession struct{ UUID, Booter, Session, Run string }
 
-// BooterSessions returns the boot bus sessions announced through a booter up to a
+// booterSessions returns the boot bus sessions announced through a booter up to a
 // change feed position.
-func BooterSessions(t *store.Tx, booter string, upTo int64) (all []HeldSession, err error) {
+func booterSessions(t *store.Tx, booter string, upTo int64) (all []HeldSession, err error) {
 	err = t.Each(booterSessionsQuery, []any{booter, upTo}, func(scan func(...any) error) error {
 		h := HeldSession{Booter: booter}
 		err := scan(&h.UUID, &h.Session, &h.Run)
@@ -76,13 +76,13 @@ func BooterSessions(t *store.Tx, booter string, upTo int64) (all []HeldSession, 
 	return all, err
 }
 
-// ReconcileBusSessions ends the boot bus sessions that are attributed to a booter but
+// reconcileBusSessions ends the boot bus sessions that are attributed to a booter but
 // missing from its status report.
-func ReconcileBusSessions(t *store.Tx, b api.BooterStatus) error {
+func reconcileBusSessions(t *store.Tx, b api.BooterStatus) error {
 	if b.Run == "" {
 		return nil // the report does not list sessions
 	}
-	all, err := BooterSessions(t, b.Booter, b.Seq)
+	all, err := booterSessions(t, b.Booter, b.Seq)
 	if err != nil {
 		return err
 	}

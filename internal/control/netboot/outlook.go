@@ -13,8 +13,8 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// ReadBootForecast fills in the parts of f that its method BootForecast needs.
-func (s *Service) ReadBootForecast(ctx context.Context, f *status.Fleet) error {
+// readBootForecast fills in the parts of f that its method BootForecast needs.
+func (s *Service) readBootForecast(ctx context.Context, f *status.Fleet) error {
 	return s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return ReadBootForecast(r, f) })
 }
 
@@ -33,8 +33,8 @@ func ReadBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	})
 }
 
-// NodeBootRecords returns a node with its link, and the boot records that are bound to its machine.
-func (s *Service) NodeBootRecords(ctx context.Context, nodeID string) (n api.Node, records []api.BootRecord, err error) {
+// nodeBootRecords returns a node with its link, and the boot records that are bound to its machine.
+func (s *Service) nodeBootRecords(ctx context.Context, nodeID string) (n api.Node, records []api.BootRecord, err error) {
 	err = s.Snapshot(ctx, "reading a node's boot records", func(r *db.ReadTx) (err error) {
 		if n, err = store.FindNodeByID(r, nodeID); err != nil {
 			return err
@@ -57,7 +57,7 @@ func (s *Service) NodeBootRecords(ctx context.Context, nodeID string) (n api.Nod
 func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
 	visit func(api.Node, boot.Outlook) error) error {
 	f := status.Fleet{AsOf: s.Now(), BooterSilence: BooterSilence}
-	if err := s.ReadBootForecast(ctx, &f); err != nil {
+	if err := s.readBootForecast(ctx, &f); err != nil {
 		return err
 	}
 	forecast := f.BootForecast()
@@ -72,7 +72,7 @@ func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 		ref = api.ImageRef{Name: i.Name, Digest: i.Digest}
 	}
 	for _, id := range nodeIDs {
-		n, records, err := s.NodeBootRecords(ctx, id)
+		n, records, err := s.nodeBootRecords(ctx, id)
 		if err != nil {
 			return err
 		}

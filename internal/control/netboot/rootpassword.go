@@ -2,8 +2,12 @@ package netboot
 
 import (
 	"context"
+	"crypto/sha512"
 	"encoding/hex"
 	"fmt"
+	"regexp"
+
+	"github.com/go-crypt/x/crypt"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -18,6 +22,7 @@ INSERT INTO root_passwords (server_uuid, sealed, set_at, set_by) VALUES ($1, $2,
 ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
 	markRootPasswordFetchedQuery = db.Define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
 	rootPasswordMachinesQuery    = db.Define("root-passwords/machines", `SELECT server_uuid FROM root_passwords`)
+	rootPasswordQuery            = db.Define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
 )
 
 const rootPasswordPurpose = "root-password"
@@ -149,9 +154,9 @@ func markPasswords(from db.Querier, rs []api.BootRecord) error {
 	return err
 }
 
-// MarkPasswords sets RootPassword on boot records that are returned to a booter outside
+// markPasswords sets RootPassword on boot records that are returned to a booter outside
 // the feed.
-func (s *Service) MarkPasswords(ctx context.Context, rs []api.BootRecord) error {
+func (s *Service) markPasswords(ctx context.Context, rs []api.BootRecord) error {
 	for _, r := range rs {
 		if r.State == api.Enrolled {
 			return s.Read(ctx, "listing machines with a root password", func(r *db.ReadTx) error { return markPasswords(r, rs) })
@@ -195,7 +200,7 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 		var at int64
 		var setBy string
 		var fetched *int64
-		found, err := t.Get(RootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &setBy, &last, &fetched)
+		found, err := t.Get(rootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &setBy, &last, &fetched)
 		if err != nil {
 			return err
 		}
@@ -222,8 +227,6 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 	return secret, err
 }
 
-var RootPasswordQuery = db.Define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
-
 // FindRootPassword returns when and by whom a machine's root password was set, or nil
 // if it has none.
 func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error) {
@@ -231,10 +234,27 @@ func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error
 	var at int64
 	var fetched *int64
 	p := new(api.RootPasswordSet)
-	found, err := from.Get(RootPasswordQuery, []any{uuid}, &sealed, &at, &p.SetBy, &nonce, &fetched)
+	found, err := from.Get(rootPasswordQuery, []any{uuid}, &sealed, &at, &p.SetBy, &nonce, &fetched)
 	if err != nil || !found {
 		return nil, err
 	}
 	p.SetAt, p.FetchedAt = db.FromMicros(at), db.FromNullableMicros(fetched)
 	return p, nil
+}
+
+// cryptHashPattern matches a stored root password: a SHA-512 crypt(3) hash whose
+// characters need no quoting in a boot loader, a shell or sed.
+var cryptHashPattern = regexp.MustCompile(`^\$6\$[./0-9A-Za-z]{1,16}\$[./0-9A-Za-z]{86}$`)
+
+const (
+	cryptAlphabet = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+	// cryptRounds is the default, so the hash can omit rounds=N. SmartOS truncates a
+	// boot property at its second equals sign.
+	cryptRounds = 5000
+)
+
+// sha512Crypt returns the SHA-512 crypt(3) hash of password. The salt is at most 16
+// characters of cryptAlphabet.
+func sha512Crypt(password, salt string) string {
+	return "$6$" + salt + "$" + string(crypt.KeySHACrypt(sha512.New, []byte(password), []byte(salt), cryptRounds))
 }

@@ -27,7 +27,7 @@ VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 
 // Audit actions for workload claims. Renewals are not audited, because no watcher
 // depends on them.
-const ActionClaim = "claim"
+const actionClaim = "claim"
 
 func findClaim(from db.Querier, id string) (api.Claim, error) {
 	all, err := store.FindClaims(from, claimByIDQuery, id)
@@ -152,7 +152,7 @@ func (op Operations) AddClaim(ctx context.Context, n api.CreateClaimRequest) (c 
 		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, db.Micros(t.Now), c.CreatedBy, c.Lease, db.Micros(c.ExpiresAt)); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionClaim, store.ClaimSubject(id), store.ClaimDetail(&c, db.Detail{"reason": c.Reason, "lease_seconds": c.Lease}))
+		_, err = t.Audit(actionClaim, store.ClaimSubject(id), store.ClaimDetail(&c, db.Detail{"reason": c.Reason, "lease_seconds": c.Lease}))
 		return err
 	})
 	return c, err

@@ -12,7 +12,7 @@ import (
 )
 
 func (op Operations) FenceNode(ctx context.Context, nodeID string, r api.FenceRequest) (api.NodeDetail, error) {
-	if err := op.SaveFence(ctx, op.Now(), op.by, nodeID, r); err != nil {
+	if err := op.saveFence(ctx, op.Now(), op.by, nodeID, r); err != nil {
 		return api.NodeDetail{}, err
 	}
 	return op.Views(op.by).Node(ctx, nodeID)
@@ -61,9 +61,9 @@ func (s *Service) ExpungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Ex
 	return explain.ExpungeSteps(in), nil
 }
 
-// SaveFence records an operator's assertion that an expunged node is off. It also works
+// saveFence records an operator's assertion that an expunged node is off. It also works
 // after the machine was deleted, or has become another node.
-func (s *Service) SaveFence(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.FenceRequest) error {
+func (s *Service) saveFence(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.FenceRequest) error {
 	if !r.ConfirmOff {
 		return api.Invalid("confirm_off", "must be true: manual fencing asserts that the machine is off")
 	}

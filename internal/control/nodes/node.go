@@ -13,8 +13,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var nodeList = db.DefineList(&db.List{Name: "nodes/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
-	Select: `SELECT ` + store.NodeColumns + ` FROM nodes`})
+var (
+	nodeList = db.DefineList(&db.List{Name: "nodes/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+		Select: `SELECT ` + store.NodeColumns + ` FROM nodes`})
+	machineImagesQuery = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)
+)
 
 // registered returns SQL for a column of a node's registration.
 func registered(column string) string {
@@ -68,7 +71,7 @@ func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Ev
 			return err
 		}
 		if e == lifecycle.Resume {
-			if err := CheckResumable(t, m.Node); err != nil {
+			if err := checkResumable(t, m.Node); err != nil {
 				return err
 			}
 		}
@@ -202,9 +205,9 @@ func (s *Service) LinkedNode(ctx context.Context, nodeID string) (api.NodeDetail
 	return d, err
 }
 
-// CheckResumable rejects resuming a node whose agent has already received a retire command.
+// checkResumable rejects resuming a node whose agent has already received a retire command.
 // Otherwise it cancels undelivered retire and drained reboot commands.
-func CheckResumable(t *store.Tx, n api.Node) error {
+func checkResumable(t *store.Tx, n api.Node) error {
 	nodeID := n.ID
 	if drain, err := store.FindCommand(t, nodeID, api.CommandRebootDrained); err != nil {
 		return err

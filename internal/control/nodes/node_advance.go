@@ -37,7 +37,7 @@ func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int,
 		}
 		due = slices.DeleteFunc(due, func(n api.Node) bool {
 			s := shareOf(n.ID)
-			return !slices.ContainsFunc(AutomaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
+			return !slices.ContainsFunc(automaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
 		})
 		return nil
 	}); err != nil {
@@ -103,7 +103,7 @@ func eventApplies(n api.Node, e api.Event) bool {
 	return n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
 }
 
-var AutomaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
+var automaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
 
 // AdvanceNode applies the transitions that move a node toward its policy, as far as
 // their preconditions allow. If its agent has completed a retire command, the node can
@@ -122,7 +122,7 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 		return false, err
 	}
 	s := shareOf(m.Node.ID)
-	for _, e := range AutomaticNodeEvents {
+	for _, e := range automaticNodeEvents {
 		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
 			continue
 		}

@@ -21,8 +21,8 @@ var (
 
 // Audit actions for notes and for capacity withheld from the planner (reservoirs).
 const (
-	ActionReservoir = "reservoir"
-	ActionNote      = "note"
+	actionReservoir = "reservoir"
+	actionNote      = "note"
 )
 
 // LabelNode sets and removes labels on a node. It is idempotent.
@@ -99,7 +99,7 @@ func (op Operations) SetReservoir(ctx context.Context, nodeID string, r module.C
 		}
 		d := db.Detail{"from": n.Reservoir, "to": r}
 		n.Reservoir = r
-		return t.SetAuditedField(ActionReservoir, store.NodeSubject(n.ID), d, setReservoirQuery, n.ID, r)
+		return t.SetAuditedField(actionReservoir, store.NodeSubject(n.ID), d, setReservoirQuery, n.ID, r)
 	})
 }
 
@@ -215,7 +215,7 @@ func (op Operations) NoteMachine(ctx context.Context, id string, note api.Note) 
 
 // setNote stores a note and writes an audit entry that includes its text.
 func setNote(t *store.Tx, subject string, q *db.Query, id, text string) error {
-	seq, err := t.Audit(ActionNote, subject, db.Detail{"note": text})
+	seq, err := t.Audit(actionNote, subject, db.Detail{"note": text})
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var setKeepBootRecordsQuery = db.Define("nodes/keep-records", `UPDATE nodes SET keep_boot_records = $2 WHERE node_id = $1`)
+var (
+	setKeepBootRecordsQuery = db.Define("nodes/keep-records", `UPDATE nodes SET keep_boot_records = $2 WHERE node_id = $1`)
+	setForceReasonQuery     = db.Define("nodes/force", `UPDATE nodes SET force_reason = $2 WHERE node_id = $1`)
+	acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
+UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)
+	keepDrainedQuery = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind = 'reboot_drained'`)
+)
 
 // RemoveNode starts a graceful removal and stores its options in the same transaction,
 // because an empty node may be decommissioned by the very next one.
@@ -54,7 +60,7 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 		if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
 			return err
 		}
-		if err := KeepDrained(t, nodeID); err != nil {
+		if err := keepDrained(t, nodeID); err != nil {
 			return err
 		}
 		err = applyOverride(t, m, o)
@@ -63,8 +69,6 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 	})
 	return n, err
 }
-
-var setForceReasonQuery = db.Define("nodes/force", `UPDATE nodes SET force_reason = $2 WHERE node_id = $1`)
 
 // applyOverride stores and audits an override of the node's current policy. Without
 // o.Force, an earlier override stays.
@@ -104,13 +108,8 @@ func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {
 	return err
 }
 
-var acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
-UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)
-
-var keepDrainedQuery = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind = 'reboot_drained'`)
-
-// KeepDrained makes a node stay drained after its pending reboot, if it has one.
-func KeepDrained(t *store.Tx, nodeID string) error {
+// keepDrained makes a node stay drained after its pending reboot, if it has one.
+func keepDrained(t *store.Tx, nodeID string) error {
 	_, err := t.Exec(keepDrainedQuery, nodeID)
 	return err
 }

@@ -27,12 +27,12 @@ var (
 
 // Audit actions for blueprints.
 const (
-	ActionPlanning        = "planning"
-	ActionPruneBlueprints = "prune_blueprints"
+	actionPlanning        = "planning"
+	actionPruneBlueprints = "prune_blueprints"
 )
 
-// NewBlueprintID returns an ID for a new blueprint.
-func (s *Service) NewBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
+// newBlueprintID returns an ID for a new blueprint.
+func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
 
 // AdvanceTarget makes b, a child of the current target, the new target, and updates
 // placements, moves and rollouts to match in the same transaction. If a rollback in b
@@ -67,11 +67,11 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 	if old.ID == current.ID {
 		return old.BlueprintEntry, nil
 	}
-	minGenerations, err := op.Generations(ctx)
+	minGenerations, err := op.generations(ctx)
 	if err != nil {
 		return none, err
 	}
-	id, err := op.NewBlueprintID(op.Now())
+	id, err := op.newBlueprintID(op.Now())
 	if err != nil {
 		return none, err
 	}
@@ -99,21 +99,21 @@ func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.C
 	return s.setTarget(ctx, now, by, b, report, &o, false)
 }
 
-// SetRevocationTarget is like SetTarget, for a blueprint that only revokes access. It works
+// setRevocationTarget is like SetTarget, for a blueprint that only revokes access. It works
 // while planning is stopped.
-func (s *Service) SetRevocationTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (api.BlueprintEntry, error) {
+func (s *Service) setRevocationTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (api.BlueprintEntry, error) {
 	return s.setTarget(ctx, now, by, b, report, nil, true)
 }
 
 // setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
 func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *Override, revokes bool) (e api.BlueprintEntry, err error) {
 	manual := override != nil
-	encoded, err := EncodeBlueprint(b, report)
+	encoded, err := encodeBlueprint(b, report)
 	if err != nil {
 		return e, err
 	}
 	if manual {
-		encoded.Abandons = override.Abandons()
+		encoded.Abandons = override.abandons()
 	}
 	parent := s.CachedTarget.Load()
 	if parent != nil && parent.ID != b.Parent {
@@ -169,8 +169,8 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 
 // replaceTarget stores b as the successor of the target prev, whose blueprint is parent
 // or nil.
-func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (api.BlueprintEntry, error) {
-	e, seq, err := PutTarget(t, prev, parent, b)
+func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (api.BlueprintEntry, error) {
+	e, seq, err := putTarget(t, prev, parent, b)
 	if err != nil {
 		return e, err
 	}
@@ -359,14 +359,14 @@ func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (tar
 		if err := t.UpdateOne(setPlanningQuery, c.Planning, db.Micros(t.Now), target.SetBy, reason); err != nil {
 			return err
 		}
-		_, err := t.Audit(ActionPlanning, "blueprint/target", db.Detail{"planning": c.Planning, "reason": reason})
+		_, err := t.Audit(actionPlanning, "blueprint/target", db.Detail{"planning": c.Planning, "reason": reason})
 		return err
 	})
 	return target, err
 }
 
-// Generations returns the generation of each node's latest declaration.
-func (s *Service) Generations(ctx context.Context) (all map[string]int64, err error) {
+// generations returns the generation of each node's latest declaration.
+func (s *Service) generations(ctx context.Context) (all map[string]int64, err error) {
 	err = s.Read(ctx, "reading generations", func(r *db.ReadTx) error {
 		all = map[string]int64{}
 		return r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
@@ -391,18 +391,18 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 		if err != nil {
 			return err
 		}
-		if pruned.Deleted, err = t.Exec(PruneBlueprintsQuery, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
+		if pruned.Deleted, err = t.Exec(pruneBlueprintsQuery, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
 			return err
 		}
-		_, err = t.Audit(ActionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": pruned.Deleted, "ancestors": p.Keep})
+		_, err = t.Audit(actionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": pruned.Deleted, "ancestors": p.Keep})
 		return err
 	})
 	return pruned, err
 }
 
-// AbandonData records an operator's decisions to give up data.
-func (s *Service) AbandonData(ctx context.Context, now time.Time, by api.Caller, all []blueprint.Abandonment) error {
-	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return AbandonData(t, all) })
+// abandonData records an operator's decisions to give up data.
+func (s *Service) abandonData(ctx context.Context, now time.Time, by api.Caller, all []blueprint.Abandonment) error {
+	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return abandonData(t, all) })
 }
 
 // HideValues returns a copy of a node's template variables without its own values, which

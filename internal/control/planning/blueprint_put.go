@@ -7,14 +7,16 @@ import (
 	"sync"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 )
 
 var (
 	addBlueprintQuery = db.Define("blueprints/add", `
 INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	PruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
+	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
 	// Compare-and-swap: the parent blueprint must still be the target.
 	setTargetQuery = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
 )
@@ -26,9 +28,9 @@ const ActionSetTarget = "set_target"
 // retains. Pruning runs once per 100 blueprints.
 const maxBlueprints = 1000
 
-// An EncodedBlueprint is a blueprint and its report, ready to be stored. Encoding is
+// An encodedBlueprint is a blueprint and its report, ready to be stored. Encoding is
 // slow for a large fleet, so the planner does it outside the transaction.
-type EncodedBlueprint struct {
+type encodedBlueprint struct {
 	*api.Blueprint
 	// Abandons names the modules whose data an operator has agreed to give up with this blueprint.
 	Abandons         []string
@@ -36,9 +38,9 @@ type EncodedBlueprint struct {
 	document, report []byte
 }
 
-// EncodeBlueprint encodes b and its report.
-func EncodeBlueprint(b *api.Blueprint, report api.PlanReport) (e EncodedBlueprint, err error) {
-	e = EncodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
+// encodeBlueprint encodes b and its report.
+func encodeBlueprint(b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
+	e = encodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
 	if e.document, err = encodeCompressed(b); err != nil {
 		return e, err
 	}
@@ -46,10 +48,10 @@ func EncodeBlueprint(b *api.Blueprint, report api.PlanReport) (e EncodedBlueprin
 	return e, err
 }
 
-// PutTarget stores b as the successor of the target prev, whose blueprint is parent or nil. It is the
+// putTarget stores b as the successor of the target prev, whose blueprint is parent or nil. It is the
 // only way to replace the target, and checks again that no data is given up and nothing exclusive
 // starts twice, whoever produced b. seq is the sequence number of its audit entry.
-func PutTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b EncodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
+func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
 	if err := checkKeepsData(t, parent, b); err != nil {
 		return e, 0, err
 	}
@@ -68,7 +70,7 @@ func PutTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b E
 		return e, 0, err
 	}
 	if e.Number%100 == 0 {
-		if _, err := t.Exec(PruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
+		if _, err := t.Exec(pruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
 			return e, 0, err
 		}
 	}
@@ -98,3 +100,31 @@ var gzipWriters = sync.Pool{New: func() any {
 	w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
 	return w
 }}
+
+// checkStarts returns an error if b, a child of parent, starts an exclusive placement while
+// another copy may be running.
+func checkStarts(t *store.Tx, parent, b *api.Blueprint) error {
+	starts := blueprint.ExclusiveStarts(parent, b)
+	if len(starts) == 0 {
+		return nil
+	}
+	lost, err := t.Store.FindLostStates(t)
+	if err != nil {
+		return err
+	}
+	strays, versions := blueprint.FindStrays(parent, lost), make([]*module.Module, len(b.Modules))
+	for i := range b.Modules {
+		versions[i] = &b.Modules[i]
+	}
+	for _, s := range starts {
+		if s.Beside != "" {
+			return api.Problemf(api.CodeInternal, "blueprint %s was discarded: it starts %s, which must not run twice, while %s may be running",
+				b.ID, s.Placement.Name, s.Beside)
+		}
+		if id := strays.Blocker(s.Node, s.Placement, versions...); id != "" {
+			return api.Problemf(api.CodeConflict, "cannot start %s: it must not run twice, and since the database was restored, "+
+				"node %s may be running it; see muster recovery show", s.Placement.Name, store.NodeTitle(t, id))
+		}
+	}
+	return nil
+}

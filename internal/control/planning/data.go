@@ -29,14 +29,14 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	for _, a := range all {
 		result.Released = append(result.Released, a.PlacementData)
 	}
-	return result, op.AbandonData(ctx, op.Now(), op.by, all)
+	return result, op.abandonData(ctx, op.Now(), op.by, all)
 }
 
-// ActionAbandonData is the audit action for an operator's decision to give up data.
-const ActionAbandonData = "abandon_data"
+// actionAbandonData is the audit action for an operator's decision to give up data.
+const actionAbandonData = "abandon_data"
 
-// AbandonData records an operator's decisions in a new target blueprint, whether or not planning is enabled.
-func AbandonData(t *store.Tx, all []blueprint.Abandonment) error {
+// abandonData records an operator's decisions in a new target blueprint, whether or not planning is enabled.
+func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	if len(all) == 0 {
 		return nil
 	}
@@ -56,7 +56,7 @@ func AbandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	if len(report.Done) < len(all) {
 		return api.Problemf(api.CodeConflict, "nothing was changed: the placements changed while their data was being given up; try again")
 	}
-	encoded, err := EncodeBlueprint(&b, report)
+	encoded, err := encodeBlueprint(&b, report)
 	if err != nil {
 		return err
 	}
@@ -69,11 +69,11 @@ func AbandonData(t *store.Tx, all []blueprint.Abandonment) error {
 		if a.Version != 0 {
 			detail["for_version"] = a.Version
 		}
-		if _, err := t.Audit(ActionAbandonData, "placement/"+a.Placement, detail); err != nil {
+		if _, err := t.Audit(actionAbandonData, "placement/"+a.Placement, detail); err != nil {
 			return err
 		}
 	}
-	_, _, err = PutTarget(t, prev, &parent.Blueprint, encoded)
+	_, _, err = putTarget(t, prev, &parent.Blueprint, encoded)
 	return err
 }
 
@@ -93,10 +93,10 @@ func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
 	return func(id string) bool { return !kept[id] }, err
 }
 
-// CheckLoss refuses to treat nodes or disks as lost if one that still works has the last copy of a
+// checkLoss refuses to treat nodes or disks as lost if one that still works has the last copy of a
 // module's data, unless abandon names that module. seen has the agents' evidence. The placements and
 // what is expunged are read again, so that concurrent requests cannot count on each other's copies.
-func CheckLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
+func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
 	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil || seen.Parent == nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func CheckLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []stri
 
 // checkKeepsData refuses a blueprint that gives up data which no operator has named, or that
 // counts on a copy that was expunged while the blueprint was being planned.
-func checkKeepsData(t *store.Tx, parent *api.Blueprint, b EncodedBlueprint) error {
+func checkKeepsData(t *store.Tx, parent *api.Blueprint, b encodedBlueprint) error {
 	if copies := blueprint.CopiesCountedOn(parent, b.Blueprint); len(copies) > 0 {
 		isLost, err := findLostHardware(t)
 		if err != nil {

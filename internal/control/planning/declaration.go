@@ -36,8 +36,8 @@ func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	return d, nil
 }
 
-// FindActiveNode returns a node, or the error of CheckNodeActive.
-func FindActiveNode(t *store.Tx, nodeID string) (api.Node, error) {
+// findActiveNode returns a node, or the error of CheckNodeActive.
+func findActiveNode(t *store.Tx, nodeID string) (api.Node, error) {
 	n, err := store.FindNodeByID(t, nodeID)
 	if err != nil || n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
 		return n, err

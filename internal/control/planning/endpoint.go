@@ -11,7 +11,7 @@ import (
 )
 
 func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.NodeEndpoint, error) {
-	selected, err := s.SelectNodes(ctx, selector)
+	selected, err := s.selectNodes(ctx, selector)
 	if err != nil {
 		return nil, err
 	}
@@ -59,8 +59,8 @@ func placedModules(b *api.Blueprint) map[string][]string {
 	return byNode
 }
 
-// SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
-func (s *Service) SelectNodes(ctx context.Context, selector string) (map[string]bool, error) {
+// selectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
+func (s *Service) selectNodes(ctx context.Context, selector string) (map[string]bool, error) {
 	return db.Load(ctx, s.Read, "selecting nodes", func(r *db.ReadTx) (map[string]bool, error) {
 		return store.SelectNodes(r, selector)
 	})

@@ -4,4 +4,4 @@ import "muster.internal/api"
 
 func (s *Service) Loop() *planLoop { return s.loop }
 
-func (s *Service) SetReport(r api.PlanReport) { s.loop.SetReport(r) }
+func (s *Service) SetReport(r api.PlanReport) { s.loop.setReport(r) }

@@ -61,7 +61,7 @@ func Accept(t *store.Tx, r Review, confirm []string) error {
 	if err := r.Check(confirm); err != nil {
 		return err
 	}
-	return AbandonData(t, r.abandoned)
+	return abandonData(t, r.abandoned)
 }
 
 // Check returns a problem for the first obstacle, or else for the impacts unless confirm
@@ -91,8 +91,8 @@ type Override struct {
 // Check returns a problem unless all the impacts are confirmed.
 func (o Override) Check() error { return Review{Impacts: o.Impacts}.Check(o.Confirm) }
 
-// Abandons returns the modules whose data the operator has agreed to give up.
-func (o Override) Abandons() (modules []string) {
+// abandons returns the modules whose data the operator has agreed to give up.
+func (o Override) abandons() (modules []string) {
 	for _, i := range o.Impacts {
 		if i.AbandonsData && slices.Contains(o.Confirm, i.Module) {
 			modules = append(modules, i.Module)

@@ -22,9 +22,9 @@ import (
 // changing, so that rollouts keep moving. Time spent saving and delivering a plan does
 // not lengthen the pause.
 const (
-	MinPlanPause     = 400 * time.Millisecond // minimum pause, which batches related changes
+	minPlanPause     = 400 * time.Millisecond // minimum pause, which batches related changes
 	planInterval     = 10 * time.Second       // replan this often even without a change
-	MaxPlanPause     = 30 * time.Second       // upper bound on the pause
+	maxPlanPause     = 30 * time.Second       // upper bound on the pause
 	EvidenceInterval = time.Second            // replan this often while waiting for probes
 	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking for probes
 
@@ -32,14 +32,14 @@ const (
 	activePauseFactor = 3
 )
 
-// PauseAfter returns the pause after a planning pass, given how long reading and
+// pauseAfter returns the pause after a planning pass, given how long reading and
 // planning took and whether the target changed.
-func PauseAfter(took time.Duration, moved bool) time.Duration {
+func pauseAfter(took time.Duration, moved bool) time.Duration {
 	share := time.Duration(idlePauseFactor)
 	if moved {
 		share = activePauseFactor
 	}
-	return min(max(MinPlanPause, share*took), MaxPlanPause)
+	return min(max(minPlanPause, share*took), maxPlanPause)
 }
 
 // A planLoop runs planning on this replica. All replicas plan from the same database,
@@ -62,9 +62,9 @@ type planLoop struct {
 	changed <-chan struct{}
 	head    int64
 
-	Pause atomic.Int64 // pause after the last pass; read without holding pass
+	pause atomic.Int64 // pause after the last pass; read without holding pass
 
-	Reports atomic.Uint64 // number of reports so far
+	reports atomic.Uint64 // number of reports so far
 
 	mu     sync.Mutex
 	Report api.PlanReport
@@ -100,9 +100,9 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 	probing := false
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
-		p.Pause.Store(int64(PauseAfter(p.took, p.targetChanged)))
+		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
 		if probing { // the answers expire within seconds
-			p.Pause.Store(int64(min(PauseAfter(p.took, true), maxProbePause)))
+			p.pause.Store(int64(min(pauseAfter(p.took, true), maxProbePause)))
 		}
 	}()
 	p.took, p.targetChanged = 0, false
@@ -118,7 +118,7 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 	p.setSeed(state.Seed)
 	previous := state.Blueprint
 	if awaited := p.awaitedNode(&state); awaited != "" {
-		p.SetReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
+		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
 		if err := p.revokeOverlayPeers(ctx, &state); err != nil {
 			return err
 		}
@@ -244,11 +244,11 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	p.service.planDuration.Observe(p.took.Seconds())
 	if !state.Target.Planning {
 		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: PlanningStopped + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
-		p.SetReport(report)
+		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
 	if report.Blueprint == "" {
-		p.SetReport(report)
+		p.setReport(report)
 		return nil
 	}
 	if violations := blueprint.LintChild(&b, state.Blueprint); len(violations) > 0 {
@@ -258,7 +258,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 		p.service.planFailures.WithLabelValues(planFailedInvalid).Inc()
 		p.service.Log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
 		report.Blueprint, report.Done = "", nil
-		p.SetReport(report)
+		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
 	_, err := p.service.AdvanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report)
@@ -269,7 +269,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	}
 	if err == nil {
 		state.Blueprint = &b
-		p.SetReport(report)
+		p.setReport(report)
 	}
 	return err
 }
@@ -278,12 +278,12 @@ func (p *planLoop) buildInput(state FleetState) planner.Input {
 	return BuildInput(state, p.cachedRenderer(state.Blueprint), p.service.Now())
 }
 
-func (p *planLoop) SetReport(r api.PlanReport) {
+func (p *planLoop) setReport(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.Report, p.at = r, p.service.Now()
 	p.waits = p.waits.stamp(&p.Report, p.at)
-	p.Reports.Add(1)
+	p.reports.Add(1)
 }
 
 func (p *planLoop) setSeed(seed uint64) {
@@ -320,12 +320,12 @@ func (s *Service) LastPlan() (api.PlanReport, time.Time) {
 }
 
 // PlanCount returns a number that increases with each of this replica's plans.
-func (s *Service) PlanCount() uint64 { return s.loop.Reports.Load() }
+func (s *Service) PlanCount() uint64 { return s.loop.reports.Load() }
 
 // wait returns when the next pass is due: after a pause, and then a change. Agents' reports to other
 // replicas do not count as one, so it also returns after planInterval.
 func (p *planLoop) wait(ctx context.Context) {
-	pause := max(MinPlanPause, time.Duration(p.Pause.Load())) // zero before the first pass
+	pause := max(minPlanPause, time.Duration(p.pause.Load())) // zero before the first pass
 	ctxtime.Sleep(ctx, pause+rand.N(pause/2))                 // jitter keeps replicas from planning in lockstep
 	p.waitForChange(ctx)
 	p.changed = p.service.Changed()
@@ -353,4 +353,27 @@ func (p *planLoop) waitForChange(ctx context.Context) {
 		}
 		return
 	}
+}
+
+// waitTimes holds when each wait and note of the last plan was first seen. It is lost on a restart,
+// which only delays the item in the fleet status.
+type waitTimes map[api.PlanLine]time.Time
+
+// stamp sets Since in the lines of r, and returns their times.
+func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
+	times := make(waitTimes, len(r.Waits)+len(r.Notes))
+	set := func(l *api.PlanLine, text string) {
+		key := api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Text: text}
+		if l.Since = before[key]; l.Since.IsZero() {
+			l.Since = now
+		}
+		times[key] = l.Since
+	}
+	for i := range r.Waits {
+		set(&r.Waits[i], "") // a wait goes on although its reason changes
+	}
+	for i := range r.Notes {
+		set(&r.Notes[i], r.Notes[i].Text)
+	}
+	return times
 }

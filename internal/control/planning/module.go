@@ -35,8 +35,8 @@ var (
 
 // Audit actions for modules.
 const (
-	ActionAddModule        = "add_module"
-	ActionSetDesiredModule = "set_desired_version"
+	actionAddModule        = "add_module"
+	actionSetDesiredModule = "set_desired_version"
 	ActionRemoveModule     = "remove_module"
 )
 
@@ -228,7 +228,7 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, db.Micros(t.Now), v.AddedBy); err != nil {
 		return v, err
 	}
-	_, err = t.Audit(ActionAddModule, "module/"+v.Name, db.Detail{"version": v.Version, "place": v.Place, "resources": len(m.Resources)})
+	_, err = t.Audit(actionAddModule, "module/"+v.Name, db.Detail{"version": v.Version, "place": v.Place, "resources": len(m.Resources)})
 	return v, err
 }
 
@@ -247,7 +247,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if v.Desired = true; from == v.Version {
 		return nil
 	}
-	if err := GenerateSecrets(t, v.Document.GenerateSecrets); err != nil {
+	if err := generateSecrets(t, v.Document.GenerateSecrets); err != nil {
 		return err
 	}
 	if err := store.CheckSecretsExist(t, v.Document.Secrets()); err != nil {
@@ -261,7 +261,7 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	if err := t.UpdateOne(setDesiredQuery, v.Name, v.Version); err != nil {
 		return err
 	}
-	_, err = t.Audit(ActionSetDesiredModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
+	_, err = t.Audit(actionSetDesiredModule, "module/"+v.Name, db.Detail{"from": from, "to": v.Version})
 	return err
 }
 

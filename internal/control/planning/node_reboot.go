@@ -26,8 +26,8 @@ func QueueDrainedReboot(t *store.Tx, m *store.Machine) error {
 	return t.QueueCommand(m.Node.ID, api.CommandRebootDrained, before)
 }
 
-// CancelDrainedReboot cancels a node's drained reboot, unless its agent has received it.
-func CancelDrainedReboot(t *store.Tx, m *store.Machine) error {
+// cancelDrainedReboot cancels a node's drained reboot, unless its agent has received it.
+func cancelDrainedReboot(t *store.Tx, m *store.Machine) error {
 	var before api.NodePolicy
 	if found, err := t.Get(undeliveredRebootQuery, []any{m.Node.ID}, &before); err != nil || !found {
 		return err
@@ -53,9 +53,9 @@ func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error 
 	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
 }
 
-// AssignImage assigns an image to the machine's enrolled boot records. If replaces is not
+// assignImage assigns an image to the machine's enrolled boot records. If replaces is not
 // zero, it changes only the records that have that image.
-func AssignImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
+func assignImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
 	for i, r := range m.BootRecords {
 		assigned := store.ImageRefOrZero(r.AssignedImage)
 		if r.ServerUUID != m.UUID || r.State != api.Enrolled || assigned == image || replaces.Digest != "" && assigned.Digest != replaces.Digest {

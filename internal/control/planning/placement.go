@@ -18,7 +18,7 @@ const (
 
 var (
 	placementList = db.DefineList(&db.List{Name: "placements/list", Key: []db.Key{db.TextKey("placement_id")},
-		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + NodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
+		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + nodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
 	placementByIDQuery  = db.Define("placements/by-id", selectPlacements+`WHERE placement_id = $1`)
 	placementsByIDQuery = db.DefineBatch("placements/some", func(n int) string {
 		return selectPlacements + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
@@ -53,6 +53,7 @@ FROM (VALUES ` + db.ValuesList(n, 6, "text", "text", "text", "text", "text", "bi
 UPDATE moves SET outcome = given.column2, ended_at = given.column3 FROM (VALUES ` + db.ValuesList(n, 3, "text", "text", "bigint") + `) AS given
 WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
+	heldNodesQuery = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+store.HeldCondition)
 )
 
 // placementSync updates the placements and moves tables to match a new target
@@ -137,7 +138,7 @@ func (f *placementSync) diffNode(id string, prev, next []api.BlueprintPlacement)
 		}
 	}
 	for i := range prev {
-		if old := &prev[i]; !PlacementEnded(old.State) && placementInList(next, old.ID, i) == nil {
+		if old := &prev[i]; !placementEnded(old.State) && placementInList(next, old.ID, i) == nil {
 			removed := *old
 			removed.State = api.PlacementRemoved
 			f.changes = append(f.changes, placementChange{id, old, &removed})
@@ -204,17 +205,17 @@ type placementWrites struct {
 func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row *api.PlacementRecord) error {
 	p := c.next
 	switch {
-	case c.prev == nil && PlacementEnded(p.State), c.prev != nil && row == nil:
+	case c.prev == nil && placementEnded(p.State), c.prev != nil && row == nil:
 		return nil
 	case row == nil:
 		return f.bufferInsert(w, c)
-	case c.prev != nil && PlacementEnded(row.State) && !PlacementEnded(c.prev.State):
-		if !PlacementEnded(p.State) {
+	case c.prev != nil && placementEnded(row.State) && !placementEnded(c.prev.State):
+		if !placementEnded(p.State) {
 			return f.stalePlanError("placement %s on node %s became %s during planning", p.Name, c.node, row.State)
 		}
 		f.endMove(w, p)
 		return nil
-	case PlacementEnded(row.State) && !PlacementEnded(p.State):
+	case placementEnded(row.State) && !placementEnded(p.State):
 		if accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int)); err != nil || !accepts {
 			return errors.Join(err, f.nodeUnavailableError(c.node, p))
 		}
@@ -345,7 +346,7 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	q := placementList.Page(f.Paging)
 	if f.State != api.PlacementAny {
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
-		q.WhereIf(!PlacementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
+		q.WhereIf(!placementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
 	}
 	q.EqualReference("node_id", f.Node, store.NodeReference)
 	q.EqualReference("module", f.Module, store.ModuleReference)
@@ -355,7 +356,7 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 		var node string
 		var held api.RegistrationState
 		p, err := scanPlacement(store.WithColumns(scan, &node, &held))
-		if p.NodeName = node; !PlacementEnded(p.State) {
+		if p.NodeName = node; !placementEnded(p.State) {
 			p.NodeHeld = held
 		}
 		return p, err
@@ -371,23 +372,21 @@ func (s *Service) LoadPlacement(ctx context.Context, id string) (p api.Placement
 		} else if err != nil {
 			return err
 		}
-		held, err := FindHeldNodes(r)
-		p = held.Mark(*found)
+		held, err := findHeldNodes(r)
+		p = held.mark(*found)
 		return err
 	})
 	return p, err
 }
 
-var heldNodesQuery = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+store.HeldCondition)
-
-// HeldNodes maps the ID of each node whose registration is pending or disabled to that
+// heldNodes maps the ID of each node whose registration is pending or disabled to that
 // state. There are few, regardless of fleet size.
-type HeldNodes map[string]api.RegistrationState
+type heldNodes map[string]api.RegistrationState
 
-// FindHeldNodes returns the nodes whose registration is pending or disabled, with that
+// findHeldNodes returns the nodes whose registration is pending or disabled, with that
 // state.
-func FindHeldNodes(from db.Querier) (HeldNodes, error) {
-	all := HeldNodes{}
+func findHeldNodes(from db.Querier) (heldNodes, error) {
+	all := heldNodes{}
 	err := from.Each(heldNodesQuery, nil, func(scan func(...any) error) error {
 		var id string
 		var state api.RegistrationState
@@ -398,20 +397,20 @@ func FindHeldNodes(from db.Querier) (HeldNodes, error) {
 	return all, err
 }
 
-// Mark sets NodeHeld on a placement that has not ended.
-func (h HeldNodes) Mark(p api.PlacementRecord) api.PlacementRecord {
-	if !PlacementEnded(p.State) {
+// mark sets NodeHeld on a placement that has not ended.
+func (h heldNodes) mark(p api.PlacementRecord) api.PlacementRecord {
+	if !placementEnded(p.State) {
 		p.NodeHeld = h[p.NodeID]
 	}
 	return p
 }
 
-// NodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
-func NodeHeldOf(column string) string {
+// nodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
+func nodeHeldOf(column string) string {
 	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + store.HeldCondition + `) FROM nodes WHERE nodes.node_id = ` + column + `), '')`
 }
 
-// PlacementEnded reports whether s is a final state.
-func PlacementEnded(s api.PlacementState) bool {
+// placementEnded reports whether s is a final state.
+func placementEnded(s api.PlacementState) bool {
 	return s == api.PlacementRemoved || s == api.PlacementLost
 }

@@ -12,8 +12,8 @@ import (
 
 // Audit actions for placements that keep their state.
 const (
-	ActionRequestMove = "request_move"
-	ActionOverdue     = "overdue"
+	actionRequestMove = "request_move"
+	actionOverdue     = "overdue"
 )
 
 func (op Operations) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
@@ -26,7 +26,7 @@ func (op Operations) MovePlacement(ctx context.Context, id string, r api.MoveReq
 // RequestMove records in a new target blueprint that a replica is to leave its node, or no longer
 // is. The planner does the rest. It is idempotent.
 func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller, id string, r api.MoveRequest) error {
-	blueprintID, err := s.NewBlueprintID(now)
+	blueprintID, err := s.newBlueprintID(now)
 	if err != nil {
 		return err
 	}
@@ -52,11 +52,11 @@ func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller,
 			b.Reason = by.String() + " canceled the move of " + p.Name
 		}
 		done := api.PlanLine{Node: node, Module: p.Module, Placement: p.ID, Text: b.Reason}
-		encoded, err := EncodeBlueprint(b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{done}})
+		encoded, err := encodeBlueprint(b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{done}})
 		if err != nil {
 			return err
 		}
-		if _, err := t.Audit(ActionRequestMove, "placement/"+p.ID, db.Detail{"module": p.Module, "name": p.Name, "node_id": node, "cancel": r.Cancel}); err != nil {
+		if _, err := t.Audit(actionRequestMove, "placement/"+p.ID, db.Detail{"module": p.Module, "name": p.Name, "node_id": node, "cancel": r.Cancel}); err != nil {
 			return err
 		}
 		_, err = replaceTarget(t, prev, parent, encoded)
@@ -93,7 +93,7 @@ func (f *placementSync) auditOverdue() error {
 	for _, c := range f.overdue {
 		p := c.next
 		d := db.Detail{"module": p.Module, "name": p.Name, "node_id": c.node, "phase": p.Progress.Phase, "since": p.Progress.BeganAt, "reason": p.Progress.Overdue}
-		if _, err := f.Audit(ActionOverdue, "placement/"+p.ID, d); err != nil {
+		if _, err := f.Audit(actionOverdue, "placement/"+p.ID, d); err != nil {
 			return err
 		}
 	}

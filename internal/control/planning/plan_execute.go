@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -78,7 +79,7 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		} else if target.ID != blueprintID {
 			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(target), store.NodeTitle(t, nodeID))
 		}
-		node, err := FindActiveNode(t, nodeID)
+		node, err := findActiveNode(t, nodeID)
 		if err != nil {
 			return err
 		}
@@ -146,9 +147,9 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 	return e, err
 }
 
-// DecommissionDisk records that, according to the given blueprint, the agent no longer
+// decommissionDisk records that, according to the given blueprint, the agent no longer
 // uses the disk. It is idempotent.
-func (s *Service) DecommissionDisk(ctx context.Context, now time.Time, by api.Caller, diskID, blueprintID string) error {
+func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Caller, diskID, blueprintID string) error {
 	return s.Write(ctx, "decommissioning a disk", now, by, func(t *store.Tx) error {
 		if target, err := store.FindTarget(t); err != nil || target.ID != blueprintID {
 			return err // left to the replica that executes the current target
@@ -326,7 +327,7 @@ func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map
 				continue
 			}
 			tried = true
-			if err := p.service.DecommissionDisk(ctx, p.service.Now(), api.SystemCaller, d.ID, b.ID); err != nil && !api.IsCode(err, api.CodeConflict) {
+			if err := p.service.decommissionDisk(ctx, p.service.Now(), api.SystemCaller, d.ID, b.ID); err != nil && !api.IsCode(err, api.CodeConflict) {
 				failed.Add("disk "+d.ID, err)
 			}
 		}
@@ -374,4 +375,25 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 		}
 	}
 	return nil
+}
+
+// revokeOverlayPeers takes disabled and expunged nodes out of the overlay in a pass that does not
+// plan, because a stolen machine must not keep its access until planning resumes.
+func (p *planLoop) revokeOverlayPeers(ctx context.Context, state *FleetState) error {
+	if state.Blueprint == nil || state.Blueprint.LastOverlayAddress == "" {
+		return nil
+	}
+	b, report := planner.RevokeOverlayPeers(p.buildInput(*state))
+	if report.Blueprint == "" {
+		return nil
+	}
+	_, err := p.service.setRevocationTarget(ctx, p.service.Now(), api.SystemCaller, &b, report)
+	if api.IsCode(err, api.CodeConflict) {
+		state.Blueprint = nil // the current target is now unknown
+		return nil
+	}
+	if err == nil {
+		state.Blueprint = &b
+	}
+	return err
 }

@@ -34,6 +34,7 @@ SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrat
 	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
 	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
+	liveClaimsQuery       = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
 )
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is
@@ -389,7 +390,7 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}); err != nil {
 		return err
 	}
-	claims, err := store.FindClaims(r, LiveClaimsQuery)
+	claims, err := store.FindClaims(r, liveClaimsQuery)
 	if err != nil {
 		return err
 	}
@@ -475,5 +476,3 @@ func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}
 	return nil
 }
-
-var LiveClaimsQuery = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)

@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 )
 
@@ -11,6 +12,8 @@ var (
 	plannedGenerationQuery = db.Define("fleet/planned", `SELECT COALESCE(max(planned), 0) FROM declarations WHERE node_id = $1`)
 	fleetLaggingQuery      = db.Define("fleet/lagging", `SELECT node_id, generation, planned FROM declarations WHERE lagging`)
 	fleetOwnQuery          = db.Define("fleet/own-declarations", `SELECT node_id, state, digest FROM own_declarations`)
+	// openQuorumsQuery lists the name and the revision of each quorum that is not closed.
+	openQuorumsQuery = db.Define("quorums/open", `SELECT name, rev FROM quorums WHERE NOT closed ORDER BY name`)
 )
 
 // loadDeclarations fills in the generations published for each node, and its own
@@ -87,6 +90,40 @@ func (f *FleetReader) loadGenerations(r *db.ReadTx, all []FleetNode, at map[stri
 			}
 		}
 		k.declared, n.PlannedGeneration = n.DeclaredGeneration, k.planned
+	}
+	return nil
+}
+
+// loadQuorums fills in the policy and the open quorums. It decodes only those that have changed.
+func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
+	if state.QuorumPolicy, err = store.FindQuorumPolicy(r); err != nil {
+		return err
+	}
+	cached := map[string]*quorums.Quorum{}
+	for _, q := range f.last.Quorums {
+		cached[q.Name()] = q
+	}
+	var names []string
+	if err := r.Each(openQuorumsQuery, nil, func(scan func(...any) error) error {
+		var name string
+		var rev int64
+		err := scan(&name, &rev)
+		if q := cached[name]; q != nil && q.Rev != rev {
+			delete(cached, name)
+		}
+		names = append(names, name)
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, name := range names {
+		q := cached[name]
+		if q == nil {
+			if q, err = quorums.FindQuorum(r, name); err != nil {
+				return err
+			}
+		}
+		state.Quorums = append(state.Quorums, q)
 	}
 	return nil
 }

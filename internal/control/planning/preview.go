@@ -49,7 +49,7 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 // fails if one that still works has the last copy of a module's data, unless abandon names that module.
 func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
 	seen, _, err := s.ReadInput(ctx, false)
-	return store.WithGuard(ctx, func(t *store.Tx) error { return CheckLoss(t, seen, nodeIDs, diskIDs, abandon) }), err
+	return store.WithGuard(ctx, func(t *store.Tx) error { return checkLoss(t, seen, nodeIDs, diskIDs, abandon) }), err
 }
 
 // ReadInput returns the planner input for the current fleet. If planning has never been

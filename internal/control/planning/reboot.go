@@ -21,6 +21,7 @@ WHERE n.state <> 'decommissioned'`)
 SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` ORDER BY b.mac`)
 	setupImagesOfMachineQuery = db.Define("images/set-up-with", store.SelectSetupImages+` AND b.server_uuid = $1`)
+	fleetImagesQuery          = db.Define("fleet/images", store.SelectSetupImages+` ORDER BY b.mac`)
 )
 
 // RebootState is a node's input to reboot rollouts. It is read only while there is one.
@@ -270,7 +271,7 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); drain && !drained && refused == nil {
 			err = QueueDrainedReboot(t, m)
 		} else if drained && !drain {
-			err = CancelDrainedReboot(t, m)
+			err = cancelDrainedReboot(t, m)
 		}
 		if err != nil {
 			return err
@@ -285,5 +286,5 @@ func assignExistingImage(t *store.Tx, m *store.Machine, image, replaces api.Imag
 	if exists, err := store.ImageExists(t, image.Digest); err != nil || !exists {
 		return err
 	}
-	return AssignImage(t, m, image, replaces)
+	return assignImage(t, m, image, replaces)
 }

@@ -34,19 +34,19 @@ DELETE FROM rollouts WHERE module = $1 AND NOT active AND seq <= (SELECT seq FRO
 // reboots.
 const MaxRolloutHistory = 20
 
-// Audit actions for rollouts, besides those of ActionRollout.
+// Audit actions for rollouts, besides those of actionRollout.
 const (
-	ActionRolloutStarted = "rollout_started"
-	ActionRolloutForced  = "rollout_forced"
+	actionRolloutStarted = "rollout_started"
+	actionRolloutForced  = "rollout_forced"
 )
 
-// ActionRollout returns the audit action for a rollout that enters a state.
-func ActionRollout(s api.RolloutState) string { return "rollout_" + string(s) }
+// actionRollout returns the audit action for a rollout that enters a state.
+func actionRollout(s api.RolloutState) string { return "rollout_" + string(s) }
 
 // RolloutActions lists every audit action for rollouts.
-var RolloutActions = []string{ActionRolloutStarted, ActionRolloutForced,
-	ActionRollout(api.RolloutProgressing), ActionRollout(api.RolloutStalled), ActionRollout(api.RolloutPaused), ActionRollout(api.RolloutHalted),
-	ActionRollout(api.RolloutCompleted), ActionRollout(api.RolloutRolledBack), ActionRollout(api.RolloutSuperseded)}
+var RolloutActions = []string{actionRolloutStarted, actionRolloutForced,
+	actionRollout(api.RolloutProgressing), actionRollout(api.RolloutStalled), actionRollout(api.RolloutPaused), actionRollout(api.RolloutHalted),
+	actionRollout(api.RolloutCompleted), actionRollout(api.RolloutRolledBack), actionRollout(api.RolloutSuperseded)}
 
 func indexOfRollout(all []api.Rollout, id string) int {
 	return slices.IndexFunc(all, func(r api.Rollout) bool { return r.ID == id })
@@ -101,7 +101,7 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	seq, err := auditRollout(t, ActionRolloutStarted, r, "")
+	seq, err := auditRollout(t, actionRolloutStarted, r, "")
 	if err != nil {
 		return err
 	}
@@ -132,14 +132,14 @@ func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error
 		return err
 	}
 	if r.Forced && !old.Forced {
-		if _, err := auditRollout(t, ActionRolloutForced, r, b.Reason); err != nil {
+		if _, err := auditRollout(t, actionRolloutForced, r, b.Reason); err != nil {
 			return err
 		}
 	}
 	if r.State == old.State {
 		return nil
 	}
-	if _, err := auditRollout(t, ActionRollout(r.State), r, r.Reason); err != nil {
+	if _, err := auditRollout(t, actionRollout(r.State), r, r.Reason); err != nil {
 		return err
 	}
 	if r.State == api.RolloutRolledBack && r.Kind == api.RolloutModule {

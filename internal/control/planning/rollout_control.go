@@ -28,7 +28,7 @@ func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Call
 // changeRollouts implements ChangeRollouts. A rollback changes a module's desired version,
 // so it is refused if that has an impact on a module that is not in confirm.
 func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
-	id, err := s.NewBlueprintID(now)
+	id, err := s.newBlueprintID(now)
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Call
 		if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
 			return err
 		}
-		encoded, err := EncodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+		encoded, err := encodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
 		if err != nil {
 			return err
 		}

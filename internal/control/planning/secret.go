@@ -45,8 +45,8 @@ func checkSecretVersionsExist(from db.Querier, parent, b *api.Blueprint) error {
 	return nil
 }
 
-// GenerateSecrets gives a random value to each of the named secrets that does not exist.
-func GenerateSecrets(t *store.Tx, names []string) error {
+// generateSecrets gives a random value to each of the named secrets that does not exist.
+func generateSecrets(t *store.Tx, names []string) error {
 	for _, name := range names {
 		x, _, err := store.FindSecret(t, name)
 		if err == nil && x.Version == 0 {

@@ -15,8 +15,8 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ActionConfirmBMC is an audit action of power control; package store has the others.
-const ActionConfirmBMC = "confirm_bmc"
+// actionConfirmBMC is an audit action of power control; package store has the others.
+const actionConfirmBMC = "confirm_bmc"
 
 // A BMCIdentity is what a BMC must report to prove that it belongs to a machine.
 type BMCIdentity struct{ UUID, Serial string }
@@ -110,7 +110,7 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		if b.Sealed, err = t.SealJSON(v.ConfirmBMCRequest, bmcOwner(id)); err != nil {
 			return err
 		}
-		if _, err := t.Audit(ActionConfirmBMC, store.PowerSubject(b.MachineID()), db.Detail{"bmc": b.BMC}); err != nil {
+		if _, err := t.Audit(actionConfirmBMC, store.PowerSubject(b.MachineID()), db.Detail{"bmc": b.BMC}); err != nil {
 			return err
 		}
 		if err := t.PutBMC(b); err != nil {
@@ -133,9 +133,9 @@ func (op Operations) RemoveBMC(ctx context.Context, machine string) error {
 	})
 }
 
-// BMCCredentials decrypts a BMC's password, together with the only address and certificate
+// bmcCredentials decrypts a BMC's password, together with the only address and certificate
 // that it may be sent to.
-func (s *Service) BMCCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err error) {
+func (s *Service) bmcCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err error) {
 	plain, err := s.Vault.Open(b.Sealed, bmcOwner(b.ID))
 	if err != nil || json.Unmarshal(plain, &r) != nil {
 		return r, fmt.Errorf("cannot decrypt the BMC's password with this master key; run muster bmc confirm %s again", b.MachineID())

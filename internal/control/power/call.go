@@ -81,9 +81,9 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 
 // callBMC carries out the lease's operation, if it has one, and then reads the power state.
 func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerObservation, error) {
-	timeout := PowerPollTimeout
+	timeout := powerPollTimeout
 	if l.Run != nil {
-		timeout = PowerActionTimeout
+		timeout = powerActionTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

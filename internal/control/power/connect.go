@@ -48,7 +48,7 @@ func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.I
 // from a lease or a serial session. legacyBoot matters only to SetNextBoot. The
 // controller refuses every action unless b's operation is still pending.
 func (s *Service) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool) (bmc.Controller, error) {
-	credentials, err := s.BMCCredentials(b)
+	credentials, err := s.bmcCredentials(b)
 	if err != nil {
 		return nil, err
 	}

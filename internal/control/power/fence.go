@@ -23,6 +23,8 @@ var (
 	fencingBMCsQuery = db.Define("fences/bmcs", store.SelectBMCs+` WHERE server_uuid <> '' AND server_uuid IN (
 SELECT server_uuid FROM tombstones UNION SELECT server_uuid FROM nodes WHERE fence = 'pending')`)
 	unfencedNodesQuery = db.Define("fences/pending", `SELECT `+store.NodeColumns+` FROM nodes WHERE server_uuid = $1 AND fence = 'pending'`)
+	closeFenceQuery    = db.Define("fences/close", `
+UPDATE nodes SET fence = $2, fenced_at = $3, fenced_by = $4, fence_reason = $5, seq = $6 WHERE node_id = $1 AND fence = 'pending'`)
 )
 
 // fenceWork is what the fencing of one machine needs now.
@@ -127,18 +129,15 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 	return w, nil
 }
 
-var closeFenceQuery = db.Define("fences/close", `
-UPDATE nodes SET fence = $2, fenced_at = $3, fenced_by = $4, fence_reason = $5, seq = $6 WHERE node_id = $1 AND fence = 'pending'`)
-
-// ActionFence is the audit action that records the evidence of a fence.
-const ActionFence = "fence"
+// actionFence is the audit action that records the evidence of a fence.
+const actionFence = "fence"
 
 // Fence records evidence that an expunged node has stopped, unless it already has some.
 func Fence(t *store.Tx, n api.Node, evidence api.FenceEvidence, reason string) error {
 	if !n.Unfenced() {
 		return nil
 	}
-	seq, err := t.Audit(ActionFence, store.NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "evidence": evidence, "reason": reason})
+	seq, err := t.Audit(actionFence, store.NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "evidence": evidence, "reason": reason})
 	if err != nil {
 		return err
 	}

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// PowerPollTimeout and PowerActionTimeout limit the calls of one lease.
-	PowerPollTimeout   = 45 * time.Second
-	PowerActionTimeout = 4 * time.Minute
+	// powerPollTimeout and powerActionTimeout limit the calls of one lease.
+	powerPollTimeout   = 45 * time.Second
+	powerActionTimeout = 4 * time.Minute
 	// BMCLeaseTerm is how long a lease lasts unless it is renewed, and so how long a replica
 	// that crashed delays a power-off.
 	BMCLeaseTerm = 40 * time.Second
@@ -187,7 +187,7 @@ func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (str
 	}
 	if m := p.registered; err == nil && !force && o.Action.CutsPower() && m != nil && m.HasLiveNode() {
 		var impacts []api.Impact
-		if impacts, err = FindQuorumImpacts(from, []string{m.Node.ID}, fill); len(impacts) > 0 {
+		if impacts, err = findQuorumImpacts(from, []string{m.Node.ID}, fill); len(impacts) > 0 {
 			err = quorumRefusal(impacts[0])
 		}
 	}
@@ -330,8 +330,8 @@ func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) err
 	})
 }
 
-// FindQuorumImpacts returns the impact of stopping nodes at once on their quorums.
-func FindQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller) (all []api.Impact, err error) {
+// findQuorumImpacts returns the impact of stopping nodes at once on their quorums.
+func findQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller) (all []api.Impact, err error) {
 	seen := map[string]bool{"": true}
 	for _, id := range nodeIDs {
 		name, _, err := store.FindStanding(from, id)

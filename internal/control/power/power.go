@@ -16,6 +16,9 @@ import (
 var (
 	bmcList            = db.DefineList(&db.List{Name: "bmcs/page", Key: []db.Key{db.TextKey("bmc_id")}, Select: store.SelectBMCs})
 	expectedPowerQuery = db.Define("bmcs/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
+	ownershipQuery     = db.Define("ownership/get", `SELECT COALESCE(`+store.OwnershipOf("$1")+`, 'shared')`)
+	PutOwnershipQuery  = db.Define("ownership/put", `
+INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
 )
 
 // A powerTarget is a registered or expected machine, as power control sees it.
@@ -266,15 +269,9 @@ func (s *Service) KnownPower(ctx context.Context, uuid string) (api.MachinePower
 	return p, err
 }
 
-var (
-	ownershipQuery    = db.Define("ownership/get", `SELECT COALESCE(`+store.OwnershipOf("$1")+`, 'shared')`)
-	PutOwnershipQuery = db.Define("ownership/put", `
-INSERT INTO machine_ownership (server_uuid, ownership) VALUES ($1, $2) ON CONFLICT (server_uuid) DO UPDATE SET ownership = $2`)
-)
-
 const (
 	ActionSetOwnership = "set_ownership"
-	ActionRequestPower = "request_power"
+	actionRequestPower = "request_power"
 )
 
 // FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
@@ -283,8 +280,8 @@ func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
 	return o, err
 }
 
-// QueuePower makes o the BMC's pending operation, in place of any other, and audits it.
-func QueuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) error {
+// queuePower makes o the BMC's pending operation, in place of any other, and audits it.
+func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) error {
 	d := db.Detail{"operation_id": o.ID, "action": o.Action}
 	if o.Device != "" {
 		d["device"] = o.Device
@@ -295,7 +292,7 @@ func QueuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	if b.Operation.IsPending() {
 		d["replaces"] = b.Operation.ID
 	}
-	if _, err := t.Audit(ActionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
+	if _, err := t.Audit(actionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
 		return err
 	}
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
@@ -310,7 +307,7 @@ func QueueAutomaticPower(t *store.Tx, b *store.BMC, action api.PowerAction, reas
 	if err != nil {
 		return err
 	}
-	return QueuePower(t, b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, reason)
+	return queuePower(t, b, api.PowerOperation{ID: id, Action: action, Force: action.CutsPower(), StartAt: t.Now}, reason)
 }
 
 // powerOffRetryInterval keeps a caller that asks on every tick from hammering a broken BMC.

@@ -82,7 +82,7 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		// A member of the quorum may have failed since the node was drained.
-		if out.Impacts, err = FindQuorumImpacts(t, stopped, fill); err != nil {
+		if out.Impacts, err = findQuorumImpacts(t, stopped, fill); err != nil {
 			return err
 		}
 		overridden := interrupted
@@ -134,7 +134,7 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 		if err := applyPowerToErasure(t, p, r.Action); err != nil {
 			return nil, nil, err
 		}
-		if err := QueuePower(t, p.bmc, o, r.Reason); err != nil {
+		if err := queuePower(t, p.bmc, o, r.Reason); err != nil {
 			return nil, nil, err
 		}
 		if r.Action.PowersOn() {

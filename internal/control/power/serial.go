@@ -28,8 +28,8 @@ const (
 )
 
 const (
-	// SerialLease is how long a session outlives a replica that crashed while serving it.
-	SerialLease = time.Minute
+	// serialLease is how long a session outlives a replica that crashed while serving it.
+	serialLease = time.Minute
 	// maxSerialSessions applies to all replicas together.
 	maxSerialSessions = 64
 	// maxSerialBacklog limits the input that waits for a BMC, which takes one byte at a time.
@@ -68,7 +68,7 @@ func (s *Service) openSerialInput(id string, row serialRow) ([]byte, error) {
 }
 
 // OpenSerialSession reserves a machine's console and audits that. The caller must call
-// CloseSerialSession.
+// closeSerialSession.
 func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.Caller, machine string, r api.SerialConsoleRequest) (session SerialSession, err error) {
 	if session.ID, err = s.RandomHex(16); err != nil {
 		return session, err
@@ -81,7 +81,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 		if err := p.checkControllable(t); err != nil {
 			return err
 		}
-		if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, SerialLease))); err != nil {
+		if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, serialLease))); err != nil {
 			return err
 		}
 		session.BMC = p.bmc
@@ -106,7 +106,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 		if open >= maxSerialSessions {
 			return api.Problemf(api.CodeConflict, "cannot open the console of machine %s: %d consoles are open, which is the limit; close one", p.name, open)
 		}
-		if _, err := t.Exec(addSerialQuery, session.ID, p.bmc.ID, by.String(), by.TokenID, db.Micros(t.Now.Add(SerialLease))); err != nil {
+		if _, err := t.Exec(addSerialQuery, session.ID, p.bmc.ID, by.String(), by.TokenID, db.Micros(t.Now.Add(serialLease))); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionOpenConsole, store.PowerSubject(p.id), detail)
@@ -115,8 +115,8 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 	return session, err
 }
 
-// CloseSerialSession frees a console and audits why.
-func (s *Service) CloseSerialSession(ctx context.Context, now time.Time, by api.Caller, session SerialSession, reason string) error {
+// closeSerialSession frees a console and audits why.
+func (s *Service) closeSerialSession(ctx context.Context, now time.Time, by api.Caller, session SerialSession, reason string) error {
 	return s.Write(ctx, "closing a serial console", now, by, func(t *store.Tx) error {
 		if _, err := t.Exec(dropSerialQuery, session.ID); err != nil {
 			return err
@@ -160,9 +160,9 @@ func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Call
 	})
 }
 
-// CheckSerialSession reports whether input is waiting. It returns a problem if the session
+// checkSerialSession reports whether input is waiting. It returns a problem if the session
 // was taken over, or its BMC may no longer be used.
-func (s *Service) CheckSerialSession(ctx context.Context, session SerialSession) (hasInput bool, err error) {
+func (s *Service) checkSerialSession(ctx context.Context, session SerialSession) (hasInput bool, err error) {
 	err = s.Snapshot(ctx, "reading a serial console session", func(r *db.ReadTx) error {
 		row, err := findSerialRow(r, session.ID)
 		if err != nil {
@@ -178,8 +178,8 @@ func (s *Service) CheckSerialSession(ctx context.Context, session SerialSession)
 	return hasInput, err
 }
 
-// TakeSerialInput removes and returns a session's waiting input, and renews its lease.
-func (s *Service) TakeSerialInput(ctx context.Context, now time.Time, id string) (input []byte, err error) {
+// takeSerialInput removes and returns a session's waiting input, and renews its lease.
+func (s *Service) takeSerialInput(ctx context.Context, now time.Time, id string) (input []byte, err error) {
 	err = s.Write(ctx, "taking console input", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		row, err := findSerialRow(t, id)
@@ -189,7 +189,7 @@ func (s *Service) TakeSerialInput(ctx context.Context, now time.Time, id string)
 		if input, err = s.openSerialInput(id, row); err != nil {
 			return err
 		}
-		return t.UpdateOne(renewSerialQuery, id, db.Micros(t.Now.Add(SerialLease)))
+		return t.UpdateOne(renewSerialQuery, id, db.Micros(t.Now.Add(serialLease)))
 	})
 	return input, err
 }

@@ -49,7 +49,7 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 		if errors.As(context.Cause(ctx), &p) || errors.As(err, &p) {
 			reason = p.Error()
 		}
-		if err := op.CloseSerialSession(detached, op.Now(), op.by, serial, reason); err != nil {
+		if err := op.closeSerialSession(detached, op.Now(), op.by, serial, reason); err != nil {
 			op.Log.Warn("cannot close a serial console session; it will expire", "machine", serial.BMC.MachineID(), "error", err)
 		}
 	}()
@@ -134,12 +134,12 @@ func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, op
 	defer leave()
 	var backlog []byte
 	for typed, renewed := opened, opened; ; {
-		hasInput, err := s.CheckSerialSession(ctx, serial)
+		hasInput, err := s.checkSerialSession(ctx, serial)
 		if err != nil {
 			return err
 		}
 		if hasInput && len(backlog) == 0 || s.Now().Sub(renewed) >= serialKeepalive {
-			input, err := s.TakeSerialInput(ctx, s.Now(), serial.ID)
+			input, err := s.takeSerialInput(ctx, s.Now(), serial.ID)
 			if err != nil {
 				return err
 			}

@@ -17,10 +17,11 @@ import (
 
 var (
 	dueQuery        = db.Define("quorums/due", `SELECT name FROM quorums WHERE due ORDER BY name`)
-	unassignedQuery = db.Define("quorum-members/unassigned", SelectQuorumNodes+`
+	unassignedQuery = db.Define("quorum-members/unassigned", selectQuorumNodes+`
  WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = '' AND report <> '') AND state <> 'decommissioned' AND policy <> 'expunged'`)
-	assignNewQuery = db.Define("quorum-members/assign-new", `UPDATE quorum_members SET quorum = $2 WHERE node_id = $1 AND quorum = ''`)
-	markDueQuery   = db.Define("quorums/mark-due", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = $1 AND rev = $2`)
+	assignNewQuery  = db.Define("quorum-members/assign-new", `UPDATE quorum_members SET quorum = $2 WHERE node_id = $1 AND quorum = ''`)
+	markDueQuery    = db.Define("quorums/mark-due", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = $1 AND rev = $2`)
+	lockPolicyQuery = db.Define("quorum-policy/lock", `UPDATE quorum_policy SET id = id WHERE id = 1`)
 )
 
 // AdvanceEpochs reviews the quorums that may need a change. A settled quorum is not read, and one
@@ -78,7 +79,7 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 		if err != nil {
 			return err
 		}
-		all, err := FindQuorumNodes(r, unassignedQuery)
+		all, err := findQuorumNodes(r, unassignedQuery)
 		for i := range all {
 			n := &all[i]
 			d := destination{claim: n.Report.Claim()}
@@ -104,8 +105,6 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 	}
 	return err
 }
-
-var lockPolicyQuery = db.Define("quorum-policy/lock", `UPDATE quorum_policy SET id = id WHERE id = 1`)
 
 func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err error) {
 	name := d.claim
@@ -139,7 +138,7 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 		return nil
 	}
 	if d.claim != "" { // the entry wakes the polls, so that the members send their certificate
-		if _, err := t.Audit(membership.ActionCatchUp, QuorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
+		if _, err := t.Audit(membership.ActionCatchUp, quorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
 			return err
 		}
 	}

@@ -28,9 +28,6 @@ UPDATE quorums SET label_value = $3, record = $4, version = $5, closed = $6, res
 	dropQuorumQuery = db.Define("quorums/drop", `DELETE FROM quorums WHERE name = $1 AND rev = $2`)
 	assignQuery     = db.Define("quorum-members/assign", `
 INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, $2, $3, '') ON CONFLICT (node_id) DO UPDATE SET quorum = $2, standing = $3`)
-)
-
-var (
 	openNamesQuery = db.Define("quorums/open-names", `SELECT name FROM quorums WHERE NOT closed ORDER BY name`)
 	// A quorum that exists only because a node claims it counts as restored, and comes last.
 	byLabelQuery = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY restored, name`)
@@ -113,7 +110,7 @@ func (e *edit) save(t *store.Tx) error {
 		e.Events = []membership.Event{{Action: actionUpdatePeers, Detail: db.Detail{"peers": len(e.Peers)}}}
 	}
 	for _, event := range e.Events {
-		if _, err := t.Audit(event.Action, QuorumSubject(name), event.Detail); err != nil {
+		if _, err := t.Audit(event.Action, quorumSubject(name), event.Detail); err != nil {
 			return err
 		}
 	}

@@ -67,7 +67,7 @@ func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out ap
 		if len(in.Key) == 0 {                 // it stays the same member, but its share does not count
 			report = membership.Report{Member: prev.Member, Addresses: prev.Addresses, Quorum: prev.Quorum, Error: report.Error}
 		}
-		q, err := FindQuorumRecord(r, name)
+		q, err := findQuorumRecord(r, name)
 		if err != nil {
 			return err
 		}
@@ -98,7 +98,7 @@ func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out ap
 // newAssignment returns a node's assignment in q, which may be nil.
 func (s *Service) newAssignment(q *Quorum, n *membership.Node) (a api.QuorumAssignment, err error) {
 	if q == nil {
-		return api.QuorumAssignment{Version: QuorumVersionNone}, nil
+		return api.QuorumAssignment{Version: quorumVersionNone}, nil
 	}
 	a = api.QuorumAssignment{Version: q.Version}
 	if q.Instructs(n) {
@@ -117,8 +117,8 @@ func (s *Service) QuorumVersion(ctx context.Context, nodeID string) (version str
 	return version, err
 }
 
-// QuorumNodeIDs returns the nodes that are assigned to a quorum.
-func (s *Service) QuorumNodeIDs(ctx context.Context, name string) ([]string, error) {
+// quorumNodeIDs returns the nodes that are assigned to a quorum.
+func (s *Service) quorumNodeIDs(ctx context.Context, name string) ([]string, error) {
 	return db.Load(ctx, s.Read, "listing a quorum's nodes", func(r *db.ReadTx) ([]string, error) {
 		return findStrings(r, nodeIDsQuery, name)
 	})
@@ -127,14 +127,14 @@ func (s *Service) QuorumNodeIDs(ctx context.Context, name string) ([]string, err
 // wakeMembers wakes the polls that audit entries about quorums concern.
 func (s *Service) wakeMembers(ctx context.Context, entries []api.AuditEntry) {
 	for _, e := range entries {
-		if e.Subject == QuorumPolicySubject() { // it concerns every node
+		if e.Subject == quorumPolicySubject() { // it concerns every node
 			s.Watcher.WakeAll()
 		}
-		name, isQuorum := strings.CutPrefix(e.Subject, QuorumSubject(""))
+		name, isQuorum := strings.CutPrefix(e.Subject, quorumSubject(""))
 		if !isQuorum {
 			continue
 		}
-		ids, err := s.QuorumNodeIDs(ctx, name)
+		ids, err := s.quorumNodeIDs(ctx, name)
 		if err != nil {
 			s.Watcher.WakeAll()
 		}

@@ -87,7 +87,7 @@ func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChan
 		if err := t.UpdateOne(setPolicyQuery, p.Enabled, p.RecoveryKey, p.Label, p.AllowStandalone, prev.Enabled, prev.RecoveryKey, prev.Label, prev.AllowStandalone); err != nil {
 			return err
 		}
-		if _, err := t.Audit(actionSetPolicy, QuorumPolicySubject(), db.Detail{"from": prev, "to": p}); err != nil {
+		if _, err := t.Audit(actionSetPolicy, quorumPolicySubject(), db.Detail{"from": prev, "to": p}); err != nil {
 			return err
 		}
 		names, err := findStrings(t, openNamesQuery)
@@ -100,7 +100,7 @@ func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChan
 }
 
 func followPolicy(t *store.Tx, name string, prev, p api.QuorumPolicy) error {
-	q, err := FindQuorumRecord(t, name)
+	q, err := findQuorumRecord(t, name)
 	if q == nil {
 		return err
 	}

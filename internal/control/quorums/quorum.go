@@ -17,9 +17,14 @@ import (
 	"muster.internal/internal/domain/quorum"
 )
 
-var waitingNodesQuery = db.Define("quorum-members/waiting", SelectQuorumNodes+`
- WHERE state <> 'decommissioned' AND ($1 OR `+HasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
+var (
+	waitingNodesQuery = db.Define("quorum-members/waiting", selectQuorumNodes+`
+ WHERE state <> 'decommissioned' AND ($1 OR `+hasEncryptedDisksSQL+`) AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.quorum <> '')
  AND `+store.CanJoinQuorumSQL)
+	getQuorumQuery   = db.Define("quorums/get", `SELECT label_value, record, version, closed, restored, due, rev FROM quorums WHERE name = $1`)
+	quorumNodesQuery = db.Define("quorum-members/of", selectQuorumNodes+` WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = $1)`)
+	quorumNodeQuery  = db.Define("quorum-members/node", selectQuorumNodes+` WHERE node_id = $1`)
+)
 
 // QuorumStatus returns the policy, the quorums, and the nodes that wait for one.
 func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api.QuorumStatus, err error) {
@@ -71,7 +76,7 @@ func describe(from db.Querier, p api.QuorumPolicy, q *membership.Quorum) (_ api.
 }
 
 func (s *Service) addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[string]bool) error {
-	all, err := FindQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
+	all, err := findQuorumNodes(r, waitingNodesQuery, out.Policy.Enabled)
 	if err != nil {
 		return err
 	}
@@ -142,7 +147,7 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 		if err != nil {
 			return err
 		}
-		q, err := FindQuorumRecord(r, name)
+		q, err := findQuorumRecord(r, name)
 		if err != nil {
 			return err
 		}
@@ -158,7 +163,7 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 
 // AddQuorum adds a node's part in its quorum to d, whose other expunge steps must be set.
 func (s *Service) AddQuorum(ctx context.Context, d *api.NodeDetail) error {
-	member, step, err := s.NodeQuorum(ctx, &d.Node)
+	member, step, err := s.nodeQuorum(ctx, &d.Node)
 	d.Quorum = member
 	if step != nil && len(d.ExpungeSteps) > 0 {
 		d.ExpungeSteps = slices.Insert(d.ExpungeSteps, 2, *step) // after the credential
@@ -166,9 +171,9 @@ func (s *Service) AddQuorum(ctx context.Context, d *api.NodeDetail) error {
 	return err
 }
 
-// NodeQuorum returns a node's part in its quorum, and if the node is expunged, that step of the
+// nodeQuorum returns a node's part in its quorum, and if the node is expunged, that step of the
 // expunge. Each is nil if it does not apply.
-func (s *Service) NodeQuorum(ctx context.Context, n *api.Node) (member *api.QuorumMember, step *api.ExpungeStep, err error) {
+func (s *Service) nodeQuorum(ctx context.Context, n *api.Node) (member *api.QuorumMember, step *api.ExpungeStep, err error) {
 	err = s.Snapshot(ctx, "reading a node's quorum", func(r *db.ReadTx) error {
 		member, step = nil, nil
 		p, err := store.FindQuorumPolicy(r)
@@ -220,43 +225,37 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 		Detail: membership.UnassignedReason(p, n, func(string) bool { return q != nil && q.IsFull() })}, err
 }
 
-// Versions of an assignment without an instruction. No response has QuorumVersionUnreported, so it
+// Versions of an assignment without an instruction. No response has quorumVersionUnreported, so it
 // always makes the agent report.
 const (
-	QuorumVersionUnreported = "unreported"
-	QuorumVersionNone       = "none"
+	quorumVersionUnreported = "unreported"
+	quorumVersionNone       = "none"
 )
 
 // QuorumVersionSQL is SQL for the version of the api.QuorumAssignment of node $1. It is empty if
 // the node needs no quorum and has never reported.
-const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + QuorumVersionUnreported + `'
- ELSE COALESCE((SELECT q.version FROM quorums q WHERE q.name = m.quorum), '` + QuorumVersionNone + `') END FROM quorum_members m WHERE m.node_id = $1),
- (SELECT '` + QuorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
- (SELECT '` + QuorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
+const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + quorumVersionUnreported + `'
+ ELSE COALESCE((SELECT q.version FROM quorums q WHERE q.name = m.quorum), '` + quorumVersionNone + `') END FROM quorum_members m WHERE m.node_id = $1),
+ (SELECT '` + quorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
+ (SELECT '` + quorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
 
 // HeldByQuorumSQL returns SQL for membership.Standing.BlocksRemoval of the node whose ID is in column.
 func HeldByQuorumSQL(column string) string {
 	return `EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = ` + column + ` AND m.standing IN ('proposed', 'member', 'leaving'))`
 }
 
-// SelectQuorumNodes selects rows of nodes for FindQuorumNodes.
-const SelectQuorumNodes = `SELECT COALESCE((SELECT m.standing FROM quorum_members m WHERE m.node_id = nodes.node_id), ''),
- COALESCE((SELECT m.report FROM quorum_members m WHERE m.node_id = nodes.node_id), ''), ` + HasEncryptedDisksSQL + `, ` + store.NodeColumns + ` FROM nodes`
+// selectQuorumNodes selects rows of nodes for findQuorumNodes.
+const selectQuorumNodes = `SELECT COALESCE((SELECT m.standing FROM quorum_members m WHERE m.node_id = nodes.node_id), ''),
+ COALESCE((SELECT m.report FROM quorum_members m WHERE m.node_id = nodes.node_id), ''), ` + hasEncryptedDisksSQL + `, ` + store.NodeColumns + ` FROM nodes`
 
-// HasEncryptedDisksSQL is the SQL condition that a row of nodes has an encrypted disk.
-const HasEncryptedDisksSQL = `EXISTS (SELECT 1 FROM disks d WHERE d.node_id = nodes.node_id AND d.encrypted AND NOT d.member AND d.state = 'in_service')`
+// hasEncryptedDisksSQL is the SQL condition that a row of nodes has an encrypted disk.
+const hasEncryptedDisksSQL = `EXISTS (SELECT 1 FROM disks d WHERE d.node_id = nodes.node_id AND d.encrypted AND NOT d.member AND d.state = 'in_service')`
 
-var (
-	getQuorumQuery   = db.Define("quorums/get", `SELECT label_value, record, version, closed, restored, due, rev FROM quorums WHERE name = $1`)
-	quorumNodesQuery = db.Define("quorum-members/of", SelectQuorumNodes+` WHERE node_id IN (SELECT node_id FROM quorum_members WHERE quorum = $1)`)
-	quorumNodeQuery  = db.Define("quorum-members/node", SelectQuorumNodes+` WHERE node_id = $1`)
-)
+// quorumPolicySubject returns the audit subject of the policy.
+func quorumPolicySubject() string { return "quorum-policy/fleet" }
 
-// QuorumPolicySubject returns the audit subject of the policy.
-func QuorumPolicySubject() string { return "quorum-policy/fleet" }
-
-// QuorumSubject returns the audit subject of a quorum.
-func QuorumSubject(name string) string { return "quorum/" + name }
+// quorumSubject returns the audit subject of a quorum.
+func quorumSubject(name string) string { return "quorum/" + name }
 
 // A Quorum is a row of the quorums table with its nodes.
 type Quorum struct {
@@ -267,8 +266,8 @@ type Quorum struct {
 	Rev     int64
 }
 
-// FindQuorumRecord returns a quorum without its nodes, or nil.
-func FindQuorumRecord(from db.Querier, name string) (*Quorum, error) {
+// findQuorumRecord returns a quorum without its nodes, or nil.
+func findQuorumRecord(from db.Querier, name string) (*Quorum, error) {
 	q := new(Quorum)
 	if found, err := from.Get(getQuorumQuery, []any{name}, &q.LabelValue, &q.Text, &q.Version, &q.Closed, &q.Restored, &q.Due, &q.Rev); err != nil || !found {
 		return nil, err
@@ -281,16 +280,16 @@ func FindQuorumRecord(from db.Querier, name string) (*Quorum, error) {
 
 // FindQuorum returns a quorum, or nil. Its nodes have no Link; see LinkNodes.
 func FindQuorum(from db.Querier, name string) (*Quorum, error) {
-	q, err := FindQuorumRecord(from, name)
+	q, err := findQuorumRecord(from, name)
 	if q == nil {
 		return nil, err
 	}
-	if q.Nodes, err = FindQuorumNodes(from, quorumNodesQuery, name); err != nil {
+	if q.Nodes, err = findQuorumNodes(from, quorumNodesQuery, name); err != nil {
 		return nil, err
 	}
 	for _, id := range q.Committed() { // after a restore, the certificate can list nodes that are not assigned
 		if q.Node(id.Node()) == nil {
-			found, err := FindQuorumNodes(from, quorumNodeQuery, id.Node())
+			found, err := findQuorumNodes(from, quorumNodeQuery, id.Node())
 			if err != nil {
 				return nil, err
 			}
@@ -308,8 +307,8 @@ func sortQuorumNodes(all []membership.Node) []membership.Node {
 	return all
 }
 
-// FindQuorumNodes returns the nodes that a query with SelectQuorumNodes selects, sorted by ID.
-func FindQuorumNodes(from db.Querier, q *db.Query, args ...any) (all []membership.Node, err error) {
+// findQuorumNodes returns the nodes that a query with selectQuorumNodes selects, sorted by ID.
+func findQuorumNodes(from db.Querier, q *db.Query, args ...any) (all []membership.Node, err error) {
 	err = from.Each(q, args, func(scan func(...any) error) (err error) {
 		var n membership.Node
 		var report string

@@ -175,9 +175,9 @@ func (l *localHistory) load() (saved checkpoint.Checkpoint, entries []api.AuditE
 	return saved, slices.CompactFunc(entries, func(a, b api.AuditEntry) bool { return a.Hash == b.Hash }), nil
 }
 
-// Record appends the notable ones among consecutive entries to the journal. After a commit it
+// record appends the notable ones among consecutive entries to the journal. After a commit it
 // runs before the change is acknowledged, so a crash of musterd cannot lose a revocation.
-func (l *localHistory) Record(entries []api.AuditEntry) error {
+func (l *localHistory) record(entries []api.AuditEntry) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.lost || len(entries) == 0 {
@@ -247,7 +247,7 @@ func (s *Service) saveLocalHistory(ctx context.Context) error {
 	for pos, lost := s.local.position(); !lost && pos < v.Head.Seq; {
 		entries, err := s.AuditAfter(ctx, pos, "", feed.PageSize)
 		if err == nil {
-			err = s.local.Record(entries)
+			err = s.local.record(entries)
 		}
 		if err != nil || len(entries) == 0 {
 			return errors.Join(err, s.SaveCheckpoint())
@@ -333,4 +333,4 @@ func (s *Service) CloseLocalHistory(save bool) (err error) {
 
 // RecordCommit adds the audit entries of a commit to the journal. After a failure, the task
 // "checkpoint" tries again and reports it.
-func (s *Service) RecordCommit(entries []api.AuditEntry) { _ = s.local.Record(entries) }
+func (s *Service) RecordCommit(entries []api.AuditEntry) { _ = s.local.record(entries) }

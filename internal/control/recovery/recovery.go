@@ -18,8 +18,8 @@ import (
 
 // Audit actions, with the subject "store".
 const (
-	ActionEnter  = "enter_recovery"
-	ActionResume = "resume_from_recovery"
+	actionEnter  = "enter_recovery"
+	actionResume = "resume_from_recovery"
 )
 
 var (
@@ -33,6 +33,18 @@ ON CONFLICT (id) DO UPDATE SET active = excluded.active, since = excluded.since,
 	hasLostChangeQuery    = db.Define("lost-changes/has", `SELECT 1 FROM lost_changes WHERE hash = $1`)
 	listLostChangesQuery  = db.Define("lost-changes/list", `SELECT entry FROM lost_changes WHERE seq > 0 ORDER BY seq DESC`)
 	clearLostChangesQuery = db.Define("lost-changes/clear", `DELETE FROM lost_changes WHERE seq > 0`)
+	// A node with a pending command gets the baseline -1, which holds it whatever its generation.
+	// An existing row keeps its lower baseline.
+	holdAllNodesQuery = db.Define("node-holds/add-all", `
+INSERT INTO node_holds (node_id, baseline, generation, restored, accepted)
+SELECT n.node_id, CASE WHEN EXISTS (SELECT 1 FROM node_commands c WHERE c.node_id = n.node_id) THEN -1
+ ELSE COALESCE((SELECT max(generation) FROM declarations d WHERE d.node_id = n.node_id AND d.declared_at <= $1), 0) END, -1, TRUE, FALSE
+FROM nodes n WHERE n.state <> 'decommissioned'
+ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE, digests = NULL,
+ baseline = CASE WHEN excluded.baseline < node_holds.baseline THEN excluded.baseline ELSE node_holds.baseline END`)
+	restoreQuorumsQuery = db.Define("quorums/restore", `UPDATE quorums SET restored = TRUE, due = TRUE, rev = rev + 1`)
+	clearReportsQuery   = db.Define("quorum-members/restore", `UPDATE quorum_members SET report = ''`)
+	clearReplicasQuery  = db.Define("replicas/clear", `DELETE FROM replicas WHERE replica_id > ''`)
 )
 
 func putState(t *store.Tx, st history.State) error {
@@ -116,10 +128,10 @@ func enter(t *store.Tx, prev history.State, e Evidence) (history.State, error) {
 
 // distrustState has every node checked, and withdraws what may have been used up since.
 func distrustState(t *store.Tx, st history.State, e Evidence) error {
-	if _, err := t.Audit(ActionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
+	if _, err := t.Audit(actionEnter, "store", db.Detail{"cause": e.Cause, "restored_seq": st.RestoredSeq, "lost_seq": e.Checkpoint.Seq}); err != nil {
 		return err
 	}
-	if err := ClearReplicas(t); err != nil {
+	if err := clearReplicas(t); err != nil {
 		return err
 	}
 	// A declaration from after the database went back may have the generation of a lost one.
@@ -128,10 +140,10 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if signed := e.Checkpoint.At.Add(time.Second); !e.Checkpoint.At.IsZero() && signed.Before(asOf) { // At is rounded down
 		asOf = signed
 	}
-	if err := HoldAllNodes(t, asOf); err != nil {
+	if err := holdAllNodes(t, asOf); err != nil {
 		return err
 	}
-	if err := DistrustQuorums(t); err != nil {
+	if err := distrustQuorums(t); err != nil {
 		return err
 	}
 	if _, err := t.Exec(distrustGrantsQuery); err != nil {
@@ -173,7 +185,7 @@ func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Call
 		if err != nil || !st.Active {
 			return err
 		}
-		e, row, err := t.NextAuditEntry(ActionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.Lost.Seq})
+		e, row, err := t.NextAuditEntry(actionResume, "store", db.Detail{"restored_seq": st.RestoredSeq, "lost_seq": st.Lost.Seq})
 		if err != nil {
 			return err
 		}
@@ -216,30 +228,15 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 	return out, err
 }
 
-// A node with a pending command gets the baseline -1, which holds it whatever its generation.
-// An existing row keeps its lower baseline.
-var holdAllNodesQuery = db.Define("node-holds/add-all", `
-INSERT INTO node_holds (node_id, baseline, generation, restored, accepted)
-SELECT n.node_id, CASE WHEN EXISTS (SELECT 1 FROM node_commands c WHERE c.node_id = n.node_id) THEN -1
- ELSE COALESCE((SELECT max(generation) FROM declarations d WHERE d.node_id = n.node_id AND d.declared_at <= $1), 0) END, -1, TRUE, FALSE
-FROM nodes n WHERE n.state <> 'decommissioned'
-ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE, digests = NULL,
- baseline = CASE WHEN excluded.baseline < node_holds.baseline THEN excluded.baseline ELSE node_holds.baseline END`)
-
-// HoldAllNodes records each node's generation as of a time. A node whose agent turns out to
+// holdAllNodes records each node's generation as of a time. A node whose agent turns out to
 // have a higher one has a declaration that the database lost.
-func HoldAllNodes(t *store.Tx, asOf time.Time) error {
+func holdAllNodes(t *store.Tx, asOf time.Time) error {
 	_, err := t.Exec(holdAllNodesQuery, db.Micros(asOf))
 	return err
 }
 
-var (
-	restoreQuorumsQuery = db.Define("quorums/restore", `UPDATE quorums SET restored = TRUE, due = TRUE, rev = rev + 1`)
-	clearReportsQuery   = db.Define("quorum-members/restore", `UPDATE quorum_members SET report = ''`)
-)
-
-// DistrustQuorums has every member report again, after the database went back in time.
-func DistrustQuorums(t *store.Tx) error {
+// distrustQuorums has every member report again, after the database went back in time.
+func distrustQuorums(t *store.Tx) error {
 	if _, err := t.Exec(restoreQuorumsQuery); err != nil {
 		return err
 	}
@@ -247,11 +244,9 @@ func DistrustQuorums(t *store.Tx) error {
 	return err
 }
 
-var clearReplicasQuery = db.Define("replicas/clear", `DELETE FROM replicas WHERE replica_id > ''`)
-
-// ClearReplicas deletes all replicas; the running ones report again within seconds. A restored
+// clearReplicas deletes all replicas; the running ones report again within seconds. A restored
 // copy of a database must not send its clients to the replicas of the original.
-func ClearReplicas(t *store.Tx) error {
+func clearReplicas(t *store.Tx) error {
 	if _, err := t.Exec(selfhost.DetachReplicasQuery, ""); err != nil {
 		return err
 	}

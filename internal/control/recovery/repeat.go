@@ -31,7 +31,7 @@ var repeaters = map[string]repeater{
 	"rekeyed": disableMachine, "readmit": disableMachine, "cancel_setup": disableMachine, "setup_failed": disableMachine,
 	"void": disableMachine, "expire": disableMachine, "expire_key": disableMachine,
 
-	"revoke_token": withdrawn, "close_window": withdrawn, ActionEnter: withdrawn,
+	"revoke_token": withdrawn, "close_window": withdrawn, actionEnter: withdrawn,
 
 	"set_policy": restrictBootPolicy, "set_root_password": clearRootPassword, "clear_root_password": clearRootPassword,
 	store.ActionRevokeAccounts: revokeAccounts,
@@ -111,7 +111,7 @@ func (s *Service) repeat(t *store.Tx, e api.AuditEntry) (api.LostChange, error) 
 	if refusal := new(api.Problem); errors.As(err, &refusal) { // one refusal must not keep musterd from starting
 		o, err = notRepeated("%v", refusal), nil
 	}
-	if err == nil && o.state != "" && c.entry.Action != ActionEnter {
+	if err == nil && o.state != "" && c.entry.Action != actionEnter {
 		_, err = t.Audit(actionRevokeAgain, e.Subject, db.Detail{"lost_action": c.entry.Action, "lost_detail": c.entry.Detail, "outcome": o.state})
 	}
 	return api.LostChange{AuditEntry: e, Revocation: o.state, Note: o.note}, err

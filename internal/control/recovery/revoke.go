@@ -170,7 +170,7 @@ func revokeAccounts(c lostChange) (outcome, error) {
 		version, err := planning.RevokeModuleAccess(c.Tx, c.name, revoked)
 		return repeated(version > 0, fmt.Sprintf("the new version %d lacks %s", version, what)), err
 	}
-	changed, err := RevokeOwnAccess(c.Tx, c.name, revoked)
+	changed, err := revokeOwnAccess(c.Tx, c.name, revoked)
 	return repeated(changed, "the node's declaration lacks "+what), err
 }
 
@@ -203,7 +203,7 @@ func retireCA(c lostChange) (outcome, error) {
 	generation := detailOf[struct {
 		Before int64 `json:"before_generation"`
 	}](c).Before
-	if found, err := RetireAuthoritiesBefore(c.Tx, generation); err != nil || !found {
+	if found, err := retireAuthoritiesBefore(c.Tx, generation); err != nil || !found {
 		return notRepeated("the database lost the new CA, and trusts the old one; run muster ca rotate, then muster ca retire"), err
 	}
 	return repeated(true, "the old CA is retired"), nil
@@ -217,8 +217,8 @@ func replaceSecret(c lostChange) (outcome, error) {
 	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), err
 }
 
-// RevokeOwnAccess takes access out of a node's own declaration, and reports whether it gave any.
-func RevokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (changed bool, err error) {
+// revokeOwnAccess takes access out of a node's own declaration, and reports whether it gave any.
+func revokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (changed bool, err error) {
 	own, err := store.FindOwnDeclaration(t, nodeID)
 	if err != nil || !own.Found {
 		return false, err
@@ -233,9 +233,9 @@ func RevokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (cha
 	return true, t.PutOwnDeclaration(own, d)
 }
 
-// RetireAuthoritiesBefore retires the generations of the CA that precede one. It reports false,
+// retireAuthoritiesBefore retires the generations of the CA that precede one. It reports false,
 // and does nothing, if that one does not exist.
-func RetireAuthoritiesBefore(t *store.Tx, generation int64) (bool, error) {
+func retireAuthoritiesBefore(t *store.Tx, generation int64) (bool, error) {
 	all, err := t.Store.ReadAuthorities(t)
 	if err != nil || int64(len(all)) < generation {
 		return false, err

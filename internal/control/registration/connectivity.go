@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"muster.internal/api"
@@ -88,9 +89,9 @@ func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, e
 	return t.EndWithReason(m, lifecycle.Void, f, setup.CutReason(reason))
 }
 
-// ExplainUnreachable replaces the message of a rejected setup approval with the reason
+// explainUnreachable replaces the message of a rejected setup approval with the reason
 // and remedy if the machine is disconnected.
-func ExplainUnreachable(m *store.Machine, err error) error {
+func explainUnreachable(m *store.Machine, err error) error {
 	reason := m.Registration.UnreachableReason()
 	var p *api.Problem
 	if reason == "" || m.StoredState != api.AwaitingSetup || !errors.As(err, &p) || p.Code != api.CodeConflict {
@@ -100,4 +101,18 @@ func ExplainUnreachable(m *store.Machine, err error) error {
 	q.Detail = fmt.Sprintf("machine %s is disconnected: %s. Nothing was approved. If it is powered on, it reconnects within a minute of its booter's return; otherwise restart it. "+
 		"When \"muster registration show\" reports it connected, plan again", m.UUID, reason)
 	return &q
+}
+
+// Heartbeat records that a machine is alive. It needs no SQL: the key is cached, and
+// last-seen times are written in batches.
+func (op Operations) Heartbeat(_ context.Context, _ api.Heartbeat) (api.HeartbeatReply, error) {
+	op.RecordHeartbeat(op.Now(), op.by.ServerUUID)
+	return api.HeartbeatReply{NextSeconds: op.NextHeartbeatSeconds()}, nil
+}
+
+// NextHeartbeatSeconds returns the heartbeat interval with jitter, to spread out
+// machines that started together.
+func (s *Service) NextHeartbeatSeconds() int {
+	interval := int64(s.heartbeatInterval / time.Second)
+	return int(interval - interval/5 + rand.Int64N(max(1, 2*interval/5)))
 }

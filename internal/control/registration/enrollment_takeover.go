@@ -19,7 +19,7 @@ UPDATE nodes SET server_uuid = $2, state = $4, seq = $5 WHERE node_id = $1 AND s
 // takeOver enrolls different hardware as the node that its token names. The old machine
 // is removed in the same transaction, so the two are never both that node. A rejection
 // is returned separately from err when its side effects must be committed.
-func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e EnrollmentToken, q api.EnrollRequest, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
+func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e enrollmentToken, q api.EnrollRequest, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
 	// Ignore conflicts with the replaced machine: a new board may carry all its NICs
 	// and disks.
 	existing, verdict, err := checkIdentity(t, m, sh, info, old.UUID)
@@ -35,7 +35,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e Enroll
 		if existing != nil && m.BlockedOnlyByEvidence(lifecycle.TakeOver, f) {
 			return reply, explainConflict(err, verdict), recordConflict(t, existing, m.UUID, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
-		return reply, nil, ExplainTakeoverRefusal(m, e, old, err)
+		return reply, nil, explainTakeoverRefusal(m, e, old, err)
 	}
 	if err := checkOldMachineStopped(t, old, e); err != nil {
 		return reply, nil, err
@@ -67,7 +67,7 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e Enroll
 }
 
 // supersedeMachine detaches a node from its old machine and revokes that machine's access.
-func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e EnrollmentToken, info store.Sysinfo) error {
+func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by string, e enrollmentToken, info store.Sysinfo) error {
 	next, _, err := old.Transition(lifecycle.Supersede, f)
 	if err != nil {
 		return err
@@ -95,11 +95,11 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	keyID, nodeID := old.Registration.BoundKeyID, old.Node.ID
 	old.Node, old.Disks = api.Node{}, nil
 	old.Registration.NodeID, old.Registration.DiskLayout = "", nil
-	moved := ReleaseEvidence(old, info)
+	moved := releaseEvidence(old, info)
 	if err := t.SaveMachine(old, next, seq); err != nil {
 		return err
 	}
-	if err := MarkReplaced(t, keyID, nodeID); err != nil {
+	if err := markReplaced(t, keyID, nodeID); err != nil {
 		return err
 	}
 	for _, mac := range moved {
@@ -110,10 +110,10 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	return nil
 }
 
-// ReleaseEvidence removes the NICs and disks that the replacement hardware reports from
+// releaseEvidence removes the NICs and disks that the replacement hardware reports from
 // the old machine's identifiers, so that the two do not conflict later. It returns the
 // removed NICs.
-func ReleaseEvidence(m *store.Machine, info store.Sysinfo) (cards []string) {
+func releaseEvidence(m *store.Machine, info store.Sysinfo) (cards []string) {
 	for _, mac := range info.Facts.MACs {
 		if i := m.BootRecordIndex(mac); slices.Contains(m.Registration.MACs, mac) || i >= 0 && m.BootRecords[i].ServerUUID == m.UUID {
 			cards = append(cards, mac)
@@ -125,9 +125,9 @@ func ReleaseEvidence(m *store.Machine, info store.Sysinfo) (cards []string) {
 	return cards
 }
 
-// ExplainTakeoverRefusal explains why a machine that is already a live node cannot take
+// explainTakeoverRefusal explains why a machine that is already a live node cannot take
 // over another node with an enrollment token.
-func ExplainTakeoverRefusal(m *store.Machine, e EnrollmentToken, old *store.Machine, err error) error {
+func explainTakeoverRefusal(m *store.Machine, e enrollmentToken, old *store.Machine, err error) error {
 	if m.Node.ID == "" || m.Node.State == api.NodeDecommissioned {
 		return err
 	}

@@ -35,7 +35,7 @@ WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
 UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
-func scanToken(scan func(...any) error, now time.Time) (e EnrollmentToken, err error) {
+func scanToken(scan func(...any) error, now time.Time) (e enrollmentToken, err error) {
 	var created, expires int64
 	var used, revoked *int64
 	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &created, &e.CreatedBy, &expires, &used, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &revoked, &e.RevokedBy)
@@ -53,7 +53,7 @@ func scanToken(scan func(...any) error, now time.Time) (e EnrollmentToken, err e
 	return e, err
 }
 
-func findToken(from db.Querier, id string, now time.Time) (e EnrollmentToken, found bool, err error) {
+func findToken(from db.Querier, id string, now time.Time) (e enrollmentToken, found bool, err error) {
 	err = from.Each(getTokenQuery, []any{id}, func(scan func(...any) error) error {
 		found = true
 		e, err = scanToken(scan, now)
@@ -263,7 +263,7 @@ func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
 }
 
 // authenticateToken returns the token that matches id and secret, whatever its state.
-func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (EnrollmentToken, error) {
+func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (enrollmentToken, error) {
 	e, found, err := findToken(from, id, now)
 	if err == nil && (!store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found) {
 		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster token issue)")
@@ -284,9 +284,9 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	if err != nil {
 		return reply, nil, err
 	}
-	retry := e.IsRetry(m, q.Nonce, t.Now)
+	retry := e.isRetry(m, q.Nonce, t.Now)
 	if e.State != api.TokenUnused && !retry {
-		return reply, nil, e.SpentError(m)
+		return reply, nil, e.spentError(m)
 	}
 	sh, err := t.SharedEvidence()
 	if err != nil {
@@ -327,13 +327,13 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 		if existing != nil && m.InConflict(lifecycle.Redeem, f) {
 			return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
-		return reply, nil, SuggestReenrollment(m, err)
+		return reply, nil, suggestReenrollment(m, err)
 	}
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
 	if e.AsNode != "" {
-		if err := SuspendKeyHolder(t, e.AsNode); err != nil {
+		if err := suspendKeyHolder(t, e.AsNode); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -344,7 +344,7 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 // redemption holds a validated enrollment token and the enrollment that it authorizes.
 type redemption struct {
 	event    api.Event
-	token    EnrollmentToken
+	token    enrollmentToken
 	request  api.EnrollRequest
 	info     store.Sysinfo
 	outcome  api.EnrollmentOutcome
@@ -359,7 +359,7 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	r := m.Registration
 	hostname, serial := r.Hostname, r.Serial
 	if r.ApplySysinfo(info); x.retry { // the first attempt has admitted the machine
-		if err := WithholdNames(t, m, hostname, serial); err != nil {
+		if err := withholdNames(t, m, hostname, serial); err != nil {
 			return reply, err
 		}
 	}
@@ -403,9 +403,9 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	return reply, saveSysinfo(t, m, info)
 }
 
-// SuggestReenrollment adds the next steps to the rejection of a machine that tries to enroll
+// suggestReenrollment adds the next steps to the rejection of a machine that tries to enroll
 // although muster already knows it.
-func SuggestReenrollment(m *store.Machine, err error) error {
+func suggestReenrollment(m *store.Machine, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || p.Code != api.CodeConflict {
 		return err
@@ -422,22 +422,22 @@ func SuggestReenrollment(m *store.Machine, err error) error {
 	return err
 }
 
-// EnrollmentToken is the row of an enrollment token.
-type EnrollmentToken struct {
+// enrollmentToken is the row of an enrollment token.
+type enrollmentToken struct {
 	api.EnrollmentToken
 	SecretHash, NonceHash []byte
 	AgentKeyID            string
 }
 
-// IsRetry reports whether this is a timely retry by the machine that redeemed the
+// isRetry reports whether this is a timely retry by the machine that redeemed the
 // token. The key in the lost response is then replaced.
-func (e *EnrollmentToken) IsRetry(m *store.Machine, nonce string, now time.Time) bool {
+func (e *enrollmentToken) isRetry(m *store.Machine, nonce string, now time.Time) bool {
 	return e.State == api.TokenUsed && e.UsedBy == m.UUID && store.ConstantTimeEqual(e.NonceHash, store.HashSecret(nonce)) &&
 		now.Before(e.UsedAt.Add(api.EnrollmentRetryWindow)) && m.StoredState == api.Approved && m.Registration.BoundKeyID == e.AgentKeyID
 }
 
-// SpentError returns the error for a revoked, expired or used token, with the next step.
-func (e *EnrollmentToken) SpentError(m *store.Machine) error {
+// spentError returns the error for a revoked, expired or used token, with the next step.
+func (e *enrollmentToken) spentError(m *store.Machine) error {
 	p := api.Problemf(api.CodeConflict, "enrollment token %s was revoked; ask an operator to issue another", e.ID)
 	switch e.State {
 	case api.TokenExpired:
@@ -452,9 +452,9 @@ func (e *EnrollmentToken) SpentError(m *store.Machine) error {
 	return p
 }
 
-// SuspendKeyHolder denies an allowed node whose credential goes to whoever holds an enrollment
+// suspendKeyHolder denies an allowed node whose credential goes to whoever holds an enrollment
 // token. Its replica keeps running until it is replaced, or an admin allows the node again.
-func SuspendKeyHolder(t *store.Tx, nodeID string) error {
+func suspendKeyHolder(t *store.Tx, nodeID string) error {
 	h, err := selfhost.FindKeyHolder(t, nodeID)
 	if err != nil || h.State != api.HolderAllowed {
 		return err

@@ -13,7 +13,7 @@ const actionIssueToken = "issue_token"
 
 // checkOldMachineStopped refuses a takeover that could run a placement twice. The old
 // machine keeps its workloads running until its agent receives a tombstone.
-func checkOldMachineStopped(t *store.Tx, old *store.Machine, e EnrollmentToken) error {
+func checkOldMachineStopped(t *store.Tx, old *store.Machine, e enrollmentToken) error {
 	_, target, err := t.Store.FindTargetBlueprint(t)
 	if err != nil || target == nil {
 		return err
@@ -34,7 +34,7 @@ func checkOldMachineStopped(t *store.Tx, old *store.Machine, e EnrollmentToken) 
 
 // confirmsOff reports whether the audit log has an operator's assertion, made when issuing
 // the token, that its node's machine is off.
-func confirmsOff(t *store.Tx, e EnrollmentToken) (bool, error) {
+func confirmsOff(t *store.Tx, e enrollmentToken) (bool, error) {
 	var text string
 	found, err := t.Get(db.LastAuditEntryQuery, []any{TokenSubject(e.ID), actionIssueToken}, new(int64), new(string), &text)
 	if err != nil || !found {
@@ -52,16 +52,16 @@ var (
 	cutOffReplacedQuery   = db.Define("revoked-keys/replaced", `UPDATE revoked_keys SET expunged = TRUE, node_id = '' WHERE node_id = $1 AND server_uuid <> $2`)
 )
 
-// MarkReplaced records that a revoked key belonged to a node that other hardware has taken over.
-func MarkReplaced(t *store.Tx, keyID, nodeID string) error {
+// markReplaced records that a revoked key belonged to a node that other hardware has taken over.
+func markReplaced(t *store.Tx, keyID, nodeID string) error {
 	_, err := t.Exec(attachRevokedKeyQuery, keyID, nodeID)
 	return err
 }
 
-// CutOffReplaced answers the keys of a node's former machines with a tombstone from now on, so
+// cutOffReplaced answers the keys of a node's former machines with a tombstone from now on, so
 // that their agents stop the node's workloads. The node's new machine must already use its own
 // key: it may have the old one's disks, and would otherwise stop its own work.
-func CutOffReplaced(t *store.Tx, m *store.Machine) error {
+func cutOffReplaced(t *store.Tx, m *store.Machine) error {
 	if m.Node.ID == "" {
 		return nil
 	}

@@ -188,7 +188,7 @@ func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, otherUUID string, 
 		if e == lifecycle.Forget {
 			n.Reason = "the anomaly is cleared; it is recorded again if the machine reports that hardware again"
 		}
-		return ResolvePendingSerial(t, n.ServerUUID, e == lifecycle.Accept, seq)
+		return resolvePendingSerial(t, n.ServerUUID, e == lifecycle.Accept, seq)
 	}
 	switch e {
 	case lifecycle.Separate:
@@ -278,7 +278,7 @@ func checkMachineQuota(t *store.Tx, mac string) error {
 	if mac == "" {
 		return nil
 	}
-	if _, err := t.Get(CountUnapprovedByMACQuery, []any{mac}, &n); err != nil || n < MaxUnapprovedPerMAC {
+	if _, err := t.Get(countUnapprovedByMACQuery, []any{mac}, &n); err != nil || n < MaxUnapprovedPerMAC {
 		return err
 	}
 	p := api.Problemf(api.CodeTooMany, "%d machines that booted from NIC %s are already waiting for approval, which is the limit per NIC", n, mac)
@@ -288,11 +288,10 @@ func checkMachineQuota(t *store.Tx, mac string) error {
 
 const MaxUnapprovedPerMAC = 64 // such machines per boot NIC, as with a shared dongle
 
-// The state is not in the WHERE clause, where it could select an index that has every waiting machine.
-var CountUnapprovedByMACQuery = db.Define("unapproved/by-mac", `
-SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
-
 var (
+	// The state is not in the WHERE clause, where it could select an index that has every waiting machine.
+	countUnapprovedByMACQuery = db.Define("unapproved/by-mac", `
+SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
 	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
 		Select: `SELECT ` + store.HardwareColumns + `, note FROM machines`})
 )

@@ -46,9 +46,9 @@ WHERE w.expected_id IN %s AND m.anomaly = '`+string(inventory.ImportDiffers)+`' 
 
 // Audit actions for expected machines.
 const (
-	ActionAddExpected    = "expect"
-	ActionChangeExpected = "change_expected"
-	ActionRemoveExpected = "remove_expected"
+	actionAddExpected    = "expect"
+	actionChangeExpected = "change_expected"
+	actionRemoveExpected = "remove_expected"
 )
 
 // ExpectedMachines returns one page of imported machines and what has been observed of
@@ -234,10 +234,10 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 		return err
 	}
 	x := api.ExpectedMachine{ExpectedRow: r}
-	action, d := ActionAddExpected, db.Detail{"machine": r}
+	action, d := actionAddExpected, db.Detail{"machine": r}
 	if st.Old != nil {
 		x.ID, x.ServerUUID = st.Old.ID, st.Old.ServerUUID
-		action, d = ActionChangeExpected, db.Detail{"machine": r, "changes": st.Line.Changes}
+		action, d = actionChangeExpected, db.Detail{"machine": r, "changes": st.Line.Changes}
 	} else if x.ID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
 		return err
 	}
@@ -252,7 +252,7 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 		return err
 	}
 	if st.Old != nil && st.Old.Serial != x.Serial {
-		if err := DetachExpectedBMC(t, x.ID, "the imported serial number changed"); err != nil {
+		if err := detachExpectedBMC(t, x.ID, "the imported serial number changed"); err != nil {
 			return err
 		}
 	}
@@ -288,7 +288,7 @@ func (op Operations) RemoveExpected(ctx context.Context, id string) error {
 }
 
 func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
-	if err := DetachExpectedBMC(t, x.ID, "its expected machine was removed"); err != nil {
+	if err := detachExpectedBMC(t, x.ID, "its expected machine was removed"); err != nil {
 		return err
 	}
 	for _, q := range []*db.Query{dropExpectedEvidenceQuery, store.DeleteSeparationsQuery, dropExpectedQuery} {
@@ -296,13 +296,13 @@ func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
 			return err
 		}
 	}
-	_, err := t.Audit(ActionRemoveExpected, store.ExpectedSubject(x.ID), db.Detail{"machine": x.ExpectedRow, "server_uuid": x.ServerUUID})
+	_, err := t.Audit(actionRemoveExpected, store.ExpectedSubject(x.ID), db.Detail{"machine": x.ExpectedRow, "server_uuid": x.ServerUUID})
 	return err
 }
 
-// DetachExpectedBMC is called when an imported row is removed or describes another machine.
+// detachExpectedBMC is called when an imported row is removed or describes another machine.
 // A machine that has appeared keeps its BMC.
-func DetachExpectedBMC(t *store.Tx, expectedID, reason string) error {
+func detachExpectedBMC(t *store.Tx, expectedID, reason string) error {
 	b, err := store.FindExpectedBMC(t, expectedID)
 	if err != nil || b == nil {
 		return err

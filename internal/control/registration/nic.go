@@ -149,7 +149,7 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 	if err != nil {
 		return err
 	}
-	image := BootImage(m)
+	image := bootImage(m)
 	for _, mac := range macs {
 		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
 		if _, ok := sh.MAC(mac); ok || c.Record.StoredState == lifecycle.Unseen {
@@ -228,7 +228,7 @@ func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if err := t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts); err != nil {
 		return err
 	}
-	return RecordPendingSerial(t, m.Registration)
+	return recordPendingSerial(t, m.Registration)
 }
 
 // findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other
@@ -256,9 +256,9 @@ func findDuplicateNICOwner(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*
 	return h, macs, err
 }
 
-// BootImage returns the image that the machine boots: that of its enrolled boot records,
+// bootImage returns the image that the machine boots: that of its enrolled boot records,
 // which an operator may have changed, or else the one pinned at setup.
-func BootImage(m *store.Machine) *api.ImageRef {
+func bootImage(m *store.Machine) *api.ImageRef {
 	for _, r := range m.BootRecords {
 		if r.State == api.Enrolled && r.ServerUUID == m.UUID && r.AssignedImage != nil {
 			return r.AssignedImage

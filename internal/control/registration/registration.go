@@ -167,7 +167,7 @@ func endMachine(t *store.Tx, m *store.Machine, next lifecycle.State, seq int64, 
 	if err := t.SaveMachine(m, next, seq); err != nil || n.ID == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
 		return err
 	}
-	return CheckQuorumSurvives(t, verb, &n)
+	return checkQuorumSurvives(t, verb, &n)
 }
 
 // endPlacements ends the placements of a machine's node without the planner, unless they have data.
@@ -285,9 +285,9 @@ func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string
 	return op.approveClaimCode(ctx, uuid, code)
 }
 
-// CheckQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would
+// checkQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would
 // lose their disks. It comes last, when the quorum's row is locked. An expunge is never refused.
-func CheckQuorumSurvives(t *store.Tx, verb string, n *api.Node) error {
+func checkQuorumSurvives(t *store.Tx, verb string, n *api.Node) error {
 	name, _, err := store.FindStanding(t, n.ID)
 	if name == "" {
 		return err

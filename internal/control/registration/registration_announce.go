@@ -120,7 +120,7 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	// receives anything from the existing machine's setup, and it must not be able to
 	// end that setup: otherwise two machines with one UUID could never be set up.
 	if f.SameMachine || a.MAC == m.Registration.AnnouncedMAC {
-		if err := AuthorizeSession(t, m); err != nil {
+		if err := authorizeSession(t, m); err != nil {
 			return reply, nil, err
 		}
 		if err := voidOnOtherConnection(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
@@ -382,7 +382,7 @@ func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller
 		if err := t.SaveMachine(m, next, seq); err != nil {
 			return err
 		}
-		if err := SaveSurvey(t, m, v.Disks); err != nil {
+		if err := saveSurvey(t, m, v.Disks); err != nil {
 			return err
 		}
 		return t.ChargeWaitingMachine(m)
@@ -453,7 +453,7 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 			return err
 		}
 		if m.StoredState == api.SettingUp && (c.Session != "" || c.Lost == "") {
-			if err := AuthorizeSession(t, m); err != nil {
+			if err := authorizeSession(t, m); err != nil {
 				return err
 			}
 			endReason := ""
@@ -472,10 +472,10 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 	})
 }
 
-// AuthorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is
+// authorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is
 // connected to a booter with another key than the caller's. A machine that moves to another
 // booter is accepted there once the first has reported the end of its connection, or is silent.
-func AuthorizeSession(t *store.Tx, m *store.Machine) error {
+func authorizeSession(t *store.Tx, m *store.Machine) error {
 	r := m.Registration
 	if r.SessionID == "" || m.StoredState != api.AwaitingSetup && m.StoredState != api.SettingUp {
 		return nil
@@ -488,8 +488,8 @@ func AuthorizeSession(t *store.Tx, m *store.Machine) error {
 		t.Caller.KeyID, m.UUID, r.Bus.Booter, owner)
 }
 
-// SaveSurvey merges the surveyed disks into the machine's latest inventory.
-func SaveSurvey(t *store.Tx, m *store.Machine, disks []api.Disk) error {
+// saveSurvey merges the surveyed disks into the machine's latest inventory.
+func saveSurvey(t *store.Tx, m *store.Machine, disks []api.Disk) error {
 	last, err := store.FindLatestCollection(t, m.UUID)
 	if err != nil {
 		return err

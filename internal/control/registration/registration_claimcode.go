@@ -110,7 +110,7 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 		return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 	}
 	if err != nil {
-		return reply, nil, SuggestReenrollment(m, err)
+		return reply, nil, suggestReenrollment(m, err)
 	}
 	if m.StoredState == lifecycle.NoRegistration && next.Registration == api.Pending {
 		if err := checkMachineQuota(t, ""); err != nil {
@@ -240,7 +240,7 @@ func findByClaimCode(t *store.Tx, q *db.Query, code string) (uuid string, found 
 // ApproveCode approves the machine that displays the claim code. Wrong and expired
 // codes return the same error; a used code returns a conflict.
 func (s *Service) ApproveCode(ctx context.Context, now time.Time, by api.Caller, code string) (api.Registration, error) {
-	return s.ApproveByClaimCode(ctx, now, by, "", code)
+	return s.approveByClaimCode(ctx, now, by, "", code)
 }
 
 // approveClaimCode approves a machine by claim code. Wrong codes are limited per source
@@ -252,7 +252,7 @@ func (op Operations) approveClaimCode(ctx context.Context, serverUUID, code stri
 	if err != nil {
 		return api.Registration{}, err
 	}
-	r, err := op.ApproveByClaimCode(ctx, now, op.by, serverUUID, code)
+	r, err := op.approveByClaimCode(ctx, now, op.by, serverUUID, code)
 	if !api.IsCode(err, api.CodeNotFound) {
 		refund()
 	}
@@ -262,9 +262,9 @@ func (op Operations) approveClaimCode(ctx context.Context, serverUUID, code stri
 	return r, err
 }
 
-// ApproveByClaimCode approves a claim code only if it belongs to the given machine; an
+// approveByClaimCode approves a claim code only if it belongs to the given machine; an
 // empty UUID matches any. Another machine's code is treated as unknown.
-func (s *Service) ApproveByClaimCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
+func (s *Service) approveByClaimCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
 	var approved api.Registration
 	plain, err := api.ParseClaimCode(code)
 	if err != nil {
@@ -344,7 +344,7 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 // machine, because many machines may be waiting at once. The poll that finds the
 // machine approved creates its agent key.
 func (op Operations) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
-	subject, err := op.PollSubject(ctx, pollToken)
+	subject, err := op.pollSubject(ctx, pollToken)
 	if err != nil {
 		return status, err
 	}
@@ -389,9 +389,9 @@ func (s *Service) PollRegistration(ctx context.Context, now time.Time, by api.Ca
 	return status, err
 }
 
-// PollSubject returns the change feed subject of the registration that a poll token
+// pollSubject returns the change feed subject of the registration that a poll token
 // belongs to, or a not_found error.
-func (s *Service) PollSubject(ctx context.Context, pollToken string) (subject string, err error) {
+func (s *Service) pollSubject(ctx context.Context, pollToken string) (subject string, err error) {
 	err = s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, store.HashSecret(pollToken))
 		if err == nil {

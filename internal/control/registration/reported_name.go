@@ -11,9 +11,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// WithholdNames returns a machine that has just reported to its former hostname and serial
+// withholdNames returns a machine that has just reported to its former hostname and serial
 // number, unless an operator chose the new hostname.
-func WithholdNames(t *store.Tx, m *store.Machine, hostname, serial string) error {
+func withholdNames(t *store.Tx, m *store.Machine, hostname, serial string) error {
 	r, reported := m.Registration, m.Registration.Hostname
 	if r.Serial = serial; reported == hostname {
 		return nil
@@ -53,9 +53,9 @@ func isChosenHostname(t *store.Tx, m *store.Machine, name string) (bool, error) 
 	}), err
 }
 
-// RecordPendingSerial records a withheld serial number as an identity anomaly, so that it can be
+// recordPendingSerial records a withheld serial number as an identity anomaly, so that it can be
 // accepted. An anomaly that the machine already has comes first.
-func RecordPendingSerial(t *store.Tx, r *store.Registration) error {
+func recordPendingSerial(t *store.Tx, r *store.Registration) error {
 	pending := r.Pending(api.SourceSerial)
 	if pending == "" {
 		return nil
@@ -67,8 +67,8 @@ func RecordPendingSerial(t *store.Tx, r *store.Registration) error {
 	return t.RecordIdentityAnomaly(r.ServerUUID, v, inventory.Facts{Serial: pending, MACs: r.MACs})
 }
 
-// ResolvePendingSerial accepts or discards the withheld serial number of a machine, if it has one.
-func ResolvePendingSerial(t *store.Tx, uuid string, accept bool, seq int64) error {
+// resolvePendingSerial accepts or discards the withheld serial number of a machine, if it has one.
+func resolvePendingSerial(t *store.Tx, uuid string, accept bool, seq int64) error {
 	r, err := store.FindRegistration(t, uuid)
 	if err != nil || r == nil || r.Pending(api.SourceSerial) == "" {
 		return err

@@ -150,7 +150,7 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 		if m.StoredState == lifecycle.NoRegistration {
 			return store.RegistrationNotFound(uuid)
 		}
-		macs = ExcludeForeignNICs(m, macs)
+		macs = excludeForeignNICs(m, macs)
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
 		f := lifecycle.Facts{
 			Epoch: o.Epoch == m.Registration.SetupEpoch,
@@ -298,7 +298,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	}
 	r := m.Registration
 	if r.RefreshedAt == nil {
-		if err := CutOffReplaced(t, m); err != nil {
+		if err := cutOffReplaced(t, m); err != nil {
 			return err
 		}
 	}
@@ -308,7 +308,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	} else {
 		q.Warnings = inventory.MergeWarnings(r.ReportHostname(q.Hostname), q.Warnings)
 	}
-	if err := WithholdNames(t, m, hostname, serial); err != nil {
+	if err := withholdNames(t, m, hostname, serial); err != nil {
 		return err
 	}
 	if len(q.Disks) > 0 {
@@ -369,10 +369,10 @@ func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-// ExcludeForeignNICs drops the NICs of another machine that uses the same UUID. A NIC that was
+// excludeForeignNICs drops the NICs of another machine that uses the same UUID. A NIC that was
 // seen booting, but that the machine did not report, counts as its own only if the
 // firmware sent the machine's serial number too.
-func ExcludeForeignNICs(m *store.Machine, macs []string) []string {
+func excludeForeignNICs(m *store.Machine, macs []string) []string {
 	foreign := func(b *store.BootRecord) bool {
 		if b.ServerUUID == m.UUID || slices.Contains(m.Registration.MACs, b.MAC) {
 			return false

@@ -82,7 +82,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
 			}
 		}
-		if g.Reserved, err = FindReservedDisks(r, m); err != nil {
+		if g.Reserved, err = findReservedDisks(r, m); err != nil {
 			return err
 		}
 		var sysinfo string
@@ -182,7 +182,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		EnrollmentImage: image != nil,
 	})
 	if err != nil {
-		return grant, ExplainUnreachable(m, err)
+		return grant, explainUnreachable(m, err)
 	}
 	if err := assignHostname(t, r, a.Plan.Hostname); err != nil {
 		return grant, err
@@ -275,9 +275,9 @@ func isConfirmed(r api.Registration, reported string) bool {
 	return strings.EqualFold(reported, r.ServerUUID)
 }
 
-// FindReservedDisks returns the surveyed disks of a machine that its setup must not use,
+// findReservedDisks returns the surveyed disks of a machine that its setup must not use,
 // because they belong to another node.
-func FindReservedDisks(r *db.ReadTx, m *store.Machine) (reserved []api.UnusedDisk, err error) {
+func findReservedDisks(r *db.ReadTx, m *store.Machine) (reserved []api.UnusedDisk, err error) {
 	fleet, err := store.FindDisksInService(r, m.Registration.Disks...)
 	for _, d := range m.Registration.Disks {
 		k, found := fleet.Elsewhere(d, m.Node.ID)

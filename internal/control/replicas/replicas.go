@@ -131,7 +131,7 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 	set.addresses, set.header = addresses, strings.Join(addresses, ",")
 	set.mu.Unlock()
 	for _, r := range expired {
-		if err := s.DeleteReplica(ctx, r); err != nil {
+		if err := s.deleteReplica(ctx, r); err != nil {
 			return err
 		}
 	}
@@ -155,7 +155,7 @@ func (s *Service) LoadReplicas(ctx context.Context) (live, expired []api.Replica
 		return nil, nil, nil
 	}
 	now := s.Now().Add(-s.set.clockOffset())
-	all, err := s.ListReplicas(ctx, now)
+	all, err := s.listReplicas(ctx, now)
 	for _, r := range all {
 		switch {
 		case r.ID == s.set.id:
@@ -221,14 +221,14 @@ func (s *Service) SaveReplica(ctx context.Context, r api.Replica) error {
 		r.ID, r.Host, r.URL, r.Version, db.Micros(r.StartedAt), db.Micros(r.LastSeen), r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID)
 }
 
-// DeleteReplica deletes a replica, unless it has reported since r was read.
-func (s *Service) DeleteReplica(ctx context.Context, r api.Replica) error {
+// deleteReplica deletes a replica, unless it has reported since r was read.
+func (s *Service) deleteReplica(ctx context.Context, r api.Replica) error {
 	return s.WriteBookkeeping(ctx, "deleting an expired replica", dropReplicaQuery, r.ID, db.Micros(r.LastSeen))
 }
 
-// ListReplicas returns every stored replica with its status at now, which is by the database
+// listReplicas returns every stored replica with its status at now, which is by the database
 // server's clock.
-func (s *Service) ListReplicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
+func (s *Service) listReplicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
 	err = s.Read(ctx, "listing replicas", func(tx *db.ReadTx) (err error) {
 		all, err = FindReplicas(tx, now)
 		return err

@@ -24,10 +24,16 @@ SELECT u.node_id, (SELECT count(*) FROM delivery_failures e WHERE e.node_id = u.
  OR COALESCE((SELECT r.state FROM registrations r WHERE r.server_uuid = n.server_uuid), '') <> 'approved'
 FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
 WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id LIMIT $2`)
+	putSecretQuery = db.Define("secrets/put", `
+INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
+
+	getSecretVersionQuery = db.Define("secret-versions/get", `
+SELECT sealed FROM secrets WHERE name = $1 AND version = $2 UNION ALL SELECT sealed FROM secret_versions WHERE name = $1 AND version = $2`)
 )
 
-// ActionRemoveSecret is the audit action for the deletion of a secret.
-const ActionRemoveSecret = "remove_secret"
+// actionRemoveSecret is the audit action for the deletion of a secret.
+const actionRemoveSecret = "remove_secret"
 
 // allNodes is a limit that no fleet reaches.
 const allNodes = 1 << 30
@@ -78,7 +84,7 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 		if err := findSecretUses(t, allNodes, &x); err != nil {
 			return err
 		}
-		if prev, err := op.Vault.Open(sealed, SecretOwner(name)); err == nil { // a value under a lost master key is of no use
+		if prev, err := op.Vault.Open(sealed, secretOwner(name)); err == nil { // a value under a lost master key is of no use
 			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
 				return nil
 			}
@@ -175,7 +181,7 @@ func (op Operations) RemoveSecret(ctx context.Context, name string) error {
 		if err := t.UpdateOne(dropSecretQuery, name); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionRemoveSecret, "secret/"+name, nil)
+		_, err = t.Audit(actionRemoveSecret, "secret/"+name, nil)
 		return err
 	})
 }
@@ -240,7 +246,7 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 		if err != nil {
 			return none, err
 		}
-		if value, err := s.Vault.Open(sealed, SecretOwner(use.Name)); err == nil {
+		if value, err := s.Vault.Open(sealed, secretOwner(use.Name)); err == nil {
 			return resource.SecretContent{Version: use.Version, Text: string(value)}, nil
 		}
 	}
@@ -248,7 +254,7 @@ func (s *Service) openSecret(from db.Querier, use resource.SecretVersion) (none 
 	if err != nil || x.Version == 0 {
 		return none, err
 	}
-	value, err := s.Vault.Open(sealed, SecretOwner(use.Name))
+	value, err := s.Vault.Open(sealed, secretOwner(use.Name))
 	if err != nil {
 		return none, fmt.Errorf("secret %s: %w (was the master key changed? Set it again)", use.Name, err)
 	}
@@ -278,25 +284,16 @@ func RedeclareNode(t *store.Tx, nodeID string) error {
 	return nil
 }
 
-var (
-	putSecretQuery = db.Define("secrets/put", `
-INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
-
-	getSecretVersionQuery = db.Define("secret-versions/get", `
-SELECT sealed FROM secrets WHERE name = $1 AND version = $2 UNION ALL SELECT sealed FROM secret_versions WHERE name = $1 AND version = $2`)
-)
-
 // ActionSetSecret is the audit action for a new value of a secret. The entry does not even
 // hold a hash of the value, which would let a short secret be guessed.
 const ActionSetSecret = "set_secret"
 
-// SecretOwner returns the name that a secret's encrypted values are bound to.
-func SecretOwner(name string) string { return "secret " + name }
+// secretOwner returns the name that a secret's encrypted values are bound to.
+func secretOwner(name string) string { return "secret " + name }
 
 // PutSecret stores value as the version after x, and updates x.
 func PutSecret(t *store.Tx, x *api.Secret, value string) error {
-	sealed, err := t.Seal([]byte(value), SecretOwner(x.Name))
+	sealed, err := t.Seal([]byte(value), secretOwner(x.Name))
 	if err != nil {
 		return err
 	}

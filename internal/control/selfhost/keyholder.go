@@ -16,6 +16,12 @@ var (
 	releaseKeyHolderQuery = db.Define("key-holders/release", `
 UPDATE key_holders SET state = 'released', login = '', exposed_key = (SELECT fingerprint FROM master_key WHERE id = 1) WHERE node_id = $1 AND state = 'revoking'`)
 	dropNodeReplicasQuery = db.Define("replicas/drop-node", `DELETE FROM replicas WHERE replica_id > '' AND node_id = $1`)
+	getKeyHolderQuery     = db.Define("key-holders/get", store.SelectKeyHolders+store.NodeNameOf("h.node_id")+` FROM key_holders h WHERE h.node_id = $1`)
+	putKeyHolderQuery     = db.Define("key-holders/put", `
+INSERT INTO key_holders (node_id, state, changed_at, changed_by, replica_id, login, exposed_key) VALUES ($1, $2, $3, $4, $5, $6, '')
+ON CONFLICT (node_id) DO UPDATE SET state = $2, changed_at = $3, changed_by = $4, replica_id = $5, login = $6`)
+	// DetachReplicasQuery removes replica $1, or every replica for "", from its node's row.
+	DetachReplicasQuery = db.Define("key-holders/detach", `UPDATE key_holders SET replica_id = '' WHERE node_id > '' AND (replica_id = $1 OR $1 = '')`)
 )
 
 func (op Operations) chooseKeyHolder(ctx context.Context, nodeID string, allow bool) (api.MasterKeyStatus, error) {
@@ -64,7 +70,7 @@ func allowKeyHolder(t *store.Tx, n api.Node, h store.KeyHolder) error {
 	case p.runsReplica(n.ID) && !p.hasPlacedReplica(n.ID):
 		return refuse("it runs a musterd that was installed by hand, which has the module's port; hand over to other nodes, and stop that musterd first")
 	}
-	return SetKeyHolderState(t, h, api.HolderAllowed, ActionAllowReplica, nil)
+	return SetKeyHolderState(t, h, api.HolderAllowed, actionAllowReplica, nil)
 }
 
 func findAllowedHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
@@ -102,14 +108,14 @@ func (s *Service) RecordOwnNode(ctx context.Context, now time.Time) (nodeID stri
 		if login := s.OwnLogin(); login != "" && (h.State == api.HolderInstalled || h.Login == "" && h.Holds()) {
 			h.Login = login
 		}
-		return PutKeyHolder(t, h)
+		return putKeyHolder(t, h)
 	})
 	return nodeID, err
 }
 
-// RevokeKeyHolders ends the database access of nodes that are no longer trusted. Several replicas
+// revokeKeyHolders ends the database access of nodes that are no longer trusted. Several replicas
 // may call it at once.
-func (s *Service) RevokeKeyHolders(ctx context.Context, now time.Time) error {
+func (s *Service) revokeKeyHolders(ctx context.Context, now time.Time) error {
 	all, err := s.KeyHolders(ctx)
 	for _, h := range all {
 		switch h.State {
@@ -170,15 +176,13 @@ func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, r
 		if _, err := t.Exec(dropNodeReplicasQuery, nodeID); err != nil || revoked == "" {
 			return err
 		}
-		_, err := t.Audit(ActionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
+		_, err := t.Audit(actionReplicaRevoked, store.NodeSubject(nodeID), db.Detail{"login": revoked})
 		return err
 	})
 }
 
-const (
-	// revocationTimeout limits one attempt to end a replica's database access.
-	revocationTimeout = 20 * time.Second
-)
+// revocationTimeout limits one attempt to end a replica's database access.
+const revocationTimeout = 20 * time.Second
 
 func (op Operations) AllowKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
 	return op.chooseKeyHolder(ctx, nodeID, true)
@@ -198,7 +202,7 @@ func (s *Service) SyncKeyHolders(ctx context.Context) error {
 		return err
 	}
 	s.replicas.SetNode(own)
-	return s.RevokeKeyHolders(ctx, s.Now())
+	return s.revokeKeyHolders(ctx, s.Now())
 }
 
 var keyHoldersGauge = metrics.Gauge("muster_master_key_nodes", "Nodes that have the master key or may fetch it. `exposed` counts those that left with a key that is still in use.", "state")
@@ -218,21 +222,12 @@ func (s *Service) collectKeyHolders(ctx context.Context, scrape metrics.Scrape) 
 	metrics.AddCounts(scrape, keyHoldersGauge, counts, string(api.HolderAllowed), string(api.HolderInstalled), string(api.HolderLeaving), string(api.HolderRevoking), "exposed")
 }
 
-var (
-	getKeyHolderQuery = db.Define("key-holders/get", store.SelectKeyHolders+store.NodeNameOf("h.node_id")+` FROM key_holders h WHERE h.node_id = $1`)
-	putKeyHolderQuery = db.Define("key-holders/put", `
-INSERT INTO key_holders (node_id, state, changed_at, changed_by, replica_id, login, exposed_key) VALUES ($1, $2, $3, $4, $5, $6, '')
-ON CONFLICT (node_id) DO UPDATE SET state = $2, changed_at = $3, changed_by = $4, replica_id = $5, login = $6`)
-	// DetachReplicasQuery removes replica $1, or every replica for "", from its node's row.
-	DetachReplicasQuery = db.Define("key-holders/detach", `UPDATE key_holders SET replica_id = '' WHERE node_id > '' AND (replica_id = $1 OR $1 = '')`)
-)
-
 // Audit actions for key holders.
 const (
-	ActionAllowReplica     = "allow_replica"
+	actionAllowReplica     = "allow_replica"
 	ActionDenyReplica      = "deny_replica"
-	ActionDeliverMasterKey = "deliver_master_key"
-	ActionReplicaRevoked   = "replica_revoked"
+	actionDeliverMasterKey = "deliver_master_key"
+	actionReplicaRevoked   = "replica_revoked"
 	ActionMasterKeyExposed = "master_key_exposed"
 )
 
@@ -245,8 +240,8 @@ func FindKeyHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
 	return all[0], err
 }
 
-// PutKeyHolder stores a node's row.
-func PutKeyHolder(t *store.Tx, h store.KeyHolder) error {
+// putKeyHolder stores a node's row.
+func putKeyHolder(t *store.Tx, h store.KeyHolder) error {
 	_, err := t.Exec(putKeyHolderQuery, h.NodeID, string(h.State), db.Micros(h.ChangedAt), h.ChangedBy, h.ReplicaID, h.Login)
 	return err
 }
@@ -254,7 +249,7 @@ func PutKeyHolder(t *store.Tx, h store.KeyHolder) error {
 // SetKeyHolderState stores h with a new state, and audits that as action.
 func SetKeyHolderState(t *store.Tx, h store.KeyHolder, state api.HolderState, action string, d db.Detail) error {
 	h.State, h.ChangedAt, h.ChangedBy = state, t.Now, t.Caller.String()
-	if err := PutKeyHolder(t, h); err != nil {
+	if err := putKeyHolder(t, h); err != nil {
 		return err
 	}
 	_, err := t.Audit(action, store.NodeSubject(h.NodeID), d)

@@ -35,9 +35,9 @@ var describeOwnProgram = sync.OnceValues(func() (api.PackageFile, error) {
 
 var replicaPassword = regexp.MustCompile(`^[A-Za-z0-9]{26,128}$`)
 
-// SetUpReplica gives the calling node a database login, and returns what its replica needs to start.
+// setUpReplica gives the calling node a database login, and returns what its replica needs to start.
 // readKeys returns the text of its master key file.
-func (s *Service) SetUpReplica(ctx context.Context, now time.Time, by api.Caller, r api.ReplicaRequest,
+func (s *Service) setUpReplica(ctx context.Context, now time.Time, by api.Caller, r api.ReplicaRequest,
 	readKeys func() ([]byte, error)) (none api.ReplicaSetup, err error) {
 	if err := s.checkKeyHolder(ctx, by.NodeID); err != nil {
 		return none, err
@@ -75,8 +75,8 @@ func (s *Service) SetUpReplica(ctx context.Context, now time.Time, by api.Caller
 	return setup, nil
 }
 
-// OpenReplicaProgram returns this process's executable, if the calling node may run a replica.
-func (s *Service) OpenReplicaProgram(ctx context.Context, by api.Caller) (io.ReadCloser, error) {
+// openReplicaProgram returns this process's executable, if the calling node may run a replica.
+func (s *Service) openReplicaProgram(ctx context.Context, by api.Caller) (io.ReadCloser, error) {
 	if err := s.checkKeyHolder(ctx, by.NodeID); err != nil {
 		return nil, err
 	}
@@ -102,10 +102,10 @@ func (s *Service) setReplicaLogin(ctx context.Context, now time.Time, by api.Cal
 		if h.Login == "" {
 			h.Login = newLogin
 		}
-		if err := PutKeyHolder(t, h); err != nil {
+		if err := putKeyHolder(t, h); err != nil {
 			return err
 		}
-		if _, err := t.Audit(ActionDeliverMasterKey, store.NodeSubject(h.NodeID), db.Detail{"login": h.Login}); err != nil {
+		if _, err := t.Audit(actionDeliverMasterKey, store.NodeSubject(h.NodeID), db.Detail{"login": h.Login}); err != nil {
 			return err
 		}
 		login = h.Login
@@ -134,7 +134,7 @@ func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (api
 	if err := op.admitReplicaRequest(ctx); err != nil {
 		return api.ReplicaSetup{}, err
 	}
-	return op.SetUpReplica(ctx, op.Now(), op.by, r, func() ([]byte, error) {
+	return op.setUpReplica(ctx, op.Now(), op.by, r, func() ([]byte, error) {
 		needed, err := op.keys.NeededMasterKeys(ctx)
 		return keys.FormatMasterKeys(needed), err
 	})
@@ -144,7 +144,7 @@ func (op Operations) LinkReplicaProgram(ctx context.Context) (io.ReadCloser, err
 	if err := op.admitReplicaRequest(ctx); err != nil {
 		return nil, err
 	}
-	return op.OpenReplicaProgram(ctx, op.by)
+	return op.openReplicaProgram(ctx, op.by)
 }
 
 func (op Operations) admitReplicaRequest(ctx context.Context) error {

@@ -67,13 +67,13 @@ type cachedSnapshot struct {
 // replica can notice cheaply.
 type statusVersion struct {
 	at                    time.Time
-	Head                  int64
-	Commits, links, plans uint64
+	head                  int64
+	commits, links, plans uint64
 }
 
 // covers reports whether a snapshot read at version v is current for a request made at version o.
 func (v statusVersion) covers(o statusVersion) bool {
-	return v.Head >= o.Head && v.Commits >= o.Commits && v.links >= o.links && v.plans >= o.plans && o.at.Sub(v.at) < CurrentFor
+	return v.head >= o.head && v.commits >= o.commits && v.links >= o.links && v.plans >= o.plans && o.at.Sub(v.at) < CurrentFor
 }
 
 func newStatusCache(s *Service) *statusCache {
@@ -90,10 +90,10 @@ func (s *statusCache) close() {
 	s.work.Wait()
 }
 
-func (s *statusCache) ReadVersion(ctx context.Context) (v statusVersion, err error) {
+func (s *statusCache) readVersion(ctx context.Context) (v statusVersion, err error) {
 	c := s.service
-	v = statusVersion{at: c.Now(), Commits: c.ChangeCount(), links: c.Presence.Changes.Load(), plans: c.planning.PlanCount()}
-	v.Head, err = c.ChangeHead(ctx)
+	v = statusVersion{at: c.Now(), commits: c.ChangeCount(), links: c.Presence.Changes.Load(), plans: c.planning.PlanCount()}
+	v.head, err = c.ChangeHead(ctx)
 	return v, err
 }
 
@@ -128,7 +128,7 @@ func (s *statusCache) GetCurrent(ctx context.Context) (*status.Snapshot, error) 
 // does not rebuild for agents' reports, which never pause in a large fleet. Call get first.
 func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, error) {
 	head, err := s.service.ChangeHead(ctx)
-	if cached := s.latest.Load(); err != nil || head <= cached.version.Head {
+	if cached := s.latest.Load(); err != nil || head <= cached.version.head {
 		return cached.Snapshot, err
 	}
 	return s.GetCurrent(ctx)
@@ -136,7 +136,7 @@ func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, err
 
 // refresh rebuilds the snapshot unless it is current.
 func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
-	want, err := s.ReadVersion(ctx)
+	want, err := s.readVersion(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -161,13 +161,13 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	}
 	// The build outlives a caller that gives up, or a slow first build might never finish.
 	began, next := time.Now(), new(cachedSnapshot)
-	if next.version, err = s.ReadVersion(s.ctx); err != nil {
+	if next.version, err = s.readVersion(s.ctx); err != nil {
 		return nil, err
 	}
 	if next.Snapshot, err = s.readSnapshot(s.ctx); err != nil {
 		return nil, err
 	}
-	next.patchedTo, next.took = next.version.Head, time.Since(began)
+	next.patchedTo, next.took = next.version.head, time.Since(began)
 	s.latest.Store(next)
 	return next, nil
 }

@@ -17,8 +17,8 @@ func (s *Service) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 	return snapshot.Health(), nil
 }
 
-// AddReports returns s with a summary of the node's last apply and storage pool.
-func AddReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
+// addReports returns s with a summary of the node's last apply and storage pool.
+func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if pool := n.System.Pool; pool != nil {
 		s.Pool = pool.Health()
 	}

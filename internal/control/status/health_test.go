@@ -16,17 +16,17 @@ func TestNodeStatusSummarizesReports(t *testing.T) {
 	n.Report = &resource.Report{Outcome: resource.OutcomeFailed, Reverts: []resource.Revert{{Module: "ssh", Reason: "a typo"}}, Lines: []resource.Line{
 		{Ref: "file:/a", Outcome: resource.OutcomeChanged}, {Ref: "file:/b", Outcome: resource.OutcomeFailed}, {Ref: "file:/c", Outcome: resource.OutcomeFailed}}}
 	want := api.NodeStatus{Outcome: resource.OutcomeFailed, Cause: "file:/b", FailedResources: 2, Reverted: "reverted the change to module ssh: a typo", Pool: n.System.Pool.Health()}
-	if got := AddReports(api.NodeStatus{}, &n); got != want {
+	if got := addReports(api.NodeStatus{}, &n); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
 func TestModuleSeriesAreLimited(t *testing.T) {
 	all := map[string]api.ModuleStatus{"zookeeper": {Healthy: 1, Minimum: 2}}
-	for i := range 2 * MaxModuleSeries {
+	for i := range 2 * maxModuleSeries {
 		all[fmt.Sprintf("app%03d", i)] = api.ModuleStatus{Healthy: 1, Minimum: 1}
 	}
-	if names := ExportedModules(all); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
+	if names := exportedModules(all); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
 		t.Errorf("exported %d modules: %v", len(names), names)
 	}
 }

@@ -50,8 +50,8 @@ var (
 	fleetReadable     = metrics.Gauge("muster_fleet_status_up", "1 if the fleet's status could be read. If it is 0, the gauges that describe the fleet are absent.")
 )
 
-// MaxModuleSeries bounds the only labels whose values operators choose.
-const MaxModuleSeries = 200
+// maxModuleSeries bounds the only labels whose values operators choose.
+const maxModuleSeries = 200
 
 // collectFleet exports the cached status snapshot, so a scrape of a large fleet does not
 // read its nodes from the database.
@@ -78,7 +78,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	metrics.AddCounts(scrape, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthPending, api.HealthStarting, api.HealthStopped, api.HealthFlapping, api.Unhealthy, api.HealthUnknown)
 	overdue := snapshot.OverduePlacements()
 	scrape.Add(overdueGauge, float64(len(overdue)))
-	for _, p := range overdue[:min(len(overdue), MaxModuleSeries)] {
+	for _, p := range overdue[:min(len(overdue), maxModuleSeries)] {
 		scrape.Add(overdueSince, float64(p.Progress.BeganAt.Unix()), p.Module, p.Name, p.ID, string(p.Progress.Phase))
 	}
 	steps := map[string]int{}
@@ -97,7 +97,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 		scrape.Add(poolCapacity, float64(amount.DiskMiB)*(1<<20), use)
 	}
 	scrape.Add(modulesGauge, float64(len(fleet.Modules)))
-	for _, name := range ExportedModules(fleet.Modules) {
+	for _, name := range exportedModules(fleet.Modules) {
 		m := fleet.Modules[name]
 		scrape.Add(moduleHealthy, float64(m.Healthy), name)
 		scrape.Add(moduleDesired, float64(m.Desired), name)
@@ -130,9 +130,9 @@ func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {
 	s.Add(lockedDisks, float64(locked))
 }
 
-// ExportedModules returns up to maxModuleSeries names. Modules below their minimum come
+// exportedModules returns up to maxModuleSeries names. Modules below their minimum come
 // first, so that the limit cannot silence an alert.
-func ExportedModules(all map[string]api.ModuleStatus) []string {
+func exportedModules(all map[string]api.ModuleStatus) []string {
 	rank := func(name string) int {
 		if m := all[name]; m.Healthy < m.Minimum {
 			return 0
@@ -140,5 +140,5 @@ func ExportedModules(all map[string]api.ModuleStatus) []string {
 		return 1
 	}
 	names := slices.SortedFunc(maps.Keys(all), func(a, b string) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a, b)) })
-	return names[:min(len(names), MaxModuleSeries)]
+	return names[:min(len(names), maxModuleSeries)]
 }

@@ -138,7 +138,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	described := map[string]bool{}
 	for i := range state.Nodes {
 		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
-			f.Health.Nodes[n.ID] = AddReports(f.Health.Nodes[n.ID], n)
+			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n)
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot}
 			if q := in.Nodes[i].Quorum; q == nil {

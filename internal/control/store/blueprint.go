@@ -103,3 +103,6 @@ func DecodeCompressed(b []byte, v any) error {
 	}
 	return json.NewDecoder(r).Decode(v)
 }
+
+// ActionPlacement returns the audit action for a placement entering state s.
+func ActionPlacement(s api.PlacementState) string { return string(s) + "_placement" }

@@ -2,7 +2,9 @@ package store
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net/netip"
 	"time"
 
 	"muster.internal/api"
@@ -23,6 +25,7 @@ INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 25)+`
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase) = (`+Placeholders(2, 25)+`)
 WHERE mac = $1 AND state = $26 AND seq = $27`)
+	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
 )
 
 // BootRecord is a boot record, or a placeholder with state lifecycle.Unseen for a NIC that
@@ -208,5 +211,36 @@ func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.Im
 	}
 	if next.Probe == lifecycle.ProbeOff {
 		r.ProbeSince = nil
+	}
+}
+
+// FormatDays formats d as a whole number of days.
+func FormatDays(d time.Duration) string { return fmt.Sprintf("%d days", d/(24*time.Hour)) }
+
+// Transition returns the state that results from applying an event to the boot record
+// alone, without its machine.
+func (r *BootRecord) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
+	next, err := lifecycle.Apply(lifecycle.State{Boots: []lifecycle.Boot{r.LifecycleState(r.ServerUUID)}}, e, 0, f)
+	var rejection *lifecycle.Refusal
+	if errors.As(err, &rejection) {
+		rejection.Subject = "boot record " + r.MAC
+	}
+	if err != nil {
+		return lifecycle.Boot{}, err
+	}
+	return next.Boots[0], nil
+}
+
+// ReserveAddress assigns an address to the boot record, along with the network's
+// gateway and resolvers.
+func (r *BootRecord) ReserveAddress(net *api.AdminNetwork, at netip.Addr) {
+	prefix := netip.MustParsePrefix(net.Prefix) // validated when the policy was set
+	r.Network, r.Address = net.Name, at.String()
+	hostname := ""
+	if r.Networking != nil {
+		hostname = r.Networking.Hostname
+	}
+	r.Networking = &api.Networking{
+		Address: netip.PrefixFrom(at, prefix.Bits()).String(), Gateway: net.Gateway, Resolvers: net.Resolvers, Hostname: hostname,
 	}
 }

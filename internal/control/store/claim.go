@@ -21,12 +21,12 @@ var (
 // Audit actions for workload claims. Renewals are not audited, because no watcher
 // depends on them.
 const (
-	ActionClaimDrain       = "drain_claim"
-	ActionClaimCancelDrain = "keep_claim" // the drain request was withdrawn
-	ActionClaimRelease     = "release_claim"
-	ActionClaimBreak       = "break_claim"
+	actionClaimDrain       = "drain_claim"
+	actionClaimCancelDrain = "keep_claim" // the drain request was withdrawn
+	actionClaimRelease     = "release_claim"
+	actionClaimBreak       = "break_claim"
 	ActionClaimExpire      = "expire_claim"
-	ActionClaimEnd         = "end_claim" // the claimed node or disk left the fleet
+	actionClaimEnd         = "end_claim" // the claimed node or disk left the fleet
 )
 
 func ClaimSubject(id string) string { return "claim/" + id }
@@ -59,7 +59,7 @@ func ClaimDetail(c *api.Claim, d db.Detail) db.Detail {
 }
 
 var claimEndActions = map[api.ClaimEnd]string{
-	api.ClaimReleasedByOwner: ActionClaimRelease, api.ClaimBroken: ActionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: ActionClaimEnd,
+	api.ClaimReleasedByOwner: actionClaimRelease, api.ClaimBroken: actionClaimBreak, api.ClaimExpired: ActionClaimExpire, api.ClaimGone: actionClaimEnd,
 }
 
 // EndClaim releases a workload claim and records how it ended.
@@ -158,9 +158,9 @@ func (t *Tx) syncClaims(nodeID string) error {
 		case state == api.ClaimReleased:
 			err = t.EndClaim(c, api.ClaimGone, reason)
 		case state == api.ClaimDraining:
-			err = t.setClaimState(c, state, reason, ActionClaimDrain)
+			err = t.setClaimState(c, state, reason, actionClaimDrain)
 		default:
-			err = t.setClaimState(c, state, reason, ActionClaimCancelDrain)
+			err = t.setClaimState(c, state, reason, actionClaimCancelDrain)
 		}
 		if err != nil {
 			return err

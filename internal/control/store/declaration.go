@@ -19,7 +19,8 @@ SELECT generation, declared_at, declared_by, digest, sealed, share, planned, lag
 SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	addDeclarationQuery = db.Define("declarations/add", `
 INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed, share, planned, lagging) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	pruneDeclarationsQuery = db.Define("declarations/prune", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
+	pruneDeclarationsQuery  = db.Define("declarations/prune", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
+	getDeliveryFailureQuery = db.Define("delivery-failures/get", `SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures WHERE node_id = $1`)
 )
 
 // ActionDeclare is the audit action for declaring a node.
@@ -266,4 +267,21 @@ func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err err
 		err = json.Unmarshal(text, &share)
 	}
 	return share, err
+}
+
+func ScanDeliveryFailure(scan func(...any) error) (e api.DeliveryFailure, err error) {
+	var retryAt int64
+	err = scan(&e.NodeID, &e.Generation, &e.Attempts, &retryAt, &e.Error)
+	e.RetryAt = db.FromMicros(retryAt)
+	return e, err
+}
+
+// FindDeliveryFailure returns a node's delivery failure, or nil if there is none.
+func FindDeliveryFailure(from db.Querier, nodeID string) (found *api.DeliveryFailure, err error) {
+	err = from.Each(getDeliveryFailureQuery, []any{nodeID}, func(scan func(...any) error) error {
+		e, err := ScanDeliveryFailure(scan)
+		found = &e
+		return err
+	})
+	return found, err
 }

@@ -21,6 +21,8 @@ INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
 	setDiskQuery = db.Define("disks/set", `
 UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy = $5 AND state = $6`)
+	diskByIDQuery  = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)
+	NodeDisksQuery = db.Define("disks/shown", `SELECT `+DiskColumns+` FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
 )
 
 // Disk is a current or former disk of a node, or one that a setup plan would use.
@@ -129,11 +131,6 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 
 const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces, encrypted`
 
-var (
-	diskByIDQuery  = db.Define("disks/get", `SELECT `+DiskColumns+` FROM disks WHERE disk_id = $1`)
-	NodeDisksQuery = db.Define("disks/shown", `SELECT `+DiskColumns+` FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
-)
-
 // FindDiskByID returns a disk, or a not-found error.
 func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
 	found := false
@@ -179,4 +176,10 @@ func (t *Tx) LoadDisk(diskID string) (d api.NodeDisk, m *Machine, at int, err er
 		return d, nil, 0, api.Problemf(api.CodeConflict, "disk %s has since been adopted again under a new ID", d.Title())
 	}
 	return d, m, at, nil
+}
+
+// IsWithdrawnReplacement reports whether d was to replace another disk but the replacement was
+// canceled.
+func IsWithdrawnReplacement(d api.NodeDisk) bool {
+	return d.Replaces != "" && d.Policy == api.DiskPolicyGracefulRemove
 }

@@ -11,7 +11,12 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-var acceptedGenerationQuery = db.Define("node-holds/accepted", `SELECT generation FROM node_holds WHERE node_id = $1 AND accepted`)
+var (
+	acceptedGenerationQuery = db.Define("node-holds/accepted", `SELECT generation FROM node_holds WHERE node_id = $1 AND accepted`)
+	restoredHoldsQuery      = db.Define("node-holds/restored", `
+SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'decommissioned' OR n.policy = 'expunged'
+FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE h.restored`)
+)
 
 // DigestsOwner returns the owner for which the digests of a held node's declaration are sealed.
 func DigestsOwner(nodeID string) string { return "digests " + nodeID }
@@ -22,10 +27,6 @@ func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]st
 	text, err := s.Vault.Open(sealed, DigestsOwner(nodeID))
 	return digests, err == nil && json.Unmarshal(text, &digests) == nil
 }
-
-var restoredHoldsQuery = db.Define("node-holds/restored", `
-SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'decommissioned' OR n.policy = 'expunged'
-FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE h.restored`)
 
 // FindLostStates returns, by node ID, what nodes may be running since the database went back in
 // time. A hold that a node has caused by its own report is not among them.

@@ -14,6 +14,8 @@ var (
 UPDATE registrations SET last_seen = $2 WHERE server_uuid = $1 AND last_seen < $2`)
 	touchNodeQuery = db.Define("nodes/seen", `
 UPDATE nodes SET last_seen = $2 WHERE server_uuid = $1 AND state <> 'decommissioned'`)
+	setBooterPositionQuery = db.Define("booters/moved", `UPDATE booters SET feed_seq = $2, last_seen = $3 WHERE name = $1`)
+	touchKeyQuery          = db.Define("keys/used", `UPDATE api_keys SET last_used = $2 WHERE id = $1`)
 )
 
 // LastSeenBuffer buffers updates that do not justify their own transaction: when keys were last
@@ -120,7 +122,7 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 	err := s.Write(ctx, "saving last-seen times", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
 		for id, at := range keys {
-			if _, err := t.Exec(TouchKeyQuery, id, db.Micros(at)); err != nil {
+			if _, err := t.Exec(touchKeyQuery, id, db.Micros(at)); err != nil {
 				return err
 			}
 		}
@@ -152,7 +154,3 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 	}
 	return err
 }
-
-var setBooterPositionQuery = db.Define("booters/moved", `UPDATE booters SET feed_seq = $2, last_seen = $3 WHERE name = $1`)
-
-var TouchKeyQuery = db.Define("keys/used", `UPDATE api_keys SET last_used = $2 WHERE id = $1`)

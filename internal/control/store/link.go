@@ -13,6 +13,7 @@ var (
 	getLinkQuery  = db.Define("links/get", `SELECT linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links WHERE node_id = $1`)
 	allLinksQuery = db.Define("links/list", selectLinks)
 	linksQuery    = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
+	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
 // RetryHorizon returns the latest plausible retry time, given the longest backoff. A later
@@ -75,3 +76,10 @@ func FindLink(from db.Querier, nodeID string) (l *api.NodeLink, err error) {
 	})
 	return l, err
 }
+
+// Keys of the stored apply reports (slots) and of the other documents that agents
+// report (mirrors).
+const (
+	OwnedMirror   = "owned"
+	ProfileMirror = "profile"
+)

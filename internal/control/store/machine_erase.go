@@ -10,8 +10,8 @@ import (
 
 // Audit actions of the erasure of a machine. Each of its disks has entries of its own.
 const (
-	ActionMachineErasureDue   = "machine_erasure_due"
-	ActionMachineErasureEnded = "machine_erasure_ended"
+	actionMachineErasureDue   = "machine_erasure_due"
+	actionMachineErasureEnded = "machine_erasure_ended"
 )
 
 var (
@@ -125,7 +125,7 @@ func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 		problem = "the node was expunged before its data had moved (to erase it anyway, run muster node erase " + x.NodeID + ")"
 	default:
 		x.DueAt = new(t.Now.UTC())
-		return t.publishMachineErasure(m, x, ActionMachineErasureDue)
+		return t.publishMachineErasure(m, x, actionMachineErasureDue)
 	}
 	x.KeepOn = true
 	if err := t.endMachineErasure(m, x); err != nil {
@@ -173,7 +173,7 @@ func (t *Tx) endMachineErasureIfDone(e *api.Erasure) error {
 
 func (t *Tx) endMachineErasure(m *Machine, x *MachineErasure) error {
 	x.EndedAt = new(t.Now.UTC())
-	if err := t.publishMachineErasure(m, x, ActionMachineErasureEnded); err != nil {
+	if err := t.publishMachineErasure(m, x, actionMachineErasureEnded); err != nil {
 		return err
 	}
 	if m.Node.State != api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged {

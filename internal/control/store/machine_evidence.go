@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
 )
 
 const MaxConflictingMachines = 1000 // maximum number of conflicting machines in total
@@ -29,9 +31,9 @@ func DiskIdentities(ds []api.Disk) []string {
 	return ids
 }
 
-// SaveEvidence updates the machine row of a registration if its hardware identifiers
+// saveEvidence updates the machine row of a registration if its hardware identifiers
 // changed. Each registration has exactly one machine row.
-func (t *Tx) SaveEvidence(r *Registration) error {
+func (t *Tx) saveEvidence(r *Registration) error {
 	now := r.evidenceText()
 	if now == r.StoredEvidence {
 		return nil
@@ -81,4 +83,28 @@ func (t *Tx) deleteEvidence(uuid string) error {
 	}
 	_, err = t.Exec(UnmatchExpectedQuery, uuid)
 	return err
+}
+
+var listSharedIdentitiesQuery = db.Define("shared/list", `SELECT kind, value, vendor, comment, added_by, added_at FROM shared_identities ORDER BY kind, value`)
+
+// FindSharedIdentities returns the stored identities that several machines may share.
+func FindSharedIdentities(from db.Querier) ([]api.SharedIdentity, error) {
+	var rows []api.SharedIdentity
+	err := from.Each(listSharedIdentitiesQuery, nil, func(scan func(...any) error) error {
+		var r api.SharedIdentity
+		var at int64
+		err := scan(&r.Kind, &r.Value, &r.Vendor, &r.Comment, &r.AddedBy, &at)
+		added := db.FromMicros(at)
+		r.AddedAt = &added
+		rows = append(rows, r)
+		return err
+	})
+	return rows, err
+}
+
+// SharedEvidence returns the UUIDs, serial numbers and MAC addresses that many machines
+// share, which are not used to identify a machine.
+func (t *Tx) SharedEvidence() (*inventory.Shared, error) {
+	rows, err := FindSharedIdentities(t)
+	return inventory.BuiltinShared().With(rows), err
 }

@@ -15,6 +15,12 @@ import (
 var (
 	matchExpectedQuery   = db.Define("expected/match", `UPDATE expected_machines SET server_uuid = $2, matched_at = $3, seq = $4 WHERE expected_id = $1`)
 	UnmatchExpectedQuery = db.Define("expected/unmatch", `UPDATE expected_machines SET server_uuid = '', matched_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
+	MatchedExpectedQuery = db.Define("expected/matched", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
+	// Lookups by hardware identifier: from a machine to imported rows, and the reverse.
+	expectedByEvidenceQuery = db.Define("expected/of-machine", `
+SELECT x.expected_id, x.document, x.server_uuid, x.matched_at, x.imported_at, x.imported_by
+FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
+WHERE e.machine_id = $1`)
 )
 
 // matchImported matches a registered machine against the imported rows. A match neither approves
@@ -91,7 +97,7 @@ func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inven
 // MatchExpected binds a machine to its imported row. An existing node gets the row's labels
 // now; otherwise they are applied when the node is created.
 func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string) error {
-	seq, err := t.Audit(ActionExpectedMatched, ExpectedSubject(x.ID), db.Detail{"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname})
+	seq, err := t.Audit(actionExpectedMatched, ExpectedSubject(x.ID), db.Detail{"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname})
 	if err != nil {
 		return err
 	}
@@ -115,17 +121,8 @@ func (t *Tx) applyImportedLabels(uuid string) error {
 
 const ExpectedColumns = `expected_id, document, server_uuid, matched_at, imported_at, imported_by`
 
-var (
-	MatchedExpectedQuery = db.Define("expected/matched", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
-	// Lookups by hardware identifier: from a machine to imported rows, and the reverse.
-	expectedByEvidenceQuery = db.Define("expected/of-machine", `
-SELECT x.expected_id, x.document, x.server_uuid, x.matched_at, x.imported_at, x.imported_by
-FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
-WHERE e.machine_id = $1`)
-)
-
 // Audit actions for expected machines.
-const ActionExpectedMatched = "expected_matched"
+const actionExpectedMatched = "expected_matched"
 
 func ExpectedSubject(id string) string { return "expected-machine/" + id }
 

@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -27,6 +29,10 @@ var (
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	setNodeQuery = db.Define("nodes/set", `
 UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8 WHERE node_id = $1 AND policy = $6 AND state = $7`)
+	NodeByIDQuery      = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
+	LiveNodesQuery     = db.Define("impact/nodes", `SELECT `+NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
+	setProfileQuery    = db.Define("mirrors/set-profile", `UPDATE node_mirrors SET digest = $2, document = $3 WHERE node_id = $1 AND kind = 'profile'`)
+	SetNodeLabelsQuery = db.Define("nodes/labels", `UPDATE nodes SET labels = $2, seq = $3 WHERE node_id = $1`)
 )
 
 // ScanNode reads a row of NodeColumns.
@@ -198,8 +204,6 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 	return t.SaveMachine(m, next, seq)
 }
 
-var NodeByIDQuery = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
-
 // NodeNameOf returns SQL for the hostname, or else the serial number, of the node whose ID
 // is in column. It is empty if there is neither.
 func NodeNameOf(column string) string {
@@ -219,4 +223,56 @@ func SwappedUUID(column string) string {
 // WithColumns returns a scan function that also reads the columns in front of a row into dest.
 func WithColumns(scan func(...any) error, dest ...any) func(...any) error {
 	return func(rest ...any) error { return scan(append(dest, rest...)...) }
+}
+
+// FindLiveNodes returns the nodes that are not decommissioned, sorted by ID.
+func FindLiveNodes(from db.Querier) ([]api.Node, error) {
+	return db.Collect(from, LiveNodesQuery, nil, ScanNode)
+}
+
+// dropOverlayKey removes the WireGuard key from the stored profile of a node that is approved
+// again. The key may be a thief's, and would otherwise be a peer until the agent reports another.
+func (t *Tx) dropOverlayKey(nodeID string) error {
+	var document []byte
+	if found, err := t.Get(MirrorQuery, []any{nodeID, ProfileMirror}, new(int64), new([]byte), &document); err != nil || !found {
+		return err
+	}
+	var p api.Profile
+	var system inventory.Profile
+	if json.Unmarshal(document, &p) != nil || json.Unmarshal(p.Profile, &system) != nil || system.OverlayKey == "" {
+		return nil // the planner sees no key either
+	}
+	system.OverlayKey, system.OverlayProof = "", ""
+	p.Profile, _ = json.Marshal(system) // both were just decoded
+	document, _ = json.Marshal(p)
+	sum := sha256.Sum256(document)
+	_, err := t.Exec(setProfileQuery, nodeID, sum[:], string(document))
+	return err
+}
+
+// ActionLabel is the audit action for changing labels.
+const ActionLabel = "label"
+
+// SetAuditedField writes an audit entry, then runs q to store value as JSON.
+func (t *Tx) SetAuditedField(action, subject string, d db.Detail, q *db.Query, id string, value any) error {
+	seq, err := t.Audit(action, subject, d)
+	if err != nil {
+		return err
+	}
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(q, id, string(text), seq)
+}
+
+func LabelDetail(c api.LabelChange) db.Detail {
+	d := db.Detail{}
+	if len(c.Set) > 0 {
+		d["set"] = c.Set
+	}
+	if len(c.Remove) > 0 {
+		d["removed"] = c.Remove
+	}
+	return d
 }

@@ -33,15 +33,17 @@ INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, obs
 VALUES (`+Placeholders(1, 13)+`)
 ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
  operation = $10, pending = $11, due_at = $12, leased_until = $13`)
-	DeleteBMCQuery     = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
-	dropOwnershipQuery = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
+	DeleteBMCQuery         = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
+	dropOwnershipQuery     = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
+	openFenceQuery         = db.Define("fences/open", `UPDATE nodes SET fence = 'pending', fence_since = $2 WHERE node_id = $1`)
+	detachRevokedKeysQuery = db.Define("revoked-keys/detach", `UPDATE revoked_keys SET node_id = '' WHERE server_uuid = $1`)
 )
 
 // Audit actions of power control.
 const (
 	ActionRemoveBMC      = "remove_bmc"
-	ActionPowerSucceeded = "power_succeeded"
-	ActionPowerFailed    = "power_failed"
+	actionPowerSucceeded = "power_succeeded"
+	actionPowerFailed    = "power_failed"
 )
 
 // A BMC is a machine's confirmed BMC, with the last observation and the latest operation.
@@ -156,10 +158,10 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 // FinishPower ends the pending operation of b, which the caller saves. failure is empty if it succeeded.
 func (t *Tx) FinishPower(b *BMC, failure string) error {
 	o := b.Operation
-	action, d := ActionPowerSucceeded, db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
+	action, d := actionPowerSucceeded, db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
 	o.Outcome, o.Error, o.FinishedAt = api.PowerSucceeded, failure, t.Now
 	if failure != "" {
-		o.Outcome, action, d["error"] = api.PowerFailed, ActionPowerFailed, failure
+		o.Outcome, action, d["error"] = api.PowerFailed, actionPowerFailed, failure
 	}
 	_, err := t.Audit(action, PowerSubject(b.MachineID()), d)
 	return err
@@ -223,4 +225,20 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 		return t.PutBMC(b)
 	}
 	return t.RemoveBMC(b, reason)
+}
+
+// openFence starts the wait for evidence that a node has stopped.
+func (t *Tx) openFence(n *api.Node) error {
+	n.Fence = &api.Fence{Evidence: api.FencePending, Since: t.Now}
+	return t.UpdateOne(openFenceQuery, n.ID, db.Micros(t.Now))
+}
+
+// recordRevokedKey records a machine's agent key. Its earlier keys may have been revoked
+// because they leaked, so they can no longer confirm that a node has stopped.
+func (t *Tx) recordRevokedKey(m *Machine) error {
+	if _, err := t.Exec(detachRevokedKeysQuery, m.UUID); err != nil {
+		return err
+	}
+	_, err := t.Exec(recordRevokedKeyQuery, m.UUID, db.Micros(t.Now), m.Node.ID)
+	return err
 }

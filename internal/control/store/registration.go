@@ -41,9 +41,10 @@ WHERE server_uuid = $1 AND rev = $52 AND state = $53`)
 
 	dropRegistrationQuery = db.Define("registrations/drop", `DELETE FROM registrations WHERE server_uuid = $1 AND rev = $2 AND state = $3`)
 
-	SysinfoQuery     = db.Define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
-	dropSysinfoQuery = db.Define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
-	dropTicketsQuery = db.Define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
+	SysinfoQuery          = db.Define("sysinfos/get", `SELECT document FROM sysinfos WHERE server_uuid = $1`)
+	dropSysinfoQuery      = db.Define("sysinfos/drop", `DELETE FROM sysinfos WHERE server_uuid = $1`)
+	dropTicketsQuery      = db.Define("tickets/drop", `DELETE FROM ticket_keys WHERE server_uuid = $1`)
+	allRegistrationsQuery = db.Define("views/registrations", `SELECT `+registrationColumns+` FROM registrations ORDER BY server_uuid`)
 )
 
 // Placeholders returns "$from, …, $to".
@@ -182,7 +183,7 @@ func FindRegistration(from db.Querier, uuid string) (r *Registration, err error)
 
 // PutRegistration inserts a new registration, or updates the revision that was read.
 func (t *Tx) PutRegistration(r *Registration, prev api.RegistrationState) error {
-	if err := t.SaveEvidence(r); err != nil {
+	if err := t.saveEvidence(r); err != nil {
 		return err
 	}
 	old := r.rev
@@ -313,4 +314,21 @@ func ValidateLines(pairs ...string) error {
 		}
 	}
 	return nil
+}
+
+// FindAllRegistrations returns every registration with its tombstone.
+func (s *Store) FindAllRegistrations(from db.Querier) (all []api.Registration, err error) {
+	expunged := tombstones{}
+	if err := from.Each(allTombstonesQuery, nil, expunged.add); err != nil {
+		return nil, err
+	}
+	err = from.Each(allRegistrationsQuery, nil, func(scan func(...any) error) error {
+		r, err := scanRegistration(scan)
+		if err == nil {
+			r.Tombstone = expunged[r.ServerUUID]
+			all = append(all, s.PublicRegistration(r))
+		}
+		return err
+	})
+	return all, err
 }

@@ -2,9 +2,12 @@ package store
 
 import (
 	"cmp"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/proto/setup"
 )
 
 var (
@@ -54,4 +57,20 @@ func (m *Machine) CheckAssignable(field string, image api.Image) error {
 // NotNetbootable returns the problem for a cloud image where one for network boot is needed.
 func NotNetbootable(field, image string) error {
 	return api.Invalid(field, "%s is a cloud image, which cannot boot from the network; install it with muster registration approve-setup MACHINE --image %[1]s", image)
+}
+
+// OutputTail returns at most the last n bytes of a setup script's output, redacted and
+// without the lines that carry the secret proof of success.
+func OutputTail(log string, n int) string {
+	var lines []string
+	for _, l := range strings.Split(strings.ToValidUTF8(log, "\ufffd"), "\n") {
+		if _, _, ok := setup.ParseSentinel(l); !ok {
+			lines = append(lines, l)
+		}
+	}
+	log = strings.Join(lines, "\n")
+	if len(log) > n {
+		log = strings.ToValidUTF8(log[len(log)-n:], "")
+	}
+	return strings.ReplaceAll(inventory.RedactLine(log), "\x00", "\ufffd")
 }

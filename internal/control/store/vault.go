@@ -19,6 +19,7 @@ import (
 	"github.com/google/uuid"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 )
 
 // A Vault holds the keys derived from the master keys that this process has. There are several
@@ -245,4 +246,23 @@ func (s *Store) NewUUID(milli int64) (string, error) {
 	u[6] = u[6]&0x0f | 0x70
 	u[8] = u[8]&0x3f | 0x80
 	return u.String(), nil
+}
+
+var (
+	DeleteAgentKeyQuery = db.Define("keys/drop-agent", `DELETE FROM api_keys WHERE server_uuid = $1 AND server_uuid <> ''`)
+	getTicketQuery      = db.Define("tickets/get", `SELECT sealed FROM ticket_keys WHERE server_uuid = $1 AND purpose = $2`)
+)
+
+// FindTicketKey decrypts one of a machine's ticket keys. It returns nil if the machine
+// has none.
+func (s *Store) FindTicketKey(from db.Querier, serverUUID string, kind api.TicketKind) ([]byte, error) {
+	var sealed []byte
+	if found, err := from.Get(getTicketQuery, []any{serverUUID, string(kind)}, &sealed); err != nil || !found {
+		return nil, err
+	}
+	key, err := s.Vault.Open(sealed, TicketOwner(serverUUID, string(kind)))
+	if err != nil {
+		return nil, fmt.Errorf("ticket key of %s: %w (was the master key changed?)", serverUUID, err)
+	}
+	return key, nil
 }

@@ -19,16 +19,16 @@ import (
 
 // Audit actions for hook calls.
 const (
-	ActionHook       = "hook"
+	actionHook       = "hook"
 	ActionHookDone   = "hook_done"
 	ActionHookFailed = "hook_failed"
 )
 
 const (
-	// HookIDHeader carries the call ID, which lets receivers detect duplicates.
-	HookIDHeader = "Muster-Hook-Id"
-	// HookSigningSecret names the secret with which hook calls are signed, if it is set.
-	HookSigningSecret = "hook_signing_key"
+	// hookIDHeader carries the call ID, which lets receivers detect duplicates.
+	hookIDHeader = "Muster-Hook-Id"
+	// hookSigningSecret names the secret with which hook calls are signed, if it is set.
+	hookSigningSecret = "hook_signing_key"
 	// HookRetention is how long a hook call is kept after it has ended.
 	HookRetention = 365 * 24 * time.Hour
 )
@@ -78,20 +78,20 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 		return err
 	}
 	about := "placement/" + c.PlacementID
-	seq, err := t.Audit(ActionHook, about, db.Detail{"call": c.ID, "node_id": c.NodeID})
+	seq, err := t.Audit(actionHook, about, db.Detail{"call": c.ID, "node_id": c.NodeID})
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(addDeliveryQuery, name, w.lastNumber+1, c.ID, seq, "placement."+ActionHook, about, db.Micros(t.Now),
+	if _, err := t.Exec(addDeliveryQuery, name, w.lastNumber+1, c.ID, seq, "placement."+actionHook, about, db.Micros(t.Now),
 		c.PlacementID, c.NodeID, string(c.Body)); err != nil {
 		return err
 	}
 	return t.UpdateOne(advanceQuery, name, w.feedSeq, w.lastNumber+1)
 }
 
-// HookKey decodes HookSigningSecret, which is in the format of Standard Webhooks. Any other text is
+// hookKey decodes hookSigningSecret, which is in the format of Standard Webhooks. Any other text is
 // itself the key.
-func HookKey(secret string) []byte {
+func hookKey(secret string) []byte {
 	encoded, prefixed := strings.CutPrefix(secret, "whsec_")
 	if key, err := base64.StdEncoding.DecodeString(encoded); prefixed && err == nil {
 		return key

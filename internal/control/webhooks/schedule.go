@@ -19,7 +19,7 @@ const (
 	MaxAttempts = 32 // per delivery; they span at least 22 hours
 
 	firstDeliveryDelay, MaxDeliveryDelay = 5 * time.Second, time.Hour
-	firstWebhookDelay, MaxWebhookDelay   = time.Second, time.Minute
+	firstWebhookDelay, maxWebhookDelay   = time.Second, time.Minute
 
 	// Lease is how long a replica may go without RenewWebhookLease before another takes over.
 	Lease = store.WorkLease
@@ -49,7 +49,7 @@ func isAhead(at int64, now time.Time, longest time.Duration) bool {
 
 // nextDue returns the number of the delivery that w should attempt now, or 0.
 func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
-	if w.Pending == 0 || isAhead(w.leaseUntil, now, Lease) || isAhead(w.retryAt, now, MaxWebhookDelay) {
+	if w.Pending == 0 || isAhead(w.leaseUntil, now, Lease) || isAhead(w.retryAt, now, maxWebhookDelay) {
 		return 0, nil
 	}
 	_, err = r.Get(nextDueQuery, []any{w.Name, db.Micros(now), db.Micros(store.RetryHorizon(now, MaxDeliveryDelay))}, &number)
@@ -211,7 +211,7 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 			w.retryAt, w.Failures, w.Error, w.DeliveredAt = 0, 0, "", &t.Now
 		} else {
 			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
-			w.retryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, MaxWebhookDelay, w.Failures-1)))
+			w.retryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, maxWebhookDelay, w.Failures-1)))
 			d.RetryAt = new(t.Now.Add(backoff.Delay(firstDeliveryDelay, MaxDeliveryDelay, d.Attempts-1)))
 			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil && a.HookBody == nil {
 				d.State, d.RetryAt = api.DeliveryFailed, nil

@@ -95,15 +95,15 @@ func (s *Service) sendHookCall(ctx context.Context, a *Attempt) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	secret, err := s.secrets.SecretValue(ctx, HookSigningSecret)
+	secret, err := s.secrets.SecretValue(ctx, hookSigningSecret)
 	if err != nil {
 		return 0, err
 	}
 	header := http.Header{}
 	if secret != "" {
-		header = signatureHeaders(HookKey(secret), a.Delivery.MessageID, s.Now(), a.HookBody)
+		header = signatureHeaders(hookKey(secret), a.Delivery.MessageID, s.Now(), a.HookBody)
 	}
-	header.Set(HookIDHeader, a.Delivery.MessageID)
+	header.Set(hookIDHeader, a.Delivery.MessageID)
 	return s.sender.Post(ctx, endpoint.URL, header, a.HookBody)
 }
 

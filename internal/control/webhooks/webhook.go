@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
 )
 
 const selectWebhooks = `
@@ -125,7 +126,7 @@ func (op Operations) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (a
 	if err := r.Validate(); err != nil {
 		return api.CreatedWebhook{}, err
 	}
-	if err := CheckKinds(r.Kinds); err != nil {
+	if err := checkKinds(r.Kinds); err != nil {
 		return api.CreatedWebhook{}, err
 	}
 	u, err := egress.ParseURL(r.URL)
@@ -196,4 +197,23 @@ func Remove(t *store.Tx, name string) (bool, error) {
 	}
 	_, err = t.Audit("remove", subject(name), db.Detail{"receiver": found[0].Receiver, "pending": found[0].Pending})
 	return true, err
+}
+
+// SubjectTypes lists the types of the audit log's subjects, sorted. An event's kind is its
+// subject type, a dot and its action.
+var SubjectTypes = []string{
+	"blueprint", "boot-policy", "boot-record", "boot-records", "booter", "budget", "claim", "disk",
+	"enrollment-token", "expected-machine", "firmware", "image", "key", "machine", "machine-of", "module",
+	"node", "operator", "package", "placement", "power", "provider", "quorum", "quorum-policy", "registration", "rollout", "secret", "shared-identity", "store",
+	"webhook", "window",
+}
+
+// checkKinds returns a CodeInvalid problem for a kind that no event has.
+func checkKinds(kinds []string) error {
+	for _, kind := range kinds {
+		if err := audit.CheckKindPrefix("kinds", kind, SubjectTypes); err != nil {
+			return err
+		}
+	}
+	return nil
 }
