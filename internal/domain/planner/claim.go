@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -32,7 +33,7 @@ func GuestClaims(in Input) (all []GuestClaim) {
 // claimant returns the only held node that says it has g and could host it, or nil. A claim to a
 // guest that runs where the blueprint has it is void.
 func (p *plan) claimant(k *moduleState, g *api.Guest) (n *node, doubt string) {
-	if p.strays == nil || k.desired.Guest() == nil || g.Retired || g.IsMigrating() {
+	if p.strays == nil || k.desired.Guest() == nil || g.Retired {
 		return nil, ""
 	}
 	m, owner, vm := k.desired, p.ownerOf(g), blueprint.GuestRef(k.desired, g.Number)
@@ -51,6 +52,7 @@ func (p *plan) claimant(k *moduleState, g *api.Guest) (n *node, doubt string) {
 		case pl.Guest != g.ID || !blueprint.MayRun(pl):
 		case lost.Unknown:
 			doubt = p.strayWait(other.now.ID).String()
+		case pl.InMigration() && (site{other, k.all[i].at}).guestState() == resource.GuestStopped:
 		case isLost && !slices.Contains(lost.Workloads, vm) && !(lost.Released && pl.Declared()) && !other.keepsPlacements():
 		case pl.Declared():
 			return nil, ""
@@ -75,6 +77,9 @@ func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 	n, doubt := p.claimant(k, g)
 	if n == nil || doubt != "" || !slices.Contains(p.in.Accepting, n.now.ID) {
 		return false
+	}
+	if g.IsMigrating() {
+		p.newAttempt(g).abandon("it has moved to " + n.title())
 	}
 	owner, m := p.ownerOf(g), k.starts
 	if !owner.hasEnded() {

@@ -91,6 +91,40 @@ func TestRestoredMigrationEnds(t *testing.T) {
 	}
 }
 
+// The backup has an attempt from n1 to n2, and the guest has since gone on to n3.
+func TestGuestClaimEndsRestoredMigration(t *testing.T) {
+	f := startGuest(t, 3, cephDisk)
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.runUntilStep(resource.MigrationCopying)
+	backup, seen := f.target, map[string]*planner.Seen{}
+	for _, id := range []string{"n1", "n2", "n3"} {
+		seen[id] = f.node(id).Seen
+	}
+	f.settle()
+	f.node("n2").Policy = api.PolicyQuiesce
+	f.settle()
+	f.wantRunning("n3")
+
+	f.target, f.cleaned = backup, map[string]bool{}
+	for id := range seen {
+		n := f.node(id)
+		n.Policy, n.State, n.Seen, n.Held = api.PolicyInService, api.NodeInService, seen[id], true
+	}
+	f.lost = map[string]blueprint.LostState{"n1": {}, "n2": {}, "n3": {Workloads: []resource.Ref{"vm:vm-1"}}}
+	f.accepting = []string{"n3"}
+	f.round()
+	f.wantReport("vm-1 stays on n3")
+	for id := range seen {
+		f.node(id).Held, f.hosts[id].holds = false, 0
+	}
+	f.lost, f.accepting = nil, nil
+	f.settle()
+	if g := f.target.Guests[0]; g.IsMigrating() || g.Node != "n3" {
+		t.Errorf("guest = %+v, migration = %+v", g, g.Migration)
+	}
+	f.wantRunning("n3")
+}
+
 func TestGuestClaimsThatDoNotCount(t *testing.T) {
 	claim := blueprint.LostState{Workloads: []resource.Ref{"vm:vm-1"}}
 	for name, arrange := range map[string]func(f *guestFleet){

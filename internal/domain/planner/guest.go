@@ -160,7 +160,7 @@ func (p *plan) retireGuest(g *api.Guest, reason string) {
 // placeGuests is placeReplicas for a module with a virtual machine.
 func (p *plan) placeGuests(k *moduleState) {
 	for _, g := range k.guests {
-		if !g.Retired && !g.IsMigrating() && !p.acceptClaim(k, g) {
+		if !g.Retired && !p.acceptClaim(k, g) && !g.IsMigrating() {
 			p.noteIfLost(k, g)
 		}
 	}

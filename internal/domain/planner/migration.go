@@ -167,13 +167,22 @@ type attempt struct {
 	sent, received      resource.GuestStatus // what each end has reported about this attempt
 }
 
-func (p *plan) followMigration(g *api.Guest) {
+func (p *plan) newAttempt(g *api.Guest) *attempt {
 	m := g.Migration
 	a := &attempt{plan: p, g: g, source: p.findSite(m.Source.Node, m.Source.Placement), destination: p.findSite(m.Destination.Node, m.Destination.Placement)}
 	for s, status := range map[site]*resource.GuestStatus{a.source: &a.sent, a.destination: &a.received} {
 		if seen := s.seen(); seen != nil && seen.Guest != nil && seen.Guest.Attempt == m.Destination.Placement {
 			*status = *seen.Guest
 		}
+	}
+	return a
+}
+
+func (p *plan) followMigration(g *api.Guest) {
+	a := p.newAttempt(g)
+	if n, _ := p.claimant(p.moduleState(g.Module), g); n != nil {
+		p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: %s says that it has the guest; see muster recovery show", g.Name, n.title())
+		return
 	}
 	for _, s := range []site{a.source, a.destination} {
 		if !s.hasEnded() && (s.n.keepsPlacements() || s.n.in.Held || s.n.in.Unchecked) {
@@ -364,6 +373,19 @@ func (a *attempt) cleanUp() {
 			a.g.FailedOn = append(slices.Clone(a.g.FailedOn[:min(len(a.g.FailedOn), maxRememberedFailures-1)]), m.Destination.Node)
 		}
 	})
+}
+
+// abandon ends an attempt of a restored database, whose guest has since left both ends.
+func (a *attempt) abandon(reason string) {
+	for _, s := range []site{a.source, a.destination} {
+		if !s.hasEnded() && s.placement().ID != a.g.Placement {
+			a.stopPlacement(forDiscard, s.ref(), reason)
+		}
+	}
+	if a.g.Migration.State != api.MigrationCleaningUp {
+		a.stay(lifecycle.SettleMigration, "")
+	}
+	a.raise(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
 }
 
 // reportProgress reports what the attempt waits for. It is about the source, whose drain or
