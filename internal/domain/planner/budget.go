@@ -129,7 +129,8 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, c stopCause, at ...int
 	}
 	reason, asked := p.stopCheckBlocker(k, n, at, c.effect == remove)
 	if reason == "" && slices.ContainsFunc(at, n.needsBudget) {
-		reason = p.availabilityBlocker(k, n, at, !c.wholeNode && !slices.ContainsFunc(at, n.isServing))
+		asDeclared := func(at int) bool { return n.isServing(at) && !n.servesAsBefore(at) }
+		reason = p.availabilityBlocker(k, n, at, !c.wholeNode && !slices.ContainsFunc(at, asDeclared))
 	}
 	if reason == "" && asked {
 		return p.confirmAnswers(n)
@@ -138,7 +139,7 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, c stopCause, at ...int
 }
 
 // availabilityBlocker returns why too few placements of a module would remain available without
-// the given ones, or "". repair means that they are doubtful, and are restarted or replaced.
+// the given ones, or "". repair means that they are doubtful or reverted, and are restarted or replaced.
 func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int, repair bool) string {
 	if reason := p.agentRestartBlocker(k, n); reason != "" {
 		return reason

@@ -168,8 +168,18 @@ func (n *node) isDoubtful(at int) bool {
 	return o != nil && o.Doubtful && n.canRun(pl, o)
 }
 
-// answers reports whether a placement is doubtful, but has passed a probe since its last start.
+// servesAsBefore reports whether a placement works in the form that its node reverted it to. Like
+// a doubtful one, it is not available, but not free to stop either.
+func (n *node) servesAsBefore(at int) bool {
+	pl := &n.now.Placements[at]
+	return n.lacksStart(pl) && n.mayServe(pl, at)
+}
+
+// answers reports whether a placement is doubtful or reverted, but has passed a probe since its last start.
 func (n *node) answers(at int) bool {
+	if n.servesAsBefore(at) {
+		return !n.seen().findPlacement(n.now.Placements[at].ID, at).Failing
+	}
 	seen := n.currentState(at)
 	return seen != nil && seen.Answers && n.isDoubtful(at)
 }

@@ -43,6 +43,26 @@ func sshFleet(t *testing.T) *fleet {
 	return f
 }
 
+func TestResumeRetriesRevertedPlacementsWithinMinimum(t *testing.T) {
+	const fields = threeReplicas + holdsData
+	f := appFleet(t, 3, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.converge()
+	nodes, since := []string{"n1", "n2", "n3"}, map[string]int64{}
+	for _, id := range nodes {
+		f.revert(id, "app", "no connection")
+		pl := f.on("app", id)
+		since[id], pl.Unverified = pl.Since, &api.Verification{StartedAt: f.now, Restarted: true}
+	}
+	f.now = f.now.Add(time.Second)
+	f.target.Rollouts[0].ResumedAt = f.now
+	f.plan()
+	restarted := slices.DeleteFunc(nodes, func(id string) bool { return f.on("app", id).Since == since[id] })
+	if len(restarted) != 1 {
+		t.Errorf("restarted on %v, want one node\n%s", restarted, f.lastReport())
+	}
+}
+
 func TestRevertCountsAgainstOneModule(t *testing.T) {
 	f := sshFleet(t)
 	f.want(sshModule(2, aliceKey))

@@ -266,8 +266,9 @@ func (p *plan) detectFailures(k *moduleState) {
 			n.editPlacement(at.at).Unverified = p.newVerification(n, true)
 		case v == nil:
 		case !v.StartedAt.IsZero() && v.StartedAt.Before(r.ResumedAt) && (!n.up[at.at] || v.Interruptions > 0):
-			p.retryPlacement(r, at)
-			r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
+			if p.retryPlacement(r, at) {
+				r.ProgressAt, p.rolloutsChanged = p.in.CreatedAt, true // so that it cannot stall before this attempt's deadline
+			}
 		default:
 			reason = p.verificationFailure(k.desired, n, at.at)
 		}
@@ -291,16 +292,24 @@ func (p *plan) detectFailures(k *moduleState) {
 }
 
 // retryPlacement gives an unverified placement another attempt, because its rollout r was resumed.
-func (p *plan) retryPlacement(r *api.Rollout, at ref) {
+// It reports false if that has to wait.
+func (p *plan) retryPlacement(r *api.Rollout, at ref) bool {
 	n, pl := p.at(at)
-	restarted := pl.Unverified.Restarted
-	p.stopPlacement(forRetry, at, "")
+	restarted, cause := pl.Unverified.Restarted, forRetry
+	if n.needsBudget(at.at) { // as one does that serves with the version that its node reverted to
+		cause = forUpdate
+	}
+	if reason := p.stopPlacement(cause, at, ""); reason != "" {
+		p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
+		return false
+	}
 	pl = n.editPlacement(at.at)
 	if n.isReachable() && p.in.CreatedAt.Before(r.ResumedAt) { // another replica's clock is ahead
 		pl.Unverified = &api.Verification{StartedAt: r.ResumedAt, Restarted: restarted}
 	}
 	n.noteFailingNode(pl)
 	p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its rollout was resumed", pl.Name, n.title())
+	return true
 }
 
 // wasNotWorking reports whether an unverified placement was down or absent before it got
