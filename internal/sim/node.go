@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -187,7 +188,10 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 	if h := l.node.Hypervisor; h != nil {
 		guests := resource.Declaration{Workloads: d.Workloads}
 		for i := range d.Resources {
-			if vm := &d.Resources[i]; vm.VM != nil && l.node.Resources.Entries[vm.Ref()].Running() {
+			vm := &d.Resources[i]
+			applied := func(l resource.Line) bool { return l.Ref == vm.Ref() && l.Outcome == resource.OutcomeOK }
+			// A guest that a power cut halted during its migration must still report on that.
+			if vm.VM != nil && (l.node.Resources.Entries[vm.Ref()].Running() || vm.VM.Migration != nil && slices.ContainsFunc(r.Lines, applied)) {
 				guests.Resources = append(guests.Resources, *vm)
 			}
 		}

@@ -72,7 +72,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	var should []string
 	if target != nil {
 		if i := slices.IndexFunc(target.Nodes, func(b api.BlueprintNode) bool { return b.ID == n.ID }); i >= 0 {
-			should = declaredPlacements(&target.Nodes[i])
+			should = declaredPlacements(target, &target.Nodes[i])
 			h, err := m.session.Load()
 			w.must(err)
 			w.checkGeneration(m, h, target.Nodes[i].Generation)
@@ -95,10 +95,10 @@ func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generat
 	}
 }
 
-func declaredPlacements(n *api.BlueprintNode) (all []string) {
+func declaredPlacements(b *api.Blueprint, n *api.BlueprintNode) (all []string) {
 	for _, p := range n.Placements {
 		if p.Declared() {
-			all = append(all, fmt.Sprintf("%s (%s:%d)", p.Name, p.Module, p.Version))
+			all = append(all, fmt.Sprintf("%s (%s)", p.Name, imageIn(b, p.Module, p.Version)))
 		}
 	}
 	slices.Sort(all)

@@ -24,6 +24,19 @@ type version struct {
 
 func imageOf(name string, version int64) string { return fmt.Sprintf("%s:%d", name, version) }
 
+// imageIn returns the image that a version runs. One that a recovery added, to revoke keys again,
+// has that of the version that it was copied from.
+func imageIn(b *api.Blueprint, name string, version int64) string {
+	for _, m := range b.Modules {
+		for _, r := range m.Resources {
+			if m.Name == name && m.Version == version && r.Container != nil {
+				return r.Container.Image
+			}
+		}
+	}
+	return imageOf(name, version)
+}
+
 func (w *simulation) deployModule(name string, number int, d defect) error {
 	m, err := catalogModule(name, number, d)
 	if err != nil {
@@ -252,7 +265,7 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 			continue
 		}
 		for _, p := range w.processesOf(r.Module) {
-			if want := imageOf(r.Module, r.To.Version); p.image != want && p.m.drain == nil {
+			if want := imageIn(target, r.Module, r.To.Version); p.image != want && p.m.drain == nil {
 				w.fail("%s on %s runs %s, want %s", p.name, p.m.name, p.image, want)
 			}
 			config := p.m.node.Resources.Entries[resource.NewRef(resource.KindFile, "/etc/"+p.name+".conf")].From
