@@ -43,6 +43,8 @@ var rules = []rule{
 	{from: []string{"internal/host/..."}, deny: []string{control + "/...", "internal/booter/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
 	{from: []string{"internal/cli/..."}, deny: []string{"internal/booter/...", "internal/host/..."}},
 	{from: []string{"internal/cli/..."}, exempt: []string{"internal/cli/clitest"}, deny: []string{control + "/..."}, except: []string{control}},
+	// Only tests use the fixture of the CLI.
+	{from: []string{"..."}, deny: []string{"internal/cli/clitest"}},
 	// What commands share knows no command.
 	{from: []string{"internal/cli/cmdutil", "internal/cli/find", "internal/cli/trait"}, deny: []string{"internal/cli/..."},
 		except: []string{"internal/cli/cmdutil", "internal/cli/trait"}},

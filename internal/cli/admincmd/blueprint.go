@@ -142,11 +142,7 @@ its parent. With no arguments, compares the target with its parent.`,
 					return err
 				}
 			}
-			d, err := f.BlueprintDiff(c.Context(), from, to)
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(d, func(w io.Writer) { a.PrintBlueprintDiff(w, d) })
+			return cmdutil.Show(a, (*cmdutil.App).PrintBlueprintDiff)(f.BlueprintDiff(c.Context(), from, to))
 		}),
 	}
 }
@@ -156,9 +152,7 @@ func blueprintTarget(a *cmdutil.App) *cobra.Command {
 		Use:     "target",
 		Short:   "Show the target blueprint and whether planning is enabled",
 		Example: `  muster blueprint target`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printTarget)(f.Target(c.Context()))
-		}),
+		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Target, printTarget),
 	}
 }
 

@@ -25,9 +25,7 @@ func caShow(a *cmdutil.App) *cobra.Command {
 		Use:     "show",
 		Short:   "Show the CA, and what still needs an old one",
 		Example: `  muster ca show`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printCAStatus)(f.CAStatus(c.Context()))
-		}),
+		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.CAStatus, printCAStatus),
 	}
 }
 
@@ -38,9 +36,7 @@ func caRotate(a *cmdutil.App) *cobra.Command {
 		Long: `Add a new CA. Connected agents and booters learn it within about a minute, and nodes
 get new certificates. The old CA stays valid until "muster ca retire".`,
 		Example: `  muster ca rotate`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printCAStatus)(f.RotateCA(c.Context()))
-		}),
+		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.RotateCA, printCAStatus),
 	}
 }
 
@@ -58,14 +54,10 @@ reconnect.`,
 		Example:     `  muster ca retire`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.RetireCA(ctx, r)) }
-			if err := cmdutil.ValidateRequest(c.Context(), request); err != nil {
-				return err
-			}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "retire the old CA", Warning: "Programs that trust only the old CA can no longer connect."}); err != nil {
-				return err
-			}
-			return cmdutil.Show(a, printCAStatus)(f.RetireCA(c.Context(), r))
+			change := cmdutil.Change{Action: "retire the old CA", CheckFirst: true,
+				Warning: "Programs that trust only the old CA can no longer connect."}
+			retire := func(ctx context.Context) (api.CAStatus, error) { return f.RetireCA(ctx, r) }
+			return cmdutil.Show(a, printCAStatus)(cmdutil.Perform(a, c, &change, retire))
 		}),
 	}
 	c.Flags().BoolVar(&r.Force, "force", false, "retire it even if nodes, booters or tokens still need it")

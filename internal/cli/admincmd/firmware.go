@@ -55,9 +55,7 @@ func firmwareLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List minimum firmware versions",
 		Example: `  muster firmware minimum ls`,
 		RunE: cmdutil.List[api.FirmwareMinimum]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.FirmwareMinimum, error) {
-				return f.FirmwareMinimums(ctx)
-			},
+			Fetch:   cmdutil.Fleet.FirmwareMinimums,
 			Columns: []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"},
 			Row: func(m api.FirmwareMinimum) []any {
 				return []any{m.Vendor, m.Part, m.Version, m.SetAt, m.SetBy}
@@ -74,11 +72,8 @@ func firmwareRm(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, parseVendor(args[0]), args[1]) }
-			if err := a.ConfirmAndRemove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"vendor": args[0], "part": args[1]},
-				"minimum firmware for %s removed", strings.TrimSpace(args[0]+" "+args[1]))
+			return a.Remove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove,
+				map[string]string{"vendor": args[0], "part": args[1]}, "minimum firmware for %s removed", strings.TrimSpace(args[0]+" "+args[1]))
 		}),
 	}
 	a.Complete(c, completeFirmwareVendors, "VENDOR")

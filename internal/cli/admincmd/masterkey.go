@@ -35,9 +35,7 @@ func masterKeyShow(a *cmdutil.App) *cobra.Command {
   released   the node has left; it is listed until the key is rotated`,
 		Example:     `  muster master-key show`,
 		Annotations: trait.Set(trait.Watchable),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printMasterKey)(f.MasterKey(c.Context()))
-		}),
+		RunE:        cmdutil.CallAndShow(a, cmdutil.Fleet.MasterKey, printMasterKey),
 	}
 }
 
@@ -50,13 +48,10 @@ the whole fleet. Only an admin can do this; no API key, label or module can.`,
 		Example:     `  muster master-key allow cp1`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			if err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.AllowKeyHolder(ctx, n.ID)) }); err != nil {
-				return err
-			}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "give the master key to node " + n.Title(), Warning: "Whoever is root on it can then read every secret and control the fleet."}); err != nil {
-				return err
-			}
-			return cmdutil.Show(a, printMasterKey)(f.AllowKeyHolder(c.Context(), n.ID))
+			change := cmdutil.Change{Action: "give the master key to node " + n.Title(), CheckFirst: true,
+				Warning: "Whoever is root on it can then read every secret and control the fleet."}
+			allow := func(ctx context.Context) (api.MasterKeyStatus, error) { return f.AllowKeyHolder(ctx, n.ID) }
+			return cmdutil.Show(a, printMasterKey)(cmdutil.Perform(a, c, &change, allow))
 		}),
 	}
 }

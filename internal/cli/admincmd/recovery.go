@@ -36,9 +36,7 @@ func recoveryShow(a *cmdutil.App) *cobra.Command {
 directory recorded and whether each was repeated, and what accepting the rollback would do
 on each held node.`,
 		Example: `  muster recovery show`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printRecovery)(f.Recovery(c.Context()))
-		}),
+		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Recovery, printRecovery),
 	}
 }
 
@@ -108,17 +106,12 @@ so this removes nothing from them.`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			r, err := f.Recovery(c.Context())
 			if err == nil && r.Active {
-				if err = a.ConfirmChange(c, cmdutil.Change{Action: "end recovery mode", Warning: r.Warning(), Request: f.ResumeFromRecovery}); err == nil {
-					err = f.ResumeFromRecovery(c.Context())
+				if err := a.Send(c, cmdutil.Change{Action: "end recovery mode", Warning: r.Warning()}, f.ResumeFromRecovery); err != nil {
+					return err
 				}
-				if err == nil {
-					r, err = f.Recovery(c.Context())
-				}
+				r, err = f.Recovery(c.Context())
 			}
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(r, func(w io.Writer) { printRecovery(a, w, r) })
+			return cmdutil.Show(a, printRecovery)(r, err)
 		}),
 	}
 }
@@ -150,14 +143,9 @@ run twice starts only once no other node may be running it.`,
 			for _, n := range held {
 				r.Nodes = append(r.Nodes, n.NodeID)
 			}
-			accept := func(ctx context.Context) error { return f.AcceptRollback(ctx, r) }
 			if len(held) > 0 {
-				change := cmdutil.Change{Action: "accept the rollback of " + api.Count(len(held), "node"),
-					Request: accept, Impact: api.RollbackImpact(held...)}
-				if err := a.ConfirmChange(c, change); err != nil {
-					return err
-				}
-				if err := accept(c.Context()); err != nil {
+				change := cmdutil.Change{Action: "accept the rollback of " + api.Count(len(held), "node"), Impact: api.RollbackImpact(held...)}
+				if err := a.Send(c, change, func(ctx context.Context) error { return f.AcceptRollback(ctx, r) }); err != nil {
 					return err
 				}
 			}

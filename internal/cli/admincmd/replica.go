@@ -3,7 +3,6 @@
 package admincmd
 
 import (
-	"context"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,9 +23,7 @@ after a day. CLOCK is the offset from the database server's clock.`,
 		Example:     `  muster replicas`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: cmdutil.List[api.Replica]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Replica, error) {
-				return f.Replicas(ctx)
-			},
+			Fetch:   cmdutil.Fleet.Replicas,
 			Columns: []string{"HOST", "ADDRESS", "STATUS", "VERSION", "CLOCK", "SEEN"},
 			Wide:    []string{"STARTED", "ID"},
 			Row: func(r api.Replica) []any {

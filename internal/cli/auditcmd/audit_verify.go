@@ -41,9 +41,7 @@ them. With those, "muster audit verify" detects a truncated or rewritten log.`,
 				if onlyKey {
 					text = signed.PublicKey
 				}
-				for line := range strings.Lines(text) {
-					fmt.Fprintln(w, display.Clean(strings.TrimSuffix(line, "\n")))
-				}
+				cmdutil.PrintLines(w, "", text)
 			})
 		}),
 	}
@@ -163,16 +161,12 @@ func verifyOnline(ctx context.Context, a *cmdutil.App, known audit.Known) error 
 }
 
 func verifyFile(a *cmdutil.App, file string, known audit.Known) error {
-	in := a.Stdin
-	if file != "-" {
-		f, err := os.Open(a.Abs(file))
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		in = f
+	raw, err := a.Open(file)
+	if err != nil {
+		return err
 	}
-	in, err := textfile.NewReader(in)
+	defer raw.Close()
+	in, err := textfile.NewReader(raw)
 	if err != nil {
 		return err
 	}

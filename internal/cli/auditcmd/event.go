@@ -105,7 +105,7 @@ func printEvent(ctx context.Context, a *cmdutil.App, f api.Fleet, e api.FeedEven
 		number = "-"
 		var p api.ProgressDetail
 		if json.Unmarshal(e.Detail, &p) == nil {
-			text = fmt.Sprintf("%d%%  %s  %s", p.Percent, display.Clean(cmdutil.OrDash(p.Step)), display.Clean(p.Text))
+			text = fmt.Sprintf("%d%%  %s  %s", p.Percent, cmdutil.OrDash(p.Step), display.Clean(p.Text))
 		}
 	}
 	_, err := fmt.Fprintf(a.Stdout, "%s  %s  %s  %s  %s  %s\n", number, e.At.UTC().Format(time.DateTime),

@@ -76,7 +76,7 @@ func keyLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List API keys",
 		Example: `  muster key ls`,
 		RunE: cmdutil.List[api.APIKey]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.APIKey, error) {
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.APIKey, error) {
 				return api.All(ctx, f.Keys, api.KeyFilter{})
 			},
 			Columns: []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"},
@@ -104,10 +104,8 @@ func keyRevoke(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findKey, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			remove := func(ctx context.Context) error { return f.RevokeKey(ctx, id) }
-			if err := a.ConfirmAndRemove(c, "revoke key "+id, remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"id": id, "revoked": "true"}, "key %s revoked", id)
+			return a.Remove(c, "revoke key "+id, remove,
+				map[string]string{"id": id, "revoked": "true"}, "key %s revoked", id)
 		}),
 	}
 	return a.Complete(c, completeKeys(""), "ID")

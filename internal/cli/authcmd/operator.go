@@ -51,9 +51,7 @@ func operatorLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List operators",
 		Example: `  muster operator ls`,
 		RunE: cmdutil.List[api.Operator]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Operator, error) {
-				return f.Operators(ctx)
-			},
+			Fetch:   cmdutil.Fleet.Operators,
 			Columns: []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"},
 			Row: func(o api.Operator) []any {
 				return []any{o.Name, o.Role, o.CreatedAt, o.LastLogin}
@@ -136,10 +134,8 @@ removed. Exits with code 4 if the operator does not exist.`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveOperator(ctx, args[0]) }
-			if err := a.ConfirmAndRemove(c, "remove operator "+args[0], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"name": args[0], "removed": "true"}, "operator %s removed", args[0])
+			return a.Remove(c, "remove operator "+args[0], remove,
+				map[string]string{"name": args[0], "removed": "true"}, "operator %s removed", args[0])
 		}),
 	}
 }

@@ -80,7 +80,7 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 		Use: "ls", Short: "List enrollment tokens",
 		Example: "  muster token ls",
 		RunE: cmdutil.List[api.EnrollmentToken]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.EnrollmentToken, error) {
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.EnrollmentToken, error) {
 				return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
 			},
 			Columns: []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"},
@@ -111,10 +111,8 @@ func tokenRevoke(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findEnrollmentToken, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			remove := func(ctx context.Context) error { return f.RevokeEnrollmentToken(ctx, id) }
-			if err := a.ConfirmAndRemove(c, "revoke enrollment token "+id, remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"id": id, "revoked": "true"}, "enrollment token %s revoked", id)
+			return a.Remove(c, "revoke enrollment token "+id, remove,
+				map[string]string{"id": id, "revoked": "true"}, "enrollment token %s revoked", id)
 		}),
 	}
 }

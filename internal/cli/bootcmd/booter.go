@@ -52,9 +52,7 @@ func booterLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List booters",
 		Example: `  muster booter ls`,
 		RunE: cmdutil.List[api.BooterStatus]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.BooterStatus, error) {
-				return f.Booters(ctx)
-			},
+			Fetch:   cmdutil.Fleet.Booters,
 			Columns: []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"},
 			Wide:    []string{"ADDRESS", "PROXY", "VERSION"},
 			Row: func(b api.BooterStatus) []any {
@@ -99,10 +97,8 @@ Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveBooter(ctx, args[0]) }
-			if err := a.ConfirmAndRemove(c, "remove booter "+args[0], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"booter": args[0], "removed": "true"}, "booter %s removed", args[0])
+			return a.Remove(c, "remove booter "+args[0], remove,
+				map[string]string{"booter": args[0], "removed": "true"}, "booter %s removed", args[0])
 		}),
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 type explainFlags struct {
@@ -165,11 +166,7 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 				printBootExplanation(a, a.Stdout, x)
 			}
 		}
-		t := time.NewTimer(explainInterval)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if ctxtime.Sleep(ctx, explainInterval) != nil {
 			return nil
 		}
 	}

@@ -34,9 +34,7 @@ func policyShow(a *cmdutil.App) *cobra.Command {
 		Short: "Show the boot policy",
 		Example: `  muster policy show
   muster policy show --output json > policy.json`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printPolicy)(f.BootPolicy(c.Context()))
-		}),
+		RunE: cmdutil.CallAndShow(a, cmdutil.Fleet.BootPolicy, printPolicy),
 	}
 }
 
@@ -55,8 +53,8 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 	a.PrintFields(w,
 		"admits", admit,
 		"answers only PXE", cmdutil.YesNo(p.AnswerOnlyPXE),
-		"enrollment image", cmdutil.ImageName(p.EnrollmentImage),
-		"rescue image", cmdutil.ImageName(p.RescueImage),
+		"enrollment image", cmdutil.OrDash(cmdutil.OrZero(p.EnrollmentImage).Name),
+		"rescue image", cmdutil.OrDash(cmdutil.OrZero(p.RescueImage).Name),
 		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "adopted automatically if empty"}[p.AdoptDisks],
 	)
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
@@ -180,6 +178,7 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	f.StringArrayVar(&o.rmSSHKeys, "rm-ssh-key", nil, "remove the SSH key with this fingerprint, or all with this comment (repeatable)")
 	cmdutil.ChoiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
 	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
+	cmdutil.FlagExcludes(c, "allow", "allow-all")
 	cmdutil.AllowEmpty(c, "enrollment-image", "rescue-image")
 	a.Complete(c, completeNetworks, "--rm-network")
 	a.Complete(c, completeQuirks, "--rm-quirk")
@@ -247,11 +246,7 @@ func (o *policyFlags) validateFileOnly(c *cobra.Command) error {
 
 func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	set := c.Flags().Changed
-	touched := false
-	for _, n := range policySettingFlags {
-		touched = touched || set(n)
-	}
-	if !touched {
+	if !slices.ContainsFunc(policySettingFlags, set) {
 		return cmdutil.Usagef("nothing to set: specify at least one flag, or --file")
 	}
 	if set("auto-enroll") {
@@ -270,9 +265,6 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		p.RescueImage = imageRef(o.rescuePI)
 	}
 	if o.allowAll {
-		if set("allow") {
-			return cmdutil.Usagef("--allow and --allow-all are mutually exclusive")
-		}
 		p.Allow = []api.AllowEntry{}
 	}
 	if set("allow") {
@@ -313,14 +305,10 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	return o.quirks.apply(p)
 }
 
-func dropNetwork(p *api.BootPolicy, name string) bool {
-	for i, n := range p.Networks {
-		if n.Name == name {
-			p.Networks = append(p.Networks[:i:i], p.Networks[i+1:]...)
-			return true
-		}
-	}
-	return false
+func dropNetwork(p *api.BootPolicy, name string) (found bool) {
+	count := len(p.Networks)
+	p.Networks = slices.DeleteFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Name == name })
+	return len(p.Networks) < count
 }
 
 func imageRef(name string) *api.ImageRef {

@@ -69,7 +69,7 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 				Wide:    []string{"NETWORK", "KERNEL ARGS"},
 				Row: func(r api.BootRecord) []any {
 					return []any{r.MAC, display.State(r.State), BootMode(a, r), r.Address,
-						short(cmp.Or(r.ServerUUID, r.SeenUUID)), r.ServiceTag, cmdutil.ImageName(r.AssignedImage), r.LastSeen, cmdutil.Plain(r.Note),
+						short(cmp.Or(r.ServerUUID, r.SeenUUID)), r.ServiceTag, cmdutil.OrZero(r.AssignedImage).Name, r.LastSeen, cmdutil.Plain(r.Note),
 						r.Network, strings.Join(r.KernelArgs, " ")}
 				},
 				Empty: "no boot records found: no NIC has sent a boot request yet",
@@ -106,10 +106,7 @@ func bootShow(a *cmdutil.App) *cobra.Command {
 }
 
 func printBootRecord(a *cmdutil.App, w io.Writer, r api.BootRecord) {
-	var net api.Networking
-	if r.Networking != nil {
-		net = *r.Networking
-	}
+	net := cmdutil.OrZero(r.Networking)
 	a.PrintFields(w,
 		"mac", r.MAC,
 		"state", display.State(r.State),
@@ -122,7 +119,7 @@ func printBootRecord(a *cmdutil.App, w io.Writer, r api.BootRecord) {
 		"machine", cmp.Or(r.ServerUUID, r.SeenUUID),
 		"assigned uuid", r.AssignedUUID,
 		"serial", r.ServiceTag,
-		"image", strings.TrimPrefix(cmdutil.ImageName(r.AssignedImage), "-"),
+		"image", cmdutil.OrZero(r.AssignedImage).Name,
 		"kernel arguments", strings.Join(r.KernelArgs, " "),
 		"source", r.Provenance,
 		"seen", r.LastSeen,
@@ -197,8 +194,9 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	f.StringSliceVar(&o.resolvers, "resolver", nil, `comma-separated DNS servers; replaces the existing list; "" clears it`)
 	f.StringVar(&o.hostname, "hostname", "", `hostname, as a single DNS label; "" clears it`)
 	f.StringVar(&o.uuid, "uuid", "", `UUID that the machine must report as its own; "" clears it`)
+	cmdutil.FlagExcludes(c, "kernel-arg", "no-kernel-args")
 	cmdutil.AllowEmpty(c, "image", "gateway", "resolver", "hostname", "uuid")
-	return a.Complete(c, completeAnyNIC, "NIC")
+	return a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNICs, ""), "NIC")
 }
 
 func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootChange, error) {
@@ -218,18 +216,13 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 		b.AssignedImage = &o.image
 	}
 	switch {
-	case set("kernel-arg") && o.clearArgs:
-		return b, cmdutil.Usagef("--kernel-arg and --no-kernel-args are mutually exclusive")
 	case o.clearArgs:
 		b.KernelArgs = &[]string{}
 	case set("kernel-arg"):
 		b.KernelArgs = &o.args
 	}
 	if set("address") || set("gateway") || set("resolver") || set("hostname") {
-		n := api.Networking{}
-		if was.Networking != nil {
-			n = *was.Networking
-		}
+		n := cmdutil.OrZero(was.Networking)
 		if set("address") {
 			n.Address = o.address
 		}
@@ -287,11 +280,6 @@ func bootTransitionCmd(a *cmdutil.App, verb, shortHelp, done, example string, tr
 		}),
 	}
 	return a.WithSelector(c, "NIC", bootRecordTargets)
-}
-
-// completeAnyNIC completes boot records in any state.
-func completeAnyNIC(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
-	return cmdutil.CompleteNICs(ctx, f, cmdutil.CompletionRequest{})
 }
 
 var bootRecordKeys = api.SelectorKeys{Noun: "boot record", Texts: []string{"vendor", "model", "method", "mode", "image"},

@@ -1,15 +1,16 @@
 package bootcmd
 
 import (
-	"context"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
 )
 
 func bootNetworks(a *cmdutil.App) *cobra.Command {
@@ -24,9 +25,7 @@ Unannounced addresses were reserved by the boot policy for NICs whose machines h
 identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
 network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".`,
 		RunE: cmdutil.List[api.NetworkUsage]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.NetworkUsage, error) {
-				return f.NetworkUsage(ctx)
-			},
+			Fetch:   cmdutil.Fleet.NetworkUsage,
 			Columns: []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"},
 			Row: func(n api.NetworkUsage) []any {
 				return []any{n.Name, n.Total, n.Used, n.Free,
@@ -48,12 +47,10 @@ func bootLimits(a *cmdutil.App) *cobra.Command {
 		Short:   "Show the quotas on unapproved records and their usage",
 		Example: `  muster boot limits`,
 		RunE: cmdutil.List[api.DiscoveryQuota]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.DiscoveryQuota, error) {
-				return f.DiscoveryQuotas(ctx)
-			},
+			Fetch:   cmdutil.Fleet.DiscoveryQuotas,
 			Columns: []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"},
 			Row: func(l api.DiscoveryQuota) []any {
-				return []any{l.Name, l.Booter, l.Used, l.Cap, formatTTL(l.Expires)}
+				return []any{l.Name, l.Booter, l.Used, l.Cap, display.ExactDuration(time.Duration(l.Expires) * time.Second)}
 			},
 			Notes: func(w io.Writer, l api.DiscoveryQuota) {
 				if l.Note != "" {
@@ -62,14 +59,4 @@ func bootLimits(a *cmdutil.App) *cobra.Command {
 			},
 		}.Run(a),
 	}
-}
-
-func formatTTL(seconds int) string {
-	switch {
-	case seconds%86400 == 0:
-		return fmt.Sprintf("%d d", seconds/86400)
-	case seconds%3600 == 0:
-		return fmt.Sprintf("%d h", seconds/3600)
-	}
-	return fmt.Sprintf("%d min", seconds/60)
 }

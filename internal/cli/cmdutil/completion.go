@@ -45,6 +45,13 @@ func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	return states
 }
 
+// ForVerb returns list as if for a command that is named after another lifecycle verb, or after none.
+func ForVerb(list Completer, verb string) Completer {
+	return func(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
+		return list(ctx, f, CompletionRequest{Verb: verb})
+	}
+}
+
 type completionKey struct {
 	command *cobra.Command
 	word    string

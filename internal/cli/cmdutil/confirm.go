@@ -30,6 +30,9 @@ type Change struct {
 	// Request sends the command's request, confirming no impact, and returns its error. It is called
 	// only with a context in which the control plane discards the change.
 	Request func(ctx context.Context) error
+	// CheckFirst calls Request before the prompt, so that nobody confirms what will be refused.
+	// Disruptive commands always do.
+	CheckFirst bool
 	// WhatIf is the change as the planner sees it, from which its impact is previewed.
 	WhatIf *api.WhatIf
 	// Impact is what is known about the impact without that.
@@ -87,7 +90,7 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 			return agreed, err
 		}
 	}
-	if change.Request != nil && (a.Flags.DryRun || trait.Has(c, trait.Disruptive)) {
+	if change.Request != nil && (a.Flags.DryRun || change.CheckFirst || trait.Has(c, trait.Disruptive)) {
 		err := ValidateRequest(ctx, change.Request)
 		if change.Gated = api.ImpactsOf(err); err != nil && len(change.Gated) == 0 {
 			return agreed, err
@@ -242,12 +245,17 @@ func Perform[T any](a *App, c *cobra.Command, change *Change, send func(context.
 	return send(c.Context())
 }
 
-// ConfirmAndRemove confirms a removal that has no result, then sends its request.
-func (a *App) ConfirmAndRemove(c *cobra.Command, action string, request func(context.Context) error) error {
-	if err := a.ConfirmChange(c, Change{Action: action, Request: request}); err != nil {
+// Send is Perform for a request that has no result and carries no confirmation.
+func (a *App) Send(c *cobra.Command, change Change, request func(context.Context) error) error {
+	return ErrorOf(Perform(a, c, &change, func(ctx context.Context) (any, error) { return nil, request(ctx) }))
+}
+
+// Remove confirms a removal, sends its request, and prints result as PrintResultf does.
+func (a *App) Remove(c *cobra.Command, action string, request func(context.Context) error, result any, format string, args ...any) error {
+	if err := a.Send(c, Change{Action: action}, request); err != nil {
 		return err
 	}
-	return request(c.Context())
+	return a.PrintResultf(result, format, args...)
 }
 
 // RequireReason adds a mandatory --reason flag, for operations that others will need to

@@ -79,7 +79,7 @@ func (a *App) SaveContext(name string, s SavedLogin) error {
 // uses flags, the environment, the selected context and the local control plane.
 func (a *App) ResolveConnection() (Connection, error) { return a.ResolveConnectionFor(false) }
 
-// ResolveConnectionFor implements resolveConnection. If login is set, the selected
+// ResolveConnectionFor implements ResolveConnection. If login is set, the selected
 // context need not exist and no credential is needed.
 func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 	name, explicit, err := a.SelectedContext()
@@ -256,14 +256,21 @@ func (a *App) WithClient(do func(c *cobra.Command, f Fleet, args []string) error
 	}
 }
 
-// WithResolved is like withClient, but also resolves the first argument with find.
-func WithResolved[T any](a *App, find func(context.Context, api.Fleet, string) (T, error), do func(c *cobra.Command, f Fleet, found T) error) func(*cobra.Command, []string) error {
+// WithResolved is like WithClient, but also resolves the command's one argument with find.
+func WithResolved[T any](a *App, find func(context.Context, api.Fleet, string) (T, error),
+	do func(c *cobra.Command, f Fleet, found T) error) func(*cobra.Command, []string) error {
+	return WithResolvedFirst(a, find, func(c *cobra.Command, f Fleet, found T, _ []string) error { return do(c, f, found) })
+}
+
+// WithResolvedFirst is WithResolved for a command with further arguments. args includes the first.
+func WithResolvedFirst[T any](a *App, find func(context.Context, api.Fleet, string) (T, error),
+	do func(c *cobra.Command, f Fleet, found T, args []string) error) func(*cobra.Command, []string) error {
 	return a.WithClient(func(c *cobra.Command, f Fleet, args []string) error {
 		found, err := find(c.Context(), f, args[0])
 		if err != nil {
 			return err
 		}
-		return do(c, f, found)
+		return do(c, f, found, args)
 	})
 }
 

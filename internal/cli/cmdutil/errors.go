@@ -14,7 +14,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/domain/backoff"
-	"muster.internal/internal/domain/display"
 )
 
 // Exit codes, documented in the root command's help.
@@ -93,11 +92,7 @@ func (a *App) PrintError(err error) {
 		a.printStructuredError(err)
 		return
 	}
-	printLine := func(kind, s string) {
-		for line := range strings.Lines(s) {
-			fmt.Fprintf(a.Stderr, "muster: %s: %s\n", kind, display.Clean(strings.TrimSuffix(line, "\n")))
-		}
-	}
+	printLine := func(kind, s string) { PrintLines(a.Stderr, "muster: "+kind+": ", s) }
 	var p *api.Problem
 	switch {
 	case errors.As(err, &p):

@@ -88,13 +88,11 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 			return err
 		}
 		subject := api.Count(len(change.IDs), strings.ToLower(l.Argument))
-		agreed, err := a.Confirm(c, Change{Action: "change the labels of " + subject, WhatIf: l.WhatIf(change),
-			Request: func(ctx context.Context) error { return ErrorOf(l.Label(f, ctx, change)) }})
-		if err != nil {
-			return err
-		}
-		change.Confirm = agreed.Modules
-		all, err := l.Label(f, c.Context(), change)
+		pending := Change{Action: "change the labels of " + subject, WhatIf: l.WhatIf(change)}
+		all, err := Perform(a, c, &pending, func(ctx context.Context) ([]T, error) {
+			change.Confirm = pending.Agreed.Modules
+			return l.Label(f, ctx, change)
+		})
 		for i := 0; i < len(all) && err == nil; i++ {
 			err = a.PrintResult(all[i], func(w io.Writer) { fmt.Fprintln(w, l.Describe(all[i])) })
 		}

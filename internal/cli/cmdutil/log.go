@@ -198,12 +198,7 @@ func (a *App) printLogLines(lines []api.LogLine) (err error) {
 // message cannot imitate another entry.
 func (a *App) formatLogEntry(l api.LogLine) string {
 	message := Styled(strings.ReplaceAll(l.Message, "\n", "\n    ")) // it keeps its tabs and line breaks
-	switch l.Priority {
-	case "emerg", "alert", "crit", "err":
-		message = a.applyStyle(Red, message)
-	case "warning":
-		message = a.applyStyle(Yellow, message)
-	}
+	message = a.applyStyle(StyleOf(display.LogPriority(l.Priority)), message)
 	if l.Truncated {
 		message += a.Colorize(Dim, " [truncated]")
 	}

@@ -1,14 +1,20 @@
 package cmdutil
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 // errWriter records the first write error, because most output code does not check for
@@ -50,11 +56,23 @@ func Show[T any](a *App, printText func(*App, io.Writer, T)) func(T, error) erro
 	}
 }
 
+// CallAndShow returns the RunE of a command that makes one call without arguments, and prints the result.
+func CallAndShow[T any](a *App, call func(Fleet, context.Context) (T, error), printText func(*App, io.Writer, T)) func(*cobra.Command, []string) error {
+	return a.WithClient(func(c *cobra.Command, f Fleet, _ []string) error { return Show(a, printText)(call(f, c.Context())) })
+}
+
 func WriteJSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", "  ")
 	return e.Encode(v)
+}
+
+// PrintLines prints each line of text after prefix, without control characters.
+func PrintLines(w io.Writer, prefix, text string) {
+	for line := range strings.Lines(text) {
+		fmt.Fprintln(w, prefix+display.Clean(strings.TrimSuffix(line, "\n")))
+	}
 }
 
 // NonNil returns ts or an empty slice, so that a list never encodes as JSON null.
@@ -100,26 +118,9 @@ func UUIDShortener[T any](items []T, uuid func(T) string) func(string) string {
 }
 
 // ShortUUID returns the first eight characters of a UUID.
-func ShortUUID(uuid string) string {
-	if len(uuid) > 8 {
-		return uuid[:8]
-	}
-	return uuid
-}
+func ShortUUID(uuid string) string { return uuid[:min(len(uuid), 8)] }
 
-func ImageName(r *api.ImageRef) string {
-	if r == nil || r.Name == "" {
-		return "-"
-	}
-	return display.Clean(r.Name)
-}
-
-func OrDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return display.Clean(s)
-}
+func OrDash(s string) string { return cmp.Or(display.Clean(s), "-") }
 
 // PrintProgressHint prints the command that shows the progress of an asynchronous
 // operation.
@@ -161,4 +162,29 @@ func (a *App) FormatElapsed(since time.Time, until *time.Time) string {
 		return display.ShortDuration(max(0, a.Now().Sub(since))) + " so far"
 	}
 	return display.ShortDuration(max(0, until.Sub(since)))
+}
+
+// outputFormats are the values of --output.
+var outputFormats = []string{"table", "wide", "json", "yaml"}
+
+// Structured reports whether the output is meant for a program.
+func (a *App) Structured() bool { return a.Output == "json" || a.Output == "yaml" }
+
+// WriteStructured writes v as one JSON or YAML document.
+func (a *App) WriteStructured(w io.Writer, v any) error {
+	if a.Output == "yaml" {
+		return yamlfmt.Write(w, v)
+	}
+	return WriteJSON(w, v)
+}
+
+// WriteStreamItem writes v as a line of JSON, or as a document in a YAML stream.
+func (a *App) WriteStreamItem(w io.Writer, v any) error {
+	if a.Output != "yaml" {
+		return json.NewEncoder(w).Encode(v)
+	}
+	if _, err := io.WriteString(w, "---\n"); err != nil {
+		return err
+	}
+	return yamlfmt.Write(w, v)
 }

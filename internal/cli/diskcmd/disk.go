@@ -209,11 +209,7 @@ set --adopt-disks auto".
 --selector matches adoptable disks by node, vendor and model, and by their nodes'
 labels.`,
 		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			n, err := find.Node(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
+		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			d, err := f.AdoptDisk(c.Context(), n.ID, api.AdoptDiskRequest{Disk: args[1]})
 			if err != nil {
 				return err

@@ -36,11 +36,7 @@ cancel" cancels it. A verified erasure has a certificate; see "muster erasure".`
 		Example: `  muster disk erase web1 S4EVNX0R --dry-run
   muster disk erase web1 S4EVNX0R --reason "return to vendor" --wait`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			n, err := find.Node(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
+		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			r.Disk = args[1]
 			return eraseDisk(a, c, f, n.ID, r, cmdutil.Change{Action: "erase disk " + args[1]})
 		}),
@@ -87,22 +83,14 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 		return err
 	}
 	answer, name := p.Confirmation()
-	r.Plan, r.Confirm = p.Digest, answer
-	change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.EraseDisk(ctx, nodeID, r)) }
+	r.Plan, change.CheckFirst = p.Digest, !a.Flags.Yes
 	change.Warning = strings.TrimSuffix("all data on "+DescribeErasedDisk(p)+" will be destroyed; "+change.Warning, "; ")
 	change.Hardware = &cmdutil.Hardware{Kind: "disk", ID: answer, Serial: answer, SerialName: name, SerialOnly: true,
 		Title: "disk " + display.Clean(p.Disk.Path) + " in node " + a.NodeTitle(ctx, f, nodeID)}
-	if !a.Flags.DryRun && !a.Flags.Yes && !trait.Has(c, trait.Disruptive) { // do not make a person type for a request that will be refused
-		if err := cmdutil.ValidateRequest(ctx, change.Request); err != nil {
-			return err
-		}
-	}
-	agreed, err := a.Confirm(c, change)
-	if err != nil {
-		return err
-	}
-	r.Confirm, r.AbandonData = agreed.Serial, agreed.Modules
-	e, err := f.EraseDisk(ctx, nodeID, r)
+	e, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Erasure, error) {
+		r.Confirm, r.AbandonData = change.Agreed.Serial, change.Agreed.Modules
+		return f.EraseDisk(ctx, nodeID, r)
+	})
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func erasureLs(a *cmdutil.App) *cobra.Command {
 		Example: `  muster erasure ls
   muster erasure ls --state failed`,
 		RunE: cmdutil.List[api.Erasure]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Erasure, error) {
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.Erasure, error) {
 				return api.All(ctx, f.Erasures, filter)
 			},
 			Columns: []string{"ERASURE", "NODE", "DISK", "APPROVED", "STATE", "DETAIL"},

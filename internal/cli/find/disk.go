@@ -2,7 +2,6 @@ package find
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -26,9 +25,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 			found = append(found, d)
 		}
 	}
-	if live := slices.DeleteFunc(slices.Clone(found), func(d api.NodeDisk) bool { return d.State != api.DiskInService }); len(live) > 0 {
-		found = live
-	}
+	found = Prefer(found, func(d api.NodeDisk) bool { return d.State == api.DiskInService })
 	switch len(found) {
 	case 1:
 		return found[0], nil

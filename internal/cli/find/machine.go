@@ -101,19 +101,22 @@ func matchRegistrations(rs []api.Registration, ref string) (found []api.Registra
 	return found
 }
 
+// DescribeRegistrations names the first few of rs, for an error.
 func DescribeRegistrations(rs []api.Registration) string {
-	var b strings.Builder
-	for i, r := range rs {
-		if i == 5 {
-			fmt.Fprintf(&b, ", and %d more", len(rs)-i)
-			break
-		}
-		if i > 0 {
-			b.WriteString(", ")
-		}
-		fmt.Fprintf(&b, "%s (%s)", r.ServerUUID, strings.TrimSpace(display.Clean(r.Hostname+" "+r.Serial)))
+	return firstFew(rs, func(r api.Registration) string {
+		return fmt.Sprintf("%s (%s)", r.ServerUUID, strings.TrimSpace(display.Clean(r.Hostname+" "+r.Serial)))
+	})
+}
+
+func firstFew[T any](all []T, describe func(T) string) string {
+	var names []string
+	for _, v := range all[:min(len(all), 5)] {
+		names = append(names, describe(v))
 	}
-	return b.String()
+	if more := len(all) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(names, ", ")
 }
 
 // ByIDPrefix expands a unique ID prefix. A full UUID is not looked up, because its
@@ -168,4 +171,19 @@ func RegistrationTargets(ctx context.Context, f cmdutil.Fleet, selector string) 
 		ts = append(ts, cmdutil.Target{r.ServerUUID, cmdutil.MachineRef(r), is})
 	}
 	return cmdutil.MatchTargets(ts, selector, registrationKeys, err)
+}
+
+// MachineViews returns every server that matches filter.
+func MachineViews(ctx context.Context, f api.StatusService, filter api.MachineViewFilter) ([]api.MachineView, error) {
+	views := []api.MachineView{}
+	for filter.Limit = api.MaxPageSize; ; {
+		page, err := f.MachineViews(ctx, filter)
+		if err != nil {
+			return nil, err
+		}
+		views = append(views, page.Items...)
+		if filter.After = page.Next; filter.After == "" {
+			return views, nil
+		}
+	}
 }

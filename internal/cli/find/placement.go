@@ -28,7 +28,7 @@ func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 		case 1:
 			return f.Placement(ctx, found[0].ID)
 		default:
-			return d, cmdutil.WithHint(cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), describePlacements(found)), "select one by its ID prefix")
+			return d, cmdutil.WithHint(cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), firstFew(found, describePlacement)), "select one by its ID prefix")
 		}
 	}
 	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster placement ls; to include ended placements: muster placement ls --state any")
@@ -44,14 +44,6 @@ func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord
 	return slices.DeleteFunc(ps, func(p api.PlacementRecord) bool { return !strings.HasPrefix(p.ID, strings.ToLower(ref)) })
 }
 
-func describePlacements(ps []api.PlacementRecord) string {
-	var all []string
-	for i, p := range ps {
-		if i == 5 {
-			all = append(all, fmt.Sprintf("and %d more", len(ps)-i))
-			break
-		}
-		all = append(all, fmt.Sprintf("%s (%s, created %s)", p.ID, p.State, p.CreatedAt.UTC().Format(time.DateTime)))
-	}
-	return strings.Join(all, ", ")
+func describePlacement(p api.PlacementRecord) string {
+	return fmt.Sprintf("%s (%s, created %s)", p.ID, p.State, p.CreatedAt.UTC().Format(time.DateTime))
 }

@@ -88,7 +88,7 @@ architecture requires the package qemu-user-static.`,
 				return err
 			}
 			return a.PrintResultf(map[string]any{"directory": dir, "image": i},
-				"image %s (%s) written to %s; to upload it: muster image add %s", i.Name, display.Size(imageSize(i)), dir, dir)
+				"image %s (%s) written to %s; to upload it: muster image add %s", i.Name, display.Size(display.ImageSize(i)), dir, dir)
 		},
 	}
 	f := c.Flags()
@@ -177,7 +177,7 @@ func imageLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List images",
 		Example: `  muster image ls`,
 		RunE: cmdutil.List[api.Image]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Image, error) {
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.Image, error) {
 				return api.All(ctx, f.Images, api.ImageFilter{})
 			},
 			Columns: []string{"NAME", "KIND", "ARCH", "SIZE", "DIGEST", "ADDED", "COMMENT"},
@@ -187,20 +187,11 @@ func imageLs(a *cmdutil.App) *cobra.Command {
 				for _, v := range i.Variants {
 					archs = append(archs, v.Arch)
 				}
-				return []any{i.Name, i.Kind, strings.Join(archs, " "), display.Size(imageSize(i)), display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
+				return []any{i.Name, i.Kind, strings.Join(archs, " "), display.Size(display.ImageSize(i)), display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
 			},
 			Empty: "no images found; run muster image build, then muster image add DIR",
 		}.Run(a),
 	}
-}
-
-// imageSize returns the total size of an image's files, counting shared files once.
-func imageSize(i api.Image) int64 {
-	var n int64
-	for _, f := range image.Files(i) {
-		n += f.Size
-	}
-	return n
 }
 
 func imageShow(a *cmdutil.App) *cobra.Command {
@@ -244,10 +235,8 @@ deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveImage(ctx, args[0]) }
-			if err := a.ConfirmAndRemove(c, "remove image "+args[0], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"name": args[0], "removed": "true"}, "image %s removed", args[0])
+			return a.Remove(c, "remove image "+args[0], remove,
+				map[string]string{"name": args[0], "removed": "true"}, "image %s removed", args[0])
 		}),
 	}
 }

@@ -50,7 +50,7 @@ node stays initializing until you install muster-host for illumos on it.`,
 				return err
 			}
 			return a.PrintResultf(map[string]any{"directory": a.Abs(args[1]), "image": i},
-				"image %s (%s) written to %s; to upload it: muster image add %[3]s", i.Name, display.Size(imageSize(i)), args[1])
+				"image %s (%s) written to %s; to upload it: muster image add %[3]s", i.Name, display.Size(display.ImageSize(i)), args[1])
 		},
 	}
 	f := c.Flags()

@@ -192,7 +192,7 @@ func packageLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List the agent's packages",
 		Example: `  muster package ls`,
 		RunE: cmdutil.List[api.AgentPackage]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.AgentPackage, error) {
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.AgentPackage, error) {
 				return api.All(ctx, f.Packages, api.PackageFilter{})
 			},
 			Columns: []string{"VERSION", "ARCH", "FORMAT", "SIZE", "DIGEST", "ADDED", "BY"},
@@ -216,11 +216,8 @@ names it, or an unfinished rollout could return to it.`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemovePackages(ctx, args[0]) }
-			if err := a.ConfirmAndRemove(c, "remove the packages of muster-host "+args[0], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"version": args[0], "removed": "true"},
-				"packages of muster-host %s removed", args[0])
+			return a.Remove(c, "remove the packages of muster-host "+args[0], remove,
+				map[string]string{"version": args[0], "removed": "true"}, "packages of muster-host %s removed", args[0])
 		}),
 	}
 	return a.Complete(c, completePackageVersions, "VERSION")

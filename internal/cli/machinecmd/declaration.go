@@ -63,11 +63,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			d, err = readDeclaration(a, file)
 			return err
 		},
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			n, err := find.Node(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
+		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			current, err := f.Declaration(c.Context(), n.ID)
 			if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid) { // sealed with a lost master key
 				a.Warn(a.Stderr, "cannot compare with the current declaration: %s", err.Error())
@@ -285,4 +281,36 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 		fmt.Fprintf(a.Stdout, "# the node has other resources too: muster node declaration %s --all\n", n.ID)
 	}
 	return yamlfmt.Write(a.Stdout, own)
+}
+
+// generationIsApplied waits until the agent of a node has reported on a generation of
+// its declaration, or on a later one.
+func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		r, err := f.NodeReport(ctx, nodeID)
+		switch {
+		case err != nil && !api.IsCode(err, api.CodeNotFound):
+			return "", err
+		case err != nil || r.Report.Generation < generation:
+			return fmt.Sprintf("node %s to apply generation %d", name, generation), nil
+		}
+		if own := r.Report.RevertOf(resource.OwnPart); own != nil && own.Retrying {
+			return fmt.Sprintf("node %s to try generation %d again", name, generation), nil
+		} else if own != nil && own.Generation >= generation {
+			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(own.Generation, display.Clean(own.Reason)))
+		}
+		if err := applyFailure(name, r.Report.Outcome); err != nil {
+			return "", cmdutil.WithHint(err, "muster node report "+nodeID)
+		}
+		return "", nil
+	}
+}
+
+// applyFailure returns an error unless outcome means that the node matches its
+// declaration.
+func applyFailure(node string, outcome resource.Outcome) error {
+	if outcome == resource.OutcomeOK || outcome == resource.OutcomeChanged {
+		return nil
+	}
+	return fmt.Errorf("node %s does not match its declaration: the outcome of the last apply is %q", node, outcome)
 }

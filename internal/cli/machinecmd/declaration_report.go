@@ -3,11 +3,10 @@ package machinecmd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,7 +17,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
-	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 func nodeReport(a *cmdutil.App) *cobra.Command {
@@ -248,35 +247,6 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 	return err
 }
 
-// showProfile prints the storage pool status of node n and the facts that its templates
-// can use.
-func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
-	p, err := f.NodeProfile(ctx, n.ID)
-	if err != nil {
-		return err
-	}
-	return a.PrintResult(p, func(w io.Writer) {
-		a.PrintFields(w, "node", p.NodeID, "reported", p.ProfiledAt)
-		pairs := []any{"pool", poolHealth(p.Profile)}
-		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
-			pairs = append(pairs, name, p.Facts[name])
-		}
-		a.PrintFields(w, pairs...)
-		if len(p.Profile.Profile) > 0 {
-			fmt.Fprintln(a.Stderr, "use -o json for the full profile")
-		}
-	})
-}
-
-// poolHealth returns the health of a node's pool, or "" if the agent reported no pool.
-func poolHealth(p api.Profile) string {
-	var system inventory.Profile
-	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
-		return ""
-	}
-	return display.Clean(system.Pool.Health())
-}
-
 // warnHeld warns if a node's registration state prevents it from receiving changes.
 func warnHeld(a *cmdutil.App, n api.Node) {
 	if n.Held != "" {
@@ -317,9 +287,40 @@ func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, now cmdutil.Co
 		return nil, err
 	}
 	o, err := f.NodeOwned(ctx, n.ID)
-	var words []string
-	for _, x := range o.Owned {
-		words = append(words, display.Clean(string(x.Ref))+"\t"+display.Clean(x.OriginText()))
+	return cmdutil.Candidates(o.Owned, func(x resource.Owned) (string, string) { return string(x.Ref), x.OriginText() }), err
+}
+
+const (
+	reportTimeout      = time.Minute // If the apply takes longer, its report must be fetched later.
+	reportPollInterval = 250 * time.Millisecond
+)
+
+// reportNow asks a node's agent to apply and report, and waits for the report.
+func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
+	if n.Link != nil && !n.Link.Linked {
+		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.ID, n.Link.LastLinked.UTC().Format(time.DateTime))
 	}
-	return words, err
+	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(a.Stderr, "waiting for a report from %s (%s), requested at %s UTC\n", n.ID, cmdutil.NodeName(n), asked.RequestedAt.UTC().Format(time.DateTime))
+	for end := time.Now().Add(reportTimeout); ; {
+		d, err := f.Node(ctx, n.ID)
+		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
+			return err
+		}
+		if time.Now().After(end) {
+			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster node report\" later", n.ID, reportTimeout)
+		}
+		if err := ctxtime.Sleep(ctx, reportPollInterval); err != nil {
+			return err
+		}
+	}
+}
+
+func warnAgentRollback(a *cmdutil.App, w io.Writer, b *resource.AgentRollback) {
+	if b != nil {
+		a.Warn(w, "%s", b.String())
+	}
 }

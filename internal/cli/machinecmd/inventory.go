@@ -3,8 +3,11 @@ package machinecmd
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,6 +19,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/inventory"
 )
 
 func nodeInventory(a *cmdutil.App) *cobra.Command {
@@ -213,9 +217,34 @@ func completeCollections(ctx context.Context, f cmdutil.Fleet, now cmdutil.Compl
 		return nil, err
 	}
 	cs, err := f.NodeInventories(ctx, id)
-	var words []string
-	for _, c := range cs {
-		words = append(words, strconv.FormatInt(c.Number, 10)+"\tby "+string(c.Source))
+	return cmdutil.Candidates(cs, func(c api.Collection) (string, string) { return fmt.Sprint(c.Number), "by " + string(c.Source) }), err
+}
+
+// showProfile prints the storage pool status of node n and the facts that its templates
+// can use.
+func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
+	p, err := f.NodeProfile(ctx, n.ID)
+	if err != nil {
+		return err
 	}
-	return words, err
+	return a.PrintResult(p, func(w io.Writer) {
+		a.PrintFields(w, "node", p.NodeID, "reported", p.ProfiledAt)
+		pairs := []any{"pool", poolHealth(p.Profile)}
+		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
+			pairs = append(pairs, name, p.Facts[name])
+		}
+		a.PrintFields(w, pairs...)
+		if len(p.Profile.Profile) > 0 {
+			fmt.Fprintln(a.Stderr, "use -o json for the full profile")
+		}
+	})
+}
+
+// poolHealth returns the health of a node's pool, or "" if the agent reported no pool.
+func poolHealth(p api.Profile) string {
+	var system inventory.Profile
+	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
+		return ""
+	}
+	return display.Clean(system.Pool.Health())
 }

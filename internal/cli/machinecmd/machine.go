@@ -131,9 +131,6 @@ assigned to boot.
   muster machine ls --state expected
   muster machine ls --unadopted`,
 		PreRunE: func(*cobra.Command, []string) error {
-			if unadopted && state != "" {
-				return cmdutil.Usagef("--unadopted and --state are mutually exclusive")
-			}
 			if (unadopted || state != "") && filter != (api.MachineViewFilter{}) {
 				return cmdutil.Usagef("--search, --status, --selector and --needs-attention cannot be used with --state or --unadopted")
 			}
@@ -155,7 +152,7 @@ assigned to boot.
 				return printExpected(a, xs, machineTitles(c.Context(), a, f))
 			}
 			if state == "" {
-				views, err := listMachineViews(c.Context(), f, filter)
+				views, err := find.MachineViews(c.Context(), f, filter)
 				if err != nil {
 					return err
 				}
@@ -174,6 +171,7 @@ assigned to boot.
 	c.Flags().StringVar(&filter.Selector, "selector", "", "filter "+cmdutil.SelectorExample)
 	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the servers that muster status reports")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
+	cmdutil.FlagExcludes(c, "unadopted", "state")
 	return c
 }
 

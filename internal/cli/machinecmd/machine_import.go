@@ -102,15 +102,9 @@ func importParseError(a *cmdutil.App, name string, bad []api.ImportedLine) error
 	return p
 }
 
-var importOutcomeLabels = map[api.ImportOutcome]string{
-	api.ImportAdds: "new", api.ImportChanges: "changed", api.ImportSame: "unchanged", api.ImportRefused: "rejected",
-}
-
 func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
-	count := map[api.ImportOutcome]int{}
 	var rows [][]any
 	for _, l := range m.Lines {
-		count[l.Outcome]++
 		what := slices.Clone(l.Notes)
 		for _, ch := range l.Changes {
 			what = append(what, fmt.Sprintf("%s: %s -> %s", ch.Field, cmdutil.OrDash(ch.From), cmdutil.OrDash(ch.To)))
@@ -121,16 +115,12 @@ func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 		if l.ServerUUID != "" {
 			what = append(what, "matches machine "+l.ServerUUID)
 		}
-		word := display.Label{Text: importOutcomeLabels[l.Outcome]}
-		if l.Outcome == api.ImportRefused {
-			word.Severity = display.Danger
-		}
-		rows = append(rows, []any{l.Line, l.Name, word, cmdutil.Plain(strings.Join(what, "; "))})
+		rows = append(rows, []any{l.Line, l.Name, display.Import(l.Outcome), cmdutil.Plain(strings.Join(what, "; "))})
 	}
 	a.PrintTable(w, []string{"LINE", "MACHINE", "OUTCOME", "DETAILS"}, rows)
-	sum := fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
+	sum := display.ImportSummary(m)
 	if m.DryRun {
-		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", count[api.ImportRefused])
+		sum += fmt.Sprintf(", %d rejected; dry run: nothing was changed", m.Refused())
 	}
 	fmt.Fprintln(a.Stderr, sum)
 }
@@ -146,10 +136,8 @@ registered, its registration, node and labels are not changed.`,
 		Annotations: trait.Set(trait.Destructive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, findExpected, func(c *cobra.Command, f cmdutil.Fleet, x api.ExpectedMachine) error {
 			remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, x.ID) }
-			if err := a.ConfirmAndRemove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(x, "expected machine %s removed", inventory.ExpectedName(x.ExpectedRow))
+			return a.Remove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove,
+				x, "expected machine %s removed", inventory.ExpectedName(x.ExpectedRow))
 		}),
 	}
 	return a.Complete(c, completeExpected, "NAME")

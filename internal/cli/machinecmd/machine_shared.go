@@ -27,7 +27,7 @@ func sharedLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List shared UUIDs, serial numbers and MAC addresses",
 		Example: `  muster machine shared ls`,
 		RunE: cmdutil.List[api.SharedIdentity]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.SharedIdentity, error) {
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.SharedIdentity, error) {
 				return api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
 			},
 			Columns: []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"},
@@ -80,10 +80,8 @@ func sharedRm(a *cmdutil.App) *cobra.Command {
 		Args:        sharedArgs(&kind),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveSharedIdentity(ctx, kind, args[1]) }
-			if err := a.ConfirmAndRemove(c, "stop treating "+args[0]+" "+args[1]+" as shared", remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(struct{}{}, "%s %s is no longer marked as shared", args[0], args[1])
+			return a.Remove(c, "stop treating "+args[0]+" "+args[1]+" as shared", remove,
+				struct{}{}, "%s %s is no longer marked as shared", args[0], args[1])
 		}),
 	}
 	return a.Complete(c, completeSharedValues, "VALUE")

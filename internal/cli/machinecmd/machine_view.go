@@ -13,21 +13,6 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// listMachineViews returns every server that matches filter.
-func listMachineViews(ctx context.Context, f api.StatusService, filter api.MachineViewFilter) ([]api.MachineView, error) {
-	views := []api.MachineView{}
-	for filter.Limit = api.MaxPageSize; ; {
-		page, err := f.MachineViews(ctx, filter)
-		if err != nil {
-			return nil, err
-		}
-		views = append(views, page.Items...)
-		if filter.After = page.Next; filter.After == "" {
-			return views, nil
-		}
-	}
-}
-
 // findMachineView returns the server that ref names.
 func findMachineView(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, error) {
 	d, err := f.MachineView(ctx, ref)

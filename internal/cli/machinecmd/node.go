@@ -196,3 +196,35 @@ func formatNodeHealth(a *cmdutil.App, n api.Node) cmdutil.Styled {
 	}
 	return cmdutil.Plain(text)
 }
+
+// endedAsExpunged reports whether a decommissioned node has the policy "expunged".
+// Deletion and factory reset set that policy too, without creating the tombstone that
+// bars the machine from registering.
+func endedAsExpunged(n api.Node) bool {
+	return n.State == api.NodeDecommissioned && n.Policy == api.PolicyExpunged
+}
+
+// formatNodePolicy returns a node's policy for display. It hides "expunged" if the
+// machine has no tombstone, because the node then ended by deletion or factory reset.
+func formatNodePolicy(n api.Node, tombstone *api.Expunged) string {
+	if endedAsExpunged(n) && tombstone == nil {
+		return "-"
+	}
+	return display.Clean(string(n.Policy))
+}
+
+// loadTombstones returns the records of expunged machines (tombstones) that
+// formatNodePolicy needs, keyed by node ID.
+func loadTombstones(ctx context.Context, f api.Fleet, ns []api.Node) (map[string]*api.Expunged, error) {
+	all := map[string]*api.Expunged{}
+	for _, n := range ns {
+		if endedAsExpunged(n) {
+			d, err := f.Node(ctx, n.ID)
+			if err != nil {
+				return nil, err
+			}
+			all[n.ID] = d.Expunged
+		}
+	}
+	return all, nil
+}

@@ -53,33 +53,26 @@ func printQueuedCommand(w io.Writer, n api.Node, result string) {
 	fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, cmdutil.NodeName(n), result)
 }
 
-const (
-	reportTimeout      = time.Minute // If the apply takes longer, its report must be fetched later.
-	reportPollInterval = 250 * time.Millisecond
-)
-
-// reportNow asks a node's agent to apply and report, and waits for the report.
-func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
-	if n.Link != nil && !n.Link.Linked {
-		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.ID, n.Link.LastLinked.UTC().Format(time.DateTime))
-	}
-	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(a.Stderr, "waiting for a report from %s (%s), requested at %s UTC\n", n.ID, cmdutil.NodeName(n), asked.RequestedAt.UTC().Format(time.DateTime))
-	for end := time.Now().Add(reportTimeout); ; {
+// commandIsDone waits until the agent of node n has carried out a command.
+func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
 		d, err := f.Node(ctx, n.ID)
-		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
-			return err
+		if err != nil {
+			return "", err
 		}
-		if time.Now().After(end) {
-			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster node report\" later", n.ID, reportTimeout)
+		pending := slices.ContainsFunc(d.Commands, func(c api.NodeCommand) bool { return c.Kind == kind })
+		switch gone := d.State == api.NodeDecommissioned; {
+		case kind == api.CommandRetire && gone:
+			return "", nil
+		case gone || d.Policy == api.PolicyExpunged:
+			return "", fmt.Errorf("stopped waiting for node %s: it was removed", n.Title())
+		case kind == api.CommandRetire && !pending && d.Policy != api.PolicyGracefulRemove:
+			return "", fmt.Errorf("stopped waiting for node %s: its retirement was canceled", n.Title())
+		case kind == api.CommandRetire:
+			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()))
+		case pending:
+			return fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()), nil
 		}
-		select {
-		case <-time.After(reportPollInterval):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+		return "", nil
 	}
 }

@@ -40,19 +40,12 @@ the disks that are listed, and expires if the machine does not boot within a wee
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			ctx := c.Context()
-			change := cmdutil.Change{Action: "erase the machine of node " + n.Title()}
+			change := cmdutil.Change{Action: "erase the machine of node " + n.Title(), CheckFirst: true}
 			r, err := planMachineErasure(ctx, f, n, reason, &change)
 			if err != nil {
 				return err
 			}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.EraseMachine(ctx, n.ID, *r)) }
-			if err := cmdutil.ValidateRequest(ctx, change.Request); err != nil { // do not make a person type for a request that will be refused
-				return err
-			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			d, err := f.EraseMachine(ctx, n.ID, *r)
+			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) { return f.EraseMachine(ctx, n.ID, *r) })
 			if err != nil {
 				return err
 			}

@@ -35,11 +35,7 @@ expunged: the account is deleted and its connections stop working. Revocation is
 until it succeeds; "muster status" shows it while it is overdue.`,
 		Example:     `  muster node grant 8CX2P53 app app_readwrite`,
 		Annotations: trait.Set(trait.Async),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			n, err := find.Node(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
+		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			g, err := f.GrantNode(c.Context(), n.ID, api.CreateGrantRequest{Provider: args[1], MemberOf: args[2]})
 			if err != nil {
 				return err
@@ -65,11 +61,7 @@ and uncordon the node. An each_node module keeps running during a drain, unless 
 has on_drain: stop.`,
 		Example:     `  muster node revoke 8CX2P53 app`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			n, err := find.Node(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
+		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1],
 				WhatIf: &api.WhatIf{Event: api.WhatIfRevoke, Nodes: []string{n.ID}, Provider: args[1]}}
 			g, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Grant, error) {
@@ -112,5 +104,28 @@ because the provider has not responded yet.`,
 				},
 			}.Print(a, gs)
 		}),
+	}
+}
+
+// grantIsSettled waits until the database provider has created or dropped the node's
+// login role *g, and keeps *g up to date.
+func grantIsSettled(f api.Fleet, g *api.Grant) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		grants, err := f.NodeGrants(ctx, g.NodeID)
+		if err != nil {
+			return "", err
+		}
+		for _, now := range grants {
+			if now.Provider == g.Provider && now.Name == g.Name {
+				*g = now
+			}
+		}
+		switch {
+		case g.State == api.GrantLive || g.State == api.GrantRevoked:
+			return "", nil
+		case g.Error != "":
+			return fmt.Sprintf("provider %s; the last attempt failed: %s", g.Provider, g.Error), nil
+		}
+		return "provider " + g.Provider, nil
 	}
 }

@@ -1,7 +1,6 @@
 package machinecmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
@@ -126,51 +124,28 @@ func printKeptBootRecords(w io.Writer, n api.Node) {
 	}
 }
 
-func nodeReservoir(a *cmdutil.App) *cobra.Command {
-	var r module.Capacity
-	var none bool
-	c := &cobra.Command{
-		Use:   "reservoir NODE",
-		Short: "Reserve part of a node's capacity",
-		Long: `Reserve part of a node's capacity, so that the planner does not allocate it. Omitted
-resources are set to 0. Existing placements stay even if they exceed the remaining
-capacity, but no new ones are added.`,
-		Example: `  muster node reservoir 8CX2P53 --cpu-millis 2000 --memory-mib 8192
-  muster node reservoir 8CX2P53 --clear`,
-		PreRunE: func(*cobra.Command, []string) error {
-			if none == (r != module.Capacity{}) {
-				return cmdutil.Usagef("specify either the capacity to reserve (--cpu-millis, --memory-mib, --disk-mib) or --clear")
-			}
-			return nil
-		},
-		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			n, err := f.SetReservoir(c.Context(), n.ID, r)
-			if err != nil {
-				return err
-			}
-			return a.PrintResultf(n, "%s (%s) reserved capacity: %s",
-				n.ID, cmdutil.NodeName(n), cmp.Or(formatCapacity(n.Reservoir), "none"))
-		}),
+// nodeReachesPolicy waits until the state of *n matches the policy that it has now,
+// and keeps *n up to date.
+func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
+	policy, want := n.Policy, api.NodeDecommissioned
+	switch policy {
+	case api.PolicyQuiesce:
+		want = api.NodeQuiesced
+	case api.PolicyInService, api.PolicyNoProvision:
+		want = api.NodeInService
 	}
-	const limit = 1 << 50
-	cmdutil.NumberVar(c.Flags(), &r.CPUMillis, "cpu-millis", 0, 0, limit, "CPU to reserve, in thousandths of a processor")
-	cmdutil.NumberVar(c.Flags(), &r.MemoryMiB, "memory-mib", 0, 0, limit, "memory to reserve, in MiB")
-	cmdutil.NumberVar(c.Flags(), &r.DiskMiB, "disk-mib", 0, 0, limit, "pool space to reserve, in MiB")
-	c.Flags().BoolVar(&none, "clear", false, "remove the reservation")
-	return c
-}
-
-// formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
-func formatCapacity(c module.Capacity) string {
-	var words []string
-	if c.CPUMillis > 0 {
-		words = append(words, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Node(ctx, n.ID)
+		if err != nil {
+			return "", err
+		}
+		*n = d.Node
+		if n.Policy != policy {
+			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
+		}
+		if n.State != want {
+			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want))
+		}
+		return "", nil
 	}
-	if c.MemoryMiB > 0 {
-		words = append(words, fmt.Sprintf("%d MiB of memory", c.MemoryMiB))
-	}
-	if c.DiskMiB > 0 {
-		words = append(words, fmt.Sprintf("%d MiB of pool space", c.DiskMiB))
-	}
-	return strings.Join(words, ", ")
 }

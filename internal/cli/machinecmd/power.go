@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/sys/ctxtime"
@@ -103,7 +104,7 @@ func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector
 	if err := cmdutil.CheckSelector(selector); err != nil {
 		return nil, err
 	}
-	views, err := listMachineViews(ctx, f, api.MachineViewFilter{Selector: selector})
+	views, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: selector})
 	if err != nil {
 		return nil, err
 	}

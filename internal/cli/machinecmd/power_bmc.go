@@ -263,10 +263,8 @@ func bmcRm(a *cmdutil.App) *cobra.Command {
 			if m.BMC == nil {
 				return api.Problemf(api.CodeNotFound, "machine %s has no confirmed BMC", m.Name)
 			}
-			if err := a.ConfirmAndRemove(c, "remove the BMC of "+m.Name, func(ctx context.Context) error { return f.RemoveBMC(ctx, m.ID) }); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"id": m.ID}, "BMC of %s removed", m.Name)
+			return a.Remove(c, "remove the BMC of "+m.Name, func(ctx context.Context) error { return f.RemoveBMC(ctx, m.ID) },
+				map[string]string{"id": m.ID}, "BMC of %s removed", m.Name)
 		}),
 	}
 }

@@ -130,17 +130,13 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 				return err
 			}
 			change := cmdutil.Change{Action: "delete registration " + uuid}
-			change.Request = func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }
 			if n != nil {
 				change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
 				if n.Policy != api.PolicyExpunged {
 					change.WhatIf = &api.WhatIf{Event: lifecycle.Delete, Nodes: []string{n.ID}}
 				}
 			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			if err := f.DeleteRegistration(c.Context(), uuid); err != nil {
+			if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }); err != nil {
 				return err
 			}
 			return a.PrintResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
@@ -157,4 +153,16 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 func completeExpunged(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	return cmdutil.MachineCandidates(all, func(r api.Registration) bool { return r.Tombstone != nil }), err
+}
+
+// findLiveNode returns the node that would be decommissioned with a machine's
+// registration, or nil.
+func findLiveNode(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: uuid, Live: true})
+	for _, n := range ns {
+		if n.State != api.NodeDecommissioned && (n.ServerUUID == uuid || n.ServerUUID == api.SwapUUID(uuid)) {
+			return &n, err
+		}
+	}
+	return nil, err
 }

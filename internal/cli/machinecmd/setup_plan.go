@@ -151,10 +151,10 @@ func setupResultFields(p api.SetupPlan) []any {
 		return []any{
 			"pool", fmt.Sprintf("%s (%s), %s, %s usable, compression %s", api.PoolName, p.FileSystem(), p.Layout, display.Size(p.Capacity), p.Compression),
 			"boots from", p.BootSources(),
-			"image", strings.TrimPrefix(cmdutil.ImageName(p.Image), "-"),
+			"image", cmdutil.OrZero(p.Image).Name,
 		}
 	}
-	fields := []any{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", cmdutil.ImageName(p.Image), in.Arch, display.Size(in.Disk.Size))}
+	fields := []any{"image", fmt.Sprintf("%s (%s, %s), grown to fill the disk", cmdutil.OrZero(p.Image).Name, in.Arch, display.Size(in.Disk.Size))}
 	for _, s := range explain.CloudInitSettings(in) {
 		fields = append(fields, s.Name, s.Value)
 	}

@@ -277,7 +277,6 @@ Exits with code 1 if the setup failed.`,
 }
 
 func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {
-	outcome := map[api.InstallOutcome]cmdutil.Style{api.InstallComplete: cmdutil.Green, api.InstallFailed: cmdutil.Red, api.InstallRunning: cmdutil.Cyan}
 	took := a.Now().Sub(l.StartedAt)
 	if l.EndedAt != nil {
 		took = l.EndedAt.Sub(l.StartedAt)
@@ -288,7 +287,7 @@ func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {
 		"epoch", l.Epoch,
 		"started", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
 		"duration", display.ShortDuration(took),
-		"outcome", a.Colorize(outcome[l.Outcome], string(l.Outcome)),
+		"outcome", display.Install(l.Outcome),
 		"reason", l.Reason,
 	)
 	fmt.Fprintln(w)

@@ -266,12 +266,12 @@ func PrintClaims(a *cmdutil.App, w io.Writer, cs []api.Claim) {
 		return "node " + api.ShortID(k.NodeID)
 	}
 	for _, k := range cs {
-		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", display.Clean(k.Holder), claimed(k), a.RelativeTime(&k.Since), cmdutil.OrDash(display.Clean(k.Reason)), formatClaimRemaining(a, k, "for another "))
+		what := fmt.Sprintf("%s claims %s (since %s; %s), %s", display.Clean(k.Holder), claimed(k), a.RelativeTime(&k.Since), cmdutil.OrDash(k.Reason), formatClaimRemaining(a, k, "for another "))
 		switch {
 		case k.Ended == api.ClaimGone:
 			what = fmt.Sprintf("%s had claimed %s; the claim was not waited for", display.Clean(k.Holder), claimed(k))
 		case k.State == api.ClaimDraining:
-			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", display.Clean(k.Holder), claimed(k), cmdutil.OrDash(display.Clean(k.Reason)), a.RelativeTime(&k.Since), formatClaimRemaining(a, k, "in "))
+			what = fmt.Sprintf("waiting for %s to drain %s (%s), requested %s; the claim expires %s", display.Clean(k.Holder), claimed(k), cmdutil.OrDash(k.Reason), a.RelativeTime(&k.Since), formatClaimRemaining(a, k, "in "))
 		}
 		fmt.Fprintln(w, what)
 	}

@@ -8,7 +8,6 @@ import (
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -217,9 +216,7 @@ that has further source files.`,
 				text, err := json.MarshalIndent(vs[i].Document, "", "  ")
 				if err == nil {
 					fmt.Fprintf(w, "\nversion %d:\n", vs[i].Version)
-					for _, line := range strings.Split(string(text), "\n") {
-						fmt.Fprintln(w, display.Clean(line))
-					}
+					cmdutil.PrintLines(w, "", string(text))
 				}
 			})
 		}),
@@ -280,12 +277,10 @@ be removed while another depends on it.`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			change := cmdutil.Change{Action: "remove module " + args[0] + " from all nodes", WhatIf: &api.WhatIf{RemoveModules: args}}
-			change.Request = func(ctx context.Context) error { return f.RemoveModule(ctx, args[0]) }
-			agreed, err := a.Confirm(c, change)
-			if err != nil {
-				return err
+			remove := func(ctx context.Context) (any, error) {
+				return nil, f.RemoveModule(ctx, args[0], change.Agreed.Modules...)
 			}
-			if err := f.RemoveModule(c.Context(), args[0], agreed.Modules...); err != nil {
+			if _, err := cmdutil.Perform(a, c, &change, remove); err != nil {
 				return err
 			}
 			a.WarnIfPlanningStopped(c.Context(), f)
@@ -338,4 +333,53 @@ func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 		}
 		return "", err
 	}
+}
+
+// Entries of lists, each with its health.
+type (
+	moduleEntry struct {
+		api.ModuleVersion
+		Status *api.ModuleStatus `json:"status,omitempty"`
+	}
+	placementEntry struct {
+		api.PlacementRecord
+		api.PlacementStatus
+	}
+)
+
+// statusOf returns the status with the given key, or nil.
+func statusOf[T any](all map[string]T, key string) *T {
+	if s, exists := all[key]; exists {
+		return &s
+	}
+	return nil
+}
+
+// printModuleList prints modules with the counts of their placements.
+func printModuleList(a *cmdutil.App, all []moduleEntry) error {
+	return cmdutil.List[moduleEntry]{
+		Columns: []string{"MODULE", "VERSION", "DESIRED", "UPDATED", "HEALTHY", "ROLLOUT", "PLACE", "ADDED"},
+		Wide:    []string{"BY"},
+		Row: func(m moduleEntry) []any {
+			row := []any{m.Name, m.Version, a.Colorize(cmdutil.Dim, "no"), "", "", "", m.Place, m.AddedAt, m.AddedBy}
+			if s := m.Status; s != nil {
+				row[2], row[3], row[4], row[5] = s.Desired, s.Updated, healthyCount(*s), s.Rollout
+			} else if m.Desired {
+				row[2] = "yes"
+			}
+			return row
+		},
+		Empty: "no modules found; see muster module add --help",
+	}.Print(a, all)
+}
+
+// healthyCount returns a module's number of healthy placements, highlighted if that is too few.
+func healthyCount(s api.ModuleStatus) any {
+	switch severity := display.ModuleHealth(s); severity {
+	case display.Danger:
+		return display.Label{Text: fmt.Sprintf("%d (minimum %d)", s.Healthy, s.Minimum), Severity: severity}
+	case display.Warning:
+		return display.Label{Text: fmt.Sprint(s.Healthy), Severity: severity}
+	}
+	return s.Healthy
 }

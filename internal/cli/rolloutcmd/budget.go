@@ -31,9 +31,7 @@ func budgetShow(a *cmdutil.App) *cobra.Command {
 		Long: `Show the disruption budget, the nodes that count against it, and each module's
 available placements next to its minimum.`,
 		Example: `  muster budget show`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printBudgetStatus)(f.Budget(c.Context()))
-		}),
+		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Budget, printBudgetStatus),
 	}
 }
 

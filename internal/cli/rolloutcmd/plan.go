@@ -26,13 +26,13 @@ type whatIfOption struct {
 }
 
 var whatIfOptions = []whatIfOption{
-	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), nodesFor("expunge")},
-	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), nodesFor("graceful-remove")},
-	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), nodesFor("quiesce")},
-	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), nodesFor("no-provision")},
-	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume), nodesFor("resume")},
-	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), disksFor("expunge")},
-	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), disksFor("graceful-remove")},
+	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteNodes, "expunge")},
+	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "graceful-remove")},
+	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), cmdutil.ForVerb(cmdutil.CompleteNodes, "quiesce")},
+	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), cmdutil.ForVerb(cmdutil.CompleteNodes, "no-provision")},
+	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume), cmdutil.ForVerb(cmdutil.CompleteNodes, "resume")},
+	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteDisks, "expunge")},
+	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "graceful-remove")},
 	{"add-module", "FILE", "add a module version", func(a *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {
 		m, err := a.ReadModule(ref)
 		return api.WhatIf{AddModules: []module.Module{m}}, err
@@ -40,20 +40,6 @@ var whatIfOptions = []whatIfOption{
 	{"remove-module", "NAME", "remove a module", func(_ *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {
 		return api.WhatIf{RemoveModules: []string{ref}}, nil
 	}, cmdutil.CompleteDesiredModules},
-}
-
-// nodesFor completes the nodes whose policy allows a lifecycle verb.
-func nodesFor(verb string) cmdutil.Completer {
-	return func(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
-		return cmdutil.CompleteNodes(ctx, f, cmdutil.CompletionRequest{Verb: verb})
-	}
-}
-
-// disksFor completes the disks whose policy allows a lifecycle verb.
-func disksFor(verb string) cmdutil.Completer {
-	return func(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
-		return cmdutil.CompleteDisks(ctx, f, cmdutil.CompletionRequest{Verb: verb})
-	}
 }
 
 func nodeWhatIf(e api.Event) func(*cmdutil.App, context.Context, cmdutil.Fleet, string) (api.WhatIf, error) {
@@ -97,12 +83,10 @@ Use --what-if to preview a hypothetical change:
   muster plan --what-if expunge 8CX2P53
   muster plan --what-if add-module web.yaml -o json`,
 		Args: func(c *cobra.Command, args []string) error {
-			i := slices.Index(verbs, verb)
-			switch {
-			case verb == "":
+			if verb == "" {
 				return cmdutil.ExactArgs()(c, args)
 			}
-			return cmdutil.ExactArgs(whatIfOptions[i].placeholder)(c, args)
+			return cmdutil.ExactArgs(whatIfOptions[slices.Index(verbs, verb)].placeholder)(c, args)
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			var w api.WhatIf
@@ -151,8 +135,6 @@ func printPlanPreview(a *cmdutil.App, w io.Writer, d api.PlanPreview, assumed st
 			printLastPlan(a, w, d, title)
 		}()
 		fmt.Fprintf(w, "Plan for %s:\n", display.Clean(assumed))
-	}
-	if assumed != "" {
 		a.PrintImpact(w, d.Impact)
 	}
 	a.PrintPlanReport(w, d.Report)

@@ -357,3 +357,11 @@ func completeRollouts(ctx context.Context, f cmdutil.Fleet, _ cmdutil.Completion
 		return rolloutRef(r), explain.RolloutChange(r) + ", " + string(r.State)
 	}), err
 }
+
+// printRebootNodes prints the nodes of a reboot rollout, those that need attention first.
+func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
+	rows := cmdutil.Rows(display.RebootNodes(all), func(n api.RolloutNode) []any {
+		return []any{n.Title, n.Step, n.Image.Name, n.Previous.Name, cmdutil.Plain(n.Reason)}
+	})
+	printRolloutTable(a, w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
+}

@@ -193,3 +193,39 @@ func rolloutFailure(r api.Rollout) error {
 
 // rolloutRef returns the shortest argument that selects r while it is active.
 func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
+
+// checkCompletedReboot warns about the nodes that a completed reboot rollout left out,
+// and fails if that is all of them.
+func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
+	for _, n := range r.Nodes {
+		if n.Step != api.RebootDone && n.Step != api.RebootUnchanged {
+			a.Warn(a.Stderr, "node %s was not verified: %s", n.Title, n.Reason)
+		}
+	}
+	if r.Verified == 0 {
+		return cmdutil.WithHint(fmt.Errorf("the %s verified no node", r.Title()), "muster rollout status "+r.ID)
+	}
+	return nil
+}
+
+// waitForRebootRollback returns the condition that the nodes of an undone reboot rollout
+// run their previous images.
+func waitForRebootRollback(a *cmdutil.App, f api.Fleet, undone api.Rollout) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		if !undone.ChangedImages() {
+			return "", nil
+		}
+		all, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
+		if err != nil {
+			return "", err
+		}
+		if i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.RollbackOf == undone.ID }); i >= 0 {
+			return WaitForRollout(a, f, &all[i])(ctx)
+		}
+		d, err := f.Rollout(ctx, undone.ID)
+		if err == nil && d.Stopped != "" {
+			err = planningStoppedError(d.Stopped)
+		}
+		return "the rollback to start", err
+	}
+}

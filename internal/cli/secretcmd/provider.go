@@ -122,9 +122,7 @@ func providerLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List providers",
 		Example: `  muster provider ls`,
 		RunE: cmdutil.List[api.Provider]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Provider, error) {
-				return f.Providers(ctx)
-			},
+			Fetch:   cmdutil.Fleet.Providers,
 			Columns: []string{"NAME", "KIND", "ADDRESS", "ROLES", "ADDED", "BY"},
 			Row: func(p api.Provider) []any {
 				return []any{p.Name, cmdutil.Plain(string(p.Kind)), p.Address, strings.Join(p.Roles, ","), p.AddedAt, p.AddedBy}
@@ -141,10 +139,8 @@ func providerRm(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveProvider(ctx, args[0]) }
-			if err := a.ConfirmAndRemove(c, "remove provider "+args[0], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"name": args[0]}, "provider %s removed", args[0])
+			return a.Remove(c, "remove provider "+args[0], remove,
+				map[string]string{"name": args[0]}, "provider %s removed", args[0])
 		}),
 	}
 }

@@ -89,9 +89,7 @@ func secretLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List secrets and where they are used",
 		Example: `  muster secret ls`,
 		RunE: cmdutil.List[api.Secret]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Secret, error) {
-				return allSecrets(ctx, f)
-			},
+			Fetch:   func(f cmdutil.Fleet, ctx context.Context) ([]api.Secret, error) { return allSecrets(ctx, f) },
 			Columns: []string{"NAME", "VERSION", "NODES", "MODULES", "SET", "BY"},
 			Row: func(s api.Secret) []any {
 				return []any{s.Name, s.Version, len(s.Nodes), cmdutil.Plain(strings.Join(s.Modules, ",")), s.SetAt, s.SetBy}
@@ -126,10 +124,8 @@ func secretRm(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveSecret(ctx, args[0]) }
-			if err := a.ConfirmAndRemove(c, "remove secret "+args[0], remove); err != nil {
-				return err
-			}
-			return a.PrintResultf(map[string]string{"name": args[0]}, "secret %s removed", args[0])
+			return a.Remove(c, "remove secret "+args[0], remove,
+				map[string]string{"name": args[0]}, "secret %s removed", args[0])
 		}),
 	}
 }

@@ -48,7 +48,7 @@ func printFleetStatus(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
 		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Green, "Nothing needs attention."))
 		return
 	}
-	total := sumCounts(s.AttentionTotals)
+	total := display.Total(s.AttentionTotals)
 	fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Yellow, fmt.Sprintf("Needs attention (%d):", total)))
 	for _, item := range s.Attention {
 		fmt.Fprintf(w, "  %s: %s\n      %s\n", a.Colorize(cmdutil.Bold, item.Subject), display.Clean(item.Message), display.Clean(item.Command))
@@ -83,20 +83,13 @@ func printOmitted(w io.Writer, n int) {
 	}
 }
 
-func sumCounts(counts map[string]int) (total int) {
-	for _, n := range counts {
-		total += n
-	}
-	return total
-}
-
 // formatStateCounts returns text such as "3 (1 pending, 2 in_service)".
 func formatStateCounts(counts map[string]int) string {
 	var parts []string
 	for _, state := range slices.Sorted(maps.Keys(counts)) {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[state], display.Clean(state)))
 	}
-	total := sumCounts(counts)
+	total := display.Total(counts)
 	if total == 0 {
 		return "0"
 	}

@@ -5,13 +5,17 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
+	"reflect"
+	"regexp"
 	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -131,4 +135,171 @@ func (b *supportBundle) save(path string) (err error) {
 		}
 	}
 	return errors.Join(archive.Close(), compressed.Close())
+}
+
+// bundleParts is the allowlist of a support bundle. A field that is added to the API stays out
+// until it is listed here. Never list free text, or an error that may quote another program.
+var bundleParts = []bundlePart{
+	selectFields("status.json", readBundleStatus, `as_of planned_at machines.* nodes.* disks.* placements.* placement_health.* booters.*
+		modules.*.desired modules.*.updated modules.*.healthy modules.*.minimum modules.*.rollout
+		capacity.total.* capacity.reserved.* capacity.allocated.* install_total rollout_totals.* attention_totals.*
+		attention.kind attention.severity attention.object.kind attention.object.id attention.message
+		installs.machine installs.started_at installs.percent`),
+	selectFields("replicas.json", fromFleet(cmdutil.Fleet.Replicas), `id host url status answering version started_at last_seen clock_offset_ms`),
+	selectFields("booters.json", fromFleet(cmdutil.Fleet.Booters), `booter version address seq staged counters.* proxy bus_sessions stopped last_seen clock_skew_seconds
+		other_servers.address other_servers.same other_servers.differs loops.mac loops.count`),
+	selectFields("config/boot-policy.json", fromFleet(cmdutil.Fleet.BootPolicy), `seq adopt_disks answer_only_pxe auto_enroll
+		enrollment_pi.name enrollment_pi.digest rescue_pi.name rescue_pi.digest networks.name networks.prefix networks.start networks.end
+		networks.gateway networks.resolvers networks.interface networks.giaddrs networks.lease_seconds`),
+	selectFields("config/budget.json", fromFleet(cmdutil.Fleet.Budget), `domain limit max_unavailable min_healthy_seconds`),
+	selectFields("config/images.json", readBundleImages, `name digest kind added_at variants.arch variants.files.role variants.files.digest variants.files.size`),
+	selectFields("config/modules.json", readBundleModules, `module version desired added_at`),
+	selectFields("config/providers.json", fromFleet(cmdutil.Fleet.Providers), `name kind added_at`),
+	selectFields("config/webhooks.json", fromFleet(cmdutil.Fleet.Webhooks), `name kinds pending failed consecutive_failures delivered_at`),
+	selectFields("rollouts.json", readBundleRollouts, `rollout_id kind module state rollback_of from.version to.version image.name
+		total updated verified started_at progress_at`),
+	selectFields("machines.json", readBundleMachines, `id name status serial uuid vendor product mac address image running_image cpus memory_mib disk_count
+		machine_state registration_state node_id connected last_seen attention_count`),
+	selectFields("nodes.json", readBundleNodes, `node_id hostname server_uuid policy state held created_at last_seen
+		link.linked link.last_linked link.version link.capability link.current_generation link.image.name link.clock_skew_seconds`),
+	selectFields("audit.json", readBundleAudit, `seq at actor action subject detail.*`),
+	// Labels of metrics have fixed values, except for the names of modules.
+	{file: "metrics.txt", read: func(ctx context.Context, f cmdutil.Fleet) (any, error) { return f.Metrics(ctx) }},
+}
+
+// A bundlePart is one file of a support bundle.
+type bundlePart struct {
+	file string
+	read func(context.Context, cmdutil.Fleet) (any, error)
+	// source and fields let a test check that every listed field exists.
+	source reflect.Type
+	fields []string
+}
+
+// selectFields returns a part that keeps only the given fields of what read returns. A field is a
+// path of JSON names, in which * stands for any one name. Paths pass through arrays.
+func selectFields[T any](file string, read func(context.Context, cmdutil.Fleet) (T, error), fields string) bundlePart {
+	p := bundlePart{file: file, source: reflect.TypeFor[T](), fields: strings.Fields(fields)}
+	p.read = func(ctx context.Context, f cmdutil.Fleet) (any, error) {
+		v, err := read(ctx, f)
+		if err != nil {
+			return nil, err
+		}
+		text, err := json.Marshal(v)
+		if err != nil {
+			return nil, err
+		}
+		var generic any
+		in := json.NewDecoder(bytes.NewReader(text))
+		in.UseNumber()
+		err = in.Decode(&generic)
+		return keepFields(generic, p.fields), err
+	}
+	return p
+}
+
+// keepFields returns the parts of a decoded JSON value that paths lead to, or nil. The empty path
+// selects a scalar, never a whole object.
+func keepFields(v any, paths []string) any {
+	switch v := v.(type) {
+	case []any:
+		kept := make([]any, len(v))
+		for i := range v {
+			kept[i] = keepFields(v[i], paths)
+		}
+		return kept
+	case map[string]any:
+		kept := map[string]any{}
+		for name, value := range v {
+			var below []string
+			for _, path := range paths {
+				if first, rest, _ := strings.Cut(path, "."); path != "" && (first == name || first == "*") {
+					below = append(below, rest)
+				}
+			}
+			if len(below) > 0 {
+				kept[name] = keepFields(value, below)
+			}
+		}
+		return kept
+	}
+	if slices.Contains(paths, "") {
+		return v
+	}
+	return nil
+}
+
+func fromFleet[T any](method func(cmdutil.Fleet, context.Context) (T, error)) func(context.Context, cmdutil.Fleet) (T, error) {
+	return func(ctx context.Context, f cmdutil.Fleet) (T, error) { return method(f, ctx) }
+}
+
+func readBundleImages(ctx context.Context, f cmdutil.Fleet) ([]api.Image, error) {
+	return api.All(ctx, f.Images, api.ImageFilter{})
+}
+
+func readBundleModules(ctx context.Context, f cmdutil.Fleet) ([]api.ModuleVersion, error) {
+	return api.All(ctx, f.Modules, api.ModuleFilter{})
+}
+
+func readBundleNodes(ctx context.Context, f cmdutil.Fleet) ([]api.Node, error) {
+	return api.All(ctx, f.Nodes, api.NodeFilter{})
+}
+
+// plainAttention lists the kinds of attention items whose messages quote only names and numbers.
+var plainAttention = []api.AttentionKind{
+	api.AttentionBelowMinimum, api.AttentionDiskMissing, api.AttentionDiskFailing, api.AttentionBooterDown, api.AttentionNodeDisconnected, api.AttentionBootLoop,
+	api.AttentionNoEnrollmentImage, api.AttentionClockStepped, api.AttentionClockSkew,
+}
+
+func readBundleStatus(ctx context.Context, f cmdutil.Fleet) (api.FleetStatus, error) {
+	s, err := f.FleetStatus(ctx, api.StatusFilter{All: true})
+	for i, item := range s.Attention {
+		if !slices.Contains(plainAttention, item.Kind) {
+			s.Attention[i].Message = ""
+		}
+	}
+	return s, err
+}
+
+func readBundleRollouts(ctx context.Context, f cmdutil.Fleet) ([]api.Rollout, error) {
+	newest, err := f.Rollouts(ctx, api.RolloutFilter{})
+	return newest.Items, err
+}
+
+func readBundleMachines(ctx context.Context, f cmdutil.Fleet) (all []api.MachineView, err error) {
+	for filter := (api.MachineViewFilter{Limit: 1000}); ; {
+		page, err := f.MachineViews(ctx, filter)
+		if all, filter.After = append(all, page.Items...), page.Next; err != nil || page.Next == "" {
+			return all, err
+		}
+	}
+}
+
+// stateName matches the name of a lifecycle state.
+var stateName = regexp.MustCompile(`^[a-z_]{1,32}$`)
+
+// readBundleAudit returns the newest audit entries, oldest first. Of their details it keeps
+// numbers, flags, and the states of a transition.
+func readBundleAudit(ctx context.Context, f cmdutil.Fleet) ([]api.AuditEntry, error) {
+	page, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{Limit: 1000}, NewestFirst: true})
+	slices.Reverse(page.Items)
+	for i := range page.Items {
+		e := &page.Items[i]
+		if e.Actor == (api.Caller{}).String() && !api.IsRefusalSubject(e.Subject) { // the rest may be a password that was typed as a name
+			e.Subject, _, _ = strings.Cut(e.Subject, "/")
+		}
+		var detail map[string]any
+		_ = json.Unmarshal(e.Detail, &detail) // anything but an object is dropped
+		maps.DeleteFunc(detail, func(name string, value any) bool {
+			switch value := value.(type) {
+			case float64, bool:
+				return false
+			case string:
+				return name != "from" && name != "to" || !stateName.MatchString(value)
+			}
+			return true
+		})
+		e.Detail, _ = json.Marshal(detail) // it was decoded from JSON
+	}
+	return page.Items, err
 }

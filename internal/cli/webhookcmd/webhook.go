@@ -75,9 +75,7 @@ func webhookLs(a *cmdutil.App) *cobra.Command {
 		Short:   "List webhooks",
 		Example: `  muster webhook ls`,
 		RunE: cmdutil.List[api.Webhook]{
-			Fetch: func(ctx context.Context, f cmdutil.Fleet, _ []string) ([]api.Webhook, error) {
-				return f.Webhooks(ctx)
-			},
+			Fetch:   cmdutil.Fleet.Webhooks,
 			Columns: []string{"NAME", "RECEIVER", "KINDS", "STATE", "PENDING", "FAILED", "DELIVERED"},
 			Row: func(h api.Webhook) []any {
 				return []any{h.Name, h.Receiver, formatWebhookKinds(h), display.Webhook(h), formatPendingDeliveries(h), h.Failed, h.DeliveredAt}
@@ -152,9 +150,7 @@ func showDelivery(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, name, nu
 		a.PrintFields(w, "delivery", d.Number, "webhook-id", d.MessageID, "state", display.State(d.State), "attempts", d.Attempts,
 			"attempted", d.AttemptedAt, "status", status, "duration", duration, "error", d.Error, "next attempt", formatNextAttempt(a, d))
 		fmt.Fprintln(w)
-		for line := range strings.Lines(payload.String()) {
-			fmt.Fprintln(w, display.Clean(strings.TrimSuffix(line, "\n")))
-		}
+		cmdutil.PrintLines(w, "", payload.String())
 	})
 }
 
@@ -296,14 +292,11 @@ func webhookRm(a *cmdutil.App) *cobra.Command {
 		Example:     `  muster webhook rm alerts`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, func(ctx context.Context, f api.Fleet, name string) (api.Webhook, error) { return f.Webhook(ctx, name) }, func(c *cobra.Command, f cmdutil.Fleet, h api.Webhook) error {
-			change := cmdutil.Change{Action: "remove webhook " + h.Name, Request: func(ctx context.Context) error { return f.RemoveWebhook(ctx, h.Name) }}
+			change := cmdutil.Change{Action: "remove webhook " + h.Name}
 			if h.Pending > 0 {
 				change.Warning = "Its undelivered events (" + formatPendingDeliveries(h) + ") will be discarded."
 			}
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			if err := change.Request(c.Context()); err != nil {
+			if err := a.Send(c, change, func(ctx context.Context) error { return f.RemoveWebhook(ctx, h.Name) }); err != nil {
 				return err
 			}
 			return a.PrintResultf(map[string]string{"name": h.Name}, "webhook %s removed", h.Name)

@@ -2,7 +2,6 @@ package console
 
 import (
 	"context"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -11,13 +10,11 @@ import (
 var confirmOffField = field{Name: "confirm_off", Label: "The machine is off and will stay off",
 	Help: "Placements that must not run twice are then replaced at once. If the machine is in fact running, they run twice."}
 
-var stepTones = map[api.StepState]display.Severity{api.StepDone: display.Good, api.StepWaiting: display.Busy, api.StepSkipped: display.Neutral, api.StepFailed: display.Danger}
-
 func stepTable(steps []api.ExpungeStep) component {
 	t := newTable(empty{}, "Step", "State", "Details")
 	for _, s := range steps {
-		t.add(string(s.Name), text(sentenceCase(strings.ReplaceAll(string(s.Name), "_", " "))),
-			value{Text: sentenceCase(string(s.State)), Badge: stepTones[s.State]}, text(s.Detail))
+		t.add(string(s.Name), text(stateLabel(s.Name)),
+			labelBadge(display.Step(s.State)), text(s.Detail))
 	}
 	return t
 }

@@ -31,22 +31,9 @@ func imagesPage(r *request) (*page, error) {
 			architectures = append(architectures, v.Arch)
 		}
 		t.add(i.Digest, link(i.Name, href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
-			text(display.BinarySize(imageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
+			text(display.BinarySize(display.ImageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
 	}
 	return p.add(newCard("", t.paginate(r, images.Next))), nil
-}
-
-// imageSize returns the total size of an image's files, counting shared files once.
-func imageSize(i api.Image) (total int64) {
-	counted := map[string]bool{}
-	for _, v := range i.Variants {
-		for _, f := range v.Files {
-			if !counted[f.Digest] {
-				counted[f.Digest], total = true, total+f.Size
-			}
-		}
-	}
-	return total
 }
 
 func imageLink(ref *api.ImageRef) value {
@@ -100,7 +87,7 @@ func imagePage(r *request) (*page, error) {
 	for _, purpose := range imagePurposes(i, policy) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
 	}
-	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.BinarySize(imageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
+	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.BinarySize(display.ImageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
 		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})

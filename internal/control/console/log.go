@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"slices"
 	"strconv"
 
 	"muster.internal/api"
@@ -82,15 +81,9 @@ func logEvents(b api.LogBatch) (events []logEvent) {
 		events = append(events, logEvent{Text: "[" + api.Count(b.Dropped, "line") + " dropped]", Tone: display.Warning})
 	}
 	for _, l := range b.Lines {
-		e := logEvent{Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message)}
+		e := logEvent{Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message), Tone: display.LogPriority(l.Priority)}
 		if l.Truncated {
 			e.Text += " [truncated]"
-		}
-		switch priority := slices.Index(api.LogPriorities, l.Priority); {
-		case l.Priority == "warning":
-			e.Tone = display.Warning
-		case priority >= 0 && priority < slices.Index(api.LogPriorities, "warning"):
-			e.Tone = display.Danger
 		}
 		events = append(events, e)
 	}

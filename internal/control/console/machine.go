@@ -40,26 +40,9 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 
 func machineModel(m api.MachineView) string { return strings.TrimSpace(m.Vendor + " " + m.Product) }
 
-// machineStatusLabel names a status. Policies are named by the activity that they cause.
-func machineStatusLabel[S ~string](s S) string {
-	switch string(s) {
-	case string(api.PolicyNoProvision):
-		return "Cordoned"
-	case string(api.PolicyQuiesce):
-		return "Draining"
-	case string(api.NodeQuiesced):
-		return "Drained"
-	case string(api.PolicyGracefulRemove):
-		return "Removing"
-	case string(api.Pending):
-		return "Awaiting approval"
-	}
-	return stateLabel(s)
-}
+func machineStatusLabel[S ~string](s S) string { return stateLabel(display.MachineStatus(s).Text) }
 
-func machineStatus(m api.MachineView) value {
-	return value{Text: machineStatusLabel(m.Status), Badge: display.SeverityOf(m.Status)}
-}
+func machineStatus(m api.MachineView) value { return labelBadge(display.MachineStatus(m.Status)) }
 
 func isLiveNode(m api.MachineView) bool {
 	return m.NodeID != "" && m.NodeState != api.NodeDecommissioned

@@ -26,7 +26,7 @@ func expectedMachinesPage(r *request) (*page, error) {
 	for _, x := range expected.Items {
 		status := value{Text: "Not seen yet", Badge: display.Neutral}
 		if x.ServerUUID != "" {
-			status = value{Text: machineStatusLabel(x.State), Badge: display.SeverityOf(x.State)}
+			status = labelBadge(display.MachineStatus(x.State))
 		}
 		name := inventory.ExpectedName(x.ExpectedRow)
 		t.add(x.ID, link(name, href("/machines", cmp.Or(x.ServerUUID, x.ID))), status.withDetail(x.Note), mono(x.Serial), mono(strings.Join(x.MACs, "\n")),
@@ -77,7 +77,7 @@ func buildMachineImport(r *request, d *dialog) error {
 	rows, unparsed := parsed.Rows, parsed.Bad
 	d.Run = func(ctx context.Context) error {
 		m, err := r.api.ImportMachines(ctx, api.MachineImport{Rows: rows, Confirm: d.confirmedModules(ctx)})
-		d.Done = "Imported machines: " + summarizeImport(m)
+		d.Done = "Imported machines: " + display.ImportSummary(m)
 		return err
 	}
 	if strings.TrimSpace(source) == "" {
@@ -106,23 +106,10 @@ func buildMachineImport(r *request, d *dialog) error {
 	return nil
 }
 
-func summarizeImport(m api.ImportedMachines) string {
-	count := map[api.ImportOutcome]int{}
-	for _, l := range m.Lines {
-		count[l.Outcome]++
-	}
-	return fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
-}
-
-var importOutcomes = map[api.ImportOutcome]value{
-	api.ImportAdds: {Text: "New", Badge: display.Good}, api.ImportChanges: {Text: "Changed", Badge: display.Warning},
-	api.ImportSame: {Text: "Unchanged", Badge: display.Neutral}, api.ImportRefused: {Text: "Rejected", Badge: display.Danger},
-}
-
 // importTable shows the first lines of an import, starting with those that need attention.
 func importTable(m api.ImportedMachines) *table {
 	t := newTable(empty{Title: "The list has no rows"}, "Line", "Machine", "Result", "Details")
-	lines := sortedByStage(m.Lines, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome }, api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)
+	lines := display.ImportedLines(m.Lines)
 	for _, l := range lines[:min(len(lines), pageSize)] {
 		details := slices.Clone(l.Notes)
 		for _, e := range l.Errors {
@@ -131,8 +118,8 @@ func importTable(m api.ImportedMachines) *table {
 		for _, c := range l.Changes {
 			details = append(details, c.Field+": "+cmp.Or(c.From, "(none)")+" → "+cmp.Or(c.To, "(none)"))
 		}
-		t.add("", number(l.Line), text(l.Name), importOutcomes[l.Outcome], text(joinNonEmpty(append(details, prefixed("matches machine ", l.ServerUUID))...)))
+		t.add("", number(l.Line), text(l.Name), labelBadge(display.Import(l.Outcome)), text(joinNonEmpty(append(details, prefixed("matches machine ", l.ServerUUID))...)))
 	}
-	t.Summary = fmt.Sprintf("%s, %d rejected", summarizeImport(m), m.Refused())
+	t.Summary = fmt.Sprintf("%s, %d rejected", display.ImportSummary(m), m.Refused())
 	return t
 }

@@ -16,7 +16,7 @@ func overviewPage(r *request) (*page, error) {
 		return nil, err
 	}
 	p := &page{Title: "Overview", Subtitle: r.stalenessNote(s.AsOf)}
-	if sum(s.Machines) == 0 {
+	if display.Total(s.Machines) == 0 {
 		p.add(newCard("", noMachines()))
 	}
 	return p.add(
@@ -29,16 +29,9 @@ func overviewPage(r *request) (*page, error) {
 	), nil
 }
 
-func sum(counts map[string]int) (total int) {
-	for _, n := range counts {
-		total += n
-	}
-	return total
-}
-
 func attentionCard(r *request, s api.FleetStatus) card {
 	c := card{Title: "Needs attention"}
-	total := sum(s.AttentionTotals)
+	total := display.Total(s.AttentionTotals)
 	if total == 0 {
 		c.Body = []component{itemList{{Tone: display.Good, Text: "Nothing needs attention."}}}
 		return c
@@ -56,17 +49,15 @@ func attentionCard(r *request, s api.FleetStatus) card {
 			if a.Machine != "" {
 				more.Href = "/machines?attention=true"
 			}
-			list = append(list, item{Tone: severityTones[a.Severity], Title: more})
+			list = append(list, item{Tone: display.SeverityOf(a.Severity), Title: more})
 		}
 	}
 	c.Note, c.Body = api.Count(total, "item"), []component{list}
 	return c
 }
 
-var severityTones = map[api.Severity]display.Severity{api.SeverityCritical: display.Danger, api.SeverityWarning: display.Warning, api.SeverityInfo: display.Neutral}
-
 func attentionItem(r *request, a api.AttentionItem) item {
-	i := item{Tone: severityTones[a.Severity], Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
+	i := item{Tone: display.SeverityOf(a.Severity), Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
 	switch {
 	case strings.HasPrefix(a.Command, "muster registration approve-setup "):
 		review := r.button("approve-setup", "id", a.Machine).labeled("Review setup")
@@ -127,7 +118,7 @@ func objectHref(o api.ObjectRef) string {
 func healthTiles(s api.FleetStatus) tiles {
 	// ratio shows the total, and how many objects are not in the normal state.
 	ratio := func(label, href string, counts map[string]int, normal, problem string) tile {
-		total := sum(counts)
+		total := display.Total(counts)
 		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(normal, "_", " "), Tone: display.Good}
 		switch others := total - counts[normal]; {
 		case total == 0:
@@ -146,7 +137,7 @@ func healthTiles(s api.FleetStatus) tiles {
 }
 
 func machineStatusCard(s api.FleetStatus) card {
-	total := sum(s.Machines)
+	total := display.Total(s.Machines)
 	var bars meters
 	for _, status := range api.MachineStatuses {
 		if n := s.Machines[string(status)]; n > 0 {

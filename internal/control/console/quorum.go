@@ -10,11 +10,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-var memberTones = map[api.MemberState]display.Severity{api.MemberUnlocked: display.Good, api.MemberJoining: display.Busy, api.MemberCatchingUp: display.Busy, api.MemberLocked: display.Warning,
-	api.MemberDisconnected: display.Danger, api.MemberRevoked: display.Neutral, api.MemberRemoved: display.Neutral}
-
 func memberState(m api.QuorumMember) value {
-	return value{Text: sentenceCase(string(m.State)), Badge: cmp.Or(memberTones[m.State], display.Neutral)}.withDetail(sentenceCase(m.Detail))
+	return badge(m.State).withDetail(sentenceCase(m.Detail))
 }
 
 func quorumLink(name string) string { return withQuery("/disks/quorums", "name", name) }

@@ -179,7 +179,7 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	if len(done) == 0 {
 		done = steps{{Title: text("Waiting for the machine to start")}}
 	}
-	done[len(done)-1].Tone = map[api.InstallOutcome]display.Severity{api.InstallRunning: display.Busy, api.InstallComplete: display.Good, api.InstallFailed: display.Danger}[log.Outcome]
+	done[len(done)-1].Tone = display.Install(log.Outcome).Severity
 	status.Body = []component{meters{{text(stateLabel(log.Outcome)), progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%")}}, done}
 	var side stack
 	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Epoch == m.RegistrationRecord.SetupEpoch {

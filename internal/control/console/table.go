@@ -99,11 +99,6 @@ func pageOf[T any](r *request, t *table, all []T) []T {
 	return all[start:end]
 }
 
-// sortedByStage returns a copy of items sorted by the position of their stage in order.
-func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) []T {
-	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int { return slices.Index(order, stage(a)) - slices.Index(order, stage(b)) })
-}
-
 // sortable turns column titles into links that set the parameter "sort" to the column's
 // key, or to "-key" for descending order.
 func (t *table) sortable(r *request, current string, keys map[string]string) {

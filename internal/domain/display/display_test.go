@@ -90,3 +90,37 @@ func TestRebootNodes(t *testing.T) {
 		t.Errorf("got %+v from %+v", got, all)
 	}
 }
+
+func TestExactDuration(t *testing.T) {
+	for d, want := range map[time.Duration]string{90 * time.Minute: "90 min", 25 * time.Hour: "25 h", 168 * time.Hour: "7 d"} {
+		if got := ExactDuration(d); got != want {
+			t.Errorf("%v: got %q, want %q", d, got, want)
+		}
+	}
+}
+
+func TestImageSizeCountsSharedFilesOnce(t *testing.T) {
+	shared := api.ImageFile{Digest: "a", Size: 100}
+	i := api.Image{Variants: []api.ImageVariant{{Files: []api.ImageFile{shared}}, {Files: []api.ImageFile{shared, {Digest: "b", Size: 7}}}}}
+	if got := ImageSize(i); got != 107 {
+		t.Errorf("got %d, want 107", got)
+	}
+}
+
+// Some words have another severity than usual for one kind of object.
+func TestLabelsOfAmbiguousStates(t *testing.T) {
+	for _, c := range [][2]Label{
+		{State(api.InstallRunning), {"running", Good}},
+		{Install(api.InstallRunning), {"running", Busy}},
+		{Install(api.InstallFailed), {"failed", Danger}},
+		{Step(api.StepWaiting), {"waiting", Busy}},
+		{MachineStatus(api.PolicyQuiesce), {"draining", Busy}},
+		{MachineStatus(api.NodeInService), {"in_service", Good}},
+		{State(api.MemberCatchingUp), {"catching-up", Busy}},
+		{State(api.SeverityCritical), {"critical", Danger}},
+	} {
+		if c[0] != c[1] {
+			t.Errorf("got %v, want %v", c[0], c[1])
+		}
+	}
+}

@@ -63,3 +63,35 @@ func CPUSize(c api.CPU) string {
 	}
 	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
 }
+
+// ExactDuration formats a setting of whole minutes in the largest unit that divides it: "30 min", "7 d".
+func ExactDuration(d time.Duration) string {
+	switch {
+	case d%(24*time.Hour) == 0:
+		return fmt.Sprintf("%d d", d/(24*time.Hour))
+	case d%time.Hour == 0:
+		return fmt.Sprintf("%d h", d/time.Hour)
+	}
+	return fmt.Sprintf("%d min", d/time.Minute)
+}
+
+// ImageSize returns the bytes of an image's files, counting shared files once.
+func ImageSize(i api.Image) (total int64) {
+	counted := map[string]bool{}
+	for _, v := range i.Variants {
+		for _, f := range v.Files {
+			if !counted[f.Digest] {
+				counted[f.Digest], total = true, total+f.Size
+			}
+		}
+	}
+	return total
+}
+
+// Total returns the sum of counts by state or kind.
+func Total(counts map[string]int) (total int) {
+	for _, n := range counts {
+		total += n
+	}
+	return total
+}

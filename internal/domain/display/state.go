@@ -27,13 +27,14 @@ var severities = func() map[string]Severity {
 	all := map[string]Severity{}
 	for severity, states := range map[Severity]string{
 		Good: `on succeeded in_service approved enrolled healthy running connected ok complete completed done booted
-		active open live staged delivered erased converged placed verified`,
+		active open live staged delivered erased converged placed verified unlocked`,
 		Busy: `initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting
-		verifying starting enrolling reserved moving preparing copying canceling handing_over recovering cleaning_up`,
+		verifying starting enrolling reserved moving preparing copying canceling handing_over recovering cleaning_up
+		joining catching-up`,
 		Warning: `warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted
-		drifted expired partial deferred`,
+		drifted expired partial deferred locked`,
 		Danger: `conflict survey_failed setup_failed failed failing unhealthy flapping halted disconnected silent offline
-		refused stuck loop elsewhere missing expunged error lost given_up`,
+		refused stuck loop elsewhere missing expunged error lost given_up critical`,
 	} {
 		for state := range strings.FieldsSeq(states) {
 			all[state] = severity
@@ -54,6 +55,64 @@ type Label struct {
 
 // State returns the label of a state that is shown by its name in the API.
 func State[S ~string](state S) Label { return Label{string(state), SeverityOf(state)} }
+
+// MachineStatus returns the label of a machine's status. A policy is named by the activity that it causes.
+func MachineStatus[S ~string](status S) Label {
+	names := map[string]string{
+		string(api.PolicyNoProvision): "cordoned", string(api.PolicyQuiesce): "draining", string(api.NodeQuiesced): "drained",
+		string(api.PolicyGracefulRemove): "removing", string(api.Pending): "awaiting approval",
+	}
+	return Label{cmp.Or(names[string(status)], string(status)), SeverityOf(status)}
+}
+
+// Install returns the label of a setup's outcome. A setup that is running is not done yet.
+func Install(o api.InstallOutcome) Label { return busyIf(o, api.InstallRunning) }
+
+// Step returns the label of a step of an expunge or erasure. One that is waiting needs no person.
+func Step(s api.StepState) Label { return busyIf(s, api.StepWaiting) }
+
+func busyIf[S ~string](state, inProgress S) Label {
+	if state == inProgress {
+		return Label{string(state), Busy}
+	}
+	return State(state)
+}
+
+// LogPriority returns Danger for a log line of the priority "err" or worse, Warning for "warning", and
+// otherwise "".
+func LogPriority(priority string) Severity {
+	return map[string]Severity{"emerg": Danger, "alert": Danger, "crit": Danger, "err": Danger, "warning": Warning}[priority]
+}
+
+// Import returns what an import does with a line: new, changed, unchanged or rejected.
+func Import(o api.ImportOutcome) Label {
+	return map[api.ImportOutcome]Label{
+		api.ImportAdds: {"new", Good}, api.ImportChanges: {"changed", Warning},
+		api.ImportSame: {"unchanged", Neutral}, api.ImportRefused: {"rejected", Danger},
+	}[o]
+}
+
+// ImportSummary returns text such as "2 new, 1 changed, 0 unchanged".
+func ImportSummary(m api.ImportedMachines) string {
+	count := map[api.ImportOutcome]int{}
+	for _, l := range m.Lines {
+		count[l.Outcome]++
+	}
+	return fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
+}
+
+// ImportedLines returns a copy of all in which those that need attention come first.
+func ImportedLines(all []api.ImportedLine) []api.ImportedLine {
+	return sortedByStage(all, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome },
+		api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)
+}
+
+// sortedByStage returns a copy of items sorted by the position of their stage in order.
+func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) []T {
+	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int {
+		return slices.Index(order, stage(a)) - slices.Index(order, stage(b))
+	})
+}
 
 // DiskFault returns "missing" or "failing", or the zero label if d is neither.
 func DiskFault(d api.NodeDisk) Label {
@@ -82,21 +141,15 @@ func RolloutProgress(r api.Rollout) string {
 
 // RolloutPlacements returns a copy of all in which those that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
-	order := []api.PlacementProgress{api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying,
-		api.ProgressDeferred, api.ProgressPending, api.ProgressVerified}
-	return slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutPlacement) int {
-		return slices.Index(order, x.Progress) - slices.Index(order, y.Progress)
-	})
+	return sortedByStage(all, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
+		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified)
 }
 
 // RebootNodes returns a copy of all in which those that need attention come first. A node that is
 // pending for a reason gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
-	order := []api.RebootStep{api.RebootFailed, api.RebootVerifying, api.RebootRebooting, api.RebootDraining,
-		api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged}
-	sorted := slices.SortedStableFunc(slices.Values(all), func(x, y api.RolloutNode) int {
-		return slices.Index(order, x.Step) - slices.Index(order, y.Step)
-	})
+	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step }, api.RebootFailed, api.RebootVerifying,
+		api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
 	for i, n := range sorted {
 		if n.Step == api.RebootPending && n.Reason != "" {
 			sorted[i].Step = "deferred"

@@ -28,6 +28,9 @@ func ASCII(b []byte, limit int, mask byte) string {
 
 // Truncate shortens s to at most limit characters, of which the last is then an ellipsis.
 func Truncate(s string, limit int) string {
+	if limit <= 0 {
+		return ""
+	}
 	if r := []rune(s); len(r) > limit {
 		return string(r[:limit-1]) + "…"
 	}

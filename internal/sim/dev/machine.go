@@ -130,13 +130,6 @@ func (m *machine) save() error {
 	return atomicfile.Replace(m.file, append(b, '\n'), 0o600)
 }
 
-func pluralize(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
-}
-
 func (m *machine) emitf(s Stage, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	m.serial.printLine(text)
@@ -314,7 +307,7 @@ func (m *machine) surveyReply(disks []api.Disk, err error) busclient.Reply {
 	if err != nil {
 		return busclient.Reply{ExitStatus: 1, Stderr: err.Error()}
 	}
-	m.emitf(StageEnroll, "reported %s, waiting for approval: %s", pluralize(len(disks), "disk"), m.hw.Serial)
+	m.emitf(StageEnroll, "reported %s, waiting for approval: %s", api.Count(len(disks), "disk"), m.hw.Serial)
 	return busclient.Reply{Stdout: string(b) + "\n"}
 }
 

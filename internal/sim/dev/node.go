@@ -102,7 +102,7 @@ func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Re
 	r, err := l.Session.Apply(d, trigger)
 	l.transport.journal.recordApply(d, r)
 	if err == nil && r.Summary() != "" {
-		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, pluralize(len(d.Resources), "resource"), r.Outcome))
+		l.transport.Log(fmt.Sprintf("applied declaration generation %d: %s, %s", d.Generation, api.Count(len(d.Resources), "resource"), r.Outcome))
 	}
 	return r, err
 }

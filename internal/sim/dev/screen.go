@@ -78,13 +78,13 @@ func (s *Screen) drawStatus(b *strings.Builder) {
 	if len(s.order) <= s.Rows {
 		for _, name := range s.order {
 			h := s.state[name]
-			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", display.Clean(name), s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), truncate(display.Clean(h.Text), width)))
+			rows = append(rows, fmt.Sprintf("  %-6s  %s  %s", display.Clean(name), s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), display.Truncate(display.Clean(h.Text), width)))
 		}
 	}
 	if s.Footer != "" {
 		rows = append(rows, "")
 		for line := range strings.SplitSeq(s.Footer, "\n") {
-			rows = append(rows, truncate(line, width+19))
+			rows = append(rows, display.Truncate(line, width+19))
 		}
 	}
 	for _, r := range rows {
@@ -109,15 +109,4 @@ func (s *Screen) stageCounts() string {
 		}
 	}
 	return strings.Join(parts, ", ")
-}
-
-func truncate(s string, n int) string {
-	r := []rune(s)
-	switch {
-	case n <= 0:
-		return ""
-	case len(r) > n:
-		return string(r[:n-1]) + "…"
-	}
-	return s
 }
