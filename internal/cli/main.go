@@ -18,7 +18,7 @@ import (
 // Main runs the muster command and exits with its status.
 func Main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := Run(ctx, cmdutil.OsEnv(), os.Args[1:])
+	code := Run(ctx, cmdutil.OSEnv(), os.Args[1:])
 	stop()
 	os.Exit(code)
 }

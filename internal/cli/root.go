@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/cli/imagecmd"
 	"muster.internal/internal/cli/machinecmd"
 	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/powercmd"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/secretcmd"
 	"muster.internal/internal/cli/statuscmd"
@@ -76,7 +77,7 @@ func NewRoot(a *cmdutil.App) *cobra.Command {
 	}
 	cmdutil.AddSections(root,
 		cmdutil.NewSection("Overview", statuscmd.Status(a), statuscmd.Doctor(a), admincmd.Replicas(a), machinecmd.Machine(a), machinecmd.Explain(a)),
-		cmdutil.NewSection("Machine", machinecmd.Registration(a), machinecmd.Node(a), machinecmd.Power(a), machinecmd.BMC(a), diskcmd.Disk(a), diskcmd.Erasure(a), diskcmd.Quorum(a), admincmd.Firmware(a), imagecmd.Package(a), modulecmd.Claim(a)),
+		cmdutil.NewSection("Machine", machinecmd.Registration(a), machinecmd.Node(a), powercmd.Power(a), powercmd.BMC(a), diskcmd.Disk(a), diskcmd.Erasure(a), diskcmd.Quorum(a), admincmd.Firmware(a), imagecmd.Package(a), modulecmd.Claim(a)),
 		cmdutil.NewSection("Workload", applycmd.Apply(a), applycmd.Export(a), modulecmd.Module(a), rolloutcmd.Rollout(a), rolloutcmd.Budget(a), admincmd.Blueprint(a), modulecmd.Placement(a), rolloutcmd.Plan(a), secretcmd.Provider(a), secretcmd.Secret(a)),
 		cmdutil.NewSection("Network Boot", bootcmd.Boot(a), bootcmd.Policy(a), imagecmd.Image(a), bootcmd.Booter(a), machinecmd.Layout(a)),
 		cmdutil.NewSection("Access", authcmd.Login(a), authcmd.Logout(a), authcmd.Context(a), authcmd.Operator(a), authcmd.Key(a), admincmd.CA(a), admincmd.MasterKey(a), authcmd.Window(a), authcmd.Token(a)),

@@ -165,7 +165,7 @@ func formatBooterSummary(a *cmdutil.App, b api.ExplainedBooter) string {
 	return s
 }
 
-// printWrappedFields is like printFields, but wraps long values.
+// printWrappedFields is like PrintFields, but wraps long values.
 func printWrappedFields(a *cmdutil.App, w io.Writer, pairs ...string) {
 	width := 0
 	for i := 0; i < len(pairs); i += 2 {

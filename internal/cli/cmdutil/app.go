@@ -25,7 +25,7 @@ type App struct {
 	lastCommand string
 	flagChanged func(name string) bool // reports whether a flag was given; nil until flags are parsed
 	titles      map[string]string      // cache of node display names, by ID
-	Client      Fleet                  // cached by connect
+	Client      Fleet                  // cached by Connect
 	completions map[completionKey]cobra.CompletionFunc
 	helpErr     error // set when help was requested for an unknown command
 }
@@ -154,6 +154,7 @@ func Must(err error) {
 	}
 }
 
+// OrZero returns *p, or the zero value if p is nil.
 func OrZero[T any](p *T) (value T) {
 	if p != nil {
 		value = *p

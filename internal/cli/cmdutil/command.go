@@ -55,6 +55,7 @@ type Section struct {
 	commands []*cobra.Command
 }
 
+// NewSection returns the section with the heading "TITLE Commands".
 func NewSection(title string, commands ...*cobra.Command) Section {
 	return Section{title, commands}
 }

@@ -80,6 +80,7 @@ func CompleteNodes(ctx context.Context, f Fleet, now CompletionRequest) ([]strin
 	return words, err
 }
 
+// CompleteDisks completes the IDs and serial numbers of the disks that the command accepts.
 func CompleteDisks(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error) {
 	ds, err := api.All(ctx, f.Disks, api.DiskFilter{})
 	accepted := now.AllowedStates(lifecycle.Disks)
@@ -94,6 +95,7 @@ func CompleteDisks(ctx context.Context, f Fleet, now CompletionRequest) ([]strin
 	return words, err
 }
 
+// CompleteNICs completes the MAC addresses of the boot records that the command accepts.
 func CompleteNICs(ctx context.Context, f Fleet, now CompletionRequest) ([]string, error) {
 	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
 	accepted := now.AllowedStates(lifecycle.BootRecords)
@@ -111,22 +113,26 @@ func completeImages(ctx context.Context, f Fleet, _ CompletionRequest) ([]string
 	return Candidates(all, func(i api.Image) (string, string) { return i.Name, i.Comment }), err
 }
 
+// CompleteProviders completes the names of providers.
 func CompleteProviders(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	all, err := f.Providers(ctx)
 	return Candidates(all, func(p api.Provider) (string, string) { return p.Name, p.Address }), err
 }
 
+// CompleteModules completes the names of stored modules.
 func CompleteModules(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Modules, api.ModuleFilter{})
 	return Candidates(all, func(v api.ModuleVersion) (string, string) { return v.Name, v.Place }), err
 }
 
+// CompleteDesiredModules completes the names of modules that have a desired version.
 func CompleteDesiredModules(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Modules, api.ModuleFilter{})
 	all = slices.DeleteFunc(all, func(v api.ModuleVersion) bool { return !v.Desired })
 	return Candidates(all, func(v api.ModuleVersion) (string, string) { return v.Name, v.Place }), err
 }
 
+// CompletePlacements completes the names and IDs of active placements.
 func CompletePlacements(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	ps, err := api.All(ctx, f.Placements, api.PlacementFilter{})
 	var words []string
@@ -139,6 +145,7 @@ func CompletePlacements(ctx context.Context, f Fleet, _ CompletionRequest) ([]st
 	return words, err
 }
 
+// CompleteNodeLabels completes the KEY=VALUE pairs that nodes have.
 func CompleteNodeLabels(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Nodes, api.NodeFilter{})
 	return LabelCandidates(all, func(n api.Node) map[string]string { return n.Labels }), err

@@ -60,10 +60,11 @@ type Hardware struct {
 	Title  string // how prompts name it, as in "machine web1 (UUID)"
 	// SerialOnly rejects the ID as an answer if there is a serial number.
 	SerialOnly bool
-	// SerialName is what prompts call serial. The default is "serial number".
+	// SerialName is what prompts call Serial. The default is "serial number".
 	SerialName string
 }
 
+// MachineIdentity returns the Hardware for a machine. serial and hostname may be empty.
 func MachineIdentity(uuid, serial, hostname string) *Hardware {
 	h := &Hardware{Kind: "machine", ID: uuid, Serial: serial, Title: "machine " + uuid}
 	if hostname != "" {
@@ -75,13 +76,13 @@ func MachineIdentity(uuid, serial, hostname string) *Hardware {
 // DryRunAnswer returns the confirmation to send in a dry run, which never prompts.
 func (h *Hardware) DryRunAnswer() string { return cmp.Or(h.Serial, h.ID) }
 
-// ConfirmChange is confirm for a command whose request carries no confirmation.
+// ConfirmChange is Confirm for a command whose request carries no confirmation.
 func (a *App) ConfirmChange(c *cobra.Command, change Change) error {
 	return ErrorOf(a.Confirm(c, change))
 }
 
 // Confirm returns no error if the command may make the change. A disruptive command first shows its
-// impact. With --dry-run, confirm prints the change and returns errDryRun. Otherwise it prompts,
+// impact. With --dry-run, it prints the change and returns errDryRun. Otherwise it prompts,
 // unless there is nothing to ask about or --yes was given.
 func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err error) {
 	ctx := c.Context()

@@ -61,6 +61,7 @@ func (a *App) LoadContext(name string) (SavedLogin, error) {
 	return s, nil
 }
 
+// SaveContext writes a login to the file of a context, which only its owner can read.
 func (a *App) SaveContext(name string, s SavedLogin) error {
 	if a.ConfigDir == "" {
 		return errors.New("cannot save the login: no home directory; use --print and MUSTER_KEY")
@@ -203,7 +204,7 @@ func (a *App) Connect(ctx context.Context) (Fleet, error) {
 	return a.ConnectTo(ctx, c)
 }
 
-// ConnectTo is connect for settings that are already resolved.
+// ConnectTo is Connect for settings that are already resolved.
 func (a *App) ConnectTo(ctx context.Context, c Connection) (_ Fleet, err error) {
 	if c.Token == "" && c.first != nil {
 		if c.Token, err = a.loginLocal(ctx, c); err != nil {
@@ -296,7 +297,7 @@ func (a *App) AddressDir() string {
 	return filepath.Join(a.ConfigDir, "addresses")
 }
 
-// Addresses returns c.url and the addresses that were learned from it under the same CA.
+// Addresses returns c.URL and the addresses that were learned from it under the same CA.
 func (c Connection) Addresses() (*client.Addresses, error) {
 	if c.AddressDir == "" || len(c.CA) == 0 {
 		return client.NewAddresses(c.URL, nil, nil)
@@ -305,6 +306,7 @@ func (c Connection) Addresses() (*client.Addresses, error) {
 	return clientfile.OpenAddresses(c.AddressFile(), c.URL, func(error) {})
 }
 
+// AddressFile returns the path of the file with the addresses that were learned for c.
 func (c Connection) AddressFile() string {
 	sum := sha256.Sum256(append([]byte(c.URL+"\n"), c.CA...))
 	return filepath.Join(c.AddressDir, hex.EncodeToString(sum[:8])+".json")

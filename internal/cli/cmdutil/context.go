@@ -37,10 +37,12 @@ func validateContextName(name string) error {
 	return nil
 }
 
+// ContextNotFound returns the error for a context that is not saved.
 func ContextNotFound(name string) error {
 	return WithHint(api.Problemf(api.CodeNotFound, "context %q not found", name), "list contexts with muster context ls, or create it with muster login --context "+name+" --url URL")
 }
 
+// ContextFile returns the path of the file that holds a context.
 func (a *App) ContextFile(name string) string {
 	if name == defaultContext {
 		return filepath.Join(a.ConfigDir, "session.json")
@@ -68,6 +70,7 @@ func (a *App) CurrentContext() (string, error) {
 	return name, nil
 }
 
+// SetCurrentContext makes name the context that later commands use.
 func (a *App) SetCurrentContext(name string) error {
 	return atomicfile.Replace(a.currentContextFile(), []byte(name+"\n"), 0o600)
 }

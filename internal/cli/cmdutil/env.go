@@ -90,7 +90,7 @@ type Fleet interface {
 
 // Connection holds the control plane's address and the credentials for it.
 type Connection struct {
-	// Context is the name of the selected context, and savedURL its address, if any.
+	// Context is the name of the selected context, and SavedURL its address, if any.
 	Context, SavedURL string
 
 	URL   string
@@ -101,15 +101,16 @@ type Connection struct {
 	first *localLogin
 	// Fingerprint identifies the CA when its certificate is not available.
 	Fingerprint string
-	// AddressDir holds the other addresses learned for url. If it is empty, none are saved.
+	// AddressDir holds the other addresses learned for URL. If it is empty, none are saved.
 	AddressDir string
-	// CAFile holds the CA that replaced ca in a rotation. It is empty if nothing can be saved.
+	// CAFile holds the CA that replaced CA in a rotation. It is empty if nothing can be saved.
 	CAFile string
 	// onFailover reports a move to another address. It may be nil.
 	onFailover func(client.Failover)
 }
 
-func OsEnv() Env {
+// OSEnv returns the environment of this process.
+func OSEnv() Env {
 	e := Env{
 		Stdin:  os.Stdin,
 		Stdout: os.Stdout,

@@ -32,6 +32,7 @@ type UsageError struct{ msg string }
 
 func (e *UsageError) Error() string { return e.msg }
 
+// Usagef returns a UsageError, which exits with ExitUsage.
 func Usagef(format string, args ...any) error { return &UsageError{fmt.Sprintf(format, args...)} }
 
 // hintError is an error with a suggested next step.
@@ -160,6 +161,7 @@ func (a *App) printStructuredError(err error) {
 	_ = a.WriteStructured(a.Stderr, out) // A failure to write to stderr cannot be reported.
 }
 
+// HintFor returns the next step to suggest after err, or "".
 func (a *App) HintFor(err error) string {
 	var h *hintError
 	var use *UsageError
@@ -185,6 +187,7 @@ func (a *App) Warn(w io.Writer, format string, args ...any) {
 	fmt.Fprintln(w, a.Colorize(Red, "warning: "+fmt.Sprintf(format, args...)))
 }
 
+// IsTransient reports whether a call may succeed once the control plane is back.
 func IsTransient(err error) bool { return isUnreachable(err) || api.IsCode(err, api.CodeUnavailable) }
 
 // RetryDelay returns the jittered exponential backoff before attempt n.

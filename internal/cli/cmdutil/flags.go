@@ -47,12 +47,13 @@ func (n intFlag[T]) String() string { return fmt.Sprint(*n.to) }
 func (n intFlag[T]) Type() string   { return "int" }
 
 // A listFlag is a repeatable flag that takes comma-separated values. Unlike pflag's, it
-// keeps an empty occurrence among others, so that validateNonEmpty rejects it.
+// keeps an empty occurrence among others, so that ValidateNonEmpty rejects it.
 type listFlag struct {
 	pflag.Value
 	pflag.SliceValue
 }
 
+// ListVar defines a repeatable flag that takes comma-separated values.
 func ListVar(f *pflag.FlagSet, to *[]string, name, usage string) {
 	f.StringSliceVar(to, name, nil, usage)
 	flag := f.Lookup(name)
@@ -98,7 +99,7 @@ func parseChoice[S ~string](s string, of []S) (S, error) {
 
 // ChoiceArg is parseChoice for a positional argument.
 func ChoiceArg[S ~string](name, s string, of []S) (S, error) {
-	if strings.TrimSpace(s) == "" { // validateNonEmpty reports this case.
+	if strings.TrimSpace(s) == "" { // ValidateNonEmpty reports this case.
 		return "", nil
 	}
 	got, err := parseChoice(s, of)
@@ -140,7 +141,7 @@ func (l *DurationFlag) String() string {
 
 func (l *DurationFlag) Type() string { return "duration" }
 
-// A boundedDuration is a durationFlag with limits.
+// A boundedDuration is a DurationFlag with limits.
 type boundedDuration struct {
 	*DurationFlag
 	min, max time.Duration

@@ -21,7 +21,7 @@ import (
 // previewTimeout keeps a slow preview from holding up an urgent change.
 const previewTimeout = 15 * time.Second
 
-// A changePreview is the impact of a pendingChange.
+// A changePreview is the impact of a Change.
 type changePreview struct {
 	Impact api.ImpactPreview
 	plan   *api.PlanPreview // nil if the planner was not asked, or did not answer
@@ -125,7 +125,7 @@ func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*change
 }
 
 // ConfirmKnownImpacts shows the impact of a change that has its own kind of dry run, and asks about
-// change.gated. It returns the modules whose impact is accepted, which in a dry run is all of them.
+// change.Gated. It returns the modules whose impact is accepted, which in a dry run is all of them.
 func (a *App) ConfirmKnownImpacts(c *cobra.Command, change Change) (modules []string, err error) {
 	err = a.showImpactAndAsk(c, change, func(*changePreview) (err error) {
 		modules, err = a.confirmImpacts(c.Context(), change.Gated)
@@ -196,6 +196,7 @@ func (a *App) promptToContinue(ctx context.Context) error {
 	return nil
 }
 
+// PrintImpact prints the table, notes and warnings of an impact preview.
 func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
 	words := explain.DescribeImpact(p)
 	fmt.Fprintln(w, "impact:")
@@ -222,6 +223,7 @@ func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
 	}
 }
 
+// PrintNotes prints notes to standard error.
 func (a *App) PrintNotes(notes []string) {
 	for _, note := range notes {
 		fmt.Fprintf(a.Stderr, "note: %s\n", display.Clean(note))

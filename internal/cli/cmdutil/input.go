@@ -63,6 +63,7 @@ func (a *App) ReadInput(file string, limit int64) (name string, text []byte, err
 	return file, text, err
 }
 
+// IsDir reports whether path is a directory.
 func (a *App) IsDir(path string) bool {
 	info, err := os.Stat(a.Abs(path))
 	return err == nil && info.IsDir()
@@ -70,7 +71,7 @@ func (a *App) IsDir(path string) bool {
 
 // ReadSSHKeys returns the public keys in the file that --ssh-key names.
 func (a *App) ReadSSHKeys(path string) ([]string, error) {
-	// The error of readFile would print a key that was given in place of its file.
+	// The error of ReadFile would print a key that was given in place of its file.
 	if strings.Contains(path, "PRIVATE KEY") {
 		return nil, Usagef("--ssh-key: this is a private key; give the path of the matching .pub file")
 	}

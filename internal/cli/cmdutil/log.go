@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
+// LogHelp ends the help of the logs commands.
 const LogHelp = `The node's agent sends the lines over its own connection, so the node must be
 connected. Reading logs needs the admin role or a full key, and is audited. Terminal
 escapes are removed, and the node's secrets are shown as [secret]. Times are in UTC, by
@@ -33,6 +34,7 @@ type LogOptions struct {
 	since sinceFlag
 }
 
+// AddLogFlags adds --since, --tail and --follow.
 func AddLogFlags(c *cobra.Command, o *LogOptions) {
 	f := c.Flags()
 	f.Var(&o.since, "since", "omit lines older than a duration (30m, 2d) or an RFC 3339 time")

@@ -13,12 +13,12 @@ import (
 // NodeName returns a node's hostname or serial number.
 func NodeName(n api.Node) string { return OrDash(cmp.Or(n.Hostname, n.Serial)) }
 
-// NodeTitler returns nodeTitle bound to ctx and f.
+// NodeTitler returns NodeTitle bound to ctx and f.
 func (a *App) NodeTitler(ctx context.Context, f api.Fleet) func(id string) string {
 	return func(id string) string { return a.NodeTitle(ctx, f, id) }
 }
 
-// maxTitleLookups is how many nodes nodeTitle fetches one by one before it fetches all.
+// maxTitleLookups is how many nodes NodeTitle fetches one by one before it fetches all.
 const maxTitleLookups = 10
 
 // NodeTitle returns the display name of the node with the given ID, or the ID if the

@@ -61,6 +61,7 @@ func CallAndShow[T any](a *App, call func(Fleet, context.Context) (T, error), pr
 	return a.WithClient(func(c *cobra.Command, f Fleet, _ []string) error { return Show(a, printText)(call(f, c.Context())) })
 }
 
+// WriteJSON writes v as indented JSON.
 func WriteJSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
@@ -120,6 +121,7 @@ func UUIDShortener[T any](items []T, uuid func(T) string) func(string) string {
 // ShortUUID returns the first eight characters of a UUID.
 func ShortUUID(uuid string) string { return uuid[:min(len(uuid), 8)] }
 
+// OrDash returns s without control characters, or a dash if it is empty.
 func OrDash(s string) string { return cmp.Or(display.Clean(s), "-") }
 
 // PrintProgressHint prints the command that shows the progress of an asynchronous
@@ -128,6 +130,7 @@ func (a *App) PrintProgressHint(kind api.Subject, name string) {
 	fmt.Fprintf(a.Stderr, "follow progress: muster explain %s %s\n", kind, display.Clean(name))
 }
 
+// YesNo returns "yes" or "no".
 func YesNo(b bool) string {
 	if b {
 		return "yes"

@@ -27,6 +27,7 @@ func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, steps string) {
 	}
 }
 
+// PrintBlueprintDiff prints d with a color for each kind of change.
 func (a *App) PrintBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
 	colors := map[byte]Style{'+': Green, '-': Red, '~': Yellow}
 	for _, line := range strings.Split(strings.TrimSuffix(blueprint.Text(d), "\n"), "\n") {

@@ -11,6 +11,7 @@ import (
 // flags, and fails when it is run.
 func LinuxOnly(c *cobra.Command) *cobra.Command { return LinuxOnlyOn(runtime.GOOS, c) }
 
+// LinuxOnlyOn is LinuxOnly as on the system goos.
 func LinuxOnlyOn(goos string, c *cobra.Command) *cobra.Command {
 	if goos == "linux" {
 		return c

@@ -46,7 +46,7 @@ const SelectorExample = "by labels or properties, such as rack=r1,host!=web3 (se
 
 // WithSelector adds --selector to a command that acts on one object, so that it runs
 // once for each match. A command that asks for a serial number still asks for each
-// object. If what names two arguments, a target's id holds both, separated by a space.
+// object. If what names two arguments, a target's ID holds both, separated by a space.
 // own lists the flags whose value cannot be shared by several objects.
 func (a *App) WithSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
@@ -80,6 +80,7 @@ func (a *App) WithSelector(c *cobra.Command, what string, find targetLister, own
 	return c
 }
 
+// CheckSelector returns an error if selector is malformed.
 func CheckSelector(selector string) error {
 	_, err := api.ParseSelector(selector)
 	return err
@@ -113,7 +114,7 @@ type selection struct {
 	size      int
 	confirmed bool
 	Paced     bool // the command waits for each target although --wait was not given
-	// While collecting is set, confirm adds each target's change to changes and makes none.
+	// While Collecting is set, Confirm adds each target's change to changes and makes none.
 	Collecting bool
 	changes    []Change
 }

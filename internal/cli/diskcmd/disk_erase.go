@@ -109,6 +109,7 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 	})
 }
 
+// DescribeErasedDisk returns the identity, paths, size and contents of the disk in p.
 func DescribeErasedDisk(p api.ErasurePlan) string {
 	contents := "no known contents"
 	if len(p.Disk.Contents) > 0 {
@@ -117,6 +118,7 @@ func DescribeErasedDisk(p api.ErasurePlan) string {
 	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), display.Size(p.Disk.Size), contents)
 }
 
+// ErasedDiskName returns the serial number of d, or else its WWN.
 func ErasedDiskName(d api.Disk) string {
 	return display.Clean(cmp.Or(strings.TrimSpace(d.Serial), d.WWN))
 }

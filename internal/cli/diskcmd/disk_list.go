@@ -99,12 +99,14 @@ func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
 	return cmdutil.OrDash(text)
 }
 
+// WarnFailingDisk prints the command that replaces d, if it is failing.
 func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	if d.Health.Failing() {
 		a.Warn(w, "disk %s is %s; run muster %s", d.Title(), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
 	}
 }
 
+// FormatPoolMembership returns "member" or a dash.
 func FormatPoolMembership(d api.NodeDisk) string {
 	if d.Member && d.State != api.DiskDecommissioned {
 		return "member"
@@ -251,4 +253,5 @@ func FormatDiskContents(d api.Disk) string {
 	return strings.Join(words, ", ")
 }
 
+// DiskPaths returns all device paths of d, or a dash.
 func DiskPaths(d api.Disk) string { return cmdutil.OrDash(strings.Join(d.AllPaths(), ",")) }

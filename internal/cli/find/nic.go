@@ -15,7 +15,7 @@ func NIC(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	return ResolveNIC(ctx, f, ref, false)
 }
 
-// ResolveNIC is findNIC. With anyBound, it returns one of the NICs from which a machine boots if
+// ResolveNIC is NIC. With anyBound, it returns one of the NICs from which a machine boots if
 // there are several.
 func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (string, error) {
 	if mac, err := api.ParseMAC(ref); err == nil {

@@ -1,5 +1,5 @@
 // Package machinecmd implements the commands for servers, from approval to removal: machine,
-// registration, node, power, bmc, explain and layout.
+// registration, node, explain and layout.
 package machinecmd
 
 import (
@@ -15,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/powercmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/inventory"
@@ -24,7 +25,7 @@ import (
 // Machine returns the command "muster machine".
 func Machine(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.AddSections(cmdutil.Group("machine", "List and inspect servers, and resolve identity conflicts", machineLong()),
-		cmdutil.NewSection("Basic", machineLs(a), machineShow(a), machineNote(a), machineOwnership(a)),
+		cmdutil.NewSection("Basic", machineLs(a), machineShow(a), machineNote(a), powercmd.Ownership(a)),
 		cmdutil.NewSection("Import", machineImport(a), machineRmExpected(a)),
 		cmdutil.NewSection("Identity Conflict",
 			machineTransitionCmd(a, "accept", "Resolve an identity conflict: this is the known machine, with changed hardware",

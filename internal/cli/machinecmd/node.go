@@ -14,8 +14,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/powercmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -34,9 +36,9 @@ registration, host, vendor, model, serial and image. The command lists the match
 shows its impact on all of them together, and asks you to type their count. A failure on
 one node does not stop the others, except with --wait and in "muster node declare".`)
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Inspection", nodeLs(a), nodeShow(a), nodeLogs(a), nodeConsole(a), nodeInventory(a)),
+		cmdutil.NewSection("Inspection", nodeLs(a), nodeShow(a), nodeLogs(a), powercmd.Console(a), nodeInventory(a)),
 		cmdutil.NewSection("Label and Capacity", nodeLabel(a), nodeRename(a), selectable(nodeNote(a)), selectable(nodeReservoir(a))),
-		cmdutil.NewSection("Configuration", selectable(nodeDeclare(a)), nodeDeclaration(a), selectable(nodeReport(a)), nodeOwned(a), selectable(nodeResolve(a))),
+		cmdutil.NewSection("Configuration", selectable(configcmd.Declare(a)), configcmd.Declaration(a), selectable(configcmd.Report(a)), configcmd.Owned(a), selectable(configcmd.Resolve(a))),
 		cmdutil.NewSection("Maintenance",
 			selectable(cmdutil.WithKubectlAlias("cordon", nodeTransitionCmd(a, "no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "", trait.Previewable))),
 			selectable(cmdutil.WithKubectlAlias("drain", nodeTransitionCmd(a, "quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move, and stop the others in\nplace with their files, accounts and data. An each_node module keeps running, unless it\nhas on_drain: stop. Undo with resume.", "is draining", "", trait.Async|trait.Disruptive|trait.Removal))),

@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
@@ -86,7 +87,7 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 				}
 				warnForced(a, w, n)
 				if n.State != api.NodeDecommissioned {
-					warnHeld(a, was)
+					configcmd.WarnHeld(a, was)
 				}
 				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
 					modulecmd.PrintClaims(a, w, cs)

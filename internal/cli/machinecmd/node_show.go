@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/diskcmd"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
@@ -50,7 +51,7 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 		a.Warn(w, "booting from disk: %s", problem)
 	}
 	warnClockSkew(a, w, d.Link)
-	warnAgentRollback(a, w, d.AgentRollback)
+	configcmd.WarnAgentRollback(a, w, d.AgentRollback)
 	printKeptBootRecords(w, d.Node)
 	warnForced(a, w, d.Node)
 	for _, o := range d.Commands {

@@ -66,7 +66,7 @@ func (s *setupFlags) readFiles(a *cmdutil.App) error {
 		if f.path == "" {
 			continue
 		}
-		if strings.Contains(f.path, "\n") { // the error of readFile would print it
+		if strings.Contains(f.path, "\n") { // the error of ReadFile would print it
 			return cmdutil.Usagef("%s takes a file, not its content", f.flag)
 		}
 		content, err := a.ReadFile(f.path)
@@ -144,7 +144,7 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 	}
 }
 
-// setupResultFields describes the pool or the cloud image of a plan, for printFields.
+// setupResultFields describes the pool or the cloud image of a plan, for PrintFields.
 func setupResultFields(p api.SetupPlan) []any {
 	in := p.Install
 	if in == nil {

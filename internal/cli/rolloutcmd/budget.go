@@ -35,7 +35,7 @@ available placements next to its minimum.`,
 	}
 }
 
-// budgetFields returns the settings of b as arguments for printFields.
+// budgetFields returns the settings of b as arguments for PrintFields.
 func budgetFields(b api.Budget) []any {
 	return []any{
 		"max unavailable", cmp.Or(string(b.MaxUnavailable), "no limit"),

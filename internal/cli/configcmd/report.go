@@ -1,4 +1,4 @@
-package machinecmd
+package configcmd
 
 import (
 	"cmp"
@@ -20,7 +20,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-func nodeReport(a *cmdutil.App) *cobra.Command {
+// Report returns the command "muster node report".
+func Report(a *cmdutil.App) *cobra.Command {
 	var now, briefing, health bool
 	c := &cobra.Command{
 		Use:   "report NODE",
@@ -70,7 +71,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				a.PrintFields(w, "node", r.NodeID, "generation", r.Report.Generation, "outcome", r.Report.Outcome,
 					"reported", r.ReportedAt, "trigger", r.Report.Trigger, "version", r.Report.Version,
 					"ok", r.Report.CountOutcomes()[resource.OutcomeOK])
-				warnAgentRollback(a, w, r.Report.AgentRollback)
+				WarnAgentRollback(a, w, r.Report.AgentRollback)
 				printReport(a, w, r.Report)
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
 					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.RelativeTime(&r.Notable.Finished))
@@ -124,7 +125,8 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	return b
 }
 
-func nodeResolve(a *cmdutil.App) *cobra.Command {
+// Resolve returns the command "muster node resolve".
+func Resolve(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "resolve NODE RESOURCE take|keep",
 		Short: "Resolve a conflict on an adopted resource",
@@ -190,7 +192,8 @@ func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 	}
 }
 
-func nodeOwned(a *cmdutil.App) *cobra.Command {
+// Owned returns the command "muster node owned".
+func Owned(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "owned NODE",
 		Short: "List the resources that a node's agent manages",
@@ -204,7 +207,7 @@ adopted or found already matching. The agent changes nothing else on the machine
 				return err
 			}
 			return a.PrintResult(o, func(w io.Writer) {
-				defer warnHeld(a, n)
+				defer WarnHeld(a, n)
 				cmdutil.List[resource.Owned]{
 					Columns: []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"},
 					Row: func(x resource.Owned) []any {
@@ -228,7 +231,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 		return err
 	}
 	err = a.PrintResult(h, func(w io.Writer) {
-		defer warnHeld(a, n)
+		defer WarnHeld(a, n)
 		if h.UnavailableReason != "" {
 			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
 		}
@@ -247,8 +250,8 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 	return err
 }
 
-// warnHeld warns if a node's registration state prevents it from receiving changes.
-func warnHeld(a *cmdutil.App, n api.Node) {
+// WarnHeld warns if a node's registration state prevents it from receiving changes.
+func WarnHeld(a *cmdutil.App, n api.Node) {
 	if n.Held != "" {
 		a.Warn(a.Stderr, "the node is %s; for options, run muster explain machine %s", explain.Held(n.Held), n.ServerUUID)
 	}
@@ -273,7 +276,7 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 	case d.Generation > generation:
 		a.Warn(a.Stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}
-	warnHeld(a, n)
+	WarnHeld(a, n)
 }
 
 // completeOwnedResources completes the resources that the agent manages on the node
@@ -319,7 +322,8 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 	}
 }
 
-func warnAgentRollback(a *cmdutil.App, w io.Writer, b *resource.AgentRollback) {
+// WarnAgentRollback warns that an upgrade of the agent was taken back, unless b is nil.
+func WarnAgentRollback(a *cmdutil.App, w io.Writer, b *resource.AgentRollback) {
 	if b != nil {
 		a.Warn(w, "%s", b.String())
 	}

@@ -1,4 +1,6 @@
-package machinecmd
+// Package powercmd implements the commands that use a machine's BMC: power, bmc, node console and
+// machine ownership.
+package powercmd
 
 import (
 	"cmp"

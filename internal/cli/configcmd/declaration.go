@@ -1,4 +1,6 @@
-package machinecmd
+// Package configcmd implements the commands for a node's own configuration: node declare, declaration,
+// report, owned and resolve.
+package configcmd
 
 import (
 	"cmp"
@@ -22,7 +24,8 @@ import (
 	"muster.internal/internal/proto/yamlfmt"
 )
 
-func nodeDeclare(a *cmdutil.App) *cobra.Command {
+// Declare returns the command "muster node declare".
+func Declare(a *cmdutil.App) *cobra.Command {
 	var d resource.Declaration
 	return &cobra.Command{
 		Use:   "declare NODE FILE",
@@ -104,7 +107,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
-				defer warnHeld(a, n)
+				defer WarnHeld(a, n)
 				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
 					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, cmdutil.NodeName(n), now.Generation)
 					return
@@ -233,7 +236,8 @@ func printDiffField(a *cmdutil.App, w io.Writer, c cmdutil.Style, sign, field, t
 	}
 }
 
-func nodeDeclaration(a *cmdutil.App) *cobra.Command {
+// Declaration returns the command "muster node declaration".
+func Declaration(a *cmdutil.App) *cobra.Command {
 	var all bool
 	c := &cobra.Command{
 		Use:   "declaration NODE",

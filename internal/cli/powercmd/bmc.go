@@ -1,4 +1,4 @@
-package machinecmd
+package powercmd
 
 import (
 	"context"
@@ -269,7 +269,8 @@ func bmcRm(a *cmdutil.App) *cobra.Command {
 	}
 }
 
-func machineOwnership(a *cmdutil.App) *cobra.Command {
+// Ownership returns the command "muster machine ownership".
+func Ownership(a *cmdutil.App) *cobra.Command {
 	return a.WithSelector(&cobra.Command{
 		Use:   "ownership MACHINE fleet|shared",
 		Short: "Mark a machine as fleet-owned or shared",

@@ -1,4 +1,4 @@
-package machinecmd_test
+package powercmd_test
 
 import (
 	"testing"

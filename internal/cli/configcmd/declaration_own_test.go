@@ -1,4 +1,4 @@
-package machinecmd_test
+package configcmd_test
 
 import (
 	"fmt"

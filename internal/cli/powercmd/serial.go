@@ -1,4 +1,4 @@
-package machinecmd
+package powercmd
 
 import (
 	"bytes"
@@ -28,7 +28,8 @@ const (
 
 var errConsoleClosed = errors.New("the operator closed the console")
 
-func nodeConsole(a *cmdutil.App) *cobra.Command {
+// Console returns the command "muster node console".
+func Console(a *cmdutil.App) *cobra.Command {
 	var r api.SerialConsoleRequest
 	c := &cobra.Command{
 		Use:   "console MACHINE",
