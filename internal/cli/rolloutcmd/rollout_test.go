@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
-// newWebFleet is like newWebNodes, but every health check fails while down is set.
+// newWebFleet starts three nodes whose health checks fail while down is set.
 func newWebFleet(t *testing.T) (f *clitest.Fleet, down *atomic.Bool) {
 	down = new(atomic.Bool)
 	f = clitest.StartNodes(t, 3, func(cfg *dev.Config) {
