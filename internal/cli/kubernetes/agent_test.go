@@ -34,6 +34,7 @@ type fixture struct {
 	base     string
 	http     *http.Client
 	log      *clitest.Buffer
+	keyID    string    // of the agent
 	nodes    [2]string // ids
 	stopWork func()
 }
@@ -52,6 +53,7 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	if err != nil {
 		t.Fatal(err)
 	}
+	w.keyID = key.ID
 	k, err := kubernetes.Open(kubeconfig, "")
 	if err != nil {
 		t.Fatal(err)
@@ -222,7 +224,7 @@ func (w *fixture) runDrainScenario() {
 	w.node("worker-2", "", object{})
 	w.node("elsewhere", "", object{})
 	w.until("both machines are claimed", func() bool { return w.claim(0).State == api.ClaimHeld && w.claim(1).State == api.ClaimHeld })
-	if c := w.claim(0); c.Holder != "kubernetes/prod" || c.Reason != "in the cluster as kube-1" || c.CreatedBy != "key:kube" {
+	if c := w.claim(0); c.Holder != "kubernetes/prod" || c.Reason != "in the cluster as kube-1" || c.CreatedBy != "key:"+w.keyID {
 		w.Errorf("%+v", c)
 	}
 	w.pod("web-0", "kube-1", nil)
