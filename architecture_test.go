@@ -29,10 +29,21 @@ type rule struct {
 	except []string // allowed although deny matches
 }
 
-const (
-	control = "internal/control"
-	fleet   = control + "/fleet"
-)
+const control = "internal/control"
+
+// controlOrder lists every package directly below control, lowest first. Each may import only those
+// before it. ARCHITECTURE.md has the same order as a diagram.
+var controlOrder = strings.Fields(`
+	bmc egress pki ratelimit refusal sso httpapi console
+	db blob backup provider store
+	task feed presence history core
+
+	replicas auth keys selfhost secrets webhooks
+	images netboot quorums planning
+	hardware grants registration power erasure nodes
+	delivery recovery
+	apply events expiry status doctor
+`)
 
 var rules = []rule{
 	// The public packages do not depend on the implementation.
@@ -51,21 +62,17 @@ var rules = []rule{
 	{from: []string{"internal/domain/..."}, deny: []string{"..."}, except: []string{"internal/domain/...", "internal/proto/...", "api/..."}},
 	{from: []string{"internal/proto/..."}, deny: []string{"..."}, except: []string{"internal/proto/...", "api/..."}},
 	{from: []string{"internal/sys/..."}, deny: []string{"..."}, except: []string{"internal/sys/..."}},
-	// Imports run control, fleet, services, store, db. No service imports another.
-	{from: []string{fleet}, deny: []string{control, control + "/httpapi"}},
-	{from: []string{fleet + "/*"}, deny: []string{control, control + "/httpapi", fleet + "/..."}},
-	{from: []string{control + "/store/..."}, deny: []string{control, control + "/httpapi", fleet + "/..."}},
-	{from: []string{control + "/db/..."}, deny: []string{control + "/..."}, except: []string{control + "/db/..."}},
 	// The CA, the rate limiters, the webhook sender and the BMC drivers are independent of the rest of the control plane.
 	{from: []string{control + "/pki", control + "/ratelimit", control + "/egress", control + "/bmc"}, deny: []string{control + "/..."}},
 	{from: []string{control + "/refusal"}, deny: []string{control + "/..."}, except: []string{control + "/ratelimit"}},
+	{from: []string{control + "/db/..."}, deny: []string{control + "/..."}, except: []string{control + "/db/..."}},
 	// Package linux assembles the machine, whose parts receive only what they need.
 	{from: []string{"internal/host/*"}, deny: []string{"internal/host/linux"}},
 	{from: []string{"internal/host/driver/*"}, deny: []string{"internal/host/storage", "internal/host/initrd"}},
 	// The console is an API client.
 	{from: []string{control + "/console"}, deny: []string{control + "/..."}},
-	// The HTTP layer sees only the interfaces in api.
-	{from: []string{control + "/httpapi"}, deny: []string{control, fleet + "/...", control + "/store/...", control + "/db/..."}},
+	// Only tests use the fixture.
+	{from: []string{"..."}, deny: []string{control + "/controltest"}},
 }
 
 // pure lists the packages that have no I/O, clock, randomness or goroutines.
@@ -225,6 +232,7 @@ func findViolations(pkgs []pkg) (violations []string) {
 				report("%s must not import %s", p.path, to)
 			}
 		}
+		checkControlOrder(p, report)
 		if matches(p.path, pure...) {
 			checkPurity(p, report)
 		}
@@ -239,6 +247,25 @@ func findViolations(pkgs []pkg) (violations []string) {
 	}
 	slices.Sort(violations)
 	return violations
+}
+
+// checkControlOrder reports a package below control that is missing from controlOrder, or imports one
+// that is above it.
+func checkControlOrder(p pkg, report func(string, ...any)) {
+	if !matches(p.path, control+"/*") || matches(p.path, control+"/controltest", control+"/console/browsertest") {
+		return
+	}
+	at := slices.IndexFunc(controlOrder, func(name string) bool { return matches(p.path, control+"/"+name+"/...") })
+	if at < 0 {
+		report("%s is missing from controlOrder", p.path)
+		return
+	}
+	for _, i := range p.imports {
+		to := relativePath(i)
+		if to == control || slices.ContainsFunc(controlOrder[at+1:], func(name string) bool { return matches(to, control+"/"+name+"/...") }) {
+			report("%s must not import %s, which is above it", p.path, to)
+		}
+	}
 }
 
 // checkPurity reports the imports and side effects that a pure package must not have.
@@ -315,15 +342,17 @@ func TestArchitectureViolations(t *testing.T) {
 		pkg  pkg
 		want string
 	}{
-		{"allowed import", imports(fleet+"/nodes", control+"/store"), ""},
+		{"allowed import", imports(control+"/nodes", control+"/planning"), ""},
 		{"allowed exception", imports("internal/cli", control), ""},
 		{"pure use of time", pkg{agent, []string{"time"}, nil, file(good + "import \"time\"\nvar d = time.Second\n")}, ""},
 		{"public imports internal", imports("client", "internal/image"), "client must not import internal/image"},
 		{"program imports program", imports("internal/host/linux", "internal/booter"), "internal/host/linux must not import internal/booter"},
 		{"domain imports I/O", imports("internal/domain/boot", "internal/sys/udp"), "internal/domain/boot must not import internal/sys/udp"},
-		{"service imports service", imports(fleet+"/nodes", fleet+"/auth"), fleet + "/nodes must not import " + fleet + "/auth"},
-		{"db imports store", imports(control+"/db", control+"/store"), control + "/db must not import " + control + "/store"},
-		{"httpapi imports store", imports(control+"/httpapi", control+"/store"), control + "/httpapi must not import " + control + "/store"},
+		{"feature imports higher feature", imports(control+"/auth", control+"/nodes"), control + "/auth must not import " + control + "/nodes, which is above it"},
+		{"feature imports control", imports(control+"/doctor", control), control + "/doctor must not import " + control + ", which is above it"},
+		{"feature without a place", imports(control+"/new", control+"/store"), control + "/new is missing from controlOrder"},
+		{"db imports pki", imports(control+"/db", control+"/pki"), control + "/db must not import " + control + "/pki"},
+		{"httpapi imports store", imports(control+"/httpapi", control+"/store"), control + "/httpapi must not import " + control + "/store, which is above it"},
 		{"impure import", pkg{agent, []string{"os"}, nil, file(good)}, agent + " is pure and must not import os"},
 		{"impure crypto", pkg{agent, []string{"crypto/rand"}, nil, file(good)}, agent + " is pure and must not import crypto/rand"},
 		{"third-party import", pkg{agent, []string{"example.com/x"}, nil, file(good)}, agent + " is pure and must not import example.com/x"},

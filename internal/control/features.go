@@ -44,9 +44,9 @@ type Features struct {
 	Netboot      *netboot.Service
 	Quorums      *quorums.Service
 	Planning     *planning.Service
-	Registration *registration.Service
-	Grants       *grants.Service
 	Hardware     *hardware.Service
+	Grants       *grants.Service
+	Registration *registration.Service
 	Power        *power.Service
 	Erasure      *erasure.Service
 	Nodes        *nodes.Service
@@ -78,18 +78,20 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Netboot = netboot.New(c, f.Images)
 	f.Quorums = quorums.New(c)
 	f.Planning = planning.New(c, f.Netboot)
-	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot)
-	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
 	f.Hardware = hardware.New(c, f.Planning)
+	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
+	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot)
 	f.Power = power.New(c, cfg.BMCAllow, f.Netboot, f.Planning, f.Registration)
 	f.Erasure = erasure.New(c, f.Replicas, f.Netboot, f.Planning, f.Power)
 	f.Nodes = nodes.New(c, f.Auth, f.Quorums, f.Planning, f.Power, f.Erasure)
-	f.Delivery = delivery.New(c, cfg.DisconnectAfter, f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Nodes)
+	f.Delivery = delivery.New(c, cfg.DisconnectAfter,
+		f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Nodes)
 	f.Recovery = recovery.New(c, f.Keys, f.Planning, f.Delivery)
 	f.Apply = apply.New(c)
 	f.Events = events.New(c, cfg.AuditRetention, f.Auth, f.Planning, f.Registration, f.Hardware, f.Nodes, f.Recovery)
 	f.Expiry = expiry.New(c, f.Netboot, f.Registration, f.Nodes, f.Delivery, f.Events)
-	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Planning, f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.Nodes, f.Delivery)
+	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Planning,
+		f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.Nodes, f.Delivery)
 	f.Doctor = doctor.New(c, doctorConfig, f.Replicas, f.Selfhost, f.Images, f.Netboot, f.Delivery, f.Recovery, f.Status)
 	c.Views = func(by api.Caller) core.Views { return f.Status.As(by) }
 	return f
@@ -107,9 +109,9 @@ type (
 	netbootOperations      = netboot.Operations
 	quorumsOperations      = quorums.Operations
 	planningOperations     = planning.Operations
-	registrationOperations = registration.Operations
-	grantsOperations       = grants.Operations
 	hardwareOperations     = hardware.Operations
+	grantsOperations       = grants.Operations
+	registrationOperations = registration.Operations
 	powerOperations        = power.Operations
 	erasureOperations      = erasure.Operations
 	nodesOperations        = nodes.Operations
@@ -133,9 +135,9 @@ type operations struct {
 	netbootOperations
 	quorumsOperations
 	planningOperations
-	registrationOperations
-	grantsOperations
 	hardwareOperations
+	grantsOperations
+	registrationOperations
 	powerOperations
 	erasureOperations
 	nodesOperations
@@ -161,9 +163,9 @@ func (f *Features) As(by api.Caller) httpapi.Session {
 		f.Netboot.As(by),
 		f.Quorums.As(by),
 		f.Planning.As(by),
-		f.Registration.As(by),
-		f.Grants.As(by),
 		f.Hardware.As(by),
+		f.Grants.As(by),
+		f.Registration.As(by),
 		f.Power.As(by),
 		f.Erasure.As(by),
 		f.Nodes.As(by),

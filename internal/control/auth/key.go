@@ -314,6 +314,7 @@ func findExpungedKeyNode(from db.Querier, id string, given []byte) (nodeID strin
 	return nodeID, nil
 }
 
+// KeyIDPattern matches the ID of an API key.
 var KeyIDPattern = regexp.MustCompile(`^[a-z2-7]{12}$`)
 
 // MintKey generates a key's secret and stores its hash. The returned secret is the only

@@ -41,8 +41,10 @@ SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators 
 // tokenTTL is the lifetime of an operator token.
 const tokenTTL = 12 * time.Hour
 
-// passwordCost is the bcrypt cost. One guess takes about 50 ms.
-var passwordCost = 10
+// defaultPasswordCost is the bcrypt cost. One guess takes about 50 ms.
+const defaultPasswordCost = 10
+
+var passwordCost = defaultPasswordCost
 
 // UseMinimumPasswordCost makes new password hashes fast to compute, and so to guess. It
 // is for TestMain, and panics outside a test binary.

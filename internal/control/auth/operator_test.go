@@ -6,9 +6,12 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// Other packages' tests lower the cost, so only this one sees the production value.
+// An unknown name must cost as much as a wrong password. TestMain lowers the cost of both.
 func TestPasswordCost(t *testing.T) {
-	if cost, err := bcrypt.Cost([]byte(dummyPasswordHash())); cost != 10 || err != nil {
-		t.Errorf("cost = %d, %v; want 10", cost, err)
+	if defaultPasswordCost < bcrypt.DefaultCost {
+		t.Errorf("the default cost is %d, want at least %d", defaultPasswordCost, bcrypt.DefaultCost)
+	}
+	if cost, err := bcrypt.Cost([]byte(dummyPasswordHash())); cost != passwordCost || err != nil {
+		t.Errorf("cost = %d, %v; want %d", cost, err, passwordCost)
 	}
 }

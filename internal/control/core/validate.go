@@ -20,6 +20,7 @@ func ParseMachineUUID(s string) (string, error) {
 // admission bounds the messages of nodes.
 const maxText = 256
 
+// CheckText refuses a value of field that is too long or not printable.
 func CheckText(field, s string) error {
 	if len(s) > maxText || !utf8.ValidString(s) {
 		return api.Invalid(field, "must be valid UTF-8 of at most %d bytes", maxText)

@@ -109,7 +109,7 @@ func TestLinkInvalidText(t *testing.T) {
 		for body, want := range map[string]int{
 			"{\"profile\":{\"os\":\"\xff\xfe\"}}":   400,
 			`{"profile":{"os":"\u0000"}}`:           204, // stored verbatim as text
-			`{"profile":{"os":"\ud800"}}`:           204,
+			`{"profile":{"os":"\ud800"}}`:           400, // half of a surrogate pair
 			"{\"facts\":{\"os\":\"\xc3\x28\"}}":     400,
 			`{"profile":{"os":"b\u00f6se \u2028"}}`: 204,
 		} {

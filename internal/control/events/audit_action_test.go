@@ -111,7 +111,7 @@ func auditedActions(t *testing.T, fset *token.FileSet) map[string]token.Pos {
 		for _, in := range funcs {
 			ast.Inspect(in, func(n ast.Node) bool {
 				if call, ok := n.(*ast.CallExpr); ok {
-					if i, audits := f.actionArg[calleeName(call)]; audits && i < len(call.Args) {
+					if i, audits := f.actionArg[calleeName(call)]; audits && i < len(call.Args) && !readsAudit(call) {
 						f.collect(in, call.Args[i], map[string]bool{})
 					}
 				}

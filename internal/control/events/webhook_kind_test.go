@@ -34,8 +34,21 @@ func inspectSources(t *testing.T, fset *token.FileSet, visit func(ast.Node), pat
 	}
 }
 
-// auditingSources matches the files that can write audit entries.
-var auditingSources = []string{"../*.go", "../*/*.go"}
+// auditingSources matches the files that can write audit entries: those of db, store and every feature.
+var auditingSources = func() []string {
+	patterns := []string{"../db/*.go", "../store/*.go"}
+	services, _ := filepath.Glob("../*/service.go")
+	for _, file := range services {
+		patterns = append(patterns, filepath.Join(filepath.Dir(file), "*.go"))
+	}
+	return patterns
+}()
+
+// readsAudit tells the query Audit, which takes a context, from the method of transactions.
+func readsAudit(call *ast.CallExpr) bool {
+	first, ok := call.Args[0].(*ast.Ident)
+	return ok && first.Name == "ctx" && calleeName(call) == "Audit"
+}
 
 func calleeName(call *ast.CallExpr) string {
 	switch f := call.Fun.(type) {
@@ -97,7 +110,7 @@ func TestSubjectTypesMatchAuditCalls(t *testing.T) {
 		for _, f := range funcs {
 			ast.Inspect(f, func(n ast.Node) bool {
 				if call, ok := n.(*ast.CallExpr); ok {
-					if i, audits := subjectArg[calleeName(call)]; audits && i < len(call.Args) && !resolve(f, call.Args[i]) {
+					if i, audits := subjectArg[calleeName(call)]; audits && i < len(call.Args) && !readsAudit(call) && !resolve(f, call.Args[i]) {
 						t.Fatalf("%s: cannot determine the subject type; begin the argument with a literal or a call such as NodeSubject", fset.Position(call.Pos()))
 					}
 				}

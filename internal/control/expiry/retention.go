@@ -46,6 +46,7 @@ type retentionRule struct {
 
 var days = store.FormatDays
 
+// RetentionRules says how long the rows of each table are kept. Its reference page is generated from it.
 var RetentionRules = []retentionRule{
 	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
 	{"audit_archives", "One row per archive: one a day, or one per 5,000 entries. Kept, because verification needs all of them."},

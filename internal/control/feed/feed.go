@@ -165,6 +165,7 @@ func (w *Watcher) run(ctx context.Context, pos int64) {
 	}
 }
 
+// WakeAll wakes every subscriber.
 func (w *Watcher) WakeAll() {
 	w.mu.Lock()
 	subjects := slices.Collect(maps.Keys(w.waiting))
@@ -174,6 +175,7 @@ func (w *Watcher) WakeAll() {
 	}
 }
 
+// Wake wakes the subscribers of a subject or node ID.
 func (w *Watcher) Wake(subject string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

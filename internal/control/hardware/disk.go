@@ -57,6 +57,7 @@ func (s *Service) ChangeDisk(ctx context.Context, now time.Time, by api.Caller, 
 	return d, err
 }
 
+// ApplyDiskEvent applies a lifecycle event to a disk, and audits it.
 func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeRequest) (d api.NodeDisk, err error) {
 	d, m, at, err := t.LoadDisk(diskID)
 	if err != nil {

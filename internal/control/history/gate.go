@@ -10,12 +10,14 @@ import (
 // RetrySeconds is how long a refused agent or booter waits before it asks again.
 const RetrySeconds = 5
 
+// ErrRecovering returns the refusal of a request in recovery mode.
 func ErrRecovering() error {
 	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; an admin must review it with muster recovery show, and resume")
 	p.Type, p.RetryAfter = api.TypeRecovery, RetrySeconds
 	return p
 }
 
+// CheckNotRecovering returns ErrRecovering in recovery mode.
 func (h *Cache) CheckNotRecovering(ctx context.Context) error {
 	v, err := h.Recent(ctx)
 	if err == nil && v.Active {

@@ -123,10 +123,12 @@ func (h *Cache) read(ctx context.Context, prev *View) (v *View, err error) {
 	return v, nil
 }
 
+// SignCheckpoint returns a signed checkpoint of p, made now.
 func (h *Cache) SignCheckpoint(p db.Position, epoch int64) (string, error) {
 	return h.store.Signer.Sign(checkpoint.Checkpoint{Seq: p.Seq, Hash: p.Hash, Epoch: epoch, At: h.now()})
 }
 
+// IsKnown reports whether Remember was called with the digest of a checkpoint.
 func (h *Cache) IsKnown(sum [sha256.Size]byte) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -134,6 +136,7 @@ func (h *Cache) IsKnown(sum [sha256.Size]byte) bool {
 	return known
 }
 
+// Remember notes that a checkpoint has been verified, so that it need not be again.
 func (h *Cache) Remember(sum [sha256.Size]byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -167,6 +167,7 @@ func (s *Service) blobProblem(verb, digest string, err error) error {
 	return p
 }
 
+// BlobExists reports whether the image storage has a blob.
 func (s *Service) BlobExists(ctx context.Context, digest string) (bool, error) {
 	exists, err := blob.Exists(ctx, s.Blobs.Images, digest)
 	return exists, s.blobProblem("find", digest, err)

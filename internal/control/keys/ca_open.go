@@ -54,6 +54,7 @@ func (s *Service) addFirstCA(ctx context.Context) error {
 	return s.AddFirstAuthority(ctx, s.Now(), a)
 }
 
+// ErrUnusedDatabase returns the error for an empty database whose state directory has a CA in dir.
 func ErrUnusedDatabase(dir string) error {
 	return fmt.Errorf("%s holds the CA of an installation, but the database is empty; check --store, or restore the database. "+
 		"To start a new installation, use an empty --dir", dir)
@@ -84,6 +85,7 @@ func storedForm(ca pki.CA) (store.Authority, error) {
 	return store.Authority{Generation: ca.Generation, Certificate: ca.PEM(), Key: key}, err
 }
 
+// NewStoredCA creates a generation of the CA, in the form in which it is stored.
 func NewStoredCA(generation int64, latest time.Time) (store.Authority, error) {
 	ca, err := pki.NewCA(generation, latest)
 	if err != nil {

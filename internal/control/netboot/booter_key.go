@@ -73,6 +73,7 @@ func (s *Service) AuthorizeMachineBooter(ctx context.Context, now time.Time, by 
 	return s.AuthorizeBooter(ctx, now, by, name)
 }
 
+// CheckBooter refuses an invalid name of a booter.
 func CheckBooter(name string) error {
 	if !api.ValidStamp(name) {
 		return api.Invalid("booter", "must be 1 to 64 letters, digits, dots, hyphens or underscores")

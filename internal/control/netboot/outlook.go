@@ -18,6 +18,7 @@ func (s *Service) readBootForecast(ctx context.Context, f *status.Fleet) error {
 	return s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return ReadBootForecast(r, f) })
 }
 
+// ReadBootForecast sets the booters, the boot policy and the images of f.
 func ReadBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	if f.Booters, err = store.FindBooters(r); err != nil {
 		return err

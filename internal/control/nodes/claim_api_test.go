@@ -60,7 +60,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 // The example requests in docs/how-to/integrate-a-scheduler.md succeed.
 func TestClaimsPage(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/how-to/integrate-a-scheduler.md")
+	page, err := os.ReadFile("../../../docs/how-to/integrate-a-scheduler.md")
 	if err != nil {
 		t.Fatal(err)
 	}

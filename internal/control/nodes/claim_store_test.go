@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/expiry"
 	"muster.internal/internal/control/store"
@@ -167,11 +168,14 @@ func TestExpungeIgnoresClaims(t *testing.T) {
 // had a full lease period in which to renew.
 func TestClaimsExpire(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
-		ctx := t.Context()
+		ctx, now := t.Context(), StartTime
+		// Unlike At, this keeps one replica, which has the grace period in memory.
+		s.Features = control.NewFeatures(s.Store, control.Config{Now: func() time.Time { return now }})
 		_, c := newClaimedNode(t, s)
 		expire := func(after time.Duration) int {
 			t.Helper()
-			return Must[expiry.Expired](t)(s.Expiry.Expire(ctx, StartTime.Add(after))).Claims
+			now = StartTime.Add(after)
+			return Must[expiry.Expired](t)(s.Expiry.Expire(ctx, now)).Claims
 		}
 		for at := time.Duration(0); at < 10*time.Minute; at += time.Minute {
 			if expire(at) != 0 {
@@ -190,7 +194,7 @@ func TestClaimsExpire(t *testing.T) {
 			if c := Must[api.Claim](t)(s.Nodes.LoadClaim(ctx, c.ID)); !c.Deadline(StartTime.Add(at)).Equal(StartTime.Add(70*time.Minute)) || !all[0].Deadline(StartTime.Add(at)).Equal(StartTime.Add(70*time.Minute)) || !c.Deadline(StartTime).Equal(StartTime.Add(10*time.Minute)) {
 				t.Fatalf("the grace period until %s is not reported: %+v", StartTime.Add(70*time.Minute), c)
 			}
-			if err := ErrorOf(s.At(StartTime.Add(at), Ada).ReleaseClaim(ctx, c.ID)); !strings.Contains(err.Error(), "expires at "+StartTime.Add(70*time.Minute).Format(time.RFC3339)) {
+			if err := ErrorOf(s.As(Ada).ReleaseClaim(ctx, c.ID)); !strings.Contains(err.Error(), "expires at "+StartTime.Add(70*time.Minute).Format(time.RFC3339)) {
 				t.Fatal(err)
 			}
 		}

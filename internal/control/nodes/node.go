@@ -53,6 +53,7 @@ func (s *Service) ListNodes(ctx context.Context, f api.NodeFilter) (page api.Pag
 	return page, err
 }
 
+// OperatorEvents are the events that TransitionNode accepts.
 var OperatorEvents = []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, lifecycle.GracefulRemove}
 
 // TransitionNode applies an operator event that takes no parameters to a node.

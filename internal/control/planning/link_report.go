@@ -83,6 +83,7 @@ type skippedJSON struct{}
 
 func (*skippedJSON) UnmarshalJSON([]byte) error { return nil }
 
+// FindReport returns the report in one of a node's slots, read with decode.
 func FindReport(from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error) (k StoredReport, err error) {
 	var finished, reported int64
 	var document string

@@ -74,7 +74,7 @@ type planLoop struct {
 }
 
 func newPlanLoop(s *Service) *planLoop {
-	return &planLoop{service: s, reader: s.NewFleetReader()}
+	return &planLoop{service: s, reader: s.NewFleetReader(), changed: s.Changed()}
 }
 
 // cachedRenderer returns a renderer for b, reusing it while the target is unchanged.

@@ -245,6 +245,7 @@ type ErrorList struct {
 	more  int
 }
 
+// Add records that what failed.
 func (f *ErrorList) Add(what string, err error) {
 	if len(f.first) < 8 {
 		f.first = append(f.first, fmt.Errorf("%s: %w", what, err))
@@ -253,6 +254,7 @@ func (f *ErrorList) Add(what string, err error) {
 	f.more++
 }
 
+// Joined returns the recorded errors as one, or nil.
 func (f *ErrorList) Joined() error {
 	err := errors.Join(f.first...)
 	if f.more > 0 {

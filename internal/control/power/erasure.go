@@ -29,6 +29,7 @@ func applyPowerToErasure(t *store.Tx, p powerTarget, action api.PowerAction) err
 	return t.PutMachineErasure(x)
 }
 
+// FindBootersBehind returns the booters that have yet to learn that an erasure is due.
 func FindBootersBehind(s *store.Store, from db.Querier, x *store.MachineErasure) (names []string, err error) {
 	all, err := s.BooterConfirmations(from, x.DueSeq)
 	for _, c := range all {

@@ -74,6 +74,7 @@ func (s *Service) MachineState(ctx context.Context, uuid string) (state lifecycl
 	return state, machineID, err
 }
 
+// MachineVerbs maps the events that resolve a conflict to their verbs.
 var MachineVerbs = map[api.Event]string{
 	lifecycle.Accept: inventory.VerbAccept, lifecycle.Separate: inventory.VerbSeparate,
 	lifecycle.MoveNIC: inventory.VerbMoveNIC, lifecycle.Forget: inventory.VerbForget,

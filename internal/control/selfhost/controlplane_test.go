@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
 )
@@ -157,6 +158,8 @@ func TestDeclaredDatabaseModuleCannotBeRemoved(t *testing.T) {
 	ctx, own := p.Context(), newAgentOn(p, 1, "here")
 	p.OK(own.C.LinkProfile(ctx, api.Profile{Facts: map[string]string{"address": "192.0.2.1"}}))
 	p.OK(own.C.SetLinkOwned(ctx, []resource.Owned{}))
+	sysinfo := inventory.Facts{UUID: own.UUID, CPUs: 1, MemoryMiB: 1024}.Sysinfo() // nothing is placed without an inventory
+	p.OK(ErrorOf(p.Anonymous.WithToken(own.Key).Refresh(ctx, api.RefreshRequest{Sysinfo: sysinfo})))
 	add := func(version int, fields string) error {
 		m, err := module.Parse("db", fmt.Appendf(nil, `{"module": "db", "version": %d, "place": {"each_node": true}, "base": true, %s
 			"resources": [{"service": {"name": "postgresql-16"}}]}`, version, fields))

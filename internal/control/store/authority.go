@@ -23,6 +23,7 @@ type Authority struct {
 
 func authorityOwner(generation int64) string { return fmt.Sprint("authority/", generation) }
 
+// ReadAuthorities returns every generation of the CA.
 func (s *Store) ReadAuthorities(q db.Querier) (all []Authority, err error) {
 	err = q.Each(listAuthoritiesQuery, nil, func(scan func(...any) error) error {
 		var a Authority
@@ -40,6 +41,7 @@ func (s *Store) ReadAuthorities(q db.Querier) (all []Authority, err error) {
 	return all, err
 }
 
+// AddAuthority stores a generation of the CA, and encrypts its key.
 func (t *Tx) AddAuthority(a Authority) error {
 	sealed, err := t.sealKey(a.Key, authorityOwner(a.Generation))
 	if err != nil {

@@ -26,6 +26,7 @@ func (r *Registration) UnreachableReason() string {
 	return r.Bus.EndReason
 }
 
+// BooterRestartedReason explains why a machine lost its session with a booter.
 func BooterRestartedReason(booter string) string {
 	return fmt.Sprintf("booter %s was restarted, which ended the machine's connection to it", booter)
 }

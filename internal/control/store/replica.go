@@ -8,6 +8,7 @@ import (
 	"muster.internal/internal/control/db"
 )
 
+// WriteBookkeeping runs one statement that is not audited and wakes no reader of the change feed.
 func (s *Store) WriteBookkeeping(ctx context.Context, name string, q *db.Query, args ...any) error {
 	return s.Write(ctx, name, time.Time{}, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true

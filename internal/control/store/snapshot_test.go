@@ -17,7 +17,7 @@ func TestSeveralQueriesUseSnapshot(t *testing.T) {
 	files, reads := token.NewFileSet(), 0
 	for _, pattern := range []string{"../*.go", "../*/*.go"} {
 		for _, path := range Must[[]string](t)(filepath.Glob(pattern)) {
-			if strings.HasSuffix(path, "_test.go") {
+			if strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "../db/") {
 				continue
 			}
 			for n := range ast.Preorder(Must[*ast.File](t)(parser.ParseFile(files, path, nil, 0))) {
@@ -37,13 +37,17 @@ func TestSeveralQueriesUseSnapshot(t *testing.T) {
 // readCallback returns the function literal that n passes to Read, or nil.
 func readCallback(n ast.Node) *ast.FuncLit {
 	call, ok := n.(*ast.CallExpr)
-	if !ok || len(call.Args) != 3 {
+	if !ok || len(call.Args) < 3 {
 		return nil
 	}
-	if method, ok := call.Fun.(*ast.SelectorExpr); !ok || method.Sel.Name != "Read" {
+	read := call.Fun
+	if len(call.Args) == 4 { // db.Load
+		read = call.Args[1]
+	}
+	if method, ok := read.(*ast.SelectorExpr); !ok || method.Sel.Name != "Read" {
 		return nil
 	}
-	f, _ := call.Args[2].(*ast.FuncLit)
+	f, _ := call.Args[len(call.Args)-1].(*ast.FuncLit)
 	return f
 }
 

@@ -1,6 +1,6 @@
-// Package store holds the machine aggregate and the rows that several services of
-// package fleet share. A function that takes a Tx or a db.Querier works inside the
-// caller's transaction.
+// Package store holds the machine aggregate and the rows that several features change in one
+// transaction. SQL that belongs to one feature is in that feature. A function that takes a Tx
+// or a db.Querier works inside the caller's transaction.
 //
 // The store does not decide what may happen to a machine. Tx.LoadMachine reads the
 // state that package lifecycle needs, Machine.Transition applies an event, and

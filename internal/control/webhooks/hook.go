@@ -41,7 +41,7 @@ SELECT message_id, d.placement_id, COALESCE((SELECT p.name FROM placements p WHE
  d.node_id, ` + store.NodeNameOf("d.node_id") + `,
  (SELECT w.module FROM webhooks w WHERE w.name = d.webhook), (SELECT w.receiver FROM webhooks w WHERE w.name = d.webhook),
  ` + hookState + `, created_at, attempts, retry_at, attempted_at, error
-FROM webhook_deliveries d`})
+FROM (SELECT * FROM webhook_deliveries WHERE placement_id <> '') d`})
 	hookQueuedQuery = db.Define("hooks/queued", `SELECT 1 FROM webhook_deliveries WHERE placement_id <> '' AND message_id = $1`)
 	hookOfQuery     = db.Define("hooks/get", `SELECT node_id, body FROM webhook_deliveries WHERE webhook = $1 AND number = $2`)
 	hookHealthQuery = db.Define("hooks/health", `
@@ -77,13 +77,12 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 	if err != nil {
 		return err
 	}
-	about := "placement/" + c.PlacementID
-	seq, err := t.Audit(actionHook, about, db.Detail{"call": c.ID, "node_id": c.NodeID})
+	seq, err := t.Audit(actionHook, "placement/"+c.PlacementID, db.Detail{"call": c.ID, "node_id": c.NodeID})
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(addDeliveryQuery, name, w.lastNumber+1, c.ID, seq, "placement."+actionHook, about, db.Micros(t.Now),
-		c.PlacementID, c.NodeID, string(c.Body)); err != nil {
+	if _, err := t.Exec(addDeliveryQuery, name, w.lastNumber+1, c.ID, seq, "placement."+actionHook, "placement/"+c.PlacementID,
+		db.Micros(t.Now), c.PlacementID, c.NodeID, string(c.Body)); err != nil {
 		return err
 	}
 	return t.UpdateOne(advanceQuery, name, w.feedSeq, w.lastNumber+1)
@@ -116,7 +115,6 @@ func auditHookResult(t *store.Tx, nodeID string, d api.WebhookDelivery, failure 
 // HookCalls returns one page of hook calls.
 func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.HookCall], error) {
 	q := hookCallList.Page(f.Paging)
-	q.Where("d.placement_id <> ''")
 	db.EqualOneOf(q, "state", hookState, f.State, api.HookStates)
 	q.Equal("d.placement_id", f.Placement)
 	return db.QueryPage(ctx, s.DB, "listing hook calls", q, scanHookCall)

@@ -297,7 +297,7 @@ func (p *controlPlane) countCall() {
 	}
 }
 
-// serveCall dispatches a call to the matching session method.
+// serveCall dispatches a call to the matching operation.
 func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out any, err error) {
 	ctx := p.w.ctx
 	switch a.call {

@@ -1,0 +1,134 @@
+package task
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"muster.internal/internal/sys/metrics"
+	"muster.internal/internal/testbed"
+)
+
+// start runs the tasks until the test ends.
+func start(t *testing.T, s *Scheduler, tasks ...Task) {
+	for _, task := range tasks {
+		s.Add(task)
+	}
+	s.Start(t.Context())
+	t.Cleanup(s.Wait)
+}
+
+func advance(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+func neverRecovering(context.Context) (bool, error) { return false, nil }
+
+func counting(runs *atomic.Int64) func(context.Context) error {
+	return func(context.Context) error { runs.Add(1); return nil }
+}
+
+func TestTasksPauseInRecoveryMode(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var paused, exempt atomic.Int64
+		var recovering, unknown atomic.Bool
+		s := NewScheduler(func(context.Context) (bool, error) {
+			if unknown.Load() {
+				return false, errors.New("the database is down")
+			}
+			return recovering.Load(), nil
+		}, slog.New(slog.DiscardHandler))
+		start(t, s,
+			Task{Name: "paused", Interval: Tick, Run: counting(&paused)},
+			Task{Name: "exempt", Interval: Tick, Run: counting(&exempt), DuringRecovery: true})
+		for _, step := range []struct {
+			recovering, unknown bool
+			paused, exempt      int64
+		}{{false, false, 2, 2}, {true, false, 2, 4}, {false, true, 2, 6}, {false, false, 4, 8}} {
+			recovering.Store(step.recovering)
+			unknown.Store(step.unknown)
+			if advance(2 * Tick); paused.Load() != step.paused || exempt.Load() != step.exempt {
+				t.Errorf("%+v: %d and %d runs", step, paused.Load(), exempt.Load())
+			}
+		}
+	})
+}
+
+func TestHungTaskDelaysNoOther(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var runs atomic.Int64
+		hang := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+		start(t, NewScheduler(neverRecovering, slog.New(slog.DiscardHandler)),
+			Task{Name: "hung", Interval: Tick, Run: hang, AtStart: true},
+			Task{Name: "other", Interval: Tick, Run: counting(&runs), AtStart: true})
+		if advance(3 * Tick); runs.Load() != 4 {
+			t.Errorf("%d runs, want one at the start and three more", runs.Load())
+		}
+	})
+}
+
+func TestFailuresAreCountedAndLoggedOnce(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var log strings.Builder
+		s, runs := NewScheduler(neverRecovering, slog.New(slog.NewTextHandler(&log, nil))), 0
+		start(t, s, Task{Name: "flaky", Interval: Tick, Failure: "cannot work", Run: func(context.Context) error {
+			if runs++; runs == 4 {
+				return nil
+			}
+			return errors.New("no answer")
+		}})
+		advance(6 * Tick)
+		if n := strings.Count(log.String(), "cannot work"); n != 2 {
+			t.Errorf("want one line for each outage, got:\n%s", &log)
+		}
+		registry, scrape := prometheus.NewRegistry(), httptest.NewRecorder()
+		registry.MustRegister(metrics.Collector(s.Collect))
+		metrics.Handler(registry, s.log).ServeHTTP(scrape, httptest.NewRequest("GET", "/metrics", nil))
+		for _, want := range []string{
+			`muster_task_failures_total{task="flaky"} 5`,
+			`muster_task_last_success_timestamp_seconds{task="flaky"} 9.46684804e+08`, // the bubble's fourth second
+		} {
+			if !strings.Contains(scrape.Body.String(), want+"\n") {
+				t.Errorf("no line %s in\n%s", want, scrape.Body)
+			}
+		}
+	})
+}
+
+func TestEachKeyHasOneWorker(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var mu sync.Mutex
+		started, release := map[string]int{}, make(chan struct{})
+		find := func(context.Context) (map[string]bool, error) {
+			return map[string]bool{"slow": true, "fast": false}, nil
+		}
+		work := func(_ context.Context, key string, hangs bool) {
+			mu.Lock()
+			started[key]++
+			mu.Unlock()
+			if hangs {
+				<-release
+			}
+		}
+		s := NewScheduler(neverRecovering, slog.New(slog.DiscardHandler))
+		start(t, s, Task{Name: "keys", Interval: Tick, Run: PerKey(s, find, work)})
+		if advance(3 * Tick); !maps.Equal(started, map[string]int{"slow": 1, "fast": 3}) {
+			t.Errorf("while one key hangs: %v", started)
+		}
+		close(release)
+		if advance(Tick); !maps.Equal(started, map[string]int{"slow": 2, "fast": 4}) {
+			t.Errorf("afterwards: %v", started)
+		}
+	})
+}
