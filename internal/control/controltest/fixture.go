@@ -23,36 +23,45 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-func WantErrorText(t *testing.T, err error, text string) {
-	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), text) {
-		t.Errorf("got %v, want %q", err, text)
-	}
-}
-
-func (s *Fixture) MustExpire(t testing.TB, now time.Time) {
-	t.Helper()
-	if _, err := s.Expiry.Expire(t.Context(), now); err != nil {
-		t.Fatal(err)
-	}
-}
-
 var (
 	StartTime = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
 	MasterKey = bytes.Repeat([]byte{7}, 32)
 	Ada       = api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.9"}
 )
 
-// Thorough reports whether the full suite is running. Otherwise, tests with many cases that
-// behave the same on both engines run only a sample on PostgreSQL.
-var Thorough = testbed.Full()
+// A Fixture is the features over one database, without the rest of a control plane.
+type Fixture struct {
+	*store.Store
+	*control.Features
+}
 
-// SampleSize returns full in the full suite and fast otherwise.
-func SampleSize(fast, full int) int {
-	if Thorough {
-		return full
+// OpenFixture opens a store and its features, whose clock stands at startTime.
+func OpenFixture(ctx context.Context, o store.Options) (*Fixture, error) {
+	s, err := store.Open(ctx, o, selfhost.Guard{})
+	if err != nil {
+		return nil, err
 	}
-	return fast
+	return &Fixture{s, featuresAt(s, StartTime)}, nil
+}
+
+// NewFixture opens the database at url until the test ends.
+func NewFixture(t testing.TB, url string) *Fixture {
+	t.Helper()
+	s, err := OpenFixture(context.Background(), store.Options{URL: url, MasterKey: MasterKey, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+func featuresAt(s *store.Store, now time.Time) *control.Features {
+	return control.NewFeatures(s, control.Config{Now: func() time.Time { return now }})
+}
+
+// At returns the API's operations for a caller, on a replica whose clock stands at now.
+func (f *Fixture) At(now time.Time, by api.Caller) httpapi.Session {
+	return featuresAt(f.Store, now).As(by)
 }
 
 // ForEachEngine runs a test on both database engines and, in the soak test, on in-memory
@@ -75,6 +84,32 @@ func ForEachEngine(t *testing.T, f func(t *testing.T, s *Fixture)) {
 	}
 }
 
+func WantErrorText(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want %q", err, text)
+	}
+}
+
+func (s *Fixture) MustExpire(t testing.TB, now time.Time) {
+	t.Helper()
+	if _, err := s.Expiry.Expire(t.Context(), now); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Thorough reports whether the full suite is running. Otherwise, tests with many cases that
+// behave the same on both engines run only a sample on PostgreSQL.
+var Thorough = testbed.Full()
+
+// SampleSize returns full in the full suite and fast otherwise.
+func SampleSize(fast, full int) int {
+	if Thorough {
+		return full
+	}
+	return fast
+}
+
 // SQLiteURL returns the path of an empty, migrated database.
 func SQLiteURL(t testing.TB) string {
 	t.Helper()
@@ -90,16 +125,6 @@ func memoryURL(t testing.TB) string { return db.Memory + t.Name() }
 
 // EmptySQLite returns the path of a database that does not exist yet.
 func EmptySQLite(t testing.TB) string { return filepath.Join(t.TempDir(), "muster #1?.db") }
-
-func NewFixture(t testing.TB, url string) *Fixture {
-	t.Helper()
-	s, err := OpenFixture(context.Background(), store.Options{URL: url, MasterKey: MasterKey, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { s.Close() })
-	return s
-}
 
 // RawDB opens a direct connection to the store's database.
 func RawDB(t testing.TB, s *Fixture) *sql.DB {
@@ -143,30 +168,6 @@ func WantCode(t testing.TB, err error, c api.Code) {
 	if !api.IsCode(err, c) {
 		t.Fatalf("got %v, want %s", err, c)
 	}
-}
-
-// A Fixture is the features over one database, without the rest of a control plane.
-type Fixture struct {
-	*store.Store
-	*control.Features
-}
-
-// OpenFixture opens a store and its features, whose clock stands at startTime.
-func OpenFixture(ctx context.Context, o store.Options) (*Fixture, error) {
-	s, err := store.Open(ctx, o, selfhost.Guard{})
-	if err != nil {
-		return nil, err
-	}
-	return &Fixture{s, featuresAt(s, StartTime)}, nil
-}
-
-func featuresAt(s *store.Store, now time.Time) *control.Features {
-	return control.NewFeatures(s, control.Config{Now: func() time.Time { return now }})
-}
-
-// At returns the API's operations for a caller, on a replica whose clock stands at now.
-func (f *Fixture) At(now time.Time, by api.Caller) httpapi.Session {
-	return featuresAt(f.Store, now).As(by)
 }
 
 func errorOnly(_ int, err error) error { return err }

@@ -26,30 +26,6 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// RawRequest sends a request that package client would not send.
-func (p *Server) RawRequest(method, path, token, body string) (int, api.Problem) {
-	p.Helper()
-	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(p.Control.CA())
-	h := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}, DisableKeepAlives: true}}
-	req, err := http.NewRequestWithContext(p.Context(), method, p.Control.URL()+path, strings.NewReader(body))
-	p.OK(err)
-	req.Header.Set("Authorization", "Bearer "+token)
-	resp, err := h.Do(req)
-	if err != nil {
-		// The server responded and closed the connection before reading the whole body.
-		return http.StatusRequestEntityTooLarge, api.Problem{}
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	p.OK(err)
-	var problem api.Problem
-	if resp.StatusCode >= 400 {
-		p.OK(json.Unmarshal(b, &problem))
-	}
-	return resp.StatusCode, problem
-}
-
 // A Server is a running control plane with a client for each kind of caller. Its
 // clock advances only when a test advances it, but starts at the real time, which TLS
 // uses to check certificates.
@@ -291,6 +267,30 @@ func (p *Server) WalkStateFiles(f func(path string, content string)) {
 		f(path, string(b))
 		return err
 	}))
+}
+
+// RawRequest sends a request that package client would not send.
+func (p *Server) RawRequest(method, path, token, body string) (int, api.Problem) {
+	p.Helper()
+	pool := x509.NewCertPool()
+	pool.AppendCertsFromPEM(p.Control.CA())
+	h := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool}, DisableKeepAlives: true}}
+	req, err := http.NewRequestWithContext(p.Context(), method, p.Control.URL()+path, strings.NewReader(body))
+	p.OK(err)
+	req.Header.Set("Authorization", "Bearer "+token)
+	resp, err := h.Do(req)
+	if err != nil {
+		// The server responded and closed the connection before reading the whole body.
+		return http.StatusRequestEntityTooLarge, api.Problem{}
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(resp.Body)
+	p.OK(err)
+	var problem api.Problem
+	if resp.StatusCode >= 400 {
+		p.OK(json.Unmarshal(b, &problem))
+	}
+	return resp.StatusCode, problem
 }
 
 func (p *Server) FleetStatus() api.FleetStatus {

@@ -12,8 +12,6 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var allMirrorsQuery = db.Define("mirrors/all", `SELECT node_id, reported_at, document FROM node_mirrors WHERE kind = $1 ORDER BY node_id`)
-
 // ActionFlapping is the audit action that summarizes a node's health changes when they
 // are too frequent to audit individually.
 const ActionFlapping = "placements_flapping"
@@ -131,24 +129,4 @@ func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth
 	at, _, _, err := s.readMirror(ctx, nodeID, planning.HealthMirror, &out.Placements)
 	out.ReportedAt = at
 	return out, err
-}
-
-// Health returns the placement health of every node that has reported it, sorted by
-// node ID.
-func (s *Service) Health(ctx context.Context) (all []api.NodeHealth, err error) {
-	err = s.Read(ctx, "reading the health of placements", func(r *db.ReadTx) error {
-		all = nil
-		return r.Each(allMirrorsQuery, []any{planning.HealthMirror}, func(scan func(...any) error) error {
-			var reportedAt int64
-			var document string
-			h := api.NodeHealth{}
-			if err := scan(&h.NodeID, &reportedAt, &document); err != nil {
-				return err
-			}
-			h.ReportedAt = db.FromMicros(reportedAt)
-			all = append(all, h)
-			return json.Unmarshal([]byte(document), &all[len(all)-1].Placements)
-		})
-	})
-	return all, err
 }

@@ -22,7 +22,7 @@ func TestHealth(t *testing.T) {
 		SetUpNode(t, s, MachineNo(2), StartTime)
 		node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
 		by := api.Caller{NodeID: node}
-		if h := Must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() || len(Must[[]api.NodeHealth](t)(s.Delivery.Health(ctx))) != 0 {
+		if h := Must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node)); len(h.Placements) != 0 || !h.ReportedAt.IsZero() {
 			t.Fatalf("before any report: %+v", h)
 		}
 		p := func(id string, healthy bool) api.PlacementHealth {
@@ -61,13 +61,12 @@ func TestHealth(t *testing.T) {
 				t.Errorf("report %d: got %s, want %s", i+1, got, c.want)
 			}
 			h := Must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node))
-			all := Must[[]api.NodeHealth](t)(s.Delivery.Health(ctx))
 			want := StartTime.Add(time.Duration(i) * time.Minute)
 			if i == 1 {
 				want = StartTime // a repeated report is not stored
 			}
-			if fmt.Sprint(h.Placements) != fmt.Sprint(c.report) || !h.ReportedAt.Equal(want) || fmt.Sprint(all) != fmt.Sprint([]api.NodeHealth{h}) {
-				t.Errorf("report %d: node health %+v, fleet health %+v", i+1, h, all)
+			if fmt.Sprint(h.Placements) != fmt.Sprint(c.report) || !h.ReportedAt.Equal(want) {
+				t.Errorf("report %d: node health %+v", i+1, h)
 			}
 		}
 	})

@@ -16,11 +16,8 @@ SELECT server_uuid FROM disk_locations WHERE identity = $1 AND until IS NULL AND
 func findMissingDisk(from db.Querier, k api.NodeDisk) (*api.DiskLocation, error) {
 	reported := k.Disk
 	reported.KnownAs = ""
-	var machines []string
-	if err := from.Each(laterDiskLocationsQuery, []any{reported.Identity(), db.Micros(k.CreatedAt)}, func(scan func(...any) error) error {
-		machines = append(machines, "")
-		return scan(&machines[len(machines)-1])
-	}); err != nil {
+	machines, err := db.Column[string](from, laterDiskLocationsQuery, []any{reported.Identity(), db.Micros(k.CreatedAt)})
+	if err != nil {
 		return nil, err
 	}
 	for _, uuid := range machines {

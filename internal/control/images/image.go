@@ -256,12 +256,8 @@ func authorizeImageName(t *store.Tx, name string) error {
 // use.
 func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
-		var deleted []api.Image
-		if err := t.Each(imagesByNameQuery, []any{name}, func(scan func(...any) error) error {
-			i, err := store.ScanImage(scan)
-			deleted = append(deleted, i)
-			return err
-		}); err != nil {
+		deleted, err := db.Collect(t, imagesByNameQuery, []any{name}, store.ScanImage)
+		if err != nil {
 			return err
 		}
 		if len(deleted) == 0 {
@@ -285,7 +281,7 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 			}
 			digests = append(digests, i.Digest)
 		}
-		_, err := t.Audit("remove_image", "image/"+name, db.Detail{"digests": digests})
+		_, err = t.Audit("remove_image", "image/"+name, db.Detail{"digests": digests})
 		return err
 	})
 }
@@ -310,13 +306,7 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 			users = append(users, "the "+r.Title())
 		}
 	}
-	err = t.Each(imageUsersQuery, []any{digest}, func(scan func(...any) error) error {
-		var user string
-		err := scan(&user)
-		users = append(users, user)
-		return err
-	})
-	return users, err
+	return db.Column[string](t, imageUsersQuery, []any{digest})
 }
 
 // FindRolloutImages returns the images of the unfinished reboot rollouts.

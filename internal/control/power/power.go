@@ -229,11 +229,8 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 	if b.UUID != "" && b.ServerUUID != "" {
 		return nil
 	}
-	var others []string
-	if err := from.Each(store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(b.Serial)}, func(scan func(...any) error) error {
-		others = append(others, "")
-		return scan(&others[len(others)-1])
-	}); err != nil {
+	others, err := db.Column[string](from, store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(b.Serial)})
+	if err != nil {
 		return err
 	}
 	for _, uuid := range others {

@@ -48,11 +48,8 @@ func withdrawSingleUse(t *store.Tx) error {
 	if err := withdrawPower(t); err != nil {
 		return err
 	}
-	var machines []string
-	if err := t.Each(unstartedSetupsQuery, nil, func(scan func(...any) error) error {
-		machines = append(machines, "")
-		return scan(&machines[len(machines)-1])
-	}); err != nil {
+	machines, err := db.Column[string](t, unstartedSetupsQuery, nil)
+	if err != nil {
 		return err
 	}
 	for _, uuid := range machines {

@@ -147,13 +147,7 @@ func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
 
 // FindBootRecords returns the boot records that q selects.
 func FindBootRecords(from db.Querier, q *db.Query, args ...any) ([]*BootRecord, error) {
-	var rs []*BootRecord
-	err := from.Each(q, args, func(scan func(...any) error) error {
-		r, err := ScanBootRecord(scan)
-		rs = append(rs, r)
-		return err
-	})
-	return rs, err
+	return db.Collect(from, q, args, ScanBootRecord)
 }
 
 // PutBootRecord writes the boot record at a new change feed position.

@@ -316,3 +316,5 @@ func copyFile(t *testing.T, from, to string) {
 		t.Fatal(err)
 	}
 }
+
+func replaceUUID(sysinfo, from, to string) string { return strings.ReplaceAll(sysinfo, from, to) }

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/testbed"
 )
 
 // TestDatabaseFileRemoved checks that no operation succeeds while the database file is
@@ -74,4 +75,15 @@ func TestPingFailsAfterFailedWrite(t *testing.T) {
 		t.Error(err)
 	}
 	CheckStore(t, s)
+}
+
+func sqliteFile(t testing.TB, s *Fixture) (file string) {
+	t.Helper()
+	if err := s.ReadPool().QueryRow("PRAGMA database_list").Scan(new(int), new(string), &file); err != nil {
+		t.Fatal(err)
+	}
+	if file == "" {
+		testbed.RunsElsewhere(t, "on the engines that have a file")
+	}
+	return file
 }

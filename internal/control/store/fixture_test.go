@@ -284,3 +284,10 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+MachineNo(1).UUID+"', 'vm', 'theirs', 1, NULL, '')")
 	ExecSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+MachineNo(1).UUID+"', '"+MachineNo(8).UUID+"')")
 }
+
+// emptyPostgres creates a database without a schema.
+func emptyPostgres(t testing.TB) string {
+	t.Helper()
+	c := ClusterOrSkip(t)
+	return c.URL(c.Create(t, "template1"))
+}

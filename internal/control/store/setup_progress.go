@@ -75,13 +75,8 @@ func (t *Tx) syncInstallLog(m *Machine, prev, next api.RegistrationState) error 
 }
 
 func (t *Tx) beginLog(m *Machine) error {
-	var old []string
-	if err := t.Each(oldLogsQuery, []any{m.UUID}, func(scan func(...any) error) error {
-		var id string
-		err := scan(&id)
-		old = append(old, id)
-		return err
-	}); err != nil {
+	old, err := db.Column[string](t, oldLogsQuery, []any{m.UUID})
+	if err != nil {
 		return err
 	}
 	for _, id := range old[min(len(old), MaxInstallLogs-1):] {
@@ -92,7 +87,7 @@ func (t *Tx) beginLog(m *Machine) error {
 			return err
 		}
 	}
-	_, err := t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupEpoch, db.Micros(t.Now))
+	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupEpoch, db.Micros(t.Now))
 	return err
 }
 
