@@ -57,7 +57,7 @@ func TestEverySchemaOpens(t *testing.T) {
 	for _, version := range schemaVersions(t) {
 		text, err := os.ReadFile(fixturePath(version))
 		if err != nil {
-			t.Errorf("schema %d has no fixture: go test ./internal/control/fleet -run WriteFixture -update makes one (%v)", version, err)
+			t.Errorf("schema %d has no fixture: go test ./internal/control/store -run WriteFixture -update makes one (%v)", version, err)
 			continue
 		}
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
