@@ -65,8 +65,10 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	f.Succeed(add(good) + wait)
 	f.Succeed(add(good)+wait, "no changes", "done")
 
-	f.Expect(cmdutil.ExitFailed, "", add(three+"health: {port: 80, path: /missing}\nrollout: {deadline: 1s, auto_rollback: false}")+wait, "version 2 (has|is) halted")
-	// On a busy machine, the deadline passes before the first probe.
+	// On a busy machine, a rollout with so short a deadline stalls for a while before it halts, and the
+	// deadline passes before the first probe.
+	broken := add(three + "health: {port: 80, path: /missing}\nrollout: {deadline: 1s, auto_rollback: false}")
+	f.EventuallyExits(cmdutil.ExitFailed, broken+wait, "version 2 (has|is) halted")
 	f.EventuallyExits(cmdutil.ExitFailed, "rollout status db", `db-\d +web\d.* 2 +unhealthy .*status 404`)
 	f.Eventually("rollout ls", `db +version 1 to 2 +halted +1/3`)
 	f.Expect(cmdutil.ExitFailed, "", "rollout status db", `db-\d +web\d.* 1 +pending`, "muster rollout undo db")
@@ -93,7 +95,13 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	const impact = `dns would have 3 of 3 placements interrupted at once, .*\(0 left available, minimum 3\)`
 	f.Succeed("rollout resume dns --force --reason test --dry-run", "would force the rollout of dns version 2", impact)
 	f.Expect(cmdutil.ExitFailed, "", "rollout resume dns --force --reason test", impact, "nothing was changed", "use --yes")
-	f.Succeed("rollout resume dns --force --reason test --yes"+wait, impact, `progressing \(forced\)`, "done")
+	code, out, errs := f.Run("", "rollout resume dns --force --reason test --yes"+wait)
+	done := code == cmdutil.ExitOK && strings.HasSuffix(out, "done\n")
+	stalledAgain := code == cmdutil.ExitFailed && strings.Contains(errs, "has stalled") // on a busy machine
+	if !done && !stalledAgain || !strings.Contains(out, "progressing (forced)") || !regexp.MustCompile(impact).MatchString(errs) {
+		t.Errorf("forcing the rollout: exit code %d\n%s%s", code, out, errs)
+	}
+	f.Eventually("rollout status dns"+wait, "completed")
 	f.Succeed("audit ls -o json", "rollout_forced", "override_budget", impact)
 
 	f.Expect(cmdutil.ExitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
