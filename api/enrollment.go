@@ -130,10 +130,9 @@ type Window struct {
 type WindowEnded string
 
 const (
-	WindowClosed   WindowEnded = "closed"   // by an operator
-	WindowExpired  WindowEnded = "expired"  // its duration elapsed
-	WindowUsedUp   WindowEnded = "used_up"  // it admitted Count machines
-	WindowReplaced WindowEnded = "replaced" // another window was opened; appears only in the audit log
+	WindowClosed  WindowEnded = "closed"  // by an operator
+	WindowExpired WindowEnded = "expired" // its duration elapsed
+	WindowUsedUp  WindowEnded = "used_up" // it admitted Count machines
 )
 
 // Enrollment token lifetimes.

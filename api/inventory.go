@@ -230,9 +230,6 @@ const (
 	SourceHost    CollectionSource = "host"    // reported by the node's running agent
 )
 
-// CollectionSources lists every source.
-var CollectionSources = []CollectionSource{SourceSysinfo, SourceSurvey, SourceHost}
-
 // A Collection is a snapshot of a machine's hardware. A new one with the next number is
 // stored whenever the hardware changes. A change of neighbors only updates the newest.
 type Collection struct {

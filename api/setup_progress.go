@@ -35,9 +35,6 @@ const (
 	InstallFailed   InstallOutcome = "failed"
 )
 
-// InstallOutcomes lists every outcome.
-var InstallOutcomes = []InstallOutcome{InstallRunning, InstallComplete, InstallFailed}
-
 // An InstallLine is a numbered line of an install log. Numbers start at 1; gaps mark
 // lines that were dropped to limit the log's size.
 type InstallLine struct {

@@ -6,14 +6,17 @@ import (
 	"muster.internal/api"
 )
 
+// Window implements [api.EnrollmentService].
 func (c *Client) Window(ctx context.Context, k api.WindowKind) (api.Window, error) {
 	return fetch[api.Window](ctx, c, windowCall(api.OpEnrollmentWindow, k))
 }
 
+// OpenWindow implements [api.EnrollmentService].
 func (c *Client) OpenWindow(ctx context.Context, k api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
 	return fetch[api.Window](ctx, c, windowCall(api.OpOpenEnrollmentWindow, k).withBody(n))
 }
 
+// CloseWindow implements [api.EnrollmentService].
 func (c *Client) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	return c.do(ctx, windowCall(api.OpCloseEnrollmentWindow, k))
 }

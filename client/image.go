@@ -7,14 +7,17 @@ import (
 	"muster.internal/api"
 )
 
+// Image implements [api.ImageService].
 func (c *Client) Image(ctx context.Context, ref string) (api.Image, error) {
 	return fetch[api.Image](ctx, c, newCall(api.OpImage).withPath("ref", ref))
 }
 
+// ImageByDigest implements [api.BooterService].
 func (c *Client) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
 	return c.Image(ctx, digest)
 }
 
+// HasBlob implements [api.ImageService].
 func (c *Client) HasBlob(ctx context.Context, digest string) (bool, error) {
 	err := c.do(ctx, newCall(api.OpHasBlob).withPath("digest", digest))
 	if api.IsCode(err, api.CodeNotFound) {

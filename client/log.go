@@ -9,10 +9,12 @@ import (
 	"muster.internal/api"
 )
 
+// NodeLogs implements [api.LogService].
 func (c *Client) NodeLogs(ctx context.Context, nodeID string, q api.LogQuery, f func(api.LogBatch) error) error {
 	return c.streamLogs(ctx, newCall(api.OpNodeLogs).withPath("id", nodeID), q, f)
 }
 
+// PlacementLogs implements [api.LogService].
 func (c *Client) PlacementLogs(ctx context.Context, placementID string, q api.LogQuery, f func(api.LogBatch) error) error {
 	return c.streamLogs(ctx, newCall(api.OpPlacementLogs).withPath("id", placementID), q, f)
 }

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 )
 
+// OpenSerialConsole implements [api.SerialConsoleService].
 func (c *Client) OpenSerialConsole(ctx context.Context, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
 	k := newCall(api.OpOpenSerialConsole).withPath("id", machine).withQuery("take_over", r.TakeOver)
 	return c.stream(ctx, k, func(kind, _ string, data []byte) error {

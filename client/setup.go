@@ -6,6 +6,7 @@ import (
 	"muster.internal/api"
 )
 
+// InstallLog implements [api.SetupService].
 func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	k := newCall(api.OpInstallLog).withPath("uuid", q.ServerUUID).withQuery("epoch", q.Epoch).withQuery("wait", q.Wait)
 	if q.OperationID != "" {

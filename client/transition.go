@@ -8,19 +8,23 @@ import (
 	"muster.internal/api"
 )
 
+// TransitionRegistration implements [api.RegistrationService].
 func (c *Client) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
 	// For the event readmit, this is the path of api.OpReadmit.
 	return fetch[api.Registration](ctx, c, eventCall(api.OpTransitionRegistration, e).withPath("uuid", serverUUID))
 }
 
+// TransitionMachine implements [api.MachineService].
 func (c *Client) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
 	return fetch[api.Machine](ctx, c, eventCall(api.OpTransitionMachine, e).withPath("id", id))
 }
 
+// TransitionBootRecord implements [api.BootRecordService].
 func (c *Client) TransitionBootRecord(ctx context.Context, mac string, e api.Event) (api.BootRecord, error) {
 	return fetch[api.BootRecord](ctx, c, eventCall(api.OpTransitionBootRecord, e).withPath("mac", mac))
 }
 
+// TransitionNode implements [api.NodeService].
 func (c *Client) TransitionNode(ctx context.Context, nodeID string, e api.Event) (api.Node, error) {
 	return fetch[api.Node](ctx, c, eventCall(api.OpTransitionNode, e).withPath("id", nodeID))
 }

@@ -49,7 +49,7 @@ type Config struct {
 	// 30 seconds.
 	HeartbeatInterval time.Duration
 	// DisconnectAfter is how long a node must be silent to raise the event disconnected. The
-	// default is DefaultDisconnectAfter.
+	// default is delivery.DefaultDisconnectAfter.
 	DisconnectAfter time.Duration
 	// Budget is the disruption budget until an operator sets one. The default is
 	// api.DefaultBudget.
@@ -58,7 +58,7 @@ type Config struct {
 	// (grants). The default is provider.New.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
 	// AuditRetention is how long audit entries stay in the database before they are archived.
-	// The default is DefaultAuditRetention.
+	// The default is events.DefaultAuditRetention.
 	AuditRetention time.Duration
 	// WebhookAllow lists the loopback, link-local and metadata networks that webhooks may
 	// nevertheless connect to.

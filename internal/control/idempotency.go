@@ -24,8 +24,8 @@ const (
 // duplicates may all start, but the store lets only one of them commit. A request that fails
 // or crashes before its commit therefore leaves the key unused.
 func (c *Control) ExecuteOnce(ctx context.Context, r httpapi.IdempotentRequest, execute func(context.Context) httpapi.Response) (httpapi.Response, bool, error) {
-	key := c.Core.Store.NewIdempotencyKey(r.Caller, r.Key, r.Digest, rand.Text())
-	use, err := c.Core.Store.IdempotencyKeyUse(ctx, c.Core.Now(), key)
+	key := c.Core.NewIdempotencyKey(r.Caller, r.Key, r.Digest, rand.Text())
+	use, err := c.Core.IdempotencyKeyUse(ctx, c.Core.Now(), key)
 	if err != nil {
 		return httpapi.Response{}, false, err
 	}
@@ -35,7 +35,7 @@ func (c *Control) ExecuteOnce(ctx context.Context, r httpapi.IdempotentRequest, 
 		defer cancel()
 		resp := execute(key.Bind(detached))
 		if resp.Status < 300 && len(resp.Body) <= maxSavedResponse {
-			if err := c.Core.Store.SaveIdempotentResponse(detached, c.Core.Now(), key, resp); err != nil {
+			if err := c.Core.SaveIdempotentResponse(detached, c.Core.Now(), key, resp); err != nil {
 				c.cfg.Log.Warn("cannot save a response for its idempotency key; a retry will be refused", "caller", r.Caller.String(), "error", err)
 			}
 		}
@@ -43,7 +43,7 @@ func (c *Control) ExecuteOnce(ctx context.Context, r httpapi.IdempotentRequest, 
 			return resp, false, nil
 		}
 		// The request may have failed only because a duplicate committed first.
-		if use, err = c.Core.Store.IdempotencyKeyUse(ctx, c.Core.Now(), key); err != nil || use == nil || use.SameExecution {
+		if use, err = c.Core.IdempotencyKeyUse(ctx, c.Core.Now(), key); err != nil || use == nil || use.SameExecution {
 			return resp, false, nil
 		}
 	}
@@ -60,7 +60,7 @@ func (c *Control) ExecuteOnce(ctx context.Context, r httpapi.IdempotentRequest, 
 		if err := ctxtime.Sleep(ctx, responsePollInterval); err != nil {
 			return httpapi.Response{}, false, err
 		}
-		if use, err = c.Core.Store.IdempotencyKeyUse(ctx, c.Core.Now(), key); err != nil {
+		if use, err = c.Core.IdempotencyKeyUse(ctx, c.Core.Now(), key); err != nil {
 			return httpapi.Response{}, false, err
 		} else if use == nil { // it expired just now
 			break

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -22,62 +21,20 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (api.ApplyResult, error) {
-	if err := op.requireAll("apply a configuration", api.ActMachineChange); err != nil { // the boot policy is checked if it differs
-		return api.ApplyResult{}, err
+// Apply makes the fleet match a configuration in one transaction. A dry run performs the changes
+// and rolls them back, so it finds the same errors.
+func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.ApplyResult, err error) {
+	// The permission for the boot policy is checked only if that differs.
+	if err := op.by.Require(api.ActMachineChange, "apply a configuration"); err != nil {
+		return result, err
 	}
-	return op.ApplyConfiguration(ctx, op.Now(), op.by, r)
-}
-
-func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
-	if err := op.requireAll("export the configuration", api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead); err != nil {
-		return api.Configuration{}, err
-	}
-	c, err := op.ExportConfiguration(ctx)
-	if err != nil || op.by.May(api.ActPlanChange) {
-		return c, err
-	}
-	// A redacted export could not be applied.
-	for _, m := range c.Modules {
-		redacted := m.Redacted()
-		for i, hook := range m.OnExpunge {
-			if hook != redacted.OnExpunge[i] {
-				return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its webhook URL; use an admin account or a deploy key", m.Name)
-			}
-		}
-		if !m.Equal(&redacted) {
-			return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its environments, secret files or download credentials; use an admin account or a deploy key", m.Name)
-		}
-	}
-	return c, nil
-}
-
-// requireAll checks the permissions that an operation needs beyond that of its route.
-func (op Operations) requireAll(operation string, actions ...api.Action) error {
-	for _, a := range actions {
-		if err := op.by.Require(a, operation); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// errRollBackApply rolls back the transaction of a dry run.
-var errRollBackApply = api.Problemf(api.CodeConflict, "dry run: nothing was changed")
-
-// maxApplyErrors is the maximum number of errors listed for a rejected apply.
-const maxApplyErrors = 100
-
-// ApplyConfiguration makes the fleet match a configuration in one transaction. A dry run performs
-// the changes and rolls them back, so it finds the same errors.
-func (s *Service) ApplyConfiguration(ctx context.Context, now time.Time, by api.Caller, r api.ApplyRequest) (result api.ApplyResult, err error) {
 	if len(r.Modules)+len(r.Nodes)+len(r.ExpectedMachines) == 0 && r.BootPolicy == nil {
 		return result, api.Problemf(api.CodeInvalid, "cannot apply the configuration: it is empty")
 	}
 	if len(r.ExpectedMachines) > api.MaxImportRows {
 		return result, api.Invalid("expected_machines", "must contain at most %d machines", api.MaxImportRows)
 	}
-	err = s.Write(ctx, "applying a configuration", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "applying a configuration", op.Now(), op.by, func(t *store.Tx) error {
 		before, err := findObjects(t)
 		if err != nil {
 			return err
@@ -113,6 +70,37 @@ func (s *Service) ApplyConfiguration(ctx context.Context, now time.Time, by api.
 	}
 	return result, nil
 }
+
+func (op Operations) Export(ctx context.Context) (api.Configuration, error) {
+	for _, a := range []api.Action{api.ActPolicyRead, api.ActNodeRead, api.ActMachineRead} { // beyond that of the route
+		if err := op.by.Require(a, "export the configuration"); err != nil {
+			return api.Configuration{}, err
+		}
+	}
+	c, err := op.ExportConfiguration(ctx)
+	if err != nil || op.by.May(api.ActPlanChange) {
+		return c, err
+	}
+	// A redacted export could not be applied.
+	for _, m := range c.Modules {
+		redacted := m.Redacted()
+		for i, hook := range m.OnExpunge {
+			if hook != redacted.OnExpunge[i] {
+				return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its webhook URL; use an admin account or a deploy key", m.Name)
+			}
+		}
+		if !m.Equal(&redacted) {
+			return api.Configuration{}, api.Problemf(api.CodeForbidden, "cannot export module %s: read-only callers may not see its environments, secret files or download credentials; use an admin account or a deploy key", m.Name)
+		}
+	}
+	return c, nil
+}
+
+// errRollBackApply rolls back the transaction of a dry run.
+var errRollBackApply = api.Problemf(api.CodeConflict, "dry run: nothing was changed")
+
+// maxApplyErrors is the maximum number of errors listed for a rejected apply.
+const maxApplyErrors = 100
 
 // applyObjects applies each kind that r contains.
 func applyObjects(t *store.Tx, r api.ApplyRequest, invalid *store.FieldErrors) (notes []string, err error) {

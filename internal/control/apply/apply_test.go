@@ -33,7 +33,7 @@ func TestApplyIsAtomicAndIdempotent(t *testing.T) {
 		// apply returns the number of changes and whether anything was audited.
 		apply := func(r api.ApplyRequest) (int, bool, error) {
 			before := len(Must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{})))
-			result, err := s.Apply.ApplyConfiguration(ctx, StartTime, Ada, r)
+			result, err := s.Apply.As(Ada).Apply(ctx, r)
 			return len(result.Changes), len(Must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{}))) > before, err
 		}
 		expect := func(what string, r api.ApplyRequest, want int) {
@@ -85,13 +85,13 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 		Must[api.ModuleVersion](t)(s.At(StartTime, Ada).AddModule(ctx, api.AddModuleRequest{Module: m}))
 
 		onlySecond := api.Configuration{Nodes: []api.NodeLabels{{Node: n[1], Labels: map[string]string{"a": "b"}}}}
-		Must[api.ApplyResult](t)(s.Apply.ApplyConfiguration(ctx, StartTime, Ada, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
+		Must[api.ApplyResult](t)(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
 		unlabel := api.LabelChange{Remove: []string{"role"}, Confirm: []string{"other"}}
 		for route, err := range map[string]error{
 			"label":  ErrorOf(s.At(StartTime, Ada).LabelNode(ctx, n[0], unlabel)),
 			"bulk":   ErrorOf(s.At(StartTime, Ada).LabelNodes(ctx, api.BulkLabelChange{IDs: n, LabelChange: unlabel})),
 			"import": ErrorOf(s.At(StartTime, Ada).ImportMachines(ctx, api.MachineImport{Rows: row("wbe")})),
-			"apply":  ErrorOf(s.Apply.ApplyConfiguration(ctx, StartTime, Ada, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
+			"apply":  ErrorOf(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
 		} {
 			if diff := cmp.Diff([]api.Impact{{Module: "web", MatchesNoNode: true}}, api.ImpactsOf(err)); diff != "" {
 				t.Errorf("%s: %v\n%s", route, err, diff)

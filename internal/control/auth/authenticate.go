@@ -65,7 +65,7 @@ func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpa
 		}
 	}
 	mark := s.cache.Mark()
-	caller, ends, err := s.VerifySecretUntil(ctx, now, bearer, source)
+	caller, ends, err := s.VerifySecret(ctx, now, bearer, source)
 	if err == nil && !caller.Expired { // not cached: a pending key's permissions change on first use
 		until = s.cache.put(now, mark, known, caller, ends)
 	}

@@ -134,17 +134,10 @@ func findKeyHash(r db.Querier, id string) (k api.APIKey, hash []byte, found bool
 	return k, hash, found, err
 }
 
-// VerifySecret returns the caller identified by an API key or operator token. All
-// failures return the same error, except for a key that was revoked when its machine
-// was expunged.
-func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, source string) (api.Caller, error) {
-	c, _, err := s.VerifySecretUntil(ctx, now, secret, source)
-	return c, err
-}
-
-// VerifySecretUntil is like Authenticate, and also returns when the secret expires, or
-// nil if it never does.
-func (s *Service) VerifySecretUntil(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
+// VerifySecret returns the caller identified by an API key or operator token, and when the secret
+// expires, or nil if it never does. All failures return the same error, except for a key that was
+// revoked when its machine was expunged.
+func (s *Service) VerifySecret(ctx context.Context, now time.Time, secret, source string) (c api.Caller, until *time.Time, err error) {
 	if id, ok := store.ParseSecretID(store.KeyPrefix, secret); ok {
 		return s.authenticateKey(ctx, now, id, store.HashSecret(secret), source)
 	}

@@ -15,7 +15,7 @@ func TestRotateKey(t *testing.T) {
 		ctx := t.Context()
 		k := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter, ExpiresIn: 7200}))
 		good := func(secret string, at time.Duration) bool {
-			_, until, err := s.Auth.VerifySecretUntil(ctx, StartTime.Add(at), secret, "")
+			_, until, err := s.Auth.VerifySecret(ctx, StartTime.Add(at), secret, "")
 			if err == nil && (until == nil || until.After(StartTime.Add(2*time.Hour))) {
 				t.Errorf("valid until %v, which is after the key expires", until)
 			}
@@ -54,7 +54,7 @@ func TestKeys(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
 		k := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "rack 1", ExpiresIn: 60}))
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, k.Secret, "192.0.2.1"))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.Secret, "192.0.2.1"))
 		if want := (api.Caller{KeyID: k.ID, Scope: api.ScopeBooter, Source: "192.0.2.1"}); c != want {
 			t.Fatalf("authenticated as %+v, want %+v", c, want)
 		}
@@ -62,11 +62,11 @@ func TestKeys(t *testing.T) {
 			"another secret": k.Secret[:len(k.Secret)-12] + "AAAAAAAAAAAA", "no prefix": k.Secret[4:], "nothing": "", "cut": k.Secret[:20],
 			"unknown id": "mus_aaaaaaaaaaaa" + k.Secret[16:],
 		} {
-			if _, err := s.Auth.VerifySecret(ctx, StartTime, secret, ""); !api.IsCode(err, api.CodeUnauthenticated) {
+			if _, err := s.CallerOf(ctx, StartTime, secret, ""); !api.IsCode(err, api.CodeUnauthenticated) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		_, err := s.Auth.VerifySecret(ctx, StartTime.Add(time.Minute), k.Secret, "")
+		_, err := s.CallerOf(ctx, StartTime.Add(time.Minute), k.Secret, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 
 		if err := s.FlushLastSeen(ctx, StartTime); err != nil {
@@ -81,7 +81,7 @@ func TestKeys(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Auth.VerifySecret(ctx, StartTime, k.Secret, "")
+		_, err = s.CallerOf(ctx, StartTime, k.Secret, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeAgent})
 		WantCode(t, err, api.CodeInvalid)
@@ -112,7 +112,7 @@ func TestKeyLifetimes(t *testing.T) {
 			_, err := s.At(StartTime, Ada).RotateKey(ctx, k.ID, api.KeyRotation{Overlap: n})
 			WantCode(t, err, api.CodeInvalid)
 		}
-		if _, _, err := s.Auth.VerifySecretUntil(ctx, StartTime, k.Secret, ""); err != nil {
+		if _, _, err := s.Auth.VerifySecret(ctx, StartTime, k.Secret, ""); err != nil {
 			t.Errorf("a rejected rotation revoked the key: %v", err)
 		}
 	})

@@ -313,17 +313,9 @@ func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
 	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin with a password; create another admin first", o.Name, action)
 }
 
-func (op Operations) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
-	o, err := op.UpdateOperator(ctx, op.Now(), op.by, name, c)
-	if err == nil && c.Password != "" {
-		op.cfg.PasswordChanged(name)
-	}
-	return o, err
-}
-
-// UpdateOperator changes an operator's role or password. A password change revokes
+// ChangeOperator changes an operator's role or password. A password change revokes
 // their tokens; a role change applies to existing tokens.
-func (s *Service) UpdateOperator(ctx context.Context, now time.Time, by api.Caller, name string, c api.OperatorChange) (api.Operator, error) {
+func (op Operations) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
 	var o api.Operator
 	if err := checkNotSSO(name); err != nil {
 		return o, err
@@ -342,7 +334,7 @@ func (s *Service) UpdateOperator(ctx context.Context, now time.Time, by api.Call
 	if err != nil {
 		return o, err
 	}
-	err = s.Write(ctx, "changing an operator", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "changing an operator", op.Now(), op.by, func(t *store.Tx) error {
 		prev, hash, err := requireOperator(t, name)
 		if err != nil {
 			return err
@@ -378,20 +370,15 @@ func (s *Service) UpdateOperator(ctx context.Context, now time.Time, by api.Call
 		_, err = t.Audit("change_operator", "operator/"+name, d)
 		return err
 	})
+	if err == nil && c.Password != "" {
+		op.cfg.PasswordChanged(name)
+	}
 	return o, err
 }
 
+// RemoveOperator deletes an operator and revokes their tokens immediately.
 func (op Operations) RemoveOperator(ctx context.Context, name string) error {
-	err := op.DeleteOperator(ctx, op.Now(), op.by, name)
-	if err == nil {
-		op.cfg.PasswordChanged(name)
-	}
-	return err
-}
-
-// DeleteOperator deletes an operator and revokes their tokens immediately.
-func (s *Service) DeleteOperator(ctx context.Context, now time.Time, by api.Caller, name string) error {
-	return s.Write(ctx, "removing an operator", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "removing an operator", op.Now(), op.by, func(t *store.Tx) error {
 		o, _, err := requireOperator(t, name)
 		if err != nil {
 			return err
@@ -401,6 +388,10 @@ func (s *Service) DeleteOperator(ctx context.Context, now time.Time, by api.Call
 		}
 		return deleteOperator(t, name, db.Detail{"role": o.Role})
 	})
+	if err == nil {
+		op.cfg.PasswordChanged(name)
+	}
+	return err
 }
 
 func deleteOperator(t *store.Tx, name string, detail db.Detail) error {

@@ -25,21 +25,21 @@ func TestChangeAndRemoveOperator(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		last(s.Auth.DeleteOperator(ctx, StartTime, Ada, "ada"))
-		_, err := s.Auth.UpdateOperator(ctx, StartTime, Ada, "ada", api.OperatorChange{Role: api.Viewer})
+		last(s.Auth.As(Ada).RemoveOperator(ctx, "ada"))
+		_, err := s.Auth.As(Ada).ChangeOperator(ctx, "ada", api.OperatorChange{Role: api.Viewer})
 		last(err)
 
 		Must[api.Operator](t)(s.At(StartTime, Ada).CreateOperator(ctx, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: old}))
 		tok := Must[string](t)(login("vic", old))
-		if o := Must[api.Operator](t)(s.Auth.UpdateOperator(ctx, StartTime, Ada, "vic", api.OperatorChange{Role: api.Admin})); o.Role != api.Admin {
+		if o := Must[api.Operator](t)(s.Auth.As(Ada).ChangeOperator(ctx, "vic", api.OperatorChange{Role: api.Admin})); o.Role != api.Admin {
 			t.Errorf("changed: %+v", o)
 		}
-		if c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, tok, "")); c.Role != api.Admin {
+		if c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, tok, "")); c.Role != api.Admin {
 			t.Errorf("an existing token still has the old role: %+v", c)
 		}
-		Must[api.Operator](t)(s.Auth.UpdateOperator(ctx, StartTime, Ada, "ada", api.OperatorChange{Role: api.Viewer})) // allowed now that there is another admin
-		Must[api.Operator](t)(s.Auth.UpdateOperator(ctx, StartTime, Ada, "vic", api.OperatorChange{Password: fresh}))
-		_, err = s.Auth.VerifySecret(ctx, StartTime, tok, "")
+		Must[api.Operator](t)(s.Auth.As(Ada).ChangeOperator(ctx, "ada", api.OperatorChange{Role: api.Viewer})) // allowed now that there is another admin
+		Must[api.Operator](t)(s.Auth.As(Ada).ChangeOperator(ctx, "vic", api.OperatorChange{Password: fresh}))
+		_, err = s.CallerOf(ctx, StartTime, tok, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = login("vic", old)
 		WantCode(t, err, api.CodeUnauthenticated)
@@ -48,23 +48,23 @@ func TestChangeAndRemoveOperator(t *testing.T) {
 		tok = Must[string](t)(login("vic", fresh))
 		WantCode(t, s.Auth.ReplacePassword(ctx, StartTime, vic, api.PasswordChange{Old: old, New: old}), api.CodeForbidden)
 		WantCode(t, s.Auth.ReplacePassword(ctx, StartTime, vic, api.PasswordChange{Old: fresh, New: "short"}), api.CodeInvalid)
-		Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, tok, ""))
+		Must[api.Caller](t)(s.CallerOf(ctx, StartTime, tok, ""))
 		if err := s.Auth.ReplacePassword(ctx, StartTime, vic, api.PasswordChange{Old: fresh, New: old}); err != nil {
 			t.Fatal(err)
 		}
-		_, err = s.Auth.VerifySecret(ctx, StartTime, tok, "")
+		_, err = s.CallerOf(ctx, StartTime, tok, "")
 		WantCode(t, err, api.CodeUnauthenticated)
-		last(s.Auth.DeleteOperator(ctx, StartTime, Ada, "vic"))
+		last(s.Auth.As(Ada).RemoveOperator(ctx, "vic"))
 		tok = Must[string](t)(login("ada", old))
-		if err := s.Auth.DeleteOperator(ctx, StartTime, vic, "ada"); err != nil {
+		if err := s.Auth.As(vic).RemoveOperator(ctx, "ada"); err != nil {
 			t.Fatal(err)
 		}
-		WantCode(t, s.Auth.DeleteOperator(ctx, StartTime, vic, "ada"), api.CodeNotFound)
-		_, err = s.Auth.VerifySecret(ctx, StartTime, tok, "")
+		WantCode(t, s.Auth.As(vic).RemoveOperator(ctx, "ada"), api.CodeNotFound)
+		_, err = s.CallerOf(ctx, StartTime, tok, "")
 		WantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.Auth.UpdateOperator(ctx, StartTime, vic, "ada", api.OperatorChange{Role: api.Admin})
+		_, err = s.Auth.As(vic).ChangeOperator(ctx, "ada", api.OperatorChange{Role: api.Admin})
 		WantCode(t, err, api.CodeNotFound)
-		_, err = s.Auth.UpdateOperator(ctx, StartTime, vic, "vic", api.OperatorChange{})
+		_, err = s.Auth.As(vic).ChangeOperator(ctx, "vic", api.OperatorChange{})
 		WantCode(t, err, api.CodeInvalid)
 		CheckStore(t, s)
 	})
@@ -86,10 +86,10 @@ func TestOperators(t *testing.T) {
 		tok := Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "192.0.2.9", api.Login{Name: "ada", Password: "correct horse battery"}))
 		want := Ada
 		want.TokenID, _ = store.ParseSecretID(store.TokenPrefix, tok.Token)
-		if c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, tok.Token, "192.0.2.9")); c != want {
+		if c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, tok.Token, "192.0.2.9")); c != want {
 			t.Fatalf("the token authenticates as %#v", c)
 		}
-		_, err = s.Auth.VerifySecret(ctx, tok.ExpiresAt, tok.Token, "")
+		_, err = s.CallerOf(ctx, tok.ExpiresAt, tok.Token, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 
 		Must[api.Operator](t)(s.At(StartTime, Ada).CreateOperator(ctx, api.CreateOperatorRequest{Name: "vic", Role: api.Viewer, Password: "only looking here"}))
@@ -110,7 +110,7 @@ func TestResetPassword(t *testing.T) {
 		if err := s.Auth.ResetPassword(ctx, StartTime, Ada, "vic", "the second password"); err != nil {
 			t.Fatal(err)
 		}
-		_, err := s.Auth.VerifySecret(ctx, StartTime, old.Token, "")
+		_, err := s.CallerOf(ctx, StartTime, old.Token, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "vic", Password: "the first password"})
 		WantCode(t, err, api.CodeUnauthenticated)

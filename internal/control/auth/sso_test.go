@@ -41,7 +41,7 @@ func TestSSOOperators(t *testing.T) {
 			_, err = s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "sso:ada", Password: guess})
 			WantCode(t, err, api.CodeUnauthenticated)
 		}
-		_, err = s.Auth.UpdateOperator(ctx, StartTime, local, "sso:ada", api.OperatorChange{Password: password})
+		_, err = s.Auth.As(local).ChangeOperator(ctx, "sso:ada", api.OperatorChange{Password: password})
 		WantCode(t, err, api.CodeConflict)
 		WantCode(t, s.Auth.ResetPassword(ctx, StartTime, local, "sso:ada", password), api.CodeConflict)
 		WantCode(t, s.Auth.ReplacePassword(ctx, StartTime, api.Caller{Operator: "sso:ada"}, api.PasswordChange{New: password}), api.CodeConflict)
@@ -49,8 +49,8 @@ func TestSSOOperators(t *testing.T) {
 		WantCode(t, err, api.CodeInvalid)
 
 		// The provider's admins do not replace the last admin with a password.
-		WantCode(t, s.Auth.DeleteOperator(ctx, StartTime, local, "ada"), api.CodeConflict)
-		if err := s.Auth.DeleteOperator(ctx, StartTime, local, "sso:ada"); err != nil {
+		WantCode(t, s.Auth.As(local).RemoveOperator(ctx, "ada"), api.CodeConflict)
+		if err := s.Auth.As(local).RemoveOperator(ctx, "sso:ada"); err != nil {
 			t.Error(err)
 		}
 	})

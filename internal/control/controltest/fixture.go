@@ -35,7 +35,7 @@ type Fixture struct {
 	*control.Features
 }
 
-// OpenFixture opens a store and its features, whose clock stands at startTime.
+// OpenFixture opens a store and its features, whose clock stands at StartTime.
 func OpenFixture(ctx context.Context, o store.Options) (*Fixture, error) {
 	s, err := store.Open(ctx, o, selfhost.Guard{})
 	if err != nil {
@@ -62,6 +62,12 @@ func featuresAt(s *store.Store, now time.Time) *control.Features {
 // At returns the API's operations for a caller, on a replica whose clock stands at now.
 func (f *Fixture) At(now time.Time, by api.Caller) httpapi.Session {
 	return featuresAt(f.Store, now).As(by)
+}
+
+// CallerOf returns the caller that a secret identifies at now.
+func (f *Fixture) CallerOf(ctx context.Context, now time.Time, secret, source string) (api.Caller, error) {
+	c, _, err := f.Auth.VerifySecret(ctx, now, secret, source)
+	return c, err
 }
 
 // ForEachEngine runs a test on both database engines and, in the soak test, on in-memory
@@ -170,8 +176,7 @@ func WantCode(t testing.TB, err error, c api.Code) {
 	}
 }
 
-func errorOnly(_ int, err error) error { return err }
-
+// ErrorOf drops the first of two results.
 func ErrorOf[T any](_ T, err error) error { return err }
 
 func MustSucceed(t testing.TB, err error) {

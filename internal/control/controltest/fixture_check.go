@@ -165,6 +165,7 @@ SELECT m.machine_id FROM machines m LEFT JOIN evidence e ON e.machine_id = m.mac
 SELECT CAST(h.seq AS text) FROM audit_head h WHERE h.seq <> (SELECT count(*) FROM audit) + (SELECT COALESCE(max(last_seq), 0) FROM audit_archives)`,
 }
 
+// CheckInvariants fails the test if the rows of db contradict each other.
 func CheckInvariants(t testing.TB, db *sql.DB) {
 	t.Helper()
 	for name, q := range invariants {

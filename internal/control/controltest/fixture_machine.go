@@ -88,7 +88,7 @@ func SetUpNode(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecre
 	t.Helper()
 	AnnounceAndSurvey(t, s, b, now)
 	k := CompleteSetup(t, s, b, now)
-	c := Must[api.Caller](t)(s.Auth.VerifySecret(t.Context(), now, k.APIKey, ""))
+	c := Must[api.Caller](t)(s.CallerOf(t.Context(), now, k.APIKey, ""))
 	Must[api.Registration](t)(s.At(now, c).Refresh(t.Context(), api.RefreshRequest{Epoch: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
 	if _, m := LoadMachine(t, s, b.UUID); m.Node.State != api.NodeInService {
 		t.Fatalf("node: %+v", m.Node)
@@ -111,6 +111,7 @@ var (
 // Machine is a simulated machine.
 type Machine struct{ UUID, MAC, Serial string }
 
+// MachineNo returns the simulated machine with the number n.
 func MachineNo(n int) Machine {
 	return Machine{fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1), fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255), fmt.Sprintf("SER%04d", n)}
 }
@@ -142,6 +143,7 @@ func SitePolicy() api.BootPolicy {
 	return p
 }
 
+// DigestNo returns a well-formed digest that differs for each n.
 func DigestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 
 // SetUpSite adds an enrollment image and a boot policy that admits machines.
@@ -166,11 +168,6 @@ func AnnounceAndSurvey(t testing.TB, s *Fixture, b Machine, now time.Time) {
 	if err := s.Registration.RecordSurvey(ctx, now, BooterCaller, b.UUID, api.Survey{Session: "s1", Disks: b.Disks()}); err != nil {
 		t.Fatal(err)
 	}
-}
-
-func NewApproval(t testing.TB, s *Fixture, b Machine, now time.Time) registration.Approval {
-	t.Helper()
-	return BuildApproval(t.Context(), s, b, now)
 }
 
 // BuildApproval builds an approval from the store's current state, ignoring errors.
@@ -202,7 +199,7 @@ func (k *CapturedSecrets) Proof(b Machine, epoch int64) string {
 func CompleteSetup(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecrets {
 	t.Helper()
 	ctx := t.Context()
-	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, NewApproval(t, s, b, now)))
+	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
 	var k CapturedSecrets
 	Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
 	if err := s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: g.Epoch, Proof: k.Proof(b, g.Epoch), MACs: []string{b.MAC}}); err != nil {

@@ -88,7 +88,7 @@ func ExerciseLink(t testing.TB, s *Fixture, node string) {
 		s.Delivery.SaveReport(ctx, StartTime, by, SampleReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
 		s.Delivery.SaveOwnedJSON(ctx, StartTime, by, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1})),
 		s.At(StartTime, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": "debian"}}),
-		errorOnly(s.Delivery.SaveHealth(ctx, StartTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: StartTime}}, true)),
+		ErrorOf(s.Delivery.SaveHealth(ctx, StartTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: StartTime}}, true)),
 		s.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
 	} {
 		if err != nil {
@@ -228,6 +228,7 @@ func ReportRetired(t testing.TB, s *Fixture, node string) {
 
 const BMCPassword = "planted-bmc-password"
 
+// ConfirmBMC stores a verified BMC for a machine, without connecting to one.
 func ConfirmBMC(t testing.TB, s *Fixture, machine string) {
 	t.Helper()
 	Must[api.MachinePower](t)(s.Power.SaveVerifiedBMC(t.Context(), StartTime, Ada, machine, power.VerifiedBMC{
@@ -247,6 +248,7 @@ func StoredBMC(t testing.TB, s *Fixture, uuid string) (b *store.BMC) {
 	return b
 }
 
+// LeaseBMCs leases the BMCs that are due, and fails the test unless there are want of them.
 func LeaseBMCs(t testing.TB, s *Fixture, now time.Time, want int) []power.BMCLease {
 	t.Helper()
 	leases := Must[[]power.BMCLease](t)(s.Power.LeaseBMCs(t.Context(), now, func(*api.Node) {}))

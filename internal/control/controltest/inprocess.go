@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/sys/metrics"
 )
 
+// RefuseAnonymous records a failed login from source.
 func RefuseAnonymous(c *control.Control, source string) {
 	c.Events.ObserveRefusal(httpapi.Refusal{Caller: api.Caller{Source: source}, Operation: "login", Code: api.CodeUnauthenticated})
 }
@@ -68,7 +69,7 @@ func NewKey(t *testing.T, c *control.Control, n api.CreateKeyRequest) api.Create
 	return k
 }
 
-// An ReplicaPair is one node and two replicas that share a database and a clock.
+// A ReplicaPair is one node and two replicas that share a database and a clock.
 type ReplicaPair struct {
 	*testing.T
 	*Clock
@@ -78,7 +79,7 @@ type ReplicaPair struct {
 
 func NewReplicaPair(t *testing.T) *ReplicaPair {
 	t.Parallel()
-	f := &ReplicaPair{T: t, Clock: &Clock{Start: time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)}}
+	f := &ReplicaPair{T: t, Clock: &Clock{Start: StartTime}}
 	a, err := control.Open(t.Context(), control.Config{Dir: MigratedDir(t), Now: f.Now})
 	f.OK(err)
 	t.Cleanup(func() { a.Close() })
@@ -104,6 +105,7 @@ func (f *ReplicaPair) Poll(c *control.Features, p api.LinkPoll) *delivery.Poll {
 	return q
 }
 
+// AsksForProbe reports whether the answer to q asks the agent for a probe.
 func (f *ReplicaPair) AsksForProbe(q *delivery.Poll) bool {
 	f.Helper()
 	a, hasUpdate, err := q.Check(f.Context())
@@ -140,7 +142,7 @@ func WantMetrics(t *testing.T, c *control.Control, lines ...string) string {
 // EnrollNode enrolls a machine and returns its node ID.
 func EnrollNode(t *testing.T, c *control.Control) (node string) {
 	t.Helper()
-	issued, err := c.As(api.Caller{Operator: "ada", Role: api.Admin}).IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{})
+	issued, err := c.As(Root).IssueEnrollmentToken(t.Context(), api.IssueEnrollmentTokenRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,6 +32,7 @@ var (
 	databases    atomic.Int64
 )
 
+// ClusterOrSkip returns the cluster, or skips the test if PostgreSQL is not installed.
 func ClusterOrSkip(t testing.TB) *Cluster {
 	t.Helper()
 	c := startCluster()

@@ -76,6 +76,7 @@ func ForEachServer(t *testing.T, f func(p *Server)) {
 	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(NewServer(t, NewPostgresURL(t))) })
 }
 
+// NewServer starts a control plane until the test ends. An empty storeURL selects SQLite.
 func NewServer(t testing.TB, storeURL string, options ...func(*Server)) *Server {
 	t.Helper()
 	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: storeURL, Logged: new(LockedBuffer), Now: time.Now().UTC().Truncate(time.Second)}
@@ -193,6 +194,7 @@ func (p *Server) NewKeySecret(s api.Scope) string {
 	return k.Secret
 }
 
+// MustCall returns the result of f, and fails the test on an error.
 func MustCall[T any](p *Server, f func(context.Context) (T, error)) T {
 	p.Helper()
 	v, err := f(p.Context())

@@ -9,8 +9,6 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
-	"os"
-	"path/filepath"
 	"time"
 
 	"muster.internal/api"
@@ -20,7 +18,7 @@ import (
 	"muster.internal/internal/control/egress"
 )
 
-// A Agent is a node's agent with its own key pair and certificate.
+// An Agent is a node's agent with its own key pair and certificate.
 type Agent struct {
 	Node, UUID, Key string
 	Private         *ecdsa.PrivateKey
@@ -58,6 +56,12 @@ func (h *Agent) UseCertificate(p *Server, cert api.Certificate) {
 	p.Helper()
 	block, _ := pem.Decode([]byte(cert.Certificate))
 	h.Pair = tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: h.Private}
+	h.connect(p)
+}
+
+// connect creates the agent's client.
+func (h *Agent) connect(p *Server) {
+	p.Helper()
 	var err error
 	h.C, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
 	p.OK(err)
@@ -92,6 +96,7 @@ func (h *Agent) Keepalive(p *Server, load *api.Load) api.LinkResponse {
 	return a
 }
 
+// NewLogAgent returns the connected agent of a new node.
 func NewLogAgent(p *Server) *Agent {
 	p.AddBootImage()
 	h := p.NewAgent(1)
@@ -148,11 +153,7 @@ func (p *Server) OtherReplica() *control.Control {
 	if p.StoreURL == "" {
 		return p.Control
 	}
-	dir := p.TempDir()
-	key, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
-	p.OK(err)
-	p.OK(os.WriteFile(filepath.Join(dir, "master.key"), key, 0o600))
-	c, err := control.Open(p.Context(), control.Config{Dir: dir, Store: p.StoreURL, Now: p.Clock, BMCAllow: egress.Loopback})
+	c, err := control.Open(p.Context(), control.Config{Dir: p.replicaDir(), Store: p.StoreURL, Now: p.Clock, BMCAllow: egress.Loopback})
 	p.OK(err)
 	p.Cleanup(func() { c.Close() })
 	return c

@@ -203,5 +203,3 @@ func (p *Server) SetEnrollmentImage(from api.Image, name string, kind api.ImageK
 	_, err = p.Admin.SetBootPolicy(p.Context(), policy)
 	p.OK(err)
 }
-
-// Ada is the operator in these tests.

@@ -2,7 +2,6 @@ package controltest
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/client"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/recovery"
 )
@@ -26,19 +24,6 @@ func (p *Server) Stopped() control.Config {
 		return control.Config{Dir: p.Dir, Store: filepath.Join(p.Dir, "muster.db")}
 	}
 	return control.Config{Dir: p.Dir, Store: p.StoreURL}
-}
-
-func (p *Server) ExecSQL(store, text string) {
-	p.Helper()
-	driver := "sqlite"
-	if p.StoreURL != "" {
-		driver = "pgx"
-	}
-	db, err := sql.Open(driver, store)
-	p.OK(err)
-	defer db.Close()
-	_, err = db.Exec(text)
-	p.OK(err)
 }
 
 // RestartWithSystemClock restarts the control plane with its real clock, on a system whose
@@ -77,10 +62,7 @@ func (p *Server) WhileStopped(f func(), agents ...*Agent) {
 	p.Admin = p.Anonymous.WithToken(tok.Token)
 	p.Full = p.Admin // for declare, because keys are refused in recovery mode
 	for _, h := range agents {
-		var err error
-		h.C, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
-		p.OK(err)
-		p.Cleanup(h.C.Close)
+		h.connect(p)
 	}
 }
 
@@ -123,13 +105,20 @@ func (p *Server) EnterRecovery() {
 	p.OK(s.Close())
 }
 
+// replicaDir returns a new state directory that has the control plane's master key.
+func (p *Server) replicaDir() string {
+	p.Helper()
+	dir := p.TempDir()
+	key, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
+	p.OK(err)
+	p.OK(os.WriteFile(filepath.Join(dir, "master.key"), key, 0o600))
+	return dir
+}
+
 // Replica starts a second control plane on the same database.
 func (p *Server) Replica() *Server {
 	p.Helper()
-	q := &Server{TB: p.TB, Dir: p.TempDir(), StoreURL: p.StoreURL, Logged: new(LockedBuffer), Now: p.Clock()}
-	key, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
-	p.OK(err)
-	p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), key, 0o600))
+	q := &Server{TB: p.TB, Dir: p.replicaDir(), StoreURL: p.StoreURL, Logged: new(LockedBuffer), Now: p.Clock()}
 	q.Start()
 	if _, err := control.ReadFirstLogin(q.Dir); !errors.Is(err, fs.ErrNotExist) {
 		p.Errorf("the second control plane created another first operator: %v", err)
@@ -141,6 +130,7 @@ func (p *Server) Replica() *Server {
 	return q
 }
 
+// PollUntil waits for a condition without advancing the control plane's clock.
 func (p *Server) PollUntil(what string, condition func() bool) {
 	p.Helper()
 	for end := time.Now().Add(3 * time.Minute); !condition(); time.Sleep(20 * time.Millisecond) {

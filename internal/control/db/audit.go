@@ -206,15 +206,13 @@ func (d *DB) HasAuditActor(ctx context.Context, actor string) (bool, error) {
 	return d.hasAuditEntry(ctx, hasAuditActorQuery, actor)
 }
 
-func (d *DB) hasAuditEntry(ctx context.Context, q *Query, value string) (found bool, err error) {
+func (d *DB) hasAuditEntry(ctx context.Context, q *Query, value string) (bool, error) {
 	if value == "" {
 		return false, nil
 	}
-	err = d.Read(ctx, "searching the audit log", func(r *ReadTx) (err error) {
-		found, err = r.Get(q, []any{value}, new(int))
-		return err
+	return Load(ctx, d.Read, "searching the audit log", func(r *ReadTx) (bool, error) {
+		return r.Get(q, []any{value}, new(int))
 	})
-	return found, err
 }
 
 // DecodeAuditCursor returns the sequence number in a cursor of the audit log.
@@ -228,20 +226,14 @@ func DecodeAuditCursor(cursor string) (int64, error) {
 
 // AuditAfter reads the change feed: up to limit entries that follow seq, oldest first. An
 // empty subject matches all. It skips archived entries; see CheckNotArchived.
-func (d *DB) AuditAfter(ctx context.Context, seq int64, subject string, limit int) (es []api.AuditEntry, err error) {
+func (d *DB) AuditAfter(ctx context.Context, seq int64, subject string, limit int) ([]api.AuditEntry, error) {
 	q, args := auditAfterQuery, []any{seq, limit}
 	if subject != "" {
 		q, args = auditBySubjectQuery, []any{seq, subject, limit}
 	}
-	err = d.Read(ctx, "reading the audit log", func(r *ReadTx) error {
-		es = nil
-		return r.Each(q, args, func(scan func(...any) error) error {
-			e, err := ScanAuditEntry(scan)
-			es = append(es, e)
-			return err
-		})
+	return Load(ctx, d.Read, "reading the audit log", func(r *ReadTx) ([]api.AuditEntry, error) {
+		return Collect(r, q, args, ScanAuditEntry)
 	})
-	return es, err
 }
 
 // ScanAuditEntry reads one row of the audit table.

@@ -58,21 +58,17 @@ func FindNewestArchive(from Querier) (Archive, error) {
 }
 
 // NewestArchive is FindNewestArchive in a read of its own.
-func (d *DB) NewestArchive(ctx context.Context) (a Archive, err error) {
-	err = d.Read(ctx, "reading the end of the audit archives", func(r *ReadTx) error {
-		a, err = FindNewestArchive(r)
-		return err
+func (d *DB) NewestArchive(ctx context.Context) (Archive, error) {
+	return Load(ctx, d.Read, "reading the end of the audit archives", func(r *ReadTx) (Archive, error) {
+		return FindNewestArchive(r)
 	})
-	return a, err
 }
 
 // ArchivesAfter returns the first limit archives that have entries after seq.
-func (d *DB) ArchivesAfter(ctx context.Context, seq int64, limit int) (all []Archive, err error) {
-	err = d.Read(ctx, "listing audit archives", func(r *ReadTx) error {
-		all, err = findArchives(r, archivesAfterQuery, seq, limit)
-		return err
+func (d *DB) ArchivesAfter(ctx context.Context, seq int64, limit int) ([]Archive, error) {
+	return Load(ctx, d.Read, "listing audit archives", func(r *ReadTx) ([]Archive, error) {
+		return findArchives(r, archivesAfterQuery, seq, limit)
 	})
-	return all, err
 }
 
 // CheckNotArchived returns a CodeGone problem if the entry that follows a cursor has been

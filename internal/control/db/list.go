@@ -188,11 +188,7 @@ func (r *Reference) check(from Querier, name string) error {
 	if found, err := from.Get(r.Exists, []any{name}, new(int)); err != nil || found {
 		return err
 	}
-	var names []string
-	err := from.Each(r.List, nil, func(scan func(...any) error) error {
-		names = append(names, "")
-		return scan(&names[len(names)-1])
-	})
+	names, err := Column[string](from, r.List, nil)
 	return cmp.Or(err, error(api.Problemf(api.CodeNotFound, r.Missing, name, api.ListSome(names))))
 }
 
@@ -244,12 +240,8 @@ func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan fun
 
 // QueryPage is ReadPage for a list that needs no other statement. name describes the
 // operation, as for Read.
-func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (page api.Page[T], err error) {
-	err = d.Read(ctx, name, func(r *ReadTx) error {
-		page, err = ReadPage(r, q, scanRow)
-		return err
-	})
-	return page, err
+func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (api.Page[T], error) {
+	return Load(ctx, d.Read, name, func(r *ReadTx) (api.Page[T], error) { return ReadPage(r, q, scanRow) })
 }
 
 // ColumnOf returns one value of each item, as the keys of a batch query.

@@ -21,7 +21,7 @@ import (
 // nodeCaller returns the caller for a node that authenticates with its certificate.
 func nodeCaller(t testing.TB, s *Fixture, key, node string) api.Caller {
 	t.Helper()
-	c := Must[api.Caller](t)(s.Auth.VerifySecret(t.Context(), StartTime, key, ""))
+	c := Must[api.Caller](t)(s.CallerOf(t.Context(), StartTime, key, ""))
 	return Must[api.Caller](t)(s.Auth.AuthenticateNode(t.Context(), StartTime, node, c.KeyID, "192.0.2.7"))
 }
 
@@ -138,7 +138,7 @@ func TestCertificateIsRevokedWithKey(t *testing.T) {
 		}{{nodeA, byA.KeyID, a.APIKey, api.CodeUnauthenticated}, {nodeB, byB.KeyID, b.APIKey, api.CodeGone}} {
 			_, err := s.Auth.AuthenticateNode(ctx, StartTime, x.node, x.key, "")
 			WantCode(t, err, x.code)
-			_, keyErr := s.Auth.VerifySecret(ctx, StartTime, x.secret, "")
+			_, keyErr := s.CallerOf(ctx, StartTime, x.secret, "")
 			if err.Error() != keyErr.Error() {
 				t.Errorf("certificate error %v, key error %v", err, keyErr)
 			}

@@ -127,11 +127,11 @@ func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, 
 	return load, err
 }
 
-// recordCertificate audits the issuance of a node certificate. caGeneration is as in
-// store.Tx.SetNodeAuthority.
+// recordCertificate audits the issuance of a node certificate. caGeneration is that of the CA that
+// signed it, or 0 if the node has not confirmed that it trusts that CA.
 func (s *Service) recordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caGeneration int64) error {
 	return s.Write(ctx, "recording a certificate", now, by, func(t *store.Tx) error {
-		if err := setNodeAuthority(t, nodeID, caGeneration); err != nil {
+		if _, err := t.Exec(setNodeAuthorityQuery, nodeID, caGeneration); err != nil {
 			return err
 		}
 		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})
@@ -156,13 +156,6 @@ func (s *Service) SaveLinks(ctx context.Context) error {
 		seen = seen[n:]
 	}
 	return s.emitOutages(ctx, now)
-}
-
-// setNodeAuthority records the generation of the CA that signed a node's newest certificate, or 0
-// if the node has not confirmed that it trusts that CA.
-func setNodeAuthority(t *store.Tx, nodeID string, generation int64) error {
-	_, err := t.Exec(setNodeAuthorityQuery, nodeID, generation)
-	return err
 }
 
 // An AgentVersion counts the nodes that last reported one version of the agent.

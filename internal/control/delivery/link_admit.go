@@ -39,7 +39,7 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 		// So are these, with their erasure, log request or expunge.
 		return nil
 	case *api.RefreshRequest:
-		// A new name in it waits for an admin; see store/reported_name.go.
+		// A new name in it waits for an admin; see registration/reported_name.go.
 		return nil
 	case *api.RegisterRequest, *api.EnrollRequest, *api.CertificateRequest, *api.ReplicaRequest, *api.Heartbeat:
 		// They ask for something, and report nothing.

@@ -151,7 +151,7 @@ func (s *Service) flushContacts(ctx context.Context) error {
 }
 
 // emitOutages emits the events for nodes that have disconnected or returned. After an outage of
-// the control plane, agents get linkGrace to reconnect, which is longer than their backoff.
+// the control plane, agents get presence.Grace to reconnect, which is longer than their backoff.
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		threshold := s.disconnectAfter

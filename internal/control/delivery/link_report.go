@@ -280,15 +280,11 @@ func (s *Service) SaveOwnedJSON(ctx context.Context, now time.Time, by api.Calle
 	return s.saveEncodedMirror(ctx, now, by, store.OwnedMirror, list, nil)
 }
 
+// LinkOwnedJSON returns what SaveOwnedJSON stored for the calling node, or an empty list.
 func (op Operations) LinkOwnedJSON(ctx context.Context) (json.RawMessage, error) {
-	return op.ownedJSON(ctx, op.by.NodeID)
-}
-
-// ownedJSON returns what SaveOwnedJSON stored for a node, or an empty list.
-func (s *Service) ownedJSON(ctx context.Context, nodeID string) (json.RawMessage, error) {
 	list := []byte("[]")
-	err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
-		_, err := r.Get(store.MirrorQuery, []any{nodeID, store.OwnedMirror}, new(int64), new([]byte), &list)
+	err := op.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
+		_, err := r.Get(store.MirrorQuery, []any{op.by.NodeID, store.OwnedMirror}, new(int64), new([]byte), &list)
 		return err
 	})
 	return list, err

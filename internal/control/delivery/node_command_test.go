@@ -119,7 +119,7 @@ func TestRetire(t *testing.T) {
 				t.Errorf("after %s %s the state is %s", k.trigger, k.outcome, d.State)
 			}
 		}
-		_, err = s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err = s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRekey)
 		WantCode(t, err, api.CodeConflict)
@@ -145,9 +145,9 @@ func TestRekey(t *testing.T) {
 		Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRekey))
 		lost := Must[string](t)(s.Delivery.IssuePendingKey(ctx, StartTime, by)) // this response is lost
 		second := Must[string](t)(s.Delivery.IssuePendingKey(ctx, StartTime, by))
-		_, err = s.Auth.VerifySecret(ctx, StartTime, lost, "")
+		_, err = s.CallerOf(ctx, StartTime, lost, "")
 		WantCode(t, err, api.CodeUnauthenticated)
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, second, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, second, ""))
 		for _, a := range api.Actions() {
 			if c.May(a) != (a == api.ActLinkCertificate) && !(api.Caller{}).May(a) {
 				t.Errorf("the pending key may %s: %v", a, c.May(a))
@@ -159,7 +159,7 @@ func TestRekey(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err = s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err = s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.Auth.AuthenticateNode(ctx, StartTime, node, by.KeyID, "")
 		WantCode(t, err, api.CodeUnauthenticated)
@@ -175,7 +175,7 @@ func TestRekey(t *testing.T) {
 		}
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, MachineNo(1).UUID, lifecycle.Disable))
 		for _, dead := range []string{second, third} {
-			_, err = s.Auth.VerifySecret(ctx, StartTime, dead, "")
+			_, err = s.CallerOf(ctx, StartTime, dead, "")
 			WantCode(t, err, api.CodeUnauthenticated)
 		}
 		CheckStore(t, s)

@@ -39,8 +39,8 @@ type Service struct {
 	generations     generationCache
 }
 
-// New returns the service, and adds its tasks to c. A node that is silent for disconnectAfter, or DefaultDisconnectAfter if that is
-// zero, raises the event disconnected.
+// New returns the service, and adds its tasks to c. A node that is silent for disconnectAfter, or
+// DefaultDisconnectAfter if that is zero, raises the event disconnected.
 func New(
 	c *core.Core, disconnectAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
 	keys *keys.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,

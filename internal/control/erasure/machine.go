@@ -174,12 +174,11 @@ func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attache
 	}
 	var holders []string
 	for _, identity := range d.Identities() {
-		if err := from.Each(store.EvidenceHoldersQuery, []any{"disk", identity}, func(scan func(...any) error) error {
-			holders = append(holders, "")
-			return scan(&holders[len(holders)-1])
-		}); err != nil {
+		uuids, err := db.Column[string](from, store.EvidenceHoldersQuery, []any{"disk", identity})
+		if err != nil {
 			return "", err
 		}
+		holders = append(holders, uuids...)
 	}
 	for _, uuid := range holders {
 		other, err := store.FindMachine(from, uuid)

@@ -68,7 +68,7 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 	MustSucceed(t, s.Power.ReleaseBMC(t.Context(), g.Now, LeaseBMCs(t, s, g.Now, 1)[0], power.PowerObservation{State: api.PowerOn, At: g.Now}, "it is still on"))
 	WantErrorText(t, g.registerKey(g.MAC, "old software"), "until its BMC has restarted it")
 
-	s.Netboot.RecordBooterPosition(g.Now, "b1", Must[int64](t)(s.ChangeHead(t.Context())))
+	s.Seen.RecordBooter("b1", Must[int64](t)(s.ChangeHead(t.Context())), g.Now)
 	MustSucceed(t, g.requestPower(api.PowerActionOn))
 }
 

@@ -208,7 +208,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	if CurrentNode(t, s, g.UUID).Unfenced() {
 		t.Fatal("the fence waits for the erasure")
 	}
-	s.Netboot.RecordBooterPosition(g.Now, "b1", Must[int64](t)(s.ChangeHead(t.Context())))
+	s.Seen.RecordBooter("b1", Must[int64](t)(s.ChangeHead(t.Context())), g.Now)
 	g.wantPower(api.PowerActionOn, api.PowerOn)
 	g.boot("first")
 	g.wantPower("", api.PowerOn)

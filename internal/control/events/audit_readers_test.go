@@ -3,7 +3,6 @@ package events_test
 import (
 	"context"
 	"errors"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -21,7 +20,7 @@ func TestCheckpointIsRefusedInRecovery(t *testing.T) {
 	p := NewServer(t, "")
 	saved := MustCall(p, p.Admin.AuditCheckpoint)
 	p.OK(p.Control.Close())
-	p.ExecSQL(filepath.Join(p.Dir, "muster.db"), `DELETE FROM audit WHERE seq = (SELECT max(seq) FROM audit);
+	p.ExecBehindItsBack(`DELETE FROM audit WHERE seq = (SELECT max(seq) FROM audit);
 UPDATE audit_head SET (seq, hash) = (SELECT seq, hash FROM audit ORDER BY seq DESC LIMIT 1)`)
 	p.Start()
 	s := p.Control.As(api.Caller{Operator: "admin", Role: api.Admin})

@@ -38,8 +38,8 @@ type Service struct {
 	refusalCount   *prometheus.CounterVec
 }
 
-// New returns the service, and adds its tasks to c. Audit entries are archived after auditRetention, or DefaultAuditRetention if
-// that is zero.
+// New returns the service, and adds its tasks to c. Audit entries are archived after auditRetention, or
+// DefaultAuditRetention if that is zero.
 func New(
 	c *core.Core, auditRetention time.Duration, auth *auth.Service, planning *planning.Service,
 	registration *registration.Service, hardware *hardware.Service, nodes *nodes.Service,

@@ -78,13 +78,8 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
 		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
 	} {
-		var keys []string
-		err := s.Read(ctx, "finding overdue items", func(r *db.ReadTx) error {
-			keys = keys[:0]
-			return r.Each(w.q, []any{db.Micros(w.until)}, func(scan func(...any) error) error {
-				keys = append(keys, "")
-				return scan(&keys[len(keys)-1])
-			})
+		keys, err := db.Load(ctx, s.Read, "finding overdue items", func(r *db.ReadTx) ([]string, error) {
+			return db.Column[string](r, w.q, []any{db.Micros(w.until)})
 		})
 		for _, key := range keys {
 			ended := false

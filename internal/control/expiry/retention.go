@@ -162,14 +162,10 @@ func (s *Service) Prune(ctx context.Context, now time.Time) (deleted map[string]
 func (s *Service) prune(ctx context.Context, now time.Time, p pruner) (total int64, err error) {
 	cutoff := db.Micros(now.Add(-p.age))
 	for {
-		var keys []string
-		if err := s.Read(ctx, "finding old rows", func(r *db.ReadTx) error {
-			keys = nil
-			return r.Each(p.find, []any{cutoff, p.batch}, func(scan func(...any) error) error {
-				keys = append(keys, "")
-				return scan(&keys[len(keys)-1])
-			})
-		}); err != nil || len(keys) == 0 {
+		keys, err := db.Load(ctx, s.Read, "finding old rows", func(r *db.ReadTx) ([]string, error) {
+			return db.Column[string](r, p.find, []any{cutoff, p.batch})
+		})
+		if err != nil || len(keys) == 0 {
 			return total, err
 		}
 		var deleted int64

@@ -20,7 +20,7 @@ func TestForeignWorkloadsFromRefresh(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx, b := t.Context(), MachineNo(1)
 		SetUpSite(t, s)
-		by := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, SetUpNode(t, s, b, StartTime).APIKey, ""))
+		by := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, SetUpNode(t, s, b, StartTime).APIKey, ""))
 		refresh := func(own string, want int) (node string) {
 			t.Helper()
 			node = Must[api.Registration](t)(s.At(StartTime, by).Refresh(ctx, api.RefreshRequest{Epoch: 1, Sysinfo: sysinfoWith(b, own)})).NodeID

@@ -14,7 +14,7 @@ func TestNeighborsAffectNeitherThePlanNorTheHistory(t *testing.T) {
 		ctx, b := t.Context(), MachineNo(1)
 		SetUpSite(t, s)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		reviewed, later := NewApproval(t, s, b, StartTime), StartTime.Add(30*time.Second)
+		reviewed, later := BuildApproval(t.Context(), s, b, StartTime), StartTime.Add(30*time.Second)
 		for port := range 10 {
 			a := b.Announcement("s1")
 			a.Sysinfo = sysinfoWith(b, fmt.Sprintf(`"revisions":{"nics":[{"mac":%q,"neighbor":{"chassis":"c","name":"tor\u001b1","port":"%d"}}]}`, b.MAC, port))

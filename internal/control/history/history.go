@@ -66,7 +66,7 @@ func (h *Cache) OnChange(f func()) { h.onChange = append(h.onChange, f) }
 // Epoch returns the epoch of the latest view, without a query. There must have been a view.
 func (h *Cache) Epoch() int64 { return h.latest.Load().Epoch }
 
-// Recent returns a view that is at most cacheLag old.
+// Recent returns a view that is at most MaxLag old.
 func (h *Cache) Recent(ctx context.Context) (*View, error) {
 	if v := h.latest.Load(); v != nil && time.Since(v.readAt) < MaxLag {
 		return v, nil

@@ -173,7 +173,7 @@ func (s *Service) BlobExists(ctx context.Context, digest string) (bool, error) {
 	return exists, s.blobProblem("find", digest, err)
 }
 
-// keepBlob protects a blob from collection for blobGrace, then reports whether it is stored.
+// keepBlob protects a blob from collection for BlobGrace, then reports whether it is stored.
 // In the other order, a replica could delete it between the two steps.
 func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
 	now := s.Now()
@@ -184,7 +184,7 @@ func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
 }
 
 // MissingFiles returns the files of an image that are not stored. It protects the
-// others for blobGrace, which is ample time to store the manifest.
+// others for BlobGrace, which is ample time to store the manifest.
 func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFile, error) {
 	var ms []api.ImageFile
 	for _, f := range image.Files(i) {
@@ -200,7 +200,7 @@ func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFil
 }
 
 // CollectBlobs deletes the blobs that no manifest or package references and that nobody has
-// stored or asked for within blobGrace.
+// stored or asked for within BlobGrace.
 func (s *Service) CollectBlobs(ctx context.Context) error {
 	used, err := s.imageBlobs(ctx)
 	if err != nil {

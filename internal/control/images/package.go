@@ -136,20 +136,12 @@ func (s *Service) SavePackage(ctx context.Context, now time.Time, by api.Caller,
 }
 
 // RemovePackages deletes the packages of a version, then the blobs that are no longer referenced.
+// It fails if the version is in use.
 func (op Operations) RemovePackages(ctx context.Context, version string) error {
 	if err := core.CheckText("version", version); err != nil {
 		return err
 	}
-	if err := op.deletePackages(ctx, op.Now(), op.by, version); err != nil {
-		return err
-	}
-	op.collectAfterRemoval(ctx)
-	return nil
-}
-
-// deletePackages deletes every package of a version. It fails if the version is in use.
-func (s *Service) deletePackages(ctx context.Context, now time.Time, by api.Caller, version string) error {
-	return s.Write(ctx, "removing packages", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "removing packages", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := findPackages(t, version)
 		if err != nil {
 			return err
@@ -157,7 +149,7 @@ func (s *Service) deletePackages(ctx context.Context, now time.Time, by api.Call
 		if len(all) == 0 {
 			return api.Problemf(api.CodeNotFound, "there is no package of version %s; list them with muster package ls", version)
 		}
-		if err := s.checkPackageUnused(t, version); err != nil {
+		if err := op.checkPackageUnused(t, version); err != nil {
 			return err
 		}
 		var digests []string
@@ -170,6 +162,10 @@ func (s *Service) deletePackages(ctx context.Context, now time.Time, by api.Call
 		_, err = t.Audit("remove_package", "package/"+version, db.Detail{"digests": digests})
 		return err
 	})
+	if err == nil {
+		op.collectAfterRemoval(ctx)
+	}
+	return err
 }
 
 // checkPackageUnused returns a conflict if a node may still be told to install a version.

@@ -22,17 +22,17 @@ func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
 }
 
-// rotateAuthority adds a generation of the CA from create.
-func (s *Service) rotateAuthority(ctx context.Context, now time.Time, by api.Caller, create func(generation int64) (store.Authority, error)) error {
-	return s.Write(ctx, "rotating the CA", now, by, func(t *store.Tx) error {
-		all, err := s.ReadAuthorities(t)
+// RotateCA adds a generation of the CA.
+func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
+	err := op.Write(ctx, "rotating the CA", op.Now(), op.by, func(t *store.Tx) error {
+		all, err := op.ReadAuthorities(t)
 		if err != nil {
 			return err
 		}
 		if isRotating(all) {
 			return api.Problemf(api.CodeConflict, "cannot rotate the CA: a rotation is in progress; finish it with muster ca retire")
 		}
-		a, err := create(int64(len(all)) + 1)
+		a, err := NewStoredCA(int64(len(all))+1, op.Clock.Latest())
 		if err != nil {
 			return err
 		}
@@ -42,19 +42,23 @@ func (s *Service) rotateAuthority(ctx context.Context, now time.Time, by api.Cal
 		_, err = t.Audit("rotate_ca", "store", db.Detail{"generation": a.Generation})
 		return err
 	})
+	return op.afterCAChange(ctx, err)
 }
 
-// retireAuthorities retires every generation of the CA but the newest.
-func (s *Service) retireAuthorities(ctx context.Context, now time.Time, by api.Caller, force bool) error {
-	return s.Write(ctx, "retiring the old CA", now, by, func(t *store.Tx) error {
-		all, status, err := s.findAuthorityStatus(t, t.Now)
+// RetireCA retires every generation of the CA but the newest.
+func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost dependents
+		return api.CAStatus{}, err
+	}
+	err := op.Write(ctx, "retiring the old CA", op.Now(), op.by, func(t *store.Tx) error {
+		all, status, err := op.findAuthorityStatus(t, t.Now)
 		if err != nil {
 			return err
 		}
 		if !status.Rotating {
 			return api.Problemf(api.CodeConflict, "cannot retire the old CA: there is none; start a rotation with muster ca rotate")
 		}
-		if dependents := status.DescribeDependents(); dependents != "" && !force {
+		if dependents := status.DescribeDependents(); dependents != "" && !r.Force {
 			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster ca show, and wait for them or use --force", dependents)
 		}
 		newest := all[len(all)-1].Generation
@@ -64,6 +68,7 @@ func (s *Service) retireAuthorities(ctx context.Context, now time.Time, by api.C
 		_, err = t.Audit("retire_ca", "store", db.Detail{"before_generation": newest, "dependents": status.DependentCounts})
 		return err
 	})
+	return op.afterCAChange(ctx, err)
 }
 
 // authorityStatus returns the generations of the CA, and its status without them.
@@ -114,4 +119,15 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 	}
 	err = addRows("token", dependentTokensQuery, db.Micros(newest.CreatedAt), db.Micros(now))
 	return all, status, err
+}
+
+// afterCAChange returns err, the outcome of a change to the CA, or else the status that it led to.
+func (s *Service) afterCAChange(ctx context.Context, err error) (api.CAStatus, error) {
+	if err != nil {
+		return api.CAStatus{}, err
+	}
+	if err := s.RefreshAuthority(ctx); err != nil { // the change has committed, and watchKeys retries
+		s.Log.Warn("cannot refresh the CA; will retry", "error", err)
+	}
+	return s.CAStatus(ctx)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/metrics"
 )
 
@@ -41,29 +40,6 @@ func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
 		status.Generations = append(status.Generations, g)
 	}
 	return status, err
-}
-
-func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
-	return op.afterCAChange(ctx, op.rotateAuthority(ctx, op.Now(), op.by, func(generation int64) (store.Authority, error) {
-		return NewStoredCA(generation, op.Clock.Latest())
-	}))
-}
-
-func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
-	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost dependents
-		return api.CAStatus{}, err
-	}
-	return op.afterCAChange(ctx, op.retireAuthorities(ctx, op.Now(), op.by, r.Force))
-}
-
-func (s *Service) afterCAChange(ctx context.Context, err error) (api.CAStatus, error) {
-	if err != nil {
-		return api.CAStatus{}, err
-	}
-	if err := s.RefreshAuthority(ctx); err != nil { // the change has committed, and watchKeys retries
-		s.Log.Warn("cannot refresh the CA; will retry", "error", err)
-	}
-	return s.CAStatus(ctx)
 }
 
 var (

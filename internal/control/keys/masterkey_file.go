@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// FormatMasterKeys is the inverse of readMasterKeys.
+// FormatMasterKeys is the inverse of ReadMasterKeys.
 func FormatMasterKeys(keys [][]byte) (text []byte) {
 	for _, key := range keys {
 		text = fmt.Appendf(text, "%x\n", key)

@@ -237,7 +237,7 @@ func (op Operations) Feed(ctx context.Context, booter string, after int64, wait 
 		return api.BooterFeed{}, err
 	}
 	if after > 0 { // the booter has processed the feed up to this position
-		op.RecordBooterPosition(op.Now(), booter, after)
+		op.Seen.RecordBooter(booter, after, op.Now())
 	}
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
@@ -251,12 +251,6 @@ func (op Operations) Feed(ctx context.Context, booter string, after int64, wait 
 		f.Checkpoint, err = op.History.Checkpoint(context.WithoutCancel(ctx))
 	}
 	return f, err
-}
-
-// RecordBooterPosition records a booter's change feed position in memory. A periodic
-// flush writes it to the database.
-func (s *Service) RecordBooterPosition(now time.Time, booter string, seq int64) {
-	s.Seen.RecordBooter(booter, seq, now)
 }
 
 // Limits of a booter's status report.

@@ -57,7 +57,7 @@ func TestRemoveBooter(t *testing.T) {
 		a.Booter = "b2"
 		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, now, BooterCaller, a))
 		for _, b := range []Machine{approved, taken} {
-			Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, NewApproval(t, s, b, now)))
+			Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
 		}
 		var k CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, taken.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal))
@@ -65,7 +65,7 @@ func TestRemoveBooter(t *testing.T) {
 		// A booter that reports, or only follows the feed, cannot be removed.
 		now = StartTime.Add(44 * time.Second)
 		refused("after a report", "b1", "cannot remove booter b1", "last reported 44s ago", "Stop it", "45s")
-		s.Netboot.RecordBooterPosition(now, "b1", 3)
+		s.Seen.RecordBooter("b1", 3, now)
 		now = now.Add(netboot.BooterSilence - time.Second)
 		refused("while following the feed", "b1", "last reported 44s ago")
 		if got := names(); got != "b1 b2" {
@@ -86,11 +86,11 @@ func TestRemoveBooter(t *testing.T) {
 			}
 			return all
 		}
-		s.Netboot.RecordBooterPosition(now, "b2", head)
+		s.Seen.RecordBooter("b2", head, now)
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("confirmed: %s", got)
 		}
-		s.Netboot.RecordBooterPosition(now.Add(-netboot.BooterSilence), "b1", head) // its confirmations are removed with it
+		s.Seen.RecordBooter("b1", head, now.Add(-netboot.BooterSilence)) // its confirmations are removed with it
 		if err := s.Netboot.DeleteBooter(ctx, now, Ada, "b1"); err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +146,7 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 		waits, taken, late := MachineNo(1), MachineNo(2), MachineNo(3)
 		AnnounceAndSurvey(t, s, waits, StartTime)
 		AnnounceAndSurvey(t, s, taken, StartTime)
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, taken.UUID, NewApproval(t, s, taken, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, taken.UUID, BuildApproval(t.Context(), s, taken, StartTime)))
 		var k CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, taken.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal))
 		reportedAt := StartTime.Add(30 * time.Second)

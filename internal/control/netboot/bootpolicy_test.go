@@ -240,7 +240,7 @@ func TestBooterFeedIsIncremental(t *testing.T) {
 		if none.Seq != all.Seq || len(none.Records) != 0 || none.Policy != nil {
 			t.Fatalf("%+v", none)
 		}
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, all.Seq))
 		if f.Seq != all.Seq+1 || len(f.Installs) != 1 || f.Installs[0].Session != "s1" || f.Installs[0].Taken || !f.Installs[0].Deadline.Equal(StartTime.Add(api.SetupDeadline)) {
 			t.Fatalf("%+v", f)

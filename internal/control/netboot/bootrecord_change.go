@@ -20,6 +20,7 @@ type BootRecordChange struct {
 	Touched bool
 }
 
+// Transition applies an event to the boot record in memory, and returns its new state.
 func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle.Boot, error) {
 	old := c.Machine.State()
 	next, err := lifecycle.Apply(old, e, c.Index, f)

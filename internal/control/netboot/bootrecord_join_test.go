@@ -13,7 +13,7 @@ func TestNodeBootsFromItsOtherNIC(t *testing.T) {
 		const second, foreign = "52:54:00:aa:00:02", "52:54:00:aa:00:03"
 		ctx, b := t.Context(), MachineNo(1)
 		SetUpSite(t, s)
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, SetUpNode(t, s, b, StartTime).APIKey, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, SetUpNode(t, s, b, StartTime).APIKey, ""))
 		Must[api.Registration](t)(s.At(StartTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: b.SysinfoWithNIC(second)}))
 		mustSight(t, s, api.Sighting{MAC: b.MAC, UUID: b.UUID})
 		first := Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, b.MAC, api.BootChange{KernelArgs: &[]string{"iommu=pt"}, Mode: new(api.RescueMode)}))

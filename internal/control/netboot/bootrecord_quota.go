@@ -105,13 +105,8 @@ const nicsPerAuditEntry = 500
 // ExpireUnannouncedNICs deletes the expired boot records of NICs whose machine never
 // announced itself, in batches. This frees their addresses.
 func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int, error) {
-	var macs []string
-	err := s.Read(ctx, "finding expired NICs", func(r *db.ReadTx) error {
-		macs = macs[:0]
-		return r.Each(expiredNICsQuery, []any{db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline))}, func(scan func(...any) error) error {
-			macs = append(macs, "")
-			return scan(&macs[len(macs)-1])
-		})
+	macs, err := db.Load(ctx, s.Read, "finding expired NICs", func(r *db.ReadTx) ([]string, error) {
+		return db.Column[string](r, expiredNICsQuery, []any{db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline))})
 	})
 	n := 0
 	for chunk := range slices.Chunk(macs, nicsPerAuditEntry) {

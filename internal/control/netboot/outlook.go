@@ -26,12 +26,8 @@ func ReadBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	if f.Policy, err = store.FindBootPolicy(r); err != nil {
 		return err
 	}
-	f.Images = nil
-	return r.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
-		i, err := store.ScanImage(scan)
-		f.Images = append(f.Images, i)
-		return err
-	})
+	f.Images, err = db.Collect(r, store.StoredImagesQuery, nil, store.ScanImage)
+	return err
 }
 
 // nodeBootRecords returns a node with its link, and the boot records that are bound to its machine.

@@ -21,8 +21,7 @@ type Service struct {
 
 // New returns the service, and adds its tasks to c.
 func New(c *core.Core, images *images.Service) *Service {
-	s := &Service{Core: c, images: images}
-	s.feedReads = ratelimit.NewQueue(2, 1)
+	s := &Service{Core: c, images: images, feedReads: ratelimit.NewQueue(2, 1)}
 	s.Tasks.Add(task.Task{
 		Name: "boot-traces", Interval: time.Minute, Run: s.AtNow(s.ExpireTraces),
 		Failure: "cannot prune boot traces; will retry",

@@ -13,7 +13,7 @@ import (
 // ApplyLabels gives each listed node exactly its listed labels within t. With prune, the
 // other nodes lose all labels but those imported with their expected machine. It adds
 // the errors in the list to invalid. The caller must review the change; see
-// store.Tx.ReviewChange.
+// planning.ReviewChange.
 func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.FieldErrors) error {
 	all, err := store.FindLiveNodes(t)
 	if err != nil {

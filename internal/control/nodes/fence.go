@@ -11,8 +11,28 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
+// FenceNode records an operator's assertion that an expunged node is off. It also works
+// after the machine was deleted, or has become another node.
 func (op Operations) FenceNode(ctx context.Context, nodeID string, r api.FenceRequest) (api.NodeDetail, error) {
-	if err := op.saveFence(ctx, op.Now(), op.by, nodeID, r); err != nil {
+	if !r.ConfirmOff {
+		return api.NodeDetail{}, api.Invalid("confirm_off", "must be true: manual fencing asserts that the machine is off")
+	}
+	if err := store.ValidateReason(r.Reason); err != nil {
+		return api.NodeDetail{}, err
+	}
+	err := op.Write(ctx, "fencing a node", op.Now(), op.by, func(t *store.Tx) error {
+		n, err := store.FindNodeByID(t, nodeID)
+		if err != nil {
+			return err
+		}
+		if n.Policy != api.PolicyExpunged {
+			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster node expunge %s --confirm-off", n.Title(), n.ID)
+			p.State = string(n.Policy)
+			return p
+		}
+		return power.Fence(t, n, api.FenceOperator, r.Reason)
+	})
+	if err != nil {
 		return api.NodeDetail{}, err
 	}
 	return op.Views(op.by).Node(ctx, nodeID)
@@ -59,29 +79,6 @@ func (s *Service) ExpungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Ex
 		}
 	}
 	return explain.ExpungeSteps(in), nil
-}
-
-// saveFence records an operator's assertion that an expunged node is off. It also works
-// after the machine was deleted, or has become another node.
-func (s *Service) saveFence(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.FenceRequest) error {
-	if !r.ConfirmOff {
-		return api.Invalid("confirm_off", "must be true: manual fencing asserts that the machine is off")
-	}
-	if err := store.ValidateReason(r.Reason); err != nil {
-		return err
-	}
-	return s.Write(ctx, "fencing a node", now, by, func(t *store.Tx) error {
-		n, err := store.FindNodeByID(t, nodeID)
-		if err != nil {
-			return err
-		}
-		if n.Policy != api.PolicyExpunged {
-			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster node expunge %s --confirm-off", n.Title(), n.ID)
-			p.State = string(n.Policy)
-			return p
-		}
-		return power.Fence(t, n, api.FenceOperator, r.Reason)
-	})
 }
 
 // SaveStopConfirmation records the confirmation of an expunged node's agent. by is that node.

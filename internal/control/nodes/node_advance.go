@@ -22,13 +22,8 @@ SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND policy 
 // possible. A node that is still waiting for the target blueprint costs no transaction.
 func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int, err error) {
 	var due []api.Node
-	if err := s.Snapshot(ctx, "finding nodes to advance", func(r *db.ReadTx) error {
-		due = due[:0]
-		if err := r.Each(DueNodesQuery, nil, func(scan func(...any) error) error {
-			n, err := store.ScanNode(scan)
-			due = append(due, n)
-			return err
-		}); err != nil || len(due) == 0 {
+	if err := s.Snapshot(ctx, "finding nodes to advance", func(r *db.ReadTx) (err error) {
+		if due, err = db.Collect(r, DueNodesQuery, nil, store.ScanNode); err != nil || len(due) == 0 {
 			return err
 		}
 		shareOf, err := s.TargetShares(r)

@@ -44,9 +44,9 @@ func TestExpunge(t *testing.T) {
 		}
 
 		// Two of three booters have followed the feed to the expunge.
-		s.Netboot.RecordBooterPosition(StartTime, "b1", d.Expunged.Seq)
-		s.Netboot.RecordBooterPosition(StartTime, "b3", d.Expunged.Seq+1)
-		s.Netboot.RecordBooterPosition(StartTime, "b2", d.Expunged.Seq-1)
+		s.Seen.RecordBooter("b1", d.Expunged.Seq, StartTime)
+		s.Seen.RecordBooter("b3", d.Expunged.Seq+1, StartTime)
+		s.Seen.RecordBooter("b2", d.Expunged.Seq-1, StartTime)
 		if err := s.FlushLastSeen(ctx, StartTime); err != nil {
 			t.Fatal(err)
 		}
@@ -61,13 +61,13 @@ func TestExpunge(t *testing.T) {
 
 		refused := func(when string, registered bool) {
 			t.Helper()
-			_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+			_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 			WantCode(t, err, api.CodeGone)
 			if p := err.(*api.Problem); p.Type != api.TypeExpunged || p.Status != 410 {
 				t.Errorf("%s: %+v", when, p)
 			}
 			wrong := k.APIKey[:len(k.APIKey)-12] + "AAAAAAAAAAAA"
-			_, err = s.Auth.VerifySecret(ctx, StartTime, wrong, "")
+			_, err = s.CallerOf(ctx, StartTime, wrong, "")
 			WantCode(t, err, api.CodeUnauthenticated)
 			for name, f := range map[string]func() error{
 				"register": func() error {
@@ -109,7 +109,7 @@ func TestExpunge(t *testing.T) {
 		refused("deleted", false)
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Readmit))
 		Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, b.RegisterRequest()))
-		_, err = s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "") // the old key stays revoked
+		_, err = s.CallerOf(ctx, StartTime, k.APIKey, "") // the old key stays revoked
 		WantCode(t, err, api.CodeGone)
 		CheckStore(t, s)
 	})
@@ -199,10 +199,10 @@ func TestDisabledThenExpunged(t *testing.T) {
 		before, _ := LoadMachine(t, s, b.UUID)
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
 		WantLifecycleState(t, s, before, b.UUID, NoBlockers, lifecycle.Disable)
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, m.Node.ID, api.ExpungeRequest{Confirm: b.UUID, Reason: "gone"}))
-		_, err = s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err = s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeGone)
 		CheckStore(t, s)
 	})

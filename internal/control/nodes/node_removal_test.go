@@ -58,10 +58,10 @@ func TestRemovalRetiresNodeWithOwnResources(t *testing.T) {
 			if got := PendingCommands(t, s, node); (got == "retire") != (e == lifecycle.GracefulRemove) {
 				t.Fatalf("emptied %v: after %s the pending commands are %q", emptied, e, got)
 			}
-			Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, k.APIKey, ""))
+			Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.APIKey, ""))
 		}
 		ReportRetired(t, s, node)
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 	}
 	CheckStore(t, s)

@@ -53,7 +53,7 @@ func TestNodeTransitions(t *testing.T) {
 		s.MustExpire(t, StartTime)
 		check(api.PolicyGracefulRemove, api.NodeDecommissioned)
 		WantLifecycleState(t, s, before, b.UUID, NoBlockers, lifecycle.DecommissionNode)
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.At(StartTime, Ada).TransitionNode(ctx, id, lifecycle.Resume)
 		WantCode(t, err, api.CodeConflict)

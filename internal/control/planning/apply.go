@@ -11,7 +11,7 @@ import (
 
 // ApplyModules makes each of modules desired within t, and with prune removes all
 // others. It adds the errors in the modules to invalid. The caller must review the
-// change; see store.Tx.ReviewChange.
+// change; see ReviewChange.
 func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *store.FieldErrors) (notes []string, err error) {
 	desired, err := store.FindModules(t, store.DesiredModulesQuery)
 	if err != nil {

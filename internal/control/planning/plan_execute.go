@@ -310,7 +310,7 @@ func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDel
 	return recordErr
 }
 
-// checkRendered is like checkDeclaration for a declaration that the renderer built, and may
+// checkRendered is like CheckDeclaration for a declaration that the renderer built, and may
 // modify it. That needs no encoding and parsing, except to describe a fault in the usual way.
 func checkRendered(d resource.Declaration) (resource.Declaration, error) {
 	if d.ValidateForDelivery() == nil && d.CheckNotRedacted() == nil {

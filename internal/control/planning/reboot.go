@@ -91,7 +91,7 @@ func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller
 	if err != nil {
 		return r, err
 	}
-	err = s.ChangeRollouts(ctx, now, by, func(t *store.Tx, b *api.Blueprint) (err error) {
+	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
 		r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
 		var image api.Image
 		if req.Image != "" {
@@ -280,7 +280,7 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 	return nil
 }
 
-// assignExistingImage is like store.Tx.AssignImage, but does nothing if image is zero or
+// assignExistingImage is like assignImage, but does nothing if image is zero or
 // was deleted.
 func assignExistingImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
 	if exists, err := store.ImageExists(t, image.Digest); err != nil || !exists {

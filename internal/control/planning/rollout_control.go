@@ -21,13 +21,10 @@ import (
 // modify the slice b.Rollouts and should set b.Reason; everything else is shared with
 // the target. It runs inside the transaction, and again after a conflict. If it changes
 // no rollout, no blueprint is created.
-func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, edit func(t *store.Tx, b *api.Blueprint) error) error {
-	return s.changeRollouts(ctx, now, by, nil, edit)
-}
-
-// changeRollouts implements ChangeRollouts. A rollback changes a module's desired version,
-// so it is refused if that has an impact on a module that is not in confirm.
-func (s *Service) changeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
+//
+// A rollback changes a module's desired version, so it is refused if that has an impact on a
+// module that is not in confirm.
+func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
 	id, err := s.newBlueprintID(now)
 	if err != nil {
 		return err
@@ -128,7 +125,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		}
 		summary += ": " + c.reason
 	}
-	err = s.changeRollouts(ctx, now, by, c.confirm, func(t *store.Tx, b *api.Blueprint) (err error) {
+	err = s.ChangeRollouts(ctx, now, by, c.confirm, func(t *store.Tx, b *api.Blueprint) (err error) {
 		if r, err = findRollout(t, ref); err != nil {
 			return err
 		}

@@ -257,7 +257,7 @@ func TestConcurrentRolloutChanges(t *testing.T) {
 			}
 		}
 		run(func(s *Fixture, id string) error {
-			return s.Planning.ChangeRollouts(ctx, StartTime, Ada, func(_ *store.Tx, b *api.Blueprint) error {
+			return s.Planning.ChangeRollouts(ctx, StartTime, Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
 				b.Rollouts = append(b.Rollouts, api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing})
 				return nil
 			})
@@ -316,7 +316,7 @@ func TestKeyCannotSteerImageRollouts(t *testing.T) {
 		} {
 			r := c.rollout
 			r.Kind, r.State, r.StartedAt, r.ProgressAt, r.Total = api.RolloutReboot, api.RolloutProgressing, StartTime, StartTime, 1
-			if err := s.Planning.ChangeRollouts(ctx, StartTime, Ada, func(_ *store.Tx, b *api.Blueprint) error {
+			if err := s.Planning.ChangeRollouts(ctx, StartTime, Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
 				b.Rollouts, b.Reason = append(b.Rollouts, r), "test"
 				return nil
 			}); err != nil {

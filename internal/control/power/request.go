@@ -150,8 +150,8 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 	return stopped, interrupted, nil
 }
 
-// checkMachinesCanBoot is checkCanBoot for those of the machines whose agents are connected. A power
-// cycle cannot make things worse for the others.
+// checkMachinesCanBoot is netboot.Service.CheckCanBoot for those of the machines whose agents are
+// connected. A power cycle cannot make things worse for the others.
 func (s *Service) checkMachinesCanBoot(ctx context.Context, machines []string) error {
 	var ids []string
 	for _, uuid := range machines[:min(len(machines), api.MaxPowerMachines)] {

@@ -30,8 +30,7 @@ func New(
 	c *core.Core, allow []netip.Prefix, netboot *netboot.Service, planning *planning.Service,
 	registration *registration.Service,
 ) *Service {
-	s := &Service{Core: c, netboot: netboot, planning: planning, registration: registration}
-	s.allow = allow
+	s := &Service{Core: c, netboot: netboot, planning: planning, registration: registration, allow: allow}
 	s.Collect(s.collectPower)
 	s.Tasks.Add(task.Task{
 		Name: "bmcs", Interval: task.Tick, Run: s.callDueBMCs,

@@ -14,7 +14,7 @@ import (
 
 const Grace = 2 * time.Minute // silence after which a node counts as disconnected
 
-// BrokenLinkGrace replaces linkGrace after a poll's connection was closed. It leaves
+// BrokenLinkGrace replaces Grace after a poll's connection was closed. It leaves
 // time for the agent to poll another replica, and for that one to save its state.
 const BrokenLinkGrace = 15 * time.Second
 
@@ -92,7 +92,7 @@ const (
 	probeSent
 )
 
-// A Poll identifies a poll to the presenceTracker.
+// A Poll identifies a poll to the Tracker.
 type Poll struct {
 	p      *Tracker
 	n      *nodePresence

@@ -27,10 +27,8 @@ var (
 // AdvanceEpochs reviews the quorums that may need a change. A settled quorum is not read, and one
 // that keeps waiting costs no transaction.
 func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
-	var due []string
-	err := s.Read(ctx, "finding quorums to review", func(r *db.ReadTx) (err error) {
-		due, err = findStrings(r, dueQuery)
-		return err
+	due, err := db.Load(ctx, s.Read, "finding quorums to review", func(r *db.ReadTx) ([]string, error) {
+		return db.Column[string](r, dueQuery, nil)
 	})
 	for _, name := range due {
 		err = errors.Join(err, s.advance(ctx, now, name))
@@ -147,10 +145,10 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 
 // findOrGenerateName returns the name of the open quorum for a label value, or else a new name.
 func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, error) {
-	names, err := findStrings(t, byLabelQuery, labelValue)
+	names, err := db.Column[string](t, byLabelQuery, []any{labelValue})
 	if err == nil && len(names) == 0 { // look again under a lock, so that two replicas create one quorum
 		if _, err = t.Exec(lockPolicyQuery); err == nil {
-			names, err = findStrings(t, byLabelQuery, labelValue)
+			names, err = db.Column[string](t, byLabelQuery, []any{labelValue})
 		}
 	}
 	if err != nil {

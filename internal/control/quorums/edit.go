@@ -120,17 +120,12 @@ func (e *edit) save(t *store.Tx) error {
 	return t.UpdateOne(setQuorumQuery, name, e.row.Rev, e.LabelValue, text, version, e.Closed, e.Restored, e.isDue())
 }
 
-// findStrings returns the first column of a query's rows.
-func findStrings(from db.Querier, q *db.Query, args ...any) ([]string, error) {
-	return db.Column[string](from, q, args)
-}
-
 // resolve returns the name of the quorum that has ref as its name or its label value.
 func resolve(from db.Querier, ref string) (string, error) {
 	if found, err := from.Get(existsQuery, []any{ref}, new(int)); err != nil || found {
 		return ref, err
 	}
-	switch names, err := findStrings(from, byLabelQuery, ref); {
+	switch names, err := db.Column[string](from, byLabelQuery, []any{ref}); {
 	case err != nil:
 		return "", err
 	case len(names) == 0:

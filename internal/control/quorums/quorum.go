@@ -35,7 +35,7 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api
 		}
 		names := []string{f.Name}
 		if f.Name == "" {
-			names, err = findStrings(r, openNamesQuery)
+			names, err = db.Column[string](r, openNamesQuery, nil)
 		} else {
 			names[0], err = resolve(r, f.Name)
 		}
@@ -216,7 +216,7 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 	if must, err := store.MustJoinQuorum(from, n.ID); err != nil || !must {
 		return nil, err
 	}
-	names, err := findStrings(from, byLabelQuery, membership.LabelValue(p, n.Labels))
+	names, err := db.Column[string](from, byLabelQuery, []any{membership.LabelValue(p, n.Labels)})
 	var q *Quorum
 	if len(names) > 0 {
 		q, err = FindQuorum(from, names[0])

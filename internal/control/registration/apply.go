@@ -15,7 +15,7 @@ func FindAllExpected(from db.Querier) ([]api.ExpectedMachine, error) {
 
 // ApplyExpected imports rows within t, and with prune removes all other expected
 // machines. It adds the errors in the rows to invalid. The caller must review the
-// change; see store.Tx.ReviewChange.
+// change; see planning.ReviewChange.
 func ApplyExpected(t *store.Tx, rows []api.ExpectedRow, prune bool, invalid *store.FieldErrors) error {
 	if prune { // first, so that the rows can take over the freed hostnames
 		if err := pruneExpected(t, rows); err != nil {

@@ -64,7 +64,7 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	if r := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, a.MAC)); r.State != api.Discovered || r.ServerUUID != "" || r.Address == "" {
 		t.Errorf("the NIC's record: %+v", r)
 	}
-	_, err = s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+	_, err = s.CallerOf(ctx, StartTime, k.APIKey, "")
 	WantCode(t, err, api.CodeUnauthenticated)
 	// The node is unchanged, except for its hardware.
 	now := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
@@ -76,13 +76,13 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	}
 	CheckStore(t, s)
 	// Its key works, and its inventory confirms the node.
-	c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, reply.APIKey, ""))
+	c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, reply.APIKey, ""))
 	Must[api.Registration](t)(s.At(StartTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: b.Sysinfo(), Version: "1"}))
 	if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); policy == "" && n.State != api.NodeInService {
 		t.Errorf("after its inventory: %+v", n.Node)
 	}
 	// From then on, the old hardware is told to stop. Its key does not speak for the node.
-	WantCode(t, ErrorOf(s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")), api.CodeGone)
+	WantCode(t, ErrorOf(s.CallerOf(ctx, StartTime, k.APIKey, "")), api.CodeGone)
 	if by := Must[api.Caller](t)(s.Auth.AuthenticateExpunged(ctx, k.APIKey, "")); by.NodeID != "" {
 		t.Errorf("the old key could fence node %s", by.NodeID)
 	}
@@ -102,7 +102,7 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	a.MAC = "52:54:00:00:77:01" // its spare NIC
 	predicted := Must[api.Registration](t)(s.Registration.Registration(ctx, a.UUID)).EnrollmentOutcome
 	r := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime.Add(time.Minute), Anonymous, a.RegisterRequest()))
-	back := Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime.Add(time.Minute), Ada, r.ClaimCode))
+	back := Must[api.Registration](t)(s.At(StartTime.Add(time.Minute), Ada).ApproveCode(ctx, r.ClaimCode))
 	if predicted == nil || predicted.Outcome != "new_node" || back.NodeID == node {
 		t.Errorf("predicted %+v, enrolled as %+v", predicted, back)
 	}
@@ -212,7 +212,7 @@ func TestConcurrentTakeovers(t *testing.T) {
 		}
 		live := 0
 		for _, k := range append(keys, r.APIKey) {
-			if _, err := s.Auth.VerifySecret(ctx, StartTime, k, ""); err == nil {
+			if _, err := s.CallerOf(ctx, StartTime, k, ""); err == nil {
 				live++
 			}
 		}

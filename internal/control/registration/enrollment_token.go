@@ -62,6 +62,7 @@ func findToken(from db.Querier, id string, now time.Time) (e enrollmentToken, fo
 	return e, found, err
 }
 
+// TokenSubject returns the audit subject of an enrollment token.
 func TokenSubject(id string) string { return "enrollment-token/" + id }
 
 // EnrollmentTokens returns one page of enrollment tokens, without secrets.

@@ -50,7 +50,7 @@ func TestTokenEnrollment(t *testing.T) {
 		if reply.State != api.Approved || reply.NodeID == "" || reply.EnrollmentOutcome.Outcome != "new_node" || reply.EnrollmentOutcome.NodeID != reply.NodeID {
 			t.Fatalf("%+v", reply)
 		}
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, reply.APIKey, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, reply.APIKey, ""))
 		r := Must[api.Registration](t)(s.Registration.Registration(ctx, b.UUID))
 		if c.ServerUUID != b.UUID || r.EnrollmentMethod != api.EnrollByToken || r.BoundKeyID != c.KeyID || r.Hostname != "node-1" || r.NodeID != reply.NodeID {
 			t.Fatalf("%+v as %+v", r, c)
@@ -87,9 +87,9 @@ func TestEnrollmentRetryAfterLostResponse(t *testing.T) {
 		if again.NodeID != lost.NodeID || again.APIKey == lost.APIKey {
 			t.Fatalf("%+v after %+v", again, lost)
 		}
-		_, err := s.Auth.VerifySecret(ctx, StartTime, lost.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, lost.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
-		Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, again.APIKey, ""))
+		Must[api.Caller](t)(s.CallerOf(ctx, StartTime, again.APIKey, ""))
 		stolen := MachineNo(2).EnrollRequest(tok, secret, 1) // the same nonce, another machine
 		_, err = s.Registration.RedeemToken(ctx, StartTime, Anonymous, stolen)
 		WantCode(t, err, api.CodeConflict)
@@ -106,7 +106,7 @@ func TestEnrollmentRetryAfterLostResponse(t *testing.T) {
 		if third.NodeID != lost.NodeID || third.EnrollmentOutcome.Outcome != "same_node" {
 			t.Fatalf("%+v", third)
 		}
-		_, err = s.Auth.VerifySecret(ctx, StartTime, again.APIKey, "")
+		_, err = s.CallerOf(ctx, StartTime, again.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		// Retrying the old token must not revoke the new key.
 		_, err = s.Registration.RedeemToken(ctx, StartTime.Add(time.Second), Anonymous, q)
@@ -203,7 +203,7 @@ func TestReenrollment(t *testing.T) {
 			if err != nil {
 				return api.EnrollmentOutcome{}, err
 			}
-			reg := Must[api.Registration](t)(s.Registration.ApproveCode(t.Context(), now(), Ada, r.ClaimCode))
+			reg := Must[api.Registration](t)(s.At(now(), Ada).ApproveCode(t.Context(), r.ClaimCode))
 			return *reg.EnrollmentOutcome, nil
 		},
 		"token": func(t *testing.T, s *Fixture, b Machine) (api.EnrollmentOutcome, error) {

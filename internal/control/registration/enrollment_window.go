@@ -31,6 +31,7 @@ UPDATE windows SET ended = $2, ended_at = $3, seq = $4 WHERE kind = $1 AND ended
 // maxWindowSeconds is the maximum duration of an enrollment window, in seconds.
 const maxWindowSeconds = int(api.MaxWindowDuration / time.Second)
 
+// WindowSubject returns the audit subject of a kind of window.
 func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
 
 // findWindow returns an enrollment window's state at now. A window past its closing

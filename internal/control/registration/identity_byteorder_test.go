@@ -28,7 +28,7 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 			t.Errorf("announced as %+v", a)
 		}
 		// Refresh.
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, k.APIKey, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.APIKey, ""))
 		if r := Must[api.Registration](t)(s.At(StartTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: swapped(b).Sysinfo()})); r.ServerUUID != b.UUID {
 			t.Errorf("refreshed as %s", r.ServerUUID)
 		}

@@ -39,7 +39,7 @@ func TestMachineLifecycle(t *testing.T) {
 				t.Fatalf("%s key has %d bytes", purpose, len(key))
 			}
 		}
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, k.APIKey, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.APIKey, ""))
 		if c.ServerUUID != b.UUID || c.Scope != api.ScopeAgent || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the agent key authenticates as %+v", c)
 		}
@@ -50,7 +50,7 @@ func TestMachineLifecycle(t *testing.T) {
 		}
 		// Disabling revokes the key, and deleting decommissions the node.
 		Must[api.Registration](t)(s.At(StartTime.Add(time.Hour), Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		for range 2 {
 			if err := s.At(StartTime.Add(time.Hour), Ada).DeleteRegistration(ctx, b.UUID); err != nil {
@@ -96,7 +96,7 @@ func TestHostnameSurvivesAnnouncement(t *testing.T) {
 		SetUpSite(t, s)
 		b := MachineNo(1)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		a := NewApproval(t, s, b, StartTime)
+		a := BuildApproval(t.Context(), s, b, StartTime)
 		a.Plan.Hostname = "web2"
 		Must[api.SetupGrant](t)(s.Registration.SaveApproval(t.Context(), StartTime, Ada, b.UUID, a))
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(t.Context(), b.UUID, lifecycle.CancelSetup))

@@ -19,12 +19,9 @@ func (s *Service) ConflictingMachines(ctx context.Context, mac string) ([]api.Ma
 	if err != nil {
 		return nil, err
 	}
-	var ms []api.Machine
-	err = s.Read(ctx, "listing conflicting machines", func(r *db.ReadTx) (err error) {
-		ms, err = store.ListHardware(r, conflictsByNICQuery, mac)
-		return err
+	return db.Load(ctx, s.Read, "listing conflicting machines", func(r *db.ReadTx) ([]api.Machine, error) {
+		return store.ListHardware(r, conflictsByNICQuery, mac)
 	})
-	return ms, err
 }
 
 // Machine returns a machine by ID, with the IDs of the machines that conflict with it.

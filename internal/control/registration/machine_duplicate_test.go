@@ -35,7 +35,7 @@ func TestApprovedMachineReportsDuplicateNIC(t *testing.T) {
 				a, b := MachineNo(1), MachineNo(2)
 				SetUpNode(t, s, a, StartTime)
 				k := SetUpNode(t, s, b, StartTime)
-				c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, k.APIKey, ""))
+				c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.APIKey, ""))
 				prev := Must[api.Registration](t)(s.Registration.Registration(ctx, a.UUID))
 				nic := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, a.MAC))
 				refresh := func(sysinfo json.RawMessage) api.Registration {
@@ -172,7 +172,7 @@ func TestKeyMovedResolutions(t *testing.T) {
 		SetUpSite(t, s)
 		b, other := MachineNo(1), MachineNo(2)
 		k := SetUpNode(t, s, b, StartTime)
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, k.APIKey, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.APIKey, ""))
 		other.UUID = b.UUID
 		Must[api.Registration](t)(s.At(StartTime, c).Refresh(ctx, api.RefreshRequest{Sysinfo: other.Sysinfo()}))
 		m := machineOfUUID(t, s, b.UUID)

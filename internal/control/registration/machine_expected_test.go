@@ -46,7 +46,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		if reply.State != api.Pending {
 			t.Errorf("the import approved the machine: %+v", reply)
 		}
-		Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
 
 		for b, rack := range map[Machine]string{boots: "r1", token: "r2", claims: "r3"} {
 			if n := CurrentNode(t, s, b.UUID); n.Labels["rack"] != rack {
@@ -65,7 +65,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		}
 		old := CurrentNode(t, s, claims.UUID).ID
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, claims.RegisterRequest()))
-		Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
 		if n := CurrentNode(t, s, claims.UUID); n.ID == old || n.Labels["rack"] != "r3" {
 			t.Errorf("after enrolling again: %+v, was %s", n, old)
 		}
@@ -166,7 +166,7 @@ func TestImportOfKnownMachines(t *testing.T) {
 			return api.ExpectedRow{Serial: other.Serial, MACs: []string{"52:54:00:ee:00:01"}}
 		}())
 
-		a := NewApproval(t, s, other, StartTime)
+		a := BuildApproval(t.Context(), s, other, StartTime)
 		a.Plan.Hostname = "WEB2"
 		if _, err := s.Registration.SaveApproval(ctx, StartTime, Ada, other.UUID, a); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "reserved") {
 			t.Errorf("another machine takes a reserved hostname: %v", err)

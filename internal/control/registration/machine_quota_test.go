@@ -96,7 +96,7 @@ func TestWaitingMachinesPerSharedNICAreBounded(t *testing.T) {
 			}
 		}
 		WantCode(t, announce(100), api.CodeTooMany)
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, MachineNo(0).UUID, NewApproval(t, s, MachineNo(0), StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, MachineNo(0).UUID, BuildApproval(t.Context(), s, MachineNo(0), StartTime)))
 		if err := announce(100); err != nil {
 			t.Errorf("after an approval: %v", err)
 		}

@@ -52,12 +52,8 @@ func (v *ViewReader) Read(ctx context.Context, f *status.Fleet) (all status.Reco
 		if err := netboot.ReadBootForecast(r, f); err != nil {
 			return err
 		}
-		f.Installs = nil
-		return r.Each(runningLogsQuery, nil, func(scan func(...any) error) error {
-			l, err := store.ScanInstallLog(scan)
-			f.Installs = append(f.Installs, l)
-			return err
-		})
+		f.Installs, err = db.Collect(r, runningLogsQuery, nil, store.ScanInstallLog)
+		return err
 	})
 	return all, err
 }

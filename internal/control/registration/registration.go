@@ -28,6 +28,15 @@ ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 	setTicketQuery = db.Define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
 )
 
+// loadRegistered is like store.Tx.LoadMachine, but returns a problem if the machine is not registered.
+func loadRegistered(t *store.Tx, uuid string) (*store.Machine, error) {
+	m, err := t.LoadMachine(uuid)
+	if err == nil && m.StoredState == lifecycle.NoRegistration {
+		return nil, store.RegistrationNotFound(uuid)
+	}
+	return m, err
+}
+
 // Registration returns one registration, including its sysinfo.
 func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Registration, error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
@@ -273,6 +282,8 @@ func (s *Service) Registrations(ctx context.Context, f api.RegistrationFilter) (
 	return s.Store.Registrations(ctx, f)
 }
 
+// ApproveCode approves the machine that displays the claim code. Wrong and expired
+// codes return the same error; a used code returns a conflict.
 func (op Operations) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
 	return op.approveClaimCode(ctx, "", code)
 }

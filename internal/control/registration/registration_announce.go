@@ -354,12 +354,9 @@ func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller
 		return err
 	}
 	return s.Write(ctx, "saving a disk survey", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+		m, err := loadRegistered(t, serverUUID)
 		if err != nil {
 			return err
-		}
-		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
 		}
 		next, _, err := m.Transition(lifecycle.Survey, lifecycle.Facts{Session: v.Session != "" && v.Session == m.Registration.SessionID})
 		if err != nil {

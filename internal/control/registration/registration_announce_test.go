@@ -58,7 +58,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 		} {
 			b := MachineNo(10 + i)
 			AnnounceAndSurvey(t, s, b, StartTime)
-			Must[api.SetupGrant](t)(s.Registration.SaveApproval(t.Context(), StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+			Must[api.SetupGrant](t)(s.Registration.SaveApproval(t.Context(), StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 			var k CapturedSecrets
 			take := func() error {
 				_, err := s.Registration.IssueBundle(t.Context(), StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal)
@@ -82,7 +82,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 					t.Errorf("%s: the bundle could still be fetched: %v", c.name, err)
 				}
 				if c.taken {
-					_, err := s.Auth.VerifySecret(t.Context(), StartTime, k.APIKey, "")
+					_, err := s.CallerOf(t.Context(), StartTime, k.APIKey, "")
 					WantCode(t, err, api.CodeUnauthenticated)
 				}
 			} else if c.taken {
@@ -121,7 +121,7 @@ func TestApprovalMustMatchReviewedPlan(t *testing.T) {
 			"not confirmed":   {func(a *registration.Approval) { a.Confirmed = false }, api.CodeInvalid},
 			"bad layout":      {func(a *registration.Approval) { a.LayoutValid = false }, api.CodeInvalid},
 		} {
-			a := NewApproval(t, s, b, StartTime)
+			a := BuildApproval(t.Context(), s, b, StartTime)
 			c.change(&a)
 			if _, err := s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, a); !api.IsCode(err, c.want) {
 				t.Errorf("%s: %v", name, err)
@@ -129,7 +129,7 @@ func TestApprovalMustMatchReviewedPlan(t *testing.T) {
 		}
 		// After a disconnection, approval must wait until the machine reconnects and
 		// its disks are surveyed again.
-		good := NewApproval(t, s, b, StartTime)
+		good := BuildApproval(t.Context(), s, b, StartTime)
 		if err := s.Registration.SaveSessionChange(ctx, StartTime, BooterCaller, b.UUID, api.SessionChange{Lost: "s1", MAC: b.MAC}); err != nil {
 			t.Fatal(err)
 		}
@@ -161,7 +161,7 @@ func TestSetupInputs(t *testing.T) {
 		if g.Session.ID != "s1" || *g.Image != *p.EnrollmentImage || len(g.Registration.Disks) != len(b.Disks()) {
 			t.Errorf("%+v", g)
 		}
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		head := Must[int64](t)(s.Head(ctx))
 		_, err = s.Registration.SetupInputs(ctx, b.UUID)
 		var rejection *api.Problem
@@ -201,7 +201,7 @@ func TestTwoMachinesWithOneUUID(t *testing.T) {
 		if n := CountAuditEntries(t, s, store.RegistrationSubject(b.UUID), "conflict"); n != 1 {
 			t.Errorf("%d conflict entries, want 1", n)
 		}
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, twin.Announcement("s3"))
 		WantCode(t, err, api.CodeConflict)
 		if st := StateOf(t, s, b.UUID); st != api.SettingUp {
@@ -280,7 +280,7 @@ func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 		AnnounceAndSurvey(t, s, other, StartTime)
 		Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{
 			{MAC: spare, Arch: 7, ServiceTag: b.Serial}, {MAC: other.MAC, Arch: 7, ServiceTag: b.Serial}}))
-		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var k CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
 		o := api.SetupOutcome{Epoch: g.Epoch, Proof: k.Proof(b, g.Epoch), MACs: []string{b.MAC, other.MAC, spare}}

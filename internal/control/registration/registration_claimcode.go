@@ -237,12 +237,6 @@ func findByClaimCode(t *store.Tx, q *db.Query, code string) (uuid string, found 
 	return uuid, found, err
 }
 
-// ApproveCode approves the machine that displays the claim code. Wrong and expired
-// codes return the same error; a used code returns a conflict.
-func (s *Service) ApproveCode(ctx context.Context, now time.Time, by api.Caller, code string) (api.Registration, error) {
-	return s.approveByClaimCode(ctx, now, by, "", code)
-}
-
 // approveClaimCode approves a machine by claim code. Wrong codes are limited per source
 // and in total, because a code has only 30 bits and lasts an hour. An operator who has
 // approved from the same source before is exempt from the total limit.

@@ -26,25 +26,25 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		}
 		// Registering again invalidates the earlier code and poll token.
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, b.RegisterRequest()))
-		_, err := s.Registration.ApproveCode(ctx, StartTime, Ada, first.ClaimCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, first.ClaimCode)
 		WantCode(t, err, api.CodeNotFound)
 		_, err = s.Registration.PollRegistration(ctx, StartTime, Anonymous, first.PollToken)
 		WantCode(t, err, api.CodeNotFound)
 		if st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
 			t.Fatalf("%+v", st)
 		}
-		_, err = s.Registration.ApproveCode(ctx, StartTime.Add(time.Hour), Ada, reply.ClaimCode)
+		_, err = s.At(StartTime.Add(time.Hour), Ada).ApproveCode(ctx, reply.ClaimCode)
 		WantCode(t, err, api.CodeNotFound) // expired, although the expiry loop has not run
 
-		r := Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime, Ada, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
+		r := Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, strings.ToLower(strings.ReplaceAll(reply.ClaimCode, "-", ""))))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.Hostname != "node-1" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode)
+		_, err = s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode)
 		WantCode(t, err, api.CodeConflict) // used
 
 		st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken))
-		c := Must[api.Caller](t)(s.Auth.VerifySecret(ctx, StartTime, st.APIKey, ""))
+		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, st.APIKey, ""))
 		if c.ServerUUID != b.UUID || c.KeyID != r.BoundKeyID {
 			t.Fatalf("the key authenticates as %+v", c)
 		}
@@ -56,12 +56,12 @@ func TestClaimCodeEnrollment(t *testing.T) {
 		_, err = s.Registration.SaveRegistration(ctx, StartTime, Anonymous, b.RegisterRequest())
 		WantCode(t, err, api.CodeConflict)
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
-		_, err = s.Auth.VerifySecret(ctx, StartTime, st.APIKey, "")
+		_, err = s.CallerOf(ctx, StartTime, st.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.At(StartTime, c).Refresh(ctx, api.RefreshRequest{})
 		WantCode(t, err, api.CodeUnauthenticated)
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, b.RegisterRequest()))
-		again := Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode))
+		again := Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
 		if again.NodeID != r.NodeID || again.BoundKeyID == r.BoundKeyID {
 			t.Fatalf("registered again as %+v", again)
 		}
@@ -130,7 +130,7 @@ func TestAnonymousRegistrationCannotOverwrite(t *testing.T) {
 			}
 		}
 		try(api.AwaitingSetup)
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		try(api.SettingUp)
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.CancelSetup))
 		CompleteSetup(t, s, b, StartTime)
@@ -144,7 +144,7 @@ func TestExpire(t *testing.T) {
 		SetUpSite(t, s)
 		b, c, d := MachineNo(1), MachineNo(2), MachineNo(3)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var k CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal))
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
@@ -161,7 +161,7 @@ func TestExpire(t *testing.T) {
 		if r.State != api.AwaitingSetup || r.LastSetupError != registration.SetupTimeoutReason || r.BoundKeyID != "" || r.AssignedImage != nil || r.DiskLayout != nil {
 			t.Fatalf("%+v", r)
 		}
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		// A report from the expired attempt is rejected.
 		err = s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: 1, Proof: k.Proof(b, 1)})
@@ -173,11 +173,11 @@ func TestExpire(t *testing.T) {
 		if rec := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, d.MAC)); rec.Mode != api.NormalMode || rec.RescueUntil != nil {
 			t.Fatalf("%+v", rec)
 		}
-		_, err = s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode)
+		_, err = s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode)
 		WantCode(t, err, api.CodeNotFound)
 
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
-		Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
 		if done := Must[expiry.Expired](t)(s.Expiry.Expire(ctx, StartTime.Add(time.Hour))); done != (expiry.Expired{Keys: 1}) {
 			t.Fatalf("%+v", done)
 		}
@@ -186,7 +186,7 @@ func TestExpire(t *testing.T) {
 		}
 
 		// A setup without a deadline is reverted at once.
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		ExecSQL(t, s, "UPDATE registrations SET setup_deadline = NULL WHERE state = 'setting_up'")
 		if done := Must[expiry.Expired](t)(s.Expiry.Expire(ctx, StartTime)); done != (expiry.Expired{Setups: 1}) {
 			t.Fatalf("%+v", done)

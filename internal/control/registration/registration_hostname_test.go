@@ -37,7 +37,7 @@ func TestSetupRefusesHostnameOfAnotherMachine(t *testing.T) {
 		}
 		ExecSQL(t, s, "UPDATE registrations SET hostname = 'web1' WHERE server_uuid = '"+unapproved.UUID+"'")
 		approve := func(b Machine, hostname string) error {
-			a := NewApproval(t, s, b, StartTime)
+			a := BuildApproval(t.Context(), s, b, StartTime)
 			a.Plan.Hostname = hostname
 			_, err := s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, a)
 			return err

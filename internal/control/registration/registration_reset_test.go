@@ -43,7 +43,7 @@ func TestFactoryReset(t *testing.T) {
 		if g := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.UUID)); g.Registration.DisconnectReason == "" {
 			t.Error("no disconnect reason, although the machine must announce itself before approval")
 		}
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		_, err = s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, api.TicketConsole)
 		WantCode(t, err, api.CodeConflict)
@@ -77,7 +77,7 @@ func TestFactoryReset(t *testing.T) {
 		if err := s.Registration.RecordSurvey(ctx, later, BooterCaller, b.UUID, api.Survey{Session: "s2", Disks: b.Disks()}); err != nil {
 			t.Fatal(err)
 		}
-		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, later, Ada, b.UUID, NewApproval(t, s, b, later)))
+		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, later, Ada, b.UUID, BuildApproval(t.Context(), s, b, later)))
 		if g.Epoch != 2 {
 			t.Errorf("epoch %d: an epoch must not be reused", g.Epoch)
 		}
@@ -197,7 +197,7 @@ func TestDeleteRegistration(t *testing.T) {
 		}
 		_, err = s.Registration.Registration(ctx, b.UUID)
 		WantCode(t, err, api.CodeNotFound)
-		_, err = s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err = s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		text := DumpDB(t, RawDB(t, s))
 		for _, table := range []string{"sysinfos", "ticket_keys", "root_passwords", "foreign_workloads", "revoked_keys"} {

@@ -60,12 +60,9 @@ func (op Operations) TakeBundle(ctx context.Context, serverUUID string, r api.Ta
 func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
 	var taken api.TakenBundle
 	err := s.Write(ctx, "fetching a setup bundle", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+		m, err := loadRegistered(t, serverUUID)
 		if err != nil {
 			return err
-		}
-		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
 		}
 		next, _, err := m.Transition(lifecycle.Take, lifecycle.Facts{
 			Epoch:   q.Epoch == m.Registration.SetupEpoch,
@@ -248,12 +245,9 @@ func (s *Service) SaveSetupFailure(ctx context.Context, now time.Time, by api.Ca
 		reason = "the setup failed and gave no reason"
 	}
 	return s.Write(ctx, "recording a failed setup", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+		m, err := loadRegistered(t, serverUUID)
 		if err != nil {
 			return err
-		}
-		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
 		}
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
 		return t.EndWithReason(m, lifecycle.SetupFailed, lifecycle.Facts{Epoch: o.Epoch == m.Registration.SetupEpoch}, reason)

@@ -149,12 +149,9 @@ type Approval struct {
 func (s *Service) SaveApproval(ctx context.Context, now time.Time, by api.Caller, serverUUID string, a Approval) (api.SetupGrant, error) {
 	var grant api.SetupGrant
 	err := s.Write(ctx, "approving a setup", now, by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(serverUUID)
+		m, err := loadRegistered(t, serverUUID)
 		if err != nil {
 			return err
-		}
-		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(serverUUID)
 		}
 		grant, err = approveSetup(t, m, a)
 		return err

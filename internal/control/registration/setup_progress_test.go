@@ -32,7 +32,7 @@ func TestInstallLog(t *testing.T) {
 		AnnounceAndSurvey(t, s, b, StartTime)
 		_, err := s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID})
 		WantCode(t, err, api.CodeNotFound)
-		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
 			{At: StartTime.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
 			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
@@ -95,7 +95,7 @@ func TestInstallLogsAreBounded(t *testing.T) {
 		AnnounceAndSurvey(t, s, b, StartTime)
 		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
 			now := StartTime.Add(time.Duration(epoch) * time.Hour)
-			Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, NewApproval(t, s, b, now)))
+			Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
 			var k CapturedSecrets
 			Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Epoch: epoch, Session: "s1"}, k.Seal))
 			if epoch == 1 {

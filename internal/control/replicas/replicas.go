@@ -228,12 +228,10 @@ func (s *Service) deleteReplica(ctx context.Context, r api.Replica) error {
 
 // listReplicas returns every stored replica with its status at now, which is by the database
 // server's clock.
-func (s *Service) listReplicas(ctx context.Context, now time.Time) (all []api.Replica, err error) {
-	err = s.Read(ctx, "listing replicas", func(tx *db.ReadTx) (err error) {
-		all, err = FindReplicas(tx, now)
-		return err
+func (s *Service) listReplicas(ctx context.Context, now time.Time) ([]api.Replica, error) {
+	return db.Load(ctx, s.Read, "listing replicas", func(tx *db.ReadTx) ([]api.Replica, error) {
+		return FindReplicas(tx, now)
 	})
-	return all, err
 }
 
 // FindReplicas is Store.Replicas within a transaction.

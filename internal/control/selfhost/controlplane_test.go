@@ -90,7 +90,7 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	(&Server{TB: t, StoreURL: admin}).ExecSQL(admin, "ALTER ROLE "+database+" LOGIN PASSWORD 'shared-login'")
+	(&Server{TB: t, StoreURL: admin}).ExecBehindItsBack("ALTER ROLE " + database + " LOGIN PASSWORD 'shared-login'")
 	u.User, u.Path = url.UserPassword(database, "shared-login"), "/"+database
 	p := NewServer(t, u.String())
 	restartOn(p, "first")

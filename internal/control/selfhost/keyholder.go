@@ -24,19 +24,12 @@ ON CONFLICT (node_id) DO UPDATE SET state = $2, changed_at = $3, changed_by = $4
 	DetachReplicasQuery = db.Define("key-holders/detach", `UPDATE key_holders SET replica_id = '' WHERE node_id > '' AND (replica_id = $1 OR $1 = '')`)
 )
 
+// chooseKeyHolder allows or denies a node to run a replica, and with it to fetch the master key.
 func (op Operations) chooseKeyHolder(ctx context.Context, nodeID string, allow bool) (api.MasterKeyStatus, error) {
-	if err := op.ChooseKeyHolder(ctx, op.Now(), op.by, nodeID, allow); err != nil {
+	if err := op.by.Require(api.ActMasterKey, "choose the nodes that receive the master key"); err != nil {
 		return api.MasterKeyStatus{}, err
 	}
-	return op.keys.MasterKey(ctx)
-}
-
-// ChooseKeyHolder allows or denies a node to run a replica, and with it to fetch the master key.
-func (s *Service) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Caller, nodeID string, allow bool) error {
-	if err := by.Require(api.ActMasterKey, "choose the nodes that receive the master key"); err != nil {
-		return err
-	}
-	return s.Write(ctx, "choosing a node for the control plane", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "choosing a node for the control plane", op.Now(), op.by, func(t *store.Tx) error {
 		n, err := store.FindNodeByID(t, nodeID)
 		if err != nil {
 			return err
@@ -53,6 +46,10 @@ func (s *Service) ChooseKeyHolder(ctx context.Context, now time.Time, by api.Cal
 		_, err = DenyKeyHolder(t, nodeID)
 		return err
 	})
+	if err != nil {
+		return api.MasterKeyStatus{}, err
+	}
+	return op.keys.MasterKey(ctx)
 }
 
 func allowKeyHolder(t *store.Tx, n api.Node, h store.KeyHolder) error {

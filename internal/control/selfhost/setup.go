@@ -35,62 +35,6 @@ var describeOwnProgram = sync.OnceValues(func() (api.PackageFile, error) {
 
 var replicaPassword = regexp.MustCompile(`^[A-Za-z0-9]{26,128}$`)
 
-// setUpReplica gives the calling node a database login, and returns what its replica needs to start.
-// readKeys returns the text of its master key file.
-func (s *Service) setUpReplica(ctx context.Context, now time.Time, by api.Caller, r api.ReplicaRequest,
-	readKeys func() ([]byte, error)) (none api.ReplicaSetup, err error) {
-	if err := s.checkKeyHolder(ctx, by.NodeID); err != nil {
-		return none, err
-	}
-	if !replicaPassword.MatchString(r.Password) {
-		return none, api.Invalid("password", "must have 26 to 128 letters and digits")
-	}
-	if has, err := s.HasLogins(ctx); err != nil {
-		return none, err
-	} else if !has {
-		return none, api.Problemf(api.CodeConflict, "the control plane's database cannot give replicas their own logins; it must be on PostgreSQL, and set up by musterd prepare-database")
-	}
-	verifier, err := provider.PostgreSQLVerifier(r.Password)
-	if err != nil {
-		return none, err
-	}
-	setup := api.ReplicaSetup{Arch: runtime.GOARCH}
-	if setup.Program, err = describeOwnProgram(); err != nil {
-		return none, err
-	}
-	// Read before the permission is checked again, so that a node that is expunged meanwhile
-	// cannot get the key of the rotation that follows.
-	keys, err := readKeys()
-	if err != nil {
-		return none, err
-	}
-	login, err := s.setReplicaLogin(ctx, now, by, db.NewLoginName(), verifier)
-	if err != nil {
-		return none, err
-	}
-	if setup.Store, setup.StoreCA, err = s.RemoteURL(login, r.Password, parseAddress(by.Source).IsLoopback()); err != nil {
-		return none, api.Problemf(api.CodeConflict, "cannot describe the database: %v", err)
-	}
-	setup.MasterKeys = string(keys)
-	return setup, nil
-}
-
-// openReplicaProgram returns this process's executable, if the calling node may run a replica.
-func (s *Service) openReplicaProgram(ctx context.Context, by api.Caller) (io.ReadCloser, error) {
-	if err := s.checkKeyHolder(ctx, by.NodeID); err != nil {
-		return nil, err
-	}
-	return os.Open(ownProgram)
-}
-
-// checkKeyHolder returns a problem unless a node is allowed to run a replica.
-func (s *Service) checkKeyHolder(ctx context.Context, nodeID string) error {
-	return s.Read(ctx, "reading a node's permission for the master key", func(r *db.ReadTx) error {
-		_, err := findAllowedHolder(r, nodeID)
-		return err
-	})
-}
-
 // setReplicaLogin gives the calling node a database login with the password that has this
 // verifier, and records that it receives the master key. newLogin is used if it has no login yet.
 func (s *Service) setReplicaLogin(ctx context.Context, now time.Time, by api.Caller, newLogin, verifier string) (login string, err error) {
@@ -130,26 +74,62 @@ func PrepareDatabase(ctx context.Context, server, database string) (string, erro
 	return db.Prepare(ctx, server, database, host+" "+string(machineID), password, verifier)
 }
 
-func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (api.ReplicaSetup, error) {
+// LinkReplica gives the calling node a database login, and returns what its replica needs to start.
+func (op Operations) LinkReplica(ctx context.Context, r api.ReplicaRequest) (none api.ReplicaSetup, err error) {
 	if err := op.admitReplicaRequest(ctx); err != nil {
-		return api.ReplicaSetup{}, err
+		return none, err
 	}
-	return op.setUpReplica(ctx, op.Now(), op.by, r, func() ([]byte, error) {
-		needed, err := op.keys.NeededMasterKeys(ctx)
-		return keys.FormatMasterKeys(needed), err
-	})
+	if !replicaPassword.MatchString(r.Password) {
+		return none, api.Invalid("password", "must have 26 to 128 letters and digits")
+	}
+	if has, err := op.HasLogins(ctx); err != nil {
+		return none, err
+	} else if !has {
+		return none, api.Problemf(api.CodeConflict, "the control plane's database cannot give replicas their own logins; it must be on PostgreSQL, and set up by musterd prepare-database")
+	}
+	verifier, err := provider.PostgreSQLVerifier(r.Password)
+	if err != nil {
+		return none, err
+	}
+	setup := api.ReplicaSetup{Arch: runtime.GOARCH}
+	if setup.Program, err = describeOwnProgram(); err != nil {
+		return none, err
+	}
+	// Read before the permission is checked again, so that a node that is expunged meanwhile
+	// cannot get the key of the rotation that follows.
+	needed, err := op.keys.NeededMasterKeys(ctx)
+	if err != nil {
+		return none, err
+	}
+	login, err := op.setReplicaLogin(ctx, op.Now(), op.by, db.NewLoginName(), verifier)
+	if err != nil {
+		return none, err
+	}
+	if setup.Store, setup.StoreCA, err = op.RemoteURL(login, r.Password, parseAddress(op.by.Source).IsLoopback()); err != nil {
+		return none, api.Problemf(api.CodeConflict, "cannot describe the database: %v", err)
+	}
+	setup.MasterKeys = string(keys.FormatMasterKeys(needed))
+	return setup, nil
 }
 
+// LinkReplicaProgram returns this process's executable, if the calling node may run a replica.
 func (op Operations) LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error) {
 	if err := op.admitReplicaRequest(ctx); err != nil {
 		return nil, err
 	}
-	return op.openReplicaProgram(ctx, op.by)
+	return os.Open(ownProgram)
 }
 
+// admitReplicaRequest returns a problem unless the calling node may run a replica now.
 func (op Operations) admitReplicaRequest(ctx context.Context) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
 	}
-	return op.History.CheckNotRecovering(ctx) // the database may have lost an expunge
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost an expunge
+		return err
+	}
+	return op.Read(ctx, "reading a node's permission for the master key", func(r *db.ReadTx) error {
+		_, err := findAllowedHolder(r, op.by.NodeID)
+		return err
+	})
 }

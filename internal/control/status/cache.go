@@ -21,7 +21,7 @@ const (
 
 	// A large fleet's snapshot is rebuilt in the background for statusKeepWarm after the last
 	// request, with pauses that keep this to about a tenth of the time. A request waits only if
-	// the snapshot is older than maxStatusAge.
+	// the snapshot is older than MaxStatusAge.
 	statusKeepWarm    = 5 * time.Minute
 	MaxStatusAge      = time.Minute
 	minStatusPause    = 2 * time.Second
@@ -124,8 +124,8 @@ func (s *statusCache) GetCurrent(ctx context.Context) (*status.Snapshot, error) 
 	return cached.Snapshot, nil
 }
 
-// getWithAudited returns a snapshot that includes every audited change. Unlike getCurrent, it
-// does not rebuild for agents' reports, which never pause in a large fleet. Call get first.
+// getWithAudited returns a snapshot that includes every audited change. Unlike GetCurrent, it
+// does not rebuild for agents' reports, which never pause in a large fleet. Call Get first.
 func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, error) {
 	head, err := s.service.ChangeHead(ctx)
 	if cached := s.latest.Load(); err != nil || head <= cached.version.head {

@@ -37,7 +37,7 @@ func BenchmarkAuthenticate(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := s.Auth.VerifySecret(b.Context(), StartTime, k.Secret, ""); err != nil {
+		if _, err := s.CallerOf(b.Context(), StartTime, k.Secret, ""); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -29,6 +29,7 @@ const (
 	actionClaimEnd         = "end_claim" // the claimed node or disk left the fleet
 )
 
+// ClaimSubject returns the audit subject of a workload claim.
 func ClaimSubject(id string) string { return "claim/" + id }
 
 // ScanClaim reads a row of SelectClaims.
@@ -50,6 +51,7 @@ func FindClaims(from db.Querier, q *db.Query, args ...any) (all []api.Claim, err
 	return all, err
 }
 
+// ClaimDetail adds a workload claim's node, disk and holder to d, and returns d.
 func ClaimDetail(c *api.Claim, d db.Detail) db.Detail {
 	d["node_id"], d["holder"] = c.NodeID, c.Holder
 	if c.DiskID != "" {

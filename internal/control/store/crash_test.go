@@ -64,7 +64,7 @@ func crashSteps() []crashStep {
 	}
 	approveSetup := func(b Machine) crashStep {
 		return crashStep{"approve_setup", func(ctx context.Context, t testing.TB, s *Fixture) error {
-			_, err := s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime))
+			_, err := s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime))
 			return err
 		}}
 	}
@@ -100,7 +100,7 @@ func crashSteps() []crashStep {
 		return err
 	}}
 	approve := crashStep{"approve", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-		_, err := s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode)
 		return err
 	}}
 	deliver := crashStep{"deliver", func(ctx context.Context, _ testing.TB, s *Fixture) error {

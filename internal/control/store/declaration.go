@@ -269,6 +269,7 @@ func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err err
 	return share, err
 }
 
+// ScanDeliveryFailure reads a row of the table delivery_failures.
 func ScanDeliveryFailure(scan func(...any) error) (e api.DeliveryFailure, err error) {
 	var retryAt int64
 	err = scan(&e.NodeID, &e.Generation, &e.Attempts, &retryAt, &e.Error)

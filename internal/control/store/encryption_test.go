@@ -31,19 +31,19 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		c := MachineNo(2)
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
-		Must[api.Registration](t)(s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
 		st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken))
 		open2 := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(3).RegisterRequest()))
 
 		b := MachineNo(1)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var failed CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, failed.Seal))
 		if err := s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Epoch: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
 			t.Fatal(err)
 		}
-		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, NewApproval(t, s, b, StartTime)))
+		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var k CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
 		proof := k.Proof(b, g.Epoch)

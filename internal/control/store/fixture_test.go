@@ -194,7 +194,7 @@ func fillAllTables(t testing.TB, s *Fixture) {
 	AnnounceAndSurvey(t, s, MachineNo(1), StartTime)
 	CompleteSetup(t, s, MachineNo(1), StartTime)
 	AnnounceAndSurvey(t, s, MachineNo(2), StartTime)
-	Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, MachineNo(2).UUID, NewApproval(t, s, MachineNo(2), StartTime)))
+	Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, MachineNo(2).UUID, BuildApproval(t.Context(), s, MachineNo(2), StartTime)))
 	Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(3).RegisterRequest()))
 	if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 		t.Fatal(err)

@@ -52,6 +52,7 @@ func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string
 	return names, err
 }
 
+// ScanImage reads a row of an image's manifest, digest and time of addition.
 func ScanImage(scan func(...any) error) (i api.Image, err error) {
 	var manifest, digest string
 	var added int64

@@ -301,6 +301,8 @@ func (t *Tx) DeleteCredentials(uuid string) error {
 	return err
 }
 
+// RegistrationSubject returns the audit subject of a registration.
 func RegistrationSubject(uuid string) string { return "registration/" + uuid }
 
+// BootRecordSubject returns the audit subject of a boot record.
 func BootRecordSubject(mac string) string { return "boot-record/" + mac }

@@ -21,6 +21,7 @@ func (r *Registration) evidenceText() string {
 	return strings.Join([]string{r.ServerUUID, r.Serial, strings.Join(r.MACs, " "), strings.Join(ids, "\x00"), r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress}, "\x01")
 }
 
+// DiskIdentities returns the distinct identities of the disks that have one and are not removable.
 func DiskIdentities(ds []api.Disk) []string {
 	ids := []string{}
 	for _, d := range ds {

@@ -124,6 +124,7 @@ const ExpectedColumns = `expected_id, document, server_uuid, matched_at, importe
 // Audit actions for expected machines.
 const actionExpectedMatched = "expected_matched"
 
+// ExpectedSubject returns the audit subject of an expected machine.
 func ExpectedSubject(id string) string { return "expected-machine/" + id }
 
 // FindExpectedByEvidence returns the expected machines that share a hardware identifier

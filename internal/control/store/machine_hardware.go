@@ -35,6 +35,7 @@ WHERE e.kind = $1 AND e.value = $2 AND m.state = 'known' ORDER BY e.machine_id L
 	SetAnomalyQuery        = db.Define("machines/anomaly", `UPDATE machines SET anomaly = $2, reason = $3, seq = $4 WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
 )
 
+// MachineSubject returns the audit subject of a machine.
 func MachineSubject(id string) string { return "machine/" + id }
 
 // PutHardware writes a machine row and its hardware identifiers. fresh indicates that
@@ -84,6 +85,7 @@ func evidenceRows(m *api.Machine) (all [][2]string) {
 	return all
 }
 
+// DeleteHardware deletes a machine's row and evidence, and releases its share of the storage budget.
 func (t *Tx) DeleteHardware(id string) error {
 	if err := t.releaseStorage(id); err != nil {
 		return err
@@ -95,6 +97,7 @@ func (t *Tx) DeleteHardware(id string) error {
 	return err
 }
 
+// ScanHardware reads a row of the table machines. seq is the audit entry of its last change.
 func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error) {
 	var key, macs, disks string
 	var first, last int64
@@ -133,6 +136,7 @@ func FindHardware(from db.Querier, q *db.Query, args ...any) (*api.Machine, erro
 	return &ms[0], nil
 }
 
+// MachineNotFound returns the problem for an unknown machine ID.
 func MachineNotFound(id string) error {
 	return api.Problemf(api.CodeNotFound, "no machine has the ID %.64s; a conflicting machine loses its ID once it is admitted, forgotten or expired", id)
 }

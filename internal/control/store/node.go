@@ -127,6 +127,7 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	return t.applyImportedLabels(n.ServerUUID)
 }
 
+// NodeSubject returns the audit subject of a node.
 func NodeSubject(id string) string { return "node/" + id }
 
 // LoadMachineByNode loads a node's machine. It fails if the machine has since become a different
@@ -266,6 +267,7 @@ func (t *Tx) SetAuditedField(action, subject string, d db.Detail, q *db.Query, i
 	return t.UpdateOne(q, id, string(text), seq)
 }
 
+// LabelDetail returns the audit detail of a change to labels.
 func LabelDetail(c api.LabelChange) db.Detail {
 	d := db.Detail{}
 	if len(c.Set) > 0 {

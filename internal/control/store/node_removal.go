@@ -94,6 +94,7 @@ func (h *RemovalBlockers) serviceNames(states ...api.PlacementState) (names []st
 	return names
 }
 
+// Unacknowledged returns the kind and name of each foreign workload whose loss nobody has accepted.
 func (h *RemovalBlockers) Unacknowledged() (names []string) {
 	for _, w := range h.Foreign {
 		if w.AcknowledgedAt == nil {

@@ -22,7 +22,7 @@ func TestConcurrentTransitions(t *testing.T) {
 		SetUpSite(t, s)
 		b, c := MachineNo(1), MachineNo(2)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		appr := NewApproval(t, s, b, StartTime)
+		appr := BuildApproval(t.Context(), s, b, StartTime)
 		var k CapturedSecrets
 		var reply api.RegisterReply
 		keys := make(chan string, callers)
@@ -50,7 +50,7 @@ func TestConcurrentTransitions(t *testing.T) {
 			}, true},
 			{lifecycle.Delete, store.RegistrationSubject(b.UUID), func(int) error { return s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID) }, true},
 			{lifecycle.Approve, store.RegistrationSubject(c.UUID), func(int) error {
-				_, err := s.Registration.ApproveCode(ctx, StartTime, Ada, reply.ClaimCode)
+				_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode)
 				return err
 			}, false},
 			{lifecycle.Deliver, store.RegistrationSubject(c.UUID), func(int) error {
@@ -137,7 +137,7 @@ func TestExpungeRacesWithGracefulRemove(t *testing.T) {
 		if n := CountAuditEntries(t, s, "placement/p1", "lost_placement"); n != 1 {
 			t.Errorf("its placement was lost %d times", n)
 		}
-		_, err := s.Auth.VerifySecret(ctx, StartTime, k.APIKey, "")
+		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeGone)
 		CheckStore(t, s)
 	})
@@ -229,7 +229,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 	}
 	var appr [6]registration.Approval
 	for i := range appr {
-		appr[i] = NewApproval(t, stores[0], MachineNo(i), StartTime)
+		appr[i] = BuildApproval(t.Context(), stores[0], MachineNo(i), StartTime)
 	}
 	errs := RunConcurrently(24, func(i int) error {
 		_, err := stores[i%2].Registration.SaveApproval(context.Background(), StartTime, Ada, MachineNo(i/4).UUID, appr[i/4])

@@ -248,7 +248,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 	case 10:
 		return "setup_failed", s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Epoch: epoch, Reason: "no luck"})
 	case 11:
-		c, err := s.Auth.VerifySecret(ctx, now, k.APIKey, "")
+		c, err := s.CallerOf(ctx, now, k.APIKey, "")
 		if err != nil {
 			return "authenticate", err
 		}
@@ -267,7 +267,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 		}
 		return "register", err
 	case 15:
-		_, err := s.Registration.ApproveCode(ctx, now, Ada, w.replies[b.UUID].ClaimCode)
+		_, err := s.At(now, Ada).ApproveCode(ctx, w.replies[b.UUID].ClaimCode)
 		if err != nil {
 			return "approve", err
 		}

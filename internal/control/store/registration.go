@@ -199,6 +199,7 @@ func (t *Tx) PutRegistration(r *Registration, prev api.RegistrationState) error 
 	return t.UpdateOne(setRegistrationQuery, append(vs, old, string(prev))...)
 }
 
+// AddMAC adds mac to the sorted r.MACs, unless it is empty or present.
 func (r *Registration) AddMAC(mac string) {
 	if mac != "" && !slices.Contains(r.MACs, mac) {
 		r.MACs = append(r.MACs, mac)
@@ -270,6 +271,7 @@ func (s *Store) Registrations(ctx context.Context, f api.RegistrationFilter) (pa
 	return page, err
 }
 
+// RegistrationNotFound returns the problem for a UUID that has no registration.
 func RegistrationNotFound(uuid string) error {
 	return api.Problemf(api.CodeNotFound, "no machine with UUID %s is registered", uuid)
 }

@@ -49,6 +49,7 @@ func FindInstallLog(from db.Querier, q *db.Query, args ...any) (*api.InstallLog,
 	return found, err
 }
 
+// ScanInstallLog reads an install log without its lines.
 func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
 	l := api.InstallLog{Lines: []api.InstallLine{}}
 	var started int64

@@ -172,6 +172,7 @@ func HashSecret(secret string) []byte {
 	return h[:]
 }
 
+// ConstantTimeEqual compares two hashes in a time that does not depend on their contents.
 func ConstantTimeEqual(a, b []byte) bool { return subtle.ConstantTimeCompare(a, b) == 1 }
 
 // RandomBytes returns n random bytes. An error aborts the transaction.
@@ -185,6 +186,7 @@ func (s *Store) RandomBytes(n int) ([]byte, error) {
 	return b, nil
 }
 
+// RandomUint32 returns a number from Options.Rand.
 func (s *Store) RandomUint32() (uint32, error) {
 	b, err := s.RandomBytes(4)
 	if err != nil {
@@ -193,6 +195,7 @@ func (s *Store) RandomUint32() (uint32, error) {
 	return binary.LittleEndian.Uint32(b), nil
 }
 
+// RandomHex returns n bytes from Options.Rand, in hex.
 func (s *Store) RandomHex(n int) (string, error) {
 	b, err := s.RandomBytes(n)
 	return hex.EncodeToString(b), err
