@@ -67,6 +67,8 @@ lab: build ## start VMs that PXE boot in their own network namespace; needs root
 
 generate: ## rewrite generated code, pages and golden files
 	go generate ./api
+	@# Other pages are derived from the OpenAPI document.
+	go test ./internal/control/httpapi -run '^TestDocument$$' -update
 	go test $$(git grep -lF 'flag.Bool("update"' -- '*_test.go' | sed 's|^|./|; s|/[^/]*$$||') -update
 
 screenshots: ## retake the pictures of the console in docs/images; needs chromium and fonts-inter
