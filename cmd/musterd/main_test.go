@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -30,7 +31,7 @@ func TestCommandLine(t *testing.T) {
 		stdout string
 		stderr string
 	}{
-		{[]string{"version"}, 0, `^musterd \S+ \(capability 14\)\n$`, `^$`},
+		{[]string{"version"}, 0, fmt.Sprintf(`^musterd \S+ \(capability %d\)\n$`, api.Capability), `^$`},
 		{[]string{"--help"}, 0, `reset-password`, `^$`},
 		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: musterd creates it on first start\n$`},
 		{[]string{"key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},

@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"encoding/pem"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -31,7 +32,7 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"enroll"}, exitUsage, `unknown command "enroll": did you mean enrol?`},
 		{[]string{"brief"}, exitUsage, "did you mean briefing?"},
 		{[]string{"version"}, 0, "muster-host unknown"},
-		{[]string{"version", "--output", "json"}, 0, `"capability": 14`},
+		{[]string{"version", "--output", "json"}, 0, fmt.Sprintf(`"capability": %d`, api.Capability)},
 		{[]string{"version", "--output", "xml"}, exitUsage, "text or json"},
 		{[]string{"version", "now"}, exitUsage, `unexpected argument "now"`},
 		{[]string{"version", "--loud"}, exitUsage, "loud"},
