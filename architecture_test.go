@@ -48,7 +48,7 @@ var controlOrder = strings.Fields(`
 var rules = []rule{
 	// The public packages do not depend on the implementation.
 	{from: []string{"api/...", "client"}, deny: []string{"internal/..."}},
-	// The programs share code only through domain, proto and sys.
+	// The programs do not import each other, except that the CLI can run a control plane.
 	{from: []string{control + "/..."}, deny: []string{"internal/booter/...", "internal/host/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
 	{from: []string{"internal/booter/..."}, deny: []string{control + "/...", "internal/host/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},
 	{from: []string{"internal/host/..."}, deny: []string{control + "/...", "internal/booter/...", "internal/cli/...", "internal/sim/...", "internal/lab"}},

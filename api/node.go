@@ -192,8 +192,7 @@ type Node struct {
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
 	Note      string            `json:"note,omitempty"`
-	// Fence is set once the node is expunged. Nodes that were expunged before muster had
-	// fencing have none, and count as fenced.
+	// Fence is set once the node is expunged.
 	Fence *Fence `json:"fence,omitempty"`
 	// Status is set only in lists, by NodeFilter.WithStatus, unless the node is decommissioned.
 	Status *NodeStatus `json:"status,omitempty"`

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// CheckSent enforces each limit and reports the first of several errors. A small size
+// Each limit is enforced, and the first of several errors is reported. A small size
 // limit keeps the test fast.
 func TestValidateForDelivery(t *testing.T) {
 	const limit = 1 << 20

@@ -1,6 +1,6 @@
-// Package cli implements the muster command. It handles flags, environment variables,
-// signals, output and exit codes. Requests go to an api.Fleet, and the control plane
-// enforces every rule.
+// Package cli implements the muster command: the root of the command tree, and the help topics.
+// The commands are in the packages whose names end in cmd, and package cmdutil has what they share.
+// Requests go to an api.Fleet, and the control plane enforces every rule.
 //
 // The CLI must never print a secret unless asked to, and must never send a credential
 // to a server other than the one it was issued for.

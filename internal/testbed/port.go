@@ -1,5 +1,6 @@
 // Package testbed provides shared test resources: reserved ports, external programs, the
-// documentation pages and settings that speed up test binaries.
+// documentation pages and settings that speed up test binaries. It also reads MUSTER_SUITE, which
+// selects how much the tests do.
 //
 // It must not import other muster packages, and no released program links it.
 package testbed

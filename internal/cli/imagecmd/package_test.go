@@ -15,7 +15,7 @@ import (
 const debMagic = "!<arch>\n"
 
 // TestUpgradeAgentsHowTo runs the guide's commands on simulated nodes.
-// TestUpgradedFromFleetForReal, in package host, installs real packages with the same module.
+// TestUpgradedFromFleetForReal, in internal/e2e/fleet, installs real packages with the same module.
 func TestUpgradeAgentsHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/upgrade-agents.md")

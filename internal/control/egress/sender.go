@@ -1,7 +1,6 @@
 // Package egress sends requests to URLs that operators supply: event webhooks, the hooks of
-// modules, and providers.
-// It guards against server-side request forgery by refusing loopback, link-local and
-// cloud metadata addresses, and by following no redirects.
+// modules, and providers. It guards against server-side request forgery by refusing loopback,
+// link-local and cloud metadata addresses, and by following no redirects.
 //
 // A URL's user, path and query may be credentials, and a receiver may echo them. Errors
 // therefore contain only the host, and nothing that the receiver sent.

@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// reportVerdict is like reportDisks for the first node, with a verdict on each of ds.
+// reportVerdict is like ReportDisks for the first node, with a verdict on each of ds.
 func reportVerdict(g *DiskFixture, v api.DiskVerdict, ds ...api.HardwareDisk) {
 	g.T.Helper()
 	g.Now = g.Now.Add(time.Minute)

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// actionConfirmBMC is an audit action of power control; package store has the others.
+// actionConfirmBMC is the audit action for confirming a BMC.
 const actionConfirmBMC = "confirm_bmc"
 
 // A BMCIdentity is what a BMC must report to prove that it belongs to a machine.

@@ -40,7 +40,7 @@ const (
 // stopped, and supplies the revocations to repeat.
 type localHistory struct {
 	dir    string
-	saving sync.Mutex // serializes saveCheckpoint
+	saving sync.Mutex // serializes SaveCheckpoint
 
 	mu        sync.Mutex
 	saved     checkpoint.Checkpoint // the content of checkpointFile

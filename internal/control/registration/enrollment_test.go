@@ -167,7 +167,7 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 	})
 }
 
-// forEachEngineAlone is like forEachEngine, but runs beside no other test. It is for tests
+// forEachEngineAlone is like ForEachEngine, but runs beside no other test. It is for tests
 // that queue many writes at once: on a busy machine, each of their database round trips
 // would wait for the other tests' goroutines, until the last callers time out.
 func forEachEngineAlone(t *testing.T, f func(p *Server)) {

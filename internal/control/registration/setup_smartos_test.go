@@ -104,7 +104,7 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 	}
 }
 
-// readyForApprovalAgain is readyForApproval for a machine that may have been surveyed.
+// readyForApprovalAgain is ReadyForApproval for a machine that may have been surveyed.
 func readyForApprovalAgain(m *BareMachine) api.SetupPlan {
 	m.P.Helper()
 	_, err := m.Announce()

@@ -234,7 +234,7 @@ func (s *Service) listReplicas(ctx context.Context, now time.Time) ([]api.Replic
 	})
 }
 
-// FindReplicas is Store.Replicas within a transaction.
+// FindReplicas is listReplicas within a transaction.
 func FindReplicas(from db.Querier, now time.Time) ([]api.Replica, error) {
 	return db.Collect(from, allReplicasQuery, nil, func(scan func(...any) error) (r api.Replica, err error) {
 		var started, seen int64

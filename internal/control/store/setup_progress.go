@@ -94,7 +94,7 @@ func (t *Tx) beginLog(m *Machine) error {
 
 func (t *Tx) finishLog(m *Machine, next api.RegistrationState) error {
 	l, err := FindInstallLog(t, runningLogQuery, m.UUID)
-	if err != nil || l == nil { // the setup was approved before install logs existed
+	if err != nil || l == nil {
 		return err
 	}
 	outcome, reason, percent := api.InstallFailed, m.Registration.LastSetupError, l.Percent

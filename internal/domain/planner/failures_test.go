@@ -15,26 +15,24 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Known failure modes of fleet managers, and the tests that cover them. D-13 has no
-// test because the trust quorum is not implemented; its membership will change in the
-// lifecycle.Expunge transaction.
+// Known failure modes of fleet managers, and the tests that cover them.
 //
-//	D-1   every request on every policy and state     lifecycle.TestNodeProducts, TestDiskProducts
-//	D-2   node expunged twice while adopting a disk   store.TestExpungedWhileAdopting
-//	D-3   the same hardware rejoins four times        TestHardwareRejoinsAsNewNode; scenario/testdata/rejoin; host.TestFlowsForReal
-//	D-4   disk reinserted before and after expunge    testdata/disk-pulled, TestDiskReadopted; store.TestReplug, TestReadoptDisk, TestDiskInAnotherNode; host.TestFlowsForReal
-//	D-5   an old declaration after a newer one        fleet.deliver, in every test; TestRestoredBlueprintGenerations; store.TestRealise
-//	D-6   one generation with two contents            fleet.deliver and verifyGenerations, in every test; store.TestRealise
-//	D-7   disk expunged before any blueprint          TestDiskOutsideBlueprints; control.TestDiskBeforeAnyBlueprint
-//	D-8   disk expunged on a disconnected node        testdata/replaced-at-once; host.TestFlowsForReal
-//	D-9   declaration received but not reconciled     testdata/gone-for-certain, TestObserve
-//	D-10  two planners with different inventories     TestTwoPlanners, testdata/stale
-//	D-11  agent crashes between its two ledgers       agent.TestCrashAnywhere, host.TestApplyInterrupted
-//	D-12  a crash at every step of adding a node      TestRandomHistories; control.TestControlPlanesAreKilled
-//	D-13  a quorum member is expunged
-//	D-14  an expunged node boots                      control.TestExpungedStarts; host.TestFlowsForReal
-//	D-15  one node never responds                     TestUnresponsiveNodeDelaysOnlyItself, TestRolloutSkipsDeadNodes
-//	D-16  a disk is pulled while in use               testdata/disk-pulled; host.TestFlowsForReal
+//	every request on every policy and state     lifecycle.TestNodeProducts, TestDiskProducts
+//	a node is expunged while adopting a disk    nodes.TestExpungeRacesWithDiskAdoption, TestRepeatedExpunge
+//	the same hardware rejoins four times        TestHardwareRejoinsAsNewNode; fleet.TestFlowsForReal
+//	disk reinserted before and after expunge    TestDiskReadopted; hardware.TestDiskMissingAndReinserted, TestReadoptDisk
+//	an old declaration after a newer one        deliver, in every test; TestRestoredBlueprintGenerations
+//	one generation with two contents            verifyGenerations, in every test; planning.TestPublishDeclaration
+//	disk expunged before any blueprint          TestDiskOutsideBlueprints; control.TestDiskBeforeAnyBlueprint
+//	disk expunged on a disconnected node        testdata/replaced-at-once.txt; fleet.TestFlowsForReal
+//	declaration received but not reconciled     testdata/gone-for-certain.txt, TestObserve
+//	two planners with different inventories     TestTwoPlanners, testdata/stale.txt
+//	agent crashes between its two ledgers       agent.TestCrashAnywhere, host.TestApplyInterrupted
+//	a crash at every step of adding a node      TestRandomHistories; control.TestControlPlanesAreKilled
+//	a quorum member is expunged                 quorum.TestExpungedMemberUnlocksNothing
+//	an expunged node boots                      control.TestExpungedStarts; fleet.TestFlowsForReal
+//	one node never responds                     TestUnresponsiveNodeDelaysOnlyItself, TestRolloutSkipsDeadNodes
+//	a disk is pulled while in use               testdata/disk-pulled.txt; fleet.TestFlowsForReal
 
 // Removed hardware can rejoin any number of times, each time as a new node that shares
 // nothing with the old one.

@@ -12,9 +12,10 @@
 //
 // stop.go is the gate for stopping a placement, and verify.go decides when it counts as
 // serving again. rollout.go and reboot.go run the rollouts. start.go is the gate for
-// starting a placement that must not run twice. dns.go keeps the DNS records.
+// starting a placement that must not run twice, and data.go the one for giving up data.
 // phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
-// guest.go and migration.go place and move virtual machines. overlay.go keeps the WireGuard peers.
+// guest.go and migration.go place and move virtual machines. dns.go keeps the DNS records, and
+// overlay.go the WireGuard peers.
 package planner
 
 import (

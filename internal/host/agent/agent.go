@@ -3,7 +3,7 @@
 // applying declarations, and the main loop of a connected node.
 //
 // The package never touches the machine. All side effects go through interfaces such as
-// SetupDriver and Resources, which package linux implements for real machines and
+// SetupDriver and Resources, which packages linux and driver implement for real machines, and
 // package sim for simulated ones. It uses no I/O, clock, randomness or goroutines.
 package agent
 

@@ -1,5 +1,5 @@
 // Command agent is muster-host's virtual machine driver without a control plane. It reads
-// vmtest.Requests from its standard input, and answers each with a vmtest.Response.
+// each vmtest.Request from its standard input, and answers with a vmtest.Response.
 package main
 
 import (
