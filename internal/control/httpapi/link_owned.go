@@ -63,6 +63,9 @@ func marshalBody(w io.Writer, v any) error {
 // emptyEntrySize is how much an entry can grow when its missing fields are added.
 const emptyEntrySize = len(`"ref":"","origin":"","since":"0001-01-01T00:00:00Z","generation":0,`)
 
+// maxOwnedFields bounds the fields of an ownedList. The reader keeps each name, to find a repeated one.
+const maxOwnedFields = 100
+
 // decode reads an ownedList, and holds only one decoded entry at a time.
 func (o *ownedRequest) decode(data []byte) error {
 	in := strictjson.NewReader(data, strictjson.Options{IgnoreUnknown: true, MaxBytes: ownedEntryLimit})
@@ -70,8 +73,11 @@ func (o *ownedRequest) decode(data []byte) error {
 		return markedError("body", "must be an object")
 	}
 	o.list = "[]"
-	seen := false
+	seen, fields := false, 0
 	in.Members(func(name string) error {
+		if fields++; fields > maxOwnedFields {
+			return markedError("body", "has more than %d fields", maxOwnedFields)
+		}
 		if !strings.EqualFold(name, "owned") { // from a newer agent
 			return in.Decode(new(json.RawMessage)).First()
 		}

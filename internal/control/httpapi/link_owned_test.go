@@ -3,6 +3,7 @@ package httpapi_test
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -40,6 +41,10 @@ func (s ownedSession) LinkOwnedJSON(context.Context) (json.RawMessage, error) {
 func TestOwnedListIsCheckedByEntry(t *testing.T) {
 	const entry = `{"ref":"file:/a","origin":"","since":"0001-01-01T00:00:00Z","generation":0}`
 	long := strings.Replace(entry, "}", `,"original":"`+strings.Repeat("/a", 450_000)+`"}`, 1)
+	var manyFields string
+	for i := range 100 {
+		manyFields += fmt.Sprintf(`"new%d":0,`, i)
+	}
 	for i, c := range []struct{ body, stored, field string }{
 		{body: `{}`, stored: `[]`},
 		{body: `{"owned":null}`, stored: `[]`},
@@ -52,6 +57,7 @@ func TestOwnedListIsCheckedByEntry(t *testing.T) {
 		{body: `{"owned":[{},{"ref":"file:/a","ref":"file:/b"}]}`, field: "owned[1].ref"},
 		{body: `{"owned":[` + strings.Repeat(`{"ref":"`+strings.Repeat("x", 190)+`"},`, 39_000) + `{}]}`, field: "owned"},
 		{body: `{"owned":[{}],"OWNED":[{}]}`, field: "owned"},
+		{body: `{` + manyFields + `"owned":[]}`, field: "body"},
 		{body: `{"owned":{}}`, field: "owned"},
 		{body: `{"owned":[{}`, field: "body"},
 		{body: `{"owned":[{}]`, field: "body"},
