@@ -451,15 +451,11 @@ func (f *apiFuzzer) send(c *fuzzCaller, r fuzzRequest) any {
 
 // checkLog reports new errors in the log, which also come from the background loops.
 func (f *apiFuzzer) checkLog(report func(string, []byte)) {
-	log := f.p.Logged
-	log.Mu.Lock()
-	defer log.Mu.Unlock()
-	for line := range strings.Lines(log.B.String()) {
+	for line := range strings.Lines(f.p.Logged.Take()) {
 		if _, message, found := strings.Cut(line, "level=ERROR "); found && !strings.HasPrefix(message, "msg=request ") {
 			report("logged "+message, nil)
 		}
 	}
-	log.B.Reset()
 }
 
 func withIdleProviders(p *Server) {

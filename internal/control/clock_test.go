@@ -91,7 +91,7 @@ func TestNodeClockSkewIsReported(t *testing.T) {
 			skew time.Duration
 			want string
 		}{{-24 * time.Hour, "1 day behind"}, {12*time.Hour + 5*time.Minute, "12 hours 5 minutes ahead of"}, {20 * time.Second, ""}} {
-			_, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Time: p.Clock().Add(c.skew)})
+			_, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Time: p.Clock().Add(c.skew)})
 			p.OK(err)
 			if got := p.Attention(api.AttentionClockSkew); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 				p.Errorf("skew %s: the status says %q", c.skew, got)

@@ -37,16 +37,16 @@ func TestRepeatedChangesDoNotFillTheAuditLog(t *testing.T) {
 			return err
 		}},
 		{"node.apply_failed", false, func(i int) error {
-			return h.C.LinkReport(ctx, resource.Report{Generation: 1, Finished: p.Clock(), Outcome: resource.OutcomeFailed, Lines: []resource.Line{{Ref: resource.Ref(fmt.Sprint("file:/", i%2)), Outcome: resource.OutcomeFailed}}})
+			return h.Client.LinkReport(ctx, resource.Report{Generation: 1, Finished: p.Clock(), Outcome: resource.OutcomeFailed, Lines: []resource.Line{{Ref: resource.Ref(fmt.Sprint("file:/", i%2)), Outcome: resource.OutcomeFailed}}})
 		}},
 		{"node.agent_rolled_back", false, func(int) error {
-			return h.C.LinkReport(ctx, resource.Report{Generation: 1, Finished: p.Clock(), Outcome: resource.OutcomeOK, AgentRollback: &resource.AgentRollback{Reason: "again", At: p.Clock()}})
+			return h.Client.LinkReport(ctx, resource.Report{Generation: 1, Finished: p.Clock(), Outcome: resource.OutcomeOK, AgentRollback: &resource.AgentRollback{Reason: "again", At: p.Clock()}})
 		}},
 		{"booter.second_dhcp_server", false, func(i int) error {
 			return p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{{Address: fmt.Sprint("10.77.0.", 8+i%2), Differs: 1}}})
 		}},
 		{"node.sign_certificate", true, func(int) error {
-			_, err := h.C.LinkCertificate(ctx, api.CertificateRequest{CSR: h.CSR(p)})
+			_, err := h.Client.LinkCertificate(ctx, api.CertificateRequest{CSR: h.CSR(p)})
 			return err
 		}},
 		{"registration.register", true, func(int) error {

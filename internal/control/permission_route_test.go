@@ -79,7 +79,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2"}))
 	p.OK(ErrorOf(p.Admin.RenameNode(ctx, victim.Node, api.RenameRequest{Hostname: "victim"})))
 	p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, victim.UUID, api.RootPassword{Password: "root's password"})))
-	p.AddSecrets(Planted, "$6$")
+	p.AddSecrets(PlantedSecret, "$6$")
 	victim.Keepalive(p, nil)
 	stream := victim.OpenLog(p, p.Admin)
 	p.Declare(victim.Node, "x")

@@ -32,7 +32,7 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 	ctx := p.Context()
 	image := p.AddBootImage()
 	node, reset, deleted, returning := p.NewAgent(1), p.NewAgent(2), p.NewAgent(3), p.NewAgent(4)
-	_, err := node.C.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
+	_, err := node.Client.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
 	p.OK(err)
 	mac := p.NewBareMachine(1).MAC
 

@@ -38,10 +38,10 @@ func TestQuorumMemberWithUnreadableStateDoesNotCount(t *testing.T) {
 	r := newQuorumRack(NewServer(t, ""))
 	a := r.form(3)[0]
 	epoch := r.first().Epoch
-	_, err := a.C.LinkQuorum(t.Context(), api.QuorumReport{})
+	_, err := a.Client.LinkQuorum(t.Context(), api.QuorumReport{})
 	r.WantProblem(err, api.CodeInvalid)
 	a.off = true
-	_, err = a.C.LinkQuorum(t.Context(), api.QuorumReport{Error: "input/output error"})
+	_, err = a.Client.LinkQuorum(t.Context(), api.QuorumReport{Error: "input/output error"})
 	r.OK(err)
 	r.round()
 	if q := r.first(); q.Margin != 0 || q.Pending != nil || q.Members[0].Detail != "input/output error" {

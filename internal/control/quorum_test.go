@@ -74,7 +74,7 @@ func (r *quorumRack) add(rack string) *rackMember {
 	m := &rackMember{Agent: r.NewAgent(n), name: fmt.Sprint("n", n)}
 	m.loseState()
 	r.OK(ErrorOf(r.Admin.RenameNode(r.Context(), m.Node, api.RenameRequest{Hostname: m.name})))
-	_, err := m.C.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.UUID, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
+	_, err := m.Client.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.UUID, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
 	if r.OK(err); rack != "" {
 		r.label(m, rack)
 	}
@@ -129,7 +129,7 @@ func (r *quorumRack) exchange(m *rackMember) {
 		report.State, _ = json.Marshal(m.member.Report())
 	}
 	r.OK(m.PollBusy(r.Server, 0, ""))
-	a, err := m.C.LinkQuorum(r.Context(), report)
+	a, err := m.Client.LinkQuorum(r.Context(), report)
 	r.OK(err)
 	if m.version = a.Version; len(a.Instruction) == 0 {
 		return
@@ -309,7 +309,7 @@ func TestQuorumPolicy(t *testing.T) {
 		wantWoken := func(change func()) {
 			answers, version := make(chan api.LinkResponse, 1), a.version
 			go func() {
-				answer, _ := a.C.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Quorum: version})
+				answer, _ := a.Client.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Quorum: version})
 				answers <- answer
 			}()
 			change()
@@ -334,7 +334,7 @@ func TestQuorumPolicy(t *testing.T) {
 
 		// SmartOS has no agent that could join.
 		smartOS := p.NewAgent(9)
-		_, err = smartOS.C.Refresh(ctx, api.RefreshRequest{Sysinfo: fmt.Appendf(nil, `{"UUID": %q, "System Type": "SunOS"}`, smartOS.UUID)})
+		_, err = smartOS.Client.Refresh(ctx, api.RefreshRequest{Sysinfo: fmt.Appendf(nil, `{"UUID": %q, "System Type": "SunOS"}`, smartOS.UUID)})
 		p.OK(err)
 		if d := r.node(&rackMember{Agent: smartOS}); d.State != api.NodeInService || d.Quorum != nil || r.status().WaitingTotal != 0 {
 			p.Errorf("a SmartOS node is %s and waits for %+v", d.State, d.Quorum)
@@ -459,7 +459,7 @@ func TestQuorumEncryptsAdoptedDisks(t *testing.T) {
 		var want resource.Declaration
 		for _, serial := range []string{"OLD", "NEW"} {
 			hardware.Disks = append(hardware.Disks, api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + serial, Serial: serial, Model: "m", Size: 1 << 40}})
-			p.OK(a.C.LinkHardware(ctx, hardware))
+			p.OK(a.Client.LinkHardware(ctx, hardware))
 			d, err := p.Admin.AdoptDisk(ctx, a.Node, api.AdoptDiskRequest{Disk: serial})
 			if p.OK(err); d.Encrypted != (serial == "NEW") {
 				p.Errorf("disk %s: encrypted is %t", serial, d.Encrypted)
@@ -551,7 +551,7 @@ func TestQuorumIgnoresFalseClaim(t *testing.T) {
 	state, _ := json.Marshal(r.members[0].member.Report())
 	for range 4 {
 		r.OK(liar.PollBusy(r.Server, 0, ""))
-		_, err := liar.C.LinkQuorum(t.Context(), api.QuorumReport{Key: liar.publicKey, Quorum: before.Name, State: state})
+		_, err := liar.Client.LinkQuorum(t.Context(), api.QuorumReport{Key: liar.publicKey, Quorum: before.Name, State: state})
 		r.OK(err)
 		r.round()
 	}
@@ -621,7 +621,7 @@ func (r *quorumRack) lie(m *rackMember, name string, state quorum.Report) error 
 	m.off = true
 	text, _ := json.Marshal(state)
 	r.OK(m.PollBusy(r.Server, 0, ""))
-	_, err := m.C.LinkQuorum(r.Context(), api.QuorumReport{Key: m.publicKey, Quorum: name, State: text})
+	_, err := m.Client.LinkQuorum(r.Context(), api.QuorumReport{Key: m.publicKey, Quorum: name, State: text})
 	return err
 }
 
@@ -705,7 +705,7 @@ func TestQuorumRefusesResetBelowThreshold(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		r, ctx := newQuorumRack(p), p.Context()
 		m := r.form(3)
-		p.OK(m[0].C.LinkHardware(ctx, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdb", Serial: "B", Model: "m", Size: 1 << 40}}}}))
+		p.OK(m[0].Client.LinkHardware(ctx, api.Hardware{Disks: []api.HardwareDisk{{Disk: api.Disk{Path: "/dev/sdb", Serial: "B", Model: "m", Size: 1 << 40}}}}))
 		_, err := p.Admin.AdoptDisk(ctx, m[0].Node, api.AdoptDiskRequest{Disk: "B"})
 		p.OK(err)
 		p.AddBootImage()

@@ -38,9 +38,9 @@ func TestTwoControlPlanes(t *testing.T) {
 
 	// Approve at p, take the bundle at q, complete at p.
 	grant := m.StartSetup()
-	m.P = q
+	m.Server = q
 	b := m.OpenBundle(grant.Epoch)
-	m.P = p
+	m.Server = p
 	p.OK(m.Complete(b))
 
 	// A machine disabled at p is rejected at q within the documented bound.

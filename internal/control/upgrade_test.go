@@ -28,7 +28,7 @@ func TestOutdatedReplicaEndsLongPolls(t *testing.T) {
 		})
 	}
 	wantRefusal("an agent's poll", func() error {
-		_, err := h.C.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"})
+		_, err := h.Client.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b"})
 		return err
 	})
 	streaming := make(chan struct{})
@@ -54,7 +54,7 @@ func TestDoctorCountsWhatIsLeftToUpgrade(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		agents := []*Agent{p.NewAgent(1), p.NewAgent(2)}
 		poll := func(h *Agent, version string, capability int) {
-			_, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: version, Capability: capability, BootID: "b", Busy: true})
+			_, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: version, Capability: capability, BootID: "b", Busy: true})
 			p.OK(err)
 			p.OK(p.Control.Delivery.SaveLinks(p.Context()))
 		}

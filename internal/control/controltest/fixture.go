@@ -90,6 +90,7 @@ func ForEachEngine(t *testing.T, f func(t *testing.T, s *Fixture)) {
 	}
 }
 
+// WantErrorText fails the test unless err contains text. The test continues.
 func WantErrorText(t *testing.T, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
@@ -97,6 +98,7 @@ func WantErrorText(t *testing.T, err error, text string) {
 	}
 }
 
+// MustExpire ends all state that is overdue at now.
 func (s *Fixture) MustExpire(t testing.TB, now time.Time) {
 	t.Helper()
 	if _, err := s.Expiry.Expire(t.Context(), now); err != nil {
@@ -150,6 +152,7 @@ func RawDB(t testing.TB, s *Fixture) *sql.DB {
 	return db
 }
 
+// ExecSQL runs a statement directly on the fixture's database.
 func ExecSQL(t testing.TB, s *Fixture, text string) {
 	t.Helper()
 	if _, err := RawDB(t, s).Exec(text); err != nil {
@@ -169,6 +172,7 @@ func Must[T any](t testing.TB) func(T, error) T {
 	}
 }
 
+// WantCode ends the test unless err has the code c.
 func WantCode(t testing.TB, err error, c api.Code) {
 	t.Helper()
 	if !api.IsCode(err, c) {
@@ -179,6 +183,7 @@ func WantCode(t testing.TB, err error, c api.Code) {
 // ErrorOf drops the first of two results.
 func ErrorOf[T any](_ T, err error) error { return err }
 
+// MustSucceed ends the test if err is not nil.
 func MustSucceed(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

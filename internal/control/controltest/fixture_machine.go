@@ -31,11 +31,13 @@ func TryEnroll(t testing.TB, s *Fixture, method string, b Machine) error {
 	return err
 }
 
+// EnrollRequest returns the machine's request to enroll with a token.
 func (b Machine) EnrollRequest(tok api.IssuedEnrollmentToken, secret []byte, nonce int) api.EnrollRequest {
 	return api.EnrollRequest{TokenID: tok.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: fmt.Sprintf("%032x", nonce),
 		ServerUUID: b.UUID, Hostname: "node-1", Sysinfo: b.Sysinfo()}
 }
 
+// IssueToken returns a new enrollment token and its secret.
 func IssueToken(t testing.TB, s *Fixture, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, []byte) {
 	t.Helper()
 	tok, secret, err := s.Registration.CreateEnrollmentToken(t.Context(), StartTime, Ada, n)
@@ -81,6 +83,7 @@ func WantLifecycleState(t testing.TB, s *Fixture, before lifecycle.State, uuid s
 	CheckStore(t, s)
 }
 
+// NoBlockers are facts under which nothing blocks a lifecycle transition.
 var NoBlockers = lifecycle.Facts{NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, EnrollmentImage: true, Inventory: true, NothingRuns: true, Unclaimed: true}
 
 // SetUpNode sets up a machine and brings its node into service.
@@ -116,15 +119,18 @@ func MachineNo(n int) Machine {
 	return Machine{fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1), fmt.Sprintf("52:54:00:00:%02x:%02x", n>>8, n&255), fmt.Sprintf("SER%04d", n)}
 }
 
+// Sysinfo returns the machine's description of its hardware. It includes a password hash.
 func (b Machine) Sysinfo() json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Hostname":"","Manufacturer":"QEMU","Product":"Standard PC","Serial Number":%q,"MiB of Memory":"2048",
 "Boot Parameters":{"root_shadow":"$5$planted-shadow-hash"},"Network Interfaces":{"net0":{"MAC Address":%q,"ip4addr":"","Link Status":"up","NIC Names":["admin"]}}}`, b.UUID, b.Serial, b.MAC))
 }
 
+// Announcement returns what booter b1 sends when the machine opens this boot bus session.
 func (b Machine) Announcement(session string) api.Announcement {
 	return api.Announcement{ServerUUID: b.UUID, MAC: b.MAC, Session: session, Source: "10.77.0.101", PublicKey: PublicKey, Booter: "b1", Sysinfo: b.Sysinfo()}
 }
 
+// Disks returns the machine's two empty disks of 10 GiB.
 func (b Machine) Disks() []api.Disk {
 	return []api.Disk{{Path: "/dev/vdb", Serial: b.Serial + "-B", Size: 10 << 30}, {Path: "/dev/vdc", Serial: b.Serial + "-C", Size: 10 << 30}}
 }
@@ -136,6 +142,7 @@ func (b Machine) plan(pi *api.ImageRef) api.SetupPlan {
 	return p
 }
 
+// SitePolicy returns a boot policy with an enrollment image and the network 10.77.0.0/24.
 func SitePolicy() api.BootPolicy {
 	p := api.DefaultBootPolicy()
 	p.EnrollmentImage = &api.ImageRef{Name: "enroll"}
@@ -186,11 +193,13 @@ func BuildApproval(ctx context.Context, s *Fixture, b Machine, now time.Time) re
 // CapturedSecrets captures the secrets of a setup bundle.
 type CapturedSecrets struct{ registration.Secrets }
 
+// Seal records the secrets, and returns a bundle without them.
 func (k *CapturedSecrets) Seal(r api.Registration, key string, v registration.Secrets) (api.TakenBundle, error) {
 	k.Secrets = v
 	return api.TakenBundle{Epoch: r.SetupEpoch, Script: setup.Script, Env: map[string]string{"MUSTER_SERVER_UUID": r.ServerUUID}}, nil
 }
 
+// Proof returns what the machine sends when its setup of that epoch has succeeded.
 func (k *CapturedSecrets) Proof(b Machine, epoch int64) string {
 	return setup.Proof(k.ProofKey, b.UUID, epoch)
 }
@@ -208,6 +217,7 @@ func CompleteSetup(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedS
 	return k
 }
 
+// StateOf returns the state of a machine's registration.
 func StateOf(t testing.TB, s *Fixture, uuid string) api.RegistrationState {
 	t.Helper()
 	return Must[api.Registration](t)(s.Registration.Registration(t.Context(), uuid)).State
@@ -227,6 +237,7 @@ func (b Machine) SysinfoWithNIC(mac string) json.RawMessage {
 	return raw
 }
 
+// MustImport imports expected machines at StartTime.
 func MustImport(t testing.TB, s *Fixture, rows ...api.ExpectedRow) api.ImportedMachines {
 	t.Helper()
 	return Must[api.ImportedMachines](t)(s.At(StartTime, Ada).ImportMachines(t.Context(), api.MachineImport{Rows: rows}))
@@ -244,12 +255,14 @@ func ExpectedByHostname(t testing.TB, s *Fixture, hostname string) api.ExpectedM
 	return api.ExpectedMachine{}
 }
 
+// CurrentNode returns the node of the machine with this UUID.
 func CurrentNode(t testing.TB, s *Fixture, uuid string) api.Node {
 	t.Helper()
 	_, m := LoadMachine(t, s, uuid)
 	return m.Node
 }
 
+// RegisterRequest returns the machine's request for a claim code.
 func (b Machine) RegisterRequest() api.RegisterRequest {
 	return api.RegisterRequest{ServerUUID: b.UUID, Hostname: "node-1", Sysinfo: b.Sysinfo()}
 }

@@ -52,19 +52,23 @@ func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]st
 	return b
 }
 
+// MustSetTarget makes b the target blueprint, and returns it.
 func (s *Fixture) MustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
 	Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), StartTime, Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
 	return b
 }
 
+// SerialOf returns the serial number of a node's machine.
 func SerialOf(t testing.TB, s *Fixture, node string) string {
 	t.Helper()
 	return Must[api.NodeDetail](t)(s.Nodes.LoadNode(t.Context(), node)).Serial
 }
 
+// Scheduler is another scheduler's API key, which holds workload claims.
 var Scheduler = api.Caller{KeyID: "kube", Scope: api.ScopeFull}
 
+// FileSecret is the content of a secret file.
 const FileSecret = "a planted file's secret"
 
 // SampleDeclaration returns a parsed declaration that contains a secret.
@@ -75,6 +79,7 @@ func SampleDeclaration(t testing.TB, motd string) resource.Declaration {
 {"file": {"path": "/etc/secret", "content": "`+FileSecret+`", "secret": true}}]}`)))
 }
 
+// SampleReport returns a report on generation 1, made at StartTime plus at.
 func SampleReport(at time.Duration, o resource.Outcome, lines ...resource.Line) resource.Report {
 	return resource.Report{Generation: 1, Trigger: "timer", Started: StartTime.Add(at), Finished: StartTime.Add(at), Version: "1", Outcome: o, Lines: lines}
 }
@@ -106,6 +111,7 @@ func NodeAuditActions(t testing.TB, s *Fixture, node string, after int64) (actio
 	return actions
 }
 
+// EncodeOwned returns the JSON of a list of owned resources.
 func EncodeOwned(all ...resource.Owned) string {
 	list, _ := json.Marshal(all)
 	return string(list)
@@ -122,6 +128,7 @@ func ReportPool(t testing.TB, s *Fixture, node string, bears int, disks ...api.N
 	ReportProfile(t, s, node, inventory.Profile{Pool: &p})
 }
 
+// ReportProfile sends a profile as the node's agent does.
 func ReportProfile(t testing.TB, s *Fixture, node string, current inventory.Profile) {
 	t.Helper()
 	text, err := json.Marshal(current)
@@ -136,6 +143,7 @@ func ReportProfile(t testing.TB, s *Fixture, node string, current inventory.Prof
 	}
 }
 
+// AppProvider is a request to add a PostgreSQL provider with one role.
 var AppProvider = api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://granter:planted@db1:6432/app", Roles: []string{"rw"}}
 
 // HardwareWith returns an agent's hardware report with the given disks.
@@ -143,6 +151,7 @@ func HardwareWith(b Machine, ds ...api.HardwareDisk) api.Hardware {
 	return api.Hardware{Vendor: "QEMU", Product: "Standard PC", Serial: b.Serial, MemoryMiB: 2048, Disks: ds}
 }
 
+// DiskInSlot returns a disk of 10 GiB at /dev/SLOT.
 func DiskInSlot(slot, serial string, contents ...api.Content) api.HardwareDisk {
 	return api.HardwareDisk{Disk: api.Disk{Path: "/dev/" + slot, Serial: serial, Size: 10 << 30, Contents: contents}, Slot: slot, Firmware: "1.0"}
 }
@@ -158,14 +167,15 @@ func PoolDisks(b Machine) []api.HardwareDisk {
 
 // DiskFixture is a fixture of two nodes whose agents report hardware.
 type DiskFixture struct {
-	T     *testing.T
-	S     *Fixture
-	Now   time.Time
-	Nodes [2]string
+	T       *testing.T
+	Fixture *Fixture
+	Now     time.Time
+	Nodes   [2]string
 }
 
+// NewDiskFixture sets up a site and two nodes in s.
 func NewDiskFixture(t *testing.T, s *Fixture) *DiskFixture {
-	g := &DiskFixture{T: t, S: s, Now: StartTime}
+	g := &DiskFixture{T: t, Fixture: s, Now: StartTime}
 	SetUpSite(t, s)
 	for i := range g.Nodes {
 		SetUpNode(t, s, MachineNo(i+1), StartTime)
@@ -179,21 +189,22 @@ func (g *DiskFixture) ReportDisks(i int, ds ...api.HardwareDisk) {
 	g.T.Helper()
 	g.Now = g.Now.Add(time.Minute)
 	for range 2 {
-		if err := g.S.At(g.Now, api.Caller{NodeID: g.Nodes[i]}).LinkHardware(g.T.Context(), HardwareWith(MachineNo(i+1), append(PoolDisks(MachineNo(i+1)), ds...)...)); err != nil {
+		if err := g.Fixture.At(g.Now, api.Caller{NodeID: g.Nodes[i]}).LinkHardware(g.T.Context(), HardwareWith(MachineNo(i+1), append(PoolDisks(MachineNo(i+1)), ds...)...)); err != nil {
 			g.T.Fatal(err)
 		}
 	}
 }
 
+// Adopt advances Now by a second, and adopts a disk of node i.
 func (g *DiskFixture) Adopt(i int, disk string) (api.AdoptedDisk, error) {
 	g.Now = g.Now.Add(time.Second)
-	return g.S.At(g.Now, Ada).AdoptDisk(g.T.Context(), g.Nodes[i], api.AdoptDiskRequest{Disk: disk})
+	return g.Fixture.At(g.Now, Ada).AdoptDisk(g.T.Context(), g.Nodes[i], api.AdoptDiskRequest{Disk: disk})
 }
 
 // DiskBySerial returns the node's newest disk with a serial number.
 func (g *DiskFixture) DiskBySerial(i int, serial string) (d api.NodeDisk) {
 	g.T.Helper()
-	for _, k := range Must[api.NodeDetail](g.T)(g.S.Nodes.LoadNode(g.T.Context(), g.Nodes[i])).Disks {
+	for _, k := range Must[api.NodeDetail](g.T)(g.Fixture.Nodes.LoadNode(g.T.Context(), g.Nodes[i])).Disks {
 		if k.Disk.Serial == serial {
 			d = k
 		}
@@ -226,6 +237,7 @@ func ReportRetired(t testing.TB, s *Fixture, node string) {
 	}
 }
 
+// BMCPassword is the password of the tests' BMCs.
 const BMCPassword = "planted-bmc-password"
 
 // ConfirmBMC stores a verified BMC for a machine, without connecting to one.
@@ -237,6 +249,7 @@ func ConfirmBMC(t testing.TB, s *Fixture, machine string) {
 		PowerObservation:  power.PowerObservation{State: api.PowerOn, At: StartTime}}))
 }
 
+// StoredBMC returns the database's row for a machine's BMC, or nil.
 func StoredBMC(t testing.TB, s *Fixture, uuid string) (b *store.BMC) {
 	t.Helper()
 	if err := s.Read(t.Context(), "looking", func(r *db.ReadTx) (err error) {
@@ -258,8 +271,10 @@ func LeaseBMCs(t testing.TB, s *Fixture, now time.Time, want int) []power.BMCLea
 	return leases
 }
 
+// RecoveryKey is an age public key for a trust quorum's policy.
 const RecoveryKey = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
 
+// DeclarationWithSecret returns a declaration of one file that contains the named secret.
 func DeclarationWithSecret(name string) resource.Declaration {
 	return resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/etc/key", Secret: true, Template: "{{ secret_" + name + " }}"}}}}
 }

@@ -42,8 +42,10 @@ type Clock struct {
 	elapsed atomic.Int64
 }
 
+// Now returns Start plus all advances.
 func (c *Clock) Now() time.Time { return c.Start.Add(time.Duration(c.elapsed.Load())) }
 
+// Advance moves the clock forward.
 func (c *Clock) Advance(d time.Duration) { c.elapsed.Add(int64(d)) }
 
 // OpenControl returns a control plane that does not serve, and its clock.
@@ -58,8 +60,10 @@ func OpenControl(t *testing.T) (*control.Control, *Clock) {
 	return c, clock
 }
 
+// Root is the admin who calls a control plane in process.
 var Root = api.Caller{Operator: "ada", Role: api.Admin}
 
+// NewKey creates an API key.
 func NewKey(t *testing.T, c *control.Control, n api.CreateKeyRequest) api.CreatedKey {
 	t.Helper()
 	k, err := c.As(Root).CreateKey(t.Context(), n)
@@ -77,6 +81,7 @@ type ReplicaPair struct {
 	Node api.Caller
 }
 
+// NewReplicaPair opens the replicas and enrolls the node. It makes the test parallel.
 func NewReplicaPair(t *testing.T) *ReplicaPair {
 	t.Parallel()
 	f := &ReplicaPair{T: t, Clock: &Clock{Start: StartTime}}
@@ -88,6 +93,7 @@ func NewReplicaPair(t *testing.T) *ReplicaPair {
 	return f
 }
 
+// OK ends the test if err is not nil.
 func (f *ReplicaPair) OK(err error) {
 	f.Helper()
 	if err != nil {
@@ -170,6 +176,7 @@ func LoadMasterKey(path string) ([]byte, error) {
 	return keys[0], nil
 }
 
+// Status returns the fleet's status according to replica A.
 func (f *ReplicaPair) Status() api.FleetStatus {
 	f.Helper()
 	s, err := f.A.As(Root).FleetStatus(f.Context(), api.StatusFilter{})
@@ -177,6 +184,7 @@ func (f *ReplicaPair) Status() api.FleetStatus {
 	return s
 }
 
+// ImportMachine imports an expected machine through replica A.
 func (f *ReplicaPair) ImportMachine(serial string) {
 	f.Helper()
 	_, err := f.A.As(Root).ImportMachines(f.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: serial}}})

@@ -112,6 +112,7 @@ func (c *Cluster) createTemplate(ctx context.Context) error {
 	return d.Close()
 }
 
+// MustExec runs a statement as the server's superuser.
 func (c *Cluster) MustExec(t testing.TB, text string) {
 	t.Helper()
 	if _, err := c.Admin.Exec(text); err != nil {

@@ -35,7 +35,7 @@ type Server struct {
 	Dir      string
 	StoreURL string
 	Logged   *LockedBuffer
-	Mu       sync.Mutex
+	Mu       sync.Mutex // guards Now
 	Now      time.Time
 	// Provider replaces the real grant providers if it is not nil.
 	Provider func(kind api.ProviderKind, url string) (provider.Provider, error)
@@ -52,21 +52,31 @@ type Server struct {
 	Secrets                                        []string // values that must not leak
 }
 
+// A LockedBuffer collects a log that several goroutines write.
 type LockedBuffer struct {
-	Mu sync.Mutex
-	B  bytes.Buffer
+	mu sync.Mutex
+	b  bytes.Buffer
 }
 
+// Write appends p.
 func (l *LockedBuffer) Write(p []byte) (int, error) {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
-	return l.B.Write(p)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.Write(p)
 }
 
 func (l *LockedBuffer) String() string {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
-	return l.B.String()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.String()
+}
+
+// Take returns the log so far, and empties it.
+func (l *LockedBuffer) Take() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	defer l.b.Reset()
+	return l.b.String()
 }
 
 // ForEachServer runs a test against a new control plane on each database engine.
@@ -166,25 +176,30 @@ func (p *Server) Start() {
 	p.Cleanup(p.Anonymous.Close)
 }
 
+// Clock returns the control plane's time.
 func (p *Server) Clock() time.Time {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	return p.Now
 }
 
+// Advance moves the control plane's clock forward.
 func (p *Server) Advance(d time.Duration) {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	p.Now = p.Now.Add(d)
 }
 
+// AddSecrets adds values that must not leak.
 func (p *Server) AddSecrets(secrets ...string) { p.Secrets = append(p.Secrets, secrets...) }
 
+// NewKeyClient returns a client with a new API key.
 func (p *Server) NewKeyClient(s api.Scope) *client.Client {
 	p.Helper()
 	return p.Anonymous.WithToken(p.NewKeySecret(s))
 }
 
+// NewKeySecret creates an API key and returns its secret, which must not leak.
 func (p *Server) NewKeySecret(s api.Scope) string {
 	p.Helper()
 	k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
@@ -219,6 +234,7 @@ func (p *Server) WantProblem(err error, code api.Code) *api.Problem {
 	return err.(*api.Problem)
 }
 
+// OK ends the test if err is not nil.
 func (p *Server) OK(err error) {
 	p.Helper()
 	if err != nil {
@@ -226,6 +242,7 @@ func (p *Server) OK(err error) {
 	}
 }
 
+// Registration returns the registration of the machine with this UUID.
 func (p *Server) Registration(uuid string) api.Registration {
 	p.Helper()
 	return MustCall(p, func(ctx context.Context) (api.Registration, error) { return p.Admin.Registration(ctx, uuid) })
@@ -295,6 +312,7 @@ func (p *Server) RawRequest(method, path, token, body string) (int, api.Problem)
 	return resp.StatusCode, problem
 }
 
+// FleetStatus returns the status as the admin sees it.
 func (p *Server) FleetStatus() api.FleetStatus {
 	p.Helper()
 	return MustCall(p, func(ctx context.Context) (api.FleetStatus, error) {

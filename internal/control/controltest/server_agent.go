@@ -23,7 +23,7 @@ type Agent struct {
 	Node, UUID, Key string
 	Private         *ecdsa.PrivateKey
 	Pair            tls.Certificate
-	C               *client.Client
+	Client          *client.Client
 }
 
 // NewAgent sets up machine n as a node and gets a certificate for it.
@@ -44,6 +44,7 @@ func (p *Server) NewAgent(n int) *Agent {
 	return h
 }
 
+// CSR returns a request for a certificate of the agent's key, as PEM.
 func (h *Agent) CSR(p *Server) string {
 	p.Helper()
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, h.Private)
@@ -63,20 +64,23 @@ func (h *Agent) UseCertificate(p *Server, cert api.Certificate) {
 func (h *Agent) connect(p *Server) {
 	p.Helper()
 	var err error
-	h.C, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
+	h.Client, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
 	p.OK(err)
-	p.Cleanup(h.C.Close)
+	p.Cleanup(h.Client.Close)
 }
 
-const Planted = "a planted secret of a file"
+// PlantedSecret is the content of the secret file of MotdDeclaration.
+const PlantedSecret = "a planted secret of a file"
 
+// MotdDeclaration returns a declaration of /etc/motd and of a secret file.
 func MotdDeclaration(p *Server, motd string) resource.Declaration {
 	p.Helper()
-	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}},{"file":{"path":"/etc/key","content":"`+Planted+`","secret":true}}]}`))
+	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/motd","content":"`+motd+`"}},{"file":{"path":"/etc/key","content":"`+PlantedSecret+`","secret":true}}]}`))
 	p.OK(err)
 	return d
 }
 
+// Declare gives a node the MotdDeclaration.
 func (p *Server) Declare(node, motd string) api.NodeDeclaration {
 	p.Helper()
 	return MustCall(p, func(ctx context.Context) (api.NodeDeclaration, error) {
@@ -84,14 +88,15 @@ func (p *Server) Declare(node, motd string) api.NodeDeclaration {
 	})
 }
 
+// PollLink polls as an agent that has this generation.
 func (h *Agent) PollLink(p *Server, generation int64) (api.LinkResponse, error) {
-	return h.C.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b"})
+	return h.Client.LinkNext(p.Context(), api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b"})
 }
 
 // Keepalive polls without waiting.
 func (h *Agent) Keepalive(p *Server, load *api.Load) api.LinkResponse {
 	p.Helper()
-	a, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Load: load})
+	a, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Load: load})
 	p.OK(err)
 	return a
 }
@@ -143,7 +148,7 @@ func (h *Agent) OpenLog(p *Server, from api.LogService) *LogReader {
 // MustUpload repeats an upload until it is accepted.
 func (h *Agent) MustUpload(p *Server, u api.LogUpload) {
 	p.Helper()
-	for !MustCall(p, func(ctx context.Context) (api.LogReceipt, error) { return h.C.LinkLogs(ctx, u) }).Accepted {
+	for !MustCall(p, func(ctx context.Context) (api.LogReceipt, error) { return h.Client.LinkLogs(ctx, u) }).Accepted {
 		time.Sleep(20 * time.Millisecond)
 	}
 }
@@ -159,23 +164,27 @@ func (p *Server) OtherReplica() *control.Control {
 	return c
 }
 
+// AdminCaller is the operator behind Server.Admin.
 var AdminCaller = api.Caller{Operator: "admin", Role: api.Admin}
 
+// ToJSON returns the encoding of v.
 func ToJSON(p *Server, v any) string {
 	text, err := json.Marshal(v)
 	p.OK(err)
 	return string(text)
 }
 
+// OneModule is a module with one replica, which writes one file.
 const OneModule = `{"module": "one", "version": 1, "place": {"replicas": 1, "minimum": 0}, "moves": "restart", "resources": [{"file": {"path": "/one/{{ placement.id }}", "content": "x"}}]}`
 
 // PollBusy polls without waiting, and sends a checkpoint as an agent does.
 func (h *Agent) PollBusy(p *Server, generation int64, signed string) error {
 	ctx := api.WithCheckpoint(p.Context(), func() string { return signed })
-	_, err := h.C.LinkNext(ctx, api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
+	_, err := h.Client.LinkNext(ctx, api.LinkPoll{CurrentGeneration: generation, Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
 	return err
 }
 
+// MustPoll is PollLink, and ends the test on an error.
 func (h *Agent) MustPoll(p *Server, generation int64) api.LinkResponse {
 	p.Helper()
 	a, err := h.PollLink(p, generation)

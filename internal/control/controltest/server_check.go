@@ -86,10 +86,13 @@ func (p *Server) OpenStore() *Fixture {
 // A PowerSwitch is a machine that has only a power state.
 type PowerSwitch struct{ Off atomic.Bool }
 
+// PoweredOn reports whether the switch is on.
 func (s *PowerSwitch) PoweredOn() bool { return !s.Off.Load() }
 
+// PowerOn turns the switch on.
 func (s *PowerSwitch) PowerOn(string) error { s.Off.Store(false); return nil }
 
+// PowerOff turns the switch off.
 func (s *PowerSwitch) PowerOff() error { s.Off.Store(true); return nil }
 
 // WaitForGrant waits until the node's newest grant is in the given state.
@@ -133,6 +136,7 @@ func (p *Server) GrantAt(node, provider string) (newest api.Grant) {
 	return newest
 }
 
+// WaitForGrants waits until the node's grant at each of the providers is in this state.
 func (p *Server) WaitForGrants(node string, state api.GrantState, providers ...string) {
 	p.Helper()
 	p.WaitOnClock("grants to be "+string(state), func() error {
@@ -160,16 +164,21 @@ func (p *Server) WaitForOverdue(n int) {
 // An IdleProvider accepts every request.
 type IdleProvider struct{}
 
+// Check accepts all roles.
 func (IdleProvider) Check(context.Context, []string) error { return nil }
 
+// Exists reports that no role exists.
 func (IdleProvider) Exists(context.Context, string) (bool, error) { return false, nil }
 
+// Revoke does nothing.
 func (IdleProvider) Revoke(context.Context, provider.Role) error { return nil }
 
+// Create returns the secret that it was given.
 func (IdleProvider) Create(_ context.Context, r provider.Role, _ func(context.Context) error) (string, error) {
 	return r.Secret, nil
 }
 
+// KeyHolder returns a node's entry among the holders of the master key, or the zero value.
 func (p *Server) KeyHolder(node string) api.KeyHolder {
 	p.Helper()
 	all := MustCall(p, p.Admin.MasterKey).Holders
@@ -179,6 +188,7 @@ func (p *Server) KeyHolder(node string) api.KeyHolder {
 	return api.KeyHolder{}
 }
 
+// WantErrorText ends the test unless err contains text.
 func (p *Server) WantErrorText(err error, text string) {
 	p.Helper()
 	if err == nil || !strings.Contains(fmt.Sprintf("%v %+v", err, err), text) {

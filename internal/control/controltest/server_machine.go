@@ -16,8 +16,10 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
+// SampleUUID returns the UUID of sample machine n.
 func SampleUUID(n int) string { return fmt.Sprintf("4c4c4544-0000-4000-8000-%012x", n+1) }
 
+// SampleSysinfo returns the smallest sysinfo of sample machine n.
 func SampleSysinfo(n int) json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Serial Number":"D-%d"}`, SampleUUID(n), n))
 }
@@ -44,7 +46,7 @@ func (p *Server) AddBootImage() api.Image {
 type BareMachine struct {
 	ZFS           *api.ZFSImplementation // nil if the machine reports none
 	InstallArch   string
-	P             *Server
+	Server        *Server
 	UUID, MAC     string
 	Serial        string
 	Session, Addr string
@@ -53,9 +55,10 @@ type BareMachine struct {
 	Disks         []api.Disk
 }
 
+// NewBareMachine returns machine n, booted and with two disks. It has not announced itself yet.
 func (p *Server) NewBareMachine(n int) *BareMachine {
 	p.Helper()
-	m := &BareMachine{P: p, UUID: fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n), MAC: fmt.Sprintf("52:54:00:00:00:%02x", n), Serial: fmt.Sprintf("SN-%04d", n)}
+	m := &BareMachine{Server: p, UUID: fmt.Sprintf("4c4c4544-0042-4a10-8054-%012x", n), MAC: fmt.Sprintf("52:54:00:00:00:%02x", n), Serial: fmt.Sprintf("SN-%04d", n)}
 	for i := range 2 {
 		m.Disks = append(m.Disks, api.Disk{Path: fmt.Sprintf("/dev/vd%c", 'b'+i), Vendor: "ACME", Model: "Disk", Serial: fmt.Sprintf("D%d-%d", n, i),
 			Size: 8 << 30, Transport: "virtio"})
@@ -66,30 +69,35 @@ func (p *Server) NewBareMachine(n int) *BareMachine {
 
 // Boot simulates a power-on, with a new session and key pair.
 func (m *BareMachine) Boot() {
-	m.P.Helper()
+	m.Server.Helper()
 	private, public, err := setup.GenerateKey()
-	m.P.OK(err)
+	m.Server.OK(err)
 	m.private, m.Public = private, setup.EncodePublicKey(public)
-	m.Session = fmt.Sprintf("%032x", Sessions.Add(1))
+	m.Session = NewSessionID()
 }
 
-var Sessions atomic.Int64
+var sessions atomic.Int64
+
+// NewSessionID returns the ID of a boot bus session that no other test uses.
+func NewSessionID() string { return fmt.Sprintf("%032x", sessions.Add(1)) }
 
 // ReportSighting reports the machine as a booter would and returns its boot record.
 func (m *BareMachine) ReportSighting() api.BootRecord {
-	m.P.Helper()
-	rs := MustCall(m.P, func(ctx context.Context) ([]api.BootRecord, error) {
-		return m.P.Booter.ReportSightings(ctx, "b1", []api.Sighting{{MAC: m.MAC, Arch: 7, Interface: "br0", At: m.P.Clock()}})
+	m.Server.Helper()
+	rs := MustCall(m.Server, func(ctx context.Context) ([]api.BootRecord, error) {
+		return m.Server.Booter.ReportSightings(ctx, "b1", []api.Sighting{{MAC: m.MAC, Arch: 7, Interface: "br0", At: m.Server.Clock()}})
 	})
 	if len(rs) != 1 || rs[0].MAC != m.MAC {
-		m.P.Fatalf("sighting %s led to %+v", m.MAC, rs)
+		m.Server.Fatalf("sighting %s led to %+v", m.MAC, rs)
 	}
 	m.Addr = rs[0].Address
 	return rs[0]
 }
 
+// BootPassword is the boot bus password in the Sysinfo of a BareMachine.
 const BootPassword = "planted-bus-password"
 
+// Sysinfo returns the machine's description of its hardware.
 func (m *BareMachine) Sysinfo() json.RawMessage {
 	b, err := json.Marshal(map[string]any{
 		"UUID": m.UUID, "Hostname": "bare", "Manufacturer": "ACME", "Product": "Server 1", "Serial Number": m.Serial, "MiB of Memory": 2048,
@@ -97,69 +105,73 @@ func (m *BareMachine) Sysinfo() json.RawMessage {
 		"Network Interfaces": map[string]any{"eth0": map[string]any{"MAC Address": m.MAC, "ip4addr": m.Addr, "Link Status": "up", "NIC Names": []string{"admin"}}},
 		"Muster":             map[string]any{"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC, "firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch},
 	})
-	m.P.OK(err)
+	m.Server.OK(err)
 	return b
 }
 
+// Announcement returns what booter b1 sends about the machine's current session.
 func (m *BareMachine) Announcement() api.Announcement {
 	return api.Announcement{ServerUUID: m.UUID, MAC: m.MAC, Session: m.Session, Source: m.Addr, PublicKey: m.Public, Booter: "b1", Sysinfo: m.Sysinfo()}
 }
 
+// Announce sends the machine's Announcement.
 func (m *BareMachine) Announce() (api.Announced, error) {
-	return m.P.Enroll.Announce(m.P.Context(), m.Announcement())
+	return m.Server.Enroll.Announce(m.Server.Context(), m.Announcement())
 }
 
+// Survey reports the machine's disks.
 func (m *BareMachine) Survey() error {
-	return m.P.Enroll.Survey(m.P.Context(), m.UUID, api.Survey{Session: m.Session, Disks: m.Disks})
+	return m.Server.Enroll.Survey(m.Server.Context(), m.UUID, api.Survey{Session: m.Session, Disks: m.Disks})
 }
 
 // ReadyForApproval announces and surveys the machine and returns its setup plan.
 func (m *BareMachine) ReadyForApproval() api.SetupPlan {
-	m.P.Helper()
+	m.Server.Helper()
 	m.ReportSighting()
 	a, err := m.Announce()
-	m.P.OK(err)
+	m.Server.OK(err)
 	if a.State != api.AwaitingSetup || !a.Survey {
-		m.P.Fatalf("announced: %+v", a)
+		m.Server.Fatalf("announced: %+v", a)
 	}
-	m.P.OK(m.Survey())
-	return MustCall(m.P, func(ctx context.Context) (api.SetupPlan, error) {
-		return m.P.Admin.PlanSetup(ctx, m.UUID, api.SetupRequest{})
+	m.Server.OK(m.Survey())
+	return MustCall(m.Server, func(ctx context.Context) (api.SetupPlan, error) {
+		return m.Server.Admin.PlanSetup(ctx, m.UUID, api.SetupRequest{})
 	})
 }
 
 // StartSetup brings the machine to the state setting_up.
 func (m *BareMachine) StartSetup() api.SetupGrant {
-	m.P.Helper()
+	m.Server.Helper()
 	plan := m.ReadyForApproval()
-	return MustCall(m.P, func(ctx context.Context) (api.SetupGrant, error) {
-		return m.P.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})
+	return MustCall(m.Server, func(ctx context.Context) (api.SetupGrant, error) {
+		return m.Server.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})
 	})
 }
 
+// TakeBundle fetches the setup bundle of an epoch, as the booter does.
 func (m *BareMachine) TakeBundle(epoch int64) (api.TakenBundle, error) {
-	return m.P.Booter.TakeBundle(m.P.Context(), m.UUID, api.TakeRequest{Epoch: epoch, Session: m.Session})
+	return m.Server.Booter.TakeBundle(m.Server.Context(), m.UUID, api.TakeRequest{Epoch: epoch, Session: m.Session})
 }
 
 // OpenBundle takes the bundle and decrypts it as the machine would.
 func (m *BareMachine) OpenBundle(epoch int64) setup.Bundle {
-	m.P.Helper()
+	m.Server.Helper()
 	taken, err := m.TakeBundle(epoch)
-	m.P.OK(err)
+	m.Server.OK(err)
 	if taken.Script != setup.Script {
-		m.P.Fatalf("script: %q", taken.Script)
+		m.Server.Fatalf("script: %q", taken.Script)
 	}
 	order, err := setup.ParseOrder(taken.Env)
-	m.P.OK(err)
+	m.Server.OK(err)
 	b, err := setup.Open(m.private, order.Bundle)
-	m.P.OK(err)
-	m.P.OK(order.Check(b))
-	m.P.AddSecrets(b.APIKey, string(b.ProofKey), string(b.Tickets.Console))
+	m.Server.OK(err)
+	m.Server.OK(order.Check(b))
+	m.Server.AddSecrets(b.APIKey, string(b.ProofKey), string(b.Tickets.Console))
 	for _, k := range [][]byte{b.ProofKey, b.Tickets.Console, b.Tickets.Metadata, b.Tickets.Move} {
 		if len(k) != 32 {
-			m.P.Fatalf("a key of %d bytes", len(k))
+			m.Server.Fatalf("a key of %d bytes", len(k))
 		}
-		m.P.AddSecrets(base64.StdEncoding.EncodeToString(k), base64.RawURLEncoding.EncodeToString(k))
+		m.Server.AddSecrets(base64.StdEncoding.EncodeToString(k), base64.RawURLEncoding.EncodeToString(k))
 	}
 	return b
 }
@@ -167,7 +179,7 @@ func (m *BareMachine) OpenBundle(epoch int64) setup.Bundle {
 // Complete reports a successful setup. others lists additional NICs that the booter
 // saw.
 func (m *BareMachine) Complete(b setup.Bundle, others ...string) error {
-	return m.P.Booter.SetupComplete(m.P.Context(), m.UUID, api.SetupOutcome{
+	return m.Server.Booter.SetupComplete(m.Server.Context(), m.UUID, api.SetupOutcome{
 		Epoch: b.Epoch, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Epoch), MACs: append(others, m.MAC)})
 }
 
@@ -182,6 +194,7 @@ func (p *Server) TokenRequest(n int, hostname string, sysinfo json.RawMessage) a
 		ServerUUID: SampleUUID(n), Hostname: hostname, Sysinfo: sysinfo}
 }
 
+// EnrollByToken enrolls sample machine n with a new token.
 func (p *Server) EnrollByToken(n int, hostname string, sysinfo json.RawMessage) api.EnrollReply {
 	p.Helper()
 	reply, err := p.Anonymous.Enroll(p.Context(), p.TokenRequest(n, hostname, sysinfo))
@@ -198,13 +211,16 @@ func Incompressible(n int) (s string) {
 	return s[:n]
 }
 
+// ClaimUUID is the UUID of the machine that Server.Register registers.
 const ClaimUUID = "4c4c4544-0042-4a10-8054-00000000c1a1"
 
+// Register asks for a claim code as the machine with ClaimUUID.
 func (p *Server) Register() (api.RegisterReply, error) {
 	return p.Anonymous.Register(p.Context(), api.RegisterRequest{ServerUUID: ClaimUUID, Hostname: "box",
 		Sysinfo: json.RawMessage(`{"UUID":"` + ClaimUUID + `","Serial Number":"CL-1"}`)})
 }
 
+// MustRegister is Register, and checks that the machine is pending with a claim code.
 func (p *Server) MustRegister() api.RegisterReply {
 	p.Helper()
 	r, err := p.Register()
@@ -216,6 +232,7 @@ func (p *Server) MustRegister() api.RegisterReply {
 	return r
 }
 
+// Poll returns the status of the registration with this poll token, without waiting.
 func (p *Server) Poll(token string) api.RegisterStatus {
 	p.Helper()
 	return MustCall(p, func(ctx context.Context) (api.RegisterStatus, error) {

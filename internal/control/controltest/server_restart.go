@@ -93,6 +93,7 @@ func (p *Server) CopyDatabase() (restore func()) {
 // ForgetHistory makes the state directory as old as the database, as restoring a whole machine does.
 func (p *Server) ForgetHistory() { p.OK(os.RemoveAll(filepath.Join(p.Dir, "history"))) }
 
+// Recovery returns the state of recovery mode.
 func (p *Server) Recovery() api.Recovery {
 	p.Helper()
 	return MustCall(p, p.Admin.Recovery)
@@ -140,6 +141,7 @@ func (p *Server) PollUntil(what string, condition func() bool) {
 	}
 }
 
+// RestartAndLogin restarts the control plane on the same database, and logs in again.
 func (p *Server) RestartAndLogin() {
 	p.Helper()
 	p.OK(p.Control.Close())

@@ -46,13 +46,13 @@ func TestReportsAreBoundedAndComparedWithWhatWasIssued(t *testing.T) {
 	declareChecks(p, h.Node, "own")
 	declareChecks(p, other.Node, "another")
 	long := "forged\nline " + strings.Repeat("x", 1<<20)
-	p.OK(h.C.LinkReport(ctx, resource.Report{Generation: 1, Reverts: []resource.Revert{{Generation: 9}}, Finished: p.Clock(), Outcome: resource.Outcome(long),
+	p.OK(h.Client.LinkReport(ctx, resource.Report{Generation: 1, Reverts: []resource.Revert{{Generation: 9}}, Finished: p.Clock(), Outcome: resource.Outcome(long),
 		Lines: []resource.Line{{Ref: resource.Ref(long), Outcome: resource.Outcome(long), Reason: long}}}))
 	r, err := p.Admin.NodeReport(ctx, h.Node)
 	if text := ToJSON(p, r.Report); err != nil || len(text) > 8<<10 || strings.Contains(text, `\n`) || len(r.Report.Reverts) > 0 {
 		t.Errorf("stored %d bytes: %.300s, %v", len(text), text, err)
 	}
-	p.OK(h.C.SetLinkHealth(ctx, []api.PlacementHealth{{ID: "another", Healthy: true}, {ID: "own", Reason: "a\x1b[2J\nb"}}))
+	p.OK(h.Client.SetLinkHealth(ctx, []api.PlacementHealth{{ID: "another", Healthy: true}, {ID: "own", Reason: "a\x1b[2J\nb"}}))
 	if health, err := p.Admin.NodeHealth(ctx, h.Node); err != nil || len(health.Placements) != 1 || health.Placements[0].Reason != "a b" {
 		t.Errorf("health: %+v, %v", health, err)
 	}

@@ -22,7 +22,7 @@ func TestResolveConflict(t *testing.T) {
 		take := api.ConflictResolution{Ref: "file:/etc/motd", Resolve: resource.ResolveTake}
 		_, err := p.Full.ResolveConflict(p.Context(), h.Node, take)
 		p.WantProblem(err, api.CodeConflict) // the agent has not reported yet
-		p.OK(h.C.SetLinkOwned(p.Context(), []resource.Owned{
+		p.OK(h.Client.SetLinkOwned(p.Context(), []resource.Owned{
 			{Ref: "file:/etc/motd", Origin: resource.OriginAdopted, Since: p.Clock(), Conflict: true},
 			{Ref: "file:/etc/key", Origin: resource.OriginCreated, Since: p.Clock()},
 			{Ref: "file:/etc/gone", Origin: resource.OriginAdopted, Since: p.Clock(), Conflict: true},
@@ -47,12 +47,12 @@ func TestResolveConflict(t *testing.T) {
 		})
 		a, err := h.PollLink(p, 1)
 		p.OK(err)
-		if n.Generation != 2 || a.Generation != 2 || a.Declaration == nil || a.Declaration.Resources[0].Resolve != resource.ResolveTake || a.Declaration.Resources[1].File.Content != Planted {
+		if n.Generation != 2 || a.Generation != 2 || a.Declaration == nil || a.Declaration.Resources[0].Resolve != resource.ResolveTake || a.Declaration.Resources[1].File.Content != PlantedSecret {
 			p.Errorf("generation %d; agent received %+v", n.Generation, a)
 		}
 		_, err = p.Full.NodeBriefing(p.Context(), h.Node)
 		p.WantProblem(err, api.CodeNotFound)
-		p.OK(h.C.LinkReport(p.Context(), resource.Report{Generation: 2, Trigger: "declaration", Version: "1", Outcome: resource.OutcomeChanged, Lines: []resource.Line{
+		p.OK(h.Client.LinkReport(p.Context(), resource.Report{Generation: 2, Trigger: "declaration", Version: "1", Outcome: resource.OutcomeChanged, Lines: []resource.Line{
 			{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Action: "updated"}, {Ref: "file:/etc/key", Outcome: resource.OutcomeOK}}}))
 		b := MustCall(p, func(ctx context.Context) (resource.Briefing, error) { return p.Full.NodeBriefing(ctx, h.Node) })
 		if b.Generation != 2 || b.Outcome != resource.OutcomeOK || b.Sum[resource.OutcomeOK] != 2 || b.Lines[0].Action != "updated" {

@@ -18,7 +18,7 @@ func TestFlappingHealthIsRateLimited(t *testing.T) {
 	declareChecks(p, h.Node, "p1")
 	for i := range 70 {
 		p.Advance(10 * time.Second)
-		p.OK(h.C.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: i%2 == 0, Since: p.Clock()}}))
+		p.OK(h.Client.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: i%2 == 0, Since: p.Clock()}}))
 	}
 	count := func() map[string]int {
 		all := map[string]int{}

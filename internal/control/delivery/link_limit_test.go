@@ -28,7 +28,7 @@ func TestLinkPollRateLimit(t *testing.T) {
 	var all sync.WaitGroup
 	for range 20 {
 		all.Go(func() {
-			if _, err := h.C.LinkNext(ctx, api.LinkPoll{Capability: api.Capability}); ctx.Err() == nil {
+			if _, err := h.Client.LinkNext(ctx, api.LinkPoll{Capability: api.Capability}); ctx.Err() == nil {
 				refused <- err
 			}
 		})
@@ -46,7 +46,7 @@ func TestLinkPollRateLimit(t *testing.T) {
 	all.Wait()
 	other, n := p.NewAgent(2), 0
 	for ; n < 100; n++ {
-		if _, err := other.C.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
+		if _, err := other.Client.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
 			p.WantProblem(err, api.CodeTooMany)
 			break
 		}
@@ -55,7 +55,7 @@ func TestLinkPollRateLimit(t *testing.T) {
 		t.Errorf("%d requests were allowed in a burst, want 60", n)
 	}
 	p.Advance(time.Second)
-	if _, err := other.C.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
+	if _, err := other.Client.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
 		t.Error(err)
 	}
 }
@@ -77,7 +77,7 @@ func TestLinkReportRateLimit(t *testing.T) {
 	}
 	n := 0
 	for ; n < 100; n++ {
-		if err := reports[n%2](h.C); api.IsCode(err, api.CodeTooMany) {
+		if err := reports[n%2](h.Client); api.IsCode(err, api.CodeTooMany) {
 			break
 		}
 	}
@@ -85,18 +85,18 @@ func TestLinkReportRateLimit(t *testing.T) {
 		t.Errorf("%d requests were allowed in a burst, want 60", n)
 	}
 	for _, report := range reports {
-		if q := p.WantProblem(report(h.C), api.CodeTooMany); q.RetryAfter != 1 || !strings.Contains(q.Detail, h.Node) {
+		if q := p.WantProblem(report(h.Client), api.CodeTooMany); q.RetryAfter != 1 || !strings.Contains(q.Detail, h.Node) {
 			t.Errorf("%+v", q)
 		}
-		if err := report(other.C); api.IsCode(err, api.CodeTooMany) {
+		if err := report(other.Client); api.IsCode(err, api.CodeTooMany) {
 			t.Errorf("another node was throttled: %v", err)
 		}
 	}
-	if _, err := h.C.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
+	if _, err := h.Client.LinkNext(t.Context(), api.LinkPoll{Capability: api.Capability, Busy: true}); err != nil {
 		t.Error(err)
 	}
 	p.Advance(time.Second)
-	p.OK(reports[0](h.C))
+	p.OK(reports[0](h.Client))
 }
 
 // Invalid UTF-8 is a client error, and unusual JSON escapes never cause a server error.

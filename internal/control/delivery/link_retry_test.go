@@ -27,7 +27,7 @@ func TestMissedCommandIsRedelivered(t *testing.T) {
 	if hasUpdate(true) {
 		p.Error("the poll has an update although no command was missed")
 	}
-	p.OK(h.C.LinkProfile(p.Context(), api.Profile{Profile: []byte("{}")}))
+	p.OK(h.Client.LinkProfile(p.Context(), api.Profile{Profile: []byte("{}")}))
 	_, err := p.Admin.SendCommand(p.Context(), h.Node, api.CommandRekey)
 	p.OK(err)
 	if d, err := p.Admin.Node(p.Context(), h.Node); err != nil || len(d.Commands) != 1 || d.Commands[0].DeliveredAt != nil {
@@ -59,7 +59,7 @@ func TestRevertIsReportedAndRetriable(t *testing.T) {
 		p.Declare(h.Node, "b")
 		// The report of the revert itself was never delivered.
 		for _, o := range []resource.Outcome{resource.OutcomeOK, resource.OutcomeChanged} {
-			p.OK(h.C.LinkReport(p.Context(), resource.Report{Generation: 2, Reverts: []resource.Revert{{Part: resource.OwnPart, Generation: 2}}, Trigger: "timer", Started: p.Clock(), Finished: p.Clock(), Version: "1", Outcome: o}))
+			p.OK(h.Client.LinkReport(p.Context(), resource.Report{Generation: 2, Reverts: []resource.Revert{{Part: resource.OwnPart, Generation: 2}}, Trigger: "timer", Started: p.Clock(), Finished: p.Clock(), Version: "1", Outcome: o}))
 		}
 		x, err := p.Admin.Explain(p.Context(), api.SubjectNode, h.Node)
 		if err != nil || !strings.Contains(strings.Join(x.Status, "\n"), "reverted the change to its own resources") {
@@ -84,7 +84,7 @@ func TestFirstConnectionIsSavedAtOnce(t *testing.T) {
 		h := p.NewAgent(1)
 		_, err := p.Admin.SendCommand(p.Context(), h.Node, api.CommandRekey)
 		p.WantProblem(err, api.CodeConflict)
-		_, err = h.C.LinkNext(p.Context(), api.LinkPoll{Capability: api.Capability, Busy: true})
+		_, err = h.Client.LinkNext(p.Context(), api.LinkPoll{Capability: api.Capability, Busy: true})
 		p.OK(err)
 		_, err = p.Admin.SendCommand(p.Context(), h.Node, api.CommandRekey)
 		p.OK(err)

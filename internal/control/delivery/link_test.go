@@ -23,14 +23,14 @@ import (
 func TestLink(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		p.AddBootImage()
-		p.AddSecrets(Planted)
+		p.AddSecrets(PlantedSecret)
 		a, b, c := p.NewAgent(1), p.NewAgent(2), p.NewAgent(3)
 		for i := range 3 { // while the agent is disconnected
 			p.Declare(a.Node, string(rune('a'+i)))
 		}
 		n, err := a.PollLink(p, 0)
 		p.OK(err)
-		if n.Generation != 3 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "c" || n.Declaration.Resources[1].File.Content != Planted {
+		if n.Generation != 3 || n.Declaration == nil || n.Declaration.Resources[0].File.Content != "c" || n.Declaration.Resources[1].File.Content != PlantedSecret {
 			p.Fatalf("want the newest declaration, got %+v", n)
 		}
 		// A waiting poll receives its own node's declaration immediately, and no other
@@ -58,12 +58,12 @@ func TestLink(t *testing.T) {
 				p.Errorf("node %s was linked at %v and seen at %v", n.ID, n.Link.LastLinked, n.LastSeen)
 			}
 		}
-		p.OK(b.C.SetLinkOwned(p.Context(), []resource.Owned{{Ref: "file:/etc/b", Origin: resource.OriginCreated, Since: p.Clock()}}))
-		if o, err := a.C.LinkOwned(p.Context()); err != nil || len(o) != 0 {
+		p.OK(b.Client.SetLinkOwned(p.Context(), []resource.Owned{{Ref: "file:/etc/b", Origin: resource.OriginCreated, Since: p.Clock()}}))
+		if o, err := a.Client.LinkOwned(p.Context()); err != nil || len(o) != 0 {
 			p.Errorf("a's owned resources = %+v, %v", o, err)
 		}
 		declareChecks(p, b.Node, "p1")
-		p.OK(b.C.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: true, Since: p.Clock()}}))
+		p.OK(b.Client.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Healthy: true, Since: p.Clock()}}))
 		for node, want := range map[string]string{a.Node: "", b.Node: "the agent has never connected"} {
 			h := MustCall(p, func(ctx context.Context) (api.NodeHealth, error) { return p.Admin.NodeHealth(ctx, node) })
 			if h.UnavailableReason != want || len(h.Placements) != map[bool]int{true: 1}[node == b.Node] {
@@ -72,7 +72,7 @@ func TestLink(t *testing.T) {
 		}
 		// The link needs a certificate, and a certificate is valid only for the link.
 		p.WantProblem(p.Anonymous.WithToken(a.Key).LinkReport(p.Context(), resource.Report{}), api.CodeForbidden)
-		_, err = api.All(p.Context(), a.C.Nodes, api.NodeFilter{})
+		_, err = api.All(p.Context(), a.Client.Nodes, api.NodeFilter{})
 		p.WantProblem(err, api.CodeForbidden)
 		checkForgedCertificate(p, a)
 		// A revocation ends a waiting poll.
@@ -127,7 +127,7 @@ func checkForgedCertificate(p *Server, a *Agent) {
 func TestLinkCommands(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		h := p.NewAgent(1)
-		p.OK(h.C.SetLinkOwned(p.Context(), []resource.Owned{}))
+		p.OK(h.Client.SetLinkOwned(p.Context(), []resource.Owned{}))
 		p.Declare(h.Node, "one")
 		got := make(chan api.LinkResponse, 1)
 		ask := func() {
@@ -159,25 +159,25 @@ func TestLinkCommands(t *testing.T) {
 		}
 		_, err := p.Anonymous.SendCommand(p.Context(), h.Node, api.CommandRetire)
 		p.WantProblem(err, api.CodeUnauthenticated)
-		_, err = h.C.SendCommand(p.Context(), h.Node, api.CommandRetire)
+		_, err = h.Client.SendCommand(p.Context(), h.Node, api.CommandRetire)
 		p.WantProblem(err, api.CodeForbidden)
 		// A pending key may only request a certificate, which activates it.
-		k, err := h.C.LinkKey(p.Context())
+		k, err := h.Client.LinkKey(p.Context())
 		p.OK(err)
 		p.AddSecrets(k.APIKey)
 		next := p.Anonymous.WithToken(k.APIKey)
 		_, err = next.Heartbeat(p.Context(), api.Heartbeat{})
 		p.WantProblem(err, api.CodeForbidden)
-		_, err = h.C.LinkOwned(p.Context())
+		_, err = h.Client.LinkOwned(p.Context())
 		p.OK(err)
 		cert, err := next.LinkCertificate(p.Context(), api.CertificateRequest{CSR: h.CSR(p)})
 		p.OK(err)
-		_, err = h.C.LinkOwned(p.Context())
+		_, err = h.Client.LinkOwned(p.Context())
 		p.WantProblem(err, api.CodeUnauthenticated)
 		_, err = p.Anonymous.WithToken(h.Key).LinkCertificate(p.Context(), api.CertificateRequest{CSR: h.CSR(p)})
 		p.WantProblem(err, api.CodeUnauthenticated)
 		h.UseCertificate(p, cert)
-		_, err = h.C.LinkOwned(p.Context())
+		_, err = h.Client.LinkOwned(p.Context())
 		p.OK(err)
 		_, err = next.Heartbeat(p.Context(), api.Heartbeat{}) // the key is now active
 		p.OK(err)
@@ -206,7 +206,7 @@ func TestLinkDisconnectEvents(t *testing.T) {
 		h := p.NewAgent(1)
 		poll := func() {
 			t.Helper()
-			a, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
+			a, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
 			if err != nil || a.Generation != 0 || a.Declaration != nil {
 				p.Fatalf("%+v, %v", a, err)
 			}
@@ -255,9 +255,9 @@ func TestLinkDisconnectEvents(t *testing.T) {
 func redial(h *Agent, p *Server) {
 	p.Helper()
 	var err error
-	h.C, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
+	h.Client, err = client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
 	p.OK(err)
-	p.Cleanup(h.C.Close)
+	p.Cleanup(h.Client.Close)
 }
 
 // TestLinkEdgeCases covers duplicate and reordered reports, mismatched credentials and
@@ -276,7 +276,7 @@ func TestLinkEdgeCases(t *testing.T) {
 		p.Declare(a.Node, "two")
 		one, two := report(1, 0, resource.OutcomeFailed), report(2, time.Minute, resource.OutcomeOK)
 		for _, r := range []resource.Report{one, one, two, one, two} { // duplicated and reordered
-			p.OK(a.C.LinkReport(p.Context(), r))
+			p.OK(a.Client.LinkReport(p.Context(), r))
 		}
 		if r := newest(); r.Generation != 2 || r.Outcome != resource.OutcomeOK {
 			p.Errorf("stored report = %+v", r)
@@ -291,7 +291,7 @@ func TestLinkEdgeCases(t *testing.T) {
 		other, _ := pem.Decode([]byte(b.CSR(p)))
 		mixed := append([]byte(nil), block.Bytes...)
 		copy(mixed[len(mixed)-20:], other.Bytes[len(other.Bytes)-20:])
-		_, err = a.C.LinkCertificate(p.Context(), api.CertificateRequest{CSR: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: mixed}))})
+		_, err = a.Client.LinkCertificate(p.Context(), api.CertificateRequest{CSR: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: mixed}))})
 		p.WantProblem(err, api.CodeInvalid)
 		// Agent a's certificate with agent b's private key fails the handshake.
 		stolen, err := client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA(), Pair: &tls.Certificate{Certificate: a.Pair.Certificate, PrivateKey: b.Private}})
@@ -302,7 +302,7 @@ func TestLinkEdgeCases(t *testing.T) {
 		}
 		// With both a's certificate and b's API key, a call that accepts the key acts
 		// as b.
-		mixedUp := a.C.WithToken(b.Key)
+		mixedUp := a.Client.WithToken(b.Key)
 		_, err = mixedUp.LinkOwned(p.Context())
 		p.OK(err) // this call uses only the certificate
 		cert, err := mixedUp.LinkCertificate(p.Context(), api.CertificateRequest{CSR: b.CSR(p)})
@@ -312,12 +312,12 @@ func TestLinkEdgeCases(t *testing.T) {
 		}
 		// A machine that was off for three months.
 		p.Advance(90 * 24 * time.Hour)
-		_, err = a.C.LinkOwned(p.Context())
+		_, err = a.Client.LinkOwned(p.Context())
 		p.WantProblem(err, api.CodeForbidden)
-		cert, err = a.C.LinkCertificate(p.Context(), api.CertificateRequest{CSR: a.CSR(p)})
+		cert, err = a.Client.LinkCertificate(p.Context(), api.CertificateRequest{CSR: a.CSR(p)})
 		p.OK(err)
 		a.UseCertificate(p, cert)
-		_, err = a.C.LinkOwned(p.Context())
+		_, err = a.Client.LinkOwned(p.Context())
 		p.OK(err)
 	})
 }
@@ -327,13 +327,13 @@ func TestLinkEdgeCases(t *testing.T) {
 func checkExpiredCertificate(p *Server, h *Agent) {
 	p.Helper()
 	p.Advance(api.CertificateTTL + time.Hour)
-	_, err := h.C.LinkOwned(p.Context())
+	_, err := h.Client.LinkOwned(p.Context())
 	p.WantProblem(err, api.CodeForbidden)
 	cert := MustCall(p, func(ctx context.Context) (api.Certificate, error) {
-		return h.C.LinkCertificate(ctx, api.CertificateRequest{CSR: h.CSR(p)})
+		return h.Client.LinkCertificate(ctx, api.CertificateRequest{CSR: h.CSR(p)})
 	})
 	h.UseCertificate(p, cert)
-	_, err = h.C.LinkOwned(p.Context())
+	_, err = h.Client.LinkOwned(p.Context())
 	p.OK(err)
 }
 
@@ -343,7 +343,7 @@ func TestPollRefusesAgentBelowMinimumCapability(t *testing.T) {
 		h := p.NewAgent(1)
 		p.Declare(h.Node, "one")
 		for _, busy := range []bool{false, true} {
-			_, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "0.9", Capability: api.MinCapability - 1, BootID: "b", Busy: busy})
+			_, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "0.9", Capability: api.MinCapability - 1, BootID: "b", Busy: busy})
 			want := fmt.Sprintf("needs at least %d; install a newer muster-host", api.MinCapability)
 			if got := p.WantProblem(err, api.CodeConflict); !strings.Contains(got.Error(), want) {
 				p.Errorf("got %q, want %q", got, want)
@@ -362,7 +362,7 @@ func TestPollRefusesAgentBelowMinimumCapability(t *testing.T) {
 func TestRefreshWithCertificate(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		a := p.NewAgent(1)
-		r, err := a.C.Refresh(p.Context(), api.RefreshRequest{Hostname: "renamed"})
+		r, err := a.Client.Refresh(p.Context(), api.RefreshRequest{Hostname: "renamed"})
 		if p.OK(err); r.NodeID != a.Node || r.Pending(api.SourceHostname) != "renamed" {
 			p.Errorf("refreshed node %s with the warnings %v; want %s and a new hostname", r.NodeID, r.Warnings, a.Node)
 		}

@@ -20,7 +20,7 @@ const plantedLine = "a planted log line"
 func awaitGone(h *Agent, p *Server, r *LogReader) {
 	p.Helper()
 	for until := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if _, err := h.C.LinkLogs(p.Context(), api.LogUpload{ID: r.Request.ID, Seq: 1}); api.IsCode(err, api.CodeGone) {
+		if _, err := h.Client.LinkLogs(p.Context(), api.LogUpload{ID: r.Request.ID, Seq: 1}); api.IsCode(err, api.CodeGone) {
 			return
 		} else if time.Now().After(until) {
 			p.Fatalf("the stream is still open: %v", err)
@@ -39,14 +39,14 @@ func TestLogStream(t *testing.T) {
 		upload := func(seq int64) api.LogUpload {
 			return api.LogUpload{ID: r.Request.ID, Seq: seq, LogBatch: api.LogBatch{Dropped: int(seq), Lines: []api.LogLine{{Message: "\x1b[2J" + plantedLine}}}}
 		}
-		_, err := p.NewAgent(2).C.LinkLogs(p.Context(), upload(2))
+		_, err := p.NewAgent(2).Client.LinkLogs(p.Context(), upload(2))
 		p.WantProblem(err, api.CodeGone)
 
 		// The reader is stalled in batch 2, so batch 3 waits and batch 4 is not accepted.
 		for _, seq := range []int64{2, 2, 3} {
 			h.MustUpload(p, upload(seq))
 		}
-		if receipt, err := h.C.LinkLogs(p.Context(), upload(4)); receipt.Accepted || err != nil {
+		if receipt, err := h.Client.LinkLogs(p.Context(), upload(4)); receipt.Accepted || err != nil {
 			p.Errorf("with a stalled reader, the upload returned %+v, %v", receipt, err)
 		}
 		p.Declare(h.Node, "not delayed")
@@ -155,8 +155,8 @@ func TestLogExcerptsNeedPermission(t *testing.T) {
 		declareChecks(p, h.Node, "p1")
 		log := append(slices.Repeat([]string{"earlier"}, 50), plantedLine)
 		report := resource.Report{Generation: 1, Finished: p.Clock(), Outcome: resource.OutcomeFailed, Lines: []resource.Line{{Ref: "service:web.service", Outcome: resource.OutcomeFailed, Log: log}}}
-		p.OK(h.C.LinkReport(p.Context(), report))
-		p.OK(h.C.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Since: p.Clock(), Log: log}}))
+		p.OK(h.Client.LinkReport(p.Context(), report))
+		p.OK(h.Client.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Since: p.Clock(), Log: log}}))
 		read := func(from api.Fleet) (api.NodeReport, api.NodeHealth) {
 			return MustCall(p, func(ctx context.Context) (api.NodeReport, error) { return from.NodeReport(ctx, h.Node) }),
 				MustCall(p, func(ctx context.Context) (api.NodeHealth, error) { return from.NodeHealth(ctx, h.Node) })
@@ -173,7 +173,7 @@ func TestLogExcerptsNeedPermission(t *testing.T) {
 		p.CheckNoSecrets("a viewer's response", ToJSON(p, []any{r, health, node, events}))
 		p.WalkStateFiles(p.CheckNoSecrets)
 
-		p.OK(h.C.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Since: p.Clock(), Healthy: true}}))
+		p.OK(h.Client.SetLinkHealth(p.Context(), []api.PlacementHealth{{ID: "p1", Since: p.Clock(), Healthy: true}}))
 		if _, health := read(p.Full); health.Placements[0].Log != nil {
 			p.Errorf("a healthy placement has the excerpt %q", health.Placements[0].Log)
 		}

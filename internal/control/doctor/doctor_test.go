@@ -86,7 +86,7 @@ func TestDoctorFindsWhatHasAged(t *testing.T) {
 	const day = 24 * time.Hour
 	ForEachServer(t, func(p *Server) {
 		h := p.NewAgent(1)
-		_, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Time: p.Clock().Add(time.Hour)})
+		_, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true, Time: p.Clock().Add(time.Hour)})
 		p.OK(err)
 		p.WantCheck("node-clocks", `^warning: node .*: its clock is 1 hour ahead`)
 		p.WantCheck("booter-clocks", `^ok`)

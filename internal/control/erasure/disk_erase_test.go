@@ -28,13 +28,13 @@ func newErasureFixture(t *testing.T, s *Fixture) *erasureFixture {
 
 func (g *erasureFixture) request(serial string) api.EraseDiskRequest {
 	g.T.Helper()
-	p := Must[api.ErasurePlan](g.T)(g.S.Erasure.PlanErasure(g.T.Context(), g.Nodes[0], serial))
+	p := Must[api.ErasurePlan](g.T)(g.Fixture.Erasure.PlanErasure(g.T.Context(), g.Nodes[0], serial))
 	return api.EraseDiskRequest{Disk: serial, Plan: p.Digest, Confirm: serial}
 }
 
 func (g *erasureFixture) erase(r api.EraseDiskRequest) (api.Erasure, error) {
 	g.Now = g.Now.Add(time.Second)
-	return g.S.Erasure.ApproveDiskErasure(g.T.Context(), g.Now, Ada, g.Nodes[0], r)
+	return g.Fixture.Erasure.ApproveDiskErasure(g.T.Context(), g.Now, Ada, g.Nodes[0], r)
 }
 
 func (g *erasureFixture) approve(serial string) api.Erasure {
@@ -45,7 +45,7 @@ func (g *erasureFixture) approve(serial string) api.Erasure {
 // report sends a report as the agent of a node, and returns whether it may proceed.
 func (g *erasureFixture) report(node int, r api.ErasureReport) bool {
 	g.T.Helper()
-	return Must[api.ErasureReceipt](g.T)(g.S.At(g.Now, api.Caller{NodeID: g.Nodes[node]}).LinkErasure(g.T.Context(), r)).Proceed
+	return Must[api.ErasureReceipt](g.T)(g.Fixture.At(g.Now, api.Caller{NodeID: g.Nodes[node]}).LinkErasure(g.T.Context(), r)).Proceed
 }
 
 func (g *erasureFixture) start(e api.Erasure) bool {
@@ -55,11 +55,11 @@ func (g *erasureFixture) start(e api.Erasure) bool {
 
 func (g *erasureFixture) want(e api.Erasure, state api.ErasureState, problem string) {
 	g.T.Helper()
-	if e = Must[api.Erasure](g.T)(g.S.Erasure.Erasure(g.T.Context(), e.ID)); e.State != state || !strings.Contains(e.Problem, problem) {
+	if e = Must[api.Erasure](g.T)(g.Fixture.Erasure.Erasure(g.T.Context(), e.ID)); e.State != state || !strings.Contains(e.Problem, problem) {
 		g.T.Fatalf("the erasure is %s (%s), want %s (%s)", e.State, e.Problem, state, problem)
 	}
 	offered := false
-	for _, r := range Must[delivery.PendingUpdates](g.T)(g.S.Delivery.PendingUpdates(g.T.Context(), g.Nodes[0], 99)).Erasures {
+	for _, r := range Must[delivery.PendingUpdates](g.T)(g.Fixture.Delivery.PendingUpdates(g.T.Context(), g.Nodes[0], 99)).Erasures {
 		offered = offered || r.ID == e.ID
 	}
 	if offered != (state == api.ErasurePending || state == api.ErasureRunning) {

@@ -10,16 +10,16 @@ import (
 )
 
 func (g *machineErasureFixture) requestPower(action api.PowerAction) error {
-	return ErrorOf(g.S.Power.QueueRequest(g.T.Context(), g.Now, Ada, api.PowerRequest{Machines: []string{g.UUID}, Action: action}, nil, nil))
+	return ErrorOf(g.Fixture.Power.QueueRequest(g.T.Context(), g.Now, Ada, api.PowerRequest{Machines: []string{g.UUID}, Action: action}, nil, nil))
 }
 
 func TestErasingMachineStaysOffForOperator(t *testing.T) {
 	for _, off := range []api.PowerAction{api.PowerActionOff, api.PowerActionShutdown} {
 		t.Run(string(off), func(t *testing.T) {
 			g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))
-			ConfirmBMC(t, g.S, g.UUID)
-			Must[api.Node](t)(g.S.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
-			Must[int](t)(g.S.Nodes.AdvanceNodes(t.Context(), g.Now))
+			ConfirmBMC(t, g.Fixture, g.UUID)
+			Must[api.Node](t)(g.Fixture.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+			Must[int](t)(g.Fixture.Nodes.AdvanceNodes(t.Context(), g.Now))
 			MustSucceed(t, g.requestPower(off))
 			g.wantPower(off, api.PowerOff)
 			WantErrorText(t, g.registerKey(g.MAC, "impostor"), "until its BMC has restarted it")
@@ -40,9 +40,9 @@ func TestErasingMachineStaysOffForOperator(t *testing.T) {
 
 func TestOverdueErasureDoesNotRestartMachine(t *testing.T) {
 	g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))
-	ConfirmBMC(t, g.S, g.UUID)
-	Must[api.Node](t)(g.S.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
-	Must[int](t)(g.S.Nodes.AdvanceNodes(t.Context(), g.Now))
+	ConfirmBMC(t, g.Fixture, g.UUID)
+	Must[api.Node](t)(g.Fixture.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	Must[int](t)(g.Fixture.Nodes.AdvanceNodes(t.Context(), g.Now))
 	g.Now = g.Now.Add(lifecycle.ErasureTimeout(api.ErasureWaiting))
 	g.wantPower("", api.PowerOn)
 	MustSucceed(t, g.requestPower(api.PowerActionCycle))
@@ -75,12 +75,12 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 func TestExpungeWithdrawsErasureOfGracefulRemoval(t *testing.T) {
 	remove := func(t *testing.T) *machineErasureFixture {
 		g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))
-		Must[api.Node](t)(g.S.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+		Must[api.Node](t)(g.Fixture.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{Erase: g.approval()}))
 		return g
 	}
 	t.Run("node", func(t *testing.T) {
 		g := remove(t)
-		WantErrorText(t, ErrorOf(g.S.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{KeepBootRecords: true})), "is to be erased")
+		WantErrorText(t, ErrorOf(g.Fixture.At(g.Now, Ada).RemoveNode(t.Context(), g.node, api.RemoveNodeRequest{KeepBootRecords: true})), "is to be erased")
 		MustSucceed(t, g.expunge(nil))
 		g.wantAll(api.ErasureCanceled, "expunged before its data had moved", false)
 	})
@@ -95,7 +95,7 @@ func TestExpungeWithdrawsErasureOfGracefulRemoval(t *testing.T) {
 		r := g.request("X2")
 		r.Removal = lifecycle.RemoveDisk
 		e := Must[api.Erasure](t)(g.erase(r))
-		MustSucceed(t, ErrorOf(g.S.Hardware.ChangeDisk(t.Context(), g.Now, Ada, e.DiskID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: e.DiskID, Reason: "failing"})))
+		MustSucceed(t, ErrorOf(g.Fixture.Hardware.ChangeDisk(t.Context(), g.Now, Ada, e.DiskID, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: e.DiskID, Reason: "failing"})))
 		g.want(e, api.ErasureCanceled, "expunged before its data had moved")
 	})
 }

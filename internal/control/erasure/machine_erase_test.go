@@ -34,23 +34,23 @@ func newMachineErasureFixture(t *testing.T, s *Fixture) *machineErasureFixture {
 
 func (g *machineErasureFixture) approval() *api.EraseMachineRequest {
 	g.T.Helper()
-	return &api.EraseMachineRequest{Plan: Must[api.MachineErasurePlan](g.T)(g.S.Erasure.PlanMachineErasure(g.T.Context(), g.node)).Digest, Confirm: g.Serial}
+	return &api.EraseMachineRequest{Plan: Must[api.MachineErasurePlan](g.T)(g.Fixture.Erasure.PlanMachineErasure(g.T.Context(), g.node)).Digest, Confirm: g.Serial}
 }
 
 func (g *machineErasureFixture) expunge(r *api.EraseMachineRequest) error {
-	return ErrorOf(g.S.Nodes.SaveExpunge(g.T.Context(), g.Now, Ada, g.node, api.ExpungeRequest{Confirm: g.Serial, Reason: "leaving", Erase: r}))
+	return ErrorOf(g.Fixture.Nodes.SaveExpunge(g.T.Context(), g.Now, Ada, g.node, api.ExpungeRequest{Confirm: g.Serial, Reason: "leaving", Erase: r}))
 }
 
 func (g *machineErasureFixture) registerKey(mac, key string) error {
-	return ErrorOf(g.S.Erasure.SaveErasureKey(g.T.Context(), g.Now, BooterCaller, mac, api.ErasureKeyRequest{Booter: "b1", KeyHash: hex.EncodeToString(store.HashSecret(key))}))
+	return ErrorOf(g.Fixture.Erasure.SaveErasureKey(g.T.Context(), g.Now, BooterCaller, mac, api.ErasureKeyRequest{Booter: "b1", KeyHash: hex.EncodeToString(store.HashSecret(key))}))
 }
 
 func (g *machineErasureFixture) ask(key string, self api.ErasingMachine) (api.MachineErasureReceipt, error) {
-	return g.S.Erasure.SaveMachineErasureReport(g.T.Context(), g.Now, Anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Machine: &self})
+	return g.Fixture.Erasure.SaveMachineErasureReport(g.T.Context(), g.Now, Anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Machine: &self})
 }
 
 func (g *machineErasureFixture) send(key string, r api.ErasureReport) (proceed bool, _ error) {
-	receipt, err := g.S.Erasure.SaveMachineErasureReport(g.T.Context(), g.Now, Anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Erasure: &r})
+	receipt, err := g.Fixture.Erasure.SaveMachineErasureReport(g.T.Context(), g.Now, Anonymous, api.MachineErasureReport{NodeID: g.node, Key: key, Erasure: &r})
 	return receipt.Proceed, err
 }
 
@@ -62,7 +62,7 @@ func (g *machineErasureFixture) boot(key string) (started []api.Erasure) {
 		if !Must[bool](g.T)(g.send(key, api.ErasureReport{ID: r.ID, Start: &r.Disk})) {
 			g.T.Fatalf("erasure of %s may not start: %s", r.Disk.Serial, g.state().Erasures[len(started)].Problem)
 		}
-		started = append(started, Must[api.Erasure](g.T)(g.S.Erasure.Erasure(g.T.Context(), r.ID)))
+		started = append(started, Must[api.Erasure](g.T)(g.Fixture.Erasure.Erasure(g.T.Context(), r.ID)))
 	}
 	return started
 }
@@ -75,7 +75,7 @@ func (g *machineErasureFixture) finish(key string, all ...api.Erasure) {
 
 func (g *machineErasureFixture) state() *api.MachineErasure {
 	g.T.Helper()
-	x, _, err := g.S.Erasure.LoadMachineErasure(g.T.Context(), g.node)
+	x, _, err := g.Fixture.Erasure.LoadMachineErasure(g.T.Context(), g.node)
 	MustSucceed(g.T, err)
 	return x
 }
@@ -88,7 +88,7 @@ func (g *machineErasureFixture) wantAll(state api.ErasureState, problem string, 
 			g.T.Fatalf("the erasure of %s is %s (%s), want %s (%s)", e.Disk.Serial, e.State, e.Problem, state, problem)
 		}
 	}
-	for _, r := range Must[api.BooterFeed](g.T)(g.S.Netboot.BooterFeed(g.T.Context(), 0)).Records {
+	for _, r := range Must[api.BooterFeed](g.T)(g.Fixture.Netboot.BooterFeed(g.T.Context(), 0)).Records {
 		if r.Erase != (served && r.ServerUUID == g.UUID) {
 			g.T.Fatalf("boot record %s has erase = %v", r.MAC, r.Erase)
 		}
@@ -100,13 +100,13 @@ func (g *machineErasureFixture) wantPower(want api.PowerAction, after api.PowerS
 	g.T.Helper()
 	ctx := g.T.Context()
 	g.Now = g.Now.Add(61 * time.Second)
-	MustSucceed(g.T, g.S.Power.EnforceFences(ctx, g.Now))
-	MustSucceed(g.T, g.S.Erasure.PowerErasingMachines(ctx, g.Now))
-	l := LeaseBMCs(g.T, g.S, g.Now, 1)[0]
+	MustSucceed(g.T, g.Fixture.Power.EnforceFences(ctx, g.Now))
+	MustSucceed(g.T, g.Fixture.Erasure.PowerErasingMachines(ctx, g.Now))
+	l := LeaseBMCs(g.T, g.Fixture, g.Now, 1)[0]
 	if l.Run == nil && want != "" || l.Run != nil && l.Run.Action != want {
 		g.T.Fatalf("the BMC's operation is %+v, want %q", l.Run, want)
 	}
-	MustSucceed(g.T, g.S.Power.ReleaseBMC(ctx, g.Now, l, power.PowerObservation{State: after, At: g.Now}, ""))
+	MustSucceed(g.T, g.Fixture.Power.ReleaseBMC(ctx, g.Now, l, power.PowerObservation{State: after, At: g.Now}, ""))
 }
 
 func TestMachineErasureApproval(t *testing.T) {
@@ -260,27 +260,27 @@ func TestMachineErasureLetsMemberLeaveQuorum(t *testing.T) {
 func TestMachineErasureIsWithdrawn(t *testing.T) {
 	for problem, withdraw := range map[string]func(*machineErasureFixture) error{
 		"marked as shared": func(g *machineErasureFixture) error {
-			return ErrorOf(g.S.At(g.Now, Ada).SetOwnership(g.T.Context(), g.UUID, api.OwnershipRequest{Ownership: api.SharedMachine}))
+			return ErrorOf(g.Fixture.At(g.Now, Ada).SetOwnership(g.T.Context(), g.UUID, api.OwnershipRequest{Ownership: api.SharedMachine}))
 		},
 		"readmitted": func(g *machineErasureFixture) error {
-			return ErrorOf(g.S.At(g.Now, Ada).TransitionRegistration(g.T.Context(), g.UUID, lifecycle.Readmit))
+			return ErrorOf(g.Fixture.At(g.Now, Ada).TransitionRegistration(g.T.Context(), g.UUID, lifecycle.Readmit))
 		},
 		"deleted": func(g *machineErasureFixture) error {
-			return g.S.At(g.Now, Ada).DeleteRegistration(g.T.Context(), g.UUID)
+			return g.Fixture.At(g.Now, Ada).DeleteRegistration(g.T.Context(), g.UUID)
 		},
 		"canceled by": func(g *machineErasureFixture) error {
 			id := g.state().ErasureIDs[0]
-			WantErrorText(g.T, ErrorOf(g.S.At(g.Now, Ada).CancelErasure(g.T.Context(), id, api.CancelErasureRequest{})), "it has started")
-			return ErrorOf(g.S.At(g.Now, Ada).CancelErasure(g.T.Context(), id, api.CancelErasureRequest{Force: true}))
+			WantErrorText(g.T, ErrorOf(g.Fixture.At(g.Now, Ada).CancelErasure(g.T.Context(), id, api.CancelErasureRequest{})), "it has started")
+			return ErrorOf(g.Fixture.At(g.Now, Ada).CancelErasure(g.T.Context(), id, api.CancelErasureRequest{Force: true}))
 		},
 		"back in time": func(g *machineErasureFixture) error {
-			return ErrorOf(g.S.Recovery.EnterRecovery(g.T.Context(), g.Now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
+			return ErrorOf(g.Fixture.Recovery.EnterRecovery(g.T.Context(), g.Now, api.SystemCaller, recovery.Evidence{Cause: "the database was restored"}))
 		},
 	} {
 		t.Run(problem, func(t *testing.T) {
 			g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))
 			MustSucceed(t, g.expunge(g.approval()))
-			Must[int](t)(g.S.Nodes.AdvanceNodes(t.Context(), g.Now))
+			Must[int](t)(g.Fixture.Nodes.AdvanceNodes(t.Context(), g.Now))
 			started := g.boot("key")
 			MustSucceed(t, withdraw(g))
 			g.wantAll(api.ErasureFailed, problem, false)

@@ -22,7 +22,7 @@ func reportVerdict(g *DiskFixture, v api.DiskVerdict, ds ...api.HardwareDisk) {
 		h.DiskVerdicts = append(h.DiskVerdicts, v)
 	}
 	for range 2 {
-		if err := g.S.At(g.Now, api.Caller{NodeID: g.Nodes[0]}).LinkHardware(g.T.Context(), h); err != nil {
+		if err := g.Fixture.At(g.Now, api.Caller{NodeID: g.Nodes[0]}).LinkHardware(g.T.Context(), h); err != nil {
 			g.T.Fatal(err)
 		}
 	}

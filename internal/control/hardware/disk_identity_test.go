@@ -21,7 +21,7 @@ func diskWithWWN(slot, wwn, serial string, contents ...api.Content) api.Hardware
 
 func listUnadopted(g *DiskFixture) []api.UnadoptedDisk {
 	g.T.Helper()
-	return Must[[]api.UnadoptedDisk](g.T)(api.All(g.T.Context(), g.S.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{}))
+	return Must[[]api.UnadoptedDisk](g.T)(api.All(g.T.Context(), g.Fixture.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{}))
 }
 
 func TestDiskInWrongNode(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 func unadopted(g *DiskFixture) (words []string) {
 	g.T.Helper()
-	for _, u := range Must[[]api.UnadoptedDisk](g.T)(api.All(g.T.Context(), g.S.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{})) {
+	for _, u := range Must[[]api.UnadoptedDisk](g.T)(api.All(g.T.Context(), g.Fixture.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{})) {
 		word := u.Disk.Serial
 		if u.PreviousDiskID != "" {
 			word += " again"
@@ -29,7 +29,7 @@ func unadopted(g *DiskFixture) (words []string) {
 
 func events(g *DiskFixture, id string) (actions []string) {
 	g.T.Helper()
-	for _, e := range Must[[]api.AuditEntry](g.T)(api.All(g.T.Context(), g.S.Audit, api.AuditFilter{Subject: "disk/" + id})) {
+	for _, e := range Must[[]api.AuditEntry](g.T)(api.All(g.T.Context(), g.Fixture.Audit, api.AuditFilter{Subject: "disk/" + id})) {
 		actions = append(actions, e.Action)
 	}
 	return actions
@@ -38,14 +38,14 @@ func events(g *DiskFixture, id string) (actions []string) {
 // decommission expunges a disk and simulates the agent's confirmation.
 func decommission(g *DiskFixture, id string) {
 	g.T.Helper()
-	Must[api.NodeDisk](g.T)(g.S.Hardware.ChangeDisk(g.T.Context(), g.Now, Ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
-	ExecSQL(g.T, g.S, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
+	Must[api.NodeDisk](g.T)(g.Fixture.Hardware.ChangeDisk(g.T.Context(), g.Now, Ada, id, lifecycle.ExpungeDisk, &api.ExpungeRequest{Confirm: id, Reason: "reads fail"}))
+	ExecSQL(g.T, g.Fixture, "UPDATE disks SET state = 'decommissioned' WHERE disk_id = '"+id+"'")
 }
 
 // A machine that returns as a new node with unchanged hardware has its disks listed again.
 func TestInventoryOfReenrolledMachine(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
-		g, b := &DiskFixture{T: t, S: s, Now: StartTime}, MachineNo(1)
+		g, b := &DiskFixture{T: t, Fixture: s, Now: StartTime}, MachineNo(1)
 		for range 2 {
 			if err := TryEnroll(t, s, "token", b); err != nil {
 				t.Fatal(err)

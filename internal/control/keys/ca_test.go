@@ -51,7 +51,7 @@ func TestCARotation(t *testing.T) {
 		ctx := p.Context()
 		p.AddBootImage()
 		agent, oldCA, oldFingerprint := p.NewAgent(1), p.Control.CA(), p.Control.Fingerprint()
-		oldClient := agent.C
+		oldClient := agent.Client
 		issue := func(ctx context.Context) (api.IssuedEnrollmentToken, error) {
 			return p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 		}
@@ -111,7 +111,7 @@ func TestCARotation(t *testing.T) {
 		_, err = oldClient.LinkCertificate(ctx, api.CertificateRequest{CSR: agent.CSR(p)})
 		p.WantProblem(err, api.CodeUnauthenticated)
 		agent.UseCertificate(p, renewed)
-		p.OK(agent.C.SetLinkOwned(ctx, nil))
+		p.OK(agent.Client.SetLinkOwned(ctx, nil))
 		if verifies(other, oldCA) || !verifies(other, p.Control.CA()) {
 			p.Error("the server still uses the retired CA")
 		}

@@ -49,16 +49,16 @@ func (r *booterRun) sendStatus() {
 }
 
 func approve(m *BareMachine) (api.SetupGrant, error) {
-	ctx := m.P.Context()
-	plan, err := m.P.Admin.PlanSetup(ctx, m.UUID, api.SetupRequest{})
+	ctx := m.Server.Context()
+	plan, err := m.Server.Admin.PlanSetup(ctx, m.UUID, api.SetupRequest{})
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
-	return m.P.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})
+	return m.Server.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})
 }
 
 // reconnect opens a new connection without rebooting.
-func reconnect(m *BareMachine) { m.Session = fmt.Sprintf("%032x", Sessions.Add(1)) }
+func reconnect(m *BareMachine) { m.Session = NewSessionID() }
 
 // TestBooterKilled kills the booter at each stage of a setup. An approval is rejected
 // once it is known to be undeliverable, an earlier approval is valid only for its own

@@ -94,7 +94,7 @@ func TestRestoreRevivesNoCredential(t *testing.T) {
 			}
 			wantUnavailable(p, tryKey(p, valid.Secret), api.TypeRecovery)
 			wantUnavailable(p, kept.PollBusy(p, 0, ""), api.TypeRecovery)
-			wantUnavailable(p, ErrorOf(kept.C.LinkKey(ctx)), api.TypeRecovery)
+			wantUnavailable(p, ErrorOf(kept.Client.LinkKey(ctx)), api.TypeRecovery)
 			wantUnavailable(p, ErrorOf(p.Admin.RetireCA(ctx, api.RetireCARequest{})), api.TypeRecovery)
 			if v := MustCall(p, p.Admin.VerifyAudit); v.OK {
 				p.Errorf("the audit log verifies: %+v", v)
@@ -173,7 +173,7 @@ func TestNodesKeepWhatTheDatabaseLost(t *testing.T) {
 			if problem := wantUnavailable(p, poll(h), api.TypeHeld); problem.State != api.HeldUncompared {
 				p.Fatalf("the digests are not requested: %+v", problem)
 			}
-			p.OK(h.C.SetLinkDigests(ctx, api.DeclarationDigests{Digests: has[h].Declaration.Digests()}))
+			p.OK(h.Client.SetLinkDigests(ctx, api.DeclarationDigests{Digests: has[h].Declaration.Digests()}))
 		}
 
 		p.WhileStopped(func() { restore(); p.ForgetHistory() }, all...)
@@ -203,7 +203,7 @@ func TestNodesKeepWhatTheDatabaseLost(t *testing.T) {
 		wantUnavailable(p, poll(rolledBack), api.TypeHeld)
 		wantUnavailable(p, rolledBack.PollBusy(p, 0, ""), api.TypeHeld) // as after enrolling again
 		wantUnavailable(p, poll(rolledBack), api.TypeHeld)
-		p.WantProblem(rolledBack.C.LinkReport(ctx, resource.Report{Generation: 3, Outcome: resource.OutcomeOK}), api.CodeConflict)
+		p.WantProblem(rolledBack.Client.LinkReport(ctx, resource.Report{Generation: 3, Outcome: resource.OutcomeOK}), api.CodeConflict)
 		p.OK(accept(rolledBack))
 		if a := rolledBack.MustPoll(p, 3); a.Generation != 4 || a.Declaration.Resources[0].File.Content != "old" {
 			p.Errorf("after accepting: %+v", a)
@@ -307,7 +307,7 @@ func TestLyingNodeHarmsNobody(t *testing.T) {
 			p.OK(liar.PollBusy(p, 1, signed))
 		}
 		p.WantProblem(liar.PollBusy(p, api.MaxGeneration, ""), api.CodeInvalid)
-		p.WantProblem(liar.C.LinkReport(p.Context(), resource.Report{Generation: api.MaxGeneration, Outcome: resource.OutcomeOK}), api.CodeConflict)
+		p.WantProblem(liar.Client.LinkReport(p.Context(), resource.Report{Generation: api.MaxGeneration, Outcome: resource.OutcomeOK}), api.CodeConflict)
 		for generation := range int64(5) {
 			wantUnavailable(p, liar.PollBusy(p, 50+generation, ""), api.TypeHeld)
 			wantUnavailable(p, liar.PollBusy(p, 1, ""), api.TypeHeld) // it cannot end its own hold
@@ -391,9 +391,9 @@ func TestFailoverToLaggingReplica(t *testing.T) {
 	p.Anonymous, err = client.New("https://"+address, "", client.Trust{CA: p.Control.CA()})
 	p.OK(err)
 	defer p.Anonymous.Close()
-	h.C, err = client.New("https://"+address, "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
+	h.Client, err = client.New("https://"+address, "", client.Trust{CA: p.Control.CA(), Pair: &h.Pair})
 	p.OK(err)
-	defer h.C.Close()
+	defer h.Client.Close()
 	login := func() {
 		for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 			tok, err := p.Anonymous.Login(ctx, p.FirstLogin)

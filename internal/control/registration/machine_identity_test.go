@@ -2,7 +2,6 @@ package registration_test
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"testing"
 
@@ -99,7 +98,7 @@ func TestApprovalIsBoundToReviewedMachine(t *testing.T) {
 
 		// The real machine reconnects without rebooting. After a new survey, the
 		// reviewed plan is valid again.
-		m.Session = fmt.Sprintf("%032x", Sessions.Add(1))
+		m.Session = NewSessionID()
 		_, err = m.Announce()
 		p.OK(err)
 		_, err = p.Admin.ApproveSetup(ctx, m.UUID, right)

@@ -106,7 +106,7 @@ func TestBadInventoryValuesAreWarnings(t *testing.T) {
 		p.OK(err)
 		sendRaw(p, "PUT", "/v1/link/hardware", "", h.Pair, "{\"vendor\":\"\xff\x01\","+`"memory_mib":1e400,"nics":[{"mac":"zz"}],"serial":"a","serial":"b",`+disks+`}`)
 		wantWarnings(p, h.UUID, append([]string{"vendor", "memory_mib", "nics[0].mac", "serial"}, diskFields...)...)
-		p.OK(h.C.LinkHardware(ctx, api.Hardware{Vendor: "ACME"}))
+		p.OK(h.Client.LinkHardware(ctx, api.Hardware{Vendor: "ACME"}))
 		wantWarnings(p, h.UUID)
 	})
 }

@@ -106,12 +106,12 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 
 // readyForApprovalAgain is ReadyForApproval for a machine that may have been surveyed.
 func readyForApprovalAgain(m *BareMachine) api.SetupPlan {
-	m.P.Helper()
+	m.Server.Helper()
 	_, err := m.Announce()
-	m.P.OK(err)
-	m.P.OK(m.Survey())
-	plan, err := m.P.Admin.PlanSetup(m.P.Context(), m.UUID, api.SetupRequest{})
-	m.P.OK(err)
+	m.Server.OK(err)
+	m.Server.OK(m.Survey())
+	plan, err := m.Server.Admin.PlanSetup(m.Server.Context(), m.UUID, api.SetupRequest{})
+	m.Server.OK(err)
 	return plan
 }
 

@@ -107,7 +107,7 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 	// This replica has no placement, as when its module has just been removed.
 	next := newAgentOn(p, 2, "next")
 	p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, next.Node)))
-	setup, err := next.C.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
+	setup, err := next.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 	p.OK(err)
 	q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(LockedBuffer), Now: p.Clock(), BootID: "next"}
 	p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), []byte(setup.MasterKeys), 0o600))
@@ -141,7 +141,7 @@ func TestClaimingTheDatabaseAddressDoesNotPreventDisabling(t *testing.T) {
 	p := NewServer(t, u.String())
 	p.AddBootImage()
 	ctx, liar := p.Context(), newAgentOn(p, 1, "there")
-	p.OK(liar.C.LinkProfile(ctx, api.Profile{Facts: map[string]string{"address": address}}))
+	p.OK(liar.Client.LinkProfile(ctx, api.Profile{Facts: map[string]string{"address": address}}))
 	p.WantErrorText(expungeAgent(p, liar, true), "it runs the control plane's database")
 	p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, liar.UUID, lifecycle.Disable)))
 }
@@ -156,8 +156,8 @@ func TestDeclaredDatabaseModuleCannotBeRemoved(t *testing.T) {
 	restartOn(p, "here")
 	p.AddBootImage()
 	ctx, own := p.Context(), newAgentOn(p, 1, "here")
-	p.OK(own.C.LinkProfile(ctx, api.Profile{Facts: map[string]string{"address": "192.0.2.1"}}))
-	p.OK(own.C.SetLinkOwned(ctx, []resource.Owned{}))
+	p.OK(own.Client.LinkProfile(ctx, api.Profile{Facts: map[string]string{"address": "192.0.2.1"}}))
+	p.OK(own.Client.SetLinkOwned(ctx, []resource.Owned{}))
 	sysinfo := inventory.Facts{UUID: own.UUID, CPUs: 1, MemoryMiB: 1024}.Sysinfo() // nothing is placed without an inventory
 	p.OK(ErrorOf(p.Anonymous.WithToken(own.Key).Refresh(ctx, api.RefreshRequest{Sysinfo: sysinfo})))
 	add := func(version int, fields string) error {

@@ -24,7 +24,7 @@ import (
 func newAgentOn(p *Server, n int, bootID string) *Agent {
 	p.Helper()
 	h := p.NewAgent(n)
-	_, err := h.C.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: bootID, Busy: true})
+	_, err := h.Client.LinkNext(p.Context(), api.LinkPoll{Version: "1", Capability: api.Capability, BootID: bootID, Busy: true})
 	p.OK(err)
 	p.OK(p.Control.Delivery.SaveLinks(p.Context()))
 	return h
@@ -78,14 +78,14 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		p.WantProblem(err, api.CodeForbidden)
 		_, err = p.Full.RotateMasterKey(ctx)
 		p.WantProblem(err, api.CodeForbidden)
-		_, err = h.C.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
+		_, err = h.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 		p.WantProblem(err, api.CodeForbidden)
-		_, err = h.C.LinkReplicaProgram(ctx)
+		_, err = h.Client.LinkReplicaProgram(ctx)
 		p.WantProblem(err, api.CodeForbidden)
 
 		_, err = p.Admin.AllowKeyHolder(ctx, h.Node)
 		p.OK(err)
-		_, err = h.C.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
+		_, err = h.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 		p.WantErrorText(err, "musterd prepare-database")
 		_, err = p.Full.TransitionRegistration(ctx, h.UUID, lifecycle.Disable)
 		p.OK(err)
@@ -127,7 +127,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 	startReplica := func(h *Agent, bootID string) *Server {
 		_, err := p.Admin.AllowKeyHolder(ctx, h.Node)
 		p.OK(err)
-		setup, err := h.C.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
+		setup, err := h.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 		p.OK(err)
 		q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(LockedBuffer), Now: p.Clock(), BootID: bootID}
 		p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), []byte(setup.MasterKeys), 0o600))
@@ -168,7 +168,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 		t.Error("the new key must reach exactly the replicas that stay")
 	}
 	p.OK(kept.Control.Ready(ctx))
-	if setup, err := stays.C.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()}); err != nil || !slices.Equal(strings.Fields(setup.MasterKeys), keysOf(p)[1:]) {
+	if setup, err := stays.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()}); err != nil || !slices.Equal(strings.Fields(setup.MasterKeys), keysOf(p)[1:]) {
 		t.Errorf("a replica that starts now must get only the new key: %v", err)
 	}
 }

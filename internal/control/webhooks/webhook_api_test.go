@@ -272,8 +272,8 @@ func TestRefusalsAreAudited(t *testing.T) {
 			{"expunging with another serial number", "expunge-node", "operator:admin", "", "not the serial number", func() error {
 				return ErrorOf(p.Admin.ExpungeNode(ctx, live.Node, api.ExpungeRequest{Confirm: "SN-0002", Reason: "stolen"}))
 			}},
-			{"a node that reads keys", "list-keys", "node:" + live.Node, "", "requires key_read", func() error { return ErrorOf(live.C.Keys(ctx, api.KeyFilter{})) }},
-			{"an expunged node", "link-next", "node:" + gone.Node, "", "was expunged", func() error { return ErrorOf(gone.C.LinkNext(ctx, api.LinkPoll{Capability: api.Capability})) }},
+			{"a node that reads keys", "list-keys", "node:" + live.Node, "", "requires key_read", func() error { return ErrorOf(live.Client.Keys(ctx, api.KeyFilter{})) }},
+			{"an expunged node", "link-next", "node:" + gone.Node, "", "was expunged", func() error { return ErrorOf(gone.Client.LinkNext(ctx, api.LinkPoll{Capability: api.Capability})) }},
 			{"its agent key", "refresh", "key:" + credential.KeyID(gone.Key), "", "was expunged", func() error {
 				return ErrorOf(p.Anonymous.WithToken(gone.Key).Refresh(ctx, api.RefreshRequest{}))
 			}},
