@@ -55,6 +55,7 @@ const usage = `usage: muster-host COMMAND [flags]
 Run muster-host COMMAND -h for details.
 `
 
+// Main runs muster-host with the arguments of the process, or as init if it is PID 1. It does not return.
 func Main() {
 	if os.Getpid() == 1 || filepath.Base(os.Args[0]) == "init" {
 		fatal(runInit())

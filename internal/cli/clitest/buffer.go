@@ -20,6 +20,7 @@ type Buffer struct {
 // NewBuffer returns an empty buffer.
 func NewBuffer() *Buffer { return &Buffer{written: make(chan struct{}, 1)} }
 
+// Write appends p, and wakes WaitFor.
 func (l *Buffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

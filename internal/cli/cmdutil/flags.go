@@ -126,6 +126,7 @@ const MaxSeq = 1<<53 - 1
 // does.
 type DurationFlag int
 
+// Set parses a duration of at least a second, such as 30m, 12h or 90d.
 func (l *DurationFlag) Set(s string) error {
 	d, err := parseDays(s)
 	*l = DurationFlag(d / time.Second)
@@ -139,6 +140,7 @@ func (l *DurationFlag) String() string {
 	return (time.Duration(*l) * time.Second).String()
 }
 
+// Type names the value in the help.
 func (l *DurationFlag) Type() string { return "duration" }
 
 // A boundedDuration is a DurationFlag with limits.

@@ -162,9 +162,9 @@ func (a *App) PrintHiddenCount(n int, what string) {
 // FormatElapsed returns the time from since to until, or to now if until is nil.
 func (a *App) FormatElapsed(since time.Time, until *time.Time) string {
 	if until == nil {
-		return display.ShortDuration(max(0, a.Now().Sub(since))) + " so far"
+		return display.ShortDuration(a.Now().Sub(since)) + " so far"
 	}
-	return display.ShortDuration(max(0, until.Sub(since)))
+	return display.ShortDuration(until.Sub(since))
 }
 
 // outputFormats are the values of --output.

@@ -164,7 +164,7 @@ func formatLink(a *cmdutil.App, n api.Node) cmdutil.Styled {
 	case l.Linked:
 		return a.Colorize(cmdutil.Green, "connected")
 	}
-	return a.Colorize(cmdutil.Red, "disconnected "+display.ShortDuration(max(0, a.Now().Sub(l.LastLinked))))
+	return a.Colorize(cmdutil.Red, "disconnected "+display.ShortDuration(a.Now().Sub(l.LastLinked)))
 }
 
 // nodeTargets lists the nodes that are not decommissioned. Selectors match their

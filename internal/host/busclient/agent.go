@@ -1,6 +1,7 @@
 package busclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -83,20 +84,13 @@ const (
 	maxReply    = 5 << 20
 )
 
-func durationOr(d, otherwise time.Duration) time.Duration {
-	if d == 0 {
-		return otherwise
-	}
-	return d
-}
-
 // Run connects and reconnects until ctx ends or a script requests a reboot (ErrReboot).
 // It waits for running scripts before returning.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	a.fresh = make(chan struct{})
-	soon, late := durationOr(a.RetryError, time.Second), durationOr(a.RetryClosed, 30*time.Second)
+	soon, late := cmp.Or(a.RetryError, time.Second), cmp.Or(a.RetryClosed, 30*time.Second)
 	started := false
 	for wait := soon; ctx.Err() == nil; {
 		c, err := Dial(ctx, a.Options)
@@ -152,7 +146,7 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 			return err
 		}
 	}
-	t := time.NewTicker(durationOr(a.AnnounceInterval, time.Minute))
+	t := time.NewTicker(cmp.Or(a.AnnounceInterval, time.Minute))
 	defer t.Stop()
 	for {
 		var err error

@@ -188,6 +188,7 @@ var (
 	_ agent.Resources         = (*Resources)(nil)
 	_ agent.DeclarationReader = (*Resources)(nil)
 	_ agent.KeyRestorer       = (*Resources)(nil)
+	_ agent.Remarker          = (*Resources)(nil)
 )
 
 // A Config holds what the drivers need.

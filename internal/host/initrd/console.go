@@ -79,6 +79,7 @@ func AllConsoles(sys fs.FS, cmdline string) Consoles {
 	return all
 }
 
+// Write writes p to each console that can be opened. It never fails.
 func (all Consoles) Write(p []byte) (int, error) {
 	for _, c := range all {
 		if fd, err := c.open(); err == nil {

@@ -185,7 +185,7 @@ func probeRegion(g *region) []api.Content {
 
 // extContent parses an ext superblock.
 func extContent(b []byte) api.Content {
-	if len(b) < 264 || le16(b[0x38:]) != 0xef53 {
+	if len(b) < 264 || binary.LittleEndian.Uint16(b[0x38:]) != 0xef53 {
 		return api.Content{}
 	}
 	kind := "ext2"
@@ -220,7 +220,6 @@ func UUIDText(id []byte) string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])
 }
 
-func le16(b []byte) uint16 { return binary.LittleEndian.Uint16(b) }
 func le32(b []byte) uint32 { return binary.LittleEndian.Uint32(b) }
 
 // BtrfsPoolLabel returns the label of the btrfs pool of the machine with this UUID.

@@ -66,6 +66,7 @@ type Tail struct {
 	Limit int // how many bytes to keep
 }
 
+// Write appends b, and drops the oldest bytes beyond Limit. It never fails.
 func (t *Tail) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
 	if over := len(t.b) - t.Limit; over > 0 {

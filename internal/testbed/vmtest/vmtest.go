@@ -165,6 +165,7 @@ func Dial(address string, timeout time.Duration) (*Client, error) {
 	}
 }
 
+// Close closes the connection to the guest.
 func (c *Client) Close() error { return c.conn.Close() }
 
 // Ask sends a request and returns the answer. It outwaits a guest that is paused for minutes.
