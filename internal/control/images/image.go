@@ -306,7 +306,8 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 			users = append(users, "the "+r.Title())
 		}
 	}
-	return db.Column[string](t, imageUsersQuery, []any{digest})
+	machines, err := db.Column[string](t, imageUsersQuery, []any{digest})
+	return append(users, machines...), err
 }
 
 // FindRolloutImages returns the images of the unfinished reboot rollouts.
