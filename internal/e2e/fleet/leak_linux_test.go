@@ -111,7 +111,7 @@ func versionArchive(version string) []byte {
 }
 
 // TestAgentLeaksForReal measures a real agent under systemd while it applies declarations, streams
-// logs and reconnects. The full form makes 1,500 applies, or as many as MUSTER_APPLIES says.
+// logs and reconnects. The full form makes 5,000 applies, or as many as MUSTER_APPLIES says.
 func TestAgentLeaksForReal(t *testing.T) {
 	testbed.Part(t, "agent-leaks")
 	debianRoot(t) // while the network is still available
@@ -120,7 +120,7 @@ func TestAgentLeaksForReal(t *testing.T) {
 	}
 	applies, stride := 3*slowChurns(), 1
 	if testbed.Full() {
-		applies, stride = numberFromEnv(t, "MUSTER_APPLIES", 1500), 10
+		applies, stride = numberFromEnv(t, "MUSTER_APPLIES", 5000), 10
 	}
 	f := newRealNetwork(t)
 	var skipped atomic.Int64 // time passes faster for the control plane, which limits the rate of reports
