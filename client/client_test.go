@@ -200,6 +200,9 @@ func TestDependencies(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dep := range strings.Fields(string(out)) {
+		if strings.HasPrefix(dep, "github.com/go-json-experiment/json/") { // the standard library's future jsontext
+			continue
+		}
 		for _, no := range []string{"database/sql", "html/template", "text/template", "github.com/", "muster.internal/internal/"} {
 			if strings.HasPrefix(dep, no) {
 				t.Errorf("client links %s", dep)

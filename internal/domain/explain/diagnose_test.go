@@ -112,7 +112,7 @@ func TestPendingCommands(t *testing.T) {
 		Machine:  &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Approved, LastSeen: noon.Add(-5 * time.Second), SurveyedAt: &target},
 		Traces:   []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(600, "DHCP", "DISCOVER", "loader", ""), step(599, "DHCP", "REQUEST", "loader", "")}}},
 		Commands: []api.NodeCommand{{Kind: api.CommandRetire, RequestedAt: noon.Add(-time.Hour), RequestedBy: "operator:ada", DeliveredAt: &target}, {Kind: api.CommandRekey, RequestedAt: noon.Add(-time.Minute), RequestedBy: "operator:ada"}}})
-	for _, want := range []string{"command: retire, requested 1 h ago by operator:ada, delivered", "command: rekey, requested 1 min ago by operator:ada, not delivered yet."} {
+	for _, want := range []string{"command: retire, requested 60 min ago by operator:ada, delivered", "command: rekey, requested 1 min ago by operator:ada, not delivered yet."} {
 		if x.Verdict != api.BootRunning || !strings.Contains(x.Summary, want) {
 			t.Errorf("%s: %s", x.Verdict, x.Summary)
 		}

@@ -45,7 +45,7 @@ func TestGuestWithNowhereToGo(t *testing.T) {
 		"short of memory":                        func(s *planner.Seen) { s.Capacity.MemoryMiB = 4095 },
 		"short of CPU":                           func(s *planner.Seen) { s.Capacity.CPUMillis = 1999 },
 		"short of disk space":                    func(s *planner.Seen) { s.Capacity.DiskMiB = 1023 },
-		"missing libvirt, or running an agent":   func(s *planner.Seen) { s.Profile.Hypervisor = nil },
+		"missing libvirt":                        func(s *planner.Seen) { s.Profile.Hypervisor = nil },
 		"unsuitable (it has no bridge br0)":      func(s *planner.Seen) { s.Profile.Hypervisor.Bridges = nil },
 		"unsuitable (its CPU lacks features":     func(s *planner.Seen) { s.Profile.Hypervisor.CPUModels = []string{"qemu64"} },
 		"unsuitable (its CPU is from AMD, and t": func(s *planner.Seen) { s.Profile.Hypervisor.CPUVendor = "AMD" },
