@@ -4,15 +4,21 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/grants"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/webhooks"
 )
 
@@ -125,6 +131,41 @@ func TestHookReceiverIsNotAnOperatorsWebhook(t *testing.T) {
 		w.ok(s.Webhooks.PurgeWebhookDeliveries(ctx, StartTime.Add(webhooks.HookRetention+time.Second)))
 		if left := Must[[]api.Webhook](t)(s.Webhooks.HookReceivers(ctx, StartTime)); len(left) != 0 {
 			t.Errorf("after its retention: %+v", left)
+		}
+	})
+}
+
+// TestRecoveryModeInterruptsHookCalls checks that a worker with a backlog makes no further call
+// once the database may have gone back in time.
+func TestRecoveryModeInterruptsHookCalls(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, n := t.Context(), TwoNodes(t, s)[:1]
+		replica := control.NewFeatures(s.Store, control.Config{
+			Now:          func() time.Time { return StartTime },
+			WebhookAllow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+		})
+		var calls atomic.Int32
+		srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			calls.Add(1)
+			_, entered := s.Recovery.EnterRecovery(ctx, StartTime, Ada, recovery.Evidence{Cause: "a test"})
+			_, noticed := replica.Core.History.Current(ctx)
+			if err := errors.Join(entered, noticed); err != nil {
+				t.Error(err)
+			}
+		}))
+		defer srv.Close()
+		hook := module.Hook{Webhook: srv.URL}
+		b := s.MustSetTarget(t, withHooks(ChildBlueprint(nil, "b1", n, []string{"p1 placed", "p2 placed"}), hook))
+		s.MustSetTarget(t, withHooks(ChildBlueprint(b, "b2", n, []string{"p1 lost", "p2 lost"}), hook))
+
+		if err := replica.Webhooks.DeliverEvents(ctx, dueReceivers(s, t, StartTime)[0]); err != nil {
+			t.Fatal(err)
+		}
+		if got := calls.Load(); got != 1 {
+			t.Errorf("%d calls, want 1", got)
+		}
+		if a := leaseHookCall(s, t, StartTime.Add(webhooks.Lease)); a.Delivery.Attempts != 0 {
+			t.Errorf("the second call has used %d attempts", a.Delivery.Attempts)
 		}
 	})
 }

@@ -48,6 +48,11 @@ func (s *Service) DeliverEvents(ctx context.Context, name string) error {
 		if err != nil || a == nil {
 			return err
 		}
+		if a.HookBody != nil { // recovery mode may have begun since this worker did
+			if recovering, err := s.History.Recovering(ctx); err != nil || recovering {
+				return err
+			}
+		}
 		start := time.Now()
 		var status int
 		var failure error
