@@ -178,7 +178,10 @@ func (s *Service) RenewWebhookLease(ctx context.Context, now time.Time, a *Attem
 // WebhookEndpoint decrypts the URL and the signing key for an attempt.
 func (s *Service) WebhookEndpoint(a *Attempt) (e Endpoint, err error) {
 	text, err := s.Vault.Open(a.sealed, subject(a.Webhook))
-	if err != nil {
+	switch {
+	case err != nil && a.HookBody != nil:
+		return e, errors.New("cannot decrypt the hook's URL, which was stored under another master key; tell its receiver by hand which placement was lost")
+	case err != nil:
 		return e, errors.New("cannot decrypt the URL and secret, which were stored under another master key; remove the webhook and add it again")
 	}
 	return e, json.Unmarshal(text, &e)
