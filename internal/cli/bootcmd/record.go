@@ -306,7 +306,7 @@ func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([
 		if r.AssignedImage != nil {
 			is["image"] = r.AssignedImage.Name
 		}
-		ts = append(ts, cmdutil.Target{r.MAC, cmp.Or(m.Name, r.Address, r.MAC), is})
+		ts = append(ts, cmdutil.Target{ID: r.MAC, Name: cmp.Or(m.Name, r.Address, r.MAC), Properties: is})
 	}
 	return cmdutil.MatchTargets(ts, selector, bootRecordKeys, err)
 }

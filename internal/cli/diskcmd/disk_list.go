@@ -202,7 +202,7 @@ func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdut
 		host := cmp.Or(d.NodeName, d.NodeID)
 		is := map[string]string{"node": host, "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": FormatPoolMembership(d)}
 		maps.Copy(is, d.Labels)
-		ts = append(ts, cmdutil.Target{d.ID, host + " " + d.Disk.Describe(), is})
+		ts = append(ts, cmdutil.Target{ID: d.ID, Name: host + " " + d.Disk.Describe(), Properties: is})
 	}
 	return cmdutil.MatchTargets(ts, selector, diskKeys, err)
 }
@@ -230,7 +230,7 @@ func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string)
 		is := map[string]string{}
 		maps.Copy(is, n.Labels) // Copied first, so that a node label such as "model" cannot override the disk's.
 		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
-		ts = append(ts, cmdutil.Target{d.NodeID + " " + d.Name, host + " " + d.Disk.Describe(), is})
+		ts = append(ts, cmdutil.Target{ID: d.NodeID + " " + d.Name, Name: host + " " + d.Disk.Describe(), Properties: is})
 	}
 	return cmdutil.MatchTargets(ts, selector, unadoptedDiskKeys, err)
 }

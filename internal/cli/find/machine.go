@@ -168,7 +168,7 @@ func RegistrationTargets(ctx context.Context, f cmdutil.Fleet, selector string) 
 	for _, r := range rs {
 		is := map[string]string{"state": string(r.State), "method": string(r.EnrollmentMethod), "expunged": cmdutil.YesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
 		maps.Copy(is, labels[r.NodeID])
-		ts = append(ts, cmdutil.Target{r.ServerUUID, cmdutil.MachineRef(r), is})
+		ts = append(ts, cmdutil.Target{ID: r.ServerUUID, Name: cmdutil.MachineRef(r), Properties: is})
 	}
 	return cmdutil.MatchTargets(ts, selector, registrationKeys, err)
 }

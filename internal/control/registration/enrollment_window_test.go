@@ -168,7 +168,7 @@ func announceRace(t *testing.T, stores ...*Fixture) {
 			t.Errorf("an enrollment window approved a machine: %+v", r)
 		}
 		// An admitted machine stays admitted after the window closes.
-		b := Machine{r.ServerUUID, r.MACs[0], r.Serial}
+		b := Machine{UUID: r.ServerUUID, MAC: r.MACs[0], Serial: r.Serial}
 		if a := Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime.Add(48*time.Hour), BooterCaller, b.Announcement("s2"))); a.State != api.AwaitingSetup {
 			t.Errorf("%+v", a)
 		}

@@ -77,9 +77,9 @@ func TestDownloadLimits(t *testing.T) {
 		limits download.Limits
 		want   string
 	}{
-		{"/endless", download.Limits{1 << 20, time.Hour, time.Hour}, "larger than 1 MiB"},
-		{"/endless", download.Limits{1 << 60, time.Hour, 20 * time.Millisecond}, "did not finish within"},
-		{"/silent", download.Limits{1 << 20, 20 * time.Millisecond, time.Hour}, "nothing was received"},
+		{"/endless", download.Limits{Bytes: 1 << 20, Idle: time.Hour, Total: time.Hour}, "larger than 1 MiB"},
+		{"/endless", download.Limits{Bytes: 1 << 60, Idle: time.Hour, Total: 20 * time.Millisecond}, "did not finish within"},
+		{"/silent", download.Limits{Bytes: 1 << 20, Idle: 20 * time.Millisecond, Total: time.Hour}, "nothing was received"},
 	} {
 		if err := download.Verified(io.Discard, s.URL+c.path, "", c.limits); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %s", err, c.want)
