@@ -149,7 +149,7 @@ func (l *networkLab) expectRevert(what, reason string) {
 	})
 	out, _ := l.site.CLI(l.ctx, "rollout", "status", "network") // it exits with 1
 	if l.Log(out); !strings.Contains(out, reason) {
-		l.Errorf("%s: the reason is not %q", what, reason)
+		l.Errorf("%s: the reason is not %q\n%s", what, reason, l.expect("journalctl -u muster-host -u systemd-networkd -n 200 --no-pager"))
 	}
 	l.awaitReport("the node reported its previous network", func(r resource.Report) bool { return len(r.Reverts) == 0 && r.Outcome != resource.OutcomeFailed })
 }
