@@ -20,7 +20,8 @@ func buildOlderAgent(t *testing.T) (program string) {
 	t.Helper()
 	dir, replaced := t.TempDir(), map[string]string{}
 	for name, known := range map[string][][2]string{
-		"resource.go": {{`json:"directory,omitempty"`, `json:"-"`}, {"{KindFile, KindDirectory,", "{KindFile,"}},
+		"resource.go": {{`json:"directory,omitempty"`, `json:"-"`}},
+		"unknown.go":  {{"slices.Contains(Kinds, Kind(name))", `slices.Contains(Kinds, Kind(name)) && name != "directory"`}},
 		"file.go":     {{`json:"secret,omitempty"`, `json:"-"`}},
 	} {
 		file, err := filepath.Abs("../../api/resource/" + name)
