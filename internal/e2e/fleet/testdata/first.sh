@@ -45,7 +45,7 @@ control_plane_is_up() {
 }
 
 first() {
-	apt-get -qq -y install /shared/muster-host_*.deb /shared/muster-bundle_*.deb </dev/null
+	apt-get -qq -y --no-install-recommends install /shared/muster-host_*.deb /shared/muster-bundle_*.deb </dev/null
 
 	# An interrupted bootstrap resumes where it stopped.
 	for after in 0.05 0.2 0.4 0.8 3; do
