@@ -27,7 +27,7 @@ const (
 
 const (
 	reconcileInterval = 10 * time.Minute // with 10% jitter
-	workloadRetry     = 30 * time.Second // first delay after a service or container failed; it doubles each time
+	workloadRetry     = 30 * time.Second // first delay after a workload or the network failed; it doubles each time
 	commandDelay      = time.Second      // minimum delay after a command, so that commands cannot cause a request storm
 )
 
@@ -378,8 +378,8 @@ func (n *node) markLedgerLost() {
 	n.ledgerLost, n.clean, n.pollAt = true, false, n.link.Moment().Up+commandDelay
 }
 
-// scheduleRetry records the failures of an apply. If a service or container failed, it
-// brings the next reconcile forward, with backoff.
+// scheduleRetry records the failures of an apply. If a workload or the network failed, it
+// brings the next reconcile forward, with backoff. A node whose revert has failed may be cut off.
 func (n *node) scheduleRetry(r resource.Report) {
 	n.failing = nil
 	retry := false
@@ -387,7 +387,7 @@ func (n *node) scheduleRetry(r resource.Report) {
 		if l.Outcome != resource.OutcomeFailed {
 			continue
 		}
-		retry = retry || l.Ref.Kind().IsWorkload()
+		retry = retry || l.Ref.Kind().IsWorkload() || l.Ref == resource.NetworkRef
 		if !l.Crashed {
 			n.failing = append(n.failing, l.Ref)
 		}

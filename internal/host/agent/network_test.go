@@ -2,7 +2,10 @@ package agent
 
 import (
 	"maps"
+	"regexp"
+	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -94,6 +97,16 @@ func TestNetworkThatWasNotAppliedIsReverted(t *testing.T) {
 		if Run(failingLink{l, c.line, c.states}); l.state != "1" {
 			t.Errorf("%s: declaration %s is in effect", name, l.state)
 		}
+	}
+}
+
+func TestFailedRevertOfNetworkIsRetriedSoon(t *testing.T) {
+	l := newFakeLink(serving(withNetwork(2, 9000)))
+	l.saved = stateWith(withNetwork(1, 1500))
+	l.saved.PendingConfirm, l.ends = nil, l.now.Up+3*time.Minute
+	Run(failingLink{l, resource.Line{Ref: resource.NetworkRef, Outcome: resource.OutcomeFailed}, []string{"1", "2"}})
+	if log := strings.Join(l.log, "\n"); !regexp.MustCompile(`(?s)apply 1 revert.*apply 1 timer`).MatchString(log) {
+		t.Errorf("no second attempt within 3 minutes:\n%s", log)
 	}
 }
 
