@@ -35,8 +35,10 @@ func TestReal(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	forEachScenario(t, func(t *testing.T, _, _ string, s Scenario) {
-		if slices.ContainsFunc(s.Steps, func(step Step) bool { return slices.Contains([]string{"backup", "lie", "pin"}, step.Words[0]) }) {
-			testbed.RunsElsewhere(t, "in the simulation, which alone has one of its steps")
+		for _, step := range s.Steps {
+			if slices.Contains([]string{"backup", "lie", "pin", "power_cut"}, step.Words[0]) {
+				testbed.RunsElsewhere(t, "in the simulation, which alone has the step "+step.Words[0])
+			}
 		}
 		want, err := Run(t.Context(), s)
 		if err != nil || len(want.Failures) > 0 {
