@@ -189,7 +189,7 @@ func (p *plan) expungeDisk(n *node, d *Disk) {
 		case p.otherTransient(n, pl) == "":
 			p.markLost(n, at, "with its transient disk "+d.title()+"; no other disk on the node has enough space")
 		default:
-			p.switchTransient(forRetry, n, at, p.otherTransient(n, pl), "its transient disk "+d.title()+" is expunged")
+			p.switchTransient(forCatchUp, n, at, p.otherTransient(n, pl), "its transient disk "+d.title()+" is expunged")
 		}
 	}
 }

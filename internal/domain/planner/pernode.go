@@ -78,7 +78,7 @@ func (p *plan) restoreRetained() {
 			pl.State, pl.Held, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 			if pl.Transient != "" && n.in != nil && !n.diskInService(pl.Transient) && p.otherTransient(n, pl) != "" {
-				p.switchTransient(forRetry, n, k.all[i].at, p.otherTransient(n, pl), "its transient disk is no longer in service")
+				p.switchTransient(forCatchUp, n, k.all[i].at, p.otherTransient(n, pl), "its transient disk is no longer in service")
 			}
 		}
 	}

@@ -86,7 +86,7 @@ func (p *plan) restoreReverted(k *moduleState) {
 		switch from := k.rollout.From; {
 		case !pl.Declared() || pl.Unverified == nil || !k.isUpdated(pl) || !n.wasReverted(pl) || n.keepsPlacements():
 		case from.Version != 0 && !from.Equal(k.target):
-			p.stopPlacement(forRetry, r, "")
+			p.stopPlacement(forCatchUp, r, "")
 			pl = n.editPlacement(r.at)
 			pl.Version, pl.Secrets = from.Version, from.Secrets
 			p.reportDone(n.subjectOf(pl), "%s on %s returns to version %d: its node reverted the change",

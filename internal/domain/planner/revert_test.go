@@ -43,23 +43,34 @@ func sshFleet(t *testing.T) *fleet {
 	return f
 }
 
-func TestResumeRetriesRevertedPlacementsWithinMinimum(t *testing.T) {
+func TestRevertedPlacementsAreRetriedWithinMinimum(t *testing.T) {
 	const fields = threeReplicas + holdsData
-	f := appFleet(t, 3, "a", fields)
-	f.want(appModule(2, "b", fields))
-	f.converge()
-	nodes, since := []string{"n1", "n2", "n3"}, map[string]int64{}
-	for _, id := range nodes {
-		f.revert(id, "app", "no connection")
-		pl := f.on("app", id)
-		since[id], pl.Unverified = pl.Since, &api.Verification{StartedAt: f.now, Restarted: true}
-	}
-	f.now = f.now.Add(time.Second)
-	f.target.Rollouts[0].ResumedAt = f.now
-	f.plan()
-	restarted := slices.DeleteFunc(nodes, func(id string) bool { return f.on("app", id).Since == since[id] })
-	if len(restarted) != 1 {
-		t.Errorf("restarted on %v, want one node\n%s", restarted, f.lastReport())
+	for name, retry := range map[string]func(*fleet){
+		"resume":                       func(f *fleet) { f.target.Rollouts[0].ResumedAt = f.now },
+		"version with equal resources": func(f *fleet) { f.want(appModule(3, "b", fields)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := appFleet(t, 3, "a", fields)
+			f.want(appModule(2, "b", fields))
+			f.converge()
+			nodes, before := []string{"n1", "n2", "n3"}, map[string]api.BlueprintPlacement{}
+			for _, id := range nodes {
+				f.revert(id, "app", "no connection")
+				pl := f.on("app", id)
+				pl.Unverified = &api.Verification{StartedAt: f.now, Restarted: true}
+				before[id] = *pl
+			}
+			f.now = f.now.Add(time.Second)
+			retry(f)
+			f.plan()
+			retried := slices.DeleteFunc(nodes, func(id string) bool {
+				pl := f.on("app", id)
+				return pl.Since == before[id].Since && pl.Version == before[id].Version
+			})
+			if len(retried) != 1 {
+				t.Errorf("retried on %v, want one node\n%s", retried, f.lastReport())
+			}
+		})
 	}
 }
 

@@ -295,11 +295,8 @@ func (p *plan) detectFailures(k *moduleState) {
 // It reports false if that has to wait.
 func (p *plan) retryPlacement(r *api.Rollout, at ref) bool {
 	n, pl := p.at(at)
-	restarted, cause := pl.Unverified.Restarted, forRetry
-	if n.needsBudget(at.at) { // as one does that serves with the version that its node reverted to
-		cause = forUpdate
-	}
-	if reason := p.stopPlacement(cause, at, ""); reason != "" {
+	restarted := pl.Unverified.Restarted
+	if reason := p.stopPlacement(forRetry, at, ""); reason != "" {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
 		return false
 	}

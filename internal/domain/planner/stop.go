@@ -36,6 +36,8 @@ type stopCause struct {
 	skipBudget bool
 	// skipData is for removals whose data was dealt with before.
 	skipData bool
+	// ifServing, if set, takes the place of this cause for a placement that may have clients.
+	ifServing *stopCause
 }
 
 var (
@@ -43,8 +45,10 @@ var (
 	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true}
 	// The same for a placement that is down, or whose node gets no declarations for now.
 	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true}
-	// Another attempt at a placement that is not working: it is unverified, or lost its transient disk.
-	forRetry = stopCause{effect: restart, skipBudget: true}
+	// Another attempt at an unverified placement. It may still serve, with the version that its node reverted to.
+	forRetry = stopCause{effect: restart, skipBudget: true, ifServing: &forUpdate}
+	// The blueprint follows what has happened: the placement lost its transient disk, or its node reverted it.
+	forCatchUp = stopCause{effect: restart, skipBudget: true}
 	// Its transient disk is being removed.
 	forDiskChange = stopCause{effect: restart, dns: api.WithdrawForRestart}
 
@@ -108,6 +112,9 @@ func (p *plan) stopPlacement(cause stopCause, r ref, why string) string {
 // begins the withdrawal that is missing, and the step asks again in the next plan. An override skips
 // the budget, but never a hand-over or the protection of data.
 func (p *plan) requestStop(s stop) (w stopWait) {
+	if other := s.cause.ifServing; other != nil && slices.ContainsFunc(s.at, s.n.needsBudget) {
+		s.cause = *other
+	}
 	c, n := s.cause, s.n
 	checksData := c.effect == remove && !c.skipData
 	checksBudget := !c.skipBudget && !n.isForced() &&

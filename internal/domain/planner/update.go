@@ -39,10 +39,10 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 			p.dropBlocker(pl, k.desired) != "" {
 			continue
 		}
-		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart", pl.Name, n.title(), k.target.Version, pl.Version)
-		if pl.Unverified != nil && !n.up[r.at] {
-			p.stopPlacement(forRetry, r, "") // it is not running, so it gets a new deadline
+		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" { // it gets a new deadline
+			continue
 		}
+		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart", pl.Name, n.title(), k.target.Version, pl.Version)
 		n.editPlacement(r.at).Version = k.target.Version
 		n.bumpGeneration()
 		adopted = true
