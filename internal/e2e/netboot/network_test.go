@@ -135,9 +135,13 @@ func (l *networkLab) rollOut(what, module string) {
 	l.addModule(module)
 	out, err := l.site.CLI(l.ctx, "rollout", "status", "network", "--wait", "--timeout", "10m")
 	if err != nil {
-		l.Errorf("%s: %v\n%s", what, err, out)
+		l.Errorf("%s: %v\n%s%s", what, err, out, l.journal())
 	}
 	l.Logf("the rollout of %s ended after %s", what, time.Since(l.changed).Round(time.Second))
+}
+
+func (l *networkLab) journal() string {
+	return l.expect("journalctl -u muster-host -u systemd-networkd -n 200 --no-pager")
 }
 
 // expectRevert waits until the last change is rolled back, and checks the reason that the operator sees.
@@ -149,7 +153,7 @@ func (l *networkLab) expectRevert(what, reason string) {
 	})
 	out, _ := l.site.CLI(l.ctx, "rollout", "status", "network") // it exits with 1
 	if l.Log(out); !strings.Contains(out, reason) {
-		l.Errorf("%s: the reason is not %q\n%s", what, reason, l.expect("journalctl -u muster-host -u systemd-networkd -n 200 --no-pager"))
+		l.Errorf("%s: the reason is not %q\n%s", what, reason, l.journal())
 	}
 	l.awaitReport("the node reported its previous network", func(r resource.Report) bool { return len(r.Reverts) == 0 && r.Outcome != resource.OutcomeFailed })
 }

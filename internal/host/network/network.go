@@ -157,7 +157,7 @@ func (h *Host) Read() (resource.State, error) {
 	}
 	var k kernel
 	if _, unsettled := os.Stat(h.Root + settledFile); unsettled != nil && h.isInEffect(r) {
-		k, err = h.settle(r.Network)
+		k, err = h.settle(r.Network, h.Settle)
 		_ = h.addAltNames(k, r.Network) // they last only until a reboot; Put has reported any conflict
 	} else {
 		k, err = h.readKernel()
@@ -180,9 +180,9 @@ func (k kernel) differences(n *resource.Network) []resource.Difference {
 }
 
 // settle waits until the kernel shows n or the time is up, and returns its state.
-func (h *Host) settle(n *resource.Network) (kernel, error) {
+func (h *Host) settle(n *resource.Network, within time.Duration) (kernel, error) {
 	defer h.write(settledFile, "", 0o644) // without it, the next Read only waits again
-	for deadline := time.Now().Add(h.Settle); ; time.Sleep(min(time.Second, h.Settle/10)) {
+	for deadline := time.Now().Add(within); ; time.Sleep(min(time.Second, h.Settle/10)) {
 		k, err := h.readKernel()
 		if err != nil || len(k.differences(n)) == 0 || time.Now().After(deadline) {
 			return k, err
@@ -225,10 +225,25 @@ func (h *Host) Put(n *resource.Network) error {
 	if err := h.switchTo(k, old, r); err != nil {
 		return err
 	}
-	if k, err = h.settle(n); err != nil {
+	return h.await(r)
+}
+
+// await waits until the kernel shows the network of r, which the manager has been given. A manager gives
+// up on an interface after one error, as when a NIC comes up just before it joins a bond, so it gets a
+// second attempt.
+func (h *Host) await(r *record) error {
+	first := h.Settle / 4
+	k, err := h.settle(r.Network, first)
+	if err == nil && !k.isOnlyCabling(r.Network) {
+		err = r.manager().activate(h, r)
+	}
+	if err == nil {
+		k, err = h.settle(r.Network, h.Settle-first)
+	}
+	if err != nil {
 		return err
 	}
-	return k.verify(n)
+	return k.verify(r.Network)
 }
 
 // switchTo replaces the configuration old, which may be nil. The record is written first, so that

@@ -171,6 +171,20 @@ func TestKernelIsReadBack(t *testing.T) {
 	}
 }
 
+func TestManagerGetsSecondAttempt(t *testing.T) {
+	h := newTestHost(t, networkd.unit)
+	h.fakeKernel = func() kernel {
+		k := bondedKernel(h.edit)
+		if strings.Count(strings.Join(h.commands, "\n"), "systemctl restart") < 2 {
+			k.named("ens4").master = ""
+		}
+		return k
+	}
+	if err := h.Put(parse(t)); err != nil {
+		t.Errorf("%v, after %q", err, h.commands)
+	}
+}
+
 func TestLostPartnerIsReportedWithoutInterruption(t *testing.T) {
 	h := configured(t)
 	h.edit = strings.NewReplacer("02:00:00:00:5e:01", "00:00:00:00:00:00")
@@ -201,8 +215,8 @@ func TestChangeDeletesOnlyWhatItMust(t *testing.T) {
 		{" mtu: 9000,", "", "ip link delete dev storage\nip link set dev bond0 mtu 1500\nip link set dev storage mtu 1500\n"},
 	} {
 		h := configured(t)
-		h.Put(parse(t, c[0], c[1])) // it may fail, because the recorded state does not change
-		if got, want := strings.Join(h.commands, "\n"), c[2]+"systemctl restart systemd-networkd.service"; got != want {
+		h.Put(parse(t, c[0], c[1])) // it may try twice and fail, because the recorded state does not change
+		if got, want := strings.Join(slices.Compact(h.commands), "\n"), c[2]+"systemctl restart systemd-networkd.service"; got != want {
 			t.Errorf("%s:\n%s\nwant:\n%s", c[1], got, want)
 		}
 	}
