@@ -85,10 +85,18 @@ func (m *monitor) targets() []agent.Target {
 // guestStatus returns nil if the placement has no virtual machine.
 func (m *monitor) guestStatus(t agent.Target) *resource.GuestStatus {
 	i := slices.IndexFunc(t.Running, func(ref resource.Ref) bool { return ref.Kind() == resource.KindVM })
-	if i < 0 || m.guests == nil {
+	if i < 0 {
 		return nil
 	}
-	return m.guests.Status(t.Running[i].Key(), t.ID)
+	return m.readGuest(t.Running[i].Key(), t.ID)
+}
+
+// readGuest is an agent.GuestReader.
+func (m *monitor) readGuest(name, placement string) *resource.GuestStatus {
+	if m.guests == nil {
+		return nil
+	}
+	return m.guests.Status(name, placement)
 }
 
 // addGuests adds the status of each placement's virtual machine.

@@ -393,7 +393,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 	a, err := l.poll(ctx, l.certClient, l.Node(), q)
 	l.e.noteAnswer(err)
 	if l.answered = err == nil; l.answered {
-		l.refusedAs = ""
+		l.refusedAs, l.reporting.sentDigests = "", nil
 	}
 	cancel()
 	<-done
@@ -443,16 +443,25 @@ func (l *link) handleRecovery(err error) {
 		l.Log("receiving no declarations or commands: " + p.Error())
 	}
 	l.reporting.resendAfterRecovery(l.checkpoint.Get())
-	if p.State != api.HeldUncompared {
-		return
-	}
-	h, err := l.Load()
-	if err == nil {
-		err = l.certClient.SetLinkDigests(l.ctx, api.DeclarationDigests{Digests: cmp.Or(h.Sent(), &resource.Declaration{}).Digests()})
-	}
-	if err != nil {
+	if err := l.sendDigests(p); err != nil {
 		l.Log("cannot describe this node's declaration to the control plane: " + err.Error())
 	}
+}
+
+func (l *link) sendDigests(refusal *api.Problem) error {
+	h, err := l.Load()
+	if err != nil {
+		return err
+	}
+	digests := h.DigestsToSend(refusal, l.reporting.sentDigests, l.monitor.readGuest)
+	if digests == nil {
+		return nil
+	}
+	if err := l.certClient.SetLinkDigests(l.ctx, api.DeclarationDigests{Digests: digests}); err != nil {
+		return err
+	}
+	l.reporting.sentDigests = digests
+	return nil
 }
 
 // setSSHKeys installs the boot policy's keys. After a failure, the next poll's digest

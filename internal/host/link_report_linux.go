@@ -37,7 +37,8 @@ type reporting struct {
 	lastHealth []api.PlacementHealth
 	sentHealth digest // of lastHealth, or zero if the control plane may not have that
 
-	resentFor string // the checkpoint at the last recovery of the control plane
+	resentFor   string            // the checkpoint at the last recovery of the control plane
+	sentDigests map[string]string // of the declaration, while the node is held
 }
 
 // resendAfterRecovery makes the ledger and the inventory due, once for each checkpoint that the

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"maps"
@@ -98,10 +97,11 @@ type Session struct {
 	// Tasks schedules the commands of modules; see RunTasks.
 	Tasks agent.TaskTracker
 
-	transport Transport
-	sent      map[string][]byte // last request that the control plane accepted, by call
-	refused   bool              // the node is held, or the control plane is in recovery mode
-	answered  bool              // whether the last poll got a response
+	sentDigests map[string]string
+	transport   Transport
+	sent        map[string][]byte // last request that the control plane accepted, by call
+	refused     bool              // the node is held, or the control plane is in recovery mode
+	answered    bool              // whether the last poll got a response
 }
 
 var _ agent.Link = (*Session)(nil)
@@ -301,7 +301,7 @@ func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err e
 	if p := new(api.Problem); errors.As(err, &p) && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
 		l.handleRecovery(p)
 	} else if err == nil {
-		l.refused = false
+		l.refused, l.sentDigests = false, nil
 	}
 	return a, err
 }
@@ -313,8 +313,19 @@ func (l *Session) handleRecovery(p *api.Problem) {
 		l.refused = true
 		clear(l.sent)
 	}
-	if h, err := l.Load(); err == nil && p.State == api.HeldUncompared {
-		digests := cmp.Or(h.Declaration, &resource.Declaration{}).Digests()
-		_ = l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil) // the next poll asks again
+	h, err := l.Load()
+	if err != nil {
+		return
 	}
+	digests := h.DigestsToSend(p, l.sentDigests, l.readGuest)
+	if digests != nil && l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil) == nil { // or the next poll tries again
+		l.sentDigests = digests
+	}
+}
+
+func (l *Session) readGuest(_, placement string) *resource.GuestStatus {
+	if l.node.Hypervisor == nil {
+		return nil
+	}
+	return l.node.Hypervisor.Status(placement)
 }
