@@ -220,6 +220,10 @@ func (n HeldNode) otherEffects() (lines []string) {
 	if !n.Compared {
 		lines = append(lines, fmt.Sprintf("unknown changes: the agent has not described its generation %d, and the database has %d", n.AgentGeneration, n.Generation))
 	}
+	if n.AgentGeneration == 0 {
+		lines = append(lines, "leave in place what the node was given after the backup, if its agent has lost its state; "+
+			"first look on the machine for services, containers, guests and accounts that it no longer manages, and remove them")
+	}
 	for _, c := range n.Commands {
 		lines = append(lines, "run the pending command "+string(c))
 	}

@@ -116,6 +116,15 @@ func (g *FakeResources) LoseLedger() {
 	g.unsynced, g.records, g.durable = map[resource.Ref]Entry{}, map[resource.Ref]resource.Owned{}, map[resource.Ref]resource.Owned{}
 }
 
+// RemoveUnmanaged removes the containers and accounts that the ledger lacks, as a person would.
+func (g *FakeResources) RemoveUnmanaged() {
+	for _, ref := range slices.Sorted(maps.Keys(g.Entries)) {
+		if _, managed := g.records[ref]; !managed && (ref.Kind() == resource.KindContainer || ref.Kind() == resource.KindUser) {
+			g.setEntry(ref, Entry{})
+		}
+	}
+}
+
 func (g *FakeResources) setEntry(ref resource.Ref, t Entry) {
 	was := g.Entries[ref]
 	if t.State == nil {

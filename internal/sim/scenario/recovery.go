@@ -132,7 +132,12 @@ func (w *simulation) review() {
 		w.must(s.ResumeFromRecovery(w.ctx))
 		w.checkRevokedKeys()
 	case len(r.Held) > 0:
-		w.logRejection(w.nodes[r.Held[w.rng.IntN(len(r.Held))].NodeID].accept())
+		held := r.Held[w.rng.IntN(len(r.Held))]
+		m := w.nodes[held.NodeID]
+		if held.AgentGeneration == 0 { // as the preview asks
+			m.node.Resources.RemoveUnmanaged()
+		}
+		w.logRejection(m.accept())
 	case len(lost.Lost) == 0 && !slices.ContainsFunc(lost.Nodes, func(n planning.FleetNode) bool { return n.Held && n.State != api.NodeDecommissioned }):
 		w.scheduleAfter(acceptInterval+maxCatchUpTime, w.endReview)
 		return
