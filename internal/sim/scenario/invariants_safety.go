@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
 )
 
@@ -42,9 +43,12 @@ func (m *machine) checkChange(was, is sim.Entry) {
 	if was.Running() && !is.Running() && was.From != nil && was.From.Container != nil {
 		m.checkHostConfiguration(was.From.Container)
 	}
-	m.cutOff = slices.ContainsFunc(slices.Collect(maps.Values(m.node.Resources.Entries)), func(t sim.Entry) bool {
+	cutOff := slices.ContainsFunc(slices.Collect(maps.Values(m.node.Resources.Entries)), func(t sim.Entry) bool {
 		return t.Running() && t.From != nil && t.From.Container != nil && t.From.Container.Environment["DEFECT"] == string(cutsOff)
 	})
+	if cutOff != m.cutOff {
+		m.injectFault(func() { m.cutOff = cutOff })
+	}
 }
 
 // isIsolated reports whether the machine's messages are dropped.
@@ -83,11 +87,15 @@ func (w *simulation) checkDelivery(m *machine, d *resource.Declaration) {
 }
 
 // checkHostConfiguration fails if the agent has stopped the container of host configuration,
-// although the module and the node are meant to stay, and the version works.
+// although the module and the node are meant to stay, and the version works. A first start that the
+// agent reverts was never confirmed.
 func (m *machine) checkHostConfiguration(c *resource.Container) {
 	w, v := m.w, m.w.versions[c.Image]
 	wasRemoved := w.invariants.safety.removed[v.module.Name]
-	if v.module.RunsWhileDrained() && !wasRemoved && !m.gone && !m.leaving && v.defect == "" && v.module.Confirm == "" && !w.recovering {
+	h, err := m.session.Load()
+	w.must(err)
+	reverted := slices.ContainsFunc(h.Reverts, func(r agent.RevertedPart) bool { return r.Part == c.Environment["PLACEMENT"] })
+	if v.module.RunsWhileDrained() && !wasRemoved && !m.gone && !m.leaving && v.defect == "" && !reverted && !w.recovering {
 		w.fail("%s was stopped on %s, which still needs it", c.Name, m.name)
 	}
 }
