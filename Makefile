@@ -45,7 +45,7 @@ test-parts: ## list the parts of test-full, each with its last result
 	@scripts/suite list
 
 cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
-	MUSTER_FAULTS=$(FAULTS) MUSTER_SEED=$(SEED) scripts/suite test TestClusterForReal
+	MUSTER_FAULTS=$(or $(FAULTS),50) MUSTER_SEED=$(SEED) scripts/suite test TestClusterForReal
 
 upgrade: ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
 	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas)'

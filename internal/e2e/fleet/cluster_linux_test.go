@@ -46,7 +46,7 @@ func TestClusterForReal(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	count, seed := numberFromEnv(t, "MUSTER_FAULTS", 50), numberFromEnv(t, "MUSTER_SEED", rand.IntN(1e6))
+	count, seed := numberFromEnv(t, "MUSTER_FAULTS", 30), numberFromEnv(t, "MUSTER_SEED", rand.IntN(1e6))
 	t.Logf("make cluster FAULTS=%d SEED=%d", count, seed)
 	r := &clusterRun{cluster: newCluster(t), rand: rand.New(rand.NewPCG(uint64(seed), 0)), acknowledged: map[string]bool{}}
 	r.addFleet()

@@ -79,6 +79,9 @@ func TestFirstNodeInVM(t *testing.T) {
 	dist := buildBundlePackages(t)
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
+			if bundle == "postgresql" && !*update { // installing it takes half an hour under emulation
+				testbed.RunsElsewhere(t, "make test-full PART=first-node")
+			}
 			root := ownDebian(t, debianVM(t))
 			shared := filepath.Join(root, "shared")
 			if err := os.CopyFS(shared, os.DirFS(dist)); err != nil {
@@ -169,7 +172,7 @@ func debianVM(t *testing.T) string {
 func bootVM(t *testing.T, root, disk, want string) {
 	t.Helper()
 	console := filepath.Join(t.TempDir(), "console")
-	vm := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", "tcg", "-cpu", "max", "-m", "1024", "-nographic", "-nic", "none", "-no-reboot",
+	vm := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "1024", "-nographic", "-nic", "none", "-no-reboot",
 		"-serial", "file:"+console, "-monitor", "none", "-kernel", root+"/vmlinuz", "-initrd", root+"/initrd.img",
 		"-append", "root=/dev/vda rw console=ttyS0 panic=-1 systemd.hostname=vm", "-drive", "file="+disk+",format=raw,if=virtio,cache=unsafe")
 	late := time.AfterFunc(30*time.Minute, func() { vm.Process.Kill() })
