@@ -228,13 +228,13 @@ func (h *Host) Put(n *resource.Network) error {
 	return h.await(r)
 }
 
-// await waits until the kernel shows the network of r, which the manager has been given. A manager gives
-// up on an interface after one error, as when a NIC comes up just before it joins a bond, so it gets a
-// second attempt.
+// await waits until the kernel shows the network of r, which the manager has been given. A manager tries
+// only once to put an interface in its bond, which fails if the interface comes up at that moment, so it
+// gets a second attempt.
 func (h *Host) await(r *record) error {
 	first := h.Settle / 4
 	k, err := h.settle(r.Network, first)
-	if err == nil && !k.isOnlyCabling(r.Network) {
+	if err == nil && k.lacksMember(r.Network) {
 		err = r.manager().activate(h, r)
 	}
 	if err == nil {
@@ -411,6 +411,15 @@ func (k kernel) checkNICs(n *resource.Network) error {
 
 func (k kernel) missingError(id string) error {
 	return fmt.Errorf("no NIC matches the ethernet %s; correct it or mark it optional. This machine has %s", id, k.describeNICs())
+}
+
+// lacksMember reports whether an interface that exists and has a carrier is not in its bond or bridge.
+func (k kernel) lacksMember(n *resource.Network) bool {
+	is := k.state(n)
+	return slices.ContainsFunc(k.differences(n), func(d resource.Difference) bool {
+		id, property := splitField(d.Field)
+		return property == resource.LinkMaster && d.Is != missing && is[resource.LinkField(id, resource.LinkState)] != noCarrier
+	})
 }
 
 // isOnlyCabling reports whether every difference from n is due to a NIC, a cable or a switch.

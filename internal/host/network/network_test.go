@@ -215,8 +215,8 @@ func TestChangeDeletesOnlyWhatItMust(t *testing.T) {
 		{" mtu: 9000,", "", "ip link delete dev storage\nip link set dev bond0 mtu 1500\nip link set dev storage mtu 1500\n"},
 	} {
 		h := configured(t)
-		h.Put(parse(t, c[0], c[1])) // it may try twice and fail, because the recorded state does not change
-		if got, want := strings.Join(slices.Compact(h.commands), "\n"), c[2]+"systemctl restart systemd-networkd.service"; got != want {
+		h.Put(parse(t, c[0], c[1])) // it may fail, because the recorded state does not change
+		if got, want := strings.Join(h.commands, "\n"), c[2]+"systemctl restart systemd-networkd.service"; got != want {
 			t.Errorf("%s:\n%s\nwant:\n%s", c[1], got, want)
 		}
 	}
