@@ -39,7 +39,8 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 			p.dropBlocker(pl, k.desired) != "" {
 			continue
 		}
-		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" { // it gets a new deadline
+		// An unverified placement gets a new deadline, which may have to wait for the budget.
+		if pl.Unverified != nil && !n.up[r.at] && p.stopPlacement(forRetry, r, "") != "" {
 			continue
 		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d (from %d) without a restart", pl.Name, n.title(), k.target.Version, pl.Version)

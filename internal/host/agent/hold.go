@@ -13,13 +13,13 @@ import (
 type GuestReader func(name, placement string) *resource.GuestStatus
 
 // DigestsToSend returns what a held node must tell the control plane about its declaration after the
-// refusal p, or nil. sent is what it has sent during this hold, if anything.
+// refusal p, or nil. sent is what this process has sent during the hold, if anything.
 //
 // The two agents carry on with a migration that the database has lost, so the declaration alone does not
 // say which has the guest. One that is elsewhere is described as stopped, and a source describes nothing
 // while it is sending.
 func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, guest GuestReader) map[string]string {
-	if p.Type != api.TypeHeld || p.State != api.HeldUncompared && sent == nil {
+	if p.Type != api.TypeHeld {
 		return nil
 	}
 	d := *cmp.Or(h.Sent(), &resource.Declaration{})
@@ -49,11 +49,11 @@ func isSending(m *resource.Migration, s *resource.GuestStatus) bool {
 
 // isElsewhere reports whether the guest has left the source, or is not on its way to the destination.
 func isElsewhere(m *resource.Migration, s *resource.GuestStatus) bool {
-	if s.State == resource.GuestRunning { // booted again after a failed attempt
-		return false
-	}
 	if m.Role == resource.MigrationSource {
 		return s.Step == resource.MigrationGivenUp || s.Step == resource.MigrationReleased || s.Step == resource.MigrationDone
 	}
-	return s.Step == resource.MigrationPrepared || s.Step == resource.MigrationFailed
+	if s.State == resource.GuestRunning { // also if it was booted after a failed attempt
+		return false
+	}
+	return s.Step == "" || s.Step == resource.MigrationPrepared || s.Step == resource.MigrationFailed
 }

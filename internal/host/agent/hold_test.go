@@ -33,8 +33,9 @@ func TestHeldNodeSaysWhereMigratingGuestIs(t *testing.T) {
 		{source, "", resource.MigrationCopying, running, "here"},
 		{source, start, resource.MigrationCopying, running, "unknown"},
 		{source, start, resource.MigrationFailed, stopped, "here"},
-		{source, start, resource.MigrationGivenUp, paused, "elsewhere"},
+		{source, start, resource.MigrationGivenUp, running, "elsewhere"}, // as it was last inspected
 		{source, start, resource.MigrationDone, stopped, "elsewhere"},
+		{destination, start, "", stopped, "elsewhere"},
 		{destination, start, resource.MigrationPrepared, stopped, "elsewhere"},
 		{destination, start, resource.MigrationArrived, paused, "here"},
 		{destination, start, resource.MigrationDone, running, "here"},
@@ -60,7 +61,9 @@ func TestHeldNodeCorrectsItsDigests(t *testing.T) {
 	if again := h.DigestsToSend(held, sent, waiting); again != nil {
 		t.Errorf("sends %v again", again)
 	}
-	if now := h.DigestsToSend(held, sent, arrived); len(resource.RunningWorkloads(now)) != 1 {
-		t.Errorf("sends %v after the guest has arrived", now)
+	for _, remembered := range []map[string]string{sent, nil} { // a restarted agent remembers nothing
+		if now := h.DigestsToSend(held, remembered, arrived); len(resource.RunningWorkloads(now)) != 1 {
+			t.Errorf("sends %v after the guest has arrived", now)
+		}
 	}
 }

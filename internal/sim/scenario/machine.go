@@ -28,6 +28,7 @@ type machine struct {
 	gone        bool // expunged or retired, so its replicas do not serve
 	assertedOff bool // an operator has fenced it
 	wasHeld     bool // its node has been held, so its generation may be above the target's
+	lying       bool // its false digests stand until its node is accepted
 	resumed     bool // the operator's latest step for its node was resume
 	leaving     bool // an operator has asked for its removal at some time
 	cutOff      bool // by a defective version

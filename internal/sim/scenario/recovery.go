@@ -94,6 +94,7 @@ func (w *simulation) restore() error {
 	for _, m := range w.machines {
 		saved := b.machines[m]
 		m.generation, m.drain, m.removal, m.wasHeld = saved.generation, saved.drain, saved.removal, true
+		m.lying = false
 		clear(m.decisions)
 		for _, id := range saved.claims {
 			if !slices.Contains(m.claims, id) {
@@ -196,11 +197,12 @@ func (w *simulation) repeatLostChanges() {
 
 // accept accepts the rollback of the machine's node.
 func (m *machine) accept() error {
+	m.lying = false
 	return m.w.plane.as(operator).AcceptRollback(m.w.ctx, api.AcceptRollbackRequest{Nodes: []string{m.nodeID}})
 }
 
 // lie sends what a compromised node might: that it runs every guest, under a declaration that was
-// never issued. Its agent then goes on telling the truth.
+// never issued. In all else, its agent goes on telling the truth.
 func (m *machine) lie() {
 	w := m.w
 	by, err := w.plane.c.Authenticate(w.ctx, httpapi.Credentials{Certificate: m.identity.Certificate}, m.node.Address)
@@ -220,7 +222,7 @@ func (m *machine) lie() {
 	}
 	w.logRejection(s.SetLinkOwned(w.ctx, slices.Concat(m.node.Resources.All(), owned)))
 	w.logRejection(s.SetLinkDigests(w.ctx, api.DeclarationDigests{Digests: digests}))
-	m.wasHeld = true
+	m.wasHeld, m.lying = true, true
 	m.expirePoll()
 	w.beginReview()
 }

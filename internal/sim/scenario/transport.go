@@ -22,6 +22,9 @@ const callCertificate = "certificate"
 const callKey = "key"
 
 func (l transport) Call(name string, in, out any) error {
+	if name == sim.CallDigests && l.lying {
+		return nil
+	}
 	credentials := httpapi.Credentials{Certificate: l.identity.Certificate}
 	if name == sim.CallRefresh {
 		credentials = httpapi.Credentials{Bearer: l.key}
