@@ -199,17 +199,23 @@ func (f *guestFleet) waitForPlan(text string) {
 	})
 }
 
-// cutAtHandOver drains the source, and cuts it off while both ends have a complete, paused copy.
-// Left to itself, libvirt would then run both.
-func (f *guestFleet) cutAtHandOver(source, destination *realMachine) {
+// drainSlowly drains a machine, and returns while its guest is being copied at a limited speed.
+func (f *guestFleet) drainSlowly(source *realMachine) {
 	f.Helper()
-	isPaused := func(m *realMachine) bool { state, _ := m.exec("virsh", "domstate", "vm-1"); return state == "paused" }
 	source.mustExec("virsh", "migrate-setspeed", "vm-1", "1")
 	source.transition(lifecycle.Quiesce)
 	f.waitFor("the migration shows progress", func([]*realMachine) bool {
 		m := f.lastMigration()
 		return m.State == api.MigrationCopying && m.TotalMiB > 0
 	})
+}
+
+// cutAtHandOver drains the source, and cuts it off while both ends have a complete, paused copy.
+// Left to itself, libvirt would then run both.
+func (f *guestFleet) cutAtHandOver(source, destination *realMachine) {
+	f.Helper()
+	isPaused := func(m *realMachine) bool { state, _ := m.exec("virsh", "domstate", "vm-1"); return state == "paused" }
+	f.drainSlowly(source)
 	destination.mustExec("systemctl", "kill", "--kill-whom=main", "--signal=STOP", "libvirtd") // QEMU goes on receiving, but the agent does not learn that it has finished
 	source.mustExec("virsh", "migrate-setspeed", "vm-1", "10000")
 	f.waitUntil("the source has paused the guest", func() bool { return isPaused(source) })
@@ -282,4 +288,51 @@ func TestPlacedGuest(t *testing.T) {
 	if on := f.placementsOn(third); len(f.runningOn()) > 0 || strings.Contains(on, "vm ") {
 		t.Errorf("a lost guest was replaced: %s", on)
 	}
+}
+
+// A restore loses a migration that is still copying. The guest arrives and keeps its TCP connection,
+// although the node that it left is accepted first.
+func TestPlacedGuestAcrossRestore(t *testing.T) {
+	testbed.Part(t, "guests-restore")
+	root, err := vmtest.Root() // while the network is still available
+	if err != nil {
+		t.Fatal(err)
+	}
+	if debianRoot(t); !inNamespace(t) {
+		return
+	}
+	f := newGuestFleet(t, root)
+	source := f.addHypervisor()
+	f.startGuest()
+	destination := f.addHypervisor()
+	restore := f.backUp()
+
+	finish := f.keepCounting("a restore")
+	f.drainSlowly(source)
+	restore()
+	held := func(m *realMachine) (n api.HeldNode) {
+		r, _ := f.Admin.Recovery(f.Context())
+		if i := slices.IndexFunc(r.Held, func(n api.HeldNode) bool { return n.NodeID == m.node }); i >= 0 {
+			n = r.Held[i]
+		}
+		return n
+	}
+	f.waitFor("both nodes are held", func([]*realMachine) bool { return held(source).NodeID != "" && held(destination).Compared })
+	f.mustSucceed(nil, f.Admin.ResumeFromRecovery(f.Context()))
+	accept := func(m *realMachine) error {
+		return f.Admin.AcceptRollback(f.Context(), api.AcceptRollbackRequest{Nodes: []string{m.node}})
+	}
+	if err := accept(destination); !api.IsCode(err, api.CodeConflict) {
+		t.Fatalf("accepting the destination during the copy: %v", err)
+	}
+
+	source.mustExec("virsh", "migrate-setspeed", "vm-1", "10000")
+	f.waitFor("the source has described itself", func([]*realMachine) bool { return held(source).Compared })
+	f.mustSucceed(nil, accept(source))
+	f.waitFor("the source is released", func([]*realMachine) bool { return held(source).NodeID == "" })
+	f.waitFor("the destination can keep the guest", func([]*realMachine) bool {
+		return slices.Equal(held(destination).Claims, []string{"vm-1"}) && accept(destination) == nil
+	})
+	f.waitForGuestOn(destination)
+	finish()
 }

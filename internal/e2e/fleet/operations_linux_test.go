@@ -417,9 +417,8 @@ func (f *operationFleet) revert() {
 	}
 }
 
-// restore returns the database to before a new version and a drain. The singletons have moved to n2
-// by then, and n1 is accepted first.
-func (f *operationFleet) restore() {
+// backUp copies the database of a single control plane, and returns a function that puts the copy back.
+func (f *realFleet) backUp() (restore func()) {
 	backup := f.TempDir()
 	copyDatabase := func(from, to string) {
 		f.Close()
@@ -427,13 +426,20 @@ func (f *operationFleet) restore() {
 		f.Resume()
 	}
 	copyDatabase(f.Config.Dir, backup)
+	return func() { copyDatabase(backup, f.Config.Dir) }
+}
+
+// restore returns the database to before a new version and a drain. The singletons have moved to n2
+// by then, and n1 is accepted first.
+func (f *operationFleet) restore() {
+	restore := f.backUp()
 	f.version()
 	f.drain()
 	f.run("node uncordon n1")
 	f.waitUntil("the singletons have moved, and the rest runs again", func() bool {
 		return f.n2.observe("created") == "v2" && f.n2.observe("adopted") == "v2" && f.n1.observe("database") == "v2"
 	})
-	copyDatabase(backup, f.Config.Dir)
+	restore()
 	f.waitUntil("both nodes are held", func() bool {
 		state, _ := f.Admin.Recovery(f.Context())
 		return len(state.Held) == 2 && state.Held[0].Compared && state.Held[1].Compared
