@@ -247,9 +247,14 @@ func (f *cephFleet) removeNode(m *realMachine) {
 // requireForgotten waits until three other machines hold all data, and Ceph knows nothing of m.
 func (f *cephFleet) requireForgotten(m *realMachine) {
 	f.waitForCleanCeph(3)
+	var last string
 	f.waitForCeph("Ceph has forgotten "+m.name, func() bool {
-		maps := f.onClient("ceph osd crush tree; ceph mon dump")
-		return !strings.Contains(maps, "host "+m.name) && !strings.Contains(maps, m.address) && f.onClient(`ceph auth ls 2>/dev/null | grep -c '^mgr\.' || :`) == "2"
+		maps := f.onClient(`ceph osd crush tree; ceph mon dump; ceph auth ls 2>/dev/null | grep '^mgr\.' || :`)
+		if maps != last {
+			last = maps
+			f.Log(maps)
+		}
+		return !strings.Contains(maps, "host "+m.name) && !strings.Contains(maps, m.address) && strings.Count(maps, "\nmgr.") == 2
 	})
 }
 
