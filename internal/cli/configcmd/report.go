@@ -85,7 +85,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 			return err
 		}),
 	}
-	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report")
+	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report; also retries a reverted removal")
 	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource with its status, in a stable format")
 	c.Flags().BoolVar(&health, "health", false, "show the results of health checks instead")
 	c.SuggestFor = []string{"briefing", "health"}

@@ -115,7 +115,7 @@ var nodeActions = []machineAction{
 		},
 	},
 	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "node rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
-	agentCommand("node-apply", "Apply now", api.CommandReportNow, "node report --now", "The agent applies its declaration again and reports the result."),
+	agentCommand("node-apply", "Apply now", api.CommandReportNow, "node report --now", "The agent applies its declaration again and reports the result. It then retries any removal that it had reverted."),
 	{
 		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Permission: api.ActNodeChange, Destructive: true},
 		Blocker: requireLiveNode,

@@ -87,7 +87,11 @@ func (p *plan) confirmGone(n *node, at int) {
 		return
 	}
 	if r := n.revertOf(pl); r != nil && !pl.Paused { // a stop is never reverted
-		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), describeRevert(r))
+		if text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r); r.Retrying {
+			p.reportWait(n.subjectOf(pl), "%s", text)
+		} else {
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, "node report "+n.now.ID+" --now", "%s; to try again", text)
+		}
 		return
 	}
 	// Nothing replaces the placement of a removed module, so another may take over its workloads.

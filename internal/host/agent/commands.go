@@ -57,6 +57,7 @@ func (n *node) handleCommand(kind api.CommandKind) {
 	switch kind {
 	case api.CommandReportNow:
 		n.trigger = resource.TriggerRequested
+		n.saveBestEffort(n.state.retryingRemovals())
 	case api.CommandRekey:
 		n.rekey = true
 	case api.CommandRetire:

@@ -429,7 +429,9 @@ func (n *node) poll() error {
 	for _, o := range a.Commands {
 		n.handleCommand(o)
 	}
-	n.retryRevert()
+	if n.trigger != resource.TriggerRequested { // its report must first end the command, or that would be sent again
+		n.retryRevert()
+	}
 	return nil
 }
 

@@ -141,6 +141,18 @@ func TestChangesAreRetriedOneAtATime(t *testing.T) {
 		expect(t, "drop f1 s1, a1 f1 s1, drop f1 s1, a1 f1 s1", "app")
 }
 
+func TestRequestedApplyRetriesRevertedRemoval(t *testing.T) {
+	before := declare(t, 1, fileIn("fw", 1, "f1"), fileIn("ssh", 1, "s1"))
+	after := declare(t, 2, fileIn("ssh", 2, "s2"))
+	l := deliver(t, before)
+	l.saved.Delivered, l.saved.Newest, l.saved.PendingConfirm = after, 2, &PendingConfirm{Before: before}
+	l.saved = l.saved.reverting([]resource.Revert{{Part: "fw", Module: "fw"}, {Part: "ssh", Module: "ssh"}})
+
+	l.plane, l.ends = serving(after, api.CommandReportNow), l.now.Up+reconcileInterval
+	Run(l)
+	l.expect(t, "s1", "ssh") // an update is retried by its rollout, within the budget
+}
+
 func TestRevertKeepsResourceThatChangedHands(t *testing.T) {
 	renamed := placement{"new", 1, `{file: {path: /old, content: typo}}`}
 	deliver(t, declare(t, 1, fileIn("old", 1, "o1")), declare(t, 2, renamed)).expect(t, "typo, o1", "new")

@@ -192,6 +192,16 @@ func (h PersistedState) revertsForFailures(r resource.Report, failing []resource
 	return all
 }
 
+// retryingRemovals returns h with its reverted removals due for another attempt. No later declaration
+// can ask for that, because none has their parts.
+func (h PersistedState) retryingRemovals() PersistedState {
+	h.Reverts = slices.Clone(h.Reverts)
+	for i, r := range h.Reverts {
+		h.Reverts[i].Retrying = r.Retrying || h.Sent().Split()[r.Part] == nil
+	}
+	return h
+}
+
 // nextRetry returns the index in h.Reverts of the change to try again now, or -1.
 func (h PersistedState) nextRetry() int {
 	if h.PendingConfirm != nil {

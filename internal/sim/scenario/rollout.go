@@ -191,7 +191,8 @@ const (
 
 // repairRollouts does what an operator must before the fleet can converge: it corrects
 // the defective versions that are still desired, resumes paused, halted and reverted rollouts,
-// abandons reboots that the budget can never allow, and releases data that was left behind.
+// retries reverted removals, abandons reboots that the budget can never allow, and releases data that
+// was left behind.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
 		_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
@@ -207,6 +208,12 @@ func (w *simulation) repairRollouts() {
 				steps = append(steps, "rollout reboot undo")
 			case r.State == api.RolloutPaused || r.State == api.RolloutHalted || w.wasReverted(r.Module):
 				steps = append(steps, "rollout "+rolloutName(r)+" resume")
+			}
+		}
+		report, _ := w.plane.c.Planning.LastPlan()
+		for _, l := range report.Waits {
+			if strings.HasPrefix(l.Command, "muster node report") {
+				steps = append(steps, "command "+w.nodes[l.Node].name+" report_now")
 			}
 		}
 		released := false
