@@ -32,7 +32,7 @@ type MachineSpec struct {
 	// AttachDisks, if set, holds the QEMU options that attach the files disk0.raw,
 	// disk1.raw and so on. By default each is a virtio disk.
 	AttachDisks []string
-	Lifetime    time.Duration // the machine is killed after this long; default 30 minutes
+	Lifetime    time.Duration // the machine is killed after this long; default one hour
 }
 
 // A Machine is a virtual machine on the lab's network segment. Its disks persist across
@@ -60,7 +60,7 @@ func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) 
 		spec.MemoryMB = 512
 	}
 	if spec.Lifetime == 0 {
-		spec.Lifetime = 30 * time.Minute
+		spec.Lifetime = time.Hour
 	}
 	m := &Machine{MachineSpec: spec, Dir: filepath.Join(dir, spec.Name), seg: s, Transcript: NewTranscript(spec.Name)}
 	if err := os.MkdirAll(m.Dir, 0o755); err != nil {

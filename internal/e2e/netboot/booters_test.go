@@ -104,7 +104,7 @@ const secondIP = "10.77.0.2"
 func TestLabTwoBooters(t *testing.T) {
 	testbed.Part(t, "vm-booters")
 	t.Parallel()
-	ctx, s := newLab(t, 15*time.Minute)
+	ctx, s := newLab(t)
 	both := []*lab.Program{s.Booter, startSecondBooter(t, ctx, s, secondIP)}
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
 	bootAndSurvey(t, ctx, s, m)
@@ -198,7 +198,7 @@ func startSiteDHCP(t *testing.T, ctx context.Context, s *lab.Site, address strin
 func TestLabSiteDHCP(t *testing.T) {
 	testbed.Part(t, "vm-booters")
 	t.Parallel()
-	ctx, s := newLab(t, 15*time.Minute)
+	ctx, s := newLab(t)
 	if missing := lab.Missing(lab.UEFI); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}

@@ -123,7 +123,7 @@ func TestCloudImageInVMWithSecureBoot(t *testing.T) {
 }
 
 func newCloudLab(t *testing.T, f lab.Firmware) *cloudLab {
-	ctx, s := newLabWith(t, 60*time.Minute, f, installerImage)
+	ctx, s := newLabWith(t, f, installerImage)
 	for _, program := range []string{"mmdebstrap", "sfdisk", "mkfs.vfat", "mcopy", "ssh"} {
 		testbed.Program(t, program)
 	}
@@ -139,7 +139,7 @@ func newCloudLab(t *testing.T, f lab.Firmware) *cloudLab {
 			t.Fatal(err)
 		}
 	}
-	l.m.CPU, l.m.MemoryMB, l.m.Lifetime = quickCPU, 1024, 60*time.Minute
+	l.m.MemoryMB = 1024
 	for n := range l.m.Disks { // OVMF boots only from the devices that have a boot index
 		l.m.AttachDisks = append(l.m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw", n),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s,bootindex=%d", n, l.m.DiskSerial(n), n+2))

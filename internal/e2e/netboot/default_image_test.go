@@ -16,7 +16,7 @@ import (
 // tests boot smaller images. The first run compiles OpenZFS.
 func TestLabDefaultImage(t *testing.T) {
 	testbed.Part(t, "vm-default-image")
-	ctx, s := newLabWith(t, 90*time.Minute, lab.BIOS, func() (string, error) {
+	ctx, s := newLabWith(t, lab.BIOS, func() (string, error) {
 		dir := filepath.Join(t.TempDir(), "image")
 		c := exec.CommandContext(t.Context(), filepath.Join(must[string](t)(builtPrograms()), "muster"), "image", "build", dir)
 		c.Stdout, c.Stderr = t.Output(), t.Output()
@@ -24,7 +24,7 @@ func TestLabDefaultImage(t *testing.T) {
 	})
 	m := must[*lab.Machine](t)(s.Segment.NewMachine(ctx, s.Dir, lab.MachineSpec{
 		Name: "machine", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
-		MemoryMB: 2048, Disks: []int64{4 << 30, 4 << 30}, Lifetime: 90 * time.Minute, CPU: quickCPU,
+		MemoryMB: 2048, Disks: []int64{4 << 30, 4 << 30}, CPU: quickCPU,
 	}))
 	t.Cleanup(m.Cut)
 	n := &zfsNode{t: t, ctx: ctx, site: s, machine: m}

@@ -26,7 +26,7 @@ func TestLabDiskFaults(t *testing.T) {
 			if pool == api.ZFS { // zfs-fuse is too slow for a root file system
 				build = openZFSImage(t, image.Options{})
 			}
-			ctx, s := newLabWith(t, 45*time.Minute, lab.BIOS, build)
+			ctx, s := newLabWith(t, lab.BIOS, build)
 			g := faultyGuest{t, ctx, s, addMachine(t, ctx, s, 1, lab.BIOS)}
 			g.setUp(pool)
 			g.checkVerdicts()
@@ -47,7 +47,7 @@ const reliabilityDegraded = 4 // a bit of an NVMe drive's critical warning
 // setUp installs a machine that has two disks for its pool, an ATA disk and a failing NVMe drive.
 func (g faultyGuest) setUp(pool api.PoolKind) {
 	m := g.m
-	m.PoolKind, m.CPU, m.Compression, m.MemoryMB = pool, quickCPU, "off", 1024
+	m.PoolKind, m.Compression, m.MemoryMB = pool, "off", 1024
 	for n, device := range []string{"virtio-blk-pci,serial=FIRST", "virtio-blk-pci,serial=SECOND,id=second", "ide-hd,serial=ATA", fmt.Sprint("nvme,serial=NVME,id=nvme,smart_critical_warning=", reliabilityDegraded)} {
 		g.createDisk(n)
 		m.AttachDisks = append(m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n))), "-device", fmt.Sprintf("%s,drive=d%d", device, n))

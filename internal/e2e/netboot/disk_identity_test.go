@@ -51,7 +51,7 @@ var oddDisks = []oddDisk{
 // checks that setup and the next boot change only the approved ones.
 func TestLabAmbiguousDisks(t *testing.T) {
 	testbed.Part(t, "vm-setup-faults")
-	ctx, s := newLabWith(t, 30*time.Minute, lab.BIOS, func() (string, error) {
+	ctx, s := newLabWith(t, lab.BIOS, func() (string, error) {
 		programs, _ := builtPrograms()
 		return image.Build(context.Background(), image.Options{Name: "lab", InitrdOnly: true, Kernel: "cloud", ZFS: "none", Out: filepath.Join(builtDir, "btrfs-image"),
 			Cache: labCache(), Host: filepath.Join(programs, "muster-host"), Progress: os.Stderr})

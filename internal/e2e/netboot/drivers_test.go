@@ -32,9 +32,9 @@ func TestDriversInVM(t *testing.T) {
 	for _, release := range image.Releases {
 		t.Run(release, func(t *testing.T) {
 			args := append(slices.Clone(quickKernelArgs), "modprobe.blacklist=e1000")
-			ctx, s := newLabWith(t, 15*time.Minute, lab.BIOS, genericImage(t, image.Options{Release: release, InitrdOnly: true, Args: args}))
+			ctx, s := newLabWith(t, lab.BIOS, genericImage(t, image.Options{Release: release, InitrdOnly: true, Args: args}))
 			m := addMachine(t, ctx, s, 1, lab.BIOS)
-			m.CPU, m.MemoryMB, m.Disks = quickCPU, 1024, nil
+			m.MemoryMB, m.Disks = 1024, nil
 			for _, device := range []string{"qemu-xhci", "sdhci-pci", "megasas-gen2,id=raid", "mptsas1068,id=sas", "e1000,romfile=", "usb-kbd"} {
 				m.QEMUArgs = append(m.QEMUArgs, "-device", device)
 			}
@@ -74,9 +74,9 @@ func TestNewestReleaseInVM(t *testing.T) {
 	testbed.Part(t, "vm-newest-release")
 	t.Parallel()
 	o := image.Options{Release: image.Releases[len(image.Releases)-1], Args: quickKernelArgs}
-	ctx, s := newLabWith(t, 30*time.Minute, lab.BIOS, genericImage(t, o))
+	ctx, s := newLabWith(t, lab.BIOS, genericImage(t, o))
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind, m.Compression, m.CPU, m.MemoryMB = api.Btrfs, "off", quickCPU, 1024
+	m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1024
 	provisionMachine(t, ctx, s, m, &lab.Stages{})
 	awaitLinked(t, ctx, s, m, time.Time{})
 }

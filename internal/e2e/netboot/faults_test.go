@@ -91,7 +91,7 @@ func waitForNode(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine)
 func TestLabForeignPool(t *testing.T) {
 	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
-	ctx, s := newLab(t, 15*time.Minute)
+	ctx, s := newLab(t)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
 	foreign := foreignPool(t)
 	bootAndSurvey(t, ctx, s, m)
@@ -166,7 +166,7 @@ func TestLabPowerCut(t *testing.T) {
 	} {
 		t.Run(at.name, func(t *testing.T) {
 			t.Parallel()
-			ctx, s := newLab(t, 15*time.Minute)
+			ctx, s := newLab(t)
 			m, epoch, r := interruptSetup(t, ctx, s, at.seen)
 			if r.LastSetupError == "" {
 				t.Error("the interrupted setup recorded no error")
@@ -259,7 +259,7 @@ func waitForAudit(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine
 func TestLabImpostor(t *testing.T) {
 	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
-	ctx, s := newLab(t, 15*time.Minute)
+	ctx, s := newLab(t)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
 	bootAndSurvey(t, ctx, s, m)
 	b := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, m.MAC))
@@ -309,7 +309,7 @@ func TestLabImpostor(t *testing.T) {
 func TestLabWrongAddressIsRejected(t *testing.T) {
 	testbed.Part(t, "vm-setup-faults")
 	t.Parallel()
-	ctx, s := newLab(t, 15*time.Minute)
+	ctx, s := newLab(t)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
 	bootAndSurvey(t, ctx, s, m)
 	if err := m.Freeze(); err != nil { // keep the setup in progress long enough
@@ -352,7 +352,7 @@ func TestLabKills(t *testing.T) {
 	for _, order := range [][]string{{"musterd", "muster-booter", "musterd"}, {"muster-booter", "musterd", "muster-booter"}} {
 		t.Run(strings.Join(order, ", "), func(t *testing.T) {
 			t.Parallel()
-			ctx, s := newLab(t, 15*time.Minute)
+			ctx, s := newLab(t)
 			m := addMachine(t, ctx, s, 1, lab.BIOS)
 			bootAndSurvey(t, ctx, s, m)
 			mark, before := m.Mark(), time.Now()

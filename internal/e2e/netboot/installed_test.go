@@ -110,7 +110,6 @@ func (in *installer) newMachine(n int) *installedMachine {
 	m := &installedMachine{addMachine(in.t, in.ctx, in.Site, n, lab.BIOS), in}
 	in.host("cp", "--sparse=always", "root.raw", m.Disk(0))
 	in.host("truncate", "--size=512M", m.Disk(1))
-	m.CPU, m.Lifetime = quickCPU, time.Hour
 	m.QEMUArgs = []string{"-kernel", filepath.Join(in.dir, "kernel"), "-initrd", filepath.Join(in.dir, "initrd.cpio"), "-append",
 		fmt.Sprintf("console=ttyS0 quiet loglevel=1 systemd.show_status=false rw systemd.hostname=%s address=10.77.0.%d %s", m.Name, 10+n, strings.Join(quickKernelArgs, " "))}
 	in.t.Cleanup(func() {

@@ -81,22 +81,22 @@ func buildPrograms(to string) error {
 }
 
 // newLab creates a site for one test, with a context that expires after limit.
-func newLab(t *testing.T, limit time.Duration) (context.Context, *lab.Site) {
+func newLab(t *testing.T) (context.Context, *lab.Site) {
 	t.Helper()
-	return newLabFor(t, limit, lab.BIOS)
+	return newLabFor(t, lab.BIOS)
 }
 
 // newLabFor is newLab for the given firmware.
-func newLabFor(t *testing.T, limit time.Duration, f lab.Firmware) (context.Context, *lab.Site) {
+func newLabFor(t *testing.T, f lab.Firmware) (context.Context, *lab.Site) {
 	t.Helper()
-	return newLabWith(t, limit, f, func() (string, error) {
+	return newLabWith(t, f, func() (string, error) {
 		b, err := builtArtifacts()
 		return b.image, err
 	})
 }
 
 // newLabWith is newLabFor with the given image.
-func newLabWith(t *testing.T, limit time.Duration, f lab.Firmware, image func() (string, error)) (context.Context, *lab.Site) {
+func newLabWith(t *testing.T, f lab.Firmware, image func() (string, error)) (context.Context, *lab.Site) {
 	t.Helper()
 	if missing := lab.Missing(f); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
@@ -110,7 +110,7 @@ func newLabWith(t *testing.T, limit time.Duration, f lab.Firmware, image func() 
 	if f.NeedsFetchedLoaders() {
 		loaders = must[string](t)(newerLoaders())
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // emulation on a busy host is slow
 	t.Cleanup(cancel)
 	dir := os.Getenv("MUSTER_LAB_DIR") // keeps the files for inspection
 	if dir == "" {
@@ -147,6 +147,9 @@ func addMachine(t *testing.T, ctx context.Context, s *lab.Site, n int, f lab.Fir
 	if err != nil {
 		t.Fatal(err)
 	}
+	if f != lab.ARM64 && f != lab.ARM64HTTP {
+		m.CPU = quickCPU
+	}
 	t.Cleanup(m.Cut)
 	return m
 }
@@ -181,7 +184,7 @@ func TestLabProvision(t *testing.T) {
 			heads, all[n] = append(heads, string(f)), new(lab.Stages)
 			t.Run(string(f), func(t *testing.T) {
 				t.Parallel()
-				ctx, s := newLabFor(t, 8*time.Minute, f)
+				ctx, s := newLabFor(t, f)
 				m := addMachine(t, ctx, s, n+1, f)
 				provisionMachine(t, ctx, s, m, all[n])
 				checkNode(t, ctx, s, m)

@@ -37,9 +37,9 @@ type localBootLab struct {
 
 // newLocalBootLab sets up the node, and waits until its agent has linked.
 func newLocalBootLab(t *testing.T, f lab.Firmware) (context.Context, *localBootLab) {
-	ctx, s := newLabWith(t, time.Hour, f, rootImage)
+	ctx, s := newLabWith(t, f, rootImage)
 	m := addMachine(t, ctx, s, 1, f)
-	m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1024, time.Hour
+	m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1024
 	for n := range m.Disks {
 		if err := os.Truncate(m.Disk(n), 4<<30); err != nil {
 			t.Fatal(err)

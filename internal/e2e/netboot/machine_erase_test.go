@@ -21,7 +21,7 @@ import (
 // overwrites its pool. It must end powered off, with blank disks and a certificate for each.
 func TestLabMachineErasure(t *testing.T) {
 	testbed.Part(t, "vm-erasure")
-	ctx, s := newLabWith(t, 20*time.Minute, lab.BIOS, func() (string, error) {
+	ctx, s := newLabWith(t, lab.BIOS, func() (string, error) {
 		return image.Build(t.Context(), image.Options{Name: "lab", InitrdOnly: true, Out: t.TempDir(), Cache: labCache(),
 			Host: filepath.Join(must[string](t)(builtPrograms()), "muster-host"), Progress: t.Output()})
 	})
@@ -107,9 +107,9 @@ func TestLabMachineErasure(t *testing.T) {
 // agent must reboot it through systemd.
 func TestLabRemovalWithErasure(t *testing.T) {
 	testbed.Part(t, "vm-erasure")
-	ctx, s := newLabWith(t, 20*time.Minute, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind, m.CPU = api.Btrfs, quickCPU
+	m.PoolKind = api.Btrfs
 	provisionMachine(t, ctx, s, m, new(lab.Stages))
 	id := awaitLinked(t, ctx, s, m, time.Time{})
 	t.Log(must[string](t)(s.CLI(ctx, "node", "graceful-remove", id, "--erase", "--yes", "--serial", m.Serial, "--wait", "--timeout", "15m")))

@@ -19,7 +19,7 @@ func TestLabSwitchPort(t *testing.T) {
 		frame = "\x01\x80\xc2\x00\x00\x0e\x02\x00\x00\x00\x00\x01\x88\xcc" +
 			"\x02\x07\x04\x02\x00\x00\x00\x00\x01\x04\x0b\x05Ethernet12\x06\x02\x00\x78\x0a\x08r1-tor-b\x00\x00"
 	)
-	ctx, s := newLab(t, 20*time.Minute)
+	ctx, s := newLab(t)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
 	m.QEMUArgs = []string{"-netdev", "socket,id=n1,udp=127.0.0.1:9,localaddr=" + cable, "-device", "virtio-net-pci,netdev=n1,romfile=,mac=52:54:00:78:00:01"}
 	if err := m.PowerOn(); err != nil {

@@ -30,10 +30,10 @@ type networkLab struct {
 // TestNetworkInVM rolls out the module of the how-to page on networks, and variations of it.
 func TestNetworkInVM(t *testing.T) {
 	testbed.Part(t, "vm-network")
-	ctx, s := newLabWith(t, time.Hour, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
 	taps := []string{m.Tap, must[string](t)(s.Tap(ctx))}
-	m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1024, time.Hour
+	m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1024
 	m.QEMUArgs = []string{"-netdev", "tap,id=n1,script=no,downscript=no,vnet_hdr=off,ifname=" + taps[1],
 		"-device", "virtio-net-pci,netdev=n1,bootindex=2,mac=" + secondMAC,
 		"-global", "virtio-net-device.speed=10000", "-global", "virtio-net-device.duplex=full"} // LACP needs both

@@ -39,10 +39,10 @@ func TestOpenZFSOfNewerReleasesInVM(t *testing.T) {
 const suspendResilver = "/sys/module/zfs/parameters/zfs_scan_suspend_progress"
 
 func testOpenZFS(t *testing.T, release string) {
-	ctx, s := newLabWith(t, time.Hour, lab.BIOS, openZFSImage(t, image.Options{Release: release}))
+	ctx, s := newLabWith(t, lab.BIOS, openZFSImage(t, image.Options{Release: release}))
 	m := must[*lab.Machine](t)(s.Segment.NewMachine(ctx, s.Dir, lab.MachineSpec{
 		Name: "machine", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
-		MemoryMB: 1024, Disks: slices.Repeat([]int64{2 << 30}, 4), Lifetime: time.Hour, CPU: quickCPU,
+		MemoryMB: 1024, Disks: slices.Repeat([]int64{2 << 30}, 4), CPU: quickCPU,
 	}))
 	t.Cleanup(m.Cut)
 	n := &zfsNode{t: t, ctx: ctx, site: s, machine: m}
@@ -198,7 +198,7 @@ func (n *zfsNode) startReplacement(old, by int) {
 // second setup must recognize the unfinished pool as the machine's own, and replace it.
 func TestOpenZFSRebuildInVM(t *testing.T) {
 	testbed.Part(t, "vm-newest-release")
-	ctx, s := newLabWith(t, 30*time.Minute, lab.BIOS, openZFSImage(t, image.Options{Release: image.Releases[len(image.Releases)-1], InitrdOnly: true}))
+	ctx, s := newLabWith(t, lab.BIOS, openZFSImage(t, image.Options{Release: image.Releases[len(image.Releases)-1], InitrdOnly: true}))
 	m, _, _ := interruptSetup(t, ctx, s, regexp.MustCompile(`muster-host: setup .*stamping the pool`))
 	approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Compression: "zstd", Rebuild: true})
 	waitForNode(t, ctx, s, m)

@@ -45,7 +45,7 @@ func (n *overlayNode) show(command string, patterns ...string) {
 // driver, first as it is and then with an IPv6 network.
 func TestWireGuardInVM(t *testing.T) {
 	testbed.Part(t, "vm-wireguard")
-	ctx, s := newLabWith(t, 45*time.Minute, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	startRouter(t, ctx, s.Segment, filterAptIndexes(t, ctx, "wireguard-tools", "wireguard-go"))
 	cli := func(args ...string) {
 		t.Helper()
@@ -69,7 +69,7 @@ func TestWireGuardInVM(t *testing.T) {
 	var nodes [2]*overlayNode
 	for i := range nodes {
 		m := addMachine(t, ctx, s, i+1, lab.BIOS)
-		m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1024, time.Hour
+		m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1024
 		n := &overlayNode{rescueLab: rescueLab{T: t, ctx: ctx, site: s, m: m}}
 		for d := range m.Disks {
 			n.ok(os.Truncate(m.Disk(d), 4<<30))

@@ -46,7 +46,7 @@ type rack struct {
 // quorum.
 func TestLabQuorum(t *testing.T) {
 	testbed.Part(t, "vm-quorum")
-	ctx, s := newLabWith(t, 40*time.Minute, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	r := &rack{installer: newInstaller(t, ctx, s)}
 	a, b, c, d := r.newMachine(1), r.newMachine(2), r.newMachine(3), r.newMachine(4)
 
@@ -144,12 +144,12 @@ resources:
 // its disk after a power cut with the control plane down.
 func TestLabEncryptedNetboot(t *testing.T) {
 	testbed.Part(t, "vm-encrypted-netboot")
-	ctx, s := newLabWith(t, 20*time.Minute, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	r := &rack{installer: &installer{s, t, ctx, t.TempDir()}}
 	r.enable("--allow-standalone")
 	r.muster("module", "add", r.writeFile("counter.yaml", countingModule), "--yes")
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind, m.CPU, m.Lifetime = api.Btrfs, quickCPU, time.Hour
+	m.PoolKind = api.Btrfs
 	provisionMachine(t, ctx, s, m, new(lab.Stages))
 	id := awaitLinked(t, ctx, s, m, time.Time{})
 

@@ -175,7 +175,7 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 	}
 	r.machine = must[*lab.Machine](t)(r.site.Segment.NewMachine(ctx, dir, lab.MachineSpec{
 		Name: "machine", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
-		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, Lifetime: time.Hour, CPU: cpu,
+		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, CPU: cpu,
 	}))
 	t.Cleanup(r.machine.Cut)
 	return r

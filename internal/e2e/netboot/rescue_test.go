@@ -41,9 +41,9 @@ type rescueLab struct {
 // images, with the real ssh client.
 func TestSSHAndRescueInVM(t *testing.T) {
 	testbed.Part(t, "vm-root")
-	ctx, s := newLabWith(t, 45*time.Minute, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1536, time.Hour
+	m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1536
 	m.QEMUArgs = []string{"-device", "VGA", "-chardev", "socket,id=com2,path=com2,server=on,wait=off", "-serial", "chardev:com2",
 		"-netdev", "tap,id=n1,script=no,downscript=no,vnet_hdr=off,ifname=" + must[string](t)(s.Tap(ctx)),
 		"-device", "virtio-net-pci,netdev=n1,romfile=,mac=52:54:00:77:01:01", "-rtc", "base=2037-01-01"}

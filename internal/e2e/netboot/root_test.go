@@ -49,9 +49,9 @@ var (
 func TestNodeRootInVM(t *testing.T) {
 	testbed.Part(t, "vm-root")
 	t.Parallel()
-	ctx, s := newLabWith(t, 10*time.Minute, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind, m.CPU = api.Btrfs, quickCPU
+	m.PoolKind = api.Btrfs
 	var st lab.Stages
 	provisionMachine(t, ctx, s, m, &st)
 	must[lab.Line](t)(m.WaitFor(ctx, 0, initTakesOver))

@@ -40,9 +40,9 @@ type secureBootLab struct {
 }
 
 func newSecureBootLab(t *testing.T, f lab.Firmware, image func() (string, error)) *secureBootLab {
-	ctx, s := newLabWith(t, 30*time.Minute, f, image)
+	ctx, s := newLabWith(t, f, image)
 	m := addMachine(t, ctx, s, 1, f)
-	m.CPU, m.MemoryMB, m.PoolKind, m.Compression = quickCPU, 1024, api.Btrfs, "off"
+	m.MemoryMB, m.PoolKind, m.Compression = 1024, api.Btrfs, "off"
 	ctx, cancel := context.WithCancelCause(ctx)
 	t.Cleanup(func() { cancel(nil) })
 	m.Watch(func(_ string, l lab.Line) {

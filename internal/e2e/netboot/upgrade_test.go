@@ -53,13 +53,13 @@ var (
 // TestImageUpgradeInVM upgrades two virtual machines to a good image, then to one that does not boot.
 func TestImageUpgradeInVM(t *testing.T) {
 	testbed.Part(t, "vm-image-upgrade")
-	ctx, s := newLabWith(t, time.Hour, lab.BIOS, rootImage)
+	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	good := addSecondImage(t, ctx, s)
 	machines, ids := make([]*lab.Machine, 2), make([]string, 2)
 	var setups sync.WaitGroup
 	for i := range machines {
 		m := addMachine(t, ctx, s, i+1, lab.BIOS)
-		m.PoolKind, m.Compression, m.CPU, m.MemoryMB, m.Lifetime = api.Btrfs, "off", quickCPU, 1024, time.Hour
+		m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1024
 		for n := range m.Disks { // room for two uncompressed roots
 			if err := os.Truncate(m.Disk(n), 4<<30); err != nil {
 				t.Fatal(err)
