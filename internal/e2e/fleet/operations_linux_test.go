@@ -469,3 +469,38 @@ func (f *operationFleet) partition() {
 	out, _ := f.n1.exec("/shared/muster-host", "reconcile")
 	f.Log(out)
 }
+
+// An outage begins while a node removes a module, so its agent blames the removal.
+func TestRevertedRemovalForReal(t *testing.T) {
+	testbed.Part(t, "safety")
+	if debianRoot(t); !inNamespace(t) {
+		return
+	}
+	network := newRealNetwork(t)
+	hosttest.Run(t, exec.Command("go", "build", "-o", network.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
+	f := newOperationFleet(t, *network, nil)
+	f.n1.enroll(nil)
+	f.n1.awaitState(api.NodeInService)
+	const unit = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=touch /run/tunnel\n" +
+		"ExecStop=sh -c 'rm /run/tunnel; until test -e /run/proceed; do sleep 0.1; done'\n"
+	f.addModule(fmt.Sprintf(`{module: tunnel, place: {each_node: true}, confirm: 30s, resources: [
+		file: {path: /etc/systemd/system/tunnel.service, content: %q}, service: {name: tunnel, enabled: false}]}`, unit))
+	f.addModule(`{module: stays, place: {each_node: true}, confirm: 30s, resources: [file: {path: /etc/stays, content: a}]}`)
+	f.run("rollout status tunnel --wait")
+	f.run("rollout status stays --wait")
+	isUp := func() bool { _, err := f.n1.exec("test", "-e", "/run/tunnel"); return err == nil }
+	f.waitUntil("the module runs", isUp)
+
+	f.run("module rm tunnel --yes")
+	f.waitUntil("the removal has begun", func() bool { return !isUp() })
+	f.n1.setPartition(true)
+	f.n1.mustExec("touch", "/run/proceed")
+	f.waitUntil("the removal is reverted", isUp)
+	f.n1.setPartition(false)
+
+	retry := "node report " + f.n1.node + " --now"
+	f.awaitOutput("status", retry)
+	f.try(retry)
+	f.waitUntil("the module is gone", func() bool { return !isUp() })
+	f.awaitOutput("status", "Nothing needs attention")
+}
