@@ -165,7 +165,7 @@ func (b *invariants) checkReboot(m *machine) {
 	for _, p := range m.sortedProcesses() {
 		b.checkStop(p)
 	}
-	m.rebooting = true
+	m.rebooting = !m.gone // it may have been expunged since it took the command
 	b.checkUnavailable(m.w)
 }
 
@@ -211,7 +211,7 @@ func (b *invariants) checkRestarts(p *process) {
 
 // checkCanary fails if a version that cannot pass verification runs on more placements
 // than its canary. A failure on a node that was failing before says nothing about the version, so
-// the sound nodes get a canary of their own.
+// the sound nodes get a canary of their own. A canary that is leaving with its node is replaced.
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]
@@ -220,7 +220,8 @@ func (b *invariants) checkCanary(p *process) {
 	}
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
-		if other.image == p.image && other.onFailingNode == p.onFailingNode {
+		leaves := other.m.removal != nil && other.m.removal.decided
+		if other.image == p.image && other.onFailingNode == p.onFailingNode && !leaves {
 			nodes = append(nodes, other.m.name)
 		}
 	}
