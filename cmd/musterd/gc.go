@@ -10,8 +10,9 @@ import (
 // gcPercent returns how far a heap with that many live bytes may grow before the next collection.
 // Most of a large heap belongs to agents' connections, so Go's default of 100 would double the
 // memory of each. A small heap keeps the default, because it would be collected constantly.
+// In between, the heap grows by the headroom, which therefore adds to the peak of a flood.
 func gcPercent(live uint64) int {
-	const headroom, least, most = 48 << 20, 35, 100
+	const headroom, least, most = 32 << 20, 35, 100
 	return int(min(max(100*headroom/max(live, 1), least), most))
 }
 
