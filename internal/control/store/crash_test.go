@@ -188,6 +188,10 @@ func crashSteps() []crashStep {
 // one event in three there.
 func TestCrashAtAnyStatementIsAtomic(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		file := ""
+		if !s.Shared() {
+			file = sqliteFile(t, s)
+		}
 		SetUpSite(t, s)
 		db := RawDB(t, s)
 		points := 0
@@ -199,7 +203,7 @@ func TestCrashAtAnyStatementIsAtomic(t *testing.T) {
 				continue
 			}
 			stride := crashStride(s, testbed.Soak("soak-crashes"))
-			n := crashAtEachPoint(t, s, db, st, 1+i%stride, stride)
+			n := crashAtEachPoint(t, s, db, file, st, 1+i%stride, stride)
 			points += n
 			CheckStore(t, s)
 			if n == 0 {
@@ -228,7 +232,7 @@ func crashStride(s *Fixture, soak bool) int {
 
 // crashAtEachPoint crashes a step at successive points and returns the number of
 // crashes.
-func crashAtEachPoint(t *testing.T, s *Fixture, raw *sql.DB, st crashStep, first, stride int) (crashes int) {
+func crashAtEachPoint(t *testing.T, s *Fixture, raw *sql.DB, file string, st crashStep, first, stride int) (crashes int) {
 	before := DumpDB(t, raw)
 	for at := first; ; at += stride {
 		seen, crashed := 0, ""
@@ -239,7 +243,7 @@ func crashAtEachPoint(t *testing.T, s *Fixture, raw *sql.DB, st crashStep, first
 			if seen++; crashed != "" || seen != at && point != "committed" {
 				return nil
 			}
-			crashed, left = point, simulateKill(t, s, c)
+			crashed, left = point, simulateKill(t, c, file)
 			return db.ErrInjectedCrash
 		})
 		err := st.do(t.Context(), t, s)
@@ -270,20 +274,19 @@ func crashAtEachPoint(t *testing.T, s *Fixture, raw *sql.DB, st crashStep, first
 	}
 }
 
-// simulateKill simulates the death of the process. On PostgreSQL it breaks the connection. On
-// SQLite it copies the files as a killed process would leave them, and returns their
-// contents as the next process would read them.
-func simulateKill(t *testing.T, s *Fixture, c *sql.Conn) (left string) {
-	if s.Shared() {
+// simulateKill simulates the death of the process. On PostgreSQL, which has no file, it breaks
+// the connection. On SQLite it copies the files as a killed process would leave them, and returns
+// their contents as the next process would read them.
+func simulateKill(t *testing.T, c *sql.Conn, file string) (left string) {
+	if file == "" {
 		c.Raw(func(dc any) error { return dc.(*stdlib.Conn).Conn().PgConn().Conn().Close() })
 		return ""
 	}
-	return snapshotFiles(t, s)
+	return snapshotFiles(t, file)
 }
 
-func snapshotFiles(t *testing.T, s *Fixture) string {
+func snapshotFiles(t *testing.T, file string) string {
 	dir := t.TempDir()
-	file := sqliteFile(t, s)
 	for _, suffix := range []string{"", "-wal"} {
 		copyFile(t, file+suffix, filepath.Join(dir, "picture"+suffix))
 	}
