@@ -268,6 +268,9 @@ func (g *FakeResources) Stop(ref resource.Ref) error {
 	return g.applyEffect(ref, Entry{State: resource.State{resource.FieldEnabled: "no", resource.FieldRunning: "no"}})
 }
 
+// RemoveTemporary implements agent.Resources.
+func (g *FakeResources) RemoveTemporary(resource.Ref) {}
+
 // Halt implements agent.Resources.
 func (g *FakeResources) Halt(ref resource.Ref) error {
 	t := g.Entries[ref]

@@ -39,6 +39,9 @@ type Resources interface {
 	// disables it at boot.
 	Remove(ref resource.Ref) error
 	Stop(ref resource.Ref) error
+	// RemoveTemporary deletes, if it can, the temporary copy that an interrupted change left
+	// next to a file, link or directory. It ignores other kinds.
+	RemoveTemporary(ref resource.Ref)
 	// Halt stops a service or container but leaves it enabled at boot. Restore returns
 	// an adopted resource to its original state.
 	Halt(ref resource.Ref) error

@@ -181,6 +181,8 @@ func (m *machine) Stop(ref resource.Ref) error {
 	return m.effect(ref, "stop", func() { m.resources[ref] = resource.State{"enabled": "no", "running": "no"} })
 }
 
+func (m *machine) RemoveTemporary(resource.Ref) {}
+
 func (m *machine) Halt(ref resource.Ref) error {
 	return m.effect(ref, "halt", func() { m.resources[ref]["running"] = "no" })
 }

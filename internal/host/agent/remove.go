@@ -181,6 +181,9 @@ func (a *applier) dueAfterRemoval(o resource.Owned) reaction {
 // so Remove reads the result back.
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
+	if !dryRun { // also if the resource itself stays: nothing will look there again
+		m.RemoveTemporary(o.Ref)
+	}
 	how := o.Removal()
 	if o.Conflict || o.Ref == agentService { // the agent never changed this resource
 		how = resource.RemovalForget

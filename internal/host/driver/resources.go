@@ -329,6 +329,9 @@ func (m *Resources) Remove(ref resource.Ref) error {
 	return m.afterChange(callDriver(m.drivers[ref.Kind()].remove, "remove", ref))
 }
 
+// RemoveTemporary deletes what an interrupted change left next to a file, link or directory.
+func (m *Resources) RemoveTemporary(ref resource.Ref) { m.paths.RemoveTemporary(ref) }
+
 // Stop stops a service or container and disables it at boot.
 func (m *Resources) Stop(ref resource.Ref) error {
 	return m.afterChange(callDriver(m.drivers[ref.Kind()].stop, "stop", ref))

@@ -153,6 +153,16 @@ func TestAdoptionKeepsUnnamedAccess(t *testing.T) {
 }
 
 // The ledger entry stays as it is, so that no service restarts.
+// A crash before the rename leaves the file as it was found, so there is nothing to restore.
+func TestReleaseRemovesTemporaryCopy(t *testing.T) {
+	h := newPathHost(t)
+	h.write("f", "found", 0o644, 0)
+	h.apply(`{file: {path: ~/f, content: found}, TAKE}`, resource.OutcomeOK)
+	h.write(tempName("f"), "new", 0o600, 0)
+	h.apply(``, resource.OutcomeOK, "forgotten")
+	h.expect("f 644 0:0 found")
+}
+
 func TestAdoptedFileStopsNamingItsAccess(t *testing.T) {
 	h := newPathHost(t)
 	h.write("a", "old", 0o644, 0)

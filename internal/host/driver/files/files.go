@@ -442,13 +442,9 @@ func (p *Driver) Remove(ref resource.Ref) error {
 		return err
 	}
 	defer unix.Close(dir)
-	flags := 0
-	if ref.Kind() == resource.KindDirectory {
-		flags = unix.AT_REMOVEDIR
-	}
-	_ = unix.Unlinkat(dir, tempName(name), flags)
+	p.RemoveTemporary(ref)
 	p.pending.addName(full)
-	err = unix.Unlinkat(dir, name, flags)
+	err = unix.Unlinkat(dir, name, unlinkFlags(ref))
 	switch {
 	case safepath.IsNotExist(err):
 		return nil
@@ -458,6 +454,25 @@ func (p *Driver) Remove(ref resource.Ref) error {
 		return fmt.Errorf("%s is a mount point, or in use: %w", full, err)
 	}
 	return safepath.WrapErrno("remove", full, safepath.ExplainWrite(dir, name, err))
+}
+
+// RemoveTemporary deletes the temporary copy that a crash left next to a file, link or directory.
+// That of an archive is not its concern, because it can hold the directory that was replaced.
+func (p *Driver) RemoveTemporary(ref resource.Ref) {
+	if !ref.Kind().IsLeaf() && ref.Kind() != resource.KindDirectory {
+		return
+	}
+	if dir, name, err := safepath.OpenParent(ref.Key()); err == nil {
+		_ = unix.Unlinkat(dir, tempName(name), unlinkFlags(ref))
+		unix.Close(dir)
+	}
+}
+
+func unlinkFlags(ref resource.Ref) int {
+	if ref.Kind() == resource.KindDirectory {
+		return unix.AT_REMOVEDIR
+	}
+	return 0
 }
 
 // openParentToWrite is like safepath.OpenParent, but explains a missing directory, and refuses a
