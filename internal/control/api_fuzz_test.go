@@ -33,7 +33,7 @@ import (
 
 var (
 	fuzzFrom   = flag.Int("fuzz-api-from", 1, "first seed of TestFuzzAPI")
-	fuzzRounds = flag.Int("fuzz-api-rounds", 0, "number of long rounds of TestFuzzAPI; 0 means one short round, or 20 long ones in the soak")
+	fuzzRounds = flag.Int("fuzz-api-rounds", 0, "number of long rounds of TestFuzzAPI; 0 means one short round, or 8 long ones in the soak")
 )
 
 var fuzzDocument = sync.OnceValues(func() (*apiDocument, error) {
@@ -46,7 +46,7 @@ var fuzzDocument = sync.OnceValues(func() (*apiDocument, error) {
 func TestFuzzAPI(t *testing.T) {
 	rounds, perOperation := *fuzzRounds, 40
 	if rounds == 0 && testbed.Soak("soak-api") {
-		rounds = 20
+		rounds = 8 // over a minute each, and the part also has the floods
 	} else if rounds == 0 {
 		rounds, perOperation = 1, 2
 	}
