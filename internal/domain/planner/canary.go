@@ -93,6 +93,13 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 	return false
 }
 
+// mayLackSpare reports whether a module's outdated placements all serve, and may not be allowed
+// to restart until it has more. A new placement must then be the canary.
+func (k *moduleState) mayLackSpare() bool {
+	least := k.desired.Minimum()
+	return k.progress.serving >= k.progress.outdated && (least > 0 && k.available <= least || k.desired.Commands().OKToStop != nil)
+}
+
 // awaitsSoundCanary reports whether failing nodes must leave the canary to the others. The others
 // are offered it first, and one that is being probed may yet take it.
 func (k *moduleState) awaitsSoundCanary() bool {

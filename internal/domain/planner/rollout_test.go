@@ -384,6 +384,31 @@ func TestFailedFirstCanaryStaysTheCanary(t *testing.T) {
 	f.expectVersions("2-")
 }
 
+func TestNewNodeIsTheCanaryWhenNoPlacementCanRestart(t *testing.T) {
+	for name, fields := range map[string]string{
+		"minimum":    `"place":{"each_node":true,"minimum":2}`,
+		"ok_to_stop": eachNode + `,"health":{"ok_to_stop":["ok"]}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t)
+			f.budget = api.DefaultBudget
+			for _, id := range []string{"n1", "n2", "n3"} {
+				f.add(id, 0, "")
+			}
+			f.converge()
+			f.want(appModule(1, "a", fields))
+			f.plan()
+			f.advance(time.Second)
+			f.want(appModule(2, "b", fields))
+			f.plan()
+			f.expectVersions("12-")
+			f.advance(time.Second)
+			f.advance(15 * time.Second)
+			f.expectVersions("122")
+		})
+	}
+}
+
 const surges = `"place":{"replicas":2,"minimum":1},"moves":"surge"`
 
 // pausedSurge returns a fleet in which the first replacement for version 2 is verified,

@@ -319,7 +319,7 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 		return ""
 	case !n.isReachable():
 		return "its node is disconnected"
-	case k.room() <= 0, !k.canaryPassed() && k.progress.outdated > 0: // a correction is tried where its predecessor ran
+	case k.room() <= 0, !k.canaryPassed() && k.progress.outdated > 0 && !k.mayLackSpare(): // a correction is tried where its predecessor ran
 		return k.paceReason()
 	case k.progress.failed > 0 && !k.canaryPassed():
 		return "the placement that failed before is the canary"

@@ -21,8 +21,13 @@ func (w *simulation) checkConverged() {
 	refused := func(n string) bool { // the planner's refusal, such as for lack of capacity, needs an operator
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })
 	}
+	refusedModule := func(name string) bool {
+		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
+	}
 	for _, l := range report.Waits {
-		if !refused(l.Node) {
+		// A pinned module stays on its old node for as long as the new one is refused.
+		m := w.invariants.desired[l.Module]
+		if staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module); !refused(l.Node) && !staysPinned {
 			w.fail("the fleet has not converged: %s", l.Text)
 		}
 	}
@@ -44,8 +49,7 @@ func (w *simulation) checkConverged() {
 	}
 	w.checkRolloutsConverged(target, report)
 	for name, m := range w.invariants.desired {
-		refused := slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Module == name })
-		if n := len(w.invariants.runs[name]) + len(w.guests.Running(name+"-1")); m.Place.Replicas > 0 && n != m.Place.Replicas && !refused {
+		if n := len(w.invariants.runs[name]) + len(w.guests.Running(name+"-1")); m.Place.Replicas > 0 && n != m.Place.Replicas && !refusedModule(name) {
 			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", n, name, m.Place.Replicas)
 		}
 	}
