@@ -160,7 +160,7 @@ func (l *groupWriter) runBatch(batch []*job) {
 	}
 	for _, j := range batch {
 		if err != nil {
-			j.err = l.db.publicError(j.name, err)
+			j.err = l.db.problemFor(j.name, err) // a deadline is batchTimeout here, never the caller's
 		}
 		close(j.done)
 	}
@@ -332,14 +332,19 @@ func (l *groupWriter) discardConn() {
 	}
 }
 
-// publicError converts a database error into one that is safe to show to callers, and logs
-// the cause.
+// publicError is problemFor for an error that may come from the caller's context, which it keeps.
 func (d *DB) publicError(name string, err error) error {
-	var p *api.Problem
-	if err == nil || errors.As(err, &p) || errors.Is(err, api.ErrDryRun) || errors.Is(err, ErrInjectedCrash) {
+	if (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) && !isConnectError(err) {
 		return err
 	}
-	if (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) && !errors.Is(err, errCommitUnknown) && !isConnectError(err) {
+	return d.problemFor(name, err)
+}
+
+// problemFor converts a database error into one that is safe to show to callers, and logs
+// the cause.
+func (d *DB) problemFor(name string, err error) error {
+	var p *api.Problem
+	if err == nil || errors.As(err, &p) || errors.Is(err, api.ErrDryRun) || errors.Is(err, ErrInjectedCrash) {
 		return err
 	}
 	d.log.Error("database operation failed", "operation", name, "cause", err.Error())

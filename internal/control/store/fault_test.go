@@ -101,7 +101,7 @@ func (w *cuttableProxy) setCut(cut bool) {
 }
 
 func TestDatabaseOutageAndRecovery(t *testing.T) {
-	t.Parallel()
+	// Not parallel: every statement would wait for the busy tests in the proxy's goroutines.
 	direct := PostgresURL(t)
 	u, err := url.Parse(direct)
 	if err != nil {
