@@ -25,12 +25,13 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // wantRun runs musterd in this process, and checks its exit code and a part of its output.
 func wantRun(t *testing.T, code int, text string, args ...string) {
 	t.Helper()
-	out := new(output)
+	out := new(testbed.Buffer)
 	if got := run(t.Context(), args, out, out); got != code || !strings.Contains(out.String(), text) {
 		t.Fatalf("musterd %s: exit code %d, want %d and %q:\n%s", strings.Join(args, " "), got, code, text, out)
 	}

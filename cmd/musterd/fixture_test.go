@@ -76,24 +76,6 @@ func waitUntil(t testing.TB, what string, done func() bool) {
 	}
 }
 
-// An output collects what a running program prints.
-type output struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (o *output) Write(b []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.Write(b)
-}
-
-func (o *output) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.String()
-}
-
 // A keyPair is a self-signed certificate and its key, in files.
 type keyPair struct {
 	cert, key string
@@ -139,7 +121,7 @@ type daemon struct {
 	dir, listen, siteListen string
 	site                    keyPair
 	flags                   []string
-	log                     *output
+	log                     *testbed.Buffer
 	stop                    func()
 	anonymous               *client.Client // pins muster's CA
 	first                   control.FirstLogin
@@ -164,7 +146,7 @@ func (d *daemon) start(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	exited := make(chan int, 1)
-	d.log = new(output)
+	d.log = new(testbed.Buffer)
 	go func() { exited <- run(ctx, d.flags, d.log, d.log) }()
 	d.stop = sync.OnceFunc(func() { cancel(); <-exited })
 	waitUntil(t, "musterd serves", func() bool { return len(exited) > 0 || strings.Contains(d.log.String(), "msg=serving ") })

@@ -222,10 +222,10 @@ type floodSite struct {
 }
 
 // startProgram runs the test binary as the program that variable selects.
-func startProgram(t *testing.T, variable string, stdin string, args ...string) (*exec.Cmd, *output) {
+func startProgram(t *testing.T, variable string, stdin string, args ...string) (*exec.Cmd, *testbed.Buffer) {
 	self, err := os.Executable()
 	check(t, err)
-	cmd, log := exec.Command(self, args...), new(output)
+	cmd, log := exec.Command(self, args...), new(testbed.Buffer)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{variable + "=1", "PATH=" + os.Getenv("PATH")}, strings.NewReader(stdin), log, log
 	check(t, cmd.Start())
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
@@ -306,7 +306,7 @@ func (s *floodSite) newKey(scope api.Scope) string {
 }
 
 // startAgent runs muster-host. Nothing is declared, so it changes nothing on this machine.
-func (s *floodSite) startAgent() (log *output, nodeID string) {
+func (s *floodSite) startAgent() (log *testbed.Buffer, nodeID string) {
 	token, err := s.admin.IssueEnrollmentToken(s.Context(), api.IssueEnrollmentTokenRequest{})
 	check(s, err)
 	state := filepath.Join(s.TempDir(), "agent")

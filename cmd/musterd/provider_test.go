@@ -78,7 +78,7 @@ func (p *identityProvider) setAccount(t *testing.T, subject string, a account) {
 
 func (p *identityProvider) start(t *testing.T) {
 	p.saveConfig(t)
-	log := new(output)
+	log := new(testbed.Buffer)
 	node := exec.Command("node", "provider.js", "config.json")
 	node.Dir, node.Stdout, node.Stderr = p.dir, log, log
 	stdin, err := node.StdinPipe()

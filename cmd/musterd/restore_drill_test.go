@@ -47,8 +47,8 @@ type drill struct {
 func (d *drill) path(name string) string { return filepath.Join(d.root, name) }
 
 // spawn starts a program and returns a function that stops it.
-func (d *drill) spawn(env []string, name string, args ...string) (log *output, stop func()) {
-	log = new(output)
+func (d *drill) spawn(env []string, name string, args ...string) (log *testbed.Buffer, stop func()) {
+	log = new(testbed.Buffer)
 	cmd := exec.Command(filepath.Join(d.bin, name), args...)
 	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = env, log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(d, cmd.Start())

@@ -24,14 +24,14 @@ type installation struct {
 	*testing.T
 	home, dir, listen string
 	env               []string
-	log               *output
+	log               *testbed.Buffer
 }
 
 func newInstallation(t *testing.T) *installation {
 	home, err := os.MkdirTemp("/tmp", "muster-rotate") // TMPDIR is in /dev, where agents manage no files
 	check(t, err)
 	t.Cleanup(func() { os.RemoveAll(home) })
-	s := &installation{T: t, home: home, dir: t.TempDir(), listen: testbed.Address(), log: new(output)}
+	s := &installation{T: t, home: home, dir: t.TempDir(), listen: testbed.Address(), log: new(testbed.Buffer)}
 	self, err := os.Executable()
 	check(t, err)
 	for _, name := range []string{"muster", "musterd", "muster-host"} {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // An ssoSite is a musterd and its identity provider.
@@ -176,7 +177,7 @@ func (s ssoSite) testDeviceFlow(t *testing.T) {
 	home := t.TempDir()
 	loginAs := func(subject string, wantCode int, want string) {
 		t.Helper()
-		out := new(output)
+		out := new(testbed.Buffer)
 		cmd := s.muster(t, home, "login", "--sso")
 		cmd.Stdout, cmd.Stderr = out, out
 		check(t, cmd.Start())

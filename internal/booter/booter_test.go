@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // TestFirstBoot follows a new machine: it is ignored, reported and admitted, and then
@@ -166,7 +167,7 @@ func TestControlPlaneOutage(t *testing.T) {
 	stop()
 
 	p.do(func() { p.down = true })
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, stop = run(t, cfg)
 	waitStaged(t, b, ref) // loaded from disk and verified
@@ -435,7 +436,7 @@ func TestUnknownSightingsAreBounded(t *testing.T) {
 }
 
 func TestDenialLogIsRateLimited(t *testing.T) {
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	tl := &counters{}
 	s := newDenialLog(slog.New(slog.NewTextHandler(log, nil)), tl)
 	now := time.Unix(1795000000, 0)

@@ -7,12 +7,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // TestBusRefusalsAreRateLimited checks that a client that changes its name for each
 // rejection cannot flood the log, and that its rejections are still counted.
 func TestBusRefusalsAreRateLimited(t *testing.T) {
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	b := newBus(busOptions{Log: slog.New(slog.NewTextHandler(log, nil))})
 	source := netip.MustParseAddr("10.77.0.66")
 	began := time.Now()

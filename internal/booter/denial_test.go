@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // TestEveryDenialIsCountedAndLogged checks that each reason and protocol has its own
@@ -23,7 +24,7 @@ func TestEveryDenialIsCountedAndLogged(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	for via, pre := range prefix {
 		for i, r := range boot.Reasons() {
-			log, counts := &logBuffer{t: t}, &counters{}
+			log, counts := new(testbed.Buffer), &counters{}
 			q := newDenialLog(slog.New(slog.NewTextHandler(log, nil)), counts)
 			d := boot.Decision{Serve: true, Rule: boot.RuleEnrolled, MAC: dhcp.MAC{2, 0, 0, 0, 0, byte(i)}, State: api.Enrolled, Mode: boot.Node,
 				Loader: "snponly.efi", Named: &api.ImageRef{Name: "node-1", Digest: "sha256:1"}, Address: netip.MustParsePrefix("10.77.0.101/24"),

@@ -153,14 +153,14 @@ func (f *receivedFrame) checksumsValid() bool {
 
 // startOnLink starts a booter on seg0 with machines 1 and 2. Only machine 1 has an
 // image.
-func startOnLink(t *testing.T) (*wire, *Booter, *fakePlane, *logBuffer) {
+func startOnLink(t *testing.T) (*wire, *Booter, *fakePlane, *testbed.Buffer) {
 	w := newWire(t)
 	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.policy.Networks = adminNetwork()
 	p.set(enrolledRecord(1, ref))
 	p.set(enrolledRecord(2, nil))
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	cfg := loopbackConfig(t, p)
 	cfg.Address, cfg.Interface, cfg.Log = netip.MustParseAddr("10.77.0.1"), "seg0", slog.New(slog.NewTextHandler(log, nil))
 	cfg.Ports = Ports{DHCP: dhcp.ServerPort, TFTP: -1, HTTP: -1, Bus: -1}

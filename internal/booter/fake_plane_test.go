@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -227,26 +226,7 @@ func loopbackConfig(t *testing.T, p *fakePlane) Config {
 		}
 	}
 	return Config{Name: "booter-1", Control: p, Enroll: p, Dir: t.TempDir(), IPXE: ipxe, Address: netip.MustParseAddr("127.0.0.1"),
-		BusUser: "guest", BusPassword: "s3cret", Log: slog.New(slog.NewTextHandler(&logBuffer{t: t}, nil))}
-}
-
-// logBuffer collects log output.
-type logBuffer struct {
-	t  *testing.T
-	mu sync.Mutex
-	b  strings.Builder
-}
-
-func (l *logBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(b)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
+		BusUser: "guest", BusPassword: "s3cret", Log: slog.New(slog.NewTextHandler(new(testbed.Buffer), nil))}
 }
 
 // run starts a booter and stops it when the test ends, or when stop is called.

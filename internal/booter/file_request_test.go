@@ -28,7 +28,7 @@ type segment struct {
 	*Booter
 	t     *testing.T
 	plane *fakePlane
-	logs  *logBuffer
+	logs  *testbed.Buffer
 	fw    *firmware
 }
 
@@ -40,7 +40,7 @@ const (
 
 func newSegment(t *testing.T, change func(*Config, *api.BootPolicy, *api.BootRecord)) *segment {
 	t.Helper()
-	s := &segment{t: t, plane: newFakePlane(), logs: &logBuffer{t: t}}
+	s := &segment{t: t, plane: newFakePlane(), logs: new(testbed.Buffer)}
 	ref := s.plane.addImage("node-1", "kernel", "initrd")
 	r := enrolledRecord(1, ref)
 	r.Address = ownAddress

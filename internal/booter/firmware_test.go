@@ -177,7 +177,7 @@ func TestInform(t *testing.T) {
 	p := newFakePlane()
 	p.policy.Networks = adminNetwork()
 	p.set(enrolledRecord(1, nil))
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	cfg := loopbackConfig(t, p)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
@@ -205,7 +205,7 @@ func TestProxy(t *testing.T) {
 	p := newFakePlane()
 	ref := p.addImage("node-1", "kernel", "initrd")
 	p.set(func() api.BootRecord { r := enrolledRecord(1, ref); r.Address = ""; return r }())
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	cfg := loopbackConfig(t, p)
 	cfg.Proxy, cfg.Log = true, slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
@@ -259,7 +259,7 @@ func TestOtherServers(t *testing.T) {
 	p := newFakePlane()
 	p.policy.Networks = adminNetwork()
 	p.set(enrolledRecord(1, nil))
-	log := &logBuffer{t: t}
+	log := new(testbed.Buffer)
 	cfg := loopbackConfig(t, p)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)

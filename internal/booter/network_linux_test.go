@@ -52,8 +52,8 @@ func twoRacks(t *testing.T) *fakePlane {
 	return p
 }
 
-func runOnInterface(t *testing.T, p *fakePlane, name, address string) (*Booter, *logBuffer) {
-	log := &logBuffer{t: t}
+func runOnInterface(t *testing.T, p *fakePlane, name, address string) (*Booter, *testbed.Buffer) {
+	log := new(testbed.Buffer)
 	cfg := loopbackConfig(t, p)
 	cfg.Address, _ = netip.ParseAddr(address)
 	cfg.Interface, cfg.Log, cfg.MetricsListen = name, slog.New(slog.NewTextHandler(log, nil)), "127.0.0.1:0"
@@ -130,7 +130,7 @@ func expectServed(t *testing.T, b *Booter, n int, server string) {
 
 // expectProblem waits until the status at the control plane, the log and the metrics give
 // the reason.
-func expectProblem(t *testing.T, b *Booter, p *fakePlane, log *logBuffer, offline bool, c cause, text string) {
+func expectProblem(t *testing.T, b *Booter, p *fakePlane, log *testbed.Buffer, offline bool, c cause, text string) {
 	t.Helper()
 	waitFor(t, "the status says: "+text, func() bool {
 		s := p.lastStatus()

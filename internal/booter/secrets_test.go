@@ -1,7 +1,6 @@
 package booter
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -10,13 +9,13 @@ import (
 	"net/netip"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 const someShadow = "$6$saltsalt$QQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQ"
@@ -45,7 +44,7 @@ func TestRootPasswordOnLinux(t *testing.T) {
 	p.set(with)
 	p.set(enrolledRecord(2, ref))
 	cfg := loopbackConfig(t, p)
-	var log lockedLog
+	var log testbed.Buffer
 	cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	b, _ := run(t, cfg)
 	waitStaged(t, b, ref)
@@ -142,24 +141,6 @@ func TestRootPasswordRequiresMachineAddress(t *testing.T) {
 	if n := b.counters.snapshot()["http_secrets_refused"]; n != 10 {
 		t.Errorf("%d refusals counted", n)
 	}
-}
-
-// A lockedLog is a buffer that is safe for concurrent use.
-type lockedLog struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (l *lockedLog) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.Write(p)
-}
-
-func (l *lockedLog) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.String()
 }
 
 // A machine in rescue mode must learn of a revoked key even after the mode has expired.

@@ -22,6 +22,7 @@ import (
 	"muster.internal/client"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // A key is refused every step toward an effect that is reserved for an admin. The admin's own
@@ -170,7 +171,7 @@ func TestHooksAreConfined(t *testing.T) {
 				signed <- r.Header.Get("Webhook-Signature") == "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil))
 			}))
 			defer receiver.Close()
-			p := &Server{TB: t, Dir: t.TempDir(), Logged: new(LockedBuffer), Now: time.Now().UTC().Truncate(time.Second), RefuseLoopback: refuse}
+			p := &Server{TB: t, Dir: t.TempDir(), Logged: new(testbed.Buffer), Now: time.Now().UTC().Truncate(time.Second), RefuseLoopback: refuse}
 			p.Bootstrap()
 			p.OK(ErrorOf(p.Admin.SetSecret(p.Context(), "hook_signing_key", api.SecretValue{Value: "whsec_a2V5"})))
 			f := newWorkers(p)

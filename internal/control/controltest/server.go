@@ -1,7 +1,6 @@
 package controltest
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -34,7 +33,7 @@ type Server struct {
 	Control  *control.Control
 	Dir      string
 	StoreURL string
-	Logged   *LockedBuffer
+	Logged   *testbed.Buffer
 	Mu       sync.Mutex // guards Now
 	Now      time.Time
 	// Provider replaces the real grant providers if it is not nil.
@@ -52,33 +51,6 @@ type Server struct {
 	Secrets                                        []string // values that must not leak
 }
 
-// A LockedBuffer collects a log that several goroutines write.
-type LockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-// Write appends p.
-func (l *LockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *LockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
-}
-
-// Take returns the log so far, and empties it.
-func (l *LockedBuffer) Take() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	defer l.b.Reset()
-	return l.b.String()
-}
-
 // ForEachServer runs a test against a new control plane on each database engine.
 func ForEachServer(t *testing.T, f func(p *Server)) {
 	t.Parallel()
@@ -89,7 +61,7 @@ func ForEachServer(t *testing.T, f func(p *Server)) {
 // NewServer starts a control plane until the test ends. An empty storeURL selects SQLite.
 func NewServer(t testing.TB, storeURL string, options ...func(*Server)) *Server {
 	t.Helper()
-	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: storeURL, Logged: new(LockedBuffer), Now: time.Now().UTC().Truncate(time.Second)}
+	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: storeURL, Logged: new(testbed.Buffer), Now: time.Now().UTC().Truncate(time.Second)}
 	if storeURL == "" {
 		p.OK(dbtest.CreateFile(t.Context(), filepath.Join(p.Dir, "muster.db")))
 	}

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/testbed"
 )
 
 // Stopped closes the control plane and returns the configuration that opens it again.
@@ -119,7 +120,7 @@ func (p *Server) replicaDir() string {
 // Replica starts a second control plane on the same database.
 func (p *Server) Replica() *Server {
 	p.Helper()
-	q := &Server{TB: p.TB, Dir: p.replicaDir(), StoreURL: p.StoreURL, Logged: new(LockedBuffer), Now: p.Clock()}
+	q := &Server{TB: p.TB, Dir: p.replicaDir(), StoreURL: p.StoreURL, Logged: new(testbed.Buffer), Now: p.Clock()}
 	q.Start()
 	if _, err := control.ReadFirstLogin(q.Dir); !errors.Is(err, fs.ErrNotExist) {
 		p.Errorf("the second control plane created another first operator: %v", err)

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/testbed"
 )
 
 // A node's role is created in a real database and delivered only in its declaration.
@@ -155,7 +156,7 @@ func TestGrantRevokedDuringCreation(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := blockingProvider{started: make(chan struct{}), release: make(chan struct{}), result: make(chan error)}
-	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: dbURL, Logged: new(LockedBuffer), Now: time.Now().UTC().Truncate(time.Second)}
+	p := &Server{TB: t, Dir: t.TempDir(), StoreURL: dbURL, Logged: new(testbed.Buffer), Now: time.Now().UTC().Truncate(time.Second)}
 	p.Provider = func(kind api.ProviderKind, url string) (provider.Provider, error) {
 		at, err := provider.New(kind, url, nil)
 		return blockingProvider{at, h.started, h.release, h.result}, err

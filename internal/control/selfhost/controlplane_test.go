@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
 )
 
 func TestClaimedBootIDDoesNotHideTheLastReplica(t *testing.T) {
@@ -109,7 +110,7 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 	p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, next.Node)))
 	setup, err := next.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 	p.OK(err)
-	q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(LockedBuffer), Now: p.Clock(), BootID: "next"}
+	q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(testbed.Buffer), Now: p.Clock(), BootID: "next"}
 	p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), []byte(setup.MasterKeys), 0o600))
 	q.Start()
 	p.PollUntil("it has reported", func() bool {

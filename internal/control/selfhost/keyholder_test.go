@@ -18,6 +18,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // newAgentOn returns a connected node whose kernel has a boot ID.
@@ -129,7 +130,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 		p.OK(err)
 		setup, err := h.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 		p.OK(err)
-		q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(LockedBuffer), Now: p.Clock(), BootID: bootID}
+		q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(testbed.Buffer), Now: p.Clock(), BootID: bootID}
 		p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), []byte(setup.MasterKeys), 0o600))
 		p.AddSecrets(strings.TrimSpace(setup.MasterKeys))
 		q.Start()

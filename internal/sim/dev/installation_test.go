@@ -1,7 +1,6 @@
 package dev
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -26,24 +25,7 @@ type installation struct {
 	mu     sync.Mutex
 	events []Event
 	notify chan struct{} // capacity 1; signaled on each event
-	log    lockedBuffer
-}
-
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
+	log    testbed.Buffer
 }
 
 // started records the directories that already have an installation, and so a fixed API
