@@ -33,7 +33,7 @@ func TestAuditHowTo(t *testing.T) {
 	check(t, err)
 	check(t, c.Expiry.ApplyRetention(ctx))
 	check(t, c.Close())
-	d.flags = append(d.flags, "--audit-retention", "30")
+	d.flags = append(d.flags, "--audit-retention", "60") // so that it archives no more while the scripts count
 	d.start(t)
 	key, err := d.admin(t).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeAuditOnly})
 	check(t, err)
