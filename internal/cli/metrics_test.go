@@ -74,13 +74,11 @@ func (f *monitoredFleet) get(address, key string) (string, error) {
 	return string(body), err
 }
 
-// scrape returns the metrics of musterd and of the booter.
+// scrape returns the metrics of musterd, once they are complete, and of the booter.
 func (f *monitoredFleet) scrape() (musterd, booter string) {
 	f.T.Helper()
-	musterd, err := f.get(f.Dev.URL()+"/metrics", f.Vars["MUSTER_KEY"])
-	if err == nil {
-		booter, err = f.get("http://"+f.booterAddr+"/metrics", "")
-	}
+	musterd = f.awaitSamples("muster_database_up 1", "muster_fleet_status_up 1")
+	booter, err := f.get("http://"+f.booterAddr+"/metrics", "")
 	if err != nil {
 		f.T.Fatal(err)
 	}
@@ -101,11 +99,13 @@ func retry(t testing.TB, check func() error) {
 	}
 }
 
-// awaitSamples waits until musterd's metrics contain all the lines.
-func (f *monitoredFleet) awaitSamples(lines ...string) {
+// awaitSamples waits until musterd's metrics contain all the lines, and returns them.
+func (f *monitoredFleet) awaitSamples(lines ...string) (text string) {
 	f.T.Helper()
-	retry(f.T, func() error {
-		text, _ := f.scrape()
+	retry(f.T, func() (err error) {
+		if text, err = f.get(f.Dev.URL()+"/metrics", f.Vars["MUSTER_KEY"]); err != nil {
+			f.T.Fatal(err)
+		}
 		for _, line := range lines {
 			if !strings.Contains(text, "\n"+line+"\n") {
 				return fmt.Errorf("no line %s in\n%s", line, text)
@@ -113,6 +113,7 @@ func (f *monitoredFleet) awaitSamples(lines ...string) {
 		}
 		return nil
 	})
+	return text
 }
 
 func TestMetricsFollowTheFleet(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sys/metrics"
+	"muster.internal/internal/testbed"
 )
 
 // RefuseAnonymous records a failed login from source.
@@ -132,17 +134,22 @@ func (f *ReplicaPair) Expect(when string, linked bool, age time.Duration) {
 	}
 }
 
-// WantMetrics scrapes c, checks that the result has all the lines, and returns it.
+// WantMetrics scrapes c until the result has all the lines, and returns it. On a busy machine a
+// scrape may reach its time limit, and then lacks what it reads from the database.
 func WantMetrics(t *testing.T, c *control.Control, lines ...string) string {
 	t.Helper()
-	w := httptest.NewRecorder()
-	metrics.Handler(c.Core.Metrics, c.Core.Log).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
-	for _, line := range lines {
-		if !strings.Contains(w.Body.String(), "\n"+line+"\n") {
-			t.Fatalf("status %d, and no line %s in\n%s", w.Code, line, w.Body)
+	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(200 * time.Millisecond) {
+		w := httptest.NewRecorder()
+		metrics.Handler(c.Core.Metrics, c.Core.Log).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+		text := w.Body.String()
+		missing := slices.IndexFunc(lines, func(line string) bool { return !strings.Contains(text, "\n"+line+"\n") })
+		if missing < 0 {
+			return text
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("status %d, and no line %s in\n%s", w.Code, lines[missing], text)
 		}
 	}
-	return w.Body.String()
 }
 
 // EnrollNode enrolls a machine and returns its node ID.
