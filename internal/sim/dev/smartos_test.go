@@ -40,7 +40,8 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 	})
 	in.approve(uuid, api.SetupRequest{})
 	in.waitFor("the reboot", func() bool { return in.countEvents("", "SmartOS booted from its pool") > 0 })
-	if r := in.registration(uuid); r.State != api.Approved || r.AssignedImage.Name != smartOSImage || r.DiskLayout.Pool != api.ZFS {
+	in.waitFor("the setup to be verified", func() bool { return in.registration(uuid).State == api.Approved })
+	if r := in.registration(uuid); r.AssignedImage.Name != smartOSImage || r.DiskLayout.Pool != api.ZFS {
 		t.Errorf("registration: %+v", r)
 	}
 	in.waitFor("boot explain to ask for muster-host", func() bool {
