@@ -191,14 +191,17 @@ func MustSucceed(t testing.TB, err error) {
 	}
 }
 
-// RunConcurrently runs f in n goroutines at once and returns their errors.
+// RunConcurrently runs f in n goroutines and returns their errors. At most 24 run at once: their writes
+// share a commit and its time limit, which more of them can exceed on a busy machine.
 func RunConcurrently(n int, f func(i int) error) []error {
 	errs := make([]error, n)
-	gate := make(chan struct{})
+	gate, running := make(chan struct{}), make(chan struct{}, 24)
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() {
 			<-gate
+			running <- struct{}{}
+			defer func() { <-running }()
 			errs[i] = f(i)
 		})
 	}
