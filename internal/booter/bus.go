@@ -42,6 +42,9 @@ type Bus struct {
 	o      busOptions
 	run    string // identifies this booter process; boot bus sessions do not outlive it
 	counts *busCounters
+	// owesSuccess reports whether a machine has finished a setup that the control plane has not
+	// heard of yet. The installer sets it before the Bus serves.
+	owesSuccess func(uuid string) bool
 
 	mu        sync.Mutex
 	ctx       context.Context
@@ -76,6 +79,7 @@ func newBus(o busOptions) *Bus {
 	return &Bus{
 		o: o, run: newNonce(), counts: newBusCounters(), conns: map[*busConn]struct{}{}, sources: map[netip.Addr]int{}, holders: map[string]*busConn{},
 		bySession: map[string]*busConn{}, expected: map[string]*expectation{}, changed: make(chan struct{}), changes: newSessionChanges(),
+		owesSuccess: func(string) bool { return false },
 	}
 }
 

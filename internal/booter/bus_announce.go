@@ -90,6 +90,11 @@ func (c *busConn) requestSysinfo() {
 // announce sends the latest sysinfo to the control plane, retrying on transient errors.
 func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 	err = retry(ctx, func() error {
+		// SmartOS returns to the bus after its setup. If the control plane heard that first, it
+		// would cancel the setup as interrupted.
+		if c.bus.owesSuccess(c.uuid) {
+			return errors.New("the result of its setup must reach the control plane first")
+		}
 		unlock := c.bus.changes.locks.lock(c.uuid)
 		defer unlock()
 		if err := c.bus.flushChanges(ctx, c.uuid); err != nil {

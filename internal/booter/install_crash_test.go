@@ -250,3 +250,25 @@ func TestEndOfAttemptKeepsStateOfNext(t *testing.T) {
 		}
 	}
 }
+
+func TestSuccessIsReportedBeforeTheNextBoot(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		l := &installTest{t: t, plane: newInstallPlane(), journal: filepath.Join(t.TempDir(), "journal"), runs: map[string]int{}}
+		l.plane.holdEnd = true
+		l.start(-1, nil)
+		ctx, cancel := context.WithCancel(context.Background())
+		var work sync.WaitGroup
+		work.Go(func() { l.machine(ctx, successfulScript) })
+		time.Sleep(2*time.Minute + 10*time.Second) // the script has ended
+		work.Go(func() { l.machine(ctx, successfulScript) })
+		time.Sleep(10 * time.Second) // the next boot is on the bus
+		l.plane.call(func() error { l.plane.holdEnd = false; return nil })
+		time.Sleep(time.Hour)
+		if _, got := l.plane.now(); got != `approved after ["complete"]` {
+			t.Errorf("the machine is %s, want it approved by its first setup", got)
+		}
+		cancel()
+		work.Wait()
+		l.kill()
+	})
+}

@@ -42,6 +42,7 @@ type installPlane struct {
 	ended     time.Time  // when the last epoch ended
 	down      bool
 	holdTake  bool // TakeBundle fails temporarily
+	holdEnd   bool // SetupComplete fails temporarily
 }
 
 func newInstallPlane() *installPlane {
@@ -149,6 +150,9 @@ func (p *installPlane) TakeBundle(_ context.Context, _ string, r api.TakeRequest
 
 func (p *installPlane) SetupComplete(_ context.Context, _ string, o api.SetupOutcome) error {
 	return p.call(func() error {
+		if p.holdEnd {
+			return api.Problemf(api.CodeUnavailable, "later")
+		}
 		if p.state == api.Approved && o.Epoch == p.epoch {
 			return nil
 		}

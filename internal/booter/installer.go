@@ -79,6 +79,10 @@ func newInstaller(o installerOptions) (*installer, error) {
 	}
 	i := &installer{o: o, journal: j, counts: o.Bus.counts, wakeup: make(chan struct{}, 1), busy: map[string]bool{},
 		bundles: map[string]api.TakenBundle{}, running: map[string]runningScript{}, attempts: map[string]int{}, awaited: map[string]pendingReply{}, progress: newProgressBuffer()}
+	o.Bus.owesSuccess = func(uuid string) bool {
+		e, _ := j.get(uuid)
+		return e.Step == stepOutcome && e.Success
+	}
 	for _, e := range j.allEntries() {
 		o.Log.Info("resuming install from the previous run", "machine", e.ServerUUID, "epoch", e.Epoch, "step", string(e.Step))
 		if e.Step == stepSent {
