@@ -1,10 +1,9 @@
 package main
 
 import (
-	"context"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
-	"time"
 )
 
 // gcPercent returns how far a heap with that many live bytes may grow before the next collection.
@@ -16,19 +15,14 @@ func gcPercent(live uint64) int {
 	return int(min(max(100*headroom/max(live, 1), least), most))
 }
 
-// tuneGC applies gcPercent until ctx ends.
-func tuneGC(ctx context.Context) {
-	live, current := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}, 100
-	for tick := time.Tick(time.Second); ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick:
-		}
-		metrics.Read(live)
-		if p := gcPercent(live[0].Value.Uint64()); p != current {
-			current = p
-			debug.SetGCPercent(p)
-		}
+// tuneGC applies gcPercent now and after every collection. A timer would be too late, because a few
+// large requests multiply the live heap within milliseconds. current is the percentage in effect.
+func tuneGC(current int) {
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(live)
+	percent := gcPercent(live[0].Value.Uint64())
+	if percent != current {
+		debug.SetGCPercent(percent)
 	}
+	runtime.AddCleanup(new(*int), tuneGC, percent) // the next collection frees the object
 }

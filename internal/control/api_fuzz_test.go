@@ -10,6 +10,7 @@ import (
 	"io"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -53,8 +54,12 @@ func TestFuzzAPI(t *testing.T) {
 	t.Parallel()
 	for seed := *fuzzFrom; seed < *fuzzFrom+rounds; seed++ {
 		// The engines get different requests, which doubles the coverage of the code they share.
-		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) { newAPIFuzzer(NewServer(t, "", withIdleProviders), seed, 0).run(perOperation) })
+		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) {
+			t.Parallel()
+			newAPIFuzzer(NewServer(t, "", withIdleProviders), seed, 0).run(perOperation)
+		})
 		t.Run(fmt.Sprint(seed, "/postgres"), func(t *testing.T) {
+			t.Parallel()
 			newAPIFuzzer(NewServer(t, NewPostgresURL(t), withIdleProviders), seed, 1).run(perOperation)
 		})
 	}
@@ -166,10 +171,14 @@ func (f *apiFuzzer) addFleet() {
 	add(api.Caller{NodeID: agent.Node}, func() string { return "" }).client = f.newClient(agent.Pair)
 }
 
+// newClient returns a client that reads the CA for each connection, because the fuzzer replaces it.
 func (f *apiFuzzer) newClient(certificates ...tls.Certificate) *http.Client {
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(f.p.Control.CA())
-	c := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, DisableCompression: true, TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: certificates}}}
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		config := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: certificates, NextProtos: []string{"h2"}}
+		config.RootCAs.AppendCertsFromPEM(f.p.Control.CA())
+		return (&tls.Dialer{Config: config}).DialContext(ctx, network, address)
+	}
+	c := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, DisableCompression: true, DialTLSContext: dial}}
 	f.p.Cleanup(c.CloseIdleConnections)
 	return c
 }
