@@ -64,7 +64,7 @@ sim: ## run randomized fleet simulations; a failure prints a scenario to keep (S
 	go test -count=1 -timeout 0 ./internal/sim/scenario -run Seeds -seeds $(or $(SEEDS),20) -from $(or $(FROM),1)
 
 lab: build ## start VMs that PXE boot in their own network namespace; needs root
-	bin/muster lab $(LAB)
+	bin/muster dev lab $(LAB)
 
 generate: ## rewrite generated code, pages and golden files
 	go generate ./api

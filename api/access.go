@@ -252,7 +252,7 @@ func (c Caller) Require(a Action, operation string) error {
 	case c.May(a):
 		return nil
 	case len(accessTable[a].scopes) == 0:
-		return Problemf(CodeForbidden, "cannot %s: only an admin operator may (permission %s); log in with muster login", operation, a)
+		return Problemf(CodeForbidden, "cannot %s: only an admin operator may (permission %s); log in with muster auth login", operation, a)
 	}
 	return Problemf(CodeForbidden, "cannot %s: %s lacks the permission %s; use an admin account, or a key of scope %s", operation, c, a, accessTable[a].scopes[0])
 }

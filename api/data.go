@@ -26,7 +26,7 @@ func (d PlacementData) Summary() string {
 }
 
 // ReleaseCommand returns the command, without the leading "muster", that gives up a placement's data.
-func ReleaseCommand(placementID string) string { return "placement release " + placementID }
+func ReleaseCommand(placementID string) string { return "module release " + placementID }
 
 // ListData names up to five of the placements.
 func ListData(all []PlacementData) string {

@@ -34,7 +34,7 @@ type FenceRequest struct {
 
 // FenceCommand returns the arguments of the muster command that sends a FenceRequest.
 func FenceCommand(nodeID string) string {
-	return "node fence " + nodeID + " --confirm-off --reason REASON"
+	return "machine fence " + nodeID + " --confirm-off --reason REASON"
 }
 
 // A StopConfirmation is an expunged agent's report that its work has stopped.

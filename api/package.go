@@ -73,7 +73,7 @@ func (r PackageRef) String() string {
 
 // PackageConflict is the error for a file whose package already exists with other content.
 func PackageConflict(name string, ref PackageRef) error {
-	return Problemf(CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster package rm %s first", name, ref, ref.Version)
+	return Problemf(CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster image agent rm %s first", name, ref, ref.Version)
 }
 
 // A PackageFile is the name and content of a package.

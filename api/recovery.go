@@ -175,7 +175,7 @@ func (r Recovery) Warning() string {
 		}
 	}
 	if pending > 0 {
-		warnings = append(warnings, "muster could not repeat "+Count(pending, "lost revocation")+"; follow the steps in muster recovery show")
+		warnings = append(warnings, "muster could not repeat "+Count(pending, "lost revocation")+"; follow the steps in muster admin recovery show")
 	}
 	return strings.Join(warnings, "; ")
 }

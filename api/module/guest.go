@@ -74,7 +74,7 @@ func (m *Module) checkGuest(report reportFunc) {
 	case guests > 1:
 		report("resources", "a module can have only one vm; use more replicas, or another module")
 	case v == nil:
-		report("moves", "a module with a vm must have replicas and moves: live; declare a guest that never moves with muster node declare")
+		report("moves", "a module with a vm must have replicas and moves: live; declare a guest that never moves with muster machine config set")
 	case m.HandOver != nil:
 		report("hand_over", "is not allowed with a vm, which muster migrates itself")
 	case slices.ContainsFunc(m.Resources, mountsData):

@@ -327,7 +327,7 @@ func (m *Module) checkResources(report reportFunc) {
 		}
 		for k := range filled {
 			if filled[k].HasURLUser() {
-				report(field, "resource %d (%s): the URL contains credentials, which would be visible in stored blueprints; declare this download on the node instead, with muster node declare", k+1, list[k].Ref())
+				report(field, "resource %d (%s): the URL contains credentials, which would be visible in stored blueprints; declare this download on the node instead, with muster machine config set", k+1, list[k].Ref())
 			}
 		}
 		text, err := json.Marshal(resource.Declaration{Resources: filled})

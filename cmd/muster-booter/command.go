@@ -48,7 +48,7 @@ func newRootCommand(stderr io.Writer) *cobra.Command {
 records and boot policy. It answers from memory, so known machines keep booting
 while the control plane is unreachable.
 
-It needs two keys from "muster key create": one with scope booter and one with
+It needs two keys from "muster auth key create": one with scope booter and one with
 scope ur_enroll. When started as root with --user, it binds its sockets and then
 switches to that user. With ports above 1023 it needs no privileges.
 

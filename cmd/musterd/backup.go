@@ -63,7 +63,7 @@ func newRestoreCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Com
 			if len(s.Missing) > 0 {
 				printWarnings(stderr, []string{"the archive lacks " + strings.Join(s.Missing, ", ")})
 			}
-			_, err = fmt.Fprintf(stdout, "Restored the backup of %s: %s.\nStart musterd, and review the differences with \"muster recovery show\".\n",
+			_, err = fmt.Fprintf(stdout, "Restored the backup of %s: %s.\nStart musterd, and review the differences with \"muster admin recovery show\".\n",
 				s.CreatedAt.Format(time.RFC3339), describeContents(s))
 			return err
 		})}

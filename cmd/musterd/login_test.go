@@ -57,10 +57,10 @@ func TestKnownDevicesLogInBesideGuessers(t *testing.T) {
 	home, browser := t.TempDir(), &http.Client{Jar: jar, Transport: &http.Transport{TLSClientConfig: d.site.trust(), DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	logIn := func() {
-		cmd := d.muster(t, home, "login")
+		cmd := d.muster(t, home, "auth", "login")
 		cmd.Stdin = strings.NewReader(d.first.Password + "\n")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("muster login: %v\n%s", err, out)
+			t.Errorf("muster auth login: %v\n%s", err, out)
 		}
 		resp, err := browser.PostForm("https://"+d.siteListen+"/signin", url.Values{"name": {d.first.Operator}, "password": {d.first.Password}})
 		check(t, err)

@@ -101,7 +101,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 		Long: "musterd stores the state of a fleet and serves the HTTPS API for operators, booters and agents.\n" +
 			"On first start it creates a CA, a master key and the operator \"admin\". The password is written to DIR/first-login,\n" +
 			"a JSON file that only its owner can read. If DIR is the default, \"muster\" on this machine logs in automatically;\n" +
-			"otherwise pass the file's \"password\" to \"muster login\". The file is deleted when the password is changed.",
+			"otherwise pass the file's \"password\" to \"muster auth login\". The file is deleted when the password is changed.",
 		Args:          cobra.NoArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,

@@ -30,13 +30,13 @@ func newAdoptMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Comm
 			"lost; agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
 			"nodes or add new versions of their modules. The action is audited.\n\n" +
 			"The CA's key is lost too, so this command adds a new CA. Keep each replica's DIR/tls: musterd serves the certificate\n" +
-			"in it until that expires, so that machines stay connected and learn the new CA; see muster ca show. Without it,\n" +
+			"in it until that expires, so that machines stay connected and learn the new CA; see muster admin ca show. Without it,\n" +
 			"every machine must be enrolled again.",
 		Args: cobra.NoArgs,
 		RunE: runE(func(ctx context.Context, _ []string) error {
 			newCA, err := control.AdoptMasterKey(ctx, *cfg)
 			if err == nil && newCA {
-				_, err = fmt.Fprintln(stdout, "The CA's key was lost with the old master key, so a new CA was added. Keep the tls directory until muster ca show reports that nothing needs the old one, then run muster ca retire.")
+				_, err = fmt.Fprintln(stdout, "The CA's key was lost with the old master key, so a new CA was added. Keep the tls directory until muster admin ca show reports that nothing needs the old one, then run muster admin ca retire.")
 			}
 			return err
 		})}

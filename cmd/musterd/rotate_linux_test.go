@@ -93,12 +93,12 @@ type agentProcess struct {
 
 func (s *installation) addNode(name string) *agentProcess {
 	a := &agentProcess{installation: s, name: name}
-	s.run("muster token issue | muster-host enrol --token - --uuid 4c4c4544-0000-4000-8000-000000000001 --state " + name)
+	s.run("muster auth token issue | muster-host enrol --token - --uuid 4c4c4544-0000-4000-8000-000000000001 --state " + name)
 	a.resume()
 	waitUntil(s.T, name+" has a certificate", func() bool { a.id = a.identity().NodeID(); return a.id != "" })
 	file := filepath.Join(s.home, name+".txt")
 	check(s.T, os.WriteFile(filepath.Join(s.home, "node.yaml"), []byte("resources:\n- file: {path: "+file+", template: \"{{ secret_word }}\", secret: true}\n"), 0o600))
-	s.run("muster node declare --yes " + a.id + " node.yaml")
+	s.run("muster machine config set --yes " + a.id + " node.yaml")
 	return a
 }
 
@@ -157,7 +157,7 @@ func rotateKeys(t *testing.T, away bool) {
 	stop := s.startControlPlane()
 	first, err := control.ReadFirstLogin(s.dir)
 	check(t, err)
-	s.run(fmt.Sprintf(`cp "$DIR/tls/ca.pem" old.pem; cp "$DIR/master.key" old.key; echo '%s' | muster login --name admin --url %s --ca old.pem`, first.Password, first.URL))
+	s.run(fmt.Sprintf(`cp "$DIR/tls/ca.pem" old.pem; cp "$DIR/master.key" old.key; echo '%s' | muster auth login --name admin --url %s --ca old.pem`, first.Password, first.URL))
 	s.run("printf one | muster secret set word")
 	node := s.addNode("node")
 	node.awaitFile("one")
@@ -178,7 +178,7 @@ func rotateKeys(t *testing.T, away bool) {
 		if out := s.run(steps[4]); !strings.Contains(out, node.id) {
 			t.Errorf("the node is not listed:\n%s", out)
 		}
-		if out, err := s.try("muster ca retire --yes"); err == nil || !strings.Contains(out, "1 node") {
+		if out, err := s.try("muster admin ca retire --yes"); err == nil || !strings.Contains(out, "1 node") {
 			t.Errorf("retiring without --force: %v\n%s", err, out)
 		}
 	} else {

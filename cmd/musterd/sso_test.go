@@ -178,7 +178,7 @@ func (s ssoSite) testDeviceFlow(t *testing.T) {
 	loginAs := func(subject string, wantCode int, want string) {
 		t.Helper()
 		out := new(testbed.Buffer)
-		cmd := s.muster(t, home, "login", "--sso")
+		cmd := s.muster(t, home, "auth", "login", "--sso")
 		cmd.Stdout, cmd.Stderr = out, out
 		check(t, cmd.Start())
 		waitUntil(t, "the CLI prints a URL", func() bool { return regexp.MustCompile("Waiting|error").MatchString(out.String()) })
@@ -192,12 +192,12 @@ func (s ssoSite) testDeviceFlow(t *testing.T) {
 	loginAs("u-nobody", 5, "cannot log in as nobody: the account is in no group")
 	loginAs("u-maria", 0, "logged in as sso:maria (admin)")
 	for _, c := range [][2]string{
-		{"operator ls", `(?m)^sso:maria +admin`},
+		{"auth operator ls", `(?m)^sso:maria +admin`},
 		{"audit ls", `sso:maria +login`},
-		{"operator set sso:maria --role viewer", `at the identity provider`},
-		{"login --sso --name maria", `--name cannot be combined with --sso`},
-		{"operator rm sso:maria --yes", `operator sso:maria removed`},
-		{"operator ls", `credentials were rejected`},
+		{"auth operator set sso:maria --role viewer", `at the identity provider`},
+		{"auth login --sso --name maria", `--name cannot be combined with --sso`},
+		{"auth operator rm sso:maria --yes", `operator sso:maria removed`},
+		{"auth operator ls", `credentials were rejected`},
 	} {
 		if out, err := s.muster(t, home, strings.Fields(c[0])...).CombinedOutput(); !regexp.MustCompile(c[1]).Match(out) {
 			t.Errorf("muster %s: %v, and no match for %q in\n%s", c[0], err, c[1], out)

@@ -242,7 +242,7 @@ func TestAnswersOnALink(t *testing.T) {
 }
 
 // TestRogueServerOnALink checks that a server that offers its own addresses to known
-// machines is logged once and reported for muster booter ls, and that other traffic is
+// machines is logged once and reported for muster boot booter ls, and that other traffic is
 // not mistaken for a server.
 func TestRogueServerOnALink(t *testing.T) {
 	if !inNamespace(t) {

@@ -25,7 +25,7 @@ var (
 
 	feedAge         = metrics.Gauge("muster_booter_feed_age_seconds", "Time since the control plane last answered on the change feed, or since startup if it never has. Up to 30 seconds is normal.")
 	networkUp       = metrics.Gauge("muster_booter_network_up", "1 if the booter has a working interface and address to serve machines at, and otherwise 0.")
-	networkProblems = metrics.Gauge("muster_booter_network_problems", "Problems that keep the booter from serving all or some machines, by cause. Its log and muster booter ls have the details.", "cause")
+	networkProblems = metrics.Gauge("muster_booter_network_problems", "Problems that keep the booter from serving all or some machines, by cause. Its log and muster boot booter ls have the details.", "cause")
 	bootRecords     = metrics.Gauge("muster_booter_boot_records", "Boot records in the booter's memory.")
 	stagedImages    = metrics.Gauge("muster_booter_staged_images", "Images that the booter has downloaded and can serve.")
 	failedImages    = metrics.Gauge("muster_booter_failed_images", "Images that the booter needs and could not download.")

@@ -165,7 +165,7 @@ func (n *hostNetwork) checkNetworks(own []link, networks []api.AdminNetwork) {
 }
 
 func unreachableFrom(network netip.Prefix) problem {
-	return problemf(causeUnreachable, "machines of network %s cannot reach this booter: the network has no gateway, and the booter has no address in it on their segment; assign one, or set the gateway with muster policy set", network.Masked())
+	return problemf(causeUnreachable, "machines of network %s cannot reach this booter: the network has no gateway, and the booter has no address in it on their segment; assign one, or set the gateway with muster boot policy set", network.Masked())
 }
 
 // within returns the booter's address in a network on the interface with the given index,

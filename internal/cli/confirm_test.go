@@ -20,11 +20,11 @@ func TestInterruptCancelsPrompt(t *testing.T) {
 	defer stdinWriter.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	f := clitest.Start(t, 1)
-	f.Eventually("registration approve-setup SIM00001 --dry-run", "dry run")
+	f.Eventually("machine approve SIM00001 --dry-run", "dry run")
 	stderr := &triggerWriter{on: "anything else to cancel", fire: interrupt}
 	e := f.NewEnv("")
 	e.Stdin, e.Stdout, e.Stderr = in, io.Discard, stderr
-	code := cli.Run(ctx, e, []string{"registration", "approve-setup", "SIM00001"})
+	code := cli.Run(ctx, e, []string{"machine", "approve", "SIM00001"})
 	if code != cmdutil.ExitFailed || !strings.Contains(stderr.String(), "nothing was changed") || !strings.Contains(stderr.String(), "interrupted") {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
@@ -35,7 +35,7 @@ func TestInterruptCancelsPrompt(t *testing.T) {
 func TestUnansweredPromptEndsLine(t *testing.T) {
 	t.Parallel()
 	r := startRack(t, nil)
-	for _, args := range []string{"registration approve-setup 8DZ6J93", "node graceful-remove 8CX2P53"} {
+	for _, args := range []string{"machine approve 8DZ6J93", "machine remove 8CX2P53"} {
 		code, output := runCommand(r.Fleet, io.Discard, strings.Fields(args)...)
 		if code != cmdutil.ExitFailed || !strings.Contains(output, "to cancel: \nmuster: error: nothing was changed") {
 			t.Errorf("%s: exit code %d: %s", args, code, output)

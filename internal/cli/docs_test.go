@@ -32,7 +32,7 @@ func cliDocs(root *cobra.Command) string {
 				fmt.Fprintf(&b, "\n## muster help %s\n\n%s.\n\n```text\n%s\n```\n", s.Name(), s.Short, s.Long)
 				continue
 			}
-			if s.HasSubCommands() {
+			if cmdutil.IsGroup(s) {
 				fmt.Fprintf(&b, "\n## %s\n\n%s.\n", s.CommandPath(), s.Short)
 				if s.Long != "" {
 					fmt.Fprintf(&b, "\n%s\n", s.Long)
@@ -56,6 +56,7 @@ func cliDocs(root *cobra.Command) string {
 			if s.Example != "" {
 				fmt.Fprintf(&b, "\n```sh\n%s\n```\n", undent(s.Example))
 			}
+			walk(s)
 		}
 	}
 	walk(root)
@@ -123,7 +124,7 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 			if s.Short == "" || strings.HasSuffix(s.Short, ".") {
 				t.Errorf("%s: want a summary without a trailing period, got %q", s.CommandPath(), s.Short)
 			}
-			if s.HasSubCommands() || s.IsAdditionalHelpTopicCommand() {
+			if cmdutil.IsGroup(s) || s.IsAdditionalHelpTopicCommand() {
 				walk(s)
 				continue
 			}
@@ -138,19 +139,11 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 	walk(clitest.Root())
 }
 
-// Every operator verb in the transition tables has a command of the same name, except
-// that "delete" is "rm".
+// Every operator verb in the transition tables has a command.
 func TestEveryVerbIsACommand(t *testing.T) {
-	for group, on := range map[string]lifecycle.Subject{"registration": lifecycle.Registrations, "boot": lifecycle.BootRecords, "machine": lifecycle.Machines} {
+	for _, on := range []lifecycle.Subject{lifecycle.Registrations, lifecycle.BootRecords, lifecycle.Machines, lifecycle.Nodes, lifecycle.Disks} {
 		for _, i := range lifecycle.Help(on) {
-			verb := i.Verb
-			if verb == "delete" {
-				verb = "rm"
-			}
-			c, _, err := clitest.Root().Find([]string{group, verb})
-			if err != nil || c.Name() != verb {
-				t.Errorf("operator verb %s has no command muster %s %s", i.Verb, group, verb)
-			}
+			clitest.Command(t, lifecycle.Command(on, i.Verb))
 		}
 	}
 }

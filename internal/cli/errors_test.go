@@ -35,14 +35,14 @@ func (fullDiskWriter) Write([]byte) (int, error) { return 0, errors.New("no spac
 func TestOutputWriteFailure(t *testing.T) {
 	t.Parallel()
 	f := startRack(t, nil).Fleet
-	for _, args := range []string{"registration ls", "registration ls -o json", "key ls -o json", "audit ls", "version", "policy show", "node ls", "booter ls"} {
+	for _, args := range []string{"registration ls", "registration ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "node ls", "boot booter ls"} {
 		if code, output := runCommand(f, fullDiskWriter{}, strings.Fields(args)...); code != cmdutil.ExitFailed || !strings.Contains(output, "no space left") {
 			t.Errorf("%s: exit %d, %q", args, code, output)
 		}
 	}
 	for _, format := range []string{"table", "json"} {
-		code, output := runCommand(f, fullDiskWriter{}, "key", "create", "--scope", "booter", "-o", format)
-		if code != cmdutil.ExitFailed || !strings.Contains(output, "muster key revoke ") {
+		code, output := runCommand(f, fullDiskWriter{}, "auth", "key", "create", "--scope", "booter", "-o", format)
+		if code != cmdutil.ExitFailed || !strings.Contains(output, "muster auth key revoke ") {
 			t.Errorf("key create with lost output (%s): exit %d, %q", format, code, output)
 		}
 	}
@@ -52,7 +52,7 @@ func TestOutputWriteFailure(t *testing.T) {
 func TestPolicyRejectsMultipleDocuments(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
-	f.Expect(cmdutil.ExitFailed, "", "policy set --file "+f.WriteFile("policy.yaml", "rows: []\n---\nrows: []\n"), "more than one document")
+	f.Expect(cmdutil.ExitFailed, "", "boot policy set --file "+f.WriteFile("policy.yaml", "rows: []\n---\nrows: []\n"), "more than one document")
 }
 
 // An unknown command yields a one-line error with suggestions, at every level.
@@ -83,11 +83,11 @@ func TestErrorsAsJSON(t *testing.T) {
 		code string
 	}{
 		{"registration show nosuch", cmdutil.ExitNotFound, "not_found"},
-		{"registration approve-setup", cmdutil.ExitUsage, "invalid"},
-		{"registration approve-setup x --yes", cmdutil.ExitUsage, "invalid"},
-		{"key create", cmdutil.ExitUsage, "invalid"},
+		{"machine approve", cmdutil.ExitUsage, "invalid"},
+		{"machine approve x --yes", cmdutil.ExitUsage, "invalid"},
+		{"auth key create", cmdutil.ExitUsage, "invalid"},
 		{"node ls --nosuch", cmdutil.ExitUsage, "invalid"},
-		{"plan --what-if explode 8CX2P53", cmdutil.ExitUsage, "invalid"},
+		{"rollout plan --what-if explode 8CX2P53", cmdutil.ExitUsage, "invalid"},
 		{"boot show zz", cmdutil.ExitNotFound, "not_found"},
 	} {
 		exit, output := runCommand(f, io.Discard, append(strings.Fields(c.args), "--output", "json")...)

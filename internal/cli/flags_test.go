@@ -66,10 +66,10 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 			}
 		}
 	})
-	for _, args := range []string{"registration show", "registration readmit", "registration rm", "node expunge", "token revoke", "key revoke",
-		"disk keep", "boot enroll", "machine accept", "operator rm", "image rm", "registration log", "boot explain", "window show"} {
+	for _, args := range []string{"registration show", "machine readmit", "registration rm", "machine expunge", "auth token revoke", "auth key revoke",
+		"disk keep", "boot enroll", "machine identity accept", "auth operator rm", "image rm", "registration log", "boot explain", "auth window show"} {
 		words := append(strings.Fields(args), "")
-		if args == "node expunge" {
+		if args == "machine expunge" {
 			words = append(words, "--reason", "x")
 		}
 		if code, output := runCommand(fleet, io.Discard, words...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
@@ -78,7 +78,7 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 	}
 	// With an unset variable among several, setup would erase the disk that it was to name.
 	for _, flags := range []string{"--exclude=A --exclude=", "--exclude= --exclude=A", "--disks=A --disks="} {
-		if code, output := runCommand(fleet, io.Discard, strings.Fields("registration approve-setup S1 "+flags)...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
+		if code, output := runCommand(fleet, io.Discard, strings.Fields("machine approve S1 "+flags)...); code != cmdutil.ExitUsage || !strings.Contains(output, "is empty") {
 			t.Errorf("%s: exit %d, %s", flags, code, output)
 		}
 	}
@@ -90,9 +90,9 @@ func TestOverlongValuesAreRejected(t *testing.T) {
 	t.Parallel()
 	fleet := clitest.Start(t, 0)
 	for _, args := range [][]string{
-		{"token", "revoke", strings.Repeat("x", cmdutil.MaxArgLen+1)},
-		{"registration", "approve-setup", "--dry-run", "SIM00001", "--hostname", strings.Repeat("x", cmdutil.MaxArgLen+1)},
-		{"registration", "approve-setup", "--dry-run", "SIM00001", "--exclude", "sda," + strings.Repeat("x", cmdutil.MaxArgLen+1)},
+		{"auth", "token", "revoke", strings.Repeat("x", cmdutil.MaxArgLen+1)},
+		{"machine", "approve", "--dry-run", "SIM00001", "--hostname", strings.Repeat("x", cmdutil.MaxArgLen+1)},
+		{"machine", "approve", "--dry-run", "SIM00001", "--exclude", "sda," + strings.Repeat("x", cmdutil.MaxArgLen+1)},
 	} {
 		if code, output := runCommand(fleet, io.Discard, args...); code != cmdutil.ExitUsage || !strings.Contains(output, "is longer than 4096 bytes") || strings.Contains(output, "xxx") {
 			t.Errorf("%.30q: exit %d, %.200s", args, code, output)
@@ -132,15 +132,15 @@ func TestNumbersAreBounded(t *testing.T) {
 		args string
 		exit int
 	}{
-		{"window open auto-approve --for 2h --count 0", cmdutil.ExitUsage},
-		{"window open auto-approve --for 2h --count 1000001", cmdutil.ExitUsage},
-		{"window open auto-approve --for 2h --count 1000000", cmdutil.ExitOK},
+		{"auth window open auto-approve --for 2h --count 0", cmdutil.ExitUsage},
+		{"auth window open auto-approve --for 2h --count 1000001", cmdutil.ExitUsage},
+		{"auth window open auto-approve --for 2h --count 1000000", cmdutil.ExitOK},
 		{"audit ls --limit 0", cmdutil.ExitUsage},
 		{"audit ls --limit -1", cmdutil.ExitUsage},
 		{"audit ls --limit 1", cmdutil.ExitOK},
 		{"events --last 1001", cmdutil.ExitUsage},
 		{"events --after -1", cmdutil.ExitUsage},
-		{"key create --scope full --expires 0s", cmdutil.ExitUsage},
+		{"auth key create --scope full --expires 0s", cmdutil.ExitUsage},
 	} {
 		if code, output := runCommand(fleet, io.Discard, strings.Fields(c.args)...); code != c.exit {
 			t.Errorf("%s: exit %d, %s", c.args, code, output)

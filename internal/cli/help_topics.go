@@ -36,36 +36,36 @@ A label that nothing has is an error, and so is an unknown host, serial or state
 
 const removalHelp = `Choose the command by what you want to do. Only "erase" and --erase erase a disk.
 
-YOU WANT TO                 COMMAND                     WORKLOADS       TO UNDO
-Do maintenance on a node    node quiesce (drain)        move or stop    node resume (uncordon)
-Remove a working node       node graceful-remove        replaced first  node resume, until done
-Remove it and the identity  node retire                 replaced first  node resume, until the
-  stored on the machine                                                   agent is notified
-Remove a dead or stolen     node expunge                lost            not possible
+YOU WANT TO                 COMMAND                   WORKLOADS       TO UNDO
+Do maintenance on a node    machine drain             move or stop    machine uncordon
+Remove a working node       machine remove            replaced first  machine uncordon, until done
+Remove it and the identity  machine retire            replaced first  machine uncordon, until the
+  stored on the machine                                                 agent is notified
+Remove a dead or stolen     machine expunge           lost            not possible
   node and keep it out
-Destroy all data on a       node erase (or --erase      must be gone    erasure cancel, until
-  machine that leaves         with its removal)                           it starts
-Revoke a machine's key now  registration disable        keep running    enroll it again
-Reinstall a machine         registration factory-reset  must be gone    not possible
-Delete a disabled or        registration rm             not stopped     not possible
+Destroy all data on a       machine erase (or         must be gone    disk erasure cancel, until
+  machine that leaves         --erase with removal)                     it starts
+Revoke a machine's key now  machine disable           keep running    enroll it again
+Reinstall a machine         machine factory-reset     must be gone    not possible
+Delete a disabled or        registration rm           not stopped     not possible
   unapproved machine
-Stop network booting a NIC  boot decommission           run until the   boot reactivate
-                                                          next reboot
-Dismiss a machine that      machine forget              none            it reappears at its
-  conflicts with another                                                  next contact
-Delete an imported entry    machine rm-expected         none            machine import
-Remove a working disk       disk graceful-remove        replaced first  disk keep, until done
-Swap a disk in the pool     disk replace                keep running    disk keep, until done
-Remove a dead disk          disk expunge                lost            not possible
-Destroy a disk's data       disk erase                  must be gone    erasure cancel, until
-                                                                          it starts
+Stop network booting a NIC  boot disable              run until the   boot reactivate
+                                                        next reboot
+Dismiss a machine that      machine forget            none            it reappears at its
+  conflicts with another                                                next contact
+Delete an imported entry    machine rm-expected       none            machine import
+Remove a working disk       disk remove               replaced first  disk keep, until done
+Swap a disk in the pool     disk replace              keep running    disk keep, until done
+Remove a dead disk          disk expunge              lost            not possible
+Destroy a disk's data       disk erase                must be gone    disk erasure cancel, until
+                                                                        it starts
 
-If in doubt, use "node graceful-remove" for a machine that works and "node expunge"
+If in doubt, use "machine remove" for a machine that works and "machine expunge"
 for one that does not. Add --dry-run to see the effect first. Some of these commands
 need --serial as well as --yes; see "muster help scripting".
 
 A removed machine can join again, as a new node. An expunged machine needs
-"registration readmit" first. Expunge a stolen machine before you delete its
+"machine readmit" first. Expunge a stolen machine before you delete its
 registration; afterwards nothing keeps it out.`
 
 const scriptingHelp = `These flags mean the same on every command that has them.
@@ -78,15 +78,15 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --serial SERIAL
     A command that destroys data or gives it up needs the serial number of the
     machine or disk even with --yes, so that a mistyped name cannot wipe the wrong
-    one. These commands are registration approve-setup, node add, registration
-    factory-reset, node retire, node expunge, node erase, disk expunge, disk erase
+    one. These commands are machine approve, node add, machine factory-reset,
+    machine retire, machine expunge, machine erase, disk expunge, disk erase
     and any with --erase. If the hardware has no serial number, use the machine's UUID
     or the disk's ID, or its WWN to erase it. With --selector, they prompt for each
     serial number and do not accept --yes.
 
-    disk graceful-remove needs the serial number only if the disk's pool would
+    disk remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
-    node graceful-remove needs it only with --erase.
+    machine remove needs it only with --erase.
 
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no
@@ -111,7 +111,7 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     change. With it, the command returns once the change has taken effect, and
     exits with 1 if it failed or --timeout passed. Interrupting the wait does not
     cancel the change. With --selector, each target is waited for in turn, and the
-    first failure stops the rest. node declare does that by default.
+    first failure stops the rest. machine config set does that by default.
 
 --watch
     Print a list again whenever it changes, until interrupted. A new age or

@@ -22,16 +22,16 @@ import (
 // A command that asks first or has a dry run shows its impact, unless it is listed here.
 func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 	stopsNoWorkload := []string{
-		"blueprint prune", "bmc confirm", "bmc rm", "booter rm", "ca retire", "claim break", "context rm",
-		"disk replace", "erasure cancel", "firmware minimum rm", "image rm", "key revoke", "machine forget", "machine ownership",
-		"machine rm-expected", "machine shared rm", "master-key allow", "master-key rotate", "node fence", "node no-provision",
-		"node resume", "operator rm", "package rm", "power identify", "power next-boot", "power on", "provider rm", "quorum abort",
-		"quorum disable", "quorum enable", "quorum rotate", "recovery resume", "registration cancel-setup", "secret rm",
-		"token revoke", "webhook rm",
+		"admin blueprint prune", "machine bmc confirm", "machine bmc rm", "boot booter rm", "admin ca retire", "module claim break", "auth context rm",
+		"disk replace", "disk erasure cancel", "admin firmware minimum rm", "image rm", "auth key revoke", "machine forget", "machine ownership",
+		"machine rm-expected", "machine identity shared rm", "admin master-key allow", "admin master-key rotate", "machine fence", "machine cordon",
+		"machine uncordon", "auth operator rm", "image agent rm", "machine power identify", "machine power next-boot", "machine power on", "secret provider rm", "disk encryption abort",
+		"disk encryption disable", "disk encryption enable", "disk encryption rotate", "admin recovery resume", "machine cancel-setup", "secret rm",
+		"auth token revoke", "webhook rm",
 		// These destroy only disks that no placement uses any more, and list them.
-		"disk erase", "node erase",
+		"disk erase", "machine erase",
 		// A machine in setup has no node. The factory reset before a reinstallation shows the impact.
-		"node add", "registration approve-setup",
+		"node add", "machine approve",
 	}
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
@@ -60,8 +60,8 @@ func TestImpactPreview(t *testing.T) {
 		"- container: {name: db, image: db, mounts: [{source: store, target: /db}]}\n") + wait)
 	f.AddNode("SIM00002", "web2")
 	f.AddNode("SIM00003", "web3")
-	f.Succeed("node label --selector host=web1 rack=r1 --yes")
-	f.Succeed("node label web2 rack=r1")
+	f.Succeed("machine label --selector host=web1 rack=r1 --yes")
+	f.Succeed("machine label web2 rack=r1")
 
 	t.Run("secret and name", func(t *testing.T) {
 		f.Expect(cmdutil.ExitOK, "one\n", "secret set token")
@@ -74,51 +74,51 @@ func TestImpactPreview(t *testing.T) {
 	})
 
 	t.Run("reboot", func(t *testing.T) {
-		f.Succeed("node reboot web1 --dry-run", `front +- +web1 to web[23] +1 of 1 +1 +0\n`, `orders +web1 +- +1 of 1 +0 +0\n`, `web1: can boot again: yes`)
-		f.Expect(cmdutil.ExitFailed, "n\n", "boot decommission web1", `(?s)web1: can boot again: no.*y/N`)
-		f.Succeed("boot decommission web1 --yes")
-		for _, command := range []string{"node reboot web1", "node reboot web1 --now --yes"} {
+		f.Succeed("machine reboot web1 --dry-run", `front +- +web1 to web[23] +1 of 1 +1 +0\n`, `orders +web1 +- +1 of 1 +0 +0\n`, `web1: can boot again: yes`)
+		f.Expect(cmdutil.ExitFailed, "n\n", "boot disable web1", `(?s)web1: can boot again: no.*y/N`)
+		f.Succeed("boot disable web1 --yes")
+		for _, command := range []string{"machine reboot web1", "machine reboot web1 --now --yes"} {
 			f.Expect(cmdutil.ExitConflict, "", command, "cannot reboot node web1.*muster boot reactivate")
 		}
-		f.Succeed("node drain web1 --dry-run", `warning: web1: can boot again: no`)
+		f.Succeed("machine drain web1 --dry-run", `warning: web1: can boot again: no`)
 		f.Eventually("machine ls --needs-attention", "web1")
 		f.Succeed("boot reactivate web1")
-		f.Succeed("node reboot web1 --dry-run", `web1: can boot again: yes`)
+		f.Succeed("machine reboot web1 --dry-run", `web1: can boot again: yes`)
 	})
 
 	t.Run("selection", func(t *testing.T) {
 		var result struct{ Impact api.ImpactPreview }
-		if err := json.Unmarshal([]byte(f.Succeed("node expunge --selector rack=r1 --reason test --dry-run -o json")), &result); err != nil {
+		if err := json.Unmarshal([]byte(f.Succeed("machine expunge --selector rack=r1 --reason test --dry-run -o json")), &result); err != nil {
 			t.Fatal(err)
 		}
 		if p := result.Impact; len(p.Nodes) != 2 || !p.Nodes[0].Alive || len(p.Modules) != 2 ||
 			!slices.Equal(p.Modules[0].Effect.Starts, []string{"web3"}) || p.Modules[0].Effect.LastCopy || !p.Modules[1].Effect.LastCopy {
 			t.Errorf("impact = %+v", p)
 		}
-		f.Expect(cmdutil.ExitFailed, "", "node drain --selector rack=r1", `(?s)web1 to web3.*Type the number of targets`)
+		f.Expect(cmdutil.ExitFailed, "", "machine drain --selector rack=r1", `(?s)web1 to web3.*Type the number of targets`)
 	})
 
 	t.Run("declare", func(t *testing.T) {
-		f.Succeed("node declare web2 " + f.WriteFile("old.yaml", "resources:\n- file: {path: /etc/old, content: x}\n") + wait)
-		declare := "node declare --selector rack=r1 " + f.WriteFile("new.yaml", "resources:\n- file: {path: /etc/new, content: x}\n")
+		f.Succeed("machine config set web2 " + f.WriteFile("old.yaml", "resources:\n- file: {path: /etc/old, content: x}\n") + wait)
+		declare := "machine config set --selector rack=r1 " + f.WriteFile("new.yaml", "resources:\n- file: {path: /etc/new, content: x}\n")
 		f.Expect(cmdutil.ExitFailed, "", declare, `(?s)web2: removes file:/etc/old\n.*Type the number of targets`)
 		f.Succeed(declare+" --yes", `(?s)1 of 2: .*\n2 of 2: `)
 		for _, node := range []string{"web1", "web2"} { // it has waited for both
-			f.Succeed("node owned "+node, "/etc/new")
+			f.Succeed("machine config owned "+node, "/etc/new")
 		}
 
 		dial := f.Dial
 		defer func() { f.Dial = dial }()
 		f.WrapClient(func(client cmdutil.Fleet) cmdutil.Fleet { return failingApplies{client} })
-		f.Expect(cmdutil.ExitFailed, "", "node declare --selector rack=r1 --yes "+f.WriteFile("bad.yaml", "resources:\n- file: {path: /etc/bad, content: x}\n"),
+		f.Expect(cmdutil.ExitFailed, "", "machine config set --selector rack=r1 --yes "+f.WriteFile("bad.yaml", "resources:\n- file: {path: /etc/bad, content: x}\n"),
 			"stopped at web1 .*number 1 of 2")
-		if out := f.Succeed("node declaration web2"); strings.Contains(out, "/etc/bad") {
+		if out := f.Succeed("machine config show web2"); strings.Contains(out, "/etc/bad") {
 			t.Errorf("the second node was changed after the first had failed:\n%s", out)
 		}
 	})
 
 	t.Run("last copy", func(t *testing.T) {
-		const expunge = "node expunge web1 --reason test"
+		const expunge = "machine expunge web1 --reason test"
 		f.Expect(cmdutil.ExitFailed, "", expunge, `(?s)module orders would lose 1 of 1 placement \(on web1\).*LAST COPY.*web1: alive and connected.*Type the serial number`)
 		f.Expect(cmdutil.ExitFailed, "SIM00001\nfront\n", expunge, "is not the name of module orders")
 		f.Expect(cmdutil.ExitFailed, "", expunge+" --yes --serial SIM00001", "--abandon-data orders")
@@ -138,15 +138,15 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 	t.Parallel()
 	fleet := clitest.Start(t, 0)
 	for line, want := range map[string]string{
-		"node drain web1 --dry-run --wait":                          "--wait and --dry-run are mutually exclusive",
-		"node drain --selector rack=r1 --selector role=web":         "--selector is given twice",
-		"node expunge web1 --reason a --reason=b":                   "--reason is given twice",
-		"node drain web1 --selector rack=r1":                        "unexpected argument",
-		"node reboot web1 --reason stuck":                           "--reason requires --now",
-		"events --after 3 --last 5":                                 "--after and --last are mutually exclusive",
-		"module show --shipped dns --version 2":                     "--shipped and --version are mutually exclusive",
-		"registration log --operation 0190f3a5 --epoch 2":           "--operation and --epoch are mutually exclusive",
-		"node declare --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
+		"machine drain web1 --dry-run --wait":                             "--wait and --dry-run are mutually exclusive",
+		"machine drain --selector rack=r1 --selector role=web":            "--selector is given twice",
+		"machine expunge web1 --reason a --reason=b":                      "--reason is given twice",
+		"machine drain web1 --selector rack=r1":                           "unexpected argument",
+		"machine reboot web1 --reason stuck":                              "--reason requires --now",
+		"events --after 3 --last 5":                                       "--after and --last are mutually exclusive",
+		"module show --shipped dns --version 2":                           "--shipped and --version are mutually exclusive",
+		"registration log --operation 0190f3a5 --epoch 2":                 "--operation and --epoch are mutually exclusive",
+		"machine config set --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
 	} {
 		if code, output := runCommand(fleet, io.Discard, strings.Fields(line)...); code != cmdutil.ExitUsage || !strings.Contains(output, want) {
 			t.Errorf("%s exits with %d, want %q: %s", line, code, want, output)

@@ -35,7 +35,7 @@ func TestListsAreCompleteAndFilteredByTheServer(t *testing.T) {
 	f := clitest.Start(t, 2)
 	f.AddNode("SIM00001", "web1")
 	f.AddNode("SIM00002", "web10")
-	f.Succeed("node label web1 rack=r1")
+	f.Succeed("machine label web1 rack=r1")
 	listed := map[string]bool{}
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return smallPages{real, listed} })
 

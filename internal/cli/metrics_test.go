@@ -43,8 +43,8 @@ func newMonitoredFleet(t *testing.T) *monitoredFleet {
 	f.Fleet = clitest.Start(t, 2, func(c *dev.Config) { c.BooterMetrics = f.booterAddr })
 	f.AddNode("SIM00001", "web1")
 	f.AddNode("SIM00002", "web2")
-	f.Succeed("node label web1 env=prod rack=a1 example.com/owner=dba")
-	f.Succeed("budget set --max-unavailable 1")
+	f.Succeed("machine label web1 env=prod rack=a1 example.com/owner=dba")
+	f.Succeed("rollout budget set --max-unavailable 1")
 	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true, minimum: 1"))
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(clitest.ReadText(t, f.Vars["MUSTER_CA"])))
@@ -141,8 +141,8 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		`muster_transitions_total{event="rollout_completed",object="rollout"} 1`,
 		`muster_transitions_total{event="quiesce",object="node"} 0`,
 	)
-	f.Succeed("node drain web2 --dry-run") // a transaction that is rolled back does not count
-	f.Succeed("node drain web2 --wait --timeout 5m")
+	f.Succeed("machine drain web2 --dry-run") // a transaction that is rolled back does not count
+	f.Succeed("machine drain web2 --wait --timeout 5m")
 	f.awaitSamples(
 		`muster_nodes{state="quiesced"} 1`,
 		`muster_node_policies{policy="quiesce"} 1`,
@@ -166,7 +166,7 @@ func TestMetricsFollowTheFleet(t *testing.T) {
 		t.Error("the agents' long polls must be counted, but not timed")
 	}
 
-	f.Succeed("node expunge web2 --reason test --yes --serial SIM00002")
+	f.Succeed("machine expunge web2 --reason test --yes --serial SIM00002")
 	if nodes, err := f.Dev.Fleet().NodeEndpoints(t.Context(), ""); err != nil || len(nodes) != 1 || nodes[0].Hostname != "web1" {
 		t.Errorf("endpoints after expunging web2: %+v, %v", nodes, err)
 	}
@@ -391,6 +391,6 @@ func TestPrometheusHowTo(t *testing.T) {
 		}
 	}
 
-	f.Succeed("blueprint disable --reason test")
+	f.Succeed("admin blueprint disable --reason test")
 	await(`ALERTS{alertname="MusterPlanningStopped"}`)
 }

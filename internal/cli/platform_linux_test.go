@@ -13,7 +13,7 @@ import (
 
 func TestLinuxOnlyCommandsOnOtherSystems(t *testing.T) {
 	for path, flags := range map[string]string{
-		"dev": "--demo", "lab": "--firmware uefi", "claim kubernetes": "--holder a", "image build": "--zfs none",
+		"dev": "--demo", "dev lab": "--firmware uefi", "module claim kubernetes": "--holder a", "image build": "--zfs none",
 	} {
 		c := clitest.Command(t, path)
 		c.GroupID = ""

@@ -45,7 +45,7 @@ func startRack(t testing.TB, alter func(web1, bare *sim.Machine)) *rack {
 	})
 	r.AddNode("8CX2P53", "web1", "--pool zfs --disks PHYG0001,PHYG0002")
 	r.Eventually("disk ls --unadopted", "PHLJ9") // the agent has sent its inventory
-	r.Eventually("registration approve-setup --dry-run 8DZ6J93", "dry run")
+	r.Eventually("machine approve --dry-run 8DZ6J93", "dry run")
 	return r
 }
 

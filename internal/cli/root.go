@@ -16,7 +16,6 @@ import (
 	"muster.internal/internal/cli/imagecmd"
 	"muster.internal/internal/cli/machinecmd"
 	"muster.internal/internal/cli/modulecmd"
-	"muster.internal/internal/cli/powercmd"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/secretcmd"
 	"muster.internal/internal/cli/statuscmd"
@@ -37,10 +36,10 @@ Connection settings:
   MUSTER_KEY  --key-file  API key or operator token
   MUSTER_CA   --ca        PEM file of the control plane's CA
 
-Flags override the environment, which overrides the context saved by "muster login".
+Flags override the environment, which overrides the context saved by "muster auth login".
 Without any of these, muster logs in to your local control plane until its initial
 password is changed. Credentials are never passed as arguments, which other users on
-the host could read. To work with several control planes, see "muster context --help".
+the host could read. To work with several control planes, see "muster auth context --help".
 
 Wherever a machine's UUID is expected, you can use its serial number, hostname, MAC
 address or UUID prefix, as long as it matches only one machine.
@@ -71,19 +70,22 @@ func NewRoot(a *cmdutil.App) *cobra.Command {
 
   # See what needs attention, and preview a machine's setup
   muster status
-  muster registration approve-setup 8CX2P53 --dry-run`,
+  muster machine approve 8CX2P53 --dry-run`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
 	cmdutil.AddSections(root,
-		cmdutil.NewSection("Overview", statuscmd.Status(a), statuscmd.Doctor(a), admincmd.Replicas(a), machinecmd.Machine(a), machinecmd.Explain(a)),
-		cmdutil.NewSection("Machine", machinecmd.Registration(a), machinecmd.Node(a), powercmd.Power(a), powercmd.BMC(a), diskcmd.Disk(a), diskcmd.Erasure(a), diskcmd.Quorum(a), admincmd.Firmware(a), imagecmd.Package(a), modulecmd.Claim(a)),
-		cmdutil.NewSection("Workload", applycmd.Apply(a), applycmd.Export(a), modulecmd.Module(a), rolloutcmd.Rollout(a), rolloutcmd.Budget(a), admincmd.Blueprint(a), modulecmd.Placement(a), rolloutcmd.Plan(a), secretcmd.Provider(a), secretcmd.Secret(a)),
-		cmdutil.NewSection("Network Boot", bootcmd.Boot(a), bootcmd.Policy(a), imagecmd.Image(a), bootcmd.Booter(a), machinecmd.Layout(a)),
-		cmdutil.NewSection("Access", authcmd.Login(a), authcmd.Logout(a), authcmd.Context(a), authcmd.Operator(a), authcmd.Key(a), admincmd.CA(a), admincmd.MasterKey(a), authcmd.Window(a), authcmd.Token(a)),
-		cmdutil.NewSection("History", auditcmd.Events(a), auditcmd.Audit(a), admincmd.Recovery(a), webhookcmd.Webhook(a)),
-		cmdutil.NewSection("Development", devcmd.Dev(a), devcmd.Lab(a)),
-		cmdutil.NewSection("Other", applycmd.AnsibleInventory(a), statuscmd.SupportBundle(a), versionCmd(a)))
+		cmdutil.NewSection("Overview", statuscmd.Status(a), statuscmd.Doctor(a)),
+		cmdutil.NewSection("Hardware", machinecmd.Machine(a), diskcmd.Disk(a), imagecmd.Image(a), bootcmd.Boot(a)),
+		cmdutil.NewSection("Workload", applycmd.Apply(a), applycmd.Export(a), modulecmd.Module(a), rolloutcmd.Rollout(a), secretcmd.Secret(a)),
+		cmdutil.NewSection("Site", authcmd.Auth(a), auditcmd.Audit(a), webhookcmd.Webhook(a), admincmd.Admin(a)),
+		cmdutil.NewSection("Other", devcmd.Dev(a), versionCmd(a)))
+	cmdutil.AddSections(root, cmdutil.NewSection("Node", machinecmd.Node(a), machinecmd.Registration(a)))
+
+	cmdutil.AddSections(root, cmdutil.NewSection("Layout", machinecmd.Layout(a)))
+
+	cmdutil.AddSections(root, cmdutil.NewSection("Event", auditcmd.Events(a)))
+
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")
 	root.AddCommand(helpTopics()...)

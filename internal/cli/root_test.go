@@ -68,14 +68,14 @@ func TestUsageErrorsForEveryCommand(t *testing.T) {
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		with := func(more ...string) []string { return append(append([]string{}, path...), more...) }
 		var out bytes.Buffer
-		if code, output := runCommand(fleet, &out, with("--help")...); code != 0 || output != "" || !strings.Contains(out.String(), "Usage:") || !c.HasSubCommands() && c.Name() != "help" && !strings.Contains(out.String(), "Examples:") {
+		if code, output := runCommand(fleet, &out, with("--help")...); code != 0 || output != "" || !strings.Contains(out.String(), "Usage:") || !cmdutil.IsGroup(c) && c.Name() != "help" && !strings.Contains(out.String(), "Examples:") {
 			t.Errorf("%q --help: exit %d, %s%.200s", path, code, output, out.String())
 		}
 		if c.Name() == "help" {
 			return
 		}
 		checkUsageError(fleet, with("--no-such-flag"), "no-such-flag")
-		if c.HasSubCommands() {
+		if cmdutil.IsGroup(c) {
 			for _, verb := range cmdutil.SubcommandNames(c) {
 				if !strings.Contains(out.String(), verb) {
 					t.Errorf("%q --help does not list %s", path, verb)
@@ -115,7 +115,7 @@ func TestListsHideDecommissioned(t *testing.T) {
 	t.Parallel()
 	r := startRack(t, nil)
 	r.AddNode("8DZ6J93", "old1")
-	r.Succeed("node graceful-remove old1 --yes" + clitest.Wait)
+	r.Succeed("machine remove old1 --yes" + clitest.Wait)
 	for _, c := range []struct{ args, gone, output string }{
 		{"node ls", "old1", "1 node not shown; use --all"},
 		{"disk ls", "PHYG0123", "2 disks not shown; use --all"},

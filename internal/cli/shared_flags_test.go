@@ -65,12 +65,12 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 2)
 	f.AddNode("SIM00001", "web1")
-	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
+	f.Eventually("machine approve --dry-run SIM00002", "dry run")
 	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Expect(cmdutil.ExitOK, "value\n", "secret set smtp")
-	f.Expect(cmdutil.ExitOK, "a long enough password\n", "operator create maria")
+	f.Expect(cmdutil.ExitOK, "a long enough password\n", "auth operator create maria")
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
-	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "login --context lab")
+	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "auth login --context lab")
 	idOf := func(command, field string) string {
 		var object map[string]any
 		if err := json.Unmarshal([]byte(f.Succeed(command+" -o json")), &object); err != nil {
@@ -79,81 +79,81 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		id, _ := object[field].(string)
 		return cmp.Or(id, "no-"+field)
 	}
-	f.Succeed("ca rotate")
-	f.Succeed("package add " + f.WriteFile("muster-host_1.0.0_amd64.deb", "!<arch>\n"))
+	f.Succeed("admin ca rotate")
+	f.Succeed("image agent add " + f.WriteFile("muster-host_1.0.0_amd64.deb", "!<arch>\n"))
 	arguments := map[string]string{
-		"ca retire":                  "--force",
+		"admin ca retire":            "--force",
 		"apply":                      "-f " + f.ModuleFile("issue", "each_node: true"),
-		"blueprint prune":            "",
-		"blueprint set":              "1 --reason test",
-		"boot decommission":          "web1",
-		"booter rm":                  "dev",
-		"claim break":                idOf("claim add web1 --holder nomad", "claim_id") + " --reason test",
-		"context rm":                 "lab",
+		"admin blueprint prune":      "",
+		"admin blueprint set":        "1 --reason test",
+		"boot disable":               "web1",
+		"boot booter rm":             "dev",
+		"module claim break":         idOf("module claim add web1 --holder nomad", "claim_id") + " --reason test",
+		"auth context rm":            "lab",
 		"disk expunge":               "SIM00001-1 --reason test",
-		"disk graceful-remove":       "SIM00001-1",
+		"disk remove":                "SIM00001-1",
 		"disk replace":               "SIM00001-1 --by /dev/sdz",
-		"firmware minimum rm":        "Acme Disk",
+		"admin firmware minimum rm":  "Acme Disk",
 		"image rm":                   "simulated-1",
-		"key revoke":                 idOf("key create --scope read_only", "id"),
+		"auth key revoke":            idOf("auth key create --scope read_only", "id"),
 		"machine forget":             "SIM00001",
 		"machine import":             f.WriteFile("more.csv", "serial\nLATER02\n"),
 		"machine ownership":          "web1 shared",
 		"machine rm-expected":        "later",
-		"machine shared rm":          "serial ABC",
-		"master-key allow":           "web1",
-		"master-key rotate":          "",
+		"machine identity shared rm": "serial ABC",
+		"admin master-key allow":     "web1",
+		"admin master-key rotate":    "",
 		"module add":                 f.ModuleFile("issue", "each_node: true"),
 		"module rm":                  "motd",
-		"module set-desired":         "motd 1",
-		"node label":                 "web1 rack=r1",
+		"module use":                 "motd 1",
+		"machine label":              "web1 rack=r1",
 		"disk label":                 "SIM00001-1 class=fast",
-		"node declare":               "web1 " + f.WriteFile("web1.yaml", "resources: []\n"),
-		"node expunge":               "web1 --reason test",
-		"node fence":                 "web1 --confirm-off --reason test",
-		"node graceful-remove":       "web1",
-		"node no-provision":          "web1",
-		"node resume":                "web1",
-		"node quiesce":               "--selector host=web1",
-		"node reboot":                "web1",
-		"node retire":                "web1",
-		"node revoke":                "web1 app",
-		"package rm":                 "1.0.0",
-		"operator rm":                "maria",
-		"registration approve-setup": "SIM00002",
-		"registration cancel-setup":  "SIM00002",
-		"registration disable":       "web1",
-		"registration factory-reset": "web1",
+		"machine config set":         "web1 " + f.WriteFile("web1.yaml", "resources: []\n"),
+		"machine expunge":            "web1 --reason test",
+		"machine fence":              "web1 --confirm-off --reason test",
+		"machine remove":             "web1",
+		"machine cordon":             "web1",
+		"machine uncordon":           "web1",
+		"machine drain":              "--selector host=web1",
+		"machine reboot":             "web1",
+		"machine retire":             "web1",
+		"machine credential revoke":  "web1 app",
+		"image agent rm":             "1.0.0",
+		"auth operator rm":           "maria",
+		"machine approve":            "SIM00002",
+		"machine cancel-setup":       "SIM00002",
+		"machine disable":            "web1",
+		"machine factory-reset":      "web1",
 		"registration rm":            "SIM00002",
-		"quorum abort":               "",
-		"quorum enable":              "--recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
-		"quorum disable":             "",
+		"disk encryption abort":      "",
+		"disk encryption enable":     "--recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
+		"disk encryption disable":    "",
 		"rollout resume":             "motd --force --reason test",
 		"rollout undo":               "motd",
 		"secret set":                 "smtp",
 		"node rename":                "web1 web9",
 		"secret rm":                  "smtp",
-		"token revoke":               idOf("token issue", "id"),
+		"auth token revoke":          idOf("auth token issue", "id"),
 		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind firmware", "name"),
 	}
 	// "node add" shares approveSetup with approve-setup. A provider needs a database
-	// server, so "provider rm" is run on one that does not exist.
-	arguments["provider rm"] = "app"
+	// server, so "secret provider rm" is run on one that does not exist.
+	arguments["secret provider rm"] = "app"
 	// The control plane refuses these, and the dry run must do so in the same words.
 	refusals := map[string]string{
-		"blueprint set":              "does not differ",
-		"booter rm":                  "booter",
-		"quorum abort":               "there is no quorum",
-		"disk replace":               "/dev/sdz",
-		"firmware minimum rm":        "Acme",
-		"image rm":                   "simulated-1",
-		"machine forget":             "nothing to resolve",
-		"node fence":                 "expunge",
-		"node revoke":                "app",
-		"provider rm":                "app",
-		"registration factory-reset": "claim",
-		"rollout resume":             "has ended",
-		"rollout undo":               "no earlier version",
+		"admin blueprint set":       "does not differ",
+		"boot booter rm":            "booter",
+		"disk encryption abort":     "there is no quorum",
+		"disk replace":              "/dev/sdz",
+		"admin firmware minimum rm": "Acme",
+		"image rm":                  "simulated-1",
+		"machine forget":            "nothing to resolve",
+		"machine fence":             "expunge",
+		"machine credential revoke": "app",
+		"secret provider rm":        "app",
+		"machine factory-reset":     "claim",
+		"rollout resume":            "has ended",
+		"rollout undo":              "no earlier version",
 	}
 	operatorChanges := func() int {
 		entries, err := api.All(t.Context(), f.Dev.Fleet().Audit, api.AuditFilter{})
@@ -169,7 +169,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
 		if !trait.Has(c, trait.Previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
-			path[0] == "erasure" || name == "disk erase" || name == "node erase" || name == "quorum rotate" || name == "placement release" { // their own tests cover those
+			path[0] == "erasure" || name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
 			return
 		}
 		args, ok := arguments[name]
@@ -209,7 +209,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
 			}
-			if name == "node graceful-remove" {
+			if name == "machine remove" {
 				args += " --erase"
 			}
 			f.Expect(cmdutil.ExitUsage, "", name+" "+args+" --yes", "requires --serial")
@@ -219,18 +219,18 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			t.Fatalf("%s changed something", name)
 		}
 	})
-	f.Expect(cmdutil.ExitUsage, "", "node retire --selector host=web1 --yes", "each match must be confirmed")
-	f.Expect(cmdutil.ExitUsage, "", "disk graceful-remove --selector node=web1 --yes --serial SIM00001-1", "single target")
-	f.Expect(cmdutil.ExitFailed, "", "disk graceful-remove --selector node=web1 --yes", "requires --serial")
+	f.Expect(cmdutil.ExitUsage, "", "machine retire --selector host=web1 --yes", "each match must be confirmed")
+	f.Expect(cmdutil.ExitUsage, "", "disk remove --selector node=web1 --yes --serial SIM00001-1", "single target")
+	f.Expect(cmdutil.ExitFailed, "", "disk remove --selector node=web1 --yes", "requires --serial")
 	if operatorChanges() != before {
 		t.Fatal("--selector with --yes changed something without a serial number")
 	}
-	f.Succeed("node cordon web1 --dry-run", "would cordon node web1")
+	f.Succeed("machine cordon web1 --dry-run", "would cordon node web1")
 	f.Expect(cmdutil.ExitUsage, "", "boot set web1 --image absent", "error: --image: there is no image absent")
 	f.Succeed("module rm motd --dry-run", "would remove module motd", "web1")
 	f.Expect(cmdutil.ExitOK, "y\n", "secret rm smtp", `Remove secret smtp\? \[y/N\]`)
-	f.Succeed("operator rm maria --yes")
-	f.Succeed("disk graceful-remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
+	f.Succeed("auth operator rm maria --yes")
+	f.Succeed("disk remove SIM00001-1 --yes --serial SIM00001-1", "will be removed")
 }
 
 func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
@@ -238,31 +238,31 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f := clitest.StartNodes(t, 2)
 	const wait = clitest.Wait
 
-	f.Succeed("node declare web2 "+f.WriteFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
-	f.Succeed("node report web2", `generation +[1-9]`)
+	f.Succeed("machine config set web2 "+f.WriteFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
+	f.Succeed("machine config report web2", `generation +[1-9]`)
 	f.Succeed("module add " + f.ModuleFile("issue", "each_node: true") + wait)
-	f.Succeed("placement ls", `(?s)placed.*placed`)
+	f.Succeed("module placements", `(?s)placed.*placed`)
 	f.Expect(cmdutil.ExitFailed, "", "module add "+f.ModuleFile("big", "replicas: 1, where: {rack: none}")+" --yes"+wait, "big")
 	f.Succeed("module rm big --yes" + wait)
 
-	f.Succeed("node cordon web1 -o json", `"policy": "no_provision"`)
-	f.Succeed("node drain web1 -o json"+wait, `"state": "quiesced"`)
-	f.Succeed("node uncordon web1 -o yaml"+wait, `\nstate: in_service`)
-	f.Succeed("node reboot web1" + wait)
+	f.Succeed("machine cordon web1 -o json", `"policy": "no_provision"`)
+	f.Succeed("machine drain web1 -o json"+wait, `"state": "quiesced"`)
+	f.Succeed("machine uncordon web1 -o yaml"+wait, `\nstate: in_service`)
+	f.Succeed("machine reboot web1" + wait)
 	f.Succeed("machine ls", `web1 +SIM00001 +in_service`)
-	f.Succeed("node rekey web1" + wait)
+	f.Succeed("machine credential rekey web1" + wait)
 	f.Succeed("module rm issue --yes" + wait)
-	f.Succeed("placement ls", "no placements")
+	f.Succeed("module placements", "no placements")
 
 	// A claim blocks the drain, so the wait times out and the drain stays requested.
-	f.Succeed("claim add web1 --holder nomad")
-	f.Expect(cmdutil.ExitFailed, "", "node drain web1 --wait --timeout 1s", "timed out after 1s")
+	f.Succeed("module claim add web1 --holder nomad")
+	f.Expect(cmdutil.ExitFailed, "", "machine drain web1 --wait --timeout 1s", "timed out after 1s")
 	f.Succeed("machine ls", `web1 +SIM00001 +quiesce `)
-	f.EventuallyExits(cmdutil.ExitFailed, "node drain web1 --wait --timeout 2s", "waiting for node web1.* to become quiesced: .*nomad")
-	f.Expect(cmdutil.ExitUsage, "", "node drain web1 --timeout 1s", "requires --wait")
+	f.EventuallyExits(cmdutil.ExitFailed, "machine drain web1 --wait --timeout 2s", "waiting for node web1.* to become quiesced: .*nomad")
+	f.Expect(cmdutil.ExitUsage, "", "machine drain web1 --timeout 1s", "requires --wait")
 
-	f.Succeed("node graceful-remove web2 --yes -o json"+wait, `"state": "decommissioned"`)
-	f.Succeed("node expunge web1 --reason test --yes --serial SIM00001 -o json"+wait, `"state": "decommissioned"`)
+	f.Succeed("machine remove web2 --yes -o json"+wait, `"state": "decommissioned"`)
+	f.Succeed("machine expunge web1 --reason test --yes --serial SIM00001 -o json"+wait, `"state": "decommissioned"`)
 }
 
 func TestWatchPrintsChangesUntilInterrupted(t *testing.T) {

@@ -195,7 +195,7 @@ func TestBooterNamePassesToReplacementKey(t *testing.T) {
 		next := p.NewKeySecret(api.ScopeBooter)
 		p.OK(report(old.Secret, "b1"))
 		p.OK(report(old.Secret, "b2")) // booters may share a key
-		if problem := p.WantProblem(report(next, "b1"), api.CodeForbidden); !strings.Contains(problem.Detail, "muster key revoke "+old.ID) {
+		if problem := p.WantProblem(report(next, "b1"), api.CodeForbidden); !strings.Contains(problem.Detail, "muster auth key revoke "+old.ID) {
 			p.Error(problem)
 		}
 		p.OK(p.Admin.RevokeKey(p.Context(), old.ID))

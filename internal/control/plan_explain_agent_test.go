@@ -49,7 +49,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is reserved on") {
 		t.Errorf("preview of an expunge = %s", text)
 	}
-	if text := fmt.Sprint(d.Report.Waits); !strings.Contains(text, "muster node fence") {
+	if text := fmt.Sprint(d.Report.Waits); !strings.Contains(text, "muster machine fence") {
 		t.Errorf("the preview does not say that the replacement waits for fencing: %s", text)
 	}
 	_, err = p.Admin.Plan(ctx, api.WhatIf{Nodes: []string{"nobody"}, Event: lifecycle.Expunge})
@@ -105,7 +105,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	}
 	f.waitFor("version 2 is placed", version(2))
 	old := api.SetTargetRequest{Blueprint: fmt.Sprint(before.Number), Reason: "version 2 is broken"}
-	if c := p.WantProblem(func() error { _, err := p.Admin.SetTarget(ctx, old); return err }(), api.CodeConflict); !strings.Contains(c.Detail, "muster blueprint disable") {
+	if c := p.WantProblem(func() error { _, err := p.Admin.SetTarget(ctx, old); return err }(), api.CodeConflict); !strings.Contains(c.Detail, "muster admin blueprint disable") {
 		t.Errorf("the error gives no next step: %v", c)
 	}
 	_, err = p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "version 2 is broken"})

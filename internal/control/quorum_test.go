@@ -124,7 +124,7 @@ func TestQuorumFollowsNodes(t *testing.T) {
 		d := r.add("r1")
 		d.deaf = true
 		r.until("an epoch is pending", func() bool { return r.first().Pending != nil })
-		r.wantText(p.WantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster quorum abort")
+		r.wantText(p.WantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster disk encryption abort")
 		aborted := r.first().Pending.Epoch
 		_, err := p.Admin.AbortQuorumEpoch(p.Context(), "r1", api.AbortEpochRequest{Epoch: aborted})
 		p.OK(err)
@@ -390,7 +390,7 @@ func TestQuorumLimitsRejoins(t *testing.T) {
 	for range 3 {
 		r.round()
 	}
-	if r.wantText(r.node(a).Quorum.Detail, "muster quorum rotate"); rejoined() || r.first().Pending != nil {
+	if r.wantText(r.node(a).Quorum.Detail, "muster disk encryption rotate"); rejoined() || r.first().Pending != nil {
 		t.Fatal("a member can use up the epochs")
 	}
 	r.OK(r.rotate(api.RotateQuorumRequest{}))

@@ -208,7 +208,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
 			if !output {
 				e.logf("announced as %s at %s", f.UUID, args.BusAddr)
-				e.logf("waiting for approval before changing anything; run: muster registration approve-setup %s", displayName(f))
+				e.logf("waiting for approval before changing anything; run: muster machine approve %s", displayName(f))
 				output = true
 			}
 			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)

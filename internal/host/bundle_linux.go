@@ -103,6 +103,6 @@ func (e *env) bootstrap(dir, file string, dryRun bool) error {
 		where = ", at https://" + net.JoinHostPort(at, "8443") + " unless /etc/muster/musterd.env overrides that"
 	}
 	fmt.Fprintf(e.err, "muster-host: the control plane is up%s. To enroll this machine as a node, run:\n"+
-		"  muster token issue | muster-host enrol --token -\n", where)
+		"  muster auth token issue | muster-host enrol --token -\n", where)
 	return nil
 }

@@ -142,7 +142,7 @@ func (e *env) redeemToken(ctx context.Context, t enrolltoken.Token, ca []byte, d
 		return enrollmentError(err)
 	}
 	if err := d.Store(reply.APIKey); err != nil {
-		return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to issue a token for this node (muster token issue --as %s): %w", reply.NodeID, err)
+		return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to issue a token for this node (muster auth token issue --as %s): %w", reply.NodeID, err)
 	}
 	e.logf("enrolled as node %s; the credential is in %s", reply.NodeID, credentialFile(dir))
 	for _, w := range reply.Warnings {

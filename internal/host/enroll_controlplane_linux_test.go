@@ -90,7 +90,7 @@ func TestEnrollErrors(t *testing.T) {
 		"unknown ID":            {modifyToken(t, good, func(t *enrolltoken.Token) { t.ID = strings.Repeat("a", 12) }), false, 0, exitTokenUnknown, "is unknown"},
 		"another fingerprint":   {modifyToken(t, good, func(t *enrolltoken.Token) { t.Fingerprint[3]++ }), false, 0, exitUntrusted, "nothing was sent: "},
 		"no route":              {modifyToken(t, good, func(t *enrolltoken.Token) { t.URL = "https://127.0.0.1:1" }), false, 0, exitUnreachable, "cannot reach the control plane at https://127.0.0.1:1"},
-		"used":                  {used, false, 0, exitTokenUsed, "already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as"},
+		"used":                  {used, false, 0, exitTokenUsed, "already used by this machine; if the response was lost, ask an operator to issue another for its node (muster auth token issue --as"},
 		"revoked":               {revoked, false, 0, exitTokenRevoked, "was revoked"},
 		"expired":               {short.Token, false, 10 * time.Minute, exitTokenExpired, "expired at"},
 		"enrolled here":         {good, true, 0, exitEnrolled, "for the token's control plane"},

@@ -54,14 +54,14 @@ var enrollStatuses = []struct {
 func printEnrollHelp(f *flag.FlagSet) {
 	fmt.Fprint(f.Output(), `usage: muster-host enrol [--token - | --token @FILE] [flags]
 
-Enrolls this machine with a token from "muster token issue". The token holds the
+Enrolls this machine with a token from "muster auth token issue". The token holds the
 control plane's URL, the fingerprint of its CA, and a single-use secret. The
 fingerprint is verified before anything is sent. Without --token, the command
 prompts for the token. The token is never an argument, because every user on a
 machine can read arguments.
 
 With --again, a machine re-enrolls as the same node if its registration was
-disabled or the token names its node ("muster token issue --as NODE"). If its
+disabled or the token names its node ("muster auth token issue --as NODE"). If its
 node is decommissioned, it enrolls as a new node. The hardware of an active node
 is rejected unless the token names that node.
 
@@ -85,13 +85,13 @@ func checkNotEnrolled(state string, t enrolltoken.Token) error {
 	case err != nil:
 		return fmt.Errorf("this machine was enrolled before, but its credential cannot be read (%w); nothing was sent. Use --again to replace it", err)
 	case !sameFleet(c.CA, t.Fingerprint):
-		return fmt.Errorf("this machine already has a credential (%s) for a different control plane, %s; nothing was sent. Retire the node there (muster node retire), or use --again to leave that fleet", path, c.URL)
+		return fmt.Errorf("this machine already has a credential (%s) for a different control plane, %s; nothing was sent. Retire the node there (muster machine retire), or use --again to leave that fleet", path, c.URL)
 	}
 	node := "NODE"
 	if id, err := credential.LoadIdentity(identityFile(state)); err == nil && id.NodeID() != "" {
 		node = id.NodeID()
 	}
-	return fmt.Errorf("this machine already has a credential (%s) for the token's control plane; nothing was sent. Use --again if its registration was disabled, if the token names its node (muster token issue --as %s), or if it was expunged and readmitted (it then becomes a new node). To enroll an active node as a new one, retire it first (muster node retire %s)", path, node, node)
+	return fmt.Errorf("this machine already has a credential (%s) for the token's control plane; nothing was sent. Use --again if its registration was disabled, if the token names its node (muster auth token issue --as %s), or if it was expunged and readmitted (it then becomes a new node). To enroll an active node as a new one, retire it first (muster machine retire %s)", path, node, node)
 }
 
 // sameFleet reports whether a certificate in ca has the fingerprint in a token.

@@ -155,7 +155,7 @@ func (l *link) installCertificate(next credential.Identity, c api.Certificate) e
 }
 
 // nextFile returns the path that holds the new credential during a key rotation (muster
-// node rekey).
+// machine credential rekey).
 func nextFile(dir string) string { return credentialFile(dir) + ".next" }
 
 // rotateKey requests the next agent key. It stores the key before using it, because its

@@ -183,7 +183,7 @@ The agent has created two files:
 Then its state directory is lost, including its identity. While the machine is
 disconnected, someone overwrites '/srv/theirs', and both files are removed from the
 declaration. The machine re-enrolls as the same node, with a token from
-'muster token issue --as NODE':
+'muster auth token issue --as NODE':
 
 '''text
 # muster-host enrol --token -

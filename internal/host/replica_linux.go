@@ -143,7 +143,7 @@ func (d replicaDir) saveSetup(s api.ReplicaSetup) error {
 
 func (d replicaDir) copyRunningProgram(ctx context.Context, from api.ReplicaLinkService, s api.ReplicaSetup) error {
 	if s.Arch != runtime.GOARCH {
-		return fmt.Errorf("the running replica is built for %s, and this machine is %s; upload the package muster with muster package add, and set the module's musterd_version", s.Arch, runtime.GOARCH)
+		return fmt.Errorf("the running replica is built for %s, and this machine is %s; upload the package muster with muster image agent add, and set the module's musterd_version", s.Arch, runtime.GOARCH)
 	}
 	if f, err := os.Open(d.file("musterd")); err == nil {
 		sum := sha256.New()

@@ -134,7 +134,7 @@ func (r *rescue) followKeys(ctx context.Context, fingerprint string) {
 	for ctx.Err() == nil {
 		access := "ssh root@" + r.args.Address.Addr().String()
 		if len(m.SSHKeys()) == 0 {
-			access = "for SSH, add a key with muster policy set --ssh-key FILE"
+			access = "for SSH, add a key with muster boot policy set --ssh-key FILE"
 		}
 		r.report("the repair tools are ready; %s\nmuster-host: rescue: SSH host key: ED25519 %s", access, fingerprint)
 		ctxtime.Sleep(ctx, rescueInterval)

@@ -129,7 +129,7 @@ func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api
 		return err
 	}
 	if !credential.VerifyPackage(ca, ref, p) {
-		return fmt.Errorf("%s is not signed by this node's CA; compare with muster ca show", ref)
+		return fmt.Errorf("%s is not signed by this node's CA; compare with muster admin ca show", ref)
 	}
 	body, err := from.LinkPackageFile(ctx, ref)
 	if err != nil {

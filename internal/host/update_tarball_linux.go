@@ -119,7 +119,7 @@ func checkArchitecture(program []byte) error {
 		return err
 	}
 	if len(program) < machineEnd || !bytes.Equal(program[:identEnd], own[:identEnd]) || !bytes.Equal(program[machineAt:machineEnd], own[machineAt:]) {
-		return fmt.Errorf("the tarball's program is not for %s; remove that version with muster package rm, and upload the files under their original names", runtime.GOARCH)
+		return fmt.Errorf("the tarball's program is not for %s; remove that version with muster image agent rm, and upload the files under their original names", runtime.GOARCH)
 	}
 	return nil
 }

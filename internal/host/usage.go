@@ -33,7 +33,7 @@ this state directory.
 `},
 	"fetch-replica": {"fetch-replica DIR", `Writes the program musterd, the master key and a database login to DIR, for its owner.
 The shipped module musterd runs this before each start. The control plane refuses it
-unless an admin has allowed this node with "muster master-key allow". Without an
+unless an admin has allowed this node with "muster admin master-key allow". Without an
 answer, the command succeeds if DIR has the files from an earlier run.
 `},
 	"install-service": {"install-service", `Runs this program as the service muster-host.service. Use it, as root, after
@@ -85,7 +85,7 @@ output. It works on any machine, needs no agent, and changes nothing:
 
 It also needs a certificate of the disk's quorum that is no older than the disk's key.
 Every member has one in /var/lib/muster-host/quorum-certificate.json, and the control
-plane prints one with "muster quorum export NAME".
+plane prints one with "muster disk encryption export NAME".
 `},
 	"briefing": {"briefing", `Shows the result of the last apply. Each resource is ok (as declared), kept (it
 differs, and was left unchanged), unknown or failed. The overall outcome is the

@@ -110,7 +110,7 @@ func parseFirmware(name string) ([]Firmware, error) {
 	return nil, fmt.Errorf("firmware %q is not one of %s", name, strings.Join(FirmwareChoices(), ", "))
 }
 
-// FirmwareChoices returns the values that `muster lab --firmware` accepts.
+// FirmwareChoices returns the values that `muster dev lab --firmware` accepts.
 func FirmwareChoices() []string {
 	var ws []string
 	for _, f := range Firmwares {

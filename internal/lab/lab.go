@@ -1,5 +1,5 @@
 // Package lab runs the real programs against QEMU machines that boot from the
-// network with real firmware, for `muster lab` and the system tests. The machines
+// network with real firmware, for `muster dev lab` and the system tests. The machines
 // live in an isolated network namespace.
 package lab
 
@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
-// Config configures `muster lab`.
+// Config configures `muster dev lab`.
 type Config struct {
 	Dir      string // directory for all state; recreated on each run
 	Programs string // directory of the muster programs; defaults to that of the running executable
@@ -74,7 +74,7 @@ const labHelp = `
 The control plane is at %s. In another terminal:
   . %s
   %s registration ls
-  %s registration approve-setup LAB00001
+  %s machine approve LAB00001
 Serial console logs: %s
 Open a shell on the lab network: ip netns exec %s sh
 Press Ctrl-C to stop the lab.

@@ -58,7 +58,7 @@ groups:
           severity: warning
         annotations:
           summary: Planning keeps failing on {{ $labels.instance }} ({{ $labels.reason }}).
-          description: Rollouts, drains and replacements make no progress. Run "muster plan" and check the musterd log.
+          description: Rollouts, drains and replacements make no progress. Run "muster rollout plan" and check the musterd log.
 
       - alert: MusterCertificateExpiring
         expr: muster_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -89,7 +89,7 @@ groups:
           severity: critical
         annotations:
           summary: Module {{ $labels.module }} has fewer healthy placements than its minimum.
-          description: Run "muster placement ls" to see which are unhealthy, and why.
+          description: Run "muster module placements" to see which are unhealthy, and why.
 
       - alert: MusterGuestLost
         expr: max without (instance, severity) (muster_attention_items{kind="guest_lost"}) > 0
@@ -105,7 +105,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The database lost changes, and muster waits for an admin ({{ $labels.kind }}).'
-          description: Run "muster recovery show".
+          description: Run "muster admin recovery show".
 
       - alert: MusterRevocationOverdue
         expr: max without (instance, severity) (muster_attention_items{kind="revocation_overdue"}) > 0
@@ -133,7 +133,7 @@ groups:
           severity: warning
         annotations:
           summary: "BMCs that cannot be read: {{ $value }}."
-          description: muster cannot power or fence their machines. Run "muster power status" to see the errors.
+          description: muster cannot power or fence their machines. Run "muster machine power status" to see the errors.
 
       - alert: MusterStorageAtRisk
         expr: max without (instance, severity) (muster_attention_items{kind=~"pool_unhealthy|disk_missing"}) > 0
@@ -161,7 +161,7 @@ groups:
           severity: critical
         annotations:
           summary: 'A trust quorum cannot lose another member ({{ $labels.status }}: {{ $value }}).'
-          description: Encrypted disks may stay locked after a reboot. Run "muster quorum status".
+          description: Encrypted disks may stay locked after a reboot. Run "muster disk encryption status".
 
       - alert: MusterDisksLocked
         expr: max without (instance) (muster_quorum_locked_disks) > 0
@@ -170,7 +170,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Encrypted disks that wait for their trust quorum: {{ $value }}.'
-          description: Their workloads do not run. Run "muster quorum status".
+          description: Their workloads do not run. Run "muster disk encryption status".
 
       - alert: MusterErasureFailed
         expr: max without (instance, severity) (muster_attention_items{kind="erasure_failed"}) > 0
@@ -224,7 +224,7 @@ groups:
           severity: warning
         annotations:
           summary: The disruption budget has been used up for six hours.
-          description: No further node can be drained or rebooted. Run "muster budget show" to see the nodes that use it.
+          description: No further node can be drained or rebooted. Run "muster rollout budget show" to see the nodes that use it.
 
       - alert: MusterPlanningStopped
         expr: max without (instance) (muster_planner_enabled) == 0
@@ -233,7 +233,7 @@ groups:
           severity: warning
         annotations:
           summary: Planning has been stopped for four hours.
-          description: Lost placements are not replaced. Run "muster blueprint target" to see who stopped it, and "muster blueprint enable" to resume.
+          description: Lost placements are not replaced. Run "muster admin blueprint target" to see who stopped it, and "muster admin blueprint enable" to resume.
 
   - name: muster-booter
     rules:
@@ -253,7 +253,7 @@ groups:
           severity: critical
         annotations:
           summary: The booter on {{ $labels.instance }} cannot serve a network ({{ $labels.cause }}).
-          description: Machines on that network cannot boot. Run "muster booter ls" to see the reason.
+          description: Machines on that network cannot boot. Run "muster boot booter ls" to see the reason.
 
       - alert: MusterBooterFeedStale
         expr: muster_booter_feed_age_seconds > 120
@@ -271,7 +271,7 @@ groups:
           severity: warning
         annotations:
           summary: The booter on {{ $labels.instance }} cannot download an image.
-          description: Run "muster booter ls" to see the error.
+          description: Run "muster boot booter ls" to see the error.
 
       - alert: MusterBooterCannotServe
         expr: increase(muster_booter_ignored_requests_total{reason=~"no_image|not_staged|no_variant|no_address|no_network|unreachable|loader_missing"}[10m]) > 0
@@ -297,4 +297,4 @@ groups:
           severity: warning
         annotations:
           summary: Another DHCP server answers on the network of the booter on {{ $labels.instance }}.
-          description: Machines that accept its offer do not boot from muster. Run "muster booter ls" to see its address.
+          description: Machines that accept its offer do not boot from muster. Run "muster boot booter ls" to see its address.

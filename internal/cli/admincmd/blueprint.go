@@ -16,8 +16,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Blueprint returns the command "muster blueprint".
-func Blueprint(a *cmdutil.App) *cobra.Command {
+func blueprintCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("blueprint", "Manage blueprints, the revisions of the fleet's desired state",
 		`A blueprint is one revision of the fleet's desired state. For every node it lists
 the placements, their module versions and the generation of the node's declaration.
@@ -40,8 +39,8 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List current and past target blueprints, newest first",
-		Example: `  muster blueprint ls
-  muster blueprint ls --before 41   # blueprints older than number 41`,
+		Example: `  muster admin blueprint ls
+  muster admin blueprint ls --before 41   # blueprints older than number 41`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			filter := api.BlueprintFilter{Paging: api.Paging{Limit: limit}}
 			if before != 0 {
@@ -77,8 +76,8 @@ func blueprintShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show [BLUEPRINT]",
 		Short: "Show a blueprint's nodes, placements and changes (default: the target)",
-		Example: `  muster blueprint show
-  muster blueprint show 41 -o json`,
+		Example: `  muster admin blueprint show
+  muster admin blueprint show 41 -o json`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ref, err := findBlueprint(c.Context(), f, cmp.Or(append(args, "target")...))
 			if err != nil {
@@ -99,7 +98,7 @@ func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error)
 	if _, err := strconv.ParseInt(ref, 10, 64); err == nil || ref == "" || ref == "target" {
 		return ref, nil
 	}
-	return find.ByIDPrefix("blueprint", "muster blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) },
+	return find.ByIDPrefix("blueprint", "muster admin blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) },
 		func(b api.BlueprintEntry) string { return b.ID })
 }
 
@@ -125,9 +124,9 @@ func blueprintDiff(a *cmdutil.App) *cobra.Command {
 		Long: `Show the differences between the modules, rollouts and nodes of two blueprints:
 added (+), removed (-) and changed (~). With one argument, compares that blueprint with
 its parent. With no arguments, compares the target with its parent.`,
-		Example: `  muster blueprint diff
-  muster blueprint diff 41
-  muster blueprint diff 38 target`,
+		Example: `  muster admin blueprint diff
+  muster admin blueprint diff 41
+  muster admin blueprint diff 38 target`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			from, to := "", "target"
 			switch len(args) {
@@ -151,7 +150,7 @@ func blueprintTarget(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "target",
 		Short:   "Show the target blueprint and whether planning is enabled",
-		Example: `  muster blueprint target`,
+		Example: `  muster admin blueprint target`,
 		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Target, printTarget),
 	}
 }
@@ -180,15 +179,15 @@ This is for emergencies: all placements change at once, outside the disruption b
 The command shows the impact on each module and asks first, and the override is audited.
 
 Disable planning first, or the next plan would undo the rollback. To roll back one
-module within the budget, use "muster rollout undo" or "muster module set-desired"
+module within the budget, use "muster rollout undo" or "muster module use"
 instead, which work while planning is enabled.
 
 Agents reject generations older than their current one, so the rollback creates a
 new blueprint with the old content and higher generations. Nodes that were added
 since or are out of service are not changed, and deleted data is not restored.`,
-		Example: `  muster blueprint disable --reason "web version 4 returns HTTP 500"
-  muster blueprint diff target 38
-  muster blueprint set 38 --reason "web version 4 returns HTTP 500"`,
+		Example: `  muster admin blueprint disable --reason "web version 4 returns HTTP 500"
+  muster admin blueprint diff target 38
+  muster admin blueprint set 38 --reason "web version 4 returns HTTP 500"`,
 		Annotations: trait.Set(trait.Destructive | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ref, err := findBlueprint(c.Context(), f, args[0])
@@ -206,7 +205,7 @@ since or are out of service are not changed, and deleted data is not restored.`,
 			}
 			return a.PrintResult(e, func(w io.Writer) {
 				fmt.Fprintf(w, "blueprint %d (%s) is now the target\n", e.Number, display.Clean(e.ID))
-				fmt.Fprintf(a.Stderr, "see the changes: muster blueprint diff; resume planning: muster blueprint enable\n")
+				fmt.Fprintf(a.Stderr, "see the changes: muster admin blueprint diff; resume planning: muster admin blueprint enable\n")
 			})
 		}),
 	}
@@ -219,7 +218,7 @@ func blueprintEnable(a *cmdutil.App) *cobra.Command {
 		Use:     "enable",
 		Short:   "Resume planning",
 		Long:    `Resume planning from the current target toward the desired module versions.`,
-		Example: `  muster blueprint enable`,
+		Example: `  muster admin blueprint enable`,
 		RunE:    runSetPlanning(a, &api.PlanningChange{Planning: true}),
 	}
 }
@@ -230,9 +229,9 @@ func blueprintDisable(a *cmdutil.App) *cobra.Command {
 		Use:   "disable",
 		Short: "Pause planning",
 		Long: `Pause planning and record the reason. The control plane keeps applying the current
-target, and only "muster blueprint set" can replace it. Placements on a node that
+target, and only "muster admin blueprint set" can replace it. Placements on a node that
 fails are not replaced while planning is paused.`,
-		Example: `  muster blueprint disable --reason "replacing the switch in rack 7"`,
+		Example: `  muster admin blueprint disable --reason "replacing the switch in rack 7"`,
 		RunE:    runSetPlanning(a, change),
 	}
 	cmdutil.RequireReason(c, &change.Reason)
@@ -252,8 +251,8 @@ func blueprintPrune(a *cmdutil.App) *cobra.Command {
 		Short: "Delete old blueprints",
 		Long: `Delete old blueprints. The target is always kept. Automatic pruning keeps about
 1,000 of the target's ancestors.`,
-		Example: `  muster blueprint prune              # keep the target and 100 ancestors
-  muster blueprint prune --keep 10`,
+		Example: `  muster admin blueprint prune              # keep the target and 100 ancestors
+  muster admin blueprint prune --keep 10`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			change := cmdutil.Change{Action: "delete all blueprints except the target and " + api.Count(p.Keep, "ancestor")}

@@ -12,8 +12,7 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// CA returns the command "muster ca".
-func CA(a *cmdutil.App) *cobra.Command {
+func caCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("ca", "Rotate the certificate authority",
 		`The certificate authority (CA) signs the certificates of musterd and of the nodes. To
 replace it, rotate it, wait until nothing needs the old one, and retire that.`,
@@ -24,7 +23,7 @@ func caShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "show",
 		Short:   "Show the CA, and what still needs an old one",
-		Example: `  muster ca show`,
+		Example: `  muster admin ca show`,
 		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.CAStatus, printCAStatus),
 	}
 }
@@ -34,8 +33,8 @@ func caRotate(a *cmdutil.App) *cobra.Command {
 		Use:   "rotate",
 		Short: "Add a new CA, and keep trusting the old one",
 		Long: `Add a new CA. Connected agents and booters learn it within about a minute, and nodes
-get new certificates. The old CA stays valid until "muster ca retire".`,
-		Example: `  muster ca rotate`,
+get new certificates. The old CA stays valid until "muster admin ca retire".`,
+		Example: `  muster admin ca rotate`,
 		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.RotateCA, printCAStatus),
 	}
 }
@@ -51,7 +50,7 @@ programs, such as curl and Prometheus, must trust the new CA.
 This is refused while nodes, booters or enrollment tokens need the old CA. With
 --force, the tokens stop working, and agents and booters recover when they
 reconnect.`,
-		Example:     `  muster ca retire`,
+		Example:     `  muster admin ca retire`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			change := cmdutil.Change{Action: "retire the old CA", CheckFirst: true,
@@ -74,7 +73,7 @@ func printCAStatus(a *cmdutil.App, w io.Writer, s api.CAStatus) {
 		return
 	}
 	if len(s.Dependents) == 0 {
-		fmt.Fprintln(w, "\nNothing needs the old CA. Finish the rotation with: muster ca retire")
+		fmt.Fprintln(w, "\nNothing needs the old CA. Finish the rotation with: muster admin ca retire")
 		return
 	}
 	fmt.Fprintf(w, "\nThe old CA is still needed by %s:\n", s.DescribeDependents())

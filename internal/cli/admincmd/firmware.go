@@ -13,11 +13,10 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// Firmware returns the command "muster firmware".
-func Firmware(a *cmdutil.App) *cobra.Command {
+func firmwareCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("firmware", "Manage minimum firmware versions",
 		`Firmware below a configured minimum produces a warning when a disk or machine is
-adopted, and in "muster node inventory". Versions are compared component by component,
+adopted, and in "muster machine inventory". Versions are compared component by component,
 with digits compared numerically.`,
 		cmdutil.Group("minimum", "Manage the minimum firmware version of each part",
 			`VENDOR and PART must match the inventory: a disk's vendor and model, a NIC's PCI
@@ -30,7 +29,7 @@ func firmwareSet(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "set VENDOR PART VERSION",
 		Short:   "Set a minimum firmware version",
-		Example: `  muster firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
+		Example: `  muster admin firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			m, err := f.SetFirmwareMinimum(c.Context(), api.FirmwareMinimum{Vendor: parseVendor(args[0]), Part: args[1], Version: args[2]})
 			if err != nil {
@@ -53,7 +52,7 @@ func firmwareLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List minimum firmware versions",
-		Example: `  muster firmware minimum ls`,
+		Example: `  muster admin firmware minimum ls`,
 		RunE: cmdutil.List[api.FirmwareMinimum]{
 			Fetch:   cmdutil.Fleet.FirmwareMinimums,
 			Columns: []string{"VENDOR", "PART", "MINIMUM", "SET", "BY"},
@@ -68,7 +67,7 @@ func firmwareRm(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:         "rm VENDOR PART",
 		Short:       "Remove a minimum firmware version",
-		Example:     `  muster firmware minimum rm "Dell Inc." "PowerEdge R640"`,
+		Example:     `  muster admin firmware minimum rm "Dell Inc." "PowerEdge R640"`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, parseVendor(args[0]), args[1]) }

@@ -14,8 +14,7 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// MasterKey returns the command "muster master-key".
-func MasterKey(a *cmdutil.App) *cobra.Command {
+func masterKeyCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("master-key", "Choose the nodes that run the control plane, and rotate its key",
 		`The master key decrypts every secret in the database, so each replica of musterd needs it.
 The shipped module musterd runs only on the nodes that an admin has allowed to receive it.`,
@@ -33,7 +32,7 @@ func masterKeyShow(a *cmdutil.App) *cobra.Command {
   leaving    an admin denied the node, and its replica has not gone yet
   revoking   the node has left, and its database login is being revoked
   released   the node has left; it is listed until the key is rotated`,
-		Example:     `  muster master-key show`,
+		Example:     `  muster admin master-key show`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE:        cmdutil.CallAndShow(a, cmdutil.Fleet.MasterKey, printMasterKey),
 	}
@@ -45,7 +44,7 @@ func masterKeyAllow(a *cmdutil.App) *cobra.Command {
 		Short: "Let a node receive the master key and run a replica",
 		Long: `Let a node fetch the master key and a database login. Whoever is root there then controls
 the whole fleet. Only an admin can do this; no API key, label or module can.`,
-		Example:     `  muster master-key allow cp1`,
+		Example:     `  muster admin master-key allow cp1`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			change := cmdutil.Change{Action: "give the master key to node " + n.Title(), CheckFirst: true,
@@ -63,7 +62,7 @@ func masterKeyDeny(a *cmdutil.App) *cobra.Command {
 		Long: `Stop using a node for the control plane. Its replica runs until another allowed node has
 replaced it. Its login is then revoked, and "muster status" asks for a rotation, because
 the node still has the key. To end its access at once, expunge or disable the node.`,
-		Example: `  muster master-key deny cp1`,
+		Example: `  muster admin master-key deny cp1`,
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			return cmdutil.Show(a, printMasterKey)(f.DenyKeyHolder(c.Context(), n.ID))
 		}),
@@ -80,7 +79,7 @@ it. The API stays up. If it is interrupted, run it again.
 The new key exists only on the replicas, so take a backup afterwards. A stopped replica of
 the module fetches it when it starts. One that was installed by hand needs a copy of the
 file master.key.`,
-		Example:     `  muster master-key rotate`,
+		Example:     `  muster admin master-key rotate`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			if err := a.ConfirmChange(c, cmdutil.Change{Action: "rotate the master key", Warning: "Your copies of master.key become useless; take a backup afterwards."}); err != nil {
@@ -104,8 +103,8 @@ func printMasterKey(a *cmdutil.App, w io.Writer, s api.MasterKeyStatus) {
 		}.PrintTable(a, w, s.Holders)
 	}
 	if exposed := s.Exposed(); s.Unfinished {
-		fmt.Fprintln(w, "\nA rotation is unfinished. Run: muster master-key rotate")
+		fmt.Fprintln(w, "\nA rotation is unfinished. Run: muster admin master-key rotate")
 	} else if len(exposed) > 0 {
-		fmt.Fprintf(w, "\nIt is known to %s, which the control plane no longer trusts. Run: muster master-key rotate\n", strings.Join(exposed, ", "))
+		fmt.Fprintf(w, "\nIt is known to %s, which the control plane no longer trusts. Run: muster admin master-key rotate\n", strings.Join(exposed, ", "))
 	}
 }

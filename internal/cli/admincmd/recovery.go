@@ -16,8 +16,7 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// Recovery returns the command "muster recovery".
-func Recovery(a *cmdutil.App) *cobra.Command {
+func recoveryCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("recovery", "Review a database that went back in time, and resume",
 		`After a restore, a copied database file or a failover to a lagging replica, musterd enters
 recovery mode. It then serves only operators, and plans and delivers nothing.
@@ -35,7 +34,7 @@ func recoveryShow(a *cmdutil.App) *cobra.Command {
 		Long: `Show whether musterd is in recovery mode and why, the lost changes that its state
 directory recorded and whether each was repeated, and what accepting the rollback would do
 on each held node.`,
-		Example: `  muster recovery show`,
+		Example: `  muster admin recovery show`,
 		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Recovery, printRecovery),
 	}
 }
@@ -78,9 +77,9 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 		if warning := r.Warning(); warning != "" {
 			a.Warn(w, "%s", warning)
 		}
-		fmt.Fprintln(w, "next: repeat the changes that you want to keep, then run muster recovery resume")
+		fmt.Fprintln(w, "next: repeat the changes that you want to keep, then run muster admin recovery resume")
 	case r.HeldTotal > 0:
-		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster recovery accept NODE")
+		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster admin recovery accept NODE")
 	}
 }
 
@@ -101,7 +100,7 @@ func recoveryResume(a *cmdutil.App) *cobra.Command {
 		Short: "End recovery mode",
 		Long: `End recovery mode. API keys, booters and the planner work again. Held nodes stay held,
 so this removes nothing from them.`,
-		Example:     `  muster recovery resume`,
+		Example:     `  muster admin recovery resume`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			r, err := f.Recovery(c.Context())
@@ -122,11 +121,11 @@ func recoveryAccept(a *cmdutil.App) *cobra.Command {
 		Use:   "accept [NODE...]",
 		Short: "Give held nodes the database's declarations",
 		Long: `Accept that held nodes lose the changes that the database lost. Each node then applies
-the database's declaration at once: it removes and changes what muster recovery show lists,
+the database's declaration at once: it removes and changes what muster admin recovery show lists,
 without regard to the disruption budget. It keeps the guests that it claims. What must not
 run twice starts only once no other node may be running it.`,
-		Example: `  muster recovery accept web1 web2
-  muster recovery accept --all`,
+		Example: `  muster admin recovery accept web1 web2
+  muster admin recovery accept --all`,
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
 		PreRunE: func(_ *cobra.Command, refs []string) error {
 			if all == (len(refs) > 0) {
@@ -179,7 +178,7 @@ func selectHeldNodes(ctx context.Context, f api.Fleet, refs []string) ([]api.Hel
 		}
 	}
 	if len(notHeld) > 0 {
-		return nil, api.Problemf(api.CodeConflict, "nothing was changed: not held: %s; see muster recovery show", strings.Join(notHeld, ", "))
+		return nil, api.Problemf(api.CodeConflict, "nothing was changed: not held: %s; see muster admin recovery show", strings.Join(notHeld, ", "))
 	}
 	return selected, nil
 }

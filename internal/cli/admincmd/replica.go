@@ -1,5 +1,3 @@
-// Package admincmd implements the commands that maintain the control plane: replicas, ca, master-key,
-// recovery, blueprint and firmware.
 package admincmd
 
 import (
@@ -12,15 +10,14 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// Replicas returns the command "muster replicas".
-func Replicas(a *cmdutil.App) *cobra.Command {
+func replicasCmd(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "replicas",
 		Short: "List the replicas of the control plane",
 		Long: `List the musterd processes that share the database. A replica is silent if it has not
 reported for 20 seconds, and stopped if it shut down cleanly. Either kind leaves the list
 after a day. CLOCK is the offset from the database server's clock.`,
-		Example:     `  muster replicas`,
+		Example:     `  muster admin replicas`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: cmdutil.List[api.Replica]{
 			Fetch:   cmdutil.Fleet.Replicas,

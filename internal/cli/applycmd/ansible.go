@@ -1,6 +1,7 @@
 package applycmd
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -8,53 +9,28 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/spf13/cobra"
-
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// AnsibleInventory returns the command "muster ansible-inventory".
-func AnsibleInventory(a *cmdutil.App) *cobra.Command {
-	var list bool
-	var host string
-	c := &cobra.Command{
-		Use:   "ansible-inventory",
-		Short: "Print the nodes as an Ansible dynamic inventory",
-		Long: `Print the nodes in the format of an Ansible inventory script. Ansible calls the script
-with --list or --host.
-
-Each node is in the group muster, and in groups for its state, policy, labels and
-modules, such as state_in_service, policy_quiesce, label_rack_a1 and module_etcd.
-Nodes that are decommissioned or expunged, or whose registration is not approved,
-are left out. Every value is marked as unsafe, so Ansible never runs it as a template.`,
-		Example: `  printf '#!/bin/sh\nexec muster ansible-inventory "$@"\n' > inventory && chmod +x inventory
-  ansible -i inventory label_rack_a1 -m ping`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			if list && host != "" {
-				return cmdutil.Usagef("--list and --host cannot be used together")
-			}
-			nodes, err := f.NodeEndpoints(c.Context(), "")
-			if err != nil {
-				return err
-			}
-			inventory, err := newAnsibleInventory(nodes)
-			if err != nil {
-				return err
-			}
-			if host == "" {
-				return a.WriteStructured(a.Stdout, inventory.document())
-			}
-			vars, ok := inventory.hosts[host]
-			if !ok {
-				return api.Problemf(api.CodeNotFound, "the inventory has no host %.80q; use --list to see its hosts", host)
-			}
-			return a.WriteStructured(a.Stdout, vars)
-		}),
+// exportAnsible prints the nodes as an Ansible dynamic inventory, or only the variables of host.
+func exportAnsible(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, host string) error {
+	nodes, err := f.NodeEndpoints(ctx, "")
+	if err != nil {
+		return err
 	}
-	c.Flags().BoolVar(&list, "list", false, "print all groups and hosts (the default)")
-	c.Flags().StringVar(&host, "host", "", "print the variables of the host `NAME`")
-	return c
+	inventory, err := newAnsibleInventory(nodes)
+	if err != nil {
+		return err
+	}
+	if host == "" {
+		return a.WriteStructured(a.Stdout, inventory.document())
+	}
+	vars, ok := inventory.hosts[host]
+	if !ok {
+		return api.Problemf(api.CodeNotFound, "the inventory has no host %.80q; use --list to see its hosts", host)
+	}
+	return a.WriteStructured(a.Stdout, vars)
 }
 
 // An unsafeText is a string that Ansible must not evaluate. Ansible treats any other

@@ -17,14 +17,14 @@ func TestAnsibleHowTo(t *testing.T) {
 	t.Parallel()
 	clitest.RequirePrograms(t, "ansible-core", "ansible", "ansible-inventory")
 	f := clitest.StartNodes(t, 2)
-	f.Succeed("node label web1 rack=a1")
-	f.Succeed("node label web2 rack=b2")
+	f.Succeed("machine label web1 rack=a1")
+	f.Succeed("machine label web2 rack=b2")
 	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
-	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("key create --scope read_only"))
+	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("auth key create --scope read_only"))
 	f.FollowPage(clitest.ReadPage(t, "how-to/use-ansible.md"))
 
-	f.Succeed("ansible-inventory --host web1", `"ansible_host": \{\s+"__ansible_unsafe": "127\.77\.0\.\d+"`)
-	f.Expect(cmdutil.ExitNotFound, "", "ansible-inventory --host web3", "no host")
+	f.Succeed("export --ansible --host web1", `"ansible_host": \{\s+"__ansible_unsafe": "127\.77\.0\.\d+"`)
+	f.Expect(cmdutil.ExitNotFound, "", "export --ansible --host web3", "no host")
 }
 
 func TestReplaceAnsibleRolesHowTo(t *testing.T) {
@@ -35,7 +35,7 @@ func TestReplaceAnsibleRolesHowTo(t *testing.T) {
 	}
 	f.Shell("mkdir .ssh; echo ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f >.ssh/id_ed25519.pub")
 	f.FollowPage(clitest.ReadPage(t, "how-to/replace-ansible-roles.md"))
-	f.Succeed("node declaration web1 --all", "user:alice", "service:nginx")
+	f.Succeed("machine config show web1 --all", "user:alice", "service:nginx")
 }
 
 func TestAnsibleDoesNotRunReportedText(t *testing.T) {
@@ -46,9 +46,9 @@ func TestAnsibleDoesNotRunReportedText(t *testing.T) {
 	hardware.Serial = serial
 	f := clitest.Start(t, 1, func(c *dev.Config) { c.Hardware = func(int) *sim.Machine { return hardware } })
 	uuid := hardware.UUID
-	f.Eventually("registration approve-setup --dry-run "+uuid, "dry run")
-	f.Succeed("registration approve-setup " + uuid + " --hostname localhost --yes --serial " + serial + " --wait --timeout 5m")
-	f.Eventually("ansible-inventory", "state_in_service")
+	f.Eventually("machine approve --dry-run "+uuid, "dry run")
+	f.Succeed("machine approve " + uuid + " --hostname localhost --yes --serial " + serial + " --wait --timeout 5m")
+	f.Eventually("export --ansible", "state_in_service")
 
 	// attack prints all variables of an inventory, and reports whether the command ran.
 	attack := func(inventory string) (output string, ran bool) {
@@ -58,7 +58,7 @@ func TestAnsibleDoesNotRunReportedText(t *testing.T) {
 		_, err := os.Stat(filepath.Join(f.Dir, "hacked"))
 		return output, err == nil
 	}
-	inventory := f.Succeed("ansible-inventory --list")
+	inventory := f.Succeed("export --ansible --list")
 	if output, ran := attack(inventory); ran || !strings.Contains(output, `"msg": "`+serial) || strings.HasPrefix(output, "localhost") {
 		t.Fatalf("command ran: %v\n%s", ran, output)
 	}

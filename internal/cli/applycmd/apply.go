@@ -37,7 +37,7 @@ Everything is validated first and applied in one transaction, so an error change
 nothing. Applying the same files again changes nothing.
 
 A module whose definition was rolled back is an error. To try it again, use "muster
-module set-desired".
+module use".
 
 Directories are searched recursively for .yaml, .yml and .json files, skipping names
 that start with a dot and files that a module.yaml uses as a source. A file can hold
@@ -45,7 +45,7 @@ several documents. One key gives each its kind:
 
   module: NAME             a module, as for "muster module add"
   node: NAME               all labels of a node, by hostname, serial number or ID
-  boot_policy: {...}       the whole boot policy, as in "muster policy show -o yaml"
+  boot_policy: {...}       the whole boot policy, as in "muster boot policy show -o yaml"
   expected_machine: {...}  a machine, with the columns of "muster machine import"
 
 --prune also removes the modules, node labels and expected machines that the files

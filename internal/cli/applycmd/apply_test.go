@@ -61,7 +61,7 @@ func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
 	const wait = clitest.Wait
-	f.Succeed("node label --selector state=in_service --yes role=web")
+	f.Succeed("machine label --selector state=in_service --yes role=web")
 	f.Succeed("module add " + f.ModuleFile("web", "each_node: true, where: {role: web}") + wait)
 
 	typo := f.ModuleFile("web", "each_node: true, where: {role: wbe}")
@@ -75,8 +75,8 @@ func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 		t.Errorf("-o json printed no impact (%v): %s", err, stderr)
 	}
 	f.Succeed("module add --store-only "+typo, "version 2 is stored")
-	f.Expect(cmdutil.ExitFailed, "", "module set-desired web 2", impact)
-	f.Expect(cmdutil.ExitFailed, "2\n", "node label --selector role=web role-", impact)
+	f.Expect(cmdutil.ExitFailed, "", "module use web 2", impact)
+	f.Expect(cmdutil.ExitFailed, "2\n", "machine label --selector role=web role-", impact)
 	f.Succeed("node ls --label role=web", "web1", "web2")
 	f.Succeed("module show web", `web +1 +yes`)
 
@@ -90,12 +90,12 @@ func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "", "module rm db --yes --abandon-data web", "nothing was changed")
 	f.Expect(cmdutil.ExitFailed, "y\n", "module rm db", "is not the name of module db")
 	f.Expect(cmdutil.ExitOK, "db\n", "module rm db"+wait)
-	f.Succeed("module set-desired db 1"+wait, "module db returns to its data: db-1 on web[12], db-2 on web[12]")
+	f.Succeed("module use db 1"+wait, "module db returns to its data: db-1 on web[12], db-2 on web[12]")
 	f.Succeed("rollout status db -o json", `"name": "db-1"`, `"progress": "verified"`) // so --wait has seen the placements
 	f.Succeed("module rm db --yes --abandon-data db" + wait)
 	f.Expect(cmdutil.ExitOK, "y\n", "module rm web"+wait, "lose 2 of 2 placements")
-	f.Succeed("blueprint disable --reason test")
-	f.Succeed("module set-desired web 1", "module web starts empty", "planning was paused")
+	f.Succeed("admin blueprint disable --reason test")
+	f.Succeed("module use web 1", "module web starts empty", "planning was paused")
 }
 
 func TestExportAppliesWithoutChanges(t *testing.T) {

@@ -20,18 +20,36 @@ import (
 
 // Export returns the command "muster export".
 func Export(a *cmdutil.App) *cobra.Command {
-	var dir string
+	var dir, host string
+	var ansible, list bool
 	c := &cobra.Command{
 		Use:   "export",
-		Short: "Write the fleet's configuration as files for apply",
+		Short: "Write the fleet's configuration for apply, or an Ansible inventory",
 		Long: `Print the desired modules, the boot policy, node labels and expected machines as
 YAML documents. Passing them to "muster apply" changes nothing.
 
 With --dir, write them to files in a directory that has no such files yet. Secrets,
-images and disk labels are not exported.`,
+images and disk labels are not exported.
+
+With --ansible, print the nodes in the format of an Ansible inventory script, which Ansible
+calls with --list or --host. Each node is in the group muster, and in groups for its state,
+policy, labels and modules, such as state_in_service, policy_quiesce, label_rack_a1 and
+module_etcd. Nodes that are decommissioned or expunged, or whose registration is not approved,
+are left out. Every value is marked as unsafe, so Ansible never runs it as a template.`,
 		Example: `  muster export --dir fleet/
-  muster export | muster apply -f - --dry-run`,
+  muster export | muster apply -f - --dry-run
+  printf '#!/bin/sh\nexec muster export --ansible "$@"\n' > inventory && chmod +x inventory
+  ansible -i inventory label_rack_a1 -m ping`,
+		PreRunE: func(*cobra.Command, []string) error {
+			if !ansible && (list || host != "") {
+				return cmdutil.Usagef("--list and --host require --ansible")
+			}
+			return nil
+		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if ansible {
+				return exportAnsible(c.Context(), a, f, host)
+			}
 			config, err := f.Export(c.Context())
 			if err != nil {
 				return err
@@ -48,6 +66,11 @@ images and disk labels are not exported.`,
 		}),
 	}
 	c.Flags().StringVar(&dir, "dir", "", "directory to write the files to, instead of standard output")
+	c.Flags().BoolVar(&ansible, "ansible", false, "print the nodes as an Ansible dynamic inventory")
+	c.Flags().BoolVar(&list, "list", false, "with --ansible, print all groups and hosts (the default)")
+	c.Flags().StringVar(&host, "host", "", "with --ansible, print the variables of the host `NAME`")
+	cmdutil.FlagExcludes(c, "ansible", "dir")
+	cmdutil.FlagExcludes(c, "list", "host")
 	return c
 }
 

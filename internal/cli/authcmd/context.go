@@ -12,15 +12,14 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// Context returns the command "muster context".
-func Context(a *cmdutil.App) *cobra.Command {
+func contextCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("context", "Switch between control planes",
 		`A context is a saved login: the address of a control plane, its CA certificate and
-your token. "muster login --context NAME" creates one. A login without a name is
+your token. "muster auth login --context NAME" creates one. A login without a name is
 the context "default".
 
 A command uses the context named by --context, then by MUSTER_CONTEXT, then by
-"muster context use". A token is sent only to the address it was saved with.
+"muster auth context use". A token is sent only to the address it was saved with.
 
 MUSTER_URL, MUSTER_KEY and MUSTER_CA override the current context, and are ignored
 when --context is given. If several contexts are saved, MUSTER_KEY requires
@@ -42,7 +41,7 @@ func contextLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List saved contexts",
-		Example: "  muster context ls",
+		Example: "  muster auth context ls",
 		RunE: func(*cobra.Command, []string) error {
 			all, err := a.ContextNames()
 			if err != nil {
@@ -72,7 +71,7 @@ func contextLs(a *cmdutil.App) *cobra.Command {
 					}
 					return []any{cmdutil.Plain(mark), s.Name, s.URL, s.Operator, expires}
 				},
-				Empty: "no contexts found; create one with muster login --context NAME --url URL",
+				Empty: "no contexts found; create one with muster auth login --context NAME --url URL",
 			}.Print(a, summaries)
 		},
 	}
@@ -82,7 +81,7 @@ func contextUse(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "use CONTEXT",
 		Short:   "Set the context that commands use by default",
-		Example: "  muster context use prod",
+		Example: "  muster auth context use prod",
 		RunE: func(_ *cobra.Command, args []string) error {
 			if err := requireContext(a, args[0]); err != nil {
 				return err
@@ -105,8 +104,8 @@ func contextRm(a *cmdutil.App) *cobra.Command {
 		Use:   "rm CONTEXT",
 		Short: "Delete a saved context",
 		Long: `Delete a saved context. Its token stays valid until it expires. If it was the current
-context, commands fail until you choose another with "muster context use".`,
-		Example:     "  muster context rm staging",
+context, commands fail until you choose another with "muster auth context use".`,
+		Example:     "  muster auth context rm staging",
 		Annotations: trait.Set(trait.Destructive),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := requireContext(a, args[0]); err != nil {
@@ -146,6 +145,6 @@ func activateFirstContext(a *cmdutil.App, name string) error {
 	if len(all) == 1 {
 		return a.SetCurrentContext(name)
 	}
-	fmt.Fprintf(a.Stderr, "saved as context %[1]s; to make it the current one: muster context use %[1]s\n", name)
+	fmt.Fprintf(a.Stderr, "saved as context %[1]s; to make it the current one: muster auth context use %[1]s\n", name)
 	return nil
 }

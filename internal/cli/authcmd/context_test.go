@@ -35,24 +35,24 @@ func TestContextsKeepCredentialsApart(t *testing.T) {
 
 	// A login without a name writes session.json.
 	f.Vars = map[string]string{}
-	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "login"+at(prod))
+	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "auth login"+at(prod))
 	if _, err := os.Stat(filepath.Join(f.Dir, "config", "session.json")); err != nil {
 		t.Error(err)
 	}
-	f.Expect(cmdutil.ExitOK, other.AdminPassword(), "login --context lab"+at(lab), "muster context use lab")
-	if out := f.Succeed("context ls -o json") + f.Succeed("context ls", `\* +default`, `\n +lab +https`); strings.Contains(out, "musop_") {
+	f.Expect(cmdutil.ExitOK, other.AdminPassword(), "auth login --context lab"+at(lab), "muster auth context use lab")
+	if out := f.Succeed("auth context ls -o json") + f.Succeed("auth context ls", `\* +default`, `\n +lab +https`); strings.Contains(out, "musop_") {
 		t.Errorf("context ls printed a token:\n%s", out)
 	}
 	if usesLab("") || !usesLab(" --context lab") {
 		t.Error("--context does not select the control plane")
 	}
 	f.Succeed("__complete secret ls --context l", `(?m)^lab$`)
-	f.Succeed("context use lab")
+	f.Succeed("auth context use lab")
 	if !usesLab("") || usesLab(" --context default") {
 		t.Error("context use does not select the control plane")
 	}
 	f.Expect(cmdutil.ExitForbidden, "", "secret ls"+at(prod), "no credentials")
-	f.Expect(cmdutil.ExitUsage, f.AdminPassword(), "login"+at(prod), "context lab belongs to")
+	f.Expect(cmdutil.ExitUsage, f.AdminPassword(), "auth login"+at(prod), "context lab belongs to")
 
 	f.Vars = map[string]string{"MUSTER_CONTEXT": "default"}
 	if usesLab("") {
@@ -69,21 +69,21 @@ func TestContextsKeepCredentialsApart(t *testing.T) {
 
 	// MUSTER_URL selects the login to end, not the current context.
 	f.Vars = map[string]string{"MUSTER_URL": prod["MUSTER_URL"]}
-	f.Succeed("logout", "logged out of context default")
-	f.Succeed("logout", "not logged in at")
+	f.Succeed("auth logout", "logged out of context default")
+	f.Succeed("auth logout", "not logged in at")
 	f.Vars = map[string]string{}
 	if !usesLab("") {
 		t.Error("logout with MUSTER_URL changed the current context")
 	}
-	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "login --context default"+at(prod))
+	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "auth login --context default"+at(prod))
 
 	// Logging out keeps the address. Deleting the current context selects no other.
 	f.Vars = map[string]string{}
-	f.Succeed("logout")
+	f.Succeed("auth logout")
 	f.Expect(cmdutil.ExitForbidden, "", "secret ls")
-	f.Expect(cmdutil.ExitOK, other.AdminPassword(), "login")
-	f.Succeed("context rm lab --yes")
+	f.Expect(cmdutil.ExitOK, other.AdminPassword(), "auth login")
+	f.Succeed("auth context rm lab --yes")
 	f.Expect(cmdutil.ExitNotFound, "", "secret ls", `context "lab" not found`)
-	f.Succeed("context use default")
+	f.Succeed("auth context use default")
 	f.Succeed("secret ls")
 }

@@ -16,10 +16,9 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Key returns the command "muster key".
-func Key(a *cmdutil.App) *cobra.Command {
+func keyCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("key", "Manage API keys",
-		`API keys are for programs; operators use "muster login". Each key has a scope:
+		`API keys are for programs; operators use "muster auth login". Each key has a scope:
 
   metrics          Prometheus: metrics and scrape targets
   claims           schedulers: list nodes and disks, and hold claims
@@ -44,8 +43,8 @@ func keyCreate(a *cmdutil.App) *cobra.Command {
 		Short: "Create an API key",
 		Long: `Create an API key. The secret is printed once, by itself, on standard output. The
 key's details go to standard error.`,
-		Example: `  muster key create --scope read_only --comment dashboard --expires 90d
-  umask 077; muster key create --scope booter > booter.key`,
+		Example: `  muster auth key create --scope read_only --comment dashboard --expires 90d
+  umask 077; muster auth key create --scope booter > booter.key`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			if n.Scope == "" {
 				return cmdutil.Usagef("--scope is required: %s", cmdutil.JoinOr(api.GrantableScopes()))
@@ -60,7 +59,7 @@ key's details go to standard error.`,
 				end = "expires " + k.ExpiresAt.UTC().Format(time.RFC3339)
 			}
 			return a.PrintSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s, %s; the secret will not be shown again", k.ID, k.Scope, end),
-				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID), "the secret is lost; revoke the key: muster key revoke "+k.ID)
+				fmt.Sprintf("key %s was created, but its secret could not be written", k.ID), "the secret is lost; revoke the key: muster auth key revoke "+k.ID)
 		}),
 	}
 	f := c.Flags()
@@ -74,7 +73,7 @@ func keyLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List API keys",
-		Example: `  muster key ls`,
+		Example: `  muster auth key ls`,
 		RunE: cmdutil.List[api.APIKey]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.APIKey, error) {
 				return api.All(ctx, f.Keys, api.KeyFilter{})
@@ -91,7 +90,7 @@ func keyLs(a *cmdutil.App) *cobra.Command {
 // findKey resolves a key ID or ID prefix. The API treats revoking an unknown key as
 // success, which would mislead an operator who mistyped the ID.
 func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return find.ByIDPrefix("key", "see muster key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) {
+	return find.ByIDPrefix("key", "see muster auth key ls; the key may already be revoked", ref, func() ([]api.APIKey, error) {
 		return api.All(ctx, f.Keys, api.KeyFilter{Search: strings.TrimSpace(ref)})
 	}, func(k api.APIKey) string { return k.ID })
 }
@@ -100,7 +99,7 @@ func keyRevoke(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:         "revoke ID",
 		Short:       "Revoke an API key immediately",
-		Example:     `  muster key revoke q2qywnguwzb4`,
+		Example:     `  muster auth key revoke q2qywnguwzb4`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findKey, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			remove := func(ctx context.Context) error { return f.RevokeKey(ctx, id) }
@@ -122,7 +121,7 @@ The new secret is printed once, by itself, on standard output.
 
 Agent keys cannot be rotated with this command, because only the machine may hold
 its key.`,
-		Example: `  umask 077; muster key rotate q2qywnguwzb4 --overlap 1h > booter.key`,
+		Example: `  umask 077; muster auth key rotate q2qywnguwzb4 --overlap 1h > booter.key`,
 		RunE: cmdutil.WithResolved(a, findKey, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			k, err := f.RotateKey(c.Context(), id, api.KeyRotation{Overlap: int(overlap)})
 			if err != nil {
@@ -133,7 +132,7 @@ its key.`,
 				old = "the old secret is valid until " + k.OldUntil.UTC().Format(time.RFC3339)
 			}
 			return a.PrintSecret(k, k.Secret, fmt.Sprintf("key %s, scope %s: %s; the new secret will not be shown again", k.ID, k.Scope, old),
-				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "the new secret is lost; rotate the key again: muster key rotate "+k.ID)
+				fmt.Sprintf("key %s was rotated, but its secret could not be written", k.ID), "the new secret is lost; rotate the key again: muster auth key rotate "+k.ID)
 		}),
 	}
 	cmdutil.DurationVar(c.Flags(), &overlap, "overlap", time.Second, api.MaxKeyOverlap, "how long the old secret stays valid, such as 10m or 1h (default: no overlap)")

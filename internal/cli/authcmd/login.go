@@ -1,5 +1,3 @@
-// Package authcmd implements the commands for access to the control plane: login, logout, context,
-// operator, key, token and window.
 package authcmd
 
 import (
@@ -19,8 +17,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Login returns the command "muster login".
-func Login(a *cmdutil.App) *cobra.Command {
+func loginCmd(a *cmdutil.App) *cobra.Command {
 	var name, fingerprint string
 	var print, sso bool
 	c := &cobra.Command{
@@ -40,14 +37,14 @@ Specify the CA as a file (--ca or MUSTER_CA), or pass the fingerprint that "must
 ca" prints to download and save the certificate.
 
 On the musterd host you do not need to log in until the initial password is changed
-with "muster operator password". That password is in the JSON file first-login in
+with "muster auth operator password". That password is in the JSON file first-login in
 musterd's directory. If musterd uses its default directory, other commands log in with
 it automatically.`,
-		Example: `  MUSTER_CA=ca.pem muster login --url https://10.77.0.2:8443 --name admin
-  muster login --url https://10.77.0.2:8443 --fingerprint 3f1c…
-  muster login --sso --url https://muster.example.com
-  muster login --context staging --url https://10.88.0.2:8443 --ca staging.pem
-  export MUSTER_KEY=$(muster login --name admin --print < password-file)`,
+		Example: `  MUSTER_CA=ca.pem muster auth login --url https://10.77.0.2:8443 --name admin
+  muster auth login --url https://10.77.0.2:8443 --fingerprint 3f1c…
+  muster auth login --sso --url https://muster.example.com
+  muster auth login --context staging --url https://10.88.0.2:8443 --ca staging.pem
+  export MUSTER_KEY=$(muster auth login --name admin --print < password-file)`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if sso && c.Flags().Changed("name") {
 				return cmdutil.Usagef("--name cannot be combined with --sso: the identity provider determines the name")
@@ -59,7 +56,7 @@ it automatically.`,
 			if !print && conn.RedirectsContext() {
 				return cmdutil.WithHint(
 					cmdutil.Usagef("context %s belongs to %s, not %s", conn.Context, conn.SavedURL, conn.URL),
-					"save this login under another name with --context NAME, or first run muster context rm "+conn.Context,
+					"save this login under another name with --context NAME, or first run muster auth context rm "+conn.Context,
 				)
 			}
 			conn.Token = ""
@@ -126,16 +123,15 @@ func loginWithPassword(ctx context.Context, a *cmdutil.App, f api.OperatorServic
 	return t, err
 }
 
-// Logout returns the command "muster logout".
-func Logout(a *cmdutil.App) *cobra.Command {
+func logoutCmd(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "logout",
 		Short: "Revoke and delete the saved login token",
 		Long: `Revoke and delete the token of the current context. If --url or MUSTER_URL names another
 control plane, use the tokens saved for that address instead. If the control plane cannot
 be reached, the token is still deleted, but stays valid until it expires. To end all of
-your sessions, run "muster operator password".`,
-		Example: `  muster logout`,
+your sessions, run "muster auth operator password".`,
+		Example: `  muster auth logout`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			names, url, err := contextsToLogOut(a)
 			if err != nil {
@@ -237,7 +233,7 @@ func loginWithSSO(ctx context.Context, a *cmdutil.App, f api.SSOService) (api.To
 		case cmdutil.ExitCode(err) == cmdutil.ExitUnreachable && failures < maxSSOPollRetries:
 			failures++
 		case api.IsCode(err, api.CodeUnauthenticated):
-			return api.Token{}, cmdutil.WithHint(err, "muster login --sso")
+			return api.Token{}, cmdutil.WithHint(err, "muster auth login --sso")
 		default:
 			return api.Token{}, err
 		}

@@ -16,9 +16,9 @@ func TestLoginToControlPlaneThatIsBehind(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 1, func(c *dev.Config) { c.Now = func() time.Time { return time.Now().Add(-api.MaxEnrollmentSkew) } })
 	const password = "a long enough password\n"
-	f.Expect(cmdutil.ExitOK, password, "operator create ann")
+	f.Expect(cmdutil.ExitOK, password, "auth operator create ann")
 	url := f.Vars["MUSTER_URL"]
 	f.Vars = nil
-	f.Expect(cmdutil.ExitOK, password, "login --name ann --url "+url+" --ca "+filepath.Join(f.Dir, "dev", "control", "tls", "ca.pem"))
+	f.Expect(cmdutil.ExitOK, password, "auth login --name ann --url "+url+" --ca "+filepath.Join(f.Dir, "dev", "control", "tls", "ca.pem"))
 	f.Succeed("node ls")
 }

@@ -13,8 +13,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Operator returns the command "muster operator".
-func Operator(a *cmdutil.App) *cobra.Command {
+func operatorCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("operator", "Manage operator accounts",
 		`An operator is a user account with the role admin or viewer. Managing operators
 requires an admin login. An operator whose name starts with "sso:" was created by single
@@ -27,8 +26,8 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create an operator, prompting for the initial password",
-		Example: `  muster operator create maria --role admin
-  muster operator create night-shift --role viewer < password-file`,
+		Example: `  muster auth operator create maria --role admin
+  muster auth operator create night-shift --role viewer < password-file`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			password, err := a.PromptSecret(c.Context(), "Initial password for "+args[0]+": ")
 			if err != nil {
@@ -49,7 +48,7 @@ func operatorLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List operators",
-		Example: `  muster operator ls`,
+		Example: `  muster auth operator ls`,
 		RunE: cmdutil.List[api.Operator]{
 			Fetch:   cmdutil.Fleet.Operators,
 			Columns: []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"},
@@ -68,8 +67,8 @@ func operatorSet(a *cmdutil.App) *cobra.Command {
 		Short: "Change an operator's role or password",
 		Long: `Change an operator's role or password. --password prompts for the new password
 and ends all of the operator's sessions. The last admin cannot be demoted.`,
-		Example: `  muster operator set maria --role viewer
-  muster operator set maria --password`,
+		Example: `  muster auth operator set maria --role viewer
+  muster auth operator set maria --password`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			if role == "" && !password {
 				return cmdutil.Usagef("nothing to change: specify --role or --password")
@@ -104,7 +103,7 @@ func operatorPassword(a *cmdutil.App) *cobra.Command {
 		Short: "Change your own password",
 		Long: `Change your own password. Prompts for the current password, then the new one.
 All of your sessions end, including this one.`,
-		Example: `  muster operator password`,
+		Example: `  muster auth operator password`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			var p api.PasswordChange
 			var err error
@@ -118,7 +117,7 @@ All of your sessions end, including this one.`,
 				return err
 			}
 			return a.PrintResult(map[string]string{"changed": "true"}, func(w io.Writer) {
-				fmt.Fprintln(w, "password changed; log in again: muster login")
+				fmt.Fprintln(w, "password changed; log in again: muster auth login")
 			})
 		}),
 	}
@@ -130,7 +129,7 @@ func operatorRm(a *cmdutil.App) *cobra.Command {
 		Short: "Remove an operator",
 		Long: `Remove an operator and end their sessions immediately. The last admin cannot be
 removed. Exits with code 4 if the operator does not exist.`,
-		Example:     `  muster operator rm maria`,
+		Example:     `  muster auth operator rm maria`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveOperator(ctx, args[0]) }

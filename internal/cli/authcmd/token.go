@@ -15,8 +15,7 @@ import (
 	"muster.internal/internal/cli/trait"
 )
 
-// Token returns the command "muster token".
-func Token(a *cmdutil.App) *cobra.Command {
+func tokenCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("token", "Manage enrollment tokens",
 		`An enrollment token approves one machine that already runs an operating system, without
 a claim code. The token is a single string that contains the control plane's address,
@@ -47,9 +46,9 @@ Different hardware that redeems the token takes over the node, with its placemen
 disks and labels, and the old hardware is disabled at the same time. If the node runs a
 placement that must not run twice, that needs evidence that the old hardware is off:
 its BMC's report, or --confirm-off.`,
-		Example: `  muster token issue --comment 'rack 7' --expires 2d
-  muster token issue --as 8CX2P53
-  umask 077; muster token issue > token; scp token new-machine:`,
+		Example: `  muster auth token issue --comment 'rack 7' --expires 2d
+  muster auth token issue --as 8CX2P53
+  umask 077; muster auth token issue > token; scp token new-machine:`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			n.ExpiresIn = int(expires)
 			if n.AsNode, err = find.NodeID(c.Context(), f, n.AsNode); err != nil {
@@ -64,7 +63,7 @@ its BMC's report, or --confirm-off.`,
 				about += "\n" + t.EnrollmentOutcome.Reason
 			}
 			return a.PrintSecret(t, t.Token, about,
-				fmt.Sprintf("enrollment token %s was issued, but could not be written", t.ID), "the token is lost; revoke it: muster token revoke "+t.ID)
+				fmt.Sprintf("enrollment token %s was issued, but could not be written", t.ID), "the token is lost; revoke it: muster auth token revoke "+t.ID)
 		}),
 	}
 	f := c.Flags()
@@ -78,7 +77,7 @@ its BMC's report, or --confirm-off.`,
 func tokenLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List enrollment tokens",
-		Example: "  muster token ls",
+		Example: "  muster auth token ls",
 		RunE: cmdutil.List[api.EnrollmentToken]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.EnrollmentToken, error) {
 				return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
@@ -91,14 +90,14 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 				}
 				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, cmdutil.ShortUUID(t.UsedBy), t.AsNode, cmdutil.Plain(t.Comment)}
 			},
-			Empty: "no enrollment tokens found; to issue one: muster token issue",
+			Empty: "no enrollment tokens found; to issue one: muster auth token issue",
 		}.Run(a),
 	}
 }
 
 // findEnrollmentToken resolves a token ID or ID prefix.
 func findEnrollmentToken(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return find.ByIDPrefix("enrollment token", "muster token ls", ref, func() ([]api.EnrollmentToken, error) {
+	return find.ByIDPrefix("enrollment token", "muster auth token ls", ref, func() ([]api.EnrollmentToken, error) {
 		return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{Search: strings.TrimSpace(ref)})
 	},
 		func(t api.EnrollmentToken) string { return t.ID })
@@ -107,7 +106,7 @@ func findEnrollmentToken(ctx context.Context, f api.Fleet, ref string) (string, 
 func tokenRevoke(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke ID", Short: "Revoke an unused enrollment token",
-		Example:     "  muster token revoke q2qywnguwzb4",
+		Example:     "  muster auth token revoke q2qywnguwzb4",
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findEnrollmentToken, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			remove := func(ctx context.Context) error { return f.RevokeEnrollmentToken(ctx, id) }

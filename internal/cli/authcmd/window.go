@@ -22,8 +22,7 @@ for a limited number of machines.
                 though the boot policy's auto_enroll is off. They still need setup
                 approval; this window approves and erases nothing.`
 
-// Window returns the command "muster window".
-func Window(a *cmdutil.App) *cobra.Command {
+func windowCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("window", "Manage temporary auto-approve and enrollment windows", windowLong,
 		windowOpen(a), windowShow(a), windowClose(a))
 	return a.CompleteWith(c, cobra.FixedCompletions(api.Strings(api.WindowKinds), cobra.ShellCompDirectiveNoFileComp), "KIND")
@@ -40,8 +39,8 @@ func windowOpen(a *cmdutil.App) *cobra.Command {
 		Use:   "open KIND --for DURATION",
 		Short: "Open a window",
 		Long:  windowLong + "\n\nRequires an admin login. Replaces any open window of the same kind.",
-		Example: `  muster window open auto-approve --for 2h --count 10
-  muster window open enrollment --for 30m`,
+		Example: `  muster auth window open auto-approve --for 2h --count 10
+  muster auth window open enrollment --for 30m`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			k, err := parseWindowKind(args[0])
 			if err != nil {
@@ -102,7 +101,7 @@ func windowShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "show [KIND]",
 		Short:   "Show whether the auto-approve and enrollment windows are open",
-		Example: "  muster window show\n  muster window show auto-approve --output json",
+		Example: "  muster auth window show\n  muster auth window show auto-approve --output json",
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			kinds := api.WindowKinds
 			if len(args) == 1 {
@@ -136,7 +135,7 @@ func windowShow(a *cmdutil.App) *cobra.Command {
 func windowClose(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "close KIND", Short: "Close the auto-approve or enrollment window, if it is open",
-		Example: "  muster window close auto-approve",
+		Example: "  muster auth window close auto-approve",
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			k, err := parseWindowKind(args[0])
 			if err != nil {

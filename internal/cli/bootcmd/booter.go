@@ -14,8 +14,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Booter returns the command "muster booter".
-func Booter(a *cmdutil.App) *cobra.Command {
+func booterCmd(a *cmdutil.App) *cobra.Command {
 	return a.Complete(cmdutil.Group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", booterLs(a), booterRm(a)), completeBooters, "BOOTER")
 }
 
@@ -50,7 +49,7 @@ func booterLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List booters",
-		Example: `  muster booter ls`,
+		Example: `  muster boot booter ls`,
 		RunE: cmdutil.List[api.BooterStatus]{
 			Fetch:   cmdutil.Fleet.Booters,
 			Columns: []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"},
@@ -89,11 +88,11 @@ approvals are canceled unless setup has started.
 
 A booter that reported in the last 45 seconds cannot be removed unless it shut down
 cleanly: stop it first, or wait. A removed booter reappears if it reports again. Its
-keys are not revoked; use "muster key revoke" if it was lost or stolen.
+keys are not revoked; use "muster auth key revoke" if it was lost or stolen.
 
 Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
-		Example: `  muster booter ls
-  muster booter rm rack1`,
+		Example: `  muster boot booter ls
+  muster boot booter rm rack1`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveBooter(ctx, args[0]) }

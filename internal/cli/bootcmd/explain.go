@@ -78,7 +78,7 @@ and show which responses would differ. --pcap uses the requests and responses in
 capture instead; the exit code is 1 if the capture is truncated or corrupt.
 
 --quirk and --rm-quirk try out a change to the policy's firmware quirks, in the format
-of "policy set". No packets are sent and nothing is changed.`,
+of "boot policy set". No packets are sent and nothing is changed.`,
 		Example: `  muster boot replay 52:54:00:77:00:01
   muster boot replay 52:54:00:77:00:01 --quirk name=old-rom,mac=52:54:00,loader=ipxe.pxe
   muster boot replay --pcap boot.pcap

@@ -20,8 +20,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Policy returns the command "muster policy".
-func Policy(a *cmdutil.App) *cobra.Command {
+func policyCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("policy", "Manage the boot policy for new machines",
 		`The boot policy controls how unknown machines are handled: whether they may enroll,
 which image they boot, and which network their address comes from.`,
@@ -32,8 +31,8 @@ func policyShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show",
 		Short: "Show the boot policy",
-		Example: `  muster policy show
-  muster policy show --output json > policy.json`,
+		Example: `  muster boot policy show
+  muster boot policy show --output json > policy.json`,
 		RunE: cmdutil.CallAndShow(a, cmdutil.Fleet.BootPolicy, printPolicy),
 	}
 }
@@ -68,10 +67,10 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 		fmt.Fprintf(w, "quirk             %s\n", display.Clean(boot.FormatQuirk(q)))
 	}
 	if p.AutoEnroll && p.EnrollmentImage == nil {
-		a.Warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster policy set --enrollment-image NAME)")
+		a.Warn(w, "no enrollment image is set, so enrolling machines cannot boot (muster boot policy set --enrollment-image NAME)")
 	}
 	if len(p.Networks) == 0 {
-		a.Warn(w, "no admin network is set, so no addresses can be reserved (muster policy set --network name=…,prefix=…,range=…)")
+		a.Warn(w, "no admin network is set, so no addresses can be reserved (muster boot policy set --network name=…,prefix=…,range=…)")
 		return
 	}
 	fmt.Fprintln(w)
@@ -99,7 +98,7 @@ func formatAllowEntry(e api.AllowEntry) string {
 	return "mac:" + e.MACPrefix
 }
 
-// policySettingFlags lists the flags of "policy set" that change one setting.
+// policySettingFlags lists the flags of "boot policy set" that change one setting.
 var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks"}
 
 type policyFlags struct {
@@ -122,7 +121,7 @@ func policySet(a *cmdutil.App) *cobra.Command {
 		Use:   "set",
 		Short: "Change the boot policy",
 		Long: `Change the boot policy. Flags change individual settings. --file replaces the whole
-policy with a JSON or YAML document in the format of "policy show --output json".
+policy with a JSON or YAML document in the format of "boot policy show --output json".
 
 --network requires name=, prefix= (CIDR) and range=FIRST-LAST. It also accepts
 gateway=, resolver= (repeatable), interface= (where its requests arrive), giaddr= (its
@@ -143,14 +142,14 @@ that run it. Try a quirk first with "boot replay --quirk".
 SmartOS machines receive a node.config file, which their services evaluate at every
 boot. --node-config adds fleet-wide values such as datacenter_name, dns_domain and
 ntp_hosts. Values that would be altered by that evaluation are rejected.`,
-		Example: `  muster policy set --enrollment-image debian-12-3
-  muster policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
-  muster policy set --allow tag:8CX2P53 --allow mac:52:54:00
-  muster policy set --allow-all --auto-enroll=false
-  muster policy set --ssh-key ~/.ssh/id_ed25519.pub --rm-ssh-key ada@old-laptop
-  muster policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
-  muster policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
-  muster policy set --file policy.yaml`,
+		Example: `  muster boot policy set --enrollment-image debian-12-3
+  muster boot policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
+  muster boot policy set --allow tag:8CX2P53 --allow mac:52:54:00
+  muster boot policy set --allow-all --auto-enroll=false
+  muster boot policy set --ssh-key ~/.ssh/id_ed25519.pub --rm-ssh-key ada@old-laptop
+  muster boot policy set --node-config datacenter_name=east-1 --node-config ntp_hosts=10.77.0.1
+  muster boot policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
+  muster boot policy set --file policy.yaml`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			p, err := o.buildPolicy(a, c, f)
 			if err != nil {
@@ -218,7 +217,7 @@ func (o *policyFlags) editSSHKeys(a *cmdutil.App, keys []string) ([]string, erro
 	}
 	for _, name := range o.rmSSHKeys {
 		if !remove(name) {
-			return nil, api.Problemf(api.CodeNotFound, "the policy has no SSH key with the fingerprint or comment %q; muster policy show lists them", name)
+			return nil, api.Problemf(api.CodeNotFound, "the policy has no SSH key with the fingerprint or comment %q; muster boot policy show lists them", name)
 		}
 	}
 	for _, path := range o.sshKeys {

@@ -32,7 +32,7 @@ func TestQuirkHowTo(t *testing.T) {
 		if !strings.Contains(out, want) {
 			t.Fatalf("%s: no %q in\n%s", blocks[i], want, out)
 		}
-		if stored := strings.Contains(f.Succeed("policy show"), "plain-offer"); stored != (i == 2) {
+		if stored := strings.Contains(f.Succeed("boot policy show"), "plain-offer"); stored != (i == 2) {
 			t.Fatalf("after %s the quirk is stored: %v", blocks[i], stored)
 		}
 		if i == 2 {
@@ -40,18 +40,18 @@ func TestQuirkHowTo(t *testing.T) {
 			f.Succeed("audit ls --subject boot-policy --output json", `"drop_options"`)
 			dir := filepath.Join(f.Dir, "export")
 			f.Succeed("export --dir " + dir)
-			f.Succeed("policy set --rm-quirk plain-offer")
+			f.Succeed("boot policy set --rm-quirk plain-offer")
 			f.Succeed("apply --yes -f "+filepath.Join(dir, "boot-policy.yaml"), "quirks")
 		}
 	}
-	f.Expect(cmdutil.ExitUsage, "", "policy set --quirk name=a,drop=60", "unknown key")
-	f.Expect(cmdutil.ExitUsage, "", "policy set --rm-quirk gpxe", "built in")
+	f.Expect(cmdutil.ExitUsage, "", "boot policy set --quirk name=a,drop=60", "unknown key")
+	f.Expect(cmdutil.ExitUsage, "", "boot policy set --rm-quirk gpxe", "built in")
 	for quirk, warns := range map[string]bool{"name=a,broadcast=true": true, "name=a,mac=00:25:90,broadcast=true": false, "name=gpxe": false} {
-		if code, _, stderr := f.Run("", "policy set --quirk "+quirk); code != cmdutil.ExitOK || strings.Contains(stderr, "applies to every machine") != warns {
+		if code, _, stderr := f.Run("", "boot policy set --quirk "+quirk); code != cmdutil.ExitOK || strings.Contains(stderr, "applies to every machine") != warns {
 			t.Errorf("%s: exit code %d: %s", quirk, code, stderr)
 		}
 	}
-	for _, command := range []string{"policy set", "boot replay " + nic} {
+	for _, command := range []string{"boot policy set", "boot replay " + nic} {
 		if code, _, stderr := f.Run("", command+" --quirk name=nak,set-option=53:hex:06"); code == cmdutil.ExitOK || !strings.Contains(stderr, "cannot set option 53") {
 			t.Errorf("%s: exit code %d: %s", command, code, stderr)
 		}
@@ -79,11 +79,11 @@ func TestFailedSurveyIsShown(t *testing.T) {
 		c.Intercept = func(s api.BooterService) api.BooterService { return rejectedSurvey{s, &repeat} }
 	})
 	const cause = `(?s)disk\s+survey\s+failed.*made-up\s+fault`
-	for _, command := range []string{"registration ls", "registration show SIM00001", "status", "explain machine SIM00001", "boot explain SIM00001"} {
+	for _, command := range []string{"registration ls", "registration show SIM00001", "status", "machine explain SIM00001", "boot explain SIM00001"} {
 		f.Eventually(command, cause)
 	}
 	f.Eventually("machine ls", "survey_failed")
-	if _, _, stderr := f.Run("", "registration approve-setup --dry-run SIM00001"); !strings.Contains(stderr, "made-up fault") {
+	if _, _, stderr := f.Run("", "machine approve --dry-run SIM00001"); !strings.Contains(stderr, "made-up fault") {
 		t.Errorf("approve-setup does not name the cause: %s", stderr)
 	}
 	if err := (*repeat.Load())(); err != nil {

@@ -41,12 +41,13 @@ of its machine.`)
 	a.CompleteWith(c, cmdutil.Files(), "--pcap")
 	return cmdutil.AddSections(c,
 		cmdutil.NewSection("Inspection", bootLs(a), bootShow(a), bootNetworks(a), bootLimits(a)),
+		cmdutil.NewSection("Site", policyCmd(a), booterCmd(a)),
 		cmdutil.NewSection("Troubleshooting", bootExplain(a), bootReplay(a)),
 		cmdutil.NewSection("Change", a.WithSelector(bootSet(a), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
 			bootTransitionCmd(a, "enroll", "Reserve an address and serve the enrollment image",
 				"enrolling", `  muster boot enroll 52:54:00:77:00:01`, 0),
 			bootTransitionCmd(a, "decommission", "Stop serving a NIC, except in rescue mode",
-				"decommissioned", `  muster boot decommission 52:54:00:77:00:01`, trait.Destructive|trait.Disruptive|trait.Removal),
+				"decommissioned", `  muster boot disable 52:54:00:77:00:01`, trait.Destructive|trait.Disruptive|trait.Removal),
 			bootTransitionCmd(a, "reactivate", "Return a decommissioned record to its node, or else to the discovered state",
 				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`, 0)))
 }
@@ -178,7 +179,7 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 				return err
 			}
 			if o.image != "" && r.State == api.Enrolled && !a.Structured() {
-				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster node reboot NODE --image %s\n", display.Clean(o.image))
+				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster machine reboot NODE --image %s\n", display.Clean(o.image))
 			}
 			return a.PrintResult(r, func(w io.Writer) { printBootRecord(a, w, r) })
 		}),
@@ -249,7 +250,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 func bootTransitionCmd(a *cmdutil.App, verb, shortHelp, done, example string, traits trait.Traits) *cobra.Command {
 	e := cmdutil.EventForVerb(lifecycle.BootRecords, verb)
 	c := &cobra.Command{
-		Use:         verb + " NIC",
+		Use:         cmdutil.CommandName(lifecycle.BootRecords, verb) + " NIC",
 		Short:       shortHelp,
 		Example:     example,
 		Annotations: trait.Set(traits),

@@ -36,7 +36,7 @@ network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".
 					a.Warn(w, "%s: %s", n.Name, n.Note)
 				}
 			},
-			Empty: "the boot policy has no networks; add one with muster policy set --network …",
+			Empty: "the boot policy has no networks; add one with muster boot policy set --network …",
 		}.Run(a),
 	}
 }

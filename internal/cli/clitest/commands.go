@@ -16,7 +16,7 @@ import (
 // Root returns a new command tree, to inspect.
 func Root() *cobra.Command { return cli.NewRoot(new(cmdutil.App)) }
 
-// Command returns the command at a path such as "node expunge", in a new tree.
+// Command returns the command at a path such as "machine expunge", in a new tree.
 func Command(t *testing.T, path string) *cobra.Command {
 	t.Helper()
 	c, rest, err := Root().Find(strings.Fields(path))

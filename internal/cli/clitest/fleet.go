@@ -157,7 +157,7 @@ func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 // AddNode installs a machine, with further flags of approve-setup, and waits until it is in service.
 func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 	f.T.Helper()
-	approve := "registration approve-setup " + serial + " " + strings.Join(flags, " ")
+	approve := "machine approve " + serial + " " + strings.Join(flags, " ")
 	f.Eventually(approve+" --dry-run", "dry run")
 	f.Succeed(approve + " --hostname " + hostname + " --yes --serial " + serial + Wait)
 	f.Eventually("machine ls", hostname+` +`+serial+` +in_service .* connected`)

@@ -122,7 +122,7 @@ func requestedFormat(args []string) string {
 func (a *App) rejectUnknownHelp(root *cobra.Command) {
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(c *cobra.Command, args []string) {
-		if rest := c.Flags().Args(); c.HasSubCommands() && len(rest) > 0 {
+		if rest := c.Flags().Args(); IsGroup(c) && len(rest) > 0 {
 			a.helpErr, a.lastCommand = c.Args(c, rest), c.CommandPath()
 			return
 		}
@@ -131,13 +131,13 @@ func (a *App) rejectUnknownHelp(root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	for _, c := range root.Commands() {
 		if c.Name() == "help" {
-			c.Run, c.Example = nil, "  muster help node expunge"
+			c.Run, c.Example = nil, "  muster help machine expunge"
 			c.RunE = func(c *cobra.Command, args []string) error {
 				about, rest, err := c.Root().Find(args)
 				switch {
 				case err != nil:
 					return err
-				case about.HasSubCommands() && len(rest) > 0:
+				case IsGroup(about) && len(rest) > 0:
 					return about.Args(about, rest)
 				}
 				about.InitDefaultHelpFlag()
@@ -170,4 +170,10 @@ func EventForVerb(on lifecycle.Subject, verb string) api.Event {
 		Must(fmt.Errorf("%s have no event %q", on, verb))
 	}
 	return i.Event
+}
+
+// CommandName returns the last word of the command for a lifecycle verb.
+func CommandName(on lifecycle.Subject, verb string) string {
+	command := lifecycle.Command(on, verb)
+	return command[strings.LastIndex(command, " ")+1:]
 }

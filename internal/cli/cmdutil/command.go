@@ -15,10 +15,15 @@ func Group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	return c
 }
 
+// IsGroup reports whether c only contains subcommands. "muster dev" has one, but also runs itself.
+func IsGroup(c *cobra.Command) bool {
+	return c.HasSubCommands() && (c.Annotations["group"] != "" || c.Name() == "completion")
+}
+
 // requireSubcommand makes c fail with a list of its subcommands, or with suggestions if
 // the given one is unknown.
 func requireSubcommand(c *cobra.Command) {
-	c.SuggestionsMinimumDistance = 2
+	c.SuggestionsMinimumDistance, c.Annotations = 2, map[string]string{"group": "true"}
 	c.Args = func(c *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return nil
@@ -87,13 +92,6 @@ func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 		}
 	}
 	parent.AddCommand(commands...)
-}
-
-// WithKubectlAlias lets c be called by kubectl's name for the same operation.
-func WithKubectlAlias(alias string, c *cobra.Command) *cobra.Command {
-	c.Aliases = append(c.Aliases, alias)
-	c.Short += " (alias: " + alias + ")"
-	return c
 }
 
 // ExactArgs validates the number of arguments and names the missing ones.

@@ -25,7 +25,7 @@ type Completer func(ctx context.Context, f Fleet, now CompletionRequest) ([]stri
 
 // A CompletionRequest describes the command line before the word being completed.
 type CompletionRequest struct {
-	Verb     string // the name of the command, which may be a lifecycle verb
+	Verb     string // the name of the command, which may stand for a lifecycle verb
 	Args     []string
 	ReadOnly bool // the command only displays data, and so also accepts objects that have ended
 }
@@ -35,7 +35,7 @@ type CompletionRequest struct {
 func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	states := map[string]bool{}
 	for _, t := range lifecycle.Transitions(lifecycle.Operator) {
-		if t.Subject == on && t.Verb == r.Verb && r.Verb != "" {
+		if t.Subject == on && t.Verb != "" && CommandName(on, t.Verb) == r.Verb {
 			states[t.From] = true
 		}
 	}
@@ -45,7 +45,7 @@ func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	return states
 }
 
-// ForVerb returns list as if for a command that is named after another lifecycle verb, or after none.
+// ForVerb returns list as if for a command with another name, or with none.
 func ForVerb(list Completer, verb string) Completer {
 	return func(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 		return list(ctx, f, CompletionRequest{Verb: verb})

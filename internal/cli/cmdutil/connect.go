@@ -124,7 +124,7 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 		c.URL, c.CA, c.first = local.URL, []byte(local.CA), local
 	}
 	if c.URL == "" {
-		return c, Usagef("no control plane configured: set MUSTER_URL, pass --url https://HOST:PORT, or run muster login")
+		return c, Usagef("no control plane configured: set MUSTER_URL, pass --url https://HOST:PORT, or run muster auth login")
 	}
 	if !strings.HasPrefix(c.URL, "https://") {
 		return c, Usagef("%q is not an https:// URL: muster requires TLS", c.URL)
@@ -151,7 +151,7 @@ func (a *App) ResolveConnectionFor(login bool) (Connection, error) {
 			}
 			return c, WithHint(
 				api.Problemf(api.CodeUnauthenticated, "the session of %s at %s has expired", saved.Operator, saved.URL),
-				"log in again: muster login "+loginArguments(saved.Operator)+contextArgument(name, explicit),
+				"log in again: muster auth login "+loginArguments(saved.Operator)+contextArgument(name, explicit),
 			)
 		}
 	}
@@ -214,7 +214,7 @@ func (a *App) ConnectTo(ctx context.Context, c Connection) (_ Fleet, err error) 
 	if c.Token == "" {
 		return nil, WithHint(
 			api.Problemf(api.CodeUnauthenticated, "no credentials for %s", c.URL),
-			"set MUSTER_KEY, or log in: muster login",
+			"set MUSTER_KEY, or log in: muster auth login",
 		)
 	}
 	f, err := a.Dial(c)
@@ -233,7 +233,7 @@ func (a *App) loginLocal(ctx context.Context, c Connection) (string, error) {
 	}
 	t, err := f.Login(ctx, api.Login{Name: c.first.Operator, Password: c.first.Password})
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		return "", WithHint(err, fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster login --name NAME", c.first.File))
+		return "", WithHint(err, fmt.Sprintf("the password in %s is no longer valid; log in with a name and password: muster auth login --name NAME", c.first.File))
 	}
 	if err != nil {
 		return "", err

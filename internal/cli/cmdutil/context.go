@@ -39,7 +39,7 @@ func validateContextName(name string) error {
 
 // ContextNotFound returns the error for a context that is not saved.
 func ContextNotFound(name string) error {
-	return WithHint(api.Problemf(api.CodeNotFound, "context %q not found", name), "list contexts with muster context ls, or create it with muster login --context "+name+" --url URL")
+	return WithHint(api.Problemf(api.CodeNotFound, "context %q not found", name), "list contexts with muster auth context ls, or create it with muster auth login --context "+name+" --url URL")
 }
 
 // ContextFile returns the path of the file that holds a context.
@@ -52,7 +52,7 @@ func (a *App) ContextFile(name string) string {
 
 func (a *App) currentContextFile() string { return filepath.Join(a.ConfigDir, "current-context") }
 
-// CurrentContext returns the name chosen with "muster context use".
+// CurrentContext returns the name chosen with "muster auth context use".
 func (a *App) CurrentContext() (string, error) {
 	if a.ConfigDir == "" {
 		return defaultContext, nil
@@ -65,7 +65,7 @@ func (a *App) CurrentContext() (string, error) {
 	}
 	name := strings.TrimSpace(string(b))
 	if !validContextName.MatchString(name) {
-		return "", fmt.Errorf("%s does not contain a context name; replace it with muster context use NAME", a.currentContextFile())
+		return "", fmt.Errorf("%s does not contain a context name; replace it with muster auth context use NAME", a.currentContextFile())
 	}
 	return name, nil
 }

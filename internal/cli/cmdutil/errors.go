@@ -171,11 +171,11 @@ func (a *App) HintFor(err error) string {
 	case errors.As(err, &use) && a.lastCommand != "":
 		return a.lastCommand + " --help"
 	case api.IsCode(err, api.CodeUnauthenticated):
-		return "the credentials were rejected: run muster login, or check MUSTER_KEY"
+		return "the credentials were rejected: run muster auth login, or check MUSTER_KEY"
 	case errors.Is(err, client.ErrUntrusted):
 		return "do not log in to this server; compare the address and fingerprint with the output of \"musterd ca\" on the control plane host"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return "the control plane uses a private CA: run muster login --fingerprint HEX, with the fingerprint that \"musterd ca\" prints on its host"
+		return "the control plane uses a private CA: run muster auth login --fingerprint HEX, with the fingerprint that \"musterd ca\" prints on its host"
 	case isUnreachable(err):
 		return "check MUSTER_URL and that musterd is running"
 	}

@@ -191,7 +191,7 @@ func parseDays(s string) (time.Duration, error) {
 // FlagError rewrites a flag parsing error so that it names the flag and the expected
 // value.
 func FlagError(c *cobra.Command, err error) error {
-	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 { // Report the unknown subcommand: the flag may be valid for the intended one.
+	if args := c.Flags().Args(); IsGroup(c) && len(args) > 0 { // Report the unknown subcommand: the flag may be valid for the intended one.
 		return c.Args(c, args)
 	}
 	var e *pflag.InvalidValueError

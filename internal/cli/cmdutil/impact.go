@@ -234,6 +234,6 @@ func (a *App) PrintNotes(notes []string) {
 // change has been made, so a failure to check is not the command's failure.
 func (a *App) WarnIfPlanningStopped(ctx context.Context, f api.BlueprintService) {
 	if t, err := f.Target(ctx); err == nil && !t.Planning {
-		a.Warn(a.Stderr, "planning was paused by %s (%s); no placement changes until you run muster blueprint enable", t.SetBy, t.Reason)
+		a.Warn(a.Stderr, "planning was paused by %s (%s); no placement changes until you run muster admin blueprint enable", t.SetBy, t.Reason)
 	}
 }

@@ -34,3 +34,33 @@ func (a *App) PrintBlueprintDiff(w io.Writer, d api.BlueprintDiff) {
 		fmt.Fprintln(w, a.Colorize(colors[line[0]], line))
 	}
 }
+
+// PrintExplanation prints the state of an object, its last change and what happens next.
+func PrintExplanation(a *App, w io.Writer, x api.Explanation) {
+	for _, line := range x.Status {
+		fmt.Fprintln(w, display.Clean(line))
+	}
+	if x.LastChange != nil {
+		reason := ""
+		if x.LastChange.Reason != "" {
+			reason = ": " + display.Clean(x.LastChange.Reason)
+		}
+		fmt.Fprintf(w, "\nLast change %s (blueprint %d, by %s)%s\n", a.RelativeTime(&x.LastChange.At), x.LastChange.Number, display.Clean(x.LastChange.By), reason)
+		for _, l := range x.LastChange.Lines {
+			fmt.Fprintf(w, "  %s\n", display.Clean(l.Text))
+		}
+	}
+	fmt.Fprintln(w)
+	if len(x.Next)+len(x.Waits)+len(x.Refused)+len(x.Notes) == 0 {
+		fmt.Fprintln(w, "No pending changes.")
+	} else {
+		fmt.Fprintln(w, "Next:")
+	}
+	a.PrintPlanReport(w, api.PlanReport{Done: x.Next, Waits: x.Waits, Refused: x.Refused, Notes: x.Notes})
+	if len(x.SuggestedActions) > 0 {
+		fmt.Fprintln(w, "\nSuggested actions:")
+	}
+	for _, way := range x.SuggestedActions {
+		fmt.Fprintf(w, "  %s\n      %s\n", display.Clean(way.Command), display.Clean(way.Effect))
+	}
+}

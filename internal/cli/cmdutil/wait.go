@@ -100,7 +100,7 @@ func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending
 			return "", err
 		}
 		if !target.Planning {
-			return pending + ": planning is paused (muster blueprint enable)", nil
+			return pending + ": planning is paused (muster admin blueprint enable)", nil
 		}
 	}
 	reasons := slices.Concat(x.Refused, x.Waits)

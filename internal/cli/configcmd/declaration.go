@@ -24,11 +24,11 @@ import (
 	"muster.internal/internal/proto/yamlfmt"
 )
 
-// Declare returns the command "muster node declare".
+// Declare returns the command "muster machine config set".
 func Declare(a *cmdutil.App) *cobra.Command {
 	var d resource.Declaration
 	return &cobra.Command{
-		Use:   "declare NODE FILE",
+		Use:   "set NODE FILE",
 		Short: "Set a node's own resources and values from a file",
 		Long: `Set a node's own declaration from a JSON or YAML file ("-" for standard input). The
 file is an ordered list of resources, such as files, packages, users and services,
@@ -54,8 +54,8 @@ for up to 10 minutes, and stops at the first failure. --wait=false changes all a
 
 A resource that conflicts with a module on the node is rejected. So are actions and
 files with a source; deliver those in a bundle or with "muster-host apply".`,
-		Example: `  muster node declare 8CX2P53 web.yaml --dry-run
-  muster node declare 8CX2P53 web.yaml --wait`,
+		Example: `  muster machine config set 8CX2P53 web.yaml --dry-run
+  muster machine config set 8CX2P53 web.yaml --wait`,
 		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Paced),
 		// Read the file once, however many nodes are selected.
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
@@ -114,7 +114,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				}
 				printDeclarationDiff(a, w, changes)
 				fmt.Fprintf(w, "%s (%s) configured, generation %d\n", n.ID, cmdutil.NodeName(n), now.Generation)
-				fmt.Fprintf(a.Stderr, "see the result: muster node report %s\n", n.ID)
+				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.ID)
 			})
 		}),
 	}
@@ -162,7 +162,7 @@ func readDeclaration(a *cmdutil.App, file string) (resource.Declaration, error) 
 }
 
 // unwrapOwnDeclaration returns the own declaration if text is the structured output of
-// "muster node declaration", and otherwise text itself.
+// "muster machine config show", and otherwise text itself.
 func unwrapOwnDeclaration(text []byte) ([]byte, error) {
 	var shown struct {
 		NodeID string `json:"node_id"`
@@ -236,19 +236,19 @@ func printDiffField(a *cmdutil.App, w io.Writer, c cmdutil.Style, sign, field, t
 	}
 }
 
-// Declaration returns the command "muster node declaration".
+// Declaration returns the command "muster machine config show".
 func Declaration(a *cmdutil.App) *cobra.Command {
 	var all bool
 	c := &cobra.Command{
-		Use:   "declaration NODE",
+		Use:   "show NODE",
 		Short: "Show a node's own declaration",
 		Long: `Show a node's own declaration, when it was set and by whom. The output, in any format,
-is valid input for "muster node declare". Secrets are replaced by their hashes; when you
+is valid input for "muster machine config set". Secrets are replaced by their hashes; when you
 declare the same node again, a hash keeps its secret unchanged.
 
 With --all, show everything that the agent receives, including the modules' resources.`,
-		Example: `  muster node declaration 8CX2P53 > web.yaml
-  muster node declaration 8CX2P53 --all`,
+		Example: `  muster machine config show 8CX2P53 > web.yaml
+  muster machine config show 8CX2P53 --all`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			d, err := f.Declaration(c.Context(), n.ID)
@@ -282,7 +282,7 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 		}
 	}
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
-		fmt.Fprintf(a.Stdout, "# the node has other resources too: muster node declaration %s --all\n", n.ID)
+		fmt.Fprintf(a.Stdout, "# the node has other resources too: muster machine config show %s --all\n", n.ID)
 	}
 	return yamlfmt.Write(a.Stdout, own)
 }
@@ -304,7 +304,7 @@ func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) cmd
 			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(own.Generation, display.Clean(own.Reason)))
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
-			return "", cmdutil.WithHint(err, "muster node report "+nodeID)
+			return "", cmdutil.WithHint(err, "muster machine config report "+nodeID)
 		}
 		return "", nil
 	}

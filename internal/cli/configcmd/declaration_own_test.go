@@ -16,7 +16,9 @@ func TestOwnDeclarationWithModules(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
 	const wait = clitest.Wait
-	declare := func(node, text string) string { return "node declare " + node + " " + f.WriteFile("own.yaml", text) }
+	declare := func(node, text string) string {
+		return "machine config set " + node + " " + f.WriteFile("own.yaml", text)
+	}
 
 	f.Succeed("module add " + f.WriteFile("motd.yaml", `
 module: motd
@@ -26,15 +28,15 @@ resources:
   - file: {path: /etc/motd, template: "{{ values.greeting }}"}
 `) + wait)
 	f.Succeed(declare("web2", "values: {greeting: staging}") + wait)
-	f.Eventually("node declaration web2 --all", `file.\w+: staging`)
-	f.Succeed("node declaration web1 --all", `file.\w+: welcome`)
+	f.Eventually("machine config show web2 --all", `file.\w+: staging`)
+	f.Succeed("machine config show web1 --all", `file.\w+: welcome`)
 
 	const alice = `resources: [{user: {name: alice, shell: /bin/bash, groups: [adm], ssh_keys: [%s]}}]`
 	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f alice@laptop"
 	f.Succeed(declare("web2", fmt.Sprintf(alice, key)) + wait)
-	f.Eventually("node owned web2", `user:alice +created`)
+	f.Eventually("machine config owned web2", `user:alice +created`)
 	f.Succeed(declare("web2", fmt.Sprintf(alice, "")) + wait)
-	f.Succeed("node declaration web2 -o yaml", `ssh_keys: \[\]`)
+	f.Succeed("machine config show web2 -o yaml", `ssh_keys: \[\]`)
 
 	const own = `
 values: {token: hunter2}
@@ -43,9 +45,9 @@ resources:
   - file: {path: /etc/key, template: "{{ token }}", secret: true}
 `
 	f.Succeed(declare("web1", own) + wait)
-	f.Succeed("node declaration web1 --all", `(?s)file:/etc/motd.*file:/etc/issue`)
+	f.Succeed("machine config show web1 --all", `(?s)file:/etc/motd.*file:/etc/issue`)
 	for _, format := range []string{"table", "json", "yaml"} {
-		shown := f.Succeed("node declaration web1 -o " + format)
+		shown := f.Succeed("machine config show web1 -o " + format)
 		if strings.Contains(shown, "hunter2") {
 			t.Errorf("-o %s shows the secret", format)
 		}
@@ -57,17 +59,17 @@ resources:
 		f.Expect(cmdutil.ExitConflict, "", declare("web1", "resources: [{file: {path: /etc/motd, content: x}}]")+flags, "module motd", "file:/etc/motd")
 	}
 	f.Succeed("module add " + f.ModuleFile("issue", "each_node: true"))
-	f.Eventually("node declaration web2 --all", `file:/etc/issue`)
-	f.Succeed("plan", `web1.*file:/etc/issue`)
+	f.Eventually("machine config show web2 --all", `file:/etc/issue`)
+	f.Succeed("rollout plan", `web1.*file:/etc/issue`)
 	f.Succeed(declare("web1", "resources: []") + wait)
-	f.Eventually("node declaration web1 --all", `file.content: hello`)
+	f.Eventually("machine config show web1 --all", `file.content: hello`)
 
 	// Restoring a blueprint can bring back a module that conflicts with an own resource.
-	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("blueprint target"))[1]
+	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint target"))[1]
 	f.Succeed("module rm issue --yes" + wait)
 	f.Succeed(declare("web1", own) + wait)
-	f.Succeed("blueprint disable --reason test")
-	f.Succeed("blueprint set " + old + " --reason test --yes")
-	f.Succeed("plan", `refused +node web1.* does not get its own file:/etc/issue.* module issue`)
+	f.Succeed("admin blueprint disable --reason test")
+	f.Succeed("admin blueprint set " + old + " --reason test --yes")
+	f.Succeed("rollout plan", `refused +node web1.* does not get its own file:/etc/issue.* module issue`)
 	f.Eventually("audit ls -o json", `"omitted": "file:/etc/issue"`)
 }

@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Report returns the command "muster node report".
+// Report returns the command "muster machine config report".
 func Report(a *cmdutil.App) *cobra.Command {
 	var now, briefing, health bool
 	c := &cobra.Command{
@@ -46,10 +46,10 @@ briefing" on the machine. Its JSON format is stable.
 every 10 seconds; a placement becomes unhealthy after three consecutive failures.
 
 Exits with code 1 if the apply failed or, with --health, if a placement is unhealthy.`,
-		Example: `  muster node report 8CX2P53
-  muster node report 8CX2P53 --now
-  muster node report 8CX2P53 --briefing -o json
-  muster node report 8CX2P53 --health`,
+		Example: `  muster machine config report 8CX2P53
+  muster machine config report 8CX2P53 --now
+  muster machine config report 8CX2P53 --briefing -o json
+  muster machine config report 8CX2P53 --health`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			if now {
@@ -125,7 +125,7 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 	return b
 }
 
-// Resolve returns the command "muster node resolve".
+// Resolve returns the command "muster machine config resolve".
 func Resolve(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "resolve NODE RESOURCE take|keep",
@@ -140,8 +140,8 @@ it is resolved, the machine's version stays in place.
 The decision is delivered as the next generation of the node's declaration. You can
 also run "muster-host adopt resolve" on the machine. On a node that has placements,
 use that command or set "resolve: take" in the module.`,
-		Example: `  muster node owned 8CX2P53
-  muster node resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
+		Example: `  muster machine config owned 8CX2P53
+  muster machine config resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
 		Annotations: trait.Set(trait.Async),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ref := resource.ParseRef(args[1])
@@ -160,7 +160,7 @@ use that command or set "resolve: take" in the module.`,
 			}
 			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, cmdutil.NodeName(n), r.Resolve, display.Clean(string(r.Ref)), d.Generation)
-				fmt.Fprintf(a.Stderr, "see the result: muster node report %s\n", n.ID)
+				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.ID)
 			})
 		}),
 	}
@@ -192,14 +192,14 @@ func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 	}
 }
 
-// Owned returns the command "muster node owned".
+// Owned returns the command "muster machine config owned".
 func Owned(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "owned NODE",
 		Short: "List the resources that a node's agent manages",
 		Long: `List the resources that a node's agent manages, as last reported: those it created,
 adopted or found already matching. The agent changes nothing else on the machine.`,
-		Example:     `  muster node owned 8CX2P53`,
+		Example:     `  muster machine config owned 8CX2P53`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			o, err := f.NodeOwned(c.Context(), n.ID)
@@ -253,7 +253,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 // WarnHeld warns if a node's registration state prevents it from receiving changes.
 func WarnHeld(a *cmdutil.App, n api.Node) {
 	if n.Held != "" {
-		a.Warn(a.Stderr, "the node is %s; for options, run muster explain machine %s", explain.Held(n.Held), n.ServerUUID)
+		a.Warn(a.Stderr, "the node is %s; for options, run muster machine explain %s", explain.Held(n.Held), n.ServerUUID)
 	}
 }
 
@@ -314,7 +314,7 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 			return err
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster node report\" later", n.ID, reportTimeout)
+			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later", n.ID, reportTimeout)
 		}
 		if err := ctxtime.Sleep(ctx, reportPollInterval); err != nil {
 			return err

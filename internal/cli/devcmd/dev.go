@@ -33,9 +33,9 @@ run this in another shell:
 
   . DIR/dev.env
   muster registration ls
-  muster registration approve-setup SIM00001
+  muster machine approve SIM00001
 
-Each machine has a Redfish BMC for "muster bmc confirm". Its address is in DIR/bmcs, and
+Each machine has a Redfish BMC for "muster machine bmc confirm". Its address is in DIR/bmcs, and
 the password of its user admin is in DIR/bmc.password.
 
 With --demo, the fleet is already in use: three racks with 18 nodes, four modules,
@@ -44,7 +44,7 @@ three machines that await approval, and one unhealthy replica to diagnose.
 Simulated nodes apply their declarations, and placements become healthy immediately,
 so you can try modules, plans and removals. To make a module version fail, set the path
 of its health check to /missing. To watch a network revert itself, put {{ node.address }}
-on a VLAN. To try disk adoption, keep a disk out of the pool with approve-setup --exclude.
+on a VLAN. To try disk adoption, keep a disk out of the pool with machine approve --exclude.
 
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
@@ -71,5 +71,6 @@ State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 	f.BoolVar(&cfg.SecureBoot, "secure-boot", false, "turn Secure Boot on in the UEFI machines, which have even numbers")
 	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware delays by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
+	c.AddCommand(labCmd(a))
 	return cmdutil.LinuxOnly(c)
 }

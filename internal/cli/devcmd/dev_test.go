@@ -51,19 +51,19 @@ func TestDevEndToEnd(t *testing.T) {
 	if s := muster(0, "", "registration", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
 		t.Errorf("registration ls:\n%s", s)
 	}
-	muster(1, "SIM00009\n", "registration", "approve-setup", "SIM00001")
-	muster(0, "SIM00001\n", "registration", "approve-setup", "SIM00001", "--hostname", "web1", "--wait")
+	muster(1, "SIM00009\n", "machine", "approve", "SIM00001")
+	muster(0, "SIM00001\n", "machine", "approve", "SIM00001", "--hostname", "web1", "--wait")
 	out.WaitFor(t, `m01 .*a node of the fleet`)
 	for _, c := range []struct{ args, want string }{
 		{"registration show web1", "approved"},
 		{"boot show web1", "enrolled"},
 		{"boot ls", "enrolled"},
 		{"node ls", "web1"},
-		{"policy show", "simulated-1"},
+		{"boot policy show", "simulated-1"},
 		{"image show simulated-1", "initrd"},
-		{"key ls", "ur_enroll"},
-		{"operator ls", "admin"},
-		{"booter ls", "dev"},
+		{"auth key ls", "ur_enroll"},
+		{"auth operator ls", "admin"},
+		{"boot booter ls", "dev"},
 		{"audit ls", "approve_setup"},
 		{"audit verify", "audit chain verified"},
 		{"version", "musterd"},
@@ -86,8 +86,8 @@ func TestDevEndToEnd(t *testing.T) {
 	}
 	url := vars["MUSTER_URL"]
 	vars = map[string]string{}
-	muster(3, string(password), "login", "--url", url, "--fingerprint", strings.Repeat("0", 64))
-	muster(0, string(password), "login", "--url", url, "--fingerprint", print)
+	muster(3, string(password), "auth", "login", "--url", url, "--fingerprint", strings.Repeat("0", 64))
+	muster(0, string(password), "auth", "login", "--url", url, "--fingerprint", print)
 	muster(0, "", "registration", "show", "web1")
 	unknownKey := filepath.Join(dir, "unknown.key")
 	if err := os.WriteFile(unknownKey, []byte("mus_000000000000_"+strings.Repeat("0", 43)+"\n"), 0o600); err != nil {
@@ -126,7 +126,7 @@ func checkAuditExport(t *testing.T, dir string, muster func(want int, stdin stri
 	out, ended := clitest.NewBuffer(), make(chan struct{})
 	go func() { follow(ctx, out); close(ended) }()
 	out.WaitFor(t, `approve_setup`)
-	muster(0, "", "node", "quiesce", "web1")
+	muster(0, "", "machine", "drain", "web1")
 	out.WaitFor(t, `operator:admin +quiesce +node/`)
 	stop()
 	<-ended

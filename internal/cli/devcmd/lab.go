@@ -6,7 +6,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// labOptions holds the flags of "muster lab".
+// labOptions holds the flags of "muster dev lab".
 type labOptions struct {
 	Machines      int
 	Firmware, Dir string
@@ -16,8 +16,7 @@ type labOptions struct {
 // labFirmware repeats lab.FirmwareChoices, because package lab builds only on Linux.
 var labFirmware = []string{"bios", "uefi", "uefi-http", "arm64", "arm64-http", "secure-boot", "secure-boot-http", "both", "all"}
 
-// Lab runs real virtual machines. It affects only the installation that it creates.
-func Lab(a *cmdutil.App) *cobra.Command {
+func labCmd(a *cmdutil.App) *cobra.Command {
 	var c labOptions
 	cmd := &cobra.Command{
 		Use:   "lab",
@@ -35,7 +34,7 @@ and show their progress until interrupted. --firmware selects how the machines b
 
 Requires root, QEMU and the boot loaders ("make packages" installs them). Nothing
 outside the lab's directory and namespace is changed.`,
-		Example: `  muster lab --machines 4 --firmware uefi --auto
+		Example: `  muster dev lab --machines 4 --firmware uefi --auto
   make lab
   make lab LAB='--machines 4 --firmware uefi'`,
 		Args: cobra.NoArgs,

@@ -30,10 +30,22 @@ func Disk(a *cmdutil.App) *cobra.Command {
 "muster disk adopt". DISK is an ID, an ID prefix or a serial number.`)
 	a.Complete(c, completeDiskLabels, "KEY=VALUE", "--label", "--selector")
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Basic", diskLs(a), a.WithSelector(diskAdopt(a), "NODE DISK", unadoptedDiskTargets), diskLabel(a)),
+		cmdutil.NewSection("Basic", diskLs(a), diskExplain(a), a.WithSelector(diskAdopt(a), "NODE DISK", unadoptedDiskTargets), diskLabel(a), encryptionCmd(a)),
 		cmdutil.NewSection("Removal", selectable(diskRemove(a)), diskReplace(a),
 			selectable(diskTransitionCmd(a, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
-			selectable(diskExpunge(a)), diskErase(a)))
+			selectable(diskExpunge(a)), diskErase(a), erasureCmd(a)))
+}
+
+func diskExplain(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "explain DISK",
+		Short:       "Explain a disk's state and next steps",
+		Example:     "  muster disk explain S4EVNX0R",
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+			return cmdutil.Show(a, cmdutil.PrintExplanation)(f.Explain(c.Context(), api.SubjectDisk, d.ID))
+		}),
+	}
 }
 
 func diskRemove(a *cmdutil.App) *cobra.Command {
@@ -91,7 +103,7 @@ It is adopted if necessary. A disk that contains any data is rejected: inspect a
 wipe it first.
 
 The agent copies or rebuilds the data, and the old disk is decommissioned when the
-agent reports completion. Use "muster explain disk" to follow progress and "muster
+agent reports completion. Use "muster disk explain" to follow progress and "muster
 disk keep" to cancel.`,
 		Example: `  muster disk replace S4EVNX0R --by S4EVNX0T
   muster disk replace S4EVNX0R --by /dev/sdc`,
@@ -125,11 +137,12 @@ disk keep" to cancel.`,
 // nil, it runs first and can abort the change.
 func diskTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done string, before func(*cobra.Command, cmdutil.Fleet, api.NodeDisk) error) *cobra.Command {
 	e := cmdutil.EventForVerb(lifecycle.Disks, verb)
+	name := cmdutil.CommandName(lifecycle.Disks, verb)
 	return &cobra.Command{
-		Use:     verb + " DISK",
+		Use:     name + " DISK",
 		Short:   shortHelp,
 		Long:    long,
-		Example: "  muster disk " + verb + " S4EVNX0R",
+		Example: "  muster disk " + name + " S4EVNX0R",
 		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
 			if before != nil {
 				if err := before(c, f, d); err != nil {
@@ -203,8 +216,8 @@ decommissioned disk is adopted as a new disk.
 
 A disk that contains a pool, a file system or any other data is rejected: inspect it,
 then use "muster disk erase". A disk that is in service on another node is also
-rejected. To automatically adopt empty disks that are new to a node, run "muster policy
-set --adopt-disks auto".
+rejected. To automatically adopt empty disks that are new to a node, run "muster boot
+policy set --adopt-disks auto".
 
 --selector matches adoptable disks by node, vendor and model, and by their nodes'
 labels.`,

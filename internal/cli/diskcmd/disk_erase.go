@@ -27,12 +27,12 @@ func diskErase(a *cmdutil.App) *cobra.Command {
 		Long: `Have a node's agent erase a disk and verify that by reading it back. DISK is its serial
 number, WWN or path, as listed by "muster disk ls --unadopted". It must be decommissioned
 or never adopted, and in a fleet-owned machine. For a disk that is in service, use
-"muster disk graceful-remove --erase".
+"muster disk remove --erase".
 
 This requires an admin login; API keys are not accepted. You confirm the disk's serial
 number, or its WWN if it has none. The approval is bound to that disk and its contents,
-and expires if the agent does not start within an hour. Until it starts, "muster erasure
-cancel" cancels it. A verified erasure has a certificate; see "muster erasure".`,
+and expires if the agent does not start within an hour. Until it starts, "muster disk
+erasure cancel" cancels it. A verified erasure has a certificate; see "muster disk erasure".`,
 		Example: `  muster disk erase web1 S4EVNX0R --dry-run
   muster disk erase web1 S4EVNX0R --reason "return to vendor" --wait`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
@@ -105,7 +105,7 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 			when = " once it is decommissioned"
 		}
 		fmt.Fprintf(w, "erasure %s approved: disk %s will be erased%s\n", e.ID, display.Clean(answer), when)
-		fmt.Fprintf(a.Stderr, "follow progress: muster erasure show %s\n", e.ID)
+		fmt.Fprintf(a.Stderr, "follow progress: muster disk erasure show %s\n", e.ID)
 	})
 }
 
@@ -136,7 +136,7 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 		case e.State == api.ErasureErased:
 			return "", nil
 		case e.State.Ended():
-			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", name, display.Clean(e.Problem)), "muster erasure show "+e.ID)
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", name, display.Clean(e.Problem)), "muster disk erasure show "+e.ID)
 		case e.State == api.ErasureWaiting && !e.WholeMachine:
 			return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, e.DiskID, "disk "+name+" to become decommissioned")
 		}
@@ -164,7 +164,7 @@ func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, err
 	case 1:
 		return found[0], nil
 	case 0:
-		return api.Erasure{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no erasure has the ID or the disk %q", ref), "muster erasure ls")
+		return api.Erasure{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no erasure has the ID or the disk %q", ref), "muster disk erasure ls")
 	}
-	return api.Erasure{}, cmdutil.Usagef("%q matches %d erasures; use a full ID from muster erasure ls", ref, len(found))
+	return api.Erasure{}, cmdutil.Usagef("%q matches %d erasures; use a full ID from muster disk erasure ls", ref, len(found))
 }

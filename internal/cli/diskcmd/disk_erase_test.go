@@ -22,8 +22,8 @@ func newErasureFleet(t *testing.T) *clitest.Fleet {
 			return m
 		}
 	})
-	f.Eventually("registration approve-setup --dry-run SIM00001", "dry run")
-	f.Succeed("registration approve-setup SIM00001 --hostname web1 --disks SIM00001-1,SIM00001-2 --yes --serial SIM00001 --wait --timeout 5m")
+	f.Eventually("machine approve --dry-run SIM00001", "dry run")
+	f.Succeed("machine approve SIM00001 --hostname web1 --disks SIM00001-1,SIM00001-2 --yes --serial SIM00001 --wait --timeout 5m")
 	f.Eventually("disk erase web1 SIM00001-3 --dry-run", "dry run")
 	return f
 }
@@ -37,7 +37,7 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "", erase+" --yes --serial SIM00001", "nothing was changed")
 	f.Expect(cmdutil.ExitUsage, "", erase+" --yes", "requires --serial")
 	f.Expect(cmdutil.ExitFailed, "", erase+" --method nvme_format --yes --serial SIM00001-3 --wait", "is not erased", "the disk was not touched")
-	f.Expect(cmdutil.ExitConflict, "", "erasure certificate SIM00001-3", "has no certificate")
+	f.Expect(cmdutil.ExitConflict, "", "disk erasure certificate SIM00001-3", "has no certificate")
 	f.Eventually("status", "disk SIM00001-3.*is not erased")
 
 	var certificate string
@@ -55,12 +55,12 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.Succeed("disk ls --unadopted", "SIM00001-4.*contains xfs")
 
 	// A member of the pool leaves it first, and the last one cannot.
-	f.Succeed("blueprint disable --reason test")
-	f.Succeed("disk graceful-remove SIM00001-1 --erase --yes --serial SIM00001-1", "once it is decommissioned")
-	f.Succeed("erasure cancel SIM00001-1", "canceled by operator", "was not touched")
-	f.Succeed("blueprint enable")
+	f.Succeed("admin blueprint disable --reason test")
+	f.Succeed("disk remove SIM00001-1 --erase --yes --serial SIM00001-1", "once it is decommissioned")
+	f.Succeed("disk erasure cancel SIM00001-1", "canceled by operator", "was not touched")
+	f.Succeed("admin blueprint enable")
 	f.Succeed("disk expunge SIM00001-1 --erase --reason worn --yes --serial SIM00001-1 --wait --timeout 5m", "done")
-	f.Succeed("erasure show SIM00001-1 --wait", "erased: overwrite", "worn")
+	f.Succeed("disk erasure show SIM00001-1 --wait", "erased: overwrite", "worn")
 	f.Expect(cmdutil.ExitConflict, "", "disk expunge SIM00001-2 --erase --reason worn --yes --serial SIM00001-2")
 	c := f.Client()
 	if metrics, err := c.Metrics(t.Context()); err != nil || !strings.Contains(string(metrics), `muster_erasures{state="erased"} 3`) {
@@ -69,7 +69,7 @@ func TestEraseADiskHowTo(t *testing.T) {
 
 	ca := f.Vars["MUSTER_CA"]
 	f.Vars, f.Dial = nil, nil
-	f.Succeed("erasure verify "+certificate+" --ca "+ca, "is valid")
-	f.Expect(cmdutil.ExitFailed, "", "erasure verify "+f.Dir+"/forged.json --ca "+ca, "was altered")
-	f.Expect(cmdutil.ExitUsage, "", "erasure verify "+certificate, "--ca is required")
+	f.Succeed("disk erasure verify "+certificate+" --ca "+ca, "is valid")
+	f.Expect(cmdutil.ExitFailed, "", "disk erasure verify "+f.Dir+"/forged.json --ca "+ca, "was altered")
+	f.Expect(cmdutil.ExitUsage, "", "disk erasure verify "+certificate, "--ca is required")
 }

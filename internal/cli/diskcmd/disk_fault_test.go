@@ -31,7 +31,7 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/replace-a-disk.md")
 	f := clitest.Start(t, 1, func(cfg *dev.Config) { cfg.Hardware = func(int) *sim.Machine { return sim.Hardware(2) } })
-	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
+	f.Eventually("machine approve --dry-run SIM00002", "dry run")
 	injection := regexp.MustCompile(`^\$ echo '(.*)' > muster-dev/disk-faults\n`)
 	for _, block := range page.Blocks("console") {
 		if m := injection.FindStringSubmatch(block); m != nil {
@@ -54,12 +54,12 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.Succeed(attentionCommand(f, api.AttentionUnusedDiskFailing), "SIM00002-5 is failing")
 	f.Succeed("disk adopt web2 SIM00002-5", "nothing will be placed on it")
 	f.Run("", "module add "+f.ModuleFile("volume", "each_disk: true"))
-	f.Eventually("plan", `volume is not placed on disk SIM00002-5 .* the disk is failing`)
+	f.Eventually("rollout plan", `volume is not placed on disk SIM00002-5 .* the disk is failing`)
 	f.WriteFile("dev/disk-faults", "")
-	f.Eventually("placement ls", `volume.* placed`)
+	f.Eventually("module placements", `volume.* placed`)
 	f.WriteFile("dev/disk-faults", "SIM00002-5 failing")
 	remove := attentionCommand(f, api.AttentionDiskFailing)
-	f.Succeed("placement ls", `volume.* placed`)
-	f.Succeed("node show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk graceful-remove`)
+	f.Succeed("module placements", `volume.* placed`)
+	f.Succeed("node show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk remove`)
 	f.Succeed(remove + " --yes --wait --timeout 5m")
 }

@@ -19,10 +19,9 @@ import (
 	"muster.internal/internal/proto/textfile"
 )
 
-// Erasure returns the command "muster erasure".
-func Erasure(a *cmdutil.App) *cobra.Command {
+func erasureCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("erasure", "Follow disk erasures, and save and verify their certificates",
-		`"muster disk erase", "muster node erase" and the --erase option of removals create one
+		`"muster disk erase", "muster machine erase" and the --erase option of removals create one
 erasure for each disk. They are kept after the disk and the node have left. ERASURE is
 an ID, an ID prefix, or the serial number or WWN of a disk, which selects its newest erasure.`,
 		erasureLs(a), erasureShow(a), erasureCancel(a), erasureCertificate(a), erasureVerify(a))
@@ -34,8 +33,8 @@ func erasureLs(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List erasures, newest first",
-		Example: `  muster erasure ls
-  muster erasure ls --state failed`,
+		Example: `  muster disk erasure ls
+  muster disk erasure ls --state failed`,
 		RunE: cmdutil.List[api.Erasure]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.Erasure, error) {
 				return api.All(ctx, f.Erasures, filter)
@@ -56,8 +55,8 @@ func erasureShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show ERASURE",
 		Short: "Show an erasure's progress or result",
-		Example: `  muster erasure show S4EVNX0R
-  muster erasure show S4EVNX0R --wait`,
+		Example: `  muster disk erasure show S4EVNX0R
+  muster disk erasure show S4EVNX0R --wait`,
 		Annotations: trait.Set(trait.Async),
 		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
 			if a.Flags.Wait {
@@ -110,7 +109,7 @@ whole machine is being erased, the erasures of all its disks end.
 
 With --force, a running erasure is abandoned and counts as failed. The agent stops at its
 next report, but a drive that is erasing itself may continue.`,
-		Example:     `  muster erasure cancel S4EVNX0R`,
+		Example:     `  muster disk erasure cancel S4EVNX0R`,
 		Annotations: trait.Set(trait.Previewable),
 		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
 			change := cmdutil.Change{Action: "cancel the erasure of disk " + ErasedDiskName(e.Disk)}
@@ -141,7 +140,7 @@ func erasureCertificate(a *cmdutil.App) *cobra.Command {
 		Short: "Print the signed certificate of a verified erasure",
 		Long: `Print the certificate of a verified erasure, as JSON that the fleet's current CA has
 signed. An erasure that failed or was not verified has none.`,
-		Example: `  muster erasure certificate S4EVNX0R > S4EVNX0R.json`,
+		Example: `  muster disk erasure certificate S4EVNX0R > S4EVNX0R.json`,
 		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
 			signed, err := f.ErasureCertificate(c.Context(), e.ID)
 			if err != nil {
@@ -160,7 +159,7 @@ func erasureVerify(a *cmdutil.App) *cobra.Command {
 		Long: `Verify that a saved certificate of erasure is unaltered and was signed by the fleet's CA,
 and print what it states. This contacts no control plane and needs no login. The CA's
 certificate comes from --ca or MUSTER_CA, or else from the current context.`,
-		Example: `  muster erasure verify S4EVNX0R.json --ca ca.pem`,
+		Example: `  muster disk erasure verify S4EVNX0R.json --ca ca.pem`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			signed, err := textfile.From(os.ReadFile(a.Abs(args[0])))
 			if err != nil {

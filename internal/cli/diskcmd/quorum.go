@@ -15,9 +15,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Quorum returns the command "muster quorum".
-func Quorum(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("quorum", "Encrypt adopted disks with keys that a group of nodes shares",
+func encryptionCmd(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("encryption", "Encrypt adopted disks with keys that a group of nodes shares",
 		`A trust quorum is a group of up to 32 nodes that share a secret, from which the keys of
 their adopted disks are derived. A majority of them, K, can unlock each other without the
 control plane. The system pool and the root file system are not encrypted.
@@ -41,9 +40,9 @@ func withQuorum(a *cmdutil.App, do func(c *cobra.Command, f cmdutil.Fleet, q api
 		case err != nil:
 			return err
 		case len(s.Quorums) == 0:
-			return api.Problemf(api.CodeNotFound, "there is no quorum; see muster quorum status")
+			return api.Problemf(api.CodeNotFound, "there is no quorum; see muster disk encryption status")
 		case len(s.Quorums) > 1:
-			return cmdutil.Usagef("there are %d quorums; name one of those in muster quorum status", len(s.Quorums))
+			return cmdutil.Usagef("there are %d quorums; name one of those in muster disk encryption status", len(s.Quorums))
 		}
 		return do(c, f, s.Quorums[0])
 	})
@@ -59,8 +58,8 @@ quorums, name one to see its members.
 The margin is how many more members may fail. If it is negative, a member that restarts
 stays locked. With --wait, the command returns once every node has joined and is unlocked,
 and every disk has the newest key.`,
-		Example: `  muster quorum status
-  muster quorum status r1 --wait`,
+		Example: `  muster disk encryption status
+  muster disk encryption status r1 --wait`,
 		Annotations: trait.Set(trait.Async),
 		Args:        optionalQuorum,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
@@ -103,7 +102,7 @@ func quorumBacklog(s api.QuorumStatus) string {
 
 func quorumPolicyFields(p api.QuorumPolicy) []any {
 	if p == (api.QuorumPolicy{}) {
-		return []any{"policy", "off; see muster quorum enable --help"}
+		return []any{"policy", "off; see muster disk encryption enable --help"}
 	}
 	state, groups := "on", "one quorum for the fleet"
 	if !p.Enabled {
@@ -185,12 +184,12 @@ public key that age-keygen prints:
 
   age-keygen -o muster-recovery.key
 
-A new recovery key starts a new epoch in every quorum. Keep the old one until muster quorum
-status shows that this has finished.
+A new recovery key starts a new epoch in every quorum. Keep the old one until muster disk
+encryption status shows that this has finished.
 
 A member stays in its quorum until it leaves the fleet, even if its label changes.`,
-		Example: `  muster quorum enable --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p --label rack
-  muster quorum enable --allow-standalone`,
+		Example: `  muster disk encryption enable --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p --label rack
+  muster disk encryption enable --allow-standalone`,
 		Annotations: trait.Set(trait.Previewable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			change := api.QuorumPolicyChange{Enabled: new(true)}
@@ -233,7 +232,7 @@ func quorumDisable(a *cmdutil.App) *cobra.Command {
 		Long: `Switch the policy off. New nodes no longer join a quorum, and disks that are adopted from
 now on are not encrypted. Encrypted disks stay encrypted, and their quorums keep working.
 Requires an admin login.`,
-		Example:     `  muster quorum disable`,
+		Example:     `  muster disk encryption disable`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			return setQuorumPolicy(a, c, f, api.QuorumPolicyChange{Enabled: new(false)},
@@ -254,8 +253,8 @@ An epoch commits once K members and half of the others have their shares. If too
 away for that, --force commits it with only K. Until the others return, losing one of those
 leaves only the recovery key. --force also lets a removal leave two members, both of which
 are then needed to unlock.`,
-		Example: `  muster quorum rotate --wait
-  muster quorum rotate r1 --force`,
+		Example: `  muster disk encryption rotate --wait
+  muster disk encryption rotate r1 --force`,
 		Annotations: trait.Set(trait.Destructive | trait.Async),
 		Args:        optionalQuorum,
 		RunE: withQuorum(a, func(c *cobra.Command, f cmdutil.Fleet, q api.Quorum) (err error) {
@@ -307,9 +306,9 @@ func quorumAbort(a *cmdutil.App) *cobra.Command {
 		Short: "Abort an unfinished epoch",
 		Long: `Abort the epoch that is being prepared. The committed epoch stays in effect. If the members
 still need to change, muster tries again after ten minutes, or at once after an expunge or
-muster quorum rotate. An epoch is also aborted by itself after two minutes. Requires an admin
+muster disk encryption rotate. An epoch is also aborted by itself after two minutes. Requires an admin
 login.`,
-		Example:     `  muster quorum abort r1`,
+		Example:     `  muster disk encryption abort r1`,
 		Annotations: trait.Set(trait.Previewable),
 		Args:        optionalQuorum,
 		RunE: withQuorum(a, func(c *cobra.Command, f cmdutil.Fleet, q api.Quorum) (err error) {
@@ -336,7 +335,7 @@ func quorumExport(a *cmdutil.App) *cobra.Command {
 		Long: `Print the certificate of the committed epoch as JSON. It has the quorum's secrets, encrypted
 to the recovery key. Every member has a copy, so you need this one only to open a disk whose
 node lost its state. It does not open a disk that was rekeyed later. Requires an admin login.`,
-		Example: `  muster quorum export r1 > r1-certificate.json`,
+		Example: `  muster disk encryption export r1 > r1-certificate.json`,
 		Args:    optionalQuorum,
 		RunE: withQuorum(a, func(c *cobra.Command, f cmdutil.Fleet, q api.Quorum) error {
 			out, err := f.QuorumCertificate(c.Context(), q.Name)

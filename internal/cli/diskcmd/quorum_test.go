@@ -38,17 +38,17 @@ func TestEncryptDisksHowTo(t *testing.T) {
 	})
 	addNode := func(n string) {
 		serial := "SIM0000" + n
-		f.Eventually("registration approve-setup --dry-run "+serial, "dry run")
-		f.Succeed("registration approve-setup " + serial + " --hostname web" + n + " --disks " + serial + "-1," + serial + "-2 --yes --serial " + serial)
+		f.Eventually("machine approve --dry-run "+serial, "dry run")
+		f.Succeed("machine approve " + serial + " --hostname web" + n + " --disks " + serial + "-1," + serial + "-2 --yes --serial " + serial)
 	}
 	for _, n := range []string{"1", "2", "3"} {
 		addNode(n)
 	}
 	f.Eventually("machine ls", `(?s)(web\d +SIM\d+ +in_service [^\n]* connected.*){3}`)
 	f.Eventually("disk ls --unadopted", "SIM00001-3")
-	f.Succeed("quorum status", "policy +off")
-	f.Expect(cmdutil.ExitUsage, "", "quorum enable --recovery-key AGE-SECRET-KEY-1X", "private key")
-	f.Expect(cmdutil.ExitNotFound, "", "quorum rotate --yes", "there is no quorum")
+	f.Succeed("disk encryption status", "policy +off")
+	f.Expect(cmdutil.ExitUsage, "", "disk encryption enable --recovery-key AGE-SECRET-KEY-1X", "private key")
+	f.Expect(cmdutil.ExitNotFound, "", "disk encryption rotate --yes", "there is no quorum")
 
 	for _, step := range clitest.ConsoleSteps(page) {
 		command, _, redirected := strings.Cut(step.Command, " > ")
@@ -56,28 +56,28 @@ func TestEncryptDisksHowTo(t *testing.T) {
 			step.Patterns = []string{`"recovery":`}
 		}
 		switch {
-		case strings.HasPrefix(command, "node label web4"):
+		case strings.HasPrefix(command, "machine label web4"):
 			f.Succeed("module add --wait --timeout 5m " + f.WriteFile("data.yaml", encryptedDataModule))
-			f.Succeed("node declaration web1 --all", `encrypted"?: true`)
+			f.Succeed("machine config show web1 --all", `encrypted"?: true`)
 			addNode("4")
-			f.Eventually("quorum status", `web4 +it has no label rack`)
-			f.Eventually("plan", `web4.* is not in service yet: it has not joined a quorum`)
-		case strings.HasPrefix(command, "node expunge"):
+			f.Eventually("disk encryption status", `web4 +it has no label rack`)
+			f.Eventually("rollout plan", `web4.* is not in service yet: it has not joined a quorum`)
+		case strings.HasPrefix(command, "machine expunge"):
 			const warning = "it would have no margin"
-			f.Succeed("quorum status --wait --timeout 5m")
-			f.Eventually("plan --what-if expunge web2", warning)
-			f.Succeed("node expunge web2 --reason stolen --dry-run", warning)
-			f.Expect(cmdutil.ExitFailed, "", "node expunge web2 --reason stolen --yes --serial wrong", warning)
-		case strings.HasPrefix(command, "quorum rotate"):
+			f.Succeed("disk encryption status --wait --timeout 5m")
+			f.Eventually("rollout plan --what-if expunge web2", warning)
+			f.Succeed("machine expunge web2 --reason stolen --dry-run", warning)
+			f.Expect(cmdutil.ExitFailed, "", "machine expunge web2 --reason stolen --yes --serial wrong", warning)
+		case strings.HasPrefix(command, "disk encryption rotate"):
 			f.Eventually("status", "margin 0")
-			f.Expect(cmdutil.ExitConflict, "", "quorum abort", "not preparing")
+			f.Expect(cmdutil.ExitConflict, "", "disk encryption abort", "not preparing")
 		}
 		f.Succeed(strings.ReplaceAll(command, "--wait", "--wait --timeout 5m"), step.Patterns...)
 	}
-	f.Succeed("quorum status --wait --timeout 5m", `policy +off: `, `web1 +unlocked +- `)
+	f.Succeed("disk encryption status --wait --timeout 5m", `policy +off: `, `web1 +unlocked +- `)
 
 	path := filepath.Join(f.Dir, "bundle.tar.gz")
-	f.Succeed("support-bundle " + path)
+	f.Succeed("doctor --bundle " + path)
 	secrets := memberSecrets(t, filepath.Join(f.Dir, "dev"))
 	for name, content := range clitest.ReadBundle(t, path) {
 		for _, secret := range secrets {

@@ -31,7 +31,7 @@ func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 			return d, cmdutil.WithHint(cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), firstFew(found, describePlacement)), "select one by its ID prefix")
 		}
 	}
-	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster placement ls; to include ended placements: muster placement ls --state any")
+	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster module placements; to include ended placements: muster module placements --state any")
 }
 
 // matchPlacements returns the placements named ref or, if there are none, those whose

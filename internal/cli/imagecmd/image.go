@@ -24,7 +24,7 @@ func Image(a *cmdutil.App) *cobra.Command {
 		`An image is a manifest and a set of files, all addressed by digest. Build one into a
 directory, then add it to the control plane. Booters download the images that the boot
 policy and boot records refer to.`,
-		imageBuild(a), imageImport(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a))
+		imageBuild(a), imageImport(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
 }
 
 // imageBuild returns the command "muster build".

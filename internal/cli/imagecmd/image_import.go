@@ -28,12 +28,12 @@ directory instead, for a later "image add".
 A cloud image is a raw or qcow2 disk with its own boot loader and cloud-init, given as
 a file or a URL. A URL needs --checksum. The import refuses an image that is truncated,
 has a backing file or has no boot loader. It needs temporary space ($TMPDIR) for the
-download and a compressed copy. Install the image with "approve-setup --image".
+download and a compressed copy. Install the image with "machine approve --image".
 
 A SmartOS platform is a directory that contains i86pc/, or a tar file of one, as SmartOS
 publishes it. The kernel and boot archive are required. The archive is verified against
 boot_archive.hash if that file exists. A machine that boots this image can be installed
-with approve-setup. Its credential then crosses the boot network unencrypted, and its
+with machine approve. Its credential then crosses the boot network unencrypted, and its
 node stays initializing until you install muster-host for illumos on it.`,
 		Example: `  muster image import noble-server-cloudimg-amd64.img --name ubuntu-24.04
   muster image import https://images.example.net/rocky-9.qcow2 --checksum "$SHA256"

@@ -50,14 +50,14 @@ func TestCloudImageHowTo(t *testing.T) {
 	}
 	want(follow(blocks[0]+blocks[1]), "bios, uefi", "image rocky-9 added")
 	f.Succeed("image import "+filepath.Join(f.Dir, "noble-server-cloudimg-amd64.img")+" "+filepath.Join(f.Dir, "out"), "converting 100%", "written to")
-	f.Eventually("registration approve-setup --dry-run SIM00001", "dry run")
+	f.Eventually("machine approve --dry-run SIM00001", "dry run")
 	want(follow(blocks[2]), "boot0 (52:54:00:77:00:01), 127.", ssh.FingerprintSHA256(key), "38 bytes", "system ")
 	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
 
 	_, address := f.Dev.BMC(1)
-	f.Succeed("bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
 	follow(blocks[3])
-	f.Eventually("registration approve-setup --dry-run SIM00001 --image rocky-9", "cidata")
+	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9", "cidata")
 	want(follow(blocks[4]), "192.0.2.10/24, 0.0.0.0/0 via 192.0.2.1")
 	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
 }

@@ -21,9 +21,8 @@ import (
 	"muster.internal/internal/proto/textfile"
 )
 
-// Package returns the command "muster package".
-func Package(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("package", "Manage the agent's own packages",
+func agentCmd(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("agent", "Manage the agent's own packages",
 		`The control plane hosts packages of muster-host, so that an upgrade of the agents needs
 no package repository. A node downloads one when its declaration names that version of
 the package muster-host, and installs it after verifying its signature and digest.`,
@@ -40,8 +39,8 @@ must match the SHA256SUMS beside it, if that lists it.
 
 This takes an admin, because nodes run the packages as root. No node changes until a
 module or a declaration names the version.`,
-		Example: `  muster package add dist
-  muster package add dist/muster-host_1.2.0_amd64.deb`,
+		Example: `  muster image agent add dist
+  muster image agent add dist/muster-host_1.2.0_amd64.deb`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			files, err := findPackageFiles(a, args)
 			if err != nil {
@@ -190,7 +189,7 @@ func packageLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List the agent's packages",
-		Example: `  muster package ls`,
+		Example: `  muster image agent ls`,
 		RunE: cmdutil.List[api.AgentPackage]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.AgentPackage, error) {
 				return api.All(ctx, f.Packages, api.PackageFilter{})
@@ -200,7 +199,7 @@ func packageLs(a *cmdutil.App) *cobra.Command {
 			Row: func(p api.AgentPackage) []any {
 				return []any{p.Version, p.Arch, p.Format, display.Size(p.Size), display.ShortDigest(p.Digest), p.AddedAt, p.AddedBy, p.Name, p.Digest}
 			},
-			Empty: "no packages found; run make package, then muster package add dist",
+			Empty: "no packages found; run make package, then muster image agent add dist",
 		}.Run(a),
 	}
 }
@@ -212,7 +211,7 @@ func packageRm(a *cmdutil.App) *cobra.Command {
 		Long: `Remove every package of one version of the agent. Nodes that have installed it keep it.
 A version cannot be removed while a module, a placement or a node's own declaration
 names it, or an unfinished rollout could return to it.`,
-		Example:     `  muster package rm 1.1.0`,
+		Example:     `  muster image agent rm 1.1.0`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemovePackages(ctx, args[0]) }

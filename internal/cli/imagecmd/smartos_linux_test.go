@@ -32,9 +32,9 @@ func TestSmartOSHowTo(t *testing.T) {
 	follow(blocks[0])
 	f.Eventually("registration ls", "SIM00001")
 	_, address := f.Dev.BMC(1)
-	f.Succeed("bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
-	f.Succeed("power cycle SIM00001 --yes")
-	f.Eventually("registration approve-setup --dry-run SIM00001", `(?s)c1t0d0`)
+	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine power cycle SIM00001 --yes")
+	f.Eventually("machine approve --dry-run SIM00001", `(?s)c1t0d0`)
 	follow(blocks[1])
 	f.Eventually("boot explain SIM00001", "SmartOS has no muster-host")
 }

@@ -30,7 +30,7 @@ func nodeInventory(a *cmdutil.App) *cobra.Command {
 		Short: "Show a node's hardware, its changes, or the system profile",
 		Long: `Show a node's hardware as last reported by its agent: firmware, processors, memory
 modules, NICs and disks. Firmware below a configured minimum produces a warning (see
-"muster firmware minimum"). You can also name a machine that is not a node yet.
+"muster admin firmware minimum"). You can also name a machine that is not a node yet.
 
 Each hardware change creates a numbered collection. --history lists the stored
 collections. --diff shows the parts that were added, removed or moved between two of
@@ -42,11 +42,11 @@ the data that both collect.
 
 --profile shows the system instead of the hardware: the status of the node's pool,
 and the facts that file templates can use.`,
-		Example: `  muster node inventory 8CX2P53
-  muster node inventory 8CX2P53 --history
-  muster node inventory 8CX2P53 --diff
-  muster node inventory 8CX2P53 --diff 3 7
-  muster node inventory 8CX2P53 --profile`,
+		Example: `  muster machine inventory 8CX2P53
+  muster machine inventory 8CX2P53 --history
+  muster machine inventory 8CX2P53 --diff
+  muster machine inventory 8CX2P53 --diff 3 7
+  muster machine inventory 8CX2P53 --profile`,
 		Annotations: trait.Set(trait.ReadOnly),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
@@ -55,7 +55,7 @@ and the facts that file templates can use.`,
 			for i, word := range args[1:] {
 				n, err := strconv.ParseInt(word, 10, 64)
 				if err != nil || n < 1 || n > cmdutil.MaxSeq {
-					return cmdutil.Usagef("%q is not a collection number (see muster node inventory %s --history)", word, args[0])
+					return cmdutil.Usagef("%q is not a collection number (see muster machine inventory %s --history)", word, args[0])
 				}
 				numbers[i] = n
 			}

@@ -25,7 +25,7 @@ func TestBootWithoutTheBooterHowTo(t *testing.T) {
 			}
 		}
 	})
-	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
+	f.Eventually("machine approve --dry-run SIM00002", "dry run")
 	for _, block := range regexp.MustCompile("(?s)```.*?```\n").FindAllString(clitest.ReadText(t, "../../../docs/how-to/boot-without-the-booter.md"), -1) {
 		switch block {
 		case "```sh\ntouch muster-dev/netboot-down\n```\n":

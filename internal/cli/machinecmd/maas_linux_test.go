@@ -81,7 +81,7 @@ func TestComingFromMAAS(t *testing.T) {
 	for _, script := range page.Blocks("sh") {
 		f.Shell(script)
 	}
-	f.Succeed("policy set --rm-network rack1") // the simulated machines have another network
+	f.Succeed("boot policy set --rm-network rack1") // the simulated machines have another network
 
 	key, err := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize))
 	if err != nil {
@@ -95,18 +95,18 @@ func TestComingFromMAAS(t *testing.T) {
 	for _, step := range clitest.ConsoleSteps(page) {
 		is := func(text string) bool { return strings.Contains(step.Command, text) }
 		answer := "SIM00001\n"
-		if is("bmc confirm") {
+		if is("machine bmc confirm") {
 			answer = "y\n"
 		}
 		output := f.Expect(step.Code, answer, local.Replace(step.Command), step.Patterns...)
 		switch {
-		case is("token issue"):
+		case is("auth token issue"):
 			enrollInstalledMachine(f, sim.Hardware(2), "db1", output)
 			f.Succeed("node ls", `db1 .*big_memory=true.*nvme=true.*resource-pool=default.*zone=hall-a`)
 			connect()
 			f.Eventually("boot explain 52:54:00:77:00:01", `auto_enroll\s+is\s+off`)
-		case is("power cycle web1 --yes"):
-			f.Eventually("registration approve-setup --dry-run SIM00001 --image simulated-cloud --disks SIM00001-1", `unused .* xfs`)
+		case is("machine power cycle web1 --yes"):
+			f.Eventually("machine approve --dry-run SIM00001 --image simulated-cloud --disks SIM00001-1", `unused .* xfs`)
 		case is("approve-setup"), is("repaired"):
 			f.Eventually("machine ls", inService)
 		case is("repair its"):
@@ -122,12 +122,12 @@ func TestComingFromMAAS(t *testing.T) {
 func TestInstalledNodeIsNotEnrolledAutomatically(t *testing.T) {
 	t.Parallel()
 	f, connect := newDisconnectedFleet(t, 2)
-	enrollInstalledMachine(f, sim.Hardware(2), "db1", f.Succeed("token issue"))
+	enrollInstalledMachine(f, sim.Hardware(2), "db1", f.Succeed("auth token issue"))
 	connect()
 	f.Eventually("boot show 52:54:00:77:00:01", `state +enrolling`)
 	f.Eventually("boot show 52:54:00:77:00:02", `state +discovered`)
 	f.Eventually("boot explain 52:54:00:77:00:02", `(?s)own\s+operating\s+system.*factory-reset`)
 
-	f.Succeed("registration factory-reset db1 --yes --serial SIM00002")
-	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
+	f.Succeed("machine factory-reset db1 --yes --serial SIM00002")
+	f.Eventually("machine approve --dry-run SIM00002", "dry run")
 }

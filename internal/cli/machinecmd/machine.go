@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/powercmd"
 	"muster.internal/internal/cli/trait"
@@ -24,25 +25,47 @@ import (
 
 // Machine returns the command "muster machine".
 func Machine(a *cmdutil.App) *cobra.Command {
-	c := cmdutil.AddSections(cmdutil.Group("machine", "List and inspect servers, and resolve identity conflicts", machineLong()),
-		cmdutil.NewSection("Basic", machineLs(a), machineShow(a), machineNote(a), powercmd.Ownership(a)),
-		cmdutil.NewSection("Import", machineImport(a), machineRmExpected(a)),
-		cmdutil.NewSection("Identity Conflict",
-			machineTransitionCmd(a, "accept", "Resolve an identity conflict: this is the known machine, with changed hardware",
-				"  muster machine accept 52:54:00:77:00:66", 0),
-			machineTransitionCmd(a, "separate", "Resolve an identity conflict: this is a different machine, which gets its own UUID",
-				"  muster machine separate 52:54:00:77:00:66", 0),
-			machineTransitionCmd(a, "move-nic", "Resolve an identity conflict: the NIC has moved to this machine",
-				"  muster machine move-nic 52:54:00:77:00:66", 0),
-			machineTransitionCmd(a, "forget", "Delete a conflicting machine's entry until it registers again",
-				"  muster machine forget 52:54:00:77:00:66", trait.Destructive|trait.Removal),
-			sharedCmd(a)))
-	return a.Complete(c, completeHardware, "MACHINE")
+	nodes := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "NODE", nodeTargets) }
+	registered := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "MACHINE", find.RegistrationTargets) }
+	hardware := func(c *cobra.Command) *cobra.Command { return a.Complete(c, completeHardware, "MACHINE") }
+	config := cmdutil.Group("config", "Set a node's own resources, and see how they were applied", "",
+		nodes(configcmd.Declare(a)), configcmd.Declaration(a), nodes(configcmd.Report(a)), configcmd.Owned(a), nodes(configcmd.Resolve(a)))
+	credential := cmdutil.Group("credential", "Manage a node's keys, tickets and accounts at providers", "",
+		nodes(nodeGrant(a)), nodeGrants(a), nodes(nodeRevoke(a)), nodes(nodeRekey(a)), nodeTicket(a))
+	identity := cmdutil.Group("identity", "Resolve conflicts between the identities of machines", identityLong(),
+		machineTransitionCmd(a, "accept", "Resolve an identity conflict: this is the known machine, with changed hardware",
+			"  muster machine identity accept 52:54:00:77:00:66", 0),
+		machineTransitionCmd(a, "separate", "Resolve an identity conflict: this is a different machine, which gets its own UUID",
+			"  muster machine identity separate 52:54:00:77:00:66", 0),
+		machineTransitionCmd(a, "move-nic", "Resolve an identity conflict: the NIC has moved to this machine",
+			"  muster machine identity move-nic 52:54:00:77:00:66", 0),
+		sharedCmd(a))
+	forget := machineTransitionCmd(a, "forget", "Delete a conflicting machine's entry until it registers again",
+		"  muster machine forget 52:54:00:77:00:66", trait.Destructive|trait.Removal)
+	return cmdutil.AddSections(cmdutil.Group("machine", "Approve, inspect, maintain and remove servers", machineLong),
+		cmdutil.NewSection("Inspection", machineLs(a), hardware(machineShow(a)), machineExplain(a), registrationHistory(a), nodeLogs(a),
+			nodeInventory(a), powercmd.Console(a)),
+		cmdutil.NewSection("Approval", machineImport(a), a.WithSelector(registrationApproveSetup(a), "MACHINE", find.RegistrationTargets, "hostname"),
+			registered(registrationCancelSetup(a)), hardware(identity)),
+		cmdutil.NewSection("Configuration", nodeLabel(a), hardware(machineNote(a)), powercmd.Ownership(a), config, credential, powercmd.BMC(a)),
+		cmdutil.NewSection("Maintenance", nodes(nodeCordon(a)), nodes(nodeDrain(a)), nodes(nodeUncordon(a)), nodeReboot(a), powercmd.Power(a)),
+		cmdutil.NewSection("Removal", nodes(nodeRemove(a)), nodes(nodeRetire(a)), nodes(nodeExpunge(a)), nodeFence(a), nodeErase(a),
+			registered(registrationDisable(a)), registered(registrationFactoryReset(a)), nodes(nodeAcknowledge(a)),
+			a.WithSelector(registrationReadmit(a), "UUID", find.RegistrationTargets), hardware(forget), hardware(machineRmExpected(a))))
 }
 
-// machineLong builds the help text from the table of identity conflict cases that the
+const machineLong = `A machine is one server, from its first request to boot until its removal. Once it is
+approved and set up, it is a node of the fleet. Name it by its hostname, serial number, MAC
+address, UUID or node ID.
+
+Commands that change a machine accept --selector instead, for example --selector
+rack=r1,model="PowerEdge R640"; see "muster help selectors". The command lists the matches,
+shows its impact on all of them together, and asks you to type their count. A failure on
+one does not stop the others, except with --wait and in "muster machine config set".`
+
+// identityLong builds the help text from the table of identity conflict cases that the
 // server enforces.
-func machineLong() string {
+func identityLong() string {
 	b := new(strings.Builder)
 	b.WriteString(`A machine is identified by its registration. If a new machine's evidence (UUID,
 serial number, MAC addresses, disks) partly matches a known machine, it is held in

@@ -25,7 +25,7 @@ func sharedLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List shared UUIDs, serial numbers and MAC addresses",
-		Example: `  muster machine shared ls`,
+		Example: `  muster machine identity shared ls`,
 		RunE: cmdutil.List[api.SharedIdentity]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.SharedIdentity, error) {
 				return api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
@@ -43,8 +43,8 @@ func sharedAdd(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "add uuid|serial|mac VALUE",
 		Short: "Mark an identifier as shared",
-		Example: `  muster machine shared add mac 00:e0:4c:36:12:ab --comment "the dongle of rack 3"
-  muster machine shared add uuid 03000200-0400-0500-0006-000700080009 --vendor Acme`,
+		Example: `  muster machine identity shared add mac 00:e0:4c:36:12:ab --comment "the dongle of rack 3"
+  muster machine identity shared add uuid 03000200-0400-0500-0006-000700080009 --vendor Acme`,
 		Args: sharedArgs(&s.Kind),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			s.Value = args[1]
@@ -75,7 +75,7 @@ func sharedRm(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:         "rm uuid|serial|mac VALUE",
 		Short:       "Remove a shared identifier that an operator added",
-		Example:     `  muster machine shared rm mac 00:e0:4c:36:12:ab`,
+		Example:     `  muster machine identity shared rm mac 00:e0:4c:36:12:ab`,
 		Annotations: trait.Set(trait.Destructive),
 		Args:        sharedArgs(&kind),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/cli/bootcmd"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // findMachineView returns the server that ref names.
@@ -66,7 +67,7 @@ func describeLastPower(ctx context.Context, a *cmdutil.App, f api.Fleet, id stri
 	case err != nil || p.BMC == nil:
 		return ""
 	case p.State == api.PowerUnknown:
-		return "unknown (see muster power status " + id + ")"
+		return "unknown (see muster machine power status " + id + ")"
 	}
 	return display.Clean(string(p.State)) + " (observed " + a.RelativeTime(&p.ObservedAt) + ")"
 }
@@ -130,7 +131,7 @@ func printMachineView(a *cmdutil.App, w io.Writer, v api.MachineDetail, power st
 	}
 	printTombstone(a, w, r.Tombstone)
 	for _, verb := range m.Actions {
-		fmt.Fprintf(w, "muster machine %s %s\n", verb, m.ID)
+		fmt.Fprintf(w, "muster %s %s\n", lifecycle.Command(lifecycle.Machines, verb), m.ID)
 	}
 }
 

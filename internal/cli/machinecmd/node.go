@@ -14,53 +14,15 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
-	"muster.internal/internal/cli/powercmd"
-	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
 
 // Node returns the command "muster node".
 func Node(a *cmdutil.App) *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "NODE", nodeTargets) }
-	c := cmdutil.Group("node", "Manage nodes, the machines in the fleet",
-		`A node is a machine that belongs to the fleet. Its policy is the state you requested,
-and its state is the actual one. NODE is a node ID, or the machine's serial number,
-hostname, MAC address or UUID.
-
-Commands that change a node accept --selector instead of NODE, for example --selector
-rack=r1,model="PowerEdge R640". It matches labels and the properties policy, state,
-registration, host, vendor, model, serial and image. The command lists the matches,
-shows its impact on all of them together, and asks you to type their count. A failure on
-one node does not stop the others, except with --wait and in "muster node declare".`)
-	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Inspection", nodeLs(a), nodeShow(a), nodeLogs(a), powercmd.Console(a), nodeInventory(a)),
-		cmdutil.NewSection("Label and Capacity", nodeLabel(a), nodeRename(a), selectable(nodeNote(a)), selectable(nodeReservoir(a))),
-		cmdutil.NewSection("Configuration", selectable(configcmd.Declare(a)), configcmd.Declaration(a), selectable(configcmd.Report(a)), configcmd.Owned(a), selectable(configcmd.Resolve(a))),
-		cmdutil.NewSection("Maintenance",
-			selectable(cmdutil.WithKubectlAlias("cordon", nodeTransitionCmd(a, "no-provision", "Stop placing new work on a node", "Stop placing new work on a node. Existing placements keep running. Undo with resume.", "will receive no new placements", "", trait.Previewable))),
-			selectable(cmdutil.WithKubectlAlias("drain", nodeTransitionCmd(a, "quiesce", "Drain a node for maintenance", "Drain a node for maintenance: move the placements that can move, and stop the others in\nplace with their files, accounts and data. An each_node module keeps running, unless it\nhas on_drain: stop. Undo with resume.", "is draining", "", trait.Async|trait.Disruptive|trait.Removal))),
-			selectable(cmdutil.WithKubectlAlias("uncordon", nodeTransitionCmd(a, "resume", "Return a node to service", "Return a node to service. Cancels no-provision, quiesce or an unfinished graceful\nremoval.", "resumed", "", trait.Previewable|trait.Async))),
-			nodeReboot(a)),
-		cmdutil.NewSection("Credential", selectable(nodeGrant(a)), nodeGrants(a), selectable(nodeRevoke(a)), selectable(nodeRekey(a)), nodeTicket(a)),
-		cmdutil.NewSection("Join and Removal", nodeAdd(a),
-			selectable(nodeTransitionCmd(a, "graceful-remove", "Drain a node, then remove it from the fleet",
-				`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
-are decommissioned, its key is revoked and its boot records are no longer served. A
-node with no placements or claims is removed immediately. Until then, resume cancels
-the removal.
-
-If the node has its own declaration, the agent first removes those resources, as with
-"muster node retire". The removal cannot be canceled once the agent has received that
-command.
-
-With --keep-boot-records, the machine still boots its image at its address, without a
-root password. It is not a fleet member, and its disks are not touched until a factory
-reset and a new approval.`,
-				"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements", trait.Destructive|trait.SerialConditional|trait.Async|trait.Disruptive|trait.ImpactChecked|trait.Removal)),
-			selectable(nodeRetire(a)), selectable(nodeExpunge(a)), nodeFence(a), nodeErase(a), selectable(nodeAcknowledge(a))))
+	return cmdutil.Group("node", "List nodes", "", nodeLs(a), nodeShow(a), nodeRename(a), selectable(nodeNote(a)), selectable(nodeReservoir(a)), nodeAdd(a))
 }
 
 func nodeLs(a *cmdutil.App) *cobra.Command {
@@ -136,7 +98,7 @@ func nodeTicket(a *cmdutil.App) *cobra.Command {
 its bearer. The machine verifies it locally with "muster-host ticket". The maximum
 lifetime is 1 minute for console tickets, 10 minutes for move tickets and 6 hours for
 metadata tickets.`,
-		Example: `  muster node ticket 8CX2P53 --kind metadata --seconds 600`,
+		Example: `  muster machine credential ticket 8CX2P53 --kind metadata --seconds 600`,
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, m api.Registration) error {
 			t, err := f.IssueTicket(c.Context(), m.ServerUUID, r)
 			if err != nil {

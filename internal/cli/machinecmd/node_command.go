@@ -23,7 +23,7 @@ func nodeRekey(a *cmdutil.App) *cobra.Command {
 		Long: `Have a node's agent generate a new key pair and obtain a new certificate and agent key.
 The old credentials stay valid until the new ones are first used. A disconnected agent
 does this when it reconnects; "muster node show" lists the pending command.`,
-		Example:     `  muster node rekey 8CX2P53`,
+		Example:     `  muster machine credential rekey 8CX2P53`,
 		Annotations: trait.Set(trait.Async),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			return sendNodeCommand(c.Context(), a, f, n, api.CommandRekey, "will rotate its key pair")

@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster node erase" does`
+const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster machine erase" does`
 
 func nodeErase(a *cmdutil.App) *cobra.Command {
 	var reason string
@@ -26,7 +26,7 @@ func nodeErase(a *cmdutil.App) *cobra.Command {
 		Use:   "erase NODE",
 		Short: "Erase all disks of a machine that has left (destroys its data)",
 		Long: `Erase all disks of a machine whose node was removed or expunged, including those of its
-pool. To do both at once, add --erase to "muster node graceful-remove" or "muster node expunge".
+pool. To do both at once, add --erase to "muster machine remove" or "muster machine expunge".
 
 The machine must be fleet-owned and boot from muster. Its BMC or its agent restarts it
 into the enrollment image, which erases and verifies the disks and then powers it off.
@@ -34,9 +34,9 @@ If it has neither, power it on yourself. Each verified disk gets a certificate.
 
 This requires an admin login and the machine's serial number. The approval is bound to
 the disks that are listed, and expires if the machine does not boot within a week.
-"muster node show" lists the steps, and "muster erasure cancel" cancels all of its disks.`,
-		Example: `  muster node erase 8CX2P53 --dry-run
-  muster node erase 8CX2P53 --reason "end of lease" --wait`,
+"muster node show" lists the steps, and "muster disk erasure cancel" cancels all of its disks.`,
+		Example: `  muster machine erase 8CX2P53 --dry-run
+  muster machine erase 8CX2P53 --reason "end of lease" --wait`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			ctx := c.Context()
@@ -108,7 +108,7 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 				printExpungeSteps(a, a.Stdout, steps[printed:printed+1])
 			}
 		}
-		list := "muster erasure ls --search " + display.Clean(cmp.Or(d.Hostname, d.Serial, d.ID))
+		list := "muster disk erasure ls --search " + display.Clean(cmp.Or(d.Hostname, d.Serial, d.ID))
 		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return e.State != api.ErasureErased }); i >= 0 {
 			e := d.Erasure.Erasures[i]
 			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", diskcmd.ErasedDiskName(e.Disk), display.Clean(e.Problem)), list)

@@ -15,12 +15,12 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 	page := clitest.ReadPage(t, "how-to/remove-a-machine.md")
 	f := clitest.Start(t, 4)
 	for _, n := range []string{"1", "2", "3", "4"} {
-		f.Eventually("registration approve-setup --dry-run SIM0000"+n, "dry run")
-		f.Succeed("registration approve-setup SIM0000" + n + " --hostname web" + n + " --yes --serial SIM0000" + n)
+		f.Eventually("machine approve --dry-run SIM0000"+n, "dry run")
+		f.Succeed("machine approve SIM0000" + n + " --hostname web" + n + " --yes --serial SIM0000" + n)
 	}
 	f.Eventually("machine ls", `(?s)( connected.*){4}`)
 	_, address := f.Dev.BMC(2)
-	f.Succeed("bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
+	f.Succeed("machine bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
 
 	for _, step := range clitest.ConsoleSteps(page) {
 		command := strings.NewReplacer("--wait", "--wait --timeout 5m", `"mainboard failure"`, "failure", `"pulled both power cords"`, "unplugged", `"end of lease"`, "lease").Replace(step.Command)
@@ -29,14 +29,14 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 			serial = "SIM0000" + rest[:1] + "\n"
 		}
 		f.Expect(step.Code, serial, command, step.Patterns...)
-		if strings.HasPrefix(command, "node graceful-remove web1") {
+		if strings.HasPrefix(command, "machine remove web1") {
 			f.Eventually("node show web1", "decommissioned")
 		}
 	}
-	f.Succeed("erasure certificate SIM00001-1", "signature")
-	f.Eventually("power status web2", `web2 +off`)
-	f.Expect(cmdutil.ExitConflict, "", "power on web2", "expunged")
-	f.Expect(cmdutil.ExitConflict, "", "node erase web2 --dry-run", "already erased")
+	f.Succeed("disk erasure certificate SIM00001-1", "signature")
+	f.Eventually("machine power status web2", `web2 +off`)
+	f.Expect(cmdutil.ExitConflict, "", "machine power on web2", "expunged")
+	f.Expect(cmdutil.ExitConflict, "", "machine erase web2 --dry-run", "already erased")
 	if audit := f.Succeed("audit ls --limit 1000 -o json", "boot_to_erase"); strings.Contains(audit, "expunged_seen_on") {
 		t.Error("an erasure was recorded as the return of an expunged machine")
 	}

@@ -33,7 +33,7 @@ The variables are grant_PROVIDER_ followed by:
 The grant is revoked automatically when the node is disabled, retired, removed or
 expunged: the account is deleted and its connections stop working. Revocation is retried
 until it succeeds; "muster status" shows it while it is overdue.`,
-		Example:     `  muster node grant 8CX2P53 app app_readwrite`,
+		Example:     `  muster machine credential grant 8CX2P53 app app_readwrite`,
 		Annotations: trait.Set(trait.Async),
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			g, err := f.GrantNode(c.Context(), n.ID, api.CreateGrantRequest{Provider: args[1], MemberOf: args[2]})
@@ -42,7 +42,7 @@ until it succeeds; "muster status" shows it while it is overdue.`,
 			}
 			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
 				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, cmdutil.NodeName(n), display.Clean(g.Name), display.Clean(g.Provider))
-				fmt.Fprintf(a.Stderr, "check its status: muster node grants %s\n", n.ID)
+				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.ID)
 			})
 		}),
 	}
@@ -59,7 +59,7 @@ impact on their modules and asks first, and the override is audited.
 To replace a role within the budget, drain the node, revoke the role, grant a new one,
 and uncordon the node. An each_node module keeps running during a drain, unless it
 has on_drain: stop.`,
-		Example:     `  muster node revoke 8CX2P53 app`,
+		Example:     `  muster machine credential revoke 8CX2P53 app`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1],
@@ -72,7 +72,7 @@ has on_drain: stop.`,
 			}
 			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
 				fmt.Fprintf(w, "revoking role %s of %s at %s\n", display.Clean(g.Name), n.ID, display.Clean(g.Provider))
-				fmt.Fprintf(a.Stderr, "check its status: muster node grants %s\n", n.ID)
+				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.ID)
 			})
 		}),
 	}
@@ -80,13 +80,13 @@ has on_drain: stop.`,
 
 func nodeGrants(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "grants NODE",
+		Use:   "ls NODE",
 		Short: "List a node's current and past credentials",
 		Long: `List a node's current and past credentials: its agent key and its connection to the
 control plane (link), which are revoked together with its registration, and its
 accounts (grants) at providers. A grant that is "revoking" may still work,
 because the provider has not responded yet.`,
-		Example:     `  muster node grants 8CX2P53`,
+		Example:     `  muster machine credential ls 8CX2P53`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			gs, err := f.NodeGrants(c.Context(), n.ID)

@@ -37,7 +37,7 @@ func TestReadLogsHowTo(t *testing.T) {
 	})
 	f.AddNode("SIM00001", "web1")
 	f.Succeed("module add " + f.WriteFile("web.yaml", "module: web\nplace: {replicas: 1}\nhealth: {port: 8080}\nresources:\n- service: {name: web}\n"))
-	f.Eventually("placement show web-1", "last log lines")
+	f.Eventually("module placements web-1", "last log lines")
 	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
 		command, output, _ := strings.Cut(step, "\n")
 		var patterns []string
@@ -57,11 +57,11 @@ func TestReadLogsHowTo(t *testing.T) {
 		}
 		interrupt()
 	}
-	f.Succeed("node report web1 --now")
-	f.Expect(cmdutil.ExitFailed, "", "node report web1 --health", `last log lines of \S+:\n(.*\n)*  web: level=error`)
-	f.Succeed("node logs web1 --unit absent", "no log lines found")
-	f.Expect(cmdutil.ExitUsage, "", "node logs web1 --unit a --container bb", "mutually exclusive")
-	f.Expect(cmdutil.ExitUsage, "", "node logs web1 --since yesterday", "neither a duration")
+	f.Succeed("machine config report web1 --now")
+	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 --health", `last log lines of \S+:\n(.*\n)*  web: level=error`)
+	f.Succeed("machine logs web1 --unit absent", "no log lines found")
+	f.Expect(cmdutil.ExitUsage, "", "machine logs web1 --unit a --container bb", "mutually exclusive")
+	f.Expect(cmdutil.ExitUsage, "", "machine logs web1 --since yesterday", "neither a duration")
 	f.Succeed("module add " + f.ModuleFile("motd", "replicas: 1") + " --wait --timeout 5m")
-	f.Expect(cmdutil.ExitConflict, "", "placement logs motd-1", "keeps no service or container running")
+	f.Expect(cmdutil.ExitConflict, "", "module logs motd-1", "keeps no service or container running")
 }

@@ -18,17 +18,55 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+func nodeCordon(a *cmdutil.App) *cobra.Command {
+	return nodeTransitionCmd(a, "no-provision", "Stop placing new work on a node",
+		"Stop placing new work on a node. Existing placements keep running. Undo with uncordon.",
+		"will receive no new placements", "", trait.Previewable)
+}
+
+func nodeDrain(a *cmdutil.App) *cobra.Command {
+	return nodeTransitionCmd(a, "quiesce", "Drain a node for maintenance",
+		`Drain a node for maintenance: move the placements that can move, and stop the others in
+place with their files, accounts and data. An each_node module keeps running, unless it
+has on_drain: stop. Undo with uncordon.`,
+		"is draining", "", trait.Async|trait.Disruptive|trait.Removal)
+}
+
+func nodeUncordon(a *cmdutil.App) *cobra.Command {
+	return nodeTransitionCmd(a, "resume", "Return a node to service",
+		"Return a node to service. Cancels a cordon, a drain or an unfinished removal.",
+		"resumed", "", trait.Previewable|trait.Async)
+}
+
+func nodeRemove(a *cmdutil.App) *cobra.Command {
+	return nodeTransitionCmd(a, "graceful-remove", "Drain a node, then remove it from the fleet",
+		`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
+are decommissioned, its key is revoked and its boot records are no longer served. A
+node with no placements or claims is removed immediately. Until then, uncordon cancels
+the removal.
+
+If the node has its own declaration, the agent first removes those resources, as with
+"muster machine retire". The removal cannot be canceled once the agent has received that
+command.
+
+With --keep-boot-records, the machine still boots its image at its address, without a
+root password. It is not a fleet member, and its disks are not touched until a factory
+reset and a new approval.`,
+		"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements",
+		trait.Destructive|trait.SerialConditional|trait.Async|trait.Disruptive|trait.ImpactChecked|trait.Removal)
+}
+
 // nodeTransitionCmd returns a command that changes a node's policy. If warning is not
 // empty, the command asks for the machine's serial number.
 func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning string, traits trait.Traits) *cobra.Command {
-	e := cmdutil.EventForVerb(lifecycle.Nodes, verb)
+	e, name := cmdutil.EventForVerb(lifecycle.Nodes, verb), cmdutil.CommandName(lifecycle.Nodes, verb)
 	var removal api.RemoveNodeRequest
 	var erase bool
 	c := &cobra.Command{
-		Use:         verb + " NODE",
+		Use:         name + " NODE",
 		Short:       shortHelp,
 		Long:        long,
-		Example:     "  muster node " + verb + " 8CX2P53",
+		Example:     "  muster machine " + name + " 8CX2P53",
 		Annotations: trait.Set(traits),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			send := func(ctx context.Context) (api.Node, error) {

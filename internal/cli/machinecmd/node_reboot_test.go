@@ -54,20 +54,20 @@ func TestUndoImageUpgrade(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
 	const wait = clitest.Wait
-	f.Expect(cmdutil.ExitUsage, "", "node reboot web1 --image missing", "there is no image missing")
-	f.Succeed("node cordon web1")
-	f.Succeed("node drain web2" + wait)
+	f.Expect(cmdutil.ExitUsage, "", "machine reboot web1 --image missing", "there is no image missing")
+	f.Succeed("machine cordon web1")
+	f.Succeed("machine drain web2" + wait)
 
 	// A rollout keeps its nodes until a corrected image supersedes it.
-	f.Succeed("blueprint disable --reason test")
-	f.Succeed("node reboot web1 web2 --image simulated-broken")
+	f.Succeed("admin blueprint disable --reason test")
+	f.Succeed("machine reboot web1 web2 --image simulated-broken")
 	f.Succeed("node show web2", "pending command.*once it is drained")
-	f.Expect(cmdutil.ExitConflict, "", "node reboot web2 --image simulated-2", "it is part of the rollout of image simulated-broken")
+	f.Expect(cmdutil.ExitConflict, "", "machine reboot web2 --image simulated-2", "it is part of the rollout of image simulated-broken")
 	f.Expect(cmdutil.ExitConflict, "", "image rm simulated-broken --yes", "is used by the rollout of image simulated-broken")
 	broken := f.LatestRollout().ID
 	f.Succeed("rollout pause " + broken)
-	f.Succeed("blueprint enable")
-	f.Succeed("node reboot web1 web2 --image simulated-2" + wait)
+	f.Succeed("admin blueprint enable")
+	f.Succeed("machine reboot web1 web2 --image simulated-2" + wait)
 	f.Expect(cmdutil.ExitFailed, "", "rollout status "+broken, "superseded")
 	f.Succeed("node ls", `web1 .* no_provision +in_service .* simulated-2`, `web2 .* quiesce +quiesced .* simulated-2`)
 
@@ -93,9 +93,9 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 		}
 	}
 	report()
-	f.Succeed("node reboot web1 --image simulated-2")
+	f.Succeed("machine reboot web1 --image simulated-2")
 	r := f.LatestRollout()
-	f.Succeed("plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
+	f.Succeed("rollout plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
 	f.Succeed("node ls", `web1 .* in_service +in_service .* simulated-1`)
 	report(r.Image.Digest)
 	f.Succeed("rollout status " + r.ID + " --wait --timeout 5m")
@@ -129,13 +129,13 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 	})
 	f.AddNode("SIM00001", "web1")
 	const wait = clitest.Wait
-	f.Succeed("node drain web1" + wait) // so that the reboot is due as soon as the image is assigned
-	f.Succeed("node reboot web1 --image simulated-2")
+	f.Succeed("machine drain web1" + wait) // so that the reboot is due as soon as the image is assigned
+	f.Succeed("machine reboot web1 --image simulated-2")
 	status := "rollout status " + f.LatestRollout().ID
 	f.Eventually(status, `web1 \S+ +(draining|rebooting|failed)`)
 
 	// The agent would receive the reboot no later than this command.
-	f.Succeed("node report web1 --now")
+	f.Succeed("machine config report web1 --now")
 	var node api.NodeDetail
 	if err := json.Unmarshal([]byte(f.Succeed("node show web1 -o json")), &node); err != nil {
 		t.Fatal(err)
@@ -158,8 +158,8 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.Succeed("module add " + f.WriteFile("app.yaml", workload) + wait)
 	const oneDown = `app would have 1 of 2 placements interrupted at once, .*\(1 left available, minimum 2\)`
 	const bothDown = `app would have 2 of 2 placements interrupted at once, .*\(0 left available, minimum 2\)`
-	f.Succeed("node reboot web1 --now --dry-run", oneDown)
-	f.Expect(cmdutil.ExitFailed, "n\n", "node reboot web1 --now", oneDown, "nothing was changed", "use --yes")
+	f.Succeed("machine reboot web1 --now --dry-run", oneDown)
+	f.Expect(cmdutil.ExitFailed, "n\n", "machine reboot web1 --now", oneDown, "nothing was changed", "use --yes")
 
 	// The plain command waits for the budget too.
 	client := f.Client()
@@ -177,7 +177,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.Eventually("rollout status "+reboot, "cannot reboot yet: app has 2 available and needs at least 2")
 	f.Succeed("rollout undo " + reboot + wait)
 
-	f.Succeed("node reboot web1 web2")
+	f.Succeed("machine reboot web1 web2")
 	reboot = f.LatestRollout().ID
 	f.Eventually("rollout status "+reboot, "cannot reboot yet")
 	f.Expect(cmdutil.ExitFailed, "n\n", "rollout resume "+reboot+" --force --reason storm", bothDown, "nothing was changed")
@@ -187,22 +187,22 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.Expect(0, "y\n", "rollout resume "+reboot+" --force --reason storm"+wait, bothDown, `progressing \(forced\)`, "done")
 	f.Succeed("rollout status "+reboot, `web1 \S+ +done`, `web2 \S+ +done`)
 
-	f.Succeed("node drain web1")
+	f.Succeed("machine drain web1")
 	f.Eventually("status", `node web1: .* cannot be stopped yet: app has 2 available and needs at least 2`)
-	f.Succeed("node drain web1 --force --reason fire --dry-run", oneDown)
-	f.Expect(cmdutil.ExitFailed, "n\n", "node drain web1 --force --reason fire", oneDown, "nothing was changed", "use --yes")
-	f.Expect(cmdutil.ExitFailed, "n\n", "node graceful-remove web1 --force --reason fire", oneDown, "nothing was changed")
+	f.Succeed("machine drain web1 --force --reason fire --dry-run", oneDown)
+	f.Expect(cmdutil.ExitFailed, "n\n", "machine drain web1 --force --reason fire", oneDown, "nothing was changed", "use --yes")
+	f.Expect(cmdutil.ExitFailed, "n\n", "machine remove web1 --force --reason fire", oneDown, "nothing was changed")
 	if out := f.Succeed("audit ls -o json"); strings.Contains(out, "fire") {
 		t.Errorf("a forced drain took effect without confirmation:\n%s", out)
 	}
-	f.Expect(0, "y\n", "node drain web1 --force --reason fire"+wait, oneDown)
-	f.Succeed("placement ls", `web1 .*stopped`)
+	f.Expect(0, "y\n", "machine drain web1 --force --reason fire"+wait, oneDown)
+	f.Succeed("module placements", `web1 .*stopped`)
 	f.Succeed("node show web1", "ignores the disruption budget until its policy changes: fire", `app +per_node +reserved +stopped`)
-	f.Succeed("node uncordon web1" + wait)
+	f.Succeed("machine uncordon web1" + wait)
 	if out := f.Succeed("node show web1 -o json"); strings.Contains(out, "force_reason") {
 		t.Errorf("the override outlived the drain:\n%s", out)
 	}
-	f.Succeed("node reboot web1 web2 --now --reason flood --yes"+wait, bothDown)
-	f.Succeed("node graceful-remove web1 --force --reason theft --yes" + wait)
+	f.Succeed("machine reboot web1 web2 --now --reason flood --yes"+wait, bothDown)
+	f.Succeed("machine remove web1 --force --reason theft --yes" + wait)
 	f.Succeed("audit ls -o json", "storm", "fire", "flood", "theft", bothDown)
 }

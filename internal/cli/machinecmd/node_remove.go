@@ -28,16 +28,16 @@ lost. A tombstone blocks the machine from registering until an operator readmits
 Until then, a fleet-owned machine is kept powered off. This cannot be undone.
 
 Expunge does not wait for other schedulers' claims. To remove a working node, use
-graceful-remove.
+"muster machine remove".
 
 A placement that must not run twice is replaced only once the node is fenced: see
-"muster node fence". --wait prints each step, and ends when the replacements are up.
+"muster machine fence". --wait prints each step, and ends when the replacements are up.
 
 Requires an admin login, the machine's serial number and a reason. If the node is still
 connected and has the last copy of a module's data, you must also type that module's
 name, or pass it with --abandon-data. Expunging a node again keeps the original reason.`,
-		Example: `  muster node expunge 8CX2P53 --reason "mainboard failure"
-  muster node expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
+		Example: `  muster machine expunge 8CX2P53 --reason "mainboard failure"
+  muster machine expunge 8CX2P53 --yes --serial 8CX2P53 --reason "stolen from rack 4"`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			d, err := f.Node(c.Context(), n.ID)
@@ -90,7 +90,7 @@ func nodeAcknowledge(a *cmdutil.App) *cobra.Command {
 		Long: `Acknowledge that the virtual machines and containers that run on a node and are not
 managed by muster may be lost. A factory reset is refused until you do. Workloads that
 appear later need a new acknowledgment.`,
-		Example: `  muster node acknowledge-foreign 8CX2P53`,
+		Example: `  muster machine acknowledge-foreign 8CX2P53`,
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			d, err := f.AcknowledgeForeign(c.Context(), n.ID)
 			if err != nil {
@@ -116,11 +116,11 @@ the report.
 
 The command takes effect once the node has no placements and its agent is connected;
 until then, "muster node show" lists it as pending. Resume cancels it until the agent
-receives it. If the agent will never reconnect, use "muster node expunge".
+receives it. If the agent will never reconnect, use "muster machine expunge".
 
 Requires confirmation of the machine's serial number.`,
-		Example: `  muster node retire 8CX2P53
-  muster node retire 8CX2P53 --yes --serial 8CX2P53`,
+		Example: `  muster machine retire 8CX2P53
+  muster machine retire 8CX2P53 --yes --serial 8CX2P53`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			change := cmdutil.Change{Action: "retire node " + n.Title(), Warning: "the node's configuration will be undone and it will leave the fleet",
@@ -149,7 +149,7 @@ it has stopped: the machine's BMC reports it off, its agent confirms, or you ass
 with this command. If the machine is in fact running, the placement runs twice.
 
 Requires an admin login and a reason. A node that is already fenced is left unchanged.`,
-		Example:     `  muster node fence 8CX2P53 --confirm-off --reason "pulled both power cords"`,
+		Example:     `  muster machine fence 8CX2P53 --confirm-off --reason "pulled both power cords"`,
 		Annotations: trait.Set(trait.Previewable | trait.Async),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			if !r.ConfirmOff {

@@ -93,8 +93,8 @@ Modules select nodes by label and spread replicas across a label's values. Exist
 placements move only when the planner next runs. The command asks first if a module
 would match no node, lose most of its placements, abandon data, or take host configuration
 off a node.`,
-		Example: `  muster node label 8CX2P53 rack=r1 power=a
-  muster node label 8CX2P53 rack=r2 power-
+		Example: `  muster machine label 8CX2P53 rack=r1 power=a
+  muster machine label 8CX2P53 rack=r2 power-
   muster node ls --label rack=r2`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 	})

@@ -164,9 +164,9 @@ func nodeLogs(a *cmdutil.App) *cobra.Command {
 		Use:   "logs NODE",
 		Short: "Show or follow a node's logs",
 		Long:  "Show a node's systemd journal, or the log of one unit or container.\n\n" + cmdutil.LogHelp,
-		Example: `  muster node logs 8CX2P53
-  muster node logs 8CX2P53 --unit muster-host --since 1h
-  muster node logs 8CX2P53 --container cache --follow`,
+		Example: `  muster machine logs 8CX2P53
+  muster machine logs 8CX2P53 --unit muster-host --since 1h
+  muster machine logs 8CX2P53 --container cache --follow`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			return a.StreamLogs(c, f.NodeLogs, n.ID, o)

@@ -21,37 +21,25 @@ import (
 // Registration returns the command "muster registration".
 func Registration(a *cmdutil.App) *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "MACHINE", find.RegistrationTargets) }
-	c := cmdutil.Group("registration", "Manage machine registrations and approvals",
-		`A registration is the control plane's record of one machine, identified by its hardware
-UUID. It has one of these states:
+	return cmdutil.Group("registration", "List registrations", "", registrationLs(a), registrationShow(a), registrationLog(a), registrationApprove(a),
+		selectable(registrationRootPassword(a)), selectable(registrationRm(a)))
+}
 
-  pending         waiting for an operator to enter its claim code
-  awaiting_setup  booted the enrollment image and is waiting for approval
-  setting_up      running an approved installation
-  approved        a member of the fleet
-  disabled        its key is revoked
-
-Commands that change a registration accept --selector instead of MACHINE. It matches
-state, method, expunged (yes or no), host, vendor, model, serial, or the node's labels.`)
-	cmdutil.AddSections(c,
-		cmdutil.NewSection("Inspection", registrationLs(a), registrationShow(a), registrationHistory(a), registrationLog(a)),
-		cmdutil.NewSection("Approval", registrationApprove(a), a.WithSelector(registrationApproveSetup(a), "MACHINE", find.RegistrationTargets, "hostname"),
-			selectable(registrationTransitionCmd(a, "cancel-setup", "Cancel a running setup",
-				`Cancel a machine's running setup. Its key is revoked immediately, and the machine
+func registrationCancelSetup(a *cmdutil.App) *cobra.Command {
+	return registrationTransitionCmd(a, "cancel-setup", "Cancel a running setup",
+		`Cancel a machine's running setup. Its key is revoked immediately, and the machine
 needs a new approval. A setup script that has already reached the machine is not
 stopped and may still write to the approved disks, so reboot the machine before you
 approve it again.`,
-				"is awaiting setup again", trait.Destructive)),
-			selectable(registrationRootPassword(a))),
-		cmdutil.NewSection("Removal",
-			selectable(registrationTransitionCmd(a, "disable", "Disable a machine and revoke its key",
-				`Disable a machine and revoke its key immediately. Its workloads keep running, but
+		"is awaiting setup again", trait.Destructive)
+}
+
+func registrationDisable(a *cmdutil.App) *cobra.Command {
+	return registrationTransitionCmd(a, "disable", "Disable a machine and revoke its key",
+		`Disable a machine and revoke its key immediately. Its workloads keep running, but
 lose their database grants. To return, the machine must register again with a new claim
 code or setup.`,
-				"disabled", trait.Destructive|trait.Disruptive|trait.Removal)),
-			selectable(registrationFactoryReset(a)), a.WithSelector(registrationReadmit(a), "UUID", find.RegistrationTargets), selectable(registrationRm(a))))
-	c.Aliases = []string{"reg"}
-	return c
+		"disabled", trait.Destructive|trait.Disruptive|trait.Removal)
 }
 
 func registrationLs(a *cmdutil.App) *cobra.Command {
@@ -180,7 +168,7 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration) {
 	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
 		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
-		fmt.Fprintf(a.Stderr, "\nto approve it: muster registration approve-setup %s\n", cmdutil.MachineRef(r))
+		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", cmdutil.MachineRef(r))
 	}
 }
 
@@ -229,7 +217,7 @@ func registrationTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done strin
 		Use:         verb + " MACHINE",
 		Short:       shortHelp,
 		Long:        long,
-		Example:     "  muster registration " + verb + " 8CX2P53",
+		Example:     "  muster machine " + verb + " 8CX2P53",
 		Annotations: trait.Set(traits),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			change := cmdutil.Change{Action: "cancel the setup of machine " + cmdutil.MachineRef(r)}
@@ -246,7 +234,7 @@ func registrationTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done strin
 			return a.PrintResult(r, func(w io.Writer) {
 				printRegistrationResult(a, w, r, done)
 				if e == lifecycle.Disable && r.Tombstone == nil {
-					fmt.Fprintf(a.Stderr, "to re-enable it: muster token issue, then muster-host enrol --again on the machine; other options: muster explain machine %s\n", cmdutil.MachineRef(r))
+					fmt.Fprintf(a.Stderr, "to re-enable it: muster auth token issue, then muster-host enrol --again on the machine; other options: muster machine explain %s\n", cmdutil.MachineRef(r))
 				}
 			})
 		}),
@@ -261,8 +249,8 @@ func registrationHistory(a *cmdutil.App) *cobra.Command {
 caused it. The history comes from the audit log, so it outlives the registration.
 Identify a deleted machine by its full UUID or, if it was a node, by the hostname or
 UUID prefix in "muster node ls --all".`,
-		Example: `  muster registration history 8CX2P53
-  muster registration history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
+		Example: `  muster machine history 8CX2P53
+  muster machine history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: cmdutil.WithResolved(a, find.HistoricalUUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
 			ps, err := f.RegistrationHistory(c.Context(), uuid)

@@ -34,8 +34,8 @@ The reset is refused, with instructions, if:
   - another scheduler holds a workload claim on the node or its disks
   - workloads not managed by muster run there and have not been acknowledged
   - the boot policy has no enrollment image`,
-		Example: `  muster registration factory-reset 8CX2P53
-  muster registration factory-reset 8CX2P53 --yes --serial 8CX2P53`,
+		Example: `  muster machine factory-reset 8CX2P53
+  muster machine factory-reset 8CX2P53 --yes --serial 8CX2P53`,
 		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			change := cmdutil.Change{Action: "factory-reset machine " + cmdutil.MachineRef(r), Warning: "the machine's keys will be revoked and it will leave the fleet", Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
@@ -63,13 +63,13 @@ can register as a new node. Its old key stays revoked. Its boot records stay
 decommissioned until you run "muster boot reactivate".
 
 Exits with code 6 if the machine is not expunged.`,
-		Example: `  muster registration readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Example: `  muster machine readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
 		RunE: cmdutil.WithResolved(a, find.UUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
 			r, err := f.TransitionRegistration(c.Context(), uuid, lifecycle.Readmit)
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster registration factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it",
+			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster machine factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it",
 				uuid)
 		}),
 	}
@@ -121,7 +121,7 @@ unknown UUID succeeds. The machine cannot boot from the network again until you 
 
 If the machine has a node, the node and its disks are permanently decommissioned. No
 data is erased, and the machine can register again as a new node. Expunge a stolen
-machine first ("muster node expunge"); that is not possible after deletion.`,
+machine first ("muster machine expunge"); that is not possible after deletion.`,
 		Example:     `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.UUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
@@ -143,7 +143,7 @@ machine first ("muster node expunge"); that is not possible after deletion.`,
 				fmt.Fprintf(w, "registration %s deleted\n", uuid)
 				if n != nil && n.Policy != api.PolicyExpunged {
 					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
-					fmt.Fprintln(a.Stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster node expunge)")
+					fmt.Fprintln(a.Stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster machine expunge)")
 				}
 			})
 		}),

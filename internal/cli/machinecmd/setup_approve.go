@@ -22,7 +22,7 @@ import (
 func registrationApproveSetup(a *cmdutil.App) *cobra.Command {
 	var o setupFlags
 	c := &cobra.Command{
-		Use:   "approve-setup MACHINE",
+		Use:   "approve MACHINE",
 		Short: "Approve a machine's installation (destroys data on the planned disks)",
 		Long: `Approve the installation of a machine that is awaiting setup. The command shows
 the plan, including the data that each disk would lose, and asks you to type the
@@ -41,18 +41,18 @@ Approval requires an operator login; API keys are not accepted. In scripts, use 
 operator token with --yes and --serial. With --selector, each machine is shown and
 confirmed in turn, and --yes is not allowed.`,
 		Example: `  # Review the plan, confirm and install
-  muster registration approve-setup 8CX2P53
+  muster machine approve 8CX2P53
 
   # Show the plan only
-  muster registration approve-setup 8CX2P53 --dry-run
-  muster registration approve-setup 8CX2P53 --dry-run --layout mirror --exclude S4EVNX0R
-  muster registration approve-setup 8CX2P53 --dry-run --disks S4EVNX0T,S4EVNX0V
+  muster machine approve 8CX2P53 --dry-run
+  muster machine approve 8CX2P53 --dry-run --layout mirror --exclude S4EVNX0R
+  muster machine approve 8CX2P53 --dry-run --disks S4EVNX0T,S4EVNX0V
 
   # Install a distribution's cloud image
-  muster registration approve-setup 8CX2P53 --image ubuntu-24.04 --ssh-key ada.pub --user-data web.yaml
+  muster machine approve 8CX2P53 --image ubuntu-24.04 --ssh-key ada.pub --user-data web.yaml
 
   # In a script: wait for the result and exit 1 on failure
-  muster registration approve-setup 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
+  muster machine approve 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			return approveSetup(a, c, f, r, &o)
@@ -194,7 +194,7 @@ machine can report any serial number.
 
 A machine that is awaiting setup is installed, which destroys the data on the
 planned disks. The command shows the plan and asks for the serial number, like
-"muster registration approve-setup", and accepts the same flags.`,
+"muster machine approve", and accepts the same flags.`,
 		Example: `  muster node add "PowerEdge R640" 8DZ6J93 --hostname web2
   muster node add ThinkPad PF2K9X1 --code K7P-2QX`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async),
@@ -242,7 +242,7 @@ planned disks. The command shows the plan and asks for the serial number, like
 func notApprovableError(id, state string) error {
 	p := api.Problemf(api.CodeConflict, "cannot add machine %s: its state is %s", id, state)
 	p.State = state
-	return cmdutil.WithHint(p, "muster explain machine "+id)
+	return cmdutil.WithHint(p, "muster machine explain "+id)
 }
 
 // findByPart returns the registration with the given part and serial number. Several
@@ -275,7 +275,7 @@ func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Re
 	case 1:
 		return f.Registration(ctx, rs[0].ServerUUID)
 	}
-	return r, cmdutil.WithHint(cmdutil.Usagef("%q %q matches %d machines: %s", part, serial, len(rs), find.DescribeRegistrations(rs)), "muster registration approve CODE, or muster registration approve-setup UUID")
+	return r, cmdutil.WithHint(cmdutil.Usagef("%q %q matches %d machines: %s", part, serial, len(rs), find.DescribeRegistrations(rs)), "muster registration approve CODE, or muster machine approve UUID")
 }
 
 // completeParts completes the parts of unadopted machines or, once a part is given,

@@ -49,7 +49,7 @@ func epochToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regist
 			return r.SetupEpoch, nil // The log of the completed setup is still available.
 		}
 	case api.AwaitingSetup:
-		fmt.Fprintf(a.Stderr, "waiting for approval (muster registration approve-setup %s)\n", cmdutil.MachineRef(r))
+		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", cmdutil.MachineRef(r))
 		before, away := r.SetupEpoch, ""
 		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
 			away = printConnectivityChange(a, r.DisconnectReason, away)
@@ -224,7 +224,7 @@ func registrationLog(a *cmdutil.App) *cobra.Command {
 		Use:   "log [MACHINE]",
 		Short: "Show or follow the log of a machine's setup",
 		Long: `Show the log of a machine's latest setup, or of an earlier one with --epoch. You can
-also select a log by the operation ID from approve-setup or the audit log, even after
+also select a log by the operation ID from machine approve or the audit log, even after
 the machine has been deleted.
 
 The last 16 logs of each machine are kept. A long log keeps its first and last lines

@@ -17,8 +17,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Claim returns the command "muster claim".
-func Claim(a *cmdutil.App) *cobra.Command {
+func claimCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("claim", "Manage workload claims, which other schedulers hold on nodes and disks",
 		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
 still uses a node or disk. Quiescing, gracefully removing or retiring a node, and
@@ -73,8 +72,8 @@ func claimLs(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List claims",
-		Example: `  muster claim ls
-  muster claim ls --node 8CX2P53 --ended`,
+		Example: `  muster module claim ls
+  muster module claim ls --node 8CX2P53 --ended`,
 		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, _ []string) (err error) {
 			if f.NodeID, err = find.NodeID(c.Context(), fl, on); err != nil {
 				return err
@@ -106,8 +105,8 @@ func claimShow(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show CLAIM",
 		Short: "Show a workload claim, or wait for its state to change",
-		Example: `  muster claim show 019add0c-7b00-7000-8000-0000000000c1
-  muster claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
+		Example: `  muster module claim show 019add0c-7b00-7000-8000-0000000000c1
+  muster module claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			k, err := f.Claim(c.Context(), id, api.ClaimWait{})
@@ -143,8 +142,8 @@ finish.
 
 Exits with code 6 if the node or disk is being removed, or if another caller has
 claimed it under the same holder name.`,
-		Example: `  muster claim add 8CX2P53 --holder nomad/dc1 --reason "7 allocations" --for 5m
-  muster claim add 019add0c-7b00-7000-8000-0000000000d1 --holder ceph`,
+		Example: `  muster module claim add 8CX2P53 --holder nomad/dc1 --reason "7 allocations" --for 5m
+  muster module claim add 019add0c-7b00-7000-8000-0000000000d1 --holder ceph`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			if n.Holder == "" {
 				return cmdutil.Usagef("--holder is required: the name of the scheduler, such as kubernetes/prod")
@@ -178,7 +177,7 @@ func findNodeOrDisk(ctx context.Context, f cmdutil.Fleet, ref string) (nodeID, d
 
 // findClaim resolves the ID or ID prefix of a workload claim.
 func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return find.ByIDPrefix("claim", "muster claim ls --ended", ref, func() ([]api.Claim, error) {
+	return find.ByIDPrefix("claim", "muster module claim ls --ended", ref, func() ([]api.Claim, error) {
 		return api.All(ctx, f.Claims, api.ClaimFilter{Ended: true, Search: strings.TrimSpace(ref)})
 	},
 		func(c api.Claim) string { return c.ID })
@@ -212,7 +211,7 @@ func claimRenew(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:     "renew CLAIM",
 		Short:   "Renew the lease on your workload claim",
-		Example: `  muster claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
+		Example: `  muster module claim renew 019add0c-7b00-7000-8000-0000000000c1 --for 1h`,
 		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			r.Lease = int(lease)
 			return claimPrinter(c.Context(), a, f)(f.RenewClaim(c.Context(), id, r))
@@ -227,7 +226,7 @@ func claimRelease(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "release CLAIM",
 		Short:   "Release your claim",
-		Example: `  muster claim release 019add0c-7b00-7000-8000-0000000000c1`,
+		Example: `  muster module claim release 019add0c-7b00-7000-8000-0000000000c1`,
 		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			return claimPrinter(c.Context(), a, f)(f.ReleaseClaim(c.Context(), id))
 		}),
@@ -243,7 +242,7 @@ func claimBreak(a *cmdutil.App) *cobra.Command {
 continue, and the holder may lose its workloads on that node or disk.
 
 Requires an admin login and a reason, which the holder can see.`,
-		Example:     `  muster claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
+		Example:     `  muster module claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
 			change := cmdutil.Change{Action: "break claim " + id, Warning: "the claim's holder may lose its workloads"}
@@ -284,7 +283,7 @@ func checkHolder(ctx context.Context, f cmdutil.Fleet, holder string) error {
 	if err != nil || len(page.Items) > 0 {
 		return err
 	}
-	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster claim ls --ended")
+	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster module claim ls --ended")
 }
 
 func completeClaims(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {

@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// kubernetesOptions holds the flags of "muster claim kubernetes".
+// kubernetesOptions holds the flags of "muster module claim kubernetes".
 type kubernetesOptions struct {
 	file, context, holder, label string
 	lease                        cmdutil.DurationFlag
@@ -21,7 +21,7 @@ func claimKubernetes(a *cmdutil.App) *cobra.Command {
 		Use:   "kubernetes --kubeconfig FILE --holder HOLDER",
 		Short: "Make muster drain a Kubernetes cluster's nodes before it removes them",
 		Long: `Make muster drain a Kubernetes cluster's nodes before it removes them. The command
-holds a muster workload claim on each node (see "muster claim --help"). It runs until
+holds a muster workload claim on each node (see "muster module claim --help"). It runs until
 interrupted; run it as a service next to the cluster.
 
 Every fleet machine that is a cluster node is claimed. Nodes are matched by the
@@ -40,8 +40,8 @@ expire, and a restart within that time resumes them.
 
 The kubeconfig user must be allowed to list, watch and patch nodes, list pods, and
 create pods/eviction. Set MUSTER_KEY to an API key with scope claims.`,
-		Example: `  muster claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
-  muster claim kubernetes --kubeconfig ~/.kube/config --kube-context lab --holder kubernetes/lab --for 2m`,
+		Example: `  muster module claim kubernetes --kubeconfig /etc/muster/prod.kubeconfig --holder kubernetes/prod
+  muster module claim kubernetes --kubeconfig ~/.kube/config --kube-context lab --holder kubernetes/lab --for 2m`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			if o.file == "" || o.holder == "" {
 				return cmdutil.Usagef("--kubeconfig and --holder are required")

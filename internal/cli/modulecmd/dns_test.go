@@ -11,7 +11,7 @@ import (
 func TestDiscoverServicesHowTo(t *testing.T) {
 	t.Parallel()
 	page, f := clitest.ReadPage(t, "how-to/discover-services.md"), clitest.StartNodes(t, 3)
-	f.Succeed("budget set --min-healthy 0s")
+	f.Succeed("rollout budget set --min-healthy 0s")
 	text := page.Blocks("yaml")[0]
 	for _, step := range clitest.ConsoleSteps(page) {
 		command := step.Command
@@ -19,7 +19,7 @@ func TestDiscoverServicesHowTo(t *testing.T) {
 			command = strings.Replace(command, "web.yaml", f.WriteFile("web.yaml", text), 1)
 			text = strings.Replace(text, "1.26", "1.27", 1)
 		}
-		if command == "plan" || strings.HasPrefix(command, "placement ls") {
+		if command == "rollout plan" || strings.HasPrefix(command, "module placements") {
 			f.Eventually(command, step.Patterns[len(step.Patterns)-1])
 			continue
 		}

@@ -35,10 +35,10 @@ func TestFailedMigration(t *testing.T) {
 	f := clitest.StartNodes(t, 2)
 	f.Succeed("module add --wait --timeout 5m " + f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
  resources: [{vm: {name: a, cpus: 1, memory_mib: 64, migration_timeout: 1s, disks: [{name: root, size_mib: 1}]}}]}`))
-	f.Succeed("node drain web1")
-	f.Eventually("placement moves", `vm-1 +web1.* web2.* failed +live migration: its node is quiesced; .*it did not finish within 1s`)
-	f.Succeed("placement moves -o json", `"outcome": "failed"`)
-	f.Eventually("explain node web1", `vm-1 stays on web1.*: attempt \d to migrate it failed`)
-	f.Eventually("status", `(?s)guest vm-1.*to migrate it failed.*muster explain placement`)
-	f.Succeed("placement ls", `vm-1 .*web1.* healthy`)
+	f.Succeed("machine drain web1")
+	f.Eventually("module moves", `vm-1 +web1.* web2.* failed +live migration: its node is quiesced; .*it did not finish within 1s`)
+	f.Succeed("module moves -o json", `"outcome": "failed"`)
+	f.Eventually("machine explain web1", `vm-1 stays on web1.*: attempt \d to migrate it failed`)
+	f.Eventually("status", `(?s)guest vm-1.*to migrate it failed.*muster module explain`)
+	f.Succeed("module placements", `vm-1 .*web1.* healthy`)
 }

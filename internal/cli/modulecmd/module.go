@@ -30,8 +30,11 @@ according to its rule.
 Module versions are immutable, and at most one version is desired at a time. The
 planner updates placements to that version while keeping the module's minimum
 available. All versions are stored, so you can return to any of them. See
-docs/reference/modules.md for examples.`,
-		moduleAdd(a), moduleLs(a), moduleShow(a), moduleSetDesired(a), moduleRm(a))
+docs/reference/modules.md for examples.`)
+	cmdutil.AddSections(c,
+		cmdutil.NewSection("Basic", moduleAdd(a), moduleLs(a), moduleShow(a), moduleUse(a), moduleRm(a)),
+		cmdutil.NewSection("Placement", placementLs(a), placementExplain(a), placementLogs(a), placementMove(a), placementMoves(a),
+			placementRelease(a), placementHooks(a), claimCmd(a)))
 	a.Complete(c, completeVersions, "VERSION", "--version")
 	return a.Complete(c, cmdutil.CompleteModules, "NAME")
 }
@@ -44,7 +47,7 @@ func moduleAdd(a *cmdutil.App) *cobra.Command {
 		Long: `Add a module version from a JSON or YAML file ("-" for standard input) and make it
 the desired version. If the file sets no version, the next number is used. If it is
 identical to the newest version, nothing changes. If that version was rolled back, the
-command fails; to try it again, use "muster module set-desired".
+command fails; to try it again, use "muster module use".
 
   module: motd
   place: {each_node: true}
@@ -60,7 +63,7 @@ FILE can also be a directory with a module.yaml, whose files may then take their
 from the directory: {path: /usr/local/bin/start, source: start.sh}.
 
 A module cannot contain actions or literal secrets. Grant the node a credential with
-"muster node grant" and refer to it in the template of a "secret" file.
+"muster machine credential grant" and refer to it in the template of a "secret" file.
 
 With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
 To customize one, add an edited copy.
@@ -234,14 +237,14 @@ that has further source files.`,
 	return c
 }
 
-func moduleSetDesired(a *cmdutil.App) *cobra.Command {
+func moduleUse(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "set-desired NAME VERSION",
+		Use:   "use NAME VERSION",
 		Short: "Set a module's desired version",
 		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
 version or to restore a module after "muster module rm". When it restores a module, it
 says whether the placements return to their data or start empty.`,
-		Example:     `  muster module set-desired web 3`,
+		Example:     `  muster module use web 3`,
 		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			version, err := cmdutil.ParseInt(args[1], 1, cmdutil.MaxSeq)
@@ -267,10 +270,10 @@ func moduleRm(a *cmdutil.App) *cobra.Command {
 		Use:   "rm NAME",
 		Short: "Remove a module's placements",
 		Long: `Remove all of a module's placements and the resources that agents created for them.
-Its versions stay stored, and "muster module set-desired" restores it.
+Its versions stay stored, and "muster module use" restores it.
 
 If the module holds data, you must type its name, or pass it with --abandon-data. The
-data is not erased, and stays listed until "muster placement release". A module cannot
+data is not erased, and stays listed until "muster module release". A module cannot
 be removed while another depends on it.`,
 		Example: `  muster module rm web --dry-run
   muster module rm db --yes --abandon-data db`,
@@ -286,7 +289,7 @@ be removed while another depends on it.`,
 			a.WarnIfPlanningStopped(c.Context(), f)
 			return a.PrintResultAndWait(c.Context(), map[string]string{"module": args[0]}, ModuleIsRemoved(f, args[0]), func(w io.Writer) {
 				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
-				fmt.Fprintf(a.Stderr, "follow progress: muster placement ls --module %s\n", args[0])
+				fmt.Fprintf(a.Stderr, "follow progress: muster module placements --module %s\n", args[0])
 			})
 		}),
 	}

@@ -15,9 +15,9 @@ func TestRepeatedFieldIsRefused(t *testing.T) {
 	for _, c := range []struct{ command, input, field string }{
 		{"module add -", `{"module":"m","place":{"replicas":3,"replicas":1},` + rest, "place.replicas"},
 		{"module add -", `{"added_at":"x","document":{},"document":{"module":"m","place":{"replicas":1},` + rest + "}", "document"},
-		{"node declare n -", `{"resources":[{"file":{"path":"/a","mode":"0600","mode":"0666"}}]}`, "file.mode"},
-		{"node declare n -", `resources: [{file: {path: /a, Mode: "0600", mode: "0666"}}]`, "file.mode"},
-		{"node declare n -", `{"node_id":"n","own":{"declaration":{},"declaration":{"resources":[]}}}`, "own.declaration"},
+		{"machine config set n -", `{"resources":[{"file":{"path":"/a","mode":"0600","mode":"0666"}}]}`, "file.mode"},
+		{"machine config set n -", `resources: [{file: {path: /a, Mode: "0600", mode: "0666"}}]`, "file.mode"},
+		{"machine config set n -", `{"node_id":"n","own":{"declaration":{},"declaration":{"resources":[]}}}`, "own.declaration"},
 	} {
 		f.Expect(cmdutil.ExitUsage, c.input, c.command, c.field+": appears more than once")
 	}

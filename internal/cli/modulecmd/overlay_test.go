@@ -11,14 +11,14 @@ import (
 func TestWireGuardHowTo(t *testing.T) {
 	t.Parallel()
 	page, f := clitest.ReadPage(t, "how-to/connect-nodes-with-wireguard.md"), clitest.StartNodes(t, 3)
-	f.Succeed("budget set --min-healthy 0s")
+	f.Succeed("rollout budget set --min-healthy 0s")
 	for _, step := range clitest.ConsoleSteps(page) {
 		switch {
 		case strings.HasPrefix(step.Command, "node show"):
 			f.Eventually(step.Command, step.Patterns[0])
 			continue
-		case strings.HasPrefix(step.Command, "registration disable"):
-			f.Succeed("blueprint disable --reason test") // the guide promises that this makes no difference
+		case strings.HasPrefix(step.Command, "machine disable"):
+			f.Succeed("admin blueprint disable --reason test") // the guide promises that this makes no difference
 		}
 		f.Expect(step.Code, "", step.Command, step.Patterns...)
 	}

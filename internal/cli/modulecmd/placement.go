@@ -2,6 +2,7 @@ package modulecmd
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -18,26 +19,20 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// Placement returns the command "muster placement".
-func Placement(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("placement", "View and move placements, the instances of modules on nodes",
-		`A placement is one instance of a module on a node. It has one of these states:
+func placementLs(a *cmdutil.App) *cobra.Command {
+	var q api.PlacementFilter
+	c := &cobra.Command{
+		Use:   "placements [PLACEMENT]",
+		Short: "List the instances of modules on nodes, or show one",
+		Long: `A placement is one instance of a module on a node. PLACEMENT is a name, an ID or an ID
+prefix. Without it, the active placements are listed. Each has a state:
 
   reserved       assigned to a node, but not yet reported up by its agent
   placed         up
   moving         being replaced by another placement
   removed, lost  ended
 
-PLACEMENT is an ID, an ID prefix or a name.`,
-		placementLs(a), placementShow(a), placementLogs(a), placementMove(a), placementRelease(a), placementMoves(a), placementHooks(a))
-}
-
-func placementLs(a *cmdutil.App) *cobra.Command {
-	var q api.PlacementFilter
-	c := &cobra.Command{
-		Use:   "ls",
-		Short: "List placements (by default, only active ones)",
-		Long: `List placements with their health:
+and a health:
 
   healthy    available
   starting   started or changed recently, and not yet available
@@ -49,10 +44,18 @@ Use -o wide for the full reason.
 
 In a fleet with the dns module, the DNS column shows whether the module's name resolves to
 the placement: published, withdrawn (before a planned stop) or unpublished.`,
-		Example: `  muster placement ls
-  muster placement ls --module web
-  muster placement ls --node 8CX2P53 --state any`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
+		Example: `  muster module placements
+  muster module placements --module web
+  muster module placements --node 8CX2P53 --state any
+  muster module placements db-2`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
+			if len(args) > 0 {
+				if q.Node != "" || q.Module != "" || q.State != "" {
+					return cmdutil.Usagef("--node, --module and --state filter the list, and cannot be used with PLACEMENT")
+				}
+				return showPlacement(c.Context(), a, f, args[0])
+			}
 			if q.Node, err = find.NodeID(c.Context(), f, q.Node); err != nil {
 				return err
 			}
@@ -108,17 +111,25 @@ func printPlacements(a *cmdutil.App, all []placementEntry) error {
 	}.Print(a, all)
 }
 
-func placementShow(a *cmdutil.App) *cobra.Command {
+func showPlacement(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string) error {
+	d, err := find.Placement(ctx, f, ref)
+	if err != nil {
+		return err
+	}
+	return a.PrintResult(d, func(w io.Writer) {
+		printPlacement(a, w, d)
+		fmt.Fprintf(a.Stderr, "explanation: muster module explain %s; history: muster audit ls --after 0 --subject placement/%s\n", d.ID, d.ID)
+	})
+}
+
+func placementExplain(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "show PLACEMENT",
-		Short: "Show a placement's details and desired state",
-		Example: `  muster placement show db-2
-  muster placement show 4c1f09d2`,
-		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail) error {
-			return a.PrintResult(d, func(w io.Writer) {
-				printPlacement(a, w, d)
-				fmt.Fprintf(a.Stderr, "explanation: muster explain placement %s; history: muster audit ls --after 0 --subject placement/%s\n", d.ID, d.ID)
-			})
+		Use:         "explain PLACEMENT",
+		Short:       "Explain a placement's state and next steps",
+		Example:     "  muster module explain db-2",
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, p api.PlacementDetail) error {
+			return cmdutil.Show(a, cmdutil.PrintExplanation)(f.Explain(c.Context(), api.SubjectPlacement, p.ID))
 		}),
 	}
 }
@@ -134,8 +145,8 @@ node or disk, with the number of attempts, the result and the next retry.
 A call is retried with increasing delays until the receiver accepts it. After about 22
 hours it is abandoned, and you must notify the receiver manually. Only the URL's host
 is shown, because the rest may contain a token.`,
-		Example: `  muster placement hooks
-  muster placement hooks --state given_up -o json`,
+		Example: `  muster module hooks
+  muster module hooks --state given_up -o json`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			cs, err := api.All(c.Context(), f.HookCalls, q)
@@ -192,8 +203,8 @@ func placementLogs(a *cmdutil.App) *cobra.Command {
 		Use:   "logs PLACEMENT",
 		Short: "Show or follow the logs of a placement's services and containers",
 		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time.\n\n" + cmdutil.LogHelp,
-		Example: `  muster placement logs db-2
-  muster placement logs db-2 --tail 0 --follow`,
+		Example: `  muster module logs db-2
+  muster module logs db-2 --tail 0 --follow`,
 		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, p api.PlacementDetail) error {
 			return a.StreamLogs(c, f.PlacementLogs, p.ID, o)
 		}),

@@ -27,8 +27,8 @@ machine is a move, and also shows its state, reason, progress and error.
 
 Moves are kept after their nodes are removed. Identify a deleted machine by its full
 UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --all".`,
-		Example: `  muster placement moves --node 8CX2P53
-  muster placement moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
+		Example: `  muster module moves --node 8CX2P53
+  muster module moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			ctx := c.Context()
@@ -80,9 +80,9 @@ func placementMove(a *cmdutil.App) *cobra.Command {
 		Long: `Ask the planner to replace a replica with one on the node that is best for its module's
 spread. The move follows the module's "moves" setting and the disruption budget, like one
 off a node that is being removed. A replica with data stays until the data has been copied.
-The command returns at once; "muster explain placement" shows what the move waits for.`,
-		Example: `  muster placement move web-3
-  muster placement move web-3 --cancel`,
+The command returns at once; "muster module explain" shows what the move waits for.`,
+		Example: `  muster module move web-3
+  muster module move web-3 --cancel`,
 		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail) error {
 			d, err := f.MovePlacement(c.Context(), d.ID, req)
 			if err != nil {
@@ -94,7 +94,7 @@ The command returns at once; "muster explain placement" shows what the move wait
 					return
 				}
 				fmt.Fprintf(w, "requested the move of %s\n", display.Clean(d.Name))
-				fmt.Fprintf(a.Stderr, "progress: muster explain placement %s\n", d.ID)
+				fmt.Fprintf(a.Stderr, "progress: muster module explain %s\n", d.ID)
 			})
 		}),
 	}

@@ -31,8 +31,8 @@ the files first: afterwards, a new placement of the module may find them on that
 an erasure of the node or disk no longer waits for them.
 
 You must type the module's name, or pass it with --abandon-data.`,
-		Example: `  muster placement release db-1
-  muster placement release --module db --yes --abandon-data db`,
+		Example: `  muster module release db-1
+  muster module release --module db --yes --abandon-data db`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			if (len(args) == 1) == (name != "") {

@@ -20,14 +20,14 @@ import (
 // maxConcurrentBMCCalls keeps a few dead BMCs from stalling the confirmation of a rack.
 const maxConcurrentBMCCalls = 16
 
-// BMC returns the command "muster bmc".
+// BMC returns the command "muster machine bmc".
 func BMC(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("bmc", "Confirm and remove the BMCs of machines",
 		`muster uses a machine's baseboard management controller (BMC) only after an admin has
-confirmed it. "muster power status" lists the confirmed ones.`, bmcConfirm(a), bmcRm(a))
+confirmed it. "muster machine power status" lists the confirmed ones.`, bmcConfirm(a), bmcRm(a))
 }
 
-// A bmcCandidate is one machine of "bmc confirm", and its result.
+// A bmcCandidate is one machine of "machine bmc confirm", and its result.
 type bmcCandidate struct {
 	ID          string         `json:"id"`
 	Name        string         `json:"name"`
@@ -69,8 +69,8 @@ BMC presents is pinned unchecked, unless another one is pinned already.
 Confirm a BMC again to change its address, password or certificate. It keeps its protocol
 and --allow-cipher-suite-3 unless you give them. A stored password is never reused. Loopback,
 link-local and cloud metadata addresses are refused unless musterd runs with --bmc-allow.`,
-		Example: `  muster bmc confirm web1 --address 10.0.9.11 --username root
-  muster bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
+		Example: `  muster machine bmc confirm web1 --address 10.0.9.11 --username root
+  muster machine bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
 		Annotations: trait.Set(trait.Destructive),
 		Args: func(c *cobra.Command, args []string) error {
 			switch {
@@ -257,7 +257,7 @@ func bmcRm(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:         "rm MACHINE",
 		Short:       "End the power control of a machine, and delete its BMC's password",
-		Example:     `  muster bmc rm web1`,
+		Example:     `  muster machine bmc rm web1`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findMachinePower, func(c *cobra.Command, f cmdutil.Fleet, m api.MachinePower) error {
 			if m.BMC == nil {
@@ -277,7 +277,7 @@ func Ownership(a *cmdutil.App) *cobra.Command {
 		Long: `muster never powers or erases a shared machine. A machine that enrolled by network boot is
 fleet-owned; one that enrolled with its own operating system is shared until it is marked.
 Marking a machine as shared removes its BMC and ends its erasures, even a running one.
-"muster power status MACHINE" shows the ownership.`,
+"muster machine power status MACHINE" shows the ownership.`,
 		Example:     `  muster machine ownership web1 fleet`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {

@@ -26,7 +26,7 @@ const (
 	powerPollInterval  = 300 * time.Millisecond
 	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
 	maxPowerLookups = 10
-	// maxPowerReadings is the most BMCs that "power status" reads; for more, it shows stored readings.
+	// maxPowerReadings is the most BMCs that "machine power status" reads; for more, it shows stored readings.
 	maxPowerReadings = 64
 )
 
@@ -34,44 +34,44 @@ const cutPowerHelp = `A node must be drained first, which is where the disruptio
 emergency override; it is recorded in the audit log, and asks about the placements that
 it interrupts. Without it, a working node that could not boot again is not cycled.`
 
-// Power returns the command "muster power".
+// Power returns the command "muster machine power".
 func Power(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("power", "Power machines on and off through their BMCs",
-		`muster controls a fleet-owned machine once its BMC is confirmed; see "muster bmc".
+		`muster controls a fleet-owned machine once its BMC is confirmed; see "muster machine bmc".
 Each action waits until its effect has been read back from the BMC, and exits with 1 if
 it failed on any machine. Interrupting the command does not cancel the action.
-"muster power on" takes the place of a cycle that has not finished.`,
+"muster machine power on" takes the place of a cycle that has not finished.`,
 		powerStatus(a),
 		powerAction(a, api.PowerActionOn, &cobra.Command{
 			Use:         "on [MACHINE...]",
 			Short:       "Power machines on, one after another",
-			Example:     "  muster power on web1\n  muster power on --selector rack=r1 --stagger 5s",
+			Example:     "  muster machine power on web1\n  muster machine power on --selector rack=r1 --stagger 5s",
 			Annotations: trait.Set(trait.Previewable),
 		}),
 		powerAction(a, api.PowerActionOff, &cobra.Command{
 			Use:         "off [MACHINE...]",
 			Short:       "Cut the power of machines",
 			Long:        "Cut the power of machines, in place of any action that has not finished. The operating\nsystem is not shut down, unless you add --graceful.\n\n" + cutPowerHelp,
-			Example:     "  muster node drain web1 --wait\n  muster power off web1 --graceful",
+			Example:     "  muster machine drain web1 --wait\n  muster machine power off web1 --graceful",
 			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
 		}),
 		powerAction(a, api.PowerActionCycle, &cobra.Command{
 			Use:         "cycle [MACHINE...]",
 			Short:       "Power machines off and on again",
 			Long:        "Cut the power of machines, see that they are off, and power them on. The operating\nsystem is not shut down.\n\n" + cutPowerHelp,
-			Example:     `  muster power cycle web1 --now --reason "kernel is stuck"`,
+			Example:     `  muster machine power cycle web1 --now --reason "kernel is stuck"`,
 			Annotations: trait.Set(trait.Destructive | trait.Disruptive),
 		}),
 		powerAction(a, api.PowerActionNextBoot, &cobra.Command{
 			Use:         "next-boot [MACHINE...]",
 			Short:       "Select the device for the next boot only",
-			Example:     "  muster power next-boot web1 --device network",
+			Example:     "  muster machine power next-boot web1 --device network",
 			Annotations: trait.Set(trait.Previewable),
 		}),
 		powerAction(a, api.PowerActionIdentifyOn, &cobra.Command{
 			Use:         "identify [MACHINE...]",
 			Short:       "Switch the identify light of machines",
-			Example:     "  muster power identify web1\n  muster power identify web1 --off",
+			Example:     "  muster machine power identify web1\n  muster machine power identify web1 --off",
 			Annotations: trait.Set(trait.Previewable),
 		}))
 }
@@ -165,7 +165,7 @@ func powerStatus(a *cmdutil.App) *cobra.Command {
 more, and for one that is busy, failing or slow, OBSERVED gives the age of the last reading.
 muster also reads each BMC once a minute. The state is unknown if the last read failed or
 is more than 3 minutes old; unknown never means off.`,
-		Example:     "  muster power status\n  muster power status --selector rack=r1",
+		Example:     "  muster machine power status\n  muster machine power status --selector rack=r1",
 		Annotations: trait.Set(trait.Watchable),
 		Args: func(c *cobra.Command, args []string) error {
 			if selector == "" {
@@ -218,7 +218,7 @@ func printPowerStates(a *cmdutil.App, all []api.MachinePower) error {
 			}
 			return []any{m.Name, m.State, observed, m.Ownership, address, action, failure}
 		},
-		Empty: "no machine has a BMC; add one with muster bmc confirm",
+		Empty: "no machine has a BMC; add one with muster machine bmc confirm",
 	}.Print(a, all)
 }
 
@@ -284,7 +284,7 @@ func confirmPowerSelection(a *cmdutil.App, c *cobra.Command, matches []api.Machi
 		}
 	}
 	if len(selected) == 0 {
-		return nil, cmdutil.WithHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster bmc confirm --help")
+		return nil, cmdutil.WithHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster machine bmc confirm --help")
 	}
 	a.ListSelection(c, targets)
 	return selected, nil
@@ -330,7 +330,7 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 		return err
 	}
 	if machines, err = waitForPower(c.Context(), a, f, r.Machines, requested.OperationID); err != nil {
-		return cmdutil.WithHint(fmt.Errorf("the action was requested, but its result is not known: %w", err), "muster power status")
+		return cmdutil.WithHint(fmt.Errorf("the action was requested, but its result is not known: %w", err), "muster machine power status")
 	}
 	failed := 0
 	for _, m := range machines {

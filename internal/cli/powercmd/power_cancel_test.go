@@ -19,7 +19,7 @@ func TestReplacedPowerActionIsNotRepeated(t *testing.T) {
 	t.Cleanup(stop)
 	f := clitest.Start(t, 0)
 	f.Succeed("machine import " + f.WriteFile("new.csv", "serial,hostname,bmc\nNEW70001,new,"+address+"\n"))
-	f.Expect(cmdutil.ExitOK, "the password\n", "bmc confirm new --username root --yes", "power is off")
+	f.Expect(cmdutil.ExitOK, "the password\n", "machine bmc confirm new --username root --yes", "power is off")
 	s.SetFaults(redfish.Faults{Busy: 1 << 30})
 	before := s.State().Requests
 	m, err := f.Dev.Fleet().MachineView(t.Context(), "new")

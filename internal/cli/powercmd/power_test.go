@@ -27,9 +27,9 @@ func TestPowerHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/control-power.md")
 	f := clitest.StartNodes(t, 2)
-	f.Eventually("power status web1 web2", `(?s)not confirmed.*not confirmed`)
-	f.Expect(cmdutil.ExitFailed, "", "bmc confirm web1 --username admin --yes", "the machine itself reported")
-	f.Expect(cmdutil.ExitFailed, "y\n", "bmc confirm --selector state=in_service --username admin", "the machine itself reported", "none of the 2 BMCs")
+	f.Eventually("machine power status web1 web2", `(?s)not confirmed.*not confirmed`)
+	f.Expect(cmdutil.ExitFailed, "", "machine bmc confirm web1 --username admin --yes", "the machine itself reported")
+	f.Expect(cmdutil.ExitFailed, "y\n", "machine bmc confirm --selector state=in_service --username admin", "the machine itself reported", "none of the 2 BMCs")
 	_, first := f.Dev.BMC(1)
 	_, second := f.Dev.BMC(2)
 	local := strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.Dev.BMCPasswordFile(), "[y/N] y", "[y/N]")
@@ -44,17 +44,17 @@ func TestPowerHowTo(t *testing.T) {
 				t.Fatalf("muster %s: exit code %d, output:\n%s%s\nwant:\n%s", command, code, stderr, stdout, want)
 			}
 			switch command {
-			case "power status":
-				f.Expect(cmdutil.ExitConflict, "", "power off web1 --yes", "not drained", "--now")
-				f.Succeed("power off web1 --now --dry-run", "would power off web1")
-				f.Succeed("power status web1", `web1 +on .* - +-`)
-			case "power cycle web2 --now --reason \"kernel is stuck\" --yes":
+			case "machine power status":
+				f.Expect(cmdutil.ExitConflict, "", "machine power off web1 --yes", "not drained", "--now")
+				f.Succeed("machine power off web1 --now --dry-run", "would power off web1")
+				f.Succeed("machine power status web1", `web1 +on .* - +-`)
+			case "machine power cycle web2 --now --reason \"kernel is stuck\" --yes":
 				screen, stdout := io.Pipe()
 				keys, typed := io.Pipe()
 				e, exit := f.NewEnv(""), make(chan int, 1)
 				e.Stdin, e.Stdout, e.Stderr = keys, stdout, t.Output()
 				go func() {
-					exit <- cli.Run(t.Context(), e, []string{"node", "console", "web2"})
+					exit <- cli.Run(t.Context(), e, []string{"machine", "console", "web2"})
 					stdout.Close()
 					keys.Close()
 				}()
@@ -67,11 +67,11 @@ func TestPowerHowTo(t *testing.T) {
 				if code := <-exit; code != cmdutil.ExitOK {
 					t.Errorf("the serial console exited with %d", code)
 				}
-			case "power off web1 --graceful":
+			case "machine power off web1 --graceful":
 				f.Eventually("machine ls", `web1 .* disconnected`)
 				f.Succeed("machine show web1", `power +off`)
-				f.Succeed("explain node web1", "is powered off", "muster power on")
-			case "power on web1":
+				f.Succeed("machine explain web1", "is powered off", "muster machine power on")
+			case "machine power on web1":
 				f.Eventually("machine ls", `web1 .* connected`)
 			}
 		}
@@ -84,7 +84,7 @@ func TestPowerHowTo(t *testing.T) {
 		t.Fatal(err)
 	}
 	audit := f.Succeed("audit ls --limit 1000 -o json", "override_budget", "power_succeeded", "confirm_bmc", "remove_bmc")
-	if strings.Contains(audit+f.Succeed("power status -o json"), strings.TrimSpace(string(password))) {
+	if strings.Contains(audit+f.Succeed("machine power status -o json"), strings.TrimSpace(string(password))) {
 		t.Error("the password is shown")
 	}
 }
@@ -120,10 +120,10 @@ func TestPowerExpectedMachines(t *testing.T) {
 	}
 	f := clitest.Start(t, 0) // stops first, which ends the request that hangs
 	f.Succeed("machine import " + f.WriteFile("new.csv", table))
-	f.Eventually("power status --selector rack=r1", `(?s)new0.*new1.*new2`)
+	f.Eventually("machine power status --selector rack=r1", `(?s)new0.*new1.*new2`)
 
-	const confirm = "bmc confirm --username root --yes "
-	f.Expect(cmdutil.ExitConflict, "", "power on new0", "no confirmed BMC")
+	const confirm = "machine bmc confirm --username root --yes "
+	f.Expect(cmdutil.ExitConflict, "", "machine power on new0", "no confirmed BMC")
 	f.Expect(cmdutil.ExitFailed, "wrong\n", confirm+"new0", "refused the user name or password")
 	f.Expect(cmdutil.ExitFailed, "the password\n", confirm+"new0 --address "+addresses[1], "does not belong to this machine")
 	f.Expect(cmdutil.ExitFailed, "the password\n", confirm+"new0 --fingerprint "+strings.Repeat("0", 64), "not the pinned one")
@@ -131,15 +131,15 @@ func TestPowerExpectedMachines(t *testing.T) {
 	f.Expect(cmdutil.ExitUsage, "the password\n", confirm+"new0 --protocol ipmi --address [::]:623", "unspecified")
 	f.Expect(cmdutil.ExitUsage, "", confirm+"new0 --dry-run --protocol ipmi --address [::]:623", "unspecified")
 	f.Expect(cmdutil.ExitUsage, "", confirm+"new0 --dry-run --fingerprint AB:CD", "64 hexadecimal digits")
-	f.Succeed("bmc confirm --username root --selector rack=r1 --dry-run", "would send the password to 3 BMCs")
+	f.Succeed("machine bmc confirm --username root --selector rack=r1 --dry-run", "would send the password to 3 BMCs")
 	if n := servers[2].State().Requests; n != 0 {
 		t.Errorf("a dry run sent %d requests to a BMC", n)
 	}
-	f.Succeed("power status", "no machine has a BMC")
+	f.Succeed("machine power status", "no machine has a BMC")
 	servers[1].SetFaults(redfish.Faults{DateTime: "1970-01-01T00:00:00Z"})
 	f.Expect(cmdutil.ExitOK, "the password\n", confirm+"--selector rack=r1", "new1: .*its clock is .* behind", "new2: BMC .* confirmed; power is off\n")
-	f.Expect(cmdutil.ExitUsage, "", "power next-boot new0", "--device is required")
-	f.Succeed("bmc rm new0 --dry-run", "would remove the BMC of new0")
+	f.Expect(cmdutil.ExitUsage, "", "machine power next-boot new0", "--device is required")
+	f.Succeed("machine bmc rm new0 --dry-run", "would remove the BMC of new0")
 
 	// A BMC that hangs delays no other. It is left hanging until the control plane stops.
 	servers[0].SetFaults(redfish.Faults{Hang: true})
@@ -150,16 +150,16 @@ func TestPowerExpectedMachines(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Succeed("power on new1 new2 --stagger 1s", "new1: power is on", "new2: power is on")
+	f.Succeed("machine power on new1 new2 --stagger 1s", "new1: power is on", "new2: power is on")
 	if machines[0].PoweredOn() || !machines[1].PoweredOn() || !machines[2].PoweredOn() {
 		t.Error("the wrong machines are on")
 	}
-	f.Succeed("power status new0", "on pending")
+	f.Succeed("machine power status new0", "on pending")
 
 	// A failure is reported, and the state becomes unknown rather than off.
 	stops[2]()
-	f.Expect(cmdutil.ExitFailed, "", "power off new1 new2 --yes", "new1: power is off", "new2: failed: .*does not answer", "failed on 1 of 2")
-	f.Succeed("power status new2", `new2 +unknown`)
+	f.Expect(cmdutil.ExitFailed, "", "machine power off new1 new2 --yes", "new1: power is off", "new2: failed: .*does not answer", "failed on 1 of 2")
+	f.Succeed("machine power status new2", `new2 +unknown`)
 
 	scrape, err := f.Client().Metrics(t.Context())
 	metrics := string(scrape)

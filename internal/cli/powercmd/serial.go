@@ -28,7 +28,7 @@ const (
 
 var errConsoleClosed = errors.New("the operator closed the console")
 
-// Console returns the command "muster node console".
+// Console returns the command "muster machine console".
 func Console(a *cmdutil.App) *cobra.Command {
 	var r api.SerialConsoleRequest
 	c := &cobra.Command{
@@ -43,8 +43,8 @@ session ends after an hour without input.
 
 The machine's output reaches your terminal unfiltered, as with ssh. If standard input is
 not a terminal, the session ends after the input, once the machine is silent for 2 seconds.`,
-		Example: `  muster node console 8CX2P53
-  muster node console 8CX2P53 --take-over`,
+		Example: `  muster machine console 8CX2P53
+  muster machine console 8CX2P53 --take-over`,
 		RunE: cmdutil.WithResolved(a, findMachinePower, func(c *cobra.Command, f cmdutil.Fleet, m api.MachinePower) error {
 			return attachConsole(c.Context(), a, f, m, r)
 		}),

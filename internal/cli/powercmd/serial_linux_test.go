@@ -71,7 +71,7 @@ func TestSerialConsoleHowTo(t *testing.T) {
 	exit := make(chan int, 1)
 	go func() {
 		defer stdout.Close()
-		exit <- cli.Run(ctx, e, []string{"node", "console", "web1", "--take-over"})
+		exit <- cli.Run(ctx, e, []string{"machine", "console", "web1", "--take-over"})
 	}()
 	for now := before; reflect.DeepEqual(now, before) && len(exit) == 0; now, _ = term.GetState(int(terminal.Fd())) {
 		time.Sleep(time.Millisecond)

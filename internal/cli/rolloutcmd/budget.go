@@ -15,8 +15,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Budget returns the command "muster budget".
-func Budget(a *cmdutil.App) *cobra.Command {
+func budgetCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("budget", "Limit how much of the fleet muster disrupts at once",
 		`The disruption budget limits how many nodes are drained, rebooting or being emptied for
 removal at once. A change that would exceed it waits. Each module has its own limits as
@@ -30,7 +29,7 @@ func budgetShow(a *cmdutil.App) *cobra.Command {
 		Short: "Show the disruption budget and its current use",
 		Long: `Show the disruption budget, the nodes that count against it, and each module's
 available placements next to its minimum.`,
-		Example: `  muster budget show`,
+		Example: `  muster rollout budget show`,
 		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Budget, printBudgetStatus),
 	}
 }
@@ -77,10 +76,10 @@ interrupt changes that have started.
 
 A percentage is rounded down, but always allows one node. With --domain, all unavailable
 nodes must have the same value of that label, so muster works on one rack at a time.`,
-		Example: `  muster budget set --max-unavailable 2
-  muster budget set --max-unavailable 25% --domain rack
-  muster budget set --domain ""   # any nodes together
-  muster budget set --min-healthy 1m`,
+		Example: `  muster rollout budget set --max-unavailable 2
+  muster rollout budget set --max-unavailable 25% --domain rack
+  muster rollout budget set --domain ""   # any nodes together
+  muster rollout budget set --min-healthy 1m`,
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))
@@ -136,7 +135,7 @@ func warnAboutUnlabeledNodes(ctx context.Context, a *cmdutil.App, f api.Fleet, l
 			}
 		}
 	}
-	const effect = "a node without it is drained or rebooted only while no other is; set it with muster node label"
+	const effect = "a node without it is drained or rebooted only while no other is; set it with muster machine label"
 	switch {
 	case unlabeled == total:
 		a.Warn(a.Stderr, "no node has the label %s; %s", label, effect)

@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A whatIfOption is a hypothetical change that "muster plan --what-if" can preview.
+// A whatIfOption is a hypothetical change that "muster rollout plan --what-if" can preview.
 type whatIfOption struct {
 	verb, placeholder, description string
 	find                           func(a *cmdutil.App, ctx context.Context, f cmdutil.Fleet, ref string) (api.WhatIf, error)
@@ -27,12 +27,12 @@ type whatIfOption struct {
 
 var whatIfOptions = []whatIfOption{
 	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteNodes, "expunge")},
-	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "graceful-remove")},
-	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), cmdutil.ForVerb(cmdutil.CompleteNodes, "quiesce")},
-	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), cmdutil.ForVerb(cmdutil.CompleteNodes, "no-provision")},
-	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume), cmdutil.ForVerb(cmdutil.CompleteNodes, "resume")},
+	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "remove")},
+	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), cmdutil.ForVerb(cmdutil.CompleteNodes, "drain")},
+	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), cmdutil.ForVerb(cmdutil.CompleteNodes, "cordon")},
+	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume), cmdutil.ForVerb(cmdutil.CompleteNodes, "uncordon")},
 	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteDisks, "expunge")},
-	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "graceful-remove")},
+	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "remove")},
 	{"add-module", "FILE", "add a module version", func(a *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {
 		m, err := a.ReadModule(ref)
 		return api.WhatIf{AddModules: []module.Module{m}}, err
@@ -56,8 +56,7 @@ func diskWhatIf(e api.Event) func(*cmdutil.App, context.Context, cmdutil.Fleet, 
 	}
 }
 
-// Plan returns the command "muster plan".
-func Plan(a *cmdutil.App) *cobra.Command {
+func rolloutPlan(a *cmdutil.App) *cobra.Command {
 	var verb string
 	var optionHelp strings.Builder
 	verbs := make([]string, len(whatIfOptions))
@@ -79,9 +78,9 @@ nothing else changes.
 Use --what-if to preview a hypothetical change:
 
 ` + strings.TrimSuffix(optionHelp.String(), "\n"),
-		Example: `  muster plan
-  muster plan --what-if expunge 8CX2P53
-  muster plan --what-if add-module web.yaml -o json`,
+		Example: `  muster rollout plan
+  muster rollout plan --what-if expunge 8CX2P53
+  muster rollout plan --what-if add-module web.yaml -o json`,
 		Args: func(c *cobra.Command, args []string) error {
 			if verb == "" {
 				return cmdutil.ExactArgs()(c, args)

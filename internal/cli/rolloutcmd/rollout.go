@@ -26,12 +26,12 @@ func Rollout(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("rollout", "Follow, pause and undo changes as they spread through the fleet",
 		`A rollout takes one change through the fleet: first to a canary, then in batches, each
 verified before the next. A new module version starts one, and so does a changed secret
-that restarts a module, or "muster node reboot". A failed version is rolled back, unless
+that restarts a module, or "muster machine reboot". A failed version is rolled back, unless
 the module holds data. Any other rollout that fails halts. Adding a corrected version
 always replaces an unfinished rollout.
 
 ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
-		rolloutLs(a), rolloutStatus(a), rolloutPause(a), rolloutResume(a), rolloutUndo(a))
+		rolloutLs(a), rolloutStatus(a), rolloutPause(a), rolloutResume(a), rolloutUndo(a), rolloutPlan(a), budgetCmd(a))
 	return a.Complete(c, completeRollouts, "ROLLOUT")
 }
 
@@ -289,7 +289,7 @@ budget. Data is not restored, so check that the old version can read what the ne
 wrote. The command asks first if the old version would end most placements or abandon
 data, for example because it has fewer replicas.
 
-To return to any other version, use "muster module set-desired". To undo a changed
+To return to any other version, use "muster module use". To undo a changed
 secret, set its previous value again.
 
 Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing

@@ -106,15 +106,15 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 
 	f.Expect(cmdutil.ExitUsage, "", add("place: {each_node: true}")+wait, "use a different module name")
 	f.Expect(cmdutil.ExitFailed, "", add(good+"\nasks: {memory_mib: 9000000}")+wait, "cannot update .* short of memory")
-	f.Succeed("blueprint disable --reason maintenance")
-	f.Expect(cmdutil.ExitFailed, "", "module set-desired db 1"+wait, "planning was paused by .*maintenance")
-	f.Succeed("blueprint enable")
+	f.Succeed("admin blueprint disable --reason maintenance")
+	f.Expect(cmdutil.ExitFailed, "", "module use db 1"+wait, "planning was paused by .*maintenance")
+	f.Succeed("admin blueprint enable")
 	f.Succeed("rollout status db"+wait, `version 3 to 1`, `completed`)
 
 	down.Store(true)
 	f.Succeed("module add " + f.ModuleFile("motd", "each_node: true")) // simulated nodes probe after an apply
 	f.Eventually("rollout status db", "unhealthy")
-	f.Expect(cmdutil.ExitFailed, "", "module set-desired db 1"+wait, "module db is not healthy: .*status 404")
+	f.Expect(cmdutil.ExitFailed, "", "module use db 1"+wait, "module db is not healthy: .*status 404")
 }
 
 func TestIndirectDataLossNeedsConfirmation(t *testing.T) {
@@ -156,14 +156,14 @@ func TestRolledBackVersionFailsPipelines(t *testing.T) {
 	rollback := f.LatestRollout().ID
 	f.Succeed("rollout status " + rollback)
 
-	const refused = "this definition is version 2 of module web, which was rolled back: web-. on .* failed.*muster module set-desired web 2"
+	const refused = "this definition is version 2 of module web, which was rolled back: web-. on .* failed.*muster module use web 2"
 	f.Expect(cmdutil.ExitUsage, "", "apply -f "+broken, `web.yaml:1.*`+refused)
 	f.Expect(cmdutil.ExitUsage, "", "apply --dry-run -f "+broken, refused)
 	f.Expect(cmdutil.ExitConflict, "", "module add "+broken, refused)
 	if r := f.LatestRollout(); r.ID != rollback {
 		t.Fatalf("the version was tried again: %+v", r)
 	}
-	f.Expect(cmdutil.ExitFailed, "", "module set-desired web 2"+wait, rolledBack)
+	f.Expect(cmdutil.ExitFailed, "", "module use web 2"+wait, rolledBack)
 	f.Succeed("module add " + f.ModuleFile("web", "replicas: 3") + wait)
 	f.Succeed("rollout status web")
 }
@@ -176,13 +176,13 @@ func TestRestoringBlueprintIsAnOverride(t *testing.T) {
 		f.Succeed("module add " + f.WriteFile("m.yaml", "{module: "+name+", "+fields+", resources: [{file: {path: /etc/"+name+", content: x}}]}") + wait)
 	}
 	add("web", "place: {replicas: 3}, health: {port: 80}")
-	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("blueprint target"))[1]
+	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint target"))[1]
 	add("web", "place: {replicas: 3}, health: {port: 81}")
 	add("db", "place: {replicas: 1}, health: {port: 82, caught_up: /}")
-	f.Succeed("blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`, `(?m)^\+ rollout of web version 2: state completed, total 3, updated 3, verified 3$`)
-	f.Succeed("blueprint disable --reason test")
+	f.Succeed("admin blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`, `(?m)^\+ rollout of web version 2: state completed, total 3, updated 3, verified 3$`)
+	f.Succeed("admin blueprint disable --reason test")
 
-	restore := "blueprint set " + old + " --reason emergency"
+	restore := "admin blueprint set " + old + " --reason emergency"
 	const impact = `module web would have 3 of 3 placements interrupted at once, outside the disruption budget \(0 left available, minimum 2\)`
 	f.Succeed(restore+" --dry-run", impact, "module db would .* lose 1 of 1 placement .* abandon the data")
 	f.Expect(cmdutil.ExitFailed, "", restore+" --yes", impact, "use --yes --abandon-data db")
@@ -193,11 +193,11 @@ func TestRestoringBlueprintIsAnOverride(t *testing.T) {
 func TestBudgetDomainWarnsAboutMissingLabels(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
-	f.Succeed("budget set --domain rack", "warning: no node has the label rack")
-	f.Succeed("node label web1 rack=r1")
-	f.Succeed("budget set --domain rack", "warning: the label rack is missing on 1 of 2 nodes")
-	f.Succeed("node label web2 rack=r2")
-	if code, _, stderr := f.Run("", "budget set --domain rack"); code != cmdutil.ExitOK || stderr != "" {
+	f.Succeed("rollout budget set --domain rack", "warning: no node has the label rack")
+	f.Succeed("machine label web1 rack=r1")
+	f.Succeed("rollout budget set --domain rack", "warning: the label rack is missing on 1 of 2 nodes")
+	f.Succeed("machine label web2 rack=r2")
+	if code, _, stderr := f.Run("", "rollout budget set --domain rack"); code != cmdutil.ExitOK || stderr != "" {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
 }

@@ -102,7 +102,7 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 		return "", planningStoppedError(plan.Stopped)
 	}
 	if i := slices.IndexFunc(plan.Report.Refused, func(l api.PlanLine) bool { return l.Module == name }); i >= 0 {
-		return "", cmdutil.WithHint(errors.New(plan.Report.Refused[i].Text), "muster plan")
+		return "", cmdutil.WithHint(errors.New(plan.Report.Refused[i].Text), "muster rollout plan")
 	}
 	return fmt.Sprintf("the rollout of %s version %d to start", name, version), nil
 }
@@ -116,7 +116,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0):
 		return "", planningStoppedError(d.Stopped)
 	case len(d.Refused) > 0:
-		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster plan")
+		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster rollout plan")
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
@@ -161,7 +161,7 @@ func unhealthyPlacementError(d api.RolloutDetail, p api.RolloutPlacement) error 
 }
 
 func planningStoppedError(by string) error {
-	return cmdutil.WithHint(fmt.Errorf("nothing is rolled out because planning was paused by %s", by), "muster blueprint enable")
+	return cmdutil.WithHint(fmt.Errorf("nothing is rolled out because planning was paused by %s", by), "muster admin blueprint enable")
 }
 
 // rolloutFailure returns an error if r has failed or was abandoned.

@@ -15,12 +15,11 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Provider returns the command "muster provider".
-func Provider(a *cmdutil.App) *cobra.Command {
+func providerCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("provider", "Manage the services that issue per-node credentials",
 		`A provider is a PostgreSQL server, a RabbitMQ broker or an S3-compatible store at which
 each node gets its own account, so that a lost node's access can be revoked even if the
-node is unreachable. Use "muster node grant" to create one.`,
+node is unreachable. Use "muster machine credential grant" to create one.`,
 		providerAdd(a), providerLs(a), providerSetRoles(a), providerRm(a))
 	return a.Complete(c, cmdutil.CompleteProviders, "NAME")
 }
@@ -48,9 +47,9 @@ s3  https://ACCESS_KEY:SECRET_KEY@HOST:PORT/BUCKET[?region=REGION&iam=https://HO
 Percent-encode special characters: %40 for @, %2F for /. For rabbitmq and s3, loopback,
 link-local and cloud metadata addresses are refused unless musterd runs with
 --provider-allow.`,
-		Example: `  muster provider add app --role app_readwrite
-  muster provider add jobs --kind rabbitmq --role worker < url-file
-  muster provider add app --replace`,
+		Example: `  muster secret provider add app --role app_readwrite
+  muster secret provider add jobs --kind rabbitmq --role worker < url-file
+  muster secret provider add app --replace`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			n.Name = args[0]
 			if err := completeProviderRequest(c, f, &n); err != nil {
@@ -71,7 +70,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with
 				}
 				fmt.Fprintf(w, "provider %s (%s) %s\n", display.Clean(p.Name), display.Clean(p.Address), verb)
 				if len(p.Roles) == 0 {
-					a.Warn(a.Stderr, "it offers no role yet: muster provider set-roles %s ROLE", p.Name)
+					a.Warn(a.Stderr, "it offers no role yet: muster secret provider set-roles %s ROLE", p.Name)
 				}
 			})
 		}),
@@ -104,8 +103,8 @@ func providerSetRoles(a *cmdutil.App) *cobra.Command {
 		Use:   "set-roles NAME [ROLE...]",
 		Short: "Set the roles that nodes may be granted at a provider",
 		Long: `Replace the list of roles that nodes may be granted at a provider. Without roles, the
-list becomes empty. Live grants of other roles stay; end them with "muster node revoke".`,
-		Example: `  muster provider set-roles app app_readwrite app_readonly`,
+list becomes empty. Live grants of other roles stay; end them with "muster machine credential revoke".`,
+		Example: `  muster secret provider set-roles app app_readwrite app_readonly`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			p, err := f.SetProviderRoles(c.Context(), args[0], api.ProviderRoles{Roles: args[1:]})
 			if err != nil {
@@ -120,7 +119,7 @@ func providerLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List providers",
-		Example: `  muster provider ls`,
+		Example: `  muster secret provider ls`,
 		RunE: cmdutil.List[api.Provider]{
 			Fetch:   cmdutil.Fleet.Providers,
 			Columns: []string{"NAME", "KIND", "ADDRESS", "ROLES", "ADDED", "BY"},
@@ -135,7 +134,7 @@ func providerRm(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:         "rm NAME",
 		Short:       "Remove a credential provider at which no node has an account",
-		Example:     `  muster provider rm app`,
+		Example:     `  muster secret provider rm app`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveProvider(ctx, args[0]) }

@@ -49,15 +49,15 @@ func TestGrantHowTo(t *testing.T) {
 		}
 		for line := range strings.Lines(strings.ReplaceAll(block, "web1.yaml", file)) {
 			command, stdin := strings.TrimPrefix(line, "muster "), ""
-			if name, adds := strings.CutPrefix(command, "provider add "); adds {
+			if name, adds := strings.CutPrefix(command, "secret provider add "); adds {
 				stdin = urls[strings.Fields(name)[0]] + "\n"
 			}
 			f.Expect(cmdutil.ExitOK, stdin, command)
-			if strings.HasPrefix(command, "node declare") {
-				f.Eventually("node grants web1", `(?s)(muster_\w+ +\w+ +live.*){3}`)
-				f.Eventually("node owned web1", `/etc/app\.env`)
+			if strings.HasPrefix(command, "machine config set") {
+				f.Eventually("machine credential ls web1", `(?s)(muster_\w+ +\w+ +live.*){3}`)
+				f.Eventually("machine config owned web1", `/etc/app\.env`)
 			}
 		}
 	}
-	f.Eventually("node grants web1", `(?s)(muster_\w+ +\w+ +revoked.*){3}`)
+	f.Eventually("machine credential ls web1", `(?s)(muster_\w+ +\w+ +revoked.*){3}`)
 }

@@ -22,7 +22,7 @@ func Secret(a *cmdutil.App) *cobra.Command {
 		`Secrets are stored encrypted and are never shown. In a file marked "secret": true, a
 template refers to one as {{ secret_NAME }}. The value is substituted when the
 declaration is delivered to the node.`,
-		secretSet(a), secretLs(a), secretRm(a))
+		secretSet(a), secretLs(a), secretRm(a), providerCmd(a))
 	return a.Complete(c, completeSecrets, "NAME")
 }
 
@@ -74,7 +74,7 @@ contain lowercase letters, digits and underscores.`,
 					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n", display.Clean(strings.Join(s.Modules, ", ")))
 				}
 				for _, node := range s.Unreached {
-					fmt.Fprintf(w, "a node still has the previous value: muster explain node %s\n", display.Clean(node))
+					fmt.Fprintf(w, "a node still has the previous value: muster machine explain %s\n", display.Clean(node))
 				}
 			})
 		}),

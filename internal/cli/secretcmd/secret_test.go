@@ -19,9 +19,9 @@ resources:
   - file: {path: /etc/password, template: "{{ secret_password }}", secret: true}
   - service: {name: mailer, restart_on: ["file:/etc/password"]}
 `))
-	f.Succeed("blueprint disable --reason test")
+	f.Succeed("admin blueprint disable --reason test")
 	f.Expect(cmdutil.ExitOK, "two", "secret set password", "keep the previous value until their rollout")
-	f.Succeed("node declaration web1 -o json", `"generation": 1,`, `"password": 1`)
-	f.Succeed("blueprint enable")
-	f.Eventually("node declaration web1 -o json", `"password": 2`)
+	f.Succeed("machine config show web1 -o json", `"generation": 1,`, `"password": 1`)
+	f.Succeed("admin blueprint enable")
+	f.Eventually("machine config show web1 -o json", `"password": 2`)
 }

@@ -18,8 +18,9 @@ import (
 
 // Doctor returns the command "muster doctor".
 func Doctor(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "doctor",
+	var bundle bool
+	c := &cobra.Command{
+		Use:   "doctor [FILE]",
 		Short: "Check the control plane and the connection to it",
 		Long: `Check the control plane and the connection to it, and print the next step for each
 problem. "muster status" covers the machines and their workloads instead.
@@ -30,10 +31,26 @@ the database, disk space, the audit log, recovery mode, backups, the other repli
 certificates, clocks, booters and the files of images. A read-only key is enough.
 
 The exit code is 0 if no check failed, even with warnings. It is 1 if one failed, 3 if the
-control plane is unreachable or unavailable, and 5 if the credentials do not work.`,
+control plane is unreachable or unavailable, and 5 if the credentials do not work.
+
+--bundle writes a .tar.gz archive for someone who helps you with a problem, to FILE if you
+give one. It holds versions, the results of "muster doctor" and "muster status", the
+configuration, metrics, the newest 1,000 events of the audit log, and the machines and nodes.
+
+Only listed fields are copied. The archive has no secrets, keys, tokens, passwords,
+declarations, module definitions, kernel arguments, provider or webhook URLs, labels, notes
+or logs. It does have host names, addresses, serial numbers and operators' names. A part that
+cannot be read is left out with a warning, so --bundle also works while the control plane is
+down. It never overwrites a file.`,
 		Example: `  muster doctor
-  muster doctor -o json | jq -e 'all(.checks[]; .status == "ok")'`,
-		RunE: func(c *cobra.Command, _ []string) error {
+  muster doctor -o json | jq -e 'all(.checks[]; .status == "ok")'
+  muster doctor --bundle /tmp/case-1234.tar.gz`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if bundle {
+				return writeSupportBundle(c.Context(), a, args)
+			} else if len(args) > 0 {
+				return cmdutil.Usagef("%s: unexpected argument %q; FILE needs --bundle", c.CommandPath(), args[0])
+			}
 			e, err := examine(c.Context(), a)
 			if err != nil {
 				return err
@@ -44,6 +61,8 @@ control plane is unreachable or unavailable, and 5 if the credentials do not wor
 			return e.verdict()
 		},
 	}
+	c.Flags().BoolVar(&bundle, "bundle", false, "collect diagnostic data into an archive without secrets")
+	return c
 }
 
 // An examination holds the results of all checks that could run.
@@ -145,7 +164,7 @@ func addServerChecks(a *cmdutil.App, e *examination, d api.Diagnosis, err error)
 		e.stopped = api.CodeUnavailable
 		next := "check the database, and read the log on the control plane's host: journalctl -u musterd"
 		if p := new(api.Problem); errors.As(err, &p) && p.Type == api.TypeRecovery {
-			next = "log in as an operator, and run muster recovery show"
+			next = "log in as an operator, and run muster admin recovery show"
 		}
 		e.add("diagnosis", api.CheckFailed, describeFailure(err), next)
 	}

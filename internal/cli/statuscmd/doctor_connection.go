@@ -173,7 +173,7 @@ func explainCertificate(e *tls.CertificateVerificationError, now time.Time) (mes
 			"synchronize this computer and the control plane's host with NTP"
 	case errors.As(e.Err, new(x509.UnknownAuthorityError)):
 		return fmt.Sprintf("the server's CA is not the trusted one; its chain ends in sha256:%x", sha256.Sum256(chain[len(chain)-1].Raw)),
-			`run "musterd ca" on the control plane's host, and pass the fingerprint that it prints to muster login --fingerprint; if it differs from this one, another server answers here`
+			`run "musterd ca" on the control plane's host, and pass the fingerprint that it prints to muster auth login --fingerprint; if it differs from this one, another server answers here`
 	}
 	return "the server's certificate is invalid: " + e.Err.Error(), "check that the address leads to musterd, and not to a proxy that terminates TLS"
 }

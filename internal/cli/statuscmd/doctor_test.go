@@ -57,12 +57,12 @@ func TestDoctorExitCodes(t *testing.T) {
 	f.Eventually("doctor", `ok +booters +1 running`)
 	keys := map[string]string{}
 	for _, scope := range []string{"read_only", "booter"} {
-		keys[scope] = f.WriteFile(scope, f.Succeed("key create --scope "+scope))
+		keys[scope] = f.WriteFile(scope, f.Succeed("auth key create --scope "+scope))
 	}
 	f.Succeed("doctor --key-file "+keys["read_only"], `ok +database`)
 	f.Expect(cmdutil.ExitForbidden, "", "doctor --key-file "+keys["booter"], `ok +connection`, `failed +credentials`, "scope read_only")
 	f.Expect(cmdutil.ExitUsage, clitest.UnknownKey[:40]+"\n", "status --key-file -", "not an API key")
-	f.Expect(cmdutil.ExitForbidden, "\ufeff"+clitest.UnknownKey+" \r\n", "doctor --key-file -", `failed +credentials`, "muster login")
+	f.Expect(cmdutil.ExitForbidden, "\ufeff"+clitest.UnknownKey+" \r\n", "doctor --key-file -", `failed +credentials`, "muster auth login")
 	f.Expect(cmdutil.ExitUsage, "", "doctor --url http://plain", "requires TLS")
 	// Failover must not hide an address that is down.
 	f.Expect(cmdutil.ExitFailed, "", "doctor --url https://127.0.0.1:1,"+f.Dev.URL(), `failed +connection +127.0.0.1:1: `, `ok +connection`, `ok +database`, "1 check failed",
@@ -85,9 +85,9 @@ func TestDoctorTrustsTheLearnedCA(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Succeed("ca rotate")
-	f.Succeed("ca retire --force --yes")
-	f.Succeed("ca show")
+	f.Succeed("admin ca rotate")
+	f.Succeed("admin ca retire --force --yes")
+	f.Succeed("admin ca show")
 
 	e := f.NewEnv("")
 	e.Stdout, e.Stderr = io.Discard, io.Discard

@@ -88,18 +88,18 @@ func TestStatusAndMachineViews(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 2)
 	f.AddNode("SIM00001", "web1")
-	f.Eventually("registration approve-setup --dry-run SIM00002", "dry run")
+	f.Eventually("machine approve --dry-run SIM00002", "dry run")
 	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Succeed("module add --yes " + f.ModuleFile("big", "replicas: 1, where: {rack: none}"))
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
 	f.Succeed("boot enroll 02:00:00:00:00:77")
 
 	admin := f.Vars["MUSTER_KEY"]
-	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("key create --scope read_only"))
+	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("auth key create --scope read_only"))
 	f.Eventually("status", `module big: `) // once the planner has run
 	f.Succeed("status",
 		`machines +4 \(1 awaiting_setup, 1 enrolling, 1 expected, 1 in_service\)`, `nodes +1 \(1 connected\)`, `Needs attention \(2\)`,
-		`machine SIM00002: .*\n +muster registration approve-setup SIM00002\n`, `module big: .*\n +muster plan\n`)
+		`machine SIM00002: .*\n +muster machine approve SIM00002\n`, `module big: .*\n +muster rollout plan\n`)
 	f.Succeed("status -o json", `"kind": "awaiting_approval"`)
 	f.Succeed("machine show web1", `registration +approved`, `boot +enrolled 52:54:00:77:00:01`, `image +simulated-1`, `node +in_service`, `agent +connected`)
 	f.Succeed("machine show 02:00:00:00:00:77", `registration +none`, `boot +enrolling`)
@@ -121,7 +121,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Succeed("module ls", `motd +1 +1 +1 +1 `, `big +1 +1 +0 +0 `)
 	f.Succeed("module ls -o json", `"updated": 1`)
 	f.Succeed("node ls", `connected +1/1 `)
-	f.Succeed("placement ls -o json", `"health": "healthy"`)
+	f.Succeed("module placements -o json", `"health": "healthy"`)
 
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return failingFleet{real} })
 	f.Succeed("status", `In progress \(\d\):\n  setup of web9: 40% pool\n`, `and 5 more; use -o wide`)
@@ -130,14 +130,14 @@ func TestStatusAndMachineViews(t *testing.T) {
 	}
 	f.Succeed("module ls", `motd +1 +3 +2 +1 \(minimum 2\) +halted`)
 	f.Succeed("node ls", `connected +0/1, 1 resource failed`)
-	f.Succeed("placement ls", `unhealthy: connection refused`)
-	f.Expect(cmdutil.ExitFailed, "", "node report web1", "package:chrony")
-	f.Expect(cmdutil.ExitFailed, "", "node report web1 -o json", `"outcome": "failed"`)
-	f.Expect(cmdutil.ExitFailed, "", "node report web1 --briefing")
-	f.Expect(cmdutil.ExitFailed, "", "node report web1 --health", "connection refused")
+	f.Succeed("module placements", `unhealthy: connection refused`)
+	f.Expect(cmdutil.ExitFailed, "", "machine config report web1", "package:chrony")
+	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 -o json", `"outcome": "failed"`)
+	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 --briefing")
+	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 --health", "connection refused")
 
 	f.Vars["MUSTER_KEY"] = admin
-	f.Succeed("registration disable web1 --yes")
-	f.Succeed("blueprint disable --reason maintenance")
-	f.Succeed("status", `node web1: .*registration is disabled`, `planner: stopped by .*\n +muster blueprint enable`)
+	f.Succeed("machine disable web1 --yes")
+	f.Succeed("admin blueprint disable --reason maintenance")
+	f.Succeed("status", `node web1: .*registration is disabled`, `planner: stopped by .*\n +muster admin blueprint enable`)
 }

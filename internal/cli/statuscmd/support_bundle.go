@@ -18,51 +18,31 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// SupportBundle returns the command "muster support-bundle".
-func SupportBundle(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "support-bundle [FILE]",
-		Short: "Collect diagnostic data into an archive without secrets",
-		Long: `Write a .tar.gz archive for someone who helps you with a problem. It holds versions,
-the results of "muster doctor" and "muster status", the configuration, metrics, the newest
-1,000 events of the audit log, and the machines and nodes.
-
-Only listed fields are copied. The archive has no secrets, keys, tokens, passwords,
-declarations, module definitions, kernel arguments, provider or webhook URLs, labels, notes
-or logs. It does have host names, addresses, serial numbers and operators' names.
-
-A part that cannot be read is left out with a warning, so the command also works while the
-control plane is down. It never overwrites a file.`,
-		Example: `  muster support-bundle
-  muster support-bundle /tmp/case-1234.tar.gz`,
-		RunE: func(c *cobra.Command, args []string) error {
-			now := a.Now().UTC()
-			path := "muster-support-" + now.Format("20060102T150405Z") + ".tar.gz"
-			if len(args) > 0 {
-				path = args[0]
-			}
-			b, err := collectBundle(c.Context(), a, now)
-			if err != nil {
-				return err
-			}
-			if err := b.save(a.Abs(path)); errors.Is(err, fs.ErrExist) {
-				return fmt.Errorf("cannot write the support bundle: %s already exists; choose another name", path)
-			} else if err != nil {
-				return fmt.Errorf("cannot write the support bundle: %w", err)
-			}
-			for _, name := range slices.Sorted(maps.Keys(b.Missing)) {
-				a.Warn(a.Stderr, "left out %s: %s", name, b.Missing[name])
-			}
-			return a.PrintResultf(map[string]any{"file": path, "files": b.Files, "missing": b.Missing},
-				"wrote %s; it has no secrets, but it names your hosts, addresses and operators", path)
-		},
+// writeSupportBundle implements "muster doctor --bundle [FILE]".
+func writeSupportBundle(ctx context.Context, a *cmdutil.App, args []string) error {
+	now := a.Now().UTC()
+	path := "muster-support-" + now.Format("20060102T150405Z") + ".tar.gz"
+	if len(args) > 0 {
+		path = args[0]
 	}
+	b, err := collectBundle(ctx, a, now)
+	if err != nil {
+		return err
+	}
+	if err := b.save(a.Abs(path)); errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("cannot write the support bundle: %s already exists; choose another name", path)
+	} else if err != nil {
+		return fmt.Errorf("cannot write the support bundle: %w", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(b.Missing)) {
+		a.Warn(a.Stderr, "left out %s: %s", name, b.Missing[name])
+	}
+	return a.PrintResultf(map[string]any{"file": path, "files": b.Files, "missing": b.Missing},
+		"wrote %s; it has no secrets, but it names your hosts, addresses and operators", path)
 }
 
 // A supportBundle is an archive in the making. Its exported fields are its manifest.

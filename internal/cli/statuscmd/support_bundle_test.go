@@ -33,7 +33,7 @@ resources:
   - file: {path: /etc/plain, content: @@-content}
   - file: {path: /etc/template, template: "@@-template {{ token }} {{ secret_password }}", secret: true}
   - container: {name: app, image: "registry.example.net/app:1", environment: {TOKEN: @@-environment}}
-`, "node declare web1 - --wait --timeout 5m")
+`, "machine config set web1 - --wait --timeout 5m")
 	plant(`
 module: mailer
 place: {each_node: true}
@@ -42,12 +42,12 @@ resources:
   - file: {path: /etc/mailer, content: @@-module-content}
 `, "module add - --wait --timeout 5m")
 	plant("", "boot set web1 --kernel-arg token=@@-kernel")
-	plant("", "policy set --node-config ntp_hosts=@@-config")
+	plant("", "boot policy set --node-config ntp_hosts=@@-config")
 	plant("", "node note web1 @@-note")
-	plant("", "node label web1 token=@@-label")
-	plant("", "blueprint disable --reason @@-reason")
+	plant("", "machine label web1 token=@@-label")
+	plant("", "admin blueprint disable --reason @@-reason")
 	plant("@@-root-password\n", "registration root-password web1")
-	plant("@@-operator-password\n", "operator create ada --role viewer")
+	plant("@@-operator-password\n", "auth operator create ada --role viewer")
 	if db, err := pgtest.Start(); err == nil { // adding a provider checks its credential
 		defer db.Stop()
 		for _, statement := range []string{`CREATE ROLE "` + marker + `-user" LOGIN SUPERUSER`, `CREATE DATABASE "` + marker + `-database"`} {
@@ -55,14 +55,14 @@ resources:
 				t.Fatal(err)
 			}
 		}
-		plant("postgres://@@-user:@@-password@"+db.Address()+"/@@-database\n", "provider add app")
+		plant("postgres://@@-user:@@-password@"+db.Address()+"/@@-database\n", "secret provider add app")
 	} else if !errors.Is(err, pgtest.ErrNoPostgres) {
 		t.Fatal(err)
 	}
 	hook := plant("http://127.0.0.1:1/@@-path?token=@@-query\n", "webhook add pager -")
 	f.Expect(cmdutil.ExitFailed, "", "webhook test pager")
-	secrets = append(secrets, regexp.MustCompile(`whsec_\S+`).FindString(hook), strings.TrimSpace(plant("", "token issue")))
-	booterKey := strings.TrimSpace(plant("", "key create --scope booter --comment @@-comment"))
+	secrets = append(secrets, regexp.MustCompile(`whsec_\S+`).FindString(hook), strings.TrimSpace(plant("", "auth token issue")))
+	booterKey := strings.TrimSpace(plant("", "auth key create --scope booter --comment @@-comment"))
 	secrets = append(secrets, booterKey)
 
 	ca, err := os.ReadFile(f.Vars["MUSTER_CA"])
@@ -83,7 +83,7 @@ resources:
 	f.Eventually("status", marker) // so a copy of the status would leak
 
 	path := filepath.Join(f.Dir, "bundle.tar.gz")
-	f.Succeed("support-bundle -o json "+path, `"missing": \{\}`)
+	f.Succeed("doctor --bundle -o json "+path, `"missing": \{\}`)
 	files := clitest.ReadBundle(t, path)
 	for name, content := range files {
 		for _, secret := range secrets {
@@ -103,10 +103,10 @@ resources:
 			t.Errorf("%s lacks %s:\n%s", name, want, files[name])
 		}
 	}
-	f.Expect(cmdutil.ExitFailed, "", "support-bundle "+path, "already exists")
+	f.Expect(cmdutil.ExitFailed, "", "doctor --bundle "+path, "already exists")
 
-	f.Succeed("support-bundle "+path+".1 --key-file "+f.WriteFile("key", f.Succeed("key create --scope read_only")), "left out audit.json")
-	f.Succeed("support-bundle "+path+".2 --url https://127.0.0.1:1", "left out status.json")
+	f.Succeed("doctor --bundle "+path+".1 --key-file "+f.WriteFile("key", f.Succeed("auth key create --scope read_only")), "left out audit.json")
+	f.Succeed("doctor --bundle "+path+".2 --url https://127.0.0.1:1", "left out status.json")
 	if files = clitest.ReadBundle(t, path+".2"); !strings.Contains(files["doctor.json"], "refused") {
 		t.Errorf("without a control plane: %v", files)
 	}

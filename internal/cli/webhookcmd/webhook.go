@@ -26,7 +26,7 @@ func Webhook(a *cmdutil.App) *cobra.Command {
 to a URL. Requests are signed as Standard Webhooks specifies. Delivery is at least
 once: a failed request is retried for about a day.
 
-For the hooks that a module calls when it loses a placement, see "muster placement hooks".`,
+For the hooks that a module calls when it loses a placement, see "muster module hooks".`,
 		webhookAdd(a), webhookLs(a), webhookShow(a), webhookTest(a), webhookDeliveries(a), webhookRedeliver(a), webhookRm(a))
 	return a.Complete(c, completeWebhooks, "NAME")
 }

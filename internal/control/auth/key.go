@@ -99,7 +99,7 @@ func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
 // key cannot be revoked directly; disable the machine's registration instead.
 func (op Operations) RevokeKey(ctx context.Context, id string) error {
 	if !KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
-		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster key ls")
+		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster auth key ls")
 	}
 	return op.Write(ctx, "revoking a key", op.Now(), op.by, func(t *store.Tx) error {
 		k, found, err := findKey(t, id)

@@ -80,9 +80,9 @@ func TestDialogs(t *testing.T) {
 
 	// Commands use IDs, because a machine can report another's ID as its name.
 	for path, want := range map[string]string{
-		"/actions/node-resume?id=" + three.ID:          "muster node uncordon " + three.NodeID,
-		"/actions/registration-disable?id=" + three.ID: "muster registration disable " + three.ServerUUID,
-		"/actions/disk-explain?id=" + node.Disks[0].ID: "muster explain disk " + node.Disks[0].ID,
+		"/actions/node-resume?id=" + three.ID:          "muster machine uncordon " + three.NodeID,
+		"/actions/registration-disable?id=" + three.ID: "muster machine disable " + three.ServerUUID,
+		"/actions/disk-explain?id=" + node.Disks[0].ID: "muster disk explain " + node.Disks[0].ID,
 	} {
 		if got := strings.TrimSpace(equivalentCommand(v.get(path))); got != want {
 			t.Errorf("%s shows %q, want %q", path, got, want)

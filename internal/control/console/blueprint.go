@@ -154,7 +154,7 @@ var blueprintActions = []*action{{
 		d.Preview = []component{newCard(fmt.Sprint("Differences from the target, blueprint ", target.Number), blueprintDiff(changes))}
 		d.Revision, d.Blocked = target.ID, restoreBlocker(b.BlueprintEntry, target)
 		reason := d.auditReason(true)
-		d.Command = command("blueprint", "set", fmt.Sprint(b.Number), reason.option())
+		d.Command = command("admin", "blueprint", "set", fmt.Sprint(b.Number), reason.option())
 		d.Run = func(ctx context.Context) error {
 			created, err := r.api.SetTarget(ctx, api.SetTargetRequest{Blueprint: b.ID, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)})
 			d.Done, d.Location = fmt.Sprintf("Blueprint %d is the target. Planning is still paused.", created.Number), blueprintHref(created.Number)
@@ -167,7 +167,7 @@ var blueprintActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The control plane keeps applying the current target. Rollouts do not advance, and placements on a node that fails are not replaced."
 		reason := d.auditReason(true)
-		d.Command, d.Done = command("blueprint", "disable", reason.option()), "Paused planning"
+		d.Command, d.Done = command("admin", "blueprint", "disable", reason.option()), "Paused planning"
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.SetPlanning(ctx, api.PlanningChange{Reason: reason.value(ctx)}))
 		}
@@ -182,7 +182,7 @@ var blueprintActions = []*action{{
 		}
 		plan.Stopped, plan.Last = "", nil
 		d.Text, d.Preview = "The planner continues from the current target toward the desired module versions.", planSteps(plan)
-		d.Command, d.Done = command("blueprint", "enable"), "Resumed planning"
+		d.Command, d.Done = command("admin", "blueprint", "enable"), "Resumed planning"
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.SetPlanning(ctx, api.PlanningChange{Planning: true}))
 		}
@@ -194,7 +194,7 @@ var blueprintActions = []*action{{
 		d.Text = "You can no longer compare with or roll back to a deleted blueprint. Automatic pruning keeps about 1,000."
 		keep := d.optionalNumber(field{Name: "keep", Label: "Blueprints to keep besides the target", Value: "100", Required: true})
 		keep = cmp.Or(keep, new(100))
-		d.Command = command("blueprint", "prune", numberOption("keep", keep))
+		d.Command = command("admin", "blueprint", "prune", numberOption("keep", keep))
 		d.Run = func(ctx context.Context) error {
 			pruned, err := r.api.PruneBlueprints(ctx, api.BlueprintPrune{Keep: int64(*keep)})
 			d.Done = "Deleted " + api.Count(pruned.Deleted, "blueprint")

@@ -74,7 +74,7 @@ var booterActions = []*action{{
 		d.Subject = r.query("name")
 		d.Text = "For a booter that is permanently gone. Machines that were connected to it are marked disconnected, and their approvals are canceled unless setup has started."
 		d.Details = []component{notice{Tone: display.Warning, Text: "Its API keys stay valid. Revoke them if it was lost or stolen."}}
-		d.Command, d.Done = command("booter", "rm", orPlaceholder(d.Subject, "BOOTER")), "Removed booter "+d.Subject
+		d.Command, d.Done = command("boot", "booter", "rm", orPlaceholder(d.Subject, "BOOTER")), "Removed booter "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveBooter(ctx, d.Subject) }
 		return nil
 	},

@@ -125,7 +125,7 @@ func quotaTable(r *request) (*table, error) {
 
 // policyAction returns an action that edits the boot policy and shows the difference. edit
 // must replace the policy's slices and maps instead of changing them. It returns the flags
-// of "muster policy set".
+// of "muster boot policy set".
 func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
 	a.Permission = cmp.Or(a.Permission, api.ActPolicyChange)
 	a.Build = func(r *request, d *dialog) error {
@@ -136,9 +136,9 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 		// The API replaces the whole policy, which must not undo a change made meanwhile.
 		d.Revision, d.Done = strconv.FormatInt(was.Seq, 10), "Changed the boot policy"
 		p := was
-		d.Command = command("policy", "set", "FLAGS")
+		d.Command = command("boot", "policy", "set", "FLAGS")
 		if flags := edit(r, d, &p); strings.Join(flags, "") != "" {
-			d.Command = command(append([]string{"policy", "set"}, flags...)...)
+			d.Command = command(append([]string{"boot", "policy", "set"}, flags...)...)
 		}
 		changes := policyDiff(was, p)
 		if len(changes) > 0 {

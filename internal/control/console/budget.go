@@ -80,7 +80,7 @@ var budgetActions = []*action{{
 		domain := d.text(field{Name: "domain", Label: "Failure domain", Value: b.Domain, Help: "A label, such as rack. All unavailable nodes must have the same value of it."})
 		seconds := d.duration(field{Name: "min_healthy_seconds", Label: "Minimum healthy time", Value: cmp.Or(formatSeconds(b.MinHealthySeconds), "0s"), Required: true,
 			Help: "How long a placement must stay healthy after a start before muster relies on it."})
-		d.Command = command("budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")))
+		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")))
 		d.Done = "Changed the disruption budget"
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.SetBudget(ctx, api.BudgetChange{MaxUnavailable: &limit, Domain: &domain, MinHealthySeconds: &seconds}))

@@ -38,7 +38,7 @@ var caActions = []*action{{
 	ID: "ca-rotate", Label: "Rotate CA", Permission: api.ActCARotate,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "This adds a new CA. Agents, booters and the CLI learn it on their own, and nodes get new certificates. The old CA stays valid until you retire it."
-		d.Command, d.Done = command("ca", "rotate"), "Added a new CA"
+		d.Command, d.Done = command("admin", "ca", "rotate"), "Added a new CA"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.RotateCA(ctx)) }
 		return nil
 	},
@@ -48,7 +48,7 @@ var caActions = []*action{{
 		d.Text = "Its node certificates are refused from now on, and programs that trust only the old CA can no longer connect. This cannot be undone."
 		force := d.checkbox(field{Name: "force", Label: "Retire it even if nodes, booters or tokens still need it",
 			Help: "Agents and booters recover when they reconnect."}, false)
-		d.Command, d.Done = command("ca", "retire", toggle("force", force)), "Retired the old CA"
+		d.Command, d.Done = command("admin", "ca", "retire", toggle("force", force)), "Retired the old CA"
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.RetireCA(ctx, api.RetireCARequest{Force: force}))
 		}

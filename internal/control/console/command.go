@@ -4,7 +4,14 @@ import (
 	"cmp"
 	"strconv"
 	"strings"
+
+	"muster.internal/internal/domain/lifecycle"
 )
+
+// verbCommand returns the arguments of the command for a lifecycle verb.
+func verbCommand(on lifecycle.Subject, verb string, args ...string) []string {
+	return append(strings.Fields(lifecycle.Command(on, verb)), args...)
+}
 
 // command returns a muster command line that is safe to paste into a shell. It omits empty
 // arguments, so that the results of option and toggle can be passed directly. Pass machines

@@ -117,7 +117,7 @@ func driftCard(r *request, report *resource.Report) card {
 	return card{Title: "Drift", Note: "changed outside muster, found " + relativeTime(report.Finished, r.now), Body: []component{drift}}
 }
 
-// formatDeclaration returns d in the format that "muster node declare" reads.
+// formatDeclaration returns d in the format that "muster machine config set" reads.
 func formatDeclaration(d resource.Declaration) string {
 	if d.Generation = 0; d.Resources == nil {
 		d.Resources = []resource.Resource{}
@@ -138,7 +138,7 @@ var declarationActions = []machineAction{{
 		was := orZero(current.Own)
 		d.Wide, d.Submit, d.Revision = true, "Save", d.Revision+strconv.FormatInt(was.Generation, 10)
 		d.Text = "Resources that the agent created are removed when they are no longer declared. A hash keeps its secret unchanged."
-		d.Command, d.Done = command("node", "declare", m.NodeID, "FILE"), "Declared "+m.Name
+		d.Command, d.Done = command("machine", "config", "set", m.NodeID, "FILE"), "Declared "+m.Name
 		next, err := resource.Parse("the declaration", []byte(d.textarea(field{Name: "resources", Label: "Own declaration, in YAML or JSON", Value: formatDeclaration(was.Declaration), Required: true})))
 		if err == nil {
 			err = next.CheckRemote()
@@ -159,7 +159,7 @@ var declarationActions = []machineAction{{
 		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref"))}
 		d.Text = string(c.Ref) + " existed before muster managed it, and differs from its declaration."
 		c.Resolve = resource.Resolution(d.choose(field{Name: "resolve", Label: "Resolution", Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}}}))
-		d.Command, d.Done = command("node", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
+		d.Command, d.Done = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
 		return nil
 	},

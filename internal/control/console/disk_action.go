@@ -51,7 +51,7 @@ var diskActions = []*action{
 				return err
 			}
 			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
-			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("explain", "disk", k.ID)
+			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("disk", "explain", k.ID)
 			return err
 		},
 	}, {
@@ -65,7 +65,7 @@ var diskActions = []*action{
 			if wantsErasure(d) {
 				return buildRemovalWithErasure(d, k, lifecycle.RemoveDisk, reasonInput{})
 			}
-			d.Command, d.Done = command("disk", "graceful-remove", k.ID), "Started to remove "+d.Subject
+			d.Command, d.Done = command("disk", "remove", k.ID), "Started to remove "+d.Subject
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.RemoveDisk)) }
 			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
 			if affectsPool {

@@ -55,7 +55,7 @@ var erasureActions = []*action{
 			if e.State == api.ErasureRunning || e.WholeMachine && e.State == api.ErasurePending {
 				cancel.Force = d.checkbox(field{Name: "force", Label: "Abandon the running erasure", Help: "The disk is left partly erased, and gets no certificate."}, false)
 			}
-			d.Command, d.Done = command("erasure", "cancel", e.ID, toggle("force", cancel.Force)), "Ended the erasure of "+d.Subject
+			d.Command, d.Done = command("disk", "erasure", "cancel", e.ID, toggle("force", cancel.Force)), "Ended the erasure of "+d.Subject
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.CancelErasure(ctx, e.ID, cancel)) }
 			return nil
 		},
@@ -64,8 +64,8 @@ var erasureActions = []*action{
 		Build: func(r *request, d *dialog) error {
 			id := r.query("id")
 			signed, err := r.api.ErasureCertificate(r.ctx, id)
-			d.ReadOnly, d.Wide, d.Command = true, true, command("erasure", "certificate", id)
-			d.Text, d.Details = "Save this text in a file. Anyone who has the CA's certificate can check it with muster erasure verify.", []component{code{"Certificate of erasure", signed.Document}}
+			d.ReadOnly, d.Wide, d.Command = true, true, command("disk", "erasure", "certificate", id)
+			d.Text, d.Details = "Save this text in a file. Anyone who has the CA's certificate can check it with muster disk erasure verify.", []component{code{"Certificate of erasure", signed.Document}}
 			return err
 		},
 	},
@@ -105,7 +105,7 @@ func wantsErasure(d *dialog) bool {
 
 // buildRemovalWithErasure completes the dialog of a removal that also erases the disk.
 func buildRemovalWithErasure(d *dialog, k api.NodeDisk, removal api.Event, reason reasonInput) error {
-	verb, whatIf := "graceful-remove", lifecycle.GracefulRemove
+	verb, whatIf := "remove", lifecycle.GracefulRemove
 	if removal == lifecycle.ExpungeDisk {
 		verb, whatIf = "expunge", lifecycle.Expunge
 	}

@@ -155,7 +155,7 @@ var enrollmentActions = []*action{{
 			d.reject("a window stays open for at most 24h")
 		}
 		n.Count = d.optionalNumber(field{Name: "count", Label: "Number of machines", Placeholder: "Unlimited", Help: "The window closes when it has admitted this many."})
-		d.Command, d.Done = command("window", "open", string(kind), option("for", formatSeconds(n.Duration)), numberOption("count", n.Count)), "Opened the "+string(kind)+" window"
+		d.Command, d.Done = command("auth", "window", "open", string(kind), option("for", formatSeconds(n.Duration)), numberOption("count", n.Count)), "Opened the "+string(kind)+" window"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.OpenWindow(ctx, kind, n)) }
 		return nil
 	},
@@ -167,7 +167,7 @@ var enrollmentActions = []*action{{
 			return err
 		}
 		d.Title, d.Text = "Close the "+string(kind)+" window", "Machines that it has admitted are not affected."
-		d.Command, d.Done = command("window", "close", string(kind)), "Closed the "+string(kind)+" window"
+		d.Command, d.Done = command("auth", "window", "close", string(kind)), "Closed the "+string(kind)+" window"
 		d.Run = func(ctx context.Context) error { return r.api.CloseWindow(ctx, kind) }
 		return nil
 	},
@@ -183,7 +183,7 @@ var enrollmentActions = []*action{{
 			Help: "For a reinstalled or replaced server. It takes over the node's placements, disks and labels, and the old key is revoked."})
 		n.ConfirmOff = d.checkbox(field{Name: "confirm_off", Label: "The node's old hardware is off and will stay off", Advanced: true,
 			Help: "Other hardware needs this to take over a placement that must not run twice."}, false)
-		d.Command = command("token", "issue", option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)), option("as", as), toggle("confirm-off", n.ConfirmOff))
+		d.Command = command("auth", "token", "issue", option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)), option("as", as), toggle("confirm-off", n.ConfirmOff))
 		d.Run = func(ctx context.Context) (err error) {
 			if n.AsNode, err = findNodeID(r, as); err != nil {
 				return err
@@ -200,7 +200,7 @@ var enrollmentActions = []*action{{
 	ID: "token-revoke", Label: "Revoke token", Permission: api.ActEnrollmentChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("id"), "No server can enroll with this token any more."
-		d.Command, d.Done = command("token", "revoke", orPlaceholder(d.Subject, "ID")), "Revoked token "+d.Subject
+		d.Command, d.Done = command("auth", "token", "revoke", orPlaceholder(d.Subject, "ID")), "Revoked token "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RevokeEnrollmentToken(ctx, d.Subject) }
 		return nil
 	},

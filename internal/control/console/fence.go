@@ -41,7 +41,7 @@ var fenceActions = []*action{{
 		d.Subject, d.Submit = n.Title(), "Fence"
 		d.Text = "muster has no evidence that this expunged node has stopped. Your assertion is recorded in the audit log."
 		off, reason := d.checkbox(confirmOffField, false), d.auditReason(true)
-		d.Command, d.Done = command("node", "fence", n.ID, toggle("confirm-off", true), reason.option()), "Fenced "+n.Title()
+		d.Command, d.Done = command("machine", "fence", n.ID, toggle("confirm-off", true), reason.option()), "Fenced "+n.Title()
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.FenceNode(ctx, n.ID, api.FenceRequest{ConfirmOff: off, Reason: reason.text}))
 		}

@@ -34,7 +34,7 @@ var firmwareActions = []*action{{
 			Part:    d.text(field{Name: "part", Label: "Part", Value: r.query("part"), Required: true, Help: "A disk's model, an adapter's PCI device such as 8086:1521, or a machine's model for its BIOS."}),
 			Version: d.text(field{Name: "version", Label: "Minimum version", Value: r.query("version"), Required: true}),
 		}
-		d.Command = command("firmware", "minimum", "set", cmp.Or(m.Vendor, "-"), orPlaceholder(m.Part, "PART"), orPlaceholder(m.Version, "VERSION"))
+		d.Command = command("admin", "firmware", "minimum", "set", cmp.Or(m.Vendor, "-"), orPlaceholder(m.Part, "PART"), orPlaceholder(m.Version, "VERSION"))
 		d.Done, d.Run = "Set the minimum for "+m.Part, func(ctx context.Context) error { return errorOf(r.api.SetFirmwareMinimum(ctx, m)) }
 		return nil
 	},
@@ -43,7 +43,7 @@ var firmwareActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		vendor, part := r.query("vendor"), r.query("part")
 		d.Title, d.Subject, d.Text = "Remove the minimum for", strings.TrimSpace(vendor+" "+part), "Old firmware on this part no longer causes a warning."
-		d.Command, d.Done = command("firmware", "minimum", "rm", cmp.Or(vendor, "-"), orPlaceholder(part, "PART")), "Removed the minimum for "+part
+		d.Command, d.Done = command("admin", "firmware", "minimum", "rm", cmp.Or(vendor, "-"), orPlaceholder(part, "PART")), "Removed the minimum for "+part
 		d.Run = func(ctx context.Context) error { return r.api.RemoveFirmwareMinimum(ctx, vendor, part) }
 		return nil
 	},

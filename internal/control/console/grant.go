@@ -40,7 +40,7 @@ var grantActions = []machineAction{{
 			Provider: d.choose(field{Name: "provider", Label: "Provider", Options: options}),
 			MemberOf: d.text(field{Name: "member_of", Label: "Role to inherit from", Required: true, Help: "One of the roles that the provider offers."}),
 		}
-		d.Command, d.Done = command("node", "grant", m.NodeID, g.Provider, orPlaceholder(g.MemberOf, "ROLE")), "Requested a role for "+m.Name
+		d.Command, d.Done = command("machine", "credential", "grant", m.NodeID, g.Provider, orPlaceholder(g.MemberOf, "ROLE")), "Requested a role for "+m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.GrantNode(ctx, m.NodeID, g)) }
 		return nil
 	},
@@ -50,7 +50,7 @@ var grantActions = []machineAction{{
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		provider := r.query("provider")
 		d.Title, d.Text = "Revoke the access of", "The node's connections to "+provider+" are closed at once, outside the disruption budget."
-		d.Command, d.Done = command("node", "revoke", m.NodeID, orPlaceholder(provider, "PROVIDER")), "Started to revoke the access of "+m.Name
+		d.Command, d.Done = command("machine", "credential", "revoke", m.NodeID, orPlaceholder(provider, "PROVIDER")), "Started to revoke the access of "+m.Name
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.RevokeGrant(ctx, m.NodeID, provider, d.confirmedModules(ctx)...))
 		}

@@ -80,7 +80,7 @@ var keyActions = []*action{{
 			Comment:   d.text(field{Name: "comment", Label: "Comment", Placeholder: "What it is for"}),
 			ExpiresIn: d.duration(field{Name: "expires_in_seconds", Label: "Expires after", Placeholder: "Never", Help: "Such as 12h or 90d."}),
 		}
-		d.Command = command("key", "create", option("scope", n.Scope), option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)))
+		d.Command = command("auth", "key", "create", option("scope", n.Scope), option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)))
 		d.Run = func(ctx context.Context) error {
 			k, err := r.api.CreateKey(ctx, n)
 			d.Done, d.Result = "Created key "+k.ID, shownOnce("API key", k.Secret, "")
@@ -96,7 +96,7 @@ var keyActions = []*action{{
 		}
 		d.Text = "The key gets a new secret. Its ID, scope and expiry do not change."
 		overlap := d.duration(field{Name: "overlap_seconds", Label: "Keep the old secret valid for", Help: "Such as 10m, and at most 7d. If you leave it empty, the old secret stops working at once."})
-		d.Command, d.Done = command("key", "rotate", d.Subject, option("overlap", formatSeconds(overlap))), "Rotated key "+d.Subject
+		d.Command, d.Done = command("auth", "key", "rotate", d.Subject, option("overlap", formatSeconds(overlap))), "Rotated key "+d.Subject
 		d.Run = func(ctx context.Context) error {
 			k, err := r.api.RotateKey(ctx, d.Subject, api.KeyRotation{Overlap: overlap})
 			old := "The old secret no longer works."
@@ -114,7 +114,7 @@ var keyActions = []*action{{
 		if err := keySubject(d); err != nil {
 			return err
 		}
-		d.Text, d.Command, d.Done = "Programs that use this key lose access at once. This cannot be undone.", command("key", "revoke", d.Subject), "Revoked key "+d.Subject
+		d.Text, d.Command, d.Done = "Programs that use this key lose access at once. This cannot be undone.", command("auth", "key", "revoke", d.Subject), "Revoked key "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RevokeKey(ctx, d.Subject) }
 		return nil
 	},

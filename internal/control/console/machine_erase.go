@@ -27,7 +27,7 @@ var eraseMachineAction = machineAction{
 		}
 		reason := d.auditReason(false)
 		confirmMachine(d, m.MachineView)
-		d.Command, d.Done = command("node", "erase", m.NodeID, reason.option()), "Approved the erasure of "+m.Name
+		d.Command, d.Done = command("machine", "erase", m.NodeID, reason.option()), "Approved the erasure of "+m.Name
 		d.Run = func(ctx context.Context) error {
 			erase.Reason = reason.value(ctx)
 			return errorOf(r.api.EraseMachine(ctx, m.NodeID, *erase))

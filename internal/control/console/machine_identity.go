@@ -52,7 +52,7 @@ var identityActions = []machineAction{
 				kind, id = api.SubjectNode, m.NodeID
 			}
 			e, err := r.api.Explain(r.ctx, kind, id)
-			d.ReadOnly, d.Wide, d.Details, d.Command = true, true, []component{explanationItems(e)}, command("explain", string(kind), id)
+			d.ReadOnly, d.Wide, d.Details, d.Command = true, true, []component{explanationItems(e)}, command("machine", "explain", id)
 			return err
 		},
 	},
@@ -70,7 +70,7 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Done, d.Location = effect, "Resolved the conflict", "/machines"
 			d.Details = []component{machineFacts(m.MachineView), notice{Tone: display.Warning, Text: sentence(orZero(m.Identity).Reason)}}
-			d.Command = command("machine", strings.TrimPrefix(id, "machine-"), m.MachineID)
+			d.Command = command(verbCommand(lifecycle.Machines, strings.TrimPrefix(id, "machine-"), m.MachineID)...)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionMachine(ctx, m.MachineID, e)) }
 			return nil
 		},

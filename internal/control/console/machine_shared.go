@@ -43,7 +43,7 @@ var sharedIdentityActions = []*action{{
 			Vendor:  d.text(field{Name: "vendor", Label: "Vendor"}),
 			Comment: d.text(field{Name: "comment", Label: "Comment", Placeholder: "Where it was seen"}),
 		}
-		d.Command = command("machine", "shared", "add", string(s.Kind), orPlaceholder(s.Value, "VALUE"), option("vendor", s.Vendor), option("comment", s.Comment))
+		d.Command = command("machine", "identity", "shared", "add", string(s.Kind), orPlaceholder(s.Value, "VALUE"), option("vendor", s.Vendor), option("comment", s.Comment))
 		d.Done, d.Run = "Marked "+s.Value+" as shared", func(ctx context.Context) error { return errorOf(r.api.AddSharedIdentity(ctx, s)) }
 		return nil
 	},
@@ -51,7 +51,7 @@ var sharedIdentityActions = []*action{{
 	ID: "shared-rm", Label: "Remove", Permission: api.ActIdentityChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("value"), "This value identifies a machine again. Machines that share it will be in conflict."
-		d.Command, d.Done = command("machine", "shared", "rm", r.query("kind"), d.Subject), "Removed "+d.Subject
+		d.Command, d.Done = command("machine", "identity", "shared", "rm", r.query("kind"), d.Subject), "Removed "+d.Subject
 		d.Run = func(ctx context.Context) error {
 			return r.api.RemoveSharedIdentity(ctx, api.SharedKind(r.query("kind")), d.Subject)
 		}

@@ -29,7 +29,7 @@ var allowMasterKeyAction = machineAction{
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		d.Title, d.Submit = "Give the master key to", "Allow"
 		d.Text = "The module musterd can then run on this node. Whoever is root on it can read every secret and control the fleet."
-		d.Command, d.Done = command("master-key", "allow", m.NodeID), "Allowed "+m.Name+" to receive the master key"
+		d.Command, d.Done = command("admin", "master-key", "allow", m.NodeID), "Allowed "+m.Name+" to receive the master key"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.AllowKeyHolder(ctx, m.NodeID)) }
 		return nil
 	},
@@ -43,7 +43,7 @@ var masterKeyActions = []*action{{
 			return err
 		}
 		d.Subject, d.Text = n.Title(), "The node's replica runs until another allowed node has replaced it. Its database login is then revoked, and the key needs a rotation."
-		d.Command, d.Done = command("master-key", "deny", n.ID), "Denied the master key to "+n.Title()
+		d.Command, d.Done = command("admin", "master-key", "deny", n.ID), "Denied the master key to "+n.Title()
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.DenyKeyHolder(ctx, n.ID)) }
 		return nil
 	},
@@ -51,7 +51,7 @@ var masterKeyActions = []*action{{
 	ID: "master-key-rotate", Label: "Rotate master key", Permission: api.ActMasterKey,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "Every running replica gets a new key, and the database is encrypted with it. Your copies of master.key become useless, so take a backup afterwards."
-		d.Command, d.Done = command("master-key", "rotate"), "Rotated the master key"
+		d.Command, d.Done = command("admin", "master-key", "rotate"), "Rotated the master key"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.RotateMasterKey(ctx)) }
 		return nil
 	},

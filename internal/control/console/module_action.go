@@ -136,7 +136,7 @@ func buildSetDesired(r *request, d *dialog) error {
 	if !current.Desired {
 		d.Title, d.Submit, d.Text = "Deploy module", "Deploy module", "The version becomes the desired one, and the planner places it."
 	}
-	d.Command, d.Revision = command("module", "set-desired", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
+	d.Command, d.Revision = command("module", "use", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
 		d.Blocked = "This is already the desired version."
 		return nil

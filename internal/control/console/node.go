@@ -58,7 +58,7 @@ var nodeActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
 			reason := d.auditReason(false)
-			d.Command, d.Done = command("node", "reboot", m.NodeID, "--now", reason.option()), "Asked "+m.Name+" to reboot"
+			d.Command, d.Done = command("machine", "reboot", m.NodeID, "--now", reason.option()), "Asked "+m.Name+" to reboot"
 			d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Force: true}, m)
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
@@ -114,8 +114,8 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	},
-	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "node rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
-	agentCommand("node-apply", "Apply now", api.CommandReportNow, "node report --now", "The agent applies its declaration again and reports the result. It then retries any removal that it had reverted."),
+	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "machine credential rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
+	agentCommand("node-apply", "Apply now", api.CommandReportNow, "machine config report --now", "The agent applies its declaration again and reports the result. It then retries any removal that it had reverted."),
 	{
 		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Permission: api.ActNodeChange, Destructive: true},
 		Blocker: requireLiveNode,
@@ -123,7 +123,7 @@ var nodeActions = []machineAction{
 			node, err := r.api.Node(r.ctx, m.NodeID)
 			d.Title, d.Text = "Acknowledge workloads on", "A factory reset is refused until you accept that these workloads may be lost. Nothing is stopped now."
 			d.Details, d.Submit, d.Done = append(d.Details, foreignTable(node)), "Acknowledge", "Acknowledged the workloads on "+m.Name
-			d.Command = command("node", "acknowledge-foreign", m.NodeID)
+			d.Command = command("machine", "acknowledge-foreign", m.NodeID)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID)) }
 			return err
 		},
@@ -142,7 +142,7 @@ var nodeActions = []machineAction{
 				return err
 			}
 			confirmMachine(d, m.MachineView)
-			d.Command = command("node", "graceful-remove", m.NodeID, toggle("erase", removal.Erase != nil), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
+			d.Command = command("machine", "remove", m.NodeID, toggle("erase", removal.Erase != nil), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
 			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove, Force: removal.Force}, m)
 			return nil
@@ -154,7 +154,7 @@ var nodeActions = []machineAction{
 			d.Title, d.Submit = "Retire", "Retire"
 			d.Text = "Once the node has no placements, its agent removes what it created, restores what it adopted and deletes its identity. The node is then decommissioned."
 			confirmMachine(d, m.MachineView)
-			d.Command, d.Done = command("node", "retire", m.NodeID), "Started to retire "+m.Name
+			d.Command, d.Done = command("machine", "retire", m.NodeID), "Started to retire "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
 			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove}, m)
 			return nil
@@ -171,7 +171,7 @@ var nodeActions = []machineAction{
 			}
 			x := api.ExpungeRequest{Erase: erase, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: cmp.Or(m.Serial, m.ServerUUID)}
 			confirmMachine(d, m.MachineView) // the dialog checks it, so a dry run can show a refusal before it is typed
-			d.Command, d.Done = command("node", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
+			d.Command, d.Done = command("machine", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
 			d.Run = func(ctx context.Context) error {
 				x.Reason, x.AbandonData = reason.value(ctx), d.confirmedModules(ctx)
 				return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x))
@@ -182,11 +182,11 @@ var nodeActions = []machineAction{
 	},
 }
 
-// nodeCommand returns a function that gives the arguments of "muster node VERB" for a
+// nodeCommand returns a function that gives the arguments of "muster machine VERB" for a
 // machine, as selection.setCommand needs.
 func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	return func(m api.MachineDetail) []string {
-		return append([]string{"node", verb, m.NodeID}, args...)
+		return append(verbCommand(lifecycle.Nodes, verb, m.NodeID), args...)
 	}
 }
 
@@ -236,7 +236,7 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
 	}
 	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
-	d.Command = command(slices.Concat([]string{"node", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
 		rollout, err := r.api.RebootNodes(ctx, request)
 		d.Done, d.Location = "Started to reboot "+d.Subject, href("/rollouts", rollout.ID)

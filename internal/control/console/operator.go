@@ -36,7 +36,7 @@ var operatorActions = []*action{{
 			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Options: choicesOf(api.Viewer, api.Admin), Help: "A viewer changes nothing. An admin can erase disks and run anything on any node."})),
 			Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: passwordHelp}),
 		}
-		d.Command, d.Done = command("operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role)), "Created operator "+n.Name
+		d.Command, d.Done = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role)), "Created operator "+n.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.CreateOperator(ctx, n)) }
 		return nil
 	},
@@ -56,7 +56,7 @@ var operatorActions = []*action{{
 			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: string(operators[i].Role), Options: choicesOf(api.Roles...)})),
 			Password: d.password(field{Name: "password", Label: "New password", Help: "Leave it empty to keep the password. A new one ends the operator's sessions."}),
 		}
-		d.Command, d.Done = command("operator", "set", d.Subject, option("role", c.Role), toggle("password", c.Password != "")), "Changed operator "+d.Subject
+		d.Command, d.Done = command("auth", "operator", "set", d.Subject, option("role", c.Role), toggle("password", c.Password != "")), "Changed operator "+d.Subject
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ChangeOperator(ctx, d.Subject, c)) }
 		return nil
 	},
@@ -64,7 +64,7 @@ var operatorActions = []*action{{
 	ID: "operator-rm", Label: "Remove operator", Permission: api.ActOperatorManage, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "The operator's sessions end at once. API keys that they created stay valid."
-		d.Command, d.Done = command("operator", "rm", d.Subject), "Removed operator "+d.Subject
+		d.Command, d.Done = command("auth", "operator", "rm", d.Subject), "Removed operator "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveOperator(ctx, d.Subject) }
 		return nil
 	},
@@ -76,7 +76,7 @@ var operatorActions = []*action{{
 			Old: d.password(field{Name: "old", Label: "Current password", Required: true}),
 			New: d.password(field{Name: "new", Label: "New password", Required: true, Help: passwordHelp}),
 		}
-		d.Command, d.Done, d.Location = command("operator", "password"), "Changed your password", "/signin"
+		d.Command, d.Done, d.Location = command("auth", "operator", "password"), "Changed your password", "/signin"
 		d.Run = func(ctx context.Context) error { return r.api.ChangePassword(ctx, c) }
 		return nil
 	},

@@ -59,7 +59,7 @@ func attentionCard(r *request, s api.FleetStatus) card {
 func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{Tone: display.SeverityOf(a.Severity), Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
 	switch {
-	case strings.HasPrefix(a.Command, "muster registration approve-setup "):
+	case strings.HasPrefix(a.Command, "muster machine approve "):
 		review := r.button("approve-setup", "id", a.Machine).labeled("Review setup")
 		review.Style = ""
 		i.Buttons = []button{review}
@@ -73,7 +73,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionFenceWaiting:
 		i.Buttons = []button{r.button("node-fence", "id", a.Object.ID)}
-	case strings.HasPrefix(a.Command, "muster placement move "):
+	case strings.HasPrefix(a.Command, "muster module move "):
 		i.Buttons = []button{r.button("placement-move", "id", a.Object.ID)}
 	case a.Kind == api.AttentionDrainWaiting:
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}

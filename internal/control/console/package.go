@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-const packageUploadCommand = "make package && muster package add dist"
+const packageUploadCommand = "make package && muster image agent add dist"
 
 func packagesPage(r *request) (*page, error) {
 	p := &page{Title: "Agent packages", Subtitle: "Nodes install these when a module declares a version of muster-host.", Buttons: []button{r.button("package-add")}}
@@ -36,7 +36,7 @@ var packageActions = []*action{{
 	ID: "package-rm", Label: "Remove version", Permission: api.ActPackageChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("version"), "Every package of this version is deleted. Nodes that have installed it keep it. A version that a module or a declaration uses cannot be removed."
-		d.Command, d.Done, d.Location = command("package", "rm", orPlaceholder(d.Subject, "VERSION")), "Removed the packages of version "+d.Subject, "/packages"
+		d.Command, d.Done, d.Location = command("image", "agent", "rm", orPlaceholder(d.Subject, "VERSION")), "Removed the packages of version "+d.Subject, "/packages"
 		d.Run = func(ctx context.Context) error { return r.api.RemovePackages(ctx, d.Subject) }
 		return nil
 	},

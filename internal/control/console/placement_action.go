@@ -22,7 +22,7 @@ var placementActions = []*action{{
 		d.Details = []component{properties{{"Module", moduleLink(p.Module)}, {"Node", nodeLink(p.NodeID, p.Hostname)}}}
 		d.Revision = string(p.State)
 		d.namedConfirmation("abandon-"+p.Module, "module's name", p.Module)
-		d.Command, d.Done = command("placement", "release", p.ID), "Gave up the data of "+p.Name
+		d.Command, d.Done = command("module", "release", p.ID), "Gave up the data of "+p.Name
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.ReleaseData(ctx, p.Module, api.ReleaseDataRequest{Placement: p.ID}))
 		}
@@ -43,10 +43,10 @@ func buildPlacementMove(r *request, d *dialog, req api.MoveRequest) error {
 	}
 	d.Subject = p.Name
 	d.Text = "The planner replaces this replica with one on the node that is best for its module's spread, within the disruption budget."
-	d.Command, d.Done = command("placement", "move", p.ID), "Requested the move of "+p.Name
+	d.Command, d.Done = command("module", "move", p.ID), "Requested the move of "+p.Name
 	if req.Cancel {
 		d.Text = "The replica stays on its node, unless it has already left."
-		d.Command, d.Done = command("placement", "move", p.ID, "--cancel"), "Canceled the move of "+p.Name
+		d.Command, d.Done = command("module", "move", p.ID, "--cancel"), "Canceled the move of "+p.Name
 	}
 	d.Run = func(ctx context.Context) error { return errorOf(r.api.MovePlacement(ctx, p.ID, req)) }
 	return nil

@@ -152,7 +152,7 @@ func planSteps(p api.PlanPreview) (cards []component) {
 	return cards
 }
 
-// A whatIfKind is a hypothetical change. Its verb is the value of "muster plan --what-if".
+// A whatIfKind is a hypothetical change. Its verb is the value of "muster rollout plan --what-if".
 type whatIfKind struct {
 	verb, label string
 	event       api.Event
@@ -215,7 +215,7 @@ var planActions = []*action{{
 		verb := d.choose(f)
 		kind := whatIfKinds[max(0, slices.IndexFunc(whatIfKinds, func(k whatIfKind) bool { return k.verb == verb }))]
 		arg, resolve := kind.ask(d)
-		d.Command = command("plan", option("what-if", kind.verb), arg)
+		d.Command = command("rollout", "plan", option("what-if", kind.verb), arg)
 		d.Run = func(ctx context.Context) error {
 			w, err := resolve()
 			if w.Event = kind.event; err != nil {

@@ -37,7 +37,7 @@ func powerPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No BMCs", Text: "Confirm a machine's BMC on its Power tab, and muster can power it on and off.", Command: "muster bmc confirm MACHINE --username NAME"},
+	t := newTable(empty{Title: "No BMCs", Text: "Confirm a machine's BMC on its Power tab, and muster can power it on and off.", Command: "muster machine bmc confirm MACHINE --username NAME"},
 		"Machine", "Power", "Observed", "BMC", "Last action")
 	t.Bulk = []button{r.button("power-on"), r.button("power-off"), r.button("power-cycle")}
 	for _, m := range machines.Items {
@@ -86,7 +86,7 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 			if kind.CutsPower() {
 				d.previewNodes(api.WhatIf{Event: api.WhatIfCutPower, Force: q.Force}, s.items...)
 			}
-			d.Command = command(append(append([]string{"power", verb}, q.Machines...), options...)...)
+			d.Command = command(append(append([]string{"machine", "power", verb}, q.Machines...), options...)...)
 			d.Done, d.Location = "Requested the action; its result appears once the BMC confirms it", "/power"
 			if len(q.Machines) == 1 {
 				d.Location = href("/machines", q.Machines[0], "power")
@@ -140,7 +140,7 @@ var powerActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			id := m.PowerID()
 			d.Text = "Its password is deleted, and muster can no longer power or fence the machine."
-			d.Command, d.Done = command("bmc", "rm", id), "Removed the BMC of "+m.Name
+			d.Command, d.Done = command("machine", "bmc", "rm", id), "Removed the BMC of "+m.Name
 			d.Run = func(ctx context.Context) error { return r.api.RemoveBMC(ctx, id) }
 			return nil
 		},
@@ -180,7 +180,7 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 	}
 	q.AllowCipherSuite3 = d.checkbox(field{Name: "allow_cipher_suite_3", Label: "Allow cipher suite 3 (SHA-1)", Help: "For an old BMC that lacks IPMI's cipher suite 17. The serial console always uses IPMI."}, old.AllowCipherSuite3)
 	d.Text, d.Done = "muster logs in and checks that the BMC reports this machine's UUID or serial number.", "Confirmed the BMC of "+m.Name
-	d.Command = command("bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
+	d.Command = command("machine", "bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
 		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3))
 	d.Run = func(ctx context.Context) error {
 		if q.Protocol != api.BMCRedfish || q.Fingerprint != "" {

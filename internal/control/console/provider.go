@@ -41,7 +41,7 @@ var providerActions = []*action{{
 			URL:   d.password(field{Name: "url", Label: "URL", Required: true, Help: strings.Join(forms, ", ")}),
 			Roles: rolesField(d, nil),
 		}
-		args := []string{"provider", "add", orPlaceholder(n.Name, "NAME"), option("kind", string(n.Kind))}
+		args := []string{"secret", "provider", "add", orPlaceholder(n.Name, "NAME"), option("kind", string(n.Kind))}
 		for _, role := range n.Roles {
 			args = append(args, option("role", role))
 		}
@@ -61,7 +61,7 @@ var providerActions = []*action{{
 			}
 		}
 		n.URL = d.password(field{Name: "url", Label: "URL", Required: true, Help: n.Kind.URLForm()})
-		d.Command, d.Done = command("provider", "add", orPlaceholder(n.Name, "NAME"), "--replace"), "Changed the URL of provider "+n.Name
+		d.Command, d.Done = command("secret", "provider", "add", orPlaceholder(n.Name, "NAME"), "--replace"), "Changed the URL of provider "+n.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.AddProvider(ctx, n)) }
 		return err
 	},
@@ -77,7 +77,7 @@ var providerActions = []*action{{
 			}
 		}
 		roles = append([]string{}, rolesField(d, roles)...)
-		d.Command, d.Done = command(append([]string{"provider", "set-roles", orPlaceholder(d.Subject, "NAME")}, roles...)...), "Set the roles of provider "+d.Subject
+		d.Command, d.Done = command(append([]string{"secret", "provider", "set-roles", orPlaceholder(d.Subject, "NAME")}, roles...)...), "Set the roles of provider "+d.Subject
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.SetProviderRoles(ctx, d.Subject, api.ProviderRoles{Roles: roles}))
 		}
@@ -87,7 +87,7 @@ var providerActions = []*action{{
 	ID: "provider-rm", Label: "Remove provider", Permission: api.ActProviderManage, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "muster deletes its credential for this provider. The provider is not changed."
-		d.Command, d.Done = command("provider", "rm", orPlaceholder(d.Subject, "NAME")), "Removed provider "+d.Subject
+		d.Command, d.Done = command("secret", "provider", "rm", orPlaceholder(d.Subject, "NAME")), "Removed provider "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveProvider(ctx, d.Subject) }
 		return nil
 	},

@@ -88,9 +88,9 @@ var quorumActions = []*action{
 				Help: "The public key (age1...) that age-keygen prints. Create it on an offline computer, and never enter the private key here."})
 			p.Label = d.text(field{Name: "label", Label: "Label", Value: p.Label, Help: "A label, such as rack, with one quorum for each value. Without it, the fleet is one quorum."})
 			p.AllowStandalone = d.checkbox(field{Name: "allow_standalone", Label: "Accept quorums of one or two nodes", Help: "They protect a stolen disk, but not a stolen machine."}, p.AllowStandalone)
-			d.Command, d.Done = command("quorum", "disable"), "Changed the quorum policy"
+			d.Command, d.Done = command("disk", "encryption", "disable"), "Changed the quorum policy"
 			if p.Enabled && !api.IsPrivateRecoveryKey(p.RecoveryKey) {
-				d.Command = command("quorum", "enable", option("recovery-key", p.RecoveryKey), "--label="+p.Label, fmt.Sprintf("--allow-standalone=%t", p.AllowStandalone))
+				d.Command = command("disk", "encryption", "enable", option("recovery-key", p.RecoveryKey), "--label="+p.Label, fmt.Sprintf("--allow-standalone=%t", p.AllowStandalone))
 			}
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: &p.Enabled, RecoveryKey: &p.RecoveryKey, Label: &p.Label, AllowStandalone: &p.AllowStandalone}))
@@ -104,7 +104,7 @@ var quorumActions = []*action{
 			d.Text = "A new epoch gets a new secret and the policy's recovery key, and the members rekey their disks."
 			force := d.checkbox(field{Name: "force", Label: "Proceed although members are disconnected", Help: "Until they return, one more failure can leave only the recovery key."}, false)
 			revoke := d.words(field{Name: "revoke", Label: "Members to revoke", Help: "The node IDs of members that a restore of the database lost. Their encrypted disks do not open again."})
-			d.Command, d.Done = command("quorum", "rotate", toggle("force", force), option("revoke", strings.Join(revoke, ",")), q.Name), "Started a new epoch of "+q.Name
+			d.Command, d.Done = command("disk", "encryption", "rotate", toggle("force", force), option("revoke", strings.Join(revoke, ",")), q.Name), "Started a new epoch of "+q.Name
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.RotateQuorum(ctx, q.Name, api.RotateQuorumRequest{Force: force, Revoke: revoke}))
 			}
@@ -119,7 +119,7 @@ var quorumActions = []*action{
 				d.Blocked = "No epoch is being prepared."
 			}
 			d.Text, d.Revision = "The committed epoch stays in effect. If the members still need to change, muster tries again after ten minutes.", fmt.Sprint(epoch)
-			d.Command, d.Done = command("quorum", "abort", q.Name), fmt.Sprintf("Aborted epoch %d of %s", epoch, q.Name)
+			d.Command, d.Done = command("disk", "encryption", "abort", q.Name), fmt.Sprintf("Aborted epoch %d of %s", epoch, q.Name)
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.AbortQuorumEpoch(ctx, q.Name, api.AbortEpochRequest{Epoch: epoch}))
 			}
@@ -129,7 +129,7 @@ var quorumActions = []*action{
 		ID: "quorum-export", Label: "Show certificate", Permission: api.ActQuorumManage,
 		Build: func(r *request, d *dialog) error {
 			c, err := r.api.QuorumCertificate(r.ctx, r.query("id"))
-			d.ReadOnly, d.Wide, d.Subject, d.Command = true, true, c.Quorum, command("quorum", "export", c.Quorum)
+			d.ReadOnly, d.Wide, d.Subject, d.Command = true, true, c.Quorum, command("disk", "encryption", "export", c.Quorum)
 			d.Text, d.Details = "With the private recovery key, this certificate opens the quorum's disks until they are rekeyed.", []component{code{"Certificate", string(c.Certificate)}}
 			return err
 		},

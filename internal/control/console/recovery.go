@@ -59,7 +59,7 @@ var recoveryActions = []*action{{
 		}
 		d.Text = "API keys, booters and the planner work again. Held nodes stay held."
 		d.Details = revocationWarning(state)
-		d.Command, d.Done, d.Run = command("recovery", "resume"), "Ended recovery mode", r.api.ResumeFromRecovery
+		d.Command, d.Done, d.Run = command("admin", "recovery", "resume"), "Ended recovery mode", r.api.ResumeFromRecovery
 		return nil
 	},
 }, {
@@ -78,7 +78,7 @@ var recoveryActions = []*action{{
 		d.Subject, d.impact = api.NodeTitle(n.NodeID, n.Hostname, ""), new(api.RollbackImpact(n))
 		d.Revision += strings.Join(n.Effects(), "\n")
 		d.Text = "The node applies the database's declaration at once, without regard to the disruption budget."
-		d.Command, d.Done = command("recovery", "accept", n.NodeID), "Accepted the rollback of "+d.Subject
+		d.Command, d.Done = command("admin", "recovery", "accept", n.NodeID), "Accepted the rollback of "+d.Subject
 		d.Run = func(ctx context.Context) error {
 			return r.api.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{n.NodeID}})
 		}

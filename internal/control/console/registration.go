@@ -36,7 +36,7 @@ var registrationActions = []machineAction{
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "The machine may register again as a new node. Its old key stays revoked, and its boot records stay decommissioned until you reactivate them."
-			d.Details, d.Command, d.Done = []component{machineFacts(m.MachineView)}, command("registration", "readmit", m.ServerUUID), "Readmitted "+m.Name
+			d.Details, d.Command, d.Done = []component{machineFacts(m.MachineView)}, command("machine", "readmit", m.ServerUUID), "Readmitted "+m.Name
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, lifecycle.Readmit))
 			}
@@ -91,7 +91,7 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 			} else {
 				d.previewNodes(api.WhatIf{Event: e}, m)
 			}
-			d.Text, d.Command, d.Done = effect, command("registration", verb, m.ServerUUID), done+" "+m.Name
+			d.Text, d.Command, d.Done = effect, command(verbCommand(lifecycle.Registrations, verb, m.ServerUUID)...), done+" "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }
 			return nil
 		},

@@ -101,14 +101,14 @@ func TestReportedNamesWaitForAnAdmin(t *testing.T) {
 
 		for _, taken := range []string{"DB1", db1.NodeID} {
 			report("edge", taken)
-			machine := want("edge", "D-2", "muster machine accept ").Machine
+			machine := want("edge", "D-2", "muster machine identity accept ").Machine
 			p.WantErrorText(ErrorOf(p.Admin.TransitionMachine(ctx, machine, lifecycle.Accept)), "belongs to node "+db1.NodeID)
 			p.OK(ErrorOf(p.Admin.TransitionMachine(ctx, machine, lifecycle.Forget)))
 			want("edge", "D-2", "")
 		}
 		report("edge", "NEW-BOARD")
 		report("edge", "swapped-before-the-admin-accepts")
-		p.OK(ErrorOf(p.Admin.TransitionMachine(ctx, want("edge", "D-2", "muster machine accept ").Machine, lifecycle.Accept)))
+		p.OK(ErrorOf(p.Admin.TransitionMachine(ctx, want("edge", "D-2", "muster machine identity accept ").Machine, lifecycle.Accept)))
 		want("edge", "NEW-BOARD", "")
 
 		// Repeating an enrollment renames nothing.

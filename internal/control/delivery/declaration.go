@@ -96,7 +96,7 @@ func checkBaseGeneration(t *store.Tx, n api.Node, own store.OwnDeclarationRow, b
 	if newest = max(newest, own.Generation); base == 0 || own.Generation <= base && base <= newest {
 		return nil
 	}
-	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster node declaration %s), then declare again", n.Title(), newest, base, n.ID)
+	return api.Problemf(api.CodeConflict, "node %s is at generation %d, but this declaration is based on %d; review the newer one (muster machine config show %s), then declare again", n.Title(), newest, base, n.ID)
 }
 
 // checkNoConflict rejects own resources that conflict with the node's placements in the
@@ -298,7 +298,7 @@ func isResolvable(owned []resource.Owned, ref resource.Ref) bool {
 }
 
 func errNoConflict(title, nodeID string, ref resource.Ref, owned []resource.Owned) error {
-	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster node owned %s\"", ref, title, nodeID)
+	p := api.Problemf(api.CodeConflict, "%s on node %s is not in conflict according to the agent's last report; list conflicts with \"muster machine config owned %s\"", ref, title, nodeID)
 	p.State = "no conflict"
 	for _, o := range owned {
 		if isResolvable(owned, o.Ref) {

@@ -298,7 +298,7 @@ func findAcceptableHold(from db.Querier, nodeID string) (hold, error) {
 	}
 	h, err := findHold(from, nodeID)
 	if err == nil && h.generation < 0 {
-		err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster recovery show", n.Title())
+		err = api.Problemf(api.CodeConflict, "cannot accept a rollback of node %s: it is not held; see muster admin recovery show", n.Title())
 	}
 	return h, err
 }

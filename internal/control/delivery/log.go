@@ -202,7 +202,7 @@ func (s *Service) findConsoleKey(from db.Querier, serverUUID string) ([]byte, er
 	var hash []byte
 	found, err := from.Get(agentKeyHashQuery, []any{serverUUID}, &hash)
 	if err == nil && !found {
-		err = api.Problemf(api.CodeConflict, "cannot issue a console ticket for machine %s: its agent key was revoked; see muster explain machine %[1]s", serverUUID)
+		err = api.Problemf(api.CodeConflict, "cannot issue a console ticket for machine %s: its agent key was revoked; see muster machine explain %[1]s", serverUUID)
 	}
 	return ticket.DeriveKey(hash), err
 }

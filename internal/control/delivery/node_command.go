@@ -181,7 +181,7 @@ func checkNotRetiring(t *store.Tx, n api.Node) error {
 	if err != nil || o == nil {
 		return err
 	}
-	next := "cancel the retirement first (muster node resume " + n.ID + ")"
+	next := "cancel the retirement first (muster machine uncordon " + n.ID + ")"
 	if o.DeliveredAt != nil {
 		next = "after the removal, enroll its machine as a new node with a token"
 	}
@@ -278,7 +278,7 @@ func (s *Service) IssuePendingKey(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		if o == nil {
-			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster node rekey)", by.NodeID)
+			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster machine credential rekey)", by.NodeID)
 		}
 		id, err := s.NewID()
 		if err != nil {

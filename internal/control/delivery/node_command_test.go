@@ -88,7 +88,7 @@ func TestRetire(t *testing.T) {
 			}
 		}
 		retire()
-		undeclarable("muster node resume")
+		undeclarable("muster machine uncordon")
 		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, lifecycle.Resume))
 		if got := PendingCommands(t, s, node); got != "" {
 			t.Errorf("pending commands after resume: %q", got)

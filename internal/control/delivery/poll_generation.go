@@ -74,7 +74,7 @@ func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, report
 		return reported, refusal, nil
 	}
 	s.generations.remove(by.NodeID)
-	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; an admin must review it with muster recovery show", reported)
+	p := api.Problemf(api.CodeUnavailable, "this node keeps declaration %d, which the control plane's database may have lost; an admin must review it with muster admin recovery show", reported)
 	p.Type, p.RetryAfter = api.TypeHeld, history.RetrySeconds
 	if !h.Compared {
 		p.State = api.HeldUncompared

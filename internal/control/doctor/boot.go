@@ -20,7 +20,7 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 		return okCheck("none; only network boot needs one"), err
 	}
 	if s.History.CheckNotRecovering(ctx) != nil {
-		return warningCheck("see muster recovery show", "unknown, because booters cannot report in recovery mode"), nil
+		return warningCheck("see muster admin recovery show", "unknown, because booters cannot report in recovery mode"), nil
 	}
 	needed, err := s.images.BootImages(ctx)
 	if err != nil {
@@ -30,11 +30,11 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 	for _, b := range booters {
 		state := status.OfBooter(&b, s.Now(), netboot.BooterSilence)
 		if state == status.BooterOffline {
-			findings = append(findings, failedCheck("read the reason with muster booter ls", "booter %s is offline", b.Booter))
+			findings = append(findings, failedCheck("read the reason with muster boot booter ls", "booter %s is offline", b.Booter))
 			continue
 		}
 		if state != status.BooterRunning {
-			findings = append(findings, failedCheck("start muster-booter and check its log, or remove it with muster booter rm", "booter %s is %s", b.Booter, state))
+			findings = append(findings, failedCheck("start muster-booter and check its log, or remove it with muster boot booter rm", "booter %s is %s", b.Booter, state))
 			continue
 		}
 		lacks := 0
@@ -45,12 +45,12 @@ func (s *Service) checkBooters(ctx context.Context) (api.DoctorCheck, error) {
 		}
 		switch {
 		case len(b.Errors) > 0:
-			findings = append(findings, failedCheck("read them with muster booter ls", "booter %s reports %s", b.Booter, api.Count(len(b.Errors), "error")))
+			findings = append(findings, failedCheck("read them with muster boot booter ls", "booter %s reports %s", b.Booter, api.Count(len(b.Errors), "error")))
 		case lacks > 0:
 			findings = append(findings, warningCheck("wait for the download, or check the booter's log", "booter %s cannot serve %s yet", b.Booter, api.Count(lacks, "image")))
 		}
 		if len(b.ConflictingServers()) > 0 {
-			findings = append(findings, warningCheck("find it with muster booter ls, and disable it or run the booter with --proxy", "another DHCP server answers next to booter %s", b.Booter))
+			findings = append(findings, warningCheck("find it with muster boot booter ls, and disable it or run the booter with --proxy", "another DHCP server answers next to booter %s", b.Booter))
 		}
 	}
 	return summarize(findings, okCheck("%d running, with every image in use", len(booters))), nil

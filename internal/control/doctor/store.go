@@ -116,7 +116,7 @@ func (s *Service) checkRecovery(ctx context.Context) (api.DoctorCheck, error) {
 	if err != nil {
 		return api.DoctorCheck{}, err
 	}
-	const next = "review the differences with muster recovery show"
+	const next = "review the differences with muster admin recovery show"
 	if r.Active {
 		return failedCheck(next, "in recovery mode since %s UTC: the database went back in time, and machines are not served", r.Since.UTC().Format(time.DateTime)), nil
 	}

@@ -23,8 +23,8 @@ func (s *Service) checkCertificates(context.Context) (api.DoctorCheck, error) {
 		}
 	}
 	ca, server := s.Authority.Expiry()
-	check("CA", ca, 180*day, "replace it with muster ca rotate") // every node must connect during a rotation
-	check("server", server, 30*day, "musterd cannot renew it without the CA's key; finish the rotation with muster ca retire")
+	check("CA", ca, 180*day, "replace it with muster admin ca rotate") // every node must connect during a rotation
+	check("server", server, 30*day, "musterd cannot renew it without the CA's key; finish the rotation with muster admin ca retire")
 	if s.SiteCert != nil {
 		check("site", s.SiteCert.Leaf().NotAfter, 14*day, "renew the files of --tls-cert and --tls-key")
 	}

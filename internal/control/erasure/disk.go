@@ -175,7 +175,7 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 // and again whenever the agent starts or resumes. If removing is set, d may still be in service.
 func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
 	if m.CheckNodeActive() != nil {
-		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster node erase " + m.Node.ID, nil
+		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster machine erase " + m.Node.ID, nil
 	}
 	if o, err := power.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
 		return sharedIsNeverErased, err
@@ -190,13 +190,13 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removi
 	case removing:
 		return "", nil
 	case d.InService() && d.Record.Policy == api.DiskPolicyInService:
-		return "it is in service; to remove it and then erase it, use muster disk graceful-remove --erase", nil
+		return "it is in service; to remove it and then erase it, use muster disk remove --erase", nil
 	case d.InService():
 		return "the agent has not confirmed that it stopped using the disk; wait until it is decommissioned, or repeat its removal with --erase", nil
 	}
 	pool, _, err := hardware.FindPool(t, m.Node.ID)
 	if pool != nil && slices.ContainsFunc(d.Identities(), pool.Uses) {
-		return "the node's pool uses it; the pool is erased only with the whole machine, by muster node graceful-remove --erase", nil
+		return "the node's pool uses it; the pool is erased only with the whole machine, by muster machine remove --erase", nil
 	}
 	return "", err
 }
@@ -315,7 +315,7 @@ func (s *Service) ErasureCertificate(ctx context.Context, id string) (api.Erasur
 		ApprovedBy: e.ApprovedBy, Reason: e.Reason, ApprovedAt: e.ApprovedAt, IssuedAt: *e.EndedAt, Result: *e.Result,
 	}, ca.Certificate, ca.Key)
 	if err != nil {
-		return api.ErasureCertificate{}, api.Problemf(api.CodeConflict, "%v; see muster ca show", err)
+		return api.ErasureCertificate{}, api.Problemf(api.CodeConflict, "%v; see muster admin ca show", err)
 	}
 	return api.ErasureCertificate{Document: string(signed)}, nil
 }

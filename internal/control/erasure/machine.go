@@ -64,14 +64,14 @@ func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 	}
 	if !m.BootsFromNetwork() {
 		return "muster does not boot it from the network, so its agent runs from its system disk and cannot erase that; " +
-			"erase its data disks with muster disk graceful-remove --erase, and its system disk in another node", nil
+			"erase its data disks with muster disk remove --erase, and its system disk in another node", nil
 	}
 	policy, err := store.FindBootPolicy(from)
 	if err != nil {
 		return "", err
 	}
 	if image, found, err := store.FindImageByReference(from, store.ImageRefOrZero(policy.EnrollmentImage).Digest); err != nil || !found || image.Kind != api.LinuxImage {
-		return "erasing needs a Linux enrollment image, and none is set; set one with muster policy set --enrollment-image", err
+		return "erasing needs a Linux enrollment image, and none is set; set one with muster boot policy set --enrollment-image", err
 	}
 	return "", nil
 }
@@ -161,7 +161,7 @@ func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (stri
 		return err
 	})
 	if newest.WholeMachine && newest.State == api.ErasureErased { // nothing has run on the machine since
-		return "it is already erased; see muster erasure show " + newest.ID, err
+		return "it is already erased; see muster disk erasure show " + newest.ID, err
 	}
 	return "", err
 }
@@ -235,7 +235,7 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	case x != nil:
 		return refuse("its erasure is already approved; see muster node show %s", m.Node.ID)
 	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
-		return refuse("the node is in the fleet; use muster node graceful-remove --erase, or muster node expunge --erase")
+		return refuse("the node is in the fleet; use muster machine remove --erase, or muster machine expunge --erase")
 	}
 	plan, err := planMachineErasure(t, m)
 	if err != nil {
@@ -247,7 +247,7 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	if open, err := store.FindOpenErasures(t, m.Node.ID); err != nil {
 		return err
 	} else if len(open) > 0 {
-		return refuse("its agent is erasing disk %s; wait for that, or run muster erasure cancel %s", open[0].Disk.Describe(), open[0].ID)
+		return refuse("its agent is erasing disk %s; wait for that, or run muster disk erasure cancel %s", open[0].Disk.Describe(), open[0].ID)
 	}
 	x := &store.MachineErasure{MachineErasure: api.MachineErasure{NodeID: m.Node.ID, ServerUUID: m.UUID, Plan: plan.Digest, Skipped: plan.Skipped}}
 	for _, p := range plan.Disks {

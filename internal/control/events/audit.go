@@ -49,7 +49,7 @@ func (s *Service) checkAuditCheckpoints(ctx context.Context, v *api.AuditVerdict
 	r, err := s.recovery.LatestRecovery(ctx)
 	if err == nil && v.OK && r.Active && r.LostSeq > 0 {
 		v.OK, v.BrokenAt = false, min(r.LostSeq, r.RestoredSeq+1)
-		v.Reason = fmt.Sprintf("the log lacks entry %d of a signed checkpoint, so it was truncated, rewritten or restored; see muster recovery show", r.LostSeq)
+		v.Reason = fmt.Sprintf("the log lacks entry %d of a signed checkpoint, so it was truncated, rewritten or restored; see muster admin recovery show", r.LostSeq)
 	}
 	return err
 }

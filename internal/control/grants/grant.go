@@ -295,7 +295,7 @@ func checkRoleOffered(p api.Provider, role string) error {
 	if slices.Contains(p.Roles, role) {
 		return nil
 	}
-	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; see muster provider ls, or ask an admin to run muster provider set-roles", role, p.Name)
+	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; see muster secret provider ls, or ask an admin to run muster secret provider set-roles", role, p.Name)
 }
 
 func scanProvider(scan func(...any) error) (p api.Provider, sealed []byte, err error) {

@@ -17,7 +17,7 @@ func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]st
 	err := from.EachBatch(disksInErasureQuery, db.ColumnOf(disks, api.Disk.PreciseIdentity), func(scan func(...any) error) error {
 		var identity, id string
 		err := scan(&identity, &id)
-		reasons[identity] = "it is being erased; see muster erasure show " + id
+		reasons[identity] = "it is being erased; see muster disk erasure show " + id
 		return err
 	})
 	return reasons, err

@@ -85,7 +85,7 @@ func explainPoolRejection(err error, reason string) error {
 		p.Detail += ": " + reason
 		p.Allowed = slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" })
 		if reason != reasonCloudImage {
-			p.Detail += ". Replace it with another disk (muster disk replace), or remove the whole node (muster node graceful-remove)"
+			p.Detail += ". Replace it with another disk (muster disk replace), or remove the whole node (muster machine remove)"
 			p.Allowed = append(p.Allowed, "replace")
 		}
 	}

@@ -65,7 +65,7 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 		return p
 	}
 	if !d.Member {
-		return refused("it is not in its node's pool; to move its placements, use muster disk graceful-remove")
+		return refused("it is not in its node's pool; to move its placements, use muster disk remove")
 	}
 	if reason := describePendingReplacement(t, d); reason != "" {
 		return refused(reason)
@@ -180,12 +180,12 @@ func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
 		return "", err
 	}
 	for _, c := range store.BlockingClaims(claims, d.ID, false) {
-		return "it is claimed by " + c.Holder + " (muster claim ls)", nil
+		return "it is claimed by " + c.Holder + " (muster module claim ls)", nil
 	}
 	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan func(...any) error) error {
 		var name, module, id string
 		err := scan(&name, &module, &id)
-		reason = "module " + module + " is placed on it (" + id + "); drain it first (muster disk graceful-remove)"
+		reason = "module " + module + " is placed on it (" + id + "); drain it first (muster disk remove)"
 		return err
 	})
 	return reason, err
@@ -233,7 +233,7 @@ func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
 	case d.Replaces == "":
 		return ""
 	case store.IsWithdrawnReplacement(d):
-		return "it was to replace disk " + DiskTitle(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster explain disk)"
+		return "it was to replace disk " + DiskTitle(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster disk explain)"
 	}
 	return "it is replacing disk " + DiskTitle(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
 }

@@ -159,7 +159,7 @@ func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDis
 // fleet.
 var nextEnrollmentStep = map[api.RegistrationState]string{
 	api.Pending:       "muster registration approve CODE, with the code the machine displays",
-	api.AwaitingSetup: "muster registration approve-setup",
+	api.AwaitingSetup: "muster machine approve",
 	api.SettingUp:     "wait for its setup to finish",
 }
 

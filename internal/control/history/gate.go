@@ -12,7 +12,7 @@ const RetrySeconds = 5
 
 // ErrRecovering returns the refusal of a request in recovery mode.
 func ErrRecovering() error {
-	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; an admin must review it with muster recovery show, and resume")
+	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; an admin must review it with muster admin recovery show, and resume")
 	p.Type, p.RetryAfter = api.TypeRecovery, RetrySeconds
 	return p
 }

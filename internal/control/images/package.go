@@ -75,7 +75,7 @@ func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPac
 	if len(others) > 0 {
 		only = ", only " + strings.Join(others, ", ")
 	}
-	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster package add", ref, only)
+	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster image agent add", ref, only)
 }
 
 // packageBlobs returns the digests of all packages, each with a file name.
@@ -147,7 +147,7 @@ func (op Operations) RemovePackages(ctx context.Context, version string) error {
 			return err
 		}
 		if len(all) == 0 {
-			return api.Problemf(api.CodeNotFound, "there is no package of version %s; list them with muster package ls", version)
+			return api.Problemf(api.CodeNotFound, "there is no package of version %s; list them with muster image agent ls", version)
 		}
 		if err := op.checkPackageUnused(t, version); err != nil {
 			return err
@@ -237,7 +237,7 @@ func (s *Service) missingPackageAdvice() string {
 	if s.Shared() && !s.Blobs.Shared {
 		return "another replica may have it; " + ShareBlobsAdvice
 	}
-	return "upload it with muster package add"
+	return "upload it with muster image agent add"
 }
 
 // LinkPackage signs on request, so that signatures follow a rotation of the CA.

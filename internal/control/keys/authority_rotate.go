@@ -30,7 +30,7 @@ func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
 			return err
 		}
 		if isRotating(all) {
-			return api.Problemf(api.CodeConflict, "cannot rotate the CA: a rotation is in progress; finish it with muster ca retire")
+			return api.Problemf(api.CodeConflict, "cannot rotate the CA: a rotation is in progress; finish it with muster admin ca retire")
 		}
 		a, err := NewStoredCA(int64(len(all))+1, op.Clock.Latest())
 		if err != nil {
@@ -56,10 +56,10 @@ func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.C
 			return err
 		}
 		if !status.Rotating {
-			return api.Problemf(api.CodeConflict, "cannot retire the old CA: there is none; start a rotation with muster ca rotate")
+			return api.Problemf(api.CodeConflict, "cannot retire the old CA: there is none; start a rotation with muster admin ca rotate")
 		}
 		if dependents := status.DescribeDependents(); dependents != "" && !r.Force {
-			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster ca show, and wait for them or use --force", dependents)
+			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster admin ca show, and wait for them or use --force", dependents)
 		}
 		newest := all[len(all)-1].Generation
 		if _, err := t.Exec(RetireAuthoritiesQuery, newest, db.Micros(t.Now)); err != nil {

@@ -43,7 +43,7 @@ func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
 }
 
 var (
-	caRotatingGauge   = metrics.Gauge("muster_ca_rotating", "1 from `muster ca rotate` until `muster ca retire`, and otherwise 0.")
+	caRotatingGauge   = metrics.Gauge("muster_ca_rotating", "1 from `muster admin ca rotate` until `muster admin ca retire`, and otherwise 0.")
 	caDependentsGauge = metrics.Gauge("muster_ca_dependents", "Nodes, booters and enrollment tokens that still need the old CA.", "kind")
 )
 

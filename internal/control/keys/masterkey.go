@@ -91,7 +91,7 @@ func (op Operations) switchToNewKey(ctx context.Context) error {
 		case !waits:
 			others = others[1:]
 		case time.Now().After(deadline):
-			return api.Problemf(api.CodeConflict, "the replica on %s has not saved the new master key, so the old one stays in use; check muster replicas and its log, then try again", others[0].Host)
+			return api.Problemf(api.CodeConflict, "the replica on %s has not saved the new master key, so the old one stays in use; check muster admin replicas and its log, then try again", others[0].Host)
 		case ctxtime.Sleep(ctx, task.Tick/4) != nil:
 			return ctx.Err()
 		}

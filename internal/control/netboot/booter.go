@@ -181,7 +181,7 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 			return err
 		}
 		if !found {
-			return api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster booter ls\" lists them", name)
+			return api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster boot booter ls\" lists them", name)
 		}
 		if err := json.Unmarshal([]byte(document), &b); err != nil {
 			return fmt.Errorf("decoding booter status: %w", err)

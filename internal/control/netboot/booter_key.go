@@ -37,7 +37,7 @@ func (s *Service) AuthorizeBooter(ctx context.Context, now time.Time, by api.Cal
 		if bound = owner != ""; err != nil || !bound || owner == by.KeyID {
 			return err
 		}
-		return api.Problemf(api.CodeForbidden, "key %s cannot act as booter %s, which uses key %s; give each booter its own name or, if the key was replaced, run muster key revoke %[3]s", by.KeyID, name, owner)
+		return api.Problemf(api.CodeForbidden, "key %s cannot act as booter %s, which uses key %s; give each booter its own name or, if the key was replaced, run muster auth key revoke %[3]s", by.KeyID, name, owner)
 	}
 	if err := s.Read(ctx, "reading a booter's key", func(r *db.ReadTx) error { return check(r) }); err != nil || bound {
 		return err

@@ -56,7 +56,7 @@ func TestExplainBoot(t *testing.T) {
 		p.OK(err)
 		p.OK(m.Survey())
 		if x = explain(rec.MAC); x.Verdict != api.BootWaiting || x.Machine == nil || x.Machine.ServerUUID != m.UUID ||
-			len(x.Advice) < 2 || x.Advice[0].Command != "muster registration approve-setup --dry-run "+m.Serial {
+			len(x.Advice) < 2 || x.Advice[0].Command != "muster machine approve --dry-run "+m.Serial {
 			p.Errorf("%+v", x)
 		}
 		trace.Steps[0].Packet = make([]byte, api.TracePacket+1)

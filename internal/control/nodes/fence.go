@@ -26,7 +26,7 @@ func (op Operations) FenceNode(ctx context.Context, nodeID string, r api.FenceRe
 			return err
 		}
 		if n.Policy != api.PolicyExpunged {
-			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster node expunge %s --confirm-off", n.Title(), n.ID)
+			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster machine expunge %s --confirm-off", n.Title(), n.ID)
 			p.State = string(n.Policy)
 			return p
 		}

@@ -82,7 +82,7 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 		return none, p
 	}
 	if found := blueprint.Lint(&b); len(found) > 0 {
-		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; select its module versions with \"muster module set-desired\" and resume planning", old.Number, found[0])
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; select its module versions with \"muster module use\" and resume planning", old.Number, found[0])
 		p.State = current.ID
 		return none, p
 	}
@@ -191,7 +191,7 @@ func checkPlanningMode(prev api.BlueprintTarget, manual bool) error {
 	}
 	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", prev.SetBy, prev.Reason, describeTarget(prev))
 	if manual {
-		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster blueprint disable --reason WHY), or select other modules (muster module set-desired)")
+		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster admin blueprint disable --reason WHY), or select other modules (muster module use)")
 	}
 	p.State = prev.ID
 	return p

@@ -123,7 +123,7 @@ func checkStarts(t *store.Tx, parent, b *api.Blueprint) error {
 		}
 		if id := strays.Blocker(s.Node, s.Placement, versions...); id != "" {
 			return api.Problemf(api.CodeConflict, "cannot start %s: it must not run twice, and since the database was restored, "+
-				"node %s may be running it; see muster recovery show", s.Placement.Name, store.NodeTitle(t, id))
+				"node %s may be running it; see muster admin recovery show", s.Placement.Name, store.NodeTitle(t, id))
 		}
 	}
 	return nil

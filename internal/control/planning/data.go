@@ -24,7 +24,7 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	all := planner.Releasable(in, module, r)
 	if len(all) == 0 && r.Placement != "" {
 		return result, api.Problemf(api.CodeConflict, "cannot release the data of placement %.64q: it is no placement of module %.64q "+
-			"that has left data behind or waits for an operator; a drain command cannot be skipped; see muster explain placement", r.Placement, module)
+			"that has left data behind or waits for an operator; a drain command cannot be skipped; see muster module explain", r.Placement, module)
 	}
 	for _, a := range all {
 		result.Released = append(result.Released, a.PlacementData)
@@ -142,7 +142,7 @@ func checkKeepsData(t *store.Tx, parent *api.Blueprint, b encodedBlueprint) erro
 func CheckNoData(t *store.Tx, operation, nodeID, disk string) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
 	if held := blueprint.ProtectedData(b, nodeID, disk); err == nil && len(held) > 0 {
-		return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with graceful-remove "+
+		return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with muster machine remove "+
 			"(with --abandon-data %s if the data cannot move), or expunge it if it is dead",
 			operation, api.ListData(held), held[0].Module)
 	}

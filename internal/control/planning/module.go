@@ -80,7 +80,7 @@ func checkNotRolledBack(t *store.Tx, v api.ModuleVersion, wasRemoved bool) error
 	if err != nil || i < 0 || all[i].State != api.RolloutRolledBack {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "this definition is version %d of module %s, which was rolled back: %s; correct or revert it, or try it again with muster module set-desired %[2]s %[1]d", v.Version, v.Name, all[i].Reason)
+	return api.Problemf(api.CodeConflict, "this definition is version %d of module %s, which was rolled back: %s; correct or revert it, or try it again with muster module use %[2]s %[1]d", v.Version, v.Name, all[i].Reason)
 }
 
 // storeModule returns the stored version that equals m, adding it if necessary.
@@ -184,7 +184,7 @@ func checkModule(m module.Module) error {
 	for _, list := range m.ResourceLists() {
 		for i := range list {
 			if f := list[i].File; f != nil && f.Secret && (f.Content != "" || f.ContentBase64 != "") {
-				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster node grant --help", m.Name, f.Path))
+				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster machine credential grant --help", m.Name, f.Path))
 			}
 		}
 	}

@@ -82,7 +82,7 @@ func CheckCommandable(t *store.Tx, m *store.Machine) error {
 	if linked, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int)); err != nil || linked {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use graceful-remove to remove the node", m.Node.Title())
+	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use muster machine remove to remove the node", m.Node.Title())
 	p.State = string(m.Node.State)
 	return p
 }

@@ -38,13 +38,13 @@ func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller,
 		b, node, p := withWritablePlacement(parent, id)
 		switch {
 		case p == nil || p.HasEnded():
-			return api.Problemf(api.CodeNotFound, "no active placement has the ID %.64q; see muster placement ls", id)
+			return api.Problemf(api.CodeNotFound, "no active placement has the ID %.64q; see muster module placements", id)
 		case p.MoveRequested == !r.Cancel:
 			return nil
 		case !r.Cancel && (p.Kind != api.PlacementService || !isReplicated(b, p)):
 			return api.Problemf(api.CodeConflict, "cannot move %s: only replicas move; change the labels or pins that select its node", p.Name)
 		case !r.Cancel && !p.Declared():
-			return api.Problemf(api.CodeConflict, "cannot move %s: it is not running; see muster explain placement %s", p.Name, p.ID)
+			return api.Problemf(api.CodeConflict, "cannot move %s: it is not running; see muster module explain %s", p.Name, p.ID)
 		}
 		p.MoveRequested = !r.Cancel
 		b.ID, b.Parent, b.CreatedAt, b.Reason = blueprintID, prev.ID, t.Now, by.String()+" asked to move "+p.Name

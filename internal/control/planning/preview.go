@@ -39,7 +39,7 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
 		if !w.IsZero() {
-			d.Impact.Blocked = append(d.Impact.Blocked, "planning is paused, so the planner changes nothing until you run muster blueprint enable")
+			d.Impact.Blocked = append(d.Impact.Blocked, "planning is paused, so the planner changes nothing until you run muster admin blueprint enable")
 		}
 	}
 	return d, nil

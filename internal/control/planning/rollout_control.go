@@ -148,9 +148,9 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		case next == r.State && (!c.force || r.Forced):
 			return nil
 		case i < 0 && r.Kind == api.RolloutReboot:
-			return c.refuse(r, "a later reboot has started since; select an image with muster node reboot --image")
+			return c.refuse(r, "a later reboot has started since; select an image with muster machine reboot --image")
 		case i < 0:
-			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module set-desired")
+			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module use")
 		}
 		// A rollback has no image of its own, but each of its nodes does.
 		if c.event != lifecycle.PauseRollout && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" }) {
@@ -190,7 +190,7 @@ func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
 	case r.From.Version == 0:
 		return c.refuse(r, "no earlier version was rolled out completely; add a corrected version, or remove the module with muster module rm %s", r.Module)
 	case r.From.Equal(r.To):
-		return c.refuse(r, "it already returns to the last good version; select another with muster module set-desired %s VERSION", r.Module)
+		return c.refuse(r, "it already returns to the last good version; select another with muster module use %s VERSION", r.Module)
 	case r.From.Version == r.To.Version:
 		return c.refuse(r, "only a secret changed; set the previous value again with muster secret set")
 	}
@@ -241,5 +241,5 @@ func (s *Service) requireStarted(ctx context.Context, verb, ref string) error {
 	if err != nil || unstarted == nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "cannot %s the %s: it has not started; muster plan shows why, and muster module set-desired selects another version", verb, unstarted.Title())
+	return api.Problemf(api.CodeConflict, "cannot %s the %s: it has not started; muster rollout plan shows why, and muster module use selects another version", verb, unstarted.Title())
 }

@@ -100,7 +100,7 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		}
 		if old := p.bmc; old != nil {
 			if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
-				return api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; try again when muster power status shows the result", p.name)
+				return api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; try again when muster machine power status shows the result", p.name)
 			}
 			if err := t.UpdateOne(store.DeleteBMCQuery, old.ID); err != nil {
 				return err
@@ -138,7 +138,7 @@ func (op Operations) RemoveBMC(ctx context.Context, machine string) error {
 func (s *Service) bmcCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err error) {
 	plain, err := s.Vault.Open(b.Sealed, bmcOwner(b.ID))
 	if err != nil || json.Unmarshal(plain, &r) != nil {
-		return r, fmt.Errorf("cannot decrypt the BMC's password with this master key; run muster bmc confirm %s again", b.MachineID())
+		return r, fmt.Errorf("cannot decrypt the BMC's password with this master key; run muster machine bmc confirm %s again", b.MachineID())
 	}
 	return r, nil
 }

@@ -137,7 +137,7 @@ func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l B
 		proceed, err := s.SaveCycleOff(ctx, s.Now(), h.current, PowerObservation{State: api.PowerOff, At: s.Now()})
 		h.mu.Unlock()
 		if err != nil {
-			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster power on %s", err, l.MachineID())
+			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster machine power on %s", err, l.MachineID())
 		} else if !proceed {
 			return errors.New("the machine was left off, because the cycle was canceled")
 		}

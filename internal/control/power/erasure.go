@@ -23,7 +23,7 @@ func applyPowerToErasure(t *store.Tx, p powerTarget, action api.PowerAction) err
 	if behind, err := FindBootersBehind(t.Store, t, x); err != nil {
 		return err
 	} else if len(behind) > 0 && p.registered.Tombstone != nil {
-		return api.Problemf(api.CodeConflict, "cannot power on machine %s: booter %s has not received its erasure, and could start its expunged node; see muster booter ls", p.name, api.JoinList(behind))
+		return api.Problemf(api.CodeConflict, "cannot power on machine %s: booter %s has not received its erasure, and could start its expunged node; see muster boot booter ls", p.name, api.JoinList(behind))
 	}
 	x.KeptOffBy = ""
 	return t.PutMachineErasure(x)

@@ -189,7 +189,7 @@ func (p powerTarget) checkControllable(from db.Querier) error {
 	} else if p.bmc != nil {
 		return p.checkNoOtherMachine(from, p.bmc)
 	}
-	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster bmc confirm %s", p.name, p.id)
+	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster machine bmc confirm %s", p.name, p.id)
 }
 
 // isWorking reports whether cutting the power would interrupt a node or a setup. A drained node
@@ -213,13 +213,13 @@ func isInUse(m *store.Machine) bool {
 func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
 	switch m := p.registered; {
 	case action.PowersOn() && m != nil && m.Tombstone != nil && !p.erasing:
-		return api.Problemf(api.CodeConflict, "cannot power on machine %s: it was expunged and may still hold old workloads; run muster registration readmit %s first", p.name, p.id)
+		return api.Problemf(api.CodeConflict, "cannot power on machine %s: it was expunged and may still hold old workloads; run muster machine readmit %s first", p.name, p.id)
 	case !action.CutsPower() || force || !p.isWorking():
 		return nil
 	case m.StoredState == api.SettingUp:
 		return api.Problemf(api.CodeConflict, "cannot cut the power of machine %s: it is being set up; wait for that, or force it with --now", p.name)
 	}
-	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster node drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
+	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
 }
 
 // checkNoOtherMachine returns a conflict if b is identified only by a serial number that another
@@ -247,7 +247,7 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 		}
 		offLimits := m.Tombstone != nil || m.StoredState != lifecycle.NoRegistration && ownership != api.FleetOwned
 		if isInUse(m) || b.ServerUUID == "" && offLimits {
-			return api.Problemf(api.CodeConflict, "cannot control machine %s: its BMC is known only by serial number %s, which machine %s also has; if the BMC is that machine's, run muster bmc confirm %s and control it by that ID", p.name, b.Serial, uuid, uuid)
+			return api.Problemf(api.CodeConflict, "cannot control machine %s: its BMC is known only by serial number %s, which machine %s also has; if the BMC is that machine's, run muster machine bmc confirm %s and control it by that ID", p.name, b.Serial, uuid, uuid)
 		}
 	}
 	return nil

@@ -128,7 +128,7 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 				continue // the request names the machine twice
 			}
 			if !mayReplace(r.Action, earlier.Action) {
-				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
+				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster machine power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
 			}
 		}
 		if err := applyPowerToErasure(t, p, r.Action); err != nil {

@@ -118,8 +118,8 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	}
 	if wait > 0 {
 		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit (%s, with at most %d open); "+
-			"check for cloned machines that share its certificate. If there are any, run \"muster node retire\" or "+
-			"\"muster registration disable\" and enroll each machine separately",
+			"check for cloned machines that share its certificate. If there are any, run \"muster machine retire\" or "+
+			"\"muster machine disable\" and enroll each machine separately",
 			node, pollRate.Describe(), maxConcurrentPolls)
 		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
 		return nil, q

@@ -156,7 +156,7 @@ func (p postgresql) withServers(ctx context.Context, use func(primaries, standby
 			return cmp.Or(unreachable, errors.New("every server in the URL is a standby; add the primary"))
 		}
 		if unreachable != nil {
-			unreachable = fmt.Errorf("start this server, or remove it from the URL (muster provider add --replace): %w", unreachable)
+			unreachable = fmt.Errorf("start this server, or remove it from the URL (muster secret provider add --replace): %w", unreachable)
 		}
 		return errors.Join(use(primaries, standbys), unreachable)
 	})

@@ -129,7 +129,7 @@ func resolve(from db.Querier, ref string) (string, error) {
 	case err != nil:
 		return "", err
 	case len(names) == 0:
-		return "", api.Problemf(api.CodeNotFound, "there is no quorum %.64q; see muster quorum status", ref)
+		return "", api.Problemf(api.CodeNotFound, "there is no quorum %.64q; see muster disk encryption status", ref)
 	case len(names) > 1:
 		return "", api.Problemf(api.CodeConflict, "%.64q matches the quorums %s; name one of them", ref, api.JoinList(names))
 	default:

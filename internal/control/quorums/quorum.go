@@ -134,7 +134,7 @@ func (op Operations) AbortQuorumEpoch(ctx context.Context, name string, r api.Ab
 	}
 	return op.change(ctx, op.Now(), op.by, name, func(e *edit) error {
 		if err := e.Abort(quorum.Epoch(r.Epoch)); err != nil {
-			return api.Problemf(api.CodeConflict, "%v; see muster quorum status %s", err, e.Name())
+			return api.Problemf(api.CodeConflict, "%v; see muster disk encryption status %s", err, e.Name())
 		}
 		return nil
 	})
@@ -152,7 +152,7 @@ func (s *Service) QuorumCertificate(ctx context.Context, ref string) (out api.Qu
 			return err
 		}
 		if q.Group.Committed == nil {
-			return api.Problemf(api.CodeConflict, "quorum %s has no certificate, because it has not formed yet; see muster quorum status", name)
+			return api.Problemf(api.CodeConflict, "quorum %s has no certificate, because it has not formed yet; see muster disk encryption status", name)
 		}
 		out = api.QuorumCertificate{Quorum: name, Epoch: uint64(q.Group.Committed.Epoch)}
 		out.Certificate, err = json.Marshal(q.Group.Committed)

@@ -104,7 +104,7 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 		return err
 	}
 	if v.Active {
-		s.Log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster recovery show")
+		s.Log.Warn("in recovery mode: only operators are served, and nothing is planned or delivered; review with muster admin recovery show")
 	}
 	archived, err := s.NewestArchive(ctx)
 	if err != nil {

@@ -42,8 +42,8 @@ var repeaters = map[string]repeater{
 
 	// The database has lost the new key or value of these, so only an admin can replace the old one.
 	secrets.ActionSetSecret: replaceSecret,
-	"rotate_master_key":     byHand("the old master key is in use; run muster master-key rotate"),
-	"adopt_master_key":      byHand("the old master key is in use; run muster master-key rotate"),
+	"rotate_master_key":     byHand("the old master key is in use; run muster admin master-key rotate"),
+	"adopt_master_key":      byHand("the old master key is in use; run muster admin master-key rotate"),
 	"revoke_member":         byHand("members report it when they connect; check muster quorum show, and repeat the expunge"),
 
 	"grant": restoreGrant, // gives access, which could otherwise never be revoked

@@ -52,7 +52,7 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 	for _, c := range claims {
 		if !slices.ContainsFunc(b.Guests, func(g api.Guest) bool { return g.Name == c.Guest && g.Node == c.Node }) || len(violations) > 0 {
 			return api.Problemf(api.CodeConflict, "cannot accept node %s yet, because it could not keep its guest %s: %s",
-				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster plan"))
+				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster rollout plan"))
 		}
 	}
 	_, err = op.planning.AdvanceTarget(ctx, op.Now(), op.by, &b, report)
@@ -75,7 +75,7 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 		return err
 	}
 	if v.Active {
-		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; run muster recovery resume first, which releases no node that differs")
+		return api.Problemf(api.CodeConflict, "cannot accept a rollback in recovery mode, because the planner has not yet updated the declarations; run muster admin recovery resume first, which releases no node that differs")
 	}
 	// The next steps commit changes of their own, so a refusal has to come first.
 	if err := op.delivery.CheckHeld(ctx, r.Nodes); err != nil {

@@ -176,7 +176,7 @@ func revokeAccounts(c lostChange) (outcome, error) {
 func denyMasterKey(c lostChange) (outcome, error) {
 	changed, err := selfhost.DenyKeyHolder(c.Tx, c.name)
 	if !changed && c.entry.Action == selfhost.ActionMasterKeyExposed {
-		return notRepeated("the node is denied, but has had the master key; run muster master-key rotate"), err
+		return notRepeated("the node is denied, but has had the master key; run muster admin master-key rotate"), err
 	}
 	return repeated(changed, "the node is denied the master key"), err
 }
@@ -201,7 +201,7 @@ func retireCA(c lostChange) (outcome, error) {
 		Before int64 `json:"before_generation"`
 	}](c).Before
 	if found, err := retireAuthoritiesBefore(c.Tx, generation); err != nil || !found {
-		return notRepeated("the database lost the new CA, and trusts the old one; run muster ca rotate, then muster ca retire"), err
+		return notRepeated("the database lost the new CA, and trusts the old one; run muster admin ca rotate, then muster admin ca retire"), err
 	}
 	return repeated(true, "the old CA is retired"), nil
 }

@@ -131,7 +131,7 @@ func explainTakeoverRefusal(m *store.Machine, e enrollmentToken, old *store.Mach
 	if m.Node.ID == "" || m.Node.State == api.NodeDecommissioned {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "enrollment token %s is for node %s (machine %s), but this machine, %s, is already live node %s; decommission node %s first, or redeem a token for that node (muster token issue --as %s)",
+	p := api.Problemf(api.CodeConflict, "enrollment token %s is for node %s (machine %s), but this machine, %s, is already live node %s; decommission node %s first, or redeem a token for that node (muster auth token issue --as %s)",
 		e.ID, old.Node.Title(), old.UUID, m.UUID, m.Node.Title(), m.Node.Title(), m.Node.ID)
 	p.State = string(m.StoredState)
 	return p

@@ -175,7 +175,7 @@ func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned; its machine can only enroll as a new node, with a token that names no node", n.Title())
 	}
 	if n.Policy == api.PolicyExpunged {
-		return nil, api.Problemf(api.CodeConflict, "node %s is expunged and cannot be enrolled again; readmit its machine (muster registration readmit %s), and enroll it as a new node", n.Title(), n.ServerUUID)
+		return nil, api.Problemf(api.CodeConflict, "node %s is expunged and cannot be enrolled again; readmit its machine (muster machine readmit %s), and enroll it as a new node", n.Title(), n.ServerUUID)
 	}
 	return t.LoadMachine(n.ServerUUID)
 }
@@ -184,7 +184,7 @@ func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 // conflict for a used token.
 func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error {
 	if !auth.KeyIDPattern.MatchString(id) {
-		return api.Invalid("id", "a token ID is 12 letters and digits; see muster token ls")
+		return api.Invalid("id", "a token ID is 12 letters and digits; see muster auth token ls")
 	}
 	return op.Write(ctx, "revoking an enrollment token", op.Now(), op.by, func(t *store.Tx) error {
 		e, found, err := findToken(t, id, t.Now)
@@ -192,7 +192,7 @@ func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error
 		case err != nil:
 			return err
 		case !found:
-			return api.Problemf(api.CodeNotFound, "there is no enrollment token %s; list tokens with muster token ls", id)
+			return api.Problemf(api.CodeNotFound, "there is no enrollment token %s; list tokens with muster auth token ls", id)
 		case e.State == api.TokenUsed:
 			return api.Problemf(api.CodeConflict, "enrollment token %s was already used by machine %s; to undo that, disable the machine's registration", id, e.UsedBy)
 		case e.RevokedAt != nil:
@@ -267,7 +267,7 @@ func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
 func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (enrollmentToken, error) {
 	e, found, err := findToken(from, id, now)
 	if err == nil && (!store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found) {
-		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster token issue)")
+		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster auth token issue)")
 	}
 	return e, err
 }
@@ -415,10 +415,10 @@ func suggestReenrollment(m *store.Machine, err error) error {
 	case api.Approved:
 		p.Detail += ": " + m.EnrollmentOutcome(false).Reason
 	case api.AwaitingSetup:
-		p.Detail += ": it announced itself on the boot bus. To install it, run muster registration approve-setup " + m.UUID +
+		p.Detail += ": it announced itself on the boot bus. To install it, run muster machine approve " + m.UUID +
 			". To keep its disks, run muster registration rm " + m.UUID + ", which also stops its network boot, and enroll it again"
 	case api.SettingUp:
-		p.Detail += ": wait for its setup to end, or run muster registration cancel-setup " + m.UUID
+		p.Detail += ": wait for its setup to end, or run muster machine cancel-setup " + m.UUID
 	}
 	return err
 }
@@ -446,7 +446,7 @@ func (e *enrollmentToken) spentError(m *store.Machine) error {
 	case api.TokenUsed:
 		p.Detail = fmt.Sprintf("enrollment token %s was already used by machine %s; tokens are single-use, so ask an operator to issue another", e.ID, e.UsedBy)
 		if e.UsedBy == m.UUID && m.Node.ID != "" {
-			p.Detail = fmt.Sprintf("enrollment token %s was already used by this machine; if the response was lost, ask an operator to issue another for its node (muster token issue --as %s)", e.ID, m.Node.ID)
+			p.Detail = fmt.Sprintf("enrollment token %s was already used by this machine; if the response was lost, ask an operator to issue another for its node (muster auth token issue --as %s)", e.ID, m.Node.ID)
 		}
 	}
 	p.State = string(e.State)

@@ -148,7 +148,7 @@ func announceRace(t *testing.T, stores ...*Fixture) {
 		a, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s1"))
 		switch {
 		case api.IsCode(err, api.CodeForbidden):
-			if !strings.Contains(err.Error(), "muster window open enrollment") {
+			if !strings.Contains(err.Error(), "muster auth window open enrollment") {
 				return false, err
 			}
 			return false, nil

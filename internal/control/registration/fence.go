@@ -28,7 +28,7 @@ func checkOldMachineStopped(t *store.Tx, old *store.Machine, e enrollmentToken) 
 	if confirmed, err := confirmsOff(t, e); err != nil || confirmed {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "cannot take over node %s: %s must not run twice and may still be running on machine %s; drain the node, or switch that machine off and use a token from muster token issue --as %s --confirm-off",
+	return api.Problemf(api.CodeConflict, "cannot take over node %s: %s must not run twice and may still be running on machine %s; drain the node, or switch that machine off and use a token from muster auth token issue --as %s --confirm-off",
 		old.Node.Title(), name, old.UUID, old.Node.ID)
 }
 

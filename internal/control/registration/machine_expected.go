@@ -224,7 +224,7 @@ func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
 	r := st.Row
 	r.Line = 0
-	if r.BMC != "" && (st.Old == nil || st.Old.BMC != r.BMC) { // muster bmc confirm sends the password there
+	if r.BMC != "" && (st.Old == nil || st.Old.BMC != r.BMC) { // muster machine bmc confirm sends the password there
 		if err := t.Caller.Require(api.ActBMCManage, "import the BMC address of "+inventory.ExpectedName(r)); err != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ func TestExplainMachine(t *testing.T) {
 	imported := MustList(p, p.Admin.ExpectedMachines)[0].ID
 	wantContains(imported, "is expected", "machine rm-expected")
 	m.ReadyForApproval()
-	wantContains(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "approve-setup "+m.UUID)
+	wantContains(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "machine approve "+m.UUID)
 	m.Boot()
 	g := m.StartSetup()
 	wantContains(m.UUID, "is setting up", "nothing has been sent", in(api.SetupDeadline), "cancel-setup", "!will be deleted")
@@ -50,11 +50,11 @@ func TestExplainMachine(t *testing.T) {
 	p.WantProblem(err, api.CodeConflict)
 	waiting, err := api.All(ctx, p.Admin.Machines, api.MachineFilter{State: api.MachineConflict})
 	p.OK(err)
-	wantContains(waiting[0].ID, "in conflict with machine "+m.UUID, in(lifecycle.ConflictDeadline), "machine separate")
-	wantContains(m.UUID, "is approved", "explain machine "+waiting[0].ID, "!fetched")
+	wantContains(waiting[0].ID, "in conflict with machine "+m.UUID, in(lifecycle.ConflictDeadline), "machine identity separate")
+	wantContains(m.UUID, "is approved", "machine explain "+waiting[0].ID, "!fetched")
 
 	did(p.Admin.TransitionRegistration(ctx, m.UUID, lifecycle.Disable))
-	wantContains(m.UUID, "(disable, by operator:", "is held", "token issue --as "+node)
+	wantContains(m.UUID, "(disable, by operator:", "is held", "auth token issue --as "+node)
 	did(p.Admin.ExpungeNode(ctx, node, api.ExpungeRequest{Confirm: m.Serial, Reason: "stolen"}))
 	wantContains(m.UUID, "stolen", "readmit", "!token issue")
 	p.OK(p.Admin.DeleteRegistration(ctx, m.UUID))

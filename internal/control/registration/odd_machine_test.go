@@ -124,7 +124,7 @@ func TestSharedMACIsNotEvidence(t *testing.T) {
 		p.EnrollByToken(5, "", withNIC(5, "usb0", unknown))
 		q := p.TokenRequest(6, "", withNIC(6, "usb0", unknown))
 		_, err := p.Anonymous.Enroll(p.Context(), q)
-		if problem := p.WantProblem(err, api.CodeConflict); !strings.Contains(problem.Detail, "muster machine shared add mac "+unknown) {
+		if problem := p.WantProblem(err, api.CodeConflict); !strings.Contains(problem.Detail, "muster machine identity shared add mac "+unknown) {
 			p.Errorf("no advice in %q", problem.Detail)
 		}
 		_, err = p.Admin.AddSharedIdentity(p.Context(), api.SharedIdentity{Kind: api.SharedMAC, Value: unknown})

@@ -308,7 +308,7 @@ func checkQuorumSurvives(t *store.Tx, verb string, n *api.Node) error {
 		return err
 	}
 	if names := q.StrandedBy(n.ID); len(names) > 0 {
-		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, and after a restart only the recovery key would open the disks of %s; add a node and run muster quorum status --wait, or expunge the node if it is lost",
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, and after a restart only the recovery key would open the disks of %s; add a node and run muster disk encryption status --wait, or expunge the node if it is lost",
 			verb, n.Title(), name, q.Group.Committed.Threshold, api.JoinList(names))
 	}
 	return nil

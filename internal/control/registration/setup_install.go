@@ -106,9 +106,9 @@ func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err err
 	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == ""
 	switch {
 	case image.Kind != api.CloudImage:
-		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; set the machine up without --image, then run muster node reboot NODE --image %[1]s", image.Name)
+		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; set the machine up without --image, then run muster machine reboot NODE --image %[1]s", image.Name)
 	case in.InstallArch == "" || isStockAgent:
-		return v, api.Invalid("image", "the agent that the machine booted cannot install cloud images; build a new image, select it with muster policy set --enrollment-image, and restart the machine")
+		return v, api.Invalid("image", "the agent that the machine booted cannot install cloud images; build a new image, select it with muster boot policy set --enrollment-image, and restart the machine")
 	}
 	i := slices.IndexFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == in.InstallArch })
 	if i < 0 {

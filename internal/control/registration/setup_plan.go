@@ -81,7 +81,7 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		disklayout.AddLocalBoot(&p.plan)
 	}
 	if reason := image.PoolBlocker(p.plan); reason != "" { // the policy may have changed since the machine booted
-		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster policy set --enrollment-image", image.Name, reason)
+		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster boot policy set --enrollment-image", image.Name, reason)
 	}
 	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
 	if image.Kind == api.SmartOSImage && p.Session.PublicKey == "" {

@@ -48,7 +48,7 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 	wantRefused("booted Linux")
 
 	_, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: m.UUID, Hostname: "bare", Sysinfo: m.Sysinfo()})
-	if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "muster registration approve-setup "+m.UUID) {
+	if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "muster machine approve "+m.UUID) {
 		t.Errorf("registering by code: %v", err)
 	}
 

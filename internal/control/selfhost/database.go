@@ -145,7 +145,7 @@ func databaseReason(t *store.Tx, p *layout, m *store.Machine, diskID string, how
 			continue
 		}
 		if least := p.placementsNeeded(needed); left < least {
-			return fmt.Sprintf("the control plane's database needs %s of module %s, and only %d would be left; add a node, and wait until muster placement ls --module %[2]s shows a replacement",
+			return fmt.Sprintf("the control plane's database needs %s of module %s, and only %d would be left; add a node, and wait until muster module placements --module %[2]s shows a replacement",
 				api.Count(least, "placement"), needed.Name, left), nil
 		}
 	}

@@ -153,7 +153,7 @@ func (Guard) Obstacles(t *store.Tx, before, after *planner.Input, impacts []api.
 			if survives, err := hasReplicaExcept(t, &p, func(id string) bool { return placed[id] }); err != nil {
 				return nil, err
 			} else if !survives && len(placed) > 0 {
-				all = append(all, obstacle(old, next, "it runs every replica of the control plane; start a musterd elsewhere first, and check muster replicas"))
+				all = append(all, obstacle(old, next, "it runs every replica of the control plane; start a musterd elsewhere first, and check muster admin replicas"))
 			}
 		}
 	}

@@ -41,7 +41,7 @@ func (op Operations) chooseKeyHolder(ctx context.Context, nodeID string, allow b
 		case allow:
 			return allowKeyHolder(t, n, h)
 		case h.State == "":
-			return api.Problemf(api.CodeNotFound, "node %s does not have the master key; see muster master-key show", n.Title())
+			return api.Problemf(api.CodeNotFound, "node %s does not have the master key; see muster admin master-key show", n.Title())
 		}
 		_, err = DenyKeyHolder(t, nodeID)
 		return err
@@ -73,7 +73,7 @@ func allowKeyHolder(t *store.Tx, n api.Node, h store.KeyHolder) error {
 func findAllowedHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
 	h, err := FindKeyHolder(from, nodeID)
 	if err == nil && h.State != api.HolderAllowed {
-		err = api.Problemf(api.CodeForbidden, "this node may not run a replica of the control plane; an admin can allow it with muster master-key allow")
+		err = api.Problemf(api.CodeForbidden, "this node may not run a replica of the control plane; an admin can allow it with muster admin master-key allow")
 	}
 	return h, err
 }
@@ -269,5 +269,5 @@ func EndKeyHolder(t *store.Tx, nodeID string) error {
 	if err != nil || h.State == "" || !h.Holds() {
 		return err
 	}
-	return SetKeyHolderState(t, h, api.HolderRevoking, ActionMasterKeyExposed, db.Detail{"next": "muster master-key rotate"})
+	return SetKeyHolderState(t, h, api.HolderRevoking, ActionMasterKeyExposed, db.Detail{"next": "muster admin master-key rotate"})
 }

@@ -97,7 +97,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		_, err = p.Admin.AllowKeyHolder(ctx, h.Node)
 		p.WantErrorText(err, "it is disabled")
 		prompted := func() bool {
-			return slices.ContainsFunc(p.FleetStatus().Attention, func(a api.AttentionItem) bool { return a.Command == "muster master-key rotate" })
+			return slices.ContainsFunc(p.FleetStatus().Attention, func(a api.AttentionItem) bool { return a.Command == "muster admin master-key rotate" })
 		}
 		p.PollUntil("the status asks for a rotation", prompted)
 		if p.StoreURL != "" { // TestExpungedReplicaLosesAccess rotates there

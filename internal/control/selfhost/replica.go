@@ -17,7 +17,7 @@ func (p *layout) hasPlacedReplica(nodeID string) (has bool) {
 	return has
 }
 
-const handOverAdvice = `start another replica first, as in the guide "Run muster on the fleet", and check muster replicas`
+const handOverAdvice = `start another replica first, as in the guide "Run muster on the fleet", and check muster admin replicas`
 
 func lastReplicaReason(t *store.Tx, p *layout, nodeID string) (string, error) {
 	if !p.runsReplica(nodeID) {

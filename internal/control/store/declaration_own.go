@@ -87,7 +87,7 @@ func (s *Store) openOwn(nodeID string, sealed []byte) (d resource.Declaration, e
 	}
 	text, err := s.Vault.Open(sealed, ownDeclarationOwner(nodeID))
 	if err != nil { // going on without it would remove its resources from the machine
-		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeInvalid, "the own declaration of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again (muster node declare)", api.ShortID(nodeID)))
+		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeInvalid, "the own declaration of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again (muster machine config set)", api.ShortID(nodeID)))
 	}
 	err = json.Unmarshal(text, &d)
 	return d, err

@@ -45,7 +45,7 @@ func FindErasure(from db.Querier, id string) (api.Erasure, error) {
 		return api.Erasure{}, err
 	}
 	if len(all) == 0 {
-		return api.Erasure{}, api.Problemf(api.CodeNotFound, "there is no erasure %.64q; see muster erasure ls", id)
+		return api.Erasure{}, api.Problemf(api.CodeNotFound, "there is no erasure %.64q; see muster disk erasure ls", id)
 	}
 	return all[0], nil
 }

@@ -122,7 +122,7 @@ func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 	case !m.HasLeft() || x.IsDue():
 		return nil
 	case was.NodePolicy == api.PolicyGracefulRemove && m.Node.Policy == api.PolicyExpunged: // it may have the only copy
-		problem = "the node was expunged before its data had moved (to erase it anyway, run muster node erase " + x.NodeID + ")"
+		problem = "the node was expunged before its data had moved (to erase it anyway, run muster machine erase " + x.NodeID + ")"
 	default:
 		x.DueAt = new(t.Now.UTC())
 		return t.publishMachineErasure(m, x, actionMachineErasureDue)

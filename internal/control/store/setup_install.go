@@ -47,7 +47,7 @@ func (m *Machine) CheckAssignable(field string, image api.Image) error {
 	name := cmp.Or(m.Registration.Serial, m.UUID)
 	switch installed := m.Registration.Install() != nil; {
 	case installed && image.Digest != ImageRefOrZero(m.Registration.AssignedImage).Digest:
-		return api.Invalid(field, "machine %s boots a cloud image from its disk; to install another, run muster registration factory-reset %[1]s and approve its setup again", name)
+		return api.Invalid(field, "machine %s boots a cloud image from its disk; to install another, run muster machine factory-reset %[1]s and approve its setup again", name)
 	case !installed && image.Kind == api.CloudImage:
 		return NotNetbootable(field, image.Name)
 	}
@@ -56,7 +56,7 @@ func (m *Machine) CheckAssignable(field string, image api.Image) error {
 
 // NotNetbootable returns the problem for a cloud image where one for network boot is needed.
 func NotNetbootable(field, image string) error {
-	return api.Invalid(field, "%s is a cloud image, which cannot boot from the network; install it with muster registration approve-setup MACHINE --image %[1]s", image)
+	return api.Invalid(field, "%s is a cloud image, which cannot boot from the network; install it with muster machine approve MACHINE --image %[1]s", image)
 }
 
 // OutputTail returns at most the last n bytes of a setup script's output, redacted and

@@ -38,7 +38,7 @@ func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 // such a declaration are removed from r.
 func (i Issued) Report(r *resource.Report) error {
 	if !i.Covers(r.Generation) {
-		return api.Problemf(api.CodeConflict, "the report is about declaration %d, which the control plane's database does not have; see muster recovery show", r.Generation)
+		return api.Problemf(api.CodeConflict, "the report is about declaration %d, which the control plane's database does not have; see muster admin recovery show", r.Generation)
 	}
 	r.Reverts = slices.DeleteFunc(r.Reverts, func(v resource.Revert) bool { return !i.Covers(v.Generation) })
 	return nil

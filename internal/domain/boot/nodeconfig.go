@@ -120,7 +120,7 @@ func writeConfig(entries map[string]string) []byte {
 	if len(entries) == 0 {
 		return nil
 	}
-	b := []byte("# made by muster for this boot: muster policy set --node-config\n")
+	b := []byte("# made by muster for this boot: muster boot policy set --node-config\n")
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
 		b = append(b, key+"='"+entries[key]+"'\n"...)
 	}

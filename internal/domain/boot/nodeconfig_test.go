@@ -221,7 +221,7 @@ func FuzzNodeConfig(f *testing.F) {
 		if _, err := CheckNodeConfig(map[string]string{key: value}); err != nil {
 			return
 		}
-		line, ok := bytes.CutPrefix(writeConfig(map[string]string{key: value}), []byte("# made by muster for this boot: muster policy set --node-config\n"))
+		line, ok := bytes.CutPrefix(writeConfig(map[string]string{key: value}), []byte("# made by muster for this boot: muster boot policy set --node-config\n"))
 		if !ok || string(line) != key+"='"+value+"'\n" || bytes.Count(line, []byte("'")) != 2 || bytes.Count(line, []byte("\n")) != 1 || bytes.ContainsAny(line, "*?[\\\"") {
 			t.Errorf("%q", line)
 		}

@@ -100,16 +100,16 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 // fromBooters checks that the booters can carry out a decision. Any of them may be the one that answers.
 func (f *Forecast) fromBooters(d *Decision) Outlook {
 	if len(f.booters) == 0 {
-		return newOutlook(api.CertaintyNo, BooterFault, "no booter is serving; start one, and check it with muster booter ls")
+		return newOutlook(api.CertaintyNo, BooterFault, "no booter is serving; start one, and check it with muster boot booter ls")
 	}
 	for _, b := range f.booters {
 		if slices.Contains(b.Staged, d.Named.Digest) {
 			continue
 		}
 		if i := slices.IndexFunc(b.Errors, func(e string) bool { return strings.Contains(e, d.Named.Digest) }); i >= 0 {
-			return newOutlook(api.CertaintyNo, BooterFault, "booter "+b.Booter+" cannot serve it: "+b.Errors[i]+"; see muster booter ls")
+			return newOutlook(api.CertaintyNo, BooterFault, "booter "+b.Booter+" cannot serve it: "+b.Errors[i]+"; see muster boot booter ls")
 		}
-		return newOutlook(api.CertaintyUnknown, ImageNotStaged, "booter "+b.Booter+" has not downloaded image "+d.Named.Name+" yet; see muster booter ls")
+		return newOutlook(api.CertaintyUnknown, ImageNotStaged, "booter "+b.Booter+" has not downloaded image "+d.Named.Name+" yet; see muster boot booter ls")
 	}
 	if d.Mode != Node {
 		return newOutlook(api.CertaintyUnknown, NoObstacle, "its next boot is in "+d.Mode.String()+" mode, which does not start its workloads")

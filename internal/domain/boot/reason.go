@@ -128,7 +128,7 @@ var reasons = [reasonCount]struct {
 		return "has an address, but its admin network is not in the boot policy; add the network again, or set the record's networking"
 	}},
 	Unreachable: {"unreachable", "", func(d *Decision) string {
-		return "could not reach this booter, which has no address in the machine's network on this segment; give the booter one, or give the network a gateway; see muster booter ls"
+		return "could not reach this booter, which has no address in the machine's network on this segment; give the booter one, or give the network a gateway; see muster boot booter ls"
 	}},
 	OtherAddress: {"other_address", RuleServer, func(d *Decision) string {
 		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"
@@ -174,7 +174,7 @@ func (d *Decision) whereToSet() string {
 	if d.Mode == Node {
 		return "assign an image with muster boot set " + d.MAC.String()
 	}
-	return "set one in the boot policy with muster policy set"
+	return "set one in the boot policy with muster boot policy set"
 }
 
 // loopHint returns advice for the stage that is looping.

@@ -24,15 +24,15 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("No action needed: the machine released its address or sent a message that boot servers do not answer.", "")
 	},
 	boot.NotPXE.String(): func(c *diagnosis) {
-		c.advise("To boot from the network, put network boot first in the boot order. To give its operating system an address from muster, answer all DHCP clients.", "muster policy set --answer-only-pxe=false")
+		c.advise("To boot from the network, put network boot first in the boot order. To give its operating system an address from muster, answer all DHCP clients.", "muster boot policy set --answer-only-pxe=false")
 	},
 	boot.OtherServer.String(): func(c *diagnosis) {},
 	boot.Unknown.String(): func(c *diagnosis) {
 		c.advise("Wait a few seconds. The booter has reported the machine, and the boot policy applies to its next request.", "muster boot show "+c.mac)
-		c.advise("Check that the booter can reach the control plane.", "muster booter ls")
+		c.advise("Check that the booter can reach the control plane.", "muster boot booter ls")
 	},
 	"unreported": func(c *diagnosis) {
-		c.advise("Check the booter's log: it must reach the control plane and have a valid key.", "muster booter ls")
+		c.advise("Check the booter's log: it must reach the control plane and have a valid key.", "muster boot booter ls")
 		c.advise("Or create the boot record manually.", "muster boot enroll "+c.mac)
 	},
 	boot.Discovered.String():     (*diagnosis).adviseDiscovered,
@@ -66,13 +66,13 @@ var adviceByReason = map[string]func(c *diagnosis){
 			c.advise("Assign an image.", "muster boot set "+c.mac+" --image NAME")
 			return
 		}
-		c.advise("Set an enrollment image in the boot policy.", "muster policy set --enrollment-image NAME")
+		c.advise("Set an enrollment image in the boot policy.", "muster boot policy set --enrollment-image NAME")
 	},
 	boot.BadStamp.String(): func(c *diagnosis) {
 		c.advise("Add the image under a name made of letters, digits, dots, hyphens and underscores, and assign that one.", "muster image ls")
 	},
 	boot.NotStaged.String(): func(c *diagnosis) {
-		c.advise("The booter downloads the image automatically. Check its progress and errors.", "muster booter ls")
+		c.advise("The booter downloads the image automatically. Check its progress and errors.", "muster boot booter ls")
 		c.addStagingErrors()
 	},
 	boot.NoVariant.String(): func(c *diagnosis) {
@@ -87,13 +87,13 @@ var adviceByReason = map[string]func(c *diagnosis){
 	},
 	boot.NoAddress.String(): func(c *diagnosis) {
 		c.advise("Reserve an address. The command fails if the network is full.", "muster boot enroll "+c.mac)
-		c.advise("Check the networks' address ranges.", "muster policy show")
+		c.advise("Check the networks' address ranges.", "muster boot policy show")
 	},
 	boot.Unreachable.String(): func(c *diagnosis) {
-		c.advise("Read the booter's errors. Give it an address in the machine's network, or set that network's gateway.", "muster booter ls")
+		c.advise("Read the booter's errors. Give it an address in the machine's network, or set that network's gateway.", "muster boot booter ls")
 	},
 	boot.NoNetwork.String(): func(c *diagnosis) {
-		c.advise(fmt.Sprintf("Its address %s belongs to network %q, which is no longer in the boot policy. Add the network again.", c.Record.Address, c.Record.Network), "muster policy show")
+		c.advise(fmt.Sprintf("Its address %s belongs to network %q, which is no longer in the boot policy. Add the network again.", c.Record.Address, c.Record.Network), "muster boot policy show")
 		c.advise("Or set the address and prefix length on the record.", "muster boot set "+c.mac+" --address "+c.Record.Address+"/24")
 	},
 	boot.OtherAddress.String(): func(c *diagnosis) {
@@ -105,7 +105,7 @@ var adviceByReason = map[string]func(c *diagnosis){
 			return
 		}
 		if c.last != nil && c.last.Loader != "" && !slices.Contains(boot.Loaders(), c.last.Loader) {
-			c.advise("Copy "+c.last.Loader+" to the booter's iPXE directory, or change the firmware quirk that names it.", "muster policy show")
+			c.advise("Copy "+c.last.Loader+" to the booter's iPXE directory, or change the firmware quirk that names it.", "muster boot policy show")
 			return
 		}
 		c.advise("Install the iPXE loaders on the booter's machine, or point the booter at the directory that has them.", "apt install ipxe")
@@ -176,27 +176,27 @@ func (c *diagnosis) adviseDiscovered() {
 	switch {
 	case has(lifecycle.NoteOwnSystem):
 		c.x.Cause = "own_system"
-		c.advise("Nothing is wrong: its firmware goes on to the next boot entry. To reinstall it, reset it and restart it.", "muster registration factory-reset "+c.mac)
+		c.advise("Nothing is wrong: its firmware goes on to the next boot entry. To reinstall it, reset it and restart it.", "muster machine factory-reset "+c.mac)
 	case has(lifecycle.NoteAutoEnrollOff):
 		c.x.Cause = "auto_enroll_off"
 		c.advise("Enroll this machine.", enroll)
-		c.advise("In strict mode, an enrollment window must also be open when it announces itself.", "muster window open enrollment --for 30m")
-		c.advise("Or turn automatic enrollment back on.", "muster policy set --auto-enroll")
+		c.advise("In strict mode, an enrollment window must also be open when it announces itself.", "muster auth window open enrollment --for 30m")
+		c.advise("Or turn automatic enrollment back on.", "muster boot policy set --auto-enroll")
 	case has(lifecycle.NoteAllowlist):
 		c.x.Cause = "not_on_allowlist"
 		c.advise("Enroll this machine.", enroll)
 		if c.Record.ServiceTag != "" {
-			c.advise("Or add its service tag to the allowlist. --allow replaces the list, so include the existing entries.", "muster policy set --allow tag:"+c.Record.ServiceTag)
+			c.advise("Or add its service tag to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow tag:"+c.Record.ServiceTag)
 		} else {
-			c.advise("Or add its MAC prefix to the allowlist. --allow replaces the list, so include the existing entries.", "muster policy set --allow mac:"+c.mac[:min(8, len(c.mac))])
+			c.advise("Or add its MAC prefix to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow mac:"+c.mac[:min(8, len(c.mac))])
 		}
 	case has(lifecycle.NoteUnknownNetwork):
 		c.x.Cause = "network_unknown"
-		c.advise("Add a network to the boot policy for the segment that the request came from"+c.ingressPath()+".", "muster policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
-		c.advise("List the configured networks.", "muster policy show")
+		c.advise("Add a network to the boot policy for the segment that the request came from"+c.ingressPath()+".", "muster boot policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
+		c.advise("List the configured networks.", "muster boot policy show")
 	case has(lifecycle.NoteNoFreeAddress):
 		c.x.Cause = "network_full"
-		c.advise("Widen the network's address range.", "muster policy show")
+		c.advise("Widen the network's address range.", "muster boot policy show")
 		c.advise("Decommissioned records keep their addresses. List them.", "muster boot ls --state decommissioned")
 	default:
 		c.advise("Enroll it manually.", enroll)

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // diagnose sets the verdict from the first case that applies.
@@ -67,7 +68,7 @@ func (c *diagnosis) diagnoseNeverSeen() {
 	case c.countAlive() == 0:
 		c.x.Cause = "no_booter_alive"
 		c.x.Summary += " No booter is running."
-		c.advise("Check when the booters last reported, then start them and read their logs.", "muster booter ls")
+		c.advise("Check when the booters last reported, then start them and read their logs.", "muster boot booter ls")
 	}
 	c.advise("Check that the machine is powered on, its link is up, and network boot is first in its boot order. Use the MAC address of the NIC it boots from.", "")
 	c.advise("Check that its switch port is in the booter's VLAN and has no spanning tree delay (portfast). Across a router, a DHCP relay must forward to the booter.", "")
@@ -105,7 +106,7 @@ func (c *diagnosis) checkExpunged() bool {
 		uuid, display.Duration(c.Now.Sub(x.At)), x.By, reason))
 	at := x.At
 	c.x.Since = &at
-	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster registration readmit "+uuid)
+	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster machine readmit "+uuid)
 	if c.Record.State == api.BootDecommissioned {
 		c.advise("Then reactivate its boot record. This is rejected while the tombstone exists.", "muster boot reactivate "+c.mac)
 	}
@@ -128,7 +129,7 @@ func (c *diagnosis) checkConflict() bool {
 	c.x.Since = &at
 	c.advise("Compare the two machines.", "muster machine show "+n.ID)
 	for _, verb := range n.Actions {
-		c.advise(conflictAdvice[verb], "muster machine "+verb+" "+n.ID)
+		c.advise(conflictAdvice[verb], "muster "+lifecycle.Command(lifecycle.Machines, verb)+" "+n.ID)
 	}
 	return true
 }
@@ -154,7 +155,7 @@ func (c *diagnosis) checkRegistration() bool {
 	case api.SettingUp:
 		c.setVerdict(api.BootInstall, "", name+" is running its approved setup.")
 		c.advise("Follow its progress.", "muster registration show "+name)
-		c.advise("Or cancel the setup, which revokes its key immediately.", "muster registration cancel-setup "+name)
+		c.advise("Or cancel the setup, which revokes its key immediately.", "muster machine cancel-setup "+name)
 	case api.AwaitingSetup:
 		if rebooted {
 			return false
@@ -179,8 +180,8 @@ func (c *diagnosis) checkRegistration() bool {
 		if m.LastError != "" {
 			c.x.Summary += " Its last setup failed: " + strings.TrimSuffix(m.LastError, ".") + "."
 		}
-		c.advise("Preview the disk layout.", "muster registration approve-setup --dry-run "+name)
-		c.advise("Approve the setup. This destroys the data on the planned disks.", "muster registration approve-setup "+name)
+		c.advise("Preview the disk layout.", "muster machine approve --dry-run "+name)
+		c.advise("Approve the setup. This destroys the data on the planned disks.", "muster machine approve "+name)
 	case api.Pending:
 		if rebooted {
 			return false
@@ -192,7 +193,7 @@ func (c *diagnosis) checkRegistration() bool {
 			return false
 		}
 		c.setVerdict(api.BootWaiting, "is_disabled", fmt.Sprintf("%s booted, but it is disabled and its key is revoked.", name))
-		c.advise("Show its status and the available actions.", "muster explain machine "+name)
+		c.advise("Show its status and the available actions.", "muster machine explain "+name)
 	case api.Approved:
 		if rebooted {
 			return false
@@ -217,7 +218,7 @@ func (c *diagnosis) checkRegistration() bool {
 func (c *diagnosis) diagnoseSurveyFailure(name string) {
 	c.setVerdict(api.BootStuck, "survey_failed", fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. Setup cannot be approved without one. The booter retries about once a minute.",
 		name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
-	c.advise("Except on SmartOS, the survey runs muster-host. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster policy show")
+	c.advise("Except on SmartOS, the survey runs muster-host. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster boot policy show")
 	c.advise("If the image is right, check the machine's console for errors of a disk or its controller. To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
 }
 
@@ -433,7 +434,7 @@ func (c *diagnosis) adviseTFTPLimits() {
 
 // quirkCommand returns the command that adds a firmware quirk for this NIC.
 func (c *diagnosis) quirkCommand(settings string) string {
-	return fmt.Sprintf("muster policy set --quirk name=nic-%s,mac=%s,%s", strings.ReplaceAll(c.mac, ":", ""), c.mac, settings)
+	return fmt.Sprintf("muster boot policy set --quirk name=nic-%s,mac=%s,%s", strings.ReplaceAll(c.mac, ":", ""), c.mac, settings)
 }
 
 func prefixed(prefix, s string) string {
@@ -453,8 +454,8 @@ func (c *diagnosis) diagnoseLoaded() {
 	case s.Mode == boot.Enroll.String() && c.Machine == nil && !c.Policy.AutoEnroll && !c.Window.Open:
 		c.setStuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), display.Duration(c.age)),
 			"It keeps announcing itself and will register as soon as enrollment is allowed.")
-		c.advise("Open an enrollment window.", "muster window open enrollment --for 30m --count 1")
-		c.advise("Or enroll all new machines automatically.", "muster policy set --auto-enroll")
+		c.advise("Open an enrollment window.", "muster auth window open enrollment --for 30m --count 1")
+		c.advise("Or enroll all new machines automatically.", "muster boot policy set --auto-enroll")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil:
 		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), display.Duration(c.age)),
 			"Check its console. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
@@ -488,7 +489,7 @@ func (c *diagnosis) addNotes() {
 				when = "has not reported for " + display.Duration(c.Now.Sub(*b.LastSeen))
 			}
 			c.x.Summary += fmt.Sprintf(" Booter %s, which saw the machine, %s, so this information may be stale.", b.Booter, when)
-			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster booter ls")
+			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster boot booter ls")
 		}
 	}
 	if m := c.x.Machine; m != nil && m.Conflicts > 0 {

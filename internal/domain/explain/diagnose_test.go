@@ -29,9 +29,9 @@ func TestLoadedButNotRegistered(t *testing.T) {
 		command      string
 	}{
 		"auto-enroll":                    {false, false, nil, api.BootStuck, "no_announce", ""},
-		"strict":                         {true, false, nil, api.BootStuck, "not_admitted", "muster window open enrollment --for 30m --count 1"},
+		"strict":                         {true, false, nil, api.BootStuck, "not_admitted", "muster auth window open enrollment --for 30m --count 1"},
 		"strict, a window is open":       {true, true, nil, api.BootStuck, "no_announce", ""},
-		"in conflict":                    {true, false, []api.Machine{twin}, api.BootWaiting, "in_conflict", "muster machine separate m1"},
+		"in conflict":                    {true, false, []api.Machine{twin}, api.BootWaiting, "in_conflict", "muster machine identity separate m1"},
 		"booting again after a conflict": {false, false, []api.Machine{old}, api.BootStuck, "no_announce", ""},
 	} {
 		p := api.DefaultBootPolicy()
@@ -67,9 +67,9 @@ func TestTombstone(t *testing.T) {
 		command string
 	}{
 		"registered":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, &waits, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster boot reactivate 52:54:00:77:00:01"},
-		"forgotten":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
-		"forgotten, with another NIC": {api.BootRecord{State: api.Enrolling}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster registration readmit " + uuid},
-		"never seen":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, nil, api.BootNeverSeen, "is_expunged", "muster registration readmit " + uuid},
+		"forgotten":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster machine readmit " + uuid},
+		"forgotten, with another NIC": {api.BootRecord{State: api.Enrolling}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster machine readmit " + uuid},
+		"never seen":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, nil, api.BootNeverSeen, "is_expunged", "muster machine readmit " + uuid},
 		"rescued":                     {api.BootRecord{State: api.BootDecommissioned, Mode: api.RescueMode, ServerUUID: uuid}, nil, []api.BootStep{step(2, "HTTP", "kernel", "file", "")}, api.BootUnderway, "", ""},
 		"another machine's NIC":       {api.BootRecord{State: api.BootDecommissioned, ServerUUID: "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77"}, nil, []api.BootStep{asked}, api.BootSilent, "decommissioned", ""},
 	} {

@@ -10,9 +10,9 @@ const NewDisk = "NEW_DISK"
 func ReplacementCommand(d api.NodeDisk, by string) string {
 	switch {
 	case d.ReplacedBy != "", !d.Member && d.Policy != api.DiskPolicyInService:
-		return "explain disk " + d.ID // it is on its way out
+		return "disk explain " + d.ID // it is on its way out
 	case d.Member:
 		return "disk replace " + d.ID + " --by " + by
 	}
-	return "disk graceful-remove " + d.ID
+	return "disk remove " + d.ID
 }

@@ -39,7 +39,7 @@ func (in *ErasureInput) step(name api.ExpungeStepName, done bool) api.ExpungeSte
 func (in *ErasureInput) leaveStep() api.ExpungeStep {
 	step := in.step(api.StepLeftFleet, in.Erasure.DueAt != nil)
 	if step.State == api.StepWaiting {
-		step.Detail, step.Command = "the node is being removed", "muster explain node "+in.Node.ID
+		step.Detail, step.Command = "the node is being removed", "muster machine explain "+in.Node.ID
 	}
 	return step
 }
@@ -55,13 +55,13 @@ func (in *ErasureInput) bootStep() api.ExpungeStep {
 	case x.BootProblem != "":
 		step.Detail = x.BootProblem + ", so it erases nothing"
 	case len(in.BootersBehind) > 0:
-		step.Detail, step.Command = "booter "+api.JoinList(in.BootersBehind)+" has not received the change; keep the machine off until then", "muster booter ls"
+		step.Detail, step.Command = "booter "+api.JoinList(in.BootersBehind)+" has not received the change; keep the machine off until then", "muster boot booter ls"
 	case p.BMC == nil:
 		step.Detail = "a running agent reboots the machine; otherwise power it on or reset it"
 	case p.Error != "" || recent && o.Outcome == api.PowerFailed:
 		step.Detail = "its BMC fails: " + cmp.Or(p.Error, o.Error) + "; unless its agent reboots the machine, power it on or reset it"
 	case x.KeptOffBy != "":
-		step.Detail, step.Command = x.KeptOffBy+" powered it off", "muster power on "+x.ServerUUID
+		step.Detail, step.Command = x.KeptOffBy+" powered it off", "muster machine power on "+x.ServerUUID
 	case recent && o.Action.PowersOn() && !o.IsPending():
 		step.Detail, step.Command = "it was powered on, and boots the enrollment image", "muster boot explain "+x.ServerUUID
 	default:
@@ -93,7 +93,7 @@ func (in *ErasureInput) eraseStep() api.ExpungeStep {
 		step.State = api.StepFailed
 	}
 	if x.IsOpen() && x.BootedAt != nil && x.KeptOffBy != "" {
-		lines, step.Command = append(lines, x.KeptOffBy+" powered it off"), "muster power on "+x.ServerUUID
+		lines, step.Command = append(lines, x.KeptOffBy+" powered it off"), "muster machine power on "+x.ServerUUID
 	}
 	step.Detail = strings.Join(append([]string{fmt.Sprintf("%d of %d verified", erased, len(x.Erasures))}, lines...), "; ")
 	return step

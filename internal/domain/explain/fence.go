@@ -115,7 +115,7 @@ func FenceEvidence(f *api.Fence) string {
 }
 
 func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
-	step := api.ExpungeStep{Name: api.StepPlacementsReplaced, State: api.StepWaiting, Command: "muster plan"}
+	step := api.ExpungeStep{Name: api.StepPlacementsReplaced, State: api.StepWaiting, Command: "muster rollout plan"}
 	switch {
 	case len(awaited) > 0 && in.Node.Unfenced() && in.isPlanned():
 		step.Detail, step.Command = strings.Join(awaited, ", ")+" must not run twice, so the node must be fenced first", ""

@@ -57,7 +57,7 @@ func TestFleet(t *testing.T) {
 			"db-1 has been reserved since 2026-05-04T10:00:00Z on node web1 (n1)", "its capacity is reserved, but it is not in its node's declaration yet",
 			"it has version 2 of module db; the desired version is 3",
 			"the agent on node web1 (n1) is disconnected (last connected at 2026-05-04T10:00:00Z); muster never assumes that a node is permanently lost, so reconnect it or expunge it",
-			"planning was paused by ada: an audit; no further changes are made until it is resumed (muster blueprint enable)"}},
+			"planning was paused by ada: an audit; no further changes are made until it is resumed (muster admin blueprint enable)"}},
 		{"leaving", explain.FleetInput{Node: removing, Placed: placed(api.PlacementMoving, target(3, 0, api.PlacementMoving)), Target: goes}, []string{
 			"db-1 has been moving since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
 			"it has version 2 of module db, which has no desired version, so it will be removed",
@@ -121,7 +121,7 @@ func TestNeverConnected(t *testing.T) {
 	n := api.NodeDetail{Node: api.Node{ID: "n1", ServerUUID: "u1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService}}
 	gone, expunged, linked := n, n, n
 	gone.State, expunged.Policy, linked.Link = api.NodeDecommissioned, api.PolicyExpunged, &api.NodeLink{}
-	const waits = "node web1 (n1) is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show u1); if the machine will never connect, expunge it (muster node expunge n1)"
+	const waits = "node web1 (n1) is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show u1); if the machine will never connect, expunge it (muster machine expunge n1)"
 	for _, c := range []struct {
 		name string
 		k    explain.FleetInput

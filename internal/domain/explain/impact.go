@@ -144,7 +144,7 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 			names[f] = append(names[f], n.Name)
 		}
 		if n.Alive {
-			add(true, "alive and connected; to keep its data and avoid an outage, use muster node graceful-remove instead")
+			add(true, "alive and connected; to keep its data and avoid an outage, use muster machine remove instead")
 		}
 		if b := n.Boot; b != nil {
 			add(b.Boots == api.CertaintyNo, fmt.Sprintf("can boot again: %s (%s)", b.Boots, b.Reason))

@@ -64,7 +64,7 @@ func (s *machineExplainer) suggest(command, effect string) {
 }
 
 func (s *machineExplainer) suggestVerb(verb, effect string) {
-	s.suggest("registration "+verb+" "+s.ID, effect)
+	s.suggest("machine "+verb+" "+s.ID, effect)
 }
 
 // allows reports whether the lifecycle would accept an event once its deadline has
@@ -143,7 +143,7 @@ func (s *machineExplainer) describeTombstone() {
 	}
 	s.suggestVerb("readmit", "removes the tombstone so that it can rejoin as a new node")
 	if s.Registration != nil {
-		s.suggestVerb("rm", "deletes its registration and keeps the tombstone")
+		s.suggest("registration rm "+s.ID, "deletes its registration and keeps the tombstone")
 	}
 }
 
@@ -155,12 +155,12 @@ func (s *machineExplainer) describePending(r *api.Registration) {
 		s.addWait("its claim code has expired; run muster-host register on the machine to get a new one")
 	}
 	s.suggestVerb("disable", "rejects it and excludes it from auto-approval")
-	s.suggestVerb("rm", "deletes it")
+	s.suggest("registration rm "+s.ID, "deletes it")
 }
 
 func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 	if r.LastSetupError != "" {
-		s.suggestVerb("log", "shows the log of its last setup")
+		s.suggest("registration log "+s.ID, "shows the log of its last setup")
 	}
 	switch {
 	case r.DisconnectReason != "":
@@ -174,10 +174,10 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 		s.suggest("boot explain "+s.ID, "shows its boot progress")
 	default:
 		s.addWait("waiting for an admin to approve its setup; nothing is written to its disks until then")
-		s.suggestVerb("approve-setup --dry-run", "previews the pool without changing anything")
-		s.suggestVerb("approve-setup", "installs it, destroying the data on the planned disks")
+		s.suggestVerb("approve --dry-run", "previews the pool without changing anything")
+		s.suggestVerb("approve", "installs it, destroying the data on the planned disks")
 	}
-	s.suggestVerb("rm", "deletes it and decommissions its boot records")
+	s.suggest("registration rm "+s.ID, "deletes it and decommissions its boot records")
 }
 
 func (s *machineExplainer) describeSettingUp(r *api.Registration) {
@@ -189,7 +189,7 @@ func (s *machineExplainer) describeSettingUp(r *api.Registration) {
 	if r.SetupDeadline != nil {
 		s.addWait("if setup is not complete by %s, the approval expires and a new one is needed", formatTime(*r.SetupDeadline))
 	}
-	s.suggestVerb("log --follow", "follows the setup")
+	s.suggest("registration log --follow "+s.ID, "follows the setup")
 	s.suggestVerb("cancel-setup", "cancels the approval; a running script is not stopped")
 }
 
@@ -197,19 +197,19 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 	s.addStatus("its key is revoked; run muster-host register on the machine to make it pending again")
 	deleteEffect := "deletes it, provided it has no placements or claims"
 	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
-		s.suggest("token issue", "issues a token to enroll it again with muster-host enrol")
+		s.suggest("auth token issue", "issues a token to enroll it again with muster-host enrol")
 	} else {
 		node := r.EnrollmentOutcome.NodeID
 		deleteEffect += "; this also removes its node and disks and leaves no tombstone, so expunge a stolen machine first"
 		s.addStatus("its node is %s", Held(r.State))
-		s.suggest("token issue --as "+node, "issues a token to enroll it as the same node with muster-host enrol --again")
-		s.suggest("node expunge "+node+" --reason REASON", "removes it permanently; its placements are marked lost and replaced")
+		s.suggest("auth token issue --as "+node, "issues a token to enroll it as the same node with muster-host enrol --again")
+		s.suggest("machine expunge "+node+" --reason REASON", "removes it permanently; its placements are marked lost and replaced")
 	}
 	s.suggestVerb("factory-reset", "resets it for a new setup, provided it has no placements or claims")
-	s.suggestVerb("rm", deleteEffect)
+	s.suggest("registration rm "+s.ID, deleteEffect)
 	if slices.ContainsFunc(s.State.Boots, func(b lifecycle.Boot) bool { return b.State == api.Enrolled && b.Bound == lifecycle.BoundHere }) {
 		s.addStatus("its boot records were kept, so it still boots its image over the network")
-		s.suggest("boot decommission "+s.ID, "stops it from booting over the network")
+		s.suggest("boot disable "+s.ID, "stops it from booting over the network")
 	}
 }
 
@@ -217,7 +217,6 @@ func (s *machineExplainer) describeApproved(r *api.Registration) {
 	if s.allows(lifecycle.ExpireKey) && r.ApprovedAt != nil {
 		s.addWait("it has not fetched its key and will be disabled at %s unless it does", formatTime(r.ApprovedAt.Add(lifecycle.ClaimDeadline)))
 	}
-	s.suggest("explain node "+r.NodeID, "explains its node")
 	s.suggestVerb("disable", "revokes its key immediately; its workloads keep running")
 }
 
@@ -233,10 +232,10 @@ func (s *machineExplainer) describeEvidence() {
 	}
 	for _, verb := range m.Actions {
 		if i, known := lifecycle.ByVerb(lifecycle.Machines, verb); known {
-			s.suggest("machine "+verb+" "+m.ID, i.Doc)
+			s.suggest(lifecycle.Command(lifecycle.Machines, verb)+" "+m.ID, i.Doc)
 		}
 	}
 	for _, id := range m.ConflictingMachines {
-		s.addStatus("another machine with matching evidence is on hold; see muster explain machine %s", id)
+		s.addStatus("another machine with matching evidence is on hold; see muster machine explain %s", id)
 	}
 }

@@ -141,7 +141,7 @@ func (s *Shared) normalizeMACs(st *ImportStep) {
 			continue
 		}
 		if row, is := s.MAC(mac); is {
-			st.Refuse("macs", "%s is shared by many machines (matches %s) and cannot identify one; see \"muster machine shared ls\"", mac, row.Value)
+			st.Refuse("macs", "%s is shared by many machines (matches %s) and cannot identify one; see \"muster machine identity shared ls\"", mac, row.Value)
 			continue
 		}
 		if !slices.Contains(macs, mac) {

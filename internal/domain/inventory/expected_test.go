@@ -72,7 +72,7 @@ func TestPlanImport(t *testing.T) {
 		{"invalid MAC addresses", []api.ExpectedRow{{MACs: []string{"ff:ff:ff:ff:ff:ff", "x"}}},
 			"1 ff:ff:ff:ff:ff:ff refused (macs: MAC address ff:ff:ff:ff:ff:ff is the broadcast address: not a valid NIC address) (macs: \"x\" is not a MAC address)\n"},
 		{"a dongle's address", []api.ExpectedRow{{MACs: []string{"00:e0:4c:68:00:01"}}},
-			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is shared by many machines (matches 00:e0:4c:68:00:01) and cannot identify one; see \"muster machine shared ls\")\n"},
+			"1 00:e0:4c:68:00:01 refused (macs: 00:e0:4c:68:00:01 is shared by many machines (matches 00:e0:4c:68:00:01) and cannot identify one; see \"muster machine identity shared ls\")\n"},
 		{"invalid values", []api.ExpectedRow{{Serial: "A1", Hostname: "a_b", Pool: "ext4", Layout: "raid5", Rack: "r$1", Labels: map[string]string{"ROLE": "x"}}},
 			"1 a_b refused (hostname: \"a_b\" is not a host name: use at most 63 letters, digits and dashes, optionally followed by a domain) (pool: \"ext4\" is not one of zfs, btrfs) (layout: \"raid5\" is not one of single, mirror, raidz1, raidz2, raidz3) " +
 				"(labels: invalid label name \"ROLE\": use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit) " +

@@ -138,7 +138,7 @@ func judgeHardware(a, b Evidence) Verdict {
 
 // SharedMACAdvice returns the clause that ends the reason of a conflict over a MAC address.
 func SharedMACAdvice(mac string) string {
-	return "; if many machines have this address, run muster machine shared add mac " + mac
+	return "; if many machines have this address, run muster machine identity shared add mac " + mac
 }
 
 func relationMatches(want, have relation) bool {

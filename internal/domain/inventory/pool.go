@@ -184,7 +184,7 @@ func (p *Pool) ReplacementBlocker(identity string) string {
 	case m == nil:
 		return "its pool does not use it and is not missing a disk"
 	case g.isCacheOrSpare():
-		return "its pool stores no data on a " + g.Type + " disk; remove it with \"muster disk graceful-remove\""
+		return "its pool stores no data on a " + g.Type + " disk; remove it with \"muster disk remove\""
 	}
 	return ""
 }

@@ -58,7 +58,7 @@ func Document() string {
 	d.writeLifecycle(migrationLifecycle)
 	d.writeLine("\nThe planner raises every event. Operators act on the nodes, with `%s` and `%s`. See [Live migration](../concepts/migration.md).", Resume, Expunge)
 	d.writeLifecycle(placementLifecycle)
-	d.writeLine("\nThe timeouts are for the default `rollout.deadline`, and follow the module's. Operators raise `%s` with `muster module rm`, and `%s` with `muster node fence`. "+
+	d.writeLine("\nThe timeouts are for the default `rollout.deadline`, and follow the module's. Operators raise `%s` with `muster module rm`, and `%s` with `muster machine fence`. "+
 		"See [Health](../concepts/health.md#deadlines).", RemoveModule, FenceNode)
 	return d.String()
 }

@@ -35,7 +35,7 @@ func (r *Refusal) describeState(s *State, i *Info, m int) {
 		}
 		r.State, r.stateText = string(s.NodeState), "it is "+s.NodeState.Describe()+" with policy "+string(s.NodePolicy)
 		if s.NodeState == api.NodeDecommissioned {
-			r.stateText = "it is permanently decommissioned; its machine can rejoin only as a new node (muster token issue)"
+			r.stateText = "it is permanently decommissioned; its machine can rejoin only as a new node (muster auth token issue)"
 		}
 	case Disks:
 		if m < 0 || s.Disks[m].State == NoDisk {

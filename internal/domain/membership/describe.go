@@ -54,11 +54,11 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 	case q.Closed:
 		m.State = api.MemberRemoved
 	case n == nil:
-		m.Detail = fmt.Sprintf("a restore lost this node; save its data, then run muster quorum rotate %s --revoke %s", q.Name(), id.Node())
+		m.Detail = fmt.Sprintf("a restore lost this node; save its data, then run muster disk encryption rotate %s --revoke %s", q.Name(), id.Node())
 	case n.Report != nil && slices.Contains(q.Group.Removed, n.Report.Member):
 		m.Detail = "it has returned to a member key that was replaced; restore its newer state, or remove the node"
 	case n.Report != nil && n.Report.Member != id && !q.mayRejoin(n) && !slices.Contains(q.proposed(), n.Report.Member):
-		m.Detail = "it keeps losing its share; check the machine, then let it rejoin with muster quorum rotate " + q.Name()
+		m.Detail = "it keeps losing its share; check the machine, then let it rejoin with muster disk encryption rotate " + q.Name()
 	case n.Report != nil && n.Report.Member != id:
 		m.Detail = "it lost its share, and rejoins with the next epoch"
 	case n.isConnected() && n.Report.Error != "":
@@ -134,7 +134,7 @@ func (q *Quorum) nextStep(p api.QuorumPolicy, s *api.Quorum) string {
 	case s.HasMargin() && s.Margin == 0:
 		return "one more failure would keep restarted members locked; " + remedy
 	case s.Epoch > 0 && p.RecoveryKey != "" && s.RecoveryKey != p.RecoveryKey:
-		return "its recovery key is not the policy's; check the policy, then run muster quorum rotate " + q.Name()
+		return "its recovery key is not the policy's; check the policy, then run muster disk encryption rotate " + q.Name()
 	case s.LockedDisks() > 0:
 		return "locked members cannot reach enough peers; check the network between them"
 	case len(s.Retiring) > 0:
@@ -154,7 +154,7 @@ func (q *Quorum) WaitReason(p api.QuorumPolicy, nodeID string) string {
 
 // ExpungeStep returns the progress of an expunged node's removal from the quorum.
 func (q *Quorum) ExpungeStep(nodeID string) api.ExpungeStep {
-	step := api.ExpungeStep{Name: api.StepQuorumLeft, State: api.StepWaiting, Command: "muster quorum status " + q.Name()}
+	step := api.ExpungeStep{Name: api.StepQuorumLeft, State: api.StepWaiting, Command: "muster disk encryption status " + q.Name()}
 	unlocks := slices.ContainsFunc(q.Group.Retiring, func(e quorum.Retiring) bool { return hasNode(e.Holders, nodeID) })
 	switch listed := hasNode(q.Committed(), nodeID); {
 	case !hasNode(q.Group.Removed, nodeID) && (listed || hasNode(q.proposed(), nodeID)):

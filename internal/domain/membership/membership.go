@@ -137,9 +137,9 @@ func (n *Node) isConnected() bool {
 func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
 	case value == "":
-		return fmt.Sprintf("it has no label %s; run muster node label %s %[1]s=VALUE", p.Label, n.ID)
+		return fmt.Sprintf("it has no label %s; run muster machine label %s %[1]s=VALUE", p.Label, n.ID)
 	case full(value) && p.Label == "":
-		return fmt.Sprintf("the quorum has its limit of %d members; group the nodes with muster quorum enable --label", quorum.MaxMembers)
+		return fmt.Sprintf("the quorum has its limit of %d members; group the nodes with muster disk encryption enable --label", quorum.MaxMembers)
 	case full(value):
 		return fmt.Sprintf("the quorum for %s=%s has its limit of %d members; give the node another value", p.Label, value, quorum.MaxMembers)
 	}

@@ -81,7 +81,7 @@ func (s *Stepper) StartRotation(r api.RotateQuorumRequest) error {
 	case !open:
 		return errors.New("all its members have left")
 	case s.Group.Pending != nil:
-		return fmt.Errorf("epoch %d is unfinished; wait for it, or run muster quorum abort %s", s.Group.Pending.Epoch, s.Name())
+		return fmt.Errorf("epoch %d is unfinished; wait for it, or run muster disk encryption abort %s", s.Group.Pending.Epoch, s.Name())
 	}
 	s.Rotate, s.RetryAt = s.Policy.RecoveryKey, time.Time{}
 	if s.Rotate == "" && s.Group.Committed != nil { // a restore lost the policy
@@ -292,10 +292,10 @@ func (s *Stepper) propose(force bool) error {
 		return blocked
 	}
 	if s.Group.Committed == nil && len(members) < minMembers && (len(members) == 0 || !s.Policy.AllowStandalone) {
-		return fmt.Errorf("%d of the %d nodes that it needs are connected; add nodes, or run muster quorum enable --allow-standalone", len(members), minMembers)
+		return fmt.Errorf("%d of the %d nodes that it needs are connected; add nodes, or run muster disk encryption enable --allow-standalone", len(members), minMembers)
 	}
 	if wait := s.RetryAt.Sub(s.Now); wait > 0 && wait <= AbortDelay { // a later time came from a clock that was ahead
-		return fmt.Errorf("%s; the next attempt is at %s, or run muster quorum rotate %s", s.LastAbort, s.RetryAt.UTC().Format(time.RFC3339), s.Name())
+		return fmt.Errorf("%s; the next attempt is at %s, or run muster disk encryption rotate %s", s.LastAbort, s.RetryAt.UTC().Format(time.RFC3339), s.Name())
 	}
 	g, reports := s.Group, s.Reports()
 	change := quorum.Change{Members: members, Recipient: s.Rotate, AllowStandalone: s.Policy.AllowStandalone, AllowNoMargin: force}
@@ -333,7 +333,7 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 	case present < p.Required:
 		next := "start them, or expunge those that are lost"
 		if present >= p.Threshold {
-			next = "start them, expunge those that are lost, or run muster quorum rotate " + s.Name() + " --force"
+			next = "start them, expunge those that are lost, or run muster disk encryption rotate " + s.Name() + " --force"
 		}
 		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, api.JoinList(s.names(disconnected)), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:

@@ -91,7 +91,7 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 		return "missing required labels"
 	}
 	if m.Place.ControlPlane && !n.in.KeyHolder {
-		return "not allowed the master key (see muster master-key allow)"
+		return "not allowed the master key (see muster admin master-key allow)"
 	}
 	if n.fallback.modules[m.Name] {
 		return "where this module renders an invalid declaration"

@@ -90,7 +90,7 @@ func (p *plan) confirmGone(n *node, at int) {
 		if text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r); r.Retrying {
 			p.reportWait(n.subjectOf(pl), "%s", text)
 		} else {
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, "node report "+n.now.ID+" --now", "%s; to try again", text)
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, "machine config report "+n.now.ID+" --now", "%s; to try again", text)
 		}
 		return
 	}

@@ -170,7 +170,7 @@ func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
 func (n *node) staleDataReason(name string) string {
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.LeftData() && pl.Module == name {
-			return "holding data that an earlier placement left behind (see muster placement release)"
+			return "holding data that an earlier placement left behind (see muster module release)"
 		}
 	}
 	return ""

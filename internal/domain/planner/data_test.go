@@ -93,7 +93,7 @@ func TestDataNeedsEvidenceOrAnOperator(t *testing.T) {
 			c.change(f)
 			f.converge()
 			needs := slices.ContainsFunc(f.report.Waits, func(l api.PlanLine) bool {
-				return l.Attention == api.AttentionDataWaiting && l.Command == "muster placement release "+id
+				return l.Attention == api.AttentionDataWaiting && l.Command == "muster module release "+id
 			})
 			if !slices.Equal(f.where("wiki"), was) || !needs {
 				t.Fatalf("it runs on %v, and ran on %v:\n%s", f.where("wiki"), was, f.lastReport())

@@ -59,7 +59,7 @@ func describeFlaps(f *api.Flaps) string {
 // reportFlapping reports a placement that keeps being interrupted.
 func (p *plan) reportFlapping(n *node, pl *api.BlueprintPlacement) {
 	if !p.in.assumeVerified && !p.hasPassed(flappingUntil(pl)) {
-		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, "placement logs "+pl.ID,
+		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementFlapping, "module logs "+pl.ID,
 			"%s on %s is flapping: %s; to find the cause", pl.Name, n.title(), describeFlaps(pl.Flaps))
 	}
 }

@@ -368,7 +368,7 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	case stopped && reason == nodeQuiesced:
 		n.stoppable = append(n.stoppable, pl.ID)
 	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
-		p.refuseGuest(g, about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster explain placement %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
+		p.refuseGuest(g, about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster module explain %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
 	case stopped:
 		p.stopPlacement(forDiscard, owner.ref(), reason+", and it is not running")
 		g.Placement, p.guestsChanged = "", true

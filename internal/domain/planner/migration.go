@@ -182,7 +182,7 @@ func (p *plan) newAttempt(g *api.Guest) *attempt {
 func (p *plan) followMigration(g *api.Guest) {
 	a := p.newAttempt(g)
 	if n, _ := p.claimant(p.moduleState(g.Module), g); n != nil {
-		p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: %s says that it has the guest; see muster recovery show", g.Name, n.title())
+		p.reportWait(p.subjectOfGuest(g), "the migration of %s cannot go on: %s says that it has the guest; see muster admin recovery show", g.Name, n.title())
 		return
 	}
 	for _, s := range []site{a.source, a.destination} {

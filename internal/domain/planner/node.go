@@ -193,7 +193,7 @@ func (n *node) mayServe(pl *api.BlueprintPlacement, at int) bool {
 	return pl.State != api.PlacementReserved && n.isAvailable(&before, at)
 }
 
-const heldReason = "its node is held; see muster recovery show"
+const heldReason = "its node is held; see muster admin recovery show"
 
 // unavailableReason returns why a placement is not available.
 func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {

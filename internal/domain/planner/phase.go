@@ -128,7 +128,7 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
 	}
 	if obstacle.Attention == "" {
-		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementOverdue, "explain placement "+pl.ID,
+		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementOverdue, "module explain "+pl.ID,
 			"%s on %s is past its deadline and still %s: %s; for details", pl.Name, n.title(), phase, reason)
 	}
 }

@@ -66,7 +66,7 @@ func TestEveryTransitionalPhaseBecomesOverdue(t *testing.T) {
 			}
 			f.advance(5 * time.Minute)
 			got := findPlacement(f.target, id).Progress
-			if text := f.needs(api.AttentionPlacementOverdue); got.Phase != phase || got.Overdue == "" || !strings.Contains(text, c.reason) || !strings.Contains(text, "muster explain placement "+id) {
+			if text := f.needs(api.AttentionPlacementOverdue); got.Phase != phase || got.Overdue == "" || !strings.Contains(text, c.reason) || !strings.Contains(text, "muster module explain "+id) {
 				t.Fatalf("%+v:\n%s", got, f.lastReport())
 			}
 			for _, h := range f.hosts {
@@ -113,7 +113,7 @@ func TestFlappingNodeCausesFewBlueprints(t *testing.T) {
 			if made := f.made - before; made > 20 {
 				t.Errorf("120 reports made %d blueprints", made)
 			}
-			f.expectNeed(api.AttentionPlacementFlapping, "on n2 is flapping", "muster placement logs")
+			f.expectNeed(api.AttentionPlacementFlapping, "on n2 is flapping", "muster module logs")
 			f.node("n2").Held = false
 			for range 4 {
 				f.advance(10 * time.Minute)
@@ -148,7 +148,7 @@ func TestLostSpreadIsReportedAndRepaired(t *testing.T) {
 	f.node("n3").Policy = api.PolicyInService
 	f.converge()
 	crowded := f.on("app", "n2")
-	f.expectNeed(api.AttentionSpreadLost, "muster placement move "+crowded.Name)
+	f.expectNeed(api.AttentionSpreadLost, "muster module move "+crowded.Name)
 
 	findPlacement(f.target, crowded.ID).MoveRequested = true
 	f.converge() // which checks the minimum in every plan

@@ -184,11 +184,11 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 		case !n.isReachable():
 			b.setStep(entry, api.RebootPending, "it disconnected while draining")
 		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
-			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster booter ls", b.in.Booters[stale].Name)
+			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls", b.in.Booters[stale].Name)
 		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
 			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
 		default:
-			b.wait(entry, "is draining before its reboot; see muster explain node %s", entry.ID)
+			b.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
 		}
 	}
 	if entry.Step == api.RebootRebooting {
@@ -268,7 +268,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 		}
 	}
 	if n.in.Boot.ApplyFailed && !entry.ApplyFailed {
-		return "its declaration could not be applied; see muster node report", nil
+		return "its declaration could not be applied; see muster machine config report", nil
 	}
 	return "", unverified
 }
@@ -336,7 +336,7 @@ func (b *reboot) deferReason(n *node) string {
 	case n.in.Disconnected:
 		return "it is disconnected"
 	case n.in.Held:
-		return "it is held; see muster recovery show"
+		return "it is held; see muster admin recovery show"
 	case n.in.State == api.NodeInitializing || n.in.Seen == nil:
 		return "it is not in service yet"
 	}
@@ -381,13 +381,13 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 	if image.Digest == "" || len(b.in.Booters) == 0 {
 		return ""
 	}
-	reason := "no booter is running; see muster booter ls"
+	reason := "no booter is running; see muster boot booter ls"
 	for _, booter := range b.in.Booters {
 		if !booter.Running {
 			continue
 		}
 		if booter.Offline {
-			return "booter " + booter.Name + " is offline; see muster booter ls, and repair or stop it"
+			return "booter " + booter.Name + " is offline; see muster boot booter ls, and repair or stop it"
 		}
 		if reason = ""; slices.Contains(booter.Staged, image.Digest) {
 			continue

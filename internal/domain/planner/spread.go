@@ -108,7 +108,7 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spre
 	n, pl := p.at(crowded)
 	others := slices.DeleteFunc(slices.Clone(staying), func(r ref) bool { return r == crowded })
 	if p.newChooser(k, k.desired, others, true, nil).improvesOn(n, byNode(crowded)-1) {
-		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "placement move "+pl.Name,
+		p.reportAdvice(n.subjectOf(pl), api.AttentionSpreadLost, "module move "+pl.Name,
 			"%s has lost its spread: %s; to move one within the disruption budget", k.name, text)
 	} else if hasUnused { // otherwise the groups may just differ in size
 		p.reportAdvice(subject{module: k.name}, api.AttentionSpreadLost, "node ls",

@@ -146,10 +146,10 @@ func (p *plan) copyWait(r ref) startWait {
 	case n.isReachable():
 		w.reason = text + "; waiting for its agent to confirm that it stopped"
 	case !n.isFrozen() && n.in.Held:
-		w.reason, w.command = text+", which is held; to release it", "recovery accept "+id
+		w.reason, w.command = text+", which is held; to release it", "admin recovery accept "+id
 	default:
 		w.reason = text + "; waiting for its agent to reconnect; if the machine is off for good"
-		w.command = "node expunge " + id + " --confirm-off --reason REASON"
+		w.command = "machine expunge " + id + " --confirm-off --reason REASON"
 	}
 	return w
 }
@@ -165,12 +165,12 @@ func (p *plan) strayWait(nodeID string) startWait {
 	case n == nil || n.in == nil || n.isGone():
 		w.reason, w.command = w.reason+"; if you know that it is off", api.FenceCommand(nodeID)
 	case n.in.Held && !lost.Accepted:
-		w.reason, w.command = w.reason+"; check muster recovery show, and then", "recovery accept "+nodeID
+		w.reason, w.command = w.reason+"; check muster admin recovery show, and then", "admin recovery accept "+nodeID
 	case lost.Accepted && !n.in.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
 	default:
 		w.reason += "; waiting for its agent to report; if the machine is off for good"
-		w.command = "node expunge " + nodeID + " --confirm-off --reason REASON"
+		w.command = "machine expunge " + nodeID + " --confirm-off --reason REASON"
 	}
 	return w
 }

@@ -78,7 +78,7 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 	case n.in.Held:
 		return heldReason
 	case pl.Held && n.in.Policy == api.PolicyQuiesce:
-		return "it is stopped; start it with: muster node resume " + n.now.ID
+		return "it is stopped; start it with: muster machine uncordon " + n.now.ID
 	case pl.Held:
 		return "it is stopped"
 	}

@@ -1,5 +1,5 @@
 # Three replicas of muster's own control plane, on the nodes that an admin has allowed
-# with muster master-key allow. The control plane must already use PostgreSQL, set up by
+# with muster admin master-key allow. The control plane must already use PostgreSQL, set up by
 # musterd prepare-database. Before each start, a replica fetches its program, the master
 # key and its own database login from a running one; without an answer it starts with
 # what it has. The secret musterd_env holds further settings, such as the bucket, in the

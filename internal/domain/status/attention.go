@@ -92,9 +92,9 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	case r.LastSetupError != "":
 		l.add(api.AttentionSetupFailed, machine, "setup failed: "+r.LastSetupError, "registration log "+ref)
 	case r.DisconnectReason != "":
-		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "explain machine "+ref)
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
 	default:
-		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval of its setup", "registration approve-setup "+ref)
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval of its setup", "machine approve "+ref)
 	}
 }
 
@@ -109,7 +109,7 @@ func (l *itemList) checkNames(s *server) {
 	}
 	if pending := s.registration.Pending(api.SourceSerial); pending != "" && m.Case == string(inventory.KeyMoved) {
 		l.add(api.AttentionNameReported, node, fmt.Sprintf("reports the serial number %.64q, which selects nothing yet; accept it, or discard it with muster machine forget", pending),
-			"machine accept "+m.ID)
+			"machine identity accept "+m.ID)
 	} else if m.Case != "" {
 		l.add(api.AttentionConflict, node, "identity anomaly: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
 	}
@@ -127,12 +127,12 @@ func CommandArgument(name, id string) string {
 
 func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 	name, connected := CommandArgument(n.Hostname, n.ID), v.Connected
-	node, explain := newSubject("node "+name, api.RefNode, n.ID), "explain node "+name
+	node, explain := newSubject("node "+name, api.RefNode, n.ID), "machine explain "+name
 	switch {
 	case connected:
 		f.checkReports(l, n, node, name)
 	case n.Held != "":
-		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "explain machine "+n.ServerUUID)
+		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "machine explain "+n.ServerUUID)
 	case n.Link == nil && !n.SendsOnlyHeartbeats():
 		l.add(api.AttentionNodeDisconnected, node, "its agent has never connected", explain)
 	case n.State != api.NodeQuiesced: // a quiesced node may be disconnected for maintenance
@@ -146,7 +146,7 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 		l.add(api.AttentionDrainWaiting, node, wait, explain)
 	}
 	if facts.QuorumObstacle != "" && connected {
-		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle, "quorum status")
+		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle, "disk encryption status")
 	}
 	if d := facts.DeliveryFailure; d != nil {
 		l.add(api.AttentionDeliveryFailed, node, "cannot deliver its declaration: "+d.Error, explain)
@@ -158,18 +158,18 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	status := f.Health.Nodes[n.ID]
 	switch {
 	case status.Reverted != "":
-		l.add(api.AttentionApplyFailed, node, status.Reverted, "node report "+name)
+		l.add(api.AttentionApplyFailed, node, status.Reverted, "machine config report "+name)
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {
 			message += " (" + string(status.Cause) + ")"
 		}
-		l.add(api.AttentionApplyFailed, node, message, "node report "+name)
+		l.add(api.AttentionApplyFailed, node, message, "machine config report "+name)
 	}
 	if status.Withheld != "" {
 		message := fmt.Sprintf("its declaration gives %s access that a later change revoked, so the agent withholds it; "+
 			"declare a new version, with or without that access", status.Withheld)
-		l.add(api.AttentionAccessWithheld, node, message, "node report "+name)
+		l.add(api.AttentionAccessWithheld, node, message, "machine config report "+name)
 	}
 	if b := status.AgentRollback; b != nil {
 		l.add(api.AttentionAgentRolledBack, node, b.String(), "node show "+name)
@@ -185,7 +185,7 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		p := &placements[i]
 		if h := f.Health.Placements[p.ID]; h.Health == api.Unhealthy {
 			l.add(api.AttentionPlacementUnhealthy, newSubject("module "+p.Module, api.RefPlacement, p.ID),
-				fmt.Sprintf("unhealthy on %s: %s", name, cmp.Or(h.Reason, "no response")), "explain placement "+cmp.Or(p.Name, p.ID))
+				fmt.Sprintf("unhealthy on %s: %s", name, cmp.Or(h.Reason, "no response")), "module explain "+cmp.Or(p.Name, p.ID))
 		}
 	}
 }
@@ -234,9 +234,9 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkBooters(&l)
 	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
 		if m := f.Health.Modules[name]; m.Healthy < m.Minimum {
-			command := "placement ls --module " + name
+			command := "module placements --module " + name
 			if !f.isPlaced(name) {
-				command = "plan" // there is nothing to list, and the plan says why
+				command = "rollout plan" // there is nothing to list, and the plan says why
 			}
 			l.add(api.AttentionBelowMinimum, moduleSubject(name), fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired), command)
 		}
@@ -250,13 +250,13 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkRollbacks(&l)
 	controlPlane := newSubject("control plane", api.RefControlPlane, "")
 	if f.Recovering {
-		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "recovery show")
+		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "admin recovery show")
 	}
 	if f.HeldNodes > 0 {
-		l.add(api.AttentionNodesHeld, controlPlane, "holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing", "recovery show")
+		l.add(api.AttentionNodesHeld, controlPlane, "holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing", "admin recovery show")
 	}
 	if len(f.KeyExposedTo) > 0 {
-		l.add(api.AttentionMasterKeyExposed, controlPlane, "its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts", "master-key rotate")
+		l.add(api.AttentionMasterKeyExposed, controlPlane, "its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts", "admin master-key rotate")
 	}
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
@@ -265,7 +265,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkQuorums(&l)
 	for _, e := range f.FailedErasures {
 		disk := newSubject("disk "+CommandArgument(strings.TrimSpace(e.Disk.Serial), e.ID), api.RefErasure, e.ID)
-		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "erasure show "+e.ID)
+		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "disk erasure show "+e.ID)
 	}
 	f.checkHandOvers(&l)
 	f.checkLeftBehind(&l)
@@ -305,13 +305,13 @@ func (f *Fleet) checkLeftBehind(l *itemList) {
 		byModule[d.Module] = append(byModule[d.Module], d)
 	}
 	for _, name := range slices.Sorted(maps.Keys(byModule)) {
-		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]), "placement ls --module "+name)
+		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]), "module placements --module "+name)
 	}
 }
 
 func (f *Fleet) checkHandOvers(l *itemList) {
 	for _, h := range f.Health.HandOvers {
-		about, command := newSubject("module "+h.Module, api.RefPlacement, h.Placement), "explain placement "+h.Placement
+		about, command := newSubject("module "+h.Module, api.RefPlacement, h.Placement), "module explain "+h.Placement
 		switch message := h.Name + " on " + h.NodeName + ": " + h.Summary(); {
 		case h.Stalled:
 			l.add(api.AttentionHandOverStalled, about, message, command)
@@ -324,7 +324,7 @@ func (f *Fleet) checkHandOvers(l *itemList) {
 func (f *Fleet) checkQuorums(l *itemList) {
 	for i := 0; !f.Recovering && i < len(f.Quorums); i++ { // recovery mode refuses the members' reports
 		q := &f.Quorums[i]
-		about, command := newSubject("quorum "+q.Name, api.RefQuorum, q.Name), "quorum status "+CommandArgument(q.Name, "")
+		about, command := newSubject("quorum "+q.Name, api.RefQuorum, q.Name), "disk encryption status "+CommandArgument(q.Name, "")
 		if n := q.LockedDisks(); n > 0 {
 			l.add(api.AttentionDisksLocked, about, api.Count(n, "disk")+" cannot be opened, because too few members answer", command)
 		}
@@ -346,7 +346,7 @@ func (f *Fleet) checkRevocations(l *itemList) {
 			continue
 		}
 		l.add(api.AttentionRevocationOverdue, newSubject("node "+r.NodeTitle, api.RefNode, r.NodeID),
-			"its credential at provider "+r.Provider+" may still work: "+cmp.Or(reason, "the provider has not responded"), "node grants "+r.NodeID)
+			"its credential at provider "+r.Provider+" may still work: "+cmp.Or(reason, "the provider has not responded"), "machine credential ls "+r.NodeID)
 	}
 }
 
@@ -364,9 +364,9 @@ func (f *Fleet) checkWebhooks(l *itemList) {
 		module, hook := moduleSubject(w.Name), "its hook to "+w.Receiver
 		switch {
 		case w.Failing() && w.Pending > 0: // without calls, nothing would ever clear the failures
-			l.add(api.AttentionWebhookFailing, module, fmt.Sprintf("%s failed %d times in a row: %s", hook, w.Failures, w.Error), "placement hooks")
+			l.add(api.AttentionWebhookFailing, module, fmt.Sprintf("%s failed %d times in a row: %s", hook, w.Failures, w.Error), "module hooks")
 		case w.Failed > 0:
-			l.add(api.AttentionWebhookFailing, module, api.Count(w.Failed, "call")+" of "+hook+" could not be delivered", "placement hooks --state given_up")
+			l.add(api.AttentionWebhookFailing, module, api.Count(w.Failed, "call")+" of "+hook+" could not be delivered", "module hooks --state given_up")
 		}
 	}
 }
@@ -381,22 +381,22 @@ func (f *Fleet) checkBooters(l *itemList) {
 				text = state + ": " + b.Errors[0]
 			}
 			if !f.Recovering { // which refuses its reports
-				l.add(api.AttentionBooterDown, booter, text, "booter ls")
+				l.add(api.AttentionBooterDown, booter, text, "boot booter ls")
 			}
 			continue
 		}
 		if problem := b.ClockProblem(); problem != "" {
-			l.add(api.AttentionClockSkew, booter, problem, "booter ls")
+			l.add(api.AttentionClockSkew, booter, problem, "boot booter ls")
 		}
 		for _, e := range b.Errors {
-			l.add(api.AttentionBooterError, booter, e, "booter ls")
+			l.add(api.AttentionBooterError, booter, e, "boot booter ls")
 		}
 		for _, other := range b.ConflictingServers() {
-			l.add(api.AttentionBooterError, booter, "another DHCP server, "+other.Address+", answers on its network", "booter ls")
+			l.add(api.AttentionBooterError, booter, "another DHCP server, "+other.Address+", answers on its network", "boot booter ls")
 		}
 	}
 	if len(f.Booters) > 0 && f.Policy.EnrollmentImage == nil {
-		l.add(api.AttentionNoEnrollmentImage, newSubject("boot policy", api.RefBootPolicy, ""), "no enrollment image is set, so new machines cannot boot", "policy set --enrollment-image IMAGE")
+		l.add(api.AttentionNoEnrollmentImage, newSubject("boot policy", api.RefBootPolicy, ""), "no enrollment image is set, so new machines cannot boot", "boot policy set --enrollment-image IMAGE")
 	}
 }
 
@@ -420,7 +420,7 @@ func (f *Fleet) subjectOf(line api.PlanLine) subject {
 
 func (f *Fleet) checkPlan(l *itemList) {
 	if f.Stopped != "" {
-		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "blueprint enable")
+		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "admin blueprint enable")
 	}
 	for _, line := range slices.Concat(f.Waits, f.Notes) {
 		isNamed := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
@@ -442,6 +442,6 @@ func (f *Fleet) checkPlan(l *itemList) {
 		if line.Module != "" {
 			s = moduleSubject(line.Module)
 		}
-		l.add(api.AttentionPlanRefused, s, line.Text, "plan")
+		l.add(api.AttentionPlanRefused, s, line.Text, "rollout plan")
 	}
 }

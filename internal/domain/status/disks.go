@@ -27,7 +27,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 	}
 	r := repairs{Storage: s, spares: map[string]string{}}
 	if pool := f.Health.Nodes[n.ID].Pool; connected && pool != "" && pool != "healthy" {
-		message, command := "its pool is "+pool, "node inventory --profile "+name
+		message, command := "its pool is "+pool, "machine inventory --profile "+name
 		if d, lacks := r.firstLackedMember(); lacks {
 			advice, replace := r.advise(d)
 			message, command = message+"; it lacks "+diskSubject(d.Disk, d.ID, "").text+inSlot(d.Slot)+advice, replace
@@ -42,7 +42,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where+advice, command)
 		case diskStatus(d) == diskMissing:
-			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where, "explain disk "+d.ID)
+			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where, "disk explain "+d.ID)
 		case d.Health.Failing():
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskFailing, disk, describeFailure(where, d.Health)+advice, command)
@@ -96,10 +96,10 @@ func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
 	}
 	if r.Pool != nil {
 		if g, _ := r.Pool.Find(d.Disk.Identity()); g != nil && (g.Type == "cache" || g.Type == "spare") {
-			return "", "disk graceful-remove " + d.ID
+			return "", "disk remove " + d.ID
 		}
 		if reason := r.Pool.ReplacementBlocker(d.Disk.Identity()); reason != "" {
-			return "; it cannot be replaced: " + reason, "explain disk " + d.ID
+			return "; it cannot be replaced: " + reason, "disk explain " + d.ID
 		}
 	}
 	if spare := r.takeSpare(d); spare != "" {

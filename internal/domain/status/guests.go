@@ -49,9 +49,9 @@ func (f *Fleet) addStuckGuest(l *itemList, line api.PlanLine) {
 	if slices.ContainsFunc(f.guests(), func(g api.Guest) bool { return g.Name == line.Guest && g.Lost != "" }) {
 		return
 	}
-	about, command := newSubject("guest "+line.Guest, api.RefPlacement, line.Placement), "explain placement "+line.Placement
+	about, command := newSubject("guest "+line.Guest, api.RefPlacement, line.Placement), "module explain "+line.Placement
 	if line.Placement == "" {
-		about.object, command = api.ObjectRef{Kind: api.RefModule, ID: line.Module}, "plan"
+		about.object, command = api.ObjectRef{Kind: api.RefModule, ID: line.Module}, "rollout plan"
 	}
 	l.add(api.AttentionGuestStuck, about, line.Text, command)
 }

@@ -72,7 +72,7 @@ func TestAttention(t *testing.T) {
 	waited := func(d time.Duration) []api.PlanLine {
 		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
 	}
-	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-longWait).UTC().Format(time.DateTime) + " UTC: no room|muster explain node n1"
+	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-longWait).UTC().Format(time.DateTime) + " UTC: no room|muster machine explain n1"
 	awaitSetup := func(r *Records) *api.Registration {
 		r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup
 		return &r.Registrations[0]
@@ -86,15 +86,15 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Health.Modules["app"] = api.ModuleStatus{Desired: 3, Healthy: 1, Minimum: 2}
 		},
-			"below_minimum|module app||module app: below its minimum of 2: 1 of 3 placements healthy|muster placement ls --module app"},
+			"below_minimum|module app||module app: below its minimum of 2: 1 of 3 placements healthy|muster module placements --module app"},
 		{func(f *Fleet, _ *Records) { f.Health.Modules["db"] = api.ModuleStatus{Desired: 3, Minimum: 2} },
-			"below_minimum|module db||module db: below its minimum of 2: 0 of 3 placements healthy|muster plan"},
+			"below_minimum|module db||module db: below its minimum of 2: 0 of 3 placements healthy|muster rollout plan"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Pool: "degraded"} },
-			"pool_unhealthy|node n1|m001-id|node web01: its pool is degraded|muster node inventory --profile web01"},
+			"pool_unhealthy|node n1|m001-id|node web01: its pool is degraded|muster machine inventory --profile web01"},
 		{func(f *Fleet, _ *Records) { f.Nodes["n1"].Disks[0].MissingSince = &now },
-			"disk_missing|disk d1|m001-id|disk d1: no longer visible to node web01|muster explain disk d1"},
+			"disk_missing|disk d1|m001-id|disk d1: no longer visible to node web01|muster disk explain d1"},
 		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(false) },
-			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk graceful-remove d1"},
+			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk remove d1"},
 		{func(f *Fleet, _ *Records) {
 			f.Storage = failingDisk(true, spare("small", 1e9), spare("$(reboot)", 2e9), spare("large", 4e9), spare("fits", 3e9))
 		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk replace d1 --by fits"},
@@ -114,12 +114,12 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Booters[0].LastSeen, f.Booters[0].Errors = new(now.Add(-time.Hour)), []string{"old"}
 		},
-			"booter_down|booter b1||booter b1: silent; machines that depend on it cannot boot|muster booter ls"},
+			"booter_down|booter b1||booter b1: silent; machines that depend on it cannot boot|muster boot booter ls"},
 		{func(f *Fleet, _ *Records) {
 			f.Booters[0].Offline, f.Booters[0].Errors = true, []string{"interface b0 is down"}
 		},
-			"booter_down|booter b1||booter b1: offline: interface b0 is down|muster booter ls"},
-		{func(f *Fleet, _ *Records) { f.Booters[0].Errors = []string{"disk full"} }, "booter_error|booter b1||booter b1: disk full|muster booter ls"},
+			"booter_down|booter b1||booter b1: offline: interface b0 is down|muster boot booter ls"},
+		{func(f *Fleet, _ *Records) { f.Booters[0].Errors = []string{"disk full"} }, "booter_error|booter b1||booter b1: disk full|muster boot booter ls"},
 		{func(f *Fleet, _ *Records) { f.Booters[0].Loops = []api.LoopingMachine{{MAC: macOf(1)}} },
 			"boot_loop|boot_record 52:54:00:00:00:01|m001-id|machine 52:54:00:00:00:01: stuck in a boot loop|muster boot explain 52:54:00:00:00:01"},
 		{func(f *Fleet, _ *Records) { f.Booters[0].Loops = []api.LoopingMachine{{MAC: macOf(9)}} },
@@ -130,36 +130,36 @@ func TestAttention(t *testing.T) {
 			"cannot_boot|node n1|m001-id|node web01: cannot boot again: it boots only from the network, and its NIC 52:54:00:00:00:01 is decommissioned " +
 				"and can only boot the rescue image; run muster boot reactivate 52:54:00:00:00:01 to serve it again|muster boot explain 52:54:00:00:00:01"},
 		{func(f *Fleet, _ *Records) { f.Policy.EnrollmentImage = nil },
-			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster policy set --enrollment-image IMAGE"},
+			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster boot policy set --enrollment-image IMAGE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false },
-			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC|muster explain node web01"},
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC|muster machine explain web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].Hostname = nil, "$(reboot)" },
-			"node_disconnected|node n1|m001-id|node n1: its agent has never connected|muster explain node n1"},
+			"node_disconnected|node n1|m001-id|node n1: its agent has never connected|muster machine explain n1"},
 		{func(_ *Fleet, r *Records) {
 			r.Nodes[0].Link, r.Nodes[0].LastSeen, r.Nodes[0].CreatedAt = nil, &now, now
 		},
-			"node_disconnected|node n1|m001-id|node web01: its agent has never connected|muster explain node web01"},
+			"node_disconnected|node n1|m001-id|node web01: its agent has never connected|muster machine explain web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].LastSeen = nil, &now }, ""}, // it sends only heartbeats
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].LastSeen = nil, new(now.Add(-time.Hour)) },
-			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 09:00:00 UTC|muster explain node web01"},
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 09:00:00 UTC|muster machine explain web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Held = api.Disabled },
-			"node_disconnected|node n1|m001-id|node web01: receives no updates because its registration is disabled|muster explain machine " + uuidOf(1)},
+			"node_disconnected|node n1|m001-id|node web01: receives no updates because its registration is disabled|muster machine explain " + uuidOf(1)},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked, r.Nodes[0].State = false, api.NodeQuiesced }, ""},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked, r.Nodes[0].Policy = false, api.PolicyExpunged }, ""},
 		{func(f *Fleet, _ *Records) {
 			f.Health.Placements["p1"] = api.PlacementStatus{Health: api.Unhealthy, Reason: "connection refused"}
 		},
-			"placement_unhealthy|placement p1|m001-id|module app: unhealthy on web01: connection refused|muster explain placement app-1"},
+			"placement_unhealthy|placement p1|m001-id|module app: unhealthy on web01: connection refused|muster module explain app-1"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: resource.OutcomeFailed, Cause: "package:chrony"}
 		},
-			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster node report web01"},
+			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Reverted: "reverted the change to module ssh"}
 		},
-			"apply_failed|node n1|m001-id|node web01: reverted the change to module ssh|muster node report web01"},
+			"apply_failed|node n1|m001-id|node web01: reverted the change to module ssh|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Withheld: "user:ops"} },
-			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster node report web01"},
+			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) {
 			f.Target = &api.Blueprint{Rollouts: []api.Rollout{
 				{Module: "fw", To: api.Revision{Version: 3}, Undone: &api.UndoneVersion{Version: 2, Reason: "corrected since"}},
@@ -179,23 +179,23 @@ func TestAttention(t *testing.T) {
 			f.Notes, f.Health.Placements["p1"] = waited(longWait), api.PlacementStatus{Health: api.HealthUnknown}
 		}, longWaitItem},
 		{func(f *Fleet, _ *Records) { f.Recovering = true },
-			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster recovery show"},
+			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster admin recovery show"},
 		{func(f *Fleet, _ *Records) { f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 5, Threshold: 3}} },
-			"quorum_at_risk|quorum r1-ab||quorum r1-ab: margin 0: 3 of 5 members are available, and it takes 3 to unlock disks|muster quorum status r1-ab"},
+			"quorum_at_risk|quorum r1-ab||quorum r1-ab: margin 0: 3 of 5 members are available, and it takes 3 to unlock disks|muster disk encryption status r1-ab"},
 		{func(f *Fleet, _ *Records) { f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 1, Threshold: 1}} }, ""},
 		{func(f *Fleet, _ *Records) {
 			f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 3, Threshold: 2, Margin: 1, Members: []api.QuorumMember{{Locked: []string{"d1"}}}}}
-		}, "disks_locked|quorum r1-ab||quorum r1-ab: 1 disk cannot be opened, because too few members answer|muster quorum status r1-ab"},
+		}, "disks_locked|quorum r1-ab||quorum r1-ab: 1 disk cannot be opened, because too few members answer|muster disk encryption status r1-ab"},
 		{func(f *Fleet, _ *Records) {
 			f.Quorums = []api.Quorum{{Name: "r1-ab", Changing: true, Next: "add nodes"}}
 		},
-			"quorum_waiting|quorum r1-ab||quorum r1-ab: add nodes|muster quorum status r1-ab"},
+			"quorum_waiting|quorum r1-ab||quorum r1-ab: add nodes|muster disk encryption status r1-ab"},
 		{func(f *Fleet, _ *Records) { f.Nodes["n1"] = NodeFacts{QuorumObstacle: "no label"} },
-			"quorum_waiting|node n1|m001-id|node web01: no label|muster quorum status"},
+			"quorum_waiting|node n1|m001-id|node web01: no label|muster disk encryption status"},
 		{func(f *Fleet, _ *Records) { f.KeyExposedTo = []string{"cp1", "cp2"} },
-			"master_key_exposed|control_plane ||control plane: its master key is known to cp1, cp2, which it no longer trusts|muster master-key rotate"},
+			"master_key_exposed|control_plane ||control plane: its master key is known to cp1, cp2, which it no longer trusts|muster admin master-key rotate"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
-			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster recovery show"},
+			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster admin recovery show"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{AgentRollback: &resource.AgentRollback{Version: "2.0", Reason: "it crashed", At: time.Unix(0, 0)}}
 		},
@@ -205,63 +205,63 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Nodes["n1"] = NodeFacts{DeliveryFailure: &api.DeliveryFailure{Error: "no secret"}}
 		},
-			"delivery_failed|node n1|m001-id|node web01: cannot deliver its declaration: no secret|muster explain node web01"},
+			"delivery_failed|node n1|m001-id|node web01: cannot deliver its declaration: no secret|muster machine explain web01"},
 		{func(f *Fleet, r *Records) {
 			f.Waits, r.Nodes[0].Policy = []api.PlanLine{{Node: "n1", Text: "waits"}}, api.PolicyQuiesce
 		},
-			"drain_waiting|node n1|m001-id|node web01: waits|muster explain node web01"},
+			"drain_waiting|node n1|m001-id|node web01: waits|muster machine explain web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
 		{func(f *Fleet, _ *Records) { f.Revocations = []Revocation{{Grant: api.Grant{ChangedAt: f.AsOf}}} }, ""},
 		{func(f *Fleet, _ *Records) {
 			f.Revocations = []Revocation{{api.Grant{NodeID: "n9", Provider: "mq", ChangedAt: f.AsOf, Attempts: 1, Error: "refused"}, "web09"}}
 		},
-			"revocation_overdue|node n9||node web09: its credential at provider mq may still work: refused|muster node grants n9"},
+			"revocation_overdue|node n9||node web09: its credential at provider mq may still work: refused|muster machine credential ls n9"},
 		{func(f *Fleet, _ *Records) { f.Health.HandOvers = []api.HandOverStatus{{Step: api.HandOverDraining}} }, ""},
 		{func(f *Fleet, _ *Records) {
 			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverDraining, Progress: "7 left", Stalled: true}}
 		},
-			"hand_over_stalled|placement p1||module db: db-1 on web01: draining (stalled): 7 left|muster explain placement p1"},
+			"hand_over_stalled|placement p1||module db: db-1 on web01: draining (stalled): 7 left|muster module explain p1"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverForgetting}}
 		},
-			"forget_pending|placement p1||module db: db-1 on web01: forgetting|muster explain placement p1"},
+			"forget_pending|placement p1||module db: db-1 on web01: forgetting|muster module explain p1"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.LeftBehind = []api.PlacementData{{Module: "db", Name: "db-1", NodeName: "a"}, {Module: "db", Name: "db-2", NodeName: "b"}}
 		},
-			"data_left_behind|module db||module db: data was left behind by db-1 on a, db-2 on b|muster placement ls --module db"},
+			"data_left_behind|module db||module db: data was left behind by db-1 on a, db-2 on b|muster module placements --module db"},
 		{func(f *Fleet, _ *Records) {
-			f.Waits = []api.PlanLine{{Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster placement release p1"}}
+			f.Waits = []api.PlanLine{{Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster module release p1"}}
 		},
-			"data_waiting|placement p1||module db: db-1 has no copy|muster placement release p1"},
+			"data_waiting|placement p1||module db: db-1 has no copy|muster module release p1"},
 		{func(f *Fleet, r *Records) {
 			r.Nodes[0].Policy = api.PolicyGracefulRemove
 			f.Waits = []api.PlanLine{{Node: "n1", Text: "db-1 is still needed"},
-				{Node: "n1", Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster placement release p1"}}
-		}, "data_waiting|placement p1||module db: db-1 has no copy|muster placement release p1"},
+				{Node: "n1", Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster module release p1"}}
+		}, "data_waiting|placement p1||module db: db-1 has no copy|muster module release p1"},
 		{func(f *Fleet, _ *Records) {
 			f.HookReceivers = []api.Webhook{{Name: "db", Receiver: "https://a", Pending: 1, Failures: 3, Error: "refused"}}
-		}, "webhook_failing|module db||module db: its hook to https://a failed 3 times in a row: refused|muster placement hooks"},
+		}, "webhook_failing|module db||module db: its hook to https://a failed 3 times in a row: refused|muster module hooks"},
 		{func(f *Fleet, _ *Records) {
 			f.HookReceivers = []api.Webhook{{Name: "db", Receiver: "https://a", Failures: 32, Failed: 1}}
-		}, "webhook_failing|module db||module db: 1 call of its hook to https://a could not be delivered|muster placement hooks --state given_up"},
+		}, "webhook_failing|module db||module db: 1 call of its hook to https://a could not be delivered|muster module hooks --state given_up"},
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {
-			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Placement: "p1", Text: "cron-1 may run; if it is off: muster node fence n9",
-				Attention: api.AttentionFenceWaiting, Command: "muster node fence n9"}}
+			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Placement: "p1", Text: "cron-1 may run; if it is off: muster machine fence n9",
+				Attention: api.AttentionFenceWaiting, Command: "muster machine fence n9"}}
 		},
-			"fence_waiting|node n9||module cron: cron-1 may run; if it is off|muster node fence n9"},
+			"fence_waiting|node n9||module cron: cron-1 may run; if it is off|muster machine fence n9"},
 		{func(f *Fleet, _ *Records) {
 			f.FailedErasures = []api.Erasure{{ID: "e1", ErasurePlan: api.ErasurePlan{Disk: api.Disk{Serial: "S1"}}, Problem: "bad sector"}}
 		},
-			"erasure_failed|erasure e1||disk S1: is not erased: bad sector|muster erasure show e1"},
+			"erasure_failed|erasure e1||disk S1: is not erased: bad sector|muster disk erasure show e1"},
 		{func(_ *Fleet, r *Records) {
 			r.Registrations[0].Warnings = []api.InventoryWarning{{Source: api.SourceHostname, Pending: "db1"}}
 		}, "name_reported|node n1|m001-id|node web01: reports the hostname db1, which selects nothing yet; accept it, or rename the node to its current name|muster node rename n1 db1"},
 		{func(_ *Fleet, r *Records) { r.Machines[0].Case, r.Machines[0].Reason = "nic_twice", "a NIC of web02" },
 			"conflict|node n1|m001-id|node web01: identity anomaly: a NIC of web02|muster machine show m001-id"},
-		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster blueprint enable"},
-		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster plan"},
+		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster admin blueprint enable"},
+		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster rollout plan"},
 		{func(f *Fleet, _ *Records) {
 			f.Target.Guests = []api.Guest{{Module: "vm", Name: "vm-1", Lost: "with node web2"}, {Module: "vm", Name: "vm-2", Lost: "with node web2", Retired: true}, {Module: "other"}}
 			f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Text: "vm-1 was lost"}}
@@ -274,12 +274,12 @@ func TestAttention(t *testing.T) {
 			"for an empty guest, lower the replicas in its module and raise them again|muster module show vm -o yaml"},
 		{func(f *Fleet, _ *Records) {
 			f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Placement: "p9", Text: "no room"}}
-		}, "guest_stuck|placement p9||guest vm-1: no room|muster explain placement p9"},
-		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Text: "no room"}} }, "guest_stuck|module vm||guest vm-1: no room|muster plan"},
+		}, "guest_stuck|placement p9||guest vm-1: no room|muster module explain p9"},
+		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "vm", Guest: "vm-1", Text: "no room"}} }, "guest_stuck|module vm||guest vm-1: no room|muster rollout plan"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r) },
-			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster registration approve-setup SN98"},
+			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster machine approve SN98"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r).Serial = "--yes" },
-			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster registration approve-setup " + uuidOf(1)},
+			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster machine approve " + uuidOf(1)},
 		{func(_ *Fleet, r *Records) { awaitSetup(r).LastSetupError = "no disk" },
 			"setup_failed|machine m001-id|m001-id|machine web01: setup failed: no disk|muster registration log SN98"},
 		{func(_ *Fleet, r *Records) {

@@ -38,9 +38,9 @@ func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
 
 func (f *Fleet) addLongWaits(l *itemList, lines []api.PlanLine) {
 	for _, line := range lines {
-		command := "plan"
+		command := "rollout plan"
 		if line.Node != "" {
-			command = "explain node " + line.Node
+			command = "machine explain " + line.Node
 		}
 		l.add(api.AttentionPlanWaiting, f.subjectOf(line), "has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text, command)
 	}

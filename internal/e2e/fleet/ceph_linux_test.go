@@ -145,7 +145,7 @@ func (f *cephFleet) crushMap() string { return f.onClient("ceph osd crush tree")
 // stallAndCancel starts to remove a disk that three copies cannot do without.
 func (f *cephFleet) stallAndCancel(m *realMachine) {
 	before, disk := f.crushMap(), m.adoptedDisk(0).ID
-	f.follow("disk graceful-remove", "S4EVNX0R", disk+" --yes")
+	f.follow("disk remove", "S4EVNX0R", disk+" --yes")
 	f.waitForPlan("needs 3 racks, and only 2 can take data")
 	f.follow("muster status", "muster status", "muster status || :")
 	if f.crushMap() == before {
@@ -181,7 +181,7 @@ func (f *cephFleet) removeDisk(m *realMachine, others ...*realMachine) {
 	osd, disk := f.osdOn(m, 1), m.adoptedDisk(1).ID
 	f.waitForData(osd)
 	f.onClient("systemd-run -q -p StandardOutput=file:/shared/safe python3 /shared/client.py safe " + osd)
-	f.follow("disk graceful-remove", "S4EVNX0R", disk+" --yes")
+	f.follow("disk remove", "S4EVNX0R", disk+" --yes")
 	f.waitUntil("the disk is released", func() bool {
 		d := m.adoptedDisk(1)
 		return d.ID == "" || d.State == api.DiskDecommissioned
@@ -211,7 +211,7 @@ func (f *cephFleet) reboot(m, other *realMachine) {
 	f.waitUntil("the OSD has missed some writes", func() bool { return len(f.acknowledged()) > written+20 })
 	f.onClient("ceph osd unset-group noup osd." + osd)
 	leader := m.leader
-	f.follow("node reboot", "store1", m.name+" --yes")
+	f.follow("machine reboot", "store1", m.name+" --yes")
 	f.waitForPlan("the flag norecover is set")
 	if m.leader != leader {
 		f.Fatal("the node was rebooted during a recovery")
@@ -230,7 +230,7 @@ func (f *cephFleet) reboot(m, other *realMachine) {
 func (f *cephFleet) removeNode(m *realMachine) {
 	f.waitForData(f.osdOn(m, 0))
 	mount := "/srv/ceph/" + m.adoptedDisk(0).ID
-	f.follow("node graceful-remove", "store1", m.name+" --yes")
+	f.follow("machine remove", "store1", m.name+" --yes")
 	f.waitUntil("the disk of "+m.name+" is unmounted", func() bool {
 		mounts, _ := os.ReadFile("/proc/" + m.leader + "/mounts")
 		return !strings.Contains(string(mounts), mount)
@@ -260,13 +260,13 @@ func (f *cephFleet) requireForgotten(m *realMachine) {
 
 func (f *cephFleet) labelRacks(racks map[*realMachine]string) {
 	for m, rack := range racks {
-		f.follow("node label", "store1", m.name, "rack=a", "rack="+rack)
+		f.follow("machine label", "store1", m.name, "rack=a", "rack="+rack)
 	}
 	rule := func() string { return f.onClient("ceph osd pool get rbd crush_rule") }
 	f.waitForCeph("the pool is spread over racks", func() bool { return strings.HasSuffix(rule(), "replicated_rack") })
 	before := f.crushMap()
 	for label, refusal := range map[string]string{"rack=b": "needs 3 racks", "rack-": "has no rack label"} {
-		f.shell("muster node label " + f.client.name + " " + label)
+		f.shell("muster machine label " + f.client.name + " " + label)
 		f.waitForCeph("the OSD refuses "+label, func() bool {
 			return strings.Contains(f.onClient("journalctl -q -o cat -u 'muster-ceph-osd-*'"), refusal)
 		})
@@ -274,7 +274,7 @@ func (f *cephFleet) labelRacks(racks map[*realMachine]string) {
 			f.Fatalf("after the label %s, the pool has %s, and the map is:\n%s", label, rule(), now)
 		}
 	}
-	f.shell("muster node label " + f.client.name + " rack=" + racks[f.client])
+	f.shell("muster machine label " + f.client.name + " rack=" + racks[f.client])
 	f.waitForCleanCeph(4)
 }
 
@@ -283,7 +283,7 @@ func (f *cephFleet) expungeNode(m *realMachine) {
 	f.waitForData(f.osdOn(m, 0))
 	m.setCable(false)
 	began := time.Now()
-	f.follow("node expunge", "store1", m.name+" --yes --serial "+m.uuid)
+	f.follow("machine expunge", "store1", m.name+" --yes --serial "+m.uuid)
 	f.requireForgotten(m)
 	f.Logf("Ceph was clean %v after the expunge", time.Since(began).Round(time.Second))
 }

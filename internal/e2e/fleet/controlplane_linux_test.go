@@ -116,11 +116,11 @@ func (s *selfHostedSite) startFirstNode() {
 	token, err := anonymous.Login(s.Context(), api.Login{Name: login.Operator, Password: login.Password})
 	s.mustSucceed(nil, err)
 	s.Admin, s.Token = anonymous.WithToken(token.Token), token.Token
-	s.first.sh(fmt.Sprintf("muster login --url https://%s:8443 --fingerprint $(musterd ca | tail -n 1) --name admin <<<%s", s.first.address, login.Password))
-	s.first.sh("muster budget set --min-healthy 5s")
+	s.first.sh(fmt.Sprintf("muster auth login --url https://%s:8443 --fingerprint $(musterd ca | tail -n 1) --name admin <<<%s", s.first.address, login.Password))
+	s.first.sh("muster rollout budget set --min-healthy 5s")
 	s.first.enroll(nil)
 	s.waitUntil("musterd knows its node", func() bool { return s.holder("first").State == api.HolderInstalled })
-	for _, command := range []string{"node graceful-remove first --yes", "node expunge first --yes --reason test --confirm-off --serial " + s.first.uuid, "registration disable first --yes"} {
+	for _, command := range []string{"machine remove first --yes", "machine expunge first --yes --reason test --confirm-off --serial " + s.first.uuid, "machine disable first --yes"} {
 		s.refused("muster "+command, "it runs the last replica")
 	}
 	for _, name := range []string{"cp1", "cp2", "cp3"} {
@@ -191,13 +191,13 @@ func (s *selfHostedSite) awaitReplicas(names ...string) {
 		}
 		return err == nil && placed == 9
 	})
-	s.first.sh("muster replicas") // it learns the addresses
+	s.first.sh("muster admin replicas") // it learns the addresses
 }
 
 func (s *selfHostedSite) handOver() {
 	s.first.follow("--shipped musterd")
 	s.awaitReplicas("first", "cp1", "cp2", "cp3")
-	s.first.follow("graceful-remove first")
+	s.first.follow("machine remove first")
 	s.waitUntil("the first node's login is revoked", func() bool { return s.holder("first").State == api.HolderReleased })
 	s.requireLoginEnded(s.storeOf(s.first, "/root/store.env"))
 	s.first.follow("disable --now musterd")
@@ -252,7 +252,7 @@ print(c.getresponse().status)'`
 	lost.sh("etcdctl --endpoints=" + third.address + ":2379 put /stolen no")
 	awaitTakeOver := s.holdDelivery(lost)
 	expunged := time.Now()
-	s.first.sh("muster node expunge " + s.lost + " --yes --reason stolen --serial " + lost.uuid)
+	s.first.sh("muster machine expunge " + s.lost + " --yes --reason stolen --serial " + lost.uuid)
 	s.waitUntil("its open session has ended", func() bool { return session.Ping(s.Context()) != nil })
 	s.Logf("the expunged replica's session ended after %v", time.Since(expunged).Round(100*time.Millisecond))
 	s.waitUntil("its login is revoked", func() bool { return s.holder(s.lost).State == api.HolderReleased })
@@ -271,9 +271,9 @@ print(c.getresponse().status)'`
 	lost.await(patch + " | grep -x 403")
 	s.Logf("etcd and Patroni refused the expunged node after at most %v", time.Since(expunged).Round(time.Second))
 	third.await(`test "$(etcdctl get --print-value-only /stolen)" = no`)
-	s.first.await("muster node expunge " + s.third + " --dry-run --reason test 2>&1 | grep 'database needs 2 placements'")
+	s.first.await("muster machine expunge " + s.third + " --dry-run --reason test 2>&1 | grep 'database needs 2 placements'")
 	s.enrollNode("cp5")
-	s.first.sh("muster master-key allow cp5 --yes")
+	s.first.sh("muster admin master-key allow cp5 --yes")
 	s.awaitReplicas(s.third, "cp4", "cp5")
 	lost.powerOff()
 }
@@ -328,10 +328,10 @@ func (s *selfHostedSite) replaceThird() {
 }
 
 func (s *selfHostedSite) rotateKey() {
-	const prompt = "muster status | grep 'muster master-key rotate'"
+	const prompt = "muster status | grep 'muster admin master-key rotate'"
 	s.waitUntil("the last login is revoked", func() bool { return s.holder(s.third).State == api.HolderReleased })
 	s.first.await(prompt)
-	s.first.follow("master-key rotate")
+	s.first.follow("admin master-key rotate")
 	s.first.await("! " + prompt)
 	keys := s.nodes["cp4"].sh("cat /var/lib/musterd-replica/master.key")
 	if other := s.nodes["cp6"].sh("cat /var/lib/musterd-replica/master.key"); other != keys || len(strings.Fields(keys)) != 2 {
@@ -362,7 +362,7 @@ func (s *selfHostedSite) upgrade() {
 	}
 	h.sh("! systemctl show -p EnvironmentFiles musterd-replica | grep /var/lib")
 	defer h.sh("grep -x intact /root/target")
-	s.first.follow("muster package add", "amd64", runtime.GOARCH)
+	s.first.follow("muster image agent add", "amd64", runtime.GOARCH)
 	for _, name := range []string{"cp4", "cp5", "cp6"} {
 		s.nodes[name].sh("systemctl show -p ExecStartPre musterd-replica | grep -e '--version 1.1.0 .*status=0'")
 	}

@@ -122,9 +122,9 @@ func TestErasureForReal(t *testing.T) {
 	if err != nil || os.WriteFile(s.dir+"/password", []byte(first.Password+"\n"), 0o600) != nil {
 		t.Fatal(err)
 	}
-	s.waitFor("muster login --url https://127.0.0.1:8443 --ca control/tls/ca.pem <password", func([]byte) bool { return true })
+	s.waitFor("muster auth login --url https://127.0.0.1:8443 --ca control/tls/ca.pem <password", func([]byte) bool { return true })
 	var token struct{ Token string }
-	s.waitFor("muster token issue -o json", func(out []byte) bool { return json.Unmarshal(out, &token) == nil })
+	s.waitFor("muster auth token issue -o json", func(out []byte) bool { return json.Unmarshal(out, &token) == nil })
 	if err := os.WriteFile(s.dir+"/token", []byte(token.Token), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -142,10 +142,10 @@ func TestErasureForReal(t *testing.T) {
 	hosttest.Run(t, exec.Command("mount", "-o", "ro,noload", other, mounted))
 	s.run(false, "muster disk erase "+node+" LAB7X2 --yes --serial LAB7X2 --wait", "mounted at")
 	hosttest.Run(t, exec.Command("umount", mounted))
-	s.run(false, "muster erasure certificate LAB7X2", "has no certificate")
+	s.run(false, "muster disk erasure certificate LAB7X2", "has no certificate")
 
 	s.run(true, "muster disk erase "+node+" LAB7X1 --reason 'return to vendor' --yes --serial LAB7X1", "approved")
-	s.waitFor("muster erasure show LAB7X1 -o json", func(out []byte) bool {
+	s.waitFor("muster disk erasure show LAB7X1 -o json", func(out []byte) bool {
 		var e api.Erasure
 		if json.Unmarshal(out, &e) == nil && e.State.Ended() {
 			t.Fatalf("it ended before it could be interrupted: %s", out)
@@ -154,22 +154,22 @@ func TestErasureForReal(t *testing.T) {
 	})
 	killAgent()
 	fmt.Fprintln(t.Output(), "# muster-host was killed with SIGKILL")
-	s.run(true, "muster erasure ls", "running")
+	s.run(true, "muster disk erasure ls", "running")
 	s.run(false, "muster disk adopt "+node+" LAB7X1", "is being erased")
-	s.run(false, "muster erasure cancel LAB7X1", "it has started")
+	s.run(false, "muster disk erasure cancel LAB7X1", "it has started")
 	s.start("muster-host run --state agent", t.Output())
-	s.run(true, "muster erasure show LAB7X1 --wait --timeout 20m", "resumed")
+	s.run(true, "muster disk erasure show LAB7X1 --wait --timeout 20m", "resumed")
 	s.run(true, fmt.Sprintf("cmp --bytes %d %s /dev/zero", erasedDiskSize, device), "")
 	if now := hosttest.Run(t, exec.Command("sha256sum", other)); now != otherData {
 		t.Error("the other disk has changed")
 	}
-	s.run(true, "muster erasure certificate LAB7X1 >LAB7X1.json", "")
+	s.run(true, "muster disk erasure certificate LAB7X1 >LAB7X1.json", "")
 	s.run(true, "muster disk adopt "+node+" LAB7X1", "adopted")
 
 	stopControlPlane()
 	fmt.Fprintln(t.Output(), "# musterd was stopped")
 	s.run(true, "cat LAB7X1.json", "return to vendor")
-	s.run(true, "muster erasure verify LAB7X1.json --ca control/tls/ca.pem", "the certificate is valid")
+	s.run(true, "muster disk erasure verify LAB7X1.json --ca control/tls/ca.pem", "the certificate is valid")
 	s.run(true, "sed s/LAB7X1/LAB7X2/ LAB7X1.json >forged.json", "")
-	s.run(false, "muster erasure verify forged.json --ca control/tls/ca.pem", "was altered")
+	s.run(false, "muster disk erasure verify forged.json --ca control/tls/ca.pem", "was altered")
 }

@@ -130,7 +130,7 @@ func TestFencingForReal(t *testing.T) {
 		f.waitUntil(m.name+" serves", func() bool { return f.placementsOn(m) == "cron placed" && m.servingReplica() != "" })
 	}
 	expunge := func(m *realMachine) string {
-		return fmt.Sprintf("node expunge %s --yes --serial %s --reason unreachable --wait", m.name, m.uuid)
+		return fmt.Sprintf("machine expunge %s --yes --serial %s --reason unreachable --wait", m.name, m.uuid)
 	}
 	join(n1)
 	f.addModule(singletonModule)
@@ -142,7 +142,7 @@ func TestFencingForReal(t *testing.T) {
 	power1, stop1 := f.addBMC(n1)
 	defer stop1()
 	n1.setPartition(true)
-	f.muster("plan --what-if expunge n1", "must not run twice")
+	f.muster("rollout plan --what-if expunge n1", "must not run twice")
 	f.muster(expunge(n1)+" --timeout 2m", "done     power off", "its BMC reported it off", "done     placements replaced")
 	n1.waitForOff()
 	serves(n2)
@@ -156,12 +156,12 @@ func TestFencingForReal(t *testing.T) {
 	f.waitUntil("the power-off has failed", func() bool { return strings.Contains(n2.detail().ExpungeSteps[2].Detail, "will retry") })
 	f.muster("node show n2", "waiting  power off: will retry")
 	f.muster("status", "--confirm-off")
-	f.muster("explain node n2", "--confirm-off")
+	f.muster("machine explain n2", "--confirm-off")
 	if n2.servingReplica() == "" {
 		t.Fatal("the partitioned singleton has stopped by itself")
 	}
 	n2.powerOff()
-	f.muster("node fence n2 --confirm-off --reason unplugged --wait --timeout 2m", "asserted", "done     placements replaced")
+	f.muster("machine fence n2 --confirm-off --reason unplugged --wait --timeout 2m", "asserted", "done     placements replaced")
 	serves(n3)
 
 	t.Log("3. A shared machine whose partition ends")

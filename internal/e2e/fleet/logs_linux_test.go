@@ -113,15 +113,15 @@ func TestLogsForReal(t *testing.T) {
 	addService("web", `while :; do read -r line && echo "$line" || sleep 0.1; [ "$line" != crash ] || break; done < /shared/input; echo 'fatal: disk full'; exit 7`)
 	f.waitUntil("web is placed", func() bool { return f.placementsOn(m) == "web placed" })
 
-	f.startCLI("placement logs web-1").expectExit(false, `systemd: Started web.service`, `web: token is \[secret\]\n`, `web: red\n`, `web: x{1000}x{1000}x{1000}x{1000}x{96} \[truncated\]\n`)
-	f.startCLI("node logs n1 --unit muster-host --since 1h -o json").expectExit(false, `(?m)^\{"time":"[^"]+","source":"muster-host","priority":"info","message":"linked as node`)
-	f.startCLI("node logs n1 --tail 2").expectExit(false, `^(.*\n){2}$`)
-	f.startCLI("node logs n1 --unit=--flush").expectExit(false, "no log lines found")
-	f.startCLI("node logs n1 --container absent").expectExit(true, "no container runtime")
+	f.startCLI("module logs web-1").expectExit(false, `systemd: Started web.service`, `web: token is \[secret\]\n`, `web: red\n`, `web: x{1000}x{1000}x{1000}x{1000}x{96} \[truncated\]\n`)
+	f.startCLI("machine logs n1 --unit muster-host --since 1h -o json").expectExit(false, `(?m)^\{"time":"[^"]+","source":"muster-host","priority":"info","message":"linked as node`)
+	f.startCLI("machine logs n1 --tail 2").expectExit(false, `^(.*\n){2}$`)
+	f.startCLI("machine logs n1 --unit=--flush").expectExit(false, "no log lines found")
+	f.startCLI("machine logs n1 --container absent").expectExit(true, "no container runtime")
 	f.startCLI("node show n1").expectExit(false, `load +\d+\.\d\d, .*measured`, `cpu +\d+% of \d+ CPU`, `memory +\d+% of \d`, `filesystems .*/ \d+% of`)
 
 	// A follower sees each line once, and the agent keeps applying and reporting.
-	follower := f.startCLI("placement logs web-1 --tail 1 --follow")
+	follower := f.startCLI("module logs web-1 --tail 1 --follow")
 	follower.await("[truncated]")
 	say("first")
 	follower.await("web: first")
@@ -130,14 +130,14 @@ func TestLogsForReal(t *testing.T) {
 		r, err := f.Admin.NodeReport(t.Context(), m.node)
 		return err == nil && r.Report.Outcome == "failed"
 	})
-	f.startCLI("node report n1").expectExit(true, `exit status 3`, `last log lines of service:broken.service:\n(.*\n)*  broken: token is \[secret\]\n  broken: cannot open /data: permission denied`)
+	f.startCLI("machine config report n1").expectExit(true, `exit status 3`, `last log lines of service:broken.service:\n(.*\n)*  broken: token is \[secret\]\n  broken: cannot open /data: permission denied`)
 	say("crash")
 	follower.await("status=7")
 	follower.await("disk full")
 	f.waitUntil("the crash is reported", func() bool {
 		return strings.Contains(fmt.Sprint(m.detail().Health), "web.service failed (exit 7)")
 	})
-	f.startCLI("placement show web-1").expectExit(false, `exit 7`, `last log lines of web-1:\n(.*\n)*  web: fatal: disk full`)
+	f.startCLI("module placements web-1").expectExit(false, `exit 7`, `last log lines of web-1:\n(.*\n)*  web: fatal: disk full`)
 	follower.cmd.Process.Signal(os.Interrupt)
 	follower.expectExit(false, `^.*\[truncated\]\n.*web: first\n(.*systemd: .*\n)*.*web: crash\n`)
 	f.waitUntil("journalctl has exited", func() bool {
@@ -146,8 +146,8 @@ func TestLogsForReal(t *testing.T) {
 	})
 
 	// The ticket key of a machine that enrolled with a token changes with its agent key.
-	f.startCLI("node rekey n1 --wait").expectExit(false)
-	follower = f.startCLI("node logs n1 --unit muster-host --follow")
+	f.startCLI("machine credential rekey n1 --wait").expectExit(false)
+	follower = f.startCLI("machine logs n1 --unit muster-host --follow")
 	follower.await("rotated the key pair")
 	m.mustExec("systemctl", "restart", "muster-host")
 	follower.expectExit(true, "its agent is stopping")
@@ -158,7 +158,7 @@ func TestLogsForReal(t *testing.T) {
 	if !testbed.Full() {
 		return
 	}
-	follower = f.startCLI("node logs n1 --unit muster-host --follow")
+	follower = f.startCLI("machine logs n1 --unit muster-host --follow")
 	follower.await("rotated the key pair")
 	m.powerOff()
 	follower.expectExit(true, "its agent has not answered for 15s")
@@ -166,6 +166,6 @@ func TestLogsForReal(t *testing.T) {
 		n, err := f.planes[1].Admin.Node(t.Context(), m.node)
 		return err == nil && !n.Link.Linked
 	})
-	f.startCLI("node logs n1").expectExit(true, "has been disconnected since")
-	f.startCLI("placement show web-1").expectExit(false, "last log lines")
+	f.startCLI("machine logs n1").expectExit(true, "has been disconnected since")
+	f.startCLI("module placements web-1").expectExit(false, "last log lines")
 }

@@ -366,13 +366,13 @@ func (f *operationFleet) awaitOutput(line, want string) {
 }
 
 func (f *operationFleet) drain() {
-	f.run("node drain n1 --wait", "worker", "created", "adopted", "pinned", "database")
+	f.run("machine drain n1 --wait", "worker", "created", "adopted", "pinned", "database")
 }
 
 func (f *operationFleet) reboot() {
 	f.restarts = true
 	before := f.n1.bootID()
-	f.run("node reboot n1 --wait", "worker", "created", "database")
+	f.run("machine reboot n1 --wait", "worker", "created", "database")
 	if f.n1.bootID() == before {
 		f.Fatal("n1 did not reboot")
 	}
@@ -381,9 +381,9 @@ func (f *operationFleet) reboot() {
 // relabel removes the labels of n1. That takes its configuration only after a confirmation, and
 // does not take the database's only copy.
 func (f *operationFleet) relabel() {
-	f.refuse("node label n1 tier- role-", "accounts", "filter")
-	f.try("node label n1 store- --yes") // whether or not the label goes, the database must stay
-	f.run("node label n1 tier- role- --yes", "accounts", "filter")
+	f.refuse("machine label n1 tier- role-", "accounts", "filter")
+	f.try("machine label n1 store- --yes") // whether or not the label goes, the database must stay
+	f.run("machine label n1 tier- role- --yes", "accounts", "filter")
 }
 
 func (f *operationFleet) version() {
@@ -409,7 +409,7 @@ func (f *operationFleet) revert() {
 	f.addModule(`{module: zone, place: {each_node: true}, confirm: 2m, resources: [file: {path: /etc/zone,
 		template: '{{ node.labels.zone | default "internal" }}', validate: [grep, -q, internal, "%s"]}]}`)
 	f.run("rollout status zone --wait")
-	f.run("node label n1 zone=intrenal")
+	f.run("machine label n1 zone=intrenal")
 	f.version()
 	f.awaitOutput("status", "zone")
 	if zone := f.n1.readFile("/etc/zone"); zone != "internal" {
@@ -435,7 +435,7 @@ func (f *operationFleet) restore() {
 	restore := f.backUp()
 	f.version()
 	f.drain()
-	f.run("node uncordon n1")
+	f.run("machine uncordon n1")
 	f.waitUntil("the singletons have moved, and the rest runs again", func() bool {
 		return f.n2.observe("created") == "v2" && f.n2.observe("adopted") == "v2" && f.n1.observe("database") == "v2"
 	})
@@ -444,24 +444,24 @@ func (f *operationFleet) restore() {
 		state, _ := f.Admin.Recovery(f.Context())
 		return len(state.Held) == 2 && state.Held[0].Compared && state.Held[1].Compared
 	})
-	f.run("recovery resume --yes")
-	if _, err := f.try("recovery accept n1 --yes"); err == nil {
+	f.run("admin recovery resume --yes")
+	if _, err := f.try("admin recovery accept n1 --yes"); err == nil {
 		f.waitUntil("n1 has gone back", func() bool { return f.n1.observe("motd") == "v1" })
 	}
-	f.run("recovery accept --all --yes")
+	f.run("admin recovery accept --all --yes")
 }
 
 func (f *operationFleet) expunge() {
 	f.n1.powerOff()
-	f.run("node expunge n1 --yes --confirm-off --reason failed --abandon-data database --serial "+f.n1.uuid, "database", "pinned")
+	f.run("machine expunge n1 --yes --confirm-off --reason failed --abandon-data database --serial "+f.n1.uuid, "database", "pinned")
 }
 
 // partition cuts n1 off and drains it. It then loses power, and someone applies its declaration by hand.
 func (f *operationFleet) partition() {
 	f.n1.setPartition(true)
 	f.Cleanup(func() { f.n1.setPartition(false) })
-	f.run("node drain n1 --force --yes --reason unreachable")
-	f.awaitOutput("plan", "may still be running")
+	f.run("machine drain n1 --force --yes --reason unreachable")
+	f.awaitOutput("rollout plan", "may still be running")
 	f.restarts = true
 	f.n1.powerOff()
 	f.n1.powerOn()
@@ -498,7 +498,7 @@ func TestRevertedRemovalForReal(t *testing.T) {
 	f.waitUntil("the removal is reverted", isUp)
 	f.n1.setPartition(false)
 
-	retry := "node report " + f.n1.node + " --now"
+	retry := "machine config report " + f.n1.node + " --now"
 	f.awaitOutput("status", retry)
 	f.try(retry)
 	f.waitUntil("the module is gone", func() bool { return !isUp() })

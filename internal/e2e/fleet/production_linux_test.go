@@ -102,7 +102,7 @@ func (s *productionSite) startBalancer() {
 	s.balancer.follow("restart haproxy")
 	// The operator's computer must outlive either replica.
 	s.installMuster(s.tools)
-	s.tools.write("/root/operator.key", s.cp1.sh("muster key create --scope full 2>/dev/null"))
+	s.tools.write("/root/operator.key", s.cp1.sh("muster auth key create --scope full 2>/dev/null"))
 	for _, h := range []siteHost{s.tools, s.agent} {
 		s.cp1.copyTo(replicaCA, h, "/root/ca.pem")
 	}
@@ -169,7 +169,7 @@ func (s *productionSite) startSecondBooter() {
 	s.createBooterKeys("-eno3")
 	s.booter.follow("muster-booter-eno3.env")
 	s.booter.follow("muster-booter@eno3")
-	s.cp1.await("muster booter ls -o wide | grep " + s.booter.name + "-eno3 | grep 10.78.0.1")
+	s.cp1.await("muster boot booter ls -o wide | grep " + s.booter.name + "-eno3 | grep 10.78.0.1")
 	s.booter.sh("systemctl is-active muster-booter; test -s /var/lib/muster-booter-eno3/bus-password")
 }
 
@@ -180,7 +180,7 @@ func (s *productionSite) enrollAgent() {
 }
 
 func (s *productionSite) enroll(command string, tokenFlags ...string) {
-	s.agent.write("/root/token", s.cp1.sh("muster token issue "+strings.Join(tokenFlags, " ")+" 2>/dev/null"))
+	s.agent.write("/root/token", s.cp1.sh("muster auth token issue "+strings.Join(tokenFlags, " ")+" 2>/dev/null"))
 	s.agent.sh(command + " --token @token --uuid " + s.agent.uuid)
 }
 
@@ -188,7 +188,7 @@ func (s *productionSite) enroll(command string, tokenFlags ...string) {
 func (s *productionSite) requireDelivery(name string, resources ...string) {
 	s.Helper()
 	s.tools.write("/root/node.yaml", fmt.Sprintf("resources: [%s]", strings.Join(append(resources, "file: {path: /etc/"+name+", content: x}"), ", ")))
-	s.tools.await(operator + "node declare " + s.agent.name + " node.yaml --yes")
+	s.tools.await(operator + "machine config set " + s.agent.name + " node.yaml --yes")
 	s.agent.await("test -e /etc/" + name)
 }
 
@@ -228,7 +228,7 @@ func (s *productionSite) checkClosedPorts() {
 }
 
 func (s *productionSite) checkMonitoring() {
-	s.tools.write("/etc/prometheus/muster.key", s.cp1.sh("muster key create --scope metrics 2>/dev/null"))
+	s.tools.write("/etc/prometheus/muster.key", s.cp1.sh("muster auth key create --scope metrics 2>/dev/null"))
 	s.cp1.copyTo(replicaCA, s.tools, "/etc/prometheus/muster-ca.pem")
 	s.tools.follow("/metrics")
 	s.Log(s.cp1.follow("muster doctor"))

@@ -279,7 +279,7 @@ func (u *upgradeRun) upgradeUnderLoad(maxWriteGap time.Duration) {
 func (u *upgradeRun) upgradeReplica(m *member, waiting []*member) {
 	first := u.newSchema == 0
 	if first {
-		out, err := exec.Command("musterd", "key", "create", "--scope", "metrics", "--dir", m.dir, "--store", u.store).CombinedOutput()
+		out, err := exec.Command("musterd", "auth", "key", "create", "--scope", "metrics", "--dir", m.dir, "--store", u.store).CombinedOutput()
 		if u.note("the newer musterd key create: %s", out); err == nil {
 			u.Error("musterd key create must fail while the schema is older")
 		}
@@ -362,8 +362,8 @@ func (u *upgradeRun) goBack() {
 		u.Fatalf("schema %d, and the recovery state is %+v", u.schema(m), state)
 	}
 	u.note("the older musterd runs on the saved copy, in recovery mode: %s", state.Cause)
-	if out, err := u.cli("recovery", "resume", "--yes"); err != nil {
-		u.Fatalf("muster recovery resume: %v: %s", err, out)
+	if out, err := u.cli("admin", "recovery", "resume", "--yes"); err != nil {
+		u.Fatalf("muster admin recovery resume: %v: %s", err, out)
 	}
 	since := time.Now()
 	u.waitUntil("every newer agent is connected to the older musterd", func() bool {

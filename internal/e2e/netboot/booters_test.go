@@ -210,8 +210,8 @@ func TestLabSiteDHCP(t *testing.T) {
 	}
 	warns := regexp.MustCompile(`warning: muster-booter: a second DHCP server, ` + regexp.QuoteMeta(site) + `,.* \(it (refused|offered \S+ to) ` + bios.MAC)
 	var shown string
-	if err := s.Until(ctx, "muster booter ls warns of the other server", func() (_ bool, err error) {
-		shown, err = s.CLI(ctx, "booter", "ls")
+	if err := s.Until(ctx, "muster boot booter ls warns of the other server", func() (_ bool, err error) {
+		shown, err = s.CLI(ctx, "boot", "booter", "ls")
 		return warns.MatchString(shown), err
 	}); err != nil {
 		t.Fatalf("%v\n%s", err, shown)

@@ -113,7 +113,7 @@ func TestCloudImageInVMWithSecureBoot(t *testing.T) {
 	if id == first {
 		t.Error("the reinstalled machine is the same node")
 	}
-	l.run("node", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
+	l.run("machine", "expunge", id, "--erase", "--reason", "returned", "--yes", "--serial", l.m.Serial)
 	if err := l.Until(l.ctx, "the agent has rebooted the machine for its erasure", func() (bool, error) {
 		n, err := l.Operator.Node(l.ctx, id)
 		return err == nil && n.Erasure != nil && n.Erasure.BootedAt != nil, err
@@ -178,7 +178,7 @@ func (l *cloudLab) awaitSurvey(mark int, started time.Time) {
 // agent must reboot into the enrollment image.
 func (l *cloudLab) reset() {
 	mark, started := l.m.Mark(), time.Now()
-	l.run("registration", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
+	l.run("machine", "factory-reset", l.m.Serial, "--yes", "--serial", l.m.Serial)
 	l.expect("sudo systemctl restart muster-host", ``)
 	l.awaitSurvey(mark, started)
 }
@@ -189,7 +189,7 @@ func (l *cloudLab) run(args ...string) {
 }
 
 func (l *cloudLab) approve(hostname string, flags ...string) {
-	l.run(append([]string{"registration", "approve-setup", l.m.Serial, "--image", "debian", "--hostname", hostname,
+	l.run(append([]string{"machine", "approve", l.m.Serial, "--image", "debian", "--hostname", hostname,
 		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data"), "--yes", "--serial", l.m.Serial}, flags...)...)
 }
 
@@ -210,7 +210,7 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 	if err := os.WriteFile(l.file("declaration.yaml"), []byte("resources:\n- file: {path: /etc/declared, content: "+hostname+"}\n"), 0o600); err != nil {
 		l.Fatal(err)
 	}
-	must[string](l.T)(l.CLI(l.ctx, "node", "declare", id, l.file("declaration.yaml")))
+	must[string](l.T)(l.CLI(l.ctx, "machine", "config", "set", id, l.file("declaration.yaml")))
 	if report := awaitApplied(l.T, l.ctx, l.Site, l.m, id, started); report.Outcome != resource.OutcomeChanged {
 		l.Errorf("report: %+v", report)
 	}

@@ -33,7 +33,7 @@ func TestLabDefaultImage(t *testing.T) {
 	}
 	must[api.Registration](t)(s.Surveyed(ctx, m))
 	t.Logf("surveyed %.0f s after power-on", m.Since().Seconds())
-	t.Log(n.cli("registration", "approve-setup", m.Serial, "--pool", "zfs", "--yes", "--serial", m.Serial))
+	t.Log(n.cli("machine", "approve", m.Serial, "--pool", "zfs", "--yes", "--serial", m.Serial))
 	n.id = awaitLinked(t, ctx, s, m, time.Time{})
 	t.Logf("connected %.0f s after power-on", m.Since().Seconds())
 	n.run("check", `

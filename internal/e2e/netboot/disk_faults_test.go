@@ -72,7 +72,7 @@ func (g faultyGuest) checkVerdicts() {
 	g.awaitCondition("FIRST", api.DiskUnknown)
 
 	g.monitor("qom-set", map[string]any{"path": "/machine/peripheral/nvme", "property": "smart_critical_warning", "value": 0})
-	g.cli("node report --now " + g.m.Serial)
+	g.cli("machine config report --now " + g.m.Serial)
 	g.awaitCondition("NVME", api.DiskHealthy)
 	g.monitor("qom-set", map[string]any{"path": "/machine/peripheral/nvme", "property": "smart_critical_warning", "value": reliabilityDegraded})
 	g.cli(g.awaitItem(api.AttentionDiskFailing, "slot pci-") + " --yes --wait")

@@ -54,7 +54,7 @@ func TestDriversInVM(t *testing.T) {
 				}
 			}
 			const warning = "network controller 8086:100e at "
-			if shown := must[string](t)(s.CLI(ctx, "node", "inventory", m.Serial)); !strings.Contains(shown, warning) || strings.Count(shown, "has no driver") != 1 {
+			if shown := must[string](t)(s.CLI(ctx, "machine", "inventory", m.Serial)); !strings.Contains(shown, warning) || strings.Count(shown, "has no driver") != 1 {
 				t.Errorf("the inventory should warn about the NIC alone:\n%s", shown)
 			}
 			console := ""

@@ -141,7 +141,7 @@ func (in *installer) boot(all ...*installedMachine) {
 
 func (m *installedMachine) enrol() {
 	m.in.t.Helper()
-	token := strings.TrimSpace(must[string](m.in.t)(m.in.CLI(m.in.ctx, "token", "issue")))
+	token := strings.TrimSpace(must[string](m.in.t)(m.in.CLI(m.in.ctx, "auth", "token", "issue")))
 	m.hidden("echo " + token + " | muster-host enrol --token -")
 }
 

@@ -249,16 +249,16 @@ func approveByAPI(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine
 // machine's serial number.
 func approveByCLI(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine) {
 	t.Helper()
-	shown := must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
+	shown := must[string](t)(s.CLI(ctx, "machine", "approve", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
 	for n := range m.Disks {
 		if !strings.Contains(shown, m.DiskSerial(n)) {
 			t.Errorf("the dry run does not show disk %s:\n%s", m.DiskSerial(n), shown)
 		}
 	}
-	if _, err := s.CLI(ctx, "registration", "approve-setup", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", "WRONG"); err == nil {
+	if _, err := s.CLI(ctx, "machine", "approve", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", "WRONG"); err == nil {
 		t.Error("a wrong serial number was accepted")
 	}
-	must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", m.Serial))
+	must[string](t)(s.CLI(ctx, "machine", "approve", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", m.Serial))
 	if listed := must[string](t)(s.CLI(ctx, "registration", "ls")); !strings.Contains(listed, m.Serial) {
 		t.Errorf("registration ls:\n%s", listed)
 	}
@@ -350,7 +350,7 @@ func checkNothingLeaks(t *testing.T, s *lab.Site) {
 	}
 }
 
-// TestLabCommand runs `muster lab` as `make lab` does. It must start, print progress,
+// TestLabCommand runs `muster dev lab` as `make lab` does. It must start, print progress,
 // and clean up on Ctrl-C.
 func TestLabCommand(t *testing.T) {
 	testbed.Part(t, "vm-firmware")
@@ -368,8 +368,8 @@ func TestLabCommand(t *testing.T) {
 	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
 		t.Fatal(err)
 	}
-	output := lab.NewTranscript("muster lab")
-	c := exec.CommandContext(ctx, filepath.Join(b.programs, "muster"), "lab", "--machines", "1", "--firmware", "bios", "--auto", "--dir", dir)
+	output := lab.NewTranscript("muster dev lab")
+	c := exec.CommandContext(ctx, filepath.Join(b.programs, "muster"), "dev", "lab", "--machines", "1", "--firmware", "bios", "--auto", "--dir", dir)
 	c.Stdout, c.Stderr = output, output
 	output.Begin(time.Now(), nil)
 	if err := c.Start(); err != nil {

@@ -102,15 +102,15 @@ func TestSignedDiskBootInVM(t *testing.T) {
 	l.expectEFIFileSystems(t, "after rescue mode", 2)
 
 	l.cli(t, ctx, "boot set "+m.MAC+" --mode normal")
-	l.cli(t, ctx, "registration factory-reset "+m.Serial+" --yes --serial "+m.Serial)
+	l.cli(t, ctx, "machine factory-reset "+m.Serial+" --yes --serial "+m.Serial)
 	l.expect(t, ctx, l.powerOn(t, networkFirst, 0, 1), regexp.MustCompile(`mode enroll`), regexp.MustCompile(`waiting for approval`))
 	l.expectEFIFileSystems(t, "after a factory reset", 0)
 
 	l.setUp(t, ctx)
 	m.Cut()
-	l.cli(t, ctx, "node expunge "+l.id+" --erase --reason test --yes --serial "+m.Serial)
+	l.cli(t, ctx, "machine expunge "+l.id+" --erase --reason test --yes --serial "+m.Serial)
 	l.expect(t, ctx, l.powerOn(t, networkFirst, 0, 1), regexp.MustCompile(`the erasure has ended; powering off`))
-	l.cli(t, ctx, "erasure ls")
+	l.cli(t, ctx, "disk erasure ls")
 	for n := range m.Disks {
 		if blocks := dataBlocks(t, m, n); blocks > 0 {
 			t.Errorf("after the erasure, disk %d has data in %d blocks", n, blocks)
@@ -142,7 +142,7 @@ func TestLocalBootInVM(t *testing.T) {
 	if err := os.WriteFile(file, []byte(helloDeclaration), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l.cli(t, ctx, "node declare "+l.id+" "+file)
+	l.cli(t, ctx, "machine config set "+l.id+" "+file)
 	awaitApplied(t, ctx, l.Site, l.m, l.id, time.Time{})
 	l.awaitBootDisks(t, ctx, 2)
 	l.cli(t, ctx, "node show "+l.id)
@@ -257,7 +257,7 @@ func (l *localBootLab) stayDown(t *testing.T, ctx context.Context) {
 		t.Fatal(err)
 	}
 	if err := l.Until(ctx, "the node is expunged", func() (bool, error) {
-		_, err := l.CLI(ctx, "node", "expunge", l.id, "--reason", "test", "--yes", "--serial", l.m.Serial)
+		_, err := l.CLI(ctx, "machine", "expunge", l.id, "--reason", "test", "--yes", "--serial", l.m.Serial)
 		if err != nil {
 			t.Log(err)
 		}

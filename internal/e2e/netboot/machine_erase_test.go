@@ -50,7 +50,7 @@ func TestLabMachineErasure(t *testing.T) {
 	powerOn()
 	must[api.Registration](t)(s.Surveyed(ctx, m))
 	approved := time.Now()
-	cli(fmt.Sprintf("registration approve-setup %s --hostname web1 --pool btrfs --layout mirror --disks %s,%s --yes --serial %[1]s", m.Serial, m.DiskSerial(0), m.DiskSerial(1)))
+	cli(fmt.Sprintf("machine approve %s --hostname web1 --pool btrfs --layout mirror --disks %s,%s --yes --serial %[1]s", m.Serial, m.DiskSerial(0), m.DiskSerial(1)))
 	nodeID := must[api.Registration](t)(s.WaitRegistration(ctx, m, "has booted as a node", refreshedAfter(approved))).NodeID
 	for n := range 3 {
 		if blocks := dataBlocks(t, m, n); blocks == 0 {
@@ -60,8 +60,8 @@ func TestLabMachineErasure(t *testing.T) {
 		}
 	}
 
-	cli("node expunge web1 --erase --reason returned --dry-run")
-	cli("node expunge web1 --erase --reason returned --yes --serial " + m.Serial)
+	cli("machine expunge web1 --erase --reason returned --dry-run")
+	cli("machine expunge web1 --erase --reason returned --yes --serial " + m.Serial)
 	if err := s.Until(ctx, "an overwrite is under way", func() (bool, error) {
 		d, err := s.Operator.Node(ctx, nodeID)
 		if err == nil && !d.Erasure.IsOpen() {
@@ -84,7 +84,7 @@ func TestLabMachineErasure(t *testing.T) {
 		t.Fatal(err)
 	}
 	cli("node show web1")
-	cli("erasure ls")
+	cli("disk erasure ls")
 	for n := range 3 {
 		if blocks := dataBlocks(t, m, n); blocks > 0 {
 			t.Errorf("disk%d.raw still has data in %d blocks", n, blocks)
@@ -92,11 +92,11 @@ func TestLabMachineErasure(t *testing.T) {
 			t.Logf("disk%d.raw holds only zeros", n)
 		}
 		file := filepath.Join(t.TempDir(), "certificate.json")
-		if err := os.WriteFile(file, []byte(must[string](t)(s.CLI(ctx, "erasure", "certificate", m.DiskSerial(n)))), 0o644); err != nil {
+		if err := os.WriteFile(file, []byte(must[string](t)(s.CLI(ctx, "disk", "erasure", "certificate", m.DiskSerial(n)))), 0o644); err != nil {
 			t.Fatal(err)
 		}
 		want := []string{"resumed", "resumed", string(api.ErasureNVMeFormat)}[n]
-		if out := cli("erasure verify " + file); !strings.Contains(out, "is valid") || !strings.Contains(out, want) {
+		if out := cli("disk erasure verify " + file); !strings.Contains(out, "is valid") || !strings.Contains(out, want) {
 			t.Errorf("the certificate of disk %d must be valid and say %q", n, want)
 		}
 	}
@@ -112,7 +112,7 @@ func TestLabRemovalWithErasure(t *testing.T) {
 	m.PoolKind = api.Btrfs
 	provisionMachine(t, ctx, s, m, new(lab.Stages))
 	id := awaitLinked(t, ctx, s, m, time.Time{})
-	t.Log(must[string](t)(s.CLI(ctx, "node", "graceful-remove", id, "--erase", "--yes", "--serial", m.Serial, "--wait", "--timeout", "15m")))
+	t.Log(must[string](t)(s.CLI(ctx, "machine", "remove", id, "--erase", "--yes", "--serial", m.Serial, "--wait", "--timeout", "15m")))
 	if err := s.Until(ctx, "the machine is off", func() (bool, error) { return !m.On(), nil }); err != nil {
 		t.Fatal(err, m.Tail())
 	}

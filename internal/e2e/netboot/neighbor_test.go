@@ -27,14 +27,14 @@ func TestLabSwitchPort(t *testing.T) {
 	}
 	must[api.Registration](t)(s.Surveyed(ctx, m)) // without any announcement
 	plan := func() string {
-		return must[string](t)(s.CLI(ctx, "registration", "approve-setup", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
+		return must[string](t)(s.CLI(ctx, "machine", "approve", m.Serial, "--dry-run", "--layout", "mirror", "--pool", string(m.Pool())))
 	}
 	reviewed, wire := plan(), must[net.Conn](t)(s.Dial(ctx, "udp", cable))
 	defer wire.Close()
 	var shown string
 	for began := time.Now(); !strings.Contains(shown, "r1-tor-b  Ethernet12"); time.Sleep(time.Second) {
 		must[int](t)(wire.Write([]byte(frame)))
-		shown = must[string](t)(s.CLI(ctx, "node", "inventory", m.Serial))
+		shown = must[string](t)(s.CLI(ctx, "machine", "inventory", m.Serial))
 		if time.Since(began) > 3*time.Minute {
 			t.Fatalf("the inventory does not name the switch:\n%s", shown)
 		}

@@ -44,11 +44,11 @@ func TestNetworkInVM(t *testing.T) {
 	}
 	_, l.port, _ = net.SplitHostPort(must[string](t)(s.Forward(firstAddress + ":22")))
 	l.ok(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", l.key("ada")).Run())
-	l.muster("policy", "set", "--ssh-key", l.key("ada")+".pub")
+	l.muster("boot", "policy", "set", "--ssh-key", l.key("ada")+".pub")
 	provisionMachine(t, ctx, s, m, new(lab.Stages))
 	l.id = awaitLinked(t, ctx, s, m, time.Time{})
-	l.muster("budget", "set", "--min-healthy", "0s")
-	l.muster("node", "label", l.id, "network=bonded", "host=11")
+	l.muster("rollout", "budget", "set", "--min-healthy", "0s")
+	l.muster("machine", "label", l.id, "network=bonded", "host=11")
 
 	lacp := l.blocks("how-to/configure-networks.md", "yaml")[0]
 	backup := strings.Replace(lacp, "802.3ad, lacp-rate: fast", "active-backup", 1)

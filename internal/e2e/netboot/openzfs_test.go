@@ -110,7 +110,7 @@ func (n *zfsNode) setUp() {
 		t.Fatal(err)
 	}
 	must[api.Registration](t)(n.site.Surveyed(n.ctx, m))
-	shown := n.cli("registration", "approve-setup", m.Serial, "--pool", "zfs", "--compression", "lz4", "--exclude", "vdc,vdd", "--yes", "--serial", m.Serial, "--wait")
+	shown := n.cli("machine", "approve", m.Serial, "--pool", "zfs", "--compression", "lz4", "--exclude", "vdc,vdd", "--yes", "--serial", m.Serial, "--wait")
 	t.Log(shown)
 	plan := must[api.Registration](t)(n.site.Operator.Registration(n.ctx, m.UUID)).DiskLayout
 	if want := n.site.Image.Variants[0].ZFS; plan.ZFS == nil || *plan.ZFS != *want || !regexp.MustCompile(`^OpenZFS 2\.\d+\.\d+$`).MatchString(want.String()) {

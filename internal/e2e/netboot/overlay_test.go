@@ -60,11 +60,11 @@ func TestWireGuardInVM(t *testing.T) {
 	}
 	key := filepath.Join(s.Dir, "ada")
 	must[[]byte](t)(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key).Output())
-	cli("policy", "set", "--ssh-key", key+".pub")
+	cli("boot", "policy", "set", "--ssh-key", key+".pub")
 	policy := must[api.BootPolicy](t)(s.Operator.BootPolicy(ctx))
 	policy.Networks[0].Gateway, policy.Networks[0].Resolvers = routerIP, []string{routerIP}
 	must[api.BootPolicy](t)(s.Operator.SetBootPolicy(ctx, policy))
-	cli("budget", "set", "--min-healthy", "0s")
+	cli("rollout", "budget", "set", "--min-healthy", "0s")
 
 	var nodes [2]*overlayNode
 	for i := range nodes {
@@ -86,7 +86,7 @@ func TestWireGuardInVM(t *testing.T) {
 		n.id = awaitLinked(t, ctx, s, n.m, time.Time{})
 		address := must[api.BootRecord](t)(s.Operator.BootRecord(ctx, n.m.MAC)).Address
 		_, n.port, _ = net.SplitHostPort(must[string](t)(s.Forward(address + ":22")))
-		cli("node", "declare", n.id, write("unsigned.yaml", "resources:\n"+allowUnsigned))
+		cli("machine", "config", "set", n.id, write("unsigned.yaml", "resources:\n"+allowUnsigned))
 		awaitApplied(t, ctx, s, n.m, n.id, time.Time{})
 	}
 	a, b := nodes[0], nodes[1]

@@ -77,7 +77,7 @@ func TestLabQuorum(t *testing.T) {
 	epoch := r.awaitEpoch(0, 2)
 	a.hidden("umask 077; echo " + r.privateKey() + " | muster-host quorum disk-key /dev/vdb >/run/old.key")
 	a.run("cryptsetup open --test-passphrase --key-file /run/old.key /dev/vdb")
-	r.muster("node", "expunge", c.Serial, "--yes", "--serial", c.Serial, "--reason", "stolen", "--abandon-data", "vault")
+	r.muster("machine", "expunge", c.Serial, "--yes", "--serial", c.Serial, "--reason", "stolen", "--abandon-data", "vault")
 	epoch = r.awaitEpoch(epoch, 2)
 	a.run("! cryptsetup open --test-passphrase --key-file /run/old.key /dev/vdb")
 	r.expectKey(epoch, a, b)
@@ -95,7 +95,7 @@ func TestLabQuorum(t *testing.T) {
 	r.addDisks(d)
 	r.expectKey(epoch, a, b, d)
 	r.expectOpen(a, b, d)
-	certificate := r.writeFile("certificate.json", must[string](t)(s.CLI(ctx, "quorum", "export", r.quorum().Name)))
+	certificate := r.writeFile("certificate.json", must[string](t)(s.CLI(ctx, "disk", "encryption", "export", r.quorum().Name)))
 
 	r.step("the recovery key unlocks the only survivor")
 	r.powerCut(a, b, d)
@@ -161,7 +161,7 @@ func TestLabEncryptedNetboot(t *testing.T) {
 	must[api.NodeCommand](t)(s.Operator.SendCommand(ctx, id, api.CommandReportNow)) // for a new inventory
 	r.retry("disk", "adopt", m.Serial, "DATA", "--yes")
 	t.Log(must[lab.Line](t)(m.WaitFor(ctx, 0, regexp.MustCompile(`start 1 on /dev/mapper/muster-`))).Text)
-	r.muster("quorum", "status", "--wait")
+	r.muster("disk", "encryption", "status", "--wait")
 
 	r.stopControlPlane()
 	m.Cut()
@@ -188,7 +188,7 @@ func (r *rack) enable(flags ...string) {
 	r.recoveryKey = filepath.Join(r.dir, "recovery.key")
 	r.host("age-keygen", "-o", r.recoveryKey)
 	public := must[[]byte](r.t)(exec.CommandContext(r.ctx, "age-keygen", "-y", r.recoveryKey).Output())
-	r.muster(append([]string{"quorum", "enable", "--recovery-key", strings.TrimSpace(string(public))}, flags...)...)
+	r.muster(append([]string{"disk", "encryption", "enable", "--recovery-key", strings.TrimSpace(string(public))}, flags...)...)
 }
 
 func (r *rack) privateKey() string {
@@ -224,7 +224,7 @@ func (r *rack) awaitEpoch(after uint64, unlocked int) uint64 {
 	}); err != nil {
 		r.t.Fatal(err)
 	}
-	r.muster("quorum", "status")
+	r.muster("disk", "encryption", "status")
 	return q.Epoch
 }
 
@@ -306,5 +306,5 @@ func (r *rack) checkDiskLife(m *installedMachine) {
 	r.retry("disk", "expunge", m.DiskSerial(1), "--yes", "--serial", m.DiskSerial(1), "--reason", "test", "--erase", "--abandon-data", "counter")
 	m.await("rm -f /run/starts; ! ls -d /srv/disks/* && ! ls /dev/mapper/muster-*")
 	r.addDisks(m) // only a blank disk can be adopted
-	r.muster("erasure", "ls")
+	r.muster("disk", "erasure", "ls")
 }

@@ -233,13 +233,13 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 		}
 		must[api.Registration](t)(s.Surveyed(ctx, r.machine))
 		r.wantOutput(r.run(ctx, command, ""), r.machine.Serial)
-	case is("./muster registration approve-setup "):
+	case is("./muster machine approve "):
 		r.wantOutput(r.run(ctx, command, r.machine.Serial+"\n"), string(api.Btrfs))
 	case is("./muster node ls"):
 		r.logf("# wait until the agent is connected")
 		r.nodeID = awaitLinked(t, ctx, s, r.machine, time.Time{})
 		r.wantOutput(r.run(ctx, command, ""), r.machine.Serial)
-	case is("./muster node report "):
+	case is("./muster machine config report "):
 		r.logf("# wait until the agent has reported")
 		r.report = awaitApplied(t, ctx, s, r.machine, r.nodeID, time.Time{})
 		r.wantOutput(r.run(ctx, command, ""), "package:chrony")

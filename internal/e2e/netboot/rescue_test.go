@@ -93,7 +93,7 @@ func (l *rescueLab) checkBond(id string) {
 `, must[[]byte](l.T)(os.ReadFile(l.key("bob")+".pub")))
 	file := filepath.Join(l.site.Dir, "bond.yaml")
 	l.ok(os.WriteFile(file, []byte(bond), 0o600))
-	l.muster("node", "declare", id, file)
+	l.muster("machine", "config", "set", id, file)
 	if r := awaitApplied(l.T, l.ctx, l.site, l.m, id, time.Time{}); r.Outcome != resource.OutcomeChanged {
 		l.Errorf("report: %+v", r)
 	}
@@ -106,14 +106,14 @@ func (l *rescueLab) checkBond(id string) {
 // checkRevocation removes ada's key and adds eve's. The declared file must keep working.
 func (l *rescueLab) checkRevocation(remove string) {
 	l.awaitLogin("eve", false)
-	l.muster("policy", "set", "--ssh-key", l.key("eve")+".pub")
+	l.muster("boot", "policy", "set", "--ssh-key", l.key("eve")+".pub")
 	l.runBlock(remove)
 	began := time.Now()
 	l.awaitLogin("ada", false)
 	l.Logf("the node refused the removed key within %s", time.Since(began).Round(time.Second))
 	l.awaitLogin("eve", true)
 	l.awaitLogin("bob", true)
-	l.muster("policy", "set", "--rm-ssh-key", "eve@laptop")
+	l.muster("boot", "policy", "set", "--rm-ssh-key", "eve@laptop")
 }
 
 var rescueHostKey = regexp.MustCompile(`SSH host key: ED25519 (SHA256:\S+)`)
@@ -157,7 +157,7 @@ func (l *rescueLab) checkRescue() {
 	// The policy has no key yet. One that is added now works without another boot.
 	l.ok(os.Remove(l.key("known_hosts")))
 	l.awaitLogin("ada", false)
-	l.muster("policy", "set", "--ssh-key", l.key("ada")+".pub")
+	l.muster("boot", "policy", "set", "--ssh-key", l.key("ada")+".pub")
 	l.awaitLogin("ada", true)
 	l.runBlock(login)
 	if seen := must[[]byte](l.T)(exec.Command("ssh-keygen", "-l", "-f", l.key("known_hosts")).Output()); !strings.Contains(string(seen), fingerprint) {
@@ -181,7 +181,7 @@ func (l *rescueLab) checkRescue() {
 		mdadm --create /dev/md9 --run --level 1 --raid-devices 2 $(losetup -f --show /tmp/a) $(losetup -f --show /tmp/b) && cat /proc/mdstat`, `md9 : active raid1`)
 	l.Log(l.expect("df -h /"))
 
-	l.muster("policy", "set", "--ssh-key", l.key("eve")+".pub", "--rm-ssh-key", "ada@laptop")
+	l.muster("boot", "policy", "set", "--ssh-key", l.key("eve")+".pub", "--rm-ssh-key", "ada@laptop")
 	l.awaitLogin("ada", false)
 	l.awaitLogin("eve", true)
 	l.runBlock(strings.TrimSpace(console) + " --kernel-arg " + awkwardArg)

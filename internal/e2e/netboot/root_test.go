@@ -66,7 +66,7 @@ func TestNodeRootInVM(t *testing.T) {
 	if err := os.WriteFile(file, []byte(serving), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	must[string](t)(s.CLI(ctx, "node", "declare", id, file))
+	must[string](t)(s.CLI(ctx, "machine", "config", "set", id, file))
 	first := awaitApplied(t, ctx, s, m, id, time.Time{})
 	st.Add("declaration applied", m.Since())
 	if first.Outcome != resource.OutcomeChanged {

@@ -86,7 +86,7 @@ func (l *secureBootLab) restartBooter(loaders string, flags ...string) {
 func (l *secureBootLab) awaitSurvey() {
 	l.t.Helper()
 	must[api.Registration](l.t)(l.Surveyed(l.ctx, l.m))
-	if out := l.cli("node", "inventory", l.m.UUID); !regexp.MustCompile(`secure boot +on\n`).MatchString(out) {
+	if out := l.cli("machine", "inventory", l.m.UUID); !regexp.MustCompile(`secure boot +on\n`).MatchString(out) {
 		l.t.Error("the inventory does not show that Secure Boot is on")
 	}
 	out := l.cli("boot", "explain", l.m.MAC)
@@ -98,7 +98,7 @@ func (l *secureBootLab) awaitSurvey() {
 	if strings.Contains(out, "no_such_file") {
 		l.t.Error("boot explain reports a file that shim or GRUB does not need")
 	}
-	_, err := l.CLI(l.ctx, "registration", "approve-setup", l.m.UUID, "--pool", "zfs", "--yes", "--serial", l.m.Serial)
+	_, err := l.CLI(l.ctx, "machine", "approve", l.m.UUID, "--pool", "zfs", "--yes", "--serial", l.m.Serial)
 	if l.t.Log(err); err == nil || !strings.Contains(err.Error(), "Secure Boot on") {
 		l.t.Fatal("the approval of an OpenZFS pool was not refused because of Secure Boot")
 	}
@@ -109,7 +109,7 @@ func (l *secureBootLab) runNode() {
 	// Unquoted, GRUB would expand the variable and end the command.
 	const arg = "probe=$root;reboot&{a}*"
 	l.cli("boot", "set", l.m.MAC, "--kernel-arg", arg)
-	l.cli("registration", "approve-setup", l.m.Serial, "--yes", "--serial", l.m.Serial, "--compression", "off")
+	l.cli("machine", "approve", l.m.Serial, "--yes", "--serial", l.m.Serial, "--compression", "off")
 	n := &zfsNode{t: l.t, ctx: l.ctx, site: l.Site, machine: l.m, id: awaitLinked(l.t, l.ctx, l.Site, l.m, time.Time{})}
 	l.t.Logf("connected %.0f s after power-on", l.m.Since().Seconds())
 	// The kernel checks a module's signature before its format.
@@ -153,7 +153,7 @@ func TestSecureBootByHTTP(t *testing.T) {
 	l.check(l.m.PowerOn())
 	l.awaitSurvey()
 	mark, before := l.m.Mark(), time.Now()
-	l.cli("registration", "approve-setup", l.m.Serial, "--yes", "--serial", l.m.Serial, "--compression", "off")
+	l.cli("machine", "approve", l.m.Serial, "--yes", "--serial", l.m.Serial, "--compression", "off")
 	l.awaitConsole(mark, `, mode node`)
 	l.check(l.Booter.Kill())
 	l.awaitConsole(mark, `that did not boot`)
@@ -174,7 +174,7 @@ func TestSecureBootRejectsAlteredKernel(t *testing.T) {
 	altered.Name, altered.Digest, file.Digest = "altered", "", fmt.Sprintf("sha256:%x", sha256.Sum256(kernel))
 	l.check(l.Operator.PutBlob(l.ctx, file.Digest, file.Size, bytes.NewReader(kernel)))
 	l.Image = must[api.Image](t)(l.Operator.AddImage(l.ctx, altered))
-	l.cli("policy", "set", "--enrollment-image", altered.Name)
+	l.cli("boot", "policy", "set", "--enrollment-image", altered.Name)
 	l.check(l.WaitStaged(l.ctx, l.Booter), l.m.PowerOn())
 	l.awaitConsole(0, `bad shim signature`)
 	l.check(l.Until(l.ctx, "boot explain blames the kernel", func() (bool, error) {

@@ -84,7 +84,7 @@ func TestImageUpgradeInVM(t *testing.T) {
 	link := func(i int) *api.NodeLink { return must[api.NodeDetail](t)(s.Operator.Node(ctx, ids[i])).Link }
 
 	marks := []int{machines[0].Mark(), machines[1].Mark()}
-	t.Log(must[string](t)(s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", good.Name, "--wait")))
+	t.Log(must[string](t)(s.CLI(ctx, "machine", "reboot", ids[0], ids[1], "--image", good.Name, "--wait")))
 	var down, up [2]time.Time
 	for i, m := range machines {
 		if got := link(i).Image.Name; got != good.Name {
@@ -114,7 +114,7 @@ func TestImageUpgradeInVM(t *testing.T) {
 	must[api.Image](t)(s.Operator.AddImage(ctx, broken))
 	boots := []string{link(0).BootID, link(1).BootID}
 	marks = []int{machines[0].Mark(), machines[1].Mark()}
-	out, err := s.CLI(ctx, "node", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--wait")
+	out, err := s.CLI(ctx, "machine", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--wait")
 	if err == nil {
 		t.Fatalf("the upgrade to an unbootable image succeeded:\n%s", out)
 	}

@@ -228,7 +228,7 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 		return line, a.record(o)
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(current, want)}
-	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster node resolve`"
+	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster machine config resolve`"
 	return line, nil
 }
 
@@ -250,7 +250,7 @@ func (a *applier) takeOver(r *resource.Resource, o resource.Owned, current, want
 	return line, err
 }
 
-const reasonKeptByOperator = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster node resolve` to apply the declaration instead"
+const reasonKeptByOperator = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster machine config resolve` to apply the declaration instead"
 
 // resolution returns the operator's latest decision (take or keep) about an adopted
 // resource that differs from its declaration. In order of precedence it comes from the

@@ -114,7 +114,7 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	case d.Generation < 1:
 		return refuse("it has no generation")
 	case d.Generation < h.Newest:
-		return refuse("this machine already has the newer generation %d; if the control plane was restored from a backup, see muster recovery show", h.Newest)
+		return refuse("this machine already has the newer generation %d; if the control plane was restored from a backup, see muster admin recovery show", h.Newest)
 	case d.Generation == h.Newest && digest == h.Digest:
 		h.Capability = api.Capability
 		return h, nil

@@ -207,7 +207,7 @@ func interruptMoves(t *testing.T, filesystem string) {
 	must(unix.Unmount(at, 0))
 	s.pull(device)
 	_, err := s.m.EraseOldState(state)
-	s.expect(what, fmt.Sprint(err), "muster node rekey")
+	s.expect(what, fmt.Sprint(err), "muster machine credential rekey")
 	must(s.Remove(at))
 }
 

@@ -105,7 +105,7 @@ func (m *DataDisks) EraseOldState(state string) (at string, err error) {
 	mount, err := m.mountDetached(p.Disk)
 	switch {
 	case errors.Is(err, errUnplugged), errors.Is(err, errOtherFilesystem):
-		err = fmt.Errorf("this node's credential may remain on disk %s (%w); replace the credential with muster node rekey", p.Disk.Identity, err)
+		err = fmt.Errorf("this node's credential may remain on disk %s (%w); replace the credential with muster machine credential rekey", p.Disk.Identity, err)
 		return p.Disk.Path, errors.Join(err, dropMark(state, movedMark))
 	case err != nil:
 		return p.Disk.Path, p.notErased(err)

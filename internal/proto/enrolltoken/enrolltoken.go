@@ -98,7 +98,7 @@ func (t Token) validatedHost() (string, error) {
 var (
 	errAddress  = errors.New("the control plane address must be https://HOST:PORT, with at most 255 characters")
 	errNotToken = errors.New("this is not an enrollment token: a token begins with " + Prefix)
-	errEmpty    = errors.New("the enrollment token is empty (did `muster token issue` fail?)")
+	errEmpty    = errors.New("the enrollment token is empty (did `muster auth token issue` fail?)")
 	errDamaged  = errors.New("the enrollment token is truncated or mistyped: copy the whole token again; nothing was sent")
 )
 

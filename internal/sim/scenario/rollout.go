@@ -212,7 +212,7 @@ func (w *simulation) repairRollouts() {
 		}
 		report, _ := w.plane.c.Planning.LastPlan()
 		for _, l := range report.Waits {
-			if strings.HasPrefix(l.Command, "muster node report") {
+			if strings.HasPrefix(l.Command, "muster machine config report") {
 				steps = append(steps, "command "+w.nodes[l.Node].name+" report_now")
 			}
 		}

@@ -92,7 +92,7 @@ func TestMachineLifecycle(t *testing.T) {
 	b.click(control("More actions"))
 	b.click(control("Remove from the fleet"))
 	b.fill(field("confirm"), serial)
-	b.submit("graceful-remove " + m.NodeID)
+	b.submit("machine remove " + m.NodeID)
 	b.waitForToast("Started to remove " + hostname)
 	b.waitUntil("!%s && !%s", containing("#heading .badge", "In service"), containing("#heading .badge", "Removing"))
 	waitFor(t, "the node to be decommissioned", func() bool {

@@ -74,4 +74,4 @@ wait_for() {
 }
 
 # not_running ends a health check with the reason that wait_for has kept in the file $1.
-not_running() { no "$(cat "$1" 2>/dev/null || echo "the daemon does not answer; see muster placement logs")"; }
+not_running() { no "$(cat "$1" 2>/dev/null || echo "the daemon does not answer; see muster module logs")"; }

@@ -27,11 +27,11 @@ nothing_to_do() {
 }
 declares() { # TEXT: declares a file with this content and waits for it
 	echo "{\"resources\": [{\"file\": {\"path\": \"/etc/hello\", \"content\": \"$1\"}}]}" >/run/declaration
-	muster node declare "$(hostname)" /run/declaration
+	muster machine config set "$(hostname)" /run/declaration
 	until_true grep -qx "$1" /etc/hello
 	until_true applied
 }
-applied() { muster node report "$(hostname)" --output json | grep -Eq '"outcome": "(changed|ok)"'; }
+applied() { muster machine config report "$(hostname)" --output json | grep -Eq '"outcome": "(changed|ok)"'; }
 linked() { muster node ls --output json | grep -q '"linked": true'; }
 # Runs a command and adds it, with its output, to the transcript.
 shown() {
@@ -63,7 +63,7 @@ first() {
 	until_true linked
 	shown 'muster node ls'
 	declares one
-	shown 'muster node report $(hostname)'
+	shown 'muster machine config report $(hostname)'
 	nothing_to_do
 	fails muster-host reconcile --bundle "$bundle" # it is now an ordinary node
 
@@ -102,12 +102,12 @@ second() {
 	id=$(muster node ls --output json | sed -n 's/.*"node_id": "\(.*\)".*/\1/p')
 	uuid=$(muster node show "$id" --output json | sed -n 's/.*"server_uuid": "\(.*\)".*/\1/p' | head -n 1)
 	serial=$(muster node show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
-	muster node retire "$id" --yes --serial "${serial:-$uuid}" 2>&1 | grep 'it runs the last replica'
+	muster machine retire "$id" --yes --serial "${serial:-$uuid}" 2>&1 | grep 'it runs the last replica'
 	nothing_to_do
 	apt-get -qq -y purge muster-bundle muster-host
 	[ ! -e /var/lib/muster-host ]
 	control_plane_is_up
-	muster operator ls
+	muster auth operator ls
 	echo SECOND BOOT PASSED
 }
 

@@ -22,7 +22,7 @@ until_true() {
 agent_pid() { systemctl show --property MainPID --value muster-host.service; }
 runs() { "/proc/$(agent_pid)/exe" version 2>/dev/null | grep -q "^muster-host $1 "; }
 proven() { cmp -s $program /var/lib/muster-host/proven; }
-report_has() { muster node report "$node" 2>&1 | grep "$1"; }
+report_has() { muster machine config report "$node" 2>&1 | grep "$1"; }
 # Without a minimum healthy time, only the new agent's report can complete the rollout.
 roll_out() {
 	sed "s/1\.2\.0/$1/; s/30s/0s/; s/batch:/deadline: ${2:-10m}, &/" /shared/agent.yaml >/run/agent.yaml
@@ -37,18 +37,18 @@ refuses() {
 	[ ! -e /var/lib/muster-host/update.download ]
 }
 # upload FILE NAME adds a copy of a file under another name.
-upload() { cp "$1" "/run/$2" && muster package add "/run/$2"; }
+upload() { cp "$1" "/run/$2" && muster image agent add "/run/$2"; }
 blob_of() { find /root /var/lib -name "*$(sha256sum "$1" | cut -c 1-64)"; }
 
 rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*
 dpkg --install /shared/0.0.1/*.deb
 systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true muster node ls
-muster token issue | muster-host enrol --token -
+muster auth token issue | muster-host enrol --token -
 node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
-muster package add /shared/0.0.*
-muster package ls
+muster image agent add /shared/0.0.*
+muster image agent ls
 
 # Bad packages change nothing.
 upload /shared/0.0.2/*.deb muster-host_0.0.7_riscv64.deb
@@ -59,8 +59,8 @@ blob=$(blob_of /shared/0.0.2/*.deb)
 printf tampered | dd of="$blob" bs=1 seek=4096 conv=notrunc
 refuses 0.0.2 'does not match its signed digest'
 rm "$blob"
-muster package add /shared/0.0.2
-muster node report "$node" --now
+muster image agent add /shared/0.0.2
+muster machine config report "$node" --now
 muster rollout resume agent --wait --timeout 3m
 runs 0.0.2
 until_true proven

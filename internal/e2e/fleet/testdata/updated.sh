@@ -13,17 +13,17 @@ until_true() {
 	done
 	set -x
 	journalctl --quiet --unit muster-host.service --unit muster-host-rollback.service | tail -40
-	muster node report "$node" || true
+	muster machine config report "$node" || true
 	echo "timed out after 90 seconds: $*"
 	exit 1
 }
 proven() { cmp -s /usr/bin/muster-host /var/lib/muster-host/proven && [ ! -e /var/lib/muster-host/candidate.json ]; }
 declare_version() {
 	printf '{"resources": [{"adopt": true, "package": {"name": "muster-host", "version": "%s"}}, {"file": {"path": "/etc/hello", "content": "%s"}}]}' "$1" "$1" |
-		muster node declare "$node" -
+		muster machine config set "$node" -
 }
 # "node report" exits with 1 if the apply failed, which some checks expect.
-report_has() { { muster node report "$node" -o json >/run/report || [ $? = 1 ]; } && grep -q "$1" /run/report; }
+report_has() { { muster machine config report "$node" -o json >/run/report || [ $? = 1 ]; } && grep -q "$1" /run/report; }
 reports() { report_has "\"version\": \"$1\"" && report_has "\"outcome\": \"$2\""; }
 runs() { [ "$(muster-host version | head -n 1 | cut -d ' ' -f 2)" = "$1" ] && [ "$(readlink "/proc/$(systemctl show --property MainPID --value muster-host.service)/exe")" = /usr/bin/muster-host ]; }
 rolled_back() { runs "$1" && [ ! -e /var/lib/muster-host/candidate.json ] && reports "$1" failed && report_has "$2"; }
@@ -37,7 +37,7 @@ printf '[Timer]\nOnActiveSec=\nOnUnitActiveSec=\nOnActiveSec=2s\nOnUnitActiveSec
 apt-get -qq -y install muster-host=0.0.1 </dev/null
 systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true muster node ls
-muster token issue | muster-host enrol --token -
+muster auth token issue | muster-host enrol --token -
 node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 
@@ -52,10 +52,10 @@ systemctl restart muster-host.service
 until_true shows 'muster-host 0.0.6 was rolled back'
 runs 0.0.1
 muster-host version | grep 'muster-host 0.0.6 was rolled back .* failed 3 times'
-muster node report "$node" | grep 'muster-host 0.0.6 was rolled back'
+muster machine config report "$node" | grep 'muster-host 0.0.6 was rolled back'
 until_true needs_attention
 systemctl restart muster-host.service
-muster node report "$node" --now
+muster machine config report "$node" --now
 [ "$(events)" = 1 ]
 apt-get -qq -y install --allow-downgrades muster-host=0.0.1 </dev/null
 systemctl restart muster-host.service
@@ -80,7 +80,7 @@ for bad in 0.0.3 0.0.4; do
 	[ "$(dpkg-query -W -f '${Version}' muster-host)" = $bad ]
 	until_true [ "$(cat /etc/hello)" = $bad ]
 	pid=$(systemctl show --property MainPID --value muster-host.service)
-	muster node report "$node" --now >/run/report || [ $? = 1 ]
+	muster machine config report "$node" --now >/run/report || [ $? = 1 ]
 	grep "version $bad was rolled back" /run/report
 	runs 0.0.2
 	[ "$(systemctl show --property MainPID --value muster-host.service)" = "$pid" ]

@@ -34,7 +34,7 @@ func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
 	lines := strings.Split(strings.TrimSpace(out), "\n") // warnings come first
 	is := strings.Fields(lines[len(lines)-1])
 	if len(is) < 2 || is[0] != resource.AgentPackage.Key() || !agent.IsAgentVersion(is[1], want.Version) || len(is) > 2 && api.PackageArch(is[2]) != want.Arch {
-		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster package rm, and upload the files under their original names", strings.Join(is, " "), want)
+		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster image agent rm, and upload the files under their original names", strings.Join(is, " "), want)
 	}
 	out, err = p.run(manager, slices.Concat(manager.installFile, []string{file}))
 	return explainFailure(err, out)

@@ -1,0 +1,14 @@
+// Package admincmd implements "muster admin", which maintains the control plane itself.
+package admincmd
+
+import (
+	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// Admin returns the command "muster admin".
+func Admin(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("admin", "Maintain the control plane: replicas, keys, recovery and blueprints", "",
+		replicasCmd(a), caCmd(a), masterKeyCmd(a), recoveryCmd(a), blueprintCmd(a), firmwareCmd(a))
+}
