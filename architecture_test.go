@@ -42,7 +42,7 @@ var controlOrder = strings.Fields(`
 	images netboot quorums planning
 	hardware grants registration power erasure nodes
 	delivery recovery
-	apply events expiry status doctor
+	apply events expiry status doctor confinement
 `)
 
 var rules = []rule{

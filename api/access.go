@@ -6,8 +6,11 @@ import "slices"
 type Role string
 
 const (
-	Admin  Role = "admin"
-	Viewer Role = "viewer"
+	Admin Role = "admin"
+	// Maintainer may do what Viewer may, read logs, and cordon, drain and reboot nodes within the
+	// disruption budget.
+	Maintainer Role = "maintainer"
+	Viewer     Role = "viewer"
 )
 
 // GrantableScopes returns the scopes that an operator may give a new key. Agent keys
@@ -16,8 +19,14 @@ func GrantableScopes() []Scope {
 	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return s == ScopeAgent })
 }
 
-// Roles lists every role.
-var Roles = []Role{Admin, Viewer}
+// Roles lists every role. Each includes those after it.
+var Roles = []Role{Admin, Maintainer, Viewer}
+
+// Includes reports whether r has every permission of o. An unknown role includes none.
+func (r Role) Includes(o Role) bool {
+	i := slices.Index(Roles, r)
+	return i >= 0 && slices.Contains(Roles[i:], o)
+}
 
 // Scope determines an API key's permissions.
 type Scope string
@@ -43,6 +52,7 @@ var Scopes = []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMe
 type Caller struct {
 	Operator string
 	Role     Role
+	Selector string // the operator's NodeLimit, or "" for the whole fleet
 	TokenID  string // the operator's token
 	KeyID    string
 	Scope    Scope
@@ -104,6 +114,7 @@ const (
 	ActIdentityChange      Action = "identity_change" // decide which hardware is which machine
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change"    // change the policy of nodes and disks
+	ActNodeMaintain        Action = "node_maintain"  // cordon, drain, uncordon and reboot nodes within the disruption budget
 	ActLogRead             Action = "log_read"       // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"        // expunge a node or disk, or readmit an expunged machine
 	ActErase               Action = "erase"          // erase a disk, or cancel that
@@ -148,10 +159,10 @@ const (
 
 // accessTable defines all permissions. An action can be open to anonymous callers, to
 // operators by role, to keys by scope, and to nodes by certificate. expired admits
-// expired credentials as well.
+// expired credentials as well. A maintainer has every permission of a viewer.
 //
-// Permissions are about effects. If a route that is open to keys can have an effect that is
-// reserved for admins, the code that causes the effect calls Caller.Require.
+// Permissions are about effects. If a route that is open to keys or maintainers can have an effect
+// that is reserved for admins, the code that causes the effect calls Caller.Require.
 var accessTable = map[Action]struct {
 	anonymous     bool
 	roles         []Role
@@ -178,7 +189,8 @@ var accessTable = map[Action]struct {
 	ActMachineChange:       {roles: []Role{Admin}, scopes: []Scope{ScopeFull, ScopeDeploy}},
 	ActNodeRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActNodeChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
-	ActLogRead:             {roles: []Role{Admin}, scopes: []Scope{ScopeFull}},
+	ActNodeMaintain:        {roles: []Role{Admin, Maintainer}, scopes: []Scope{ScopeFull}},
+	ActLogRead:             {roles: []Role{Admin, Maintainer}, scopes: []Scope{ScopeFull}},
 	ActExpunge:             {roles: []Role{Admin}},
 	ActErase:               {roles: []Role{Admin}},
 	ActQuorumManage:        {roles: []Role{Admin}},
@@ -227,12 +239,7 @@ func (c Caller) May(a Action) bool {
 		return true
 	}
 	if c.Operator != "" {
-		for _, r := range row.roles {
-			if r == c.Role {
-				return true
-			}
-		}
-		return false
+		return slices.ContainsFunc(row.roles, c.Role.Includes)
 	}
 	if c.NodeID != "" {
 		return row.node && (row.expired || !c.Expired)

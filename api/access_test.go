@@ -17,6 +17,7 @@ var callers = []struct {
 }{
 	{"anonymous", api.Caller{Source: "10.0.0.1"}},
 	{"admin", api.Caller{Operator: "ann", Role: api.Admin}},
+	{"maintainer", api.Caller{Operator: "max", Role: api.Maintainer}},
 	{"viewer", api.Caller{Operator: "vic", Role: api.Viewer}},
 	{"full", api.Caller{KeyID: "k", Scope: api.ScopeFull}},
 	{"deploy", api.Caller{KeyID: "k", Scope: api.ScopeDeploy}},
@@ -88,6 +89,8 @@ func TestAccessInvariants(t *testing.T) {
 				t.Errorf("%s may %s, which requires an admin operator", c.name, a)
 			case c.Role == api.Viewer && !read && a != api.ActPasswordChange && a != api.ActSession:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)
+			case c.Role == api.Maintainer && !read && a != api.ActPasswordChange && a != api.ActSession && a != api.ActNodeMaintain:
+				t.Errorf("%s may %s, which is more than maintenance", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeReadOnly && !read:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeAuditOnly && a != api.ActAuditRead:

@@ -26,6 +26,7 @@ var (
 		Route: "GET /v1/audit", Actions: []Action{ActAuditRead},
 		ID: "list-audit", Summary: "List audit entries, oldest first by default",
 		LongPoll: true,
+		Limited:  LimitedFiltered,
 	}
 	OpVerifyAudit = &Operation{
 		Route: "GET /v1/audit/verify", Actions: []Action{ActAuditRead},

@@ -52,6 +52,7 @@ var (
 	OpTarget = &Operation{
 		Route: "GET /v1/target", Actions: []Action{ActPlanRead},
 		ID: "get-target", Summary: "Get the target blueprint and whether planning is enabled",
+		Limited: LimitedUnaffected,
 	}
 	OpSetTarget = &Operation{
 		Route: "PUT /v1/target", Actions: []Action{ActPlanChange}, DryRun: true,

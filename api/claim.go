@@ -36,6 +36,7 @@ var (
 	OpClaims = &Operation{
 		Route: "GET /v1/claims", Actions: []Action{ActNodeRead, ActClaim},
 		ID: "list-claims", Summary: "List the claims of other schedulers",
+		Limited: LimitedFiltered,
 	}
 	OpClaim = &Operation{
 		Route: "GET /v1/claims/{id}", Actions: []Action{ActNodeRead, ActClaim},

@@ -55,6 +55,7 @@ var (
 	OpNodeReport = &Operation{
 		Route: "GET /v1/nodes/{id}/report", Actions: []Action{ActNodeRead},
 		ID: "get-report", Summary: "Get the report of a node's last apply",
+		Limited: LimitedToNode,
 	}
 	OpNodeBriefing = &Operation{
 		Route: "GET /v1/nodes/{id}/briefing", Actions: []Action{ActNodeRead},
@@ -67,10 +68,12 @@ var (
 	OpNodeProfile = &Operation{
 		Route: "GET /v1/nodes/{id}/profile", Actions: []Action{ActNodeRead},
 		ID: "get-profile", Summary: "Get the machine profile that a node's agent reported",
+		Limited: LimitedToNode,
 	}
 	OpNodeHealth = &Operation{
 		Route: "GET /v1/nodes/{id}/health", Actions: []Action{ActNodeRead},
 		ID: "get-health", Summary: "Get the results of a node's placement health checks",
+		Limited: LimitedToNode,
 	}
 )
 

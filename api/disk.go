@@ -34,10 +34,12 @@ var (
 	OpDisks = &Operation{
 		Route: "GET /v1/disks", Actions: []Action{ActNodeRead, ActClaim},
 		ID: "list-disks", Summary: "List adopted disks by node, including decommissioned ones",
+		Limited: LimitedFiltered,
 	}
 	OpUnadoptedDisks = &Operation{
 		Route: "GET /v1/inventory/disks", Actions: []Action{ActNodeRead},
 		ID: "list-unadopted-disks", Summary: "List disks that are attached to nodes but not adopted",
+		Limited: LimitedFiltered,
 	}
 	OpAdoptDisk = &Operation{
 		Route: "POST /v1/nodes/{id}/disks", Actions: []Action{ActNodeChange},

@@ -24,6 +24,7 @@ var OpEvents = &Operation{
 	ID:      "events",
 	Summary: "Stream changes (requires audit_read) and setup progress (requires registration_read) as server-sent events",
 	Custom:  true, Produces: SSEMediaType,
+	Limited: LimitedFiltered,
 }
 
 // A FeedEvent is a change or a line of setup progress. For a change, ID is its audit

@@ -38,11 +38,13 @@ var (
 			"nodeID": inventoryIDParam,
 			"number": `query:"number" minimum:"0" doc:"Collection number; 0 selects the newest"`,
 		},
+		Limited: LimitedToMachine,
 	}
 	OpNodeInventories = &Operation{
 		Route: "GET /v1/nodes/{id}/inventories", Actions: []Action{ActNodeRead},
 		ID:      "list-inventories",
 		Summary: "List a machine's inventory collections by node ID or server UUID, newest first",
+		Limited: LimitedToMachine,
 	}
 	OpDiffInventory = &Operation{
 		Route: "GET /v1/nodes/{id}/inventory-diff", Actions: []Action{ActNodeRead},
@@ -52,6 +54,7 @@ var (
 			"from":   `query:"from" minimum:"0" doc:"Number of the earlier collection; 0 selects the previous one"`,
 			"to":     `query:"to" minimum:"0" doc:"Number of the later collection; 0 selects the newest"`,
 		},
+		Limited: LimitedToMachine,
 	}
 	OpUnadoptedMachines = &Operation{
 		Route: "GET /v1/inventory/machines", Actions: []Action{ActMachineRead},

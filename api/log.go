@@ -31,11 +31,13 @@ var (
 		Route: "GET /v1/nodes/{id}/logs", Actions: []Action{ActLogRead},
 		ID: "node-logs", Summary: "Stream a node's logs" + logFormat,
 		Custom: true, Produces: SSEMediaType,
+		Limited: LimitedToNode,
 	}
 	OpPlacementLogs = &Operation{
 		Route: "GET /v1/placements/{id}/logs", Actions: []Action{ActLogRead},
 		ID: "placement-logs", Summary: "Stream the logs of a placement's services and containers" + logFormat,
 		Custom: true, Produces: SSEMediaType,
+		Limited: LimitedToPlacement,
 	}
 )
 

@@ -34,10 +34,12 @@ var (
 	OpMachines = &Operation{
 		Route: "GET /v1/machines", Actions: []Action{ActMachineRead},
 		ID: "list-machines", Summary: "List machines, both registered and blocked by a conflict",
+		Limited: LimitedFiltered,
 	}
 	OpMachine = &Operation{
 		Route: "GET /v1/machines/{id}", Actions: []Action{ActMachineRead},
 		ID: "get-machine", Summary: "Get a machine with its identity evidence and conflicts",
+		Limited: LimitedToMachine,
 	}
 	OpTransitionMachine = &Operation{
 		Route: "POST /v1/machines/{id}/{event}", Actions: []Action{ActIdentityChange}, DryRun: true,

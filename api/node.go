@@ -61,23 +61,28 @@ var (
 	OpNodes = &Operation{
 		Route: "GET /v1/nodes", Actions: []Action{ActNodeRead, ActClaim},
 		ID: "list-nodes", Summary: "List nodes",
+		Limited: LimitedFiltered,
 	}
 	OpNode = &Operation{
 		Route: "GET /v1/nodes/{id}", Actions: []Action{ActNodeRead},
 		ID: "get-node", Summary: "Get a node with its disks, placements and claims",
+		Limited: LimitedToNode,
 	}
 	OpTransitionNode = &Operation{
-		Route: "POST /v1/nodes/{id}/{event}", Actions: []Action{ActNodeChange}, DryRun: true,
+		Route: "POST /v1/nodes/{id}/{event}", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "transition-node", Summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)",
-		Custom: true,
+		Custom:  true,
+		Limited: LimitedToNode,
 	}
 	OpDrainNode = &Operation{
-		Route: "PUT /v1/nodes/{id}/drain", Actions: []Action{ActNodeChange}, DryRun: true,
+		Route: "PUT /v1/nodes/{id}/drain", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "drain-node", Summary: "Drain a node, optionally overriding the disruption budget",
+		Limited: LimitedToNode,
 	}
 	OpRebootNodes = &Operation{
-		Route: "POST /v1/reboots", Actions: []Action{ActNodeChange}, DryRun: true,
+		Route: "POST /v1/reboots", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "reboot-nodes", Summary: "Start a rolling reboot or image upgrade",
+		Limited: LimitedToNode,
 	}
 	OpForceReboot = &Operation{
 		Route: "POST /v1/forced-reboots", Actions: []Action{ActNodeChange}, DryRun: true,

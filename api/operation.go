@@ -21,6 +21,8 @@ import (
 type Operation struct {
 	Route   string   // method and path, as for http.ServeMux
 	Actions []Action // any one of them permits the operation
+	// Limited says how an operator with a NodeLimit is treated. By default, they are refused.
+	Limited Limited
 	// DryRun accepts the dry_run parameter. The operation must make its change in one
 	// transaction and have no other effect until that has committed.
 	DryRun bool
@@ -81,7 +83,12 @@ func (o *Operation) Path() string {
 func (o *Operation) IsRead() bool { return o.Method() == "GET" || o.Method() == "HEAD" }
 
 // Permits reports whether c may call o.
-func (o *Operation) Permits(c Caller) bool { return slices.ContainsFunc(o.Actions, c.May) }
+func (o *Operation) Permits(c Caller) bool {
+	if c.Selector != "" && o.Limited == LimitedRefused {
+		c = Caller{}
+	}
+	return slices.ContainsFunc(o.Actions, c.May)
+}
 
 // AcceptsIdempotencyKey reports whether o is a change that operators and their programs make.
 // Machines have protocols of their own for retries, anonymous callers have no identity to

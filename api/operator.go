@@ -18,8 +18,8 @@ type OperatorService interface {
 	Operators(ctx context.Context) ([]Operator, error)
 	// CreateOperator creates an operator.
 	CreateOperator(ctx context.Context, n CreateOperatorRequest) (Operator, error)
-	// ChangeOperator changes an operator's role or password. A new password invalidates the
-	// operator's tokens. The last admin cannot be demoted.
+	// ChangeOperator changes an operator's role, selector or password. A new password invalidates
+	// the operator's tokens. The last admin cannot be demoted.
 	ChangeOperator(ctx context.Context, name string, c OperatorChange) (Operator, error)
 	// RemoveOperator deletes an operator, ending their access immediately. The last admin cannot
 	// be removed.
@@ -39,10 +39,12 @@ var (
 	OpCurrentOperator = &Operation{
 		Route: "GET /v1/session", Actions: []Action{ActSession},
 		ID: "get-session", Summary: "Get the calling operator",
+		Limited: LimitedUnaffected,
 	}
 	OpLogout = &Operation{
 		Route: "DELETE /v1/session", Actions: []Action{ActSession},
 		ID: "logout", Summary: "Revoke the caller's token",
+		Limited: LimitedUnaffected,
 	}
 	OpOperators = &Operation{
 		Route: "GET /v1/operators", Actions: []Action{ActOperatorManage},
@@ -55,7 +57,7 @@ var (
 	}
 	OpChangeOperator = &Operation{
 		Route: "PATCH /v1/operators/{name}", Actions: []Action{ActOperatorManage},
-		ID: "change-operator", Summary: "Change an operator's role or password",
+		ID: "change-operator", Summary: "Change an operator's role, selector or password",
 		Limits: Limits{Body: SmallBodyLimit},
 	}
 	OpRemoveOperator = &Operation{
@@ -66,6 +68,7 @@ var (
 		Route: "POST /v1/password", Actions: []Action{ActPasswordChange},
 		ID: "change-password", Summary: "Change the caller's password and invalidate their tokens",
 		Retry: RetryNever, Limits: Limits{Body: SmallBodyLimit},
+		Limited: LimitedUnaffected,
 	}
 )
 
@@ -92,14 +95,22 @@ type Token struct {
 type Operator struct {
 	Name      string     `json:"name"`
 	Role      Role       `json:"role"`
+	Selector  string     `json:"selector,omitempty"` // a NodeLimit; empty for the whole fleet
 	CreatedAt time.Time  `json:"created_at"`
 	LastLogin *time.Time `json:"last_login,omitempty"`
 }
 
+// Caller returns the operator as the sender of requests.
+func (o Operator) Caller() Caller {
+	return Caller{Operator: o.Name, Role: o.Role, Selector: o.Selector}
+}
+
 // An OperatorChange updates an operator. Empty fields are left unchanged.
 type OperatorChange struct {
-	Role     Role   `json:"role,omitempty"`
-	Password string `json:"password,omitempty"`
+	Role Role `json:"role,omitempty"`
+	// Selector replaces the operator's NodeLimit unless it is nil. An empty one removes the limit.
+	Selector *string `json:"selector,omitempty" maxLength:"1024"`
+	Password string  `json:"password,omitempty"`
 }
 
 // A PasswordChange sets the caller's password. The old password is required as proof.
@@ -112,5 +123,6 @@ type PasswordChange struct {
 type CreateOperatorRequest struct {
 	Name     string `json:"name"`
 	Role     Role   `json:"role"`
+	Selector string `json:"selector,omitempty" maxLength:"1024"` // a NodeLimit; not for an admin
 	Password string `json:"password"`
 }

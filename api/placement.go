@@ -29,10 +29,12 @@ var (
 	OpPlacements = &Operation{
 		Route: "GET /v1/placements", Actions: []Action{ActPlanRead},
 		ID: "list-placements", Summary: "List placements",
+		Limited: LimitedFiltered,
 	}
 	OpPlacement = &Operation{
 		Route: "GET /v1/placements/{id}", Actions: []Action{ActPlanRead},
 		ID: "get-placement", Summary: "Get a placement and its entry in the target",
+		Limited: LimitedToPlacement,
 	}
 	OpMovePlacement = &Operation{
 		Route: "POST /v1/placements/{id}/move", Actions: []Action{ActPlanChange},

@@ -22,6 +22,7 @@ var (
 		Route: "POST /v1/plan", Actions: []Action{ActPlanRead},
 		ID: "plan", Summary: "Preview the next plan, optionally assuming one change; modifies nothing",
 		Retry: RetryNever, Limits: Limits{Body: module.MaxBytes, Queue: ExpensiveQueue},
+		Limited: LimitedToNode,
 	}
 	OpExplain = &Operation{
 		Route: "GET /v1/explain/{kind}/{id}", Actions: []Action{ActPlanRead},
@@ -29,6 +30,7 @@ var (
 		Summary: "Explain the state of a machine, node, disk or placement, what happens next and what it is waiting for",
 		Limits:  Limits{Queue: ExpensiveQueue},
 		Params:  Params{"kind": `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`},
+		Limited: LimitedToNamedKind,
 	}
 )
 

@@ -46,6 +46,7 @@ var (
 		Route: "GET /v1/power/{id}", Actions: []Action{ActMachineRead},
 		ID:      "get-power",
 		Summary: "Get the ownership, BMC and power state of a machine, by server UUID or expected machine ID",
+		Limited: LimitedToMachine,
 	}
 	OpReadPower = &Operation{
 		Route: "GET /v1/power/{id}/reading", Actions: []Action{ActMachineRead},

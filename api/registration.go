@@ -33,14 +33,17 @@ var (
 	OpRegistrations = &Operation{
 		Route: "GET /v1/registrations", Actions: []Action{ActRegistrationRead},
 		ID: "list-registrations", Summary: "List registrations",
+		Limited: LimitedFiltered,
 	}
 	OpRegistration = &Operation{
 		Route: "GET /v1/registrations/{uuid}", Actions: []Action{ActRegistrationRead},
 		ID: "get-registration", Summary: "Get a registration",
+		Limited: LimitedToMachine,
 	}
 	OpRegistrationHistory = &Operation{
 		Route: "GET /v1/registrations/{uuid}/history", Actions: []Action{ActRegistrationRead},
 		ID: "get-registration-history", Summary: "List a machine's past states, even if its registration was deleted",
+		Limited: LimitedToMachine,
 	}
 	OpApproveCode = &Operation{
 		Route: "POST /v1/claim-codes/approve", Actions: []Action{ActRegistrationApprove},

@@ -35,26 +35,31 @@ var (
 	OpRollouts = &Operation{
 		Route: "GET /v1/rollouts", Actions: []Action{ActPlanRead},
 		ID: "list-rollouts", Summary: "List current and recent rollouts, newest first",
+		Limited: LimitedFiltered,
 	}
 	OpRollout = &Operation{
 		Route: "GET /v1/rollouts/{ref}", Actions: []Action{ActPlanRead},
 		ID: "get-rollout", Summary: "Get a rollout, its progress and what it is waiting for",
-		Params: Params{"ref": rolloutRefParam},
+		Params:  Params{"ref": rolloutRefParam},
+		Limited: LimitedToRollout,
 	}
 	OpPauseRollout = &Operation{
-		Route: "POST /v1/rollouts/{ref}/pause", Actions: []Action{ActPlanChange},
+		Route: "POST /v1/rollouts/{ref}/pause", Actions: []Action{ActPlanChange, ActNodeMaintain},
 		ID: "pause-rollout", Summary: "Stop a rollout from starting further changes",
-		Params: Params{"ref": rolloutRefParam},
+		Params:  Params{"ref": rolloutRefParam},
+		Limited: LimitedToRollout,
 	}
 	OpResumeRollout = &Operation{
-		Route: "POST /v1/rollouts/{ref}/resume", Actions: []Action{ActPlanChange}, DryRun: true,
+		Route: "POST /v1/rollouts/{ref}/resume", Actions: []Action{ActPlanChange, ActNodeMaintain}, DryRun: true,
 		ID: "resume-rollout", Summary: "Continue a rollout; with force, it ignores the disruption budget and failures",
-		Params: Params{"ref": rolloutRefParam},
+		Params:  Params{"ref": rolloutRefParam},
+		Limited: LimitedToRollout,
 	}
 	OpUndoRollout = &Operation{
-		Route: "POST /v1/rollouts/{ref}/undo", Actions: []Action{ActPlanChange}, DryRun: true,
+		Route: "POST /v1/rollouts/{ref}/undo", Actions: []Action{ActPlanChange, ActNodeMaintain}, DryRun: true,
 		ID: "undo-rollout", Summary: "Abandon a rollout and return to the previous version",
-		Params: Params{"ref": rolloutRefParam},
+		Params:  Params{"ref": rolloutRefParam},
+		Limited: LimitedToRollout,
 	}
 )
 

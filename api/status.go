@@ -30,10 +30,12 @@ var (
 	OpFleetStatus = &Operation{
 		Route: "GET /v1/status", Actions: []Action{ActNodeRead},
 		ID: "get-status", Summary: "Summarize the fleet and list what needs attention",
+		Limited: LimitedFiltered,
 	}
 	OpMachineViews = &Operation{
 		Route: "GET /v1/machine-views", Actions: []Action{ActMachineRead},
 		ID: "list-machine-views", Summary: "List servers, each joined from its registration, boot records and node",
+		Limited: LimitedFiltered,
 	}
 	OpMachineView = &Operation{
 		Route: "GET /v1/machine-views/{ref}", Actions: []Action{ActMachineRead},
@@ -41,6 +43,7 @@ var (
 		Params: Params{
 			"ref": `path:"ref" maxLength:"512" doc:"ID, UUID, node ID, name, serial number, MAC address or IP address"`,
 		},
+		Limited: LimitedFiltered,
 	}
 )
 

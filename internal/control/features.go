@@ -4,6 +4,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/apply"
 	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/confinement"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/doctor"
@@ -57,6 +58,7 @@ type Features struct {
 	Expiry       *expiry.Service
 	Status       *status.Service
 	Doctor       *doctor.Service
+	Confinement  *confinement.Service
 }
 
 // NewFeatures wires the services together. It reads and writes nothing, and starts no task. What
@@ -93,6 +95,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Planning,
 		f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.Nodes, f.Delivery)
 	f.Doctor = doctor.New(c, doctorConfig, f.Replicas, f.Selfhost, f.Images, f.Netboot, f.Delivery, f.Recovery, f.Status)
+	f.Confinement = confinement.New(c, f.Planning)
 	c.Views = func(by api.Caller) core.Views { return f.Status.As(by) }
 	return f
 }

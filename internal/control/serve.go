@@ -55,6 +55,7 @@ func (c *Control) Start() error {
 		Version: api.Build, Log: c.cfg.Log, Metrics: c.metrics.handler,
 		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
 		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
+		Confine: c.Confinement.Confine,
 	})
 	s := &server{api: a, console: console.New(a, console.Options{Log: c.cfg.Log, Now: c.Core.Now}), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.Core.Authority.Config())

@@ -10,6 +10,6 @@ import (
 // Auth returns the command "muster auth".
 func Auth(a *cmdutil.App) *cobra.Command {
 	return cmdutil.AddSections(cmdutil.Group("auth", "Log in, and manage operators, API keys and enrollment tokens", ""),
-		cmdutil.NewSection("Login", loginCmd(a), logoutCmd(a), contextCmd(a)),
+		cmdutil.NewSection("Login", loginCmd(a), logoutCmd(a), statusCmd(a), contextCmd(a)),
 		cmdutil.NewSection("Access", operatorCmd(a), keyCmd(a), tokenCmd(a), windowCmd(a)))
 }

@@ -1,6 +1,7 @@
 package authcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -15,33 +16,51 @@ import (
 
 func operatorCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("operator", "Manage operator accounts",
-		`An operator is a user account with the role admin or viewer. Managing operators
-requires an admin login. An operator whose name starts with "sso:" was created by single
-sign-on; it has no password, and gets its role from the identity provider at each login.`, operatorCreate(a), operatorLs(a), operatorSet(a), operatorPassword(a), operatorRm(a))
+		`An operator is a user account with one of three roles:
+
+  viewer      reads the fleet's state and the audit log
+  maintainer  also reads logs, and cordons, drains and reboots within the budget
+  admin       does everything, including managing operators
+
+A selector of labels, such as team=storage, limits a viewer or maintainer to those nodes.
+An operator whose name starts with "sso:" was created by single sign-on; it has no
+password, and gets its role and selector from its groups at each login.`, operatorCreate(a), operatorLs(a), operatorSet(a), operatorPassword(a), operatorRm(a))
 	return a.Complete(c, completeOperators, "NAME")
 }
 
 func operatorCreate(a *cmdutil.App) *cobra.Command {
 	var role api.Role
+	var selector string
 	c := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create an operator, prompting for the initial password",
 		Example: `  muster auth operator create maria --role admin
+  muster auth operator create sam --role maintainer --selector team=storage
   muster auth operator create night-shift --role viewer < password-file`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			password, err := a.PromptSecret(c.Context(), "Initial password for "+args[0]+": ")
 			if err != nil {
 				return fmt.Errorf("cannot read password: %w", err)
 			}
-			o, err := f.CreateOperator(c.Context(), api.CreateOperatorRequest{Name: args[0], Role: role, Password: password})
+			o, err := f.CreateOperator(c.Context(), api.CreateOperatorRequest{Name: args[0], Role: role, Selector: selector, Password: password})
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(o, "operator %s created (role %s)", o.Name, o.Role)
+			return a.PrintResultf(o, "operator %s created (%s)", o.Name, describeAccess(o))
 		}),
 	}
 	cmdutil.ChoiceVar(c, &role, "role", api.Viewer, "operator role", api.Roles...)
+	c.Flags().StringVar(&selector, "selector", "", selectorUsage)
 	return c
+}
+
+const selectorUsage = "limit a viewer or maintainer to the nodes with these labels, such as team=storage"
+
+func describeAccess(o api.Operator) string {
+	if o.Selector == "" {
+		return "role " + string(o.Role)
+	}
+	return "role " + string(o.Role) + ", limited to " + display.Clean(o.Selector)
 }
 
 func operatorLs(a *cmdutil.App) *cobra.Command {
@@ -51,9 +70,9 @@ func operatorLs(a *cmdutil.App) *cobra.Command {
 		Example: `  muster auth operator ls`,
 		RunE: cmdutil.List[api.Operator]{
 			Fetch:   cmdutil.Fleet.Operators,
-			Columns: []string{"NAME", "ROLE", "CREATED", "LAST LOGIN"},
+			Columns: []string{"NAME", "ROLE", "NODES", "CREATED", "LAST LOGIN"},
 			Row: func(o api.Operator) []any {
-				return []any{o.Name, o.Role, o.CreatedAt, o.LastLogin}
+				return []any{o.Name, o.Role, cmp.Or(o.Selector, "all"), o.CreatedAt, o.LastLogin}
 			},
 		}.Run(a),
 	}
@@ -61,19 +80,27 @@ func operatorLs(a *cmdutil.App) *cobra.Command {
 
 func operatorSet(a *cmdutil.App) *cobra.Command {
 	var role api.Role
-	var password bool
+	var selector string
+	var password, noSelector bool
 	c := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change an operator's role or password",
-		Long: `Change an operator's role or password. --password prompts for the new password
-and ends all of the operator's sessions. The last admin cannot be demoted.`,
+		Short: "Change an operator's role, selector or password",
+		Long: `Change an operator's role, selector or password. A new role or selector also applies to
+open sessions. --password prompts for the new password and ends all of the operator's
+sessions. The last admin cannot be demoted.`,
 		Example: `  muster auth operator set maria --role viewer
+  muster auth operator set sam --selector "team in (storage,backup)"
   muster auth operator set maria --password`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			if role == "" && !password {
-				return cmdutil.Usagef("nothing to change: specify --role or --password")
-			}
 			change := api.OperatorChange{Role: role}
+			switch {
+			case selector != "" && noSelector:
+				return cmdutil.Usagef("--selector and --no-selector are mutually exclusive")
+			case selector != "" || noSelector:
+				change.Selector = &selector
+			case role == "" && !password:
+				return cmdutil.Usagef("nothing to change: specify --role, --selector, --no-selector or --password")
+			}
 			if password {
 				var err error
 				if change.Password, err = a.PromptSecret(c.Context(), "New password for "+args[0]+": "); err != nil {
@@ -85,7 +112,7 @@ and ends all of the operator's sessions. The last admin cannot be demoted.`,
 				return err
 			}
 			return a.PrintResult(o, func(w io.Writer) {
-				fmt.Fprintf(w, "operator %s updated (role %s)\n", display.Clean(o.Name), o.Role)
+				fmt.Fprintf(w, "operator %s updated (%s)\n", display.Clean(o.Name), describeAccess(o))
 				if password {
 					fmt.Fprintln(a.Stderr, "all of the operator's sessions have ended")
 				}
@@ -93,6 +120,8 @@ and ends all of the operator's sessions. The last admin cannot be demoted.`,
 		}),
 	}
 	cmdutil.ChoiceVar(c, &role, "role", "", "operator role", api.Roles...)
+	c.Flags().StringVar(&selector, "selector", "", selectorUsage)
+	c.Flags().BoolVar(&noSelector, "no-selector", false, "remove the limit, so that the role applies to the whole fleet")
 	c.Flags().BoolVar(&password, "password", false, "prompt for a new password")
 	return c
 }

@@ -17,23 +17,23 @@ import (
 
 var (
 	insertOperatorQuery = db.Define("operators/add", `
-INSERT INTO operators (name, role, password_hash, created_at) VALUES ($1, $2, $3, $4)`)
+INSERT INTO operators (name, role, password_hash, created_at, selector) VALUES ($1, $2, $3, $4, $5)`)
 	operatorByNameQuery = db.Define("operators/get", `
-SELECT name, role, password_hash, created_at, last_login FROM operators WHERE name = $1`)
+SELECT name, role, selector, password_hash, created_at, last_login FROM operators WHERE name = $1`)
 	listOperatorsQuery = db.Define("operators/list", `
-SELECT name, role, password_hash, created_at, last_login FROM operators ORDER BY name`)
+SELECT name, role, selector, password_hash, created_at, last_login FROM operators ORDER BY name`)
 	operatorCountQuery = db.Define("operators/count", `SELECT count(*) FROM operators`)
 	operatorLoginQuery = db.Define("operators/login", `UPDATE operators SET last_login = $2 WHERE name = $1`)
 
 	addTokenQuery = db.Define("tokens/add", `
 INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
 	tokenByIDQuery = db.Define("tokens/get", `
-SELECT t.secret_hash, t.expires_at, o.name, o.role FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
+SELECT t.secret_hash, t.expires_at, o.name, o.role, o.selector FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
 	dropTokenQuery          = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
 	dropOldTokensQuery      = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
 	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
 	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
-	setOperatorQuery        = db.Define("operators/set", `UPDATE operators SET role = $2, password_hash = $3 WHERE name = $1 AND role = $4 AND password_hash = $5`)
+	setOperatorQuery        = db.Define("operators/set", `UPDATE operators SET role = $2, selector = $3 WHERE name = $1`)
 	dropOperatorQuery       = db.Define("operators/drop", `DELETE FROM operators WHERE name = $1`)
 	otherAdminsQuery        = db.Define("operators/other-admins", `SELECT count(*) FROM operators WHERE role = 'admin' AND issuer = '' AND name <> $1`)
 )
@@ -93,7 +93,7 @@ func (op Operations) CreateOperator(ctx context.Context, n api.CreateOperatorReq
 	}
 	var o api.Operator
 	err = op.Write(ctx, "creating an operator", op.Now(), op.by, func(t *store.Tx) error {
-		o = api.Operator{Name: n.Name, Role: n.Role, CreatedAt: t.Now}
+		o = api.Operator{Name: n.Name, Role: n.Role, Selector: n.Selector, CreatedAt: t.Now}
 		if _, _, found, err := findOperator(t, n.Name); err != nil {
 			return err
 		} else if found {
@@ -108,7 +108,7 @@ func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	if !api.ValidStamp(n.Name) {
 		return nil, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
-	if err := api.OneOf("role", n.Role, api.Roles); err != nil {
+	if err := checkAccess(n.Role, n.Selector); err != nil {
 		return nil, err
 	}
 	if len(n.Password) < 12 || len(n.Password) > 72 {
@@ -117,11 +117,48 @@ func checkOperator(n api.CreateOperatorRequest) ([]byte, error) {
 	return bcrypt.GenerateFromPassword([]byte(n.Password), passwordCost)
 }
 
-func addOperator(t *store.Tx, n api.CreateOperatorRequest, hash []byte) error {
-	if _, err := t.Exec(insertOperatorQuery, n.Name, string(n.Role), string(hash), db.Micros(t.Now)); err != nil {
+// checkAccess returns a CodeInvalid problem unless an operator can have a role with a selector.
+func checkAccess(role api.Role, selector string) error {
+	if err := api.OneOf("role", role, api.Roles); err != nil || selector == "" {
 		return err
 	}
-	_, err := t.Audit("create_operator", "operator/"+n.Name, db.Detail{"role": n.Role})
+	if role == api.Admin {
+		return api.Invalid("selector", "an admin cannot be limited to %.70q; remove the selector, or choose the role maintainer or viewer", selector)
+	}
+	_, err := api.ParseNodeLimit(selector)
+	return err
+}
+
+// withSelector adds an operator's selector to the detail of an audit entry, if there is one.
+func withSelector(d db.Detail, selector string) db.Detail {
+	if selector != "" {
+		d["selector"] = selector
+	}
+	return d
+}
+
+// changeOperator stores the role and selector of next, and audits the change. The entry makes every replica
+// drop what it has cached. It has both values if either changed, because a restore repeats them together.
+func changeOperator(t *store.Tx, prev, next api.Operator, newPassword bool) error {
+	d := db.Detail{"password": newPassword}
+	if next.Role != prev.Role || next.Selector != prev.Selector {
+		if err := t.UpdateOne(setOperatorQuery, prev.Name, string(next.Role), next.Selector); err != nil {
+			return err
+		}
+		d["from"], d["to"] = prev.Role, next.Role
+		d = withSelector(d, next.Selector)
+	} else if !newPassword {
+		return nil
+	}
+	_, err := t.Audit("change_operator", "operator/"+prev.Name, d)
+	return err
+}
+
+func addOperator(t *store.Tx, n api.CreateOperatorRequest, hash []byte) error {
+	if _, err := t.Exec(insertOperatorQuery, n.Name, string(n.Role), string(hash), db.Micros(t.Now), n.Selector); err != nil {
+		return err
+	}
+	_, err := t.Audit("create_operator", "operator/"+n.Name, withSelector(db.Detail{"role": n.Role}, n.Selector))
 	return err
 }
 
@@ -155,7 +192,7 @@ func (s *Service) operator(ctx context.Context, name string) (o api.Operator, er
 func scanOperator(scan func(...any) error) (o api.Operator, hash string, err error) {
 	var created int64
 	var login *int64
-	err = scan(&o.Name, &o.Role, &hash, &created, &login)
+	err = scan(&o.Name, &o.Role, &o.Selector, &hash, &created, &login)
 	o.CreatedAt, o.LastLogin = db.FromMicros(created), db.FromNullableMicros(login)
 	return o, hash, err
 }
@@ -252,7 +289,7 @@ func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secr
 		var hash []byte
 		var expires int64
 		caller := api.Caller{TokenID: id, Source: source}
-		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, &caller.Operator, &caller.Role)
+		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, &caller.Operator, &caller.Role, &caller.Selector)
 		if err != nil {
 			return err
 		}
@@ -313,15 +350,15 @@ func checkNotLastAdmin(t *store.Tx, o api.Operator, action string) error {
 	return api.Problemf(api.CodeConflict, "operator %s cannot be %s: there is no other admin with a password; create another admin first", o.Name, action)
 }
 
-// ChangeOperator changes an operator's role or password. A password change revokes
-// their tokens; a role change applies to existing tokens.
+// ChangeOperator changes an operator's role, selector or password. A password change revokes
+// their tokens; the other changes apply to existing tokens.
 func (op Operations) ChangeOperator(ctx context.Context, name string, c api.OperatorChange) (api.Operator, error) {
 	var o api.Operator
 	if err := checkNotSSO(name); err != nil {
 		return o, err
 	}
-	if c.Role == "" && c.Password == "" {
-		return o, api.Invalid("role", "nothing to change: give a role or a password")
+	if c.Role == "" && c.Selector == nil && c.Password == "" {
+		return o, api.Invalid("role", "nothing to change: give a role, a selector or a password")
 	}
 	check := api.CreateOperatorRequest{Name: name, Role: c.Role, Password: c.Password}
 	if c.Role == "" {
@@ -335,40 +372,34 @@ func (op Operations) ChangeOperator(ctx context.Context, name string, c api.Oper
 		return o, err
 	}
 	err = op.Write(ctx, "changing an operator", op.Now(), op.by, func(t *store.Tx) error {
-		prev, hash, err := requireOperator(t, name)
+		prev, _, err := requireOperator(t, name)
 		if err != nil {
 			return err
 		}
 		o = prev
-		next := hash
 		if c.Role != "" {
 			o.Role = c.Role
 		}
-		if c.Password != "" {
-			next = string(newHash)
+		if c.Selector != nil {
+			o.Selector = *c.Selector
 		}
-		if o.Role == prev.Role && next == hash {
-			return nil
+		if err := checkAccess(o.Role, o.Selector); err != nil {
+			return err
 		}
 		if o.Role != prev.Role {
-			if err := checkNotLastAdmin(t, prev, "made a viewer"); err != nil {
+			if err := checkNotLastAdmin(t, prev, "made a "+string(o.Role)); err != nil {
 				return err
 			}
 		}
-		if err := t.UpdateOne(setOperatorQuery, name, string(o.Role), next, string(prev.Role), hash); err != nil {
-			return err
-		}
-		if next != hash {
+		if c.Password != "" {
+			if err := t.UpdateOne(setPasswordQuery, name, string(newHash)); err != nil {
+				return err
+			}
 			if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
 				return err
 			}
 		}
-		d := db.Detail{"password": next != hash}
-		if o.Role != prev.Role {
-			d["from"], d["to"] = prev.Role, o.Role
-		}
-		_, err = t.Audit("change_operator", "operator/"+name, d)
-		return err
+		return changeOperator(t, prev, o, c.Password != "")
 	})
 	if err == nil && c.Password != "" {
 		op.cfg.PasswordChanged(name)
@@ -457,7 +488,7 @@ func (s *Service) ReplacePassword(ctx context.Context, now time.Time, by api.Cal
 		if hash != old {
 			return api.Problemf(api.CodeConflict, "the password of %s was changed in the meantime; log in again", o.Name)
 		}
-		if err := t.UpdateOne(setOperatorQuery, o.Name, string(o.Role), string(newHash), string(o.Role), hash); err != nil {
+		if err := t.UpdateOne(setPasswordQuery, o.Name, string(newHash)); err != nil {
 			return err
 		}
 		if _, err := t.Exec(dropOperatorTokensQuery, o.Name); err != nil {

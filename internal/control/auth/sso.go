@@ -17,9 +17,9 @@ import (
 
 var (
 	operatorBySubjectQuery = db.Define("operators/get-by-subject", `
-SELECT name, role FROM operators WHERE issuer = $1 AND subject = $2 AND issuer <> ''`)
+SELECT name, role, selector FROM operators WHERE issuer = $1 AND subject = $2 AND issuer <> ''`)
 	insertSSOOperatorQuery = db.Define("operators/add-sso", `
-INSERT INTO operators (name, role, password_hash, created_at, issuer, subject) VALUES ($1, $2, '', $3, $4, $5)`)
+INSERT INTO operators (name, role, password_hash, created_at, issuer, subject, selector) VALUES ($1, $2, '', $3, $4, $5, $6)`)
 )
 
 // An SSOUser is a person whom the identity provider has authenticated.
@@ -28,11 +28,12 @@ type SSOUser struct {
 	// Username is only for display. The person may be able to choose it.
 	Username string
 	// Role is empty if none of the person's groups has a role.
-	Role api.Role
+	Role     api.Role
+	Selector string // an api.NodeLimit, or ""
 }
 
 // LoginSSO issues a token to a user of the identity provider. It creates the operator at
-// the first login and updates the role at every later one, which also applies to existing
+// the first login and updates the role and selector at every later one, also for existing
 // tokens. A user without a role is refused, and their operator is removed.
 func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u SSOUser) (api.Token, error) {
 	// The audit log names the caller, so the name is needed before the transaction starts.
@@ -64,8 +65,8 @@ func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u 
 			return deleteOperator(t, name, db.Detail{"role": o.Role, "reason": "in no group that has a role"})
 		case !exists:
 			err = addSSOOperator(t, name, u)
-		case o.Role != u.Role:
-			err = setSSORole(t, o, u.Role)
+		default:
+			err = changeOperator(t, o, api.Operator{Role: u.Role, Selector: u.Selector}, false)
 		}
 		if err == nil {
 			tok, err = s.issueToken(t, name, u.Role)
@@ -78,11 +79,11 @@ func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u 
 	return tok, err
 }
 
-// resolveSSOOperator returns the name and role of u's operator or, if there is none, an
+// resolveSSOOperator returns the name and access of u's operator or, if there is none, an
 // unused name for it. An operator keeps its first name, so that the audit log stays
 // searchable.
 func resolveSSOOperator(r db.Querier, u SSOUser) (o api.Operator, exists bool, err error) {
-	if exists, err = r.Get(operatorBySubjectQuery, []any{u.Issuer, u.Subject}, &o.Name, &o.Role); err != nil || exists {
+	if exists, err = r.Get(operatorBySubjectQuery, []any{u.Issuer, u.Subject}, &o.Name, &o.Role, &o.Selector); err != nil || exists {
 		return o, exists, err
 	}
 	o.Name = api.SSOOperatorPrefix + ssoUsername(u)
@@ -104,19 +105,10 @@ func ssoUsername(u SSOUser) string {
 }
 
 func addSSOOperator(t *store.Tx, name string, u SSOUser) error {
-	if _, err := t.Exec(insertSSOOperatorQuery, name, string(u.Role), db.Micros(t.Now), u.Issuer, u.Subject); err != nil {
+	if _, err := t.Exec(insertSSOOperatorQuery, name, string(u.Role), db.Micros(t.Now), u.Issuer, u.Subject, u.Selector); err != nil {
 		return err
 	}
-	_, err := t.Audit("create_operator", "operator/"+name, db.Detail{"role": u.Role, "issuer": u.Issuer, "subject": u.Subject})
-	return err
-}
-
-// setSSORole changes a role. Its audit entry makes every replica drop the cached role.
-func setSSORole(t *store.Tx, o api.Operator, role api.Role) error {
-	if err := t.UpdateOne(setOperatorQuery, o.Name, string(role), "", string(o.Role), ""); err != nil {
-		return err
-	}
-	_, err := t.Audit("change_operator", "operator/"+o.Name, db.Detail{"password": false, "from": o.Role, "to": role})
+	_, err := t.Audit("create_operator", "operator/"+name, withSelector(db.Detail{"role": u.Role, "issuer": u.Issuer, "subject": u.Subject}, u.Selector))
 	return err
 }
 
@@ -201,7 +193,7 @@ func (op Operations) FinishSSOLogin(ctx context.Context, r api.FinishSSORequest)
 	if id.Role == "" {
 		op.Log.Warn("refused a login: none of the groups has a role", "username", fmt.Sprintf("%.64s", id.Username), "subject", id.Subject, "groups", fmt.Sprintf("%.1000s", fmt.Sprint(id.Groups)))
 	}
-	t, err := op.LoginSSO(ctx, op.Now(), op.by.Source, SSOUser{Issuer: id.Issuer, Subject: id.Subject, Username: id.Username, Role: id.Role})
+	t, err := op.LoginSSO(ctx, op.Now(), op.by.Source, SSOUser{Issuer: id.Issuer, Subject: id.Subject, Username: id.Username, Role: id.Role, Selector: id.Selector})
 	if err != nil {
 		return api.SSOResult{}, err
 	}

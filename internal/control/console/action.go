@@ -17,6 +17,8 @@ type action struct {
 	ID         string // last segment of its URL
 	Label      string // text of its button
 	Permission api.Action
+	// FleetWide hides the action from a limited operator who has the permission.
+	FleetWide bool
 	// Destructive actions are shown in red, and run only if what the dialog displayed is
 	// still true.
 	Destructive bool
@@ -86,10 +88,13 @@ func (d *dialog) confirmedModules(ctx context.Context) []string {
 }
 
 func (r *request) deniedReason(a *action) string {
-	if r.may(a.Permission) {
-		return ""
+	switch {
+	case !r.may(a.Permission):
+		return "You are signed in as a " + string(r.operator.Role) + ", who may not do this."
+	case a.FleetWide && r.operator.Selector != "":
+		return "This concerns the whole fleet, and you are limited to " + r.operator.Selector + "."
 	}
-	return "Requires the admin role. You are signed in as a " + string(r.operator.Role) + "."
+	return ""
 }
 
 // serveAction opens a dialog (GET), updates it after a field has changed (POST with

@@ -223,7 +223,7 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-verify", Label: "Verify the chain", Permission: api.ActAuditRead,
+	ID: "audit-verify", Label: "Verify the chain", Permission: api.ActAuditRead, FleetWide: true,
 	Build: func(r *request, d *dialog) error {
 		saved := d.textarea(field{Name: "checkpoint", Label: "Saved checkpoint", Help: "Optional. The log must still contain its entry."})
 		d.Submit, d.Command = "Verify", command("audit", "verify")
@@ -246,7 +246,7 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-checkpoint", Label: "Get a checkpoint", Permission: api.ActAuditRead,
+	ID: "audit-checkpoint", Label: "Get a checkpoint", Permission: api.ActAuditRead, FleetWide: true,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.ReadOnly, d.Wide, d.Command = "Signed checkpoint", true, true, command("audit", "checkpoint")
 		d.Text = "Keep the checkpoint and the key where the administrators of muster cannot change them. Later, they show whether the log was truncated or rewritten."

@@ -172,13 +172,14 @@ type button struct {
 	Href   string
 	Style  string // primary, danger or empty
 	Reason string // why it is disabled; empty if it is enabled
+	Hidden bool   // the operator may not use it
 }
 
 // button returns the button for an action. params are pairs of a name and a value that
-// tell the action its object. It is disabled if the operator lacks the permission.
+// tell the action its object. It is hidden if the operator lacks the permission.
 func (r *request) button(actionID string, params ...string) button {
 	a := r.console.actions[actionID]
-	b := button{Label: a.Label, Dialog: withQuery("/actions/"+a.ID, params...), Reason: r.deniedReason(a)}
+	b := button{Label: a.Label, Dialog: withQuery("/actions/"+a.ID, params...), Hidden: r.deniedReason(a) != ""}
 	if a.Destructive {
 		b.Style = "danger"
 	}
@@ -195,6 +196,21 @@ func (b button) primary() button {
 func (b button) labeled(label string) button {
 	b.Label = label
 	return b
+}
+
+func (b button) hiddenIf(hidden bool) button {
+	b.Hidden = b.Hidden || hidden
+	return b
+}
+
+// shownButtons returns the buttons that are not hidden.
+func shownButtons(all []button) (shown []button) {
+	for _, b := range all {
+		if !b.Hidden {
+			shown = append(shown, b)
+		}
+	}
+	return shown
 }
 
 // disabledFor disables the button if reason is not empty. An earlier reason is kept.

@@ -356,8 +356,8 @@ func TestEveryPageAndDialog(t *testing.T) {
 				t.Errorf("%s: %s", pattern, r.Status)
 			}
 		}
-		if r := v.get("/machines/" + dev.DemoFaultyNode); !strings.Contains(r.body, "Requires the admin role") {
-			t.Error("disabled buttons give no reason")
+		if r := v.get("/machines/" + dev.DemoFaultyNode); strings.Contains(r.body, "/actions/node-") || strings.Contains(r.body, "/logs") {
+			t.Error("the page offers what a viewer cannot use")
 		}
 		if r := v.get("/logs/stream?node=" + f.waitForStatus(dev.DemoFaultyNode, api.MachineStatus(api.NodeInService)).NodeID); !strings.Contains(r.body, "may not do this") {
 			t.Errorf("the log stream returned %.200q", r.body)
@@ -367,6 +367,47 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 		if changes := f.changesBy("carol"); len(changes) > 0 {
 			t.Errorf("changes: %v", changes)
+		}
+	})
+
+	t.Run("a limited maintainer is offered what works, and sees no other node", func(t *testing.T) {
+		own := f.waitForStatus(dev.DemoFaultyNode, api.MachineStatus(api.NodeInService))
+		check(t, errorOf(f.admin.LabelNode(t.Context(), own.NodeID, api.LabelChange{Set: map[string]string{"team": "a"}})))
+		v := f.signIn(f.URL(), "dave", api.Maintainer)
+		form := admin.get("/actions/operator-set?name=dave").form("selector", "team=a")
+		if r := admin.post("/actions/operator-set?name=dave", form); !r.succeeded() {
+			t.Fatal(textOf(r.root))
+		}
+		nodes, err := api.All(t.Context(), f.admin.Nodes, api.NodeFilter{})
+		check(t, err)
+		menus := regexp.MustCompile(`(?s)<nav .*?</nav>`)
+		offered := regexp.MustCompile(`<a href="(/[^"]*)"`)
+		seen := crawlConsole(v, func(path string, r response) {
+			for _, n := range nodes {
+				if n.ID != own.NodeID && (strings.Contains(r.body, n.ID) || n.Serial != "" && strings.Contains(r.body, n.Serial)) {
+					t.Errorf("%s mentions node %s", path, n.Title())
+				}
+			}
+		})
+		checked := map[string]bool{}
+		for _, visited := range seen.pages {
+			for _, link := range offered.FindAllStringSubmatch(strings.Join(menus.FindAllString(v.get(visited[0]).body, -1), ""), -1) {
+				if path := link[1]; !checked[path] {
+					if checked[path] = true; v.get(path).StatusCode != http.StatusOK {
+						t.Errorf("%s is offered, but fails: %.300s", path, textOf(v.get(path).element("content")))
+					}
+				}
+			}
+		}
+		for id, path := range seen.dialogs {
+			if r := v.get(path); strings.Contains(r.body, "may not do this") {
+				t.Errorf("%s is offered, but refused", id)
+			}
+		}
+		for _, id := range []string{"node-cordon", "node-drain", "node-reboot"} {
+			if seen.dialogs[id] == "" {
+				t.Errorf("%s is not offered", id)
+			}
 		}
 	})
 

@@ -35,7 +35,7 @@ var nodeActions = []machineAction{
 	nodeTransition("node-cordon", "Cordon", "cordon", lifecycle.NoProvision, "Cordoned", "No new work is placed there. Existing placements keep running."),
 	nodeTransition("node-resume", "Return to service", "uncordon", lifecycle.Resume, "Returned to service:", "This cancels a cordon, a drain or an unfinished removal."),
 	{
-		action:  action{ID: "node-drain", Label: "Drain", Permission: api.ActNodeChange, DryRun: true},
+		action:  action{ID: "node-drain", Label: "Drain", Permission: api.ActNodeMaintain, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Quiesce),
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Placements move, or stop in place with their data, as fast as the disruption budget allows. " +
@@ -49,7 +49,7 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeChange, DryRun: true},
+		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeMaintain, DryRun: true},
 		Blocker: requireLiveNode,
 		Many:    buildReboot,
 	}, {
@@ -192,7 +192,7 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
-		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
+		action:  action{ID: id, Label: label, Permission: api.ActNodeMaintain, DryRun: true},
 		Blocker: nodeAccepts(e),
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = effect
@@ -222,13 +222,15 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 
 func buildReboot(r *request, d *dialog, s machineSelection) error {
 	d.Text, d.Submit = "A rollout drains each node, reboots it and checks its image and health, within the disruption budget. It halts if a node does not return.", "Start reboot"
-	images, err := api.All(r.ctx, r.api.Images, api.ImageFilter{})
-	if err != nil {
-		return err
-	}
 	options := []choice{{"", "Keep the assigned image"}}
-	for _, i := range images {
-		options = append(options, choice{i.Name, i.Name})
+	if r.may(api.ActBootContent) {
+		images, err := api.All(r.ctx, r.api.Images, api.ImageFilter{})
+		if err != nil {
+			return err
+		}
+		for _, i := range images {
+			options = append(options, choice{i.Name, i.Name})
+		}
 	}
 	request := api.RebootRequest{
 		NodeIDs:         nodeIDs(s.items),
@@ -248,6 +250,9 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 // overrideFields adds the emergency override of the disruption budget. With it, the dialog
 // is destructive.
 func overrideFields(d *dialog) (o api.Override) {
+	if !d.request.may(api.ActNodeChange) {
+		return o
+	}
 	if o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false); o.Force {
 		o.Reason, d.Destructive = d.text(field{Name: "reason", Label: "Reason", Required: true, Help: auditReasonHelp, Advanced: true}), true
 	}

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -17,31 +18,41 @@ func operatorsPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{}, "Operator", "Role", "Created", "Last sign-in")
+	t := newTable(empty{}, "Operator", "Role", "Nodes", "Created", "Last sign-in")
 	for _, o := range operators {
-		t.add(o.Name, text(o.Name), badge(o.Role), at(o.CreatedAt), at(orZero(o.LastLogin))).withMenu(
+		t.add(o.Name, text(o.Name), badge(o.Role), text(cmp.Or(o.Selector, "All")), at(o.CreatedAt), at(orZero(o.LastLogin))).withMenu(
 			r.button("operator-set", "name", o.Name).disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
 			r.button("operator-rm", "name", o.Name))
 	}
 	return p.add(newCard("", t)), nil
 }
 
-const passwordHelp = "12 to 72 characters."
+const (
+	passwordHelp = "12 to 72 characters."
+	roleHelp     = "A viewer changes nothing. A maintainer also reads logs, drains and reboots. " +
+		"An admin can erase disks and run anything on any node."
+)
+
+func selectorField(value string) field {
+	return field{Name: "selector", Label: "Limit to nodes with these labels", Value: value, Placeholder: "team=storage",
+		Help: "For a viewer or maintainer. Leave it empty for the whole fleet."}
+}
 
 var operatorActions = []*action{{
 	ID: "operator-create", Label: "Create operator", Permission: api.ActOperatorManage,
 	Build: func(r *request, d *dialog) error {
 		n := api.CreateOperatorRequest{
 			Name:     d.text(field{Name: "name", Label: "Name", Required: true}),
-			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Options: choicesOf(api.Viewer, api.Admin), Help: "A viewer changes nothing. An admin can erase disks and run anything on any node."})),
+			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Options: choicesOf(api.Viewer, api.Maintainer, api.Admin), Help: roleHelp})),
+			Selector: d.text(selectorField("")),
 			Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: passwordHelp}),
 		}
-		d.Command, d.Done = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role)), "Created operator "+n.Name
+		d.Command, d.Done = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role), option("selector", n.Selector)), "Created operator "+n.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.CreateOperator(ctx, n)) }
 		return nil
 	},
 }, {
-	ID: "operator-set", Label: "Change role or password", Permission: api.ActOperatorManage,
+	ID: "operator-set", Label: "Change access or password", Permission: api.ActOperatorManage,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Submit = r.query("name"), "Save"
 		operators, err := r.api.Operators(r.ctx)
@@ -53,10 +64,12 @@ var operatorActions = []*action{{
 			return api.Problemf(api.CodeNotFound, "no operator has the name %.64q", d.Subject)
 		}
 		c := api.OperatorChange{
-			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: string(operators[i].Role), Options: choicesOf(api.Roles...)})),
+			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: string(operators[i].Role), Options: choicesOf(api.Roles...), Help: roleHelp})),
+			Selector: new(d.text(selectorField(operators[i].Selector))),
 			Password: d.password(field{Name: "password", Label: "New password", Help: "Leave it empty to keep the password. A new one ends the operator's sessions."}),
 		}
-		d.Command, d.Done = command("auth", "operator", "set", d.Subject, option("role", c.Role), toggle("password", c.Password != "")), "Changed operator "+d.Subject
+		d.Done, d.Command = "Changed operator "+d.Subject, command("auth", "operator", "set", d.Subject, option("role", c.Role),
+			option("selector", *c.Selector), toggle("no-selector", *c.Selector == "" && operators[i].Selector != ""), toggle("password", c.Password != ""))
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ChangeOperator(ctx, d.Subject, c)) }
 		return nil
 	},

@@ -3,6 +3,7 @@ package console
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,6 +17,9 @@ func overviewPage(r *request) (*page, error) {
 		return nil, err
 	}
 	p := &page{Title: "Overview", Subtitle: r.stalenessNote(s.AsOf)}
+	if r.operator.Selector != "" {
+		return limitedOverview(r, p, s), nil
+	}
 	if display.Total(s.Machines) == 0 {
 		p.add(newCard("", noMachines()))
 	}
@@ -27,6 +31,16 @@ func overviewPage(r *request) (*page, error) {
 			stack{inProgressCard(s), moduleHealthCard(s.Modules)},
 		},
 	), nil
+}
+
+// limitedOverview leaves out booters and modules, which serve the whole fleet.
+func limitedOverview(r *request, p *page, s api.FleetStatus) *page {
+	p.Subtitle = joinNonEmpty("Nodes that match "+r.operator.Selector, p.Subtitle)
+	return p.add(
+		attentionCard(r, s),
+		slices.DeleteFunc(healthTiles(s), func(t tile) bool { return !r.canOpen(t.Href) }),
+		columns{stack{machineStatusCard(s), capacityCard(s.Capacity)}, inProgressCard(s)},
+	)
 }
 
 func attentionCard(r *request, s api.FleetStatus) card {

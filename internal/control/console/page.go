@@ -32,7 +32,7 @@ func (r *request) query(name string) string { return strings.TrimSpace(r.URL.Que
 // may reports whether the operator has a permission. It only selects what to show; the
 // API decides.
 func (r *request) may(a api.Action) bool {
-	return api.Caller{Operator: r.operator.Name, Role: r.operator.Role}.May(a)
+	return r.operator.Caller().May(a)
 }
 
 // changeQuery returns the page's URL with the given parameters set, or removed if their
@@ -79,11 +79,13 @@ type tab struct {
 	Current     bool
 }
 
-// tabs returns tabs for pairs of a label and a path.
+// tabs returns tabs for pairs of a label and a path, except for pages that the operator cannot use.
 func (r *request) tabs(pairs ...string) []tab {
 	var tabs []tab
 	for i := 0; i < len(pairs); i += 2 {
-		tabs = append(tabs, tab{pairs[i], pairs[i+1], pairs[i+1] == r.URL.EscapedPath()})
+		if r.canOpen(pairs[i+1]) {
+			tabs = append(tabs, tab{pairs[i], pairs[i+1], pairs[i+1] == r.URL.EscapedPath()})
+		}
 	}
 	return tabs
 }
@@ -153,7 +155,7 @@ func (r *request) writePage(status int, p *page) {
 	if isPartial(r.Request) {
 		template = "content"
 	}
-	r.console.writeHTML(r.w, status, template, layout{p, r.operator, r.csrf, navigationFor(r.URL.Path)})
+	r.console.writeHTML(r.w, status, template, layout{p, r.operator, r.csrf, r.navigation()})
 }
 
 // href returns base followed by escaped path segments.

@@ -92,7 +92,7 @@ func placementsSection(r *request) *page {
 func placementsPage(r *request) (*page, error) {
 	p := placementsSection(r)
 	modules, err := r.api.Modules(r.ctx, api.ModuleFilter{Paging: api.Paging{Limit: api.MaxPageSize}})
-	if err != nil {
+	if err != nil && !api.IsCode(err, api.CodeForbidden) { // a limited operator cannot list modules
 		return p, err
 	}
 	var names []choice
@@ -110,7 +110,7 @@ func placementsPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t.Empty.Buttons = []button{linkButton("Go to modules", "/modules")}
+	t.Empty.Buttons = []button{r.pageButton("Go to modules", "/modules")}
 	t.Empty = r.emptyUnlessFiltered(t.Empty, "search", "machine", "module", "state")
 	return p.add(newCard("", t)), nil
 }

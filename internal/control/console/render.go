@@ -35,6 +35,7 @@ func parseTemplates(now func() time.Time) *template.Template {
 		"relative": func(at time.Time) string { return relativeTime(at, now()) },
 		"asset":    func(name string) string { return "/static/" + name + "?v=" + assetVersion() },
 		"menu":     newMenu,
+		"shown":    shownButtons,
 		"digest":   shortDigest,
 		"version":  func() string { return api.Build },
 	})

@@ -55,7 +55,8 @@ func addRolloutMenus(r *request, t *table, rollouts []api.Rollout) *table {
 
 func rolloutButton(r *request, o api.Rollout, e api.Event) button {
 	id := map[api.Event]string{lifecycle.PauseRollout: "rollout-pause", lifecycle.ResumeRollout: "rollout-resume", lifecycle.UndoRollout: "rollout-undo"}[e]
-	return r.button(id, "id", o.ID).disabledFor(rolloutBlocker(o, e))
+	onlyReboots := o.Kind == api.RolloutReboot && o.Image.Name == "" && o.RollbackOf == "" && !o.Forced
+	return r.button(id, "id", o.ID).disabledFor(rolloutBlocker(o, e)).hiddenIf(!onlyReboots && !r.may(api.ActPlanChange))
 }
 
 // rolloutBlocker returns why e cannot change o, or "" if it may.
@@ -86,7 +87,7 @@ func rolloutsPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{linkButton("Go to modules", "/modules")},
+	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{r.pageButton("Go to modules", "/modules")},
 		Text: "A new module version, a changed secret or a reboot starts a rollout. It changes a canary first, and then one batch at a time."}, "active"))
 	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
 }
@@ -239,7 +240,7 @@ func buildRolloutResume(r *request, d *dialog, force bool) error {
 }
 
 var rolloutActions = []*action{{
-	ID: "rollout-pause", Label: "Pause", Permission: api.ActPlanChange,
+	ID: "rollout-pause", Label: "Pause", Permission: api.ActNodeMaintain,
 	Build: func(r *request, d *dialog) error {
 		o, err := d.rolloutSubject(lifecycle.PauseRollout)
 		if err != nil {
@@ -254,13 +255,13 @@ var rolloutActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "rollout-resume", Label: "Resume", Permission: api.ActPlanChange, DryRun: true,
+	ID: "rollout-resume", Label: "Resume", Permission: api.ActNodeMaintain, DryRun: true,
 	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, false) },
 }, {
 	ID: "rollout-force", Label: "Force", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, true) },
 }, {
-	ID: "rollout-undo", Label: "Undo", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID: "rollout-undo", Label: "Undo", Permission: api.ActNodeMaintain, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		o, err := d.rolloutSubject(lifecycle.UndoRollout)
 		if err != nil {

@@ -56,7 +56,7 @@ func (t *table) add(id string, cells ...value) *row {
 	return t.Rows[len(t.Rows)-1]
 }
 
-func (r *row) withMenu(buttons ...button) { r.Menu = buttons }
+func (r *row) withMenu(buttons ...button) { r.Menu = shownButtons(buttons) }
 
 // ElementID returns an HTML ID that is unique to the row's object and table.
 func (t *table) ElementID(r *row) string { return shortDigest(t.Columns[0].Title + "\x00" + r.ID) }

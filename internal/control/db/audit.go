@@ -161,9 +161,17 @@ func (t *Tx) readHead() error {
 const selectAudit = `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit`
 
 var (
-	auditList       = DefineList(&List{Name: "audit/list", Select: selectAudit, Key: []Key{IntKey("seq")}})
-	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true})
+	auditList       = DefineList(&List{Name: "audit/list", Select: selectAudit, Key: []Key{IntKey("seq")}, Within: auditWithin})
+	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true, Within: auditWithin})
 )
+
+// auditWithin selects the entries about some nodes, and about their machines, disks and placements.
+const auditWithin = `subject IN (
+ SELECT 'node/' || node_id FROM nodes WHERE node_id IN ` + LimitedNodes + `
+ UNION ALL SELECT 'registration/' || server_uuid FROM nodes WHERE node_id IN ` + LimitedNodes + `
+ UNION ALL SELECT 'power/' || server_uuid FROM nodes WHERE node_id IN ` + LimitedNodes + `
+ UNION ALL SELECT 'disk/' || disk_id FROM disks WHERE node_id IN ` + LimitedNodes + `
+ UNION ALL SELECT 'placement/' || placement_id FROM placements WHERE node_id IN ` + LimitedNodes + `)`
 
 // Audit returns one page of the audit entries that are not archived.
 func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
@@ -191,28 +199,24 @@ func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEn
 	return page, err
 }
 
-var (
-	hasAuditSubjectQuery = Define("audit/has-subject", `SELECT 1 FROM audit WHERE subject = $1 LIMIT 1`)
-	hasAuditActorQuery   = Define("audit/has-actor", `SELECT 1 FROM audit WHERE actor = $1 LIMIT 1`)
-)
-
 // HasAuditSubject reports whether an entry that is not archived has a subject.
 func (d *DB) HasAuditSubject(ctx context.Context, subject string) (bool, error) {
-	return d.hasAuditEntry(ctx, hasAuditSubjectQuery, subject)
+	return d.hasAuditEntry(ctx, "subject", subject)
 }
 
 // HasAuditActor reports whether an entry that is not archived has an actor.
 func (d *DB) HasAuditActor(ctx context.Context, actor string) (bool, error) {
-	return d.hasAuditEntry(ctx, hasAuditActorQuery, actor)
+	return d.hasAuditEntry(ctx, "actor", actor)
 }
 
-func (d *DB) hasAuditEntry(ctx context.Context, q *Query, value string) (bool, error) {
+func (d *DB) hasAuditEntry(ctx context.Context, column, value string) (bool, error) {
 	if value == "" {
 		return false, nil
 	}
-	return Load(ctx, d.Read, "searching the audit log", func(r *ReadTx) (bool, error) {
-		return r.Get(q, []any{value}, new(int))
-	})
+	q := auditList.Page(api.Paging{Limit: 1})
+	q.Equal(column, value)
+	page, err := QueryPage(ctx, d, "searching the audit log", q, ScanAuditEntry)
+	return len(page.Items) > 0, err
 }
 
 // DecodeAuditCursor returns the sequence number in a cursor of the audit log.

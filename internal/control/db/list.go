@@ -23,6 +23,9 @@ type List struct {
 	Select     string // SELECT and FROM, without WHERE
 	Key        []Key  // unique, immutable and indexed
 	Descending bool
+	// Within is the condition for the rows of the nodes in LimitedNodes. It applies if the context has a
+	// Limit. A list that limited operators can read needs it.
+	Within string
 
 	statements sync.Map // *Query by text: one for each combination of filters in use
 }
@@ -209,6 +212,11 @@ func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) 
 func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan func(...any) error) (T, error), keep func(T) bool) (api.Page[T], error) {
 	if q.err != nil {
 		return api.Page[T]{}, q.err
+	}
+	if limit := LimitOfRead(from); limit != nil {
+		// The copy keeps q usable for a retry. It checks no reference, whose error would list other objects.
+		q = &PageQuery{list: q.list, limit: q.limit, conditions: slices.Clip(q.conditions), args: slices.Clip(q.args)}
+		q.WhereIf(q.list.Within != "", q.list.Within, limit.encoded)
 	}
 	l, text := q.list, q.text()
 	statement, _ := l.statements.LoadOrStore(text, &Query{l.Name, text})

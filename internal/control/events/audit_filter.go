@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/audit"
@@ -197,6 +198,9 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 		if a, err := s.NewestArchive(ctx); err != nil || a.Last > 0 {
 			return ref, err
 		}
+	}
+	if db.LimitOf(ctx) != nil {
+		return "", api.Invalid("actor", "no audit entry about your nodes has the actor %.70q", ref)
 	}
 	operators, err := s.auth.Operators(ctx)
 	if err != nil {

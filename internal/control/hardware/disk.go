@@ -12,6 +12,7 @@ import (
 )
 
 var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
+	Within: "node_id IN " + db.LimitedNodes,
 	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + `, ` + store.DiskColumns + ` FROM disks`})
 
 // DiskTitle returns a disk's display name for error messages, or its ID if the disk

@@ -19,6 +19,7 @@ var (
 	// inventoryList has the newest hardware inventory of each node, or NULL if the node's
 	// agent did not report that one.
 	inventoryList = db.DefineList(&db.List{Name: "collections/now", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+		Within: "node_id IN " + db.LimitedNodes,
 		Select: `SELECT created_at, node_id, hostname, (
 SELECT CASE WHEN c.source = 'host' AND c.node_id = nodes.node_id THEN c.document END FROM collections c
 WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nodes`})

@@ -86,6 +86,8 @@ type Options struct {
 	Addresses func() string
 	// Gate enforces recovery mode. If it is nil, there is none.
 	Gate RecoveryGate
+	// Confine enforces operators' limits. If it is nil, limited operators are refused.
+	Confine ConfineFunc
 }
 
 // An API is the HTTP handler. Create it with New.
@@ -95,6 +97,7 @@ type API struct {
 	caDigest       func() string
 	addresses      func() string
 	gate           RecoveryGate
+	confine        ConfineFunc
 	log            *slog.Logger
 	mux            *http.ServeMux
 	huma           huma.API
@@ -121,7 +124,7 @@ func New(svc Service, o Options) *API {
 		a.log = slog.New(slog.DiscardHandler)
 	}
 	a.metrics, a.onRequest = o.Metrics, o.OnRequest
-	a.deduplicator, a.gate = o.Deduplicator, o.Gate
+	a.deduplicator, a.gate, a.confine = o.Deduplicator, o.Gate, o.Confine
 	a.routes, a.onRefusal = map[string]*route{}, o.OnRefusal
 	a.addresses, a.caDigest = o.Addresses, o.CADigest
 	a.drain, a.stop = context.WithCancel(context.Background())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -40,7 +41,7 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		c.Source = caller.Source
 		caller = c
 		ratelimit.Identify(ctx.Context(), caller)
-		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{credentials, caller.Source, caller.Role, o})
+		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{credentials, caller.Source, caller.Role, caller.Selector, o})
 	}
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.caller = caller
@@ -63,6 +64,9 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 }
 
 func forbidden(c api.Caller, o *api.Operation) *api.Problem {
+	if c.Selector != "" && slices.ContainsFunc(o.Actions, c.May) {
+		return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may not do this, because it is not confined to their nodes", c.Selector)
+	}
 	return api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(c), o.Actions[0])
 }
 
@@ -113,6 +117,7 @@ type savedCredentials struct {
 	credentials Credentials
 	source      string
 	role        api.Role // that the request's session has
+	selector    string
 	operation   *api.Operation
 }
 
@@ -121,8 +126,8 @@ func (s *savedCredentials) permit(c api.Caller) error {
 	switch {
 	case !s.operation.Permits(c):
 		return forbidden(c, s.operation)
-	case c.Role != s.role: // the session might still show what only the old role may see
-		p := api.Problemf(api.CodeUnavailable, "operator %s now has the role %s; repeat the request", c.Operator, c.Role)
+	case c.Role != s.role || c.Selector != s.selector: // the session might still show what they may no longer see
+		p := api.Problemf(api.CodeUnavailable, "the access of operator %s has changed, and its role is %s; repeat the request", c.Operator, c.Role)
 		p.RetryAfter = 1
 		return p
 	}

@@ -56,11 +56,20 @@ func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(
 type sseWriter struct {
 	w       http.ResponseWriter
 	ctl     *http.ResponseController
+	filter  Filter
 	started bool
 	failed  bool // a write failed
 }
 
+// write sends a part of the stream, unless a limited caller's nodes have changed.
 func (o *sseWriter) write(format string, args ...any) error {
+	if err := o.filter(nil); err != nil {
+		return err
+	}
+	return o.send(format, args...)
+}
+
+func (o *sseWriter) send(format string, args ...any) error {
 	if !o.started {
 		o.started = true
 		h := o.w.Header()
@@ -78,6 +87,11 @@ func (o *sseWriter) write(format string, args ...any) error {
 }
 
 func (o *sseWriter) writeEvent(e api.FeedEvent) error {
+	if err := o.filter(&e); api.IsCode(err, api.CodeNotFound) {
+		return nil // it is about another node
+	} else if err != nil {
+		return err
+	}
 	data, err := json.Marshal(e)
 	switch {
 	case err != nil:
@@ -110,7 +124,7 @@ func (a *API) serveSSE(hc huma.Context, retry string, produce func(context.Conte
 	defer end()
 	ctx, end = a.whileTrusted(ctx)
 	defer end()
-	o := &sseWriter{w: w, ctl: http.NewResponseController(w)}
+	o := &sseWriter{w: w, ctl: http.NewResponseController(w), filter: filterOf(ctx)}
 	err := produce(ctx, o)
 	if revoked := revocationCause(ctx); revoked != nil {
 		err = revoked
@@ -128,11 +142,11 @@ func (a *API) serveSSE(hc huma.Context, retry string, produce func(context.Conte
 	case !errors.As(err, &p):
 		p = (*api.Problem)(a.toProblem(r.Context(), err))
 	}
-	if !o.started {
+	if p = filterProblem(o.filter, p); !o.started {
 		a.rejectRequest(hc, p)
 		return
 	}
 	if data, err := json.Marshal(p); err == nil {
-		o.write("event: end\ndata: %s\n\n", data)
+		o.send("event: end\ndata: %s\n\n", data)
 	}
 }

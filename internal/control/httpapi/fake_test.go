@@ -18,8 +18,10 @@ import (
 
 // bearers maps the fake service's tokens to callers.
 var bearers = map[string]api.Caller{
-	"admin":  {Operator: "ada", Role: api.Admin},
-	"viewer": {Operator: "vic", Role: api.Viewer},
+	"admin":      {Operator: "ada", Role: api.Admin},
+	"maintainer": {Operator: "max", Role: api.Maintainer},
+	"limited":    {Operator: "lim", Role: api.Maintainer, Selector: "team=a"},
+	"viewer":     {Operator: "vic", Role: api.Viewer},
 }
 
 func init() {

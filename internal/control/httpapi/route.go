@@ -77,6 +77,9 @@ func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, 
 		if err := prepare(ctx, reflect.ValueOf(in).Elem()); err != nil {
 			return nil, err
 		}
+		if s, _ := ctx.Value(savedCredentialsKey{}).(*savedCredentials); s != nil && s.selector != "" {
+			return handleConfined(ctx, a, r, s.selector, in, handle)
+		}
 		return handle(ctx, in)
 	})
 }
@@ -167,7 +170,8 @@ func handleStream[I any](a *API, o *api.Operation, f func(context.Context, Sessi
 		if err != nil {
 			return nil, a.toProblem(ctx, err)
 		}
-		return &huma.StreamResponse{Body: write}, nil
+		// ctx has the limit and the filter of a limited caller, which huma's own context lacks.
+		return &huma.StreamResponse{Body: func(hc huma.Context) { write(huma.WithContext(hc, ctx)) }}, nil
 	})
 }
 

@@ -20,6 +20,7 @@ VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
 	dropClaimQuery  = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
 	claimByIDQuery  = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
 	claimList       = db.DefineList(&db.List{Name: "claims/list", Key: []db.Key{db.IntKey("c.created_at"), db.TextKey("c.claim_id")},
+		Within: "c.node_id IN " + db.LimitedNodes,
 		Select: `SELECT ` + store.NodeNameOf("c.node_id") + `, ` + store.ClaimColumns + ` FROM claims c`})
 	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
 	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)

@@ -15,6 +15,7 @@ import (
 
 var (
 	nodeList = db.DefineList(&db.List{Name: "nodes/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+		Within: "node_id IN " + db.LimitedNodes,
 		Select: `SELECT ` + store.NodeColumns + ` FROM nodes`})
 	machineImagesQuery = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)
 )

@@ -59,7 +59,10 @@ func (op Operations) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all
 
 func labelNode(t *store.Tx, n *api.Node, c api.LabelChange) error {
 	next, changed, err := c.Apply(n.Labels)
-	if err != nil || !changed {
+	if err != nil {
+		return err
+	}
+	if confirmed, err := t.ConfirmLabels(n.ID, c); err != nil || !changed && !confirmed {
 		return err
 	}
 	n.Labels = next

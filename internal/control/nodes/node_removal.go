@@ -79,6 +79,9 @@ func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
 		}
 		return nil
 	}
+	if err := t.Caller.Require(api.ActNodeChange, "override the disruption budget"); err != nil {
+		return err
+	}
 	if err := store.ValidateReason(o.Reason); err != nil || o.Reason == m.Node.ForceReason {
 		return err
 	}

@@ -18,6 +18,7 @@ const (
 
 var (
 	placementList = db.DefineList(&db.List{Name: "placements/list", Key: []db.Key{db.TextKey("placement_id")},
+		Within: "node_id IN " + db.LimitedNodes,
 		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + nodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
 	placementByIDQuery  = db.Define("placements/by-id", selectPlacements+`WHERE placement_id = $1`)
 	placementsByIDQuery = db.DefineBatch("placements/some", func(n int) string {

@@ -2,6 +2,8 @@ package planning
 
 import (
 	"context"
+	"reflect"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
@@ -18,6 +20,11 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 		if err := op.by.Require(api.ActPlanChange, "preview a module, which can read the nodes' hidden values"); err != nil {
 			return d, err
 		}
+	}
+	limited := op.by.Selector != ""
+	if limited && !isMaintenance(w) {
+		return d, api.Problemf(api.CodeForbidden, "cannot preview this change: "+
+			"an operator with a selector can preview only a cordon, drain, uncordon or reboot")
 	}
 	in, undelivered, err := op.ReadInput(ctx, !w.IsZero())
 	if err != nil {
@@ -42,7 +49,16 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 			d.Impact.Blocked = append(d.Impact.Blocked, "planning is paused, so the planner changes nothing until you run muster admin blueprint enable")
 		}
 	}
+	if limited { // the rest is the plan of the whole fleet
+		return api.PlanPreview{Impact: d.Impact, Stopped: d.Stopped}, nil
+	}
 	return d, nil
+}
+
+// isMaintenance reports whether w is a change that a maintainer can make, and names nothing but nodes.
+func isMaintenance(w api.WhatIf) bool {
+	events := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, api.WhatIfReboot}
+	return slices.Contains(events, w.Event) && reflect.DeepEqual(w, api.WhatIf{Event: w.Event, Nodes: w.Nodes})
 }
 
 // GuardLoss returns the context for a request that treats nodes or disks as lost. Its transaction

@@ -133,6 +133,13 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		if i >= 0 {
 			r = b.Rollouts[i]
 		}
+		// A rollback has no image of its own, but each of its nodes does.
+		changesImage := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" })
+		if r.Kind != api.RolloutReboot || changesImage || c.force || r.Forced {
+			if err := by.Require(api.ActPlanChange, c.verb+" a rollout that is forced or does more than reboot"); err != nil {
+				return err
+			}
+		}
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
 		switch {
 		case c.event == lifecycle.ResumeRollout && !c.force && i >= 0 && r.State == api.RolloutCompleted && hasUnverified(b, r.Module):
@@ -152,8 +159,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		case i < 0:
 			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module use")
 		}
-		// A rollback has no image of its own, but each of its nodes does.
-		if c.event != lifecycle.PauseRollout && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" }) {
+		if c.event != lifecycle.PauseRollout && changesImage {
 			if err := by.Require(api.ActBootContent, c.verb+" a rollout that changes the image of nodes"); err != nil {
 				return err
 			}

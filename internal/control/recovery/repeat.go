@@ -24,7 +24,7 @@ type repeater func(c lostChange) (outcome, error)
 var repeaters = map[string]repeater{
 	"revoke_key": revokeKey, "rotate_key": revokeKey, "logout": endSession,
 	"change_operator": restrictOperator, "remove_operator": restrictOperator,
-	"change_password": restrictOperator, "reset_password": restrictOperator,
+	"change_password": restrictOperator, "reset_password": restrictOperator, store.ActionLabel: distrustLabels,
 
 	"disable": disableMachine, "delete": disableMachine, "factory_reset": disableMachine, "expunge": disableMachine,
 	"decommission_node": disableMachine, "supersede": disableMachine, "take_over": disableMachine, "redeem": disableMachine,

@@ -1,7 +1,9 @@
 package recovery
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"muster.internal/api"
@@ -29,7 +31,8 @@ UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS N
 	dropSessionQuery    = db.Define("recovery/drop-session", `DELETE FROM tokens WHERE id = $1`)
 	dropSessionsQuery   = db.Define("recovery/drop-sessions", `DELETE FROM tokens WHERE operator = $1`)
 	lockOperatorQuery   = db.Define("recovery/lock-operator", `UPDATE operators SET password_hash = '!' WHERE name = $1 AND issuer = ''`)
-	demoteOperatorQuery = db.Define("recovery/demote-operator", `UPDATE operators SET role = 'viewer' WHERE name = $1 AND role <> 'viewer'`)
+	operatorAccessQuery = db.Define("recovery/operator-access", `SELECT role, selector FROM operators WHERE name = $1`)
+	demoteOperatorQuery = db.Define("recovery/demote-operator", `UPDATE operators SET role = $2, selector = $3 WHERE name = $1`)
 )
 
 // withdrawSingleUse withdraws the permissions that work once, because the database no longer
@@ -89,10 +92,10 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 	d := detailOf[struct {
 		Password bool
 		To       api.Role
+		Selector string
 	}](c)
-	if d.To == api.Viewer {
-		n, err := c.Exec(demoteOperatorQuery, c.name)
-		if o = repeated(n > 0, "the operator is a viewer"); err != nil {
+	if d.To != "" && d.To != api.Admin {
+		if o, err = demoteOperator(c, d.To, d.Selector); err != nil {
 			return o, err
 		}
 	}
@@ -105,6 +108,53 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 	}
 	ended, err := c.Exec(dropSessionsQuery, c.name)
 	return repeated(locked+ended > 0, "the operator's password and sessions are invalid"), err
+}
+
+// demoteOperator gives an operator the lower of two roles, and the selector of the lost change if it had
+// one. The operator then has no access that the lost change did not leave them.
+func demoteOperator(c lostChange, role api.Role, selector string) (outcome, error) {
+	var has api.Operator
+	if found, err := c.Get(operatorAccessQuery, []any{c.name}, &has.Role, &has.Selector); err != nil || !found {
+		return repeated(false, ""), err
+	}
+	if role.Includes(has.Role) {
+		role = has.Role
+	}
+	note := "the operator is a " + string(role)
+	if selector = cmp.Or(selector, has.Selector); selector != "" {
+		note += ", limited to " + selector
+	}
+	_, err := c.Exec(demoteOperatorQuery, c.name, string(role), selector)
+	return repeated(role != has.Role || selector != has.Selector, note), err
+}
+
+// distrustLabels keeps the labels that a lost change removed or replaced from giving a limited operator
+// the node again.
+func distrustLabels(c lostChange) (outcome, error) {
+	if c.kind != "node" {
+		return outcome{}, nil
+	}
+	n, err := store.FindNodeByID(c, c.name)
+	if api.IsCode(err, api.CodeNotFound) {
+		return outcome{}, nil
+	} else if err != nil {
+		return outcome{}, err
+	}
+	d := detailOf[struct {
+		Set     map[string]string
+		Removed []string
+	}](c)
+	var keys []string
+	for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
+		if value, set := d.Set[key]; set && value != n.Labels[key] || slices.Contains(d.Removed, key) {
+			keys = append(keys, key)
+		}
+	}
+	if len(keys) == 0 {
+		return outcome{}, nil
+	}
+	note := "until they are set again, these labels of the node count for no operator's selector: " + api.JoinList(keys)
+	return repeated(true, note), c.MarkLabelsLost(n.ID, keys)
 }
 
 // disableMachine disables the machine whose agent key a change revoked, which also ends its

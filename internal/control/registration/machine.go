@@ -291,6 +291,7 @@ var (
 	countUnapprovedByMACQuery = db.Define("unapproved/by-mac", `
 SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
 	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
+		Within: store.OfLimitedMachines,
 		Select: `SELECT ` + store.HardwareColumns + `, note FROM machines`})
 )
 

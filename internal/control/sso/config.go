@@ -26,18 +26,17 @@ type Config struct {
 	ClientSecretFile string // empty for a public client
 	CAFile           string // verifies the provider instead of the system roots
 	GroupsClaim      string // default DefaultGroupsClaim
-	AdminGroups      []string
-	ViewerGroups     []string
+	// An element is the name of a group. Except for admins, " where " and an api.NodeLimit may follow.
+	AdminGroups, MaintainerGroups, ViewerGroups []string
 }
 
 // IsZero reports whether nothing is configured.
 func (c Config) IsZero() bool {
-	return c.Issuer+c.ClientID+c.ClientSecretFile+c.CAFile == "" && len(c.AdminGroups)+len(c.ViewerGroups) == 0 &&
+	return c.Issuer+c.ClientID+c.ClientSecretFile+c.CAFile == "" && len(c.mappings()) == 0 &&
 		(c.GroupsClaim == "" || c.GroupsClaim == DefaultGroupsClaim)
 }
 
 func (c Config) validate() error {
-	groups := slices.Concat(c.AdminGroups, c.ViewerGroups)
 	switch {
 	case c.Issuer == "":
 		return errors.New("--oidc-issuer is required")
@@ -45,10 +44,18 @@ func (c Config) validate() error {
 		return errors.New("--oidc-issuer must be an https:// URL without credentials, query or fragment")
 	case c.ClientID == "":
 		return errors.New("--oidc-client-id is required")
-	case len(groups) == 0:
-		return errors.New("nobody could log in; set --oidc-admin-group or --oidc-viewer-group")
-	case slices.Contains(groups, ""):
-		return errors.New("--oidc-admin-group and --oidc-viewer-group must not be empty")
+	case len(c.mappings()) == 0:
+		return errors.New("nobody could log in; set --oidc-admin-group, --oidc-maintainer-group or --oidc-viewer-group")
+	}
+	for _, m := range c.mappings() {
+		switch _, err := api.ParseNodeLimit(m.selector); {
+		case m.group == "":
+			return fmt.Errorf("--oidc-%s-group must not be empty", m.role)
+		case m.limited && m.role == api.Admin:
+			return fmt.Errorf("--oidc-admin-group %s: an admin cannot have a selector; use --oidc-maintainer-group", m.group)
+		case m.limited && err != nil:
+			return fmt.Errorf("--oidc-%s-group %s: %w", m.role, m.group, err)
+		}
 	}
 	return nil
 }
@@ -58,16 +65,40 @@ func isHTTPS(rawURL string) bool {
 	return err == nil && u.Scheme == "https" && u.Host != "" && u.User == nil
 }
 
-// roleOf returns the highest role that any of the groups has, or "".
-func (c Config) roleOf(groups []string) api.Role {
-	isMember := func(group string) bool { return slices.Contains(groups, group) }
-	switch {
-	case slices.ContainsFunc(c.AdminGroups, isMember):
-		return api.Admin
-	case slices.ContainsFunc(c.ViewerGroups, isMember):
-		return api.Viewer
+// A mapping gives the members of a group a role.
+type mapping struct {
+	group, selector string
+	role            api.Role
+	limited         bool
+}
+
+// mappings returns the mappings of all groups, highest role first.
+func (c Config) mappings() (all []mapping) {
+	groups := map[api.Role][]string{api.Admin: c.AdminGroups, api.Maintainer: c.MaintainerGroups, api.Viewer: c.ViewerGroups}
+	for _, role := range api.Roles {
+		for _, text := range groups[role] {
+			m := mapping{role: role}
+			m.group, m.selector, m.limited = strings.Cut(text, " where ") // names can have colons and equals signs
+			all = append(all, m)
+		}
 	}
-	return ""
+	return all
+}
+
+// accessOf returns the highest role that any of the groups has, or "", and the nodes of the groups that have
+// this role. Groups with a lower role add no nodes, because the higher role would apply to those too.
+func (c Config) accessOf(groups []string) (role api.Role, selector string) {
+	var selectors []string
+	for _, m := range c.mappings() {
+		if !slices.Contains(groups, m.group) || role != "" && m.role != role {
+			continue
+		}
+		if role = m.role; !m.limited {
+			return role, ""
+		}
+		selectors = append(selectors, m.selector)
+	}
+	return role, strings.Join(selectors, api.NodeLimitSeparator+" ")
 }
 
 func (c Config) readSecret() (string, error) {

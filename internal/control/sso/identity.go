@@ -18,6 +18,7 @@ type Identity struct {
 	Username        string // not unique, and possibly chosen by the person
 	Groups          []string
 	Role            api.Role // empty if none of the groups has a role
+	Selector        string   // an api.NodeLimit, or ""
 }
 
 // maxSubjectBytes is the limit in OpenID Connect Core, section 2.
@@ -49,10 +50,11 @@ func (c *Client) identify(ctx context.Context, p *provider, token *oauth2.Token,
 	text := func(name string) string { return cmp.Or(fromToken.text(name), fromUserInfo.text(name)) }
 	groups := slices.Concat(fromToken.list(c.cfg.GroupsClaim), fromUserInfo.list(c.cfg.GroupsClaim))
 	slices.Sort(groups)
+	role, selector := c.cfg.accessOf(groups)
 	return Identity{
 		Issuer: c.cfg.Issuer, Subject: idToken.Subject,
 		Username: cmp.Or(text("preferred_username"), text("email"), idToken.Subject),
-		Groups:   slices.Compact(groups), Role: c.cfg.roleOf(groups),
+		Groups:   slices.Compact(groups), Role: role, Selector: selector,
 	}, nil
 }
 

@@ -136,3 +136,30 @@ func fixedKeys(last ...byte) func() [][]byte {
 		return keys
 	}
 }
+
+func TestSeveralGroups(t *testing.T) {
+	cfg := Config{Issuer: "https://id.example", ClientID: "muster", AdminGroups: []string{"ops"},
+		MaintainerGroups: []string{"a where team=a", "cn=b,ou=x:y where team=b", "night"}, ViewerGroups: []string{"staff", "c where team=c"}}
+	if err := cfg.validate(); err != nil {
+		t.Fatal(err)
+	}
+	for groups, want := range map[string]string{
+		"other":         " ",
+		"c":             "viewer team=c",
+		"c staff":       "viewer ",
+		"staff a":       "maintainer team=a",
+		"c a":           "maintainer team=a",
+		"cn=b,ou=x:y a": "maintainer team=a; team=b",
+		"a night":       "maintainer ",
+		"a ops":         "admin ",
+	} {
+		if role, selector := cfg.accessOf(strings.Fields(groups)); string(role)+" "+selector != want {
+			t.Errorf("the groups %s give %s %s, want %s", groups, role, selector, want)
+		}
+	}
+	for _, bad := range []Config{{AdminGroups: []string{"ops where team=a"}}, {ViewerGroups: []string{"c where "}}, {MaintainerGroups: []string{"a where host=x"}}} {
+		if bad.Issuer, bad.ClientID = cfg.Issuer, cfg.ClientID; bad.validate() == nil {
+			t.Errorf("%+v is accepted", bad)
+		}
+	}
+}

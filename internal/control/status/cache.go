@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/status"
@@ -108,7 +109,7 @@ func (s *statusCache) Get(ctx context.Context) (*status.Snapshot, error) {
 	if err != nil || head <= cached.patchedTo {
 		return cached.Snapshot, err
 	}
-	return s.patch(ctx, head)
+	return s.patch(db.WithLimit(ctx, nil), head) // the result is shared
 }
 
 // GetCurrent returns a snapshot that includes every change made before the call. Concurrent

@@ -75,6 +75,9 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 	if d.Target != nil && !op.by.May(api.ActPlanChange) {
 		d.Target.Inputs = planning.HideValues(d.Target.Inputs)
 	}
+	if d.Target != nil && op.by.Selector != "" { // they include the addresses of other nodes
+		d.Target.Inputs = nil
+	}
 	return d, nil
 }
 

@@ -183,6 +183,12 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 	if err != nil || !changed {
 		return err
 	}
+	isRemoval := m.Node.Policy == api.PolicyGracefulRemove || next.NodePolicy == api.PolicyGracefulRemove
+	if isRemoval && t.Caller.May(api.ActNodeMaintain) { // agents and the control plane only advance a removal
+		if err := t.Caller.Require(api.ActNodeChange, "start or cancel the removal of node "+m.Node.Title()); err != nil {
+			return err
+		}
+	}
 	d := db.Detail{"server_uuid": m.UUID, "from": m.Node.Policy, "to": next.NodePolicy}
 	if next.NodeState != m.Node.State {
 		d["from"], d["to"] = m.Node.State, next.NodeState

@@ -28,6 +28,7 @@ var (
 	getRegistrationQuery = db.Define("registrations/get", `SELECT `+registrationColumns+` FROM registrations WHERE server_uuid = $1`)
 
 	registrationList = db.DefineList(&db.List{Name: "registrations/list", Key: []db.Key{db.TextKey("server_uuid")},
+		Within: OfLimitedMachines,
 		Select: `SELECT ` + registrationColumns + ` FROM registrations`})
 
 	addRegistrationQuery = db.Define("registrations/add", `

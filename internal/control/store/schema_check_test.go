@@ -29,7 +29,7 @@ func TestCheckConstraintsMatchGoValues(t *testing.T) {
 		"nodes.state":        lifecycle.StateNames("node state"),
 		"disks.policy":       lifecycle.StateNames("disk policy"),
 		"disks.state":        lifecycle.StateNames("disk state"),
-		"operators.role":     {string(api.Admin), string(api.Viewer)},
+		"operators.role":     {string(api.Admin), string(api.Maintainer), string(api.Viewer)},
 	}
 	text, err := fs.ReadFile(db.Migrations, "migrations/00100_schema.sql")
 	if err != nil {

@@ -10,11 +10,14 @@ import (
 
 var (
 	nodeAttributesQuery = db.Define("nodes/attributes", `
-SELECT n.node_id, n.labels, n.hostname, n.policy, n.state,
+SELECT n.node_id, n.node_id, n.labels, n.hostname, n.policy, n.state,
  COALESCE(r.state, ''), COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(l.image, '')
 FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_links l ON l.node_id = n.node_id ORDER BY n.node_id`)
-	diskAttributesQuery = db.Define("disks/attributes", `SELECT disk_id, labels FROM disks ORDER BY disk_id`)
+	diskAttributesQuery = db.Define("disks/attributes", `SELECT disk_id, node_id, labels FROM disks ORDER BY disk_id`)
 )
+
+// OfLimitedMachines is the db.List.Within of a table that has the column server_uuid.
+const OfLimitedMachines = "server_uuid IN (SELECT n.server_uuid FROM nodes n WHERE n.node_id IN " + db.LimitedNodes + ")"
 
 // What the filters of lists refer to.
 var (
@@ -37,7 +40,8 @@ func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
 	return selectRows(from, diskAttributesQuery, api.SelectorKeys{Noun: "disk"}, selector)
 }
 
-// selectRows applies a selector to the rows of q, whose columns are an ID, labels and the properties.
+// selectRows applies a selector to the rows of q, whose columns are an ID, the ID of a node, labels and
+// the properties. It ignores the rows outside the reader's limit, so that no error mentions them.
 func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector string, properties ...string) (map[string]bool, error) {
 	if selector == "" {
 		return nil, nil
@@ -46,14 +50,14 @@ func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector st
 	for i, key := range properties {
 		column[key] = i
 	}
-	all := map[string]api.Attributes{}
+	all, limit := map[string]api.Attributes{}, db.LimitOfRead(from)
 	if err := from.Each(q, nil, func(scan func(...any) error) error {
-		var id, labels string
-		values, dest := make([]string, len(properties)), []any{&id, &labels}
+		var id, nodeID, labels string
+		values, dest := make([]string, len(properties)), []any{&id, &nodeID, &labels}
 		for i := range values {
 			dest = append(dest, &values[i])
 		}
-		if err := scan(dest...); err != nil {
+		if err := scan(dest...); err != nil || !limit.Allows(nodeID) {
 			return err
 		}
 		if i, has := column["image"]; has {

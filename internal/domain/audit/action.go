@@ -39,7 +39,7 @@ var declarations = map[Effect]string{
 	RevokesAccess: `
 		revoke_token close_window set_policy set_root_password clear_root_password
 		remove_bmc set_ownership revoke_grant set_provider_roles set_secret revoke_accounts
-		deny_replica master_key_exposed rotate_master_key revoke_member remove`,
+		deny_replica master_key_exposed rotate_master_key revoke_member remove label`,
 
 	KeepsAccess: `
 		create_key create_operator login refused issue_ticket read_logs open_console close_console
@@ -57,7 +57,7 @@ var declarations = map[Effect]string{
 		detect_conflict accept separate move_nic forget expire_conflict
 
 		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted
-		label note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
+		distrust_labels note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
 		command command_void next_key sign_certificate disconnected agent_rolled_back
 		declare declare_failed apply_failed recurring_drift reverted remove_secret
 		add_provider remove_provider grant grant_live grant_revoked grant_failed

@@ -95,12 +95,13 @@ CREATE TABLE authorities (
 -- An operator has either a password hash, or the issuer and subject of an OpenID Connect provider.
 CREATE TABLE operators (
     name          text PRIMARY KEY,
-    role          text NOT NULL CHECK (role IN ('admin', 'viewer')),
+    role          text NOT NULL CHECK (role IN ('admin', 'maintainer', 'viewer')),
     password_hash text NOT NULL,
     created_at    bigint NOT NULL,
     last_login    bigint,
     issuer        text NOT NULL DEFAULT '',
-    subject       text NOT NULL DEFAULT ''
+    subject       text NOT NULL DEFAULT '',
+    selector      text NOT NULL DEFAULT '' -- api.NodeLimit
 );
 CREATE UNIQUE INDEX operators_by_subject ON operators (issuer, subject) WHERE issuer <> '';
 
@@ -569,6 +570,7 @@ CREATE TABLE nodes (
     labels             text NOT NULL DEFAULT '{}',     -- JSON
     reservoir          text NOT NULL DEFAULT '{}',     -- JSON
     note               text NOT NULL DEFAULT '',
+    lost_labels        text NOT NULL DEFAULT '',       -- keys whose change a restore lost, separated by spaces
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots
     force_reason       text NOT NULL DEFAULT '',       -- the reason for overriding the disruption budget
@@ -587,6 +589,7 @@ CREATE INDEX nodes_initializing ON nodes (state) WHERE state = 'initializing';
 CREATE INDEX nodes_by_policy ON nodes (policy, state);
 CREATE INDEX nodes_in_order ON nodes (created_at, node_id);
 CREATE INDEX nodes_by_state ON nodes (state, created_at, node_id);
+CREATE INDEX nodes_by_change ON nodes (seq);
 CREATE INDEX nodes_hostname ON nodes (lower(hostname));
 CREATE INDEX nodes_unfenced ON nodes (server_uuid) WHERE fence = 'pending';
 

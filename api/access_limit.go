@@ -1,0 +1,82 @@
+package api
+
+import (
+	"slices"
+	"strings"
+)
+
+// A NodeLimit confines a maintainer or viewer to the nodes that match any of its selectors. Its text
+// is the selectors, separated by semicolons.
+//
+// It matches labels only, because a machine chooses the properties that it reports. It has no negated
+// terms, so a node belongs to nobody until it is labeled, and removing a label never gives access.
+type NodeLimit []Selector
+
+// NodeLimitSeparator separates the selectors of a NodeLimit.
+const NodeLimitSeparator = ";"
+
+// ParseNodeLimit parses a limit, which cannot be empty. The error is a CodeInvalid problem.
+func ParseNodeLimit(text string) (l NodeLimit, err error) {
+	keys := NodeSelectorKeys
+	for part := range strings.SplitSeq(text, NodeLimitSeparator) {
+		s, err := ParseSelector(strings.TrimSpace(part))
+		if err != nil {
+			return nil, err
+		}
+		if len(s) == 0 {
+			return nil, Invalid("selector", "%.70q has an empty selector; write one such as team=storage", text)
+		}
+		for _, t := range s {
+			switch {
+			case t.negated:
+				return nil, Invalid("selector", "cannot limit an operator by a negated term for %.70q, "+
+					"because every unlabeled node would match; name the values to allow", t.key)
+			case slices.Contains(keys.Texts, t.key) || slices.Contains(keys.Names, t.key) || keys.States[t.key] != nil:
+				return nil, Invalid("selector", "cannot limit an operator by the property %s; "+
+					"use a label that an admin sets, such as team=storage", t.key)
+			}
+			for _, v := range append([]string{"any"}, t.values...) {
+				if ValidateLabel(t.key, v) != nil {
+					return nil, Invalid("selector", "no label can match %.70q; write a selector such as team=storage", part)
+				}
+			}
+		}
+		l = append(l, s)
+	}
+	return l, nil
+}
+
+// Matches reports whether a node with these labels is within the limit.
+func (l NodeLimit) Matches(labels map[string]string) bool {
+	return slices.ContainsFunc(l, func(s Selector) bool { return s.Matches(Attributes{Labels: labels}) })
+}
+
+// Limited says how an operation treats an operator who has a NodeLimit. Whatever it says, other nodes
+// are removed from the response, and their names in its texts become HiddenNode.
+type Limited string
+
+const (
+	// LimitedRefused is the default. It suits operations that concern the whole fleet.
+	LimitedRefused Limited = ""
+	// LimitedUnaffected is for operations that concern no node, such as logging out.
+	LimitedUnaffected Limited = "unaffected"
+	// LimitedFiltered is for lists, searches and summaries, which then cover only the caller's nodes.
+	// The operation must not plan or change anything, because its queries do not see other nodes.
+	LimitedFiltered Limited = "filtered"
+
+	// The remaining values give the kind of object that the path names. Unless that belongs to one of the
+	// caller's nodes, it is not found. So is any other node in a node parameter or a node_ids field.
+	LimitedToNode      Limited = "node"
+	LimitedToMachine   Limited = "machine" // by machine ID, server UUID or node ID
+	LimitedToPlacement Limited = "placement"
+	LimitedToRollout   Limited = "rollout"  // see Rollout.RebootsOnly
+	LimitedToNamedKind Limited = "any kind" // the path has the kind too, as {kind}
+)
+
+// HiddenNode replaces the name, serial number or ID of a node that is outside the caller's limit.
+const HiddenNode = "(hidden)"
+
+// RebootsOnly reports whether r is a reboot rollout whose nodes are all among the given IDs.
+func (r Rollout) RebootsOnly(nodes map[string]bool) bool {
+	return len(r.Nodes) > 0 && !slices.ContainsFunc(r.Nodes, func(n RolloutNode) bool { return !nodes[n.ID] })
+}

@@ -1,0 +1,143 @@
+// Package confinement is the gate that keeps an operator with a selector to their own nodes. Every request
+// of such an operator passes Confine, which does what the operation's api.Limited declares.
+package confinement
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"reflect"
+	"strings"
+	"sync"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/planning"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
+	planning *planning.Service
+
+	mu     sync.Mutex // guards latest and its limits
+	latest *directory // nil until a limited operator calls
+}
+
+// New returns the service.
+func New(c *core.Core, planning *planning.Service) *Service {
+	return &Service{Core: c, planning: planning}
+}
+
+// A request is one request of a limited operator.
+type request struct {
+	*Service
+	ctx       context.Context
+	selector  string
+	operation *api.Operation
+	input     any
+
+	directory *directory
+	limit     *db.Limit
+}
+
+// Confine implements httpapi.ConfineFunc.
+func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation, input any) (_ context.Context, _ httpapi.Filter, err error) {
+	r := &request{Service: s, ctx: ctx, selector: selector, operation: o, input: input}
+	if r.directory, r.limit, err = s.limitOf(ctx, selector); err != nil {
+		return nil, nil, err
+	}
+	if err := r.admit(); err != nil {
+		return nil, nil, err
+	}
+	if o.Limited == api.LimitedFiltered {
+		ctx = db.WithLimit(ctx, r.limit)
+	}
+	return ctx, r.filter, nil
+}
+
+// admit checks the objects that the request names. It also answers for those that do not exist, so that the
+// caller cannot tell them from those of other nodes.
+func (r *request) admit() error {
+	var named arguments
+	named.collect(reflect.ValueOf(r.input).Elem())
+	for _, id := range named.nodes {
+		if err := r.require("node", id); err != nil {
+			return err
+		}
+	}
+	switch kind := r.operation.Limited; {
+	case kind == api.LimitedUnaffected || kind == api.LimitedFiltered:
+		return nil
+	case kind == api.LimitedToNamedKind:
+		return r.require(named.kind, named.object)
+	case named.object != "":
+		return r.require(string(kind), named.object)
+	case kind == api.LimitedToNode && len(named.nodes) > 0:
+		return nil
+	}
+	return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may do this only for nodes that the request names", r.selector)
+}
+
+func (r *request) require(kind, id string) error {
+	if own, err := r.owns(kind, id); err != nil || own {
+		return err
+	}
+	return api.Problemf(api.CodeNotFound, "there is no %.20s %.64q within your limit, %s", kind, id, r.selector)
+}
+
+// arguments holds what a request names.
+type arguments struct {
+	kind, object string // from the path
+	nodes        []string
+}
+
+// collect finds the arguments in a decoded request by the tags of its fields.
+func (a *arguments) collect(v reflect.Value) {
+	for i := range v.NumField() {
+		f, value := v.Type().Field(i), v.Field(i)
+		switch path := f.Tag.Get("path"); {
+		case (f.Anonymous || f.Name == "Body") && value.Kind() == reflect.Struct:
+			a.collect(value)
+		case path == "kind":
+			a.kind = value.String()
+		case path == "id" || path == "uuid" || path == "ref":
+			a.object = value.String()
+		case f.Tag.Get("query") == "node" && value.String() != "":
+			a.nodes = append(a.nodes, value.String())
+		case jsonName(f) == "node_ids":
+			a.nodes = append(a.nodes, value.Interface().([]string)...)
+		}
+	}
+}
+
+func jsonName(f reflect.StructField) string {
+	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+	return name
+}
+
+// filter implements httpapi.Filter.
+func (r *request) filter(response any) error {
+	directory, limit, err := r.limitOf(r.ctx, r.selector)
+	if err != nil {
+		return err
+	}
+	c := censor{request: r}
+	if _, isError := response.(*api.Problem); isError {
+		// Hiding a name that the caller sent would confirm that a node has it.
+		c.known = fmt.Sprint(r.input)
+	} else if r.operation.IsRead() && limit != r.limit && !maps.Equal(limit.Nodes, r.limit.Nodes) {
+		p := api.Problemf(api.CodeUnavailable, "the nodes that match your limit, %s, have changed; repeat the request", r.selector)
+		p.RetryAfter = 1
+		return p
+	}
+	if r.directory, r.limit = directory, limit; response == nil {
+		return nil
+	}
+	if kept := c.clean(reflect.ValueOf(response).Elem()); c.err == nil && !kept {
+		return api.Problemf(api.CodeNotFound, "there is no such object within your limit, %s", r.selector)
+	}
+	return c.err
+}

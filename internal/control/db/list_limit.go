@@ -1,0 +1,47 @@
+package db
+
+import (
+	"context"
+	"encoding/json"
+)
+
+// LimitedNodes is SQL for the IDs of a limit's nodes, in List.Within. Both engines have json_each, and
+// give the keys of an object the same column name.
+const LimitedNodes = "(SELECT key FROM json_each($1))"
+
+// A Limit is the set of nodes that a limited operator may see. It is immutable.
+type Limit struct {
+	Nodes   map[string]bool // by ID; every value is true
+	encoded string
+}
+
+// NewLimit returns the limit to some nodes. nodes must not be nil.
+func NewLimit(nodes map[string]bool) *Limit {
+	encoded, _ := json.Marshal(nodes) // strings and booleans always encode
+	return &Limit{nodes, string(encoded)}
+}
+
+// Allows reports whether a node is within the limit. A nil limit allows every node.
+func (l *Limit) Allows(nodeID string) bool { return l == nil || l.Nodes[nodeID] }
+
+type limitKey struct{}
+
+// WithLimit returns a context in which lists have only the rows of the limit's nodes. What is read with
+// it must not be cached for other callers, or used for a decision about the fleet.
+func WithLimit(ctx context.Context, l *Limit) context.Context {
+	return context.WithValue(ctx, limitKey{}, l)
+}
+
+// LimitOf returns the limit of a context, or nil.
+func LimitOf(ctx context.Context) *Limit {
+	l, _ := ctx.Value(limitKey{}).(*Limit)
+	return l
+}
+
+// LimitOfRead returns the limit of the context in which from reads, or nil.
+func LimitOfRead(from Querier) *Limit {
+	if r, isRead := from.(*ReadTx); isRead {
+		return LimitOf(r.ctx)
+	}
+	return nil
+}
