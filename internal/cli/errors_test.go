@@ -62,7 +62,7 @@ func TestUnknownCommandSuggestions(t *testing.T) {
 	for args, want := range map[string]string{
 		"event --last 3":       `unknown command "event" for "muster": did you mean events?`,
 		"regisration ls":       `unknown command "regisration" for "muster": did you mean registration?`,
-		"node quiese web1 -x":  `unknown command "quiese" for "muster node": did you mean quiesce?`,
+		"machine dran web1 -x": `unknown command "dran" for "muster machine": did you mean drain?`,
 		"registration list":    `unknown command "list" for "muster registration": did you mean ls?`,
 		"nothing-like-it here": `unknown command "nothing-like-it" for "muster"`,
 	} {

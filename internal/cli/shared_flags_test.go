@@ -168,8 +168,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !trait.Has(c, trait.Previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
-			path[0] == "erasure" || name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
+		if !trait.Has(c, trait.Previewable) || name == "node add" || slices.Contains([]string{"recovery", "power", "bmc", "erasure"}, c.Parent().Name()) ||
+			name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
 			return
 		}
 		args, ok := arguments[name]

@@ -127,7 +127,12 @@ func OrDash(s string) string { return cmp.Or(display.Clean(s), "-") }
 // PrintProgressHint prints the command that shows the progress of an asynchronous
 // operation.
 func (a *App) PrintProgressHint(kind api.Subject, name string) {
-	fmt.Fprintf(a.Stderr, "follow progress: muster explain %s %s\n", kind, display.Clean(name))
+	fmt.Fprintf(a.Stderr, "follow progress: %s\n", explainCommand(kind, display.Clean(name)))
+}
+
+func explainCommand(kind api.Subject, name string) string {
+	nouns := map[api.Subject]string{api.SubjectDisk: "disk", api.SubjectPlacement: "module"}
+	return "muster " + cmp.Or(nouns[kind], "machine") + " explain " + name
 }
 
 // YesNo returns "yes" or "no".

@@ -107,7 +107,7 @@ func TestComingFromMAAS(t *testing.T) {
 			f.Eventually("boot explain 52:54:00:77:00:01", `auto_enroll\s+is\s+off`)
 		case is("machine power cycle web1 --yes"):
 			f.Eventually("machine approve --dry-run SIM00001 --image simulated-cloud --disks SIM00001-1", `unused .* xfs`)
-		case is("approve-setup"), is("repaired"):
+		case is("machine approve"), is("repaired"):
 			f.Eventually("machine ls", inService)
 		case is("repair its"):
 			f.Eventually("machine ls", `web1 .* disconnected`)
