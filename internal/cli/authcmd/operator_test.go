@@ -2,12 +2,16 @@ package authcmd_test
 
 import (
 	"maps"
+	"regexp"
 	"strings"
 	"testing"
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 )
+
+// varying matches the IDs, addresses and times in a pattern.
+var varying = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]+|https://[^ ]+\d|\d{4}-\S+Z`)
 
 func TestGiveATeamAccessHowTo(t *testing.T) {
 	t.Parallel()
@@ -25,7 +29,10 @@ func TestGiveATeamAccessHowTo(t *testing.T) {
 		case step.Code != cmdutil.ExitOK:
 			step.Code = cmdutil.ExitNotFound
 		}
-		t.Log(step.Command, "\n", f.Expect(step.Code, "a long enough password\n", step.Command, step.Patterns...))
+		for i, p := range step.Patterns {
+			step.Patterns[i] = varying.ReplaceAllLiteralString(p, ".+")
+		}
+		f.Expect(step.Code, "a long enough password\n", step.Command, step.Patterns...)
 	}
 }
 
@@ -34,7 +41,7 @@ func checkLimitedCommands(f *clitest.Fleet) {
 	placement := strings.Fields(strings.Split(f.Succeed("module placements"), "\n")[1])[0]
 	for _, command := range []string{
 		"status", "machine ls", "machine show web1", "machine explain web1", "machine logs web1", "machine history web1",
-		"machine inventory web1", "machine config report web1", "disk ls", "disk ls --unadopted", "audit ls", "rollout ls --all",
+		"machine inventory web1", "disk ls", "disk ls --unadopted", "audit ls", "rollout ls --all",
 		"module placements " + placement, "module explain " + placement, "module logs " + placement,
 		"machine cordon web1", "machine drain web1 --dry-run", "machine drain web1 --yes" + clitest.Wait,
 		"machine uncordon web1" + clitest.Wait, "machine reboot web1 --dry-run", "machine reboot --selector team=storage --yes" + clitest.Wait,
@@ -44,6 +51,7 @@ func checkLimitedCommands(f *clitest.Fleet) {
 			f.T.Errorf("muster %s: exit code %d\n%s", command, code, out)
 		}
 	}
+	f.Succeed("machine config report web1", "outcome +ok")
 	for _, verb := range []string{"show", "explain", "logs", "history", "drain", "reboot"} {
 		f.Expect(cmdutil.ExitNotFound, "", "machine "+verb+" web2")
 	}

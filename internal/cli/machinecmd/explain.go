@@ -59,7 +59,8 @@ func findAnyMachine(ctx context.Context, f api.Fleet, ref string) (string, error
 	if m, err := findMachine(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return m.ID, err
 	}
-	if x, err := findExpected(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+	// An operator with a selector cannot list expected machines.
+	if x, err := findExpected(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeForbidden) {
 		return x.ID, err
 	}
 	if uuid, err := find.HistoricalUUID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {

@@ -127,7 +127,10 @@ func (w *walk) call(o *api.Operation, path, body string) (int, string) {
 
 // probe checks that a request which names something foreign is answered like one that names nothing.
 func (w *walk) probe(o *api.Operation, path, body, value string) (status int) {
-	absent := value[:len(value)-2] + "ee"
+	// The absent value differs near the start, because errors quote only the beginning of a long one.
+	at := strings.IndexAny(value, "=/:") + 1
+	start, absentStart := value[at:at+4], "fe"+value[at+2:at+4]
+	absent := value[:at] + absentStart + value[at+4:]
 	fill := func(v string) (string, string) {
 		return strings.ReplaceAll(path, "$", url.QueryEscape(v)), strings.ReplaceAll(body, "$", v)
 	}
@@ -135,8 +138,7 @@ func (w *walk) probe(o *api.Operation, path, body, value string) (status int) {
 	absentPath, absentBody := fill(absent)
 	status, got := w.call(o, foreignPath, foreignBody)
 	wantStatus, want := w.send(o.Method(), absentPath, absentBody)
-	tail := func(v string) string { return v[strings.IndexAny(v, "=/:")+1:] }
-	if status != wantStatus || status >= 400 && strings.ReplaceAll(got, tail(value), "") != strings.ReplaceAll(want, tail(absent), "") {
+	if status != wantStatus || status >= 400 && strings.ReplaceAll(got, absentStart, start) != strings.ReplaceAll(want, absentStart, start) {
 		w.Errorf("%s %s %s reveals that %s exists:\n%d %.500s\n%d %.500s", o.Method(), path, body, value, status, got, wantStatus, want)
 	}
 	return status
