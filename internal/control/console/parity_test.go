@@ -64,7 +64,6 @@ var exceptions = map[string]exception{
 	"metrics":                  {console: forMonitoring},
 	"get-prometheus-targets":   {forMonitoring, forMonitoring},
 	"get-node-endpoints":       {console: "it is for the Ansible inventory"},
-	"get-session":              {cli: "`muster auth context ls` shows the saved login"},
 }
 
 // An operation is one entry of the OpenAPI document.
