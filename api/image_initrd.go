@@ -16,6 +16,9 @@ func (i Image) InitrdOnly() bool {
 	return i.Kind == LinuxImage && len(i.Variants) > 0 && !slices.ContainsFunc(i.Variants, hasRoot)
 }
 
+// RunsAgent reports whether a node that boots i from the network can apply declarations.
+func (i Image) RunsAgent() bool { return i.Kind == LinuxImage && !i.InitrdOnly() }
+
 // ImageProblem explains why the node's image keeps it from applying declarations
 // and running commands, and how to fix that. It returns "" if the image is no
 // obstacle. A connected agent is proof of that: an initrd-only image assigned to

@@ -55,6 +55,16 @@ type MachineView struct {
 	RunningImage string    `json:"running_image,omitempty"`
 	LastSeen     time.Time `json:"last_seen,omitzero"`
 
+	// OS is the ID and version from the node's os-release, such as "debian 13".
+	OS   string `json:"os,omitempty"`
+	Note string `json:"note,omitempty"` // the node's, or else the machine's
+	// BMC is the address of the confirmed BMC, and Power is as in MachinePower.State. Both are
+	// empty without one.
+	BMC   string     `json:"bmc,omitempty"`
+	Power PowerState `json:"power,omitempty"`
+	// Load is set while the node is connected. It omits the file systems.
+	Load *Load `json:"load,omitempty"`
+
 	// Connected reports whether the agent is connected and receives updates, or still sends
 	// heartbeats if it applies no declarations. LastLinked is when it last was, or zero if the
 	// node is decommissioned or its agent has never connected.
@@ -135,13 +145,15 @@ var MachineSorts = []MachineSort{SortByName, SortByStatus, SortByRack, SortBySer
 // A MachineViewFilter selects and orders servers; zero fields match everything.
 type MachineViewFilter struct {
 	// Search ignores case.
-	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, serial number, UUID, an ID, a MAC address or the address"`
+	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, an ID, a serial number of the machine or a disk, an address of the machine or its BMC, the model, the note, or the name of a switch or guest"`
 	Status MachineStatus `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
 	// Selector matches labels and the properties in NodeSelectorKeys.
 	Selector       string      `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	NeedsAttention bool        `query:"needs_attention" doc:"Return only servers that have an attention item"`
 	Sort           MachineSort `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`
 	Descending     bool        `query:"descending" doc:"Reverse the order"`
+	// ImageDigest tells apart the images of one name, which the selector does not.
+	ImageDigest string `query:"image_digest" maxLength:"128" doc:"Return only nodes that run this image, or are assigned to boot it"`
 	// After must come from a page in the same order.
 	After string `query:"after" maxLength:"4096" doc:"Cursor: the value of next in the previous page"`
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 100 by default"`

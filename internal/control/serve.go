@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -56,7 +57,8 @@ func (c *Control) Start() error {
 		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
 		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
 	})
-	s := &server{api: a, console: console.New(a, console.Options{Log: c.cfg.Log, Now: c.Core.Now}), listener: l, failed: make(chan error, 3)}
+	pages := console.Options{Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import")}
+	s := &server{api: a, console: console.New(a, pages), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.Core.Authority.Config())
 	ctx, quit := context.WithCancel(context.Background())
 	s.quit = quit

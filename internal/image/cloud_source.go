@@ -58,6 +58,12 @@ func parseChecksum(checksum string) (hash.Hash, string, error) {
 	return nil, "", fmt.Errorf("the checksum %.140q is neither SHA-256 (64 hex digits) nor SHA-512 (128)", checksum)
 }
 
+// CheckChecksum returns an error if checksum is not valid as CloudSource.Checksum.
+func CheckChecksum(checksum string) error {
+	_, _, err := parseChecksum(checksum)
+	return err
+}
+
 // open returns the source file, downloaded if necessary, once its checksum has matched.
 func (s CloudSource) open(ctx context.Context) (f *os.File, size int64, release func(), err error) {
 	var h hash.Hash

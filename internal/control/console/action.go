@@ -39,6 +39,9 @@ type dialog struct {
 	// values that change by themselves, such as the time of the last heartbeat.
 	Details []component
 	Fields  []*field // added by the methods in form.go
+	// Consequences are like Details, but follow from the input. They are shown below the fields, so
+	// that they cannot push the field that caused them out of view.
+	Consequences []component
 	// Preview shows the expected result of the input, below the fields. Unlike Details, it
 	// may change by itself.
 	Preview  []component
@@ -58,6 +61,7 @@ type dialog struct {
 
 	// The framework sets the remaining fields.
 	Action, CSRF   string
+	Back           string // URL of the dialog that led to this one
 	IdempotencyKey string
 	Destructive    bool
 	Revision       string
@@ -72,9 +76,13 @@ type dialog struct {
 const (
 	revisionField    = "revision"
 	previewField     = "preview"
+	typingField      = "typing" // in a preview, the name of the one-line field that has the focus
 	impactField      = "accept-impact"
 	idempotencyField = "idempotency-key"
 )
+
+// fromParam names the action whose dialog led to this one. It takes the same "id".
+const fromParam = "from"
 
 // confirmedModules returns the modules whose impact the operator accepted, for the Confirm
 // field of a request. In a dry run it returns none, so that the API lists all impacts.
@@ -103,6 +111,9 @@ func serveAction(r *request) {
 	d := &dialog{Title: a.Label, Submit: a.Label, Action: r.URL.RequestURI(), CSRF: r.csrf, Destructive: a.Destructive, request: r}
 	if d.IdempotencyKey = r.PostForm.Get(idempotencyField); d.IdempotencyKey == "" {
 		d.IdempotencyKey = rand.Text()
+	}
+	if from := r.console.actions[r.query(fromParam)]; from != nil {
+		d.Back = withQuery("/actions/"+from.ID, "id", r.query("id"))
 	}
 	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
 	err := a.Build(r, d)
@@ -133,13 +144,16 @@ func serveAction(r *request) {
 
 // check makes a dry run, if the action has one, and computes the dialog's revision.
 func (d *dialog) check(a *action) {
+	var err error
 	if a.DryRun && d.Blocked == "" && d.Run != nil {
-		err := d.Run(api.WithDryRun(d.request.ctx))
+		err = d.Run(api.WithDryRun(d.request.ctx))
 		d.Impacts = api.ImpactsOf(err)
-		// Invalid input is not reported before the operator has finished typing.
 		if d.Impacts == nil && (api.IsCode(err, api.CodeConflict) || isNotFound(err)) {
 			d.Blocked = sentence(d.request.console.toProblem(err).Detail)
 		}
+	}
+	if d.request.PostForm.Has(previewField) {
+		d.showInvalidInput(err)
 	}
 	d.showImpact()
 	for _, i := range d.Impacts {
@@ -148,10 +162,49 @@ func (d *dialog) check(a *action) {
 		}
 	}
 	if d.Destructive || len(d.Impacts) > 0 {
-		displayed, _ := json.Marshal([]any{d.Subject, d.Details, d.Impacts}) // plain data
+		displayed, _ := json.Marshal([]any{d.Subject, d.Details, d.Consequences, d.Impacts}) // plain data
 		d.Revision += string(displayed)
 	}
 	d.Revision = shortDigest(d.Revision)
+}
+
+// showInvalidInput reports what the dialog and its dry run found wrong. It spares the fields that
+// are empty or being typed in, and confirmations.
+func (d *dialog) showInvalidInput(dryRun error) {
+	typing := d.request.PostForm.Get(typingField)
+	finished := func(f *field) bool {
+		return f.Kind != "confirmation" && f.Name != typing && f.Error == "" && strings.TrimSpace(f.Value) != ""
+	}
+	complete := typing == ""
+	for _, f := range d.Fields {
+		if f.invalid != "" && finished(f) {
+			f.Error = sentence(f.invalid)
+		}
+		complete = complete && f.invalid == ""
+	}
+	if !api.IsCode(dryRun, api.CodeInvalid) {
+		return
+	}
+	problem := d.request.console.toProblem(dryRun)
+	if complete {
+		d.showProblem(problem)
+		return
+	}
+	for _, e := range problem.Errors {
+		if f := d.fieldOf(e); f != nil && finished(f) {
+			f.Error = sentence(e.Message)
+		}
+	}
+}
+
+// fieldOf returns the field that an error of the API is about, or nil.
+func (d *dialog) fieldOf(e api.FieldError) *field {
+	// The API names fields as in "body.networks[0].prefix".
+	name, _, _ := strings.Cut(strings.TrimPrefix(e.Field, "body."), "[")
+	if i := slices.IndexFunc(d.Fields, func(f *field) bool { return f.Name == name }); i >= 0 {
+		return d.Fields[i]
+	}
+	return nil
 }
 
 // submit runs the action if its input is valid and the operator has seen its current
@@ -208,10 +261,8 @@ func (d *dialog) showProblem(p *api.Problem) {
 		messages = append(messages, sentence(p.Detail))
 	}
 	for _, e := range p.Errors {
-		// The API names fields as in "body.networks[0].prefix".
-		name, _, _ := strings.Cut(strings.TrimPrefix(e.Field, "body."), "[")
-		if i := slices.IndexFunc(d.Fields, func(f *field) bool { return f.Name == name }); i >= 0 {
-			d.Fields[i].Error = sentence(e.Message)
+		if f := d.fieldOf(e); f != nil {
+			f.Error = sentence(e.Message)
 		} else {
 			messages = append(messages, sentence(e.Field+": "+e.Message))
 		}

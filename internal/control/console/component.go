@@ -150,8 +150,9 @@ func (itemList) template() string { return "items" }
 
 // filters is a form whose fields are parameters of the page's URL.
 type filters struct {
-	Fields []field
-	Views  []tab // alternative presentations of the same list
+	Fields  []field
+	Columns *field // checkboxes that choose the list's columns; Value is a column that is always shown
+	Views   []tab  // alternative presentations of the same list
 }
 
 func (filters) template() string { return "filters" }
@@ -167,11 +168,12 @@ func (r *request) filters(fields ...field) filters {
 
 // A button opens the dialog of an action, or links to a page.
 type button struct {
-	Label  string
-	Dialog string // URL of the action
-	Href   string
-	Style  string // primary, danger or empty
-	Reason string // why it is disabled; empty if it is enabled
+	Label    string
+	Dialog   string // URL of the action
+	Href     string
+	Download bool   // Href is a file to save
+	Style    string // primary, danger or empty
+	Reason   string // why it is disabled; empty if it is enabled
 }
 
 // button returns the button for an action. params are pairs of a name and a value that
@@ -186,6 +188,10 @@ func (r *request) button(actionID string, params ...string) button {
 }
 
 func linkButton(label, href string) button { return button{Label: label, Href: href} }
+
+func downloadButton(label, href string) button {
+	return button{Label: label, Href: href, Download: true}
+}
 
 func (b button) primary() button {
 	b.Style = "primary"
@@ -206,6 +212,16 @@ func (b button) disabledIf(disabled bool, reason string) button {
 	}
 	return b
 }
+
+// answers are the buttons that answer a dialog's question.
+type answers []answer
+
+type answer struct {
+	Button button
+	Effect string
+}
+
+func (answers) template() string { return "answers" }
 
 // A menu is a pop-up list of buttons.
 type menu struct {

@@ -17,8 +17,10 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -30,6 +32,8 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 type Options struct {
 	Log *slog.Logger
 	Now func() time.Time // default time.Now
+	// ImportDir holds the files of an image while it is imported. The console creates and deletes it.
+	ImportDir string
 }
 
 // A Console is the HTTP handler of the web console. Create it with New.
@@ -41,6 +45,8 @@ type Console struct {
 	origins   *http.CrossOriginProtection
 	actions   map[string]*action
 	links     signInLinks
+	importDir string
+	importing atomic.Bool               // one import at a time bounds disk space and CPU time
 	templates func() *template.Template // parsed on first use
 }
 
@@ -53,6 +59,10 @@ func New(apiHandler http.Handler, o Options) *Console {
 	if c.now == nil {
 		c.now = time.Now
 	}
+	c.importDir = o.ImportDir
+	if err := os.RemoveAll(c.importDir); err != nil {
+		c.log.Warn("cannot delete the files of an interrupted image import", "error", err)
+	}
 	c.templates = sync.OnceValue(func() *template.Template { return parseTemplates(c.now) })
 	for _, a := range allActions() {
 		c.actions[a.ID] = a
@@ -62,6 +72,8 @@ func New(apiHandler http.Handler, o Options) *Console {
 	}
 	c.mux.Handle("GET /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("POST /actions/{action}", c.withSession(serveAction))
+	c.mux.Handle("GET "+machineExportPath, c.withSession(serveMachineExport))
+	c.mux.Handle("POST "+imageUploadPath, c.withOperator(serveImageUpload))
 	c.mux.Handle("GET /logs/stream", c.withSession(serveLogStream))
 	c.mux.Handle("POST /serial/stream", c.withSession(serveSerialStream))
 	c.mux.Handle("POST /serial/input", c.withSession(serveSerialInput))

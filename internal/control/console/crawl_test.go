@@ -69,7 +69,8 @@ func crawlConsole(v *visitor, inspect func(path string, r response)) crawl {
 		}
 		var found []string
 		for n := range r.root.Descendants() {
-			if link, _ := attribute(n, "href"); n.Data == "a" && strings.HasPrefix(link, "/") {
+			_, isFile := attribute(n, "download")
+			if link, _ := attribute(n, "href"); n.Data == "a" && strings.HasPrefix(link, "/") && !isFile {
 				found = append(found, link)
 			}
 			// A bulk action is reached through the rows' menus, because it needs a selection.

@@ -144,8 +144,25 @@ func findDisk(r *request, id string) (api.NodeDisk, error) {
 	return api.NodeDisk{}, api.Problemf(api.CodeNotFound, "no disk has the ID %.40q", id)
 }
 
+// findDiskByName is like findDisk, but also accepts the serial number of a disk in service.
+func findDiskByName(r *request, ref string) (api.NodeDisk, error) {
+	k, err := findDisk(r, ref)
+	if !isNotFound(err) {
+		return k, err
+	}
+	found, err := r.api.Disks(r.ctx, api.DiskFilter{Search: ref, State: api.DiskInService})
+	named := slices.DeleteFunc(found.Items, func(k api.NodeDisk) bool { return !strings.EqualFold(strings.TrimSpace(k.Disk.Serial), ref) })
+	switch {
+	case err != nil || len(named) == 0:
+		return k, cmp.Or[error](err, api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %.70q", ref))
+	case len(named) > 1:
+		return k, api.Problemf(api.CodeInvalid, "%.70q matches several disks; choose one from the list of disks", ref)
+	}
+	return named[0], nil
+}
+
 func diskPage(r *request) (*page, error) {
-	k, err := findDisk(r, r.PathValue("id"))
+	k, err := findDiskByName(r, r.PathValue("id"))
 	if err != nil {
 		return nil, err
 	}

@@ -132,7 +132,7 @@ func buildDiskReplace(r *request, d *dialog) error {
 	d.Text = "The agent copies or rebuilds the data onto the new disk. The old disk is then decommissioned."
 	options, err := replacementChoices(r, k)
 	if len(options) == 0 {
-		d.Blocked = "The machine has no unused disk. Attach a blank one of at least " + display.Size(k.Disk.Size) + "."
+		d.Blocked = "The machine has no unused disk that is large enough. Attach a blank one of at least " + display.Size(k.Disk.Size) + "."
 		return err
 	}
 	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
@@ -147,7 +147,9 @@ func buildDiskReplace(r *request, d *dialog) error {
 func replacementChoices(r *request, old api.NodeDisk) (options []choice, err error) {
 	nodeID := old.NodeID
 	add := func(name string, k api.Disk, note string) {
-		options = append(options, choice{name, joinNonEmpty(k.Path, diskName(k), display.Size(k.Size), note)})
+		if k.Size >= old.Disk.Size {
+			options = append(options, choice{name, joinNonEmpty(k.Path, diskName(k), display.Size(k.Size), note)})
+		}
 	}
 	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
 		if err != nil {

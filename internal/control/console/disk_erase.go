@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -35,7 +36,12 @@ var erasureActions = []*action{
 		Build: func(r *request, d *dialog) error {
 			nodeID, name, _ := strings.Cut(r.query("id"), "/")
 			d.Text = "All data on the disk is destroyed. You can cancel only until the agent starts. A verified erasure gets a signed certificate."
-			method := d.choose(field{Name: "method", Label: "Method", Options: append([]choice{{"", "The strongest that is safe for the disk"}}, literalChoices(api.ErasureMethods...)...)})
+			p, err := r.api.PlanErasure(r.ctx, nodeID, name)
+			if err != nil {
+				return err
+			}
+			methods := append([]choice{{"", "The strongest that is safe for the disk"}}, literalChoices(erasure.MethodsFor(p.Disk)...)...)
+			method := d.choose(field{Name: "method", Label: "Method", Options: methods})
 			reason := d.auditReason(false)
 			d.Command = command("disk", "erase", option("method", method), reason.option(), orPlaceholder(nodeID, "NODE"), "--", orPlaceholder(name, "DISK"))
 			return buildErasure(d, nodeID, api.EraseDiskRequest{Disk: name, Method: api.ErasureMethod(method)}, reason)
@@ -87,7 +93,8 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	if req.Removal == "" {
 		d.Details = []component{facts{{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)}, {"Path", mono(diskPaths(p.Disk))}, {"Model", text(diskModel(p.Disk).Text)}, {"Size", text(display.Size(p.Disk.Size))}}}
 	}
-	d.Details = append(d.Details, notice{Tone: display.Danger, Title: "All data on this disk will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + ".", Items: contents})
+	d.submitErases("the disk")
+	d.Consequences = append(d.Consequences, notice{Tone: display.Danger, Title: "All data on this disk will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + ".", Items: contents})
 	answer, name := p.Confirmation()
 	d.confirmation(name, answer) // the dialog checks it, so a dry run can show a refusal before it is typed
 	d.Done, d.Location = "Approved the erasure of "+d.Subject, "/disks/erasures"
@@ -109,7 +116,7 @@ func buildRemovalWithErasure(d *dialog, k api.NodeDisk, removal api.Event, reaso
 	if removal == lifecycle.ExpungeDisk {
 		verb, whatIf = "expunge", lifecycle.Expunge
 	}
-	d.Command = command("disk", verb, k.ID, reason.option(), "--erase")
+	d.Submit, d.Command = sentenceCase(verb), command("disk", verb, k.ID, reason.option(), "--erase")
 	if _, err := showDiskLoss(d, k, whatIf); err != nil {
 		return err
 	}

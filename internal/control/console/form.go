@@ -92,6 +92,9 @@ func (d *dialog) textarea(f field) string {
 	return strings.ReplaceAll(d.addField("textarea", f).Value, "\r\n", "\n")
 }
 
+// file adds a field that selects a file, and returns its name. Only an upload sends its content.
+func (d *dialog) file(f field) string { return d.addField("file", f).Value }
+
 // password adds a masked field, whose value is never sent back to the browser.
 func (d *dialog) password(f field) string { return d.addField("password", f).Value }
 

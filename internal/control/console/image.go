@@ -23,7 +23,7 @@ func imagesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No images yet", Text: "An image is the operating system that machines boot from the network. Build and upload one from the command line.", Command: imageUploadCommand}, "search"),
+	t := newTable(r.emptyUnlessFiltered(empty{Title: "No images yet", Text: "An image is the operating system that machines boot from the network. Build one from the command line, or upload a cloud image.", Command: imageUploadCommand}, "search"),
 		"Image", "Used for", "Kind", "Architectures", "Size", "Digest", "Added")
 	for _, i := range images.Items {
 		var architectures []string
@@ -82,6 +82,12 @@ func imagePage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
+	nodes, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{ImageDigest: i.Digest, After: r.query(cursorParam), Limit: pageSize})
+	if err != nil {
+		return nil, err
+	}
+	users := card{Title: "Nodes", Note: "they run this image, or boot it next",
+		Body: []component{machineTable(r, nodes, selectColumns("status,rack,image,os"), empty{Title: "No node uses this image"})}}
 	buttons := imageButtons(r, i, policy)
 	p := &page{Parent: link("Images", "/images"), Title: i.Name, Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
 	for _, purpose := range imagePurposes(i, policy) {
@@ -98,7 +104,7 @@ func imagePage(r *request) (*page, error) {
 			files.add("", text(f.Role), text(v.Arch), text(display.BinarySize(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}
 	}
-	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, newCard("Files", files)), nil
+	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, users, newCard("Files", files)), nil
 }
 
 // chooseImage adds a drop-down list of the images, and returns a name or "" for none.
@@ -122,18 +128,7 @@ func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	return choices
 }
 
-var imageActions = []*action{{
-	ID: "image-add", Label: "Add an image", Permission: api.ActImageRead,
-	Build: func(_ *request, d *dialog) error {
-		d.ReadOnly, d.Text = true, "Images are built and uploaded from the command line."
-		d.Details = []component{
-			code{"Linux, from Debian packages", imageUploadCommand},
-			code{"A distribution's cloud image, raw or qcow2", "muster image import cloud.qcow2 --name NAME"},
-			code{"SmartOS, from a platform archive", "muster image import platform.tgz ./image && muster image add ./image"},
-		}
-		return nil
-	},
-}, {
+var imageActions = []*action{imageImportAction, {
 	ID: "image-rm", Label: "Remove image", Permission: api.ActBootContent, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "Every image with this name is deleted, with the files that no other image uses."

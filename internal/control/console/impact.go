@@ -65,8 +65,23 @@ func (d *dialog) showImpact() {
 	d.Preview = append(d.Preview, impactComponents(p, d.Impacts)...)
 }
 
+// blockedNotice shows a few of the steps that cannot proceed. One cause often blocks every node.
+func blockedNotice(reasons []string) notice {
+	const maxShown = 3
+	n := notice{Tone: display.Warning, Title: api.Count(len(reasons), "step") + " would be blocked"}
+	for _, reason := range reasons[:min(len(reasons), maxShown)] {
+		n.Items = append(n.Items, withoutShortIDs(reason))
+	}
+	if len(reasons) > maxShown {
+		n.Items = append(n.Items, fmt.Sprintf("… and %d more", len(reasons)-maxShown))
+	}
+	return n
+}
+
 // impactComponents lays out a preview, without the warnings that the dialog asks about.
 func impactComponents(p api.ImpactPreview, asked []api.Impact) (all []component) {
+	blocked := p.Blocked
+	p.Blocked = nil
 	words := explain.DescribeImpact(p)
 	if len(words.Rows) > 0 {
 		t := newTable(empty{}, words.Header...)
@@ -86,6 +101,9 @@ func impactComponents(p api.ImpactPreview, asked []api.Impact) (all []component)
 	})
 	if len(warnings) > 0 {
 		all = append(all, notice{Tone: display.Danger, Title: "Check this first", Items: warnings})
+	}
+	if len(blocked) > 0 {
+		all = append(all, blockedNotice(blocked))
 	}
 	if len(words.Notes) > 0 {
 		all = append(all, notice{Tone: display.Neutral, Items: words.Notes})

@@ -22,7 +22,7 @@ type machineSelection = selection[api.MachineDetail]
 
 func allMachineActions() []*action {
 	var actions []*action
-	for _, m := range slices.Concat([]machineAction{approveSetupAction, eraseMachineAction, allowMasterKeyAction}, identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions) {
+	for _, m := range slices.Concat([]machineAction{approveSetupAction, removalAction, eraseMachineAction, allowMasterKeyAction}, identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions) {
 		a := m.action
 		a.Build, a.machineBlocker = m.build, m.Blocker
 		actions = append(actions, &a)
@@ -112,13 +112,10 @@ func machineButtons(r *request, m api.MachineView) (buttons, menu []button) {
 	}
 	var others []string
 	if isLiveNode(m) {
-		others = []string{"node-cordon", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot", "node-remove", "node-retire", "node-expunge"}
-	}
-	if eraseMachineAction.Blocker(m) == "" {
-		others = append(others, "node-erase")
+		others = []string{"node-cordon", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot"}
 	}
 	if m.ServerUUID != "" {
-		others = append(others, "registration-disable", "factory-reset", "registration-delete")
+		others = append(others, "machine-removal")
 	}
 	return buttons, append([]button{machineButton(r, "machine-explain", m)}, machineButtonsFor(r, m, others...)...)
 }

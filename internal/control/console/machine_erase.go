@@ -19,7 +19,7 @@ var eraseMachineAction = machineAction{
 		return ""
 	},
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
-		d.Title, d.Submit = "Erase", "Erase"
+		d.Title = "Erase"
 		d.Text = "The machine restarts into the enrollment image, erases and verifies its disks, and powers off. Each verified disk gets a signed certificate."
 		erase, err := showMachineErasure(d, m)
 		if err != nil {
@@ -43,7 +43,7 @@ func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReque
 		if m.Node != nil && m.NodePolicy == api.PolicyGracefulRemove {
 			n, err := d.request.api.Node(d.request.ctx, m.NodeID)
 			if err == nil && n.Erasure.IsOpen() && !n.Erasure.IsDue() {
-				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again."})
+				d.Consequences = append(d.Consequences, notice{Tone: display.Warning, Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again."})
 			}
 			return nil, err
 		}
@@ -52,7 +52,7 @@ func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReque
 	return showMachineErasure(d, m)
 }
 
-// showMachineErasure lists the disks. The details name the plan, so the submission fails if the
+// showMachineErasure lists the disks. The list names the plan, so the submission fails if the
 // disks have changed since they were shown. The dialog must ask for the machine's serial number.
 func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
 	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
@@ -71,10 +71,20 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 	for _, s := range p.Skipped {
 		skipped.Items = append(skipped.Items, s.Disk.Describe()+": "+s.Reason)
 	}
-	if d.Details = append(d.Details, erased); len(skipped.Items) > 0 {
-		d.Details = append(d.Details, skipped)
+	if d.Consequences = append(d.Consequences, erased); len(skipped.Items) > 0 {
+		d.Consequences = append(d.Consequences, skipped)
 	}
+	d.submitErases(api.Count(len(p.Disks), "disk"))
 	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(m.Serial, m.ServerUUID)}, nil
+}
+
+// submitErases makes the submit button say that it erases, after whatever else it says.
+func (d *dialog) submitErases(what string) {
+	if strings.HasPrefix(d.Submit, "Erase") {
+		d.Submit = "Erase " + what
+	} else {
+		d.Submit += " and erase " + what
+	}
 }
 
 func machineErasureCard(r *request, x *api.MachineErasure) component {

@@ -12,55 +12,44 @@ import (
 // rackPageSize keeps the rack view below 100 kB.
 const rackPageSize = 480
 
+// machineViewFilter returns the filter in the URL of the machine list.
+func machineViewFilter(r *request) api.MachineViewFilter {
+	return api.MachineViewFilter{
+		Search: r.query("search"), Status: api.MachineStatus(r.query("status")), Selector: r.query("selector"), NeedsAttention: r.query("attention") != "",
+	}
+}
+
 func machinesPage(r *request) (*page, error) {
 	racks := r.query("view") == "racks"
 	sort := cmp.Or(r.query("sort"), string(api.SortByName))
-	f := api.MachineViewFilter{
-		Search: r.query("search"), Status: api.MachineStatus(r.query("status")), Selector: r.query("selector"), NeedsAttention: r.query("attention") != "",
-		Sort: api.MachineSort(strings.TrimPrefix(sort, "-")), Descending: strings.HasPrefix(sort, "-"),
-	}
+	f := machineViewFilter(r)
+	f.Sort, f.Descending = api.MachineSort(strings.TrimPrefix(sort, "-")), strings.HasPrefix(sort, "-")
 	f.After, f.Limit = r.query(cursorParam), pageSize
 	if racks {
 		f.Sort, f.Descending, f.Limit = api.SortByRack, false, rackPageSize
 	}
 	found, err := r.api.MachineViews(r.ctx, f)
-	p := &page{Title: "Machines", Buttons: []button{linkButton("Add machines", "/enrollment")}}
-	p.add(machineFilters(r, found.Counts, racks))
-	if err != nil {
+	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).disabledIf(found.Total == 0, "The list is empty.")
+	p := &page{Title: "Machines", Buttons: []button{export, linkButton("Add machines", "/enrollment")}}
+	columns, form := selectColumns(r.query(columnsParam)), machineFilters(r, found.Counts, racks)
+	if !racks {
+		form.Columns = columnPicker(columns)
+	}
+	if p.add(form); err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(noMachines(), "search", "status", "selector", "attention"),
-		"Machine", "Status", "Rack", "Address", "CPUs", "Memory", "Disks", "Placements", "Last seen").paginate(r, found.Next)
-	if found.Total > 0 {
-		t.Summary = joinNonEmpty(fmt.Sprintf("%d of %s", len(found.Items), api.Count(found.Total, "machine")), r.stalenessNote(found.AsOf))
-	}
+	t := machineTable(r, found, columns, r.emptyUnlessFiltered(noMachines(), "search", "status", "selector", "attention"))
 	if racks && len(found.Items) > 0 {
 		return p.add(newRackView(found.Items, t)), nil
 	}
-	t.sortable(r, sort, map[string]string{"Machine": "name", "Status": "status", "Rack": "rack", "CPUs": "cpus", "Memory": "memory", "Last seen": "last_seen"})
-	t.markSecondary("Address", "CPUs", "Memory", "Disks", "Last seen")
-	t.Bulk = []button{r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
-	for _, m := range found.Items {
-		name := link(m.Name, href("/machines", m.ID)).withDetail(m.Product)
-		if m.Serial != m.Name {
-			name.Detail = cmp.Or(m.Serial, m.Product)
+	sortKeys := map[string]string{}
+	for _, c := range columns {
+		if c.sort != "" {
+			sortKeys[c.title] = string(c.sort)
 		}
-		status := machineStatus(m)
-		if m.Attention != nil && m.Attention.Kind != api.AttentionAwaitingApproval && m.Attention.Kind != api.AttentionSetupFailed {
-			status.Warning = stateLabel(m.Attention.Kind)
-		}
-		var cpus, memory, disks, placements value
-		if m.CPUs > 0 {
-			cpus, memory = number(m.CPUs), text(formatMebibytes(m.MemoryMiB))
-		}
-		if m.DiskCount > 0 {
-			disks = text(display.Size(m.DiskBytes)).withDetail(api.Count(m.DiskCount, "disk"))
-		}
-		if m.Placements > 0 {
-			placements = textf("%d of %d healthy", m.HealthyPlacements, m.Placements)
-		}
-		t.add(m.ID, name, status, text(m.Rack), mono(m.Address), cpus, memory, disks, placements, at(m.LastSeen)).withMenu(machineRowMenu(r, m)...)
 	}
+	t.sortable(r, sort, sortKeys)
+	t.Bulk = []button{r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
 	return p.add(newCard("", t)), nil
 }
 
@@ -79,7 +68,7 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 		}
 	}
 	f := r.filters(
-		field{Name: "search", Label: "Search", Placeholder: "Name, serial, UUID or address"},
+		field{Name: "search", Label: "Search", Placeholder: "Name, serial, address, model, note…"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as rack=r1"},
 		field{Name: "status", Label: "Status", Placeholder: "Any status", Options: statuses, Kind: "select"},
 		field{Name: "attention", Label: "Attention", Placeholder: "Any condition", Options: []choice{{"true", "Needs attention"}}},

@@ -18,12 +18,21 @@ var moduleActions = []*action{{
 		return buildModuleAdd(r, d, d.moduleField(""), "FILE")
 	},
 }, {
-	ID: "module-add-shipped", Label: "Add built-in module", Permission: api.ActPlanChange, DryRun: true,
+	ID: "module-add-shipped", Label: "Add shipped module", Permission: api.ActPlanChange, DryRun: true,
 	Build: func(r *request, d *dialog) error {
-		name := d.choose(field{Name: "name", Label: "Module", Options: literalChoices(shipped.Names()...)})
+		name := d.choose(field{Name: "name", Label: "Module", Required: true, Options: append([]choice{{"", "Choose a module"}}, literalChoices(shipped.Names()...)...)})
+		if name == "" {
+			var all properties
+			for _, m := range shipped.All() {
+				purpose, _, _ := strings.Cut(m.What, ". ")
+				all = append(all, property{m.Name, text(sentence(purpose))})
+			}
+			d.Wide, d.Submit, d.Preview = true, "Deploy", []component{all}
+			return nil
+		}
 		source, found := shipped.Find(name)
 		if !found {
-			return api.Problemf(api.CodeNotFound, "no built-in module is named %.40q", name)
+			return api.Problemf(api.CodeNotFound, "no shipped module is named %.40q", name)
 		}
 		m, err := source.Parse()
 		if err != nil {
@@ -164,7 +173,7 @@ func (d *dialog) moduleField(initial string) *module.Module {
 	}
 	m, err := module.ParseDraft("definition", []byte(source))
 	if err != nil {
-		d.reject(strings.ReplaceAll(strings.ReplaceAll(err.Error(), "definition: ", ""), "\n", "; "))
+		d.reject(strings.ReplaceAll(err.Error(), "definition: ", ""))
 		return nil
 	}
 	return &m

@@ -137,6 +137,7 @@ var nodeActions = []machineAction{
 				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "First, " + explain.OwnRemoval + "."})
 			}
 			removal := api.RemoveNodeRequest{KeepBootRecords: d.checkbox(field{Name: "keep_boot_records", Label: "Let it keep booting its image", Advanced: true}, false), Override: overrideFields(d)}
+			d.Submit = "Remove the machine"
 			var err error
 			if removal.Erase, err = offerMachineErasure(d, m); err != nil {
 				return err
@@ -151,7 +152,7 @@ var nodeActions = []machineAction{
 		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Title, d.Submit = "Retire", "Retire"
+			d.Title, d.Submit = "Retire", "Undo its configuration and remove it"
 			d.Text = "Once the node has no placements, its agent removes what it created, restores what it adopted and deletes its identity. The node is then decommissioned."
 			confirmMachine(d, m.MachineView)
 			d.Command, d.Done = command("machine", "retire", m.NodeID), "Started to retire "+m.Name
@@ -164,6 +165,7 @@ var nodeActions = []machineAction{
 		Blocker: nodeAccepts(lifecycle.Expunge),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. A fleet-owned machine is powered off. This cannot be undone."
+			d.Submit = "Expunge the machine"
 			reason := d.auditReason(true)
 			erase, err := offerMachineErasure(d, m)
 			if err != nil {
@@ -226,9 +228,13 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	if err != nil {
 		return err
 	}
+	// A node that runs an installed system reports no image.
+	canChangeImage := !slices.ContainsFunc(s.items, func(m api.MachineDetail) bool { return m.Connected && m.RunningImage == "" })
 	options := []choice{{"", "Keep the assigned image"}}
 	for _, i := range images {
-		options = append(options, choice{i.Name, i.Name})
+		if canChangeImage && i.RunsAgent() {
+			options = append(options, choice{i.Name, i.Name})
+		}
 	}
 	request := api.RebootRequest{
 		NodeIDs:         nodeIDs(s.items),

@@ -2,7 +2,9 @@ package console
 
 import (
 	"fmt"
+	"maps"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,7 +18,21 @@ func overviewPage(r *request) (*page, error) {
 		return nil, err
 	}
 	p := &page{Title: "Overview", Subtitle: r.stalenessNote(s.AsOf)}
-	if display.Total(s.Machines) == 0 {
+	start, err := firstRunCard(r, s)
+	switch {
+	case err != nil:
+		return nil, err
+	case start != nil && display.Total(s.Nodes) == 0 && len(s.Modules) == 0: // the other cards would be empty
+		if p.add(start); len(s.Attention) > 0 {
+			p.add(attentionCard(r, s))
+		}
+		if len(s.Installs) > 0 {
+			p.add(inProgressCard(s))
+		}
+		return p, nil
+	case start != nil:
+		p.add(start)
+	case display.Total(s.Machines) == 0:
 		p.add(newCard("", noMachines()))
 	}
 	return p.add(
@@ -117,23 +133,51 @@ func objectHref(o api.ObjectRef) string {
 
 func healthTiles(s api.FleetStatus) tiles {
 	// ratio shows the total, and how many objects are not in the normal state.
-	ratio := func(label, href string, counts map[string]int, normal, problem string) tile {
+	ratio := func(label, href string, counts map[string]int, normal, problem string, about ...api.RefKind) tile {
 		total := display.Total(counts)
 		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(normal, "_", " "), Tone: display.Good}
+		problems, tone := countProblems(s, about)
 		switch others := total - counts[normal]; {
 		case total == 0:
 			t.Detail, t.Tone = "None yet", display.Neutral
 		case others > 0:
-			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), display.Warning
+			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), tone
+		case problems > 0: // a disk can be in service and failing
+			t.Detail, t.Tone = api.Count(problems, "problem"), tone
 		}
 		return t
 	}
 	return tiles{
-		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected"),
-		ratio("Placements", "/placements", s.PlacementHealth, string(api.Healthy), "not healthy"),
-		ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving"),
-		ratio("Booters", "/boot/booters", s.Booters, "running", "not running"),
+		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),
+		ratio("Placements", "/placements", s.PlacementHealth, string(api.Healthy), "not healthy", api.RefPlacement, api.RefModule),
+		ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk),
+		ratio("Booters", "/boot/booters", s.Booters, "running", "not running", api.RefBooter, api.RefBootPolicy),
 	}
+}
+
+// countProblems counts the attention items about some kinds of object, except pending decisions.
+// tone is that of the worst, and at least a warning.
+func countProblems(s api.FleetStatus, about []api.RefKind) (n int, tone display.Severity) {
+	tone = display.Warning
+	unlisted := maps.Clone(s.AttentionTotals)
+	for _, a := range s.Attention {
+		unlisted[string(a.Kind)]--
+	}
+	for _, a := range s.Attention {
+		kind := a.Object.Kind
+		if a.Kind == api.AttentionUnusedDiskFailing || a.Kind == api.AttentionPoolUnhealthy || a.Kind == api.AttentionDisksLocked {
+			kind = api.RefDisk // they link to the node
+		}
+		if a.Severity == api.SeverityInfo || !slices.Contains(about, kind) {
+			continue
+		}
+		n += 1 + unlisted[string(a.Kind)]
+		delete(unlisted, string(a.Kind))
+		if a.Severity == api.SeverityCritical {
+			tone = display.Danger
+		}
+	}
+	return n, tone
 }
 
 func machineStatusCard(s api.FleetStatus) card {

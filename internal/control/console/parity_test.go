@@ -27,7 +27,6 @@ import (
 type exception struct{ cli, console string }
 
 const (
-	needsFiles     = "an image is a directory of large files, built or imported with the CLI"
 	fromGit        = "it works on a directory of files under version control"
 	forSchedulers  = "only the scheduler that holds a claim does this"
 	inMachineViews = "the machine pages show this from `/v1/machine-views`"
@@ -36,11 +35,9 @@ const (
 )
 
 var exceptions = map[string]exception{
-	"add-image":                {console: needsFiles},
 	"add-package":              {console: "packages are files that the CLI uploads from where they were built"},
 	"read-power":               {console: "its pages show the last reading with its age, and do not wait for a BMC"},
-	"has-blob":                 {console: needsFiles},
-	"put-blob":                 {console: needsFiles},
+	"has-blob":                 {console: "it runs in musterd, so asking first would save no transfer"},
 	"get-blob":                 {"booters download images", "booters download images"},
 	"apply":                    {console: fromGit},
 	"export":                   {console: fromGit},

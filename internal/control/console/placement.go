@@ -115,10 +115,26 @@ func placementsPage(r *request) (*page, error) {
 	return p.add(newCard("", t)), nil
 }
 
+// findPlacement returns the placement with an ID, or the one with a name that has not ended.
+func findPlacement(r *request, ref string) (api.PlacementDetail, error) {
+	d, notFound := r.api.Placement(r.ctx, ref)
+	if !isNotFound(notFound) {
+		return d, notFound
+	}
+	found, err := r.api.Placements(r.ctx, api.PlacementFilter{Name: ref})
+	switch {
+	case err != nil || len(found.Items) == 0:
+		return d, cmp.Or(err, notFound)
+	case len(found.Items) > 1:
+		return d, api.Problemf(api.CodeInvalid, "%.70q matches several placements; choose one from the list of placements", ref)
+	}
+	return r.api.Placement(r.ctx, found.Items[0].ID)
+}
+
 // placementTab returns the function for one tab of a placement's page.
 func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) pageFunc {
 	return func(r *request) (*page, error) {
-		d, err := r.api.Placement(r.ctx, r.PathValue("id"))
+		d, err := findPlacement(r, r.PathValue("id"))
 		if err != nil {
 			return nil, err
 		}
@@ -130,7 +146,7 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		if len(listed.Items) == 1 {
 			d.PlacementRecord = listed.Items[0]
 		}
-		self := placementLink(d.ID, d.Name)
+		self := placementLink(d.ID, d.Name).linkedTo(href("/placements", r.PathValue("id")))
 		p := &page{
 			Parent: link("Placements", "/placements"), Title: self.Text, Status: []value{placementState(d.PlacementRecord).withDetail("")},
 			Subtitle: fmt.Sprintf("Version %d of %s on %s", d.Version, d.Module, nodeLink(d.NodeID, d.NodeName).Text),

@@ -126,7 +126,7 @@ func plannerTiles(r *request, t api.BlueprintTarget, last *api.PlanRun) tiles {
 
 // planSteps shows each step of a plan in full.
 func planSteps(p api.PlanPreview) (cards []component) {
-	items := reportItems(p.Report, "Changes")
+	items := reportItems(p.Report, "Planned changes")
 	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 && isEmptyDiff(p.Diff) {
 		return []component{newCard("", append(itemList{{Tone: display.Good, Title: text("Nothing to change"), Text: "The planner has no work to do and is waiting for nothing."}}, items...))}
 	}
@@ -140,7 +140,7 @@ func planSteps(p api.PlanPreview) (cards []component) {
 	cards = append(cards, stepCard("Next step", "", items, p.Diff))
 	previous := p.Report
 	for i, s := range p.LaterSteps {
-		items := reportItems(api.PlanReport{Done: s.Report.Done, Refused: explain.LinesExcept(s.Report.Refused, previous.Refused)}, "Changes")
+		items := reportItems(api.PlanReport{Done: s.Report.Done, Refused: explain.LinesExcept(s.Report.Refused, previous.Refused)}, "Planned changes")
 		cards, previous = append(cards, stepCard(fmt.Sprint("Step ", i+2), "If the previous step succeeds", items, s.Diff)), s.Report
 	}
 	if p.Final == nil {

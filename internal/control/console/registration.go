@@ -84,7 +84,11 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 		Blocker: registrationAccepts(e),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			if e == lifecycle.FactoryReset {
+				d.Submit = "Reset the machine"
 				confirmMachine(d, m.MachineView)
+			}
+			if e == lifecycle.Disable {
+				d.Submit = "Revoke its key"
 			}
 			if e == lifecycle.CancelSetup {
 				d.Title = "Cancel the setup of"

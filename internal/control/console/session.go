@@ -59,9 +59,26 @@ func csrfToken(token string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// withSession calls serve for a signed-in operator, and sends anyone else to the sign-in
-// page. It reads the form of a POST request and checks its CSRF token.
+// withSession is like withOperator. It also reads the form of a POST request and checks its CSRF token.
 func (c *Console) withSession(serve func(*request)) http.Handler {
+	return c.withOperator(func(r *request) {
+		if r.Method != http.MethodPost || readForm(r.w, r.Request, maxFormBytes) && r.checkCSRF(r.PostForm.Get("csrf")) {
+			serve(r)
+		}
+	})
+}
+
+// checkCSRF reports whether token is the session's. If not, it responds.
+func (r *request) checkCSRF(token string) bool {
+	if subtle.ConstantTimeCompare([]byte(token), []byte(r.csrf)) != 1 {
+		http.Error(r.w, "this form belongs to another session; reload the page and try again", http.StatusForbidden)
+		return false
+	}
+	return true
+}
+
+// withOperator calls serve for a signed-in operator, and sends anyone else to the sign-in page.
+func (c *Console) withOperator(serve func(*request)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, hr *http.Request) {
 		cookie, err := hr.Cookie(newCookie(hr, sessionCookie).Name)
 		if err != nil {
@@ -76,11 +93,6 @@ func (c *Console) withSession(serve func(*request)) http.Handler {
 			requireSignIn(w, hr)
 		case err != nil:
 			r.writeError(err)
-		case hr.Method != http.MethodPost:
-			serve(r)
-		case !readForm(w, hr, maxFormBytes):
-		case subtle.ConstantTimeCompare([]byte(hr.PostForm.Get("csrf")), []byte(r.csrf)) != 1:
-			http.Error(w, "this form belongs to another session; reload the page and try again", http.StatusForbidden)
 		default:
 			serve(r)
 		}

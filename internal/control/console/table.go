@@ -118,18 +118,15 @@ func (t *table) sortable(r *request, current string, keys map[string]string) {
 	}
 }
 
-// markSecondary omits the columns with these titles on a narrow screen.
-func (t *table) markSecondary(titles ...string) {
-	for i, c := range t.Columns {
-		t.Columns[i].Secondary = slices.Contains(titles, c.Title)
-	}
-}
-
 // emptyUnlessFiltered returns e, or a different message if any of the URL's filter
 // parameters is set.
 func (r *request) emptyUnlessFiltered(e empty, params ...string) empty {
 	if slices.ContainsFunc(params, func(p string) bool { return r.query(p) != "" }) {
-		return empty{Title: "Nothing matches these filters", Buttons: []button{linkButton("Clear filters", r.URL.EscapedPath())}}
+		var cleared []string
+		for _, p := range params {
+			cleared = append(cleared, p, "")
+		}
+		return empty{Title: "Nothing matches these filters", Buttons: []button{linkButton("Clear filters", r.changeQuery(cleared...))}}
 	}
 	return e
 }

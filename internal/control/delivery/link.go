@@ -24,6 +24,7 @@ ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_gene
 	})
 	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
 	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
+	allLoadsQuery         = db.Define("links/loads", `SELECT node_id, load_summary FROM node_links WHERE load_summary <> ''`)
 	setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
 	agentVersionsQuery    = db.Define("links/versions", `
 SELECT l.version, l.capability, count(*) FROM node_links l JOIN nodes n ON n.node_id = l.node_id
@@ -125,6 +126,21 @@ func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, 
 		return json.Unmarshal([]byte(text), &load)
 	})
 	return load, err
+}
+
+// NodeLoads returns the stored load summaries by node ID.
+func (s *Service) NodeLoads(ctx context.Context) (map[string]*api.Load, error) {
+	return db.Load(ctx, s.Read, "reading the nodes' load", func(r *db.ReadTx) (map[string]*api.Load, error) {
+		loads := map[string]*api.Load{}
+		return loads, r.Each(allLoadsQuery, nil, func(scan func(...any) error) error {
+			var id, text string
+			if err := scan(&id, &text); err != nil {
+				return err
+			}
+			loads[id] = new(api.Load)
+			return json.Unmarshal([]byte(text), loads[id])
+		})
+	})
 }
 
 // recordCertificate audits the issuance of a node certificate. caGeneration is that of the CA that

@@ -138,7 +138,7 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 		return image, api.Invalid("image", "there is no image %.80s; list images with muster image ls", name)
 	case image.Kind == api.CloudImage:
 		return image, store.NotNetbootable("image", image.Name)
-	case image.Kind != api.LinuxImage || image.InitrdOnly():
+	case !image.RunsAgent():
 		return image, api.Invalid("image", "%s has no Linux root file system, so its nodes could not apply declarations; build an image without --initrd-only", image.Name)
 	}
 	return image, nil

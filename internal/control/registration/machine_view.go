@@ -33,7 +33,7 @@ type ViewReader struct {
 
 type inventorySummary struct {
 	number, collectedAt int64
-	api.HardwareSummary
+	status.Hardware
 }
 
 // NewViewReader returns a reader with an empty cache.
@@ -91,7 +91,7 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 	return all, err
 }
 
-func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]api.HardwareSummary, error) {
+func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]status.Hardware, error) {
 	newest := make(map[string]inventorySummary, len(v.inventories))
 	if err := r.Each(allCollectionsQuery, nil, func(scan func(...any) error) error {
 		var uuid string
@@ -102,7 +102,7 @@ func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]api.HardwareSummary,
 	}); err != nil {
 		return nil, err
 	}
-	summaries := make(map[string]api.HardwareSummary, len(newest))
+	summaries := make(map[string]status.Hardware, len(newest))
 	for uuid, k := range newest {
 		if cached := v.inventories[uuid]; cached.number == k.number && cached.collectedAt == k.collectedAt {
 			k = cached
@@ -115,9 +115,9 @@ func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]api.HardwareSummary,
 			if err != nil {
 				return nil, fmt.Errorf("inventory of %s: %w", uuid, err)
 			}
-			k.HardwareSummary = status.SummarizeHardware(h)
+			k.Hardware = status.SummarizeHardware(h)
 		}
-		newest[uuid], summaries[uuid] = k, k.HardwareSummary
+		newest[uuid], summaries[uuid] = k, k.Hardware
 	}
 	v.inventories = newest
 	return summaries, nil

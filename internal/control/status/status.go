@@ -67,6 +67,13 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Rollouts, err = api.All(ctx, c.planning.Rollouts, api.RolloutFilter{Active: true}); err != nil {
 		return nil, err
 	}
+	f.Power = map[string]api.MachinePower{}
+	for p, err := range api.Each(ctx, c.power.PowerStates, api.PowerFilter{Paging: api.Paging{Limit: api.MaxPageSize}}) {
+		if err != nil {
+			return nil, err
+		}
+		f.Power[p.ID] = p
+	}
 	history, err := c.History.Current(ctx)
 	if err != nil {
 		return nil, err
@@ -135,12 +142,26 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	}
 	in := planning.BuildInput(state, renderer, now)
 	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
+	loads, err := c.delivery.NodeLoads(ctx)
+	if err != nil {
+		return err
+	}
 	described := map[string]bool{}
 	for i := range state.Nodes {
 		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
 			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n)
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
-				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot}
+				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
+				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion)}
+			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
+				facts.Load = new(*load)
+				facts.Load.Filesystems = nil
+			}
+			for k := range n.Own.Resources {
+				if vm := n.Own.Resources[k].VM; vm != nil {
+					facts.OwnGuests = append(facts.OwnGuests, vm.Name)
+				}
+			}
 			if q := in.Nodes[i].Quorum; q == nil {
 				facts.QuorumObstacle = in.Nodes[i].QuorumWait
 			} else if !described[q.Name()] {

@@ -51,6 +51,11 @@ var methodsByTransport = map[string][]api.ErasureMethod{
 	"SCSI": {api.ErasureSCSISanitize},
 }
 
+// MethodsFor returns the methods that can apply to a disk, best first. The drive may lack some.
+func MethodsFor(d api.Disk) []api.ErasureMethod {
+	return append(slices.Clone(methodsByTransport[d.Transport]), api.ErasureOverwrite)
+}
+
 // Choose returns the plans that are safe for a drive, best first, and notes on the methods that
 // it passed over. If wanted is not empty, only that method counts. It returns a failure if there
 // is no plan.
@@ -61,7 +66,7 @@ func Choose(d Drive, wanted api.ErasureMethod) (plans []Plan, notes []string, fa
 	if d.Disk.Zoned {
 		return nil, nil, unsupported("muster cannot verify the erasure of a host-managed zoned drive", "erase it with its vendor's tool")
 	}
-	methods := append(slices.Clone(methodsByTransport[d.Disk.Transport]), api.ErasureOverwrite)
+	methods := MethodsFor(d.Disk)
 	if wanted != "" {
 		if !slices.Contains(methods, wanted) {
 			return nil, nil, unsupported(fmt.Sprintf("%s does not apply to a disk with the transport %q", wanted, d.Disk.Transport), anotherMethod)

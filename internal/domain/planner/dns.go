@@ -335,7 +335,7 @@ func (p *plan) reportRecords(changed bool) {
 		case !is.Published && was.Published:
 			p.reportDone(n.subjectOf(pl), "%s on %s leaves DNS%s", pl.Name, n.title(), reasonSuffix(r.reason))
 		case is.Withdrawal != nil && was.Withdrawal != nil && !is.Withdrawal.ConfirmedAt.Equal(was.Withdrawal.ConfirmedAt):
-			p.reportDone(n.subjectOf(pl), "%s on %s has left DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
+			p.reportDone(n.subjectOf(pl), "%s on %s is out of DNS; clients may have it cached for %v", pl.Name, n.title(), z.ttl)
 		case r.condition == conditionHealthy && p.isFlapping(r):
 			p.reportWait(n.subjectOf(pl), "%s on %s stays out of DNS for now: %s", pl.Name, n.title(), describeFlaps(pl.Flaps))
 		case is.Published && r.condition == conditionDisconnected:

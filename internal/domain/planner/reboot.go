@@ -109,7 +109,7 @@ func (p *plan) startRebootRollback(undone api.Rollout) {
 	}
 	r.Total = len(r.Nodes)
 	p.rollouts, p.rolloutsChanged = append(p.rollouts, r), true
-	p.reportDone(subject{}, "%s has started: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
+	p.reportDone(subject{}, "%s starts: it returns %s to the previous image", describeRollout(&r), api.Count(r.Total, "node"))
 }
 
 // A reboot advances one reboot rollout during one plan.

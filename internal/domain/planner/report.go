@@ -13,6 +13,7 @@ func (l subject) planLine(format string, args []any) api.PlanLine {
 	return api.PlanLine{Node: l.node, Disk: l.disk, Module: l.module, Placement: l.placement, Text: fmt.Sprintf(format, args...)}
 }
 
+// reportDone reports a change. Write it in the present tense, because previews show it too.
 func (p *plan) reportDone(l subject, format string, args ...any) {
 	p.report.Done = append(p.report.Done, l.planLine(format, args))
 }

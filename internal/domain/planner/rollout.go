@@ -175,9 +175,9 @@ func (p *plan) startRollout(k *moduleState) {
 	case !r.State.Running():
 		p.reportDone(subject{module: k.name}, "%s is %s, like the rollout that it supersedes", describeRollout(r), r.State)
 	case last != nil && last.To.Version == r.To.Version && !last.To.Equal(r.To):
-		p.reportDone(subject{module: k.name}, "%s has started: a secret changed", describeRollout(r))
+		p.reportDone(subject{module: k.name}, "%s starts: a secret changed", describeRollout(r))
 	default:
-		p.reportDone(subject{module: k.name}, "%s has started", describeRollout(r))
+		p.reportDone(subject{module: k.name}, "%s starts", describeRollout(r))
 	}
 }
 
@@ -446,7 +446,7 @@ func (p *plan) finishRollouts() {
 		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || deferredChanged {
 			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
 			if len(p.report.Done) == 0 {
-				p.reportDone(subject{module: k.name}, "%s has updated %d of %d placements", describeRollout(r), r.Updated, r.Total)
+				p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Updated, r.Total)
 			}
 		}
 		timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime) + p.maxDNSWait()

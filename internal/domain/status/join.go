@@ -7,6 +7,7 @@ package status
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -118,6 +119,7 @@ func (s *server) view(now time.Time) api.MachineView {
 		NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, NodeHeld: n.Held, ExpectedID: x.ID,
 	}
 	v.Name = cmp.Or(r.Hostname, n.Hostname, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)
+	v.Note = cmp.Or(n.Note, m.Note)
 	if n.ID == "" {
 		v.Labels, v.Rack = x.Labels, cmp.Or(x.Labels[api.RackLabel], x.Rack)
 	}
@@ -161,14 +163,30 @@ func (s *server) status() api.MachineStatus {
 	return cmp.Or(api.MachineStatus(r.State), api.MachineStatus(s.boot.State), api.MachineExpected)
 }
 
-// SummarizeHardware returns the totals of an inventory.
-func SummarizeHardware(h api.Hardware) api.HardwareSummary {
+// Hardware is what a Snapshot keeps of an inventory.
+type Hardware struct {
+	api.HardwareSummary
+	searchText string
+}
+
+// SummarizeHardware returns the totals of an inventory, and the names in it that a search finds.
+func SummarizeHardware(h api.Hardware) Hardware {
 	sum := api.HardwareSummary{MemoryMiB: h.MemoryMiB, DiskCount: len(h.Disks)}
+	names := []string{h.BMCAddress}
 	for _, c := range h.CPUs {
 		sum.CPUs += cmp.Or(c.Threads, c.Cores)
 	}
 	for _, d := range h.Disks {
 		sum.DiskBytes += d.Size
+		names = append(names, d.Serial)
 	}
-	return sum
+	for _, n := range h.NICs {
+		if n.Neighbor != nil {
+			names = append(names, n.Neighbor.Name, n.Neighbor.Chassis)
+		}
+	}
+	for _, f := range h.Foreign {
+		names = append(names, f.Name)
+	}
+	return Hardware{sum, strings.Join(names, " ")}
 }

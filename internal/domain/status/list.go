@@ -68,10 +68,11 @@ type matcher struct {
 	words          []string
 	selector       api.Selector
 	needsAttention bool
+	imageDigest    string
 }
 
 func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
-	m.needsAttention = f.NeedsAttention
+	m.needsAttention, m.imageDigest = f.NeedsAttention, f.ImageDigest
 	for _, word := range strings.Fields(strings.ToLower(f.Search)) {
 		if mac, err := api.ParseMAC(word); err == nil && strings.ContainsAny(word, ":-.") {
 			word = mac
@@ -91,11 +92,11 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 }
 
 func (m *matcher) matchesAll() bool {
-	return len(m.words) == 0 && len(m.selector) == 0 && !m.needsAttention
+	return len(m.words) == 0 && len(m.selector) == 0 && !m.needsAttention && m.imageDigest == ""
 }
 
 func (m *matcher) matches(e *entry) bool {
-	if m.needsAttention && e.Attention == nil {
+	if m.needsAttention && e.Attention == nil || m.imageDigest != "" && !slices.Contains(e.imageDigests[:], m.imageDigest) {
 		return false
 	}
 	for _, word := range m.words {

@@ -15,9 +15,10 @@ import (
 // Fleet holds everything that a Snapshot needs besides the servers' Records.
 type Fleet struct {
 	AsOf     time.Time
-	Hardware map[string]api.HardwareSummary // by server UUID
-	Nodes    map[string]NodeFacts           // by node ID
-	Storage  map[string]Storage             // by node ID; only of nodes with a faulty disk or pool
+	Hardware map[string]Hardware         // by server UUID
+	Power    map[string]api.MachinePower // by its ID; only of machines with a confirmed BMC
+	Nodes    map[string]NodeFacts        // by node ID
+	Storage  map[string]Storage          // by node ID; only of nodes with a faulty disk or pool
 	Health   api.FleetHealth
 	Budget   api.BudgetStatus
 	Quorums  []api.Quorum   // the open ones
@@ -67,6 +68,10 @@ type NodeFacts struct {
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
 	LocalBoot  *api.LocalBoot
+	OS         string
+	Load       *api.Load
+	// OwnGuests names the virtual machines in the node's own declaration.
+	OwnGuests []string
 }
 
 // BootSources lists what a node that runs one of muster's images can boot from.
@@ -96,6 +101,7 @@ type fleetFacts struct {
 	Fleet
 	forecast      *boot.Forecast
 	placements    map[string][]api.BlueprintPlacement // by node ID
+	guestNames    map[string][]string                 // by node ID
 	waits         map[string]string                   // the first wait of each node, other than for a release of data
 	awaitsRelease map[string]bool                     // by node ID; a wait for a release has an item of its own
 	long          map[string][]api.PlanLine           // see longWaits
@@ -109,6 +115,10 @@ func newFleetFacts(in Fleet) *fleetFacts {
 		for i := range in.Target.Nodes {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements
 		}
+	}
+	f.guestNames = map[string][]string{}
+	for _, g := range in.guests() {
+		f.guestNames[g.Node] = append(f.guestNames[g.Node], g.Name)
 	}
 	f.awaitsRelease = map[string]bool{}
 	for _, l := range in.Waits {
@@ -139,21 +149,42 @@ type entry struct {
 	// expectedHostname and expectedNote come from the server's imported row.
 	expectedHostname, expectedNote string
 	searchText                     string
+	imageDigests                   [2]string // the running and the assigned image of a node in the fleet
 }
 
 func (f *fleetFacts) newEntry(r *api.MachineRecords) *entry {
 	s := newServer(r)
 	e := &entry{MachineView: s.view(f.AsOf), reservoir: s.node.Reservoir, clockSkew: s.node.Link.ClockSkew(), expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
-	e.HardwareSummary = f.Hardware[e.ServerUUID]
+	e.HardwareSummary = f.Hardware[e.ServerUUID].HardwareSummary
+	if p := f.Power[e.PowerID()]; p.BMC != nil {
+		e.BMC, e.Power = p.BMC.Address, p.State
+	}
 	if inFleet(&e.MachineView) {
 		h := f.Health.Nodes[e.NodeID]
 		e.Placements, e.HealthyPlacements = h.Placements, h.Healthy
+		e.imageDigests = [2]string{valueOrZero(s.node.Link).Image.Digest, valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest}
+		if e.OS = f.Nodes[e.NodeID].OS; e.Connected {
+			e.Load = f.Nodes[e.NodeID].Load
+		}
 	}
 	if e.items = f.checkServer(s, &e.MachineView); len(e.items) > 0 {
 		e.Attention, e.AttentionCount = &e.items[0], len(e.items)
 	}
-	e.searchText = strings.ToLower(strings.Join(append([]string{e.Name, e.Serial, e.UUID, e.ID, e.NodeID, e.Address}, e.MACs...), " "))
+	e.searchText = f.searchText(s, &e.MachineView)
 	return e
+}
+
+// searchText returns everything by which a search finds a server, in lower case.
+func (f *fleetFacts) searchText(s *server, v *api.MachineView) string {
+	node := f.Nodes[v.NodeID]
+	terms := slices.Concat([]string{v.Name, v.Serial, v.UUID, v.ID, v.NodeID, v.Address, v.Vendor, v.Product, v.BMC, s.expected.BMC,
+		s.node.Note, s.identity.Note, f.Hardware[v.ServerUUID].searchText}, v.MACs, f.guestNames[v.NodeID], node.OwnGuests)
+	for i := range node.Disks {
+		if d := &node.Disks[i]; diskStatus(*d) == diskMissing { // the others are in the inventory
+			terms = append(terms, d.Disk.Serial)
+		}
+	}
+	return strings.ToLower(strings.Join(terms, " "))
 }
 
 // A Snapshot is the fleet at one moment. It is immutable, and the results of its methods share

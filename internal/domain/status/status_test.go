@@ -32,14 +32,14 @@ func (r *Records) addNode(n int) {
 
 // healthyFleet returns n nodes, each with a disk and a healthy placement of the module app.
 func healthyFleet(n int) (f Fleet, r Records) {
-	f = Fleet{AsOf: now, BooterSilence: time.Minute, Hardware: map[string]api.HardwareSummary{}, Nodes: map[string]NodeFacts{},
+	f = Fleet{AsOf: now, BooterSilence: time.Minute, Hardware: map[string]Hardware{}, Nodes: map[string]NodeFacts{},
 		Health:  api.FleetHealth{Modules: map[string]api.ModuleStatus{}, Nodes: map[string]api.NodeStatus{}, Placements: map[string]api.PlacementStatus{}},
 		Target:  &api.Blueprint{Modules: []module.Module{{Name: "app", Version: 1, Requests: module.Capacity{CPUMillis: 500, MemoryMiB: 100}}}},
 		Booters: []api.BooterStatus{{Booter: "b1", LastSeen: &now}}, Policy: api.BootPolicy{EnrollmentImage: &api.ImageRef{Name: "image"}}}
 	for i := 1; i <= n; i++ {
 		r.addNode(i)
 		node, placement := fmt.Sprint("n", i), fmt.Sprint("p", i)
-		f.Hardware[uuidOf(i)] = api.HardwareSummary{CPUs: int64(4 + i%3), MemoryMiB: int64(1000 - i)}
+		f.Hardware[uuidOf(i)] = Hardware{HardwareSummary: api.HardwareSummary{CPUs: int64(4 + i%3), MemoryMiB: int64(1000 - i)}}
 		f.Nodes[node] = NodeFacts{Capacity: module.Capacity{CPUMillis: 4000, MemoryMiB: 1000, DiskMiB: 50},
 			Disks: []api.NodeDisk{{ID: fmt.Sprint("d", i), Policy: api.DiskPolicyInService, State: api.DiskInService}}}
 		f.Target.Nodes = append(f.Target.Nodes, api.BlueprintNode{ID: node, Placements: []api.BlueprintPlacement{
@@ -427,6 +427,34 @@ func TestList(t *testing.T) {
 	}
 	if got := listNames(t, s.Replace("m001-id", Records{}), api.MachineViewFilter{After: page.Next}); strings.Join(got, " ") != "2 3 4 x" {
 		t.Errorf("after the deletion of the cursor's machine: got %q", got)
+	}
+}
+
+func TestSearchBeyondIdentifiers(t *testing.T) {
+	f, r := mixedFleet()
+	f.Hardware[uuidOf(1)] = SummarizeHardware(api.Hardware{BMCAddress: "10.9.0.1", Disks: []api.HardwareDisk{{Disk: api.Disk{Serial: "ZA1B2C"}}},
+		NICs: []api.NIC{{Neighbor: &api.Neighbor{Name: "leaf-7", Chassis: "0c:42:a1:00:00:07"}}, {}}, Foreign: []api.ForeignName{{Name: "legacy-vm"}}})
+	f.Power = map[string]api.MachinePower{uuidOf(2): {BMC: &api.BMC{Address: "10.9.0.2:623"}, State: api.PowerOff}}
+	f.Target.Guests = []api.Guest{{Name: "mail-1", Node: "n3"}}
+	f.Nodes["n2"] = NodeFacts{Load: &api.Load{}, OwnGuests: []string{"builder"}}
+	f.Nodes["n4"] = NodeFacts{Load: &api.Load{}, Disks: []api.NodeDisk{{Disk: api.Disk{Serial: "PULLED1"}, Policy: api.DiskPolicyInService, MissingSince: &now}}}
+	r.Nodes[2].Note, r.Machines[3].Note, r.Registrations[3].Product, r.Expected[0].BMC = "Fan is loud", "on loan", "PowerEdge R650", "10.9.0.5"
+	r.Nodes[0].Link.Image.Digest, r.BootRecords[2].AssignedImage = "sha256:a", &api.ImageRef{Digest: "sha256:a"}
+	s := New(f, r)
+	for search, want := range map[string]string{
+		"10.9.0.1": "1", "10.9.0.2": "2", "10.9.0.5": "x", "za1b2c": "1", "pulled1": "4", "leaf-7": "1", "0C-42-A1-00-00-07": "1",
+		"legacy-vm": "1", "mail-1": "3", "builder": "2", "loud fan": "3", "loan": "4", "acme r650": "4",
+	} {
+		if got := strings.Join(listNames(t, s, api.MachineViewFilter{Search: search}), " "); got != want {
+			t.Errorf("%q finds %q, want %q", search, got, want)
+		}
+	}
+	if page, _ := s.List(api.MachineViewFilter{ImageDigest: "sha256:a"}); page.Total != 2 || page.Items[0].Name != "web01" || page.Items[1].Name != "web03" {
+		t.Errorf("the nodes of an image: %+v", page)
+	}
+	page, _ := s.List(api.MachineViewFilter{})
+	if off, on := page.Items[1], page.Items[3]; off.Power != api.PowerOff || off.Load != nil || on.Power != "" || on.Load == nil {
+		t.Errorf("want the power state only with a BMC, and the load only while connected:\n%+v\n%+v", off, on)
 	}
 }
 

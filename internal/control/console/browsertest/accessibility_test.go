@@ -135,7 +135,8 @@ func (a auditor) auditDialogs(*testing.T) {
 	}{
 		{"/machines/SIM00003", []string{"Approve setup"}},
 		{node, []string{"Drain"}},
-		{node, []string{"More actions", "Remove from the fleet"}},
+		{node, []string{"More actions", "Remove or reset"}},
+		{"/images", []string{"Add an image"}},
 		{node, []string{"More actions", "Explain"}},
 		{"/machines?search=r1", []string{"Select all on this page", "Reboot"}},
 		{"/modules/storefront", []string{"Edit definition"}},
@@ -154,6 +155,10 @@ func (a auditor) auditDialogs(*testing.T) {
 	a.audit("a rejected dialog")
 
 	a.press(kb.Escape)
+	a.open("/machines")
+	a.click(control("Columns"))
+	a.audit("the choice of columns")
+	a.open("/access/operators")
 	a.click(control("Actions for admin"))
 	a.audit("an open menu")
 }

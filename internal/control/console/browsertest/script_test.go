@@ -6,10 +6,13 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"testing"
 
+	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
 	"muster.internal/api"
@@ -95,6 +98,8 @@ func TestScript(t *testing.T) {
 	s.b.subtest("errors are noticed", s.testErrorsAreNoticed)
 	s.b.subtest("selection", s.testSelection)
 	s.b.subtest("filters", s.testFilters)
+	s.b.subtest("columns", s.testColumns)
+	s.b.subtest("upload", s.testUpload)
 	s.b.subtest("open menu", s.testOpenMenu)
 	s.b.subtest("keyboard", s.testKeyboard)
 	s.b.subtest("rejected input", s.testRejectedInput)
@@ -209,6 +214,34 @@ func (s scriptTest) testFilters(t *testing.T) {
 	b.assert(`%s.value === "m0" && %s.value === %q`, search, status, chosen)
 }
 
+func (s scriptTest) testColumns(*testing.T) {
+	b := s.b
+	b.open("/machines?search=m0&columns=name,rack")
+	b.click(control("Columns"))
+	b.press(kb.ArrowDown + " ")
+	b.waitUntil(`location.search === "?search=m0&columns=name,status,rack" && %s`, containing("th", "Status"))
+	b.waitForUpdate()
+	b.assert(`%s && document.activeElement === %s && %s.search.includes("status")`, css(":popover-open"), css("#column-status"), control("Export CSV"))
+}
+
+func (s scriptTest) testUpload(t *testing.T) {
+	b, file := s.b, filepath.Join(t.TempDir(), "noble.img")
+	upload := func(content []byte) {
+		check(t, os.WriteFile(file, content, 0o600))
+		b.waitUntil("%s", field("file"))
+		b.run(chromedp.SetUploadFiles("#field-file", []string{file}, chromedp.ByQuery))
+		b.submit("image add")
+	}
+	b.open("/images")
+	b.click(control("Add an image"))
+	upload([]byte("not an image"))
+	b.waitForText("#upload .notice", "Cannot import noble.img: it has only 12 bytes")
+	b.click(control("Try again"))
+	upload(testbed.CloudDisk(true, "BOOTX64"))
+	b.waitForText("h1", "noble")
+	b.waitForToast("Added image noble")
+}
+
 func (s scriptTest) testOpenMenu(t *testing.T) {
 	b, button, menu := s.b, control("Actions for m02"), css(":popover-open")
 	b.open("/machines")
@@ -242,7 +275,21 @@ func (s scriptTest) testKeyboard(t *testing.T) {
 		b.waitForFocus(field("labels"))
 	}
 	openDialog()
-	b.press("owner=nobody" + kb.Escape)
+	b.press(kb.Escape)
+	b.waitForDialogToClose()
+	b.waitForFocus(button)
+
+	// Esc asks before it discards input, however often it is pressed.
+	openDialog()
+	b.press("owner=nobody")
+	for range 3 {
+		b.press(kb.Escape)
+		b.waitForFocus(css("#discard").control("Keep it"))
+		b.press(kb.Escape)
+		b.waitForFocus(field("labels"))
+	}
+	b.assert(`%s.value === "owner=nobody"`, field("labels"))
+	b.press(kb.Escape + kb.Tab + kb.Enter)
 	b.waitForDialogToClose()
 	b.waitForFocus(button)
 
@@ -296,7 +343,8 @@ func (s scriptTest) testHostileText(t *testing.T) {
 	b.waitForUpdate()
 	assertInert("main .card")
 	b.click(control("More actions"))
-	b.click(control("Expunge"))
+	b.click(control("Remove or reset"))
+	b.click(containing(".answers button", "dead, lost or stolen"))
 	assertInert("#dialog-details")
 
 	s.addModule(t, "module: web\nplace: {replicas: 1}\nhealth: {port: 80, path: /}\nresources:\n- service: {name: web}")

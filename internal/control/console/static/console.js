@@ -119,6 +119,14 @@ const applyFilters = debounce(() => {
   refresh();
 });
 
+function applyColumns(picker) {
+  const url = new URL(location);
+  const ticked = [...picker.querySelectorAll(":checked")].map((box) => box.value);
+  url.searchParams.set(picker.dataset.parameter, [picker.dataset.always, ...ticked].join(","));
+  history.replaceState(null, "", url.href.replaceAll("%2C", ","));
+  refresh();
+}
+
 const rowCheckboxes = () => [...content.querySelectorAll("[data-select]")];
 const selectedIDs = () => rowCheckboxes().filter((box) => box.checked).map((box) => box.dataset.select);
 
@@ -138,7 +146,12 @@ function updateSelection() {
 
 // Dialogs
 
+const discard = document.getElementById("discard");
+let hasInput = false; // closing the dialog would lose something that the operator typed or is uploading
+
 async function openDialog(url) {
+  hasInput = false;
+  previewDialog.cancel();
   dialog.replaceChildren(document.getElementById("dialog-loading").content.cloneNode(true));
   dialog.showModal();
   const outcome = await load("GET", url, dialog);
@@ -155,7 +168,9 @@ async function openDialog(url) {
 function sendDialog(extra) {
   const form = document.getElementById("dialog-form");
   const values = new FormData(form);
+  for (const input of form.querySelectorAll("input[type=file][name]")) values.set(input.name, input.files[0]?.name ?? "");
   if (extra) values.set(extra, "true");
+  if (document.activeElement.matches("input:not([type])")) values.set("typing", document.activeElement.name);
   return load("POST", form.getAttribute("action"), dialog, values);
 }
 
@@ -169,6 +184,7 @@ async function submitDialog() {
   if (isSubmitting()) return;
   previewDialog.cancel();
   dialog.setAttribute("aria-busy", "true");
+  const file = dialog.querySelector("input[type=file][name]")?.files[0];
   const outcome = await sendDialog();
   dialog.removeAttribute("aria-busy");
   const done = document.getElementById("dialog-done");
@@ -183,9 +199,11 @@ async function submitDialog() {
     invalid?.closest("details")?.setAttribute("open", "");
     invalid?.focus();
   } else if (done.dataset.location) {
-    sessionStorage.setItem("toast", done.dataset.message);
-    location.assign(done.dataset.location);
+    leaveFor(done.dataset.location, done.dataset.message);
+  } else if (document.getElementById("upload")) {
+    uploadFile(document.getElementById("upload"), file);
   } else {
+    hasInput = false;
     selectAll(false);
     if (done.children.length) done.querySelector("footer button").focus();
     else dialog.close();
@@ -194,7 +212,68 @@ async function submitDialog() {
   }
 }
 
-dialog.addEventListener("cancel", (event) => isSubmitting() && event.preventDefault());
+function leaveFor(url, message) {
+  sessionStorage.setItem("toast", message);
+  location.assign(url);
+}
+
+// uploadFile sends a file, and shows the lines of JSON with which the server reports its progress.
+// Closing the dialog cancels it.
+function uploadFile(view, file) {
+  const close = dialog.querySelector("footer button");
+  const show = (text, percent) => {
+    const step = view.querySelector("#upload-step");
+    if (step.textContent !== text) step.textContent = text;
+    view.querySelector("progress").value = percent;
+    view.querySelector(".bar span").textContent = `${percent}%`;
+  };
+  const fail = (message) => {
+    hasInput = false;
+    view.querySelector(".upload-progress").hidden = true;
+    view.querySelector(".notice").hidden = false;
+    view.querySelector("[role=alert]").textContent = message;
+    close.textContent = "Close";
+  };
+  close.textContent = "Cancel";
+  close.classList.remove("primary");
+  dialog.querySelector(".dialog-body").focus(); // a second Enter must not cancel
+  if (file.size > view.dataset.maxBytes) return fail("The file is too large for the console. Add it with muster image add.");
+  hasInput = true;
+  const xhr = new XMLHttpRequest();
+  const running = new AbortController();
+  const lastEvent = () => xhr.status === 200 ? JSON.parse(xhr.responseText.split("\n").at(-2) ?? "{}") : {};
+  xhr.upload.onprogress = ({ loaded, total }) => show("Uploading", Math.floor(100 * loaded / total));
+  xhr.onprogress = () => {
+    const { text, percent, location } = lastEvent();
+    if (text && !location) show(text, percent);
+  };
+  xhr.onloadend = () => {
+    running.abort();
+    if (!view.isConnected) return;
+    const { text, error, location } = lastEvent();
+    if (location) leaveFor(location, text);
+    else if (xhr.status === 401) fail("Your session has ended, and nothing was added. Sign in again.");
+    else fail(error ?? "The upload was interrupted. Check the list of images before you try again.");
+  };
+  dialog.addEventListener("close", () => xhr.abort(), { signal: running.signal });
+  addEventListener("beforeunload", (event) => event.preventDefault(), { signal: running.signal });
+  xhr.open("POST", view.dataset.url);
+  xhr.setRequestHeader("X-CSRF-Token", view.dataset.csrf);
+  xhr.send(file);
+}
+
+// askBeforeClosing handles Esc. Browsers ignore a second attempt to prevent the cancel event, so
+// it is also called for the key itself.
+function askBeforeClosing(event) {
+  if (!isSubmitting() && !hasInput) return;
+  event.preventDefault();
+  if (isSubmitting()) return;
+  discard.returnValue = "";
+  discard.showModal();
+}
+
+discard.addEventListener("close", () => discard.returnValue && dialog.close());
+dialog.addEventListener("cancel", askBeforeClosing);
 dialog.addEventListener("close", () => {
   if (dialog.open) return; // already reopened
   htmx.trigger(dialog, "htmx:abort");
@@ -298,6 +377,7 @@ document.addEventListener("click", ({ target }) => {
 document.addEventListener("input", async ({ target }) => {
   if (target.id === "select-all") selectAll(target.checked);
   else if (target.dataset.select) updateSelection();
+  else if (target.closest("#columns")) applyColumns(target.closest("#columns"));
   else if (target.closest("#filters")) applyFilters();
   else if (target.dataset.fills && target.files.length) {
     const field = document.getElementById(target.dataset.fills);
@@ -305,6 +385,13 @@ document.addEventListener("input", async ({ target }) => {
     field.dispatchEvent(new Event("input", { bubbles: true }));
   } else if (dialog.contains(target) && !("noPreview" in target.dataset)) previewDialog();
 });
+
+dialog.addEventListener("input", ({ target }) => {
+  hasInput ||= target.matches("textarea, input:not([type=checkbox])") && !target.closest("footer");
+});
+
+// A one-line field is not called invalid until the operator leaves it.
+dialog.addEventListener("change", ({ target }) => target.matches("input:not([type], [data-no-preview])") && previewDialog());
 
 document.addEventListener("submit", (event) => {
   const submit = { "filters": applyFilters, "dialog-form": submitDialog }[event.target.getAttribute("id")];
@@ -341,9 +428,14 @@ document.addEventListener("keydown", (event) => {
   const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
   if (menu && step) {
     event.preventDefault();
-    const entries = [...menu.querySelectorAll("a, button")];
+    const entries = [...menu.querySelectorAll("a, button, input")];
     const index = entries.indexOf(document.activeElement);
     entries.at(index < 0 && step < 0 ? -1 : (index + step) % entries.length).focus();
+  } else if (event.key === "Escape" && discard.open) {
+    event.preventDefault(); // the browser might close both dialogs
+    discard.close();
+  } else if (event.key === "Escape" && dialog.open) {
+    askBeforeClosing(event);
   } else if (event.key === "/" && !dialog.open && !event.target.matches("input:not([type=checkbox]), textarea, select")) {
     event.preventDefault();
     (content.querySelector("#filters input") ?? document.getElementById("fleet-search")).focus();

@@ -1,0 +1,208 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/image"
+)
+
+// An import has two requests. The dialog checks the input, and the browser then sends the file to
+// imageUploadPath. There the console converts it as the CLI does, and adds the result through the API.
+const (
+	imageUploadPath = "/images/upload"
+	maxImportBytes  = 8 << 30
+	importTimeout   = time.Hour
+
+	importIsRunning = "another image is being imported; try again when it has been added"
+)
+
+var imageImportAction = &action{
+	ID: "image-add", Label: "Add an image", Permission: api.ActImageChange,
+	Build: func(r *request, d *dialog) error {
+		d.Submit = "Upload and add"
+		d.Text = "Upload a distribution's cloud image, raw or qcow2, or a SmartOS platform archive. " +
+			"The Linux image that machines boot from the network is made with muster image build."
+		in := imageImport{
+			file: d.file(field{Name: "file", Label: "File", Required: true, Help: "At most " + display.BinarySize(maxImportBytes) + "."}),
+			name: d.text(field{Name: "name", Label: "Name (optional)", Placeholder: "ubuntu-24.04", Help: "By default, it comes from the file's name."}),
+			checksum: d.text(field{Name: "checksum", Label: "Checksum (optional)",
+				Help: "The SHA-256 or SHA-512 that the distribution publishes for a cloud image."}),
+			arch: d.choose(field{Name: "arch", Label: "Architecture of a cloud image", Advanced: true,
+				Options: append([]choice{{"", "That of its boot loader"}}, literalChoices(image.Arches...)...)}),
+		}
+		for _, f := range d.Fields {
+			if f.invalid == "" {
+				f.invalid = in.problems()[f.Name]
+			}
+		}
+		if api.ValidStamp(in.name) && errorOf(r.api.Image(r.ctx, in.name)) == nil {
+			d.Preview = []component{notice{Tone: display.Warning, Text: "The name will refer to the new image. Machines that use the current one keep it."}}
+		}
+		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum), option("arch", in.arch))
+		d.Run = func(context.Context) error {
+			if r.console.importing.Load() {
+				return api.Problemf(api.CodeConflict, importIsRunning)
+			}
+			d.Title, d.Subject = "Add", in.file
+			d.Result = []component{upload{CSRF: r.csrf, MaxBytes: maxImportBytes, Retry: r.button("image-add").labeled("Try again"),
+				URL: withQuery(imageUploadPath, "file", in.file, "name", in.name, "checksum", in.checksum, "arch", in.arch)}}
+			return nil
+		}
+		return nil
+	},
+}
+
+// An upload makes the browser send the dialog's file to URL, and shows the progress.
+type upload struct {
+	URL, CSRF string
+	MaxBytes  int64
+	Retry     button
+}
+
+func (upload) template() string { return "upload" }
+
+// An uploadEvent is one line of the response to an upload. The last has Error or Location.
+type uploadEvent struct {
+	Text     string `json:"text,omitempty"`
+	Percent  int64  `json:"percent"`
+	Error    string `json:"error,omitempty"`
+	Location string `json:"location,omitempty"`
+}
+
+// An imageImport is the operator's input. file is the name of the file in the browser.
+type imageImport struct{ file, name, checksum, arch string }
+
+// problems returns what can be found wrong before the upload, by field.
+func (in imageImport) problems() map[string]string {
+	found := map[string]string{}
+	if !filepath.IsLocal(in.file) || in.file != filepath.Base(in.file) || in.file == "." || len(in.file) > 255 {
+		found["file"] = "this is not a file name"
+	}
+	if in.name != "" && !api.ValidStamp(in.name) {
+		found["name"] = "use at most 64 letters, digits, dots, hyphens and underscores"
+	}
+	if err := image.CheckChecksum(in.checksum); in.checksum != "" && err != nil {
+		found["checksum"] = err.Error()
+	}
+	return found
+}
+
+func serveImageUpload(r *request) {
+	if !r.checkCSRF(r.Header.Get("X-CSRF-Token")) {
+		return
+	}
+	r.w.Header().Set("Content-Type", "application/x-ndjson")
+	var last uploadEvent
+	send := func(e uploadEvent) {
+		if e != last {
+			last = e
+			json.NewEncoder(r.w).Encode(e) // if the browser has left, the context ends the import
+			http.NewResponseController(r.w).Flush()
+		}
+	}
+	added, err := importImage(r, func(step string, done, total int64) {
+		send(uploadEvent{Text: sentenceCase(step), Percent: 100 * done / max(total, 1)})
+	})
+	if err != nil {
+		send(uploadEvent{Error: clean(sentence(r.console.toProblem(err).Error()))})
+		return
+	}
+	send(uploadEvent{Text: "Added image " + added.Name, Location: href("/images", added.Digest)})
+}
+
+// importImage adds the image in the request's body. It reports no progress until that has been read.
+func importImage(r *request, progress func(step string, done, total int64)) (i api.Image, err error) {
+	c, in := r.console, imageImport{r.query("file"), r.query("name"), r.query("checksum"), r.query("arch")}
+	// The API would refuse too, but only after the upload had used disk space and CPU time.
+	if reason := r.deniedReason(imageImportAction); reason != "" {
+		return i, api.Problemf(api.CodeForbidden, "%s", reason)
+	}
+	for field, problem := range in.problems() {
+		return i, api.Invalid(field, "%s", problem)
+	}
+	if !c.importing.CompareAndSwap(false, true) {
+		return i, api.Problemf(api.CodeConflict, importIsRunning)
+	}
+	defer c.importing.Store(false)
+	defer os.RemoveAll(c.importDir)
+	ctx, cancel := context.WithTimeout(r.ctx, importTimeout)
+	defer cancel()
+
+	uploads, out := filepath.Join(c.importDir, "upload"), filepath.Join(c.importDir, "image")
+	source := filepath.Join(uploads, in.file)
+	if err = receiveFile(ctx, r, source); err == nil {
+		progress("converting", 0, 1)
+		err = in.convert(ctx, source, out, progress)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("the import took over %s; use muster image add, which has no limit", display.Duration(importTimeout))
+	}
+	if err != nil {
+		forConsole := strings.NewReplacer(uploads+string(filepath.Separator), "", "--name", "a name", "--arch", "the architecture")
+		return i, api.Problemf(api.CodeInvalid, "%s", forConsole.Replace(err.Error()))
+	}
+	i, blobs, err := image.ReadDir(out)
+	if err != nil {
+		return i, err
+	}
+	for n, file := range image.Files(i) {
+		progress("storing", int64(n), int64(len(image.Files(i))))
+		content, err := blobs.Open(file.Digest)
+		if err != nil {
+			return i, err
+		}
+		err = r.api.PutBlob(ctx, file.Digest, file.Size, content)
+		if content.Close(); err != nil {
+			return i, err
+		}
+	}
+	return r.api.AddImage(ctx, i)
+}
+
+// convert writes an image directory.
+func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
+	if !image.IsPlatform(source) {
+		return errorOf(image.ImportCloud(ctx, image.CloudSource{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum, Progress: progress}))
+	}
+	if in.checksum != "" || in.arch != "" {
+		return fmt.Errorf("cannot import %s: it is a tar file, and a checksum and an architecture apply only to a cloud image", source)
+	}
+	return errorOf(image.ImportPlatform(image.Platform{From: source, Out: out, Name: in.name}))
+}
+
+// receiveFile stores the request's body. It gives up on a browser that sends too slowly.
+func receiveFile(ctx context.Context, r *request, name string) error {
+	if r.ContentLength <= 0 || r.ContentLength > maxImportBytes {
+		return fmt.Errorf("the file must have between 1 byte and %s; add a larger one with muster image add", display.BinarySize(maxImportBytes))
+	}
+	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+		return fmt.Errorf("cannot store the upload: %w", err)
+	}
+	f, err := os.Create(name)
+	if err != nil {
+		return fmt.Errorf("cannot store the upload: %w", err)
+	}
+	defer f.Close()
+	connection := http.NewResponseController(r.w)
+	defer connection.SetReadDeadline(time.Time{})
+	for done := int64(0); done < r.ContentLength; {
+		connection.SetReadDeadline(time.Now().Add(transferTimeout))
+		n, err := io.CopyN(f, r.Body, min(256<<10, r.ContentLength-done))
+		if done += n; err != nil || ctx.Err() != nil {
+			return fmt.Errorf("the upload stopped after %s: %w", display.BinarySize(done), cmp.Or(err, ctx.Err()))
+		}
+	}
+	return f.Close()
+}
