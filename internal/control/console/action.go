@@ -45,9 +45,10 @@ type dialog struct {
 	// Preview shows the expected result of the input, below the fields. Unlike Details, it
 	// may change by itself.
 	Preview  []component
-	Command  string // the equivalent command line; see command.go
-	Submit   string // text of the submit button; default: the action's label
-	Blocked  string // why the action cannot be submitted
+	Appendix component // something long, shown last so that it hides no warning
+	Command  string    // the equivalent command line; see command.go
+	Submit   string    // text of the submit button; default: the action's label
+	Blocked  string    // why the action cannot be submitted
 	Wide     bool
 	ReadOnly bool // there is nothing to submit
 	// Run makes the change. It must pass ctx to the API, because it may be a dry run.

@@ -29,7 +29,7 @@ func TestErasureDialogs(t *testing.T) {
 	}
 	submit := func(path, confirm string, fields ...string) {
 		previewed := v.post(path, v.get(path).form(append(fields, "preview", "true")...))
-		v.post(path, previewed.form("confirm", confirm))
+		v.post(path, previewed.form(append(fields, "confirm", confirm)...))
 	}
 	const serial = "SIM00001-1"
 	var disks []api.NodeDisk
@@ -58,7 +58,11 @@ func TestErasureDialogs(t *testing.T) {
 		t.Errorf("the dialog lacks the certificate:\n%s", text)
 	}
 
-	submit("/actions/disk-erase?id="+disks[0].NodeID+"/"+serial, serial, "method", "nvme_format")
+	erase := "/actions/disk-erase?id=" + disks[0].NodeID + "/" + serial
+	if methods := textOf(v.get(erase).element("field-method")); !strings.Contains(methods, "overwrite") || strings.Contains(methods, "nvme") {
+		t.Errorf("the methods do not fit the disk: %s", methods)
+	}
+	submit(erase, serial, "method", "nvme_format")
 	eventually("the failure", func() bool { return len(erasures(api.ErasureFailed)) == 1 })
 	if text := textOf(v.get("/disks/erasures").root); !strings.Contains(text, "verified") || !strings.Contains(text, "was not touched") {
 		t.Errorf("the page lacks the outcomes:\n%s", text)

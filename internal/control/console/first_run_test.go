@@ -69,6 +69,11 @@ func TestFirstMachine(t *testing.T) {
 	}
 	waitFor(t, "the advice to end", func() bool { return !strings.Contains(v.get("/").body, "Get started") })
 
+	images := textOf(v.get("/actions/node-reboot?id=" + m.ID).element("field-image"))
+	if !strings.Contains(images, m.Image) || strings.Contains(images, "smartos") || strings.Contains(images, "cloud") {
+		t.Errorf("a reboot offers the images %s", images)
+	}
+
 	t.Log("pages accept names")
 	var placements []api.PlacementRecord
 	waitFor(t, "a placement", func() bool {

@@ -39,7 +39,8 @@ var moduleActions = []*action{{
 			return err
 		}
 		err = buildModuleAdd(r, d, &m, "--shipped", name)
-		d.Preview = slices.Concat([]component{paragraph(source.What)}, d.Preview, []component{code{Label: "Definition", Text: string(source.Text)}})
+		d.Preview = slices.Insert(d.Preview, 0, component(paragraph(source.What)))
+		d.Appendix = code{Label: "Definition", Text: string(source.Text)}
 		return err
 	},
 }, {
@@ -173,7 +174,7 @@ func (d *dialog) moduleField(initial string) *module.Module {
 	}
 	m, err := module.ParseDraft("definition", []byte(source))
 	if err != nil {
-		d.reject(strings.ReplaceAll(err.Error(), "definition: ", ""))
+		d.reject(strings.ReplaceAll(strings.ReplaceAll(err.Error(), "definition: ", ""), "\n", "; "))
 		return nil
 	}
 	return &m
