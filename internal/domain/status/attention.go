@@ -412,7 +412,7 @@ func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	case line.Node != "":
 		s = newSubject("node "+f.nodeTitle(line.Node), api.RefNode, line.Node)
 	}
-	if line.Node != "" && strings.HasPrefix(line.Command, "muster node ") {
+	if line.Node != "" && strings.HasPrefix(line.Command, "muster machine ") {
 		s.object = api.ObjectRef{Kind: api.RefNode, ID: line.Node}
 	}
 	return s
