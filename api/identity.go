@@ -217,12 +217,19 @@ func SwapUUID(uuid string) string {
 // SameUUID reports whether two canonical UUIDs are equal in either byte order.
 func SameUUID(a, b string) bool { return a == b || a == SwapUUID(b) }
 
-// ShortID returns a prefix of id that is normally unique within a fleet: the timestamp
-// of a version 7 UUID (RFC 9562). Other IDs are returned unchanged. It is for display only: objects
-// that were created together share it, so a suggested command needs the whole ID.
+// ShortIDLength is the length of a ShortID. Twelve digits would also be a MAC address.
+const ShortIDLength = 10
+
+// ShortID returns the last digits of a UUID, which are random: a version 7 UUID (RFC 9562) begins
+// with a time that objects created together share. Other IDs are returned unchanged.
 func ShortID(id string) string {
 	if _, err := ParseUUID(id); err != nil {
 		return id
 	}
-	return id[:13]
+	return id[len(id)-ShortIDLength:]
+}
+
+// MatchesID reports whether ref, in lower case, is id, its ShortID, or a prefix of at least MinIDPrefix characters.
+func MatchesID(id, ref string) bool {
+	return len(ref) >= MinIDPrefix && strings.HasPrefix(id, ref) || len(ref) == ShortIDLength && strings.HasSuffix(id, ref)
 }

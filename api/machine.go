@@ -45,7 +45,7 @@ var (
 		Custom: true,
 	}
 	OpNoteMachine = &Operation{
-		Route: "PUT /v1/machines/{id}/note", Actions: []Action{ActMachineChange},
+		Route: "PUT /v1/machines/{id}/note", Actions: []Action{ActMachineChange}, DryRun: true,
 		ID: "note-machine", Summary: "Set a machine's note; an empty note removes it",
 	}
 	OpSharedIdentities = &Operation{

@@ -60,6 +60,7 @@ type MachineView struct {
 	// node is decommissioned or its agent has never connected.
 	Connected         bool      `json:"connected"`
 	LastLinked        time.Time `json:"last_linked,omitzero"`
+	AgentVersion      string    `json:"agent_version,omitempty"`
 	Placements        int       `json:"placements"`
 	HealthyPlacements int       `json:"healthy_placements"`
 
@@ -137,7 +138,7 @@ type MachineViewFilter struct {
 	// Search ignores case.
 	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, serial number, UUID, an ID, a MAC address or the address"`
 	Status MachineStatus `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
-	// Selector matches labels and the properties in NodeSelectorKeys.
+	// Selector matches labels and the properties in NodeSelectorKeys, and "boot", the state of the first of Boots.
 	Selector       string      `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	NeedsAttention bool        `query:"needs_attention" doc:"Return only servers that have an attention item"`
 	Sort           MachineSort `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`

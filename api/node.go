@@ -108,7 +108,7 @@ var (
 		ID: "label-nodes", Summary: "Set and remove labels of several nodes atomically",
 	}
 	OpSetReservoir = &Operation{
-		Route: "PUT /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange},
+		Route: "PUT /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "set-reservoir", Summary: "Withhold capacity of a node from all placements; an empty value releases it",
 	}
 	OpRenameNode = &Operation{
@@ -116,7 +116,7 @@ var (
 		ID: "rename-node", Summary: "Set a node's name",
 	}
 	OpNoteNode = &Operation{
-		Route: "PUT /v1/nodes/{id}/note", Actions: []Action{ActNodeChange},
+		Route: "PUT /v1/nodes/{id}/note", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "note-node", Summary: "Set a node's note; an empty note removes it",
 	}
 	OpSendCommand = &Operation{
@@ -163,8 +163,13 @@ const (
 // NodeStates lists every state.
 var NodeStates = []NodeState{NodeInitializing, NodeInService, NodeQuiesced, NodeDecommissioned}
 
-// Describe returns the state with spaces, as in "in service".
-func (s NodeState) Describe() string { return strings.ReplaceAll(string(s), "_", " ") }
+// Describe returns the state as a word for a sentence, such as "in service" or "drained".
+func (s NodeState) Describe() string {
+	if s == NodeQuiesced {
+		return "drained"
+	}
+	return strings.ReplaceAll(string(s), "_", " ")
+}
 
 // A Node is a machine that belongs to the fleet. Decommissioned hardware that enrolls
 // again becomes a new node.
@@ -220,6 +225,15 @@ func NodeTitle(id, hostname, serial string) string {
 		return id
 	}
 	return name + " (" + ShortID(id) + ")"
+}
+
+// Ref returns how a suggested command names the node: by its hostname, which is unique in the
+// fleet, or else by its ID. A node that is leaving can lose its name to another.
+func (n Node) Ref() string {
+	if n.State == NodeDecommissioned || n.Policy == PolicyExpunged || !ValidHostname(n.Hostname) {
+		return n.ID
+	}
+	return n.Hostname
 }
 
 // A NodeDetail is a node with its disks, placements and other attached objects.

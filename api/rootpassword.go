@@ -17,12 +17,12 @@ type RootPasswordService interface {
 // The operations of RootPasswordService.
 var (
 	OpSetRootPassword = &Operation{
-		Route: "PUT /v1/registrations/{uuid}/root-password", Actions: []Action{ActRootPassword},
+		Route: "PUT /v1/registrations/{uuid}/root-password", Actions: []Action{ActRootPassword}, DryRun: true,
 		ID: "set-root-password", Summary: "Set a machine's root password; it cannot be read back",
 		Limits: Limits{Body: SmallBodyLimit},
 	}
 	OpClearRootPassword = &Operation{
-		Route: "DELETE /v1/registrations/{uuid}/root-password", Actions: []Action{ActRootPassword},
+		Route: "DELETE /v1/registrations/{uuid}/root-password", Actions: []Action{ActRootPassword}, DryRun: true,
 		ID: "clear-root-password", Summary: "Delete a machine's root password",
 	}
 )

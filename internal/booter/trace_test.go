@@ -77,7 +77,7 @@ func TestTracesRecordBoot(t *testing.T) {
 	if !slices.Equal(out, want) {
 		t.Errorf("told:\n%s", strings.Join(out, "\n"))
 	}
-	if s := quiet.Steps[0]; s.Serve || s.Reason != "decommissioned" || s.Record != api.BootDecommissioned || !strings.Contains(s.Message, "muster boot reactivate") {
+	if s := quiet.Steps[0]; s.Serve || s.Reason != "decommissioned" || s.Record != api.BootDecommissioned || !strings.Contains(s.Message, "muster boot enable") {
 		t.Errorf("ignored request = %+v", s)
 	}
 }

@@ -57,7 +57,7 @@ func TestDocumentedCommandsExist(t *testing.T) {
 	if count < 100 {
 		t.Errorf("found only %d commands", count)
 	}
-	for _, wrong := range []string{"nodes ls", "node lst", "node ls --everything", "help nothing"} {
+	for _, wrong := range []string{"nodes ls", "node lst", "machine ls --everything", "help nothing"} {
 		if clitest.CheckCommandLine(strings.Fields(wrong)) == nil {
 			t.Errorf("muster %s was accepted", wrong)
 		}

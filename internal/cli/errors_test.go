@@ -35,7 +35,7 @@ func (fullDiskWriter) Write([]byte) (int, error) { return 0, errors.New("no spac
 func TestOutputWriteFailure(t *testing.T) {
 	t.Parallel()
 	f := startRack(t, nil).Fleet
-	for _, args := range []string{"registration ls", "registration ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "node ls", "boot booter ls"} {
+	for _, args := range []string{"machine ls", "machine ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "machine ls", "boot booter ls"} {
 		if code, output := runCommand(f, fullDiskWriter{}, strings.Fields(args)...); code != cmdutil.ExitFailed || !strings.Contains(output, "no space left") {
 			t.Errorf("%s: exit %d, %q", args, code, output)
 		}
@@ -82,11 +82,11 @@ func TestErrorsAsJSON(t *testing.T) {
 		exit int
 		code string
 	}{
-		{"registration show nosuch", cmdutil.ExitNotFound, "not_found"},
+		{"machine show nosuch", cmdutil.ExitNotFound, "not_found"},
 		{"machine approve", cmdutil.ExitUsage, "invalid"},
 		{"machine approve x --yes", cmdutil.ExitUsage, "invalid"},
 		{"auth key create", cmdutil.ExitUsage, "invalid"},
-		{"node ls --nosuch", cmdutil.ExitUsage, "invalid"},
+		{"machine ls --nosuch", cmdutil.ExitUsage, "invalid"},
 		{"rollout plan --what-if explode 8CX2P53", cmdutil.ExitUsage, "invalid"},
 		{"boot show zz", cmdutil.ExitNotFound, "not_found"},
 	} {

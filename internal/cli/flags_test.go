@@ -66,8 +66,8 @@ func TestEmptyValuesAreRejected(t *testing.T) {
 			}
 		}
 	})
-	for _, args := range []string{"registration show", "machine readmit", "registration rm", "machine expunge", "auth token revoke", "auth key revoke",
-		"disk keep", "boot enroll", "machine identity accept", "auth operator rm", "image rm", "registration log", "boot explain", "auth window show"} {
+	for _, args := range []string{"machine show", "machine readmit", "machine forget", "machine expunge", "auth token revoke", "auth key revoke",
+		"disk keep", "boot enable", "machine identity accept", "auth operator rm", "image rm", "machine logs --setup", "boot explain", "auth window show"} {
 		words := append(strings.Fields(args), "")
 		if args == "machine expunge" {
 			words = append(words, "--reason", "x")

@@ -6,11 +6,22 @@ import "github.com/spf13/cobra"
 // command without a Run function as a help topic.
 func helpTopics() []*cobra.Command {
 	return []*cobra.Command{
+		{Use: "connection", Short: "How muster finds the control plane and logs in", Long: connectionHelp},
 		{Use: "removal", Short: "Which command to use to remove a machine or a disk", Long: removalHelp},
-		{Use: "scripting", Short: "What --yes, --dry-run, --wait, --watch and --output do", Long: scriptingHelp},
+		{Use: "scripting", Short: "What --yes, --dry-run, --wait, --watch and --output do, and the exit codes", Long: scriptingHelp},
 		{Use: "selectors", Short: "What --selector accepts", Long: selectorsHelp},
 	}
 }
+
+const connectionHelp = `VARIABLE    FLAG        VALUE
+MUSTER_URL  --url       control plane URL (https://HOST:PORT)
+MUSTER_KEY  --key-file  API key or operator token
+MUSTER_CA   --ca        PEM file of the control plane's CA
+
+Flags override the environment, which overrides the context saved by "muster auth login".
+Without any of these, muster logs in to your local control plane until its initial
+password is changed. Credentials are never passed as arguments, which other users on
+the host could read. To work with several control planes, see "muster auth context --help".`
 
 const selectorsHelp = `A selector is a list of terms, separated by commas, that must all hold. The syntax
 is that of Kubernetes. Quote a selector that has spaces, parentheses or a leading !.
@@ -25,14 +36,15 @@ rack                any value
 
 A key is a label or one of these properties:
 
-node, machine, power  host, serial, vendor, model, state, policy, registration, and
-                        image, which is the image that the node runs
-registration          host, serial, vendor, model, state, method, expunged
-boot                  those of a registration, mode, network, and the assigned image
-disk                  node, vendor, model, policy, pool
+machine  host, serial, vendor, model, registration, the node's policy and state, and
+           the image that it runs. "machine ls" and "machine set" also have boot.
+         In machine approve, cancel-setup, disable, factory-reset, readmit and forget:
+           host, serial, vendor, model, method, expunged, and the registration's state
+boot     the same as machine disable, mode, network, and the assigned image
+disk     node, vendor, model, policy, pool
 
 A label that nothing has is an error, and so is an unknown host, serial or state.
-"muster node ls --selector" shows what a selector matches.`
+"muster machine ls --selector" shows what a selector matches. The flag's short form is -l.`
 
 const removalHelp = `Choose the command by what you want to do. Only "erase" and --erase erase a disk.
 
@@ -47,13 +59,13 @@ Destroy all data on a       machine erase (or         must be gone    disk erasu
   machine that leaves         --erase with removal)                     it starts
 Revoke a machine's key now  machine disable           keep running    enroll it again
 Reinstall a machine         machine factory-reset     must be gone    not possible
-Delete a disabled or        registration rm           not stopped     not possible
+Delete a disabled or        machine forget            not stopped     not possible
   unapproved machine
-Stop network booting a NIC  boot disable              run until the   boot reactivate
-                                                        next reboot
 Dismiss a machine that      machine forget            none            it reappears at its
-  conflicts with another                                                next contact
-Delete an imported entry    machine rm-expected       none            machine import
+  conflicts with another      --conflict                                next contact
+Delete an imported entry    machine forget --import   none            machine import
+Stop network booting a NIC  boot disable              run until the   boot enable
+                                                        next reboot
 Remove a working disk       disk remove               replaced first  disk keep, until done
 Swap a disk in the pool     disk replace              keep running    disk keep, until done
 Remove a dead disk          disk expunge              lost            not possible
@@ -65,8 +77,8 @@ for one that does not. Add --dry-run to see the effect first. Some of these comm
 need --serial as well as --yes; see "muster help scripting".
 
 A removed machine can join again, as a new node. An expunged machine needs
-"machine readmit" first. Expunge a stolen machine before you delete its
-registration; afterwards nothing keeps it out.`
+"machine readmit" first. Expunge a stolen machine before you forget it;
+afterwards nothing keeps it out.`
 
 const scriptingHelp = `These flags mean the same on every command that has them.
 
@@ -86,7 +98,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 
     disk remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
-    machine remove needs it only with --erase.
+    machine remove needs it only with --erase, and machine forget only if it
+    would decommission a node.
 
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no
@@ -117,6 +130,20 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     Print a list again whenever it changes, until interrupted. A new age or
     last-seen time does not count as a change.
 
---output table|wide|json|yaml
+--output table|wide|json|yaml|name|csv, --no-headers
     "wide" adds columns to the lists that have more to show. "json" and "yaml"
-    print the same fields, and print errors to standard error in that format.`
+    print the same fields, and print errors to standard error in that format.
+    "name" prints one name or ID for each row of a list. "csv" has the columns of
+    "wide", and puts an apostrophe before text that a spreadsheet would run as a formula.
+
+Results go to standard output and everything else to standard error. Color is used only
+on terminals; set NO_COLOR to disable it.
+
+Exit codes:
+  0  success
+  1  refused or failed, or the setup, apply or health check shown has failed
+  2  invalid flags, arguments or input
+  3  control plane unreachable
+  4  not found
+  5  not logged in, or permission denied
+  6  conflict with the current state (the error lists the allowed actions)`

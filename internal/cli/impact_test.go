@@ -23,8 +23,8 @@ import (
 func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 	stopsNoWorkload := []string{
 		"admin blueprint prune", "machine bmc confirm", "machine bmc rm", "boot booter rm", "admin ca retire", "module claim break", "auth context rm",
-		"disk replace", "disk erasure cancel", "admin firmware minimum rm", "image rm", "auth key revoke", "machine forget", "machine ownership",
-		"machine rm-expected", "machine identity shared rm", "admin master-key allow", "admin master-key rotate", "machine fence", "machine cordon",
+		"disk replace", "disk erasure cancel", "admin firmware minimum rm", "image rm", "auth key revoke", "machine forget --conflict", "machine ownership",
+		"machine forget --import", "machine identity shared rm", "admin master-key allow", "admin master-key rotate", "machine fence", "machine cordon",
 		"machine uncordon", "auth operator rm", "image agent rm", "machine power identify", "machine power next-boot", "machine power on", "secret provider rm", "disk encryption abort",
 		"disk encryption disable", "disk encryption enable", "disk encryption rotate", "admin recovery resume", "machine cancel-setup", "secret rm",
 		"auth token revoke", "webhook rm",
@@ -70,7 +70,7 @@ func TestImpactPreview(t *testing.T) {
 			{service: {name: reader, restart_on: ["file:/etc/reader"]}}]}`) + wait)
 		f.Expect(cmdutil.ExitOK, "two\n", "secret set token", `(?s)RESTARTS ON.*reader +web`, "set to version 2")
 		f.Succeed("module rm reader --yes" + wait)
-		f.Succeed("node rename web1 web9 --dry-run", "would rename node web1", "impact:")
+		f.Succeed("machine set web1 --name web9 --dry-run", "would rename node web1", "impact:")
 	})
 
 	t.Run("reboot", func(t *testing.T) {
@@ -78,11 +78,11 @@ func TestImpactPreview(t *testing.T) {
 		f.Expect(cmdutil.ExitFailed, "n\n", "boot disable web1", `(?s)web1: can boot again: no.*y/N`)
 		f.Succeed("boot disable web1 --yes")
 		for _, command := range []string{"machine reboot web1", "machine reboot web1 --now --yes"} {
-			f.Expect(cmdutil.ExitConflict, "", command, "cannot reboot node web1.*muster boot reactivate")
+			f.Expect(cmdutil.ExitConflict, "", command, "cannot reboot node web1.*muster boot enable")
 		}
 		f.Succeed("machine drain web1 --dry-run", `warning: web1: can boot again: no`)
 		f.Eventually("machine ls --needs-attention", "web1")
-		f.Succeed("boot reactivate web1")
+		f.Succeed("boot enable web1")
 		f.Succeed("machine reboot web1 --dry-run", `web1: can boot again: yes`)
 	})
 
@@ -145,7 +145,7 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 		"machine reboot web1 --reason stuck":                              "--reason requires --now",
 		"events --after 3 --last 5":                                       "--after and --last are mutually exclusive",
 		"module show --shipped dns --version 2":                           "--shipped and --version are mutually exclusive",
-		"registration log --operation 0190f3a5 --epoch 2":                 "--operation and --epoch are mutually exclusive",
+		"machine logs --setup --operation 0190f3a5 --epoch 2":             "--operation and --epoch are mutually exclusive",
 		"machine config set --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
 	} {
 		if code, output := runCommand(fleet, io.Discard, strings.Fields(line)...); code != cmdutil.ExitUsage || !strings.Contains(output, want) {

@@ -39,10 +39,10 @@ func TestListsAreCompleteAndFilteredByTheServer(t *testing.T) {
 	listed := map[string]bool{}
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return smallPages{real, listed} })
 
-	f.Succeed("node ls", "web1 ", "web10 ")
+	f.Succeed("machine ls", "web1 ", "web10 ")
 	f.Succeed("disk ls", "SIM00001-1", "SIM00002-1")
-	for _, command := range []string{"node show web1", "node show SIM00001", "node ls --label rack=r1", "node ls --search sim00001",
-		"node ls --selector host=web1", "disk ls --node web1", "disk ls --search sim00001-"} {
+	for _, command := range []string{"machine show web1", "machine show SIM00001", "machine ls --selector rack=r1", "machine ls --search sim00001",
+		"machine ls --selector host=web1", "disk ls --node web1", "disk ls --search sim00001-"} {
 		clear(listed)
 		if out := f.Succeed(command, "web1"); strings.Contains(out, "web10") || listed["web10"] {
 			t.Errorf("muster %s fetched or printed another node:\n%s", command, out)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"muster.internal/api"
 	"muster.internal/internal/cli/admincmd"
 	"muster.internal/internal/cli/applycmd"
 	"muster.internal/internal/cli/auditcmd"
@@ -28,49 +29,17 @@ func Run(ctx context.Context, e cmdutil.Env, args []string) int {
 	return a.Execute(ctx, NewRoot(a), args)
 }
 
-const rootLong = `muster manages servers through their whole lifecycle: network boot, approval, disk
-setup, configuration and removal.
-
-Connection settings:
-  MUSTER_URL  --url       control plane URL (https://HOST:PORT)
-  MUSTER_KEY  --key-file  API key or operator token
-  MUSTER_CA   --ca        PEM file of the control plane's CA
-
-Flags override the environment, which overrides the context saved by "muster auth login".
-Without any of these, muster logs in to your local control plane until its initial
-password is changed. Credentials are never passed as arguments, which other users on
-the host could read. To work with several control planes, see "muster auth context --help".
-
-Wherever a machine's UUID is expected, you can use its serial number, hostname, MAC
-address or UUID prefix, as long as it matches only one machine.
-
-Results go to standard output and everything else to standard error. Color is used only
-on terminals; set NO_COLOR to disable it. "muster help scripting" describes --yes,
---dry-run, --wait, --watch and --output.
-
-Exit codes:
-  0  success
-  1  refused or failed, or the setup, apply or health check shown has failed
-  2  invalid flags, arguments or input
-  3  control plane unreachable
-  4  not found
-  5  not logged in, or permission denied
-  6  conflict with the current state (the error lists the allowed actions)`
+const rootLong = `muster manages servers from network boot to removal. Begin with "muster status", or try a
+simulated fleet with "muster dev".`
 
 // NewRoot builds the command tree. Each invocation and test gets its own, so there is
 // no package-level state.
 func NewRoot(a *cmdutil.App) *cobra.Command {
 	root := &cobra.Command{
-		Use:   "muster",
-		Short: "Manage servers from network boot to removal",
-		Long:  rootLong,
-		Example: `  # Run a local fleet of six simulated machines
-  muster dev --machines 6 --dir ./dev
-  . ./dev/dev.env
-
-  # See what needs attention, and preview a machine's setup
-  muster status
-  muster machine approve 8CX2P53 --dry-run`,
+		Use:           "muster",
+		Short:         "Manage servers from network boot to removal",
+		Long:          rootLong,
+		Version:       api.Build,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}

@@ -117,7 +117,7 @@ func TestListsHideDecommissioned(t *testing.T) {
 	r.AddNode("8DZ6J93", "old1")
 	r.Succeed("machine remove old1 --yes" + clitest.Wait)
 	for _, c := range []struct{ args, gone, output string }{
-		{"node ls", "old1", "1 node not shown; use --all"},
+		{"machine ls", "old1", "1 node not shown; use --all"},
 		{"disk ls", "PHYG0123", "2 disks not shown; use --all"},
 	} {
 		if _, out, notes := r.Run("", c.args); strings.Contains(out, c.gone) || !strings.Contains(notes, c.output) {

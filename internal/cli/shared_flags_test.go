@@ -96,10 +96,10 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"admin firmware minimum rm":  "Acme Disk",
 		"image rm":                   "simulated-1",
 		"auth key revoke":            idOf("auth key create --scope read_only", "id"),
-		"machine forget":             "SIM00001",
+		"machine forget --conflict":  "SIM00001",
 		"machine import":             f.WriteFile("more.csv", "serial\nLATER02\n"),
 		"machine ownership":          "web1 shared",
-		"machine rm-expected":        "later",
+		"machine forget --import":    "later",
 		"machine identity shared rm": "serial ABC",
 		"admin master-key allow":     "web1",
 		"admin master-key rotate":    "",
@@ -124,7 +124,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"machine cancel-setup":       "SIM00002",
 		"machine disable":            "web1",
 		"machine factory-reset":      "web1",
-		"registration rm":            "SIM00002",
+		"machine forget":             "SIM00002",
 		"disk encryption abort":      "",
 		"disk encryption enable":     "--recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
 		"disk encryption disable":    "",
@@ -147,7 +147,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"disk replace":              "/dev/sdz",
 		"admin firmware minimum rm": "Acme",
 		"image rm":                  "simulated-1",
-		"machine forget":            "nothing to resolve",
+		"machine forget --conflict": "nothing to resolve",
 		"machine fence":             "expunge",
 		"machine credential revoke": "app",
 		"secret provider rm":        "app",
@@ -258,7 +258,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	f.Succeed("module claim add web1 --holder nomad")
 	f.Expect(cmdutil.ExitFailed, "", "machine drain web1 --wait --timeout 1s", "timed out after 1s")
 	f.Succeed("machine ls", `web1 +SIM00001 +quiesce `)
-	f.EventuallyExits(cmdutil.ExitFailed, "machine drain web1 --wait --timeout 2s", "waiting for node web1.* to become quiesced: .*nomad")
+	f.EventuallyExits(cmdutil.ExitFailed, "machine drain web1 --wait --timeout 2s", "waiting for node web1.* to become drained: .*nomad")
 	f.Expect(cmdutil.ExitUsage, "", "machine drain web1 --timeout 1s", "requires --wait")
 
 	f.Succeed("machine remove web2 --yes -o json"+wait, `"state": "decommissioned"`)

@@ -54,8 +54,9 @@ func blueprintLs(a *cmdutil.App) *cobra.Command {
 			return cmdutil.List[api.BlueprintEntry]{
 				Columns: []string{"NUMBER", "BLUEPRINT", "CHANGES", "CREATED", "BY", "REASON"},
 				Row: func(b api.BlueprintEntry) []any {
-					return []any{blueprintNumber(b), b.ID, b.Changes, b.CreatedAt, b.CreatedBy, b.Reason}
+					return []any{blueprintNumber(b), api.ShortID(b.ID), b.Changes, b.CreatedAt, b.CreatedBy, b.Reason}
 				},
+				Name:  func(b api.BlueprintEntry) string { return b.ID },
 				Empty: "no blueprints found; the first is created when you add a module",
 			}.Print(a, bs)
 		}),

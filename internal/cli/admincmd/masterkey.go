@@ -40,7 +40,7 @@ func masterKeyShow(a *cmdutil.App) *cobra.Command {
 
 func masterKeyAllow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "allow NODE",
+		Use:   "allow MACHINE",
 		Short: "Let a node receive the master key and run a replica",
 		Long: `Let a node fetch the master key and a database login. Whoever is root there then controls
 the whole fleet. Only an admin can do this; no API key, label or module can.`,
@@ -57,7 +57,7 @@ the whole fleet. Only an admin can do this; no API key, label or module can.`,
 
 func masterKeyDeny(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "deny NODE",
+		Use:   "deny MACHINE",
 		Short: "Move a node's replica away, and revoke its database login",
 		Long: `Stop using a node for the control plane. Its replica runs until another allowed node has
 replaced it. Its login is then revoked, and "muster status" asks for a rotation, because

@@ -79,7 +79,7 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 		}
 		fmt.Fprintln(w, "next: repeat the changes that you want to keep, then run muster admin recovery resume")
 	case r.HeldTotal > 0:
-		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster admin recovery accept NODE")
+		fmt.Fprintln(w, "\nnext: declare again what a node should keep, or run muster admin recovery accept MACHINE")
 	}
 }
 
@@ -118,7 +118,7 @@ so this removes nothing from them.`,
 func recoveryAccept(a *cmdutil.App) *cobra.Command {
 	var all bool
 	c := &cobra.Command{
-		Use:   "accept [NODE...]",
+		Use:   "accept [MACHINE...]",
 		Short: "Give held nodes the database's declarations",
 		Long: `Accept that held nodes lose the changes that the database lost. Each node then applies
 the database's declaration at once: it removes and changes what muster admin recovery show lists,

@@ -77,7 +77,7 @@ func TestHarmfulChangesNeedConfirmation(t *testing.T) {
 	f.Succeed("module add --store-only "+typo, "version 2 is stored")
 	f.Expect(cmdutil.ExitFailed, "", "module use web 2", impact)
 	f.Expect(cmdutil.ExitFailed, "2\n", "machine label --selector role=web role-", impact)
-	f.Succeed("node ls --label role=web", "web1", "web2")
+	f.Succeed("machine ls --selector role=web", "web1", "web2")
 	f.Succeed("module show web", `web +1 +yes`)
 
 	f.Expect(cmdutil.ExitUsage, "", "module add --dry-run "+f.ModuleFile("web", "replicas: 1"), "use a different module name")

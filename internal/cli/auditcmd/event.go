@@ -29,7 +29,7 @@ func Events(a *cmdutil.App) *cobra.Command {
 Each change has the sequence number of its audit entry; use --after to resume from
 one. If the connection drops or the control plane restarts, --follow resumes without
 skipping or repeating a change. Installation progress has no sequence number; see
-"muster registration log" for steps that you missed.
+"muster machine logs --setup" for steps that you missed.
 
 An event kind is a subject and an action, such as registration.approve_setup,
 boot-record.admit, node.confirm or registration.progress. --kind matches a prefix.`,

@@ -80,7 +80,7 @@ func keyLs(a *cmdutil.App) *cobra.Command {
 			},
 			Columns: []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"},
 			Row: func(k api.APIKey) []any {
-				return []any{k.ID, k.Scope, cmdutil.ShortUUID(k.ServerUUID), k.CreatedBy, k.CreatedAt, k.LastUsed, formatKeyExpiry(a, k), cmdutil.Plain(k.Comment)}
+				return []any{k.ID, k.Scope, api.ShortID(k.ServerUUID), k.CreatedBy, k.CreatedAt, k.LastUsed, formatKeyExpiry(a, k), cmdutil.Plain(k.Comment)}
 			},
 			Empty: "no keys found",
 		}.Run(a),

@@ -20,5 +20,5 @@ func TestLoginToControlPlaneThatIsBehind(t *testing.T) {
 	url := f.Vars["MUSTER_URL"]
 	f.Vars = nil
 	f.Expect(cmdutil.ExitOK, password, "auth login --name ann --url "+url+" --ca "+filepath.Join(f.Dir, "dev", "control", "tls", "ca.pem"))
-	f.Succeed("node ls")
+	f.Succeed("machine ls")
 }

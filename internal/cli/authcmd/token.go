@@ -39,7 +39,7 @@ Its details go to standard error. Requires an admin login.
 
 A disabled machine returns as the same node. A machine whose node is decommissioned
 becomes a new node. A machine with an active node is rejected unless the token was
-issued with --as NODE, which enrolls it as that node and revokes the old key.
+issued with --as MACHINE, which enrolls it as that node and revokes the old key.
 
 Use --as for a machine that was reinstalled or lost its key, or to replace hardware.
 Different hardware that redeems the token takes over the node, with its placements,
@@ -88,7 +88,7 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 				if t.State == api.TokenUnused {
 					end = a.RelativeTime(&t.ExpiresAt)
 				}
-				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, cmdutil.ShortUUID(t.UsedBy), t.AsNode, cmdutil.Plain(t.Comment)}
+				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, api.ShortID(t.UsedBy), t.AsNode, cmdutil.Plain(t.Comment)}
 			},
 			Empty: "no enrollment tokens found; to issue one: muster auth token issue",
 		}.Run(a),

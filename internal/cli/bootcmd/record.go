@@ -32,8 +32,8 @@ by its MAC address and has one of these states:
   enrolled        boots its assigned image
   decommissioned  is not served, except in rescue mode or to be erased
 
-Records cannot be deleted, because that would release their address. Decommission a
-record instead; you can reactivate it later.
+Records cannot be deleted, because that would release their address. Disable a
+record instead; you can enable it later.
 
 Commands that change a record accept --selector instead of NIC. It matches a
 record's state, mode, network or image, or the host, vendor, model, serial or labels
@@ -44,12 +44,7 @@ of its machine.`)
 		cmdutil.NewSection("Site", policyCmd(a), booterCmd(a)),
 		cmdutil.NewSection("Troubleshooting", bootExplain(a), bootReplay(a)),
 		cmdutil.NewSection("Change", a.WithSelector(bootSet(a), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
-			bootTransitionCmd(a, "enroll", "Reserve an address and serve the enrollment image",
-				"enrolling", `  muster boot enroll 52:54:00:77:00:01`, 0),
-			bootTransitionCmd(a, "decommission", "Stop serving a NIC, except in rescue mode",
-				"decommissioned", `  muster boot disable 52:54:00:77:00:01`, trait.Destructive|trait.Disruptive|trait.Removal),
-			bootTransitionCmd(a, "reactivate", "Return a decommissioned record to its node, or else to the discovered state",
-				"reactivated", `  muster boot reactivate 52:54:00:77:00:01`, 0)))
+			a.WithSelector(bootEnable(a), "NIC", bootRecordTargets), a.WithSelector(bootDisable(a), "NIC", bootRecordTargets)))
 }
 
 func bootLs(a *cmdutil.App) *cobra.Command {
@@ -64,14 +59,13 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			short := cmdutil.UUIDShortener(rs, func(r api.BootRecord) string { return cmp.Or(r.ServerUUID, r.SeenUUID) })
 			return cmdutil.List[api.BootRecord]{
-				Columns: []string{"MAC", "STATE", "MODE", "ADDRESS", "UUID", "SERIAL", "IMAGE", "SEEN", "NOTE"},
-				Wide:    []string{"NETWORK", "KERNEL ARGS"},
+				Columns: []string{"MAC", "STATE", "MODE", "ADDRESS", "SERIAL", "IMAGE", "SEEN", "NOTE"},
+				Wide:    []string{"UUID", "NETWORK", "KERNEL ARGS"},
 				Row: func(r api.BootRecord) []any {
 					return []any{r.MAC, display.State(r.State), BootMode(a, r), r.Address,
-						short(cmp.Or(r.ServerUUID, r.SeenUUID)), r.ServiceTag, cmdutil.OrZero(r.AssignedImage).Name, r.LastSeen, cmdutil.Plain(r.Note),
-						r.Network, strings.Join(r.KernelArgs, " ")}
+						r.ServiceTag, cmdutil.OrZero(r.AssignedImage).Name, r.LastSeen, cmdutil.Plain(r.Note),
+						cmp.Or(r.ServerUUID, r.SeenUUID), r.Network, strings.Join(r.KernelArgs, " ")}
 				},
 				Empty: "no boot records found: no NIC has sent a boot request yet",
 			}.Print(a, rs)
@@ -179,7 +173,7 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 				return err
 			}
 			if o.image != "" && r.State == api.Enrolled && !a.Structured() {
-				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster machine reboot NODE --image %s\n", display.Clean(o.image))
+				fmt.Fprintf(a.Stderr, "the image takes effect at the next boot; to drain, upgrade and verify a node, use: muster machine reboot MACHINE --image %s\n", display.Clean(o.image))
 			}
 			return a.PrintResult(r, func(w io.Writer) { printBootRecord(a, w, r) })
 		}),
@@ -247,40 +241,61 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 	return b, nil
 }
 
-func bootTransitionCmd(a *cmdutil.App, verb, shortHelp, done, example string, traits trait.Traits) *cobra.Command {
-	e := cmdutil.EventForVerb(lifecycle.BootRecords, verb)
-	c := &cobra.Command{
-		Use:         cmdutil.CommandName(lifecycle.BootRecords, verb) + " NIC",
-		Short:       shortHelp,
-		Example:     example,
-		Annotations: trait.Set(traits),
-		RunE: cmdutil.WithResolved(a, find.NIC, func(c *cobra.Command, f cmdutil.Fleet, mac string) error {
-			change := cmdutil.Change{Action: verb + " boot record " + mac}
-			if e == lifecycle.Decommission {
-				r, err := f.BootRecord(c.Context(), mac)
-				if err != nil {
-					return err
-				}
-				if r.ServerUUID != "" {
-					change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{mac}}, r.ServerUUID)
-				}
-			}
-			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BootRecord, error) {
-				return f.TransitionBootRecord(ctx, mac, e)
+func bootEnable(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "enable NIC",
+		Short: "Serve a NIC that is new or was disabled",
+		Long: `Serve a NIC, whatever the boot policy says. The NIC of a node gets its own image again.
+Any other gets an address and the enrollment image, which changes no disk until you
+approve the machine. A NIC that is already served is left as it is.`,
+		Example: "  muster boot enable 52:54:00:77:00:01",
+		RunE: cmdutil.WithResolved(a, findBootRecord, func(c *cobra.Command, f cmdutil.Fleet, was api.BootRecord) error {
+			r, err := lifecycle.Enable(was, func(e api.Event) (api.BootRecord, error) {
+				return f.TransitionBootRecord(c.Context(), was.MAC, e)
 			})
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(r, func(w io.Writer) {
-				line := r.MAC + " " + done
-				if r.Address != "" {
-					line += ", address " + r.Address
-				}
-				fmt.Fprintln(w, line)
-			})
+			return printBootState(a, r)
 		}),
 	}
-	return a.WithSelector(c, "NIC", bootRecordTargets)
+}
+
+func bootDisable(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "disable NIC",
+		Short:       "Stop serving a NIC, except in rescue mode",
+		Example:     "  muster boot disable 52:54:00:77:00:01",
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
+		RunE: cmdutil.WithResolved(a, findBootRecord, func(c *cobra.Command, f cmdutil.Fleet, was api.BootRecord) error {
+			change := cmdutil.Change{Action: "decommission boot record " + was.MAC}
+			if was.ServerUUID != "" {
+				change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{was.MAC}}, was.ServerUUID)
+			}
+			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BootRecord, error) {
+				return f.TransitionBootRecord(ctx, was.MAC, lifecycle.Decommission)
+			})
+			if err != nil {
+				return err
+			}
+			return printBootState(a, r)
+		}),
+	}
+}
+
+func findBootRecord(ctx context.Context, f api.Fleet, ref string) (api.BootRecord, error) {
+	mac, err := find.NIC(ctx, f, ref)
+	if err != nil {
+		return api.BootRecord{}, err
+	}
+	return f.BootRecord(ctx, mac)
+}
+
+func printBootState(a *cmdutil.App, r api.BootRecord) error {
+	if r.Address == "" {
+		return a.PrintResultf(r, "%s %s", r.MAC, r.State)
+	}
+	return a.PrintResultf(r, "%s %s, address %s", r.MAC, r.State, r.Address)
 }
 
 var bootRecordKeys = api.SelectorKeys{Noun: "boot record", Texts: []string{"vendor", "model", "method", "mode", "image"},

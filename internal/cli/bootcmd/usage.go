@@ -23,7 +23,7 @@ func bootNetworks(a *cmdutil.App) *cobra.Command {
 
 Unannounced addresses were reserved by the boot policy for NICs whose machines have not
 identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
-network: one eighth of it, up to 64 addresses, is kept for "muster boot enroll".`,
+network: one eighth of it, up to 64 addresses, is kept for "muster boot enable".`,
 		RunE: cmdutil.List[api.NetworkUsage]{
 			Fetch:   cmdutil.Fleet.NetworkUsage,
 			Columns: []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"},

@@ -73,6 +73,7 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 			return err
 		}
 		started = true
+		a.Color = a.Color && !a.printsBareList()
 		return nil
 	}
 	cmd, err := root.ExecuteContextC(ctx)
@@ -174,6 +175,6 @@ func EventForVerb(on lifecycle.Subject, verb string) api.Event {
 
 // CommandName returns the last word of the command for a lifecycle verb.
 func CommandName(on lifecycle.Subject, verb string) string {
-	command := lifecycle.Command(on, verb)
+	command, _, _ := strings.Cut(lifecycle.Command(on, verb), " --")
 	return command[strings.LastIndex(command, " ")+1:]
 }

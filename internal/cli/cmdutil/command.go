@@ -23,12 +23,15 @@ func IsGroup(c *cobra.Command) bool {
 // requireSubcommand makes c fail with a list of its subcommands, or with suggestions if
 // the given one is unknown.
 func requireSubcommand(c *cobra.Command) {
-	c.SuggestionsMinimumDistance, c.Annotations = 2, map[string]string{"group": "true"}
+	c.Annotations = map[string]string{"group": "true"}
 	c.Args = func(c *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return nil
 		}
-		if s := slices.Compact(c.SuggestionsFor(args[0])); len(s) > 0 {
+		if slices.Contains(removalWords, args[0]) && hasRemovalCommand(c) {
+			return Usagef(`unknown command %q for %q: see "muster help removal" to choose a command`, args[0], c.CommandPath())
+		}
+		if s := suggestions(c, args[0]); len(s) > 0 {
 			return Usagef("unknown command %q for %q: did you mean %s?", args[0], c.CommandPath(), strings.Join(s, " or "))
 		}
 		if !c.HasParent() { // The root has too many commands to list.
@@ -42,6 +45,29 @@ func requireSubcommand(c *cobra.Command) {
 		}
 		return Usagef("%s: missing subcommand: %s", c.CommandPath(), strings.Join(SubcommandNames(c), ", "))
 	}
+}
+
+// removalWords are the words of other tools for removing something.
+var removalWords = []string{"rm", "delete", "remove", "destroy", "decommission"}
+
+// hasRemovalCommand reports whether c or a command below it is in "muster help removal".
+func hasRemovalCommand(c *cobra.Command) bool {
+	return trait.Has(c, trait.Removal) || slices.ContainsFunc(c.Commands(), hasRemovalCommand)
+}
+
+// suggestions returns the commands below c that a user may have meant by word: a few with that name in
+// a subgroup, or else those with a similar name.
+func suggestions(c *cobra.Command, word string) (found []string) {
+	for _, group := range c.Commands() {
+		if slices.Contains(SubcommandNames(group), word) {
+			found = append(found, group.Name()+" "+word)
+		}
+	}
+	if len(found) > 0 {
+		return found[:min(len(found), 3)]
+	}
+	c.SuggestionsMinimumDistance = min(2, len(word)-1) // any two-letter words are two edits apart
+	return slices.Compact(c.SuggestionsFor(word))
 }
 
 // SubcommandNames returns the names of c's available subcommands.
@@ -88,7 +114,7 @@ func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 		case "ls":
 			c.SuggestFor = []string{"list"}
 		case "rm", "revoke":
-			c.SuggestFor = []string{"delete", "remove"}
+			c.SuggestFor = removalWords
 		}
 	}
 	parent.AddCommand(commands...)

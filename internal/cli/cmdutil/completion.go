@@ -129,6 +129,9 @@ func (a *App) registerCompletions(c *cobra.Command) {
 			if strings.HasSuffix(c.Use, "]...") { // the last two placeholders alternate
 				at = min(at, len(accepted)-2)
 			}
+			if strings.HasSuffix(c.Use, "MACHINE...") {
+				at = 0
+			}
 			if at >= len(accepted) {
 				return nil, cobra.ShellCompDirectiveNoFileComp
 			}

@@ -16,8 +16,8 @@ import (
 // completeCommonWords declares the completion of the placeholders and flags that mean the same in
 // most commands.
 func (a *App) completeCommonWords(root *cobra.Command) {
-	a.Complete(root, CompleteNodes, "NODE", "--node")
-	a.Complete(root, CompleteMachines, "MACHINE", "NODE|MACHINE", "--machine")
+	a.Complete(root, CompleteNodes, "--node")
+	a.Complete(root, CompleteMachines, "MACHINE", "--machine")
 	a.Complete(root, CompleteNICs, "NIC")
 	a.Complete(root, CompleteDisks, "DISK")
 	a.Complete(root, CompletePlacements, "PLACEMENT")
@@ -45,7 +45,7 @@ func MachineCandidates(all []api.Registration, accept func(api.Registration) boo
 	for _, r := range all {
 		if accept(r) {
 			words = append(words, r.ServerUUID+"\t"+display.Clean(strings.TrimSpace(r.Hostname+" "+r.Serial)+" "+string(r.State)))
-			words = append(words, AliasCandidates(ShortUUID(r.ServerUUID), r.Hostname, r.Serial)...)
+			words = append(words, AliasCandidates(api.ShortID(r.ServerUUID), r.Hostname, r.Serial)...)
 		}
 	}
 	return words

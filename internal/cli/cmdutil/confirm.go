@@ -25,6 +25,8 @@ type Change struct {
 	Action string
 	// Warning is the consequence to show before the prompt. It may be empty.
 	Warning string
+	// Harmless skips the prompt of a destructive command, whose flags ask for nothing of that kind.
+	Harmless bool
 	// Hardware is set if the user confirms by typing a serial number instead of "y".
 	Hardware *Hardware
 	// Request sends the command's request, confirming no impact, and returns its error. It is called
@@ -125,7 +127,7 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 // number or ID that the user supplied.
 func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
 	switch {
-	case !trait.Has(c, trait.Destructive), a.Flags.Yes && (!AcceptsSerial(c) || change.Hardware == nil):
+	case !trait.Has(c, trait.Destructive), change.Harmless, a.Flags.Yes && (!AcceptsSerial(c) || change.Hardware == nil):
 		return "", nil
 	case a.Flags.Yes && a.Flags.Serial == "":
 		return "", Usagef("--yes requires --serial to %s: %s", display.Clean(change.Action), display.Clean(change.Warning))

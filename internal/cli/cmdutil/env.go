@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"time"
 
@@ -39,6 +40,8 @@ type Env struct {
 	Abs func(path string) string
 	// ReadSecret prompts for one line without echoing it.
 	ReadSecret func(prompt string) (string, error)
+	// Exec runs a program on the user's terminal. If that exits with an error, it returns an ExitStatus.
+	Exec func(program string, args ...string) error
 	// restoreEcho turns terminal echo back on after an interrupted prompt. It may be
 	// nil.
 	restoreEcho func()
@@ -121,6 +124,7 @@ func OSEnv() Env {
 		Abs:    func(path string) string { return path },
 
 		ControlDir: localControlDir(),
+		Exec:       execOnTerminal,
 	}
 	e.Terminal = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("TERM") != "dumb" && enableEscapeSequences(os.Stdout)
 	e.Color = e.Terminal && os.Getenv("NO_COLOR") == ""
@@ -144,6 +148,17 @@ func OSEnv() Env {
 		return string(b), err
 	}
 	return e
+}
+
+// execOnTerminal has no context, because the program gets the terminal's interrupt itself.
+func execOnTerminal(program string, args ...string) error {
+	cmd := exec.Command(program, args...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	err := cmd.Run()
+	if code := cmd.ProcessState.ExitCode(); code > 0 {
+		return ExitStatus(code)
+	}
+	return err
 }
 
 // ReadLine reads one line without buffering, so that the rest of r stays available to

@@ -8,15 +8,17 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/lifecycle"
 )
 
-// Exit codes, documented in the root command's help.
+// Exit codes, documented in "muster help scripting".
 const (
 	ExitOK          = 0
 	ExitFailed      = 1
@@ -35,6 +37,11 @@ func (e *UsageError) Error() string { return e.msg }
 // Usagef returns a UsageError, which exits with ExitUsage.
 func Usagef(format string, args ...any) error { return &UsageError{fmt.Sprintf(format, args...)} }
 
+// An ExitStatus is the exit code of another program, which has reported the failure itself.
+type ExitStatus int
+
+func (e ExitStatus) Error() string { return fmt.Sprint("exit status ", int(e)) }
+
 // hintError is an error with a suggested next step.
 type hintError struct {
 	err  error
@@ -52,6 +59,9 @@ func (e *hintError) Unwrap() error { return e.err }
 func ExitCode(err error) int {
 	if err == nil {
 		return ExitOK
+	}
+	if status := ExitStatus(0); errors.As(err, &status) {
+		return int(status)
 	}
 	var use *UsageError
 	if errors.As(err, &use) {
@@ -85,6 +95,9 @@ func isUnreachable(err error) bool { return errors.As(err, new(*client.Unreachab
 // PrintError writes err to stderr, one item per line: the error, the current state, the
 // allowed actions and a hint.
 func (a *App) PrintError(err error) {
+	if errors.As(err, new(ExitStatus)) {
+		return
+	}
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(a.Stderr, "muster: interrupted")
 		return
@@ -105,7 +118,7 @@ func (a *App) PrintError(err error) {
 			printLine("state", p.State)
 		}
 		if len(p.Allowed) > 0 {
-			printLine("allowed actions", strings.Join(p.Allowed, ", "))
+			printLine("allowed actions", strings.Join(a.allowedCommands(p.Allowed), ", "))
 		}
 		if p.RetryAfter > 0 {
 			printLine("hint", fmt.Sprintf("retry in %d seconds", p.RetryAfter))
@@ -118,10 +131,22 @@ func (a *App) PrintError(err error) {
 	}
 }
 
+// allowedCommands returns the commands for the verbs that the API allows.
+func (a *App) allowedCommands(verbs []string) (commands []string) {
+	noun, _, _ := strings.Cut(strings.TrimPrefix(a.lastCommand, "muster "), " ")
+	for _, verb := range verbs {
+		if command := lifecycle.CommandForAllowed(noun, verb); !slices.Contains(commands, command) {
+			commands = append(commands, command)
+		}
+	}
+	return commands
+}
+
 // fieldFlags maps API fields to the flags that set them, where the names differ.
 var fieldFlags = map[string]string{
 	"assigned_pi": "image", "enrollment_pi": "enrollment-image", "rescue_pi": "rescue-image",
 	"disk_compress": "compression", "kernel_args": "kernel-arg", "own_uuid": "uuid", "rescue_seconds": "for", "ssh_keys": "ssh-key",
+	"hostname": "name",
 }
 
 // fieldLabel returns the name under which the user supplied an API field: a flag, or

@@ -111,7 +111,7 @@ func (a *App) showImpactAndAsk(c *cobra.Command, change Change, ask func(*change
 		return ask(nil)
 	}
 	p := a.PreviewChange(c.Context(), change)
-	if IsRoutine(p.Impact) && !trait.Has(c, trait.Prompting) && s == nil {
+	if IsRoutine(p.Impact) && (!trait.Has(c, trait.Prompting) || change.Harmless) && s == nil {
 		return ask(p)
 	}
 	if !a.Structured() || a.Interactive && !a.Flags.Yes {

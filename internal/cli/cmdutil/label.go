@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -39,37 +40,37 @@ func FormatLabels(labels map[string]string) string {
 	return strings.Join(display.LabelPairs(labels), " ")
 }
 
-// ParseLabelFilter parses --label flags. An object must have all of the labels to
-// match.
-func ParseLabelFilter(words []string) (map[string]string, error) {
-	want := map[string]string{}
-	for _, w := range words {
-		key, value, ok := strings.Cut(w, "=")
-		if !ok || key == "" || value == "" {
-			return nil, Usagef("invalid --label %s: expected key=value", w)
-		}
-		if had, duplicate := want[key]; duplicate && had != value {
-			return nil, Usagef("invalid --label %s: conflicting values for one label", w)
-		}
-		want[key] = value
+// splitLabelArgs separates the names at the start of a label command's arguments from the changes.
+// The last argument is always a change.
+func splitLabelArgs(args []string) (names, changes []string) {
+	n := 0
+	for n < len(args)-1 && !strings.Contains(args[n], "=") && !strings.HasSuffix(args[n], "-") {
+		n++
 	}
-	return want, nil
+	return args[:n], args[n:]
 }
 
 // labelArgs validates the arguments of a label command.
 func labelArgs(what string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
-		if len(args) < 2 {
+		names, changes := splitLabelArgs(args)
+		switch selected := c.Flags().Changed("selector"); {
+		case selected && len(args) == 0:
+			return ExactArgs("KEY=VALUE")(c, args)
+		case selected:
+			changes = args
+		case len(args) < 2:
 			return ExactArgs(what, "KEY=VALUE")(c, args)
+		case len(names) == 0:
+			return ExactArgs(what)(c, names)
 		}
-		_, err := parseLabelChanges(args[1:])
-		return err
+		return ErrorOf(parseLabelChanges(changes))
 	}
 }
 
 // A Labeler labels one kind of object.
 type Labeler[T any] struct {
-	Argument string // as in the usage line, such as NODE
+	Argument string // as in the usage line, such as MACHINE
 	Targets  targetLister
 	FindID   func(ctx context.Context, f Fleet, ref string) (string, error)
 	Label    func(f Fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
@@ -77,11 +78,11 @@ type Labeler[T any] struct {
 	Describe func(T) string
 }
 
-// NewCommand makes c a label command. The matches of --selector are labeled in one
+// NewCommand makes c a label command. Several objects are labeled in one
 // request, so that the control plane judges the impact of the whole change.
 func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 	c.Args = labelArgs(l.Argument)
-	a.WithSelector(c, l.Argument, l.Targets)
+	SelectorVar(c, new(string), "instead of "+l.Argument+": select")
 	c.RunE = a.WithClient(func(c *cobra.Command, f Fleet, args []string) error {
 		change, err := l.parseChange(a, c, f, args)
 		if err != nil {
@@ -111,11 +112,17 @@ func (l Labeler[T]) parseChange(a *App, c *cobra.Command, f Fleet, args []string
 			change.IDs = append(change.IDs, t.ID)
 		}
 	} else {
-		id, err := l.FindID(c.Context(), f, args[0])
-		if err != nil {
-			return change, err
+		var names []string
+		names, args = splitLabelArgs(args)
+		for _, name := range names {
+			id, err := l.FindID(c.Context(), f, name)
+			if err != nil {
+				return change, err
+			}
+			if !slices.Contains(change.IDs, id) {
+				change.IDs = append(change.IDs, id)
+			}
 		}
-		change.IDs, args = []string{id}, args[1:]
 	}
 	change.LabelChange, err = parseLabelChanges(args)
 	return change, err

@@ -3,6 +3,7 @@ package cmdutil
 import (
 	"bytes"
 	"context"
+	"encoding/csv"
 	"fmt"
 	"io"
 	"regexp"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -19,10 +21,12 @@ import (
 type List[T any] struct {
 	// Fetch returns the items. It can be a method expression, such as Fleet.Replicas. Only Run needs it.
 	Fetch func(Fleet, context.Context) ([]T, error)
-	// Columns are the headings. Those of Wide follow them with --output wide.
+	// Columns are the headings. Those of Wide follow them with --output wide or csv.
 	Columns, Wide []string
 	// Row returns a Cell value for each of Columns and Wide.
 	Row func(T) []any
+	// Name returns what --output name prints, which commands must accept. The default is the first cell.
+	Name func(T) string
 	// Empty, if set, is printed to standard error in place of a table without rows.
 	Empty string
 	// Notes, if set, prints what is to be said about an item, below the table.
@@ -45,22 +49,73 @@ func (l List[T]) Print(a *App, items []T) error {
 	return a.PrintResult(NonNil(items), func(w io.Writer) { l.PrintTable(a, w, items) })
 }
 
-// PrintTable prints the table of items, whatever the output format.
+// PrintTable prints the table of items, also if the output format is JSON or YAML.
 func (l List[T]) PrintTable(a *App, w io.Writer, items []T) {
-	if len(items) == 0 && l.Empty != "" {
+	header, notes := slices.Concat(l.Columns, l.Wide), a.Stderr
+	switch {
+	case a.Output == "csv":
+		a.printCSV(w, header, Rows(items, l.Row))
+	case len(items) == 0 && l.Empty != "":
 		fmt.Fprintln(a.Stderr, l.Empty)
-		return
-	}
-	header := l.Columns
-	if a.Output == "wide" {
-		header = slices.Concat(l.Columns, l.Wide)
-	}
-	a.PrintTable(w, header, Rows(items, l.Row))
-	if l.Notes != nil {
+	case a.Output == "name":
 		for _, item := range items {
-			l.Notes(w, item)
+			fmt.Fprintln(w, l.name(a, item))
+		}
+	default:
+		if a.Output != "wide" {
+			header = l.Columns
+		}
+		if a.PrintTable(w, header, Rows(items, l.Row)); !a.Flags.noHeaders {
+			notes = w
 		}
 	}
+	if l.Notes != nil {
+		for _, item := range items {
+			l.Notes(notes, item)
+		}
+	}
+}
+
+func (l List[T]) name(a *App, item T) Styled {
+	if l.Name != nil {
+		return Plain(l.Name(item))
+	}
+	return a.Cell(l.Row(item)[0])
+}
+
+// printsBareList reports whether the output format is one that only lists have.
+func (a *App) printsBareList() bool { return a.Output == "name" || a.Output == "csv" }
+
+// printCSV prints rows for a spreadsheet. Execute reports a failure to write.
+func (a *App) printCSV(w io.Writer, header []string, rows [][]any) {
+	out := csv.NewWriter(w)
+	defer out.Flush()
+	if !a.Flags.noHeaders {
+		_ = out.Write(header)
+	}
+	for _, values := range rows {
+		fields := make([]string, len(header))
+		for i := range fields {
+			fields[i] = a.csvField(values[i])
+		}
+		_ = out.Write(fields)
+	}
+}
+
+// csvField is like Cell, with absolute times and no dash for an empty value.
+func (a *App) csvField(value any) string {
+	if t, is := value.(*time.Time); is {
+		value = OrZero(t)
+	}
+	if t, is := value.(time.Time); is && t.IsZero() {
+		return ""
+	} else if is {
+		return t.UTC().Format(time.RFC3339)
+	}
+	if text := string(a.Cell(value)); text != "-" {
+		return display.SpreadsheetText(text)
+	}
+	return ""
 }
 
 // Limits of the pause between two runs of a watched list.
@@ -141,7 +196,7 @@ func (a *App) captureOutput(run func() error) (stdout, stderr []byte, err error)
 }
 
 // relativeTimes matches the ages in a table, which change without anything happening.
-var relativeTimes = regexp.MustCompile(`\b(\d+[smhd]( ago)?|now)\b`)
+var relativeTimes = regexp.MustCompile(`\b(\d+[smhd]( ago)?|now|\d{4}-\d\d-\d\dT[\d:]+Z)\b`)
 
 // heartbeatFields matches the JSON and YAML fields that a heartbeat, or the watch's own
 // requests, update.

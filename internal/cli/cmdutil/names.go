@@ -41,8 +41,8 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 	return display.Clean(a.titles[id])
 }
 
-// ListedNodeTitle returns the display name of a node from the ID and name in a list item.
-func ListedNodeTitle(id, name string) string { return display.Clean(api.NodeTitle(id, name, "")) }
+// ListedNodeTitle returns the name of a node in a list item, or else its short ID.
+func ListedNodeTitle(id, name string) string { return display.Clean(cmp.Or(name, api.ShortID(id))) }
 
 // FormatSubject returns an audit subject, adding the name if it is a node.
 func (a *App) FormatSubject(ctx context.Context, f api.Fleet, s string) string {

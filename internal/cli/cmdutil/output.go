@@ -100,34 +100,18 @@ func (a *App) RelativeTime(t *time.Time) string {
 	return display.ShortDuration(d) + " ago"
 }
 
-// UUIDShortener returns a function that shortens UUIDs to a prefix that is unique among those of
-// items. It keeps whole groups, because one vendor's UUIDs often share a prefix.
-func UUIDShortener[T any](items []T, uuid func(T) string) func(string) string {
-	for _, n := range []int{8, 13, 18, 23} {
-		seen, duplicate := map[string]string{}, false
-		for _, item := range items {
-			u := uuid(item)
-			head := u[:min(n, len(u))]
-			duplicate = duplicate || seen[head] != "" && seen[head] != u
-			seen[head] = u
-		}
-		if !duplicate {
-			return func(u string) string { return u[:min(n, len(u))] }
-		}
-	}
-	return func(u string) string { return u }
-}
-
-// ShortUUID returns the first eight characters of a UUID.
-func ShortUUID(uuid string) string { return uuid[:min(len(uuid), 8)] }
-
 // OrDash returns s without control characters, or a dash if it is empty.
 func OrDash(s string) string { return cmp.Or(display.Clean(s), "-") }
 
 // PrintProgressHint prints the command that shows the progress of an asynchronous
 // operation.
 func (a *App) PrintProgressHint(kind api.Subject, name string) {
-	fmt.Fprintf(a.Stderr, "follow progress: muster explain %s %s\n", kind, display.Clean(name))
+	fmt.Fprintf(a.Stderr, "follow progress: %s\n", explainCommand(kind, name))
+}
+
+func explainCommand(kind api.Subject, name string) string {
+	noun := map[api.Subject]string{api.SubjectDisk: "disk", api.SubjectPlacement: "module"}[kind]
+	return "muster " + cmp.Or(noun, "machine") + " explain " + display.Clean(name)
 }
 
 // YesNo returns "yes" or "no".
@@ -168,7 +152,7 @@ func (a *App) FormatElapsed(since time.Time, until *time.Time) string {
 }
 
 // outputFormats are the values of --output.
-var outputFormats = []string{"table", "wide", "json", "yaml"}
+var outputFormats = []string{"table", "wide", "json", "yaml", "name", "csv"}
 
 // Structured reports whether the output is meant for a program.
 func (a *App) Structured() bool { return a.Output == "json" || a.Output == "yaml" }

@@ -41,11 +41,14 @@ func MatchTargets(ts []Target, selector string, keys api.SelectorKeys, listErr e
 	return slices.DeleteFunc(ts, func(t Target) bool { return !s.Matches(api.Attributes{Labels: t.Properties}) }), err
 }
 
-// SelectorExample ends the usage of every --selector flag.
-const SelectorExample = "by labels or properties, such as rack=r1,host!=web3 (see muster help selectors)"
+// SelectorVar defines the flag --selector. Its usage begins with purpose, such as "filter".
+func SelectorVar(c *cobra.Command, to *string, purpose string) {
+	c.Flags().StringVarP(to, "selector", "l", "", purpose+" by labels or properties, such as rack=r1,host!=web3 (see muster help selectors)")
+}
 
 // WithSelector adds --selector to a command that acts on one object, so that it runs
-// once for each match. A command that asks for a serial number still asks for each
+// once for each match. If its usage line ends with "MACHINE...", it also runs once for each
+// argument. A command that asks for a serial number still asks for each
 // object. If what names two arguments, a target's ID holds both, separated by a space.
 // own lists the flags whose value cannot be shared by several objects.
 func (a *App) WithSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
@@ -54,30 +57,69 @@ func (a *App) WithSelector(c *cobra.Command, what string, find targetLister, own
 		check = usageArgs
 	}
 	var selector string
-	c.Flags().StringVar(&selector, "selector", "", "instead of "+what+": select "+SelectorExample)
-	given := func(args []string) []string {
-		if selector == "" {
-			return args
-		}
-		return append(strings.Fields(what), args...)
-	}
+	SelectorVar(c, &selector, "instead of "+what+": select")
+	takesSeveral := strings.HasSuffix(c.Use, " MACHINE...")
 	c.Args = func(c *cobra.Command, args []string) error {
-		for _, name := range own {
-			if selector != "" && c.Flags().Changed(name) {
-				return Usagef("--%s applies to a single target and cannot be used with --selector", name)
+		several := takesSeveral && len(args) > 1
+		for _, name := range append(own, "serial") {
+			if (selector != "" || several) && c.Flags().Changed(name) {
+				return Usagef("--%s applies to a single target and cannot be used with --selector or several names", name)
 			}
 		}
-		return check(c, given(args))
+		switch {
+		case several && a.Flags.Yes && trait.Has(c, trait.SerialRequired):
+			return Usagef("--yes cannot be used with several machines here: each must be confirmed by its serial number")
+		case selector == "":
+			return check(c, args)
+		case takesSeveral && len(args) > 0:
+			return Usagef("specify either machines or --selector")
+		}
+		return check(c, append(strings.Fields(what), args...))
 	}
-	c.RunE = func(c *cobra.Command, args []string) error {
-		if selector == "" {
+	c.RunE = func(c *cobra.Command, args []string) (err error) {
+		var ts []Target
+		switch {
+		case selector != "":
+			ts, err = a.SelectTargets(c, what, selector, find)
+		case takesSeveral && len(args) > 1:
+			ts, err = a.nameTargets(c, args)
+			args = nil
+		default:
 			return one(c, args)
 		}
-		return a.forEachSelected(c, what, selector, find, func(t Target) error {
+		if err != nil {
+			return err
+		}
+		return a.forEachSelected(c, what, ts, func(t Target) error {
 			return one(c, append(strings.SplitN(t.ID, " ", len(strings.Fields(what))), args...))
 		})
 	}
 	return c
+}
+
+// nameTargets returns a target for each distinct machine in names. It looks all of them up
+// first, so that a mistyped name changes nothing.
+func (a *App) nameTargets(c *cobra.Command, names []string) (ts []Target, err error) {
+	f, err := a.Connect(c.Context())
+	if err != nil {
+		return nil, err
+	}
+	seen := map[string]bool{}
+	for _, name := range names {
+		m, err := f.MachineView(c.Context(), name)
+		if err != nil {
+			return nil, err
+		}
+		if !seen[m.ID] {
+			seen[m.ID], ts = true, append(ts, Target{ID: name, Name: strings.TrimSpace(m.Name + " " + m.Serial)})
+		}
+	}
+	if trait.Has(c, trait.Prompting) {
+		a.ListSelection(c, ts)
+	} else {
+		a.Flags.Selection = &selection{size: len(ts), named: true}
+	}
+	return ts, nil
 }
 
 // CheckSelector returns an error if selector is malformed.
@@ -109,9 +151,10 @@ func (a *App) SelectTargets(c *cobra.Command, what, selector string, find target
 // defaultPaceTimeout is how long a paced command waits for each target without --wait or --timeout.
 const defaultPaceTimeout = 10 * time.Minute
 
-// A selection is the state of a command that was given --selector.
+// A selection is the state of a command that was given --selector or several machines.
 type selection struct {
 	size      int
+	named     bool // the user listed the targets of a command that does not ask, so their number needs no answer
 	confirmed bool
 	Paced     bool // the command waits for each target although --wait was not given
 	// While Collecting is set, Confirm adds each target's change to changes and makes none.
@@ -133,7 +176,7 @@ func (a *App) confirmSelection(ctx context.Context) error {
 	if s == nil || s.confirmed {
 		return nil
 	}
-	if !a.Flags.Yes && !a.Flags.DryRun {
+	if !a.Flags.Yes && !a.Flags.DryRun && !s.named {
 		typed, err := a.promptForAnswer(ctx, "", fmt.Sprintf("Type the number of targets (%d) to continue, or anything else to cancel: ", s.size))
 		if err != nil {
 			return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
@@ -153,11 +196,7 @@ func isPacedByDefault(c *cobra.Command) bool {
 
 // forEachSelected asks for confirmation and then calls do for every match. A failure stops the
 // remaining calls only if the command waits for each.
-func (a *App) forEachSelected(c *cobra.Command, what, selector string, find targetLister, do func(Target) error) error {
-	ts, err := a.SelectTargets(c, what, selector, find)
-	if err != nil {
-		return err
-	}
+func (a *App) forEachSelected(c *cobra.Command, what string, ts []Target, do func(Target) error) (err error) {
 	if s := &a.Flags; isPacedByDefault(c) && (len(ts) > 1 || s.timeout != 0) {
 		if s.Wait, s.Selection.Paced = true, true; s.timeout == 0 {
 			s.timeout = DurationFlag(defaultPaceTimeout / time.Second)

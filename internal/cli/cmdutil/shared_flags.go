@@ -20,6 +20,8 @@ type sharedFlags struct {
 	timeout DurationFlag
 	Watch   bool
 
+	noHeaders bool
+
 	AbandonData []string // modules whose data the user agrees to abandon
 
 	Selection *selection // the matches of --selector, once they are known
@@ -63,6 +65,7 @@ func (a *App) addSharedFlags(c *cobra.Command) {
 	}
 	if traits.Has(trait.Watchable) {
 		f.BoolVarP(&a.Flags.Watch, "watch", "w", false, "print the list again whenever it changes, until interrupted")
+		f.BoolVar(&a.Flags.noHeaders, "no-headers", false, "omit the line of column names")
 		if f.Lookup("follow") == nil { // a command that can stream its entries does that instead
 			c.RunE = a.withWatch(c.RunE)
 		}
@@ -73,6 +76,8 @@ func (a *App) addSharedFlags(c *cobra.Command) {
 func (a *App) validateSharedFlags(c *cobra.Command) error {
 	s := a.Flags
 	switch {
+	case a.printsBareList() && !trait.Has(c, trait.Watchable):
+		return Usagef("--output %s applies only to lists", a.Output)
 	case s.timeout != 0 && !s.Wait && !isPacedByDefault(c):
 		return Usagef("--timeout requires --wait")
 	case len(s.AbandonData) > 0 && !s.Yes:

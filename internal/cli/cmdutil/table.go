@@ -91,7 +91,9 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 	for _, name := range header {
 		names = append(names, name)
 	}
-	t.AppendHeader(names)
+	if !a.Flags.noHeaders {
+		t.AppendHeader(names)
+	}
 	for _, values := range rows {
 		row := make(table.Row, len(header))
 		for i := range row {
@@ -103,8 +105,8 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 		}
 		t.AppendRow(row)
 	}
-	for line := range strings.SplitSeq(t.Render(), "\n") {
-		fmt.Fprintln(w, strings.TrimRight(line, " "))
+	for line := range strings.Lines(t.Render()) {
+		fmt.Fprintln(w, strings.TrimRight(line, " \n"))
 	}
 }
 

@@ -28,7 +28,7 @@ import (
 func Declare(a *cmdutil.App) *cobra.Command {
 	var d resource.Declaration
 	return &cobra.Command{
-		Use:   "set NODE FILE",
+		Use:   "set MACHINE FILE",
 		Short: "Set a node's own resources and values from a file",
 		Long: `Set a node's own declaration from a JSON or YAML file ("-" for standard input). The
 file is an ordered list of resources, such as files, packages, users and services,
@@ -240,7 +240,7 @@ func printDiffField(a *cmdutil.App, w io.Writer, c cmdutil.Style, sign, field, t
 func Declaration(a *cmdutil.App) *cobra.Command {
 	var all bool
 	c := &cobra.Command{
-		Use:   "show NODE",
+		Use:   "show MACHINE",
 		Short: "Show a node's own declaration",
 		Long: `Show a node's own declaration, when it was set and by whom. The output, in any format,
 is valid input for "muster machine config set". Secrets are replaced by their hashes; when you

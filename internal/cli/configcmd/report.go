@@ -24,7 +24,7 @@ import (
 func Report(a *cmdutil.App) *cobra.Command {
 	var now, briefing, health bool
 	c := &cobra.Command{
-		Use:   "report NODE",
+		Use:   "report MACHINE...",
 		Short: "Show the result of a node's last apply",
 		Long: `Show the result of a node's last apply, as reported by its agent. Resources that
 are ok are only counted. The others are listed with one of these outcomes:
@@ -128,7 +128,7 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 // Resolve returns the command "muster machine config resolve".
 func Resolve(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
-		Use:   "resolve NODE RESOURCE take|keep",
+		Use:   "resolve MACHINE RESOURCE take|keep",
 		Short: "Resolve a conflict on an adopted resource",
 		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
 it is resolved, the machine's version stays in place.
@@ -195,7 +195,7 @@ func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
 // Owned returns the command "muster machine config owned".
 func Owned(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "owned NODE",
+		Use:   "owned MACHINE",
 		Short: "List the resources that a node's agent manages",
 		Long: `List the resources that a node's agent manages, as last reported: those it created,
 adopted or found already matching. The agent changes nothing else on the machine.`,

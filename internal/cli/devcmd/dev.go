@@ -32,7 +32,7 @@ after that, sign in as admin with the password in DIR/admin.password. To use the
 run this in another shell:
 
   . DIR/dev.env
-  muster registration ls
+  muster machine ls
   muster machine approve SIM00001
 
 Each machine has a Redfish BMC for "muster machine bmc confirm". Its address is in DIR/bmcs, and

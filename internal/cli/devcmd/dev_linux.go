@@ -52,7 +52,7 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	printLine("control plane at %s, logging to %s", d.URL(), logFile.Name())
 	printLine("web console: %s", signInURL)
 	printLine("that link signs you in once; later, sign in as admin with the password in %s", filepath.Join(cfg.Dir, "admin.password"))
-	printLine("in another shell: . %s && muster registration ls", d.Env())
+	printLine("in another shell: . %s && muster machine ls", d.Env())
 	screen.Footer = fmt.Sprintf("console: %s\nin another shell: . %s, then muster status; Ctrl-C stops", signInURL, filepath.Join(cfg.Dir, "dev.env"))
 	err = d.Run(c.Context())
 	if err == nil && c.Context().Err() != nil {

@@ -48,17 +48,17 @@ func TestDevEndToEnd(t *testing.T) {
 	}
 	out.WaitFor(t, `m01 .*reported 2 disks, waiting for approval`)
 	out.WaitFor(t, `m01 .*setup can be approved`)
-	if s := muster(0, "", "registration", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
-		t.Errorf("registration ls:\n%s", s)
+	if s := muster(0, "", "machine", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
+		t.Errorf("machine ls:\n%s", s)
 	}
 	muster(1, "SIM00009\n", "machine", "approve", "SIM00001")
 	muster(0, "SIM00001\n", "machine", "approve", "SIM00001", "--hostname", "web1", "--wait")
 	out.WaitFor(t, `m01 .*a node of the fleet`)
 	for _, c := range []struct{ args, want string }{
-		{"registration show web1", "approved"},
+		{"machine show web1", "approved"},
 		{"boot show web1", "enrolled"},
 		{"boot ls", "enrolled"},
-		{"node ls", "web1"},
+		{"machine ls", "web1"},
 		{"boot policy show", "simulated-1"},
 		{"image show simulated-1", "initrd"},
 		{"auth key ls", "ur_enroll"},
@@ -88,12 +88,12 @@ func TestDevEndToEnd(t *testing.T) {
 	vars = map[string]string{}
 	muster(3, string(password), "auth", "login", "--url", url, "--fingerprint", strings.Repeat("0", 64))
 	muster(0, string(password), "auth", "login", "--url", url, "--fingerprint", print)
-	muster(0, "", "registration", "show", "web1")
+	muster(0, "", "machine", "show", "web1")
 	unknownKey := filepath.Join(dir, "unknown.key")
 	if err := os.WriteFile(unknownKey, []byte("mus_000000000000_"+strings.Repeat("0", 43)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	muster(5, "", "registration", "show", "web1", "--key-file", unknownKey)
+	muster(5, "", "machine", "show", "web1", "--key-file", unknownKey)
 
 	stop()
 	if code := <-ended; code != 0 {

@@ -27,10 +27,11 @@ func Disk(a *cmdutil.App) *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "DISK", diskTargets) }
 	c := cmdutil.Group("disk", "Manage disks",
 		`The disks in a node's pool are adopted with the node. Adopt other disks with
-"muster disk adopt". DISK is an ID, an ID prefix or a serial number.`)
-	a.Complete(c, completeDiskLabels, "KEY=VALUE", "--label", "--selector")
+"muster disk adopt". DISK is a serial number or an ID, whole or as lists show it.`)
+	a.Complete(c, completeDiskLabels, "KEY=VALUE", "--selector")
+	a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNodes, ""), "MACHINE")
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Basic", diskLs(a), diskExplain(a), a.WithSelector(diskAdopt(a), "NODE DISK", unadoptedDiskTargets), diskLabel(a), encryptionCmd(a)),
+		cmdutil.NewSection("Basic", diskLs(a), diskShow(a), diskExplain(a), a.WithSelector(diskAdopt(a), "MACHINE DISK", unadoptedDiskTargets), diskLabel(a), encryptionCmd(a)),
 		cmdutil.NewSection("Removal", selectable(diskRemove(a)), diskReplace(a),
 			selectable(diskTransitionCmd(a, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
 			selectable(diskExpunge(a)), diskErase(a), erasureCmd(a)))
@@ -119,7 +120,7 @@ disk keep" to cancel.`,
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, cmdutil.OrDash(d.Disk.Serial))
 				modulecmd.PrintClaims(a, w, d.Claims)
-				a.PrintProgressHint(api.SubjectDisk, d.ID)
+				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 			})
 		}),
 	}
@@ -160,7 +161,7 @@ func diskTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done string, befor
 				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, cmdutil.OrDash(d.Disk.Serial), done)
 				modulecmd.PrintClaims(a, w, d.Claims)
 				if e == lifecycle.RemoveDisk {
-					a.PrintProgressHint(api.SubjectDisk, d.ID)
+					a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 				}
 			})
 		}),
@@ -198,7 +199,7 @@ or pass it with --abandon-data.`,
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, cmdutil.OrDash(d.Disk.Serial))
 				modulecmd.PrintClaims(a, w, d.Claims)
-				a.PrintProgressHint(api.SubjectDisk, d.ID)
+				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 			})
 		}),
 	}
@@ -208,7 +209,7 @@ or pass it with --abandon-data.`,
 
 func diskAdopt(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
-		Use:   "adopt NODE DISK",
+		Use:   "adopt MACHINE DISK",
 		Short: "Add a node's unused disk to the fleet",
 		Long: `Add a disk from a node's inventory to the fleet, so that placements can use it. DISK
 is its serial number, WWN or path, as listed by "muster disk ls --unadopted". A
@@ -232,7 +233,7 @@ labels.`,
 				for _, warning := range d.Warnings {
 					a.Warn(w, "%s", warning)
 				}
-				a.PrintProgressHint(api.SubjectDisk, d.ID)
+				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 			})
 		}),
 	}

@@ -22,7 +22,7 @@ import (
 func diskErase(a *cmdutil.App) *cobra.Command {
 	var r api.EraseDiskRequest
 	c := &cobra.Command{
-		Use:   "erase NODE DISK",
+		Use:   "erase MACHINE DISK",
 		Short: "Erase a disk that is not in use (destroys its data)",
 		Long: `Have a node's agent erase a disk and verify that by reading it back. DISK is its serial
 number, WWN or path, as listed by "muster disk ls --unadopted". It must be decommissioned
@@ -156,7 +156,7 @@ func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, err
 	for _, e := range all {
 		byDisk := ref != "" && (strings.EqualFold(strings.TrimSpace(e.Disk.Serial), ref) || strings.EqualFold(e.Disk.WWN, ref))
 		older := slices.ContainsFunc(found, func(newer api.Erasure) bool { return newer.Disk.PreciseIdentity() == e.Disk.PreciseIdentity() })
-		if byDisk && !older || len(ref) >= api.MinIDPrefix && strings.HasPrefix(e.ID, ref) {
+		if byDisk && !older || api.MatchesID(e.ID, ref) {
 			found = append(found, e)
 		}
 	}

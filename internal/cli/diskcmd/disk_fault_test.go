@@ -60,6 +60,6 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.WriteFile("dev/disk-faults", "SIM00002-5 failing")
 	remove := attentionCommand(f, api.AttentionDiskFailing)
 	f.Succeed("module placements", `volume.* placed`)
-	f.Succeed("node show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk remove`)
+	f.Succeed("machine show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk remove`)
 	f.Succeed(remove + " --yes --wait --timeout 5m")
 }

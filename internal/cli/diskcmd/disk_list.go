@@ -14,31 +14,28 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
 
 func diskLs(a *cmdutil.App) *cobra.Command {
-	var labels []string
-	var node, search string
+	var node, search, selector string
 	var all, unadopted bool
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List disks",
 		Example: `  muster disk ls
-  muster disk ls --label class=fast
+  muster disk ls --selector class=fast
   muster disk ls --unadopted`,
 		PreRunE: func(*cobra.Command, []string) error {
-			if unadopted && (all || len(labels) > 0 || search != "") {
-				return cmdutil.Usagef("--unadopted cannot be used with --all, --label or --search")
+			if unadopted && (all || selector != "" || search != "") {
+				return cmdutil.Usagef("--unadopted cannot be used with --all, --selector or --search")
 			}
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
-			filter := api.DiskFilter{Selector: strings.Join(labels, ","), Search: search}
-			if _, err := cmdutil.ParseLabelFilter(labels); err != nil {
-				return err
-			}
+			filter := api.DiskFilter{Search: search}
 			if filter.NodeID, err = find.NodeID(c.Context(), f, node); err != nil {
 				return err
 			}
@@ -49,27 +46,53 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 				}
 				return printUnadoptedDisks(a, ds)
 			}
-			if !all {
-				filter.State = api.DiskInService
-			}
-			ds, err := api.All(c.Context(), f.Disks, filter)
+			ds, err := selectDisks(c.Context(), f, filter, selector)
 			if err != nil {
 				return err
 			}
-			if !all && !a.Structured() {
-				filter.State = api.DiskDecommissioned
-				hidden, _ := api.All(c.Context(), f.Disks, filter)
-				defer a.PrintHiddenCount(len(hidden), "disk")
+			if total := len(ds); !all {
+				ds = slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return d.State == api.DiskDecommissioned })
+				if !a.Structured() {
+					defer a.PrintHiddenCount(total-len(ds), "disk")
+				}
 			}
 			return printFleetDisks(a, ds)
 		}),
 	}
-	c.Flags().StringArrayVar(&labels, "label", nil, "filter by label, as key=value (repeatable)")
+	cmdutil.SelectorVar(c, &selector, "filter")
 	c.Flags().StringVar(&node, "node", "", "filter by node")
 	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, serial number, model, path or node name")
 	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
 	return c
+}
+
+func diskShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "show DISK",
+		Short:       "Show a disk's hardware, place, state and health",
+		Example:     "  muster disk show S4EVNX0R",
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.Disk, func(_ *cobra.Command, _ cmdutil.Fleet, d api.NodeDisk) error {
+			return a.PrintResult(d, func(w io.Writer) {
+				a.PrintFields(w, "serial", d.Disk.Serial, "id", d.ID, "node", cmdutil.ListedNodeTitle(d.NodeID, d.NodeName),
+					"path", DiskPaths(d.Disk), "slot", d.Slot, "model", strings.TrimSpace(d.Disk.Vendor+" "+d.Disk.Model),
+					"wwn", d.Disk.WWN, "size", display.Size(d.Disk.Size), "pool", FormatPoolMembership(d),
+					"policy", FormatDiskPolicy(d), "state", DiskState(a, d), "health", formatDiskHealth(a, d.Health),
+					"labels", cmdutil.FormatLabels(d.Labels))
+				printDiskNotes(a, w, d)
+			})
+		}),
+	}
+}
+
+func printDiskNotes(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
+	if d.FoundIn != nil {
+		a.Warn(w, "disk %s: %s", d.Title(), explain.Misplaced(*d.FoundIn, cmdutil.ListedNodeTitle(d.NodeID, d.NodeName)))
+	}
+	WarnFailingDisk(a, w, d)
+	modulecmd.PrintClaims(a, w, d.Claims)
+	modulecmd.PrintHandOvers(a, w, d.HandOvers...)
 }
 
 // DiskState returns a disk's fault, or else its state.
@@ -122,20 +145,15 @@ func printFleetDisks(a *cmdutil.App, ds []api.NodeDisk) error {
 		})
 	}
 	return cmdutil.List[api.NodeDisk]{
-		Columns: []string{"DISK", "NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "LABELS"},
+		Columns: []string{"NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "ID", "LABELS"},
 		Wide:    []string{"VENDOR", "MODEL", "WWN", "SLOT", "HEALTH"},
 		Row: func(d api.NodeDisk) []any {
-			return []any{d.ID, title(d), DiskPaths(d.Disk), d.Disk.Serial, display.Size(d.Disk.Size), FormatPoolMembership(d), FormatDiskPolicy(d), DiskState(a, d), cmdutil.FormatLabels(d.Labels),
+			return []any{title(d), DiskPaths(d.Disk), d.Disk.Serial, display.Size(d.Disk.Size), FormatPoolMembership(d),
+				FormatDiskPolicy(d), DiskState(a, d), api.ShortID(d.ID), cmdutil.FormatLabels(d.Labels),
 				d.Disk.Vendor, d.Disk.Model, d.Disk.WWN, d.Slot, formatDiskHealth(a, d.Health)}
 		},
-		Notes: func(w io.Writer, d api.NodeDisk) {
-			if d.FoundIn != nil {
-				a.Warn(w, "disk %s: %s", d.Title(), explain.Misplaced(*d.FoundIn, title(d)))
-			}
-			WarnFailingDisk(a, w, d)
-			modulecmd.PrintClaims(a, w, d.Claims)
-			modulecmd.PrintHandOvers(a, w, d.HandOvers...)
-		},
+		Notes: func(w io.Writer, d api.NodeDisk) { printDiskNotes(a, w, d) },
+		Name:  func(d api.NodeDisk) string { return d.ID },
 		Empty: "no disks found",
 	}.Print(a, ds)
 }
@@ -193,18 +211,32 @@ var (
 	unadoptedDiskKeys = api.SelectorKeys{Noun: "adoptable disk", Texts: []string{"vendor", "model"}, Names: []string{"node"}}
 )
 
-// diskTargets lists the disks that are not decommissioned. Selectors match their
+// selectDisks returns the disks that match filter and selector. Selectors match their
 // labels, node (hostname or ID), policy, vendor, model and pool ("member").
-func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
-	ds, err := api.All(ctx, f.Disks, api.DiskFilter{State: api.DiskInService})
+func selectDisks(ctx context.Context, f cmdutil.Fleet, filter api.DiskFilter, selector string) ([]api.NodeDisk, error) {
+	ds, err := api.All(ctx, f.Disks, filter)
 	var ts []cmdutil.Target
 	for _, d := range ds {
-		host := cmp.Or(d.NodeName, d.NodeID)
-		is := map[string]string{"node": host, "policy": string(d.Policy), "vendor": d.Disk.Vendor, "model": d.Disk.Model, "pool": FormatPoolMembership(d)}
+		is := map[string]string{"node": cmp.Or(d.NodeName, d.NodeID), "policy": string(d.Policy), "vendor": d.Disk.Vendor,
+			"model": d.Disk.Model, "pool": FormatPoolMembership(d)}
 		maps.Copy(is, d.Labels)
-		ts = append(ts, cmdutil.Target{ID: d.ID, Name: host + " " + d.Disk.Describe(), Properties: is})
+		ts = append(ts, cmdutil.Target{ID: d.ID, Properties: is})
 	}
-	return cmdutil.MatchTargets(ts, selector, diskKeys, err)
+	ts, err = cmdutil.MatchTargets(ts, selector, diskKeys, err)
+	selected := map[string]bool{}
+	for _, t := range ts {
+		selected[t.ID] = true
+	}
+	return slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !selected[d.ID] }), err
+}
+
+// diskTargets lists the disks that are not decommissioned.
+func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
+	ds, err := selectDisks(ctx, f, api.DiskFilter{State: api.DiskInService}, selector)
+	for _, d := range ds {
+		ts = append(ts, cmdutil.Target{ID: d.ID, Name: cmp.Or(d.NodeName, d.NodeID) + " " + d.Disk.Describe()})
+	}
+	return ts, err
 }
 
 // unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,

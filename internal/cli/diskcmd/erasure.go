@@ -39,10 +39,11 @@ func erasureLs(a *cmdutil.App) *cobra.Command {
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.Erasure, error) {
 				return api.All(ctx, f.Erasures, filter)
 			},
-			Columns: []string{"ERASURE", "NODE", "DISK", "APPROVED", "STATE", "DETAIL"},
+			Columns: []string{"NODE", "DISK", "ERASURE", "APPROVED", "STATE", "DETAIL"},
 			Row: func(e api.Erasure) []any {
-				return []any{e.ID, cmdutil.ListedNodeTitle(e.NodeID, e.NodeName), ErasedDiskName(e.Disk), e.ApprovedAt, e.State, e.Summary()}
+				return []any{cmdutil.ListedNodeTitle(e.NodeID, e.NodeName), ErasedDiskName(e.Disk), api.ShortID(e.ID), e.ApprovedAt, e.State, e.Summary()}
 			},
+			Name:  func(e api.Erasure) string { return e.ID },
 			Empty: "no erasures found",
 		}.Run(a),
 	}
@@ -125,7 +126,7 @@ next report, but a drive that is erasing itself may continue.`,
 			return a.PrintResult(e, func(w io.Writer) {
 				fmt.Fprintf(w, "erasure %s: %s\n", e.ID, display.Clean(e.Problem))
 				if e.WholeMachine {
-					fmt.Fprintf(w, "the erasures of its machine's other disks have ended too; see muster node show %s\n", e.NodeID)
+					fmt.Fprintf(w, "the erasures of its machine's other disks have ended too; see muster machine show %s\n", e.NodeID)
 				}
 			})
 		}),

@@ -21,7 +21,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 		if d.ID == low {
 			return d, nil
 		}
-		if low != "" && strings.ToLower(d.Disk.Serial) == low || len(low) >= api.MinIDPrefix && strings.HasPrefix(d.ID, low) {
+		if low != "" && strings.ToLower(d.Disk.Serial) == low || api.MatchesID(d.ID, low) {
 			found = append(found, d)
 		}
 	}

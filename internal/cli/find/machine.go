@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -14,10 +15,11 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Registration resolves a full UUID, serial number, hostname, MAC address or UUID
+// Registration resolves a full UUID, serial number, hostname, MAC address, node or machine ID, or UUID
 // prefix of at least four characters. Several matches are an error, even if one is exact:
 // a machine can name itself after another's prefix.
 func Registration(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
+	ref = expandRecordID(ctx, f, ref)
 	if uuid, err := api.ParseUUID(ref); err == nil {
 		return f.Registration(ctx, uuid)
 	}
@@ -32,11 +34,28 @@ func Registration(ctx context.Context, f api.Fleet, ref string) (api.Registratio
 		return f.Registration(ctx, found[0].ServerUUID)
 	case 0:
 		return api.Registration{}, cmdutil.WithHint(
-			api.Problemf(api.CodeNotFound, "no registration has the UUID, serial number, hostname or MAC address %q", ref),
-			"list machines with muster registration ls, or NICs that tried to boot with muster boot ls",
+			api.Problemf(api.CodeNotFound, "no registered machine has the name, serial number, MAC address or ID %q", ref),
+			"list machines with muster machine ls",
 		)
 	}
 	return api.Registration{}, cmdutil.Usagef("%q matches %d machines: %s", ref, len(found), DescribeRegistrations(found))
+}
+
+// recordID matches the IDs that muster assigns, whole or short.
+var recordID = regexp.MustCompile(fmt.Sprintf(`^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f-]{21}|[0-9a-f]{%d})$`, api.ShortIDLength))
+
+// expandRecordID returns the UUID of the machine that has ref as its node ID or machine ID, and
+// otherwise ref. IDs come first, because a machine can report another's as its UUID or name.
+func expandRecordID(ctx context.Context, f api.Fleet, ref string) string {
+	low := strings.ToLower(strings.TrimSpace(ref))
+	if !recordID.MatchString(low) {
+		return ref
+	}
+	m, err := f.MachineView(ctx, low)
+	if err != nil || m.ServerUUID == "" || !api.MatchesID(m.NodeID, low) && !api.MatchesID(m.MachineID, low) {
+		return ref
+	}
+	return m.ServerUUID
 }
 
 // dropImpostors removes the unapproved machines from matches that include a node, because anyone
@@ -56,9 +75,10 @@ func dropImpostors(found []api.Registration, ref string) []api.Registration {
 	})
 }
 
-// hasUUIDPrefix reports whether uuid, in either byte order, starts with a long enough prefix.
+// hasUUIDPrefix reports whether uuid, in either byte order, starts with a long enough prefix, or
+// has it as its short ID.
 func hasUUIDPrefix(uuid, prefix string) bool {
-	return len(prefix) >= api.MinIDPrefix && (strings.HasPrefix(uuid, prefix) || strings.HasPrefix(api.SwapUUID(uuid), prefix))
+	return api.MatchesID(uuid, prefix) || api.MatchesID(api.SwapUUID(uuid), prefix)
 }
 
 // isNodeRegistration reports whether r is approved, or held with its node still live.
@@ -77,12 +97,12 @@ func Prefer[T any](all []T, preferred func(T) bool) []T {
 // UUID resolves ref to a machine UUID. A full UUID is not looked up, because its
 // registration may have been deleted.
 func UUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	if uuid, err := api.ParseUUID(ref); err == nil {
+	if uuid, err := api.ParseUUID(expandRecordID(ctx, f, ref)); err == nil {
 		return uuid, nil
 	}
 	r, err := Registration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = cmdutil.WithHint(err, "list machines with muster registration ls; "+DeletedMachineHint)
+		err = cmdutil.WithHint(err, "list machines with muster machine ls; "+DeletedMachineHint)
 	}
 	return r.ServerUUID, err
 }
@@ -136,7 +156,7 @@ func ByIDPrefix[T any](noun, list, ref string, all func() ([]T, error), id func(
 		switch is := id(t); {
 		case is == low || is == ref:
 			return is, nil
-		case len(low) >= api.MinIDPrefix && strings.HasPrefix(is, low):
+		case api.MatchesID(is, low):
 			found = append(found, is)
 		}
 	}

@@ -24,7 +24,7 @@ func Node(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) > 1:
-		return api.Node{}, cmdutil.WithHint(cmdutil.Usagef("%q matches %d nodes, such as %s and %s: use a longer prefix or a full ID", ref, len(found), found[0].ID, found[1].ID), "muster node ls")
+		return api.Node{}, cmdutil.WithHint(cmdutil.Usagef("%q matches %d nodes, such as %s and %s: use a longer prefix or a full ID", ref, len(found), found[0].ID, found[1].ID), "muster machine ls")
 	}
 	m, err := Registration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
@@ -52,7 +52,7 @@ func matchNodes(ns []api.Node, ref string) (found []api.Node) {
 	_, notMAC := api.ParseMAC(ref)
 	for _, n := range ns {
 		named := ref != "" && notUUID != nil && notMAC != nil && (strings.EqualFold(n.Hostname, ref) || strings.EqualFold(n.Serial, ref))
-		if len(ref) >= api.MinIDPrefix && strings.HasPrefix(n.ID, ref) || n.State != api.NodeDecommissioned && (named || hasUUIDPrefix(n.ServerUUID, ref)) {
+		if api.MatchesID(n.ID, ref) || n.State != api.NodeDecommissioned && (named || hasUUIDPrefix(n.ServerUUID, ref)) {
 			found = append(found, n)
 		}
 	}
@@ -74,10 +74,10 @@ func findDecommissionedNode(ns []api.Node, ref string) (api.Node, error) {
 	}
 	found := matchRegistrations(rs, ref)
 	if len(found) == 0 {
-		return api.Node{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster node ls --all")
+		return api.Node{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no node or machine matches %q", ref), "muster machine ls")
 	}
 	if slices.ContainsFunc(found, func(r api.Registration) bool { return r.ServerUUID != found[0].ServerUUID }) {
-		return api.Node{}, cmdutil.WithHint(cmdutil.Usagef("%q matches decommissioned nodes of several machines: %s", ref, DescribeRegistrations(found)), "muster node ls --all")
+		return api.Node{}, cmdutil.WithHint(cmdutil.Usagef("%q matches decommissioned nodes of several machines: %s", ref, DescribeRegistrations(found)), "muster machine ls --former")
 	}
 	return ns[slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == found[0].NodeID })], nil
 }

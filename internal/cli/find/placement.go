@@ -41,7 +41,7 @@ func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord
 	if len(named) > 0 || len(ref) < api.MinIDPrefix {
 		return named
 	}
-	return slices.DeleteFunc(ps, func(p api.PlacementRecord) bool { return !strings.HasPrefix(p.ID, strings.ToLower(ref)) })
+	return slices.DeleteFunc(ps, func(p api.PlacementRecord) bool { return !api.MatchesID(p.ID, strings.ToLower(ref)) })
 }
 
 func describePlacement(p api.PlacementRecord) string {

@@ -2,6 +2,8 @@ package machinecmd
 
 import (
 	"context"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -9,6 +11,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/explain"
 )
 
 func machineExplain(a *cmdutil.App) *cobra.Command {
@@ -45,9 +48,26 @@ func explainMachine(ctx context.Context, f api.Fleet, ref string) (api.Explanati
 	if err != nil || n.ID == "" {
 		return x, err
 	}
-	ofNode.Status, ofNode.Waits = append(ofNode.Status, x.Status...), append(ofNode.Waits, x.Waits...)
-	ofNode.SuggestedActions = append(ofNode.SuggestedActions, x.SuggestedActions...)
-	return ofNode, nil
+	return joinExplanations(ofNode, x, n), nil
+}
+
+// joinExplanations adds what the explanation of a machine says beyond that of its node n.
+func joinExplanations(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
+	if n.State != api.NodeDecommissioned && n.Held == "" && n.Policy != api.PolicyExpunged {
+		// That it is approved goes without saying, and revoking its key is nobody's next step.
+		ofMachine.Status = ofMachine.Status[1:]
+		ofMachine.SuggestedActions = slices.DeleteFunc(ofMachine.SuggestedActions, func(s api.SuggestedAction) bool {
+			return strings.HasPrefix(s.Command, "muster machine disable ")
+		})
+	}
+	for _, line := range ofMachine.Status {
+		if n.Held == "" || !strings.HasSuffix(line, explain.Held(n.Held)) {
+			ofNode.Status = append(ofNode.Status, line)
+		}
+	}
+	ofNode.Waits = append(ofNode.Waits, ofMachine.Waits...)
+	ofNode.SuggestedActions = append(ofNode.SuggestedActions, ofMachine.SuggestedActions...)
+	return ofNode
 }
 
 // findAnyMachine resolves ref to the ID of a machine in any state. A registered machine

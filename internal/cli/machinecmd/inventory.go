@@ -26,7 +26,7 @@ func nodeInventory(a *cmdutil.App) *cobra.Command {
 	var history, diff, profile bool
 	var numbers [2]int64
 	c := &cobra.Command{
-		Use:   "inventory NODE|MACHINE [FROM TO]",
+		Use:   "inventory MACHINE [FROM TO]",
 		Short: "Show a node's hardware, its changes, or the system profile",
 		Long: `Show a node's hardware as last reported by its agent: firmware, processors, memory
 modules, NICs and disks. Firmware below a configured minimum produces a warning (see
@@ -40,8 +40,8 @@ Before a machine becomes a node, its boot image collects the inventory (sysinfo,
 survey); afterwards the agent does. A diff between different sources compares only
 the data that both collect.
 
---profile shows the system instead of the hardware: the status of the node's pool,
-and the facts that file templates can use.`,
+--profile shows the system instead of the hardware: the operating system, the kernel, the
+status of the node's pool, and the facts that file templates can use.`,
 		Example: `  muster machine inventory 8CX2P53
   muster machine inventory 8CX2P53 --history
   muster machine inventory 8CX2P53 --diff
@@ -50,7 +50,7 @@ and the facts that file templates can use.`,
 		Annotations: trait.Set(trait.ReadOnly),
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
-				return cmdutil.ExactArgs("NODE")(c, args)
+				return cmdutil.ExactArgs("MACHINE")(c, args)
 			}
 			for i, word := range args[1:] {
 				n, err := strconv.ParseInt(word, 10, 64)
@@ -92,7 +92,7 @@ and the facts that file templates can use.`,
 	}
 	c.Flags().BoolVar(&history, "history", false, "list the stored hardware snapshots (collections)")
 	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two hardware snapshots (collections)")
-	c.Flags().BoolVar(&profile, "profile", false, "show the pool status and template facts instead")
+	c.Flags().BoolVar(&profile, "profile", false, "show the operating system, pool status and template facts instead")
 	c.SuggestFor = []string{"profile"}
 	return a.Complete(c, completeCollections, "FROM", "TO")
 }
@@ -129,7 +129,7 @@ func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 	}
 	var rows [][]any
 	for _, d := range h.DIMMs {
-		rows = append(rows, []any{d.Slot, fmt.Sprintf("%d MiB", d.SizeMiB), d.Vendor, d.Part, d.Serial})
+		rows = append(rows, []any{d.Slot, formatMemory(d.SizeMiB), d.Vendor, d.Part, d.Serial})
 	}
 	a.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
 	rows = nil
@@ -155,7 +155,7 @@ func formatMemory(mib int64) string {
 	if mib == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%d MiB", mib)
+	return display.BinarySize(mib << 20)
 }
 
 func printHardwareDiff(a *cmdutil.App, w io.Writer, d api.HardwareDiff) {
@@ -228,8 +228,13 @@ func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Nod
 		return err
 	}
 	return a.PrintResult(p, func(w io.Writer) {
-		a.PrintFields(w, "node", p.NodeID, "reported", p.ProfiledAt)
-		pairs := []any{"pool", poolHealth(p.Profile)}
+		var system inventory.Profile
+		_ = json.Unmarshal(p.Profile.Profile, &system) // an agent may have sent none
+		pairs := []any{"node", n.Title(), "reported", p.ProfiledAt, "operating system", strings.TrimSpace(system.OS + " " + system.OSVersion),
+			"kernel", system.Kernel}
+		if system.Pool != nil {
+			pairs = append(pairs, "pool", system.Pool.Health())
+		}
 		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
 			pairs = append(pairs, name, p.Facts[name])
 		}
@@ -238,13 +243,4 @@ func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Nod
 			fmt.Fprintln(a.Stderr, "use -o json for the full profile")
 		}
 	})
-}
-
-// poolHealth returns the health of a node's pool, or "" if the agent reported no pool.
-func poolHealth(p api.Profile) string {
-	var system inventory.Profile
-	if json.Unmarshal(p.Profile, &system) != nil || system.Pool == nil {
-		return ""
-	}
-	return display.Clean(system.Pool.Health())
 }

@@ -46,7 +46,7 @@ object {"disks": [{"type", "name", "vid", "pid", "size" (bytes), "removable",
 With --output json, the result is {"vdevs", "capacity", "spares", "logs", "cache"},
 or {"error"} with exit code 1.`,
 		Example: `  muster layout plan --disks inventory.json
-  muster registration show 8CX2P53 -o json | jq '{disks: [.disks[] | {type: .transport,
+  muster machine show 8CX2P53 -o json | jq '{disks: [.disks[] | {type: .transport,
     name: .path, vid: .vendor, pid: .model, size, solid_state}]}' | muster layout plan --disks -
   muster layout plan --disks inventory.json --layout raidz2 --spares 1 --output json`,
 		RunE: func(c *cobra.Command, _ []string) error {

@@ -36,7 +36,7 @@ func TestBootWithoutTheBooterHowTo(t *testing.T) {
 			}
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: block}) {
-			if strings.HasPrefix(step.Command, "node show") {
+			if strings.HasPrefix(step.Command, "machine show") {
 				f.Eventually(step.Command, step.Patterns[0])
 			} else {
 				f.Expect(step.Code, "", strings.Replace(step.Command, "--wait", "--wait --timeout 5m", 1), step.Patterns...)

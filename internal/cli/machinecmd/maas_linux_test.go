@@ -102,7 +102,7 @@ func TestComingFromMAAS(t *testing.T) {
 		switch {
 		case is("auth token issue"):
 			enrollInstalledMachine(f, sim.Hardware(2), "db1", output)
-			f.Succeed("node ls", `db1 .*big_memory=true.*nvme=true.*resource-pool=default.*zone=hall-a`)
+			f.Succeed("machine ls", `db1 .*big_memory=true.*nvme=true.*resource-pool=default.*zone=hall-a`)
 			connect()
 			f.Eventually("boot explain 52:54:00:77:00:01", `auto_enroll\s+is\s+off`)
 		case is("machine power cycle web1 --yes"):

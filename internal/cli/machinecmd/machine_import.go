@@ -125,24 +125,6 @@ func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 	fmt.Fprintln(a.Stderr, sum)
 }
 
-func machineRmExpected(a *cmdutil.App) *cobra.Command {
-	c := &cobra.Command{
-		Use:   "rm-expected NAME",
-		Short: "Remove an imported machine from the expected list",
-		Long: `Remove an imported machine from the expected list and release its hostname. NAME is
-its hostname, serial number, MAC address or ID. If the machine has already
-registered, its registration, node and labels are not changed.`,
-		Example:     `  muster machine rm-expected web1`,
-		Annotations: trait.Set(trait.Destructive | trait.Removal),
-		RunE: cmdutil.WithResolved(a, findExpected, func(c *cobra.Command, f cmdutil.Fleet, x api.ExpectedMachine) error {
-			remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, x.ID) }
-			return a.Remove(c, "remove expected machine "+inventory.ExpectedName(x.ExpectedRow), remove,
-				x, "expected machine %s removed", inventory.ExpectedName(x.ExpectedRow))
-		}),
-	}
-	return a.Complete(c, completeExpected, "NAME")
-}
-
 // findExpected returns the imported machine with the given ID, hostname, serial number
 // or MAC address.
 func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
@@ -153,7 +135,7 @@ func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMac
 	ref = strings.TrimSpace(ref)
 	mac, _ := api.ParseMAC(ref)
 	for _, x := range xs {
-		if x.ID == ref || x.Hostname != "" && x.Hostname == inventory.Hostname(ref) || x.Serial != "" && strings.EqualFold(x.Serial, ref) || slices.Contains(x.MACs, mac) {
+		if x.ID == ref || x.ServerUUID == ref || x.NodeID == ref || x.Hostname != "" && x.Hostname == inventory.Hostname(ref) || x.Serial != "" && strings.EqualFold(x.Serial, ref) || slices.Contains(x.MACs, mac) {
 			return x, nil
 		}
 	}
@@ -201,11 +183,4 @@ func describeExpectedMatch(a *cmdutil.App, x api.ExpectedMachine, titles map[str
 		parts = append(parts, display.Clean(x.Note))
 	}
 	return strings.Join(parts, "; ")
-}
-
-func completeExpected(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
-	all, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
-	return cmdutil.Candidates(all, func(x api.ExpectedMachine) (string, string) {
-		return inventory.ExpectedName(x.ExpectedRow), inventory.ExpectedEvidence(x.ExpectedRow)
-	}), err
 }

@@ -37,7 +37,7 @@ func TestImportHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitUsage, "", "machine import - --map Name=host", `COLUMN=FIELD`)
 
 	f.AddNode("SIM00001", "web1")
-	f.Expect(cmdutil.ExitConflict, "", "node rename web1 app1", `reserved`)
-	f.Succeed("node rename web1 web2", `\(web1\): renamed to web2`)
+	f.Expect(cmdutil.ExitConflict, "", "machine set web1 --name app1", `reserved`)
+	f.Succeed("machine set web1 --name web2", `\(web1\): renamed to web2`)
 	f.Succeed("machine show web2", `SIM00001`)
 }

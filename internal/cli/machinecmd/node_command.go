@@ -18,11 +18,11 @@ import (
 
 func nodeRekey(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "rekey NODE",
+		Use:   "rekey MACHINE...",
 		Short: "Rotate a node's key pair",
 		Long: `Have a node's agent generate a new key pair and obtain a new certificate and agent key.
 The old credentials stay valid until the new ones are first used. A disconnected agent
-does this when it reconnects; "muster node show" lists the pending command.`,
+does this when it reconnects; "muster machine show" lists the pending command.`,
 		Example:     `  muster machine credential rekey 8CX2P53`,
 		Annotations: trait.Set(trait.Async),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {

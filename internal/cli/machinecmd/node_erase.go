@@ -23,7 +23,7 @@ const eraseMachineUsage = `then erase all of the machine's disks and power it of
 func nodeErase(a *cmdutil.App) *cobra.Command {
 	var reason string
 	c := &cobra.Command{
-		Use:   "erase NODE",
+		Use:   "erase MACHINE",
 		Short: "Erase all disks of a machine that has left (destroys its data)",
 		Long: `Erase all disks of a machine whose node was removed or expunged, including those of its
 pool. To do both at once, add --erase to "muster machine remove" or "muster machine expunge".
@@ -34,7 +34,7 @@ If it has neither, power it on yourself. Each verified disk gets a certificate.
 
 This requires an admin login and the machine's serial number. The approval is bound to
 the disks that are listed, and expires if the machine does not boot within a week.
-"muster node show" lists the steps, and "muster disk erasure cancel" cancels all of its disks.`,
+"muster machine show" lists the steps, and "muster disk erasure cancel" cancels all of its disks.`,
 		Example: `  muster machine erase 8CX2P53 --dry-run
   muster machine erase 8CX2P53 --reason "end of lease" --wait`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Removal),

@@ -30,7 +30,7 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 		}
 		f.Expect(step.Code, serial, command, step.Patterns...)
 		if strings.HasPrefix(command, "machine remove web1") {
-			f.Eventually("node show web1", "decommissioned")
+			f.Eventually("machine show web1", "decommissioned")
 		}
 	}
 	f.Succeed("disk erasure certificate SIM00001-1", "signature")

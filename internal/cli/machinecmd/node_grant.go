@@ -16,7 +16,7 @@ import (
 
 func nodeGrant(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "grant NODE PROVIDER ROLE",
+		Use:   "grant MACHINE PROVIDER ROLE",
 		Short: "Create an account (a grant) for a node at a credential provider",
 		Long: `Create an account for a node at a provider, with the privileges of ROLE, which the provider
 must offer. Files marked "secret" in the node's declaration can use the credentials in
@@ -50,7 +50,7 @@ until it succeeds; "muster status" shows it while it is overdue.`,
 
 func nodeRevoke(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "revoke NODE PROVIDER",
+		Use:   "revoke MACHINE PROVIDER",
 		Short: "Revoke a node's account (its grant) at a credential provider",
 		Long: `Revoke a node's account at a provider. Its connections are closed at once, outside
 the disruption budget. If placements on the node use the role, the command shows the
@@ -80,7 +80,7 @@ has on_drain: stop.`,
 
 func nodeGrants(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "ls NODE",
+		Use:   "ls MACHINE",
 		Short: "List a node's current and past credentials",
 		Long: `List a node's current and past credentials: its agent key and its connection to the
 control plane (link), which are revoked together with its registration, and its

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -35,7 +36,7 @@ has on_drain: stop. Undo with uncordon.`,
 func nodeUncordon(a *cmdutil.App) *cobra.Command {
 	return nodeTransitionCmd(a, "resume", "Return a node to service",
 		"Return a node to service. Cancels a cordon, a drain or an unfinished removal.",
-		"resumed", "", trait.Previewable|trait.Async)
+		"returns to service", "", trait.Previewable|trait.Async)
 }
 
 func nodeRemove(a *cmdutil.App) *cobra.Command {
@@ -63,7 +64,7 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 	var removal api.RemoveNodeRequest
 	var erase bool
 	c := &cobra.Command{
-		Use:         name + " NODE",
+		Use:         name + " MACHINE...",
 		Short:       shortHelp,
 		Long:        long,
 		Example:     "  muster machine " + name + " 8CX2P53",
@@ -80,7 +81,7 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 				}
 				return f.TransitionNode(ctx, n.ID, e)
 			}
-			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon").Replace(verb)
+			action := strings.NewReplacer("graceful-", "gracefully ", "no-provision", "cordon", "quiesce", "drain", "resume", "uncordon").Replace(verb)
 			change := cmdutil.Change{Action: action + " node " + n.Title(), Warning: warning, Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname), WhatIf: &api.WhatIf{Event: e, Nodes: []string{n.ID}, Force: removal.Force}}
 			if warning != "" && n.State != api.NodeDecommissioned {
 				// Only used for the warning, and many nodes have no declaration.
@@ -118,7 +119,7 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 				if n.State == api.NodeDecommissioned {
 					result = "decommissioned"
 				}
-				fmt.Fprintf(w, "%s (%s) %s\n", n.ID, cmdutil.NodeName(n), result)
+				fmt.Fprintf(w, "%s %s\n", display.Clean(n.Title()), result)
 				printKeptBootRecords(w, n)
 				if erase {
 					fmt.Fprintln(w, "its machine will then be erased and powered off")
@@ -129,7 +130,7 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 				}
 				if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
 					modulecmd.PrintClaims(a, w, cs)
-					a.PrintProgressHint(api.SubjectNode, n.ID)
+					a.PrintProgressHint(api.SubjectNode, n.Ref())
 				}
 			})
 		}),
@@ -183,7 +184,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
 		}
 		if n.State != want {
-			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want))
+			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
 		}
 		return "", nil
 	}

@@ -22,7 +22,7 @@ func nodeReboot(a *cmdutil.App) *cobra.Command {
 	var deadline cmdutil.DurationFlag
 	var now bool
 	c := &cobra.Command{
-		Use:   "reboot [NODE...]",
+		Use:   "reboot [MACHINE...]",
 		Short: "Reboot nodes or upgrade their image, within the disruption budget",
 		Long: `Start a rollout that drains each node, reboots it, and checks its image and health. One
 node goes first, as the canary; the rest follow as the disruption budget allows. A node
@@ -46,7 +46,7 @@ first. A disconnected agent reboots when it reconnects.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			switch {
 			case (selector == "") == (len(args) == 0):
-				return cmdutil.Usagef("specify either nodes or --selector")
+				return cmdutil.Usagef("specify either machines or --selector")
 			case now && (image != "" || deadline != 0):
 				return cmdutil.Usagef("--now does not verify the nodes, so it cannot be used with --image or --deadline")
 			}
@@ -71,7 +71,7 @@ first. A disconnected agent reboots when it reconnects.`,
 		}),
 	}
 	f := c.Flags()
-	f.StringVar(&selector, "selector", "", "instead of NODE: select "+cmdutil.SelectorExample)
+	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	f.StringVar(&image, "image", "", "name of the image to boot (default: each node's assigned image)")
 	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
@@ -83,7 +83,7 @@ first. A disconnected agent reboots when it reconnects.`,
 // findRebootNodes returns the named nodes, or the matches of selector.
 func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string) (nodes []api.Node, err error) {
 	if selector != "" {
-		matches, err := a.SelectTargets(c, "NODE", selector, nodeTargets)
+		matches, err := a.SelectTargets(c, "MACHINE", selector, nodeTargets)
 		if err != nil {
 			return nil, err
 		}

@@ -37,16 +37,16 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
 				}
 			case strings.HasPrefix(command, "rollout undo"): // the rollback inherits the short deadline, so wait for the node first
-				f.Eventually("node ls", `(?s)(in_service +in_service [^\n]* simulated-2.*){2}`)
+				f.Eventually("machine ls", `(?s)(in_service +in_service [^\n]* simulated-2.*){2}`)
 				f.Succeed(command)
-			case command == "node ls":
+			case command == "machine ls":
 				f.Succeed(command, `web1 .* simulated-2`, `web2 .* simulated-2`)
 			default:
 				f.Succeed(command)
 			}
 		}
 	}
-	f.Succeed("node ls", `web1 .* in_service +in_service .* simulated-2`, `web2 .* in_service +in_service .* simulated-2`)
+	f.Succeed("machine ls", `web1 .* in_service +in_service .* simulated-2`, `web2 .* in_service +in_service .* simulated-2`)
 	f.Succeed("audit ls", `(?s)override_budget.*override_budget`)
 }
 
@@ -61,7 +61,7 @@ func TestUndoImageUpgrade(t *testing.T) {
 	// A rollout keeps its nodes until a corrected image supersedes it.
 	f.Succeed("admin blueprint disable --reason test")
 	f.Succeed("machine reboot web1 web2 --image simulated-broken")
-	f.Succeed("node show web2", "pending command.*once it is drained")
+	f.Succeed("machine show web2", "pending command.*once it is drained")
 	f.Expect(cmdutil.ExitConflict, "", "machine reboot web2 --image simulated-2", "it is part of the rollout of image simulated-broken")
 	f.Expect(cmdutil.ExitConflict, "", "image rm simulated-broken --yes", "is used by the rollout of image simulated-broken")
 	broken := f.LatestRollout().ID
@@ -69,12 +69,12 @@ func TestUndoImageUpgrade(t *testing.T) {
 	f.Succeed("admin blueprint enable")
 	f.Succeed("machine reboot web1 web2 --image simulated-2" + wait)
 	f.Expect(cmdutil.ExitFailed, "", "rollout status "+broken, "superseded")
-	f.Succeed("node ls", `web1 .* no_provision +in_service .* simulated-2`, `web2 .* quiesce +quiesced .* simulated-2`)
+	f.Succeed("machine ls", `web1 .* no_provision +in_service .* simulated-2`, `web2 .* quiesce +quiesced .* simulated-2`)
 
 	upgrade := f.LatestRollout().ID
 	f.Succeed("rollout status "+upgrade, `web1 \S+ +done +simulated-2 +simulated-1`)
 	f.Succeed("rollout undo " + upgrade + wait)
-	f.Succeed("node ls", `web1 .* no_provision +in_service .* simulated-1`, `web2 .* quiesce +quiesced .* simulated-1`)
+	f.Succeed("machine ls", `web1 .* no_provision +in_service .* simulated-1`, `web2 .* quiesce +quiesced .* simulated-1`)
 }
 
 func TestUpgradeWaitsForBooters(t *testing.T) {
@@ -96,10 +96,10 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	f.Succeed("machine reboot web1 --image simulated-2")
 	r := f.LatestRollout()
 	f.Succeed("rollout plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
-	f.Succeed("node ls", `web1 .* in_service +in_service .* simulated-1`)
+	f.Succeed("machine ls", `web1 .* in_service +in_service .* simulated-1`)
 	report(r.Image.Digest)
 	f.Succeed("rollout status " + r.ID + " --wait --timeout 5m")
-	f.Succeed("node ls", `web1 .* simulated-2`)
+	f.Succeed("machine ls", `web1 .* simulated-2`)
 }
 
 // A delayedFeed withholds the boot records that assign an image until release is closed.
@@ -137,7 +137,7 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 	// The agent would receive the reboot no later than this command.
 	f.Succeed("machine config report web1 --now")
 	var node api.NodeDetail
-	if err := json.Unmarshal([]byte(f.Succeed("node show web1 -o json")), &node); err != nil {
+	if err := json.Unmarshal([]byte(f.Succeed("machine show web1 -o json")), &node); err != nil {
 		t.Fatal(err)
 	}
 	if len(node.Commands) != 1 || node.Commands[0].DeliveredAt != nil {
@@ -147,7 +147,7 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 
 	close(release)
 	f.Succeed(status + wait)
-	f.Succeed("node ls", `web1 .* simulated-2`)
+	f.Succeed("machine ls", `web1 .* simulated-2`)
 }
 
 func TestEmergencyOverrides(t *testing.T) {
@@ -197,9 +197,9 @@ func TestEmergencyOverrides(t *testing.T) {
 	}
 	f.Expect(0, "y\n", "machine drain web1 --force --reason fire"+wait, oneDown)
 	f.Succeed("module placements", `web1 .*stopped`)
-	f.Succeed("node show web1", "ignores the disruption budget until its policy changes: fire", `app +per_node +reserved +stopped`)
+	f.Succeed("machine show web1", "ignores the disruption budget until its policy changes: fire", `app +per_node +reserved +stopped`)
 	f.Succeed("machine uncordon web1" + wait)
-	if out := f.Succeed("node show web1 -o json"); strings.Contains(out, "force_reason") {
+	if out := f.Succeed("machine show web1 -o json"); strings.Contains(out, "force_reason") {
 		t.Errorf("the override outlived the drain:\n%s", out)
 	}
 	f.Succeed("machine reboot web1 web2 --now --reason flood --yes"+wait, bothDown)

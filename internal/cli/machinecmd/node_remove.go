@@ -20,7 +20,7 @@ func nodeExpunge(a *cmdutil.App) *cobra.Command {
 	var x api.ExpungeRequest
 	var erase bool
 	c := &cobra.Command{
-		Use:   "expunge NODE",
+		Use:   "expunge MACHINE...",
 		Short: "Permanently remove a failed, lost or stolen node",
 		Long: `Immediately and permanently remove a failed, lost or stolen node. Its key is revoked,
 its boot records are no longer served, its disks are expunged and its placements are
@@ -72,7 +72,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 					printExpungeSteps(a, w, d.ExpungeSteps)
 					printErasureSteps(a, w, d.Erasure)
 				}
-				fmt.Fprintf(a.Stderr, "see booter confirmations: muster node show %s\n", d.ID)
+				fmt.Fprintf(a.Stderr, "see booter confirmations: muster machine show %s\n", d.ID)
 				a.PrintProgressHint(api.SubjectNode, d.ID)
 			})
 		}),
@@ -85,7 +85,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 
 func nodeAcknowledge(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "acknowledge-foreign NODE",
+		Use:   "acknowledge-foreign MACHINE...",
 		Short: "Accept the loss of workloads that muster does not manage",
 		Long: `Acknowledge that the virtual machines and containers that run on a node and are not
 managed by muster may be lost. A factory reset is refused until you do. Workloads that
@@ -103,7 +103,7 @@ appear later need a new acknowledgment.`,
 
 func nodeRetire(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "retire NODE",
+		Use:   "retire MACHINE...",
 		Short: "Undo a node's configuration, then remove it from the fleet",
 		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
 Resources that the agent created are removed, services are stopped, and adopted files
@@ -115,7 +115,7 @@ Resources applied locally with "muster-host apply FILE" are left in place and li
 the report.
 
 The command takes effect once the node has no placements and its agent is connected;
-until then, "muster node show" lists it as pending. Resume cancels it until the agent
+until then, "muster machine show" lists it as pending. Uncordon cancels it until the agent
 receives it. If the agent will never reconnect, use "muster machine expunge".
 
 Requires confirmation of the machine's serial number.`,
@@ -139,7 +139,7 @@ const confirmOffUsage = "assert that the machine is off and will stay off; recor
 func nodeFence(a *cmdutil.App) *cobra.Command {
 	var r api.FenceRequest
 	c := &cobra.Command{
-		Use:   "fence NODE",
+		Use:   "fence MACHINE",
 		Short: "Assert that an expunged node is off",
 		Long: `Assert that an expunged node's machine is off, so that its placements are replaced.
 

@@ -18,7 +18,7 @@ import (
 
 func registrationFactoryReset(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "factory-reset MACHINE",
+		Use:   "factory-reset MACHINE...",
 		Short: "Reset a machine so that it enrolls again as a new node",
 		Long: `Reset an approved or disabled machine. Its keys are revoked, its node and disks are
 decommissioned, its root password is deleted, and it enrolls again at its next boot.
@@ -48,7 +48,7 @@ The reset is refused, with instructions, if:
 			}
 			return a.PrintResult(r, func(w io.Writer) {
 				printRegistrationResult(a, w, r, "is awaiting setup again")
-				fmt.Fprintln(a.Stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild if it has a pool); if it was removed gracefully, first run `muster boot reactivate MAC`")
+				fmt.Fprintln(a.Stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild if it has a pool); if it was removed gracefully, first run `muster boot enable MAC`")
 			})
 		}),
 	}
@@ -56,11 +56,11 @@ The reset is refused, with instructions, if:
 
 func registrationReadmit(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
-		Use:   "readmit UUID",
+		Use:   "readmit MACHINE...",
 		Short: "Allow an expunged machine to register again",
 		Long: `Remove the tombstone of an expunged machine whose node is decommissioned, so that it
 can register as a new node. Its old key stays revoked. Its boot records stay
-decommissioned until you run "muster boot reactivate".
+decommissioned until you run "muster boot enable".
 
 Exits with code 6 if the machine is not expunged.`,
 		Example: `  muster machine readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
@@ -69,11 +69,11 @@ Exits with code 6 if the machine is not expunged.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster machine factory-reset %[1]s` and `muster boot reactivate MAC`, then reboot it",
+			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enrol --again`); to reinstall it over the network, run `muster machine factory-reset %[1]s` and `muster boot enable MAC`, then reboot it",
 				uuid)
 		}),
 	}
-	return a.Complete(c, completeExpunged, "UUID")
+	return a.Complete(c, completeExpunged, "MACHINE")
 }
 
 // printTombstone prints who expunged a machine and why, and which booters have
@@ -109,60 +109,7 @@ func formatConfirmations(a *cmdutil.App, bs []api.BooterConfirmation) string {
 	return line
 }
 
-func registrationRm(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:     "rm MACHINE",
-		Aliases: []string{"delete"}, // The server's error messages use this name.
-		Short:   "Delete a registration that is disabled, pending or awaiting setup",
-		Long: `Delete a registration that is disabled, pending or awaiting setup. Its keys are
-deleted and its boot records are decommissioned; audit entries are kept. Deleting an
-unknown UUID succeeds. The machine cannot boot from the network again until you run
-"muster boot reactivate MAC".
-
-If the machine has a node, the node and its disks are permanently decommissioned. No
-data is erased, and the machine can register again as a new node. Expunge a stolen
-machine first ("muster machine expunge"); that is not possible after deletion.`,
-		Example:     `  muster registration rm 4c4c4544-0043-5810-8032-b8c04f503533`,
-		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
-		RunE: cmdutil.WithResolved(a, find.UUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
-			n, err := findLiveNode(c.Context(), f, uuid)
-			if err != nil {
-				return err
-			}
-			change := cmdutil.Change{Action: "delete registration " + uuid}
-			if n != nil {
-				change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
-				if n.Policy != api.PolicyExpunged {
-					change.WhatIf = &api.WhatIf{Event: lifecycle.Delete, Nodes: []string{n.ID}}
-				}
-			}
-			if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }); err != nil {
-				return err
-			}
-			return a.PrintResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
-				fmt.Fprintf(w, "registration %s deleted\n", uuid)
-				if n != nil && n.Policy != api.PolicyExpunged {
-					fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
-					fmt.Fprintln(a.Stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is deleted (muster machine expunge)")
-				}
-			})
-		}),
-	}
-}
-
 func completeExpunged(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	return cmdutil.MachineCandidates(all, func(r api.Registration) bool { return r.Tombstone != nil }), err
-}
-
-// findLiveNode returns the node that would be decommissioned with a machine's
-// registration, or nil.
-func findLiveNode(ctx context.Context, f api.Fleet, uuid string) (*api.Node, error) {
-	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: uuid, Live: true})
-	for _, n := range ns {
-		if n.State != api.NodeDecommissioned && (n.ServerUUID == uuid || n.ServerUUID == api.SwapUUID(uuid)) {
-			return &n, err
-		}
-	}
-	return nil, err
 }

@@ -111,7 +111,7 @@ func approveSetup(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 	if !a.Flags.Wait {
 		return a.PrintResult(g, func(w io.Writer) {
 			printSetupGrant(a, w, g)
-			fmt.Fprintf(a.Stderr, "follow progress: muster registration log --follow %s\n", cmdutil.MachineRef(g.Registration))
+			fmt.Fprintf(a.Stderr, "follow progress: muster machine logs --setup --follow %s\n", cmdutil.MachineRef(g.Registration))
 		})
 	}
 	printSetupGrant(a, a.Stderr, g)
@@ -158,7 +158,7 @@ func awaitSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, g api.SetupGra
 			reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
 			return "", cmdutil.WithHint(
 				fmt.Errorf("setup of %s failed: %s", r.ServerUUID, display.Clean(reason)),
-				"muster registration log "+cmdutil.ShortUUID(r.ServerUUID),
+				"muster machine logs --setup "+cmdutil.MachineRef(r),
 			)
 		}
 		return running, nil
@@ -168,7 +168,7 @@ func awaitSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, g api.SetupGra
 	}
 	return a.PrintResult(r, func(w io.Writer) {
 		printRegistrationResult(a, w, r, "approved")
-		fmt.Fprintln(a.Stderr, "the machine is rebooting; check that it comes online: muster node ls")
+		fmt.Fprintln(a.Stderr, "the machine is rebooting; check that it comes online: muster machine ls")
 	})
 }
 

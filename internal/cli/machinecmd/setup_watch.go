@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
@@ -17,7 +15,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Settings of "registration log --follow". A terminal polls more often, to update the
+// Settings of "machine logs --setup --follow". A terminal polls more often, to update the
 // elapsed time.
 const (
 	watchWait     = 20 * time.Second
@@ -207,73 +205,27 @@ func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.Inst
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
 				printRegistrationResult(v.App, v.w, r, "approved")
 			}
-			fmt.Fprintln(v.Stderr, "the machine is rebooting; check that it comes online: muster node ls")
+			fmt.Fprintln(v.Stderr, "the machine is rebooting; check that it comes online: muster machine ls")
 		}
 		return nil
 	}
 	return cmdutil.WithHint(
 		fmt.Errorf("setup of %s failed: %s", l.ServerUUID, display.Clean(cmp.Or(l.Reason, "no reason was given"))),
-		"muster registration log "+l.ServerUUID,
+		"muster machine logs --setup "+l.ServerUUID,
 	)
 }
 
-func registrationLog(a *cmdutil.App) *cobra.Command {
-	var q api.InstallQuery
-	var follow bool
-	c := &cobra.Command{
-		Use:   "log [MACHINE]",
-		Short: "Show or follow the log of a machine's setup",
-		Long: `Show the log of a machine's latest setup, or of an earlier one with --epoch. You can
-also select a log by the operation ID from machine approve or the audit log, even after
-the machine has been deleted.
-
-The last 16 logs of each machine are kept. A long log keeps its first and last lines
-and the end of the script's output. Secrets are redacted.
-
---follow prints each step as it happens, with a progress bar on a terminal, until the
-setup ends. If the machine is not approved yet, it waits. Ctrl-C does not stop the
-setup. For a stock agent that reports no progress, it shows when the script was
-fetched, sent and started.
-
-Exits with code 1 if the setup failed.`,
-		Example: `  muster registration log 8CX2P53
-  muster registration log 8CX2P53 --follow
-  muster registration log 8CX2P53 --epoch 1
-  muster registration log --operation 0190f3a5-7e1c-7c3e-9d5a-0242ac120002 --output json`,
-		Args: cobra.MaximumNArgs(1),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			if (len(args) == 1) == (q.OperationID != "") {
-				return cmdutil.Usagef("specify either a machine or --operation")
-			}
-			if follow {
-				if q.OperationID != "" || q.Epoch != 0 {
-					return cmdutil.Usagef("--follow cannot be combined with --epoch or --operation")
-				}
-				return followSetup(c.Context(), a, f, args[0])
-			}
-			if len(args) == 1 {
-				var err error
-				if q.ServerUUID, err = find.HistoricalUUID(c.Context(), f, args[0]); err != nil {
-					return err
-				}
-			}
-			l, err := f.InstallLog(c.Context(), q)
-			if err != nil {
-				return err
-			}
-			err = a.PrintResult(l, func(w io.Writer) { printInstallLog(a, w, l) })
-			if err == nil && l.Outcome == api.InstallFailed {
-				return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, cmp.Or(l.Reason, "no reason given"))
-			}
-			return err
-		}),
+// showSetupLog prints the log of one setup, and fails if that setup did.
+func showSetupLog(ctx context.Context, a *cmdutil.App, f api.Fleet, q api.InstallQuery) error {
+	l, err := f.InstallLog(ctx, q)
+	if err != nil {
+		return err
 	}
-	cmdutil.NumberVar(c.Flags(), &q.Epoch, "epoch", 0, 1, cmdutil.MaxSeq, "setup attempt number (default: the latest)")
-	c.Flags().StringVar(&q.OperationID, "operation", "", "operation ID of the setup")
-	c.Flags().BoolVarP(&follow, "follow", "f", false, "print the log as it grows, until the setup ends")
-	c.SuggestFor = []string{"watch"}
-	cmdutil.FlagExcludes(c, "operation", "epoch")
-	return c
+	err = a.PrintResult(l, func(w io.Writer) { printInstallLog(a, w, l) })
+	if err == nil && l.Outcome == api.InstallFailed {
+		return fmt.Errorf("setup of %s failed: %s", l.ServerUUID, cmp.Or(l.Reason, "no reason given"))
+	}
+	return err
 }
 
 func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {

@@ -31,7 +31,7 @@ renewed expires, but never within one lease of a control plane restart. An opera
 can break a claim held by someone else.`)
 	a.Complete(c, completeClaims, "CLAIM")
 	a.Complete(c, completeHolders, "--holder")
-	a.Complete(c, completeNodesAndDisks, "NODE|DISK")
+	a.Complete(c, completeNodesAndDisks, "MACHINE|DISK")
 	return cmdutil.AddSections(c,
 		cmdutil.NewSection("Operator", claimLs(a), claimShow(a), claimBreak(a)),
 		cmdutil.NewSection("Scheduler", claimAdd(a), claimRenew(a), claimRelease(a), claimKubernetes(a)))
@@ -86,10 +86,11 @@ func claimLs(a *cmdutil.App) *cobra.Command {
 				return err
 			}
 			return cmdutil.List[api.Claim]{
-				Columns: []string{"CLAIM", "HOLDER", "ON", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"},
+				Columns: []string{"HOLDER", "ON", "CLAIM", "STATE", "SINCE", "EXPIRES", "REASON", "MESSAGE"},
 				Row: func(k api.Claim) []any {
-					return []any{k.ID, k.Holder, describeClaimTarget(c.Context(), a, fl, k), k.State, k.Since, formatClaimEnd(a, k), k.Reason, k.StateReason}
+					return []any{k.Holder, describeClaimTarget(c.Context(), a, fl, k), api.ShortID(k.ID), k.State, k.Since, formatClaimEnd(a, k), k.Reason, k.StateReason}
 				},
+				Name:  func(k api.Claim) string { return k.ID },
 				Empty: "no claims found",
 			}.Print(a, cs)
 		}),
@@ -134,7 +135,7 @@ func claimAdd(a *cmdutil.App) *cobra.Command {
 	var n api.CreateClaimRequest
 	var lease cmdutil.DurationFlag
 	c := &cobra.Command{
-		Use:   "add NODE|DISK --holder HOLDER",
+		Use:   "add MACHINE|DISK --holder HOLDER",
 		Short: "Claim a node or disk, so that its removal waits for your workloads",
 		Long: `Claim a node or disk. If you already hold a claim on it, that claim is renewed. A
 node or disk that is being removed accepts no new claims, so that the removal can
@@ -170,7 +171,7 @@ func findNodeOrDisk(ctx context.Context, f cmdutil.Fleet, ref string) (nodeID, d
 	}
 	d, e := find.Disk(ctx, f, ref)
 	if api.IsCode(e, api.CodeNotFound) {
-		return "", "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster node ls, muster disk ls")
+		return "", "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no node, disk or machine matches %q", ref), "muster machine ls, muster disk ls")
 	}
 	return "", d.ID, e
 }

@@ -36,7 +36,7 @@ func TestFailedMigration(t *testing.T) {
 	f.Succeed("module add --wait --timeout 5m " + f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
  resources: [{vm: {name: a, cpus: 1, memory_mib: 64, migration_timeout: 1s, disks: [{name: root, size_mib: 1}]}}]}`))
 	f.Succeed("machine drain web1")
-	f.Eventually("module moves", `vm-1 +web1.* web2.* failed +live migration: its node is quiesced; .*it did not finish within 1s`)
+	f.Eventually("module moves", `vm-1 +web1.* web2.* failed +live migration: its node is drained; .*it did not finish within 1s`)
 	f.Succeed("module moves -o json", `"outcome": "failed"`)
 	f.Eventually("machine explain web1", `vm-1 stays on web1.*: attempt \d to migrate it failed`)
 	f.Eventually("status", `(?s)guest vm-1.*to migrate it failed.*muster module explain`)

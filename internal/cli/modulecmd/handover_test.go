@@ -21,11 +21,11 @@ func TestDrainHowTo(t *testing.T) {
 			continue
 		}
 		f.Eventually(command, "(?m)^"+strings.ReplaceAll(regexp.QuoteMeta(output), `\.\.\.`, ".*")+"$")
-		if strings.HasPrefix(command, "node show") {
+		if strings.HasPrefix(command, "machine show") {
 			f.Succeed("module placements", `(?m)^relay-\w+: draining: \d+% of the data has moved$`)
 		}
 	}
 	// A retiring agent removes everything, so it must not get the command before the drain is over.
 	f.Succeed("machine retire web1 --yes --serial SIM00001")
-	f.Eventually("node show web1", `(?s)pending command.*not delivered yet.*draining: \d+%`)
+	f.Eventually("machine show web1", `(?s)pending command.*not delivered yet.*draining: \d+%`)
 }

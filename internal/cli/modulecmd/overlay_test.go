@@ -14,7 +14,7 @@ func TestWireGuardHowTo(t *testing.T) {
 	f.Succeed("rollout budget set --min-healthy 0s")
 	for _, step := range clitest.ConsoleSteps(page) {
 		switch {
-		case strings.HasPrefix(step.Command, "node show"):
+		case strings.HasPrefix(step.Command, "machine show"):
 			f.Eventually(step.Command, step.Patterns[0])
 			continue
 		case strings.HasPrefix(step.Command, "machine disable"):

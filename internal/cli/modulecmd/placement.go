@@ -86,21 +86,21 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 }
 
 func printPlacements(a *cmdutil.App, all []placementEntry) error {
-	columns := []string{"PLACEMENT", "NAME", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH"}
+	columns := []string{"PLACEMENT", "MODULE", "VERSION", "STATE", "SINCE", "NODE", "HEALTH"}
 	withDNS := slices.ContainsFunc(all, func(p placementEntry) bool { return p.DNS != "" })
 	if withDNS {
 		columns = append(columns, "DNS")
 	}
 	return cmdutil.List[placementEntry]{
 		Columns: columns,
-		Wide:    []string{"KIND", "DISK", "CREATED"},
+		Wide:    []string{"ID", "KIND", "DISK", "CREATED"},
 		Row: func(p placementEntry) []any {
-			row := []any{p.ID, p.Name, p.Module, p.Version, a.Cell(display.State(p.State)) + HeldSuffix(a, p.NodeHeld), p.ChangedAt,
+			row := []any{cmp.Or(p.Name, api.ShortID(p.ID)), p.Module, p.Version, a.Cell(display.State(p.State)) + HeldSuffix(a, p.NodeHeld), p.ChangedAt,
 				cmdutil.ListedNodeTitle(p.NodeID, p.NodeName), formatPlacementHealth(a, p.PlacementStatus)}
 			if withDNS {
 				row = append(row, p.DNS)
 			}
-			return append(row, p.Kind, p.Disk, p.CreatedAt)
+			return append(row, p.ID, p.Kind, p.Disk, p.CreatedAt)
 		},
 		Notes: func(w io.Writer, p placementEntry) {
 			if p.HandOver != "" {
@@ -154,9 +154,11 @@ is shown, because the rest may contain a token.`,
 				return err
 			}
 			return cmdutil.List[api.HookCall]{
-				Columns: []string{"CALL", "PLACEMENT", "MODULE", "NODE", "RECEIVER", "STATE", "ATTEMPTS", "DONE", "NEXT RETRY", "ERROR"},
+				Columns: []string{"PLACEMENT", "NODE", "RECEIVER", "STATE", "ATTEMPTS", "NEXT RETRY", "ERROR"},
+				Wide:    []string{"CALL", "MODULE", "DONE"},
 				Row: func(h api.HookCall) []any {
-					return []any{h.ID, h.Name, h.Module, a.NodeTitle(c.Context(), f, h.Node), h.Receiver, display.State(h.State), h.Attempts, h.DoneAt, formatRetryTime(h.RetryAt), h.Error}
+					return []any{h.Name, a.NodeTitle(c.Context(), f, h.Node), h.Receiver, display.State(h.State), h.Attempts,
+						formatRetryTime(h.RetryAt), h.Error, h.ID, h.Module, h.DoneAt}
 				},
 				Empty: "no hook calls found",
 			}.Print(a, cs)

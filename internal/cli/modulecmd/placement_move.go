@@ -26,7 +26,7 @@ failed (the replacement was lost) or canceled. Each attempt to migrate a virtual
 machine is a move, and also shows its state, reason, progress and error.
 
 Moves are kept after their nodes are removed. Identify a deleted machine by its full
-UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --all".`,
+UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls --former".`,
 		Example: `  muster module moves --node 8CX2P53
   muster module moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Annotations: trait.Set(trait.Watchable),
@@ -54,7 +54,7 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster node ls --a
 }
 
 func printMoves(a *cmdutil.App, all []api.MoveRecord, title func(string) string) error {
-	columns := []string{"MOVE", "PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}
+	columns := []string{"PLACEMENT", "FROM", "TO", "STARTED", "DURATION", "OUTCOME"}
 	if slices.ContainsFunc(all, func(v api.MoveRecord) bool { return v.Migration != nil }) {
 		columns = append(columns, "DETAILS")
 	}
@@ -65,7 +65,7 @@ func printMoves(a *cmdutil.App, all []api.MoveRecord, title func(string) string)
 			if m := v.Migration; m != nil {
 				outcome, details = string(m.State), m.Details()
 			}
-			return []any{v.ID, cmp.Or(v.Name, v.Placement), title(v.From), title(v.To), v.StartedAt,
+			return []any{cmp.Or(v.Name, v.Placement), title(v.From), title(v.To), v.StartedAt,
 				a.FormatElapsed(v.StartedAt, v.EndedAt), outcome, cmdutil.Plain(details)}
 		},
 		Empty: "no moves found",

@@ -31,7 +31,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.Succeed("machine label web1 role-" + abandon)
 	f.Eventually("module placements", "placed .* web2 .* healthy") // one that has never run has no data
 	f.Succeed("machine label web3 role=wiki")
-	f.Eventually("node show web1", "wiki-1 left abandoned data on web1")
+	f.Eventually("machine show web1", "wiki-1 left abandoned data on web1")
 	f.Eventually("status", "data was left behind by wiki-1")
 	f.Succeed("module placements", "wiki-1 left abandoned data on web1")
 	f.Succeed("audit ls", "abandon_data")
@@ -46,7 +46,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 
 	f.Eventually("module placements", "placed .* web3 .* healthy")
 	f.Succeed("module rm wiki" + abandon + wait)
-	f.Eventually("node show web3", "left data on web3")
+	f.Eventually("machine show web3", "left data on web3")
 	f.Eventually("status", "data was left behind by .*on web3")
 	f.Expect(cmdutil.ExitConflict, "", "machine factory-reset web3 --yes --serial SIM00003", "it has the data of")
 	f.Expect(cmdutil.ExitFailed, "", "module release --module wiki --yes", "--yes is not enough")

@@ -12,7 +12,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -109,7 +108,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 		}),
 	}
 	f := c.Flags()
-	f.StringVar(&selector, "selector", "", powerSelectorUsage)
+	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	f.StringVar(&r.Address, "address", "", "the BMC's HOST or HOST:PORT")
 	cmdutil.ChoiceVar(c, &r.Protocol, "protocol", api.BMCRedfish, "protocol", api.BMCRedfish, api.BMCIPMI)
 	f.StringVar(&r.Username, "username", "", "the BMC's user name (required)")
@@ -162,7 +161,7 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 		}
 		switch {
 		case m.Ownership != api.FleetOwned:
-			b.Error = "it is shared; if it belongs to the fleet, run muster machine ownership " + m.ID + " fleet"
+			b.Error = "it is shared; if it belongs to the fleet, run muster machine set " + m.ID + " --ownership fleet"
 		case b.Address == "":
 			b.Error = "no address is known; use --address, or the bmc column of muster machine import"
 		case selected && b.Source == string(api.SuggestedByInventory):
@@ -267,54 +266,4 @@ func bmcRm(a *cmdutil.App) *cobra.Command {
 				map[string]string{"id": m.ID}, "BMC of %s removed", m.Name)
 		}),
 	}
-}
-
-// Ownership returns the command "muster machine ownership".
-func Ownership(a *cmdutil.App) *cobra.Command {
-	return a.WithSelector(&cobra.Command{
-		Use:   "ownership MACHINE fleet|shared",
-		Short: "Mark a machine as fleet-owned or shared",
-		Long: `muster never powers or erases a shared machine. A machine that enrolled by network boot is
-fleet-owned; one that enrolled with its own operating system is shared until it is marked.
-Marking a machine as shared removes its BMC and ends its erasures, even a running one.
-"muster machine power status MACHINE" shows the ownership.`,
-		Example:     `  muster machine ownership web1 fleet`,
-		Annotations: trait.Set(trait.Destructive),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			ownership, err := cmdutil.ChoiceArg("ownership", args[1], api.Ownerships)
-			if err != nil {
-				return err
-			}
-			m, err := findMachinePower(c.Context(), f, args[0])
-			if err != nil {
-				return err
-			}
-			note := ""
-			if ownership == api.SharedMachine && m.BMC != nil {
-				note = "; its BMC was removed"
-			}
-			r := api.OwnershipRequest{Ownership: ownership}
-			change := cmdutil.Change{Action: "mark machine " + m.Name + " as " + describeOwnership(ownership)}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetOwnership(ctx, m.ID, r)) }
-			if ownership == api.SharedMachine && m.Ownership != ownership {
-				change.Warning = "any BMC that it has is removed, and any erasure ends; muster can no longer fence it by power"
-			}
-			if change.Warning != "" || a.Flags.DryRun {
-				if err := a.ConfirmChange(c, change); err != nil {
-					return err
-				}
-			}
-			if m, err = f.SetOwnership(c.Context(), m.ID, r); err != nil {
-				return err
-			}
-			return a.PrintResultf(m, "machine %s is %s%s", m.Name, describeOwnership(ownership), note)
-		}),
-	}, "MACHINE", find.RegistrationTargets)
-}
-
-func describeOwnership(o api.Ownership) string {
-	if o == api.FleetOwned {
-		return "fleet-owned"
-	}
-	return string(o)
 }

@@ -1,5 +1,4 @@
-// Package powercmd implements the commands that use a machine's BMC: power, bmc, node console and
-// machine ownership.
+// Package powercmd implements the commands that use a BMC: machine power, machine bmc and machine console.
 package powercmd
 
 import (
@@ -22,8 +21,7 @@ import (
 )
 
 const (
-	powerSelectorUsage = "instead of MACHINE: select " + cmdutil.SelectorExample
-	powerPollInterval  = 300 * time.Millisecond
+	powerPollInterval = 300 * time.Millisecond
 	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
 	maxPowerLookups = 10
 	// maxPowerReadings is the most BMCs that "machine power status" reads; for more, it shows stored readings.
@@ -188,7 +186,7 @@ is more than 3 minutes old; unknown never means off.`,
 			return printPowerStates(a, all)
 		}),
 	}
-	c.Flags().StringVar(&selector, "selector", "", powerSelectorUsage)
+	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	return c
 }
 
@@ -228,7 +226,7 @@ func powerAction(a *cmdutil.App, action api.PowerAction, c *cobra.Command) *cobr
 	var stagger cmdutil.DurationFlag
 	var lightOff, graceful bool
 	r, flags := api.PowerRequest{Action: action}, c.Flags()
-	flags.StringVar(&selector, "selector", "", powerSelectorUsage)
+	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	if action.PowersOn() {
 		cmdutil.DurationVar(flags, &stagger, "stagger", time.Second, 10*time.Minute, "time between two machines (default: 2s)")
 	}

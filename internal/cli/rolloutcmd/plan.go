@@ -26,11 +26,11 @@ type whatIfOption struct {
 }
 
 var whatIfOptions = []whatIfOption{
-	{"expunge", "NODE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteNodes, "expunge")},
-	{"remove", "NODE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "remove")},
-	{"quiesce", "NODE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), cmdutil.ForVerb(cmdutil.CompleteNodes, "drain")},
-	{"no-provision", "NODE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), cmdutil.ForVerb(cmdutil.CompleteNodes, "cordon")},
-	{"resume", "NODE", "return a node to service", nodeWhatIf(lifecycle.Resume), cmdutil.ForVerb(cmdutil.CompleteNodes, "uncordon")},
+	{"expunge", "MACHINE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteNodes, "expunge")},
+	{"remove", "MACHINE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "remove")},
+	{"drain", "MACHINE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), cmdutil.ForVerb(cmdutil.CompleteNodes, "drain")},
+	{"cordon", "MACHINE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), cmdutil.ForVerb(cmdutil.CompleteNodes, "cordon")},
+	{"uncordon", "MACHINE", "return a node to service", nodeWhatIf(lifecycle.Resume), cmdutil.ForVerb(cmdutil.CompleteNodes, "uncordon")},
 	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteDisks, "expunge")},
 	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "remove")},
 	{"add-module", "FILE", "add a module version", func(a *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {
@@ -62,10 +62,10 @@ func rolloutPlan(a *cmdutil.App) *cobra.Command {
 	verbs := make([]string, len(whatIfOptions))
 	for i, x := range whatIfOptions {
 		verbs[i] = x.verb
-		fmt.Fprintf(&optionHelp, "  %-21s %s\n", x.verb+" "+x.placeholder, x.description)
+		fmt.Fprintf(&optionHelp, "  %-22s %s\n", x.verb+" "+x.placeholder, x.description)
 	}
 	c := &cobra.Command{
-		Use:   "plan [NODE | DISK | FILE | NAME]",
+		Use:   "plan [MACHINE | DISK | FILE | NAME]",
 		Short: "Preview the planner's next changes",
 		Long: `Preview the planner's next changes without applying them. The output lists changes
 that are refused until an operator acts, changes that are waiting, and planned
@@ -75,7 +75,8 @@ Plans proceed in steps; for example, a replica is removed only after its replace
 is healthy. Later steps are shown too, assuming that the agents apply each one and
 nothing else changes.
 
-Use --what-if to preview a hypothetical change:
+--what-if previews a hypothetical change. It prints the impact and the steps; add -o wide
+for the waits and the diff of each step.
 
 ` + strings.TrimSuffix(optionHelp.String(), "\n"),
 		Example: `  muster rollout plan
@@ -100,7 +101,15 @@ Use --what-if to preview a hypothetical change:
 				return err
 			}
 			return a.PrintResult(d, func(w io.Writer) {
-				printPlanPreview(a, w, d, strings.TrimSpace(verb+" "+strings.Join(args, " ")), a.NodeTitler(c.Context(), f))
+				if d.Stopped != "" {
+					a.Warn(w, "planning was paused by %s; this is what the planner would do", d.Stopped)
+				}
+				if verb != "" {
+					printWhatIf(a, w, d, verb+" "+args[0])
+					return
+				}
+				printLastPlan(a, w, d, a.NodeTitler(c.Context(), f))
+				printSteps(a, w, d)
 			})
 		}),
 	}
@@ -122,20 +131,28 @@ func (x whatIfOption) completion(a *cmdutil.App) cobra.CompletionFunc {
 	return a.FromFleet(x.complete)
 }
 
-func printPlanPreview(a *cmdutil.App, w io.Writer, d api.PlanPreview, assumed string, title func(string) string) {
-	if d.Stopped != "" {
-		a.Warn(w, "planning was paused by %s; this is what the planner would do", d.Stopped)
+// printWhatIf prints the impact of a hypothetical change, its steps, and what would still wait afterwards.
+func printWhatIf(a *cmdutil.App, w io.Writer, d api.PlanPreview, assumed string) {
+	fmt.Fprintf(w, "Plan for %s:\n", display.Clean(assumed))
+	a.PrintImpact(w, d.Impact)
+	if a.Output == "wide" {
+		printSteps(a, w, d)
+		return
 	}
-	if assumed == "" {
-		printLastPlan(a, w, d, title)
-	} else {
-		defer func() { // Keep the last real plan apart from the hypothetical one.
-			fmt.Fprintln(w)
-			printLastPlan(a, w, d, title)
-		}()
-		fmt.Fprintf(w, "Plan for %s:\n", display.Clean(assumed))
-		a.PrintImpact(w, d.Impact)
+	brief := cmdutil.OrZero(d.Final)
+	brief.Done, brief.Refused = d.Report.Done, append(explain.LinesExcept(d.Report.Refused, brief.Refused), brief.Refused...)
+	for _, step := range d.LaterSteps {
+		brief.Done = append(brief.Done, step.Report.Done...)
 	}
+	a.PrintPlanReport(w, api.PlanReport{Done: brief.Done})
+	a.PrintPlanReport(w, api.PlanReport{Refused: brief.Refused, Waits: brief.Waits, Notes: brief.Notes})
+	if d.Final == nil {
+		fmt.Fprintln(w, "More steps follow.")
+	}
+}
+
+// printSteps prints each step of a preview with its changes to the blueprint.
+func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 	a.PrintPlanReport(w, d.Report)
 	a.PrintBlueprintDiff(w, d.Diff)
 	for i, step := range d.LaterSteps {

@@ -66,11 +66,12 @@ list the recent ones too.`,
 
 func printRollouts(a *cmdutil.App, all []api.Rollout, empty string) error {
 	return cmdutil.List[api.Rollout]{
-		Columns: []string{"ID", "MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "REASON"},
+		Columns: []string{"MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "ID", "REASON"},
 		Row: func(r api.Rollout) []any {
-			return []any{api.ShortID(r.ID), r.Module, explain.RolloutChange(r), display.Rollout(r),
-				fmt.Sprintf("%d/%d", r.Updated, r.Total), r.Verified, r.StartedAt, cmdutil.Plain(r.Reason)}
+			return []any{r.Module, explain.RolloutChange(r), display.Rollout(r),
+				fmt.Sprintf("%d/%d", r.Updated, r.Total), r.Verified, r.StartedAt, api.ShortID(r.ID), cmdutil.Plain(r.Reason)}
 		},
+		Name:  func(r api.Rollout) string { return r.ID },
 		Empty: empty,
 	}.Print(a, all)
 }

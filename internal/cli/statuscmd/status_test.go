@@ -92,7 +92,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Succeed("module add --yes " + f.ModuleFile("big", "replicas: 1, where: {rack: none}"))
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
-	f.Succeed("boot enroll 02:00:00:00:00:77")
+	f.Succeed("boot enable 02:00:00:00:00:77")
 
 	admin := f.Vars["MUSTER_KEY"]
 	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("auth key create --scope read_only"))
@@ -120,7 +120,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Succeed("status")
 	f.Succeed("module ls", `motd +1 +1 +1 +1 `, `big +1 +1 +0 +0 `)
 	f.Succeed("module ls -o json", `"updated": 1`)
-	f.Succeed("node ls", `connected +1/1 `)
+	f.Succeed("machine ls", `connected +1/1 `)
 	f.Succeed("module placements -o json", `"health": "healthy"`)
 
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return failingFleet{real} })
@@ -129,7 +129,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 		t.Errorf("-o wide omits items:\n%s", all)
 	}
 	f.Succeed("module ls", `motd +1 +3 +2 +1 \(minimum 2\) +halted`)
-	f.Succeed("node ls", `connected +0/1, 1 resource failed`)
+	f.Succeed("machine ls", `connected +0/1, 1 resource failed`)
 	f.Succeed("module placements", `unhealthy: connection refused`)
 	f.Expect(cmdutil.ExitFailed, "", "machine config report web1", "package:chrony")
 	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 -o json", `"outcome": "failed"`)

@@ -43,10 +43,10 @@ resources:
 `, "module add - --wait --timeout 5m")
 	plant("", "boot set web1 --kernel-arg token=@@-kernel")
 	plant("", "boot policy set --node-config ntp_hosts=@@-config")
-	plant("", "node note web1 @@-note")
+	plant("", "machine set web1 --note @@-note")
 	plant("", "machine label web1 token=@@-label")
 	plant("", "admin blueprint disable --reason @@-reason")
-	plant("@@-root-password\n", "registration root-password web1")
+	plant("@@-root-password\n", "machine set --root-password web1")
 	plant("@@-operator-password\n", "auth operator create ada --role viewer")
 	if db, err := pgtest.Start(); err == nil { // adding a provider checks its credential
 		defer db.Stop()

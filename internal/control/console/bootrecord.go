@@ -23,7 +23,7 @@ func bootRecordsPage(r *request) (*page, error) {
 		return p, err
 	}
 	t := bootRecordTable(r, records.Items).paginate(r, records.Next)
-	t.Bulk = []button{r.button("boot-enroll"), r.button("boot-reactivate"), r.button("boot-image"), r.button("boot-kernel-args"), r.button("boot-rescue"), r.button("boot-rescue-end")}
+	t.Bulk = []button{r.button("boot-enable"), r.button("boot-image"), r.button("boot-kernel-args"), r.button("boot-rescue"), r.button("boot-rescue-end")}
 	t.Empty = r.emptyUnlessFiltered(empty{Title: "No machine has asked to boot", Text: "A network adapter gets a boot record when a booter sees its first request.",
 		Buttons: []button{linkButton("Add machines", "/enrollment")}}, "search", "state")
 	if mac, err := api.ParseMAC(r.query("search")); err == nil {
@@ -60,11 +60,8 @@ func rescueNote(r *request, b api.BootRecord) string {
 // bootRecordButtons returns the likeliest actions on a record, and the others.
 func bootRecordButtons(r *request, b api.BootRecord) (buttons, menu []button) {
 	on := func(actionID string) button { return r.button(actionID, "id", b.MAC) }
-	switch b.State {
-	case api.Discovered:
-		buttons = append(buttons, on("boot-enroll"))
-	case api.BootDecommissioned:
-		buttons = append(buttons, on("boot-reactivate"))
+	if b.State == api.Discovered || b.State == api.BootDecommissioned {
+		buttons = append(buttons, on("boot-enable"))
 	}
 	if b.Mode == api.RescueMode {
 		buttons, menu = append(buttons, on("boot-rescue-end")), []button{on("boot-rescue").labeled("Extend rescue mode")}
@@ -125,23 +122,6 @@ func bootAction(a action, build func(r *request, d *dialog, s selection[api.Boot
 	return &a
 }
 
-func bootTransition(label string, e api.Event, done, effect string) *action {
-	a := action{ID: "boot-" + string(e), Label: label, DryRun: true, Destructive: e == lifecycle.Decommission}
-	return bootAction(a, func(r *request, d *dialog, s selection[api.BootRecord]) {
-		d.Text = effect
-		if b := s.items[0]; a.Destructive && len(s.items) == 1 {
-			d.Details = []component{facts{{"State", badge(b.State)}, {"Machine", text(bootRecordMachine(b).Text)}, {"Address", mono(b.Address)}}}
-		}
-		if e == lifecycle.Decommission {
-			d.previewUnserved(s.items)
-		}
-		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", string(e), b.MAC} })
-		s.setRun(done, func(ctx context.Context, b api.BootRecord) error {
-			return errorOf(r.api.TransitionBootRecord(ctx, b.MAC, e))
-		})
-	})
-}
-
 // setBootChange completes a dialog that applies c. flags are those of "muster boot set".
 func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, flags ...string) {
 	r := s.dialog.request
@@ -150,9 +130,25 @@ func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, f
 }
 
 var bootRecordActions = []*action{
-	bootTransition("Enroll", lifecycle.Enroll, "Enrolled", "An address is reserved and the enrollment image is served, even if the boot policy does not admit the machine. Its disks are not changed until you approve its setup."),
-	bootTransition("Reactivate", lifecycle.Reactivate, "Reactivated", "The record returns to the state discovered, without its machine and assigned image. The boot policy then decides whether it may enroll."),
-	bootTransition("Decommission", lifecycle.Decommission, "Decommissioned", "Booters stop serving this network adapter, except in rescue mode. A machine that depends on network boot will not start again."),
+	bootAction(action{ID: "boot-enable", Label: "Enable", DryRun: true}, func(r *request, d *dialog, s selection[api.BootRecord]) {
+		d.Text = "A node is served its own image again. Any other machine gets an address and the enrollment image, even if the " +
+			"boot policy does not admit it. Its disks are not changed until you approve its setup."
+		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", "enable", b.MAC} })
+		s.setRun("Enabled", func(ctx context.Context, b api.BootRecord) error {
+			return errorOf(lifecycle.Enable(b, func(e api.Event) (api.BootRecord, error) { return r.api.TransitionBootRecord(ctx, b.MAC, e) }))
+		})
+	}),
+	bootAction(action{ID: "boot-decommission", Label: "Disable", DryRun: true, Destructive: true}, func(r *request, d *dialog, s selection[api.BootRecord]) {
+		d.Text = "Booters stop serving this network adapter, except in rescue mode. A machine that depends on network boot will not start again."
+		if b := s.items[0]; len(s.items) == 1 {
+			d.Details = []component{facts{{"State", badge(b.State)}, {"Machine", text(bootRecordMachine(b).Text)}, {"Address", mono(b.Address)}}}
+		}
+		d.previewUnserved(s.items)
+		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", "disable", b.MAC} })
+		s.setRun("Disabled", func(ctx context.Context, b api.BootRecord) error {
+			return errorOf(r.api.TransitionBootRecord(ctx, b.MAC, lifecycle.Decommission))
+		})
+	}),
 	bootAction(action{ID: "boot-rescue", Label: "Start rescue mode"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
 		d.Title, d.Text = "Start rescue mode for", "Until rescue mode ends, the machine is served the rescue image when it boots. This does not reboot it."
 		seconds := d.duration(field{Name: "rescue_seconds", Label: "Duration", Value: "4h", Required: true, Help: "At most 24h."})

@@ -81,6 +81,6 @@ func relativeTime(t, now time.Time) string {
 func actorName(caller string) string { return strings.TrimPrefix(caller, "operator:") }
 
 // shortIDSuffix matches the ID that api.NodeTitle appends for use on the command line.
-var shortIDSuffix = regexp.MustCompile(` \([0-9a-f]{8}-[0-9a-f]{4}\)`)
+var shortIDSuffix = regexp.MustCompile(` \([0-9a-f]{10}\)`)
 
 func withoutShortIDs(s string) string { return shortIDSuffix.ReplaceAllString(s, "") }

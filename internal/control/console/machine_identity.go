@@ -26,16 +26,11 @@ var identityActions = []machineAction{
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			note := api.Note{Note: strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: cmp.Or(orZero(m.Node).Note, orZero(m.Identity).Note), Help: "For other operators. It has no effect on the machine."}))}
-			noun, id := "machine", m.MachineID
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteMachine(ctx, m.MachineID, note)) }
 			if isLiveNode(m.MachineView) {
-				noun, id = "node", m.NodeID
 				d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteNode(ctx, m.NodeID, note)) }
 			}
-			d.Submit, d.Done, d.Command = "Save", "Saved the note", command(noun, "note", id, "--clear")
-			if note.Note != "" {
-				d.Command = command(noun, "note", id, "--", note.Note)
-			}
+			d.Submit, d.Done, d.Command = "Save", "Saved the note", command("machine", "set", m.ID, "--note="+note.Note)
 			return nil
 		},
 	}, {

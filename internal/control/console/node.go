@@ -88,7 +88,7 @@ var nodeActions = []machineAction{
 			if api.ValidHostname(name) {
 				d.previewNodes(api.WhatIf{Hostname: name}, m)
 			}
-			d.Submit, d.Done, d.Command = "Rename", "Renamed the node", command("node", "rename", m.NodeID, "--", name)
+			d.Submit, d.Done, d.Command = "Rename", "Renamed the node", command("machine", "set", m.NodeID, option("name", orPlaceholder(name, "NAME")))
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: name}))
 			}
@@ -99,17 +99,15 @@ var nodeActions = []machineAction{
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
-			args := []string{"node", "reservoir", m.NodeID}
+			args := []string{"machine", "set", m.NodeID}
 			amount := func(name, label string, current int64) int64 {
 				n := d.number(field{Name: name, Label: label, Value: strconv.FormatInt(current, 10)})
-				if n > 0 {
-					args = append(args, option(strings.ReplaceAll(name, "_", "-"), strconv.Itoa(n)))
-				}
+				args = append(args, option("reserve-"+strings.ReplaceAll(name, "_", "-"), strconv.Itoa(n)))
 				return int64(n)
 			}
 			was := orZero(m.Node).Reservoir
 			c := module.Capacity{CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis), MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB), DiskMiB: amount("disk_mib", "Pool space, in MiB", was.DiskMiB)}
-			d.Command = command(append(args, toggle("clear", c == module.Capacity{}))...)
+			d.Command = command(args...)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SetReservoir(ctx, m.NodeID, c)) }
 			return nil
 		},

@@ -162,9 +162,9 @@ type whatIfKind struct {
 }
 
 var whatIfKinds = []whatIfKind{
-	{"quiesce", "Drain a node for maintenance", lifecycle.Quiesce, askForNode},
-	{"no-provision", "Stop placing new work on a node", lifecycle.NoProvision, askForNode},
-	{"resume", "Return a node to service", lifecycle.Resume, askForNode},
+	{"drain", "Drain a node for maintenance", lifecycle.Quiesce, askForNode},
+	{"cordon", "Stop placing new work on a node", lifecycle.NoProvision, askForNode},
+	{"uncordon", "Return a node to service", lifecycle.Resume, askForNode},
 	{"remove", "Drain and remove a node", lifecycle.GracefulRemove, askForNode},
 	{"expunge", "Expunge a node and lose its placements", lifecycle.Expunge, askForNode},
 	{"remove-disk", "Drain and remove a disk", lifecycle.GracefulRemove, askForDisk},

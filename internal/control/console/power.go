@@ -151,7 +151,7 @@ var powerActions = []machineAction{
 			power, err := r.api.MachinePower(r.ctx, m.PowerID())
 			ownership := d.choose(field{Name: "ownership", Label: "Ownership", Value: string(power.Ownership), Options: choicesOf(api.Ownerships...)})
 			d.Text = "muster never powers or erases a shared machine. Marking it as shared removes its BMC and ends its erasures, even a running one."
-			d.Command, d.Done = command("machine", "ownership", power.ID, ownership), "Changed the ownership of "+m.Name
+			d.Command, d.Done = command("machine", "set", power.ID, option("ownership", ownership)), "Changed the ownership of "+m.Name
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.SetOwnership(ctx, power.ID, api.OwnershipRequest{Ownership: api.Ownership(ownership)}))
 			}

@@ -46,12 +46,12 @@ var registrationActions = []machineAction{
 		action:  action{ID: "registration-delete", Label: "Delete registration", Permission: api.ActRegistrationChange, Destructive: true, DryRun: true},
 		Blocker: registrationAccepts(lifecycle.Delete),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text = "The machine's keys are deleted, and it cannot boot from the network until you reactivate its boot record. No data is erased."
+			d.Text = "The machine's keys are deleted, and it cannot boot from the network until you enable its boot record. No data is erased."
 			if isLiveNode(m.MachineView) {
 				d.Details = append(d.Details, notice{Tone: display.Danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
 			}
 			d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, m)
-			d.Command, d.Done, d.Location = command("registration", "rm", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"
+			d.Command, d.Done, d.Location = command("machine", "forget", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"
 			d.Run = func(ctx context.Context) error { return r.api.DeleteRegistration(ctx, m.ServerUUID) }
 			return nil
 		},
@@ -66,7 +66,7 @@ var registrationActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit = "Only a hash is stored. The machine receives it at its next boot.", "Save"
 			remove := d.checkbox(field{Name: "clear", Label: "Delete the stored password instead"}, false)
-			d.Command = command("registration", "root-password", m.ServerUUID, toggle("clear", remove))
+			d.Command = command("machine", "set", m.ServerUUID, toggle("root-password", !remove), toggle("no-root-password", remove))
 			if remove {
 				d.Done, d.Run = "Deleted the root password", func(ctx context.Context) error { return r.api.ClearRootPassword(ctx, m.ServerUUID) }
 				return nil

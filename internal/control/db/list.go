@@ -150,8 +150,8 @@ func (q *PageQuery) Search(text string, columns ...string) {
 	q.WhereIf(text != "", strings.Join(matches, " OR "), "%"+likeEscaper.Replace(text)+"%")
 }
 
-// Named requires name to equal one of the columns in names or to be a prefix of one of
-// those in ids, ignoring case. It does nothing if name is empty.
+// Named requires name to equal one of the columns in names or to match one of those in ids as
+// api.MatchesID does, ignoring case. It does nothing if name is empty.
 func (q *PageQuery) Named(name string, names []string, ids ...string) {
 	if name == "" {
 		return
@@ -164,6 +164,9 @@ func (q *PageQuery) Named(name string, names []string, ids ...string) {
 	if len(name) >= api.MinIDPrefix {
 		for _, c := range ids {
 			matches = append(matches, "substr("+c+", 1, length($1)) = lower($1)")
+			if len(name) == api.ShortIDLength {
+				matches = append(matches, "substr("+c+", length("+c+") - length($1) + 1) = lower($1)")
+			}
 		}
 	}
 	q.Where(strings.Join(matches, " OR "), name)

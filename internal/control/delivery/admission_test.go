@@ -90,7 +90,7 @@ func TestReportedNamesWaitForAnAdmin(t *testing.T) {
 		report("edge.example.org", "D-2")
 		want("edge", "D-2", "")
 		report("db2.example.org", "D-2")
-		want("edge", "D-2", "muster node rename "+edge.NodeID+" db2.example.org")
+		want("edge", "D-2", "muster machine set "+edge.NodeID+" --name db2.example.org")
 		p.OK(ErrorOf(p.Admin.RenameNode(ctx, edge.NodeID, api.RenameRequest{Hostname: "db2.example.org"})))
 		want("db2.example.org", "D-2", "")
 

@@ -126,7 +126,7 @@ func (s *Service) relayLogs(ctx context.Context, n api.Node, id string, limits l
 			return err
 		}
 		if u == nil {
-			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+"; check its connection with muster node show "+n.ID)
+			return logProblem(api.CodeConflict, n, "its agent has not answered for "+timeout.String()+"; check its connection with muster machine show "+n.ID)
 		}
 		if err := f(u.LogBatch); err != nil {
 			return err

@@ -32,7 +32,7 @@ func (s *Service) checkUpgrade(ctx context.Context) (api.DoctorCheck, error) {
 		}
 	}
 	if newer > 0 {
-		return warningCheck("upgrade musterd first; muster node ls -o wide shows the agents' versions",
+		return warningCheck("upgrade musterd first; muster machine ls -o wide shows the agents' versions",
 			"%s newer than musterd %s", api.Count(newer, "agent is", "agents are"), api.Build), nil
 	}
 	others := slices.Concat(describeOtherVersions("booter", booterVersions), describeOtherVersions("agent", agentVersions))

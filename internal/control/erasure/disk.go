@@ -155,7 +155,7 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 		return reason, err
 	}
 	if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil || x != nil {
-		return "the erasure of its whole machine is approved; see muster node show " + m.Node.ID, err
+		return "the erasure of its whole machine is approved; see muster machine show " + m.Node.ID, err
 	}
 	link, err := store.FindLink(t, m.Node.ID)
 	switch {
@@ -201,7 +201,7 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removi
 	return "", err
 }
 
-const sharedIsNeverErased = "the machine is shared, and muster never erases a shared machine; if the fleet owns it, mark it with muster machine ownership"
+const sharedIsNeverErased = "the machine is shared, and muster never erases a shared machine; if the fleet owns it, mark it with muster machine set MACHINE --ownership fleet"
 
 // diskBlocker returns the reason why erasing d in m could destroy another disk or another node's data, or "".
 func diskBlocker(from store.BatchQuerier, m *store.Machine, d disklayout.Attached) (string, error) {

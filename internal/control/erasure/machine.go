@@ -233,7 +233,7 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	case err != nil || x != nil && x.Plan == r.Plan:
 		return err
 	case x != nil:
-		return refuse("its erasure is already approved; see muster node show %s", m.Node.ID)
+		return refuse("its erasure is already approved; see muster machine show %s", m.Node.ID)
 	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
 		return refuse("the node is in the fleet; use muster machine remove --erase, or muster machine expunge --erase")
 	}

@@ -129,7 +129,7 @@ func (s *Service) SaveMachineErasureReport(ctx context.Context, now time.Time, b
 		return err
 	})
 	if err == nil && refusal != "" { // the caller does not learn which of its values was wrong
-		err = api.Problemf(api.CodeForbidden, "this is not the machine whose erasure was approved; see muster node show %s", r.NodeID)
+		err = api.Problemf(api.CodeForbidden, "this is not the machine whose erasure was approved; see muster machine show %s", r.NodeID)
 	}
 	return receipt, err
 }

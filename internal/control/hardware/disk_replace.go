@@ -90,12 +90,12 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	return nil
 }
 
-// findNamedDisk finds the attached disk that an operator named. It also accepts a disk ID
-// prefix at least as long as the short ID.
+// findNamedDisk finds the attached disk that an operator named. It also accepts a disk's ID
+// or short ID.
 func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string) (d disklayout.Attached, err error) {
 	var found []string
 	for _, k := range m.Disks {
-		if k.ID != "" && len(name) >= len(api.ShortID(k.ID)) && strings.HasPrefix(k.ID, strings.ToLower(name)) {
+		if k.ID != "" && len(name) >= api.ShortIDLength && api.MatchesID(k.ID, strings.ToLower(name)) {
 			found = append(found, k.Identity)
 		}
 	}

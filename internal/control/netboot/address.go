@@ -94,7 +94,7 @@ func (a *admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, 
 	}
 	p := newAddressPool(n, a.booterAddrs)
 	if held := count.ByNetwork[n.Name]; held >= p.total-p.reserve {
-		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, and the rest are reserved for operators; run muster boot enroll %s to assign a reserved one", held, n.Name, "NIC"), nil
+		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, and the rest are reserved for operators; run muster boot enable %s to assign a reserved one", held, n.Name, "NIC"), nil
 	}
 	return free, "", nil
 }
@@ -169,7 +169,7 @@ func (p addressPool) usage(used map[netip.Addr]string, unannounced int) api.Netw
 	case u.Free == 0:
 		u.Note = "no address is free, so new machines get no DHCP answer; widen the range from start to end, or wait until unused reservations expire"
 	case u.Unannounced >= u.UnannouncedCap:
-		u.Note = fmt.Sprintf("%d addresses are held by NICs with no identified machine, and the rest are reserved for muster boot enroll; new NICs get no DHCP answer until some expire", u.Unannounced)
+		u.Note = fmt.Sprintf("%d addresses are held by NICs with no identified machine, and the rest are reserved for muster boot enable; new NICs get no DHCP answer until some expire", u.Unannounced)
 	}
 	return u
 }

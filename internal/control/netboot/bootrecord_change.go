@@ -165,7 +165,7 @@ func (c *BootRecordChange) pinImage(name string) error {
 
 func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	if c.Record.Address == "" {
-		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enroll %s", c.Record.MAC, c.Record.MAC)
+		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enable %s", c.Record.MAC, c.Record.MAC)
 		p.State = string(c.Record.State)
 		return p
 	}

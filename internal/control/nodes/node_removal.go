@@ -96,7 +96,7 @@ func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {
 		return nil
 	}
 	if n.State == api.NodeDecommissioned {
-		p := api.Problemf(api.CodeConflict, "node %s has already been removed; change its boot records directly (muster boot reactivate, muster boot disable)", n.Title())
+		p := api.Problemf(api.CodeConflict, "node %s has already been removed; change its boot records directly (muster boot enable, muster boot disable)", n.Title())
 		p.State = string(n.State)
 		return p
 	}

@@ -180,7 +180,7 @@ func (p powerTarget) checkFleetOwned(operation string) error {
 	if p.ownership == api.FleetOwned {
 		return nil
 	}
-	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; if it belongs to the fleet, run muster machine ownership %s fleet", operation, p.name, p.id)
+	return api.Problemf(api.CodeConflict, "cannot %s machine %s: it is shared, and muster never powers a shared machine; if it belongs to the fleet, run muster machine set %s --ownership fleet", operation, p.name, p.id)
 }
 
 func (p powerTarget) checkControllable(from db.Querier) error {

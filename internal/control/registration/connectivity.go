@@ -99,7 +99,7 @@ func explainUnreachable(m *store.Machine, err error) error {
 	}
 	q := *p
 	q.Detail = fmt.Sprintf("machine %s is disconnected: %s. Nothing was approved. If it is powered on, it reconnects within a minute of its booter's return; otherwise restart it. "+
-		"When \"muster registration show\" reports it connected, plan again", m.UUID, reason)
+		"When \"muster machine show\" reports it connected, plan again", m.UUID, reason)
 	return &q
 }
 

@@ -169,7 +169,7 @@ func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 		return nil, err
 	}
 	if n.ID == "" {
-		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster node ls", node)
+		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster machine ls", node)
 	}
 	if n.State == api.NodeDecommissioned {
 		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned; its machine can only enroll as a new node, with a token that names no node", n.Title())
@@ -416,7 +416,7 @@ func suggestReenrollment(m *store.Machine, err error) error {
 		p.Detail += ": " + m.EnrollmentOutcome(false).Reason
 	case api.AwaitingSetup:
 		p.Detail += ": it announced itself on the boot bus. To install it, run muster machine approve " + m.UUID +
-			". To keep its disks, run muster registration rm " + m.UUID + ", which also stops its network boot, and enroll it again"
+			". To keep its disks, run muster machine forget " + m.UUID + ", which also stops its network boot, and enroll it again"
 	case api.SettingUp:
 		p.Detail += ": wait for its setup to end, or run muster machine cancel-setup " + m.UUID
 	}

@@ -25,7 +25,7 @@ func assignUUIDToNICs(t *store.Tx, n *api.Machine, uuid, reason string) error {
 			continue
 		}
 		if foreign && r.State == api.Enrolled {
-			return api.Problemf(api.CodeConflict, "NIC %s boots machine %s; first run muster boot disable %s and muster boot reactivate %s", mac, r.ServerUUID, mac, mac)
+			return api.Problemf(api.CodeConflict, "NIC %s boots machine %s; first run muster boot disable %s and muster boot enable %s", mac, r.ServerUUID, mac, mac)
 		}
 		if r.StoredState == lifecycle.Unseen {
 			next, err := r.Transition(lifecycle.SetRecord, lifecycle.Facts{})

@@ -78,7 +78,7 @@ func resolvePendingSerial(t *store.Tx, uuid string, accept bool, seq int64) erro
 		if owner, err := store.FindNameOwner(t, r.Serial, uuid); err != nil {
 			return err
 		} else if owner != nil && !owner.IsRowOf(r) {
-			return api.Problemf(api.CodeConflict, "cannot accept the serial number of machine %s: the name %.64q %s; discard it with muster machine forget, and find out why it was reported",
+			return api.Problemf(api.CodeConflict, "cannot accept the serial number of machine %s: the name %.64q %s; discard it with muster machine forget --conflict, and find out why it was reported",
 				uuid, r.Serial, owner.Describe())
 		}
 	}

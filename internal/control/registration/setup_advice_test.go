@@ -21,7 +21,7 @@ func TestSetupWarnsOfDecommissionedNIC(t *testing.T) {
 			t.Fatal(err)
 		}
 		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s1")))
-		if g := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.UUID)); len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "muster boot reactivate "+b.MAC) {
+		if g := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, b.UUID)); len(g.Warnings) != 1 || !strings.Contains(g.Warnings[0], "muster boot enable "+b.MAC) {
 			t.Errorf("%q", g.Warnings)
 		}
 	})

@@ -79,7 +79,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 				g.BootRecord = &b.BootRecord
 			}
 			if b.State == api.BootDecommissioned {
-				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot reactivate %[1]s", b.MAC))
+				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot enable %[1]s", b.MAC))
 			}
 		}
 		if g.Reserved, err = findReservedDisks(r, m); err != nil {

@@ -128,7 +128,7 @@ func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 	case w.policy == api.PolicyGracefulRemove:
 		return api.ClaimDraining, "the node is being removed from the fleet"
 	case w.policy == api.PolicyQuiesce:
-		return api.ClaimDraining, "the node is being quiesced"
+		return api.ClaimDraining, "the node is being drained"
 	case d.policy == api.DiskPolicyGracefulRemove:
 		return api.ClaimDraining, "the disk is being removed from the fleet"
 	}

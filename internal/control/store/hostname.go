@@ -154,7 +154,7 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 	}
 	r.Hostname = current
 	r.SetWarnings(api.SourceHostname, []api.InventoryWarning{{Field: "hostname", Message: fmt.Sprintf(
-		"%s %s, so this node is named %s; to choose a name, run muster node rename %[3]s NAME", wanted, owner.Describe(), current)}})
+		"%s %s, so this node is named %s; to choose a name, run muster machine set %[3]s --name NAME", wanted, owner.Describe(), current)}})
 	return nil
 }
 

@@ -146,7 +146,7 @@ func TestNetworkingRequiresAddress(t *testing.T) {
 		hostname := api.BootChange{Networking: &api.Networking{Hostname: "web1", Gateway: "10.77.0.2"}}
 		_, err := s.At(StartTime, Ada).SetBootRecord(ctx, b.MAC, hostname)
 		WantCode(t, err, api.CodeConflict)
-		if !strings.Contains(err.Error(), "muster boot enroll "+b.MAC) || strings.Contains(err.Error(), "networking.address") {
+		if !strings.Contains(err.Error(), "muster boot enable "+b.MAC) || strings.Contains(err.Error(), "networking.address") {
 			t.Error(err)
 		}
 		if r := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, b.MAC)); !r.Synthesized {

@@ -24,7 +24,7 @@ func TestOutlook(t *testing.T) {
 		reason   string
 	}{
 		{func(*facts) {}, "yes", NoObstacle, "image one from the network"},
-		{func(f *facts) { f.record.State = api.BootDecommissioned }, "no", RecordNotServed, "muster boot reactivate 02:00:00:00:00:01"},
+		{func(f *facts) { f.record.State = api.BootDecommissioned }, "no", RecordNotServed, "muster boot enable 02:00:00:00:00:01"},
 		{func(f *facts) { f.record.State = api.Enrolling }, "no", RecordNotServed, "image"},
 		{func(f *facts) { f.record.ServerUUID = "another" }, "no", RecordNotServed, "no boot record belongs to it"},
 		{func(f *facts) { f.record.AssignedImage = nil }, "no", RecordNotServed, "has no image"},

@@ -92,7 +92,7 @@ var reasons = [reasonCount]struct {
 		return "is discovered but not admitted by the boot policy; for the reason, see muster boot show " + d.MAC.String()
 	}},
 	Decommissioned: {"decommissioned", RuleState, func(d *Decision) string {
-		return "is decommissioned and can only boot the rescue image; run muster boot reactivate " + d.MAC.String() + " to serve it again"
+		return "is decommissioned and can only boot the rescue image; run muster boot enable " + d.MAC.String() + " to serve it again"
 	}},
 	Probing: {"probing", RuleProbe, func(d *Decision) string {
 		return "reported its service tag and is not served until the control plane has checked the allowlist"
@@ -122,7 +122,7 @@ var reasons = [reasonCount]struct {
 		return "has forbidden kernel arguments; correct them with muster boot set " + d.MAC.String()
 	}},
 	NoAddress: {"no_address", "", func(d *Decision) string {
-		return "has no reserved address; muster boot enroll " + d.MAC.String() + " reserves one if its admin network has a free address"
+		return "has no reserved address; muster boot enable " + d.MAC.String() + " reserves one if its admin network has a free address"
 	}},
 	NoNetwork: {"no_network", "", func(d *Decision) string {
 		return "has an address, but its admin network is not in the boot policy; add the network again, or set the record's networking"

@@ -14,6 +14,15 @@ import (
 // could control a terminal, or hide or reorder the text around it.
 func Clean(s string) string { return api.Mask(s, '·', "") }
 
+// SpreadsheetText returns s for a field of a CSV file. It puts an apostrophe before text that a
+// spreadsheet would run as a formula.
+func SpreadsheetText(s string) string {
+	if s = Clean(s); strings.IndexAny(strings.TrimSpace(s), "=+-@") == 0 {
+		return "'" + s
+	}
+	return s
+}
+
 // ASCII returns at most limit bytes of b, with mask in place of each that is not printable ASCII. It is
 // for bytes from firmware and packets, which have no known encoding.
 func ASCII(b []byte, limit int, mask byte) string {

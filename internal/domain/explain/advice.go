@@ -33,7 +33,7 @@ var adviceByReason = map[string]func(c *diagnosis){
 	},
 	"unreported": func(c *diagnosis) {
 		c.advise("Check the booter's log: it must reach the control plane and have a valid key.", "muster boot booter ls")
-		c.advise("Or create the boot record manually.", "muster boot enroll "+c.mac)
+		c.advise("Or create the boot record manually.", "muster boot enable "+c.mac)
 	},
 	boot.Discovered.String():     (*diagnosis).adviseDiscovered,
 	boot.Decommissioned.String(): (*diagnosis).adviseDecommissioned,
@@ -86,7 +86,7 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("Correct or clear the kernel arguments: "+strings.Join(badArgs(c.Record.KernelArgs), "; ")+".", "muster boot set "+c.mac+" --no-kernel-args")
 	},
 	boot.NoAddress.String(): func(c *diagnosis) {
-		c.advise("Reserve an address. The command fails if the network is full.", "muster boot enroll "+c.mac)
+		c.advise("Reserve an address. The command fails if the network is full.", "muster boot enable "+c.mac)
 		c.advise("Check the networks' address ranges.", "muster boot policy show")
 	},
 	boot.Unreachable.String(): func(c *diagnosis) {
@@ -150,7 +150,7 @@ func (c *diagnosis) addStagingErrors() {
 
 // adviseDecommissioned adds the advice for a decommissioned boot record.
 func (c *diagnosis) adviseDecommissioned() {
-	c.advise("Reactivate the record. It keeps its address, and that of a node also its image.", "muster boot reactivate "+c.mac)
+	c.advise("Enable the record. It keeps its address, and that of a node also its image.", "muster boot enable "+c.mac)
 	c.advise("Or boot the rescue image to inspect the machine.", "muster boot set "+c.mac+" --mode rescue")
 	c.advise("See who decommissioned it, and when.", "muster audit ls --subject boot-record/"+c.mac)
 }
@@ -160,7 +160,7 @@ func (c *diagnosis) adviseDecommissioned() {
 func (c *diagnosis) adviseDiscovered() {
 	note := c.Record.Note
 	has := func(text string) bool { return strings.Contains(note, text) }
-	enroll := "muster boot enroll " + c.mac
+	enroll := "muster boot enable " + c.mac
 	switch {
 	case c.Record.Probe:
 		c.x.Cause = "tag_unknown"

@@ -108,7 +108,7 @@ func (c *diagnosis) checkExpunged() bool {
 	c.x.Since = &at
 	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster machine readmit "+uuid)
 	if c.Record.State == api.BootDecommissioned {
-		c.advise("Then reactivate its boot record. This is rejected while the tombstone exists.", "muster boot reactivate "+c.mac)
+		c.advise("Then enable its boot record. This is rejected while the tombstone exists.", "muster boot enable "+c.mac)
 	}
 	c.advise("To inspect it in place, boot the rescue image.", "muster boot set "+c.mac+" --mode rescue")
 	return true
@@ -154,7 +154,7 @@ func (c *diagnosis) checkRegistration() bool {
 	switch m.State {
 	case api.SettingUp:
 		c.setVerdict(api.BootInstall, "", name+" is running its approved setup.")
-		c.advise("Follow its progress.", "muster registration show "+name)
+		c.advise("Follow its progress.", "muster machine show "+name)
 		c.advise("Or cancel the setup, which revokes its key immediately.", "muster machine cancel-setup "+name)
 	case api.AwaitingSetup:
 		if rebooted {
@@ -494,7 +494,7 @@ func (c *diagnosis) addNotes() {
 	}
 	if m := c.x.Machine; m != nil && m.Conflicts > 0 {
 		c.x.Summary += " Another running machine claims the same identity."
-		c.advise("Inspect and resolve the conflict.", "muster registration show "+nameOf(c.Machine))
+		c.advise("Inspect and resolve the conflict.", "muster machine show "+nameOf(c.Machine))
 	}
 	if n := len(c.x.Others); n > 0 && c.x.Verdict != api.BootRunning {
 		from, _, _ := strings.Cut(c.x.Others[n-1].Source, ":")

@@ -66,7 +66,7 @@ func TestTombstone(t *testing.T) {
 		cause   string
 		command string
 	}{
-		"registered":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, &waits, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster boot reactivate 52:54:00:77:00:01"},
+		"registered":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, &waits, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster boot enable 52:54:00:77:00:01"},
 		"forgotten":                   {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster machine readmit " + uuid},
 		"forgotten, with another NIC": {api.BootRecord{State: api.Enrolling}, nil, []api.BootStep{asked}, api.BootSilent, "is_expunged", "muster machine readmit " + uuid},
 		"never seen":                  {api.BootRecord{State: api.BootDecommissioned, ServerUUID: uuid}, nil, nil, api.BootNeverSeen, "is_expunged", "muster machine readmit " + uuid},

@@ -55,7 +55,7 @@ func Fleet(k FleetInput) api.Explanation {
 	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Preview.Done, about), Lines(k.Preview.Waits, about), Lines(k.Preview.Refused, about), Lines(k.Preview.Notes, about)
 	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
-			"node %s will be removed once its agent confirms that it has removed all resources (muster machine config report %s); if it never does, expunge the node", k.Node.Title(), k.Node.ID)})
+			"node %s will be removed once its agent confirms that it has removed all resources (muster machine config report %s); if it never does, expunge the node", k.Node.Title(), k.Node.Ref())})
 	}
 	if k.neverConnected() && k.Node.ImageProblem() == "" {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.neverConnectedAdvice()})
@@ -71,8 +71,8 @@ func (k *FleetInput) neverConnected() bool {
 // neverConnectedAdvice explains the wait for an agent's first connection.
 func (k *FleetInput) neverConnectedAdvice() string {
 	n := &k.Node
-	return fmt.Sprintf("node %s is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster registration show %s); if the machine will never connect, expunge it (muster machine expunge %s)",
-		n.Title(), n.ServerUUID, n.ID)
+	return fmt.Sprintf("node %s is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster machine show %s); if the machine will never connect, expunge it (muster machine expunge %s)",
+		n.Title(), n.Ref(), n.Ref())
 }
 
 func (k *FleetInput) describeLastPlan() string {
@@ -190,7 +190,7 @@ func nodeStatus(n *api.NodeDetail) string {
 		if n.Policy == api.PolicyExpunged { // after a deletion, factory reset or readmission
 			how = "its machine has no tombstone and may rejoin"
 		}
-		return fmt.Sprintf("node %s is permanently decommissioned: %s (muster machine explain %s)", n.Title(), how, n.ServerUUID)
+		return fmt.Sprintf("node %s is permanently decommissioned: %s", n.Title(), how)
 	}
 	is := n.State.Describe()
 	if n.Held != "" {
@@ -213,10 +213,12 @@ func (k *FleetInput) describeAgent() (is []string) {
 		return is
 	}
 	switch l := n.Link; {
+	case n.Held != "" && k.Disk == nil && k.Placed == nil:
+		is = append(is, "node "+title+" is "+Held(n.Held))
 	case n.Held != "":
-		is = append(is, "node "+title+" is "+Held(n.Held)+"; to restore or remove it, see muster machine explain "+n.ServerUUID)
+		is = append(is, "node "+title+" is "+Held(n.Held)+"; to restore or remove it, see muster machine explain "+n.Ref())
 	case k.Power.State == api.PowerOff && (l == nil || !l.Linked): // a connection is newer evidence
-		is = append(is, fmt.Sprintf("the machine of node %s is powered off (its BMC was read at %s); to start it, run muster machine power on %s", title, k.Power.ObservedAt.UTC().Format(time.RFC3339), n.ServerUUID))
+		is = append(is, fmt.Sprintf("the machine of node %s is powered off (its BMC was read at %s); to start it, run muster machine power on %s", title, k.Power.ObservedAt.UTC().Format(time.RFC3339), n.Ref()))
 	case n.ImageProblem() != "":
 		is = append(is, "node "+title+": "+n.ImageProblem())
 	case n.SendsOnlyHeartbeats():
@@ -248,11 +250,11 @@ func (k *FleetInput) describeNode() (is []string) {
 	switch {
 	case k.OwnResources == 0:
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
-		is = append(is, "it had its own resources, and some may remain on the machine; for the agent's last report, see muster machine config report "+n.ID)
+		is = append(is, "it had its own resources, and some may remain on the machine; for the agent's last report, see muster machine config report "+n.Ref())
 	case n.Policy == api.PolicyGracefulRemove:
 		is = append(is, "before it is decommissioned, "+OwnRemoval)
 	default:
-		is = append(is, fmt.Sprintf("its own declaration has %s (muster machine config show %s)", api.Count(k.OwnResources, "resource"), n.ID))
+		is = append(is, fmt.Sprintf("its own declaration has %s (muster machine config show %s)", api.Count(k.OwnResources, "resource"), n.Ref()))
 	}
 	counts := map[api.PlacementState]int{}
 	for _, p := range n.Placements {

@@ -85,7 +85,7 @@ func (s *machineExplainer) describeExpected() {
 	for _, mac := range e.MACs {
 		s.suggest("boot explain "+mac, "shows this NIC's boot requests and their answers")
 	}
-	s.suggest("machine rm-expected "+e.ID, "removes the expected machine")
+	s.suggest("machine forget --import "+e.ID, "removes the expected machine")
 }
 
 // describeState adds the machine's state and the event that led to it.
@@ -111,7 +111,7 @@ func (s *machineExplainer) describeRegistration() {
 		s.describeTombstone()
 		return
 	case r == nil:
-		s.addStatus("it can register again like a new machine; a boot record that was decommissioned with it needs muster boot reactivate first")
+		s.addStatus("it can register again like a new machine; a boot record that was decommissioned with it needs muster boot enable first")
 		s.suggestVerb("history", "lists its previous states")
 		return
 	}
@@ -143,7 +143,7 @@ func (s *machineExplainer) describeTombstone() {
 	}
 	s.suggestVerb("readmit", "removes the tombstone so that it can rejoin as a new node")
 	if s.Registration != nil {
-		s.suggest("registration rm "+s.ID, "deletes its registration and keeps the tombstone")
+		s.suggest("machine forget "+s.ID, "deletes its registration and keeps the tombstone")
 	}
 }
 
@@ -155,12 +155,12 @@ func (s *machineExplainer) describePending(r *api.Registration) {
 		s.addWait("its claim code has expired; run muster-host register on the machine to get a new one")
 	}
 	s.suggestVerb("disable", "rejects it and excludes it from auto-approval")
-	s.suggest("registration rm "+s.ID, "deletes it")
+	s.suggest("machine forget "+s.ID, "deletes it")
 }
 
 func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 	if r.LastSetupError != "" {
-		s.suggest("registration log "+s.ID, "shows the log of its last setup")
+		s.suggest("machine logs --setup "+s.ID, "shows the log of its last setup")
 	}
 	switch {
 	case r.DisconnectReason != "":
@@ -177,7 +177,7 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 		s.suggestVerb("approve --dry-run", "previews the pool without changing anything")
 		s.suggestVerb("approve", "installs it, destroying the data on the planned disks")
 	}
-	s.suggest("registration rm "+s.ID, "deletes it and decommissions its boot records")
+	s.suggest("machine forget "+s.ID, "deletes it and decommissions its boot records")
 }
 
 func (s *machineExplainer) describeSettingUp(r *api.Registration) {
@@ -189,7 +189,7 @@ func (s *machineExplainer) describeSettingUp(r *api.Registration) {
 	if r.SetupDeadline != nil {
 		s.addWait("if setup is not complete by %s, the approval expires and a new one is needed", formatTime(*r.SetupDeadline))
 	}
-	s.suggest("registration log --follow "+s.ID, "follows the setup")
+	s.suggest("machine logs --setup --follow "+s.ID, "follows the setup")
 	s.suggestVerb("cancel-setup", "cancels the approval; a running script is not stopped")
 }
 
@@ -206,7 +206,7 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 		s.suggest("machine expunge "+node+" --reason REASON", "removes it permanently; its placements are marked lost and replaced")
 	}
 	s.suggestVerb("factory-reset", "resets it for a new setup, provided it has no placements or claims")
-	s.suggest("registration rm "+s.ID, deleteEffect)
+	s.suggest("machine forget "+s.ID, deleteEffect)
 	if slices.ContainsFunc(s.State.Boots, func(b lifecycle.Boot) bool { return b.State == api.Enrolled && b.Bound == lifecycle.BoundHere }) {
 		s.addStatus("its boot records were kept, so it still boots its image over the network")
 		s.suggest("boot disable "+s.ID, "stops it from booting over the network")

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 )
 
 // HardwareOf converts the facts that a machine reported at enrollment to the form used
@@ -255,7 +256,7 @@ func formatMiB(n int64) string {
 	if n == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%d MiB", n)
+	return display.BinarySize(n << 20)
 }
 
 func formatCount(n int64) string {

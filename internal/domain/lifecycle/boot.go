@@ -74,6 +74,20 @@ func bootRows() []*lifecycle {
 	}
 }
 
+// Enable applies the events that lead from the state of r to one in which it is served, and returns
+// the result. Reactivation alone does that for the record of a node.
+func Enable(r api.BootRecord, apply func(api.Event) (api.BootRecord, error)) (_ api.BootRecord, err error) {
+	if r.State == api.BootDecommissioned {
+		if r, err = apply(Reactivate); err != nil {
+			return r, err
+		}
+	}
+	if r.State == api.Enrolled {
+		return r, nil
+	}
+	return apply(Enroll)
+}
+
 func modeRows() *lifecycle {
 	type R = row[api.BootMode]
 	return define("mode", "overrides the boot record's state, so rescue works in every state", perRecord,

@@ -1,6 +1,9 @@
 package lifecycle
 
-import "cmp"
+import (
+	"cmp"
+	"strings"
+)
 
 // commandGroups holds the CLI's noun for each subject.
 var commandGroups = map[Subject]string{
@@ -9,14 +12,35 @@ var commandGroups = map[Subject]string{
 
 // commands holds the commands that are not named after their verb, which is the API's word.
 var commands = map[Subject]map[string]string{
-	Registrations: {"approve-setup": "machine approve", "delete": "registration rm"},
+	Registrations: {"approve-setup": "machine approve", "delete": "machine forget"},
 	Nodes:         {"no-provision": "machine cordon", "quiesce": "machine drain", "resume": "machine uncordon", "graceful-remove": "machine remove"},
-	Machines:      {"forget": "machine forget"},
-	BootRecords:   {"decommission": "boot disable"},
+	Machines:      {"forget": "machine forget --conflict"},
+	BootRecords:   {"decommission": "boot disable", "enroll": "boot enable", "reactivate": "boot enable"},
 	Disks:         {"graceful-remove": "disk remove"},
 }
 
 // Command returns the CLI's command for an operator's verb, such as "machine drain" for quiesce.
 func Command(on Subject, verb string) string {
 	return cmp.Or(commands[on][verb], commandGroups[on]+" "+verb)
+}
+
+// CommandForAllowed returns the command for one of the verbs in api.Problem.Allowed, or the verb if
+// it has none. Nodes and disks share verbs, so noun is the first word of the command that was refused.
+func CommandForAllowed(noun, verb string) string {
+	if resource, is := strings.CutPrefix(verb, "resolve "); is {
+		return "machine config resolve MACHINE " + resource
+	}
+	subjects := []Subject{Nodes, Registrations, Machines, BootRecords, Disks}
+	if noun == commandGroups[Disks] {
+		subjects = append([]Subject{Disks}, subjects...)
+	}
+	for _, on := range subjects {
+		if _, known := ByVerb(on, verb); known {
+			return Command(on, verb)
+		}
+	}
+	if verb == "replace" { // it is a request with arguments, and no transition
+		return Command(Disks, verb)
+	}
+	return verb
 }

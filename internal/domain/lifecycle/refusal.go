@@ -90,6 +90,9 @@ func (r *Refusal) Error() string {
 	if verb == "" {
 		verb = strings.ReplaceAll(string(r.Event), "_", "-")
 	}
+	if r.Event == Quiesce {
+		verb = "drain"
+	}
 	subject := r.Subject
 	if subject == "" {
 		subject = "this machine"

@@ -327,9 +327,9 @@ func shortID(id string) string { return id[max(0, len(id)-12):] }
 func describePolicy(p api.NodePolicy) string {
 	switch p {
 	case api.PolicyNoProvision:
-		return "cordoned (no_provision)"
+		return "cordoned"
 	case api.PolicyQuiesce:
-		return "drained (quiesce)"
+		return "drained"
 	case api.PolicyGracefulRemove:
 		return "being removed"
 	}

@@ -23,11 +23,11 @@ func (p *plan) quiesce(i int) {
 		return
 	}
 	if len(n.in.Claims) > 0 {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
+		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
 		return
 	}
 	if name := n.leavingGuest(); name != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), name)
+		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s is still running", n.title(), name)
 		return
 	}
 	// The placements that keep running go down with a reboot. Their modules must agree before
@@ -38,12 +38,12 @@ func (p *plan) quiesce(i int) {
 		return
 	}
 	if still != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s is still running", n.title(), still)
+		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s is still running", n.title(), still)
 		return
 	}
 	n.now.State, n.changed = api.NodeQuiesced, true
 	p.markUnavailable(n)
-	p.reportDone(subject{node: n.now.ID}, "node %s is quiesced: only host configuration is running", n.title())
+	p.reportDone(subject{node: n.now.ID}, "node %s is drained: only host configuration is running", n.title())
 }
 
 // runsWhileDrained reports whether a placement keeps running on a drained node. It stops if either
@@ -90,7 +90,7 @@ func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) b
 		}
 	}
 	if w.reason != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not quiesced yet: %s", n.title(), w.reason)
+		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s", n.title(), w.reason)
 	}
 	return w.reason == ""
 }

@@ -200,7 +200,7 @@ func Obstacles(before, after *Input) (all []Obstacle) {
 		for _, id := range m.Place.Pinned {
 			// An old pin to a node that has since left must not block every update.
 			if now.nodes[id] == nil && (old == nil || !slices.Contains(old.Place.Pinned, id)) {
-				all = append(all, Obstacle{m.Name, "place.pinned", "no node in the fleet has the ID " + id + "; list the IDs with muster node ls"})
+				all = append(all, Obstacle{m.Name, "place.pinned", "no node in the fleet has the ID " + id + "; list the IDs with muster machine ls"})
 			}
 		}
 	}

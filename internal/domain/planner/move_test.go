@@ -104,7 +104,7 @@ func TestScaleDownDuringMove(t *testing.T) {
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.plan()
 	f.want(moduleText("share", "2", "2"))
-	if f.plan(); !strings.Contains(f.lastReport(), "share-1 on n1 is removed: its node is quiesced, and enough replicas remain") {
+	if f.plan(); !strings.Contains(f.lastReport(), "share-1 on n1 is removed: its node is drained, and enough replicas remain") {
 		t.Error(f.lastReport())
 	}
 }

@@ -346,7 +346,7 @@ func (p *plan) activateNodes() {
 			p.reportDone(subject{node: n.now.ID}, "node %s is back in service", n.title())
 		case n.now.State == api.NodeQuiesced && p.runsToDrain(n):
 			n.now.State, n.changed = api.NodeInService, true
-			p.reportDone(subject{node: n.now.ID}, "node %s is no longer quiesced: its placements must run to hand over their data", n.title())
+			p.reportDone(subject{node: n.now.ID}, "node %s is no longer drained: its placements must run to hand over their data", n.title())
 		case n.now.State != api.NodeInitializing:
 		default:
 			if reason := p.notInitialized(n); reason != "" {

@@ -70,7 +70,7 @@ type drainingReplica struct {
 
 const (
 	oldVersion   = "it has an old version"
-	nodeQuiesced = "its node is quiesced"
+	nodeQuiesced = "its node is drained"
 )
 
 func (p *plan) classifyReplicas(k *moduleState) *service {

@@ -218,7 +218,7 @@ func (p *plan) pausePlacement(n *node, at int) {
 		return
 	}
 	pl := p.holdPlacement(n, at)
-	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the quiesce; its capacity stays reserved", pl.Name, n.title())
+	p.reportDone(n.subjectOf(pl), "%s on %s is stopped for the drain; its capacity stays reserved", pl.Name, n.title())
 	p.markUnavailable(n)
 }
 

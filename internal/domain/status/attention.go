@@ -90,7 +90,7 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	case r.SurveyError != "":
 		l.add(api.AttentionSetupFailed, machine, "disk survey failed: "+r.SurveyError, "boot explain "+ref)
 	case r.LastSetupError != "":
-		l.add(api.AttentionSetupFailed, machine, "setup failed: "+r.LastSetupError, "registration log "+ref)
+		l.add(api.AttentionSetupFailed, machine, "setup failed: "+r.LastSetupError, "machine logs --setup "+ref)
 	case r.DisconnectReason != "":
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
 	default:
@@ -105,10 +105,10 @@ func (l *itemList) checkNames(s *server) {
 	node := newSubject("node "+name, api.RefNode, n.ID)
 	if pending := s.registration.Pending(api.SourceHostname); pending != "" {
 		l.add(api.AttentionNameReported, node, "reports the hostname "+pending+", which selects nothing yet; accept it, or rename the node to its current name",
-			"node rename "+n.ID+" "+CommandArgument(pending, "NAME"))
+			"machine set "+n.ID+" --name "+CommandArgument(pending, "NAME"))
 	}
 	if pending := s.registration.Pending(api.SourceSerial); pending != "" && m.Case == string(inventory.KeyMoved) {
-		l.add(api.AttentionNameReported, node, fmt.Sprintf("reports the serial number %.64q, which selects nothing yet; accept it, or discard it with muster machine forget", pending),
+		l.add(api.AttentionNameReported, node, fmt.Sprintf("reports the serial number %.64q, which selects nothing yet; accept it, or discard it with muster machine forget --conflict", pending),
 			"machine identity accept "+m.ID)
 	} else if m.Case != "" {
 		l.add(api.AttentionConflict, node, "identity anomaly: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
@@ -172,10 +172,10 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 		l.add(api.AttentionAccessWithheld, node, message, "machine config report "+name)
 	}
 	if b := status.AgentRollback; b != nil {
-		l.add(api.AttentionAgentRolledBack, node, b.String(), "node show "+name)
+		l.add(api.AttentionAgentRolledBack, node, b.String(), "machine show "+name)
 	}
 	if problem := n.Link.ClockProblem(); problem != "" {
-		l.add(api.AttentionClockSkew, node, problem, "node show "+name)
+		l.add(api.AttentionClockSkew, node, problem, "machine show "+name)
 	}
 	if n.State == api.NodeQuiesced {
 		return
@@ -412,7 +412,7 @@ func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	case line.Node != "":
 		s = newSubject("node "+f.nodeTitle(line.Node), api.RefNode, line.Node)
 	}
-	if line.Node != "" && strings.HasPrefix(line.Command, "muster node ") {
+	if line.Node != "" && strings.HasPrefix(line.Command, "muster machine ") {
 		s.object = api.ObjectRef{Kind: api.RefNode, ID: line.Node}
 	}
 	return s

@@ -35,7 +35,7 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 		return uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
 	}
 	hasPrefix := func(e *entry) bool {
-		return len(low) >= api.MinIDPrefix && (strings.HasPrefix(e.MachineID, low) || strings.HasPrefix(e.UUID, low))
+		return api.MatchesID(e.MachineID, low) || api.MatchesID(e.NodeID, low) || api.MatchesID(e.UUID, low)
 	}
 	isNode := func(e *entry) bool { return e.NodeID != "" && e.NodeState != api.NodeDecommissioned }
 	// A machine chooses what it reports. That cannot shadow the key of another's record or

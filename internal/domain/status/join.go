@@ -132,6 +132,7 @@ func (s *server) view(now time.Time) api.MachineView {
 	if l := n.Link; l != nil && n.State != api.NodeDecommissioned {
 		// A held node's key is revoked, however recently it connected.
 		v.Connected, v.LastLinked, v.RunningImage = l.Linked && n.Held == "", l.LastLinked, l.Image.Name
+		v.AgentVersion = l.Version
 	} else if n.SendsOnlyHeartbeats() && inFleet(&v) {
 		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < heartbeatSilence && n.Held == "", *n.LastSeen
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
+	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -79,7 +80,8 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 		m.words = append(m.words, word)
 	}
 	keys := api.NodeSelectorKeys
-	keys.Noun = "machine"
+	keys.Noun, keys.States = "machine", maps.Clone(keys.States)
+	keys.States["boot"] = api.Strings(api.BootStates)
 	m.selector, err = keys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
 		for _, e := range s.entries() {
 			if !yield(e.attributes()) {
@@ -121,6 +123,10 @@ func (e *entry) property(key string) string {
 		return string(e.NodeState)
 	case "registration":
 		return string(e.Registration)
+	case "boot":
+		if len(e.Boots) > 0 {
+			return string(e.Boots[0].State)
+		}
 	case "host":
 		return e.Name
 	case "vendor":

@@ -128,7 +128,7 @@ func TestAttention(t *testing.T) {
 			r.Nodes[0].Link.Image.Digest, r.BootRecords[0].State = "sha256:1", api.BootDecommissioned
 		},
 			"cannot_boot|node n1|m001-id|node web01: cannot boot again: it boots only from the network, and its NIC 52:54:00:00:00:01 is decommissioned " +
-				"and can only boot the rescue image; run muster boot reactivate 52:54:00:00:00:01 to serve it again|muster boot explain 52:54:00:00:00:01"},
+				"and can only boot the rescue image; run muster boot enable 52:54:00:00:00:01 to serve it again|muster boot explain 52:54:00:00:00:01"},
 		{func(f *Fleet, _ *Records) { f.Policy.EnrollmentImage = nil },
 			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster boot policy set --enrollment-image IMAGE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false },
@@ -167,7 +167,7 @@ func TestAttention(t *testing.T) {
 			}}
 		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version|muster rollout ls ssh"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.ClockSkewSeconds = -90 * 60 },
-			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster node show web01"},
+			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster machine show web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementOverdue) }, "placement_overdue|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementFlapping) }, "placement_flapping|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Notes = need(api.AttentionSpreadLost) }, "spread_lost|placement p1||module app: it waits|muster help"},
@@ -199,7 +199,7 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{AgentRollback: &resource.AgentRollback{Version: "2.0", Reason: "it crashed", At: time.Unix(0, 0)}}
 		},
-			"agent_rolled_back|node n1|m001-id|node web01: muster-host 2.0 was rolled back on 1970-01-01 00:00:00 UTC: it crashed; install or declare another version|muster node show web01"},
+			"agent_rolled_back|node n1|m001-id|node web01: muster-host 2.0 was rolled back on 1970-01-01 00:00:00 UTC: it crashed; install or declare another version|muster machine show web01"},
 		{func(f *Fleet, _ *Records) { f.ClockStep = 2 * time.Hour },
 			"clock_stepped|control_plane ||control plane: its system clock was set and is now 2 hours ahead of the time that musterd keeps; correct the system clock, or restart musterd if it is right|muster status"},
 		{func(f *Fleet, _ *Records) {
@@ -257,7 +257,7 @@ func TestAttention(t *testing.T) {
 			"erasure_failed|erasure e1||disk S1: is not erased: bad sector|muster disk erasure show e1"},
 		{func(_ *Fleet, r *Records) {
 			r.Registrations[0].Warnings = []api.InventoryWarning{{Source: api.SourceHostname, Pending: "db1"}}
-		}, "name_reported|node n1|m001-id|node web01: reports the hostname db1, which selects nothing yet; accept it, or rename the node to its current name|muster node rename n1 db1"},
+		}, "name_reported|node n1|m001-id|node web01: reports the hostname db1, which selects nothing yet; accept it, or rename the node to its current name|muster machine set n1 --name db1"},
 		{func(_ *Fleet, r *Records) { r.Machines[0].Case, r.Machines[0].Reason = "nic_twice", "a NIC of web02" },
 			"conflict|node n1|m001-id|node web01: identity anomaly: a NIC of web02|muster machine show m001-id"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster admin blueprint enable"},
@@ -281,7 +281,7 @@ func TestAttention(t *testing.T) {
 		{func(_ *Fleet, r *Records) { awaitSetup(r).Serial = "--yes" },
 			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster machine approve " + uuidOf(1)},
 		{func(_ *Fleet, r *Records) { awaitSetup(r).LastSetupError = "no disk" },
-			"setup_failed|machine m001-id|m001-id|machine web01: setup failed: no disk|muster registration log SN98"},
+			"setup_failed|machine m001-id|m001-id|machine web01: setup failed: no disk|muster machine logs --setup SN98"},
 		{func(_ *Fleet, r *Records) {
 			r.Machines = append(r.Machines, api.Machine{ID: "new", State: api.MachineConflict, Serial: "B", Reason: "same UUID"})
 		}, "conflict|machine new|new|machine B: identity conflict: same UUID|muster machine show new"},

@@ -136,7 +136,7 @@ func TestErasureForReal(t *testing.T) {
 	s.run(true, "muster disk ls --unadopted", "cannot adopt: it contains ext4")
 
 	s.run(false, "muster disk erase "+node+" LAB7X1 --yes --serial LAB7X1", "shared")
-	s.run(true, "muster machine ownership "+node+" fleet", "")
+	s.run(true, "muster machine set "+node+" --ownership fleet", "")
 	s.run(false, "muster disk erase "+node+" LAB7X1 --yes --serial LAB7X2", "nothing was changed")
 	mounted := t.TempDir()
 	hosttest.Run(t, exec.Command("mount", "-o", "ro,noload", other, mounted))

@@ -154,7 +154,7 @@ func TestFencingForReal(t *testing.T) {
 	n2.setPartition(true)
 	f.muster(expunge(n2)+" --timeout 15s", "timed out")
 	f.waitUntil("the power-off has failed", func() bool { return strings.Contains(n2.detail().ExpungeSteps[2].Detail, "will retry") })
-	f.muster("node show n2", "waiting  power off: will retry")
+	f.muster("machine show n2", "waiting  power off: will retry")
 	f.muster("status", "--confirm-off")
 	f.muster("machine explain n2", "--confirm-off")
 	if n2.servingReplica() == "" {
@@ -170,7 +170,7 @@ func TestFencingForReal(t *testing.T) {
 	f.muster(expunge(n3)+" --timeout 5s", "muster never powers it", "timed out")
 	n3.setPartition(false)
 	serves(n4)
-	f.muster("node show n3", "its agent confirmed")
+	f.muster("machine show n3", "its agent confirmed")
 
 	t.Log("4. A fenced machine returns, and can reach the control plane")
 	n2.setPartition(false)

@@ -118,7 +118,7 @@ func TestLogsForReal(t *testing.T) {
 	f.startCLI("machine logs n1 --tail 2").expectExit(false, `^(.*\n){2}$`)
 	f.startCLI("machine logs n1 --unit=--flush").expectExit(false, "no log lines found")
 	f.startCLI("machine logs n1 --container absent").expectExit(true, "no container runtime")
-	f.startCLI("node show n1").expectExit(false, `load +\d+\.\d\d, .*measured`, `cpu +\d+% of \d+ CPU`, `memory +\d+% of \d`, `filesystems .*/ \d+% of`)
+	f.startCLI("machine show n1").expectExit(false, `load +\d+\.\d\d, .*measured`, `cpu +\d+% of \d+ CPU`, `memory +\d+% of \d`, `filesystems .*/ \d+% of`)
 
 	// A follower sees each line once, and the agent keeps applying and reporting.
 	follower := f.startCLI("module logs web-1 --tail 1 --follow")

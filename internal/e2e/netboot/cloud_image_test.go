@@ -232,7 +232,7 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 			l.Errorf("%s contains the user data", file)
 		}
 	}
-	l.run("node", "ls")
+	l.run("machine", "ls")
 	return id
 }
 

@@ -259,8 +259,8 @@ func approveByCLI(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine
 		t.Error("a wrong serial number was accepted")
 	}
 	must[string](t)(s.CLI(ctx, "machine", "approve", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", m.Serial))
-	if listed := must[string](t)(s.CLI(ctx, "registration", "ls")); !strings.Contains(listed, m.Serial) {
-		t.Errorf("registration ls:\n%s", listed)
+	if listed := must[string](t)(s.CLI(ctx, "machine", "ls")); !strings.Contains(listed, m.Serial) {
+		t.Errorf("machine ls:\n%s", listed)
 	}
 }
 

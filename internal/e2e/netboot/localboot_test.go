@@ -145,7 +145,7 @@ func TestLocalBootInVM(t *testing.T) {
 	l.cli(t, ctx, "machine config set "+l.id+" "+file)
 	awaitApplied(t, ctx, l.Site, l.m, l.id, time.Time{})
 	l.awaitBootDisks(t, ctx, 2)
-	l.cli(t, ctx, "node show "+l.id)
+	l.cli(t, ctx, "machine show "+l.id)
 	for _, step := range []struct {
 		name string
 		run  func(*testing.T, context.Context)

@@ -75,7 +75,7 @@ func TestLabMachineErasure(t *testing.T) {
 	}
 	m.Cut()
 	t.Log("cut the power")
-	cli("node show web1")
+	cli("machine show web1")
 
 	powerOn()
 	mark := m.Mark()
@@ -83,7 +83,7 @@ func TestLabMachineErasure(t *testing.T) {
 	if err := s.Until(ctx, "the machine is off", func() (bool, error) { return !m.On(), nil }); err != nil {
 		t.Fatal(err)
 	}
-	cli("node show web1")
+	cli("machine show web1")
 	cli("disk erasure ls")
 	for n := range 3 {
 		if blocks := dataBlocks(t, m, n); blocks > 0 {

@@ -302,7 +302,7 @@ func (r *rack) checkDiskLife(m *installedMachine) {
 	m.run("rm /run/starts; echo 1 >/sys/bus/pci/rescan")
 	r.expectOpen(m)
 
-	r.muster("machine", "ownership", m.Serial, "fleet", "--yes")
+	r.muster("machine", "set", m.Serial, "--ownership", "fleet", "--yes")
 	r.retry("disk", "expunge", m.DiskSerial(1), "--yes", "--serial", m.DiskSerial(1), "--reason", "test", "--erase", "--abandon-data", "counter")
 	m.await("rm -f /run/starts; ! ls -d /srv/disks/* && ! ls /dev/mapper/muster-*")
 	r.addDisks(m) // only a blank disk can be adopted

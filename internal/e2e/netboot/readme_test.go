@@ -226,7 +226,7 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 			booters, err := s.Operator.Booters(ctx)
 			return len(booters) > 0 && len(booters[0].Staged) > 0, err
 		})
-	case is("./muster registration ls"):
+	case is("./muster machine ls"):
 		r.logf("# power on the machine, and wait until it has reported its disks")
 		if err := r.machine.PowerOn(); err != nil {
 			t.Fatal(err)
@@ -235,7 +235,7 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 		r.wantOutput(r.run(ctx, command, ""), r.machine.Serial)
 	case is("./muster machine approve "):
 		r.wantOutput(r.run(ctx, command, r.machine.Serial+"\n"), string(api.Btrfs))
-	case is("./muster node ls"):
+	case is("./muster machine ls"):
 		r.logf("# wait until the agent is connected")
 		r.nodeID = awaitLinked(t, ctx, s, r.machine, time.Time{})
 		r.wantOutput(r.run(ctx, command, ""), r.machine.Serial)

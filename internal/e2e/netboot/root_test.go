@@ -57,8 +57,8 @@ func TestNodeRootInVM(t *testing.T) {
 	must[lab.Line](t)(m.WaitFor(ctx, 0, initTakesOver))
 	id := awaitLinked(t, ctx, s, m, time.Time{})
 	st.Add("agent connected under systemd", m.Since())
-	if listed := must[string](t)(s.CLI(ctx, "node", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
-		t.Errorf("node ls:\n%s", listed)
+	if listed := must[string](t)(s.CLI(ctx, "machine", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
+		t.Errorf("machine ls:\n%s", listed)
 	}
 	must[api.RootPasswordSet](t)(s.Operator.SetRootPassword(ctx, m.UUID, api.RootPassword{Hash: rootHash}))
 

@@ -32,7 +32,7 @@ declares() { # TEXT: declares a file with this content and waits for it
 	until_true applied
 }
 applied() { muster machine config report "$(hostname)" --output json | grep -Eq '"outcome": "(changed|ok)"'; }
-linked() { muster node ls --output json | grep -q '"linked": true'; }
+linked() { muster machine ls --output json | grep -q '"linked": true'; }
 # Runs a command and adds it, with its output, to the transcript.
 shown() {
 	echo "# $1" >>/shared/transcript
@@ -61,7 +61,7 @@ first() {
 	shown "$(sed -n '2,$p' /shared/commands)"
 
 	until_true linked
-	shown 'muster node ls'
+	shown 'muster machine ls'
 	declares one
 	shown 'muster machine config report $(hostname)'
 	nothing_to_do
@@ -84,7 +84,7 @@ second() {
 	# Everything comes back after the reboot.
 	echo "(the machine reboots)" >>/shared/transcript
 	until_true linked
-	shown 'muster node ls'
+	shown 'muster machine ls'
 	control_plane_is_up
 	declares two
 	nothing_to_do
@@ -99,9 +99,9 @@ second() {
 
 	# The node cannot be removed, because it runs the control plane. The resources
 	# from the bundle stay even after the agent is uninstalled.
-	id=$(muster node ls --output json | sed -n 's/.*"node_id": "\(.*\)".*/\1/p')
-	uuid=$(muster node show "$id" --output json | sed -n 's/.*"server_uuid": "\(.*\)".*/\1/p' | head -n 1)
-	serial=$(muster node show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
+	id=$(muster machine ls --output json | sed -n 's/.*"node_id": "\(.*\)".*/\1/p')
+	uuid=$(muster machine show "$id" --output json | sed -n 's/.*"server_uuid": "\(.*\)".*/\1/p' | head -n 1)
+	serial=$(muster machine show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
 	muster machine retire "$id" --yes --serial "${serial:-$uuid}" 2>&1 | grep 'it runs the last replica'
 	nothing_to_do
 	apt-get -qq -y purge muster-bundle muster-host

@@ -43,9 +43,9 @@ blob_of() { find /root /var/lib -name "*$(sha256sum "$1" | cut -c 1-64)"; }
 rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*
 dpkg --install /shared/0.0.1/*.deb
 systemd-run --quiet --unit musterd /shared/bin/musterd
-until_true muster node ls
+until_true muster machine ls
 muster auth token issue | muster-host enrol --token -
-node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
+node=$(muster machine ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 muster image agent add /shared/0.0.*
 muster image agent ls

@@ -36,13 +36,13 @@ printf '[Service]\nExecStart=\nExecStart=-/var/lib/muster-host/proven rollback -
 printf '[Timer]\nOnActiveSec=\nOnUnitActiveSec=\nOnActiveSec=2s\nOnUnitActiveSec=2s\nAccuracySec=1s\n' >/run/systemd/system/muster-host-rollback.timer.d/soon.conf
 apt-get -qq -y install muster-host=0.0.1 </dev/null
 systemd-run --quiet --unit musterd /shared/bin/musterd
-until_true muster node ls
+until_true muster machine ls
 muster auth token issue | muster-host enrol --token -
-node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
+node=$(muster machine ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 
 events() { muster events --kind node.agent_rolled_back --last 1000 | grep -c agent_rolled_back || true; }
-shows() { muster node show "$node" | grep -q "$1"; }
+shows() { muster machine show "$node" | grep -q "$1"; }
 needs_attention() { muster status -o json | grep -q '"kind": "agent_rolled_back"'; }
 not() { ! "$@"; }
 

@@ -1,0 +1,219 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/bootcmd"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/status"
+)
+
+// stateExpected is the state shown for an imported machine that has not registered.
+const stateExpected api.MachineState = "expected"
+
+func machineLs(a *cmdutil.App) *cobra.Command {
+	var state api.MachineState
+	var word string
+	var unadopted, former bool
+	var filter api.MachineViewFilter
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List machines with their status, address and health",
+		Long: `List every machine that muster knows, sorted by name, whether it has only asked to
+boot, was imported, awaits approval or is a node. IMAGE is the image that it runs, or else the
+one that it is assigned. HEALTH counts a node's healthy placements, and names the most urgent
+of the problems that "muster status" reports for the machine.
+
+STATUS sums up four states. -o wide shows each, and a selector filters by each: registration,
+the node's policy and state, and boot.
+
+--state lists identity records instead, with the actions that resolve a conflict.
+--state expected lists all imported machines, including those that have registered.`,
+		Example: `  muster machine ls
+  muster machine ls -o wide --watch
+  muster machine ls --status drained -o name
+  muster machine ls -l rack=r1 --needs-attention
+  muster machine ls -l registration=approved,policy=no_provision
+  muster machine ls --search 52:54:00
+  muster machine ls --state conflict`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			ctx := c.Context()
+			switch {
+			case unadopted:
+				return listUnadopted(ctx, a, f)
+			case former:
+				return listFormerNodes(ctx, a, f)
+			case state == stateExpected:
+				xs, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
+				if err != nil {
+					return err
+				}
+				return printExpected(a, xs, machineTitles(ctx, a, f))
+			case state != "":
+				return listIdentities(ctx, a, f, state)
+			}
+			for _, s := range api.MachineStatuses {
+				if word == statusLabel(s).Text || word == string(s) {
+					filter.Status = s
+				}
+			}
+			views, err := find.MachineViews(ctx, f, filter)
+			if err != nil {
+				return err
+			}
+			return printMachineViews(a, views)
+		}),
+	}
+	cmdutil.ChoiceVar(c, &state, "state", "", "list the identity records in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
+	c.Flags().StringVar(&filter.Search, "search", "", "list the machines that have this text in their name, serial number, UUID, MAC address or address")
+	cmdutil.ChoiceVar(c, &word, "status", "", "list the machines with this status", statusWords()...)
+	cmdutil.SelectorVar(c, &filter.Selector, "filter")
+	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the machines that muster status reports")
+	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
+	c.Flags().BoolVar(&former, "former", false, "list decommissioned nodes, also those of machines that were reinstalled or forgotten")
+	flags := []string{"former", "unadopted", "state", "search", "status", "selector", "needs-attention"}
+	for i, otherList := range flags[:3] {
+		cmdutil.FlagExcludes(c, otherList, flags[i+1:]...)
+	}
+	return c
+}
+
+// statusLabel returns the console's label for a status, as one word.
+func statusLabel(s api.MachineStatus) display.Label {
+	l := display.MachineStatus(s)
+	l.Text = strings.ReplaceAll(l.Text, " ", "_")
+	return l
+}
+
+// statusWords returns the statuses as tables show them, followed by those that JSON names differently.
+func statusWords() []string {
+	var shown, others []string
+	for _, s := range api.MachineStatuses {
+		word := statusLabel(s).Text
+		if shown = append(shown, word); word != string(s) {
+			others = append(others, string(s))
+		}
+	}
+	return append(shown, others...)
+}
+
+func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
+	return cmdutil.List[api.MachineView]{
+		Columns: []string{"NAME", "SERIAL", "STATUS", "ADDRESS", "IMAGE", "AGENT", "SEEN", "HEALTH"},
+		Wide:    []string{"REGISTRATION", "POLICY", "STATE", "BOOT", "VERSION", "UUID", "NODE", "MAC", "PRODUCT", "LABELS"},
+		Row: func(v api.MachineView) []any {
+			var boot api.BootRecord
+			if len(v.Boots) > 0 {
+				boot = api.BootRecord{State: v.Boots[0].State, Mode: v.Boots[0].Mode, RescueUntil: v.Boots[0].RescueUntil}
+			}
+			node := api.Node{Held: v.NodeHeld, Policy: v.NodePolicy, State: v.NodeState}
+			if !v.LastLinked.IsZero() {
+				node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
+			}
+			return []any{
+				v.Name, v.Serial, statusLabel(v.Status), v.Address, cmp.Or(v.RunningImage, v.Image), formatLink(a, node), v.LastSeen,
+				formatHealth(a, v), v.Registration, formatNodePolicy(node, v.Expunged), v.NodeState, describeBoot(a, boot),
+				v.AgentVersion, v.UUID, v.NodeID, strings.Join(v.MACs, ","), v.Product, cmdutil.FormatLabels(v.Labels),
+			}
+		},
+		Name:  func(v api.MachineView) string { return status.CommandArgument(v.Name, cmp.Or(v.ServerUUID, v.ID)) },
+		Empty: "no machines found",
+	}.Print(a, views)
+}
+
+// formatHealth returns text such as "3/3" or "2/3, apply failed". It omits a problem that the
+// status or the agent's connection already shows.
+func formatHealth(a *cmdutil.App, v api.MachineView) cmdutil.Styled {
+	var parts []string
+	var style cmdutil.Style
+	switch {
+	case v.LastLinked.IsZero():
+	case !v.Connected:
+		parts, style = []string{"unknown"}, cmdutil.Yellow
+	case v.HealthyPlacements < v.Placements:
+		style = cmdutil.Yellow
+		fallthrough
+	default:
+		parts = []string{fmt.Sprintf("%d/%d", v.HealthyPlacements, v.Placements)}
+	}
+	if x := v.Attention; x != nil && string(x.Kind) != string(v.Status) &&
+		x.Kind != api.AttentionAwaitingApproval && x.Kind != api.AttentionNodeDisconnected {
+		parts, style = append(parts, strings.ReplaceAll(string(x.Kind), "_", " ")), cmdutil.Red
+	}
+	return a.Colorize(style, cmp.Or(strings.Join(parts, ", "), "-"))
+}
+
+// describeBoot returns the state of a boot record, or its mode during a rescue.
+func describeBoot(a *cmdutil.App, r api.BootRecord) display.Label {
+	if r.Mode == api.RescueMode {
+		return bootcmd.BootMode(a, r)
+	}
+	return display.State(r.State)
+}
+
+// machineTargets lists the machines that "machine ls" shows for selector.
+func machineTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
+	views, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: selector})
+	for _, v := range views {
+		ts = append(ts, cmdutil.Target{ID: v.ID, Name: v.Name})
+	}
+	return ts, err
+}
+
+func listIdentities(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, state api.MachineState) error {
+	ms, err := api.All(ctx, f.Machines, api.MachineFilter{State: state})
+	if err != nil {
+		return err
+	}
+	return cmdutil.List[api.Machine]{
+		Columns: []string{"SERIAL", "ID", "STATE", "MAC", "CASE", "ACTIONS", "SEEN"},
+		Wide:    []string{"UUID"},
+		Row: func(m api.Machine) []any {
+			return []any{m.Serial, api.ShortID(m.ID), display.State(m.State), cmp.Or(m.BootMAC, strings.Join(m.MACs, " ")),
+				m.Case, strings.Join(m.Actions, ", "), m.LastSeen, m.UUID}
+		},
+		Name:  func(m api.Machine) string { return m.ID },
+		Empty: "no machines found",
+	}.Print(a, ms)
+}
+
+func listUnadopted(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) error {
+	ms, err := api.All(ctx, f.UnadoptedMachines, api.UnadoptedMachineFilter{})
+	if err != nil {
+		return err
+	}
+	return cmdutil.List[api.UnadoptedMachine]{
+		Columns: []string{"SERIAL", "VENDOR", "PART", "STATE", "SEEN", "NEXT"},
+		Wide:    []string{"UUID"},
+		Row: func(m api.UnadoptedMachine) []any {
+			return []any{m.Serial, m.Vendor, m.Part, m.State, m.LastSeen, m.Next, m.ServerUUID}
+		},
+		Name:  func(m api.UnadoptedMachine) string { return status.CommandArgument(m.Serial, m.ServerUUID) },
+		Empty: "no unadopted machines found",
+	}.Print(a, ms)
+}
+
+func listFormerNodes(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) error {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{State: api.NodeDecommissioned})
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(ns, func(x, y api.Node) int { return strings.Compare(x.Hostname, y.Hostname) })
+	return cmdutil.List[api.Node]{
+		Columns: []string{"NAME", "SERIAL", "NODE", "UUID", "CREATED"},
+		Row: func(n api.Node) []any {
+			return []any{n.Hostname, n.Serial, api.ShortID(n.ID), n.ServerUUID, n.CreatedAt}
+		},
+		Name:  func(n api.Node) string { return n.ID },
+		Empty: "no decommissioned nodes found",
+	}.Print(a, ns)
+}

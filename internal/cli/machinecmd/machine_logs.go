@@ -1,0 +1,73 @@
+package machinecmd
+
+import (
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+)
+
+func machineLogs(a *cmdutil.App) *cobra.Command {
+	var o cmdutil.LogOptions
+	var q api.InstallQuery
+	var setup bool
+	c := &cobra.Command{
+		Use:   "logs MACHINE",
+		Short: "Show or follow a machine's journal, or the log of its setup",
+		Long: "Show a node's systemd journal, or the log of one unit or container.\n\n" + cmdutil.LogHelp + `
+
+--setup shows the log of the machine's latest setup instead, and exits with code 1 if that
+failed. The last 16 are kept, also for a forgotten machine: select one by --epoch, or by the
+--operation in the audit log. A long log keeps its first and last lines and the end of the
+script's output. Secrets are redacted.
+
+--setup --follow prints each step until the setup ends. If the machine is not approved yet,
+it waits. Ctrl-C does not stop the setup.`,
+		Example: `  muster machine logs web1
+  muster machine logs web1 --unit muster-host --since 1h
+  muster machine logs web1 --container cache --follow
+  muster machine logs 8CX2P53 --setup --follow
+  muster machine logs --setup --operation 0190f3a5-7e1c-7c3e-9d5a-0242ac120002`,
+		Annotations: trait.Set(trait.ReadOnly),
+		Args: func(c *cobra.Command, args []string) error {
+			if q.OperationID != "" {
+				return cmdutil.ExactArgs()(c, args)
+			}
+			return cmdutil.ExactArgs("MACHINE")(c, args)
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
+			ctx := c.Context()
+			switch {
+			case !setup:
+				n, err := find.Node(ctx, f, args[0])
+				if err != nil {
+					return err
+				}
+				return a.StreamLogs(c, f.NodeLogs, n.ID, o)
+			case o.Query.Follow:
+				return followSetup(ctx, a, f, args[0])
+			case q.OperationID == "":
+				if q.ServerUUID, err = find.HistoricalUUID(ctx, f, args[0]); err != nil {
+					return err
+				}
+			}
+			return showSetupLog(ctx, a, f, q)
+		}),
+	}
+	f := c.Flags()
+	f.StringVarP(&o.Query.Unit, "unit", "u", "", "show only this systemd unit")
+	f.StringVar(&o.Query.Container, "container", "", "show this container's log instead of the journal")
+	f.BoolVar(&setup, "setup", false, "show the log of the machine's setup instead of the journal")
+	cmdutil.NumberVar(f, &q.Epoch, "epoch", 0, 1, cmdutil.MaxSeq, "with --setup, the number of the attempt (default: the latest)")
+	f.StringVar(&q.OperationID, "operation", "", "with --setup and instead of MACHINE, the operation ID of the setup")
+	cmdutil.AddLogFlags(c, &o)
+	cmdutil.FlagExcludes(c, "unit", "container")
+	cmdutil.FlagExcludes(c, "setup", "unit", "container", "since", "tail")
+	cmdutil.FlagExcludes(c, "operation", "epoch", "follow")
+	cmdutil.FlagExcludes(c, "epoch", "follow")
+	cmdutil.FlagRequires(c, "epoch", "setup")
+	cmdutil.FlagRequires(c, "operation", "setup")
+	return c
+}

@@ -1,0 +1,265 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// settingFlags holds the flags of "machine set".
+type settingFlags struct {
+	name, note                                string
+	ownership                                 api.Ownership
+	reserve                                   module.Capacity
+	askPassword, readPasswordHash, noPassword bool
+
+	password api.RootPassword // read once for all machines
+}
+
+// A setting is one change of "machine set".
+type setting struct {
+	action, result string
+	send           func(context.Context) error
+}
+
+func machineSet(a *cmdutil.App) *cobra.Command {
+	var o settingFlags
+	c := &cobra.Command{
+		Use:   "set MACHINE...",
+		Short: "Change a machine's name, note, ownership, reserved capacity or root password",
+		Long: `Change a machine's settings. Those that you omit stay as they are. All are checked
+before the first is changed.
+
+--name renames a node, but does not change the machine's own hostname. Modules that use the
+variable node.hostname get the new name, which may restart their placements. If the machine
+reports another hostname, "muster status" shows it: set that name to accept it, or the
+current one to dismiss it.
+
+--ownership: muster never powers or erases a shared machine. A machine that enrolled by
+network boot belongs to the fleet, and one that came with its own operating system is shared.
+Marking it as shared removes its BMC and ends its erasures, even a running one, so that asks first.
+
+The --reserve flags withhold capacity from the planner; 0 releases it. Existing placements stay.
+
+--root-password prompts for the password, or reads it from standard input. Only its SHA-512
+crypt(3) hash is stored, encrypted. It is delivered to this machine alone, at its next boot,
+and deleted when the machine is reset, forgotten or expunged.`,
+		Example: `  muster machine set debian-8cx2p53 --name web2
+  muster machine set web1 web2 --note "fan 3 was changed" --ownership fleet
+  muster machine set -l rack=r1 --reserve-cpu-millis 2000 --reserve-memory-mib 8192
+  mkpasswd -m sha-512 | muster machine set web1 --root-password-hash`,
+		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
+		RunE: cmdutil.WithResolved(a, findMachineView, func(c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) error {
+			return o.apply(a, c, f, m)
+		}),
+	}
+	const limit = 1 << 40
+	f := c.Flags()
+	f.StringVar(&o.name, "name", "", "new name of the node")
+	f.StringVar(&o.note, "note", "", `text for other operators, such as a contact or a repair; "" clears it`)
+	cmdutil.ChoiceVar(c, &o.ownership, "ownership", "", "whose machine it is", api.Ownerships...)
+	cmdutil.NumberVar(f, &o.reserve.CPUMillis, "reserve-cpu-millis", 0, 0, limit, "CPU to reserve, in thousandths of a processor")
+	cmdutil.NumberVar(f, &o.reserve.MemoryMiB, "reserve-memory-mib", 0, 0, limit, "memory to reserve, in MiB")
+	cmdutil.NumberVar(f, &o.reserve.DiskMiB, "reserve-disk-mib", 0, 0, limit, "pool space to reserve, in MiB")
+	f.BoolVar(&o.askPassword, "root-password", false, "prompt for a new root password")
+	f.BoolVar(&o.readPasswordHash, "root-password-hash", false, "read the crypt(3) hash ($6$...) of a new root password from standard input")
+	f.BoolVar(&o.noPassword, "no-root-password", false, "delete the stored root password")
+	cmdutil.AllowEmpty(c, "note")
+	cmdutil.FlagExcludes(c, "root-password", "root-password-hash", "no-root-password")
+	cmdutil.FlagExcludes(c, "root-password-hash", "no-root-password")
+	c.PreRunE = func(c *cobra.Command, _ []string) error {
+		if o.name == "" && o.ownership == "" && !c.Flags().Changed("note") && !reservesCapacity(c) && !o.changesPassword() {
+			return cmdutil.Usagef("nothing to set: specify at least one flag")
+		}
+		return nil
+	}
+	return c
+}
+
+func reservesCapacity(c *cobra.Command) bool {
+	return slices.ContainsFunc([]string{"reserve-cpu-millis", "reserve-memory-mib", "reserve-disk-mib"}, c.Flags().Changed)
+}
+
+func (o *settingFlags) changesPassword() bool {
+	return o.askPassword || o.readPasswordHash || o.noPassword
+}
+
+func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) error {
+	switch {
+	case (o.name != "" || reservesCapacity(c)) && m.Node == nil:
+		return api.Problemf(api.CodeConflict, "machine %s is not a node yet, so it has no name or capacity to set", m.Name)
+	case o.changesPassword() && m.ServerUUID == "", o.ownership != "" && m.PowerID() == "", c.Flags().Changed("note") && m.MachineID == "":
+		return api.Problemf(api.CodeConflict, "machine %s has not registered, so it has no such setting yet", m.Name)
+	}
+	change := cmdutil.Change{Harmless: true}
+	var settings []setting
+	if o.name != "" {
+		change.WhatIf = &api.WhatIf{Nodes: []string{m.NodeID}, Hostname: o.name}
+		settings = append(settings, setting{"rename node " + m.Node.Title() + " to " + o.name, "renamed to " + o.name, func(ctx context.Context) error {
+			return cmdutil.ErrorOf(f.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: o.name}))
+		}})
+	}
+	if c.Flags().Changed("note") {
+		settings = append(settings, noteSetting(f, m, o.note))
+	}
+	if reservesCapacity(c) {
+		settings = append(settings, o.reserveSetting(c, f, m))
+	}
+	if o.ownership != "" {
+		s, err := ownershipSetting(c.Context(), f, m, o.ownership, &change)
+		if err != nil {
+			return err
+		}
+		settings = append(settings, s)
+	}
+	if o.changesPassword() {
+		// This precedes every other prompt, because those echo a wrong answer.
+		if err := o.readPassword(c.Context(), a, m); err != nil {
+			return err
+		}
+		settings = append(settings, o.passwordSetting(f, m))
+	}
+	return applySettings(a, c, f, m, change, settings)
+}
+
+// applySettings has the control plane check every setting, confirms them as one change, and sends them.
+func applySettings(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail, change cmdutil.Change, settings []setting) error {
+	var actions []string
+	for _, s := range settings {
+		if err := cmdutil.ValidateRequest(c.Context(), s.send); err != nil {
+			return err
+		}
+		actions = append(actions, s.action)
+	}
+	change.Action = strings.Join(actions, ", and ")
+	if err := a.ConfirmChange(c, change); err != nil {
+		return err
+	}
+	for _, s := range settings {
+		if err := s.send(c.Context()); err != nil {
+			return err
+		}
+		if !a.Structured() {
+			fmt.Fprintln(a.Stdout, display.Clean(m.Name+": "+s.result))
+		}
+	}
+	if !a.Structured() {
+		return nil
+	}
+	changed, err := findWholeMachine(c.Context(), f, m.ID)
+	if err != nil {
+		return err
+	}
+	return a.WriteStructured(a.Stdout, changed)
+}
+
+// noteSetting stores the note with the machine's node, if it has one, and replaces any that it had before that.
+func noteSetting(f cmdutil.Fleet, m api.MachineDetail, note string) setting {
+	s := setting{action: "set the note of machine " + m.Name, result: "note saved"}
+	if note == "" {
+		s.result = "note removed"
+	}
+	s.send = func(ctx context.Context) error {
+		if m.Node == nil || m.NodeState == api.NodeDecommissioned {
+			return cmdutil.ErrorOf(f.NoteMachine(ctx, m.MachineID, api.Note{Note: note}))
+		}
+		_, err := f.NoteNode(ctx, m.NodeID, api.Note{Note: note})
+		if err == nil && cmdutil.OrZero(m.Identity).Note != "" {
+			_, err = f.NoteMachine(ctx, m.MachineID, api.Note{})
+		}
+		return err
+	}
+	return s
+}
+
+func (o *settingFlags) reserveSetting(c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) setting {
+	r, given := m.Node.Reservoir, c.Flags().Changed
+	if given("reserve-cpu-millis") {
+		r.CPUMillis = o.reserve.CPUMillis
+	}
+	if given("reserve-memory-mib") {
+		r.MemoryMiB = o.reserve.MemoryMiB
+	}
+	if given("reserve-disk-mib") {
+		r.DiskMiB = o.reserve.DiskMiB
+	}
+	return setting{"change the reserved capacity of machine " + m.Name, "reserved capacity: " + cmp.Or(formatCapacity(r), "none"),
+		func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetReservoir(ctx, m.NodeID, r)) }}
+}
+
+// ownershipSetting makes change ask first if the machine stops belonging to the fleet.
+func ownershipSetting(ctx context.Context, f cmdutil.Fleet, m api.MachineDetail, to api.Ownership, change *cmdutil.Change) (setting, error) {
+	was, err := f.MachinePower(ctx, m.PowerID())
+	word := string(to)
+	if to == api.FleetOwned {
+		word = "fleet-owned"
+	}
+	s := setting{"mark machine " + m.Name + " as " + word, "marked as " + word, func(ctx context.Context) error {
+		return cmdutil.ErrorOf(f.SetOwnership(ctx, was.ID, api.OwnershipRequest{Ownership: to}))
+	}}
+	if to == api.SharedMachine && was.Ownership != to {
+		change.Harmless = false
+		change.Warning = "any BMC that it has is removed, and any erasure ends; muster can no longer fence it by power"
+	}
+	if to == api.SharedMachine && was.BMC != nil {
+		s.result += "; its BMC was removed"
+	}
+	return s, err
+}
+
+// readPassword reads the root password, unless an earlier machine has needed it.
+func (o *settingFlags) readPassword(ctx context.Context, a *cmdutil.App, m api.MachineDetail) (err error) {
+	switch {
+	case o.noPassword, o.password != api.RootPassword{}:
+	case a.Flags.DryRun: // which never prompts
+		o.password.Password = "a stand-in for the dry run"
+	case o.readPasswordHash:
+		o.password.Hash, err = cmdutil.ReadInterruptibly(ctx, func() (string, error) { return cmdutil.ReadLine(a.Stdin) })
+		o.password.Hash = strings.TrimSpace(o.password.Hash)
+	case a.Flags.Selection != nil:
+		o.password.Password, err = a.PromptSecret(ctx, "Root password for all selected machines: ")
+	default:
+		o.password.Password, err = a.PromptSecret(ctx, "Root password for "+display.Clean(m.Name)+": ")
+	}
+	if err != nil {
+		return fmt.Errorf("cannot read the root password: %w", err)
+	}
+	return nil
+}
+
+func (o *settingFlags) passwordSetting(f cmdutil.Fleet, m api.MachineDetail) setting {
+	if o.noPassword {
+		return setting{"delete the root password of machine " + m.Name,
+			"root password cleared; a running machine keeps its password until it reboots",
+			func(ctx context.Context) error { return f.ClearRootPassword(ctx, m.ServerUUID) }}
+	}
+	return setting{"set the root password of machine " + m.Name, "root password set; it takes effect at the next boot",
+		func(ctx context.Context) error {
+			return cmdutil.ErrorOf(f.SetRootPassword(ctx, m.ServerUUID, o.password))
+		}}
+}
+
+// formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
+func formatCapacity(c module.Capacity) string {
+	var words []string
+	if c.CPUMillis > 0 {
+		words = append(words, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
+	}
+	if c.MemoryMiB > 0 {
+		words = append(words, formatMemory(c.MemoryMiB)+" of memory")
+	}
+	if c.DiskMiB > 0 {
+		words = append(words, display.Size(c.DiskMiB<<20)+" of pool space")
+	}
+	return strings.Join(words, ", ")
+}

@@ -1,0 +1,169 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// A wholeMachine is a machine with the complete records of its registration and node.
+type wholeMachine struct {
+	api.MachineDetail
+	Node *api.NodeDetail `json:"node,omitempty"`
+}
+
+func machineShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show MACHINE",
+		Short: "Show a machine's state, load, disks and placements",
+		Long: `Show what is known about a machine: its hardware, registration, setup and boot records
+and, for a node, its agent, load, disks and placements. For a machine in conflict, shows the
+reason and the commands that resolve it. A forgotten machine is shown as its last node.
+
+In JSON and YAML, the records are under "registration", "node", "identity", "boot_records"
+and "expected".`,
+		Example: `  muster machine show web1
+  muster machine show 52:54:00:77:00:66 -o json`,
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, findWholeMachine, func(c *cobra.Command, f cmdutil.Fleet, m wholeMachine) error {
+			return a.PrintResult(m, func(w io.Writer) { printMachine(a, w, m, describeLastPower(c.Context(), a, f, m.PowerID())) })
+		}),
+	}
+}
+
+// findMachineView returns the server that ref names.
+func findMachineView(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, error) {
+	d, err := f.MachineView(ctx, ref)
+	switch {
+	case api.IsCode(err, api.CodeNotFound):
+		err = cmdutil.WithHint(err, listMachinesHint)
+	case api.IsCode(err, api.CodeInvalid):
+		err = cmdutil.WithHint(cmdutil.Usagef("%v", err), "muster machine ls -o wide")
+	}
+	return d, err
+}
+
+func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMachine, err error) {
+	m.MachineDetail, err = findMachineView(ctx, f, ref)
+	if api.IsCode(err, api.CodeNotFound) { // a node outlives its machine's registration
+		if n, other := find.Node(ctx, f, ref); !api.IsCode(other, api.CodeNotFound) {
+			m.MachineView, err = api.MachineView{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID), Status: api.MachineStatus(n.State),
+				Serial: n.Serial, UUID: n.ServerUUID, NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, Labels: n.Labels}, other
+		}
+	}
+	if err == nil && m.RegistrationRecord != nil {
+		*m.RegistrationRecord, err = f.Registration(ctx, m.ServerUUID)
+	}
+	if err == nil && m.NodeID != "" {
+		m.Node = new(api.NodeDetail)
+		*m.Node, err = f.Node(ctx, m.NodeID)
+	}
+	return m, err
+}
+
+// describeLastPower returns the last reading of a machine's BMC. It returns "" if there is no BMC,
+// or the request fails.
+func describeLastPower(ctx context.Context, a *cmdutil.App, f api.Fleet, id string) string {
+	if id == "" {
+		return ""
+	}
+	p, err := f.MachinePower(ctx, id)
+	switch {
+	case err != nil || p.BMC == nil:
+		return ""
+	case p.State == api.PowerUnknown:
+		return "unknown (see muster machine power status " + id + ")"
+	}
+	return display.Clean(string(p.State)) + " (observed " + a.RelativeTime(&p.ObservedAt) + ")"
+}
+
+func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
+	r, n, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Node), cmdutil.OrZero(v.Identity)
+	var boots []string
+	for _, b := range v.BootRecords {
+		boots = append(boots, string(a.Cell(describeBoot(a, b))+cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))))
+	}
+	fields := []any{"name", v.Name, "status", statusLabel(v.Status), "power", power, "product", strings.TrimSpace(v.Vendor + " " + v.Product),
+		"serial", v.Serial, "uuid", v.UUID, "machine id", m.ID, "mac", strings.Join(v.MACs, ", "), "address", v.Address,
+		"boot", cmdutil.Styled(strings.Join(boots, ", ")), "image", cmp.Or(v.RunningImage, v.Image)}
+	if v.RunningImage != "" && v.Image != v.RunningImage {
+		fields = append(fields, "assigned image", v.Image)
+	}
+	if v.RegistrationRecord != nil {
+		fields = append(fields, registrationFields(a, r)...)
+	}
+	if v.Node != nil {
+		fields = append(fields, nodeFields(a, n)...)
+	}
+	if isConflicting(m) {
+		fields = append(fields, "conflicts with", m.Incumbent, "source", strings.TrimSpace(m.BootMAC+" "+m.Source),
+			"disks", strings.Join(m.Disks, ", "))
+	}
+	a.PrintFields(w, append(fields, "key", cmp.Or(r.BoundKeyID, m.KeyID), "case", m.Case, "reason", m.Reason,
+		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", strings.TrimSpace(m.Note+" "+n.Note))...)
+	if x := v.Expected; x != nil {
+		fmt.Fprintln(w)
+		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),
+			"pool", strings.TrimSpace(string(x.Pool)+" "+x.Layout), "note", x.Note)
+	}
+	printInventoryWarnings(a, w, r.Warnings)
+	printTombstone(a, w, cmp.Or(n.Expunged, r.Tombstone))
+	for _, verb := range m.Actions {
+		fmt.Fprintf(w, "muster %s %s\n", lifecycle.Command(lifecycle.Machines, verb), m.ID)
+	}
+	printRegistration(a, w, r, v.Node == nil || r.State == api.AwaitingSetup || r.State == api.SettingUp)
+	if v.Node != nil {
+		printNode(a, w, n)
+	}
+}
+
+func registrationFields(a *cmdutil.App, r api.Registration) []any {
+	fields := []any{"registration", display.State(r.State), "enrolled by", r.EnrollmentMethod, "disconnected", r.DisconnectReason}
+	if r.SetupEpoch > 0 {
+		fields = append(fields, "setup epoch", r.SetupEpoch, "operation", r.OperationID)
+	}
+	if r.SetupDeadline != nil {
+		fields = append(fields, "deadline", r.SetupDeadline)
+	}
+	if p := r.RootPassword; p != nil {
+		password := fmt.Sprintf("set %s by %s", a.RelativeTime(&p.SetAt), p.SetBy)
+		if p.FetchedAt != nil {
+			password += ", fetched " + a.RelativeTime(p.FetchedAt)
+		}
+		fields = append(fields, "root password", password)
+	}
+	return fields
+}
+
+func nodeFields(a *cmdutil.App, d api.NodeDetail) []any {
+	fields := []any{"node", d.ID, "policy", formatNodePolicy(d.Node, d.Expunged != nil),
+		"state", a.Cell(d.State) + modulecmd.HeldSuffix(a, d.Held), "created", d.CreatedAt}
+	switch {
+	case d.SendsOnlyHeartbeats():
+		fields = append(fields, "agent", "sends only heartbeats (last "+a.Cell(d.LastSeen)+")")
+	case d.Link == nil:
+		fields = append(fields, "agent", "never connected")
+	default:
+		fields = append(fields, "agent", formatLink(a, d.Node), "generation", d.Link.CurrentGeneration, "version", d.Link.Version)
+	}
+	return append(fields, "boots from", d.BootSources(), "overlay", d.Overlay.String(), "labels", cmdutil.FormatLabels(d.Labels),
+		"reserved", formatCapacity(d.Reservoir))
+}
+
+func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.InventoryWarning) {
+	for _, warning := range warnings {
+		a.Warn(w, "%s", warning.String())
+	}
+}

@@ -1,0 +1,43 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func nodeLabel(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Labeler[api.Node]{
+		Argument: "MACHINE", Targets: nodeTargets, Label: cmdutil.Fleet.LabelNodes,
+		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: c.ByID()} },
+		FindID: func(ctx context.Context, f cmdutil.Fleet, ref string) (string, error) {
+			n, err := find.Node(ctx, f, ref)
+			return n.ID, err
+		},
+		Describe: func(n api.Node) string {
+			return fmt.Sprintf("%s labeled: %s", display.Clean(n.Title()), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)))
+		},
+	}.NewCommand(a, &cobra.Command{
+		Use:   "label MACHINE... KEY=VALUE [KEY-]...",
+		Short: "Set or remove a node's labels",
+		Long: `Set or remove a node's labels. KEY=VALUE sets a label and KEY- removes one. All
+changes are applied atomically.
+
+Use labels for facts that cannot be detected, such as rack, row, power feed or owner.
+Modules select nodes by label and spread replicas across a label's values. Existing
+placements move only when the planner next runs. The command asks first if a module
+would match no node, lose most of its placements, abandon data, or take host configuration
+off a node.`,
+		Example: `  muster machine label 8CX2P53 rack=r1 power=a
+  muster machine label web1 web2 rack=r2 power-
+  muster machine ls --selector rack=r2`,
+		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
+	})
+}
