@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/trait"
 )
 
 // Group returns a command that only contains subcommands.
