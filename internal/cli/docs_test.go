@@ -143,7 +143,9 @@ func TestEveryCommandHasExampleAndScript(t *testing.T) {
 func TestEveryVerbIsACommand(t *testing.T) {
 	for _, on := range []lifecycle.Subject{lifecycle.Registrations, lifecycle.BootRecords, lifecycle.Machines, lifecycle.Nodes, lifecycle.Disks} {
 		for _, i := range lifecycle.Help(on) {
-			clitest.Command(t, lifecycle.Command(on, i.Verb))
+			if err := clitest.CheckCommandLine(strings.Fields(lifecycle.Command(on, i.Verb))); err != nil {
+				t.Error(err)
+			}
 		}
 	}
 }

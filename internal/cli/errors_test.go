@@ -60,11 +60,11 @@ func TestUnknownCommandSuggestions(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
 	for args, want := range map[string]string{
-		"event --last 3":       `unknown command "event" for "muster": did you mean events?`,
-		"regisration ls":       `unknown command "regisration" for "muster": did you mean registration?`,
-		"node quiese web1 -x":  `unknown command "quiese" for "muster node": did you mean quiesce?`,
-		"registration list":    `unknown command "list" for "muster registration": did you mean ls?`,
-		"nothing-like-it here": `unknown command "nothing-like-it" for "muster"`,
+		"event --last 3":        `unknown command "event" for "muster": did you mean events?`,
+		"server ls":             `unknown command "server" for "muster": did you mean machine?`,
+		"machine drian web1 -x": `unknown command "drian" for "muster machine": did you mean drain?`,
+		"machine list":          `unknown command "list" for "muster machine": did you mean ls?`,
+		"nothing-like-it here":  `unknown command "nothing-like-it" for "muster"`,
 	} {
 		code, output := runCommand(f, io.Discard, strings.Fields(args)...)
 		if first, _, _ := strings.Cut(output, "\n"); code != cmdutil.ExitUsage || first != "muster: error: "+want {

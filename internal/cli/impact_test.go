@@ -23,8 +23,8 @@ import (
 func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 	stopsNoWorkload := []string{
 		"admin blueprint prune", "machine bmc confirm", "machine bmc rm", "boot booter rm", "admin ca retire", "module claim break", "auth context rm",
-		"disk replace", "disk erasure cancel", "admin firmware minimum rm", "image rm", "auth key revoke", "machine forget --conflict", "machine ownership",
-		"machine forget --import", "machine identity shared rm", "admin master-key allow", "admin master-key rotate", "machine fence", "machine cordon",
+		"disk replace", "disk erasure cancel", "admin firmware minimum rm", "image rm", "auth key revoke",
+		"machine identity shared rm", "admin master-key allow", "admin master-key rotate", "machine fence", "machine cordon",
 		"machine uncordon", "auth operator rm", "image agent rm", "machine power identify", "machine power next-boot", "machine power on", "secret provider rm", "disk encryption abort",
 		"disk encryption disable", "disk encryption enable", "disk encryption rotate", "admin recovery resume", "machine cancel-setup", "secret rm",
 		"auth token revoke", "webhook rm",

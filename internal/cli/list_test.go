@@ -2,12 +2,18 @@ package cli_test
 
 import (
 	"context"
+	"encoding/csv"
+	"regexp"
 	"strings"
 	"testing"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
 )
 
 // smallPages returns one node or disk per page, and counts the distinct nodes it returns.
@@ -52,4 +58,33 @@ func TestListsAreCompleteAndFilteredByTheServer(t *testing.T) {
 		t.Errorf("the newest approval:\n%s", out)
 	}
 	f.Expect(cmdutil.ExitUsage, "", "audit ls --actor operator:nobody", "knows no actor", "admin")
+}
+
+// Every list begins with something other than an ID, fits 120 columns, and can be printed as CSV.
+func TestListsFitATerminal(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 2)
+	f.AddNode("SIM00001", "rack12-node07")
+	f.Succeed("module add " + f.ModuleFile("frontend", "each_node: true") + clitest.Wait)
+	f.Succeed("module claim add rack12-node07 --holder kubernetes/prod")
+	f.Succeed("auth token issue")
+	commands := []string{"machine ls --state known", "machine ls --unadopted", "rollout ls --all"}
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
+		if strings.HasPrefix(c.Short, "List ") && trait.Has(c, trait.Watchable) && len(requiredArgs(c)) == 0 && path[0] != "audit" {
+			commands = append(commands, strings.Join(path, " "))
+		}
+	})
+	startsWithID := regexp.MustCompile(`^([0-9a-f]{8}-[0-9a-f-]{27}|[0-9a-f]{10}) `)
+	for _, command := range commands {
+		_, table, _ := f.Run("", command+" --no-headers")
+		for line := range strings.Lines(table) {
+			if utf8.RuneCountInString(line) > 121 || startsWithID.MatchString(line) {
+				t.Errorf("muster %s:\n%s", command, line)
+			}
+		}
+		code, text, stderr := f.Run("", command+" -o csv --no-headers")
+		if rows, err := csv.NewReader(strings.NewReader(text)).ReadAll(); code != 0 || err != nil || len(rows) != strings.Count(table, "\n") {
+			t.Errorf("muster %s -o csv: %v\n%s%s", command, err, text, stderr)
+		}
+	}
 }

@@ -13,7 +13,7 @@ import (
 var (
 	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
-	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,;)\n]`) // an ID prefix
+	anyShort   = regexp.MustCompile(`\b[0-9a-f]{10}\b`)                         // an api.ShortID
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
@@ -44,12 +44,7 @@ func (w *walk) normalize(out string) string {
 		}
 		return w.names[id]
 	})
-	out = anyShort.ReplaceAllStringFunc(out, func(id string) string {
-		if strings.HasPrefix(id, "5ca1ab1e") {
-			return id
-		}
-		return fixedIDPrefix[:len(id)-1] + id[len(id)-1:]
-	})
+	out = anyShort.ReplaceAllString(out, "0123456789")
 	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyAgo.ReplaceAllString(out, "now")

@@ -106,12 +106,12 @@ func OrDash(s string) string { return cmp.Or(display.Clean(s), "-") }
 // PrintProgressHint prints the command that shows the progress of an asynchronous
 // operation.
 func (a *App) PrintProgressHint(kind api.Subject, name string) {
-	fmt.Fprintf(a.Stderr, "follow progress: %s\n", explainCommand(kind, name))
+	fmt.Fprintf(a.Stderr, "follow progress: %s\n", explainCommand(kind, display.Clean(name)))
 }
 
 func explainCommand(kind api.Subject, name string) string {
-	noun := map[api.Subject]string{api.SubjectDisk: "disk", api.SubjectPlacement: "module"}[kind]
-	return "muster " + cmp.Or(noun, "machine") + " explain " + display.Clean(name)
+	nouns := map[api.Subject]string{api.SubjectDisk: "disk", api.SubjectPlacement: "module"}
+	return "muster " + cmp.Or(nouns[kind], "machine") + " explain " + name
 }
 
 // YesNo returns "yes" or "no".

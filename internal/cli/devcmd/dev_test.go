@@ -48,7 +48,7 @@ func TestDevEndToEnd(t *testing.T) {
 	}
 	out.WaitFor(t, `m01 .*reported 2 disks, waiting for approval`)
 	out.WaitFor(t, `m01 .*setup can be approved`)
-	if s := muster(0, "", "machine", "ls", "--state", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
+	if s := muster(0, "", "machine", "ls", "--status", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
 		t.Errorf("machine ls:\n%s", s)
 	}
 	muster(1, "SIM00009\n", "machine", "approve", "SIM00001")

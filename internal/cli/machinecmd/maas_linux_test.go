@@ -102,12 +102,12 @@ func TestComingFromMAAS(t *testing.T) {
 		switch {
 		case is("auth token issue"):
 			enrollInstalledMachine(f, sim.Hardware(2), "db1", output)
-			f.Succeed("machine ls", `db1 .*big_memory=true.*nvme=true.*resource-pool=default.*zone=hall-a`)
+			f.Succeed("machine ls -o wide", `db1 .*big_memory=true.*nvme=true.*resource-pool=default.*zone=hall-a`)
 			connect()
 			f.Eventually("boot explain 52:54:00:77:00:01", `auto_enroll\s+is\s+off`)
 		case is("machine power cycle web1 --yes"):
 			f.Eventually("machine approve --dry-run SIM00001 --image simulated-cloud --disks SIM00001-1", `unused .* xfs`)
-		case is("approve-setup"), is("repaired"):
+		case is("machine approve"), is("repaired"):
 			f.Eventually("machine ls", inService)
 		case is("repair its"):
 			f.Eventually("machine ls", `web1 .* disconnected`)

@@ -38,6 +38,6 @@ func TestImportHowTo(t *testing.T) {
 
 	f.AddNode("SIM00001", "web1")
 	f.Expect(cmdutil.ExitConflict, "", "machine set web1 --name app1", `reserved`)
-	f.Succeed("machine set web1 --name web2", `\(web1\): renamed to web2`)
+	f.Succeed("machine set web1 --name web2", `web1: renamed to web2`)
 	f.Succeed("machine show web2", `SIM00001`)
 }

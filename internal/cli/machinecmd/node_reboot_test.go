@@ -37,7 +37,7 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
 				}
 			case strings.HasPrefix(command, "rollout undo"): // the rollback inherits the short deadline, so wait for the node first
-				f.Eventually("machine ls", `(?s)(in_service +in_service [^\n]* simulated-2.*){2}`)
+				f.Eventually("machine ls", `(?s)(in_service [^\n]* simulated-2.*){2}`)
 				f.Succeed(command)
 			case command == "machine ls":
 				f.Succeed(command, `web1 .* simulated-2`, `web2 .* simulated-2`)
@@ -46,7 +46,7 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 			}
 		}
 	}
-	f.Succeed("machine ls", `web1 .* in_service +in_service .* simulated-2`, `web2 .* in_service +in_service .* simulated-2`)
+	f.Succeed("machine ls", `web1 .* in_service .* simulated-2`, `web2 .* in_service .* simulated-2`)
 	f.Succeed("audit ls", `(?s)override_budget.*override_budget`)
 }
 
@@ -69,12 +69,12 @@ func TestUndoImageUpgrade(t *testing.T) {
 	f.Succeed("admin blueprint enable")
 	f.Succeed("machine reboot web1 web2 --image simulated-2" + wait)
 	f.Expect(cmdutil.ExitFailed, "", "rollout status "+broken, "superseded")
-	f.Succeed("machine ls", `web1 .* no_provision +in_service .* simulated-2`, `web2 .* quiesce +quiesced .* simulated-2`)
+	f.Succeed("machine ls", `web1 .* cordoned .* simulated-2`, `web2 .* drained .* simulated-2`)
 
 	upgrade := f.LatestRollout().ID
 	f.Succeed("rollout status "+upgrade, `web1 \S+ +done +simulated-2 +simulated-1`)
 	f.Succeed("rollout undo " + upgrade + wait)
-	f.Succeed("machine ls", `web1 .* no_provision +in_service .* simulated-1`, `web2 .* quiesce +quiesced .* simulated-1`)
+	f.Succeed("machine ls", `web1 .* cordoned .* simulated-1`, `web2 .* drained .* simulated-1`)
 }
 
 func TestUpgradeWaitsForBooters(t *testing.T) {
@@ -96,7 +96,7 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	f.Succeed("machine reboot web1 --image simulated-2")
 	r := f.LatestRollout()
 	f.Succeed("rollout plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
-	f.Succeed("machine ls", `web1 .* in_service +in_service .* simulated-1`)
+	f.Succeed("machine ls", `web1 .* in_service .* simulated-1`)
 	report(r.Image.Digest)
 	f.Succeed("rollout status " + r.ID + " --wait --timeout 5m")
 	f.Succeed("machine ls", `web1 .* simulated-2`)

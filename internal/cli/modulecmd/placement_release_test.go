@@ -29,7 +29,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.Expect(cmdutil.ExitConflict, "", "module release wiki-1"+abandon, "cannot release")
 	f.Expect(cmdutil.ExitFailed, "", "machine label web1 role- --yes", "abandon the data of wiki-1 on web1", "--abandon-data wiki")
 	f.Succeed("machine label web1 role-" + abandon)
-	f.Eventually("module placements", "placed .* web2 .* healthy") // one that has never run has no data
+	f.Eventually("module placements", "placed .* web2 +healthy") // one that has never run has no data
 	f.Succeed("machine label web3 role=wiki")
 	f.Eventually("machine show web1", "wiki-1 left abandoned data on web1")
 	f.Eventually("status", "data was left behind by wiki-1")
@@ -44,7 +44,7 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.Eventually("status", "muster module release")
 	f.Succeed("machine remove web2"+abandon+wait, "gave up the data of wiki-. on web2")
 
-	f.Eventually("module placements", "placed .* web3 .* healthy")
+	f.Eventually("module placements", "placed .* web3 +healthy")
 	f.Succeed("module rm wiki" + abandon + wait)
 	f.Eventually("machine show web3", "left data on web3")
 	f.Eventually("status", "data was left behind by .*on web3")

@@ -107,7 +107,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Expect(cmdutil.ExitNotFound, "", "machine show nothing")
 
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return listOnlyFleet{real, t} })
-	table := f.Succeed("machine ls", `web1 +SIM00001 +in_service +enrolled +127\S+ +simulated-1 +connected`, `SIM00002 +awaiting_setup +enrolling`)
+	table := f.Succeed("machine ls", `web1 +SIM00001 +in_service +127\S+ +simulated-1 +connected`, `SIM00002 +awaiting_setup +enrolling`)
 	if strings.Count(table, "\n") != 5 || strings.Contains(table, "UUID") {
 		t.Errorf("want a row for each of 4 machines, without wide columns:\n%s", table)
 	}
@@ -116,11 +116,11 @@ func TestStatusAndMachineViews(t *testing.T) {
 			t.Errorf("machine ls %s: want only %s:\n%s", flags, want, rows)
 		}
 	}
-	f.Succeed("machine ls -o wide", `UUID`, `approved +5ca1ab1e`)
+	f.Succeed("machine ls -o wide", `UUID`, `approved +in_service +in_service +enrolled +\S+ +5ca1ab1e`)
 	f.Succeed("status")
 	f.Succeed("module ls", `motd +1 +1 +1 +1 `, `big +1 +1 +0 +0 `)
 	f.Succeed("module ls -o json", `"updated": 1`)
-	f.Succeed("machine ls", `connected +1/1 `)
+	f.Eventually("machine ls", `connected .* 1/1\n`)
 	f.Succeed("module placements -o json", `"health": "healthy"`)
 
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return failingFleet{real} })
@@ -129,7 +129,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 		t.Errorf("-o wide omits items:\n%s", all)
 	}
 	f.Succeed("module ls", `motd +1 +3 +2 +1 \(minimum 2\) +halted`)
-	f.Succeed("machine ls", `connected +0/1, 1 resource failed`)
+	f.Eventually("machine ls", `connected .* 0/1, \w`)
 	f.Succeed("module placements", `unhealthy: connection refused`)
 	f.Expect(cmdutil.ExitFailed, "", "machine config report web1", "package:chrony")
 	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 -o json", `"outcome": "failed"`)

@@ -226,7 +226,7 @@ func (r *readmeRun) follow(ctx context.Context, command string) {
 			booters, err := s.Operator.Booters(ctx)
 			return len(booters) > 0 && len(booters[0].Staged) > 0, err
 		})
-	case is("./muster machine ls"):
+	case is("./muster machine ls --status awaiting_setup"):
 		r.logf("# power on the machine, and wait until it has reported its disks")
 		if err := r.machine.PowerOn(); err != nil {
 			t.Fatal(err)

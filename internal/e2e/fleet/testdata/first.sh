@@ -32,7 +32,7 @@ declares() { # TEXT: declares a file with this content and waits for it
 	until_true applied
 }
 applied() { muster machine config report "$(hostname)" --output json | grep -Eq '"outcome": "(changed|ok)"'; }
-linked() { muster machine ls --output json | grep -q '"linked": true'; }
+linked() { muster machine ls --output json | grep -q '"connected": true'; }
 # Runs a command and adds it, with its output, to the transcript.
 shown() {
 	echo "# $1" >>/shared/transcript
