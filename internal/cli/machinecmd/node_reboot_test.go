@@ -136,11 +136,11 @@ func TestRebootWaitsForBootRecord(t *testing.T) {
 
 	// The agent would receive the reboot no later than this command.
 	f.Succeed("machine config report web1 --now")
-	var node api.NodeDetail
-	if err := json.Unmarshal([]byte(f.Succeed("machine show web1 -o json")), &node); err != nil {
+	var shown struct{ Node api.NodeDetail }
+	if err := json.Unmarshal([]byte(f.Succeed("machine show web1 -o json")), &shown); err != nil {
 		t.Fatal(err)
 	}
-	if len(node.Commands) != 1 || node.Commands[0].DeliveredAt != nil {
+	if node := shown.Node; len(node.Commands) != 1 || node.Commands[0].DeliveredAt != nil {
 		t.Fatalf("commands = %+v, want an undelivered reboot while the booter has the old boot record", node.Commands)
 	}
 	f.Eventually(status, "booter dev has not applied its boot record")

@@ -83,12 +83,12 @@ func TestReplaceDisk(t *testing.T) {
 			t.Errorf("%+v", d)
 		}
 		head := Must[int64](t)(s.Head(ctx))
-		for _, name := range []string{"a1", a.Path, old.ReplacedBy, old.ReplacedBy[:28]} {
+		for _, name := range []string{"a1", a.Path, old.ReplacedBy, old.ReplacedBy[:28], api.ShortID(old.ReplacedBy)} {
 			if again := replace(disks[0].ID, name); again.ReplacedBy != old.ReplacedBy || Must[int64](t)(s.Head(ctx)) != head {
 				t.Errorf("repeated with %s: %+v", name, again)
 			}
 		}
-		refused(disks[0].ID, api.ShortID(old.ReplacedBy), "use a longer prefix") // two disks were adopted at the same instant
+		refused(disks[0].ID, old.ReplacedBy[:13], "use a longer prefix") // two disks were adopted at the same instant
 		refused(old.ReplacedBy, "B1", "it is replacing disk")
 		_, err := s.Hardware.ChangeDisk(ctx, g.Now, Ada, old.ReplacedBy, lifecycle.RemoveDisk, nil)
 		WantCode(t, err, api.CodeConflict)

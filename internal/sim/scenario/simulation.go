@@ -185,7 +185,7 @@ func formatElapsed(d time.Duration) string {
 // replaceIDs replaces node IDs, UUIDs and disk IDs in text with their scenario names.
 func (w *simulation) replaceIDs(text string) string {
 	for id, m := range w.nodes {
-		text = strings.ReplaceAll(text, id, m.name)
+		text = strings.ReplaceAll(strings.ReplaceAll(text, id, m.name), " ("+api.ShortID(id)+")", "")
 	}
 	for _, m := range w.machines {
 		text = strings.ReplaceAll(text, m.node.Facts.UUID, m.name)
