@@ -141,7 +141,7 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 		"machine drain web1 --dry-run --wait":                             "--wait and --dry-run are mutually exclusive",
 		"machine drain --selector rack=r1 --selector role=web":            "--selector is given twice",
 		"machine expunge web1 --reason a --reason=b":                      "--reason is given twice",
-		"machine drain web1 --selector rack=r1":                           "unexpected argument",
+		"machine drain web1 --selector rack=r1":                           "either machines or --selector",
 		"machine reboot web1 --reason stuck":                              "--reason requires --now",
 		"events --after 3 --last 5":                                       "--after and --last are mutually exclusive",
 		"module show --shipped dns --version 2":                           "--shipped and --version are mutually exclusive",

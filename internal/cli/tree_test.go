@@ -33,6 +33,9 @@ func TestTreeIsSmallAndHasNoAliases(t *testing.T) {
 var mentionedCommands = regexp.MustCompile(`(?:[ "'(` + "`" + `]muster |` +
 	`(?:l\.add\(.*, "|reportAdvice\(.*?Attention\w+, "|\.suggest\("))([a-z][a-z-]*(?: [a-z][a-z-]*){0,3})`)
 
+// notCommands matches articles, and the labels that are part of keys and signatures.
+var notCommands = regexp.MustCompile(`\ba muster |"muster (claim codes|machine uuid|erasure marker|audit log|audit archive)|"muster "\)`)
+
 // Every command exists that a message, a template or a packaged file names.
 func TestMentionedCommandsExist(t *testing.T) {
 	root := clitest.Root()
@@ -48,7 +51,7 @@ func TestMentionedCommandsExist(t *testing.T) {
 			if !strings.Contains(line, "muster ") && !strings.Contains(path, "domain") || strings.HasPrefix(strings.TrimSpace(line), "//") {
 				continue
 			}
-			for _, m := range mentionedCommands.FindAllStringSubmatch(line, -1) {
+			for _, m := range mentionedCommands.FindAllStringSubmatch(notCommands.ReplaceAllString(line, ""), -1) {
 				words := strings.Fields(m[1])
 				if !nouns[words[0]] {
 					continue

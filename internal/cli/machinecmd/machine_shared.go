@@ -30,9 +30,10 @@ func sharedLs(a *cmdutil.App) *cobra.Command {
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.SharedIdentity, error) {
 				return api.All(ctx, f.SharedIdentities, api.SharedIdentityFilter{})
 			},
-			Columns: []string{"KIND", "VALUE", "VENDOR", "COMMENT", "BY"},
+			Columns: []string{"KIND", "VALUE", "VENDOR", "BY"},
+			Wide:    []string{"COMMENT"},
 			Row: func(s api.SharedIdentity) []any {
-				return []any{s.Kind, s.Value, s.Vendor, s.Comment, cmp.Or(s.AddedBy, "muster")}
+				return []any{s.Kind, s.Value, s.Vendor, cmp.Or(s.AddedBy, "muster"), s.Comment}
 			},
 		}.Run(a),
 	}

@@ -18,9 +18,9 @@ import (
 func placementMoves(a *cmdutil.App) *cobra.Command {
 	var q api.MoveFilter
 	c := &cobra.Command{
-		Use:     "moves",
-		Aliases: []string{"migrations"},
-		Short:   "List placement moves between nodes, including live migrations",
+		Use:        "moves",
+		SuggestFor: []string{"migrations"},
+		Short:      "List placement moves between nodes, including live migrations",
 		Long: `List placement moves between nodes, oldest first. A move is in progress, done,
 failed (the replacement was lost) or canceled. Each attempt to migrate a virtual
 machine is a move, and also shows its state, reason, progress and error.
