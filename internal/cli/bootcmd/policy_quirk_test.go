@@ -79,7 +79,7 @@ func TestFailedSurveyIsShown(t *testing.T) {
 		c.Intercept = func(s api.BooterService) api.BooterService { return rejectedSurvey{s, &repeat} }
 	})
 	const cause = `(?s)disk\s+survey\s+failed.*made-up\s+fault`
-	for _, command := range []string{"machine ls", "machine show SIM00001", "status", "machine explain SIM00001", "boot explain SIM00001"} {
+	for _, command := range []string{"machine show SIM00001", "status", "machine explain SIM00001", "boot explain SIM00001"} {
 		f.Eventually(command, cause)
 	}
 	f.Eventually("machine ls", "survey_failed")

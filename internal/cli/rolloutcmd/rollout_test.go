@@ -83,7 +83,7 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	// A corrected version supersedes the halted one.
 	f.Succeed(add(three+"health: {port: 81}") + wait)
 	history := f.Succeed("rollout ls --all", `version 1 to 3 +completed +3/3`)
-	f.Expect(cmdutil.ExitFailed, "", "rollout status "+regexp.MustCompile(`(\S+) +db +version 1 to 2`).FindStringSubmatch(history)[1], "was superseded")
+	f.Expect(cmdutil.ExitFailed, "", "rollout status "+regexp.MustCompile(`db +version 1 to 2 .*? ([0-9a-f]{10})\b`).FindStringSubmatch(history)[1], "was superseded")
 
 	// No placement may stop, so the rollout stalls until it is forced.
 	dns := func(fields string) string {

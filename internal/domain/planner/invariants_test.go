@@ -39,7 +39,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	// And so does a placement that is removed, or whose node becomes quiesced, for its own module.
 	freedBudget = freedBudget || slices.ContainsFunc(report.Done, func(l api.PlanLine) bool {
 		return strings.Contains(l.Text, " is removed: ") && strings.Contains(reportText(report), ": "+l.Module+" is already restarting on") ||
-			strings.Contains(l.Text, " is quiesced: ") && strings.Contains(reportText(report), " is already restarting on")
+			strings.Contains(l.Text, " is drained: ") && strings.Contains(reportText(report), " is already restarting on")
 	})
 	// A placement that returns on an unreachable node starts with its old version, and then adopts an equivalent one.
 	adopts := func(r api.PlanReport) bool {
