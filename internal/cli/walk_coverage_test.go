@@ -75,7 +75,9 @@ func (w *walk) snapshot() stateSnapshot {
 		// Addresses depend on the order of requests, so replace them with fixed ones.
 		if n, err := strconv.Atoi(strings.TrimPrefix(r.MAC, "52:54:00:77:00:")); err == nil && r.Address != "" {
 			fixed := fmt.Sprintf("127.77.0.%d", 15+n)
-			w.names[r.Address+"/16"], w.names[", address "+r.Address+"\n"] = fixed+"/16", ", address "+fixed+"\n"
+			for _, end := range []string{"/16", "\n", " ", ","} {
+				w.names[r.Address+end] = fixed + end
+			}
 		}
 	}
 	nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{})

@@ -21,6 +21,7 @@ var (
 	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
 	anyLoad    = regexp.MustCompile(`\nload  .*\ncpu .*\nmemory .*\nfilesystems .*\nuptime .*\n`) // absent until the agent's first poll
+	anyKey     = regexp.MustCompile(`(?m)^(key +)\S+$`)
 	cellBreak  = regexp.MustCompile(` {2,}`)
 )
 
@@ -45,6 +46,7 @@ func (w *walk) normalize(out string) string {
 		return w.names[id]
 	})
 	out = anyShort.ReplaceAllString(out, "0123456789")
+	out = anyKey.ReplaceAllString(out, "${1}fpj6mwtkspgb")
 	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyAgo.ReplaceAllString(out, "now")

@@ -33,12 +33,10 @@ func (f failingFleet) NodeHealth(ctx context.Context, id string) (h api.NodeHeal
 	return h, err
 }
 
-func (f failingFleet) Nodes(ctx context.Context, filter api.NodeFilter) (api.Page[api.Node], error) {
-	page, err := f.Fleet.Nodes(ctx, filter)
-	for i, n := range page.Items {
-		if n.Status != nil {
-			page.Items[i].Status = &api.NodeStatus{Placements: n.Status.Placements, Outcome: resource.OutcomeFailed, Cause: "package:chrony", FailedResources: 1}
-		}
+func (f failingFleet) MachineViews(ctx context.Context, filter api.MachineViewFilter) (api.MachineViewPage, error) {
+	page, err := f.Fleet.MachineViews(ctx, filter)
+	for i := range page.Items {
+		page.Items[i].HealthyPlacements, page.Items[i].Attention = 0, &api.AttentionItem{Kind: api.AttentionApplyFailed}
 	}
 	return page, err
 }
@@ -101,13 +99,13 @@ func TestStatusAndMachineViews(t *testing.T) {
 		`machines +4 \(1 awaiting_setup, 1 enrolling, 1 expected, 1 in_service\)`, `nodes +1 \(1 connected\)`, `Needs attention \(2\)`,
 		`machine SIM00002: .*\n +muster machine approve SIM00002\n`, `module big: .*\n +muster rollout plan\n`)
 	f.Succeed("status -o json", `"kind": "awaiting_approval"`)
-	f.Succeed("machine show web1", `registration +approved`, `boot +enrolled 52:54:00:77:00:01`, `image +simulated-1`, `node +in_service`, `agent +connected`)
-	f.Succeed("machine show 02:00:00:00:00:77", `registration +none`, `boot +enrolling`)
+	f.Succeed("machine show web1", `registration +approved`, `boot +enrolled 52:54:00:77:00:01`, `image +simulated-1`, `state +in_service`, `agent +connected`)
+	f.Succeed("machine show 02:00:00:00:00:77", `status +enrolling`, `boot +enrolling`)
 	f.Succeed("machine show later -o yaml", `status: expected`)
 	f.Expect(cmdutil.ExitNotFound, "", "machine show nothing")
 
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return listOnlyFleet{real, t} })
-	table := f.Succeed("machine ls", `web1 +SIM00001 +in_service +127\S+ +simulated-1 +connected`, `SIM00002 +awaiting_setup +enrolling`)
+	table := f.Succeed("machine ls", `web1 +SIM00001 +in_service +127\S+ +simulated-1 +connected`, `SIM00002 +awaiting_setup +127`)
 	if strings.Count(table, "\n") != 5 || strings.Contains(table, "UUID") {
 		t.Errorf("want a row for each of 4 machines, without wide columns:\n%s", table)
 	}
@@ -129,7 +127,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 		t.Errorf("-o wide omits items:\n%s", all)
 	}
 	f.Succeed("module ls", `motd +1 +3 +2 +1 \(minimum 2\) +halted`)
-	f.Eventually("machine ls", `connected .* 0/1, \w`)
+	f.Succeed("machine ls", `connected .* 0/1, apply failed`)
 	f.Succeed("module placements", `unhealthy: connection refused`)
 	f.Expect(cmdutil.ExitFailed, "", "machine config report web1", "package:chrony")
 	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 -o json", `"outcome": "failed"`)
