@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/csv"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -222,19 +221,7 @@ func machineRecord(m *api.MachineView, columns []machineColumn) (record []string
 		}
 	}
 	for i := range record {
-		record[i] = inertField(record[i])
+		record[i] = display.SpreadsheetText(record[i])
 	}
 	return record
-}
-
-// formulaStart matches where a spreadsheet could begin a formula. In many locales a semicolon
-// starts a new cell, and in some the full-width signs count too.
-var formulaStart = regexp.MustCompile(`(^|;)([\pZ"]*[-+=@－＋＝＠])`)
-
-// inertField returns s on one line, with an apostrophe before anything that looks like a formula.
-func inertField(s string) string {
-	if s = api.OneLine(s); !strings.ContainsAny(s, "-+=@－＋＝＠") {
-		return s
-	}
-	return formulaStart.ReplaceAllString(s, "$1'$2")
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func TestExportedFieldsAreInert(t *testing.T) {
@@ -19,7 +20,7 @@ func TestExportedFieldsAreInert(t *testing.T) {
 		"web-1": "web-1", "rack=r1": "rack=r1", "=1+1": "'=1+1", "+1": "'+1", "-1": "'-1", "@SUM(A1)": "'@SUM(A1)", "＝1": "'＝1",
 		"\t=1": "' =1", "\r\n=1": "'  =1", "a\n=1": "a =1", `"=1`: `'"=1`, "a;=1; +2": "a;'=1;' +2",
 	} {
-		if got := inertField(in); got != want {
+		if got := display.SpreadsheetText(in); got != want {
 			t.Errorf("%q is exported as %q, want %q", in, got, want)
 		}
 	}

@@ -4,6 +4,7 @@ package display
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -14,13 +15,16 @@ import (
 // could control a terminal, or hide or reorder the text around it.
 func Clean(s string) string { return api.Mask(s, '·', "") }
 
-// SpreadsheetText returns s for a field of a CSV file. It puts an apostrophe before text that a
-// spreadsheet would run as a formula.
+// formulaStart matches where a spreadsheet could begin a formula. In many locales a semicolon
+// starts a new cell, and in some the full-width signs count too.
+var formulaStart = regexp.MustCompile(`(^|;)([\pZ"]*[-+=@－＋＝＠])`)
+
+// SpreadsheetText returns s on one line, with an apostrophe before anything that looks like a formula.
 func SpreadsheetText(s string) string {
-	if s = Clean(s); strings.IndexAny(strings.TrimSpace(s), "=+-@") == 0 {
-		return "'" + s
+	if s = api.OneLine(s); !strings.ContainsAny(s, "-+=@－＋＝＠") {
+		return s
 	}
-	return s
+	return formulaStart.ReplaceAllString(s, "$1'$2")
 }
 
 // ASCII returns at most limit bytes of b, with mask in place of each that is not printable ASCII. It is
