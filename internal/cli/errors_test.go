@@ -35,7 +35,7 @@ func (fullDiskWriter) Write([]byte) (int, error) { return 0, errors.New("no spac
 func TestOutputWriteFailure(t *testing.T) {
 	t.Parallel()
 	f := startRack(t, nil).Fleet
-	for _, args := range []string{"machine ls", "machine ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "machine ls", "boot booter ls"} {
+	for _, args := range []string{"machine ls", "machine ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "disk ls", "boot booter ls"} {
 		if code, output := runCommand(f, fullDiskWriter{}, strings.Fields(args)...); code != cmdutil.ExitFailed || !strings.Contains(output, "no space left") {
 			t.Errorf("%s: exit %d, %q", args, code, output)
 		}

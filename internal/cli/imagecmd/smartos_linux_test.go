@@ -30,7 +30,7 @@ func TestSmartOSHowTo(t *testing.T) {
 		}
 	}
 	follow(blocks[0])
-	f.Eventually("machine ls", "SIM00001")
+	f.Eventually("machine ls -l registration=awaiting_setup", "SIM00001")
 	_, address := f.Dev.BMC(1)
 	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
 	f.Succeed("machine power cycle SIM00001 --yes")
