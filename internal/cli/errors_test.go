@@ -35,7 +35,7 @@ func (fullDiskWriter) Write([]byte) (int, error) { return 0, errors.New("no spac
 func TestOutputWriteFailure(t *testing.T) {
 	t.Parallel()
 	f := startRack(t, nil).Fleet
-	for _, args := range []string{"registration ls", "registration ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "node ls", "boot booter ls"} {
+	for _, args := range []string{"machine ls", "machine ls -o json", "auth key ls -o json", "audit ls", "version", "boot policy show", "disk ls", "boot booter ls"} {
 		if code, output := runCommand(f, fullDiskWriter{}, strings.Fields(args)...); code != cmdutil.ExitFailed || !strings.Contains(output, "no space left") {
 			t.Errorf("%s: exit %d, %q", args, code, output)
 		}
@@ -60,11 +60,11 @@ func TestUnknownCommandSuggestions(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
 	for args, want := range map[string]string{
-		"event --last 3":       `unknown command "event" for "muster": did you mean events?`,
-		"regisration ls":       `unknown command "regisration" for "muster": did you mean registration?`,
-		"machine dran web1 -x": `unknown command "dran" for "muster machine": did you mean drain?`,
-		"registration list":    `unknown command "list" for "muster registration": did you mean ls?`,
-		"nothing-like-it here": `unknown command "nothing-like-it" for "muster"`,
+		"event --last 3":        `unknown command "event" for "muster": did you mean events?`,
+		"server ls":             `unknown command "server" for "muster": did you mean machine?`,
+		"machine drian web1 -x": `unknown command "drian" for "muster machine": did you mean drain?`,
+		"machine list":          `unknown command "list" for "muster machine": did you mean ls?`,
+		"nothing-like-it here":  `unknown command "nothing-like-it" for "muster"`,
 	} {
 		code, output := runCommand(f, io.Discard, strings.Fields(args)...)
 		if first, _, _ := strings.Cut(output, "\n"); code != cmdutil.ExitUsage || first != "muster: error: "+want {
@@ -82,11 +82,11 @@ func TestErrorsAsJSON(t *testing.T) {
 		exit int
 		code string
 	}{
-		{"registration show nosuch", cmdutil.ExitNotFound, "not_found"},
+		{"machine show nosuch", cmdutil.ExitNotFound, "not_found"},
 		{"machine approve", cmdutil.ExitUsage, "invalid"},
 		{"machine approve x --yes", cmdutil.ExitUsage, "invalid"},
 		{"auth key create", cmdutil.ExitUsage, "invalid"},
-		{"node ls --nosuch", cmdutil.ExitUsage, "invalid"},
+		{"machine ls --nosuch", cmdutil.ExitUsage, "invalid"},
 		{"rollout plan --what-if explode 8CX2P53", cmdutil.ExitUsage, "invalid"},
 		{"boot show zz", cmdutil.ExitNotFound, "not_found"},
 	} {

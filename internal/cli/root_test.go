@@ -109,23 +109,18 @@ func badValue(f *pflag.Flag) string {
 	return ""
 }
 
-// Lists hide decommissioned nodes and disks unless --all is given, and report how many
+// The disk list hides decommissioned disks unless --all is given, and reports how many
 // are hidden. Disks are sorted by path.
 func TestListsHideDecommissioned(t *testing.T) {
 	t.Parallel()
 	r := startRack(t, nil)
 	r.AddNode("8DZ6J93", "old1")
 	r.Succeed("machine remove old1 --yes" + clitest.Wait)
-	for _, c := range []struct{ args, gone, output string }{
-		{"node ls", "old1", "1 node not shown; use --all"},
-		{"disk ls", "PHYG0123", "2 disks not shown; use --all"},
-	} {
-		if _, out, notes := r.Run("", c.args); strings.Contains(out, c.gone) || !strings.Contains(notes, c.output) {
-			t.Errorf("%s: %s%s", c.args, out, notes)
-		}
-		if _, out, notes := r.Run("", c.args+" --all"); !strings.Contains(out, c.gone) || notes != "" {
-			t.Errorf("%s --all: %s%s", c.args, out, notes)
-		}
+	if _, out, notes := r.Run("", "disk ls"); strings.Contains(out, "PHYG0123") || !strings.Contains(notes, "2 disks not shown; use --all") {
+		t.Errorf("disk ls: %s%s", out, notes)
+	}
+	if _, out, notes := r.Run("", "disk ls --all"); !strings.Contains(out, "PHYG0123") || notes != "" {
+		t.Errorf("disk ls --all: %s%s", out, notes)
 	}
 	r.Succeed(`disk adopt web1 "PHLJ9 B"`)
 	r.Succeed("disk ls", `(?s)/dev/sda.*/dev/sdb.*/dev/sdy`)

@@ -96,10 +96,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"admin firmware minimum rm":  "Acme Disk",
 		"image rm":                   "simulated-1",
 		"auth key revoke":            idOf("auth key create --scope read_only", "id"),
-		"machine forget":             "SIM00001",
 		"machine import":             f.WriteFile("more.csv", "serial\nLATER02\n"),
-		"machine ownership":          "web1 shared",
-		"machine rm-expected":        "later",
+		"machine set":                "web1 --ownership shared",
 		"machine identity shared rm": "serial ABC",
 		"admin master-key allow":     "web1",
 		"admin master-key rotate":    "",
@@ -124,14 +122,13 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"machine cancel-setup":       "SIM00002",
 		"machine disable":            "web1",
 		"machine factory-reset":      "web1",
-		"registration rm":            "SIM00002",
+		"machine forget":             "web1",
 		"disk encryption abort":      "",
 		"disk encryption enable":     "--recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
 		"disk encryption disable":    "",
 		"rollout resume":             "motd --force --reason test",
 		"rollout undo":               "motd",
 		"secret set":                 "smtp",
-		"node rename":                "web1 web9",
 		"secret rm":                  "smtp",
 		"auth token revoke":          idOf("auth token issue", "id"),
 		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind firmware", "name"),
@@ -147,8 +144,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"disk replace":              "/dev/sdz",
 		"admin firmware minimum rm": "Acme",
 		"image rm":                  "simulated-1",
-		"machine forget":            "nothing to resolve",
 		"machine fence":             "expunge",
+		"machine forget":            "allowed actions: machine disable",
 		"machine credential revoke": "app",
 		"secret provider rm":        "app",
 		"machine factory-reset":     "claim",
@@ -205,7 +202,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		}
 		if cmdutil.AcceptsSerial(c) { // SIM00001-1 is half of a mirror, so its removal needs the serial number
 			f.Expect(cmdutil.ExitFailed, "y\n", name+" "+args, "is not the serial number")
-			if !strings.HasSuffix(name, "approve-setup") {
+			if name != "machine approve" {
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
 			}
@@ -257,8 +254,8 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	// A claim blocks the drain, so the wait times out and the drain stays requested.
 	f.Succeed("module claim add web1 --holder nomad")
 	f.Expect(cmdutil.ExitFailed, "", "machine drain web1 --wait --timeout 1s", "timed out after 1s")
-	f.Succeed("machine ls", `web1 +SIM00001 +quiesce `)
-	f.EventuallyExits(cmdutil.ExitFailed, "machine drain web1 --wait --timeout 2s", "waiting for node web1.* to become quiesced: .*nomad")
+	f.Succeed("machine ls", `web1 +SIM00001 +draining `)
+	f.EventuallyExits(cmdutil.ExitFailed, "machine drain web1 --wait --timeout 2s", "waiting for node web1.* to become drained: .*nomad")
 	f.Expect(cmdutil.ExitUsage, "", "machine drain web1 --timeout 1s", "requires --wait")
 
 	f.Succeed("machine remove web2 --yes -o json"+wait, `"state": "decommissioned"`)

@@ -4,6 +4,7 @@ package display
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -13,6 +14,18 @@ import (
 // Clean makes untrusted text safe to show on one line. It replaces the characters with which text
 // could control a terminal, or hide or reorder the text around it.
 func Clean(s string) string { return api.Mask(s, '·', "") }
+
+// formulaStart matches where a spreadsheet could begin a formula. In many locales a semicolon
+// starts a new cell, and in some the full-width signs count too.
+var formulaStart = regexp.MustCompile(`(^|;)([\pZ"]*[-+=@－＋＝＠])`)
+
+// SpreadsheetText returns s on one line, with an apostrophe before anything that looks like a formula.
+func SpreadsheetText(s string) string {
+	if s = api.OneLine(s); !strings.ContainsAny(s, "-+=@－＋＝＠") {
+		return s
+	}
+	return formulaStart.ReplaceAllString(s, "$1'$2")
+}
 
 // ASCII returns at most limit bytes of b, with mask in place of each that is not printable ASCII. It is
 // for bytes from firmware and packets, which have no known encoding.
