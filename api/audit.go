@@ -12,7 +12,8 @@ import (
 type AuditService interface {
 	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set. Without
 	// f.Archived, it omits archived entries and returns CodeGone for a cursor among them. A subject,
-	// actor or kind that does not exist is a CodeInvalid problem.
+	// actor or kind that does not exist is a CodeInvalid problem. One call examines a limited number
+	// of entries, so a page of a rare match can be empty and still have a next one.
 	Audit(ctx context.Context, f AuditFilter) (Page[AuditEntry], error)
 	// VerifyAudit verifies the hash chain of the audit log, including its archives.
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
@@ -56,6 +57,10 @@ type AuditEntry struct {
 	Detail   json.RawMessage `json:"detail,omitempty"`
 	PrevHash string          `json:"prev_hash"`
 	Hash     string          `json:"hash"`
+	// SubjectName and ActorName are the current names of what has only an ID above. They are set by
+	// AuditFilter.WithNames, and are not part of the log.
+	SubjectName string `json:"subject_name,omitempty"`
+	ActorName   string `json:"actor_name,omitempty"`
 }
 
 // The audit entry of a refused request has the action ActionRefused. Its subject is
@@ -82,20 +87,18 @@ type AuditVerdict struct {
 // An AuditFilter selects audit entries. The cursor is a sequence number; see AfterSeq.
 type AuditFilter struct {
 	Paging
-	Subject     string `query:"subject" maxLength:"256" doc:"Subject or its name, such as node/ID, node/web1 or web1"`
+	Subject     string `query:"subject" maxLength:"256" doc:"Subject or its name, such as node/ID or node/web1. A machine's hostname, serial number or ID alone selects all its subjects"`
 	Kind        string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
-	Actor       string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system"`
+	Actor       string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system. With a subject, also what was done at the actor's request"`
+	People      bool   `query:"people" doc:"Only what operators did. With a subject, also what was done at their request"`
+	Search      string `query:"search" maxLength:"256" doc:"Text in the actor, action, subject or detail, ignoring case"`
+	Since       string `query:"since" maxLength:"64" doc:"Earliest time: an age such as 12h or 7d, or in UTC 2026-11-30 or 2026-11-30 14:00, or RFC 3339"`
+	Until       string `query:"until" maxLength:"64" doc:"Latest time, written like since. A date includes that day"`
+	WithNames   bool   `query:"with_names" doc:"Include the names of subjects and actors"`
 	NewestFirst bool   `query:"newest_first" doc:"Start with the newest entry; after then selects older entries"`
 	Archived    bool   `query:"archived" doc:"Include archived entries"`
 	// Wait is how long the call waits for an entry if none match.
 	Wait time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait if there are no entries yet"`
-}
-
-// Matches reports whether e has the subject, kind and actor that f selects.
-func (f AuditFilter) Matches(e AuditEntry) bool {
-	subjectType, action, _ := strings.Cut(f.Kind, ".")
-	return (f.Subject == "" || f.Subject == e.Subject) && (f.Actor == "" || f.Actor == e.Actor) &&
-		(action == "" || action == e.Action) && (subjectType == "" || strings.HasPrefix(e.Subject+"/", subjectType+"/"))
 }
 
 // AfterSeq selects the audit entries that follow the one with this sequence number.

@@ -27,6 +27,7 @@ type ErasureService interface {
 	// CancelErasure ends an erasure that has not started, and the others of its MachineErasure.
 	CancelErasure(ctx context.Context, id string, r CancelErasureRequest) (Erasure, error)
 	// ErasureCertificate returns the certificate of a verified erasure, signed by the fleet's CA.
+	// Given a server UUID, it returns the certificates of that machine's disks, as one document.
 	ErasureCertificate(ctx context.Context, id string) (ErasureCertificate, error)
 }
 
@@ -66,7 +67,7 @@ var (
 	}
 	OpErasureCertificate = &Operation{
 		Route: "GET /v1/erasures/{id}/certificate", Actions: []Action{ActNodeRead},
-		ID: "get-erasure-certificate", Summary: "Get the signed certificate of a verified erasure",
+		ID: "get-erasure-certificate", Summary: "Get the signed certificate of a verified erasure, or by its UUID those of a machine",
 	}
 )
 
@@ -198,6 +199,11 @@ type ErasureFilter struct {
 // An ErasureCertificate holds a signed JSON document that can be verified offline.
 type ErasureCertificate struct {
 	Document string `json:"document"`
+	// Erasures are those that the document certifies. For a machine, that is the newest of each disk.
+	Erasures []Erasure `json:"erasures"`
+	// Uncertified lists the machine's disks whose newest erasure is not verified, or that the erasure of
+	// the whole machine left out.
+	Uncertified []SkippedDisk `json:"uncertified,omitempty"`
 }
 
 // An ErasureReport is an agent's message about an erasure. It has one of the optional fields.

@@ -101,7 +101,8 @@ func (r Rollout) Deadline() time.Duration {
 }
 
 // An Override exempts a drain or removal from the disruption budget, in an emergency. It
-// is audited, and lasts until the node's policy changes. Force requires a reason.
+// is audited, and lasts until the node's policy changes. Force requires a reason; without it, a reason
+// is only recorded.
 type Override struct {
 	Force  bool   `json:"force,omitempty"`
 	Reason string `json:"reason,omitempty"`

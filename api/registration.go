@@ -14,9 +14,10 @@ type RegistrationService interface {
 	Registrations(ctx context.Context, f RegistrationFilter) (Page[Registration], error)
 	// Registration returns one registration.
 	Registration(ctx context.Context, serverUUID string) (Registration, error)
-	// RegistrationHistory returns the states a machine has been in, oldest first. The history
-	// outlives the registration.
-	RegistrationHistory(ctx context.Context, serverUUID string) ([]Period, error)
+	// RegistrationHistory returns one page of what happened to a machine, newest first. The history
+	// outlives the registration, so a deleted machine can also be named by its last hostname or
+	// serial number. A caller who may not read the audit log gets only the changes of state.
+	RegistrationHistory(ctx context.Context, serverUUID string, f HistoryFilter) (Page[HistoryEntry], error)
 	// ApproveCode approves the pending registration that has this claim code.
 	ApproveCode(ctx context.Context, code string) (Registration, error)
 	// ApproveMachine is like ApproveCode, but succeeds only if the code belongs to this machine.
@@ -40,7 +41,7 @@ var (
 	}
 	OpRegistrationHistory = &Operation{
 		Route: "GET /v1/registrations/{uuid}/history", Actions: []Action{ActRegistrationRead},
-		ID: "get-registration-history", Summary: "List a machine's past states, even if its registration was deleted",
+		ID: "get-registration-history", Summary: "List who did what to a machine and why, even if its registration was deleted",
 	}
 	OpApproveCode = &Operation{
 		Route: "POST /v1/claim-codes/approve", Actions: []Action{ActRegistrationApprove},

@@ -202,6 +202,8 @@ type ResumeRolloutRequest struct {
 // followed by another has no details.
 type RolloutDetail struct {
 	Rollout
+	// StartedBy is who asked for the change, and why. It is zero once its audit entry is archived.
+	StartedBy  Cause              `json:"started_by,omitzero"`
 	Placements []RolloutPlacement `json:"placements,omitempty"`
 	// Next lists what a plan would do now, Waits the conditions that it waits for, and
 	// Refused the steps that need an operator.

@@ -1104,9 +1104,9 @@ func (c *Client) Registration(ctx context.Context, serverUUID string) (api.Regis
 }
 
 // RegistrationHistory implements [api.RegistrationService].
-func (c *Client) RegistrationHistory(ctx context.Context, serverUUID string) ([]api.Period, error) {
-	k := newCall(api.OpRegistrationHistory).withPath("uuid", serverUUID)
-	return fetchList[api.Period](ctx, c, k)
+func (c *Client) RegistrationHistory(ctx context.Context, serverUUID string, f api.HistoryFilter) (api.Page[api.HistoryEntry], error) {
+	k := newCall(api.OpRegistrationHistory).withPath("uuid", serverUUID).withFilter(f)
+	return fetch[api.Page[api.HistoryEntry]](ctx, c, k)
 }
 
 // ApproveCode implements [api.RegistrationService].

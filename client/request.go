@@ -99,6 +99,9 @@ func (c *Client) newRequest(ctx context.Context, address string, k call, newBody
 	if k.isDryRun(ctx) {
 		query.Set("dry_run", "true")
 	}
+	if reason := api.ReasonOf(ctx); reason != "" && k.op.AcceptsReason() {
+		query.Set("reason", reason)
+	}
 	if len(query) > 0 {
 		target += "?" + query.Encode()
 	}

@@ -137,9 +137,8 @@ func TestNumbersAreBounded(t *testing.T) {
 		{"auth window open auto-approve --for 2h --count 1000000", cmdutil.ExitOK},
 		{"audit ls --limit 0", cmdutil.ExitUsage},
 		{"audit ls --limit -1", cmdutil.ExitUsage},
+		{"audit ls --until 1h --follow", cmdutil.ExitUsage},
 		{"audit ls --limit 1", cmdutil.ExitOK},
-		{"events --last 1001", cmdutil.ExitUsage},
-		{"events --after -1", cmdutil.ExitUsage},
 		{"auth key create --scope full --expires 0s", cmdutil.ExitUsage},
 	} {
 		if code, output := runCommand(fleet, io.Discard, strings.Fields(c.args)...); code != c.exit {

@@ -142,8 +142,6 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 		"machine drain --selector rack=r1 --selector role=web":            "--selector is given twice",
 		"machine expunge web1 --reason a --reason=b":                      "--reason is given twice",
 		"machine drain web1 --selector rack=r1":                           "unexpected argument",
-		"machine reboot web1 --reason stuck":                              "--reason requires --now",
-		"events --after 3 --last 5":                                       "--after and --last are mutually exclusive",
 		"module show --shipped dns --version 2":                           "--shipped and --version are mutually exclusive",
 		"registration log --operation 0190f3a5 --epoch 2":                 "--operation and --epoch are mutually exclusive",
 		"machine config set --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",

@@ -84,8 +84,6 @@ func NewRoot(a *cmdutil.App) *cobra.Command {
 
 	cmdutil.AddSections(root, cmdutil.NewSection("Layout", machinecmd.Layout(a)))
 
-	cmdutil.AddSections(root, cmdutil.NewSection("Event", auditcmd.Events(a)))
-
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")
 	root.AddCommand(helpTopics()...)

@@ -259,6 +259,16 @@ func (a *App) Remove(c *cobra.Command, action string, request func(context.Conte
 	return a.PrintResultf(result, format, args...)
 }
 
+// OptionalReason adds a --reason flag, whose value is audited with every change that c makes. Disruptive
+// commands get it by themselves.
+func OptionalReason(c *cobra.Command) {
+	reason, run := c.Flags().String("reason", "", "one-line reason, recorded in the audit log"), c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		c.SetContext(api.WithReason(c.Context(), *reason))
+		return run(c, args)
+	}
+}
+
 // RequireReason adds a mandatory --reason flag, for operations that others will need to
 // understand later.
 func RequireReason(c *cobra.Command, reason *string) {

@@ -3,7 +3,6 @@ package cmdutil
 import (
 	"cmp"
 	"context"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -43,28 +42,6 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 
 // ListedNodeTitle returns the display name of a node from the ID and name in a list item.
 func ListedNodeTitle(id, name string) string { return display.Clean(api.NodeTitle(id, name, "")) }
-
-// FormatSubject returns an audit subject, adding the name if it is a node.
-func (a *App) FormatSubject(ctx context.Context, f api.Fleet, s string) string {
-	return a.appendNodeName(ctx, f, s, "node/")
-}
-
-// FormatActor returns an audit actor, adding the name if it is a node.
-func (a *App) FormatActor(ctx context.Context, f api.Fleet, s string) string {
-	return a.appendNodeName(ctx, f, s, "node:")
-}
-
-func (a *App) appendNodeName(ctx context.Context, f api.Fleet, s, prefix string) string {
-	id, is := strings.CutPrefix(s, prefix)
-	if !is {
-		return display.Clean(s)
-	}
-	name, _, called := strings.Cut(a.NodeTitle(ctx, f, id), " (")
-	if !called {
-		return display.Clean(s)
-	}
-	return display.Clean(s) + " (" + name + ")"
-}
 
 // MachineRef returns a shell-safe reference to a machine for use in suggested commands:
 // its serial number, which is printed on the chassis, or else its UUID.

@@ -56,6 +56,9 @@ func (a *App) addSharedFlags(c *cobra.Command) {
 			return nil
 		}
 	}
+	if traits.Has(trait.Disruptive) && f.Lookup("reason") == nil {
+		OptionalReason(c)
+	}
 	if traits.Has(trait.Async) {
 		f.BoolVar(&a.Flags.Wait, "wait", false, "wait until the change has taken effect; exit with 1 if it fails")
 		DurationVar(f, &a.Flags.timeout, "timeout", time.Second, 30*24*time.Hour, "with --wait, give up after this long (default: no limit)")

@@ -62,6 +62,11 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.Succeed("disk expunge SIM00001-1 --erase --reason worn --yes --serial SIM00001-1 --wait --timeout 5m", "done")
 	f.Succeed("disk erasure show SIM00001-1 --wait", "erased: overwrite", "worn")
 	f.Expect(cmdutil.ExitConflict, "", "disk expunge SIM00001-2 --erase --reason worn --yes --serial SIM00001-2")
+	both := f.Succeed("disk erasure certificate SIM00001")
+	f.Succeed("disk erasure verify "+f.WriteFile("both.json", both), "all 2 certificates are valid", "SIM00001-1", "SIM00001-3")
+	f.Expect(cmdutil.ExitFailed, "", erase+" --method nvme_format --yes --serial SIM00001-3 --wait", "is not erased")
+	f.Expect(cmdutil.ExitFailed, "", "disk erasure certificate web1", "signature", "no certificate for disk .*SIM00001-3", "covers 1 disk")
+	f.Expect(cmdutil.ExitFailed, "", "disk erasure verify "+f.WriteFile("half.json", strings.ReplaceAll(both, "worn", "new")), "certificate 1 of 2", "was altered")
 	c := f.Client()
 	if metrics, err := c.Metrics(t.Context()); err != nil || !strings.Contains(string(metrics), `muster_erasures{state="erased"} 3`) {
 		t.Errorf("the metrics do not count three erased disks: %v", err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/erasure"
@@ -25,7 +27,7 @@ func erasureCmd(a *cmdutil.App) *cobra.Command {
 erasure for each disk. They are kept after the disk and the node have left. ERASURE is
 an ID, an ID prefix, or the serial number or WWN of a disk, which selects its newest erasure.`,
 		erasureLs(a), erasureShow(a), erasureCancel(a), erasureCertificate(a), erasureVerify(a))
-	return a.Complete(c, completeErasures, "ERASURE")
+	return a.Complete(c, completeErasures, "ERASURE", "ERASURE|MACHINE")
 }
 
 func erasureLs(a *cmdutil.App) *cobra.Command {
@@ -136,28 +138,66 @@ next report, but a drive that is erasing itself may continue.`,
 
 func erasureCertificate(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "certificate ERASURE",
-		Short: "Print the signed certificate of a verified erasure",
+		Use:   "certificate ERASURE|MACHINE",
+		Short: "Print the signed certificate of an erasure, or all of a machine's",
 		Long: `Print the certificate of a verified erasure, as JSON that the fleet's current CA has
-signed. An erasure that failed or was not verified has none.`,
-		Example: `  muster disk erasure certificate S4EVNX0R > S4EVNX0R.json`,
-		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
-			signed, err := f.ErasureCertificate(c.Context(), e.ID)
+signed. An erasure that failed or was not verified has none.
+
+For a machine, also one that has been removed, print one file with the certificate of
+each disk's newest erasure. If that erasure is not verified, or the erasure of the
+machine left a disk out, the command prints the other certificates, names the disk, and
+exits with code 1.`,
+		Example: `  muster disk erasure certificate S4EVNX0R > S4EVNX0R.json
+  muster disk erasure certificate web1 > web1.json`,
+		RunE: cmdutil.WithResolved(a, findErasureOrMachine, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			signed, err := f.ErasureCertificate(c.Context(), id)
 			if err != nil {
 				return err
 			}
-			_, err = io.WriteString(a.Stdout, signed.Document) // in any output format, because it is signed
-			return err
+			// Write it in any output format, because it is signed.
+			if _, err = io.WriteString(a.Stdout, signed.Document); err != nil || len(signed.Uncertified) == 0 {
+				return err
+			}
+			for _, d := range signed.Uncertified {
+				fmt.Fprintln(a.Stderr, display.Clean("no certificate for disk "+d.Disk.Describe()+": "+d.Reason))
+			}
+			return fmt.Errorf("the file covers %s, but %d more may still hold data", api.Count(len(signed.Erasures), "disk"), len(signed.Uncertified))
 		}),
 	}
+}
+
+// findErasureOrMachine returns the ID of the erasure that ref names, or else the UUID of the machine.
+func findErasureOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	if e, err := findErasure(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+		return e.ID, err
+	}
+	if uuid, err := find.HistoricalUUID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+		return uuid, err
+	}
+	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref}) // they outlive the serial number of a deleted machine
+	var uuids []string
+	for _, e := range all {
+		if strings.EqualFold(e.MachineSerial, ref) && !slices.Contains(uuids, e.ServerUUID) {
+			uuids = append(uuids, e.ServerUUID)
+		}
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case len(uuids) > 1:
+		return "", cmdutil.Usagef("%q matches %d machines; use one of %s", ref, len(uuids), api.ListSome(uuids))
+	case len(uuids) == 0:
+		return "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no erasure, disk or machine has the name %q", ref), "muster disk erasure ls")
+	}
+	return uuids[0], nil
 }
 
 func erasureVerify(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "verify FILE",
-		Short: "Verify a certificate of erasure offline",
-		Long: `Verify that a saved certificate of erasure is unaltered and was signed by the fleet's CA,
-and print what it states. This contacts no control plane and needs no login. The CA's
+		Short: "Verify certificates of erasure offline",
+		Long: `Verify that each certificate of erasure in a file is unaltered and was signed by the fleet's
+CA, and print what it states. This contacts no control plane and needs no login. The CA's
 certificate comes from --ca or MUSTER_CA, or else from the current context.`,
 		Example: `  muster disk erasure verify S4EVNX0R.json --ca ca.pem`,
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -169,18 +209,27 @@ certificate comes from --ca or MUSTER_CA, or else from the current context.`,
 			if err != nil {
 				return err
 			}
-			c, err := erasure.Verify(signed, ca)
+			all, err := erasure.VerifyAll(signed, ca)
 			if err != nil {
 				return fmt.Errorf("cannot verify %s: %w", args[0], err)
 			}
-			return a.PrintResult(c, func(w io.Writer) {
-				fmt.Fprintln(w, "the certificate is valid")
-				a.PrintFields(w, append([]any{
-					"disk", c.Result.Disk.Describe() + " (" + display.Size(c.Result.Disk.Size) + ")",
-					"machine", api.NodeTitle(c.Machine.ID, c.Machine.Hostname, c.Machine.Serial),
-					"approved", formatApproval(c.ApprovedAt, c.ApprovedBy, c.Reason),
-					"erased", c.IssuedAt.UTC().Format(time.RFC3339),
-				}, erasureResultFields(c.Result)...)...)
+			return a.PrintResult(all, func(w io.Writer) {
+				if len(all) == 1 {
+					fmt.Fprintln(w, "the certificate is valid")
+				} else {
+					fmt.Fprintf(w, "all %d certificates are valid\n", len(all))
+				}
+				for _, c := range all {
+					if len(all) > 1 {
+						fmt.Fprintln(w)
+					}
+					a.PrintFields(w, append([]any{
+						"disk", c.Result.Disk.Describe() + " (" + display.Size(c.Result.Disk.Size) + ")",
+						"machine", api.NodeTitle(c.Machine.ID, c.Machine.Hostname, c.Machine.Serial),
+						"approved", formatApproval(c.ApprovedAt, c.ApprovedBy, c.Reason),
+						"erased", c.IssuedAt.UTC().Format(time.RFC3339),
+					}, erasureResultFields(c.Result)...)...)
+				}
 			})
 		},
 	}

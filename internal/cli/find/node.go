@@ -60,7 +60,7 @@ func matchNodes(ns []api.Node, ref string) (found []api.Node) {
 }
 
 // DeletedMachineHint says how to name a machine that has no registration any more.
-const DeletedMachineHint = "for a deleted machine, use its full UUID, which you can look up by serial number in muster audit ls --after 0 -o json"
+const DeletedMachineHint = "for a deleted machine, use its full UUID, which you can look up by serial number with muster audit ls --subject SERIAL -o json"
 
 // findDecommissionedNode returns the newest decommissioned node with the given hostname
 // or machine UUID, both of which outlive the registration. It is an error if ref

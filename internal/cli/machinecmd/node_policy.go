@@ -136,14 +136,14 @@ func nodeTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done, warning stri
 	}
 	if e == lifecycle.Quiesce || e == lifecycle.GracefulRemove {
 		c.Flags().BoolVar(&removal.Force, "force", false, "emergency override: ignore the disruption budget and module minimums; requires --reason")
-		c.Flags().StringVar(&removal.Reason, "reason", "", "with --force, a one-line reason for the audit log")
-		c.PreRunE = func(*cobra.Command, []string) error {
-			if removal.Force != (removal.Reason != "") {
-				return cmdutil.Usagef("--force and --reason must be used together; the reason is recorded in the audit log")
+		c.PreRunE = func(c *cobra.Command, _ []string) error {
+			if removal.Reason = c.Flag("reason").Value.String(); removal.Force && removal.Reason == "" {
+				return cmdutil.Usagef("--force requires --reason; it is recorded in the audit log")
 			}
 			return nil
 		}
 	}
+	cmdutil.OptionalReason(c)
 	if e == lifecycle.GracefulRemove {
 		c.Flags().BoolVar(&removal.KeepBootRecords, "keep-boot-records", false, "keep serving the machine's image from its enrolled boot records")
 		c.Flags().BoolVar(&erase, "erase", false, eraseMachineUsage)

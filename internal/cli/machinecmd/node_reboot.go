@@ -18,7 +18,7 @@ import (
 )
 
 func nodeReboot(a *cmdutil.App) *cobra.Command {
-	var selector, image, reason string
+	var selector, image string
 	var deadline cmdutil.DurationFlag
 	var now bool
 	c := &cobra.Command{
@@ -39,7 +39,7 @@ link. The command refuses a node that needs the network and that no booter would
 --now is the emergency override. It reboots all the nodes at once without draining
 them, and is recorded in the audit log. If this interrupts placements, it asks
 first. A disconnected agent reboots when it reconnects.`,
-		Example: `  muster machine reboot 8CX2P53 --wait
+		Example: `  muster machine reboot 8CX2P53 --reason "kernel update" --wait
   muster machine reboot --selector rack=r1 --image debian-12-3 --wait
   muster machine reboot 8CX2P53 --now --reason "kernel is stuck"`,
 		Annotations: trait.Set(trait.Async | trait.Disruptive),
@@ -65,7 +65,7 @@ first. A disconnected agent reboots when it reconnects.`,
 				subject = "node " + nodes[0].Title()
 			}
 			if now {
-				return forceReboot(a, c, f, nodes, subject, api.ForceRebootRequest{NodeIDs: ids, Reason: reason})
+				return forceReboot(a, c, f, nodes, subject, api.ForceRebootRequest{NodeIDs: ids})
 			}
 			return startReboot(a, c, f, subject, api.RebootRequest{NodeIDs: ids, Image: image, DeadlineSeconds: int(deadline)})
 		}),
@@ -75,8 +75,6 @@ first. A disconnected agent reboots when it reconnects.`,
 	f.StringVar(&image, "image", "", "name of the image to boot (default: each node's assigned image)")
 	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
-	f.StringVar(&reason, "reason", "", "with --now, a one-line reason for the audit log")
-	cmdutil.FlagRequires(c, "reason", "now")
 	return c
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -237,32 +236,6 @@ func registrationTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done strin
 					fmt.Fprintf(a.Stderr, "to re-enable it: muster auth token issue, then muster-host enrol --again on the machine; other options: muster machine explain %s\n", cmdutil.MachineRef(r))
 				}
 			})
-		}),
-	}
-}
-
-func registrationHistory(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "history MACHINE",
-		Short: "Show a machine's state history",
-		Long: `Show the states that a machine has been in, how long each lasted, and who or what
-caused it. The history comes from the audit log, so it outlives the registration.
-Identify a deleted machine by its full UUID or, if it was a node, by the hostname or
-UUID prefix in "muster node ls --all".`,
-		Example: `  muster machine history 8CX2P53
-  muster machine history 4c4c4544-0043-5810-8032-b8c04f503533 -o json`,
-		Annotations: trait.Set(trait.Watchable),
-		RunE: cmdutil.WithResolved(a, find.HistoricalUUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
-			ps, err := f.RegistrationHistory(c.Context(), uuid)
-			if err != nil {
-				return err
-			}
-			return cmdutil.List[api.Period]{
-				Columns: []string{"STATE", "SINCE (UTC)", "DURATION", "EVENT", "BY", "REASON"},
-				Row: func(p api.Period) []any {
-					return []any{cmp.Or(string(p.State), "deleted"), p.Since.UTC().Format(time.DateTime), a.FormatElapsed(p.Since, p.Until), cmdutil.Plain(string(p.Event)), cmdutil.Plain(a.FormatActor(c.Context(), f, p.By)), p.Reason}
-				},
-			}.Print(a, ps)
 		}),
 	}
 }

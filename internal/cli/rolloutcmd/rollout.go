@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
@@ -153,7 +154,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	}
 	a.PrintFields(w, "rollout", d.ID, "module", d.Module, "change", explain.RolloutChange(d.Rollout), "rolls back", undoes,
 		"state", display.Rollout(d.Rollout), "reason", d.Reason, "progress", display.RolloutProgress(d.Rollout), "deferred", deferred,
-		"started", d.StartedAt, "last change", d.ProgressAt)
+		"started", audit.Attribute(a.RelativeTime(&d.StartedAt), d.StartedBy), "last change", d.ProgressAt)
 	printRolloutPlacements(a, w, d.Placements)
 	printRebootNodes(a, w, d.Nodes)
 	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0

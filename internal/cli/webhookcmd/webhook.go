@@ -22,7 +22,7 @@ import (
 // Webhook returns the command "muster webhook".
 func Webhook(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("webhook", "Send events to other systems",
-		`A webhook posts each event that "muster events" shows, except installation progress,
+		`A webhook posts each change that "muster audit ls" shows, as an event,
 to a URL. Requests are signed as Standard Webhooks specifies. Delivery is at least
 once: a failed request is retried for about a day.
 

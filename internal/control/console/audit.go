@@ -1,7 +1,6 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -12,86 +11,50 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/checkpoint"
 )
 
-func auditTone(e api.AuditEntry) display.Severity {
+// auditTone colors an action. by is the person or other caller who asked for it.
+func auditTone(action, by string) display.Severity {
 	for _, word := range []string{"fail", "refused", "unhealthy", "overdue", "expunge", "conflict", "halt", "disconnected", "degraded", "placement_lost", "missing", "reverted"} {
-		if strings.Contains(e.Action, word) {
+		if strings.Contains(action, word) {
 			return display.Danger
 		}
 	}
-	if strings.HasPrefix(e.Actor, "operator:") {
+	if by != "" {
 		return display.Busy
 	}
 	return display.Neutral
 }
 
-// auditSummary returns the first few short fields of an entry's detail as one line.
-func auditSummary(e api.AuditEntry) string {
-	const maxFields, maxValueBytes = 4, 200
-	var detail map[string]any
-	d := json.NewDecoder(bytes.NewReader(e.Detail))
-	d.UseNumber()
-	d.Decode(&detail) // anything but an object has no summary
-	var parts []string
-	if from, to := formatDetail(detail["from"]), formatDetail(detail["to"]); from != "" && to != "" && len(from+to) <= maxValueBytes {
-		parts = append(parts, strings.ReplaceAll(from+" → "+to, "_", " "))
-		delete(detail, "from")
-		delete(detail, "to")
-	}
-	if api.IsRefusalSubject(e.Subject) && detail["reason"] != nil {
-		count, _ := strconv.ParseInt(formatDetail(detail["count"]), 10, 64)
-		return joinNonEmpty(formatDetail(detail["reason"]), formatDetail(detail["claimed"]), api.Times(count)+" from "+formatDetail(detail["source"]))
-	}
-	delete(detail, "source") // every request has one
-	for _, name := range sortedKeys(detail) {
-		v := formatDetail(detail[name])
-		isDigest := len(v) >= 32 && !strings.Contains(v, " ")
-		if v != "" && !isDigest && len(v) <= maxValueBytes && len(parts) < maxFields {
-			parts = append(parts, strings.ReplaceAll(name, "_", " ")+": "+v)
-		}
-	}
-	return joinNonEmpty(parts...)
-}
-
-// formatDetail returns a decoded JSON value without punctuation, or "" for false and null.
-func formatDetail(v any) string {
-	var parts []string
-	switch v := v.(type) {
-	case []any:
-		for _, item := range v {
-			parts = append(parts, formatDetail(item))
-		}
-	case map[string]any:
-		for _, name := range sortedKeys(v) {
-			parts = append(parts, name+"="+formatDetail(v[name]))
-		}
-	default:
-		if v != nil && v != false {
-			return fmt.Sprint(v)
-		}
-	}
-	return strings.Join(parts, ", ")
-}
-
 func auditPage(r *request) (*page, error) {
-	// Naming the subjects takes a request each, and rows should not move while they are read.
+	// Rows should not move while they are read.
 	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-checkpoint"), r.button("audit-verify")}}
 	p.add(r.filters(
-		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce or request.refused"},
-		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as admin or system"},
-		field{Name: "subject", Label: "Subject", Placeholder: "Subject, such as web1 or module/web"}))
-	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: r.paging(), NewestFirst: true, Kind: r.query("kind"), Actor: r.query("actor"), Subject: r.query("subject")})
+		field{Name: "subject", Label: "Subject", Placeholder: "Machine, module or other name"},
+		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as ada or system"},
+		field{Name: "search", Label: "Text", Placeholder: "Text, such as a reason"},
+		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce"},
+		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d or 2026-11-30"},
+		field{Name: "until", Label: "Until", Placeholder: "Until, such as 2026-11-30 14:00"},
+		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}}))
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{
+		Paging: r.paging(), NewestFirst: true, WithNames: true, Subject: r.query("subject"), Actor: r.query("actor"), People: r.query("people") != "",
+		Search: r.query("search"), Kind: r.query("kind"), Since: r.query("since"), Until: r.query("until"),
+	})
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "The audit log is empty"}, "kind", "actor", "subject"), "Time (UTC)", "Action", "Subject", "Actor")
-	names := auditNames{r, map[string]value{}}
+	none := r.emptyUnlessFiltered(empty{Title: "The audit log is empty"}, "subject", "actor", "people", "search", "kind", "since", "until")
+	if entries.Next != "" {
+		none = empty{Title: "No match so far", Text: "The next page searches older entries. A subject, an actor or a period makes the search faster."}
+	}
+	t := newTable(none, "Time (UTC)", "Action", "Subject", "Actor")
 	for _, e := range entries.Items {
 		seq := strconv.FormatInt(e.Seq, 10)
-		t.add(seq, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(auditSummary(e)), names.subject(e), names.actor(e)).withMenu(
+		t.add(seq, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
 			r.button("audit-entry", "seq", seq),
 			linkButton("Show only this subject", r.changeQuery("subject", e.Subject)),
 			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)))
@@ -99,22 +62,17 @@ func auditPage(r *request) (*page, error) {
 	return p.add(newCard("", t.paginate(r, entries.Next))), nil
 }
 
-// historyOf returns a subject's audit entries, newest first. The API refuses a subject that has none.
-func historyOf(r *request, subject string, paging api.Paging) (api.Page[api.AuditEntry], error) {
-	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: paging, Subject: subject, NewestFirst: true})
-	if p, ok := errors.AsType[*api.Problem](err); ok && len(p.Errors) == 1 && p.Errors[0].Field == "subject" {
-		err = nil
-	}
-	return entries, err
-}
-
-// historyCard shows the newest audit entries of a subject that belongs to a node.
-func historyCard(r *request, subject, nodeID string) (card, error) {
+// historyCard shows the newest audit entries of a subject.
+func historyCard(r *request, subject string) (card, error) {
 	const maxEntries = 8
-	entries, err := historyOf(r, subject, api.Paging{Limit: maxEntries})
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{Limit: maxEntries}, Subject: subject, NewestFirst: true, WithNames: true})
+	if p, ok := errors.AsType[*api.Problem](err); ok && len(p.Errors) == 1 && p.Errors[0].Field == "subject" {
+		err = nil // the API refuses a subject that has no entries
+	}
 	var list steps
 	for _, e := range entries.Items {
-		list = append(list, step{Tone: auditTone(e), Title: text(stateLabel(e.Action)), Aside: at(e.At).withDetail(auditActor(e, nodeID))})
+		cause := audit.CauseOf(e)
+		list = append(list, step{Tone: auditTone(e.Action, cause.By), Title: text(stateLabel(e.Action)), Detail: cause.Reason, Aside: at(e.At).withDetail(audit.ActorName(e))})
 	}
 	c := card{Title: "History", More: link("Audit log", withQuery("/audit", "subject", subject)), Body: []component{list}}
 	if len(list) == 0 {
@@ -123,28 +81,14 @@ func historyCard(r *request, subject, nodeID string) (card, error) {
 	return c, err
 }
 
-// auditActor names who made a change, without repeating the ID of the node that is shown.
-func auditActor(e api.AuditEntry, nodeID string) string {
-	if e.Actor == "node:"+nodeID {
-		return "its agent"
-	}
-	return strings.Replace(actorName(e.Actor), ":", " ", 1)
-}
-
-// auditNames turns the IDs in audit entries into names and links.
-type auditNames struct {
-	r     *request
-	found map[string]value
-}
-
-func (n auditNames) actor(e api.AuditEntry) value {
+func auditActor(e api.AuditEntry) value {
 	switch kind, id, _ := strings.Cut(e.Actor, ":"); kind {
 	case "node":
-		return n.lookUp(kind, id).withDetail("Agent")
+		return text(audit.ActorName(e)).withDetail("Agent")
 	case "key":
 		return mono(id).linkedTo(withQuery("/access/keys", "search", id)).withDetail("API key")
 	}
-	return text(actorName(e.Actor))
+	return text(audit.ActorName(e))
 }
 
 // auditSubjectPages maps a type of subject to the page that lists such objects.
@@ -154,7 +98,7 @@ var auditSubjectPages = map[string]string{
 	"key": "/access/keys", "operator": "/access/operators", "provider": "/access/providers", "secret": "/access/secrets",
 }
 
-func (n auditNames) subject(e api.AuditEntry) value {
+func auditSubject(e api.AuditEntry) value {
 	kind, id, _ := strings.Cut(e.Subject, "/")
 	label := sentenceCase(strings.ReplaceAll(strings.TrimSuffix(kind, "-of"), "-", " "))
 	if id == "" {
@@ -167,14 +111,20 @@ func (n auditNames) subject(e api.AuditEntry) value {
 	json.Unmarshal(e.Detail, &detail) // all fields are optional
 	v := link(id, auditSubjectPages[kind])
 	switch kind {
-	case "node", "registration", "machine", "machine-of", "expected-machine", "power", "disk":
-		v = n.lookUp(kind, id)
+	case "node", "registration", "machine", "machine-of", "power":
+		if v = mono(id); e.SubjectName != "" { // a removed machine has only its timeline
+			v = link(e.SubjectName, href("/machines", id, "timeline"))
+		}
+	case "expected-machine":
+		v = link(cmp.Or(e.SubjectName, id), "/enrollment/expected")
+	case "disk":
+		v = link(cmp.Or(e.SubjectName, api.ShortID(id)), href("/disks", id))
 	case "boot-record":
 		v = bootRecordLink(id)
 	case "module", "image":
 		v.Href = href("/"+kind+"s", id)
 	case "placement":
-		v = placementLink(id, detail.Name)
+		v = placementLink(id, cmp.Or(detail.Name, e.SubjectName))
 	case "rollout":
 		v = link(cmp.Or(detail.Module, api.ShortID(id)), href("/rollouts", id))
 	case "blueprint":
@@ -183,23 +133,6 @@ func (n auditNames) subject(e api.AuditEntry) value {
 		}
 	}
 	return v.withDetail(label)
-}
-
-// lookUp links to a disk or machine. For one that no longer exists, it returns the ID.
-func (n auditNames) lookUp(kind, id string) value {
-	if v, ok := n.found[id]; ok {
-		return v
-	}
-	v := mono(id)
-	if kind == "disk" {
-		if k, err := findDisk(n.r, id); err == nil {
-			v = diskLink(k)
-		}
-	} else if m, err := n.r.api.MachineView(n.r.ctx, id); err == nil {
-		v = link(m.Name, href("/machines", m.ID))
-	}
-	n.found[id] = v
-	return v
 }
 
 var auditActions = []*action{{

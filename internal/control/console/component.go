@@ -170,6 +170,7 @@ type button struct {
 	Label  string
 	Dialog string // URL of the action
 	Href   string
+	Print  bool   // it prints the page instead
 	Style  string // primary, danger or empty
 	Reason string // why it is disabled; empty if it is enabled
 }

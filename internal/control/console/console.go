@@ -62,6 +62,7 @@ func New(apiHandler http.Handler, o Options) *Console {
 	}
 	c.mux.Handle("GET /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("POST /actions/{action}", c.withSession(serveAction))
+	c.mux.Handle("GET /disks/erasures/{machine}/download", c.withSession(serveCertificates))
 	c.mux.Handle("GET /logs/stream", c.withSession(serveLogStream))
 	c.mux.Handle("POST /serial/stream", c.withSession(serveSerialStream))
 	c.mux.Handle("POST /serial/input", c.withSession(serveSerialInput))

@@ -189,7 +189,7 @@ func diskPage(r *request) (*page, error) {
 		}
 	}
 	p.add(handOverNotices(k.HandOvers...)...)
-	history, err := historyCard(r, "disk/"+k.ID, k.NodeID)
+	history, err := historyCard(r, "disk/"+k.ID)
 	if err != nil {
 		return p, err
 	}
@@ -255,6 +255,9 @@ func findUnadoptedDisk(r *request, id string) (api.UnadoptedDisk, error) {
 }
 
 func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
+	if m.NodeID != "" {
+		p.Buttons = append(p.Buttons, linkButton("Erasure certificates", certificatesHref(m.ServerUUID)))
+	}
 	if !isLiveNode(m.MachineView) {
 		p.add(surveyCard(r, m))
 		return nil

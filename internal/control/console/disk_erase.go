@@ -23,7 +23,8 @@ func erasuresPage(r *request) (*page, error) {
 	for _, e := range erasures.Items {
 		t.add(e.ID, mono(diskName(e.Disk)), badge(e.State).withDetail(sentence(e.Summary())), text(nodeLink(e.NodeID, e.NodeName).Text), diskModel(e.Disk),
 			text(display.Size(e.Disk.Size)), changedBy(e.ApprovedAt, e.ApprovedBy)).withMenu(
-			r.button("erasure-certificate", "id", e.ID).disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
+			linkButton("Certificates of this machine", certificatesHref(e.ServerUUID)),
+			linkButton("Download this certificate", certificatesHref(e.ID)+"/download").disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
 			r.button("erasure-cancel", "id", e.ID).disabledIf(e.State.Ended(), "The erasure has ended."))
 	}
 	return p.add(newCard("", t.paginate(r, erasures.Next))), nil
@@ -58,15 +59,6 @@ var erasureActions = []*action{
 			d.Command, d.Done = command("disk", "erasure", "cancel", e.ID, toggle("force", cancel.Force)), "Ended the erasure of "+d.Subject
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.CancelErasure(ctx, e.ID, cancel)) }
 			return nil
-		},
-	}, {
-		ID: "erasure-certificate", Label: "Show certificate", Permission: api.ActNodeRead,
-		Build: func(r *request, d *dialog) error {
-			id := r.query("id")
-			signed, err := r.api.ErasureCertificate(r.ctx, id)
-			d.ReadOnly, d.Wide, d.Command = true, true, command("disk", "erasure", "certificate", id)
-			d.Text, d.Details = "Save this text in a file. Anyone who has the CA's certificate can check it with muster disk erasure verify.", []component{code{"Certificate of erasure", signed.Document}}
-			return err
 		},
 	},
 }

@@ -54,8 +54,8 @@ func TestErasureDialogs(t *testing.T) {
 	}
 	submit(remove, serial, "erase", "on")
 	eventually("the erasure", func() bool { return len(erasures(api.ErasureErased)) == 1 })
-	if text := textOf(v.get("/actions/erasure-certificate?id=" + erasures("")[0].ID).root); !strings.Contains(text, "operator:alice") || !strings.Contains(text, "signature") {
-		t.Errorf("the dialog lacks the certificate:\n%s", text)
+	if text := v.get("/disks/erasures/" + erasures("")[0].ID + "/download").body; !strings.Contains(text, "operator:alice") || !strings.Contains(text, "signature") {
+		t.Errorf("the download lacks the certificate:\n%s", text)
 	}
 
 	submit("/actions/disk-erase?id="+disks[0].NodeID+"/"+serial, serial, "method", "nvme_format")
@@ -68,5 +68,24 @@ func TestErasureDialogs(t *testing.T) {
 	eventually("the erasure of the machine", func() bool { return len(erasures(api.ErasureErased)) == 3 })
 	if text := textOf(v.get("/machines/" + disks[0].NodeID).root); !strings.Contains(text, "2 of 2 verified") {
 		t.Errorf("the machine's page lacks the steps of its erasure:\n%s", text)
+	}
+
+	certificates := "/disks/erasures/" + erasures("")[0].ServerUUID
+	page := v.get(certificates)
+	checkMarkup(t, certificates, page)
+	for _, want := range []string{"2 disks erased", "SIM00001-1", "SIM00001-2", "by alice: returned"} {
+		if text := textOf(page.root); !strings.Contains(text, want) {
+			t.Errorf("the certificate lacks %q:\n%s", want, text)
+		}
+	}
+	if r := v.get(certificates + "/download"); strings.Count(r.body, `"signature"`) != 2 || !strings.HasPrefix(r.Header.Get("Content-Disposition"), "attachment") {
+		t.Errorf("the download has the headers %v and the body\n%s", r.Header, r.body)
+	}
+
+	check(t, f.admin.DeleteRegistration(ctx, erasures("")[0].ServerUUID))
+	for _, ref := range []string{disks[0].NodeID, "SIM00001"} {
+		if text := textOf(v.get("/machines/" + ref + "/timeline").root); strings.Count(text, "Expunged by alice: returned") != 1 {
+			t.Errorf("the timeline of the deleted machine %s:\n%s", ref, text)
+		}
 	}
 }

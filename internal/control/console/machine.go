@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -228,38 +227,4 @@ func loadCard(r *request, node api.NodeDetail) card {
 		fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
 		"up "+display.Duration(time.Duration(l.UptimeSeconds)*time.Second),
 		"reported "+relativeTime(l.ObservedAt, r.now))}
-}
-
-// machineTimelineTab merges the audit entries of the machine's records, newest first.
-func machineTimelineTab(r *request, p *page, m api.MachineDetail) error {
-	subjects := []string{prefixed("registration/", m.ServerUUID), prefixed("node/", m.NodeID), prefixed("machine/", m.MachineID),
-		prefixed("power/", m.ServerUUID), prefixed("power/", m.ExpectedID)}
-	for _, b := range m.Boots {
-		subjects = append(subjects, "boot-record/"+b.MAC)
-	}
-	var entries []api.AuditEntry
-	more := false
-	for _, subject := range slices.DeleteFunc(subjects, func(s string) bool { return s == "" }) {
-		found, err := historyOf(r, subject, r.paging())
-		if err != nil {
-			return err
-		}
-		entries, more = append(entries, found.Items...), more || found.Next != ""
-	}
-	slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(b.Seq, a.Seq) })
-	next := ""
-	if more = more || len(entries) > pageSize; more && len(entries) > 0 {
-		entries = entries[:min(len(entries), pageSize)]
-		next = strconv.FormatInt(entries[len(entries)-1].Seq, 10)
-	}
-	if len(entries) == 0 {
-		p.add(newCard("", empty{Title: "Nothing has happened to this machine yet"}))
-		return nil
-	}
-	var timeline steps
-	for _, e := range entries {
-		timeline = append(timeline, step{Tone: auditTone(e), Title: text(stateLabel(e.Action)).withDetail(auditSummary(e)), Aside: at(e.At).withDetail(auditActor(e, m.NodeID))})
-	}
-	p.add(newCard("", timeline, pager{new(table).paginate(r, next)}))
-	return nil
 }

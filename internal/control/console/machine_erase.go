@@ -78,7 +78,7 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 }
 
 func machineErasureCard(r *request, x *api.MachineErasure) component {
-	buttons := []button{linkButton("View erasures", "/disks/erasures")}
+	buttons := []button{linkButton("View erasures", "/disks/erasures"), linkButton("Certificates", certificatesHref(x.ServerUUID))}
 	for _, e := range x.Erasures {
 		if !e.State.Ended() {
 			buttons = append(buttons, r.button("erasure-cancel", "id", e.ID))

@@ -71,11 +71,12 @@ var nodeActions = []machineAction{
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
-			s.setCommand(nodeCommand("label", args...))
+			reason := d.auditReason(false)
+			s.setCommand(nodeCommand("label", append([]string{reason.option()}, args...)...))
 			d.previewNodes(api.WhatIf{Labels: api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}.ByID()}, s.items...)
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
-				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
+				return errorOf(r.api.LabelNodes(api.WithReason(ctx, reason.text), api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
 			}
 			return nil
 		},
@@ -196,9 +197,10 @@ func nodeTransition(id, label, verb string, e api.Event, done, effect string) ma
 		Blocker: nodeAccepts(e),
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = effect
-			s.setCommand(nodeCommand(verb))
+			reason := d.auditReason(false)
+			s.setCommand(nodeCommand(verb, reason.option()))
 			s.setRun(done, func(ctx context.Context, m api.MachineDetail) error {
-				return errorOf(r.api.TransitionNode(ctx, m.NodeID, e))
+				return errorOf(r.api.TransitionNode(api.WithReason(ctx, reason.text), m.NodeID, e))
 			})
 			return nil
 		},
@@ -235,22 +237,24 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		Image:           d.choose(field{Name: "image", Label: "Image", Options: options}),
 		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
 	}
+	reason := d.auditReason(false)
 	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
-	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds)), reason.option()})...)
 	d.Run = func(ctx context.Context) error {
-		rollout, err := r.api.RebootNodes(ctx, request)
+		rollout, err := r.api.RebootNodes(api.WithReason(ctx, reason.text), request)
 		d.Done, d.Location = "Started to reboot "+d.Subject, href("/rollouts", rollout.ID)
 		return err
 	}
 	return nil
 }
 
-// overrideFields adds the emergency override of the disruption budget. With it, the dialog
-// is destructive.
+// overrideFields adds the reason, and the emergency override of the disruption budget. With that, the
+// dialog is destructive and the reason is required.
 func overrideFields(d *dialog) (o api.Override) {
 	if o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false); o.Force {
-		o.Reason, d.Destructive = d.text(field{Name: "reason", Label: "Reason", Required: true, Help: auditReasonHelp, Advanced: true}), true
+		d.Destructive = true
 	}
+	o.Reason = d.auditReason(o.Force).text
 	return o
 }
 

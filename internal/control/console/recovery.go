@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/display"
 )
 
@@ -37,7 +38,7 @@ func recoveryPage(r *request) (*page, error) {
 	}
 	lost := newTable(empty{}, "Time (UTC)", "Action", "Subject", "Actor", "Repeated")
 	for _, e := range state.LostChanges {
-		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(auditSummary(e.AuditEntry)),
+		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(audit.Summary(e.AuditEntry)),
 			mono(e.Subject), text(actorName(e.Actor)), text(sentenceCase(e.Repeated())))
 	}
 	return p.add(newCard("Changes lost in the latest recovery", lost)), nil

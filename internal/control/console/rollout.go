@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
@@ -140,7 +141,7 @@ func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	}
 	summary := columns{newCard("Summary", slices.Concat(
 		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", imageNameLink(o.Image.Name)}}, relatedRollouts(o, recent),
-		properties{{"Started", at(o.StartedAt)}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}
+		properties{{"Started", at(o.StartedAt).withDetail(strings.TrimLeft(audit.Attribute("", d.StartedBy), ": "))}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}
 	if items := reportItems(api.PlanReport{Refused: d.Refused, Waits: d.Waits, Done: d.Next}, "Next"); len(items) > 0 {
 		summary = append(summary, newCard("What happens next", items))
 	}

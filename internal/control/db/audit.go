@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
@@ -78,12 +77,43 @@ func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 // NextAuditEntry builds the next entry of the audit log's hash chain and its row. The
 // caller must insert the row.
 func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
-	if t.Caller.Source != "" {
-		with := Detail{"source": t.Caller.Source}
+	actor, cause := t.Caller.String(), t.Cause
+	if cause.By == actor {
+		cause.By = ""
+	}
+	if t.Caller.Source != "" || cause != (api.Cause{}) {
+		with := Detail{}
 		maps.Copy(with, d)
+		for _, field := range [][2]string{
+			{"source", t.Caller.Source}, {"requested_by", cause.By}, {"reason", cause.Reason}, {"rollout_id", cause.Rollout},
+		} {
+			if own := with[field[0]]; field[1] != "" && (own == nil || own == "") {
+				with[field[0]] = field[1]
+			}
+		}
 		d = with
 	}
-	return t.nextEntry(t.Caller.String(), action, subject, d)
+	return t.nextEntry(actor, action, subject, d)
+}
+
+// ActFor sets the transaction's Cause, until the caller calls restore.
+func (t *Tx) ActFor(c api.Cause) (restore func()) {
+	outer := t.Cause
+	t.Cause = c
+	return func() { t.Cause = outer }
+}
+
+var causeQuery = Define("audit/cause", selectAudit+` WHERE subject = $1 AND action = $2 AND detail LIKE $3 ORDER BY seq DESC LIMIT 1`)
+
+// FindCause returns the cause of the newest entry with this subject and action, so that the work which
+// the entry asked for can be attributed. Its detail must contain pattern, in the syntax of LIKE. The
+// cause is zero if the entry has been archived.
+func FindCause(from Querier, subject, action, pattern string) (api.Cause, error) {
+	found, err := Collect(from, causeQuery, []any{subject, action, "%" + pattern + "%"}, ScanAuditEntry)
+	if err != nil || len(found) == 0 {
+		return api.Cause{}, err
+	}
+	return audit.CauseOf(found[0]), nil
 }
 
 func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
@@ -159,37 +189,6 @@ func (t *Tx) readHead() error {
 }
 
 const selectAudit = `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit`
-
-var (
-	auditList       = DefineList(&List{Name: "audit/list", Select: selectAudit, Key: []Key{IntKey("seq")}})
-	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true})
-)
-
-// Audit returns one page of the audit entries that are not archived.
-func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
-	list := auditList
-	if f.NewestFirst {
-		list = newestAuditList
-	}
-	subjectType, action, _ := strings.Cut(f.Kind, ".")
-	q := list.Page(f.Paging)
-	q.Equal("subject", f.Subject)
-	q.Equal("actor", f.Actor)
-	q.Equal("action", action)
-	q.WhereIf(subjectType != "", "substr(subject || '/', 1, length($1)) = $1", subjectType+"/")
-	page, err := QueryPage(ctx, d, "listing the audit log", q, ScanAuditEntry)
-	if err != nil || f.After == "" {
-		return page, err
-	}
-	after, err := DecodeAuditCursor(f.After)
-	if f.NewestFirst { // the cursor's own entry must still be there
-		after = max(after, 1) - 1
-	}
-	if err == nil {
-		err = d.CheckNotArchived(ctx, after)
-	}
-	return page, err
-}
 
 var (
 	hasAuditSubjectQuery = Define("audit/has-subject", `SELECT 1 FROM audit WHERE subject = $1 LIMIT 1`)

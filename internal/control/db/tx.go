@@ -91,6 +91,7 @@ type Tx struct {
 	conn         *writeConn
 	Now          time.Time
 	Caller       api.Caller
+	Cause        api.Cause // added to the detail of each audit entry
 	auditHead    auditHead
 	audited      []api.AuditEntry
 	wrote        bool

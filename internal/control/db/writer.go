@@ -241,6 +241,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 			continue
 		}
 		t := &Tx{ctx: ctx, conn: c, Now: j.now.UTC().Truncate(time.Microsecond), Caller: j.by, auditHead: chain}
+		t.Cause.Reason = api.ReasonOf(j.ctx)
 		if err = l.runJob(t, j, savepoints, len(batch) == 1); err == errPartialJob {
 			if err = c.execSimple(ctx, "ROLLBACK"); err == nil {
 				return l.tryCommit(batch, true)

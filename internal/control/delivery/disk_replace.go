@@ -50,6 +50,11 @@ func recordReplacement(t *store.Tx, d, old api.NodeDisk, synced bool) error {
 		}
 	}
 	if synced {
+		cause, err := db.FindCause(t, "disk/"+old.ID, hardware.ActionReplaceDisk, "")
+		if err != nil {
+			return err
+		}
+		defer t.ActFor(cause)()
 		seq, err := t.Audit(actionReplaced, "disk/"+old.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "by": d.ID})
 		if err != nil {
 			return err

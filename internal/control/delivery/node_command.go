@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -88,6 +89,7 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 	}
 	override := planning.Override{Impacts: impact.Impacts, Confirm: r.Confirm}
 	return s.Write(ctx, "forcing a reboot", now, by, func(t *store.Tx) error {
+		t.Cause.Reason = cmp.Or(r.Reason, t.Cause.Reason)
 		for _, id := range r.NodeIDs {
 			m, err := t.LoadMachineByNode(id)
 			if err != nil {
@@ -210,6 +212,9 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.kind)); err != nil {
 				return err
 			}
+			if t.Cause, err = store.FindCommandCause(t, by.NodeID, r.kind); err != nil {
+				return err
+			}
 			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.kind}); err != nil {
 				return err
 			}
@@ -316,6 +321,9 @@ func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.
 			return err
 		}
 		if _, err := t.Exec(store.DeleteCommandQuery, n.NodeID, string(api.CommandRekey)); err != nil {
+			return err
+		}
+		if t.Cause, err = store.FindCommandCause(t, n.NodeID, api.CommandRekey); err != nil {
 			return err
 		}
 		if _, err := t.Audit("rekeyed", store.NodeSubject(n.NodeID), db.Detail{"api_key": by.KeyID, "revoked_key": n.Replaces}); err != nil {

@@ -17,7 +17,6 @@ import (
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
-	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -296,26 +295,4 @@ func (s *Service) countErasures(ctx context.Context) (counts map[string]int, err
 		})
 	})
 	return counts, err
-}
-
-// ErasureCertificate signs on each request, so that the current CA verifies old erasures too.
-func (s *Service) ErasureCertificate(ctx context.Context, id string) (api.ErasureCertificate, error) {
-	e, err := s.Erasure(ctx, id)
-	if err != nil {
-		return api.ErasureCertificate{}, err
-	}
-	if e.State != api.ErasureErased {
-		p := api.Problemf(api.CodeConflict, "erasure %s has no certificate: its state is %s: %s", e.ID, e.State, e.Summary())
-		p.State = string(e.State)
-		return api.ErasureCertificate{}, p
-	}
-	ca := s.Authority.Newest()
-	signed, err := erasure.Sign(erasure.Certificate{
-		Machine:    erasure.Machine{ID: e.ServerUUID, Hostname: e.NodeName, Serial: e.MachineSerial},
-		ApprovedBy: e.ApprovedBy, Reason: e.Reason, ApprovedAt: e.ApprovedAt, IssuedAt: *e.EndedAt, Result: *e.Result,
-	}, ca.Certificate, ca.Key)
-	if err != nil {
-		return api.ErasureCertificate{}, api.Problemf(api.CodeConflict, "%v; see muster admin ca show", err)
-	}
-	return api.ErasureCertificate{Document: string(signed)}, nil
 }

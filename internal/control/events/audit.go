@@ -6,21 +6,34 @@ import (
 	"fmt"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 )
 
 // Audit returns the matching audit entries, waiting up to f.Wait for at least one.
-func (s *Service) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[api.AuditEntry], err error) {
-	if f, err = s.resolveAuditFilter(ctx, f); err != nil {
+func (s *Service) Audit(ctx context.Context, f api.AuditFilter) (page api.Page[api.AuditEntry], _ error) {
+	q, err := s.resolveAuditFilter(ctx, f)
+	if err != nil {
 		return page, err
 	}
-	list := s.Store.Audit
-	if f.Archived {
-		list = s.auditWithArchives
+	watched := ""
+	if len(q.Subjects) == 1 {
+		watched = q.Subjects[0]
 	}
-	err = s.Watcher.WaitUntil(ctx, f.Subject, f.Wait, func() (bool, error) {
-		page, err = list(ctx, f)
+	err = s.Watcher.WaitUntil(ctx, watched, f.Wait, func() (_ bool, err error) {
+		if f.Archived {
+			page, err = s.auditWithArchives(ctx, f, q)
+		} else {
+			var found db.AuditPage
+			found, err = s.SearchAudit(ctx, q, f.Paging, f.NewestFirst)
+			if page = found.Page; !f.NewestFirst {
+				f.After = found.End // do not examine the same entries after each change
+			}
+		}
 		return len(page.Items) > 0 || page.Next != "", err
 	})
+	if err == nil && f.WithNames {
+		err = s.addNames(ctx, page.Items)
+	}
 	return page, err
 }
 

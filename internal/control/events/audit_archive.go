@@ -274,7 +274,7 @@ func (s *Service) archiveProblem(err error) error {
 }
 
 // auditWithArchives returns one page of the whole log. A page ends with its archive.
-func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
+func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter, q audit.Query) (api.Page[api.AuditEntry], error) {
 	page := api.Page[api.AuditEntry]{}
 	if f.NewestFirst {
 		return page, api.Invalid("archived", "cannot be combined with newest_first")
@@ -284,8 +284,8 @@ func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter) (api
 	if err != nil {
 		return page, err
 	}
-	if live, err := s.Store.Audit(ctx, f); !api.IsCode(err, api.CodeGone) {
-		return live, err
+	if live, err := s.SearchAudit(ctx, q, f.Paging, false); !api.IsCode(err, api.CodeGone) {
+		return live.Page, err
 	}
 	next, err := s.ArchivesAfter(ctx, after, 1)
 	if err != nil || len(next) == 0 {
@@ -293,7 +293,7 @@ func (s *Service) auditWithArchives(ctx context.Context, f api.AuditFilter) (api
 	}
 	end, limit := next[0].Last, cmp.Or(f.Limit, api.DefaultPageSize)
 	v, err := s.readArchive(ctx, next[0], "", func(e api.AuditEntry) {
-		if e.Seq > after && len(page.Items) < limit && f.Matches(e) {
+		if e.Seq > after && len(page.Items) < limit && q.Matches(e) {
 			if page.Items = append(page.Items, e); len(page.Items) == limit {
 				end = e.Seq
 			}

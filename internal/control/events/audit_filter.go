@@ -5,10 +5,11 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
-	"muster.internal/internal/control/nodes"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/webhooks"
 	"muster.internal/internal/domain/audit"
 )
@@ -16,19 +17,63 @@ import (
 // subjectTypes lists the types of all subjects. Webhooks do not receive refused requests.
 var subjectTypes = append(slices.Clone(webhooks.SubjectTypes), strings.TrimSuffix(api.RefusalSubjectPrefix, "/"))
 
-// resolveAuditFilter replaces the names in a filter with the subject and actor that the log uses
-// for them. Whatever it does not know is a CodeInvalid problem.
-func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (_ api.AuditFilter, err error) {
+// resolveAuditFilter replaces the names in a filter with the subjects and actor that the log uses
+// for them. Whatever it does not know, and a filter that cannot match, is a CodeInvalid problem.
+func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q audit.Query, err error) {
+	q = audit.Query{Kind: f.Kind, People: f.People, Text: strings.TrimSpace(f.Search)}
 	if f.Kind != "" {
 		if err := audit.CheckKind("kind", f.Kind, subjectTypes); err != nil {
-			return f, err
+			return q, err
 		}
 	}
-	if f.Subject, err = s.resolveSubject(ctx, f.Subject, f.Wait > 0, f.Archived); err != nil {
-		return f, err
+	if err := q.SetPeriod(f.Since, f.Until, s.Now()); err != nil {
+		return q, err
 	}
-	f.Actor, err = s.resolveActor(ctx, f.Actor, f.Archived)
-	return f, err
+	if f.Until != "" && !f.Archived {
+		if err := s.checkNotArchived(ctx, q.Until); err != nil {
+			return q, err
+		}
+	}
+	if q.Subjects, err = s.resolveSubjects(ctx, f); err != nil {
+		return q, err
+	}
+	subjectType, _, _ := strings.Cut(f.Kind, ".")
+	hasType := func(subject string) bool { return strings.HasPrefix(subject+"/", subjectType+"/") }
+	if f.Kind != "" && f.Subject != "" && !slices.ContainsFunc(q.Subjects, hasType) {
+		return q, api.Invalid("kind", "%.70q has no entries of the type %s; leave out the kind or the subject", f.Subject, subjectType)
+	}
+	q.Actor, err = s.resolveActor(ctx, f.Actor, f.Archived)
+	if err == nil && f.People && f.Actor != "" && f.Subject == "" && !strings.HasPrefix(q.Actor, "operator:") {
+		err = api.Invalid("people", "the actor %.70q is not a person; leave out one of the two filters", f.Actor)
+	}
+	return q, err
+}
+
+// checkNotArchived returns a problem if all entries before a time are in the archives.
+func (s *Service) checkNotArchived(ctx context.Context, until time.Time) error {
+	oldest, err := s.AuditAfter(ctx, 0, "", 1)
+	if err != nil || len(oldest) == 0 || oldest[0].Seq == 1 || oldest[0].At.Before(until) {
+		return err
+	}
+	return api.Invalid("until", "the entries before %s UTC have been archived; search them with muster audit export",
+		oldest[0].At.UTC().Format(time.DateTime))
+}
+
+// resolveSubjects returns the subjects that a filter selects. A machine's name without a type stands
+// for everything that belongs to the machine.
+func (s *Service) resolveSubjects(ctx context.Context, f api.AuditFilter) ([]string, error) {
+	subject, err := s.resolveSubject(ctx, f.Subject, f.Wait > 0, f.Archived)
+	if err != nil || subject == "" {
+		return nil, err
+	}
+	if !strings.Contains(f.Subject, "/") {
+		if uuid, err := s.machineOf(ctx, subject); err != nil {
+			return nil, err
+		} else if uuid != "" {
+			return s.machineSubjects(ctx, uuid)
+		}
+	}
+	return []string{subject}, nil
 }
 
 // checkKindPrefix returns a problem unless the kind of some event begins with prefix.
@@ -63,9 +108,9 @@ func (s *Service) resolveSubject(ctx context.Context, ref string, waits, archive
 			found = append(found, t+"/"+id)
 		}
 	}
-	if len(found) == 0 && slices.Contains(types, "node") {
+	if len(found) == 0 {
 		var err error
-		if found, err = s.nodesOnceNamed(ctx, name); err != nil {
+		if found, err = s.onceNamed(ctx, name, types); err != nil {
 			return "", err
 		}
 	}
@@ -140,18 +185,31 @@ func (s *Service) nodesNamed(ctx context.Context, name string) ([]api.Node, erro
 	return page.Items, err
 }
 
-// nodesOnceNamed returns the subjects of the nodes that have been renamed from name.
-func (s *Service) nodesOnceNamed(ctx context.Context, name string) (subjects []string, err error) {
-	for e, err := range api.Each(ctx, s.Store.Audit, api.AuditFilter{Kind: "node." + nodes.ActionRename}) {
-		if err != nil {
-			return nil, err
-		}
-		var d struct{ From string }
-		if json.Unmarshal(e.Detail, &d) == nil && name != "" && strings.EqualFold(d.From, name) && !slices.Contains(subjects, e.Subject) {
-			subjects = append(subjects, e.Subject)
-		}
+var formerNamesQuery = db.Define("audit/former-names", `
+SELECT subject, detail FROM audit WHERE action IN ('rename', 'delete') AND seq > 0 AND lower(detail) LIKE $1 ORDER BY seq`)
+
+// onceNamed returns the subjects, among those of some types, of the nodes that have been renamed from
+// name, and of the deleted machines that had it as their hostname or serial number.
+func (s *Service) onceNamed(ctx context.Context, name string, types []string) (subjects []string, err error) {
+	if name == "" || !slices.Contains(types, "node") && !slices.Contains(types, "registration") {
+		return nil, nil
 	}
-	return subjects, nil
+	err = s.Read(ctx, "searching for a former name", func(r *db.ReadTx) error {
+		subjects = nil
+		return r.Each(formerNamesQuery, []any{"%" + strings.ToLower(name) + "%"}, func(scan func(...any) error) error {
+			var subject, detail string
+			var d struct{ From, Hostname, Serial string }
+			err := scan(&subject, &detail)
+			json.Unmarshal([]byte(detail), &d) // all fields are optional
+			subjectType, _, _ := strings.Cut(subject, "/")
+			named := subjectType == "node" && strings.EqualFold(d.From, name) || strings.EqualFold(d.Hostname, name) || strings.EqualFold(d.Serial, name)
+			if named && slices.Contains(types, subjectType) && !slices.Contains(subjects, subject) {
+				subjects = append(subjects, subject)
+			}
+			return err
+		})
+	})
+	return subjects, err
 }
 
 func mapTo[T any](all []T, f func(T) string) (ids []string) {

@@ -3,6 +3,8 @@ package events_test
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -20,18 +22,20 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 		p.OK(p.Admin.RemoveOperator(ctx, "gone"))
 
 		for f, want := range map[api.AuditFilter]string{
-			{Subject: n.Hostname, Kind: "node.label"}:           "node/" + h.Node,
-			{Subject: "node/" + n.Hostname, Kind: "node.label"}: "node/" + h.Node,
-			{Subject: "registration/" + n.Hostname}:             "registration/" + h.UUID,
-			{Subject: "gone"}:                                   "operator/gone",
-			{Actor: p.FirstLogin.Name, Kind: "node.label"}:      "node/" + h.Node,
+			{Subject: n.Hostname, Kind: "node.label"}:                            "node/" + h.Node,
+			{Subject: "node/" + n.Hostname, Kind: "node.label"}:                  "node/" + h.Node,
+			{Subject: "registration/" + n.Hostname}:                              "registration/" + h.UUID,
+			{Subject: n.Serial, Kind: "registration", People: true, Since: "1d"}: "registration/" + h.UUID,
+			{Subject: "gone"}: "operator/gone",
+			{Actor: p.FirstLogin.Name, Kind: "node.label"}: "node/" + h.Node,
 		} {
 			if page, err := p.Admin.Audit(ctx, f); err != nil || len(page.Items) == 0 || page.Items[0].Subject != want {
 				p.Errorf("%+v: got %+v, %v; want entries about %s", f, page.Items, err, want)
 			}
 		}
 		for _, f := range []api.AuditFilter{{Subject: "nobody"}, {Subject: "node/nobody"}, {Subject: "nodes/" + h.Node},
-			{Actor: "nobody"}, {Actor: "operator:nobody"}, {Kind: "label"}, {Kind: "node.lable"}} {
+			{Actor: "nobody"}, {Actor: "operator:nobody"}, {Kind: "label"}, {Kind: "node.lable"},
+			{Since: "yesterday"}, {Since: "2999-01-01"}, {Since: "1h", Until: "2h"}, {People: true, Actor: "system"}, {Subject: n.Hostname, Kind: "module"}} {
 			p.WantProblem(ErrorOf(p.Admin.Audit(ctx, f)), api.CodeInvalid)
 		}
 		for _, q := range []api.EventQuery{{Subject: "nobody"}, {Kind: "nodes"}, {Kind: "node.lable"}} {
@@ -51,6 +55,18 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 		p.OK(ErrorOf(p.Admin.RenameNode(ctx, h.Node, api.RenameRequest{Hostname: "current"})))
 		if page, err := p.Admin.Audit(ctx, api.AuditFilter{Subject: "former", Kind: "node.rename"}); err != nil || len(page.Items) != 2 {
 			p.Errorf("by its former name: got %+v, %v", page.Items, err)
+		}
+
+		if page, err := p.Admin.Audit(ctx, api.AuditFilter{Subject: h.UUID, WithNames: true}); err != nil || slices.ContainsFunc(page.Items, func(e api.AuditEntry) bool {
+			return e.SubjectName == "" && !strings.HasPrefix(e.Subject, "boot-record/")
+		}) {
+			p.Errorf("with names: got %+v, %v", page.Items, err)
+		}
+		for scope, want := range map[api.Scope]bool{api.ScopeFull: true, api.ScopeReadOnly: false} {
+			page, err := p.Control.As(api.Caller{KeyID: "k", Scope: scope}).RegistrationHistory(ctx, h.UUID, api.HistoryFilter{})
+			if p.OK(err); strings.HasPrefix(page.Items[0].Text, "renamed from former to current by ") != want {
+				p.Errorf("the history for the scope %s: %+v", scope, page.Items)
+			}
 		}
 
 		p.WantProblem(ErrorOf(p.Admin.Placements(ctx, api.PlacementFilter{Module: "nothing"})), api.CodeNotFound)

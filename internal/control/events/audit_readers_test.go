@@ -3,6 +3,7 @@ package events_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -50,7 +51,8 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 		}
 		// read returns what depends on old entries.
 		read := func() []any {
-			history, historyErr := s.RegistrationHistory(ctx, live.UUID)
+			page, historyErr := s.RegistrationHistory(ctx, live.UUID, api.HistoryFilter{})
+			history := slices.DeleteFunc(page.Items, func(e api.HistoryEntry) bool { return e.State == "" })
 			entries, listErr := api.All(ctx, s.Audit, api.AuditFilter{Archived: true, Kind: "registration.approve_setup", Paging: api.Paging{Limit: 1}})
 			if p.OK(errors.Join(historyErr, listErr)); len(history) != 3 || len(entries) != 2 {
 				p.Fatalf("history %+v, approvals %+v", history, entries)

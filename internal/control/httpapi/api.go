@@ -137,7 +137,7 @@ func New(svc Service, o Options) *API {
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
 	a.huma = humago.New(a.mux, cfg)
-	a.huma.UseMiddleware(a.authorize, a.runPoll, a.applyDryRun, a.deduplicate)
+	a.huma.UseMiddleware(a.authorize, a.runPoll, a.applyDryRun, a.applyReason, a.deduplicate)
 	a.patchModuleSchema()
 	bindOperations(a)
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
@@ -176,6 +176,7 @@ type requestInfo struct {
 	caller api.Caller
 	err    error
 	dryRun bool
+	reason string
 	ticket queueTicket
 
 	credentials Credentials // never logged; see Refusal
@@ -225,6 +226,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.advertiseIdempotency(h)
 	p := validateURL(r)
 	if p == nil {
+		q.reason, _ = extractParam(r, reasonParam)
 		q.dryRun, p = extractDryRun(r)
 	}
 	if p != nil {

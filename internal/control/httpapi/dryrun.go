@@ -22,24 +22,12 @@ func documentDryRun(h *huma.Operation) {
 	})
 }
 
-// extractDryRun removes the dry_run parameter from r, whose URL it replaces, and
-// returns its value. The operations' input types do not declare it.
+// extractDryRun removes the dry_run parameter from r, and returns its value.
 func extractDryRun(r *http.Request) (bool, *api.Problem) {
-	if r.URL.RawQuery == "" {
-		return false, nil
-	}
-	query := r.URL.Query()
-	if !query.Has(dryRunParam) {
-		return false, nil
-	}
-	value := query.Get(dryRunParam)
-	if value != "true" && value != "false" {
+	value, found := extractParam(r, dryRunParam)
+	if found && value != "true" && value != "false" {
 		return false, api.Invalid(dryRunParam, "must be true or false")
 	}
-	query.Del(dryRunParam)
-	u := *r.URL
-	u.RawQuery = query.Encode()
-	r.URL = &u
 	return value == "true", nil
 }
 

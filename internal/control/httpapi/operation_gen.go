@@ -1929,9 +1929,10 @@ func bindRegistration(a *API, o *api.Operation) {
 func bindRegistrationHistory(a *API, o *api.Operation) {
 	type input struct {
 		ServerUUID string `path:"uuid" maxLength:"64"`
+		api.HistoryFilter
 	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.Period], error) {
-		return newList(s.RegistrationHistory(ctx, in.ServerUUID))
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Page[api.HistoryEntry], error) {
+		return newPage(s.RegistrationHistory(ctx, in.ServerUUID, in.HistoryFilter))
 	})
 }
 

@@ -57,6 +57,9 @@ func (r *route) humaOperation() huma.Operation {
 	if r.DryRun {
 		documentDryRun(&h)
 	}
+	if r.AcceptsReason() {
+		documentReason(&h)
+	}
 	if r.deduplicates() {
 		documentIdempotencyKey(&h)
 	}

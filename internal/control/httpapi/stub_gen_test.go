@@ -832,8 +832,8 @@ func (stub stub) Registration(ctx context.Context, serverUUID string) (api.Regis
 	return fakeResult[api.Registration](stub.fake, "Registration", serverUUID)
 }
 
-func (stub stub) RegistrationHistory(ctx context.Context, serverUUID string) ([]api.Period, error) {
-	return fakeResult[[]api.Period](stub.fake, "RegistrationHistory", serverUUID)
+func (stub stub) RegistrationHistory(ctx context.Context, serverUUID string, f api.HistoryFilter) (api.Page[api.HistoryEntry], error) {
+	return fakeResult[api.Page[api.HistoryEntry]](stub.fake, "RegistrationHistory", serverUUID, f)
 }
 
 func (stub stub) ApproveCode(ctx context.Context, code string) (api.Registration, error) {

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 
 	"muster.internal/api"
@@ -30,6 +31,9 @@ func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.Remove
 		if err != nil {
 			return err
 		}
+		if t.Cause.Reason = cmp.Or(r.Reason, t.Cause.Reason); r.Erase != nil {
+			t.Cause.Reason = cmp.Or(t.Cause.Reason, r.Erase.Reason)
+		}
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
 			return err
 		}
@@ -57,6 +61,7 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 		if err != nil {
 			return err
 		}
+		t.Cause.Reason = cmp.Or(o.Reason, t.Cause.Reason)
 		if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
 			return err
 		}
@@ -73,13 +78,10 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 // applyOverride stores and audits an override of the node's current policy. Without
 // o.Force, an earlier override stays.
 func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
-	if !o.Force {
-		if o.Reason != "" {
-			return api.Invalid("reason", "applies only with force")
-		}
+	if !o.Force && o.Reason == "" {
 		return nil
 	}
-	if err := store.ValidateReason(o.Reason); err != nil || o.Reason == m.Node.ForceReason {
+	if err := store.ValidateReason(o.Reason); err != nil || !o.Force || o.Reason == m.Node.ForceReason {
 		return err
 	}
 	m.Node.ForceReason = o.Reason

@@ -245,6 +245,11 @@ func (s *Service) Rollout(ctx context.Context, ref string) (d api.RolloutDetail,
 	} else if d, err = s.describeStarted(ctx, ref); err != nil {
 		return d, err
 	}
+	if d.StartedBy, err = db.Load(ctx, s.Read, "reading who started a rollout", func(r *db.ReadTx) (api.Cause, error) {
+		return db.FindCause(r, "rollout/"+d.ID, actionRolloutStarted, "")
+	}); err != nil {
+		return d, err
+	}
 	target, _, err := s.LoadTarget(ctx)
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason

@@ -50,8 +50,9 @@ func findDeliveryFailures(from db.Querier) ([]api.DeliveryFailure, error) {
 // same generation with different content. It is idempotent.
 func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
+	var prevText []byte
 	loadCurrent := func(from db.Querier) (prev store.DeclarationRow, all store.ComposedDeclaration, same bool, err error) {
-		if prev, _, err = s.FindEncodedDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
+		if prev, prevText, err = s.FindEncodedDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
 			return prev, all, false, err
 		}
 		all, err = s.ComposeDeclaration(from, nodeID, d)
@@ -97,7 +98,11 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(dropDeliveryFailureQuery, nodeID); err != nil {
 			return err
 		}
-		_, err = t.PutDeclaration(nodeID, generation-1, all, store.Origin{Planned: generation})
+		changes, err := findModuleChanges(t, prevText, d)
+		if err != nil {
+			return err
+		}
+		_, err = t.PutDeclaration(nodeID, generation-1, all, store.Origin{Planned: generation}, changes...)
 		return err
 	})
 }
@@ -167,6 +172,13 @@ func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Ca
 		next, err := lifecycle.Apply(old, lifecycle.DecommissionDisk, at, lifecycle.Facts{HostConfirmed: true})
 		if err != nil || next.Equal(old) {
 			return store.RefusalProblem(err, "disk "+diskID)
+		}
+		request := lifecycle.RemoveDisk
+		if d.Policy == api.DiskPolicyExpunged {
+			request = lifecycle.ExpungeDisk
+		}
+		if t.Cause, err = db.FindCause(t, "disk/"+diskID, string(request), ""); err != nil {
+			return err
 		}
 		seq, err := t.Audit(string(lifecycle.DecommissionDisk), "disk/"+diskID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "from": d.State, "to": next.Disks[at].State})
 		if err != nil {

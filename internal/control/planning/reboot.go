@@ -239,6 +239,14 @@ func assignsImage(r api.Rollout, n api.RolloutNode) bool {
 // applyRebootSteps changes boot images and reboot commands to match a change of a reboot
 // rollout. old has no nodes if r is new.
 func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
+	if len(r.Nodes) == 0 {
+		return nil
+	}
+	cause, err := findRolloutCause(t, r.ID)
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(cause)()
 	for i, n := range r.Nodes {
 		var was api.RolloutNode
 		if i < len(old.Nodes) {
@@ -263,7 +271,9 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 		if assign && !assigned {
 			err = assignExistingImage(t, m, n.Image, api.ImageRef{})
 		} else if assigned && !assign {
+			restore := t.ActFor(api.Cause{Reason: "the upgrade failed or was undone", Rollout: r.ID})
 			err = assignExistingImage(t, m, n.Previous, n.Image)
+			restore()
 		}
 		if err != nil {
 			return err

@@ -101,7 +101,13 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
+	cause, err := findStartCause(t, r)
+	if err != nil {
+		return err
+	}
+	restore := t.ActFor(cause)
 	seq, err := auditRollout(t, actionRolloutStarted, r, "")
+	restore()
 	if err != nil {
 		return err
 	}

@@ -266,10 +266,8 @@ func (s *Service) KnownPower(ctx context.Context, uuid string) (api.MachinePower
 	return p, err
 }
 
-const (
-	ActionSetOwnership = "set_ownership"
-	actionRequestPower = "request_power"
-)
+// ActionSetOwnership is the audit action that marks a machine as fleet-owned or shared.
+const ActionSetOwnership = "set_ownership"
 
 // FindOwnership returns whether a machine is fleet-owned or shared. An unknown one is shared.
 func FindOwnership(from db.Querier, uuid string) (o api.Ownership, err error) {
@@ -289,7 +287,7 @@ func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	if b.Operation.IsPending() {
 		d["replaces"] = b.Operation.ID
 	}
-	if _, err := t.Audit(actionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
+	if _, err := t.Audit(store.ActionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
 		return err
 	}
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending

@@ -55,7 +55,7 @@ func serialOwner(id string) string { return "serial input " + id }
 func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
 	found, err := from.Get(getSerialQuery, []any{id}, &row.bmcID, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
 	if err == nil && !found {
-		err = api.Problemf(api.CodeGone, "the console session has ended, or another operator took it over; see muster events --kind power.%s", ActionOpenConsole)
+		err = api.Problemf(api.CodeGone, "the console session has ended, or another operator took it over; see muster audit ls --kind power.%s", ActionOpenConsole)
 	}
 	return row, err
 }

@@ -39,10 +39,10 @@ FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
 	machineAuditQuery = db.Define("audit/machine", db.SelectWithExcerpts(`subject IN ($1, $2)`)+` ORDER BY seq`)
 )
 
-// RegistrationHistory reconstructs a registration's history from the audit log, which
-// outlives the registration. It matches both byte orders of the UUID, because a deleted
+// StateHistory reconstructs the states of a registration, oldest first, from the audit log,
+// which outlives the registration. It matches both byte orders of the UUID, because a deleted
 // machine may have returned with the other one.
-func (s *Service) RegistrationHistory(ctx context.Context, serverUUID string) (all []api.Period, err error) {
+func (s *Service) StateHistory(ctx context.Context, serverUUID string) (all []api.Period, err error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return nil, err

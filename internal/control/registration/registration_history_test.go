@@ -45,7 +45,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 			}
 		}
 		var lines []string
-		for _, p := range Must[[]api.Period](t)(s.Registration.RegistrationHistory(ctx, api.SwapUUID(n.ServerUUID))) {
+		for _, p := range Must[[]api.Period](t)(s.Registration.StateHistory(ctx, api.SwapUUID(n.ServerUUID))) {
 			line := fmt.Sprintf("%s>%s", p.Event, p.State)
 			if p.Reason != "" {
 				line += fmt.Sprintf("(%s,%s)", p.Reason, p.Until.Sub(p.Since))
@@ -55,7 +55,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 		if got := strings.Join(lines, " "); got != "announce>awaiting_setup approve_setup>setting_up setup_complete>approved expunge>disabled(burnt,2h0m0s) delete>" {
 			t.Error(got)
 		}
-		_, err := s.Registration.RegistrationHistory(ctx, MachineNo(9).UUID)
+		_, err := s.Registration.StateHistory(ctx, MachineNo(9).UUID)
 		WantCode(t, err, api.CodeNotFound)
 	})
 }

@@ -123,7 +123,7 @@ func (s *Service) loadMachineInput(ctx context.Context, id string) (k explain.Ma
 // loadMachineInputByUUID loads the facts about a machine that is or was registered.
 func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
 	k.ID = uuid
-	if k.History, err = s.registration.RegistrationHistory(ctx, uuid); err != nil {
+	if k.History, err = s.registration.StateHistory(ctx, uuid); err != nil {
 		return k, err
 	}
 	if k.Tombstone, err = s.nodes.Tombstone(ctx, uuid); err != nil {

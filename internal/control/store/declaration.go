@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -128,8 +129,10 @@ func (s *Store) FindEncodedDeclaration(from db.Querier, nodeID string) (d Declar
 	return d, text, nil
 }
 
-// PutDeclaration stores c as the generation after last.
-func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o Origin) (out api.NodeDeclaration, err error) {
+// PutDeclaration stores c as the generation after last, and audits it with the changes that it brings.
+func (t *Tx) PutDeclaration(
+	nodeID string, last int64, c ComposedDeclaration, o Origin, changes ...audit.ModuleChange,
+) (out api.NodeDeclaration, err error) {
 	d, text := c.Declaration, c.Text
 	next, err := t.NextGeneration(nodeID, last)
 	if err != nil {
@@ -160,6 +163,9 @@ func (t *Tx) PutDeclaration(nodeID string, last int64, c ComposedDeclaration, o 
 	detail := declarationDetail(d, next)
 	if c.conflict != nil {
 		detail["omitted"] = c.conflict.Own
+	}
+	if len(changes) > 0 {
+		detail["module_changes"] = changes
 	}
 	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), detail)
 	return out, err

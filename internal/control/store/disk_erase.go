@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -73,7 +74,7 @@ func (t *Tx) AddErasure(e *api.Erasure) error {
 	if err != nil {
 		return err
 	}
-	names := strings.Join([]string{e.Disk.Serial, e.Disk.WWN, e.NodeName}, " ")
+	names := strings.Join([]string{e.Disk.Serial, e.Disk.WWN, e.NodeName, e.MachineSerial}, " ")
 	if _, err := t.Exec(addErasureQuery, e.ID, e.NodeID, e.Disk.PreciseIdentity(), names, string(e.State), db.Micros(t.Now), deadline, document); err != nil {
 		return err
 	}
@@ -82,6 +83,9 @@ func (t *Tx) AddErasure(e *api.Erasure) error {
 
 func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error {
 	detail["erasure_id"], detail["disk"], detail["to"] = e.ID, e.Disk.Describe(), e.State
+	if action != string(lifecycle.CancelErasure) && action != string(lifecycle.AbandonErasure) && action != string(lifecycle.WithdrawErasure) {
+		defer t.ActFor(api.Cause{By: e.ApprovedBy, Reason: cmp.Or(e.Reason, t.Cause.Reason)})()
+	}
 	_, err := t.Audit(action, NodeSubject(e.NodeID), detail)
 	return err
 }

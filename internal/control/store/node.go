@@ -183,6 +183,13 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 	if err != nil || !changed {
 		return err
 	}
+	if request := requestOf(e, m.Node); request != "" {
+		cause, err := db.FindCause(t, NodeSubject(m.Node.ID), string(request), "")
+		if err != nil {
+			return err
+		}
+		defer t.ActFor(cause)()
+	}
 	d := db.Detail{"server_uuid": m.UUID, "from": m.Node.Policy, "to": next.NodePolicy}
 	if next.NodeState != m.Node.State {
 		d["from"], d["to"] = m.Node.State, next.NodeState
@@ -203,6 +210,21 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 		}
 	}
 	return t.SaveMachine(m, next, seq)
+}
+
+// requestOf returns the operator's event that the automatic event e completes, or "".
+func requestOf(e api.Event, n api.Node) api.Event {
+	switch {
+	case e == lifecycle.Quiesced:
+		return lifecycle.Quiesce
+	case e == lifecycle.Resumed:
+		return lifecycle.Resume
+	case e == lifecycle.DecommissionNode && n.Policy == api.PolicyExpunged:
+		return lifecycle.Expunge
+	case e == lifecycle.DecommissionNode:
+		return lifecycle.GracefulRemove
+	}
+	return ""
 }
 
 // NodeNameOf returns SQL for the hostname, or else the serial number, of the node whose ID

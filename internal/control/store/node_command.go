@@ -1,6 +1,8 @@
 package store
 
 import (
+	"cmp"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
@@ -28,11 +30,16 @@ const (
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
-	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), t.Caller.String(), string(wanted)); err != nil {
+	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
 		return err
 	}
 	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), db.Detail{"verb": kind})
 	return err
+}
+
+// FindCommandCause returns who asked for a node's newest command of this kind, and why.
+func FindCommandCause(from db.Querier, nodeID string, kind api.CommandKind) (api.Cause, error) {
+	return db.FindCause(from, NodeSubject(nodeID), ActionCommand, `"verb":"`+string(kind)+`"`)
 }
 
 // FindCommands returns the commands that q selects for a node.

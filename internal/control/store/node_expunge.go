@@ -64,7 +64,7 @@ func ValidateReason(reason string) error {
 	if strings.TrimSpace(reason) == "" {
 		return api.Invalid("reason", "a reason is required; it is recorded and shown later")
 	}
-	if len(reason) > 512 || !api.Printable(reason) {
+	if len(reason) > api.MaxReasonBytes || !api.Printable(reason) {
 		return api.Invalid("reason", "a reason must be one line of at most 512 bytes")
 	}
 	return nil

@@ -155,6 +155,9 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 	return t.UpdateOne(DeleteBMCQuery, b.ID)
 }
 
+// ActionRequestPower is the audit action for a queued power operation.
+const ActionRequestPower = "request_power"
+
 // FinishPower ends the pending operation of b, which the caller saves. failure is empty if it succeeded.
 func (t *Tx) FinishPower(b *BMC, failure string) error {
 	o := b.Operation
@@ -163,7 +166,12 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 	if failure != "" {
 		o.Outcome, action, d["error"] = api.PowerFailed, actionPowerFailed, failure
 	}
-	_, err := t.Audit(action, PowerSubject(b.MachineID()), d)
+	cause, err := db.FindCause(t, PowerSubject(b.MachineID()), ActionRequestPower, o.ID)
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(cause)()
+	_, err = t.Audit(action, PowerSubject(b.MachineID()), d)
 	return err
 }
 

@@ -128,7 +128,10 @@ func (v *verifier) compareKnown() {
 }
 
 func (v *verifier) addEntry(line []byte) error {
-	e, err := parseLine(line, "an audit entry", func(e *api.AuditEntry) { e.At = time.UnixMicro(e.At.UnixMicro()).UTC() })
+	e, err := parseLine(line, "an audit entry", func(e *api.AuditEntry) {
+		e.At = time.UnixMicro(e.At.UnixMicro()).UTC()
+		e.SubjectName, e.ActorName = "", "" // the hash does not cover them
+	})
 	if err != nil {
 		return err
 	}

@@ -146,6 +146,36 @@ func Verify(signed, cas []byte) (Certificate, error) {
 	return c, nil
 }
 
+// Join returns several documents from Sign as one, which is a JSON array.
+func Join(signed [][]byte) []byte {
+	var all []json.RawMessage
+	for _, d := range signed {
+		all = append(all, d)
+	}
+	text, _ := json.MarshalIndent(all, "", "  ") // Sign returns JSON
+	return append(text, '\n')
+}
+
+// VerifyAll is like Verify, and also accepts a document from Join. It fails unless every certificate
+// is valid.
+func VerifyAll(signed, cas []byte) (all []Certificate, _ error) {
+	var documents []json.RawMessage
+	if json.Unmarshal(signed, &documents) != nil || len(documents) == 0 {
+		documents = []json.RawMessage{signed}
+	}
+	for i, d := range documents {
+		c, err := Verify(d, cas)
+		if err != nil && len(documents) > 1 {
+			err = fmt.Errorf("certificate %d of %d: %w", i+1, len(documents), err)
+		}
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, c)
+	}
+	return all, nil
+}
+
 func (d document) digest() []byte {
 	sum := sha256.Sum256(append([]byte(format+"\n"+d.CA+"\n"), d.Certificate...))
 	return sum[:]

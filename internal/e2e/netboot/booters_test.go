@@ -217,9 +217,9 @@ func TestLabSiteDHCP(t *testing.T) {
 		t.Fatalf("%v\n%s", err, shown)
 	}
 	t.Log(shown)
-	events := must[string](t)(s.CLI(ctx, "events", "--last", "1000", "--kind", "booter.second_dhcp_server"))
+	events := must[string](t)(s.CLI(ctx, "audit", "ls", "--output", "wide", "--kind", "booter.second_dhcp_server"))
 	if !strings.Contains(events, site) {
-		t.Errorf("muster events does not mention the other server: %q", events)
+		t.Errorf("muster audit ls does not mention the other server: %q", events)
 	}
 	bios.Cut()
 

@@ -288,6 +288,8 @@ document.addEventListener("click", ({ target }) => {
   } else if (button.id === "refresh") {
     content.setAttribute("aria-busy", "true");
     refresh();
+  } else if (button.id === "print") {
+    print();
   } else if (button.matches(".copy")) {
     copyText(button);
   } else if (button.matches(".navigation-toggle")) {

@@ -26,6 +26,8 @@ CREATE TABLE audit (
 );
 CREATE INDEX audit_by_subject ON audit (subject, seq);
 CREATE INDEX audit_by_actor ON audit (actor, seq);
+CREATE INDEX audit_of_people ON audit (seq) WHERE substr(actor, 1, 9) = 'operator:';
+CREATE INDEX audit_former_names ON audit (seq) WHERE action IN ('rename', 'delete');
 
 -- The end of the chain. Every change writes this row, so it also holds two counters.
 CREATE TABLE audit_head (

@@ -41,7 +41,7 @@ muster auth token issue | muster-host enrol --token -
 node=$(muster node ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 
-events() { muster events --kind node.agent_rolled_back --last 1000 | grep -c agent_rolled_back || true; }
+events() { muster audit ls --kind node.agent_rolled_back --limit 1000 | grep -c agent_rolled_back || true; }
 shows() { muster node show "$node" | grep -q "$1"; }
 needs_attention() { muster status -o json | grep -q '"kind": "agent_rolled_back"'; }
 not() { ! "$@"; }

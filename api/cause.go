@@ -1,0 +1,57 @@
+package api
+
+import (
+	"context"
+	"time"
+)
+
+// A Cause says who asked for a change, and why. The audit entries of work that the control plane
+// or an agent does later have these fields in their detail.
+type Cause struct {
+	By      string `json:"requested_by,omitempty"` // operator:NAME or key:ID; empty if muster decided
+	Reason  string `json:"reason,omitempty"`
+	Rollout string `json:"rollout_id,omitempty"` // the rollout that carried it out
+}
+
+// MaxReasonBytes is the length of the longest reason.
+const MaxReasonBytes = 512
+
+type reasonKey struct{}
+
+// WithReason returns a context whose changes are audited with a reason, which is one line of text.
+// It applies to the operations for which Operation.AcceptsReason is true. An empty reason is none.
+func WithReason(ctx context.Context, reason string) context.Context {
+	if reason == "" {
+		return ctx
+	}
+	return context.WithValue(ctx, reasonKey{}, reason)
+}
+
+// ReasonOf returns the reason that was passed to WithReason, or "".
+func ReasonOf(ctx context.Context) string {
+	reason, _ := ctx.Value(reasonKey{}).(string)
+	return reason
+}
+
+// AcceptsReason reports whether o has the parameter reason. Every change by an operator does.
+func (o *Operation) AcceptsReason() bool { return o.AcceptsIdempotencyKey() }
+
+// A HistoryEntry is one thing that happened to a machine.
+type HistoryEntry struct {
+	Seq    int64     `json:"seq"` // of its audit entry
+	At     time.Time `json:"at"`
+	Action string    `json:"action"` // of its audit entry
+	// Text says what happened, who asked for it and why, as in "rebooted by ada: kernel update".
+	Text string `json:"text"`
+	Cause
+	// State is the state that the machine's registration entered, or "deleted". It is empty if that
+	// did not change. Until is when the registration left it, or nil.
+	State string     `json:"state,omitempty"`
+	Until *time.Time `json:"until,omitempty"`
+}
+
+// A HistoryFilter selects a page of a machine's history.
+type HistoryFilter struct {
+	Paging
+	All bool `query:"all" doc:"Include muster's internal steps"`
+}

@@ -1,0 +1,230 @@
+package auditcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const subjectUsage = "filter by a name: a machine's hostname, serial number or ID, a module, … or TYPE/NAME"
+
+func auditLs(a *cmdutil.App) *cobra.Command {
+	var filter api.AuditFilter
+	var after int64
+	var follow bool
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List, search or follow audit entries",
+		Long: `List the newest audit entries that match all filters, with the newest last. A subject,
+actor or kind that does not exist is an error. For one machine, "muster machine history"
+is easier to read. Use "muster audit export" for archived entries.
+
+The name of a machine also selects its disks, NICs and BMC. With --subject, --actor and
+--people also find what muster did at someone's request, such as a rollout's reboot.
+
+A time is an age (30m, 12h, 7d), a date or time in UTC (2026-11-30, 2026-11-30T14:00), or
+RFC 3339. --until includes the day or minute that it names.
+
+The table is cut to 120 columns. --output wide shows everything, and the sequence numbers.
+If the connection drops, --follow resumes without skipping or repeating an entry.`,
+		Example: `  muster audit ls --people --since 24h
+  muster audit ls --subject web1 --actor ada
+  muster audit ls --search "kernel update" --since 2026-11-01 --until 2026-11-30
+  muster audit ls --kind request.refused
+  muster audit ls --follow`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			ctx := c.Context()
+			if filter.NewestFirst = !c.Flags().Changed("after"); !filter.NewestFirst {
+				filter.After = api.AfterSeq(after).After
+			}
+			filter.WithNames = !a.Structured()
+			if follow || a.Flags.Watch {
+				return followAudit(ctx, a, f, filter)
+			}
+			entries, next, err := searchAudit(ctx, f, filter)
+			if err != nil {
+				return err
+			}
+			if err := printAuditTable(a, entries, next == ""); err != nil {
+				return err
+			}
+			return warnIncomplete(ctx, a, f, filter, len(entries), next)
+		}),
+	}
+	f := c.Flags()
+	f.StringVar(&filter.Subject, "subject", "", subjectUsage)
+	f.StringVar(&filter.Actor, "actor", "", "filter by who acted: an operator, a node, the ID of a key, or system")
+	f.BoolVar(&filter.People, "people", false, "show only what operators did")
+	f.StringVar(&filter.Search, "search", "", "filter by text in the action, the reason or another detail")
+	f.StringVar(&filter.Kind, "kind", "", "filter by type of subject, optionally with an action: node, node.quiesce, …")
+	f.StringVar(&filter.Since, "since", "", "omit entries before this `time`, such as 12h, 7d or 2026-11-30")
+	f.StringVar(&filter.Until, "until", "", "omit entries after this `time`")
+	cmdutil.NumberVar(f, &after, "after", 0, 0, cmdutil.MaxSeq, "start after this sequence number instead of showing the newest entries")
+	cmdutil.NumberVar(f, &filter.Limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of entries; use muster audit export for all of them")
+	f.BoolVarP(&follow, "follow", "f", false, "stream new entries until interrupted")
+	cmdutil.FlagExcludes(c, "until", "follow")
+	return c
+}
+
+// maxSearchPages limits a search for something rare. The control plane limits the work for each page.
+const maxSearchPages = 20
+
+// searchAudit returns up to filter.Limit entries, oldest first, and the cursor of what it has not searched.
+func searchAudit(ctx context.Context, f api.AuditService, filter api.AuditFilter) (entries []api.AuditEntry, next string, _ error) {
+	for range maxSearchPages {
+		page, err := f.Audit(ctx, filter)
+		if err != nil {
+			return nil, "", err
+		}
+		entries, next = append(entries, page.Items...), page.Next
+		if filter.After, filter.Limit = next, filter.Limit-len(page.Items); next == "" || filter.Limit <= 0 {
+			break
+		}
+	}
+	if filter.NewestFirst {
+		slices.Reverse(entries)
+	}
+	return entries, next, nil
+}
+
+// warnIncomplete says where a search has stopped, unless it has found all that was asked for.
+func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, filter api.AuditFilter, found int, next string) error {
+	switch {
+	case next == "" || found == filter.Limit && filter.Since == "":
+		return nil
+	case !filter.NewestFirst:
+		fmt.Fprintf(a.Stderr, "later entries were not searched; continue with --after %s\n", next)
+		return nil
+	}
+	older, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{After: next, Limit: 1}, NewestFirst: true})
+	for _, e := range older.Items {
+		fmt.Fprintf(a.Stderr, "older entries were not searched; continue with --until %s\n", e.At.UTC().Format(time.RFC3339))
+	}
+	return err
+}
+
+// The widths of the table, and the largest of its columns of names.
+const (
+	tableWidth   = 120
+	actorWidth   = 24
+	subjectWidth = 32
+)
+
+// auditCells returns an entry's time, actor, action, subject and detail.
+func auditCells(e api.AuditEntry, wide bool) []string {
+	actor, subject := audit.ActorName(e), audit.SubjectName(e)
+	if subjectType, id, found := strings.Cut(subject, "/"); !wide && found {
+		subject = display.Truncate(subjectType+"/"+api.ShortID(id), subjectWidth)
+	}
+	if !wide {
+		actor = display.Truncate(actor, actorWidth)
+	}
+	return []string{e.At.UTC().Format(time.DateTime), actor, e.Action, subject, audit.Summary(e)}
+}
+
+func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) error {
+	wide := a.Output == "wide"
+	list := cmdutil.List[api.AuditEntry]{Columns: []string{"TIME (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, Empty: "no match so far"}
+	if complete {
+		list.Empty = "no audit entry matches all of the filters; archived entries are not searched"
+	}
+	detailWidth := tableWidth
+	for i, heading := range list.Columns[:4] {
+		width := len(heading)
+		for _, e := range entries {
+			width = max(width, utf8.RuneCountInString(auditCells(e, wide)[i]))
+		}
+		detailWidth -= width + 2
+	}
+	if wide {
+		list.Columns = slices.Insert(list.Columns, 0, "SEQ")
+	}
+	list.Row = func(e api.AuditEntry) []any {
+		c := auditCells(e, wide)
+		if wide {
+			return []any{e.Seq, c[0], c[1], c[2], c[3], cmdutil.Plain(c[4])}
+		}
+		return []any{c[0], c[1], c[2], c[3], cmdutil.Plain(display.Truncate(c[4], detailWidth))}
+	}
+	return list.Print(a, entries)
+}
+
+// followWait is the duration of one long poll for new entries.
+const followWait = 25 * time.Second
+
+// followAudit prints the entries that filter selects, and then streams later ones. It retries while the
+// control plane restarts, without skipping or repeating an entry.
+func followAudit(ctx context.Context, a *cmdutil.App, f api.Fleet, filter api.AuditFilter) error {
+	position := filter.After
+	if filter.NewestFirst { // if nothing matches yet, follow from the present
+		newest, err := f.Audit(ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
+		if err != nil {
+			return err
+		}
+		for _, e := range newest.Items {
+			position, filter.After = api.AfterSeq(e.Seq).After, api.AfterSeq(e.Seq+1).After
+		}
+	}
+	entries, _, err := searchAudit(ctx, f, filter)
+	if err != nil {
+		return err
+	}
+	if len(entries) > 0 && (!filter.NewestFirst || position == "") {
+		position = api.AfterSeq(entries[len(entries)-1].Seq).After
+	}
+	filter.Paging, filter.NewestFirst, filter.Wait = api.Paging{After: position, Limit: api.MaxPageSize}, false, followWait
+	for failed := 0; ; {
+		for _, e := range entries {
+			if err := printAuditEntry(a, e); err != nil {
+				return err
+			}
+		}
+		page, err := f.Audit(ctx, filter)
+		if entries = page.Items; len(entries) > 0 {
+			filter.After = api.AfterSeq(entries[len(entries)-1].Seq).After
+		}
+		filter.After = cmp.Or(page.Next, filter.After)
+		switch {
+		case ctx.Err() != nil:
+			return nil // An interrupt is the normal way to stop following.
+		case err == nil:
+			failed = 0
+			continue
+		case !cmdutil.IsTransient(err):
+			return err
+		}
+		if failed++; failed == 1 {
+			fmt.Fprintf(a.Stderr, "connection lost; resuming after entry %s (%v)\n", cmp.Or(filter.After, "0"), err)
+		}
+		if ctxtime.Sleep(ctx, cmdutil.RetryDelay(failed)) != nil {
+			return nil
+		}
+	}
+}
+
+func printAuditEntry(a *cmdutil.App, e api.AuditEntry) error {
+	if a.Structured() {
+		return a.WriteStreamItem(a.Stdout, e)
+	}
+	wide := a.Output == "wide"
+	line := display.Clean(strings.TrimSpace(strings.Join(auditCells(e, wide), "  ")))
+	if wide {
+		line = fmt.Sprint(e.Seq, "  ", line)
+	} else {
+		line = display.Truncate(line, tableWidth)
+	}
+	_, err := fmt.Fprintln(a.Stdout, line)
+	return err
+}

@@ -1,0 +1,80 @@
+package machinecmd
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/text"
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/domain/display"
+)
+
+func registrationHistory(a *cmdutil.App) *cobra.Command {
+	var filter api.HistoryFilter
+	var limit int
+	c := &cobra.Command{
+		Use:   "history MACHINE",
+		Short: "Show who did what to a machine, and why",
+		Long: `Show what has happened to a machine, with the newest last: who asked for it and why, the
+rollout that carried it out, and the states that the machine has been in.
+
+The history comes from the audit log, so it also works for a machine that has been
+removed. Once entries are archived, only the changes of state remain.`,
+		Example: `  muster machine history web1
+  muster machine history 8CX2P53 --all --limit 500`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			ref, err := find.HistoricalUUID(c.Context(), f, args[0])
+			if api.IsCode(err, api.CodeNotFound) {
+				ref = args[0] // the audit log may remember the name
+			} else if err != nil {
+				return err
+			}
+			var history []api.HistoryEntry
+			for filter.Paging = (api.Paging{Limit: limit}); len(history) < limit; {
+				page, err := f.RegistrationHistory(c.Context(), ref, filter)
+				if err != nil {
+					return err
+				}
+				if history, filter.After = append(history, page.Items...), page.Next; page.Next == "" {
+					break
+				}
+			}
+			if len(history) > limit || filter.After != "" {
+				fmt.Fprintf(a.Stderr, "showing the newest %d events; --limit shows more\n", limit)
+				history = history[:limit]
+			}
+			slices.Reverse(history)
+			return cmdutil.List[api.HistoryEntry]{
+				Columns: []string{"TIME (UTC)", "EVENT"},
+				Row: func(e api.HistoryEntry) []any {
+					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(e, a.Now())}
+				},
+			}.Print(a, history)
+		}),
+	}
+	c.Flags().BoolVar(&filter.All, "all", false, "include muster's internal steps")
+	cmdutil.NumberVar(c.Flags(), &limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of events")
+	return c
+}
+
+// formatHistoryEntry wraps a long sentence, so that the table fits 120 columns.
+func formatHistoryEntry(e api.HistoryEntry, now time.Time) cmdutil.Styled {
+	const width = 120 - len(time.DateTime) - 2
+	parts := []string{e.Text}
+	if e.Rollout != "" {
+		parts = append(parts, "(rollout "+api.ShortID(e.Rollout)+")")
+	}
+	if note := audit.StateNote(e, now); note != "" {
+		parts = append(parts, "("+note+")")
+	}
+	return cmdutil.Styled(text.WrapSoft(display.Clean(strings.Join(parts, " ")), width))
+}

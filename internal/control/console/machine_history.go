@@ -1,0 +1,47 @@
+package console
+
+import (
+	"muster.internal/api"
+	"muster.internal/internal/domain/audit"
+)
+
+// machineTimelinePage is a tab of a machine's page, and all that is left of a machine that has been deleted.
+func machineTimelinePage(r *request) (*page, error) {
+	p, err := machineTab(func(r *request, p *page, m api.MachineDetail) error {
+		if m.ServerUUID == "" {
+			p.add(newCard("", empty{Title: "This machine has not registered yet", Buttons: []button{linkButton("Search the audit log", withQuery("/audit", "search", m.ID))}}))
+			return nil
+		}
+		return addTimeline(r, p, m.ServerUUID)
+	})(r)
+	if p == nil && isNotFound(err) {
+		p = &page{Parent: link("Machines", "/machines"), Title: "Deleted machine", Subtitle: r.PathValue("ref")}
+		if err = addTimeline(r, p, r.PathValue("ref")); err != nil {
+			p = nil
+		}
+	}
+	return p, err
+}
+
+func addTimeline(r *request, p *page, machine string) error {
+	all := r.query("all") != ""
+	history, err := r.api.RegistrationHistory(r.ctx, machine, api.HistoryFilter{Paging: r.paging(), All: all})
+	if err != nil {
+		return err
+	}
+	var timeline steps
+	for _, e := range history.Items {
+		detail := joinNonEmpty(prefixed("Rollout ", api.ShortID(e.Rollout)), sentenceCase(audit.StateNote(e, r.now)))
+		timeline = append(timeline, step{Tone: auditTone(e.Action, e.By), Title: text(sentenceCase(e.Text)), Detail: detail, Aside: at(e.At)})
+	}
+	toggle := linkButton("Show internal steps", r.changeQuery("all", "true"))
+	if all {
+		toggle = linkButton("Hide internal steps", r.changeQuery("all", ""))
+	}
+	var body component = timeline
+	if len(timeline) == 0 {
+		body = empty{Title: "Only internal steps are on this page"}
+	}
+	p.add(newCard("Who did what", body, pager{new(table).paginate(r, history.Next)}).withButtons(toggle))
+	return nil
+}

@@ -1,0 +1,237 @@
+package audit
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// phrases has the words for each action that a machine's history shows. A key is an action, or
+// TYPE.ACTION for one type of subject. {NAME} stands for a field of the detail. An operator's action
+// needs no phrase to be shown.
+var phrases = map[string]string{
+	"register":            "asked to join",
+	"redeem":              "joined with an enrollment token",
+	"take_over":           "took over a node as its replacement",
+	"supersede":           "replaced with other hardware",
+	"announce":            "found on the boot network",
+	"approve":             "approved",
+	"approve_setup":       "setup approved",
+	"setup_complete":      "setup finished",
+	"setup_failed":        "setup failed",
+	"cancel_setup":        "setup canceled",
+	"void":                "setup approval withdrawn",
+	"expire":              "setup timed out",
+	"expire_key":          "approval expired",
+	"expire_registration": "forgotten, because nobody approved it",
+	"disable":             "disabled",
+	"factory_reset":       "reset for a new setup",
+	"delete":              "deleted",
+	"readmit":             "readmitted",
+	"hardware_changed":    "hardware changed",
+	"set_root_password":   "root password set",
+	"clear_root_password": "root password cleared",
+	"expunged_seen_on":    "seen running after its expunge",
+
+	"confirm":           "entered service",
+	"no_provision":      "cordoned",
+	"quiesce":           "drain started",
+	"quiesced":          "drained",
+	"resume":            "returned to service",
+	"graceful_remove":   "removal started",
+	"decommission_node": "removed from the fleet",
+	"expunge":           "expunged",
+	"fence":             "confirmed to be off",
+	"override_budget":   "disruption budget overridden",
+	"rename":            "renamed from {from} to {to}",
+	"reservoir":         "reserved capacity changed",
+	"note":              "note changed",
+	"rekeyed":           "credentials replaced",
+	"grant":             "account at {provider} granted",
+	"revoke_grant":      "account at {provider} revoked",
+	"disconnected":      "disconnected",
+	"node.reconnected":  "reconnected",
+	"apply_failed":      "failed to apply {resources}",
+	"reverted":          "reverted a change of {modules}",
+	"agent_rolled_back": "agent update to {version} rolled back",
+
+	"boot-record.set":          "boot settings changed",
+	"boot-record.decommission": "network boot disabled",
+	"boot-record.reactivate":   "network boot enabled",
+	"rescue_on":                "rescue mode turned on",
+	"rescue_off":               "rescue mode turned off",
+	"expire_rescue":            "rescue mode timed out",
+
+	"confirm_bmc":     "BMC confirmed",
+	"remove_bmc":      "BMC removed",
+	"set_ownership":   "marked as {ownership}",
+	"request_power":   "power {action} requested",
+	"power_succeeded": "power {action} done",
+	"power_failed":    "power {action} failed ({error}), requested",
+	"open_console":    "serial console opened",
+
+	"pool_degraded":     "pool degraded",
+	"pool_recovered":    "pool recovered",
+	"disk_failing":      "{disk} is failing",
+	"disk_missing":      "{disk} is missing",
+	"disk_returned":     "{disk} is back",
+	"remove_disk":       "removal of {disk} started",
+	"keep_disk":         "removal of {disk} canceled",
+	"expunge_disk":      "{disk} expunged",
+	"decommission_disk": "{disk} removed",
+	"replace_disk":      "replacement of {disk} started",
+	"disk_replaced":     "{disk} replaced",
+	"approve_erasure":   "erasure of {disk} approved",
+	"complete_erasure":  "{disk} erased",
+	"fail_erasure":      "erasure of {disk} failed ({problem}), approved",
+	"cancel_erasure":    "erasure of {disk} canceled",
+	"abandon_erasure":   "erasure of {disk} abandoned",
+	"withdraw_erasure":  "erasure of {disk} withdrawn ({problem})",
+	"expire_erasure":    "erasure of {disk} timed out, approved",
+}
+
+func phraseOf(e api.AuditEntry) string {
+	return cmp.Or(phrases[typeOf(e)+"."+e.Action], phrases[e.Action])
+}
+
+var placeholder = regexp.MustCompile(`\{\w+\}`)
+
+// describe says what e records, without its cause. It reports whether people want to see it.
+func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
+	d := detailOf(e)
+	verb := api.CommandKind(d.text("verb"))
+	reboot := map[api.CommandKind]string{api.CommandRebootDrained: "reboot", api.CommandReboot: "reboot without a drain"}[verb]
+	switch {
+	case e.Action == "rebooted":
+		return strings.Replace(cmp.Or(reboot, "reboot"), "reboot", "rebooted", 1), true
+	case e.Action == "command" && reboot != "":
+		return reboot + " started", true
+	case e.Action == "command_void" && reboot != "":
+		return reboot + " canceled, requested", true
+	case e.Action == "command":
+		return "agent asked to " + verb.Describe(), c.By == e.Actor
+	case e.Action == "label":
+		return describeLabels(e, d), true
+	case e.Action == "declare":
+		return "configuration changed", c.By != ""
+	case typeOf(e) == "boot-record" && e.Action == "set" && d["change"] == nil: // by a rollout
+		image, _ := d["assigned_pi"].(map[string]any)
+		return "image " + formatValue(image["name"]) + " assigned", true
+	}
+	phrase = placeholder.ReplaceAllStringFunc(phraseOf(e), func(field string) string {
+		if field == "{disk}" {
+			return diskName(e, d)
+		}
+		return d.text(strings.Trim(field, "{}"))
+	})
+	notable = phrase != "" || strings.HasPrefix(e.Actor, operatorPrefix) || typeOf(e) == "registration" && lifecycle.MayExtend(e)
+	switch e.Action {
+	case "quiesce", "quiesced", "resume", "no_provision":
+		notable = c.Rollout == "" // otherwise they are steps of a reboot
+	case "override_budget":
+		notable = d.text("operation") != string(api.CommandReboot)
+	case "read_logs", "issue_ticket", "close_console", "adopt_disk", "machine_erasure_due":
+		notable = false
+	}
+	return cmp.Or(phrase, strings.ReplaceAll(typeOf(e)+" "+e.Action, "_", " ")), notable
+}
+
+func diskName(e api.AuditEntry, d detail) string {
+	if typeOf(e) == "disk" {
+		return "disk " + cmp.Or(e.SubjectName, d.text("serial"), api.ShortID(strings.TrimPrefix(e.Subject, "disk/")))
+	}
+	return strings.TrimSpace("disk " + cmp.Or(d.text("disk"), d.text("serial")))
+}
+
+func describeLabels(e api.AuditEntry, d detail) string {
+	var parts []string
+	if set := d.text("set"); set != "" {
+		parts = append(parts, "label "+set+" set")
+	}
+	if removed := d.text("removed"); removed != "" {
+		parts = append(parts, "label "+removed+" removed")
+	}
+	phrase := cmp.Or(strings.Join(parts, " and "), "labels changed")
+	if typeOf(e) == "disk" {
+		phrase += " on " + diskName(e, d)
+	}
+	return phrase
+}
+
+// sentences returns the rows of a machine's history for one entry. With all, there is at least one.
+func sentences(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
+	add := func(phrase string, c api.Cause) {
+		if c.By == "" {
+			phrase = strings.TrimSuffix(phrase, ", requested")
+		}
+		rows = append(rows, api.HistoryEntry{Seq: e.Seq, At: e.At, Action: e.Action, Text: Attribute(phrase, c), Cause: c})
+	}
+	for _, change := range moduleChanges(e) {
+		add(change.phrase(), change.Cause)
+	}
+	c := CauseOf(e)
+	if c.By == e.Actor && isReport(e) {
+		c.By = ""
+	}
+	if phrase, notable := describe(e, c); len(rows) == 0 && (notable || all) {
+		add(phrase, c)
+	}
+	return rows
+}
+
+// isReport reports whether e's actor only passed on what a machine did, as a booter's key does.
+func isReport(e api.AuditEntry) bool {
+	info, isEvent := lifecycle.Lookup(api.Event(e.Action))
+	return !strings.HasPrefix(e.Actor, operatorPrefix) &&
+		(isEvent && info.By != lifecycle.Operator || e.Action == "hardware_changed" || e.Action == "rekeyed")
+}
+
+// History turns the audit entries of a machine, newest first, into its history. periods are the
+// states of its registration. Unless all is set, it leaves out internal steps, the request for a reboot
+// or power action that has been carried out, and the copies of an entry for several subjects.
+func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.HistoryEntry {
+	history := []api.HistoryEntry{}
+	finished := map[string]bool{}
+	var previous api.AuditEntry
+	for _, e := range entries {
+		rows := sentences(e, all)
+		if len(rows) == 0 {
+			continue
+		}
+		if i := slices.IndexFunc(periods, func(p api.Period) bool { return p.Seq == e.Seq }); i >= 0 {
+			rows[0].State, rows[0].Until = cmp.Or(string(periods[i].State), "deleted"), periods[i].Until
+		}
+		d, repeats := detailOf(e), false
+		switch work := d.text("verb") + d.text("operation_id"); e.Action {
+		case "rebooted", "power_succeeded", "power_failed":
+			finished[work] = true
+		case "command", "request_power":
+			repeats, finished[work] = finished[work], false
+		default:
+			repeats = len(history) > 0 && history[len(history)-1].Text == rows[0].Text && rows[0].State == "" &&
+				e.At.Equal(previous.At) && e.Subject != previous.Subject
+		}
+		if all || !repeats {
+			history, previous = append(history, rows...), e
+		}
+	}
+	return history
+}
+
+// StateNote says which state a row of a history began and how long that lasted, or returns "".
+func StateNote(e api.HistoryEntry, now time.Time) string {
+	state := strings.ReplaceAll(e.State, "_", " ")
+	switch {
+	case e.State == "":
+		return ""
+	case e.Until == nil:
+		return state + " for " + display.ShortDuration(now.Sub(e.At)) + " so far"
+	}
+	return state + " for " + display.ShortDuration(e.Until.Sub(e.At))
+}

@@ -1,0 +1,60 @@
+package audit
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestEveryPhraseHasAnAction(t *testing.T) {
+	for key := range phrases {
+		if action := key[strings.Index(key, ".")+1:]; EffectOf(action) == Undeclared {
+			t.Errorf("there is no action %s", action)
+		}
+	}
+}
+
+func TestHistoryShowsOnlyUnfinishedRequests(t *testing.T) {
+	const cause = `"requested_by":"operator:ada","reason":"patch"`
+	var entries []api.AuditEntry
+	for _, line := range []string{ // newest first
+		`command {"verb":"reboot_drained","rollout_id":"b",` + cause + `}`,
+		`quiesce {"rollout_id":"b",` + cause + `}`,
+		`power_failed {"action":"cycle","operation_id":"1","error":"timeout",` + cause + `}`,
+		`request_power {"action":"cycle","operation_id":"1",` + cause + `}`,
+		`rebooted {"verb":"reboot_drained","rollout_id":"a",` + cause + `}`,
+		`sign_certificate {}`,
+		`command {"verb":"reboot_drained","rollout_id":"a",` + cause + `}`,
+	} {
+		action, detail, _ := strings.Cut(line, " ")
+		entries = append(entries, api.AuditEntry{Actor: "system", Action: action, Subject: "node/n", Detail: []byte(detail)})
+	}
+	var got []string
+	for _, e := range History(entries, nil, false) {
+		got = append(got, e.Text)
+	}
+	const want = "reboot started by ada: patch|power cycle failed (timeout), requested by ada: patch|rebooted by ada: patch"
+	if strings.Join(got, "|") != want {
+		t.Errorf("got %q", got)
+	}
+	if all := History(entries, nil, true); len(all) != len(entries) {
+		t.Errorf("with internal steps: %+v", all)
+	}
+}
+
+func TestUntilIncludesItsLastUnit(t *testing.T) {
+	now := time.Date(2026, 12, 2, 12, 0, 0, 0, time.UTC)
+	for until, want := range map[string]string{
+		"2026-11-30":                "2026-12-01 00:00:00",
+		"2026-11-30 14:00":          "2026-11-30 14:01:00",
+		"2026-11-30T14:00:05+01:00": "2026-11-30 13:00:06",
+		"2d":                        "2026-11-30 12:00:00",
+	} {
+		var q Query
+		if err := q.SetPeriod("2026-11-30", until, now); err != nil || q.Until.UTC().Format(time.DateTime) != want {
+			t.Errorf("%s: got %v, %v; want %s", until, q.Until, err, want)
+		}
+	}
+}
