@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -117,6 +118,7 @@ func (s *site) approveAll(ctx context.Context) (failures []error) {
 				<-slots
 			})
 		}
+		filter.After = cmp.Or(page.Next, filter.After) // a page can be empty
 	}
 	work.Wait()
 	return failures

@@ -39,6 +39,6 @@ func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 	f.Succeed(`machine reboot web1 --now --reason stuck --yes` + clitest.Wait)
 	f.Succeed("module rm app --reason unused --yes" + clitest.Wait)
 	f.Succeed("machine remove web1 --reason sold --yes" + clitest.Wait)
-	t.Log(f.Succeed("machine history web1", "image simulated-2 assigned by admin: new kernel", "rebooted by admin: new kernel",
-		"rebooted without a drain by admin: stuck", "module app removed by admin: unused", "removed from the fleet by admin: sold"))
+	f.Succeed("machine history web1", "image simulated-2 assigned by admin: new kernel", "rebooted by admin: new kernel",
+		"rebooted without a drain by admin: stuck", "module app removed by admin: unused", "removed from the fleet by admin: sold")
 }

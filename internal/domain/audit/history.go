@@ -206,6 +206,8 @@ func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.His
 		}
 		if i := slices.IndexFunc(periods, func(p api.Period) bool { return p.Seq == e.Seq }); i >= 0 {
 			rows[0].State, rows[0].Until = cmp.Or(string(periods[i].State), "deleted"), periods[i].Until
+		} else if !all && typeOf(e) == "registration" && phraseOf(e) == "" && rows[0].By == "" {
+			continue // it can change the state, as a refresh can, but did not
 		}
 		d, repeats := detailOf(e), false
 		switch work := d.text("verb") + d.text("operation_id"); e.Action {
