@@ -33,12 +33,12 @@ func auditPage(r *request) (*page, error) {
 	// Rows should not move while they are read.
 	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-checkpoint"), r.button("audit-verify")}}
 	p.add(r.filters(
-		field{Name: "subject", Label: "Subject", Placeholder: "Machine, module or other name"},
-		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as ada or system"},
+		field{Name: "subject", Label: "Subject", Placeholder: "Machine or other name"},
+		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as ada"},
 		field{Name: "search", Label: "Text", Placeholder: "Text, such as a reason"},
-		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node.quiesce"},
-		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d or 2026-11-30"},
-		field{Name: "until", Label: "Until", Placeholder: "Until, such as 2026-11-30 14:00"},
+		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node"},
+		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d"},
+		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"},
 		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}}))
 	entries, err := r.api.Audit(r.ctx, api.AuditFilter{
 		Paging: r.paging(), NewestFirst: true, WithNames: true, Subject: r.query("subject"), Actor: r.query("actor"), People: r.query("people") != "",
