@@ -172,6 +172,7 @@ type button struct {
 	Dialog   string // URL of the action
 	Href     string
 	Download bool   // Href is a file to save
+	Print    bool   // it prints the page instead
 	Style    string // primary, danger or empty
 	Reason   string // why it is disabled; empty if it is enabled
 	Hidden   bool   // the operator may not use it

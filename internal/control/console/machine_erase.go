@@ -88,7 +88,7 @@ func (d *dialog) submitErases(what string) {
 }
 
 func machineErasureCard(r *request, x *api.MachineErasure) component {
-	buttons := []button{linkButton("View erasures", "/disks/erasures")}
+	buttons := []button{linkButton("View erasures", "/disks/erasures"), linkButton("Certificates", certificatesHref(x.ServerUUID))}
 	for _, e := range x.Erasures {
 		if !e.State.Ended() {
 			buttons = append(buttons, r.button("erasure-cancel", "id", e.ID))
