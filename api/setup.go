@@ -92,7 +92,9 @@ type SetupRequest struct {
 	Disks       []string `json:"disks,omitempty"`
 	Exclude     []string `json:"exclude,omitempty"`
 	Compression string   `json:"disk_compress,omitempty"` // one of Compressions
-	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label
+	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label; by default, the plan chooses a free one
+	// Labels are given to the new node. They take precedence over imported ones.
+	Labels map[string]string `json:"labels,omitempty"`
 	// Rebuild allows replacing an existing pool that is stamped with this machine's
 	// server UUID. Any other pool is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
@@ -125,6 +127,8 @@ type SetupPlan struct {
 	Hostname    string       `json:"hostname,omitempty"`
 	Rebuild     bool         `json:"rebuild,omitempty"`
 	Image       *ImageRef    `json:"assigned_pi,omitempty"`
+	// Labels are those of the request.
+	Labels map[string]string `json:"labels,omitempty"`
 	// PublicKey is the key that the machine announced during this boot. It binds the
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string   `json:"public_key,omitempty"`
@@ -169,6 +173,10 @@ type SetupApproval struct {
 	SetupRequest
 	Plan    string `json:"plan"`
 	Confirm string `json:"confirm"`
+	// Review is the digest of a review of several plans that the operator confirmed as a whole.
+	// The audit log records it. With it, Confirm may be empty if all of the machine's disks
+	// were read and found empty.
+	Review string `json:"review,omitempty" pattern:"^sha256:[0-9a-f]{64}$"`
 }
 
 // A SetupGrant is the response to a setup approval. OperationID correlates the audit

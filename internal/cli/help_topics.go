@@ -78,7 +78,7 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --serial SERIAL
     A command that destroys data or gives it up needs the serial number of the
     machine or disk even with --yes, so that a mistyped name cannot wipe the wrong
-    one. These commands are machine approve, node add, machine factory-reset,
+    one. These commands are machine approve, machine factory-reset,
     machine retire, machine expunge, machine erase, disk expunge, disk erase
     and any with --erase. If the hardware has no serial number, use the machine's UUID
     or the disk's ID, or its WWN to erase it. With --selector, they prompt for each
@@ -87,6 +87,11 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     disk remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.
     machine remove needs it only with --erase.
+
+--confirm DIGEST
+    machine approve takes the digest that its dry run printed, with --yes. It then
+    approves exactly those plans, also with --selector, and needs --serial only for
+    the machines with data. Separate their serial numbers with commas.
 
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no
@@ -99,8 +104,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --dry-run
     Print what would be done, and change nothing. It never prompts. The control
     plane checks the request, so a dry run needs the same permission and fails
-    with the same error as the real command. Only the claim code of node add is
-    not checked.
+    with the same error as the real command. Only the claim code of machine approve
+    is not checked.
 
     A command that can stop, move or remove workloads prints its impact, for all
     matches of --selector together. Without --dry-run it prints that to standard

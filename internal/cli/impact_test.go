@@ -31,7 +31,7 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		// These destroy only disks that no placement uses any more, and list them.
 		"disk erase", "machine erase",
 		// A machine in setup has no node. The factory reset before a reinstallation shows the impact.
-		"node add", "machine approve",
+		"machine approve",
 	}
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")

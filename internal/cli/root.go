@@ -82,8 +82,6 @@ func NewRoot(a *cmdutil.App) *cobra.Command {
 		cmdutil.NewSection("Other", devcmd.Dev(a), versionCmd(a)))
 	cmdutil.AddSections(root, cmdutil.NewSection("Node", machinecmd.Node(a), machinecmd.Registration(a)))
 
-	cmdutil.AddSections(root, cmdutil.NewSection("Layout", machinecmd.Layout(a)))
-
 	cmdutil.AddSections(root, cmdutil.NewSection("Event", auditcmd.Events(a)))
 
 	root.SetHelpCommandGroupID("Other")

@@ -136,8 +136,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"auth token revoke":          idOf("auth token issue", "id"),
 		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind firmware", "name"),
 	}
-	// "node add" shares approveSetup with approve-setup. A provider needs a database
-	// server, so "secret provider rm" is run on one that does not exist.
+	// A provider needs a database server, so "secret provider rm" is run on one that does not exist.
 	arguments["secret provider rm"] = "app"
 	// The control plane refuses these, and the dry run must do so in the same words.
 	refusals := map[string]string{
@@ -168,7 +167,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !trait.Has(c, trait.Previewable) || name == "node add" || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
+		if !trait.Has(c, trait.Previewable) || path[0] == "recovery" || path[0] == "power" || path[0] == "bmc" ||
 			path[0] == "erasure" || name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
 			return
 		}
@@ -205,7 +204,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		}
 		if cmdutil.AcceptsSerial(c) { // SIM00001-1 is half of a mirror, so its removal needs the serial number
 			f.Expect(cmdutil.ExitFailed, "y\n", name+" "+args, "is not the serial number")
-			if !strings.HasSuffix(name, "approve-setup") {
+			if name != "machine approve" {
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
 			}

@@ -17,6 +17,7 @@ var (
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
+	anyReview  = regexp.MustCompile(`--confirm [0-9a-f]{16}`)
 	anyHash    = regexp.MustCompile(`[0-9a-f]{64}`)
 	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
@@ -54,6 +55,7 @@ func (w *walk) normalize(out string) string {
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyAgo.ReplaceAllString(out, "now")
 	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })
+	out = anyReview.ReplaceAllString(out, "--confirm 9f86d081884c7d65")
 	out = anyHash.ReplaceAllString(out, "…")
 	out = anyCount.ReplaceAllStringFunc(out, func(s string) string { return regexp.MustCompile(`\d+`).ReplaceAllString(s, "N") })
 	out = booters.ReplaceAllString(out, "confirmed by 1 of 1 booter")

@@ -194,7 +194,7 @@ func (d *enrollClient) codeFile() string { return filepath.Join(d.state, "claim-
 
 // ShowCode prints the code and, if possible, writes it to a file.
 func (d *enrollClient) ShowCode(code string) {
-	fmt.Fprintf(d.e.out, "\n    Claim code:  %s\n\nApprove it within an hour:  muster registration approve %s\n\n", code, code)
+	fmt.Fprintf(d.e.out, "\n    Claim code:  %s\n\nApprove it within an hour:  muster machine approve --code %s\n\n", code, code)
 	if err := os.WriteFile(d.codeFile(), []byte(code+"\n"), 0o600); err != nil {
 		d.e.logf("cannot write the claim code to a file: %v", err)
 	}

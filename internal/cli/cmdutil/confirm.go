@@ -135,7 +135,7 @@ func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
 		return "", nil
 	}
 	question := strings.ToUpper(change.Action[:1]) + change.Action[1:] + "? [y/N] "
-	answer, err := a.promptForAnswer(c.Context(), change.Warning, display.Clean(question))
+	answer, err := a.Prompt(c.Context(), change.Warning, display.Clean(question))
 	if err != nil {
 		return "", WithHint(fmt.Errorf("nothing was changed: not confirmed (%w)", err), "use --yes to skip the prompt")
 	}
@@ -160,7 +160,7 @@ func (a *App) ConfirmSerial(ctx context.Context, h Hardware, warning string) (st
 	if !a.Flags.Yes {
 		var err error
 		question := fmt.Sprintf("Type the %s of %s to continue, or anything else to cancel: ", label, h.Title)
-		if answer, err = a.promptForAnswer(ctx, warning, question); err != nil {
+		if answer, err = a.Prompt(ctx, warning, question); err != nil {
 			return "", fmt.Errorf("nothing was changed: the %s was not confirmed (%w)", label, err)
 		}
 	}
@@ -170,8 +170,8 @@ func (a *App) ConfirmSerial(ctx context.Context, h Hardware, warning string) (st
 	return answer, nil
 }
 
-// promptForAnswer prints an optional warning and a question, and reads one line.
-func (a *App) promptForAnswer(ctx context.Context, warning, question string) (string, error) {
+// Prompt prints an optional warning and a question, and reads one line.
+func (a *App) Prompt(ctx context.Context, warning, question string) (string, error) {
 	if warning != "" {
 		fmt.Fprintln(a.Stderr, a.Colorize(Red, warning))
 	}

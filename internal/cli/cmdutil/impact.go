@@ -174,7 +174,7 @@ func (e *unconfirmedError) Unwrap() error { return e.cause }
 
 func (a *App) promptForModuleNames(ctx context.Context, names []string) error {
 	for _, name := range names {
-		answer, err := a.promptForAnswer(ctx, "", fmt.Sprintf("Type the name of module %s to abandon its data, or anything else to cancel: ", display.Clean(name)))
+		answer, err := a.Prompt(ctx, "", fmt.Sprintf("Type the name of module %s to abandon its data, or anything else to cancel: ", display.Clean(name)))
 		if err != nil {
 			return fmt.Errorf("not confirmed (%w)", err)
 		}
@@ -186,7 +186,7 @@ func (a *App) promptForModuleNames(ctx context.Context, names []string) error {
 }
 
 func (a *App) promptToContinue(ctx context.Context) error {
-	answer, err := a.promptForAnswer(ctx, "", "Continue? [y/N] ")
+	answer, err := a.Prompt(ctx, "", "Continue? [y/N] ")
 	if err != nil {
 		return fmt.Errorf("not confirmed (%w)", err)
 	}

@@ -134,7 +134,7 @@ func (a *App) confirmSelection(ctx context.Context) error {
 		return nil
 	}
 	if !a.Flags.Yes && !a.Flags.DryRun {
-		typed, err := a.promptForAnswer(ctx, "", fmt.Sprintf("Type the number of targets (%d) to continue, or anything else to cancel: ", s.size))
+		typed, err := a.Prompt(ctx, "", fmt.Sprintf("Type the number of targets (%d) to continue, or anything else to cancel: ", s.size))
 		if err != nil {
 			return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
 		}

@@ -45,7 +45,7 @@ func Machine(a *cmdutil.App) *cobra.Command {
 	return cmdutil.AddSections(cmdutil.Group("machine", "Approve, inspect, maintain and remove servers", machineLong),
 		cmdutil.NewSection("Inspection", machineLs(a), hardware(machineShow(a)), machineExplain(a), registrationHistory(a), nodeLogs(a),
 			nodeInventory(a), powercmd.Console(a)),
-		cmdutil.NewSection("Approval", machineImport(a), a.WithSelector(registrationApproveSetup(a), "MACHINE", find.RegistrationTargets, "hostname"),
+		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a),
 			registered(registrationCancelSetup(a)), hardware(identity)),
 		cmdutil.NewSection("Configuration", nodeLabel(a), hardware(machineNote(a)), powercmd.Ownership(a), config, credential, powercmd.BMC(a)),
 		cmdutil.NewSection("Maintenance", nodes(nodeCordon(a)), nodes(nodeDrain(a)), nodes(nodeUncordon(a)), nodeReboot(a), powercmd.Power(a)),

@@ -12,7 +12,7 @@ import (
 // TestImportHowTo runs the page's import commands on its tables.
 func TestImportHowTo(t *testing.T) {
 	t.Parallel()
-	imports, _, _ := strings.Cut(clitest.ReadPage(t, "how-to/add-many-machines.md").Text, "## Warn about")
+	imports, _, _ := strings.Cut(clitest.ReadPage(t, "how-to/add-many-machines.md").Text, "## Approve a rack")
 	page, f := testbed.Page{Text: imports}, clitest.Start(t, 1)
 	var paths []string
 	for i, name := range []string{"machines.csv", "netbox.csv", "assets.csv"} {

@@ -22,7 +22,7 @@ import (
 // Node returns the command "muster node".
 func Node(a *cmdutil.App) *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "NODE", nodeTargets) }
-	return cmdutil.Group("node", "List nodes", "", nodeLs(a), nodeShow(a), nodeRename(a), selectable(nodeNote(a)), selectable(nodeReservoir(a)), nodeAdd(a))
+	return cmdutil.Group("node", "List nodes", "", nodeLs(a), nodeShow(a), nodeRename(a), selectable(nodeNote(a)), selectable(nodeReservoir(a)))
 }
 
 func nodeLs(a *cmdutil.App) *cobra.Command {

@@ -21,7 +21,7 @@ import (
 // Registration returns the command "muster registration".
 func Registration(a *cmdutil.App) *cobra.Command {
 	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "MACHINE", find.RegistrationTargets) }
-	return cmdutil.Group("registration", "List registrations", "", registrationLs(a), registrationShow(a), registrationLog(a), registrationApprove(a),
+	return cmdutil.Group("registration", "List registrations", "", registrationLs(a), registrationShow(a), registrationLog(a),
 		selectable(registrationRootPassword(a)), selectable(registrationRm(a)))
 }
 
@@ -169,29 +169,6 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration) {
 		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
 		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", cmdutil.MachineRef(r))
-	}
-}
-
-func registrationApprove(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "approve CODE",
-		Short: "Approve a pending machine by its claim code",
-		Long: `Approve a pending machine by its claim code. The code (XXX-XXX) is shown on the
-machine's console and in /var/lib/muster-host/claim-code. The machine then fetches its
-own key, which is never shown to operators.`,
-		Example: `  muster registration approve K7P-2QX`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			code, err := api.ParseClaimCode(args[0])
-			if err != nil {
-				return cmdutil.Usagef("%v", err)
-			}
-			r, err := f.ApproveCode(c.Context(), code)
-			if err != nil {
-				return err
-			}
-			defer printInventoryWarnings(a, a.Stderr, r.Warnings)
-			return a.PrintResult(r, func(w io.Writer) { printRegistrationResult(a, w, r, "approved"+enrollmentSuffix(r)) })
-		}),
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,106 +15,252 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/approval"
 )
 
-func registrationApproveSetup(a *cmdutil.App) *cobra.Command {
-	var o setupFlags
-	c := &cobra.Command{
-		Use:   "approve MACHINE",
-		Short: "Approve a machine's installation (destroys data on the planned disks)",
-		Long: `Approve the installation of a machine that is awaiting setup. The command shows
-the plan, including the data that each disk would lose, and asks you to type the
-machine's serial number (or its UUID, if it has none). With --dry-run it only shows the
-plan, which a read-only key may do too.
+const approveLong = `Approve machines that await setup, which destroys the data on the planned disks. With
+--dry-run, the command only shows the plans.
+
+For one machine, it shows every disk and asks you to type the serial number (or the
+UUID, if there is none). For several, or with --selector, it groups equal plans and
+asks once for all machines whose disks are empty. A machine with data, or with a disk
+that could not be read, still needs its own serial number. A failure of one machine
+does not stop the others.
+
+An approval is bound to the disks that were planned. If one has changed by the time
+setup starts, the machine refuses to install. In a script, pass the digest of a dry
+run to --yes --confirm, and list the machines with data in --serial. Nothing is
+approved if a machine, disk or option differs from the dry run. For one machine,
+--yes --serial is enough. Approval requires an operator's login, not an API key.
+
+The default hostname is the imported one, the machine's earlier one, or its serial
+number in lower case. In --hostname, {serial} stands for that serial number, and {01}
+counts from 01, passing over names that are taken. Machines are numbered in the order
+of the arguments or, with --selector, of their serial numbers.
 
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
-image (see "muster image import") to one disk, and leaves the others untouched.
-cloud-init gets the hostname, the network, the user data, and the SSH keys of
---ssh-key and of the boot policy.
+image to one disk, and leaves the others untouched. cloud-init gets the hostname, the
+network, the user data, and the SSH keys of --ssh-key and of the boot policy.
 
-The approval is bound to the disks shown. If a disk has changed by the time setup
-starts, the machine refuses to install.
+With --code, the command admits a pending machine, which already has an operating
+system. That never erases anything. The code is on the machine's console and in
+/var/lib/muster-host/claim-code. If you name the machine too, it must be its code.`
 
-Approval requires an operator login; API keys are not accepted. In scripts, use an
-operator token with --yes and --serial. With --selector, each machine is shown and
-confirmed in turn, and --yes is not allowed.`,
-		Example: `  # Review the plan, confirm and install
-  muster machine approve 8CX2P53
+const approveExample = `  # Review one machine, confirm, and wait until it is in service
+  muster machine approve 8CX2P53 --hostname web1 --wait
 
-  # Show the plan only
-  muster machine approve 8CX2P53 --dry-run
+  # Try other layouts
   muster machine approve 8CX2P53 --dry-run --layout mirror --exclude S4EVNX0R
   muster machine approve 8CX2P53 --dry-run --disks S4EVNX0T,S4EVNX0V
+
+  # Approve a rack in one review
+  muster machine approve --selector rack=r1 --hostname 'r1-n{01}' --label role=compute --wait
+
+  # The same in a script
+  muster machine approve --selector rack=r1 --dry-run
+  muster machine approve --selector rack=r1 --yes --confirm 9f86d081884c7d65
 
   # Install a distribution's cloud image
   muster machine approve 8CX2P53 --image ubuntu-24.04 --ssh-key ada.pub --user-data web.yaml
 
-  # In a script: wait for the result and exit 1 on failure
-  muster machine approve 8CX2P53 --hostname web1 --yes --serial 8CX2P53 --wait`,
-		Annotations: trait.Set(trait.DestroysData | trait.Async),
-		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
-			return approveSetup(a, c, f, r, &o)
-		}),
+  # Admit a machine by its claim code
+  muster machine approve --code K7P-2QX`
+
+// An approver holds the options of "muster machine approve".
+type approver struct {
+	*cmdutil.App
+	setup                   setupFlags
+	selector, code, confirm string
+}
+
+func machineApprove(a *cmdutil.App) *cobra.Command {
+	o := &approver{App: a}
+	c := &cobra.Command{
+		Use:         "approve [MACHINE...]",
+		Short:       "Approve new machines (a setup destroys data on the planned disks)",
+		Long:        approveLong,
+		Example:     approveExample,
+		Annotations: trait.Set(trait.Destructive | trait.SerialConditional | trait.Async),
+		SuggestFor:  []string{"add", "plan-setup"},
+		Args:        o.checkArgs,
+		RunE:        a.WithClient(o.run),
 	}
-	o.addFlags(a, c)
-	c.SuggestFor = []string{"plan-setup"}
+	o.setup.addFlags(a, c)
+	f := c.Flags()
+	f.StringVar(&o.selector, "selector", "", "instead of MACHINE: select "+cmdutil.SelectorExample)
+	f.StringVar(&o.code, "code", "", "claim code of a pending machine, which is admitted without a setup")
+	f.StringVar(&o.confirm, "confirm", "", "with --yes: the digest that --dry-run printed")
+	cmdutil.FlagRequires(c, "confirm", "yes")
 	return c
 }
 
-// approveSetup is the only operation that allows disks to be overwritten. It sends no
-// approval until the plan has been shown and the serial number confirmed.
-func approveSetup(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Registration, o *setupFlags) error {
-	ctx := c.Context()
-	if err := o.readFiles(a); err != nil {
-		return err
+// isBatch reports whether the command line can stand for several machines. How many it
+// matches makes no difference.
+func (o *approver) isBatch(args []string) bool { return o.selector != "" || len(args) > 1 }
+
+func (o *approver) checkArgs(c *cobra.Command, args []string) error {
+	unconfirmed := o.Flags.Yes && !o.Flags.DryRun && o.confirm == ""
+	switch {
+	case c.Flags().Changed("code"):
+		return o.checkCodeArgs(c, args)
+	case (len(args) == 0) == (o.selector == ""):
+		return cmdutil.Usagef("%s: specify either MACHINE, --selector or --code", c.CommandPath())
+	case unconfirmed && o.isBatch(args):
+		return cmdutil.Usagef("--yes requires --confirm here, with the digest that --dry-run prints, so that only reviewed disks are erased")
+	case unconfirmed && o.Flags.Serial == "":
+		return cmdutil.Usagef("--yes requires --serial or --confirm here, so that a typo cannot destroy data on the wrong hardware")
 	}
-	req := o.buildRequest(c)
-	p, err := f.PlanSetup(ctx, r.ServerUUID, req)
+	return cmdutil.CheckSelector(o.selector)
+}
+
+func (o *approver) checkCodeArgs(c *cobra.Command, args []string) (err error) {
+	if len(args) > 1 {
+		return cmdutil.Usagef("a claim code belongs to one machine")
+	}
+	if o.code, err = api.ParseClaimCode(o.code); err != nil {
+		return cmdutil.Usagef("--code: %v", err)
+	}
+	allowed := map[string]bool{"code": true, "dry-run": true, "yes": true, "wait": true, "timeout": true}
+	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Changed && !allowed[f.Name] {
+			err = cmdutil.Usagef("--%s is a setup option and cannot be used with --code", f.Name)
+		}
+	})
+	return err
+}
+
+// run chooses the operation by the command line alone, never by a machine's state.
+func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+	if o.code != "" {
+		return o.approveCode(c, f, args)
+	}
+	request, err := o.setup.buildRequest(o.App, c)
 	if err != nil {
 		return err
 	}
-	target := cmdutil.MachineIdentity(p.ServerUUID, p.Serial, cmp.Or(p.Hostname, r.Hostname))
-	target.SerialOnly = true
-	if a.Flags.DryRun {
-		if !a.Structured() { // The plan is useful even if it cannot be approved yet.
-			printSetupPlan(a, a.Stdout, r, p)
+	if o.isBatch(args) {
+		return o.approveBatch(c.Context(), f, args, request)
+	}
+	r, err := find.Registration(c.Context(), f, args[0])
+	if err != nil {
+		return err
+	}
+	if r.State == api.Pending {
+		return cmdutil.WithHint(
+			api.Problemf(api.CodeConflict, "machine %s is pending: it needs no setup, but its claim code", cmdutil.MachineRef(r)),
+			"muster machine approve --code CODE, with the code on its console")
+	}
+	return o.approveOne(c.Context(), f, r, request)
+}
+
+func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+	ctx, whom, approve := c.Context(), "the machine that shows "+o.code, f.ApproveCode
+	if len(args) == 1 {
+		r, err := find.Registration(ctx, f, args[0])
+		if err != nil {
+			return err
 		}
+		if r.State != api.Pending {
+			return cmdutil.WithHint(
+				api.Problemf(api.CodeConflict, "machine %s has no claim code: its state is %s", cmdutil.MachineRef(r), r.State),
+				"muster machine explain "+r.ServerUUID)
+		}
+		whom = "machine " + cmdutil.MachineRef(r)
+		approve = func(ctx context.Context, code string) (api.Registration, error) {
+			return f.ApproveMachine(ctx, r.ServerUUID, code)
+		}
+	}
+	if o.Flags.DryRun {
+		return o.PrintDryRun(c, cmdutil.Change{Action: "approve " + whom, Warning: "a dry run does not check the claim code"})
+	}
+	r, err := approve(ctx, o.code)
+	if err != nil {
+		return err
+	}
+	defer printInventoryWarnings(o.App, o.Stderr, r.Warnings)
+	printApproved := func(w io.Writer) { printRegistrationResult(o.App, w, r, "approved"+enrollmentSuffix(r)) }
+	if !o.Flags.Wait {
+		return o.PrintResult(r, printApproved)
+	}
+	printApproved(o.Stderr)
+	return awaitOne(ctx, o.App, f, &arrival{registration: r, stage: stageConnecting})
+}
+
+func plannerOf(ctx context.Context, f api.Fleet) approval.Planner {
+	return func(uuid string, q api.SetupRequest) (api.SetupPlan, error) { return f.PlanSetup(ctx, uuid, q) }
+}
+
+// planOutput returns where plans are shown. With JSON or YAML output the operator must still see them.
+func (o *approver) planOutput() io.Writer {
+	if o.Structured() {
+		return o.Stderr
+	}
+	return o.Stdout
+}
+
+// checkDigest returns an error if --confirm was given for other plans than the current ones.
+func (o *approver) checkDigest(digest string) error {
+	if o.confirm == "" || approval.Confirms(o.confirm, digest) {
+		return nil
+	}
+	return cmdutil.WithHint(
+		api.Problemf(api.CodeConflict, "nothing was changed: the machines, their disks or the options are not those of the review %.80s", o.confirm),
+		"review them again with --dry-run")
+}
+
+// approveOne shows a machine's plan disk by disk, and approves it once it is confirmed.
+func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registration, request api.SetupRequest) error {
+	request, p, err := approval.PlanOne(r.ServerUUID, r.Serial, request, plannerOf(ctx, f))
+	if err != nil {
+		return err
+	}
+	if !o.Flags.DryRun || !o.Structured() { // The plan is useful even if it cannot be approved yet.
+		printSetupPlan(o.App, o.planOutput(), r, p)
+	}
+	if err := o.checkDigest(p.Digest); err != nil {
+		return err
+	}
+	target := cmdutil.MachineIdentity(p.ServerUUID, p.Serial, r.Hostname)
+	target.SerialOnly = true
+	a := api.SetupApproval{SetupRequest: request, Plan: p.Digest}
+	if o.Flags.DryRun {
+		a.Confirm = cmp.Or(strings.TrimSpace(o.Flags.Serial), target.DryRunAnswer())
 		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
-			return cmdutil.ErrorOf(f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: cmp.Or(strings.TrimSpace(a.Flags.Serial), target.DryRunAnswer())}))
+			return cmdutil.ErrorOf(f.ApproveSetup(ctx, r.ServerUUID, a))
 		}); err != nil {
 			return err
 		}
-		return a.PrintResult(p, func(w io.Writer) { fmt.Fprintln(w, "\ndry run: nothing was changed") })
-	}
-	// With JSON or YAML output the operator must still see the plan, so it goes to stderr.
-	w := a.Stdout
-	if a.Structured() {
-		w = a.Stderr
-	}
-	printSetupPlan(a, w, r, p)
-	if r.DisconnectReason != "" {
-		a.Warn(a.Stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", r.DisconnectReason)
-	}
-	if !a.Flags.Yes {
-		fmt.Fprintln(a.Stderr)
-	}
-	typed, err := a.ConfirmSerial(ctx, *target, "All data on "+theseDisks(len(p.Members()))+" will be destroyed.")
-	if err != nil {
-		return err
-	}
-	g, err := f.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: req, Plan: p.Digest, Confirm: typed})
-	if err != nil {
-		return err
-	}
-	if !a.Flags.Wait {
-		return a.PrintResult(g, func(w io.Writer) {
-			printSetupGrant(a, w, g)
-			fmt.Fprintf(a.Stderr, "follow progress: muster registration log --follow %s\n", cmdutil.MachineRef(g.Registration))
+		return o.PrintResult(p, func(w io.Writer) {
+			fmt.Fprintln(w, "\ndry run: nothing was changed")
+			printConfirmHint(o.Stderr, p.Digest, serialsToConfirm(p))
 		})
 	}
-	printSetupGrant(a, a.Stderr, g)
-	return awaitSetup(ctx, a, f, g)
+	if r.DisconnectReason != "" {
+		o.Warn(o.Stderr, "the machine is disconnected and cannot be approved until it reconnects: %s", r.DisconnectReason)
+	}
+	if !o.Flags.Yes {
+		fmt.Fprintln(o.Stderr)
+	}
+	if o.confirm != "" && o.Flags.Serial == "" {
+		a.Review, err = p.Digest, requireSerials(serialsToConfirm(p))
+	} else {
+		a.Confirm, err = o.ConfirmSerial(ctx, *target, "All data on "+theseDisks(len(p.Members()))+" will be destroyed.")
+	}
+	if err != nil {
+		return err
+	}
+	g, err := f.ApproveSetup(ctx, r.ServerUUID, a)
+	if err != nil {
+		return err
+	}
+	if !o.Flags.Wait {
+		return o.PrintResult(g, func(w io.Writer) {
+			printSetupGrant(o.App, w, g)
+			fmt.Fprintf(o.Stderr, "follow progress: muster registration log --follow %s\n", cmdutil.MachineRef(g.Registration))
+		})
+	}
+	printSetupGrant(o.App, o.Stderr, g)
+	return awaitOne(ctx, o.App, f, newArrival(g))
 }
 
 func printSetupGrant(a *cmdutil.App, w io.Writer, g api.SetupGrant) {
@@ -127,164 +272,9 @@ func printSetupGrant(a *cmdutil.App, w io.Writer, g api.SetupGrant) {
 	)
 }
 
-// pollInterval is how often --wait polls.
-const pollInterval = time.Second
-
-// awaitSetup waits until the approved setup attempt completes or fails.
-func awaitSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, g api.SetupGrant) error {
-	steps := &setupWatcher{App: a, w: a.Stderr}
-	var r api.Registration
-	announced := false
-	err := a.WaitUntil(ctx, func(ctx context.Context) (pending string, err error) {
-		const running = "setup to finish (Ctrl-C stops waiting; setup continues)"
-		if !announced { // Print this even if the setup ends before the first poll.
-			announced = true
-			return running, nil
-		}
-		// The setup log is only for display. The registration's state decides the
-		// outcome.
-		if a.Terminal {
-			if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: g.OperationID, After: steps.last}); err == nil {
-				steps.printLines(l)
-			}
-		}
-		r, err = f.Registration(ctx, g.Registration.ServerUUID)
-		switch {
-		case err != nil:
-			return "", err
-		case r.State == api.Approved && r.SetupEpoch <= g.Epoch:
-			return "", nil
-		case r.State != api.SettingUp || r.SetupEpoch != g.Epoch:
-			reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
-			return "", cmdutil.WithHint(
-				fmt.Errorf("setup of %s failed: %s", r.ServerUUID, display.Clean(reason)),
-				"muster registration log "+cmdutil.ShortUUID(r.ServerUUID),
-			)
-		}
-		return running, nil
-	})
-	if err != nil {
-		return err
-	}
-	return a.PrintResult(r, func(w io.Writer) {
-		printRegistrationResult(a, w, r, "approved")
-		fmt.Fprintln(a.Stderr, "the machine is rebooting; check that it comes online: muster node ls")
-	})
-}
-
 func theseDisks(n int) string {
 	if n == 1 {
 		return "this disk"
 	}
 	return fmt.Sprintf("these %d disks", n)
-}
-
-func nodeAdd(a *cmdutil.App) *cobra.Command {
-	var o setupFlags
-	var code string
-	c := &cobra.Command{
-		Use:   "add PART SERIAL",
-		Short: "Approve a machine by its part and serial number",
-		Long: `Approve a machine by its part and serial number, as listed by "muster machine ls
---unadopted". Use - for a missing value. The same checks apply as for any other
-approval.
-
-A pending machine requires --code, the claim code shown on its console, because any
-machine can report any serial number.
-
-A machine that is awaiting setup is installed, which destroys the data on the
-planned disks. The command shows the plan and asks for the serial number, like
-"muster machine approve", and accepts the same flags.`,
-		Example: `  muster node add "PowerEdge R640" 8DZ6J93 --hostname web2
-  muster node add ThinkPad PF2K9X1 --code K7P-2QX`,
-		Annotations: trait.Set(trait.DestroysData | trait.Async),
-		PreRunE: func(c *cobra.Command, _ []string) (err error) {
-			if code == "" {
-				return nil
-			}
-			if code, err = api.ParseClaimCode(code); err != nil {
-				return cmdutil.Usagef("--code: %v", err)
-			}
-			c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-				if f.Changed && f.Name != "code" && f.Name != "dry-run" {
-					err = cmdutil.Usagef("--%s is a setup option and cannot be used with --code", f.Name)
-				}
-			})
-			return err
-		},
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			r, err := findByPart(c.Context(), f, args[0], args[1])
-			switch {
-			case err != nil:
-				return err
-			case r.State == api.AwaitingSetup && code == "":
-				return approveSetup(a, c, f, r, &o)
-			case r.State == api.AwaitingSetup:
-				return cmdutil.Usagef("machine %s has no claim code: it is awaiting setup, which destroys the data on its disks", r.ServerUUID)
-			case r.State != api.Pending:
-				return notApprovableError(r.ServerUUID, string(r.State))
-			case code == "":
-				return cmdutil.Usagef("machine %s is pending: specify --code with the claim code shown on its console", r.ServerUUID)
-			case a.Flags.DryRun:
-				return a.PrintDryRun(c, cmdutil.Change{Action: "approve machine " + cmdutil.MachineRef(r), Warning: "a dry run does not check the claim code"})
-			}
-			if r, err = f.ApproveMachine(c.Context(), r.ServerUUID, code); err != nil {
-				return err
-			}
-			return a.PrintResult(r, func(w io.Writer) { printRegistrationResult(a, w, r, "approved"+enrollmentSuffix(r)) })
-		}),
-	}
-	o.addFlags(a, c)
-	c.Flags().StringVar(&code, "code", "", "claim code shown on the console of a pending machine")
-	return a.Complete(c, completeParts, "PART", "SERIAL")
-}
-
-func notApprovableError(id, state string) error {
-	p := api.Problemf(api.CodeConflict, "cannot add machine %s: its state is %s", id, state)
-	p.State = state
-	return cmdutil.WithHint(p, "muster machine explain "+id)
-}
-
-// findByPart returns the registration with the given part and serial number. Several
-// matches are an error even if only one of them could be approved, because the operator
-// may mean another.
-func findByPart(ctx context.Context, f api.Fleet, part, serial string) (r api.Registration, err error) {
-	is := func(p, s string) bool {
-		return strings.EqualFold(cmp.Or(p, "-"), part) && strings.EqualFold(cmp.Or(s, "-"), serial)
-	}
-	ms, err := api.All(ctx, f.Machines, api.MachineFilter{State: api.MachineConflict})
-	if err != nil {
-		return r, err
-	}
-	for _, m := range ms {
-		if is(m.Product, m.Serial) {
-			return r, notApprovableError(m.ID, string(m.State))
-		}
-	}
-	var filter api.RegistrationFilter
-	if serial != "-" {
-		filter.Name = serial
-	}
-	rs, err := api.All(ctx, f.Registrations, filter)
-	if err != nil {
-		return r, err
-	}
-	switch rs = slices.DeleteFunc(rs, func(r api.Registration) bool { return !is(r.Product, r.Serial) }); len(rs) {
-	case 0:
-		return r, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no machine found with part %q and serial number %q", part, serial), "muster machine ls --unadopted")
-	case 1:
-		return f.Registration(ctx, rs[0].ServerUUID)
-	}
-	return r, cmdutil.WithHint(cmdutil.Usagef("%q %q matches %d machines: %s", part, serial, len(rs), find.DescribeRegistrations(rs)), "muster registration approve CODE, or muster machine approve UUID")
-}
-
-// completeParts completes the parts of unadopted machines or, once a part is given,
-// their serial numbers.
-func completeParts(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
-	all, err := api.All(ctx, f.UnadoptedMachines, api.UnadoptedMachineFilter{})
-	if len(now.Args) == 0 {
-		return cmdutil.Candidates(all, func(m api.UnadoptedMachine) (string, string) { return cmdutil.OrDash(m.Part), "" }), err
-	}
-	all = slices.DeleteFunc(all, func(m api.UnadoptedMachine) bool { return !strings.EqualFold(cmdutil.OrDash(m.Part), now.Args[0]) })
-	return cmdutil.Candidates(all, func(m api.UnadoptedMachine) (string, string) { return cmdutil.OrDash(m.Serial), "" }), err
 }

@@ -25,7 +25,8 @@ import (
 type setupFlags struct {
 	req           api.SetupRequest
 	spares, width int
-	// The files to read for a cloud image. They are read once, even for several machines.
+	labels        []string
+	// The files to read for a cloud image.
 	sshKeys           []string
 	userData, network string
 }
@@ -40,7 +41,8 @@ func (s *setupFlags) addFlags(a *cmdutil.App, c *cobra.Command) {
 	cmdutil.ListVar(f, &s.req.Disks, "disks", "use only these disks, by serial number, WWN or path")
 	cmdutil.ListVar(f, &s.req.Exclude, "exclude", "disks to leave untouched, by serial number, WWN or path")
 	cmdutil.ChoiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
-	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, as a single DNS label")
+	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, or a pattern such as r1-n{01} or r1-{serial} (default: the serial number)")
+	f.StringArrayVar(&s.labels, "label", nil, "label for the new node, as KEY=VALUE (repeatable)")
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
 	f.StringVar(&s.req.Image, "image", "", "cloud image to write to one disk, instead of building a pool")
 	f.StringArrayVar(&s.sshKeys, "ssh-key", nil, "with --image: file of SSH public keys for the image's default user (repeatable)")
@@ -78,19 +80,22 @@ func (s *setupFlags) readFiles(a *cmdutil.App) error {
 		}
 		*f.text = string(content)
 	}
-	s.sshKeys, s.userData, s.network = nil, "", ""
 	return nil
 }
 
-func (s *setupFlags) buildRequest(c *cobra.Command) api.SetupRequest {
-	r := s.req
+func (s *setupFlags) buildRequest(a *cmdutil.App, c *cobra.Command) (r api.SetupRequest, err error) {
+	if err := s.readFiles(a); err != nil {
+		return r, err
+	}
+	r = s.req
 	if c.Flags().Changed("spares") {
 		r.Spares = &s.spares
 	}
 	if c.Flags().Changed("width") {
 		r.Width = &s.width
 	}
-	return r
+	r.Labels, err = cmdutil.ParseLabelFilter(s.labels)
+	return r, err
 }
 
 // printSetupPlan prints the pool that would be created and the data that would be lost.
@@ -101,6 +106,7 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		"hardware", strings.TrimSpace(r.Manufacturer + " " + r.Product),
 		"mac", strings.Join(r.MACs, ", "),
 		"hostname", p.Hostname,
+		"labels", cmdutil.FormatLabels(p.Labels),
 	}
 	a.PrintFields(w, append(fields, setupResultFields(p)...)...)
 	fmt.Fprintln(w)

@@ -20,6 +20,7 @@ import (
 // Settings of "registration log --follow". A terminal polls more often, to update the
 // elapsed time.
 const (
+	pollInterval  = time.Second
 	watchWait     = 20 * time.Second
 	watchTerminal = time.Second
 	barWidth      = 24

@@ -61,6 +61,7 @@ type dialog struct {
 	IdempotencyKey string
 	Destructive    bool
 	Revision       string
+	Selected       []string // see selectList
 	Impacts        []api.Impact
 	Error          string
 
@@ -105,7 +106,10 @@ func serveAction(r *request) {
 		d.IdempotencyKey = rand.Text()
 	}
 	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
-	err := a.Build(r, d)
+	err := d.selectList()
+	if err == nil {
+		err = a.Build(r, d)
+	}
 	if err != nil {
 		d.Run = nil
 	} else {

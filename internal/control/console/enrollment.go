@@ -131,7 +131,7 @@ var enrollmentActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Submit, d.Text = "Approve a machine", "Approve", "The machine that shows this code joins the fleet."
 		code := d.text(field{Name: "code", Label: "Claim code", Placeholder: "XXX-XXX", Required: true, Help: "It is on the machine's screen, and in /var/lib/muster-host/claim-code."})
-		d.Command = command("registration", "approve", orPlaceholder(code, "CODE"))
+		d.Command = command("machine", "approve", option("code", orPlaceholder(code, "CODE")))
 		d.Run = func(ctx context.Context) error {
 			m, err := r.api.ApproveCode(ctx, code)
 			d.Done, d.Location = "Approved "+cmp.Or(m.Hostname, m.Serial, m.ServerUUID), href("/machines", m.ServerUUID)

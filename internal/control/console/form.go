@@ -87,6 +87,19 @@ func (d *dialog) words(f field) []string {
 	return strings.Fields(strings.ReplaceAll(d.text(f), ",", " "))
 }
 
+// labels adds a field for KEY=VALUE pairs. It returns them as a map and as typed.
+func (d *dialog) labels(f field) (map[string]string, []string) {
+	labels, pairs := map[string]string{}, d.words(f)
+	for _, pair := range pairs {
+		key, v, ok := strings.Cut(pair, "=")
+		if !ok {
+			d.reject("write each label as KEY=VALUE")
+		}
+		labels[key] = v
+	}
+	return labels, pairs
+}
+
 // textarea adds a field for a document. The operator can also load it from a file.
 func (d *dialog) textarea(f field) string {
 	return strings.ReplaceAll(d.addField("textarea", f).Value, "\r\n", "\n")
@@ -164,6 +177,16 @@ func (d *dialog) namedConfirmation(name, what, want string) string {
 	typed := strings.TrimSpace(d.addField("confirmation", field{Name: name, Label: "Type the " + what + " to confirm", Placeholder: want}).Value)
 	if typed != want {
 		d.reject("this is not the " + what)
+	}
+	return typed
+}
+
+// optionalConfirmation adds a field into which the operator types f.Placeholder or nothing. Unlike
+// a confirmation, it stays among the other fields, because a dialog may have many.
+func (d *dialog) optionalConfirmation(f field) string {
+	typed := strings.TrimSpace(d.addField("optional-confirmation", f).Value)
+	if typed != "" && typed != f.Placeholder {
+		d.reject("type " + f.Placeholder + ", or leave this empty")
 	}
 	return typed
 }

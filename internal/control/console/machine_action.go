@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A machineAction is an action on the machines that the parameter "id" names. It has either
-// One or, if it can be applied to a selection, Many.
+// A machineAction is an action on the machines that the parameter "id" names. It has One,
+// Many if it can be applied to a selection, or both.
 type machineAction struct {
 	action
 	// Blocker returns why a machine cannot take the action, or "".
@@ -48,7 +48,7 @@ func (a machineAction) build(r *request, d *dialog) error {
 	for _, m := range s.items {
 		d.Revision += m.ServerUUID + " " + m.NodeID + " " + m.MachineID + "\n"
 	}
-	if a.Many != nil {
+	if len(s.ids) > 1 || a.One == nil {
 		return a.Many(r, d, s)
 	}
 	return a.One(r, d, s.items[0])

@@ -39,7 +39,7 @@ func machinesPage(r *request) (*page, error) {
 	}
 	t.sortable(r, sort, map[string]string{"Machine": "name", "Status": "status", "Rack": "rack", "CPUs": "cpus", "Memory": "memory", "Last seen": "last_seen"})
 	t.markSecondary("Address", "CPUs", "Memory", "Disks", "Last seen")
-	t.Bulk = []button{r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
+	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
 	for _, m := range found.Items {
 		name := link(m.Name, href("/machines", m.ID)).withDetail(m.Product)
 		if m.Serial != m.Name {

@@ -59,12 +59,12 @@ func attentionCard(r *request, s api.FleetStatus) card {
 func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{Tone: display.SeverityOf(a.Severity), Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
 	switch {
+	case strings.HasPrefix(a.Command, "muster machine approve --code "):
+		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
 	case strings.HasPrefix(a.Command, "muster machine approve "):
 		review := r.button("approve-setup", "id", a.Machine).labeled("Review setup")
 		review.Style = ""
 		i.Buttons = []button{review}
-	case strings.HasPrefix(a.Command, "muster registration approve "):
-		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
 	case a.Kind == api.AttentionRecovery, a.Kind == api.AttentionNodesHeld:
 		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
 	case a.Kind == api.AttentionMasterKeyExposed:

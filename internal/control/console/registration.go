@@ -15,7 +15,7 @@ var registrationActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Title, d.Submit, d.Details = "Approve", "Approve", []component{machineFacts(m.MachineView)}
 			code := d.text(field{Name: "code", Label: "Claim code", Placeholder: "XXX-XXX", Required: true, Help: "Read it from the machine's own screen, because any machine can report any serial number."})
-			d.Command, d.Done = command("registration", "approve", orPlaceholder(code, "CODE")), "Approved "+m.Name
+			d.Command, d.Done = command("machine", "approve", m.ServerUUID, option("code", orPlaceholder(code, "CODE"))), "Approved "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ApproveMachine(ctx, m.ServerUUID, code)) }
 			return nil
 		},

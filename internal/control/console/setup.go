@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/approval"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
@@ -19,13 +20,14 @@ import (
 var approveSetupAction = machineAction{
 	action:  action{ID: "approve-setup", Label: "Approve setup", Permission: api.ActSetupApprove, Destructive: true},
 	Blocker: registrationAccepts(lifecycle.ApproveSetup),
+	Many:    buildBatchApproval,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
 		request, args := setupFields(d, m)
 		confirm := confirmMachine(d, m.MachineView)
 		d.Command = command(slices.Concat([]string{"machine", "approve", m.ServerUUID}, args)...)
 		d.Details = []component{machineFacts(m.MachineView)}
-		plan, err := r.api.PlanSetup(r.ctx, m.ServerUUID, request)
+		request, plan, err := approval.PlanOne(m.ServerUUID, m.Serial, request, r.planSetup)
 		if err != nil {
 			d.Details = append(d.Details, surveyedDisks(m, request))
 			return err
@@ -35,10 +37,10 @@ var approveSetupAction = machineAction{
 			d.Details = append(d.Details, cloudInitProperties(plan.Install))
 		}
 		if sources := plan.BootSources(); sources != "" {
-			d.Details = append(d.Details, notice{Text: "The node will boot from the " + sources + "."})
+			d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The node will boot from the " + sources + "."})
 		}
 		for _, w := range plan.Warnings {
-			if !strings.HasSuffix(w, "it will be destroyed") { // destructionNotice lists these
+			if !disklayout.IsDataWarning(w) { // destructionNotice lists these
 				d.Details = append(d.Details, notice{Tone: display.Warning, Text: sentence(w)})
 			}
 		}
@@ -50,17 +52,33 @@ var approveSetupAction = machineAction{
 	},
 }
 
-// setupFields adds the layout choices, and returns them as a request and as flags.
-func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []string) {
-	automatic := []choice{{"", "Automatic"}}
-	s.Hostname = d.text(field{Name: "hostname", Label: "Hostname", Placeholder: cmp.Or(orZero(m.Expected).Hostname, "Optional")})
+func (r *request) planSetup(serverUUID string, q api.SetupRequest) (api.SetupPlan, error) {
+	return r.api.PlanSetup(r.ctx, serverUUID, q)
+}
+
+func orAutomatic(choices []choice) []choice { return append([]choice{{"", "Automatic"}}, choices...) }
+
+// commonSetupFields adds the choices that apply to one machine or many, and returns them as a
+// request and as flags.
+func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []string) {
+	hostname.Name = "hostname"
+	s.Hostname = d.text(hostname)
+	var labels []string
+	s.Labels, labels = d.labels(field{Name: "labels", Label: "Labels", Placeholder: "rack=r1 role=web"})
 	if images := d.imageChoices(true); len(images) > 0 {
 		s.Image = d.choose(field{Name: "image", Label: "Operating system", Options: append([]choice{{"", "muster's image, with a pool"}}, images...)})
 	}
 	if s.Image == "" {
-		s.Layout = d.choose(field{Name: "layout", Label: "Layout", Options: append(automatic, literalChoices(api.Layouts...)...)})
-		s.Pool = api.PoolKind(d.choose(field{Name: "pool", Label: "File system", Options: append(automatic, literalChoices(api.PoolKinds...)...)}))
+		s.Layout = d.choose(field{Name: "layout", Label: "Layout", Options: orAutomatic(literalChoices(api.Layouts...))})
+		s.Pool = api.PoolKind(d.choose(field{Name: "pool", Label: "File system", Options: orAutomatic(literalChoices(api.PoolKinds...))}))
 	}
+	args = []string{option("hostname", s.Hostname), option("image", s.Image), option("layout", s.Layout), option("pool", s.Pool)}
+	return s, append(args, repeatedOption("label", labels)...)
+}
+
+// setupFields adds the choices for one machine, and returns them as a request and as flags.
+func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
+	s, args := commonSetupFields(d, field{Label: "Hostname", Placeholder: cmp.Or(orZero(m.Expected).Hostname, "Automatic")})
 	var disks []choice
 	hasOwnPool := false
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
@@ -73,30 +91,34 @@ func setupFields(d *dialog, m api.MachineDetail) (s api.SetupRequest, args []str
 		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace this machine's existing pool, and lose its data"}, false)
 	}
 	if s.Image != "" {
-		return installFields(d, s, append(automatic, disks...))
+		if disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: orAutomatic(disks)}); disk != "" {
+			s.Disks = []string{disk}
+		}
+		args = append(args, option("disks", strings.Join(s.Disks, ",")))
+		args = append(args, cloudInitFields(d, &s)...)
+	} else {
+		s.Exclude = d.checkboxes(field{Name: "exclude", Label: "Leave these disks untouched", Options: disks})
+		s.Disks = d.checkboxes(field{Name: "disks", Label: "Use only these disks", Options: disks, Advanced: true})
+		args = append(args, option("exclude", strings.Join(s.Exclude, ",")), option("disks", strings.Join(s.Disks, ",")))
+		args = append(args, advancedPoolFields(d, &s)...)
 	}
-	s.Exclude = d.checkboxes(field{Name: "exclude", Label: "Leave these disks untouched", Options: disks})
-	s.Disks = d.checkboxes(field{Name: "disks", Label: "Use only these disks", Options: disks, Advanced: true})
-	s.Width = d.optionalNumber(field{Name: "width", Label: "Disks per group", Placeholder: "Automatic", Advanced: true})
-	s.Spares = d.optionalNumber(field{Name: "spares", Label: "Hot spares", Placeholder: "Automatic", Advanced: true})
-	s.Compression = d.choose(field{Name: "disk_compress", Label: "Compression", Options: append(automatic, literalChoices(api.Compressions...)...), Advanced: true})
-	s.NoCache = d.checkbox(field{Name: "no_cache", Label: "Use no disk as a read cache", Advanced: true}, false)
-	return s, []string{
-		option("hostname", s.Hostname), option("layout", s.Layout), option("pool", s.Pool), option("exclude", strings.Join(s.Exclude, ",")), option("disks", strings.Join(s.Disks, ",")),
-		numberOption("width", s.Width), numberOption("spares", s.Spares), option("compression", s.Compression), toggle("no-cache", s.NoCache), toggle("rebuild", s.Rebuild),
-	}
+	return s, append(args, toggle("rebuild", s.Rebuild))
 }
 
-// installFields adds the choices for a cloud image to those in s.
-func installFields(d *dialog, s api.SetupRequest, disks []choice) (api.SetupRequest, []string) {
-	disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: disks})
-	if disk != "" {
-		s.Disks = []string{disk}
-	}
+// advancedPoolFields adds the rarer choices for a pool to s, and returns their flags.
+func advancedPoolFields(d *dialog, s *api.SetupRequest) []string {
+	s.Width = d.optionalNumber(field{Name: "width", Label: "Disks per group", Placeholder: "Automatic", Advanced: true})
+	s.Spares = d.optionalNumber(field{Name: "spares", Label: "Hot spares", Placeholder: "Automatic", Advanced: true})
+	s.Compression = d.choose(field{Name: "disk_compress", Label: "Compression", Options: orAutomatic(literalChoices(api.Compressions...)), Advanced: true})
+	s.NoCache = d.checkbox(field{Name: "no_cache", Label: "Use no disk as a read cache", Advanced: true}, false)
+	return []string{numberOption("width", s.Width), numberOption("spares", s.Spares), option("compression", s.Compression), toggle("no-cache", s.NoCache)}
+}
+
+// cloudInitFields adds the choices for a cloud image to s, and returns their flags.
+func cloudInitFields(d *dialog, s *api.SetupRequest) (args []string) {
 	s.SSHKeys = api.ParseAuthorizedKeys(d.textarea(field{Name: "ssh_keys", Label: "SSH public keys", Help: "One per line, for the image's default user. The boot policy's keys are added."}))
 	s.Network = d.textarea(field{Name: "network", Label: "Network", Help: "Netplan version 2. By default, the boot NIC keeps its address."})
 	s.UserData = d.textarea(field{Name: "user_data", Label: "User data", Placeholder: "#cloud-config"})
-	args := []string{option("hostname", s.Hostname), option("image", s.Image), option("disks", disk), toggle("rebuild", s.Rebuild)}
 	if len(s.SSHKeys) > 0 {
 		args = append(args, option("ssh-key", "keys.pub"))
 	}
@@ -106,7 +128,7 @@ func installFields(d *dialog, s api.SetupRequest, disks []choice) (api.SetupRequ
 	if s.UserData != "" {
 		args = append(args, option("user-data", "user-data.yaml"))
 	}
-	return s, args
+	return args
 }
 
 func cloudInitProperties(in *api.ImageInstall) (all properties) {

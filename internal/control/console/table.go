@@ -18,7 +18,8 @@ type table struct {
 	Columns []column
 	Rows    []*row
 	Empty   empty // shown instead of a table without rows
-	// Bulk holds the actions on selected rows. They receive the rows' IDs as "id".
+	// Bulk holds the actions on selected rows. They receive the rows' IDs as "id", or the page's
+	// URL as "list" if the operator includes all pages.
 	Bulk []button
 
 	Summary             string // such as "50 of 120 machines"

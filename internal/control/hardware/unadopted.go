@@ -158,7 +158,7 @@ func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDis
 // nextEnrollmentStep maps a registration state to the next step that brings the machine into the
 // fleet.
 var nextEnrollmentStep = map[api.RegistrationState]string{
-	api.Pending:       "muster registration approve CODE, with the code the machine displays",
+	api.Pending:       "muster machine approve --code CODE, with the code the machine displays",
 	api.AwaitingSetup: "muster machine approve",
 	api.SettingUp:     "wait for its setup to finish",
 }

@@ -67,13 +67,6 @@ func TestSetupRefusesHostnameOfAnotherMachine(t *testing.T) {
 			}
 		}
 
-		if err := approve(unapproved, ""); err != nil {
-			t.Fatalf("no hostname: %v", err)
-		}
-		if r := Must[api.Registration](t)(s.Registration.Registration(ctx, unapproved.UUID)); r.Hostname != "" {
-			t.Errorf("a setup without a hostname kept %q, which belongs to another machine", r.Hostname)
-		}
-
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, live.UUID, lifecycle.FactoryReset))
 		if err := approve(second, node.Hostname); err != nil {
 			t.Errorf("the hostname of a decommissioned node: %v", err)

@@ -75,7 +75,7 @@ func resolvePendingSerial(t *store.Tx, uuid string, accept bool, seq int64) erro
 	}
 	if accept {
 		r.Serial = r.Pending(api.SourceSerial)
-		if owner, err := store.FindNameOwner(t, r.Serial, uuid); err != nil {
+		if owner, err := store.FindSerialOwner(t, r.Serial, uuid); err != nil {
 			return err
 		} else if owner != nil && !owner.IsRowOf(r) {
 			return api.Problemf(api.CodeConflict, "cannot accept the serial number of machine %s: the name %.64q %s; discard it with muster machine forget, and find out why it was reported",

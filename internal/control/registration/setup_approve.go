@@ -137,8 +137,9 @@ type Approval struct {
 	ReviewedDigest string  // digest of the plan that the operator saw
 	Session        Session // boot bus session of the disk survey that the plan is based on
 	SurveyedAt     time.Time
-	LayoutValid    bool // the layout can be built from the surveyed disks
-	Confirmed      bool // the operator confirmed the serial number
+	LayoutValid    bool   // the layout can be built from the surveyed disks
+	Confirmed      bool   // see isConfirmed
+	Review         string // see api.SetupApproval
 	Deadline       time.Time
 	UserData       string // see api.SetupRequest
 }
@@ -201,10 +202,17 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	for _, d := range a.Plan.Members() {
 		disks = append(disks, d.Path+" "+d.Describe())
 	}
-	seq, err := t.Audit(string(lifecycle.ApproveSetup), store.RegistrationSubject(m.UUID), db.Detail{
+	detail := db.Detail{
 		"operation_id": r.OperationID, "setup_epoch": r.SetupEpoch, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
 		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
-		"address": r.SourceAddress, "rebuild": a.Plan.Rebuild})
+		"address": r.SourceAddress, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
+	if a.Review != "" {
+		detail["review"] = a.Review
+	}
+	if len(a.Plan.Labels) > 0 {
+		detail["labels"] = a.Plan.Labels
+	}
+	seq, err := t.Audit(string(lifecycle.ApproveSetup), store.RegistrationSubject(m.UUID), detail)
 	if err != nil {
 		return grant, err
 	}
@@ -246,7 +254,8 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 		Session:        p.Session,
 		SurveyedAt:     *p.Registration.SurveyedAt,
 		LayoutValid:    true,
-		Confirmed:      isConfirmed(p.Registration, a.Confirm),
+		Confirmed:      isConfirmed(p.plan, a),
+		Review:         a.Review,
 		Deadline:       now.Add(api.SetupDeadline),
 		UserData:       a.UserData,
 	})
@@ -262,14 +271,17 @@ func checkSendable(plan api.SetupPlan, now time.Time) error {
 	return nil
 }
 
-// isConfirmed reports whether the operator's confirmation matches the machine's serial
-// number, or its UUID if it has none.
-func isConfirmed(r api.Registration, reported string) bool {
-	reported = strings.TrimSpace(reported)
-	if r.Serial != "" {
-		return reported == r.Serial
+// isConfirmed reports whether the operator gave the machine's serial number, or its UUID if it has
+// none. A machine without data may be confirmed by a review instead.
+func isConfirmed(p api.SetupPlan, a api.SetupApproval) bool {
+	switch typed := strings.TrimSpace(a.Confirm); {
+	case typed == "":
+		return a.Review != "" && len(disklayout.DisksWithData(p)) == 0
+	case p.Serial != "":
+		return typed == p.Serial
+	default:
+		return strings.EqualFold(typed, p.ServerUUID)
 	}
-	return strings.EqualFold(reported, r.ServerUUID)
 }
 
 // findReservedDisks returns the surveyed disks of a machine that its setup must not use,

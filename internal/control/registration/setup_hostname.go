@@ -3,6 +3,7 @@ package registration
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -36,18 +37,35 @@ func hostnameConflict(format string, args ...any) error {
 	return p
 }
 
-// assignHostname gives a machine the hostname of its setup plan. If the plan has none, the
-// machine keeps its earlier or reported name, unless that now belongs to another machine.
+// chooseHostname returns the hostname of a setup: the requested one, the imported one, the machine's
+// earlier or reported one if that is free, or else the default.
+func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested string) (name string, err error) {
+	r := in.Registration
+	if requested == "" && in.Expected != nil {
+		requested = in.Expected.Hostname
+	}
+	if requested != "" {
+		return requested, s.CheckHostnameAvailable(ctx, requested, r.ServerUUID)
+	}
+	var earlier []string
+	if label := firstLabel(r.Hostname); api.ValidHostname(label) && !strings.EqualFold(label, "localhost") {
+		earlier = append(earlier, label)
+	}
+	err = s.Read(ctx, "choosing a hostname", func(from *db.ReadTx) (err error) {
+		name, err = store.FindFreeHostname(from, r.ServerUUID, func(attempt int) string {
+			if attempt < len(earlier) {
+				return earlier[attempt]
+			}
+			return inventory.DefaultHostname(r.Serial, r.ServerUUID, attempt-len(earlier))
+		})
+		return err
+	})
+	return name, err
+}
+
+// assignHostname gives a machine the hostname of its setup plan, unless that was taken since.
 func assignHostname(from db.Querier, r *store.Registration, planned string) error {
-	if planned != "" {
-		r.SetHostname(planned)
-		r.ReportedHostname = planned // the setup gives it to the machine
-		return checkHostnameAvailable(from, planned, r.ServerUUID)
-	}
-	err := checkHostnameAvailable(from, r.Hostname, r.ServerUUID)
-	if api.IsCode(err, api.CodeConflict) {
-		r.SetHostname("")
-		return nil
-	}
-	return err
+	r.SetHostname(planned)
+	r.ReportedHostname = planned // the setup gives it to the machine
+	return checkHostnameAvailable(from, planned, r.ServerUUID)
 }

@@ -1,7 +1,6 @@
 package registration
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -32,18 +31,12 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	if err != nil {
 		return p, err
 	}
-	if q.Hostname == "" && in.Expected != nil {
-		q.Hostname = in.Expected.Hostname
-	}
-	q.Hostname = cmp.Or(q.Hostname, defaultHostname(r))
-	if err := s.CheckHostnameAvailable(ctx, q.Hostname, r.ServerUUID); err != nil {
-		return p, err
-	}
 	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk.Size+api.InstallOverhead, in.Reserved...); err != nil {
 		return p, err
 	}
 	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, install, in, q))
 	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
+	p.Labels = q.Labels
 	p.Digest = setup.PlanDigest(p)
 	return p, nil
 }
@@ -63,17 +56,6 @@ func installWarnings(p api.SetupPlan, install *api.ImageInstall, in SetupInputs,
 		all = append(all, "BIOS boots only its first hard disk; make sure that is "+p.Members()[0].Describe())
 	}
 	return all
-}
-
-// defaultHostname keeps a machine's name. Without one, cloud-init would call every machine
-// by the distribution's default.
-func defaultHostname(r api.Registration) string {
-	for _, name := range []string{r.Hostname, strings.ToLower(r.Serial)} {
-		if api.ValidHostname(name) {
-			return name
-		}
-	}
-	return r.ServerUUID
 }
 
 // describeInstall checks that the machine can boot image, and collects cloud-init's inputs.

@@ -37,6 +37,12 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		return p, api.Problemf(api.CodeConflict,
 			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
 	}
+	if q.Hostname, err = s.chooseHostname(ctx, p.SetupInputs, q.Hostname); err != nil {
+		return p, err
+	}
+	if err := checkLabels(q.Labels, p.Expected); err != nil {
+		return p, err
+	}
 	if q.Image != "" {
 		p.plan, err = s.planInstall(ctx, p.SetupInputs, q)
 		return p, err
@@ -58,9 +64,6 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		if err := checkSmartOSOptions(q); err != nil {
 			return p, err
 		}
-	}
-	if err := s.CheckHostnameAvailable(ctx, q.Hostname, uuid); err != nil {
-		return p, err
 	}
 	if p.plan, err = disklayout.Realize(uuid, r.Serial, r.Disks, q, p.Reserved...); err != nil {
 		// A missing driver may be why the layout lacks disks.
@@ -87,18 +90,25 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 	if image.Kind == api.SmartOSImage && p.Session.PublicKey == "" {
 		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
 	}
-	p.plan.Image, p.plan.PublicKey = p.Image, p.Session.PublicKey
+	p.plan.Image, p.plan.PublicKey, p.plan.Labels = p.Image, p.Session.PublicKey, q.Labels
 	p.plan.Digest = setup.PlanDigest(p.plan)
 	return p, nil
+}
+
+// checkLabels returns an error if the new node could not have these labels beside its imported ones.
+func checkLabels(labels map[string]string, x *api.ExpectedMachine) error {
+	var imported map[string]string
+	if x != nil {
+		imported = x.Labels
+	}
+	_, _, err := api.LabelChange{Set: labels}.Apply(imported)
+	return err
 }
 
 // withImportedDefaults fills unset request fields from the expected machine's imported
 // values. A layout belongs to a pool kind, so the imported layout is ignored if the
 // request selects a different kind.
 func withImportedDefaults(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
-	if q.Hostname == "" {
-		q.Hostname = x.Hostname
-	}
 	if q.Layout == "" && (q.Pool == "" || q.Pool == cmp.Or(x.Pool, api.DefaultPool(image, x.Layout))) {
 		q.Layout = x.Layout
 	}

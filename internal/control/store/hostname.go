@@ -51,7 +51,7 @@ func (o *HostnameOwner) IsRowOf(r *Registration) bool {
 // ignored. The name that an unapproved machine reports does not count, because anyone on the
 // boot network can send one.
 func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
-	o, err := FindNameOwner(from, hostname, uuid)
+	o, err := findNameOwner(from, hostname, uuid)
 	if err != nil || o != nil {
 		return o, err
 	}
@@ -62,9 +62,30 @@ func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, 
 	return nil, nil
 }
 
-// FindNameOwner is like FindHostnameOwner, but ignores serial numbers, which the blades of a
-// chassis may share.
-func FindNameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
+// FindSerialOwner returns what holds a machine's serial number as its name, or nil. The blades of a
+// chassis may share a serial number, so one that is named after it does not count.
+func FindSerialOwner(from db.Querier, serial, uuid string) (*HostnameOwner, error) {
+	o, err := findNameOwner(from, serial, uuid)
+	if err != nil || o == nil || o.ServerUUID == "" {
+		return o, err
+	}
+	if r, err := FindRegistration(from, o.ServerUUID); err != nil || r != nil && strings.EqualFold(r.Serial, serial) {
+		return nil, err
+	}
+	return o, nil
+}
+
+// FindFreeHostname returns the first of the names, counted from 0, that the machine uuid can have.
+func FindFreeHostname(from db.Querier, uuid string, name func(attempt int) string) (string, error) {
+	for attempt := 0; ; attempt++ {
+		if owner, err := FindHostnameOwner(from, name(attempt), uuid); err != nil || owner == nil {
+			return name(attempt), err
+		}
+	}
+}
+
+// findNameOwner is like FindHostnameOwner, but ignores serial numbers.
+func findNameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
 	name, o := inventory.Hostname(hostname), new(HostnameOwner)
 	if name == "" {
 		return nil, nil
@@ -117,7 +138,8 @@ func (r *Registration) SetHostname(name string) {
 // keepHostnameUnique runs before a machine's name becomes that of its node. If the name is
 // taken, a node keeps its current one and a new node gets a distinct one, with a warning.
 // Refusing it would keep out every machine that still has a default name, such as debian.
-func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
+// A machine without a name gets the default.
+func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	r, current := m.Registration, m.Node.Hostname
 	if m.Node.State == api.NodeDecommissioned {
 		current = ""
@@ -126,11 +148,15 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 		return nil
 	}
 	if !m.HasLiveNode() { // a serial number selects a node too; its first refresh shows this one to an admin
-		if owner, err := FindNameOwner(t, r.Serial, m.UUID); err != nil {
+		if owner, err := FindSerialOwner(t, r.Serial, m.UUID); err != nil {
 			return err
 		} else if owner != nil && !owner.IsRowOf(r) {
 			r.Serial = ""
 		}
+	}
+	if r.Hostname == "" && current == "" {
+		r.Hostname, err = FindFreeHostname(t, m.UUID, func(n int) string { return inventory.DefaultHostname(r.Serial, m.UUID, n) })
+		return err
 	}
 	if strings.EqualFold(r.Hostname, current) {
 		return nil
@@ -144,12 +170,10 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) error {
 	if !r.admitted && owner.IsRowOf(r) {
 		return nil
 	}
-	for attempt := 0; current == ""; attempt++ {
-		name := inventory.DistinctHostname(wanted, r.Serial, m.UUID, attempt)
-		if other, err := FindHostnameOwner(t, name, m.UUID); err != nil {
+	if current == "" {
+		distinct := func(n int) string { return inventory.DistinctHostname(wanted, r.Serial, m.UUID, n) }
+		if current, err = FindFreeHostname(t, m.UUID, distinct); err != nil {
 			return err
-		} else if other == nil {
-			current = name
 		}
 	}
 	r.Hostname = current

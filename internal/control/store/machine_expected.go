@@ -110,13 +110,23 @@ func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string
 	return t.UpdateImportedLabels(r.ServerUUID, nil, x.Labels)
 }
 
-// applyImportedLabels applies the machine's imported labels to its new node.
-func (t *Tx) applyImportedLabels(uuid string) error {
-	xs, err := FindExpected(t, MatchedExpectedQuery, uuid)
-	if err != nil || len(xs) == 0 {
+// applyInitialLabels gives a new node its imported labels, and those of the setup that created it.
+func (t *Tx) applyInitialLabels(m *Machine) error {
+	xs, err := FindExpected(t, MatchedExpectedQuery, m.UUID)
+	if err != nil {
 		return err
 	}
-	return t.UpdateImportedLabels(uuid, nil, xs[0].Labels)
+	labels := map[string]string{}
+	if len(xs) > 0 {
+		maps.Copy(labels, xs[0].Labels)
+	}
+	if plan := m.Registration.DiskLayout; plan != nil && m.StoredState == api.SettingUp {
+		maps.Copy(labels, plan.Labels)
+	}
+	if len(labels) == 0 {
+		return nil
+	}
+	return t.UpdateImportedLabels(m.UUID, nil, labels)
 }
 
 const ExpectedColumns = `expected_id, document, server_uuid, matched_at, imported_at, imported_by`

@@ -124,7 +124,7 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 		return err
 	}
 	t.newNodes = append(t.newNodes, *n)
-	return t.applyImportedLabels(n.ServerUUID)
+	return t.applyInitialLabels(m)
 }
 
 // NodeSubject returns the audit subject of a node.

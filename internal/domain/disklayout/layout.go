@@ -9,11 +9,8 @@ package disklayout
 import (
 	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
-
-	"muster.internal/api/strictjson"
 )
 
 // A Disk is an input to the layout rules. Size is in bytes.
@@ -111,26 +108,9 @@ func refuse(field, format string, args ...any) error {
 }
 
 const (
-	maxDisks   = 1024
-	maxSize    = 1 << 52 // bytes; keeps the sum of all sizes within an int64
-	maxRequest = 1 << 20
+	maxDisks = 1024
+	maxSize  = 1 << 52 // bytes; keeps the sum of all sizes within an int64
 )
-
-// ParseRequest decodes a JSON request, rejecting unknown fields and trailing data.
-func ParseRequest(r io.Reader) (Request, error) {
-	var q Request
-	b, err := io.ReadAll(io.LimitReader(r, maxRequest+1))
-	if err != nil {
-		return q, err
-	}
-	if len(b) > maxRequest {
-		return q, refuse("disks", "request exceeds %d bytes", maxRequest)
-	}
-	if err := strictjson.Unmarshal(b, &q); err != nil {
-		return Request{}, fmt.Errorf("invalid layout request: %w", err)
-	}
-	return q, nil
-}
 
 // Plan computes the pool layout for a request. It is deterministic. Any error is a
 // *Refusal.

@@ -191,20 +191,12 @@ func FuzzPlan(f *testing.F) {
 	}
 	f.Add([]byte(`{"disks":[{"name":"a","size":4503599627370496},{"name":"a","size":-1}],"width":-5,"spares":99999}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		q, err := disklayout.ParseRequest(bytes.NewReader(b))
-		if err != nil {
+		var q disklayout.Request
+		if json.Unmarshal(b, &q) != nil {
 			return
 		}
 		if r, err := disklayout.Plan(q); err == nil && len(q.Exclude) == 0 {
 			checkPlan(t, q, r)
 		}
 	})
-}
-
-func TestRequestsAreReadStrictly(t *testing.T) {
-	for _, s := range []string{"", "{", `{"colour":1}`, `{"disks":{}}`, `{"disks":[{"size":"1"}]}`, `{} {}`, strings.Repeat(" ", 2<<20)} {
-		if _, err := disklayout.ParseRequest(strings.NewReader(s)); err == nil {
-			t.Errorf("%.20q was accepted", s)
-		}
-	}
 }

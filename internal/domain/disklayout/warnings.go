@@ -3,6 +3,7 @@ package disklayout
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -45,7 +46,7 @@ func dataWarnings(p api.SetupPlan) (all []string) {
 			if isOwn(c) {
 				what = "holds this machine's own " + DescribeContent(c)
 			}
-			all = append(all, fmt.Sprintf("%s %s: it will be destroyed", describe(d), what))
+			all = append(all, describe(d)+" "+what+destroyedSuffix)
 		}
 	}
 	for _, u := range p.Unused {
@@ -107,3 +108,21 @@ func totalSize(disks []api.Disk) (sum int64) {
 	}
 	return sum
 }
+
+// DisksWithData returns the disks of a plan's machine that hold data or could not be read, whether
+// the plan uses them or not. Removable ones do not count: no plan uses them, and the empty virtual
+// drives of a BMC cannot be read.
+func DisksWithData(p api.SetupPlan) []api.Disk {
+	all := p.Members()
+	for _, u := range p.Unused {
+		if !u.Removable {
+			all = append(all, u.Disk)
+		}
+	}
+	return slices.DeleteFunc(all, func(d api.Disk) bool { return len(d.Contents) == 0 })
+}
+
+// IsDataWarning reports whether a plan's warning is about the contents of a disk that it uses.
+func IsDataWarning(warning string) bool { return strings.HasSuffix(warning, destroyedSuffix) }
+
+const destroyedSuffix = ": it will be destroyed"

@@ -2,6 +2,7 @@ package explain
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -153,6 +154,9 @@ func (c *diagnosis) checkRegistration() bool {
 	name := nameOf(c.Machine)
 	switch m.State {
 	case api.SettingUp:
+		if c.checkRebootDuringSetup(name) {
+			break
+		}
 		c.setVerdict(api.BootInstall, "", name+" is running its approved setup.")
 		c.advise("Follow its progress.", "muster registration show "+name)
 		c.advise("Or cancel the setup, which revokes its key immediately.", "muster machine cancel-setup "+name)
@@ -187,7 +191,7 @@ func (c *diagnosis) checkRegistration() bool {
 			return false
 		}
 		c.setVerdict(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows a claim code that needs approval.", name))
-		c.advise("Read the code from its console and approve it.", "muster registration approve CODE")
+		c.advise("Read the code from its console and approve it.", "muster machine approve --code CODE")
 	case api.Disabled:
 		if rebooted {
 			return false
@@ -215,6 +219,31 @@ func (c *diagnosis) checkRegistration() bool {
 	return true
 }
 
+// checkRebootDuringSetup diagnoses a machine whose firmware or loader has asked to boot since its setup
+// began, and reports whether it did. Other requests do not count: a setup renews its lease, and
+// may download an image.
+func (c *diagnosis) checkRebootDuringSetup(name string) bool {
+	deadline := c.Machine.SetupDeadline
+	if deadline == nil {
+		return false
+	}
+	began := deadline.Add(-api.SetupDeadline)
+	for _, s := range slices.Backward(c.x.Steps) {
+		if s.Via != boot.DHCP.String() || !s.At.After(began) || s.Stage == "" || s.Stage == boot.Address.String() {
+			continue
+		}
+		c.setVerdict(api.BootStuck, "rebooted_during_setup", fmt.Sprintf(
+			"%s began its setup %s ago, but its firmware asked to boot again %s ago, so it has probably rebooted. "+
+				"The setup fails when the machine announces itself again, or at its deadline.",
+			name, display.Duration(c.Now.Sub(began)), display.Duration(c.Now.Sub(s.At))))
+		c.x.Since = &s.At
+		c.advise("If it does not announce itself within a few minutes, check its console and its power.", "")
+		c.advise("To approve it again before the deadline, cancel the setup.", "muster machine cancel-setup "+name)
+		return true
+	}
+	return false
+}
+
 func (c *diagnosis) diagnoseSurveyFailure(name string) {
 	c.setVerdict(api.BootStuck, "survey_failed", fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. Setup cannot be approved without one. The booter retries about once a minute.",
 		name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
@@ -235,8 +264,8 @@ func (c *diagnosis) bootedAfter(t time.Time) bool {
 	return false
 }
 
-// restartTimeout allows for the slow restart of a server with a lot of memory.
-const restartTimeout = 15 * time.Minute
+// RestartTimeout allows for the slow restart of a server with a lot of memory.
+const RestartTimeout = 15 * time.Minute
 
 // checkRestart diagnoses a machine that has not reconnected since setup. Setup approves
 // a machine before the final restart, which can still fail.
@@ -253,7 +282,7 @@ func (c *diagnosis) checkRestart(name string) {
 			return
 		}
 	}
-	if ago > restartTimeout {
+	if ago > RestartTimeout {
 		verdict = api.BootStuck
 		if r.Install() != nil {
 			c.advise(diskBootAdvice, "")
@@ -397,7 +426,7 @@ func (c *diagnosis) diagnoseProgress() {
 	case !quiet:
 		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, requestedItem(s), display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
-	case s.Stage == boot.File.String() && s.Outcome == "" && c.age < restartTimeout: // GRUB downloads slowly
+	case s.Stage == boot.File.String() && s.Outcome == "" && c.age < RestartTimeout: // GRUB downloads slowly
 		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine has been downloading its %s for %s.", s.Request, display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":

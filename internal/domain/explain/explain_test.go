@@ -42,6 +42,8 @@ func TestStages(t *testing.T) {
 		at := noon.Add(-time.Duration(ago) * time.Second)
 		return &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", Serial: "8CX2P53", State: s, LastSeen: at, SurveyedAt: &at}
 	}
+	settingUp := reg(api.SettingUp, 5)
+	settingUp.SetupDeadline = new(noon.Add(api.SetupDeadline - time.Minute))
 	loop := []api.BootStep{}
 	for i := range 5 {
 		loop = append(loop, step(100-10*i, "DHCP", "REQUEST", "loader", ""), step(99-10*i, "TFTP", "snponly.efi", "loader", "done"))
@@ -76,7 +78,10 @@ func TestStages(t *testing.T) {
 		"loads its image again":       {again, nil, api.BootLoop, "loop_file"},
 		"has booted twice":            {twice, nil, api.BootUnderway, ""},
 		"waits for approval":          {after(step(500, "HTTP", "initrd", "file", "done")), reg(api.AwaitingSetup, 400), api.BootWaiting, "is_awaiting_setup"},
-		"is being set up":             {lease, reg(api.SettingUp, 5), api.BootInstall, ""},
+		"is being set up":             {lease, settingUp, api.BootInstall, ""},
+		"renews its lease in setup":   {after(step(9, "DHCP", "REQUEST", "address", "")), settingUp, api.BootInstall, ""},
+		"downloads in setup":          {after(step(9, "HTTP", "disk.img", "file", "")), settingUp, api.BootInstall, ""},
+		"rebooted in setup":           {after(step(9, "DHCP", "REQUEST", "loader", "")), settingUp, api.BootStuck, "rebooted_during_setup"},
 		"runs":                        {lease, reg(api.Approved, 5), api.BootRunning, ""},
 		"ran, and is stuck":           {after(step(90, "HTTP", "start.ipxe", "start", "done")), reg(api.Approved, 4000), api.BootStuck, "start_silent"},
 	} {

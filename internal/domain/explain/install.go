@@ -70,7 +70,7 @@ func (c *diagnosis) checkSentToDisk() bool {
 		return false
 	}
 	verdict := api.BootUnderway
-	if c.age > restartTimeout {
+	if c.age > RestartTimeout {
 		verdict = api.BootStuck
 		c.advise(diskBootAdvice, "")
 	}

@@ -150,7 +150,7 @@ func (s *machineExplainer) describeTombstone() {
 func (s *machineExplainer) describePending(r *api.Registration) {
 	if r.ClaimCodeExpires != nil {
 		s.addWait("waiting for an operator to approve its claim code, which expires at %s", formatTime(*r.ClaimCodeExpires))
-		s.suggest("registration approve CODE", "approves it; the code is on its console")
+		s.suggest("machine approve --code CODE", "approves it; the code is on its console")
 	} else {
 		s.addWait("its claim code has expired; run muster-host register on the machine to get a new one")
 	}

@@ -17,7 +17,7 @@ func Hostname(name string) string { return strings.ToLower(strings.TrimSpace(nam
 // UUID. Each attempt, counted from 0, returns another label.
 func DistinctHostname(taken, serial, uuid string, attempt int) string {
 	suffix := strings.ToLower(serial)
-	if len(suffix) > 20 || !api.ValidHostname(suffix) {
+	if !fitsHostname(serial) {
 		suffix = uuid[max(len(uuid)-6, 0):]
 	}
 	if attempt > 0 {
@@ -27,3 +27,15 @@ func DistinctHostname(taken, serial, uuid string, attempt int) string {
 	label = fmt.Sprintf("%.*s", 62-len(suffix), strings.ReplaceAll(label, "_", "-"))
 	return strings.TrimLeft(label+"-"+suffix, "-")
 }
+
+// DefaultHostname returns the name of a machine that was given none: its serial number in lower case
+// or, if that would not do, a name such as node-77000a. Each attempt, counted from 0, returns another.
+func DefaultHostname(serial, uuid string, attempt int) string {
+	// Resolvers take a name of only digits for an address.
+	if !fitsHostname(serial) || strings.Trim(serial, "0123456789") == "" {
+		return DistinctHostname("node", serial, uuid, attempt)
+	}
+	return DistinctHostname("", serial, uuid, attempt)
+}
+
+func fitsHostname(serial string) bool { return len(serial) <= 20 && api.ValidHostname(serial) }

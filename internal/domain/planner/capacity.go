@@ -107,10 +107,8 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 	if m.Place.Spread != "" && n.in.Labels[m.Place.Spread] == "" {
 		return "missing label " + m.Place.Spread
 	}
-	for _, label := range p.inputsOf(m).requiredLabels {
-		if n.in.Labels[label] == "" {
-			return "missing label " + label
-		}
+	if what := p.inputsOf(m).missingVariable(n); what != "" {
+		return "missing " + what
 	}
 	if m.Guest() != nil {
 		return n.hypervisorReason(m, nil)

@@ -155,3 +155,22 @@ func isBlocked(r api.PlanReport, node string) bool {
 		return l.Node == node && strings.Contains(l.Text, "keeps its previous declaration")
 	})
 }
+
+func TestVariableWithoutValueBlocksPlacement(t *testing.T) {
+	for variable, set := range map[string]func(*planner.Node, string){
+		"node.hostname": func(n *planner.Node, v string) { n.Hostname = v },
+		"node.address":  func(n *planner.Node, v string) { n.Address = v },
+	} {
+		f := newFleet(t)
+		set(f.add("a", 0, ""), "")
+		f.want(`{"module":"motd","version":1,"place":{"each_node":true},
+			"resources":[{"file":{"path":"/etc/motd","content":"{{ ` + variable + ` }}"}}]}`)
+		if f.converge(); len(f.where("motd")) > 0 || !strings.Contains(f.lastReport(), "missing a value for "+variable) {
+			t.Errorf("without %s: placed on %v\n%s", variable, f.where("motd"), f.lastReport())
+		}
+		set(f.node("a"), "10.0.0.1")
+		if f.converge(); len(f.where("motd")) != 1 {
+			t.Errorf("with %s: not placed\n%s", variable, f.lastReport())
+		}
+	}
+}

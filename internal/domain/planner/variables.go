@@ -18,6 +18,8 @@ type moduleInputs struct {
 	requiredLabels []string
 	usesPeers      bool
 	usesAdmitted   bool
+	usesHostname   bool
+	usesAddress    bool
 }
 
 // inputsOf returns the inputs of a module version, computing them on first use.
@@ -36,11 +38,29 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 		if module.IsNodeVariable(name) {
 			in.nodeVariables = append(in.nodeVariables, name)
 		}
+		in.usesHostname = in.usesHostname || name == "node.hostname"
+		in.usesAddress = in.usesAddress || name == "node.address"
 		in.usesAdmitted = in.usesAdmitted || blueprint.InputKey(name) == module.Admitted
 		in.usesPeers = in.usesPeers || slices.Contains([]string{module.Peers, m.Name}, blueprint.InputKey(name))
 	}
 	p.inputs[m] = in
 	return in
+}
+
+// missingVariable returns what the module's templates need and the node has no value for, or "".
+func (in *moduleInputs) missingVariable(n *node) string {
+	for _, label := range in.requiredLabels {
+		if n.in.Labels[label] == "" {
+			return "label " + label
+		}
+	}
+	switch {
+	case in.usesHostname && n.now.Hostname == "":
+		return "a value for node.hostname"
+	case in.usesAddress && n.now.Address == "" && n.in.Loopback == "": // simulated nodes never have one
+		return "a value for node.address"
+	}
+	return ""
 }
 
 // updateVariables copies the labels and values that each node's placements use into

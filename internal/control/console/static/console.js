@@ -133,7 +133,15 @@ function updateSelection() {
   const count = selectedIDs().length;
   all.checked = count > 0 && count === rowCheckboxes().length;
   all.indeterminate = count > 0 && !all.checked;
-  document.querySelector("#bulk strong").textContent = `${count} selected`;
+  const pages = document.getElementById("select-pages");
+  if (pages && !all.checked) pages.checked = false;
+  document.querySelector("#bulk strong").textContent = pages?.checked ? "All matches selected" : `${count} selected`;
+}
+
+// addSelection tells a bulk action its objects. The server resolves a list when the dialog opens.
+function addSelection(params) {
+  if (document.getElementById("select-pages")?.checked) params.set("list", location.pathname + location.search);
+  else selectedIDs().forEach((id) => params.append("id", id));
 }
 
 // Dialogs
@@ -281,7 +289,7 @@ document.addEventListener("click", ({ target }) => {
   if (button.dataset.dialog) {
     button.closest("[popover]")?.hidePopover();
     const url = new URL(button.dataset.dialog, location);
-    if (button.closest("#bulk")) selectedIDs().forEach((id) => url.searchParams.append("id", id));
+    if (button.closest("#bulk")) addSelection(url.searchParams);
     openDialog(url.pathname + url.search);
   } else if ("close" in button.dataset) {
     if (!isSubmitting()) dialog.close();
@@ -297,7 +305,7 @@ document.addEventListener("click", ({ target }) => {
 
 document.addEventListener("input", async ({ target }) => {
   if (target.id === "select-all") selectAll(target.checked);
-  else if (target.dataset.select) updateSelection();
+  else if (target.dataset.select || target.id === "select-pages") updateSelection();
   else if (target.closest("#filters")) applyFilters();
   else if (target.dataset.fills && target.files.length) {
     const field = document.getElementById(target.dataset.fills);

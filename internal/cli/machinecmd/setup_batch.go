@@ -1,0 +1,298 @@
+package machinecmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/domain/approval"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/status"
+)
+
+// What became of a machine in a batch.
+const (
+	outcomeStarted   = "setup started"
+	outcomeSetUp     = "set up" // and not in service, because it has no agent yet
+	outcomeInService = "in service"
+	outcomeLeftOut   = "left out"
+	outcomeRefused   = "not approved"
+	outcomeFailed    = "failed"
+)
+
+// A batchResult is what became of one machine.
+type batchResult struct {
+	ServerUUID  string `json:"server_uuid"`
+	Serial      string `json:"serial,omitempty"`
+	Hostname    string `json:"hostname,omitempty"`
+	Outcome     string `json:"outcome"`
+	Reason      string `json:"reason,omitempty"`
+	OperationID string `json:"operation_id,omitempty"`
+
+	arrival *arrival // nil unless its setup started
+}
+
+// approveBatch shows one review for several machines, and approves them once it is confirmed.
+func (o *approver) approveBatch(ctx context.Context, f api.Fleet, args []string, request api.SetupRequest) error {
+	machines, err := o.findBatch(ctx, f, args)
+	if err != nil {
+		return err
+	}
+	review, err := approval.Plan(machines, request, plannerOf(ctx, f))
+	if err != nil {
+		return err
+	}
+	if !o.Flags.DryRun || !o.Structured() {
+		printReview(o.App, o.planOutput(), review)
+	}
+	if len(review.Groups) == 0 {
+		first := review.Refused[0]
+		return api.Problemf(api.CodeConflict, "nothing was changed: no machine can be approved; %s: %s", first.Name(), first.Reason)
+	}
+	if err := o.checkDigest(review.Digest); err != nil {
+		return err
+	}
+	if o.Flags.DryRun {
+		return o.dryRunBatch(ctx, f, review)
+	}
+	confirmed, err := o.confirmBatch(ctx, review)
+	if err != nil {
+		return err
+	}
+	results := startSetups(ctx, f, review, confirmed)
+	if o.Flags.Wait {
+		err = awaitBatch(ctx, o.App, f, results)
+	}
+	printErr := o.PrintResult(results, func(w io.Writer) { printBatchResults(o.App, w, results) })
+	return cmp.Or(err, printErr, batchError(results))
+}
+
+// findBatch returns the named machines in the given order, or the matches that await setup.
+func (o *approver) findBatch(ctx context.Context, f api.Fleet, args []string) (machines []api.MachineDetail, err error) {
+	var uuids []string
+	for _, ref := range args {
+		r, err := find.Registration(ctx, f, ref)
+		if err != nil {
+			return nil, err
+		}
+		if slices.Contains(uuids, r.ServerUUID) {
+			return nil, cmdutil.Usagef("machine %s is named twice", cmdutil.MachineRef(r))
+		}
+		uuids = append(uuids, r.ServerUUID)
+	}
+	if o.selector != "" {
+		matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector})
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range matches {
+			if m.Registration == api.AwaitingSetup {
+				uuids = append(uuids, m.ServerUUID)
+			}
+		}
+		if len(uuids) == 0 {
+			return nil, api.Problemf(api.CodeNotFound, "no machine that awaits setup matches %s", o.selector)
+		}
+		if others := len(matches) - len(uuids); others > 0 {
+			fmt.Fprintf(o.Stderr, "ignoring %s not awaiting setup\n", api.Count(others, "match that is", "matches that are"))
+		}
+	}
+	machines = make([]api.MachineDetail, len(uuids))
+	for i, uuid := range uuids {
+		if machines[i], err = f.MachineView(ctx, uuid); err != nil {
+			return nil, err
+		}
+	}
+	if o.selector != "" {
+		approval.Sort(machines)
+	}
+	return machines, nil
+}
+
+func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
+	for i, g := range review.Groups {
+		style := cmdutil.Bold
+		if i > 0 {
+			style = cmdutil.Yellow
+			fmt.Fprintln(w)
+		}
+		fmt.Fprintln(w, a.Colorize(style, review.Title(i)))
+		var fields []any
+		for _, f := range g.Facts {
+			fields = append(fields, f.Name, f.Value)
+		}
+		a.PrintFields(w, fields...)
+		a.PrintSection(w, []string{"HOSTNAME", "SERIAL", "MAC", "DISKS"}, cmdutil.Rows(g.Machines, func(e approval.Entry) []any {
+			contents := display.Label{Text: "empty"}
+			if e.NeedsSerial() {
+				contents = display.Label{Text: "DATA, needs its serial number", Severity: display.Danger}
+			}
+			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents}
+		}))
+		for _, text := range g.Warnings {
+			a.Warn(w, "%s", text)
+		}
+		for _, e := range g.Machines {
+			for _, text := range slices.Concat(e.Data, e.Warnings) {
+				a.Warn(w, "%s: %s", e.Serial(), text)
+			}
+		}
+	}
+	a.PrintSection(w, []string{"CANNOT BE APPROVED", "REASON"}, cmdutil.Rows(review.Refused, func(r approval.Refusal) []any {
+		return []any{r.Name(), r.Reason}
+	}))
+}
+
+// dryRunBatch lets the control plane check every approval, and prints the digest.
+func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval.Review) error {
+	var serials []string
+	for _, e := range review.Entries() {
+		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
+			return cmdutil.ErrorOf(f.ApproveSetup(ctx, e.Plan.ServerUUID, review.Approval(e, e.Serial())))
+		}); err != nil {
+			return err
+		}
+		serials = append(serials, serialsToConfirm(e.Plan)...)
+	}
+	err := o.PrintResult(review, func(w io.Writer) {
+		fmt.Fprintln(w, "\ndry run: nothing was changed")
+		printConfirmHint(w, review.Digest, serials)
+	})
+	if n := len(review.Refused); err == nil && n > 0 {
+		return fmt.Errorf("%d of %d machines cannot be approved", n, n+len(review.Entries()))
+	}
+	return err
+}
+
+// serialsToConfirm returns the machine's serial number if a digest is not enough to approve p.
+func serialsToConfirm(p api.SetupPlan) []string {
+	if len(disklayout.DisksWithData(p)) == 0 {
+		return nil
+	}
+	return []string{cmp.Or(p.Serial, p.ServerUUID)}
+}
+
+// printConfirmHint leaves the serial numbers for the operator to fill in.
+func printConfirmHint(w io.Writer, digest string, serials []string) {
+	flags := "--yes --confirm " + approval.ShortDigest(digest)
+	if len(serials) > 0 {
+		flags += " --serial " + strings.Repeat("SERIAL,", min(len(serials), 2)-1) + "SERIAL"
+	}
+	fmt.Fprintf(w, "to approve exactly this in a script, replace --dry-run with %s\n", flags)
+}
+
+// requireSerials returns an error if any machines with data are missing from --serial.
+func requireSerials(missing []string) error {
+	if len(missing) == 0 {
+		return nil
+	}
+	return cmdutil.Usagef("nothing was changed: machines with data also need their serial numbers in --serial: %s",
+		display.Clean(strings.Join(missing, ", ")))
+}
+
+// confirmBatch returns the confirmed machines by UUID, each with the serial number that was
+// given for it, if any.
+func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (map[string]string, error) {
+	confirmed := map[string]string{}
+	if o.Flags.Yes { // checkArgs and checkDigest have made sure that --confirm matches
+		given := strings.FieldsFunc(o.Flags.Serial, func(r rune) bool { return r == ',' })
+		unknown := slices.Clone(given)
+		var missing []string
+		for _, e := range review.Entries() {
+			unknown = slices.DeleteFunc(unknown, func(s string) bool { return s == e.Serial() })
+			if confirmed[e.Plan.ServerUUID] = ""; slices.Contains(given, e.Serial()) {
+				confirmed[e.Plan.ServerUUID] = e.Serial()
+			} else if e.NeedsSerial() {
+				missing = append(missing, e.Serial())
+			}
+		}
+		if len(unknown) > 0 {
+			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", unknown[0])
+		}
+		return confirmed, requireSerials(missing)
+	}
+	fmt.Fprintln(o.Stderr)
+	if machines, disks := review.Empty(); machines > 0 {
+		warning := fmt.Sprintf("%s in %s will be erased. The survey found no data on them.", api.Count(disks, "disk"), api.Count(machines, "machine"))
+		typed, err := o.Prompt(ctx, warning, fmt.Sprintf("Type the number of these machines (%d) to continue, or anything else to cancel: ", machines))
+		if err != nil {
+			return nil, fmt.Errorf("nothing was changed: not confirmed (%w)", err)
+		}
+		if typed != strconv.Itoa(machines) {
+			return nil, fmt.Errorf("nothing was changed: %q is not %d", typed, machines)
+		}
+	}
+	for _, e := range review.Entries() {
+		if !e.NeedsSerial() {
+			confirmed[e.Plan.ServerUUID] = ""
+			continue
+		}
+		name := display.Clean(e.Plan.Hostname)
+		typed, err := o.Prompt(ctx, name+" has data: "+strings.Join(e.Data, "; "),
+			"Type the serial number of "+name+" to approve it too, or nothing to leave it out: ")
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("nothing was changed: the serial number was not confirmed (%w)", err)
+		case typed == e.Serial():
+			confirmed[e.Plan.ServerUUID] = typed
+		case typed != "":
+			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of %s", typed, name)
+		}
+	}
+	if len(confirmed) == 0 {
+		return nil, errors.New("nothing was changed: every machine was left out")
+	}
+	return confirmed, nil
+}
+
+// startSetups approves the confirmed machines, and returns a result for each machine of the review.
+func startSetups(ctx context.Context, f api.Fleet, review approval.Review, confirmed map[string]string) (results []batchResult) {
+	for _, e := range review.Entries() {
+		r := batchResult{ServerUUID: e.Plan.ServerUUID, Serial: e.Plan.Serial, Hostname: e.Plan.Hostname}
+		if serial, ok := confirmed[r.ServerUUID]; !ok {
+			r.Outcome, r.Reason = outcomeLeftOut, "its serial number was not typed"
+		} else if g, err := f.ApproveSetup(ctx, r.ServerUUID, review.Approval(e, serial)); err == nil {
+			r.Outcome, r.OperationID, r.arrival = outcomeStarted, g.OperationID, newArrival(g)
+		} else if r.Outcome, r.Reason = outcomeRefused, err.Error(); !errors.As(err, new(*api.Problem)) {
+			r.Outcome = outcomeFailed // the request may have arrived
+			r.Reason += "; to see whether it was approved: muster machine show " + status.CommandArgument(r.Serial, r.ServerUUID)
+		}
+		results = append(results, r)
+	}
+	for _, r := range review.Refused {
+		results = append(results, batchResult{ServerUUID: r.ServerUUID, Serial: r.Serial, Outcome: outcomeRefused, Reason: r.Reason})
+	}
+	return results
+}
+
+func (r batchResult) failed() bool { return r.Outcome == outcomeRefused || r.Outcome == outcomeFailed }
+
+func printBatchResults(a *cmdutil.App, w io.Writer, results []batchResult) {
+	a.PrintSection(w, []string{"HOSTNAME", "SERIAL", "RESULT"}, cmdutil.Rows(results, func(r batchResult) []any {
+		result := display.Label{Text: r.Outcome}
+		if r.Reason != "" {
+			result.Text += ": " + r.Reason
+		}
+		if r.failed() {
+			result.Severity = display.Danger
+		}
+		return []any{r.Hostname, cmp.Or(r.Serial, r.ServerUUID), result}
+	}))
+}
+
+func batchError(results []batchResult) error {
+	failed := slices.DeleteFunc(slices.Clone(results), func(r batchResult) bool { return !r.failed() })
+	if len(failed) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%d of %s failed or could not be approved", len(failed), api.Count(len(results), "machine"))
+}

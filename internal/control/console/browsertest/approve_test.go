@@ -1,0 +1,49 @@
+package browsertest
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+func TestApproveRack(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 169, dev.Config{Machines: 5})
+	var rows []api.ExpectedRow
+	for n := range 47 { // with the five, they fill more than a page
+		rows = append(rows, api.ExpectedRow{Serial: fmt.Sprint("AWAY", n)})
+	}
+	_, err := f.admin.ImportMachines(t.Context(), api.MachineImport{Rows: rows})
+	check(t, err)
+	for n := 1; n <= 5; n++ {
+		waitFor(t, "the disk survey", func() bool {
+			_, err := f.admin.PlanSetup(t.Context(), sim.Hardware(n).UUID, api.SetupRequest{})
+			return err == nil
+		})
+	}
+	axe, err := os.ReadFile(filepath.Join(testbed.NodeModules(t, "testdata/axe-core"), "axe-core", "axe.min.js"))
+	check(t, err)
+	a := auditor{f.openBrowser(t), string(axe)}
+
+	a.open("/machines")
+	a.waitForText(".pager", "50 of 52")
+	a.click(control("Select all on this page"))
+	a.click(css("#select-pages"))
+	a.waitForText("#bulk", "All matches selected")
+	a.audit("the selection of all pages")
+	a.click(css("#bulk").control("Approve setup"))
+	a.waitForText("#dialog-title", "5 machines")
+	a.fill(field("hostname"), "r1-n{01}")
+	a.waitForText("#dialog-details", "r1-n05")
+	a.audit("the review")
+	a.fill(field("confirm-"+sim.Hardware(3).UUID), "SIM00003")
+	a.fill(field("confirm"), "4")
+	a.submit("r1-n{01}")
+	a.waitForToast("Approved the setup of 5 machines")
+}

@@ -1,0 +1,135 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/approval"
+	"muster.internal/internal/domain/display"
+)
+
+// buildBatchApproval shows one review for several machines.
+func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
+	d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
+	d.Details = slices.DeleteFunc(d.Details, func(c component) bool { _, isNames := c.(value); return isNames })
+	approval.Sort(s.items)
+	request, options := batchSetupFields(d)
+	args := []string{"machine", "approve"}
+	for _, m := range s.items {
+		args = append(args, m.ServerUUID)
+	}
+	d.Command = command(append(args, options...)...)
+	review, err := approval.Plan(s.items, request, r.planSetup)
+	if err != nil {
+		return err
+	}
+	d.Revision, d.Details = review.Digest, append(d.Details, reviewComponents(review)...)
+	if len(review.Groups) == 0 {
+		d.Blocked = "None of the selected machines can be approved with these choices."
+		return nil
+	}
+	approvals, leftOut := confirmReview(d, review)
+	s.items = slices.DeleteFunc(s.items, func(m api.MachineDetail) bool { return approvals[m.ServerUUID].Plan == "" })
+	s.setRun("Approved the setup of", func(ctx context.Context, m api.MachineDetail) error {
+		return errorOf(r.api.ApproveSetup(ctx, m.ServerUUID, approvals[m.ServerUUID]))
+	})
+	d.Done = "Approved the setup of " + api.Count(len(s.items), "machine")
+	if len(leftOut) > 0 {
+		d.Result = []component{notice{Tone: display.Warning, Title: "These machines were left out, and still await setup:", Items: leftOut}}
+	}
+	return nil
+}
+
+// batchSetupFields is setupFields without the choices that name a disk.
+func batchSetupFields(d *dialog) (api.SetupRequest, []string) {
+	s, args := commonSetupFields(d, field{Label: "Hostnames", Placeholder: "r1-n{01} or r1-{serial}"})
+	if s.Image != "" {
+		args = append(args, cloudInitFields(d, &s)...)
+	} else {
+		args = append(args, advancedPoolFields(d, &s)...)
+	}
+	return s, args
+}
+
+// confirmReview adds the confirmations. It returns the approvals of the confirmed machines by
+// UUID, and describes the other machines.
+func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.SetupApproval, leftOut []string) {
+	approvals = map[string]api.SetupApproval{}
+	for _, e := range review.Entries() {
+		var serial string
+		if e.NeedsSerial() {
+			serial = d.optionalConfirmation(field{Name: "confirm-" + e.Plan.ServerUUID, Placeholder: e.Serial(),
+				Label: e.Plan.Hostname + " has data. To approve it too, type its serial number", Help: strings.Join(e.Data, "; ")})
+			if serial == "" {
+				leftOut = append(leftOut, e.Serial()+": its serial number was not typed")
+				continue
+			}
+		}
+		approvals[e.Plan.ServerUUID] = review.Approval(e, serial)
+	}
+	if machines, _ := review.Empty(); machines > 0 {
+		d.confirmation("number of machines with empty disks", strconv.Itoa(machines))
+	} else if len(approvals) == 0 {
+		d.reject("type the serial number of at least one machine")
+	}
+	for _, r := range review.Refused {
+		leftOut = append(leftOut, r.Name()+": "+r.Reason)
+	}
+	return approvals, leftOut
+}
+
+func reviewComponents(review approval.Review) (all []component) {
+	var data, refused []string
+	for _, e := range review.Entries() {
+		if e.NeedsSerial() {
+			data = append(data, e.Serial()+": "+strings.Join(e.Data, "; "))
+		}
+	}
+	for _, r := range review.Refused {
+		refused = append(refused, r.Name()+": "+r.Reason)
+	}
+	if machines, disks := review.Empty(); machines > 0 {
+		all = append(all, notice{Tone: display.Warning, Text: "The survey found no data on them.",
+			Title: fmt.Sprintf("%s in %s will be erased", api.Count(disks, "disk"), api.Count(machines, "machine"))})
+	}
+	if len(data) > 0 {
+		all = append(all, notice{Tone: display.Danger, Title: api.Count(len(data), "machine has", "machines have") + " data",
+			Text: "A machine with data is left out, unless you type its serial number below.", Items: data})
+	}
+	if len(refused) > 0 {
+		all = append(all, notice{Tone: display.Warning, Title: api.Count(len(refused), "machine") + " cannot be approved", Items: refused})
+	}
+	for i, g := range review.Groups {
+		all = append(all, reviewCard(review.Title(i), g))
+	}
+	return all
+}
+
+func reviewCard(title string, g approval.Group) card {
+	var described properties
+	for _, f := range g.Facts {
+		described = append(described, property{sentenceCase(f.Name), text(f.Value)})
+	}
+	warnings := slices.Clone(g.Warnings)
+	t := newTable(empty{}, "Hostname", "Serial number", "MAC address", "Disks")
+	for _, e := range g.Machines {
+		contents := text("Empty")
+		if e.NeedsSerial() {
+			contents = value{Text: "Has data", Badge: display.Danger}
+		}
+		t.add("", text(e.Plan.Hostname), mono(e.Serial()), mono(e.MAC), contents)
+		for _, w := range e.Warnings {
+			warnings = append(warnings, e.Serial()+": "+w)
+		}
+	}
+	c := newCard(title, described)
+	if len(warnings) > 0 {
+		c.Body = append(c.Body, notice{Tone: display.Warning, Items: warnings})
+	}
+	c.Body = append(c.Body, t)
+	return c
+}

@@ -1,0 +1,67 @@
+package console_test
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+)
+
+// A bulk action covers every page of a filter, but only the machines that its dialog showed.
+func TestApproveAllPagesOfAFilter(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 168, dev.Config{Machines: 4})
+	rack := func(serials ...string) {
+		var rows []api.ExpectedRow
+		for _, serial := range serials {
+			rows = append(rows, api.ExpectedRow{Serial: serial, Rack: "r1"})
+		}
+		check(t, errorOf(f.admin.ImportMachines(t.Context(), api.MachineImport{Rows: rows})))
+	}
+	var serials []string
+	for n := range 60 { // they fill the first page
+		serials = append(serials, fmt.Sprint("AWAY", n))
+	}
+	for n := 1; n <= 4; n++ {
+		f.waitForStatus(sim.Hardware(n).Serial, api.MachineStatus(api.AwaitingSetup))
+	}
+	rack(append(serials, "SIM00001", "SIM00002", "SIM00003")...)
+	v := f.signIn(f.URL(), "ada", api.Admin)
+	const list = "/machines?selector=rack%3Dr1"
+	waitFor(t, "the import", func() bool { return strings.Contains(v.get(list).body, "50 of 63 machines") })
+	action := "/actions/approve-setup?list=" + url.QueryEscape(list)
+	opened := v.get(action)
+
+	rack("SIM00004")
+	waitFor(t, "the next import", func() bool { return strings.Contains(v.get(list).body, "50 of 64 machines") })
+	shown := v.post(action, opened.form("preview", "true", "hostname", "r1-n{01}", "labels", "role=web"))
+	for _, want := range []string{"60 of the 63 selected machines will be skipped", "1 machine has data", "r1-n03", "Group 2"} {
+		if !strings.Contains(shown.body, want) {
+			t.Errorf("the review lacks %q:\n%s", want, textOf(shown.root))
+		}
+	}
+	withData := "confirm-" + sim.Hardware(3).UUID
+	for _, wrong := range [][]string{{"confirm", "3"}, {"confirm", "2", withData, "SIM00001"}, {"confirm", "2", "layout", "single"}} {
+		if v.post(action, shown.form(wrong...)).succeeded() || len(f.changesBy("ada")) > 0 {
+			t.Fatalf("%v was accepted", wrong)
+		}
+	}
+	if done := v.post(action, shown.form("confirm", "2")); !done.succeeded() || !strings.Contains(done.body, "SIM00003: its serial number was not typed") {
+		t.Fatalf("the approval failed:\n%s", textOf(done.root))
+	}
+	if m := f.waitForStatus("SIM00002", api.MachineStatus(api.NodeInService)); m.Name != "r1-n02" || m.Labels["role"] != "web" {
+		t.Errorf("the node is named %s, with labels %v", m.Name, m.Labels)
+	}
+	if changes := f.changesBy("ada"); len(changes) != 2 {
+		t.Errorf("changes: %v, want two approvals", changes)
+	}
+	for _, other := range []string{"/nowhere", "/audit", "%zz", "/machines/../machines"} {
+		if r := v.get("/actions/node-drain?list=" + url.QueryEscape(other)); !strings.Contains(r.body, "does not come from a list") {
+			t.Errorf("the list %s: %s", other, textOf(r.root))
+		}
+	}
+}

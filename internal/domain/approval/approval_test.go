@@ -1,0 +1,151 @@
+package approval_test
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/approval"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/proto/setup"
+)
+
+// A rack plans setups as the control plane does.
+type rack struct {
+	machines []api.MachineDetail
+	taken    []string // hostnames
+}
+
+func newRack(size int) *rack {
+	r := new(rack)
+	for n := 1; n <= size; n++ {
+		var m api.MachineDetail
+		m.ServerUUID, m.Serial, m.Product = fmt.Sprintf("uuid-%06d", n), fmt.Sprint("S", n), "Server"
+		m.RegistrationRecord = &api.Registration{}
+		for _, name := range []string{"sda", "sdb"} {
+			m.RegistrationRecord.Disks = append(m.RegistrationRecord.Disks, api.Disk{Path: "/dev/" + name, Serial: m.Serial + name, Size: 960e9})
+		}
+		r.machines = append(r.machines, m)
+	}
+	return r
+}
+
+func (r *rack) disks(i int) *[]api.Disk { return &r.machines[i].RegistrationRecord.Disks }
+
+func (r *rack) plan(uuid string, q api.SetupRequest) (api.SetupPlan, error) {
+	m := r.machines[slices.IndexFunc(r.machines, func(m api.MachineDetail) bool { return m.ServerUUID == uuid })]
+	if q.Hostname = cmp.Or(q.Hostname, strings.ToLower(m.Serial)); slices.Contains(r.taken, q.Hostname) {
+		p := api.Problemf(api.CodeConflict, "taken")
+		p.Errors = []api.FieldError{{Field: "hostname"}}
+		return api.SetupPlan{}, p
+	}
+	p, err := disklayout.Realize(uuid, m.Serial, m.RegistrationRecord.Disks, q)
+	p.Digest = setup.PlanDigest(p)
+	return p, err
+}
+
+func (r *rack) review(t *testing.T, hostname string) approval.Review {
+	t.Helper()
+	review, err := approval.Plan(r.machines, api.SetupRequest{Hostname: hostname}, r.plan)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return review
+}
+
+func TestDifferencesAndDataStandOut(t *testing.T) {
+	r := newRack(7)
+	r.machines[0].MemoryMiB = 1024
+	(*r.disks(1))[1].Contents = []api.Content{{Kind: "ext4"}}
+	unreadable := api.Disk{Path: "/dev/sdc", Serial: "c", Size: 960e9, Contents: []api.Content{{Kind: disklayout.ContentHidden}}}
+	*r.disks(2) = append(*r.disks(2), unreadable)
+	unreadable.Removable = true
+	*r.disks(3) = append(*r.disks(3), unreadable)
+	r.machines[4].RegistrationRecord.DisconnectReason = "it hung up"
+
+	review := r.review(t, "")
+	var got []string
+	for _, g := range review.Groups {
+		var words []string
+		for _, f := range g.Facts {
+			words = append(words, f.Name)
+		}
+		for _, e := range g.Machines {
+			words = append(append(words, e.Serial()), e.Data...)
+		}
+		got = append(got, strings.Join(words, " "))
+	}
+	want := []string{
+		"hardware erases pool S2 /dev/sdb: ext4 (will be destroyed) S6 S7",
+		"leaves S3 /dev/sdc: unreadable (left untouched) S4",
+		"hardware S1",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got  %q\nwant %q", got, want)
+	}
+	if machines, disks := review.Empty(); machines != 4 || disks != 8 || len(review.Refused) != 1 || review.Refused[0].Name() != "S5" {
+		t.Errorf("%d empty machines with %d disks, refused: %v", machines, disks, review.Refused)
+	}
+}
+
+func TestDigestCoversEveryMachineAndDisk(t *testing.T) {
+	reviewed := newRack(3).review(t, "").Digest
+	for name, change := range map[string]func(*rack){
+		"a machine appeared": func(r *rack) { r.machines = newRack(4).machines },
+		"a machine left":     func(r *rack) { r.machines = r.machines[1:] },
+		"a disk was swapped": func(r *rack) { (*r.disks(2))[0].Serial = "other" },
+		"a disk got data":    func(r *rack) { (*r.disks(2))[0].Contents = []api.Content{{Kind: "xfs"}} },
+	} {
+		r := newRack(3)
+		if change(r); approval.Confirms(approval.ShortDigest(reviewed), r.review(t, "").Digest) {
+			t.Errorf("%s, and the digest still confirms", name)
+		}
+	}
+	again := newRack(3).review(t, "").Digest
+	if !approval.Confirms(approval.ShortDigest(reviewed), again) || !approval.Confirms(reviewed, again) || approval.Confirms("", again) {
+		t.Error("exactly the short and the full digest must confirm")
+	}
+}
+
+func TestHostnames(t *testing.T) {
+	for pattern, want := range map[string]string{
+		"":             "s1 s1-2 s4",
+		"r1-{serial}":  "r1-s1 r1-s1-2 r1-s4",
+		"r1-n{08}":     "r1-n08 r1-n10 r1-n12", // 09 is taken, and 11 is kept for the refused machine
+		"{serial}-{1}": "s1-1 s1-2 s4-4",
+	} {
+		r := newRack(4)
+		r.machines[1].Serial, *r.disks(2), r.taken = "S1", nil, []string{"r1-n09"}
+		var got []string
+		review := r.review(t, pattern)
+		for _, e := range review.Entries() {
+			got = append(got, e.Plan.Hostname)
+			if again, _ := r.plan(e.Plan.ServerUUID, review.Approval(e, "").SetupRequest); again.Digest != e.Plan.Digest {
+				t.Errorf("%q: the approval of %s asks for another plan", pattern, e.Plan.Hostname)
+			}
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q gives %v, want %s", pattern, got, want)
+		}
+	}
+}
+
+func TestRequestsThatCannotBeShared(t *testing.T) {
+	r := newRack(2)
+	for _, q := range []api.SetupRequest{
+		{Hostname: "web1"}, {Hostname: "n{rack}"}, {Hostname: "n{1}-{1}"}, {Hostname: "n{1}.example.com"},
+		{Network: "version: 2\nethernets: {eth0: {addresses: [10.0.0.5/24]}}"},
+	} {
+		if _, err := approval.Plan(r.machines, q, r.plan); !api.IsCode(err, api.CodeInvalid) {
+			t.Errorf("%+v: got %v", q, err)
+		}
+	}
+	down := errors.New("unreachable")
+	if _, err := approval.Plan(r.machines, api.SetupRequest{}, func(string, api.SetupRequest) (p api.SetupPlan, _ error) { return p, down }); !errors.Is(err, down) {
+		t.Errorf("an error that is not about a machine: got %v", err)
+	}
+}

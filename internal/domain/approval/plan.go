@@ -1,0 +1,156 @@
+// Package approval prepares the review in which an operator approves the setups of many machines
+// at once. It names the machines, groups equal plans, and computes the digest that a confirmation
+// is bound to. The CLI and the console both show its result.
+//
+// Each machine is still approved by its own request, in which the control plane compares the
+// plan's digest and decides whether the serial number is needed.
+package approval
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/inventory"
+)
+
+// A Planner returns the plan for one machine, as api.SetupService.PlanSetup does.
+type Planner func(serverUUID string, q api.SetupRequest) (api.SetupPlan, error)
+
+// Sort orders machines by serial number, so that a pattern always numbers them alike.
+func Sort(machines []api.MachineDetail) {
+	slices.SortFunc(machines, func(a, b api.MachineDetail) int {
+		return cmp.Or(cmp.Compare(a.Serial, b.Serial), cmp.Compare(a.ServerUUID, b.ServerUUID))
+	})
+}
+
+// PlanOne plans the setup of one machine. q.Hostname may be a pattern, as for Plan. It returns the
+// request to approve the plan with.
+func PlanOne(serverUUID, serial string, q api.SetupRequest, plan Planner) (api.SetupRequest, api.SetupPlan, error) {
+	names, err := newNamer(q.Hostname)
+	if err != nil {
+		return q, api.SetupPlan{}, err
+	}
+	return names.plan(serverUUID, serial, q, plan)
+}
+
+// Plan plans the setups of machines with one request. q.Hostname may be a pattern with {serial}, or
+// with a counter such as {01}, which gives the first number and the width. The machines are
+// numbered in the given order, and names that are taken are passed over.
+//
+// A machine that cannot be set up is listed as refused. Any other error ends the planning.
+func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Review, error) {
+	names, err := newNamer(q.Hostname)
+	if err != nil {
+		return Review{}, err
+	}
+	if len(machines) > 1 && names.isLiteral() {
+		return Review{}, api.Invalid("hostname", "%s cannot share a hostname; use a pattern such as r1-n{01} or r1-{serial}",
+			api.Count(len(machines), "machine"))
+	}
+	if len(machines) > 1 && hasFixedAddress(q.Network) {
+		return Review{}, api.Invalid("network", "%s cannot share a fixed address; use DHCP, or approve them one by one",
+			api.Count(len(machines), "machine"))
+	}
+	var entries []Entry
+	var refused []Refusal
+	for _, m := range machines {
+		request, p, err := names.plan(m.ServerUUID, m.Serial, q, plan)
+		if r := m.RegistrationRecord; err == nil && r != nil && r.DisconnectReason != "" {
+			err = api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
+		}
+		switch {
+		case err == nil:
+			entries = append(entries, newEntry(m.MachineView, request, p))
+		case api.IsCode(err, api.CodeConflict), api.IsCode(err, api.CodeInvalid), api.IsCode(err, api.CodeNotFound):
+			refused = append(refused, Refusal{m.ServerUUID, m.Serial, err.Error()})
+		default:
+			return Review{}, err
+		}
+	}
+	return Review{Digest: digest(entries), Groups: group(entries), Refused: refused}, nil
+}
+
+func hasFixedAddress(netplan string) bool {
+	n, err := resource.ParseNetwork("the configuration", []byte(netplan))
+	return err == nil && slices.ContainsFunc(n.Links(), func(l resource.Link) bool { return len(l.Addresses) > 0 })
+}
+
+const serialVariable = "{serial}"
+
+var counterVariable = regexp.MustCompile(`\{[0-9]{1,9}\}`)
+
+// maxTakenNames bounds the requests that the search for one free name makes.
+const maxTakenNames = 1000
+
+// A namer gives each machine a hostname that no other has.
+type namer struct {
+	pattern string
+	counter string // as written in the pattern, or ""
+	next    int    // the counter's value
+	used    map[string]bool
+}
+
+func newNamer(pattern string) (*namer, error) {
+	n := &namer{pattern: pattern, counter: counterVariable.FindString(pattern), used: map[string]bool{}}
+	n.next, _ = strconv.Atoi(strings.Trim(n.counter, "{}")) // 0 without a counter
+	if strings.ContainsAny(pattern, "{}") && !api.ValidHostname(n.expand("s")) {
+		return nil, api.Invalid("hostname", "%.80q does not give a single DNS label; "+
+			"a pattern may have {serial} and one counter, as in r1-n{01}", pattern)
+	}
+	return n, nil
+}
+
+func (n *namer) isLiteral() bool { return n.pattern != "" && !strings.Contains(n.pattern, "{") }
+
+func (n *namer) expand(serial string) string {
+	name := strings.ReplaceAll(n.pattern, serialVariable, serial)
+	if n.counter == "" {
+		return name
+	}
+	return strings.Replace(name, n.counter, fmt.Sprintf("%0*d", len(n.counter)-len("{}"), n.next), 1)
+}
+
+// name returns the hostname to request in an attempt, counted from 0. "" lets the control plane choose.
+func (n *namer) name(uuid, serial string, attempt int) string {
+	switch {
+	case n.counter != "":
+		defer func() { n.next++ }()
+		return n.expand(inventory.DefaultHostname(serial, uuid, 0))
+	case n.pattern != "":
+		return n.expand(inventory.DefaultHostname(serial, uuid, attempt))
+	case attempt == 0:
+		return ""
+	}
+	return inventory.DefaultHostname(serial, uuid, attempt-1)
+}
+
+// plan plans a machine's setup with the first name that is free. A machine that is refused keeps
+// its number, so that it fills the gap when it is approved later.
+func (n *namer) plan(uuid, serial string, q api.SetupRequest, plan Planner) (api.SetupRequest, api.SetupPlan, error) {
+	for attempt := range maxTakenNames {
+		q.Hostname = n.name(uuid, serial, attempt)
+		p, err := plan(uuid, q)
+		name := inventory.Hostname(p.Hostname)
+		if err == nil && n.used[name] || isNameTaken(err) && q.Hostname != "" && !n.isLiteral() {
+			continue
+		}
+		if err == nil {
+			n.used[name] = true
+		}
+		return q, p, err
+	}
+	return q, api.SetupPlan{}, api.Invalid("hostname", "%d names are taken, up to %s; start the counter after that",
+		maxTakenNames, q.Hostname)
+}
+
+func isNameTaken(err error) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Code == api.CodeConflict && len(p.Errors) > 0 && p.Errors[0].Field == "hostname"
+}

@@ -1,0 +1,229 @@
+package approval
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
+)
+
+// A Review holds the setup plans of several machines.
+type Review struct {
+	// Digest covers every plan, and so every disk. For one plan, it is that plan's digest.
+	Digest  string    `json:"digest"`
+	Groups  []Group   `json:"groups"` // the largest first
+	Refused []Refusal `json:"refused,omitempty"`
+}
+
+// A Group holds the machines with equal hardware and plans.
+type Group struct {
+	// Facts describe the machines. In a later group, they are only those that differ from the first.
+	Facts    []Fact   `json:"facts"`
+	Warnings []string `json:"warnings,omitempty"` // those that all its machines have
+	Machines []Entry  `json:"machines"`
+}
+
+// A Fact is one property of a machine or its plan.
+type Fact struct {
+	Name  string `json:"name"`
+	Value string `json:"value"`
+}
+
+// An Entry is one machine of a review.
+type Entry struct {
+	MAC string `json:"mac,omitempty"`
+	// Data describes each disk that holds data or could not be read. If there is one, the machine
+	// needs its serial number.
+	Data     []string      `json:"data,omitempty"`
+	Warnings []string      `json:"warnings,omitempty"` // beyond those of its group
+	Plan     api.SetupPlan `json:"plan"`
+
+	request api.SetupRequest
+	facts   []Fact
+}
+
+// A Refusal is a machine that cannot be approved.
+type Refusal struct {
+	ServerUUID string `json:"server_uuid"`
+	Serial     string `json:"serial,omitempty"`
+	Reason     string `json:"reason"`
+}
+
+// Name returns the machine's serial number, or its UUID if it has none.
+func (r Refusal) Name() string { return cmp.Or(r.Serial, r.ServerUUID) }
+
+// Serial returns what confirms the machine: its serial number, or its UUID if it has none.
+func (e Entry) Serial() string { return cmp.Or(e.Plan.Serial, e.Plan.ServerUUID) }
+
+// NeedsSerial reports whether the confirmation of the review is not enough for the machine.
+func (e Entry) NeedsSerial() bool { return len(e.Data) > 0 }
+
+// Entries returns the machines of all groups.
+func (r Review) Entries() (all []Entry) {
+	for _, g := range r.Groups {
+		all = append(all, g.Machines...)
+	}
+	return all
+}
+
+// Empty returns the numbers of machines without data, and of the disks that their plans erase.
+func (r Review) Empty() (machines, disks int) {
+	for _, e := range r.Entries() {
+		if !e.NeedsSerial() {
+			machines, disks = machines+1, disks+len(e.Plan.Members())
+		}
+	}
+	return machines, disks
+}
+
+// Approval returns the request that approves e. serial is what the operator typed for it, if anything.
+func (r Review) Approval(e Entry, serial string) api.SetupApproval {
+	return api.SetupApproval{SetupRequest: e.request, Plan: e.Plan.Digest, Confirm: serial, Review: r.Digest}
+}
+
+// Title returns the heading of group i, such as "Group 1: 12 machines".
+func (r Review) Title(i int) string {
+	machines := api.Count(len(r.Groups[i].Machines), "machine")
+	switch {
+	case len(r.Groups) == 1:
+		return machines
+	case i == 0:
+		return "Group 1: " + machines
+	}
+	return fmt.Sprintf("Group %d: %s with these differences from group 1", i+1, machines)
+}
+
+const digestPrefix = "sha256:"
+
+// ShortDigest returns the part of a digest that an operator must pass back.
+func ShortDigest(digest string) string {
+	return fmt.Sprintf("%.16s", strings.TrimPrefix(digest, digestPrefix))
+}
+
+// Confirms reports whether given is digest, in full or short.
+func Confirms(given, digest string) bool { return given == digest || given == ShortDigest(digest) }
+
+func digest(entries []Entry) string {
+	if len(entries) == 1 {
+		return entries[0].Plan.Digest
+	}
+	var plans []string
+	for _, e := range entries {
+		plans = append(plans, e.Plan.Digest)
+	}
+	slices.Sort(plans)
+	return fmt.Sprintf("%s%x", digestPrefix, sha256.Sum256([]byte(strings.Join(plans, "\n"))))
+}
+
+func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
+	e := Entry{MAC: m.MAC, Plan: p, request: q, facts: describe(m, p)}
+	e.Warnings = slices.DeleteFunc(slices.Clone(p.Warnings), disklayout.IsDataWarning)
+	for _, d := range disklayout.DisksWithData(p) {
+		fate := "left untouched"
+		if slices.ContainsFunc(p.Members(), func(member api.Disk) bool { return member.Path == d.Path }) {
+			fate = "will be destroyed"
+		}
+		e.Data = append(e.Data, fmt.Sprintf("%s: %s (%s)", d.Path, explain.DiskContents(d.Contents, p.ServerUUID), fate))
+	}
+	return e
+}
+
+// describe returns what must be equal for machines to share a group. Every result has the same names.
+func describe(m api.MachineView, p api.SetupPlan) []Fact {
+	hardware := []string{strings.TrimSpace(m.Vendor + " " + m.Product)}
+	if m.CPUs > 0 {
+		hardware = append(hardware, api.Count(m.CPUs, "CPU"))
+	}
+	if m.MemoryMiB > 0 {
+		hardware = append(hardware, display.BinarySize(m.MemoryMiB<<20))
+	}
+	hardware = append(hardware, api.Count(len(m.MACs), "NIC"))
+	var pool, image string
+	if p.Install == nil {
+		pool = fmt.Sprintf("%s, %s, %s usable, compression %s", p.FileSystem(), p.Layout, display.Size(p.Capacity), p.Compression)
+	}
+	if p.Image != nil {
+		image = p.Image.Name
+	}
+	if p.LocalBoot {
+		image += ", also boots from disk"
+	}
+	var erased, untouched []string
+	add := func(role string, disks []api.Disk) {
+		for _, d := range disks {
+			erased = append(erased, describeDisk(d)+role)
+		}
+	}
+	for _, v := range p.VDevs {
+		add("", v.Disks)
+	}
+	add(" as spare", p.Spares)
+	add(" as log", p.Logs)
+	add(" as cache", p.Cache)
+	for _, u := range p.Unused {
+		untouched = append(untouched, describeDisk(u.Disk))
+	}
+	return []Fact{
+		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")}, {"erases", tally(erased)},
+		{"leaves", tally(untouched)}, {"pool", pool}, {"image", image},
+		{"labels", strings.Join(display.LabelPairs(p.Labels), " ")},
+	}
+}
+
+func describeDisk(d api.Disk) string {
+	return strings.Join(strings.Fields(display.Size(d.Size)+" "+d.Vendor+" "+d.Model), " ")
+}
+
+// tally counts equal items, as in "2 x a, 1 x b".
+func tally(items []string) string {
+	counts := map[string]int{}
+	for _, item := range items {
+		counts[item]++
+	}
+	var parts []string
+	for _, item := range slices.Compact(slices.Sorted(slices.Values(items))) {
+		parts = append(parts, fmt.Sprintf("%d x %s", counts[item], item))
+	}
+	return strings.Join(parts, ", ")
+}
+
+func group(entries []Entry) []Group {
+	groups := []Group{}
+	for _, e := range entries {
+		i := slices.IndexFunc(groups, func(g Group) bool { return slices.Equal(g.Machines[0].facts, e.facts) })
+		if i < 0 {
+			i, groups = len(groups), append(groups, Group{})
+		}
+		groups[i].Machines = append(groups[i].Machines, e)
+	}
+	slices.SortStableFunc(groups, func(a, b Group) int { return cmp.Compare(len(b.Machines), len(a.Machines)) })
+	for i := range groups {
+		g, usual := &groups[i], groups[0].Machines[0].facts
+		for k, f := range g.Machines[0].facts {
+			if i == 0 && f.Value != "" || f != usual[k] {
+				g.Facts = append(g.Facts, Fact{f.Name, cmp.Or(f.Value, "none")})
+			}
+		}
+		g.collectWarnings()
+	}
+	return groups
+}
+
+// collectWarnings moves the warnings that every machine has to the group.
+func (g *Group) collectWarnings() {
+	for _, w := range g.Machines[0].Warnings {
+		if !slices.ContainsFunc(g.Machines, func(e Entry) bool { return !slices.Contains(e.Warnings, w) }) {
+			g.Warnings = append(g.Warnings, w)
+		}
+	}
+	for i := range g.Machines {
+		e := &g.Machines[i]
+		e.Warnings = slices.DeleteFunc(e.Warnings, func(w string) bool { return slices.Contains(g.Warnings, w) })
+	}
+}
