@@ -111,6 +111,7 @@ func TestBatchErasesOnlyWhatWasConfirmed(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "3\n\n", rack+clitest.Wait, "1 of 4 machines failed",
 		`sim00001 +SIM00001 +in service`, `sim00009 +SIM00009 +in service`,
 		`SIM00003 +left out`, `SIM00005 +not approved: .*changed since the plan was reviewed`)
+	f.Dial = clitest.ReuseClients(t)
 	f.Eventually(rack+" --dry-run", `(?s)2 machines.*SIM00003.*SIM00005.*ignoring 2 matches`)
 }
 

@@ -21,11 +21,14 @@ func shareModule(version, place string) string {
 	return strings.NewReplacer("VERSION", version, "PLACE", place).Replace(addressModule)
 }
 
+// clearAddress makes node.address render as nothing, which only a simulated node is allowed.
+func clearAddress(n *planner.Node) { n.Address, n.Loopback = "", "127.0.0.1" }
+
 // A node whose declaration would be invalid keeps its previous one and is reported.
 // Other nodes proceed, and it catches up once fixed.
 func TestInvalidDeclarationOnOneNode(t *testing.T) {
 	f := threeNodeFleet(t)
-	f.node("n2").Address = ""
+	clearAddress(f.node("n2"))
 	f.converge()
 	f.want(shareModule("1", `"each_node":true`))
 	f.want(oneModule)
@@ -44,7 +47,7 @@ func TestInvalidDeclarationOnOneNode(t *testing.T) {
 	if got := f.where("share"); len(got) != 3 || f.lastReport() != "" {
 		t.Errorf("share is on %v; %s", got, f.lastReport())
 	}
-	f.node("n3").Address = ""
+	clearAddress(f.node("n3"))
 	f.want(shareModule("2", `"each_node":true`))
 	f.converge()
 	for id, version := range map[string]int64{"n1": 2, "n2": 2, "n3": 1} {
@@ -60,7 +63,7 @@ func TestInvalidDeclarationOnOneNode(t *testing.T) {
 // Invalid declarations are cached until the relevant input changes.
 func TestInvalidDeclarationIsCached(t *testing.T) {
 	f := threeNodeFleet(t)
-	f.node("n2").Address = ""
+	clearAddress(f.node("n2"))
 	f.want(shareModule("1", `"each_node":true`))
 	f.converge()
 	var p planner.Planner
@@ -90,13 +93,13 @@ func TestInvalidDeclarationIsCached(t *testing.T) {
 // A replica is placed on a node where its declaration is valid.
 func TestInvalidDeclarationMovesReplica(t *testing.T) {
 	f := threeNodeFleet(t)
-	f.node("n1").Address = ""
+	clearAddress(f.node("n1"))
 	f.want(shareModule("1", `"replicas":2,"minimum":1`))
 	f.converge()
 	if got := f.where("share"); !slices.Equal(got, []string{"n2", "n3"}) {
 		t.Errorf("share is on %v: %s", got, f.lastReport())
 	}
-	f.add("n4", 0, "rack=r4").Address = ""
+	clearAddress(f.add("n4", 0, "rack=r4"))
 	f.converge()
 	f.node("n2").Policy = api.PolicyGracefulRemove
 	f.plan()
@@ -164,7 +167,7 @@ func TestVariableWithoutValueBlocksPlacement(t *testing.T) {
 		f := newFleet(t)
 		set(f.add("a", 0, ""), "")
 		f.want(`{"module":"motd","version":1,"place":{"each_node":true},
-			"resources":[{"file":{"path":"/etc/motd","content":"{{ ` + variable + ` }}"}}]}`)
+			"resources":[{"file":{"path":"/etc/motd","template":"{{ ` + variable + ` }}"}}]}`)
 		if f.converge(); len(f.where("motd")) > 0 || !strings.Contains(f.lastReport(), "missing a value for "+variable) {
 			t.Errorf("without %s: placed on %v\n%s", variable, f.where("motd"), f.lastReport())
 		}
