@@ -18,19 +18,29 @@ var moduleActions = []*action{{
 		return buildModuleAdd(r, d, d.moduleField(""), "FILE")
 	},
 }, {
-	ID: "module-add-shipped", Label: "Add built-in module", Permission: api.ActPlanChange, DryRun: true,
+	ID: "module-add-shipped", Label: "Add shipped module", Permission: api.ActPlanChange, DryRun: true,
 	Build: func(r *request, d *dialog) error {
-		name := d.choose(field{Name: "name", Label: "Module", Options: literalChoices(shipped.Names()...)})
+		name := d.choose(field{Name: "name", Label: "Module", Required: true, Options: append([]choice{{"", "Choose a module"}}, literalChoices(shipped.Names()...)...)})
+		if name == "" {
+			var all properties
+			for _, m := range shipped.All() {
+				purpose, _, _ := strings.Cut(m.What, ". ")
+				all = append(all, property{m.Name, text(sentence(purpose))})
+			}
+			d.Wide, d.Submit, d.Preview = true, "Deploy", []component{all}
+			return nil
+		}
 		source, found := shipped.Find(name)
 		if !found {
-			return api.Problemf(api.CodeNotFound, "no built-in module is named %.40q", name)
+			return api.Problemf(api.CodeNotFound, "no shipped module is named %.40q", name)
 		}
 		m, err := source.Parse()
 		if err != nil {
 			return err
 		}
 		err = buildModuleAdd(r, d, &m, "--shipped", name)
-		d.Preview = slices.Concat([]component{paragraph(source.What)}, d.Preview, []component{code{Label: "Definition", Text: string(source.Text)}})
+		d.Preview = slices.Insert(d.Preview, 0, component(paragraph(source.What)))
+		d.Appendix = code{Label: "Definition", Text: string(source.Text)}
 		return err
 	},
 }, {

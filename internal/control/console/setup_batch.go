@@ -100,6 +100,11 @@ func reviewComponents(review approval.Review) (all []component) {
 		all = append(all, notice{Tone: display.Danger, Title: api.Count(len(data), "machine has", "machines have") + " data",
 			Text: "A machine with data is left out, unless you type its serial number below.", Items: data})
 	}
+	if len(review.Groups) > 1 {
+		others := len(review.Entries()) - len(review.Groups[0].Machines)
+		all = append(all, notice{Tone: display.Warning, Text: "The groups below show how.",
+			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group"})
+	}
 	if len(refused) > 0 {
 		all = append(all, notice{Tone: display.Warning, Title: api.Count(len(refused), "machine") + " cannot be approved", Items: refused})
 	}
