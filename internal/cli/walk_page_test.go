@@ -13,6 +13,7 @@ import (
 var (
 	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
+	anyClock   = regexp.MustCompile(`(?m)^\d\d:\d\d:\d\d `)                     // in the log of a setup
 	anyShort   = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f]{4}){1,2}[ ,;)\n]`) // an ID prefix
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
@@ -53,6 +54,7 @@ func (w *walk) normalize(out string) string {
 	})
 	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
+	out = anyClock.ReplaceAllString(out, "12:00:00 ")
 	out = anyAgo.ReplaceAllString(out, "now")
 	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })
 	out = anyReview.ReplaceAllString(out, "--confirm 9f86d081884c7d65")
