@@ -40,13 +40,11 @@ func TestApproveRackHowTo(t *testing.T) {
 	_, text, _ := strings.Cut(clitest.ReadPage(t, "how-to/add-many-machines.md").Text, "## Approve a rack")
 	text, _, _ = strings.Cut(text, "\n## ")
 	f := startRack(t, 1, 3, 4, 5, 9)
-	steps := clitest.ConsoleSteps(testbed.Page{Text: strings.ReplaceAll(text, "'", `"`)})
-	digest := reviewDigest.FindString(f.Succeed(steps[0].Command)) // it differs with every boot
-	for _, step := range steps {
-		for i, p := range step.Patterns {
-			step.Patterns[i] = reviewDigest.ReplaceAllString(p, digest)
-		}
-		f.Succeed(strings.Replace(reviewDigest.ReplaceAllString(step.Command, digest), " --wait", clitest.Wait, 1), step.Patterns...)
+	text = strings.ReplaceAll(text, "'", `"`)
+	dryRun := f.Succeed(clitest.ConsoleSteps(testbed.Page{Text: text})[0].Command)
+	text = reviewDigest.ReplaceAllString(text, reviewDigest.FindString(dryRun)) // it differs with every boot
+	for _, step := range clitest.ConsoleSteps(testbed.Page{Text: text}) {
+		f.Succeed(strings.Replace(step.Command, " --wait", clitest.Wait, 1), step.Patterns...)
 	}
 	f.Succeed("machine show r1-n05", "SIM00009", "rack=r1", "role=compute")
 
