@@ -49,10 +49,6 @@ func NewRoot(a *cmdutil.App) *cobra.Command {
 		cmdutil.NewSection("Workload", applycmd.Apply(a), applycmd.Export(a), modulecmd.Module(a), rolloutcmd.Rollout(a), secretcmd.Secret(a)),
 		cmdutil.NewSection("Site", authcmd.Auth(a), auditcmd.Audit(a), webhookcmd.Webhook(a), admincmd.Admin(a)),
 		cmdutil.NewSection("Other", devcmd.Dev(a), versionCmd(a)))
-	cmdutil.AddSections(root, cmdutil.NewSection("Node", machinecmd.Node(a), machinecmd.Registration(a)))
-
-	cmdutil.AddSections(root, cmdutil.NewSection("Layout", machinecmd.Layout(a)))
-
 	root.SetHelpCommandGroupID("Other")
 	root.SetCompletionCommandGroupID("Other")
 	root.AddCommand(helpTopics()...)

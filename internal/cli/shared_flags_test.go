@@ -133,8 +133,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"auth token revoke":          idOf("auth token issue", "id"),
 		"webhook rm":                 idOf("webhook add alerts http://127.0.0.1:1 --kind firmware", "name"),
 	}
-	// "node add" shares approveSetup with approve-setup. A provider needs a database
-	// server, so "secret provider rm" is run on one that does not exist.
+	// A provider needs a database server, so "secret provider rm" is run on one that does not exist.
 	arguments["secret provider rm"] = "app"
 	// The control plane refuses these, and the dry run must do so in the same words.
 	refusals := map[string]string{
@@ -165,7 +164,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	digits := regexp.MustCompile(`\d+`) // durations differ between two runs
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		name := strings.Join(path, " ")
-		if !trait.Has(c, trait.Previewable) || name == "node add" || slices.Contains([]string{"recovery", "power", "bmc", "erasure"}, c.Parent().Name()) ||
+		if !trait.Has(c, trait.Previewable) || slices.Contains([]string{"recovery", "power", "bmc", "erasure"}, c.Parent().Name()) ||
 			name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
 			return
 		}

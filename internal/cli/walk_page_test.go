@@ -13,10 +13,12 @@ import (
 var (
 	anyUUID    = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
+	anyClock   = regexp.MustCompile(`(?m)^\d\d:\d\d:\d\d `)                     // in the log of a setup
 	anyShort   = regexp.MustCompile(`\b[0-9a-f]{10}\b`)                         // an api.ShortID
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
+	anyReview  = regexp.MustCompile(`--confirm [0-9a-f]{16}`)
 	anyHash    = regexp.MustCompile(`[0-9a-f]{64}`)
 	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
@@ -49,8 +51,10 @@ func (w *walk) normalize(out string) string {
 	out = anyKey.ReplaceAllString(out, "${1}fpj6mwtkspgb")
 	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
+	out = anyClock.ReplaceAllString(out, "12:00:00 ")
 	out = anyAgo.ReplaceAllString(out, "now")
 	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })
+	out = anyReview.ReplaceAllString(out, "--confirm 9f86d081884c7d65")
 	out = anyHash.ReplaceAllString(out, "…")
 	out = anyCount.ReplaceAllStringFunc(out, func(s string) string { return regexp.MustCompile(`\d+`).ReplaceAllString(s, "N") })
 	out = booters.ReplaceAllString(out, "confirmed by 1 of 1 booter")

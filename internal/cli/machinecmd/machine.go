@@ -43,7 +43,7 @@ func Machine(a *cmdutil.App) *cobra.Command {
 	return cmdutil.AddSections(c,
 		cmdutil.NewSection("Inspection", machineLs(a), machineShow(a), machineExplain(a), registrationHistory(a), machineLogs(a),
 			nodeInventory(a), node(machineSSH(a)), powercmd.Console(a)),
-		cmdutil.NewSection("Approval", machineImport(a), a.WithSelector(registrationApproveSetup(a), "MACHINE", find.RegistrationTargets, "hostname"),
+		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a),
 			registered(registrationCancelSetup(a)), hardware(identity)),
 		cmdutil.NewSection("Configuration", node(nodeLabel(a)), a.WithSelector(machineSet(a), "MACHINE", machineTargets, "name"),
 			config, credential, powercmd.BMC(a)),

@@ -16,11 +16,6 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// Node returns the command "muster node".
-func Node(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("node", "List nodes", "", nodeAdd(a))
-}
-
 func nodeTicket(a *cmdutil.App) *cobra.Command {
 	r := api.TicketRequest{}
 	c := &cobra.Command{

@@ -18,6 +18,7 @@ import (
 // Settings of "machine logs --setup --follow". A terminal polls more often, to update the
 // elapsed time.
 const (
+	pollInterval  = time.Second
 	watchWait     = 20 * time.Second
 	watchTerminal = time.Second
 	barWidth      = 24

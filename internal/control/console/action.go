@@ -68,6 +68,7 @@ type dialog struct {
 	IdempotencyKey string
 	Destructive    bool
 	Revision       string
+	Selected       []string // see selectList
 	Impacts        []api.Impact
 	Error          string
 
@@ -122,7 +123,10 @@ func serveAction(r *request) {
 		d.Back = withQuery("/actions/"+from.ID, "id", r.query("id"))
 	}
 	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
-	err := a.Build(r, d)
+	err := d.selectList()
+	if err == nil {
+		err = a.Build(r, d)
+	}
 	if err != nil {
 		d.Run = nil
 	} else {

@@ -49,7 +49,7 @@ func machinesPage(r *request) (*page, error) {
 		}
 	}
 	t.sortable(r, sort, sortKeys)
-	t.Bulk = []button{r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
+	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
 	return p.add(newCard("", t)), nil
 }
 
