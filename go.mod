@@ -13,6 +13,7 @@ require (
 	github.com/danielgtaylor/huma/v2 v2.37.2 // OpenAPI 3.1 and validation from the Go types
 	github.com/digitalocean/go-libvirt v0.0.0-20261013170128-efbbdf578ac8 // virtual machines: the libvirt protocol, without C
 	github.com/distribution/reference v0.6.0 // container image names
+	github.com/docker/go-units v0.5.0 // sizes in flags, such as 2GiB
 	github.com/go-crypt/x v0.4.17 // SHA-512 crypt(3), for root passwords
 	github.com/go-json-experiment/json v0.0.0-20250725192818-e39067aee2d2 // jsontext, until encoding/json/jsontext needs no GOEXPERIMENT
 	github.com/golang-jwt/jwt/v5 v5.3.1 // tickets (HS256)
@@ -74,7 +75,6 @@ require (
 	github.com/containerd/errdefs/pkg v0.3.0 // indirect
 	github.com/davecgh/go-spew v1.1.2-0.20180830191138-d8f796af33cc // indirect
 	github.com/docker/go-connections v0.8.2 // indirect
-	github.com/docker/go-units v0.5.0 // indirect
 	github.com/dustin/go-humanize v1.1.0 // indirect
 	github.com/fatih/color v1.19.0 // indirect
 	github.com/felixge/httpsnoop v1.1.0 // indirect

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"muster.internal/api/resource"
 )
 
 // A Problem is an error that is safe to show to the caller. It is the body of every
@@ -78,6 +80,38 @@ func CodeForStatus(status int) Code {
 type FieldError struct {
 	Field   string `json:"field"`
 	Message string `json:"message"`
+}
+
+// InvalidDocument returns a CodeInvalid problem for the errors of a module or a declaration.
+func InvalidDocument(detail string, errs []resource.FieldError) *Problem {
+	p := Problemf(CodeInvalid, "%s", detail)
+	for _, e := range errs[:min(len(errs), resource.MaxErrors)] {
+		p.Errors = append(p.Errors, FieldError{Field: e.Field, Message: e.Message})
+	}
+	return p
+}
+
+// DocumentErrors returns the errors in a document that err lists, whether they come from parsing it
+// or from the control plane. resource.Locate finds their lines. For any other error, it returns nil.
+func DocumentErrors(err error) (errs []resource.FieldError) {
+	if e, is := errors.AsType[*resource.DocumentError](err); is {
+		return e.Errors
+	}
+	if p, is := errors.AsType[*Problem](err); is && p.Code == CodeInvalid {
+		for _, e := range p.Errors {
+			errs = append(errs, resource.FieldError{Field: e.Field, Message: e.Message})
+		}
+	}
+	return errs
+}
+
+// ErrorsInFile returns the errors of a file, each with its Field as "FILE:LINE: FIELD".
+func ErrorsInFile(file string, errs []resource.FieldError) (described []FieldError) {
+	for _, e := range errs {
+		field := strings.TrimSuffix(e.Position(file)+": "+e.Field, ": ")
+		described = append(described, FieldError{Field: field, Message: e.Message})
+	}
+	return described
 }
 
 func (p *Problem) Error() string {

@@ -53,6 +53,9 @@ contents:
   - src: packaging/monitoring/dashboard.json
     dst: /usr/share/muster/dashboard.json
     file_info: {mode: 0644}
+  - src: docs/reference/schemas/*.json
+    dst: /usr/share/muster/schemas/
+    file_info: {mode: 0644}
   - src: LICENSE
     dst: /usr/share/doc/muster/copyright
     file_info: {mode: 0644}

@@ -56,68 +56,93 @@ func TestErrors(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{``, `m: input must be an object with "resources"`},
 		{`[]`, `m: input must be an object with "resources"`},
-		{`{"module":"a","version":"x"}`, `m: module a: version: must be an integer, not a string`},
-		{`{"module":"a","versoin":1}`, `m: module a: unknown field "versoin"`},
-		{`{"module":"a"`, `m: module a: line 1: unexpected end of input`},
-		{`{"module":"a","place":{"replicas":3,"replicas":1}}`, `m: module a: place.replicas: appears more than once`},
-		{"module: a\nplace: {replicas: 3, replicas: 1}", `m: place.replicas: appears more than once`},
-		{"module: a\nplace: {Replicas: 3, replicas: 1}", `m: module a: place.replicas: appears more than once`},
-		{`{"module":"a"} {}`, `m: module a: unexpected data after the closing brace`},
-		{`{"module":"A","version":1,"place":{"replicas":1}` + rest, `m: module A: module: invalid name "A": use at most 40 lowercase letters, digits and hyphens, starting with a letter`},
-		{`{"module":"fleet","version":1,"place":{"replicas":1}` + rest, `m: module fleet: module: "fleet" is reserved for template variables`},
-		{`{"module":"a","place":{"replicas":1}` + rest, `m: module a: version: invalid version 0: versions start at 1; omit it to get the next one`},
-		{`{"module":"a","version":-1,"place":{"replicas":1}` + rest, `m: module a: version: invalid version -1: versions start at 1; omit it to get the next one`},
-		{`{"module":"a","version":9223372036854775807,"place":{"replicas":1}` + rest, `m: module a: version: must be at most 1000000000000`},
-		{`{"module":"a","version":1` + rest, `m: module a: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 0`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"each_node":true}` + rest, `m: module a: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 2`},
-		{`{"module":"a","version":1,"place":{"replicas":-1}` + rest, `m: module a: place.replicas: -1 must be from 1 to 100,000`},
-		{`{"module":"a","version":1,"place":{"replicas":1},"resources":[{"file":{"path":"/x","source":"y"}}]}`, `m: module a: resources: resource 1 (file:/x): source and template_source work only in a directory with a module.yaml`},
-		{`{"module":"a","version":1,"base":true,"place":{"replicas":1}` + rest, `m: module a: base: a base module must use each_node`},
-		{`{"module":"a","version":1,"place":{"each_node":true,"spread":"rack"}` + rest, `m: module a: place.spread: only replicas can be spread`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":3},"moves":"surge"` + rest, `m: module a: place.minimum: 3 is more than the 2 placements`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":-1}` + rest, `m: module a: place.minimum: must not be negative`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":2}` + rest, `m: module a: place.minimum: keeping all 2 available would block every move and update; lower the minimum or set moves: surge`},
-		{`{"module":"a","version":1,"place":{"pinned":["x","x"]}` + rest, `m: module a: place.pinned: "x" must be a node ID, listed once`},
-		{`{"module":"a","version":1,"place":{"replicas":2,"where_disk":{"a":"b"}}` + rest, `m: module a: place.where_disk: the module uses no disk`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"asks":{"transient_mib":1}` + rest, `m: module a: asks.transient_mib: an each_disk module cannot request a second disk`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"asks":{"cpu_millis":-1}` + rest, `m: module a: asks.cpu_millis: -1 must be from 0 to 2^40`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"fly"` + rest, `m: module a: moves: must be restart, surge or live, not "fly"`},
-		{`{"module":"a","version":1,"place":{"each_node":true},"moves":"surge"` + rest, `m: module a: moves: surge requires replicas or pinned; each_node and each_disk placements do not move`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"live"` + rest, `m: module a: hand_over: leaving and arriving are required for moves: live`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"colour":"red"}` + rest, `m: module a: needs: unknown profile field "colour"; valid fields are arch, container_runtime, firmware, graphical_session, kernel, os, os_version, package_manager, service_manager, virtualised, zfs`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"arch":[]}` + rest, `m: module a: needs: arch: must be a value, a list of values, or any`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"health":{"port":0}` + rest, `m: module a: health.port: 0 must be from 1 to 65535`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"database":{}` + rest, `m: module a: database.port: 0 must be from 1 to 65535`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"database":{"port":65536}` + rest, `m: module a: database.port: 65536 must be from 1 to 65535`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"database":{"port":5432}` + rest, `m: module a: database: two disks on one node would share the port`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":2,"to":1}` + rest, `m: module a: ports: must be an ascending range of at most 1000 ports between 1 and 65535`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":65000,"to":65536}` + rest, `m: module a: ports: must be an ascending range`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":1,"to":1001}` + rest, `m: module a: ports: must be an ascending range`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.port }}"}}]}`, `m: module a: resources: file:/x: unknown variable "placement.port"; available:`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"xx","image":"x","ports":[{"container":80}]}}]}`, `container.ports: port 1: host and container must be from 1 to 65535`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"health":{"port":80}` + rest, `m: module a: place: two disks on one node would both use port 80/tcp; include {{ disk.id }} in its name, or declare ports`},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"ports":{"from":80,"to":80}` + rest, `m: module a: place: two disks on one node would both use port 80; `},
-		{`{"module":"a","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/x","template":"{{ disk.id }}"}}]}`, `m: module a: place: two disks on one node would both use file:/x; `},
-		{`{"module":"a","version":1,"place":{"replicas":2},"health":{"port":1,"path":"x"}` + rest, `m: module a: health.path: "x" must be a path that begins with /`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{}]` + rest, `m: module a: on_expunge: hook 1 must have exactly one of webhook and event`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"rm -rf /"}]` + rest, `m: module a: on_expunge: hook 1: "rm -rf /" is not an http or https URL`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://"}]` + rest, `m: module a: on_expunge: hook 1: "https://" is not an http or https URL`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://a b/%zz"}]` + rest, `m: module a: on_expunge: hook 1: "https://a b/%zz" is not an http or https URL`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"after":["a"]` + rest, `m: module a: after: "a" must be the name of another module, listed once`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[]}`, `m: module a: resources: must name at least one resource`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"action":{"name":"x","command":["true"]}}]}`, `m: module a: resources: resource 1 (action:x): modules cannot contain actions, because agents reject them from the control plane`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","content":"at {{ placement.name }}"}}]}`, `m: module a: resources: resource 1 (file:/x): content is written verbatim, including {{ placement.name }}; use template instead`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"etc"}}]}`, `m: module a: resources: resource 1 (file:etc): file.path: "etc" must begin with /`},
+		{`{"module":"a","version":"x"}`, `m: version: must be an integer, not a string`},
+		{`{"module":"a","versoin":1}`, `m: versoin: unknown field; did you mean "version"?`},
+		{`{"module":"a"`, `m:1: unexpected end of input`},
+		{`{"module":"a","place":{"replicas":3,"replicas":1}}`, `m: place.replicas: appears more than once`},
+		{"module: a\nplace: {replicas: 3, replicas: 1}", `m:2: place.replicas: appears more than once`},
+		{"module: a\nplace: {Replicas: 3, replicas: 1}", `m:2: place.replicas: appears more than once`},
+		{`{"module":"a"} {}`, `m:1: unexpected data after the closing brace`},
+		{`{"module":"A","version":1,"place":{"replicas":1}` + rest, `m: module: invalid name "A": use at most 40 lowercase letters, digits and hyphens, starting with a letter`},
+		{`{"module":"fleet","version":1,"place":{"replicas":1}` + rest, `m: module: "fleet" is reserved for template variables`},
+		{`{"module":"a","place":{"replicas":1}` + rest, `m: version: invalid version 0: versions start at 1; omit it to get the next one`},
+		{`{"module":"a","version":-1,"place":{"replicas":1}` + rest, `m: version: invalid version -1: versions start at 1; omit it to get the next one`},
+		{`{"module":"a","version":9223372036854775807,"place":{"replicas":1}` + rest, `m: version: must be at most 1000000000000`},
+		{`{"module":"a","version":1` + rest, `m: place: asks for no placements`},
+		{`{"module":"a","version":1,"place":{"replicas":0}` + rest, `m: place: asks for no placements; set replicas to at least 1`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"each_node":true}` + rest, `m: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 2`},
+		{`{"module":"a","version":1,"place":{"replicas":-1}` + rest, `m: place.replicas: -1 must be from 1 to 100,000`},
+		{`{"module":"a","version":1,"place":{"replicas":1},"resources":[{"file":{"path":"/x","source":"y"}}]}`, `m: resources[0] (file:/x): source and template_source work only in a directory with a module.yaml`},
+		{`{"module":"a","version":1,"base":true,"place":{"replicas":1}` + rest, `m: base: a base module must use each_node`},
+		{`{"module":"a","version":1,"place":{"each_node":true,"spread":"rack"}` + rest, `m: place.spread: only replicas can be spread`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":3},"moves":"surge"` + rest, `m: place.minimum: 3 is more than the 2 placements`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":-1}` + rest, `m: place.minimum: must not be negative`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"minimum":2}` + rest, `m: place.minimum: keeping all 2 available would block every move and update; lower the minimum or set moves: surge`},
+		{`{"module":"a","version":1,"place":{"pinned":["x","x"]}` + rest, `m: place.pinned: "x" must be a node ID, listed once`},
+		{`{"module":"a","version":1,"place":{"replicas":2,"where_disk":{"a":"b"}}` + rest, `m: place.where_disk: the module uses no disk`},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"asks":{"transient_mib":1}` + rest, `m: asks.transient_mib: an each_disk module cannot request a second disk`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"asks":{"cpu_millis":-1}` + rest, `m: asks.cpu_millis: -1 must be from 0 to 2^40`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"fly"` + rest, `m: moves: must be restart, surge or live, not "fly"`},
+		{`{"module":"a","version":1,"place":{"each_node":true},"moves":"surge"` + rest, `m: moves: surge requires replicas or pinned; each_node and each_disk placements do not move`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"moves":"live"` + rest, `m: hand_over: leaving and arriving are required for moves: live`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"colour":"red"}` + rest, `m: needs.colour: unknown profile field; valid fields are arch, container_runtime, firmware, graphical_session, kernel, os, os_version, package_manager, service_manager, virtualised, zfs`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"needs":{"arch":[]}` + rest, `m: needs.arch: must be a value, a list of values, or any`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"health":{"port":0}` + rest, `m: health.port: 0 must be from 1 to 65535`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"database":{}` + rest, `m: database.port: 0 must be from 1 to 65535`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"database":{"port":65536}` + rest, `m: database.port: 65536 must be from 1 to 65535`},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"database":{"port":5432}` + rest, `m: database: two disks on one node would share the port`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":2,"to":1}` + rest, `m: ports: must be an ascending range of at most 1000 ports between 1 and 65535`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":65000,"to":65536}` + rest, `m: ports: must be an ascending range`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"ports":{"from":1,"to":1001}` + rest, `m: ports: must be an ascending range`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.port }}"}}]}`, `m: resources[0] (file:/x): file.template: unknown variable "placement.port"; available:`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"xx","image":"x","ports":[{"container":80}]}}]}`, `container.ports[0]: host and container must be from 1 to 65535`},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"health":{"port":80}` + rest, `m: place: two disks on one node would both use port 80/tcp; include {{ disk.id }} in its name, or declare ports`},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"ports":{"from":80,"to":80}` + rest, `m: place: two disks on one node would both use port 80; `},
+		{`{"module":"a","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/x","template":"{{ disk.id }}"}}]}`, `m: place: two disks on one node would both use file:/x; `},
+		{`{"module":"a","version":1,"place":{"replicas":2},"health":{"port":1,"path":"x"}` + rest, `m: health.path: "x" must be a path that begins with /`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{}]` + rest, `m: on_expunge[0]: must have exactly one of webhook and event`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"rm -rf /"}]` + rest, `m: on_expunge[0]: "rm -rf /" is not an http or https URL`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://"}]` + rest, `m: on_expunge[0]: "https://" is not an http or https URL`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"on_expunge":[{"webhook":"https://a b/%zz"}]` + rest, `m: on_expunge[0]: "https://a b/%zz" is not an http or https URL`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"after":["a"]` + rest, `m: after: "a" must be the name of another module, listed once`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[]}`, `m: resources: must name at least one resource`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"action":{"name":"x","command":["true"]}}]}`, `m: resources[0] (action:x): modules cannot contain actions, because agents reject them from the control plane`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","content":"at {{ placement.name }}"}}]}`, `m: resources[0] (file:/x): file.content: is written verbatim, including {{ placement.name }}; use template instead`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"etc"}}]}`, `m: resources[0] (file:etc): file.path: "etc" must begin with /`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"container":{"name":"xx","image":"x","command":["{{ hostname }}"]}}]}`, `{{ hostname }}: node facts can be used only in a file's template`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.colour }}"}}]}`, `m: module a: resources: file:/x: unknown variable "placement.colour"; available: disk.id, disk.identity, node.address,`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ placement.colour }}"}}]}`, `m: resources[0] (file:/x): file.template: unknown variable "placement.colour"; available: disk.id, disk.identity, node.address,`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ module.b.names }}"}}]}`, `unknown variable "module.b.names"`},
-		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ colour }}"}}]}`, `m: module a: resources: resource 1 (file:/x): file.template: line 1: unknown variable "colour"`},
+		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/x","template":"{{ colour }}"}}]}`, `m: resources[0] (file:/x): file.template: line 1: unknown variable "colour"`},
 		{`{"module":"a","version":1,"place":{"replicas":2},"resources":[{"file":{"path":"/{{x","template":"x"}}]}`, `is not closed`},
 	} {
 		_, err := module.Parse("m", []byte(c.text))
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s:\n%v, want\n%s", c.text, err, c.want)
 		}
+	}
+}
+
+// An unknown variable hides no other error, and causes none in the fields whose variables are known.
+func TestAllErrorsAtOnce(t *testing.T) {
+	_, err := module.ParseDraft("m", []byte(`module: a
+place: {replicas: 1}
+resources:
+- directory: {path: "/srv/{{ placement.name }}", owner: "{{ placement.user }}"}
+- action: {name: x, command: ["true"]}
+- container:
+    name: "{{ placement.name }}"
+    image: ""
+    env: {A: b}
+  after: ["directory:/srv/{{ placement.name }}"]
+moves: fly
+`))
+	var got []string
+	for _, e := range err.(*resource.DocumentError).Errors {
+		got = append(got, e.Position("m")+" "+e.Field)
+	}
+	want := []string{"m:4 resources[0].directory.owner", "m:5 resources[1]", "m:8 resources[2].container.image", "m:9 resources[2].container.env", "m:11 moves"}
+	if !slices.Equal(got, want) {
+		t.Error(err)
 	}
 }
 

@@ -18,17 +18,14 @@ import (
 // MaxBytes is the maximum size of a module.
 const MaxBytes = 4 << 20
 
-// Parse decodes and validates a module written in JSON or YAML. The error lists every
-// problem with its source, module and field.
+// Parse decodes and validates a module written in JSON or YAML. The error is a
+// *resource.DocumentError.
 func Parse(source string, text []byte) (Module, error) {
-	m, err := decode(text)
-	if err != nil {
-		return Module{}, fmt.Errorf("%s: %w", source, err)
+	m, err := ParseDraft(source, text)
+	if err == nil && m.Version == 0 {
+		return Module{}, resource.Locate(source, text, m.Validate())
 	}
-	if err := m.validationError(source); err != nil {
-		return Module{}, err
-	}
-	return m, nil
+	return m, err
 }
 
 // maxVersion leaves room to increment the version without overflow.
@@ -36,63 +33,48 @@ const maxVersion = 1_000_000_000_000
 
 // ParseDraft is like Parse but allows the version to be omitted. The control plane then
 // assigns the next one.
-func ParseDraft(source string, text []byte) (Module, error) {
-	m, err := decode(text)
+func ParseDraft(source string, text []byte) (Module, error) { return ParseDirectory(source, text, nil) }
+
+// ParseDirectory is like ParseDraft for the text of a DirectoryFile. Unless read is nil, the result
+// contains the files that the text refers to.
+func ParseDirectory(source string, text []byte, read SourceReader) (Module, error) {
+	converted, err := toJSON(text)
 	if err != nil {
-		return Module{}, fmt.Errorf("%s: %w", source, err)
+		return Module{}, resource.Locate(source, text, []resource.FieldError{resource.ReadError(err)})
 	}
-	return validDraft(source, m)
-}
-
-// validDraft returns m if it is valid, with or without a version.
-func validDraft(source string, m Module) (Module, error) {
-	draft := m.Version == 0
-	if draft {
-		m.Version = 1
-	}
-	if err := m.validationError(source); err != nil {
-		return Module{}, err
-	}
-	if draft {
-		m.Version = 0
+	m, errs := Decode(converted, read)
+	if len(errs) > 0 {
+		return Module{}, resource.Locate(source, text, errs)
 	}
 	return m, nil
 }
 
-// validationError returns all validation errors joined, each prefixed with source.
-func (m *Module) validationError(source string) error { return joinErrors(source, m.Validate()) }
-
-func joinErrors(source string, errs []error) error {
-	for i, err := range errs {
-		errs[i] = fmt.Errorf("%s: %w", source, err)
-	}
-	return errors.Join(errs...)
-}
-
-func decode(text []byte) (m Module, err error) {
+func toJSON(text []byte) ([]byte, error) {
 	if len(text) > MaxBytes {
-		return m, fmt.Errorf("module is larger than %d MiB", MaxBytes>>20)
+		return nil, fmt.Errorf("module is larger than %d MiB", MaxBytes>>20)
 	}
-	if text, err = resource.ToJSON(text); err != nil {
-		return m, err
-	}
-	if err := strictjson.Unmarshal(text, &m); err != nil {
-		return m, fmt.Errorf("%s%w", m.errorPrefix(), err)
-	}
-	return m, nil
+	return resource.ToJSON(text)
 }
 
-func (m *Module) errorPrefix() string {
-	if m.Name == "" {
-		return ""
+// Decode is like ParseDirectory for a JSON text. It returns the errors without their lines, and as
+// much of the module as it could decode.
+func Decode(text []byte, read SourceReader) (m Module, errs []resource.FieldError) {
+	errs, complete := resource.Decode(text, &m)
+	if !complete {
+		return m, errs
 	}
-	return "module " + m.Name + ": "
+	if read != nil {
+		errs = resource.Combine(errs, m.inlineSources(read))
+	}
+	numbered := m
+	numbered.Version = cmp.Or(m.Version, 1)
+	return m, resource.Combine(errs, numbered.Validate())
 }
 
 // Validate returns every validation error in m.
-func (m *Module) Validate() (errs []error) {
+func (m *Module) Validate() (errs []resource.FieldError) {
 	report := func(field, format string, args ...any) {
-		errs = append(errs, fmt.Errorf("%s%s: %s", m.errorPrefix(), field, fmt.Sprintf(format, args...)))
+		errs = append(errs, resource.FieldError{Field: field, Message: fmt.Sprintf(format, args...)})
 	}
 	if !isName(m.Name) {
 		report("module", "invalid name %q: use at most 40 lowercase letters, digits and hyphens, starting with a letter", m.Name)
@@ -112,9 +94,9 @@ func (m *Module) Validate() (errs []error) {
 	m.checkSettings(report)
 	for name, words := range m.Needs {
 		if !slices.Contains(NeedNames, name) {
-			report("needs", "unknown profile field %q; valid fields are %s", name, strings.Join(NeedNames, ", "))
+			report("needs."+name, "unknown profile field; valid fields are %s", strings.Join(NeedNames, ", "))
 		} else if len(words) == 0 || slices.Contains(words, "") {
-			report("needs", "%s: must be a value, a list of values, or %s", name, Any)
+			report("needs."+name, "must be a value, a list of values, or %s", Any)
 		}
 	}
 	for _, a := range []struct {
@@ -141,7 +123,9 @@ func (m *Module) Validate() (errs []error) {
 			report("generate_secrets", "%.64q must be listed once, and be used in a secret file's template as {{ secret_NAME }}", name)
 		}
 	}
-	m.checkResources(report)
+	for i, list := range m.ResourceLists() {
+		errs = append(errs, m.checkResources(ResourceListFields[i], list)...)
+	}
 	m.checkNotRedacted(report)
 	if what := m.selfConflict(); len(errs) == 0 && m.Place.EachDisk && what != "" {
 		report("place", "two disks on one node would both use %s; include {{ disk.id }} in its name, or declare ports", what)
@@ -170,7 +154,9 @@ func (m *Module) checkPlace(report reportFunc) {
 	}
 	most := max(r.Replicas, len(r.Pinned))
 	switch {
-	case rules != 1:
+	case rules == 0: // which includes replicas: 0
+		report("place", "asks for no placements; set replicas to at least 1, or use each_node, each_disk or pinned (to stop a module, use muster module rm)")
+	case rules > 1:
 		report("place", "must have exactly one of each_node, each_disk, replicas and pinned, but has %d", rules)
 	case r.Replicas < 0 || r.Replicas > 100_000:
 		report("place.replicas", "%d must be from 1 to 100,000", r.Replicas)
@@ -233,13 +219,22 @@ func (m *Module) checkSettings(report reportFunc) {
 	if m.Confirm == "" && len(m.Values) == 0 {
 		return
 	}
-	text, _ := json.Marshal(resource.Declaration{Confirm: m.Confirm, Values: m.Values, Resources: []resource.Resource{}}) // strings only
-	if _, err := resource.Parse("module", text); err != nil {
-		for line := range strings.SplitSeq(err.Error(), "\n") {
-			field, message, _ := strings.Cut(strings.TrimPrefix(line, "module: "), ": ")
-			report(field, "%s", message)
-		}
+	for _, e := range checkDeclaration(resource.Declaration{Confirm: m.Confirm, Values: m.Values, Resources: []resource.Resource{}}) {
+		report(e.Field, "%s", e.Message)
 	}
+}
+
+// checkDeclaration returns the errors that an agent would find in d.
+func checkDeclaration(d resource.Declaration) []resource.FieldError {
+	text, err := json.Marshal(d)
+	if err != nil {
+		return []resource.FieldError{{Message: err.Error()}}
+	}
+	_, err = resource.ParseRemote("", text)
+	if invalid, is := errors.AsType[*resource.DocumentError](err); is {
+		return invalid.Errors
+	}
+	return nil
 }
 
 func (m *Module) checkPorts(report reportFunc) {
@@ -267,13 +262,13 @@ func (m *Module) checkHealth(report reportFunc) {
 		resource.ValidateProbe(port, h.Path, h.CaughtUp, func(field, format string, args ...any) { report("health."+field, format, args...) })
 	}
 	for i, h := range m.OnExpunge {
-		switch {
+		switch field := fmt.Sprintf("on_expunge[%d]", i); {
 		case (h.Webhook == "") == (h.Event == ""):
-			report("on_expunge", "hook %d must have exactly one of webhook and event", i+1)
+			report(field, "must have exactly one of webhook and event")
 		case h.Webhook != "" && !isWebhook(h.Webhook):
-			report("on_expunge", "hook %d: %q is not an http or https URL", i+1, h.Webhook)
+			report(field, "%q is not an http or https URL", h.Webhook)
 		case h.Event != "" && !isName(strings.ReplaceAll(h.Event, "_", "-")):
-			report("on_expunge", "hook %d: invalid event name %q", i+1, h.Event)
+			report(field, "invalid event name %q", h.Event)
 		}
 	}
 }
@@ -291,60 +286,70 @@ func isWebhook(text string) bool {
 	return host != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
 }
 
-// resourceListNames are the fields that hold the lists of ResourceLists.
-var resourceListNames = []string{"resources", "hand_over.leaving", "hand_over.arriving"}
+// ResourceListFields are the fields that hold the lists of ResourceLists.
+var ResourceListFields = []string{"resources", "hand_over.leaving", "hand_over.arriving"}
 
-// checkResources renders the resources for a sample placement and validates the result.
-func (m *Module) checkResources(report reportFunc) {
-	for i, list := range m.ResourceLists() {
-		field := resourceListNames[i]
-		if len(list) == 0 {
-			report(field, "must name at least one resource")
-			continue
+// checkResources renders the list in a field for a sample placement, and validates the result.
+func (m *Module) checkResources(field string, list []resource.Resource) (errs []resource.FieldError) {
+	if len(list) == 0 {
+		return []resource.FieldError{{Field: field, Message: "must name at least one resource"}}
+	}
+	values, samples := m.sampleValues("sample-1", "1"), m.withSampleLabels(list)
+	for k := range list {
+		report := func(below, format string, args ...any) {
+			errs = append(errs, resourceError(field, list, k, below, fmt.Sprintf(format, args...)))
 		}
-		for k := range list {
-			if list[k].IsPoolMembership() {
-				report(field, "resource %d (%s): modules cannot change a node's pool; see muster disk --help", k+1, list[k].Ref())
-				return
-			}
-			if list[k].Action != nil {
-				report(field, "resource %d (%s): modules cannot contain actions, because agents reject them from the control plane", k+1, list[k].Ref())
-				return
-			}
-			if f := list[k].File; f != nil && f.Source+f.TemplateSource != "" {
-				report(field, "resource %d (%s): source and template_source work only in a directory with a %s; add that directory with the CLI, or use content or template", k+1, list[k].Ref(), DirectoryFile)
-				return
-			}
-			if name := variableInContent(&list[k], m.sampleValues("sample-1", "1")); name != "" {
-				report(field, "resource %d (%s): content is written verbatim, including {{ %s }}; use template instead (where {{ \"{{\" }} writes literal braces)", k+1, list[k].Ref(), name)
-				return
-			}
-		}
-		filled, err := Fill(m.withSampleLabels(list), m.sampleValues("sample-1", "1"))
+		checkAllowed(&list[k], values, report)
+		filled, err := Fill(samples[k:k+1], values)
 		if err != nil {
-			report(field, "%v; available: %s", err, strings.Join(append(slices.Clone(placementNames), "node.labels.KEY", "values.NAME for each name in values", "and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"), ", "))
-			continue
+			replaceUnfillable(&samples[k], values, report)
+			filled, _ = Fill(samples[k:k+1], values) // nothing is left that can fail
 		}
-		for k := range filled {
-			if filled[k].HasURLUser() {
-				report(field, "resource %d (%s): the URL contains credentials, which would be visible in stored blueprints; declare this download on the node instead, with muster machine config set", k+1, list[k].Ref())
-			}
-		}
-		text, err := json.Marshal(resource.Declaration{Resources: filled})
-		if err != nil {
-			report(field, "%v", err)
-			continue
-		}
-		d, err := resource.Parse(field, text)
-		if err == nil {
-			err = d.CheckRemote()
-		}
-		if err != nil {
-			for _, line := range strings.Split(err.Error(), "\n") {
-				report(field, "%s", strings.TrimPrefix(line, field+": "))
-			}
+		if samples[k] = filled[0]; filled[0].HasURLUser() {
+			report("", "the URL contains credentials, which would be visible in stored blueprints; declare this download on the node instead, with muster machine config set")
 		}
 	}
+	invalid := checkDeclaration(resource.Declaration{Resources: samples})
+	for i, e := range invalid {
+		invalid[i].Field = field + strings.TrimPrefix(e.Field, "resources")
+	}
+	return resource.Combine(errs, invalid)
+}
+
+// resourceError returns an error in list[k], which is in the given field.
+func resourceError(field string, list []resource.Resource, k int, below, message string) resource.FieldError {
+	return resource.FieldError{Field: strictjson.Join(fmt.Sprintf("%s[%d]", field, k), below), Message: message, Ref: list[k].Ref()}
+}
+
+var availableVariables = strings.Join(placementNames, ", ") + ", node.labels.KEY, values.NAME for each name in values, " +
+	"and .addresses, .endpoints, .hosts and .names of peers, fleet, and module.NAME for each module in after"
+
+// checkAllowed reports what a declaration can have, but a module cannot.
+func checkAllowed(r *resource.Resource, values Value, report reportFunc) {
+	switch name := variableInContent(r, values); {
+	case r.IsPoolMembership():
+		report("", "modules cannot change a node's pool; see muster disk --help")
+	case r.Action != nil:
+		report("", "modules cannot contain actions, because agents reject them from the control plane")
+	case r.File != nil && r.File.Source+r.File.TemplateSource != "":
+		report("", "source and template_source work only in a directory with a %s; add that directory with the CLI, or use content or template", DirectoryFile)
+	case name != "":
+		report("file.content", "is written verbatim, including {{ %s }}; use template instead (where {{ \"{{\" }} writes literal braces)", name)
+	}
+}
+
+// replaceUnfillable reports each text in r whose variables cannot be filled in. It replaces them
+// with samples, so that the rest of r can be checked.
+func replaceUnfillable(r *resource.Resource, values Value, report reportFunc) {
+	r.EachText(func(field string, text *string) {
+		if _, err := fillText(*text, values, field == "template"); err != nil {
+			*text = cmp.Or(labelSamples[field], "1")
+			if field != "after" {
+				field = string(r.Kind()) + "." + field
+			}
+			report(field, "%v; available: %s", err, availableVariables)
+		}
+	})
 }
 
 // labelSamples gives a valid value for each field in which the sample label, "1", would

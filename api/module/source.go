@@ -1,6 +1,7 @@
 package module
 
 import (
+	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -19,34 +20,25 @@ const DirectoryFile = "module.yaml"
 // must not follow a symbolic link out of dir.
 type SourceReader func(dir, name string) ([]byte, error)
 
-// ParseDirectory is like ParseDraft for the text of a DirectoryFile. The result contains the
-// files that the text refers to.
-func ParseDirectory(source string, text []byte, read SourceReader) (Module, error) {
-	m, err := decode(text)
-	if err != nil {
-		return Module{}, fmt.Errorf("%s: %w", source, err)
-	}
-	if errs := m.InlineSources(read); len(errs) > 0 {
-		return Module{}, joinErrors(source, errs)
-	}
-	return validDraft(source, m)
-}
-
-// InlineSources replaces each file's source and template_source with the content of the file
-// that it names. The errors have the same form as those of Validate.
-func (m *Module) InlineSources(read SourceReader) (errs []error) {
+// inlineSources replaces each file's source and template_source with the content of the file
+// that it names.
+func (m *Module) inlineSources(read SourceReader) (errs []resource.FieldError) {
 	size := 0
 	for i, list := range m.ResourceLists() {
 		for k := range list {
 			if list[k].File == nil {
 				continue
 			}
+			field := "file.source"
+			if list[k].File.Source == "" {
+				field = "file.template_source"
+			}
 			n, err := inlineSource(list[k].File, read)
 			if size += n; err == nil && size > MaxBytes {
 				err = fmt.Errorf("the module's files are larger than %d MiB; download large files with url and sha256", MaxBytes>>20)
 			}
 			if err != nil {
-				errs = append(errs, fmt.Errorf("%s%s: resource %d (%s): %w", m.errorPrefix(), resourceListNames[i], k+1, list[k].Ref(), err))
+				errs = append(errs, resourceError(ResourceListFields[i], list, k, field, err.Error()))
 			}
 			if size > MaxBytes {
 				return errs
@@ -57,19 +49,16 @@ func (m *Module) InlineSources(read SourceReader) (errs []error) {
 }
 
 func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
-	field, name := "file.source", f.Source
-	if name == "" {
-		field, name = "file.template_source", f.TemplateSource
-	}
+	name := cmp.Or(f.Source, f.TemplateSource)
 	if name == "" {
 		return 0, nil
 	}
 	if f.Content+f.ContentBase64+f.Template+f.URL != "" || f.Source != "" && f.TemplateSource != "" {
-		return 0, fmt.Errorf("%s: the file already has other content", field)
+		return 0, errors.New("the file already has other content")
 	}
 	text, err := readSource(name, read)
 	if err != nil {
-		return 0, fmt.Errorf("%s: cannot read %q: %w", field, name, err)
+		return 0, fmt.Errorf("cannot read %q: %w", name, err)
 	}
 	switch isText := utf8.Valid(text); {
 	case f.Source != "" && isText:
@@ -79,7 +68,7 @@ func inlineSource(f *resource.File, read SourceReader) (size int, err error) {
 	case isText:
 		f.Template = string(text)
 	default:
-		return 0, fmt.Errorf("%s: %q is not UTF-8 text", field, name)
+		return 0, fmt.Errorf("%q is not UTF-8 text", name)
 	}
 	f.Source, f.TemplateSource = "", ""
 	return len(text), nil

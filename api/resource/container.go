@@ -3,6 +3,7 @@ package resource
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"net/netip"
 	"path"
@@ -172,21 +173,21 @@ func (c *Container) validate(_ scope, report reportFunc) {
 	}
 	for i, m := range c.Mounts {
 		if !isCleanAbsolute(m.Source) && !containerName.matches(m.Source) {
-			report("mounts", "mount %d: %q must be a clean absolute path or the name of a volume", i+1, m.Source)
+			report(fmt.Sprintf("mounts[%d].source", i), "%q must be a clean absolute path or the name of a volume", m.Source)
 		}
 		if !isCleanAbsolute(m.Target) {
-			report("mounts", "mount %d: %q must be a clean absolute path", i+1, m.Target)
+			report(fmt.Sprintf("mounts[%d].target", i), "%q must be a clean absolute path", m.Target)
 		}
 	}
 	for i, p := range c.Ports {
 		if p.Host < 1 || p.Host > 65535 || p.Container < 1 || p.Container > 65535 {
-			report("ports", "port %d: host and container must be from 1 to 65535", i+1)
+			report(fmt.Sprintf("ports[%d]", i), "host and container must be from 1 to 65535")
 		}
 		if !slices.Contains([]string{"", "tcp", "udp", "sctp"}, p.Protocol) {
-			report("ports", "port %d: protocol must be tcp, udp or sctp, not %q", i+1, p.Protocol)
+			report(fmt.Sprintf("ports[%d]", i), "protocol must be tcp, udp or sctp, not %q", p.Protocol)
 		}
 		if _, err := netip.ParseAddr(p.Address); p.Address != "" && err != nil {
-			report("ports", "port %d: address %q is not an IP address", i+1, p.Address)
+			report(fmt.Sprintf("ports[%d]", i), "address %q is not an IP address", p.Address)
 		}
 	}
 	if strings.ContainsFunc(c.User, isSpaceOrControl) || strings.Count(c.User, ":") > 1 {

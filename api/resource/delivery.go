@@ -11,12 +11,9 @@ import (
 func (d *Declaration) ValidateForDelivery() error { return d.validateForDelivery(MaxBytes) }
 
 func (d *Declaration) validateForDelivery(limit int) error {
-	errs := d.validate()
-	if err := d.CheckRemote(); err != nil {
-		errs = append(errs, err)
-	}
+	errs := append(d.validate(), d.checkRemote()...)
 	if err := d.checkSize(limit); err != nil {
-		errs = append(errs, err)
+		errs = append(errs, FieldError{Message: err.Error()})
 	}
 	switch len(errs) {
 	case 0:

@@ -55,7 +55,7 @@ func TestInvalidPathResources(t *testing.T) {
 		`resources: [{archive: {path: /var/lib, url: "http://h/", sha256: SUM}}]`:    "archive.path: an archive replaces its whole directory",
 		`resources: [{file: {path: /a, validate: [sshd, -t]}}]`:                      `with "%s" for the file to check`,
 		`resources: [{symlink: {path: /a}}]`:                                         "symlink.target: is required",
-		`resources: [{symlink: {path: /a, target: b}}, {file: {path: /a/c}}]`:        "which resource 1 declares as a symlink",
+		`resources: [{symlink: {path: /a, target: b}}, {file: {path: /a/c}}]`:        "which resources[0] declares as a symlink",
 	} {
 		_, err := Parse("d", []byte(strings.ReplaceAll(text, "SUM", someChecksum)))
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {

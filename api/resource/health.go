@@ -48,7 +48,7 @@ func (d *Declaration) checkHealthChecks(report reportFunc) {
 	seen := map[string]bool{}
 	for i, c := range d.Checks {
 		in := func(field, format string, args ...any) {
-			report(fmt.Sprintf("check %d (%.64s): %s", i+1, c.ID, field), format, args...)
+			report(fmt.Sprintf("checks[%d].%s", i, field), format, args...)
 		}
 		switch {
 		case c.ID == "" || len(c.ID) > 64:
@@ -73,7 +73,7 @@ func (d *Declaration) checkWorkloads(report reportFunc) {
 	seen := map[string]bool{}
 	for i, w := range d.Workloads {
 		if w.ID == "" || len(w.ID) > 64 || seen[w.ID] {
-			report(fmt.Sprintf("workload %d (%.64s): id", i+1, w.ID), "must be a unique placement ID of at most 64 bytes")
+			report(fmt.Sprintf("workloads[%d].id", i), "must be a unique placement ID of at most 64 bytes")
 		}
 		seen[w.ID] = true
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"muster.internal/api/strictjson"
@@ -18,39 +19,50 @@ const (
 )
 
 // Parse decodes and validates a declaration written in JSON or YAML. It rejects unknown
-// fields. The error lists every problem with its source, resource and field.
-func Parse(source string, text []byte) (Declaration, error) {
-	d, errs := decode(text)
-	if len(errs) == 0 {
-		errs = append(d.validate(), d.checkNoInstructions()...)
+// fields. The error is a *DocumentError.
+func Parse(source string, text []byte) (Declaration, error) { return parse(source, text, false) }
+
+// ParseRemote is like Parse, but also refuses what the control plane may not deliver.
+func ParseRemote(source string, text []byte) (Declaration, error) {
+	return parse(source, text, true)
+}
+
+func parse(source string, text []byte, remote bool) (Declaration, error) {
+	d, errs, err := decode(text)
+	if err != nil {
+		return Declaration{}, Locate(source, text, []FieldError{ReadError(err)})
 	}
-	for i, err := range errs {
-		errs[i] = fmt.Errorf("%s: %w", source, err)
+	invalid := append(d.validate(), d.checkNoInstructions()...)
+	if remote {
+		invalid = append(invalid, d.checkRemote()...)
 	}
-	if len(errs) > 0 {
-		return Declaration{}, errors.Join(errs...)
+	if errs = Combine(errs, invalid); len(errs) > 0 {
+		return Declaration{}, Locate(source, text, errs)
 	}
 	return d, nil
 }
 
-func decode(text []byte) (Declaration, []error) {
+func decode(text []byte) (d Declaration, errs []FieldError, err error) {
 	if len(text) > MaxBytes {
-		return Declaration{}, []error{fmt.Errorf("declaration is larger than %d MiB", MaxBytes>>20)}
+		return d, nil, fmt.Errorf("declaration is larger than %d MiB", MaxBytes>>20)
 	}
 	if len(bytes.TrimSpace(text)) == 0 {
-		return Declaration{}, []error{errors.New("input is empty; to declare no resources, use {\"resources\":[]}")}
+		return d, nil, errors.New(`input is empty; to declare no resources, use {"resources":[]}`)
 	}
-	text, err := ToJSON(text)
-	if err != nil {
-		return Declaration{}, []error{err}
+	if text, err = ToJSON(text); err != nil {
+		return d, nil, err
 	}
 	return decodeJSON(text, false)
 }
 
+// declarationFields are the fields of a declaration that operators write.
+var declarationFields = []string{"checks", "confirm", "generation", "resources", "values"}
+
 // decodeJSON decodes resources one at a time, so that errors can name their position
 // and a large declaration is not in memory twice. If newer is set, it tolerates fields
-// and kinds from newer versions of muster.
-func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
+// and kinds from newer versions of muster. errs lists the fields that were skipped; err means
+// that decoding could not continue.
+func decodeJSON(text []byte, newer bool) (d Declaration, errs []FieldError, err error) {
 	fields := map[string]any{
 		"generation": &d.Generation, "confirm": &d.Confirm, "values": &d.Values,
 		"checks": &d.Checks, "workloads": &d.Workloads, "clock_checks": &d.ClockChecks,
@@ -61,45 +73,53 @@ func decodeJSON(text []byte, newer bool) (d Declaration, errs []error) {
 	}
 	in, hasValues := strictjson.NewReader(text, strictjson.Options{}), false
 	if in.Peek() != '{' {
-		return d, []error{ErrNotObject}
+		return d, nil, ErrNotObject
 	}
 	in.Members(func(field string) (err error) {
 		switch hasValues = hasValues || field == "values"; {
 		case field == "resources":
-			errs, err = d.decodeResources(in, newer)
+			errs, err = d.decodeResources(in, newer, errs)
 		case fields[field] != nil:
-			err = in.Decode(fields[field]).First()
+			errs = appendFlaws(errs, "", "", in.Decode(fields[field]))
 		case newer:
 			in.Value()
-		case field == string(KindNetwork):
-			err = errors.New(`unknown field "network"; to use a netplan file, make it an item of resources: "- network: ..."`)
 		default:
-			err = fmt.Errorf("unknown field %q; valid fields are generation, confirm, values, resources and checks", field)
+			in.Value()
+			errs = appendFlaws(errs, "", "", strictjson.Errors{unknownDeclarationField(field)})
 		}
 		return err
 	})
 	switch err := in.Close(); {
 	case err != nil:
-		return d, []error{err}
+		return d, nil, err
 	case d.Resources != nil:
 	case hasValues:
 		d.Resources = []Resource{}
 	default:
-		errs = append(errs, errors.New(`missing "resources"; to declare none, use "resources":[]`))
+		errs = Combine(errs, []FieldError{{Field: "resources", Message: `is required; to declare none, use "resources":[]`}})
 	}
-	return d, errs
+	return d, errs, nil
 }
 
-// decodeResources returns the errors of individual resources in errs or, if newer is
-// set, keeps those resources as unknown. A non-nil err means that decoding cannot
-// continue.
-func (d *Declaration) decodeResources(in *strictjson.Reader, newer bool) (errs []error, err error) {
-	if in.Peek() != '[' {
-		in.Value() // reports a syntax error instead
-		return nil, errors.New("resources: must be a list")
+func unknownDeclarationField(name string) *strictjson.Error {
+	name = fmt.Sprintf("%.200s", name)
+	e := &strictjson.Error{Flaw: strictjson.UnknownField, Field: name, Name: name, Valid: declarationFields}
+	e.Message = "unknown field; valid fields are " + strings.Join(declarationFields, ", ")
+	if name == string(KindNetwork) {
+		e.Message = `unknown field; to use a netplan file, make it an item of resources: "- network: ..."`
 	}
+	return e
+}
+
+// decodeResources adds the errors of individual resources to errs or, if newer is
+// set, keeps those resources as unknown.
+func (d *Declaration) decodeResources(in *strictjson.Reader, newer bool, errs []FieldError) ([]FieldError, error) {
 	d.Resources = []Resource{} // distinguish an empty list from a missing one
-	err = in.Elements(func() error {
+	if in.Peek() != '[' {
+		in.Value()
+		return append(errs, FieldError{Field: "resources", Message: "must be a list"}), nil
+	}
+	err := in.Elements(func() error {
 		i, from := len(d.Resources), in.Offset()
 		if i == MaxResources {
 			return fmt.Errorf("resources: more than %d entries", MaxResources)
@@ -108,11 +128,11 @@ func (d *Declaration) decodeResources(in *strictjson.Reader, newer bool) (errs [
 		switch flaws := in.Decode(&d.Resources[i]); {
 		case len(flaws) == 0 || in.Err() != nil:
 		case !newer:
-			errs = append(errs, fmt.Errorf("%s: %w", d.describePosition(i), flaws[0]))
+			errs = appendFlaws(errs, resourcePath(i), d.Resources[i].Ref(), flaws)
 		default:
 			for _, e := range flaws {
 				if e.Flaw != strictjson.UnknownField && e.Flaw != strictjson.WrongType { // no version writes this
-					e.Field = strictjson.Join(fmt.Sprintf("resources[%d]", i), e.Field)
+					e.Field = strictjson.Join(resourcePath(i), e.Field)
 					return e
 				}
 			}
@@ -123,10 +143,18 @@ func (d *Declaration) decodeResources(in *strictjson.Reader, newer bool) (errs [
 	return errs, err
 }
 
-// describePosition identifies resource i in an error message.
-func (d *Declaration) describePosition(i int) string {
-	if ref := d.Resources[i].Ref(); ref.Key() != "" {
-		return fmt.Sprintf("resource %d (%s)", i+1, ref)
+func resourcePath(i int) string { return fmt.Sprintf("resources[%d]", i) }
+
+// errorIn returns an error in a field of resource i, or in all of it if field is empty.
+func (d *Declaration) errorIn(i int, field, message string) FieldError {
+	return FieldError{Field: strictjson.Join(resourcePath(i), field), Message: message, Ref: d.Resources[i].Ref()}
+}
+
+// joinErrors is errors.Join for field errors.
+func joinErrors(errs []FieldError) error {
+	var all []error
+	for _, e := range errs {
+		all = append(all, e)
 	}
-	return fmt.Sprintf("resource %d", i+1)
+	return errors.Join(all...)
 }

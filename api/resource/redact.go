@@ -167,7 +167,7 @@ func (d *Declaration) CheckNotRedacted() error {
 	for i := range d.Resources {
 		r := &d.Resources[i]
 		if r.HasHiddenSecrets() {
-			return fmt.Errorf("%s: %s", d.describePosition(i), HiddenAdvice)
+			return d.errorIn(i, "", HiddenAdvice)
 		}
 		var hashed string
 		r.mapSecrets(func(field, text string) string {
@@ -180,7 +180,7 @@ func (d *Declaration) CheckNotRedacted() error {
 			hashed = fmt.Sprintf("the end of %s.url", r.Kind())
 		}
 		if hashed != "" {
-			return fmt.Errorf("%s: %s %s", d.describePosition(i), hashed, advice)
+			return d.errorIn(i, "", hashed+" "+advice)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Values)) {

@@ -263,7 +263,7 @@ func (d *Declaration) Find(ref Ref) *Resource {
 func (d *Declaration) LocalOnly() []Ref {
 	var all []Ref
 	for i := range d.Resources {
-		if r := &d.Resources[i]; r.Kind() == KindAction || r.File != nil && r.File.Source != "" {
+		if r := &d.Resources[i]; r.isLocalOnly() {
 			all = append(all, r.Ref())
 		}
 	}
@@ -273,10 +273,24 @@ func (d *Declaration) LocalOnly() []Ref {
 // CheckRemote returns an error if d contains a resource that the control plane may not
 // deliver.
 func (d *Declaration) CheckRemote() error {
-	if local := d.LocalOnly(); len(local) > 0 {
-		return fmt.Errorf("%s cannot be declared remotely: actions and files with a source are allowed only in a bundle or with muster-host apply", local[0])
+	if errs := d.checkRemote(); len(errs) > 0 {
+		return errs[0]
 	}
 	return nil
+}
+
+func (d *Declaration) checkRemote() (errs []FieldError) {
+	const rule = "actions and files with a source are allowed only in a bundle or with muster-host apply"
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.isLocalOnly() {
+			errs = append(errs, FieldError{Field: resourcePath(i), Message: fmt.Sprintf("%s cannot be declared remotely: %s", r.Ref(), rule)})
+		}
+	}
+	return errs
+}
+
+func (r *Resource) isLocalOnly() bool {
+	return r.Kind() == KindAction || r.File != nil && r.File.Source != ""
 }
 
 // ConfirmTimeout returns Confirm as a duration, or zero if it is not set.

@@ -50,12 +50,12 @@ func (d *Declaration) checkCommands(report reportFunc) {
 	}
 	seen := map[string]bool{}
 	for i, c := range d.Commands {
-		field := fmt.Sprintf("commands %d (%.64s)", i+1, c.ID)
+		field := fmt.Sprintf("commands[%d]", i)
 		if c.ID == "" || len(c.ID) > 64 || seen[c.ID] {
-			report(field+": id", "must be a unique placement ID of at most 64 bytes")
+			report(field+".id", "must be a unique placement ID of at most 64 bytes")
 		}
 		if seen[c.ID] = true; slices.ContainsFunc(c.Tasks, func(t Task) bool { return len(t.Command) == 0 }) {
-			report(field+": tasks", "each needs a command")
+			report(field+".tasks", "each needs a command")
 		}
 	}
 }

@@ -2,8 +2,8 @@ package resource
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -148,7 +148,7 @@ func marshalUnescaped(v any) ([]byte, error) {
 // top-level fields. It does not validate; call Validate. Use Parse for files that
 // people write.
 func (d *Declaration) UnmarshalJSON(text []byte) error {
-	read, errs := decodeJSON(text, true)
+	read, errs, err := decodeJSON(text, true)
 	*d = read
-	return errors.Join(errs...)
+	return cmp.Or(err, joinErrors(errs))
 }

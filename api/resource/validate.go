@@ -2,7 +2,6 @@ package resource
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -17,15 +16,16 @@ type reportFunc func(field, format string, args ...any)
 // Validate validates a declaration that was decoded rather than parsed, and returns all
 // errors joined. It also expands unit names to their full form. Unknown resources are
 // skipped.
-func (d *Declaration) Validate() error { return errors.Join(d.validate()...) }
+func (d *Declaration) Validate() error { return joinErrors(d.validate()) }
 
-func (d *Declaration) validate() (errs []error) {
+func (d *Declaration) validate() (errs []FieldError) {
 	at := -1 // index of the resource being validated, or -1
 	report := func(field, format string, args ...any) {
+		e := FieldError{Field: field, Message: fmt.Sprintf(format, args...)}
 		if at >= 0 {
-			field = d.describePosition(at) + ": " + field
+			e = d.errorIn(at, field, e.Message)
 		}
-		errs = append(errs, fmt.Errorf("%s: %s", field, fmt.Sprintf(format, args...)))
+		errs = append(errs, e)
 	}
 	if d.Generation < 0 {
 		report("generation", "must not be negative")
@@ -35,7 +35,7 @@ func (d *Declaration) validate() (errs []error) {
 	}
 	for name := range d.Values {
 		if !valueName.matches(name) || slices.Contains(factNames, name) {
-			report("values", "invalid name %q: use lowercase letters, digits, dots and underscores, and not the name of a fact", name)
+			report("values."+name, "invalid name %q: use lowercase letters, digits, dots and underscores, and not the name of a fact", name)
 		}
 	}
 	if len(d.Resources) > MaxResources {
@@ -47,17 +47,17 @@ func (d *Declaration) validate() (errs []error) {
 		r := &d.Resources[i]
 		at = i
 		if kinds := r.countKinds(); kinds != 1 && r.Unknown == nil {
-			report("kind", "must have exactly one of %s, but has %d", declarableKinds(), kinds)
+			report("", "must have exactly one of %s, but has %d", declarableKinds(), kinds)
 			continue
 		}
 		r.validateFields(d.Values, report)
 		ref := r.Ref()
 		if first, twice := earlier[ref]; twice && r.Network != nil {
-			report("network", "resource %d already declares the network; put all interfaces in one resource", first+1)
+			report("network", "resources[%d] already declares the network; put all interfaces in one resource", first)
 		} else if twice {
-			report(r.Kind().keyField(), "resource %d already declares %s", first+1, ref)
+			report(r.Kind().keyField(), "resources[%d] already declares %s", first, ref)
 		} else if first := paths[r.Path()]; r.Path() != "" && first != i {
-			report(r.Kind().keyField(), "resource %d already uses this path", first+1)
+			report(r.Kind().keyField(), "resources[%d] already uses this path", first)
 		}
 		d.checkRefs("after", r.After, i, earlier, report)
 		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), i, earlier, report)
@@ -127,12 +127,12 @@ func (d *Declaration) checkParents(i int, paths map[string]int, report reportFun
 		case !declared:
 		case d.Resources[k].Absent:
 			if !d.Resources[i].Absent || k < i {
-				report(d.Resources[i].Kind().keyField(), "is below %s, which resource %d declares absent; it must be absent too, and come first", dir, k+1)
+				report(d.Resources[i].Kind().keyField(), "is below %s, which resources[%d] declares absent; it must be absent too, and come first", dir, k)
 			}
 		case d.Resources[k].Kind().IsLeaf():
-			report(d.Resources[i].Kind().keyField(), "is below %s, which resource %d declares as a %s", dir, k+1, d.Resources[k].Kind())
+			report(d.Resources[i].Kind().keyField(), "is below %s, which resources[%d] declares as a %s", dir, k, d.Resources[k].Kind())
 		case k > i:
-			report(d.Resources[i].Kind().keyField(), "its directory %s is declared later, as resource %d; move the directory first", dir, k+1)
+			report(d.Resources[i].Kind().keyField(), "its directory %s is declared later, as resources[%d]; move the directory first", dir, k)
 		}
 	}
 }

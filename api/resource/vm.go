@@ -286,7 +286,7 @@ func (v *VM) validate(_ scope, report reportFunc) {
 	}
 	for i := range v.Disks {
 		v.Disks[i].validateFields(v.Disks[:i], func(field, format string, args ...any) {
-			report("disks", "disk %d: %s: %s", i+1, field, fmt.Sprintf(format, args...))
+			report(fmt.Sprintf("disks[%d].%s", i, field), format, args...)
 		})
 	}
 	if v.Migration != nil {

@@ -135,13 +135,13 @@ func (m *Migration) String() string {
 }
 
 // checkNoInstructions rejects instructions that only the control plane may give.
-func (d *Declaration) checkNoInstructions() (errs []error) {
+func (d *Declaration) checkNoInstructions() (errs []FieldError) {
 	for i := range d.Resources {
 		if v := d.Resources[i].VM; v != nil && v.Migration != nil {
-			errs = append(errs, fmt.Errorf("%s: vm.migration: only the control plane sets it; use a module with moves: live", d.describePosition(i)))
+			errs = append(errs, d.errorIn(i, "vm.migration", "only the control plane sets it; use a module with moves: live"))
 		}
 		if r := &d.Resources[i]; r.Stopped || r.Exclusive {
-			errs = append(errs, fmt.Errorf("%s: only the control plane sets stopped and exclusive; for a service, use running: false", d.describePosition(i)))
+			errs = append(errs, d.errorIn(i, "", "only the control plane sets stopped and exclusive; for a service, use running: false"))
 		}
 	}
 	return errs

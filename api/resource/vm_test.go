@@ -30,7 +30,7 @@ func TestInvalidVM(t *testing.T) {
 		{`"cpus":2`, `"cpus":2,"migration":{"attempt":"a","role":"source","action":"cancel","peer":"n"}`, "only the control plane"},
 		{`{"name":"root","size_mib":64}`, ``, "from 1 to 16"},
 		{`64}`, `64},{"name":"root","size_mib":1}`, "used twice"},
-		{`64}`, `64,"url":"https://example.net/a"}`, "disk 1: sha256"},
+		{`64}`, `64,"url":"https://example.net/a"}`, "disks[0].sha256"},
 		{`64}`, `64,` + ceph + `},{"name":"b","size_mib":1,` + ceph + `}`, "already uses this image"},
 		{`64}`, `64,` + strings.Replace(ceph, `"a"`, `"a:key=x"`, 1) + `}`, "ceph.image"},
 		{`]}}`, `]},"adopt":true}`, "cannot be adopted"},

@@ -123,3 +123,42 @@ func encodeBinary(v any, field string) error {
 	}
 	return nil
 }
+
+// JSONToNodes converts a sequence of JSON values to YAML nodes with line numbers. The YAML parser
+// cannot: it needs "---" between them, and rejects some JSON escapes. Only a syntax error fails.
+func JSONToNodes(text []byte) (documents []*yaml.Node, err error) {
+	in := strictjson.NewReader(text, strictjson.Options{RepairText: true, OnRepeat: func(string) {}})
+	for !in.AtEnd() {
+		documents = append(documents, readNode(in))
+	}
+	return documents, in.Err()
+}
+
+func readNode(in *strictjson.Reader) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.ScalarNode, Line: in.Line()}
+	switch in.Peek() {
+	case '{':
+		n.Kind = yaml.MappingNode
+		in.Members(func(name string) error {
+			n.Content = append(n.Content, stringNode(name, in.Line()), readNode(in))
+			return nil
+		})
+	case '[':
+		n.Kind = yaml.SequenceNode
+		in.Elements(func() error {
+			n.Content = append(n.Content, readNode(in))
+			return nil
+		})
+	case '"':
+		in.Decode(&n.Value)
+		return stringNode(n.Value, n.Line)
+	default:
+		text, _ := in.Value()
+		n.Value = string(text)
+	}
+	return n
+}
+
+func stringNode(text string, line int) *yaml.Node {
+	return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text, Line: line}
+}

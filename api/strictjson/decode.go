@@ -93,8 +93,9 @@ func (r *Reader) decodeStruct(v reflect.Value) {
 			r.decode(v.FieldByIndex(fields.all[i].index))
 			return
 		}
-		if !r.options.IgnoreUnknown {
+		if !r.options.IgnoreUnknown && len(r.flaws) < maxFlaws {
 			r.report(UnknownField, fields.unknown)
+			r.flaws[len(r.flaws)-1].Valid = fields.names
 		}
 		r.skip()
 	})
@@ -163,7 +164,8 @@ func describeValue(value string) string {
 // structFields describes a struct type.
 type structFields struct {
 	all     []field
-	unknown string // the message for any other field
+	names   []string // sorted
+	unknown string   // the message for any other field
 }
 
 type field struct {
@@ -183,7 +185,8 @@ func fieldsOf(t reflect.Type) *structFields {
 		names = append(names, f.name)
 	}
 	slices.Sort(names)
-	fields.unknown = "unknown field; valid fields are " + strings.Join(slices.Compact(names), ", ")
+	fields.names = slices.Compact(names)
+	fields.unknown = "unknown field; valid fields are " + strings.Join(fields.names, ", ")
 	fieldCache.Store(t, fields)
 	return fields
 }

@@ -32,8 +32,17 @@ func TestSimulatedFleetTutorial(t *testing.T) {
 			}
 			continue
 		}
+		if step.Command == "status" { // its items are in the order of the page
+			step.Patterns = []string{strings.Join(step.Patterns, "(?s:.*)")}
+		}
 		f.Expect(step.Code, "SIM00001\n", step.Command, step.Patterns...)
 	}
+	listed := regexp.MustCompile(`(?m)^\S+ +\d.* completed`)
+	if want, got := len(listed.FindAllString(page.Blocks("console")[0], -1))+1, strings.Count(f.Succeed("module ls"), "\n")-1; got != want {
+		t.Errorf("the fleet has %d modules, and the tutorial lists or adds %d", got, want)
+	}
+	f.WriteFile("dev/disk-faults", regexp.MustCompile(`SIM\S+ failing`).FindString(page.Text))
+	f.Eventually("status", `muster disk replace .*SIM00105-5`)
 	if len(files) > 0 {
 		t.Errorf("the tutorial no longer uses the files %q", files)
 	}

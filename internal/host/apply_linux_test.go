@@ -175,7 +175,7 @@ func TestApplyBadInput(t *testing.T) {
 	b.expect("{}", exitFailed, "muster-host: -: missing \"resources\"; to declare none, use \"resources\":[]\n", "apply", "-")
 	b.expect("", exitFailed, "muster-host: open DIR/none: no such file or directory\n", "apply", "DIR/none")
 	b.expect(`{"confirm":"2m","resources":[]}`, exitFailed, "muster-host: -: confirm: only a declaration from the control plane can be confirmed\n", "apply", "-")
-	b.expect("resources: [{file: {path: DIR/a, mode: 644}}]", exitFailed, "muster-host: -: resource 1 (file:DIR/a): file.mode: must be a quoted string, not a number\n", "apply", "-")
+	b.expect("resources: [{file: {path: DIR/a, mode: 644}}]", exitFailed, "muster-host: -: resources[0] (file:DIR/a): file.mode: must be a quoted string, not a number\n", "apply", "-")
 	d, err := state.Open(b.state, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -85,14 +85,50 @@ func (s CloudSource) open(ctx context.Context) (f *os.File, size int64, release 
 			_, err = s.copyStep(ctx, "verifying", h, io.NewSectionReader(f, 0, size), size)
 		}
 	}
-	if err == nil && h != nil && hex.EncodeToString(h.Sum(nil)) != want {
-		err = fmt.Errorf("its checksum is %x, not %s; the file is damaged, or the checksum is that of another file", h.Sum(nil), want)
+	if err == nil && h != nil {
+		err = checkSum(h, want)
 	}
 	if err != nil {
 		release()
 		return nil, 0, nil, err
 	}
 	return f, size, release, nil
+}
+
+// SHA256 returns the SHA-256 hash of the file at the URL s.From, in hex. Unless that is s.Checksum,
+// it downloads the file. Without a checksum it trusts the server, so the URL must be https.
+func (s CloudSource) SHA256(ctx context.Context) (string, error) {
+	sum, err := s.sha256(ctx)
+	if err != nil {
+		return "", fmt.Errorf("cannot compute the hash of %s: %w", describeSource(s.From), err)
+	}
+	return sum, nil
+}
+
+func (s CloudSource) sha256(ctx context.Context) (string, error) {
+	sum := sha256.New()
+	if s.Checksum == "" {
+		if !strings.HasPrefix(s.From, "https://") {
+			return "", errors.New("anyone on the path can change an http download; use https, or give the publisher's --checksum")
+		}
+		_, err := s.download(ctx, sum)
+		return hex.EncodeToString(sum.Sum(nil)), err
+	}
+	h, want, err := parseChecksum(s.Checksum)
+	if err != nil || h.Size() == sha256.Size {
+		return want, err
+	}
+	if _, err := s.download(ctx, io.MultiWriter(sum, h)); err != nil {
+		return "", err
+	}
+	return hex.EncodeToString(sum.Sum(nil)), checkSum(h, want)
+}
+
+func checkSum(h hash.Hash, want string) error {
+	if hex.EncodeToString(h.Sum(nil)) != want {
+		return fmt.Errorf("its checksum is %x, not %s; the file is damaged, or the checksum is that of another file", h.Sum(nil), want)
+	}
+	return nil
 }
 
 func (s CloudSource) download(ctx context.Context, to io.Writer) (int64, error) {

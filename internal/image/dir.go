@@ -18,6 +18,12 @@ const (
 	blobsName    = "blobs"
 )
 
+// IsDir reports whether dir has the manifest of an image.
+func IsDir(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, manifestName))
+	return err == nil
+}
+
 // ReadDir opens an image directory. It verifies the manifest and checks that every blob
 // exists with the right size. Blob digests are verified when the blobs are copied to
 // another store.

@@ -40,6 +40,9 @@ var platformParts = []struct {
 	{"i86pc/amd64/boot_archive.hash", "hash", false, 1 << 10},
 }
 
+// ErrNotPlatform means that the kernel or the boot archive is missing.
+var ErrNotPlatform = errors.New("not a SmartOS platform")
+
 // ImportPlatform creates an image directory from a SmartOS platform. The boot archive
 // must match its hash file, which detects corruption but does not prove authenticity.
 func ImportPlatform(p Platform) (api.Image, error) {
@@ -68,7 +71,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	for _, part := range platformParts {
 		f, ok := in.found[part.role]
 		if !ok && part.needed {
-			return none, fmt.Errorf("%s is not a SmartOS platform: it has no %s; for another system, import a raw or qcow2 image of a whole disk", p.From, part.path)
+			return none, fmt.Errorf("%s is %w: it has no %s; for another system, import a raw or qcow2 image of a whole disk", p.From, ErrNotPlatform, part.path)
 		}
 		if ok {
 			v.Files = append(v.Files, f)

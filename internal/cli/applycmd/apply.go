@@ -105,9 +105,7 @@ func readManifests(a *cmdutil.App, paths []string) (*manifest.Set, error) {
 		}
 	}
 	if len(set.Errors) > 0 {
-		p := api.Problemf(api.CodeInvalid, "nothing was changed: the configuration has %s", api.Count(len(set.Errors), "error"))
-		p.Errors = set.Errors
-		return nil, p
+		return nil, cmdutil.InvalidInput("the configuration", set.Errors)
 	}
 	return set, nil
 }

@@ -99,7 +99,7 @@ func (a *App) PrintError(err error) {
 	case errors.As(err, &p):
 		printLine("error", cmp.Or(p.Detail, p.Title))
 		for _, f := range p.Errors {
-			printLine("error", a.fieldLabel(f.Field)+": "+f.Message)
+			printLine("error", strings.TrimPrefix(a.fieldLabel(f.Field)+": "+f.Message, ": "))
 		}
 		if p.State != "" {
 			printLine("state", p.State)

@@ -17,7 +17,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/api/strictjson"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/shipped"
 	"muster.internal/internal/proto/textfile"
@@ -155,46 +154,40 @@ func readBelow(dir, name string, limit int64) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, limit))
 }
 
-// ReadModule reads and validates a module without contacting the server.
-func (a *App) ReadModule(file string) (module.Module, error) {
+// ReadModule reads and validates a module without contacting the server. The document locates the
+// errors that the server finds.
+func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	if file != "-" && a.IsDir(file) {
 		dir := file
 		file = filepath.Join(dir, module.DirectoryFile)
 		if _, err := os.Stat(a.Abs(file)); errors.Is(err, fs.ErrNotExist) {
-			return module.Module{}, WithHint(Usagef("%s is a directory without a %s", dir, module.DirectoryFile), "to add every module in it: muster apply -f "+dir)
+			return m, d, WithHint(Usagef("%s is a directory without a %s", dir, module.DirectoryFile), "to add every module in it: muster apply -f "+dir)
 		}
 	}
-	name, text, err := a.ReadInput(file, module.MaxBytes)
+	d.Name, d.Text, err = a.ReadInput(file, module.MaxBytes)
 	if slices.Contains(shipped.Names(), file) && errors.As(err, new(*UsageError)) {
-		return module.Module{}, WithHint(err, "to add the built-in module with this name: muster module add --shipped "+file)
+		return m, d, WithHint(err, "to add the built-in module with this name: muster module add --shipped "+file)
 	}
 	if err != nil {
-		return module.Module{}, err
+		return m, d, err
 	}
-	var m module.Module
-	if text, err = unwrapModuleVersion(text); err != nil {
-		return m, Usagef("%s: %v", name, err)
-	}
-	if read := a.SourceReader(file, nil); read != nil {
-		m, err = module.ParseDirectory(name, text, read)
-	} else {
-		m, err = module.ParseDraft(name, text)
-	}
+	text, err := unwrapModuleVersion(&d)
 	if err != nil {
-		return m, Usagef("%v", err)
+		return m, d, err
 	}
-	return m, nil
+	m, err = module.ParseDirectory(d.Name, text, a.SourceReader(file, nil))
+	return m, d, d.Locate(err)
 }
 
 // unwrapModuleVersion returns the definition inside the output of "module show -o json"
 // or "-o yaml". It returns any other text unchanged.
-func unwrapModuleVersion(text []byte) ([]byte, error) {
+func unwrapModuleVersion(d *Document) ([]byte, error) {
 	var shown struct {
 		Document json.RawMessage `json:"document"`
 		AddedAt  string          `json:"added_at"`
 	}
-	if converted, err := resource.ToJSON(text); err == nil && json.Unmarshal(converted, &shown) == nil && shown.Document != nil && shown.AddedAt != "" {
-		return shown.Document, strictjson.Options{}.Check(converted)
+	if converted, err := resource.ToJSON(d.Text); err == nil && json.Unmarshal(converted, &shown) == nil && shown.Document != nil && shown.AddedAt != "" {
+		return d.Unwrap("document", shown.Document)
 	}
-	return text, nil
+	return d.Text, nil
 }

@@ -15,7 +15,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/api/strictjson"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
@@ -27,6 +26,7 @@ import (
 // Declare returns the command "muster machine config set".
 func Declare(a *cmdutil.App) *cobra.Command {
 	var d resource.Declaration
+	var document cmdutil.Document
 	return &cobra.Command{
 		Use:   "set NODE FILE",
 		Short: "Set a node's own resources and values from a file",
@@ -42,6 +42,7 @@ Resources that already existed are not changed unless they are marked "adopt":
     resources:
       - file: {path: /etc/motd, content: "welcome\n"}
         adopt: true
+        resolve: take
 
 The command prints the difference from the current declaration; --dry-run stops
 there. Secrets are compared and shown as hashes. An identical declaration changes
@@ -63,7 +64,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			if file == "-" && c.Flags().Changed("selector") && !a.Flags.Yes && !a.Flags.DryRun {
 				return cmdutil.Usagef("cannot prompt for confirmation while reading the declaration from standard input: use a file or --yes")
 			}
-			d, err = readDeclaration(a, file)
+			d, document, err = readDeclaration(a, file)
 			return err
 		},
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
@@ -84,7 +85,9 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once")
 			}
 			change := cmdutil.Change{Action: "set the declaration of node " + n.Title(), Impact: declarationImpact(n, changes)}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.Declare(ctx, n.ID, d)) }
+			change.Request = func(ctx context.Context) error {
+				return document.Locate(cmdutil.ErrorOf(f.Declare(ctx, n.ID, d)))
+			}
 			change.Details = func(w io.Writer) {
 				if selected != nil {
 					fmt.Fprintf(w, "%s:\n", display.Clean(n.Title()))
@@ -104,7 +107,7 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			}
 			now, err := f.Declare(c.Context(), n.ID, d)
 			if err != nil {
-				return err
+				return document.Locate(err)
 			}
 			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
 				defer WarnHeld(a, n)
@@ -141,43 +144,35 @@ func declarationImpact(n api.Node, changes []explain.DeclarationChange) (p api.I
 }
 
 // readDeclaration reads and validates a declaration without contacting the server.
-func readDeclaration(a *cmdutil.App, file string) (resource.Declaration, error) {
-	name, text, err := a.ReadInput(file, resource.MaxBytes)
+func readDeclaration(a *cmdutil.App, file string) (d resource.Declaration, from cmdutil.Document, err error) {
+	if from.Name, from.Text, err = a.ReadInput(file, resource.MaxBytes); err != nil {
+		return d, from, err
+	}
+	text, err := unwrapOwnDeclaration(&from)
 	if err != nil {
-		return resource.Declaration{}, err
+		return d, from, err
 	}
-	if text, err = unwrapOwnDeclaration(text); err != nil {
-		return resource.Declaration{}, cmdutil.Usagef("%s: %v", name, err)
-	}
-	d, err := resource.Parse(name, text)
-	if err == nil {
-		if err = d.CheckRemote(); err != nil {
-			err = fmt.Errorf("%s: %w", name, err)
-		}
-	}
-	if err != nil {
-		return d, cmdutil.Usagef("%v", err)
-	}
-	return d, nil
+	d, err = resource.ParseRemote(from.Name, text)
+	return d, from, from.Locate(err)
 }
 
-// unwrapOwnDeclaration returns the own declaration if text is the structured output of
-// "muster machine config show", and otherwise text itself.
-func unwrapOwnDeclaration(text []byte) ([]byte, error) {
+// unwrapOwnDeclaration returns the own declaration if d is the structured output of
+// "muster machine config show", and otherwise its text.
+func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 	var shown struct {
 		NodeID string `json:"node_id"`
 		Own    struct {
 			Declaration json.RawMessage `json:"declaration"`
 		} `json:"own"`
 	}
-	asJSON, err := resource.ToJSON(text)
+	asJSON, err := resource.ToJSON(d.Text)
 	switch {
 	case err != nil || json.Unmarshal(asJSON, &shown) != nil || shown.NodeID == "":
-		return text, nil
+		return d.Text, nil
 	case shown.Own.Declaration == nil:
 		shown.Own.Declaration = []byte(`{"resources": []}`)
 	}
-	return shown.Own.Declaration, strictjson.Options{}.Check(asJSON)
+	return d.Unwrap("own.declaration", shown.Own.Declaration)
 }
 
 // ownDeclarationIsApplied is like generationIsApplied, but also fails if a later

@@ -38,8 +38,9 @@ run this in another shell:
 Each machine has a Redfish BMC for "muster machine bmc confirm". Its address is in DIR/bmcs, and
 the password of its user admin is in DIR/bmc.password.
 
-With --demo, the fleet is already in use: three racks with 18 nodes, four modules,
-three machines that await approval, and one unhealthy replica to diagnose.
+With --demo, the fleet is already in use: three racks with 18 nodes, five modules,
+three machines that await approval, and one unhealthy replica to diagnose. The nodes' BMCs
+are confirmed, and each storage node has a spare disk. Events go to DIR/events.log.
 
 Simulated nodes apply their declarations, and placements become healthy immediately,
 so you can try modules, plans and removals. To make a module version fail, set the path

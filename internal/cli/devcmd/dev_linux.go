@@ -1,11 +1,13 @@
 package devcmd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -33,6 +35,16 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	cfg.Log = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: level}))
 	screen := newDevScreen(a)
 	cfg.OnEvent = screen.Print
+	eventFile := filepath.Join(cfg.Dir, "events.log")
+	if cfg.Demo { // its hundreds of events would hide the instructions
+		f, err := os.Create(eventFile)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		events := &dev.Screen{W: f}
+		cfg.OnEvent = func(e dev.Event) { events.Print(e); screen.Track(e) }
+	}
 	d, err := dev.Open(c.Context(), cfg)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
@@ -54,7 +66,21 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	printLine("that link signs you in once; later, sign in as admin with the password in %s", filepath.Join(cfg.Dir, "admin.password"))
 	printLine("in another shell: . %s && muster registration ls", d.Env())
 	screen.Footer = fmt.Sprintf("console: %s\nin another shell: . %s, then muster status; Ctrl-C stops", signInURL, filepath.Join(cfg.Dir, "dev.env"))
-	err = d.Run(c.Context())
+	ctx, stop := context.WithCancel(c.Context())
+	var announce sync.WaitGroup
+	if cfg.Demo {
+		printLine("starting the demo fleet; the events of its machines are in %s", eventFile)
+		announce.Go(func() {
+			if err := d.WaitForDemo(ctx); err == nil {
+				printLine("the demo fleet is ready; open the console, or run: muster status")
+			} else if ctx.Err() == nil {
+				printLine("cannot build the demo fleet: %v; to start over, delete %s", err, cfg.Dir)
+			}
+		})
+	}
+	err = d.Run(ctx)
+	stop()
+	announce.Wait()
 	if err == nil && c.Context().Err() != nil {
 		fleet := fmt.Sprint("--machines ", cfg.Machines)
 		if cfg.Demo {

@@ -24,7 +24,7 @@ func Image(a *cmdutil.App) *cobra.Command {
 		`An image is a manifest and a set of files, all addressed by digest. Build one into a
 directory, then add it to the control plane. Booters download the images that the boot
 policy and boot records refer to.`,
-		imageBuild(a), imageImport(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
+		imageBuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
 }
 
 // imageBuild returns the command "muster build".
@@ -112,20 +112,6 @@ architecture requires the package qemu-user-static.`,
 	return cmdutil.LinuxOnly(c)
 }
 
-func imageAdd(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "add DIR",
-		Short: "Upload an image to the control plane",
-		Long: `Upload an image directory (manifest.json and blobs/, as created by "image build") to
-the control plane. Files that were already uploaded are skipped. Both sides verify
-every digest.`,
-		Example: `  muster image add ./debian-12-3`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			return addImage(c.Context(), a, f, a.Abs(args[0]))
-		}),
-	}
-}
-
 // addImage uploads the image in dir.
 func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) error {
 	i, blobs, err := image.ReadDir(dir)
@@ -166,9 +152,9 @@ func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest 
 	if !a.Terminal {
 		return f.PutBlob(ctx, digest, size, r)
 	}
-	bar := &progressBar{app: a}
-	defer bar.finish()
-	return f.PutBlob(ctx, digest, size, &progressReader{ReadSeeker: r, show: func(done int64) { bar.show("uploading", done, size) }})
+	bar := cmdutil.NewProgressBar(a)
+	defer bar.Finish()
+	return f.PutBlob(ctx, digest, size, &progressReader{ReadSeeker: r, show: func(done int64) { bar.Show("uploading", done, size) }})
 }
 
 func imageLs(a *cmdutil.App) *cobra.Command {
@@ -239,4 +225,19 @@ deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 				map[string]string{"name": args[0], "removed": "true"}, "image %s removed", args[0])
 		}),
 	}
+}
+
+// A progressReader reports its position after each read. It can seek, so that an upload can be
+// repeated.
+type progressReader struct {
+	io.ReadSeeker
+	show func(done int64)
+}
+
+func (r *progressReader) Read(p []byte) (int, error) {
+	n, err := r.ReadSeeker.Read(p)
+	if at, err := r.Seek(0, io.SeekCurrent); err == nil && n > 0 {
+		r.show(at)
+	}
+	return n, err
 }

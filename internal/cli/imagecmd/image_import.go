@@ -2,7 +2,10 @@ package imagecmd
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -13,44 +16,56 @@ import (
 )
 
 type importFlags struct {
-	name, arch, checksum string
-	args                 []string
+	name, arch, checksum, out string
+	args                      []string
 }
 
-func imageImport(a *cmdutil.App) *cobra.Command {
+func imageAdd(a *cmdutil.App) *cobra.Command {
 	var o importFlags
 	c := &cobra.Command{
-		Use:   "import SOURCE [DIR]",
-		Short: "Import a distribution's cloud image, or a SmartOS platform",
-		Long: `Convert an image and upload it to the control plane. With DIR, write it to that
-directory instead, for a later "image add".
+		Use:   "add SOURCE",
+		Short: "Add a built image, a distribution's cloud image or a SmartOS platform",
+		Long: `Upload an image to the control plane. Files that were already uploaded are skipped, and
+both sides verify every digest. SOURCE is one of three things.
+
+An image directory has manifest.json and blobs/, as "image build" writes them.
 
 A cloud image is a raw or qcow2 disk with its own boot loader and cloud-init, given as
-a file or a URL. A URL needs --checksum. The import refuses an image that is truncated,
-has a backing file or has no boot loader. It needs temporary space ($TMPDIR) for the
+a file or a URL. A URL needs --checksum. An image that is truncated, has a backing file or
+has no boot loader is refused. The conversion needs temporary space ($TMPDIR) for the
 download and a compressed copy. Install the image with "machine approve --image".
 
 A SmartOS platform is a directory that contains i86pc/, or a tar file of one, as SmartOS
 publishes it. The kernel and boot archive are required. The archive is verified against
 boot_archive.hash if that file exists. A machine that boots this image can be installed
 with machine approve. Its credential then crosses the boot network unencrypted, and its
-node stays initializing until you install muster-host for illumos on it.`,
-		Example: `  muster image import noble-server-cloudimg-amd64.img --name ubuntu-24.04
-  muster image import https://images.example.net/rocky-9.qcow2 --checksum "$SHA256"
-  muster image import platform-20260115T001122Z.tgz ./smartos
-  muster image import /mnt/platform --name smartos-lab --arg console=ttyb`,
+node stays initializing until you install muster-host for illumos on it.
+
+With --out, a cloud image or a platform is written to an image directory, and not uploaded.`,
+		Example: `  muster image add ./debian-12-3
+  muster image add noble-server-cloudimg-amd64.img --name ubuntu-24.04
+  muster image add https://images.example.net/rocky-9.qcow2 --checksum "$SHA256"
+  muster image add platform-20260115T001122Z.tgz --name smartos-lab --arg console=ttyb`,
 		RunE: func(c *cobra.Command, args []string) error {
-			if len(args) == 1 {
+			source := args[0]
+			isBuilt := !image.IsURL(source) && image.IsDir(a.Abs(source))
+			if isBuilt && o.name+o.arch+o.checksum+o.out+strings.Join(o.args, "") != "" {
+				return cmdutil.Usagef("%s is an image directory, which is added as it is; leave out the flags", source)
+			}
+			if o.out == "" {
 				return a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-					return importAndAdd(c.Context(), a, f, args[0], o)
+					if isBuilt {
+						return addImage(c.Context(), a, f, a.Abs(source))
+					}
+					return importAndAdd(c.Context(), a, f, source, o)
 				})(c, args)
 			}
-			i, err := importImage(c.Context(), a, args[0], a.Abs(args[1]), o)
+			i, err := importImage(c.Context(), a, source, a.Abs(o.out), o)
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(map[string]any{"directory": a.Abs(args[1]), "image": i},
-				"image %s (%s) written to %s; to upload it: muster image add %[3]s", i.Name, display.Size(display.ImageSize(i)), args[1])
+			return a.PrintResultf(map[string]any{"directory": a.Abs(o.out), "image": i},
+				"image %s (%s) written to %s; to upload it: muster image add %[3]s", i.Name, display.Size(display.ImageSize(i)), o.out)
 		},
 	}
 	f := c.Flags()
@@ -58,7 +73,8 @@ node stays initializing until you install muster-host for illumos on it.`,
 	f.StringVar(&o.checksum, "checksum", "", "SHA-256 or SHA-512 hash of the cloud image's file, in hex")
 	cmdutil.ChoiceVar(c, &o.arch, "arch", "", "architecture that the cloud image must have (default: that of its boot loader)", image.Arches...)
 	f.StringArrayVar(&o.args, "arg", nil, "SmartOS boot property as NAME=VALUE (repeatable)")
-	return a.CompleteWith(c, cmdutil.Files(), "SOURCE")
+	f.StringVar(&o.out, "out", "", "write the converted image to this directory, instead of uploading it")
+	return a.CompleteWith(c, cmdutil.Files(), "SOURCE", "--out")
 }
 
 func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source string, o importFlags) error {
@@ -90,9 +106,9 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 		}
 		return api.Image{}, cmdutil.Usagef("--arg applies only to a SmartOS platform; a cloud image has its own kernel arguments")
 	}
-	bar := &progressBar{app: a}
-	defer bar.finish()
-	return image.ImportCloud(ctx, image.CloudSource{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.show})
+	bar := cmdutil.NewProgressBar(a)
+	defer bar.Finish()
+	return image.ImportCloud(ctx, image.CloudSource{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.Show})
 }
 
 func importPlatform(a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
@@ -100,6 +116,9 @@ func importPlatform(a *cmdutil.App, source, dir string, o importFlags) (api.Imag
 		return api.Image{}, cmdutil.Usagef("--checksum and --arch apply only to a raw or qcow2 cloud image, and %s is a directory or a tar file", source)
 	}
 	i, err := image.ImportPlatform(image.Platform{From: source, Out: dir, Name: o.name, Args: o.args})
+	if errors.Is(err, image.ErrNotPlatform) && a.IsDir(source) {
+		return i, fmt.Errorf("%s is not an image directory: it has no manifest.json; %w", source, err)
+	}
 	if err == nil && len(i.Variants[0].Files) < 3 {
 		a.Warn(a.Stderr, "the platform has no boot_archive.hash: corruption during download will not be detected")
 	}

@@ -23,7 +23,7 @@ func TestSmartOSHowTo(t *testing.T) {
 	}
 	f.WriteFile("platform/i86pc/kernel/amd64/unix", "\x7fELF 1")
 	f.WriteFile("platform/i86pc/amd64/boot_archive", "archive")
-	local := strings.NewReplacer("muster ", "", "platform.tgz", filepath.Join(f.Dir, "platform"), "./smartos", filepath.Join(f.Dir, "smartos"), "8CX2P53", "SIM00001")
+	local := strings.NewReplacer("muster ", "", "platform.tgz", filepath.Join(f.Dir, "platform"), "8CX2P53", "SIM00001")
 	follow := func(block string) {
 		for line := range strings.Lines(block) {
 			f.Expect(cmdutil.ExitOK, "SIM00001\n", local.Replace(strings.TrimSpace(line)))

@@ -30,7 +30,7 @@ machine's serial number (or its UUID, if it has none). With --dry-run it only sh
 plan, which a read-only key may do too.
 
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
-image (see "muster image import") to one disk, and leaves the others untouched.
+image (see "muster image add") to one disk, and leaves the others untouched.
 cloud-init gets the hostname, the network, the user data, and the SSH keys of
 --ssh-key and of the boot policy.
 

@@ -3,14 +3,10 @@
 package manifest
 
 import (
-	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -39,17 +35,20 @@ type source struct {
 	read   module.SourceReader
 }
 
-// position returns "FILE:LINE" for a field of the object.
-func (s source) position(field string) string {
-	return fmt.Sprintf("%s:%d", s.file, lineOf(s.node, strictjson.Join(s.prefix, field)))
+// locate returns errs, whose fields are relative to the object, each as "FILE:LINE: FIELD".
+func (s source) locate(errs ...resource.FieldError) []api.FieldError {
+	for i, e := range errs {
+		errs[i].Field = strictjson.Join(s.prefix, e.Field)
+	}
+	return api.ErrorsInFile(s.file, resource.LocateInNode(s.node, errs))
 }
 
-func (s source) describe(field string) string {
-	return strings.TrimSuffix(s.position(field)+": "+strictjson.Join(s.prefix, field), ": ")
+func (s *Set) report(at source, errs ...resource.FieldError) {
+	s.Errors = append(s.Errors, at.locate(errs...)...)
 }
 
 func (s *Set) reportf(at source, field, format string, args ...any) {
-	s.Errors = append(s.Errors, api.FieldError{Field: at.describe(field), Message: fmt.Sprintf(format, args...)})
+	s.report(at, resource.FieldError{Field: field, Message: fmt.Sprintf(format, args...)})
 }
 
 // Add parses a file of YAML or JSON documents and returns how many it contains.
@@ -66,29 +65,15 @@ func (s *Set) AddWithSources(file string, text []byte, read module.SourceReader)
 		s.addDocument(source{file: file, node: node, read: read})
 	}
 	if err != nil {
-		s.Errors = append(s.Errors, syntaxError(file, err))
+		s.report(source{file: file}, resource.ReadError(err))
 	}
 	return len(documents)
 }
 
-var yamlErrorLine = regexp.MustCompile(`(?s)line (\d+): (.*)`)
-
-func syntaxError(file string, err error) api.FieldError {
-	if m := yamlErrorLine.FindStringSubmatch(err.Error()); m != nil {
-		return api.FieldError{Field: file + ":" + m[1], Message: m[2]}
-	}
-	return api.FieldError{Field: file + ":1", Message: strings.TrimPrefix(err.Error(), "yaml: ")}
-}
-
 func (s *Set) addDocument(at source) {
 	text, err := resource.NodeToJSON(at.node)
-	if e, is := errors.AsType[*strictjson.Error](err); is {
-		line := cmp.Or(e.Line, lineOf(at.node, e.Field))
-		field := strings.TrimSuffix(fmt.Sprintf("%s:%d: %s", at.file, line, e.Field), ": ")
-		s.Errors = append(s.Errors, api.FieldError{Field: field, Message: e.Message})
-		return
-	} else if err != nil {
-		s.Errors = append(s.Errors, syntaxError(at.file, err))
+	if err != nil {
+		s.report(at, resource.ReadError(err))
 		return
 	}
 	var fields map[string]any
@@ -136,51 +121,18 @@ type ExpectedMachineDocument struct {
 }
 
 func (s *Set) addModule(at source, text []byte) {
-	var m module.Module
-	if !s.decode(at, text, &m) || !s.define(at, "module "+m.Name) {
-		return
+	m, errs := module.Decode(text, at.read)
+	if s.report(at, errs...); s.define(at, "module "+m.Name) {
+		s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at
+		s.Modules = append(s.Modules, m)
 	}
-	numbered := m
-	if m.Version == 0 {
-		numbered.Version = 1
-	}
-	var errs []error
-	if at.read != nil {
-		errs = m.InlineSources(at.read) // also changes numbered, which shares the resources
-	}
-	if len(errs) == 0 {
-		errs = numbered.Validate()
-	}
-	for _, err := range errs {
-		field, message, _ := strings.Cut(strings.TrimPrefix(err.Error(), "module "+m.Name+": "), ": ")
-		field, message = narrowToResource(field, message)
-		s.reportf(at, field, "%s", message)
-	}
-	s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at
-	s.Modules = append(s.Modules, m)
-}
-
-// resourceError matches the start of an error in a resource, such as
-// "resource 2 (file:/etc/motd): file.mode: ".
-var resourceError = regexp.MustCompile(`^resource (\d+)(?: \((\w+):.*?\))?: (?:([a-z_.]+): )?`)
-
-// narrowToResource moves the position of a resource from an error message into its field.
-func narrowToResource(field, message string) (string, string) {
-	m := resourceError.FindStringSubmatch(message)
-	if m == nil {
-		return field, message
-	}
-	number, _ := strconv.Atoi(m[1])
-	return strictjson.Join(fmt.Sprintf("%s[%d]", field, number-1), cmp.Or(m[3], m[2])), message[len(m[0]):]
 }
 
 // decode stores JSON text in the value that into points to, and reports whether it fits.
 func (s *Set) decode(at source, text []byte, into any) bool {
-	flaws := strictjson.NewReader(text, strictjson.Options{}).Decode(into)
-	for _, e := range flaws {
-		s.reportf(at, e.Field, "%s", e.Message)
-	}
-	return len(flaws) == 0
+	errs, _ := resource.Decode(text, into)
+	s.report(at, errs...)
+	return len(errs) == 0
 }
 
 // require reports whether fields has a value for each of names.
@@ -197,7 +149,7 @@ func (s *Set) require(at source, fields map[string]any, names ...string) bool {
 // define reports whether this is the first definition of the named object.
 func (s *Set) define(at source, name string) bool {
 	if first, found := s.defined[name]; found {
-		s.reportf(at, "", "%s is already defined at %s", name, first.position(""))
+		s.reportf(at, "", "%s is already defined at %s:%d", name, first.file, first.node.Line)
 		return false
 	}
 	s.defined[name] = at
@@ -217,8 +169,7 @@ func (s *Set) checkLabels(at source, labels map[string]string) {
 func (s *Set) Locate(e api.FieldError) api.FieldError {
 	object, field, _ := strings.Cut(e.Field, ".")
 	if at, found := s.sources[object]; found {
-		field, e.Message = narrowToResource(field, e.Message)
-		e.Field = at.describe(field)
+		return at.locate(resource.FieldError{Field: field, Message: e.Message})[0]
 	}
 	return e
 }

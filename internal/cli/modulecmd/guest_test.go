@@ -18,9 +18,13 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	file := f.WriteFile("mail.yaml", page.Blocks("yaml")[0]+"rollout: {min_healthy: 0s}\n")
+	// The test cannot reach the image, and does not wait for the default min_healthy.
+	f.WriteFile("ada.pub", testKey)
+	f.Shell(strings.NewReplacer("muster module init", "(muster module init --checksum "+strings.Repeat("a", 64),
+		" | ", "; echo 'rollout: {min_healthy: 0s}') | ").Replace(page.Blocks("sh")[0]))
+	f.Eventually("rollout ls mail", "completed")
 	for _, step := range clitest.ConsoleSteps(page) {
-		command := strings.NewReplacer("mail.yaml", file, "--wait", "--wait --timeout 5m", `"burned out"`, "fire").Replace(step.Command)
+		command := strings.NewReplacer("--wait", "--wait --timeout 5m", `"burned out"`, "fire").Replace(step.Command)
 		if command == "status" {
 			f.Eventually(command, "was lost") // a reader is slower than the planner
 		}

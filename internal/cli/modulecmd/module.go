@@ -3,11 +3,11 @@ package modulecmd
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/proto/yamlfmt"
 )
 
 // Module returns the command "muster module".
@@ -32,7 +33,7 @@ planner updates placements to that version while keeping the module's minimum
 available. All versions are stored, so you can return to any of them. See
 docs/reference/modules.md for examples.`)
 	cmdutil.AddSections(c,
-		cmdutil.NewSection("Basic", moduleAdd(a), moduleLs(a), moduleShow(a), moduleUse(a), moduleRm(a)),
+		cmdutil.NewSection("Basic", moduleInit(a), moduleAdd(a), moduleLs(a), moduleShow(a), moduleUse(a), moduleRm(a)),
 		cmdutil.NewSection("Placement", placementLs(a), placementExplain(a), placementLogs(a), placementMove(a), placementMoves(a),
 			placementRelease(a), placementHooks(a), claimCmd(a)))
 	a.Complete(c, completeVersions, "VERSION", "--version")
@@ -53,6 +54,11 @@ command fails; to try it again, use "muster module use".
   place: {each_node: true}
   resources:
   - file: {path: /etc/motd, template: "this is {{ node.hostname }}\n"}
+    adopt: true    # Debian has this file already, so take it over
+    resolve: take
+
+"muster module init" prints a module to start from, also for a container or a virtual
+machine. docs/reference/declarations.md lists the fields of each kind of resource.
 
 "place" takes one of each_node: true, each_disk: true, replicas: N (with spread: LABEL
 and minimum: M) or pinned: [NODE-ID, ...]. Add where: {LABEL: VALUE} to filter nodes.
@@ -83,11 +89,14 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			if storeOnly && a.Flags.Wait {
 				return cmdutil.Usagef("--wait cannot be used with --store-only, which starts no rollout")
 			}
-			read := a.ReadModule
+			var m module.Module
+			var document cmdutil.Document
+			var err error
 			if builtin {
-				read = readShipped
+				m, err = readShipped(args[0])
+			} else {
+				m, document, err = a.ReadModule(args[0])
 			}
-			m, err := read(args[0])
 			if err != nil {
 				return err
 			}
@@ -103,7 +112,8 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				req.Confirm = change.Agreed.Modules
-				return f.AddModule(ctx, req)
+				v, err := f.AddModule(ctx, req)
+				return v, document.Locate(err)
 			})
 			if err != nil {
 				return err
@@ -193,15 +203,14 @@ func moduleShow(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show a module's versions and definition",
-		Long: `Show a module's versions and the definition of one of them: the version given by
---version, otherwise the desired version, otherwise the newest. With -o json or
--o yaml, the output can be passed to "muster module add".
+		Long: `Print the definition of a module as YAML, which you can edit and pass to "muster module
+add". Comments at the top list the module's versions. The definition is that of --version,
+otherwise of the desired version, otherwise of the newest.
 
-With --shipped, print a built-in module, to add an edited copy of it. Use -o yaml for one
-that has further source files.`,
-		Example: `  muster module show web
-  muster module show web --version 3 -o json > web-3.json
-  muster module show --shipped vm > mail.yaml`,
+With --shipped, print a built-in module, with its scripts included.`,
+		Example: `  muster module show web > web.yaml
+  muster module show web --version 3
+  muster module show --shipped chrony > time.yaml`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			vs, err := api.All(c.Context(), f.ModuleVersions, api.ModuleVersionFilter{Module: args[0]})
 			if err != nil {
@@ -214,14 +223,13 @@ that has further source files.`,
 			if i < 0 || i >= len(vs) {
 				return api.Problemf(api.CodeNotFound, "module %s has no version %d", args[0], version)
 			}
-			return a.PrintResult(vs[i], func(w io.Writer) {
-				printModules(a, w, vs)
-				text, err := json.MarshalIndent(vs[i].Document, "", "  ")
-				if err == nil {
-					fmt.Fprintf(w, "\nversion %d:\n", vs[i].Version)
-					cmdutil.PrintLines(w, "", string(text))
-				}
-			})
+			if a.Structured() {
+				return a.WriteStructured(a.Stdout, vs[i])
+			}
+			var header strings.Builder
+			printModules(a, &header, vs)
+			fmt.Fprintf(&header, "\nThis is version %d. An edited copy becomes the next version.\n", vs[i].Version)
+			return printDefinition(a, header.String(), *vs[i].Document)
 		}),
 	}
 	showStored := c.RunE
@@ -235,6 +243,15 @@ that has further source files.`,
 	c.Flags().BoolVar(&builtin, "shipped", false, "print the built-in module with this name")
 	cmdutil.FlagExcludes(c, "shipped", "version")
 	return c
+}
+
+// printDefinition prints a comment, and m as YAML without its version, so that it can be added again.
+func printDefinition(a *cmdutil.App, comment string, m module.Module) error {
+	for line := range strings.Lines(comment) {
+		fmt.Fprintln(a.Stdout, strings.TrimSpace("# "+line))
+	}
+	m.Version = 0
+	return yamlfmt.Write(a.Stdout, m)
 }
 
 func moduleUse(a *cmdutil.App) *cobra.Command {
@@ -372,7 +389,7 @@ func printModuleList(a *cmdutil.App, all []moduleEntry) error {
 			}
 			return row
 		},
-		Empty: "no modules found; see muster module add --help",
+		Empty: "no modules found; write one with muster module init",
 	}.Print(a, all)
 }
 

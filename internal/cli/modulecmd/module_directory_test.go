@@ -48,7 +48,7 @@ func TestModuleDirectory(t *testing.T) {
 		"source: logo, content: x":                "other content",
 		"source: logo, template_source: app.yaml": "other content",
 	} {
-		f.Expect(cmdutil.ExitUsage, "", "module add "+define("web", file), `resource 1 \(file:/web\)`, want)
+		f.Expect(cmdutil.ExitUsage, "", "module add "+define("web", file), `module.yaml:4: resources\[0\]\.file\.\w*source: `, want)
 	}
 	f.Expect(cmdutil.ExitUsage, "{module: m, place: {each_node: true}, resources: [{file: {path: /m, source: key}}]}", "module add -", "only in a directory with a module.yaml")
 

@@ -20,13 +20,25 @@ func readShipped(name string) (module.Module, error) {
 	return m.Parse()
 }
 
-// printShipped prints a built-in module's source, which has its comments.
+// printShipped prints a built-in module so that it can be added. That is its source, with the
+// comments, unless the source refers to other files.
 func printShipped(a *cmdutil.App, name string) error {
 	m, err := readShipped(name)
 	if err != nil {
 		return err
 	}
 	source, _ := shipped.Find(name)
+	if _, err := module.ParseDraft(name, source.Text); err != nil && !a.Structured() {
+		var comment strings.Builder
+		for line := range strings.Lines(string(source.Text)) {
+			text, isComment := strings.CutPrefix(line, "# ")
+			if !isComment {
+				break
+			}
+			comment.WriteString(text)
+		}
+		return printDefinition(a, comment.String(), m)
+	}
 	return a.PrintResult(m, func(w io.Writer) { fmt.Fprintf(w, "%s", source.Text) })
 }
 

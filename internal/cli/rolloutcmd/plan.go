@@ -34,7 +34,7 @@ var whatIfOptions = []whatIfOption{
 	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteDisks, "expunge")},
 	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "remove")},
 	{"add-module", "FILE", "add a module version", func(a *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {
-		m, err := a.ReadModule(ref)
+		m, _, err := a.ReadModule(ref)
 		return api.WhatIf{AddModules: []module.Module{m}}, err
 	}, nil},
 	{"remove-module", "NAME", "remove a module", func(_ *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {

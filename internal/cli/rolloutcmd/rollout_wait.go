@@ -16,7 +16,7 @@ import (
 
 // WaitForModules returns the condition that each module runs the given version and is
 // healthy. It fails if a rollout halts, stalls, or is rolled back or superseded, if the
-// planner is paused or refuses a step, or if a module that needs no rollout is
+// planner is paused, if a step needs an operator, or if a module that needs no rollout is
 // unhealthy. Placements on disconnected or drained nodes cause only a warning.
 func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdutil.Condition {
 	left, started := maps.Clone(versions), map[string]bool{}
@@ -116,10 +116,13 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case d.Stopped != "" && (!d.State.Ended() || len(d.Next) > 0):
 		return "", planningStoppedError(d.Stopped)
 	case len(d.Refused) > 0:
-		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster rollout plan")
+		return "", cmdutil.WithHint(errors.New(d.Refused[0].Text), "muster rollout status "+rolloutRef(d.Rollout))
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
+		if need := blockingNeed(d); need != "" {
+			return "", cmdutil.WithHint(errors.New(need), "the rollout continues once that is done")
+		}
 		return fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout)), nil
 	case d.Kind == api.RolloutReboot:
 		return "", checkCompletedReboot(a, d.Rollout)
@@ -127,6 +130,23 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		return "the planner to update module " + d.Module, nil
 	}
 	return checkCompletedRollout(a, d)
+}
+
+// blockingNeed returns what a person must do for a rollout that has nothing else to do, or "".
+func blockingNeed(d api.RolloutDetail) string {
+	isBusy := func(p api.RolloutPlacement) bool {
+		return p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying
+	}
+	if len(d.Next) > 0 || slices.ContainsFunc(d.Placements, isBusy) {
+		return ""
+	}
+	for _, l := range d.Waits {
+		switch l.Attention {
+		case api.AttentionDataWaiting, api.AttentionFenceWaiting, api.AttentionApplyFailed:
+			return l.Text
+		}
+	}
+	return ""
 }
 
 // checkCompletedRollout checks that the placements of a completed rollout are healthy

@@ -54,6 +54,11 @@ func TestWaitForModules(t *testing.T) {
 	}
 	newSecret := rollout(2, api.RolloutCompleted, api.ProgressVerified)
 	newSecret.Next = []api.PlanLine{{Text: "a secret changed"}}
+	needsRelease := func(progress api.PlacementProgress) api.RolloutDetail {
+		d := rollout(2, api.RolloutProgressing, progress)
+		d.Waits = []api.PlanLine{{Text: "web-1 needs an operator", Attention: api.AttentionDataWaiting}}
+		return d
+	}
 	for _, c := range []struct {
 		desired int64
 		d       api.RolloutDetail
@@ -61,6 +66,8 @@ func TestWaitForModules(t *testing.T) {
 	}{
 		{2, rollout(1, api.RolloutCompleted), "waiting for the rollout of web version 2 to start"},
 		{2, rollout(2, api.RolloutRolledBack), "waiting for the rollout of web version 2 to start"},
+		{2, needsRelease(api.ProgressPending), "error: web-1 needs an operator"},
+		{2, needsRelease(api.ProgressVerifying), "waiting for the rollout"},
 		{2, newSecret, "waiting for the planner"},
 		{2, rollout(2, api.RolloutPaused), "waiting for the rollout of web version 2 to be resumed"},
 		{2, rollout(2, api.RolloutCompleted, api.ProgressStarting), "waiting for web-1 on n1"},

@@ -139,17 +139,17 @@ var declarationActions = []machineAction{{
 		d.Wide, d.Submit, d.Revision = true, "Save", d.Revision+strconv.FormatInt(was.Generation, 10)
 		d.Text = "Resources that the agent created are removed when they are no longer declared. A hash keeps its secret unchanged."
 		d.Command, d.Done = command("machine", "config", "set", m.NodeID, "FILE"), "Declared "+m.Name
-		next, err := resource.Parse("the declaration", []byte(d.textarea(field{Name: "resources", Label: "Own declaration, in YAML or JSON", Value: formatDeclaration(was.Declaration), Required: true})))
-		if err == nil {
-			err = next.CheckRemote()
-		}
+		source := d.textarea(field{Name: "resources", Label: "Own declaration, in YAML or JSON", Value: formatDeclaration(was.Declaration), Required: true})
+		next, err := resource.ParseRemote("", []byte(source))
 		if err != nil {
-			d.reject(err.Error())
+			d.reject(describeDocumentErrors(source, err))
 		} else if changes := declarationDiff(was.Declaration, next); len(changes) > 0 {
 			d.Preview = []component{changes}
 		}
 		next.Generation = current.Generation
-		d.Run = func(ctx context.Context) error { return errorOf(r.api.Declare(ctx, m.NodeID, next)) }
+		d.Run = func(ctx context.Context) error {
+			return d.locateErrors("resources", errorOf(r.api.Declare(ctx, m.NodeID, next)))
+		}
 		return nil
 	},
 }, {

@@ -128,8 +128,8 @@ var imageActions = []*action{{
 		d.ReadOnly, d.Text = true, "Images are built and uploaded from the command line."
 		d.Details = []component{
 			code{"Linux, from Debian packages", imageUploadCommand},
-			code{"A distribution's cloud image, raw or qcow2", "muster image import cloud.qcow2 --name NAME"},
-			code{"SmartOS, from a platform archive", "muster image import platform.tgz ./image && muster image add ./image"},
+			code{"A distribution's cloud image, raw or qcow2", "muster image add cloud.qcow2 --name NAME"},
+			code{"SmartOS, from a platform archive", "muster image add platform.tgz"},
 		}
 		return nil
 	},

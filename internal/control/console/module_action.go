@@ -83,7 +83,7 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 		if err == nil {
 			d.finishModuleChange(v)
 		}
-		return err
+		return d.locateErrors("definition", err)
 	}
 	if m == nil {
 		return nil
@@ -158,13 +158,13 @@ func buildSetDesired(r *request, d *dialog) error {
 // moduleField adds a field for a module's definition. It returns nil unless that is valid.
 func (d *dialog) moduleField(initial string) *module.Module {
 	source := d.textarea(field{Name: "definition", Label: "Definition", Required: true, Value: initial, Help: "YAML or JSON. Without a version, it gets the next number.",
-		Placeholder: "module: motd\nplace: {each_node: true}\nresources:\n- file: {path: /etc/motd, template: \"This is {{ node.hostname }}\\n\"}"})
+		Placeholder: "module: motd\nplace: {each_node: true}\nresources:\n- file: {path: /etc/motd, template: \"This is {{ node.hostname }}\\n\"}\n  adopt: true\n  resolve: take"})
 	if strings.TrimSpace(source) == "" {
 		return nil
 	}
 	m, err := module.ParseDraft("definition", []byte(source))
 	if err != nil {
-		d.reject(strings.ReplaceAll(strings.ReplaceAll(err.Error(), "definition: ", ""), "\n", "; "))
+		d.reject(describeDocumentErrors(source, err))
 		return nil
 	}
 	return &m

@@ -2,7 +2,6 @@ package planning
 
 import (
 	"encoding/json"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -19,15 +18,8 @@ func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	if err != nil {
 		return d, err
 	}
-	if d, err = resource.Parse("declaration", text); err != nil {
-		p := api.Problemf(api.CodeInvalid, "the declaration is not valid")
-		for _, line := range strings.Split(err.Error(), "\n") {
-			p.Errors = append(p.Errors, api.FieldError{Field: "resources", Message: strings.TrimPrefix(line, "declaration: ")})
-		}
-		return d, p
-	}
-	if err := d.CheckRemote(); err != nil {
-		return d, api.Invalid("resources", "%v", err)
+	if d, err = resource.ParseRemote("declaration", text); err != nil {
+		return d, api.InvalidDocument("the declaration is not valid", api.DocumentErrors(err))
 	}
 	if err := d.CheckNotRedacted(); err != nil {
 		return d, api.Invalid("resources", "%v", err)

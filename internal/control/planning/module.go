@@ -181,40 +181,37 @@ func nextVersion(m module.Module, all []api.ModuleVersion) (numbered module.Modu
 // because anyone who can read a blueprint could read them.
 func checkModule(m module.Module) error {
 	errs := append(m.Validate(), checkSelectors(m)...)
-	for _, list := range m.ResourceLists() {
+	for k, list := range m.ResourceLists() {
 		for i := range list {
 			if f := list[i].File; f != nil && f.Secret && (f.Content != "" || f.ContentBase64 != "") {
-				errs = append(errs, fmt.Errorf("module %s: resources: file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster machine credential grant --help", m.Name, f.Path))
+				errs = append(errs, resource.FieldError{
+					Field:   fmt.Sprintf("%s[%d].file.content", module.ResourceListFields[k], i),
+					Message: fmt.Sprintf("file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster machine credential grant --help", f.Path),
+				})
 			}
 		}
 	}
 	if len(errs) == 0 {
 		return nil
 	}
-	p := api.Problemf(api.CodeInvalid, "module %s cannot be added", m.Name)
-	for _, err := range errs {
-		field, message, _ := strings.Cut(strings.TrimPrefix(err.Error(), "module "+m.Name+": "), ": ")
-		p.Errors = append(p.Errors, api.FieldError{Field: field, Message: message})
-	}
-	return p
+	return api.InvalidDocument("module "+m.Name+" cannot be added", errs)
 }
 
 // checkSelectors reports label selectors that are invalid and so could never match.
-func checkSelectors(m module.Module) (errs []error) {
-	for _, on := range []struct {
-		field string
-		want  map[string]string
-	}{{"place.where", m.Place.Where}, {"place.where_disk", m.Place.WhereDisk}} {
-		for _, key := range slices.Sorted(maps.Keys(on.want)) {
-			if err := api.ValidateLabel(key, on.want[key]); err != nil {
-				errs = append(errs, fmt.Errorf("module %s: %s: %s", m.Name, on.field, err.(*api.Problem).Errors[0].Message))
-			}
+func checkSelectors(m module.Module) (errs []resource.FieldError) {
+	check := func(field, key, value string) {
+		if err := api.ValidateLabel(key, value); err != nil {
+			errs = append(errs, resource.FieldError{Field: field, Message: err.(*api.Problem).Errors[0].Message})
 		}
 	}
-	if s := m.Place.Spread; s != "" {
-		if err := api.ValidateLabel(s, "any"); err != nil {
-			errs = append(errs, fmt.Errorf("module %s: place.spread: %s", m.Name, err.(*api.Problem).Errors[0].Message))
-		}
+	for _, key := range slices.Sorted(maps.Keys(m.Place.Where)) {
+		check("place.where", key, m.Place.Where[key])
+	}
+	for _, key := range slices.Sorted(maps.Keys(m.Place.WhereDisk)) {
+		check("place.where_disk", key, m.Place.WhereDisk[key])
+	}
+	if m.Place.Spread != "" {
+		check("place.spread", m.Place.Spread, "any")
 	}
 	return errs
 }

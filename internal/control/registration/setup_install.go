@@ -24,7 +24,7 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	r := in.Registration
 	image, err := s.images.Image(ctx, q.Image)
 	if api.IsCode(err, api.CodeNotFound) {
-		return p, api.Invalid("image", "there is no image %.80s; list images with muster image ls, or add one with muster image import", q.Image)
+		return p, api.Invalid("image", "there is no image %.80s; list images with muster image ls, or add one with muster image add", q.Image)
 	} else if err != nil {
 		return p, err
 	}

@@ -70,7 +70,7 @@ func (l *linter) checkModules() {
 			}
 		}
 		for _, err := range m.Validate() {
-			l.addFinding("%v", err)
+			l.addFinding("module %s: %v", m.Name, err)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/strictjson"
 )
 
 // TableColumns lists the fields of an import table, in display order.
@@ -116,7 +117,7 @@ func likelyField(key string) string {
 		if len(name) <= 4 { // otherwise "tags" would be "macs", and "face" would be "rack"
 			limit = 1
 		}
-		if len(key) <= len(name)+limit && editDistance(key, name) <= limit {
+		if len(key) <= len(name)+limit && strictjson.EditDistance(key, name) <= limit {
 			if field := columnAliases[name]; field != "" {
 				return field
 			}
@@ -124,28 +125,6 @@ func likelyField(key string) string {
 		}
 	}
 	return ""
-}
-
-// editDistance returns how many insertions, deletions, substitutions and swaps of adjacent
-// bytes turn a into b.
-func editDistance(a, b string) int {
-	d := make([][]int, len(a)+1)
-	for i := range d {
-		d[i] = make([]int, len(b)+1)
-		for k := range d[i] {
-			switch {
-			case i == 0 || k == 0:
-				d[i][k] = i + k
-			case a[i-1] == b[k-1]:
-				d[i][k] = d[i-1][k-1]
-			case i > 1 && k > 1 && a[i-1] == b[k-2] && a[i-2] == b[k-1]:
-				d[i][k] = 1 + min(d[i-2][k-2], d[i-1][k], d[i][k-1])
-			default:
-				d[i][k] = 1 + min(d[i-1][k-1], d[i-1][k], d[i][k-1])
-			}
-		}
-	}
-	return d[len(a)][len(b)]
 }
 
 // isNetBoxExport reports whether a header is that of a list of NetBox devices.

@@ -80,6 +80,9 @@ func describeCurrent(in Input, r api.Rollout) api.RolloutDetail {
 		if n, pl := p.at(at); !pl.HasEnded() {
 			progress, reason := p.placementProgress(k, at)
 			d.Placements = append(d.Placements, api.RolloutPlacement{ID: pl.ID, Name: pl.Name, NodeID: n.now.ID, Node: n.title(), Version: pl.Version, Progress: progress, Reason: reason})
+			if seen := n.currentState(at.at); seen != nil && seen.Kept && k.isUpdated(pl) && progress != api.ProgressDeferred {
+				d.Refused = append(d.Refused, n.subjectOf(pl).planLine("%s on %s: %s", []any{pl.Name, n.title(), seen.Reason}))
+			}
 		}
 	}
 	slices.SortFunc(d.Placements, func(a, b api.RolloutPlacement) int { return strings.Compare(a.Name, b.Name) })

@@ -422,7 +422,7 @@ func TestModulesRefused(t *testing.T) {
 	want := []string{
 		"module db version 1: it is listed twice",
 		"module time version 1: the blueprint has this version with different content; use a new version number",
-		"module web version 1: module web: place: must have exactly one of each_node, each_disk, replicas and pinned, but has 0",
+		"module web version 1: place: asks for no placements; set replicas to at least 1, or use each_node, each_disk or pinned (to stop a module, use muster module rm)",
 	}
 	var got []string
 	for _, l := range f.report.Refused {

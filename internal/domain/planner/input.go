@@ -162,6 +162,7 @@ type SeenPlacement struct {
 	Outdated bool
 	Failing  bool      // the latest probe failed, although the verdict is still healthy
 	Failed   bool      // one of its resources could not be applied
+	Kept     bool      // the agent leaves one of its resources different from the declaration, until a person acts
 	Locked   bool      // it is waiting for the key of an encrypted disk
 	Shared   bool      // it should have stopped, but others on its node keep its workloads running
 	Since    time.Time // start of the current healthy period, by the node's clock

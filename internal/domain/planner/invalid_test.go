@@ -36,7 +36,7 @@ func TestInvalidDeclarationOnOneNode(t *testing.T) {
 	if got := f.where("one"); len(got) != 1 {
 		t.Errorf("one is on %v", got)
 	}
-	if !strings.Contains(f.lastReport(), `refused: node n2 does not get share: its declaration would be invalid: resource 4 (file:/srv//1): file.path: "/srv//1" must be a clean path`) {
+	if !strings.Contains(f.lastReport(), `refused: node n2 does not get share: its declaration would be invalid: resources[3] (file:/srv//1): file.path: "/srv//1" must be a clean path`) {
 		t.Errorf("report: %s", f.lastReport())
 	}
 	f.node("n2").Address = "10.9.9.9"

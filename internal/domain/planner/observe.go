@@ -222,8 +222,9 @@ func (o *observer) observeDeclared(p *api.BlueprintPlacement, now, besides []res
 		case own.Conflict:
 			reason = fmt.Sprintf("%s differs from its declaration and the conflict is unresolved", ref)
 		}
-		if seen.Reason == "" {
+		if seen.Reason == "" && reason != "" {
 			seen.Reason = reason
+			seen.Kept = l != nil && l.Outcome == resource.OutcomeKept && !l.Released() || l == nil && own != nil && own.Conflict
 		}
 	}
 	seen.Healthy = found && seen.Reason == ""

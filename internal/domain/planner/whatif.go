@@ -125,7 +125,7 @@ func (in *Input) assumeModule(m module.Module) error {
 		}
 	}
 	if errs := m.Validate(); len(errs) > 0 {
-		return api.Invalid("add_modules", "%v", errs[0])
+		return api.Invalid("add_modules", "module %s: %v", m.Name, errs[0])
 	}
 	in.Modules = append(slices.DeleteFunc(slices.Clone(in.Modules), func(o module.Module) bool { return o.Name == m.Name }), m)
 	return nil

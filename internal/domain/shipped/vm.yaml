@@ -1,6 +1,6 @@
 # A virtual machine with a local disk, on the bridge br0. Drains, reboots and removals
-# migrate it live. Its image is a placeholder: print this file with "muster module show
-# --shipped vm", and add an edited copy under a name of its own for each kind of guest.
+# migrate it live. Its image is a placeholder: "muster module init NAME --vm URL" prints
+# a copy with a real image.
 module: vm
 place: {replicas: 1}
 moves: live

@@ -128,7 +128,7 @@ func newCloudLab(t *testing.T, f lab.Firmware) *cloudLab {
 		testbed.Program(t, program)
 	}
 	l := &cloudLab{T: t, Site: s, ctx: ctx, m: addMachine(t, ctx, s, 1, f), data: bytes.Repeat([]byte("data"), 1<<18)}
-	t.Log(must[string](t)(s.CLI(ctx, "image", "import", must[string](t)(cloudImage()), "--name", "debian")))
+	t.Log(must[string](t)(s.CLI(ctx, "image", "add", must[string](t)(cloudImage()), "--name", "debian")))
 	must[[]byte](t)(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", l.file("key")).Output())
 	for _, err := range []error{
 		os.WriteFile(l.file("user-data"), []byte(cloudUserData), 0o600),

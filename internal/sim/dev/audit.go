@@ -116,7 +116,7 @@ func (d *Dev) approveSetups(ctx context.Context, f api.Fleet, attempts map[strin
 		if r.SurveyedAt == nil || attempts[r.ServerUUID] >= maxApprovals || !selected(name) {
 			continue
 		}
-		req := api.SetupRequest{Hostname: name}
+		req := api.SetupRequest{Hostname: name, Exclude: d.demo.spareDisks(name)}
 		p, err := f.PlanSetup(ctx, r.ServerUUID, req)
 		if err == nil {
 			confirm := p.Serial

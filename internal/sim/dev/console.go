@@ -27,9 +27,5 @@ func (d *Dev) OpenConsole(ctx context.Context) (signInURL string, _ error) {
 		l.Close()
 		return "", err
 	}
-	link := "http://" + l.Addr().String() + d.control.NewSignInLink(token)
-	d.emitMu.Lock()
-	defer d.emitMu.Unlock()
-	d.signInURL = link
-	return link, nil
+	return "http://" + l.Addr().String() + d.control.NewSignInLink(token), nil
 }

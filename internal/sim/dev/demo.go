@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -50,21 +51,10 @@ func (d *Dev) WaitForDemo(ctx context.Context) error {
 	}
 }
 
-// run builds the fleet and reports the outcome.
+// run builds the fleet.
 func (m *demo) run(ctx context.Context) {
 	defer close(m.done)
-	text := "the demo fleet is ready; see what needs attention: muster status"
-	m.dev.emitMu.Lock()
-	if m.dev.signInURL != "" {
-		text += ", or open " + m.dev.signInURL
-	}
-	m.dev.emitMu.Unlock()
-	if m.err = m.buildOnce(ctx); m.err != nil {
-		text = fmt.Sprintf("cannot build the demo fleet: %v; to start over, delete %s", m.err, m.dev.cfg.Dir)
-	}
-	if ctx.Err() == nil {
-		m.dev.emitEvent(Event{At: time.Now(), Stage: StageControl, Text: text})
-	}
+	m.err = m.buildOnce(ctx)
 }
 
 // buildOnce builds the fleet unless an earlier run has, so that a restart keeps the
@@ -77,6 +67,9 @@ func (m *demo) buildOnce(ctx context.Context) error {
 	m.fleet = m.dev.adminSession()
 	if err := m.enrollNodes(ctx); err != nil {
 		return fmt.Errorf("enroll nodes: %w", err)
+	}
+	if err := m.confirmBMCs(ctx); err != nil {
+		return fmt.Errorf("confirm BMCs: %w", err)
 	}
 	for _, files := range [][]string{{"ntp", "orders-db", "cache", "build-vm", "storefront-1"}, {"storefront-2"}} {
 		if err := m.rollOut(ctx, files); err != nil {
@@ -137,6 +130,41 @@ func (m *demo) enrollNodes(ctx context.Context) error {
 		unsurveyed := func(r api.Registration) bool { return r.State == api.AwaitingSetup && r.SurveyedAt == nil }
 		return len(all) >= len(m.machines) && !slices.ContainsFunc(all, unsurveyed), err
 	})
+}
+
+// confirmBMCs confirms the BMCs of the nodes. Those of the new machines are left to the user.
+func (m *demo) confirmBMCs(ctx context.Context) error {
+	password, err := os.ReadFile(m.dev.BMCPasswordFile())
+	if err != nil {
+		return err
+	}
+	for _, machine := range m.machines {
+		if machine.labels == nil {
+			continue
+		}
+		certificate, err := m.fleet.ProbeBMC(ctx, api.ProbeBMCRequest{Address: machine.hw.BMCAddress})
+		if err != nil {
+			return err
+		}
+		_, err = m.fleet.ConfirmBMC(ctx, machine.hw.UUID, api.ConfirmBMCRequest{
+			Protocol: api.BMCRedfish, Address: machine.hw.BMCAddress, Fingerprint: certificate.Fingerprint,
+			Username: BMCUser, Password: strings.TrimSpace(string(password)),
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// spareDisks returns the serial numbers of the disks that stay out of a machine's pool. m may be nil.
+func (m *demo) spareDisks(name string) []string {
+	for i := 0; m != nil && i < len(m.machines); i++ {
+		if m.machines[i].hw.Name == name {
+			return m.machines[i].spares
+		}
+	}
+	return nil
 }
 
 // rollOut adds the module versions in the named files, and waits for their rollouts.

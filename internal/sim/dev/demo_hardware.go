@@ -31,6 +31,7 @@ var demoRack = []demoModel{
 type demoMachine struct {
 	hw     *sim.Machine
 	labels map[string]string // nil for a machine that is left awaiting setup
+	spares []string          // serial numbers of the disks that stay unused, to replace others
 }
 
 // demoMachines returns the demo fleet. The last slot of each rack has a new machine.
@@ -44,7 +45,12 @@ func demoMachines() (all []demoMachine) {
 			hw.Name, hw.Product, hw.CPUs, hw.MemoryMiB, hw.Disks = name(i+1), model.product, model.cpus, model.memoryGiB<<10, nil
 			hw.Cable(rack, i+1)
 			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
-			all = append(all, demoMachine{hw, map[string]string{"rack": fmt.Sprint("r", rack), "role": model.role}})
+			machine := demoMachine{hw: hw, labels: map[string]string{"rack": fmt.Sprint("r", rack), "role": model.role}}
+			if model.role == "storage" {
+				hw.AddDisks(1, model.diskBytes, model.ssd)
+				machine.spares = []string{hw.Disks[model.disks].Serial}
+			}
+			all = append(all, machine)
 		}
 		hw := sim.Hardware(rack)
 		hw.Name = name(len(demoRack) + 1)

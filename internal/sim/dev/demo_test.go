@@ -71,6 +71,11 @@ func (in *installation) checkDemo() (faulty string) {
 	if err != nil || len(rollouts) != 6 || slices.ContainsFunc(rollouts, func(r api.Rollout) bool { return r.State != api.RolloutCompleted }) {
 		t.Errorf("rollouts = %+v (%v), want 6 that are completed", rollouts, err)
 	}
+	for _, n := range nodes {
+		if p, err := f.MachinePower(t.Context(), n.ID); err != nil || p.BMC == nil {
+			t.Errorf("node %s has no confirmed BMC: %v", n.Hostname, err)
+		}
+	}
 	return faulty
 }
 

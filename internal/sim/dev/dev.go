@@ -80,8 +80,7 @@ type Dev struct {
 	env      string
 	password string // password of the first operator
 
-	emitMu    sync.Mutex
-	signInURL string // empty until OpenConsole; guarded by emitMu
+	emitMu sync.Mutex
 }
 
 // Open opens the installation in cfg.Dir, or creates one if the directory is empty.

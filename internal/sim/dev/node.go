@@ -57,6 +57,10 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	if m.node == nil {
 		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile()}}
+		// Like a real system, it has a file that the agent did not create.
+		existing := resource.Resource{File: &resource.File{Path: "/etc/debian_version", Content: "12.0\n"}}
+		state, _ := existing.DesiredState(nil) // only a template can fail
+		m.node.Resources.Entries[existing.Ref()] = sim.Entry{State: state, From: &existing}
 		m.node.Resources.Start, m.node.Resources.Pool = m.startContainer, savedPool{m}
 		if m.hw.Firmware == sim.UEFI {
 			m.node.Profile.Firmware = "uefi"

@@ -1,10 +1,12 @@
 package dev
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
+	"sync"
 
 	"muster.internal/internal/domain/display"
 )
@@ -19,6 +21,7 @@ type Screen struct {
 	Columns  int    // terminal width; 0 means 80
 	Footer   string // hints shown on the last lines
 
+	mu           sync.Mutex
 	state        map[string]Event
 	order        []string
 	statusHeight int // height of the status area, which the next event erases
@@ -37,16 +40,21 @@ func (s *Screen) colorize(code, text string) string {
 
 // Print shows one event.
 func (s *Screen) Print(h Event) {
+	s.update(h, fmt.Sprintf("%s  %-6s  %s  %s\n", s.colorize("2", h.At.Local().Format("15:04:05")), display.Clean(cmp.Or(h.Machine, "muster")),
+		s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), display.Clean(h.Text)))
+}
+
+// Track shows an event only in the status area.
+func (s *Screen) Track(h Event) { s.update(h, "") }
+
+func (s *Screen) update(h Event, line string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	var b strings.Builder
 	if s.statusHeight > 0 {
 		fmt.Fprintf(&b, "\x1b[%dA\x1b[J", s.statusHeight)
 	}
-	name := h.Machine
-	if name == "" {
-		name = "muster"
-	}
-	fmt.Fprintf(&b, "%s  %-6s  %s  %s\n", s.colorize("2", h.At.Local().Format("15:04:05")), display.Clean(name),
-		s.colorize(stageColors[h.Stage], fmt.Sprintf("%-8s", h.Stage)), display.Clean(h.Text))
+	b.WriteString(line)
 	s.recordState(h)
 	if s.Terminal {
 		s.drawStatus(&b)

@@ -1,27 +1,28 @@
-package imagecmd
+package cmdutil
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"sync"
 
-	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
 )
 
-// A progressBar shows the steps of a long transfer on standard error. Without a terminal, it
+// A ProgressBar shows the steps of a long transfer on standard error. Without a terminal, it
 // prints a line for each quarter of a step.
-type progressBar struct {
-	app *cmdutil.App
+type ProgressBar struct {
+	app *App
 
 	mu   sync.Mutex // net/http reads a request's body in another goroutine
 	step string
 	mark int64 // what was shown last: a percentage, or a size if the total is unknown
 }
 
-// show reports that done of a step's total bytes are complete. total is negative if unknown.
-func (b *progressBar) show(step string, done, total int64) {
+// NewProgressBar returns a bar that has shown nothing yet.
+func NewProgressBar(a *App) *ProgressBar { return &ProgressBar{app: a} }
+
+// Show reports that done of a step's total bytes are complete. total is negative if unknown.
+func (b *ProgressBar) Show(step string, done, total int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	const width = 30
@@ -50,31 +51,16 @@ func (b *progressBar) show(step string, done, total int64) {
 	fmt.Fprintf(b.app.Stderr, "\r%-11s %-10s", step, text)
 }
 
-// finish moves the cursor below the bar.
-func (b *progressBar) finish() {
+// Finish moves the cursor below the bar.
+func (b *ProgressBar) Finish() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.endLine()
 }
 
-func (b *progressBar) endLine() {
+func (b *ProgressBar) endLine() {
 	if b.step != "" && b.app.Terminal {
 		fmt.Fprintln(b.app.Stderr)
 	}
 	b.step = ""
-}
-
-// A progressReader reports its position after each read. It can seek, so that an upload can be
-// repeated.
-type progressReader struct {
-	io.ReadSeeker
-	show func(done int64)
-}
-
-func (r *progressReader) Read(p []byte) (int, error) {
-	n, err := r.ReadSeeker.Read(p)
-	if at, err := r.Seek(0, io.SeekCurrent); err == nil && n > 0 {
-		r.show(at)
-	}
-	return n, err
 }

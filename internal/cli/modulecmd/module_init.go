@@ -1,0 +1,148 @@
+package modulecmd
+
+import (
+	"bytes"
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/template"
+
+	"github.com/docker/go-units"
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/image"
+)
+
+//go:embed module_init.tmpl
+var draftTemplate string
+
+// A draft holds the values for draftTemplate.
+type draft struct {
+	Name string
+
+	Container, Data string
+	Port            int
+
+	VM, SHA256, Bridge string
+	CPUs               int
+	Memory, Disk       mebibytes
+	SSHKeys            []string
+}
+
+func moduleInit(a *cmdutil.App) *cobra.Command {
+	d := draft{Memory: 2 << 10, Disk: 20 << 10}
+	var keyFile, checksum string
+	c := &cobra.Command{
+		Use:   "init NEW-NAME",
+		Short: "Print a module to start from",
+		Long: `Print a short, commented module. Save and edit it, or pipe it to "muster module add -".
+The command does not contact the control plane.
+
+Without flags, the module writes a file on every node. With --container, it runs one
+container. --data gives that container a volume, which ties it to its node.
+
+With --vm, it runs a virtual machine from the URL of a raw or qcow2 cloud image. Nodes
+accept only an image with the SHA-256 hash in the module. The command downloads the image
+once to compute that hash, unless --checksum gives it. A SHA-512 --checksum is verified.
+An http URL needs --checksum.
+
+The first line points editors with the YAML language server to the schema that the muster
+package installs. A copy is in docs/reference/schemas.`,
+		Example: `  muster module init hello > hello.yaml
+  muster module init wiki --container docker.io/library/mediawiki:1.43 --port 80 --data /var/www/data > wiki.yaml
+  muster module init mail --vm https://images.example.net/debian-13.qcow2 --memory 4GiB --ssh-key ada.pub > mail.yaml`,
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			if d.Name = args[0]; keyFile != "" {
+				if d.SSHKeys, err = a.ReadSSHKeys(keyFile); err != nil {
+					return err
+				}
+			}
+			if d.VM != "" {
+				if err := d.pinImage(c.Context(), a, checksum); err != nil {
+					return err
+				}
+				if keyFile == "" {
+					a.Warn(a.Stderr, "nobody can log in to the guest; give it a key with --ssh-key")
+				}
+			}
+			text, m, err := d.render()
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(m, func(w io.Writer) { w.Write(text) })
+		},
+	}
+	f := c.Flags()
+	f.StringVar(&d.Container, "container", "", "run a container from this image")
+	cmdutil.NumberVar(f, &d.Port, "port", 0, 1, 65535, "TCP port of the container, to publish on the node and to check")
+	f.StringVar(&d.Data, "data", "", "directory in the container whose contents are kept")
+	f.StringVar(&d.VM, "vm", "", "run a virtual machine from the cloud image at this URL")
+	f.StringVar(&checksum, "checksum", "", "SHA-256 or SHA-512 hash of the cloud image, in hex")
+	cmdutil.NumberVar(f, &d.CPUs, "cpus", 2, 1, 255, "CPUs of the virtual machine")
+	f.Var(&d.Memory, "memory", "memory of the virtual machine")
+	f.Var(&d.Disk, "disk-size", "size of the virtual machine's disk")
+	f.StringVar(&d.Bridge, "bridge", "br0", "bridge on the node that the virtual machine connects to")
+	f.StringVar(&keyFile, "ssh-key", "", "file with the public keys that may log in to the virtual machine")
+	cmdutil.FlagExcludes(c, "vm", "container")
+	for _, flag := range []string{"port", "data"} {
+		cmdutil.FlagRequires(c, flag, "container")
+	}
+	for _, flag := range []string{"checksum", "cpus", "memory", "disk-size", "bridge", "ssh-key"} {
+		cmdutil.FlagRequires(c, flag, "vm")
+	}
+	return a.CompleteWith(c, cmdutil.Files(), "--ssh-key")
+}
+
+// pinImage sets d.SHA256.
+func (d *draft) pinImage(ctx context.Context, a *cmdutil.App, checksum string) (err error) {
+	d.SHA256 = strings.Repeat("0", 64)
+	if _, _, err := d.render(); err != nil { // before a long download
+		return err
+	}
+	bar := cmdutil.NewProgressBar(a)
+	d.SHA256, err = image.CloudSource{From: d.VM, Checksum: checksum, Progress: bar.Show}.SHA256(ctx)
+	if bar.Finish(); err == nil && checksum == "" {
+		fmt.Fprintf(a.Stderr, "pinned the image as it was downloaded, with SHA-256 %s\n", d.SHA256)
+	}
+	return err
+}
+
+// render returns the text of the module, once it has checked that it is valid.
+func (d *draft) render() ([]byte, module.Module, error) {
+	var text bytes.Buffer
+	// The module has braces of its own.
+	if err := template.Must(template.New("").Delims("<<", ">>").Parse(draftTemplate)).Execute(&text, d); err != nil {
+		return nil, module.Module{}, err
+	}
+	m, err := module.ParseDraft("", text.Bytes())
+	if errs := api.DocumentErrors(err); len(errs) > 0 {
+		err = api.InvalidDocument("cannot make a valid module from these arguments", errs)
+	} else if m.Name != d.Name {
+		err = cmdutil.Usagef("%q is not a valid name for a module", d.Name)
+	}
+	return text.Bytes(), m, err
+}
+
+// mebibytes is a flag for a size such as 2GiB.
+type mebibytes int64
+
+func (m *mebibytes) Set(text string) error {
+	size, err := units.RAMInBytes(text)
+	if err != nil || size <= 0 || size%units.MiB != 0 {
+		return errors.New("must be a whole number of MiB, with a unit, such as 512MiB or 2GiB")
+	}
+	*m = mebibytes(size / units.MiB)
+	return nil
+}
+
+func (m *mebibytes) String() string { return units.BytesSize(float64(*m) * units.MiB) }
+func (m *mebibytes) Type() string   { return "size" }
+
+// MiB returns the number, which a template would otherwise format with String.
+func (m mebibytes) MiB() int64 { return int64(m) }
