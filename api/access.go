@@ -11,9 +11,9 @@ const (
 )
 
 // GrantableScopes returns the scopes that an operator may give a new key. Agent keys
-// are created only by approving a machine.
+// are created only by approving a machine, and join keys only inside a booter's token.
 func GrantableScopes() []Scope {
-	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return s == ScopeAgent })
+	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return s == ScopeAgent || s == ScopeJoin })
 }
 
 // Roles lists every role.
@@ -32,10 +32,11 @@ const (
 	ScopeAgent     Scope = "agent"
 	ScopeBooter    Scope = "booter"
 	ScopeURenroll  Scope = "ur_enroll"
+	ScopeJoin      Scope = "join"
 )
 
 // Scopes lists every scope.
-var Scopes = []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMetrics, ScopeAuditOnly, ScopeAgent, ScopeBooter, ScopeURenroll}
+var Scopes = []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMetrics, ScopeAuditOnly, ScopeAgent, ScopeBooter, ScopeURenroll, ScopeJoin}
 
 // A Caller identifies the sender of a request. It is an operator (Operator and Role),
 // an API key (KeyID and Scope), a node (NodeID, plus the agent key that its certificate
@@ -58,7 +59,7 @@ type Caller struct {
 // IsMachine reports whether the caller is a machine or booter rather than an operator
 // or an operator's program.
 func (c Caller) IsMachine() bool {
-	return c.NodeID != "" || c.Scope == ScopeAgent || c.Scope == ScopeBooter || c.Scope == ScopeURenroll
+	return c.NodeID != "" || c.Scope == ScopeAgent || c.Scope == ScopeBooter || c.Scope == ScopeURenroll || c.Scope == ScopeJoin
 }
 
 // String returns the caller's name in the audit log.
@@ -132,6 +133,7 @@ const (
 	ActWebhookManage       Action = "webhook_manage"
 	ActBooterFeed          Action = "booter_feed" // a booter's calls: follow the change feed, report boot requests and status, fetch images
 	ActBooterInstall       Action = "booter_install"
+	ActBooterJoin          Action = "booter_join"
 	ActBooterRemove        Action = "booter_remove"
 	ActAnnounce            Action = "announce"
 	ActPasswordChange      Action = "password_change" // the caller's own password
@@ -206,6 +208,7 @@ var accessTable = map[Action]struct {
 	ActWebhookManage:       {roles: []Role{Admin}},
 	ActBooterFeed:          {scopes: []Scope{ScopeBooter}},
 	ActBooterInstall:       {scopes: []Scope{ScopeBooter}},
+	ActBooterJoin:          {scopes: []Scope{ScopeJoin}},
 	ActBooterRemove:        {roles: []Role{Admin}},
 	ActAnnounce:            {scopes: []Scope{ScopeURenroll}},
 	ActPasswordChange:      {roles: []Role{Admin, Viewer}},

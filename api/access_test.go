@@ -27,6 +27,7 @@ var callers = []struct {
 	{"agent", api.Caller{KeyID: "k", Scope: api.ScopeAgent}},
 	{"booter", api.Caller{KeyID: "k", Scope: api.ScopeBooter}},
 	{"ur_enroll", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}},
+	{"join", api.Caller{KeyID: "k", Scope: api.ScopeJoin}},
 	{"node", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent}},
 	{"expired", api.Caller{NodeID: "n", KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
 	{"next key", api.Caller{KeyID: "k", Scope: api.ScopeAgent, Expired: true}},
@@ -92,7 +93,8 @@ func TestAccessInvariants(t *testing.T) {
 				t.Errorf("%s may %s, which is not read-only", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeAuditOnly && a != api.ActAuditRead:
 				t.Errorf("%s may %s, which is not reading the audit log", c.name, a)
-			case c.Scope == api.ScopeClaims && a != api.ActClaim, c.Scope == api.ScopeMetrics && a != api.ActMetricsRead:
+			case c.Scope == api.ScopeClaims && a != api.ActClaim, c.Scope == api.ScopeMetrics && a != api.ActMetricsRead,
+				c.Scope == api.ScopeJoin && a != api.ActBooterJoin:
 				t.Errorf("%s may %s, which is more than its scope names", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeURenroll && a != api.ActAnnounce:
 				t.Errorf("%s may %s, which is more than announcing", c.name, a)

@@ -7,13 +7,17 @@ import (
 	"time"
 )
 
-// BooterAdminService is the operator's view of booters. Booters themselves call BooterService.
+// BooterAdminService adds, lists and removes booters. Running booters call BooterService.
 type BooterAdminService interface {
 	// Booters returns the last status of each booter.
 	Booters(ctx context.Context) ([]BooterStatus, error)
 	// RemoveBooter deletes a retired booter and ends its boot bus sessions. It rejects
 	// a booter that is still reporting.
 	RemoveBooter(ctx context.Context, name string) error
+	// IssueBooterToken creates the token with which one booter joins. Only this response contains it.
+	IssueBooterToken(ctx context.Context) (BooterToken, error)
+	// JoinBooter revokes the calling key, which a BooterToken contains, and creates a booter's two keys.
+	JoinBooter(ctx context.Context, r JoinRequest) (BooterKeys, error)
 }
 
 // The operations of BooterAdminService.
@@ -26,7 +30,39 @@ var (
 		Route: "DELETE /v1/booters/{name}", Actions: []Action{ActBooterRemove}, DryRun: true,
 		ID: "remove-booter", Summary: "Delete a retired booter",
 	}
+	OpIssueBooterToken = &Operation{
+		Route: "POST /v1/booter-tokens", Actions: []Action{ActKeyManage},
+		ID: "issue-booter-token", Summary: "Issue a token with which one booter joins; it is returned only once",
+		Status: 201,
+	}
+	OpJoinBooter = &Operation{
+		Route: "POST /v1/booter/join", Actions: []Action{ActBooterJoin},
+		ID: "join-booter", Summary: "Exchange the key in a booter's token for the booter's two keys",
+		Limits: Limits{Body: SmallBodyLimit, Stores: "two keys in place of the caller's"},
+	}
 )
+
+// BooterTokenTTL is the lifetime of a BooterToken.
+const BooterTokenTTL = time.Hour
+
+// A BooterToken lets one booter join. Token contains the control plane's addresses, the fingerprint
+// of its CA, and the API key KeyID, which has the scope join. Revoking that key revokes the token.
+type BooterToken struct {
+	KeyID     string    `json:"key_id"`
+	Token     string    `json:"token"`
+	ExpiresAt time.Time `json:"expires_at"`
+}
+
+// A JoinRequest names the booter that joins, for the comments of its keys.
+type JoinRequest struct {
+	Booter string `json:"booter" maxLength:"128"`
+}
+
+// BooterKeys are the secrets of a booter's two API keys.
+type BooterKeys struct {
+	Booter string `json:"booter_key"` // scope booter
+	Enroll string `json:"enroll_key"` // scope ur_enroll
+}
 
 // BooterService is the API that booters call. A booter has two API keys: one with scope
 // ur_enroll for Announce, Survey and SessionChanged, and one with scope booter for

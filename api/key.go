@@ -79,7 +79,7 @@ type KeyRotation struct {
 // A KeyFilter selects API keys.
 type KeyFilter struct {
 	Paging
-	Scope         Scope  `query:"scope" enum:"full,deploy,read_only,claims,metrics,audit_only,agent,booter,ur_enroll" doc:"Scope"`
+	Scope         Scope  `query:"scope" enum:"full,deploy,read_only,claims,metrics,audit_only,agent,booter,ur_enroll,join" doc:"Scope"`
 	ExcludeAgents bool   `query:"exclude_agents" doc:"Omit the keys of nodes' agents"`
 	Search        string `query:"search" maxLength:"256" doc:"Text in the ID, comment or server UUID, ignoring case"`
 }

@@ -26,6 +26,8 @@ func Operations() []*Operation {
 		OpPruneBlueprints,
 		OpBooters,
 		OpRemoveBooter,
+		OpIssueBooterToken,
+		OpJoinBooter,
 		OpFeed,
 		OpReportSightings,
 		OpReportBooter,

@@ -137,6 +137,18 @@ func (c *Client) RemoveBooter(ctx context.Context, name string) error {
 	return c.do(ctx, k)
 }
 
+// IssueBooterToken implements [api.BooterAdminService].
+func (c *Client) IssueBooterToken(ctx context.Context) (api.BooterToken, error) {
+	k := newCall(api.OpIssueBooterToken)
+	return fetch[api.BooterToken](ctx, c, k)
+}
+
+// JoinBooter implements [api.BooterAdminService].
+func (c *Client) JoinBooter(ctx context.Context, r api.JoinRequest) (api.BooterKeys, error) {
+	k := newCall(api.OpJoinBooter).withBody(r)
+	return fetch[api.BooterKeys](ctx, c, k)
+}
+
 // Feed implements [api.BooterService].
 func (c *Client) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	k := newCall(api.OpFeed).withQuery("booter", booter).withQuery("after", after).withQuery("wait", wait)

@@ -29,6 +29,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/image"
+	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/testbed"
 )
 
@@ -166,6 +167,11 @@ func (f *apiFuzzer) addFleet() {
 			}).Secret
 		})
 	}
+	add(api.Caller{KeyID: "k", Scope: api.ScopeJoin}, func() string {
+		token, err := enrolltoken.Decode(MustCall(p, owner.IssueBooterToken).Token)
+		p.OK(err)
+		return token.APIKey()
+	})
 	// A node's credentials are not renewed. The fuzzer calls as a node before it can revoke them.
 	add(api.Caller{KeyID: "k", Scope: api.ScopeAgent, ServerUUID: agent.UUID}, func() string { return agent.Key })
 	add(api.Caller{NodeID: agent.Node}, func() string { return "" }).client = f.newClient(agent.Pair)

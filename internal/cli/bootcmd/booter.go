@@ -15,7 +15,7 @@ import (
 )
 
 func booterCmd(a *cmdutil.App) *cobra.Command {
-	return a.Complete(cmdutil.Group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", booterLs(a), booterRm(a)), completeBooters, "BOOTER")
+	return a.Complete(cmdutil.Group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", booterLs(a), booterToken(a), booterRm(a)), completeBooters, "BOOTER")
 }
 
 // printBooterFindings prints the other DHCP servers and the boot loops that a booter
@@ -76,6 +76,29 @@ func formatBooterSeen(a *cmdutil.App, b api.BooterStatus) string {
 		return a.RelativeTime(b.LastSeen) + " (offline)"
 	}
 	return a.RelativeTime(b.LastSeen)
+}
+
+func booterToken(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "token",
+		Short: "Issue a token with which another server joins as a booter",
+		Long: `Issue a token for "muster init INTERFACE --join" on another server. It contains the
+control plane's address, the fingerprint of its CA, and a key that is exchanged for the
+booter's own keys. It works once and expires after an hour. Until it is used,
+"muster auth key ls" lists it with the scope join. Requires an admin login.`,
+		Example: `  muster boot booter token
+  muster boot booter token | ssh root@rack2 muster init eno3 --join - --yes`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			t, err := f.IssueBooterToken(c.Context())
+			if err != nil {
+				return err
+			}
+			about := fmt.Sprintf("booter token %s, single use, expires %s; on the booter, run: muster init INTERFACE --join -",
+				t.KeyID, a.RelativeTime(&t.ExpiresAt))
+			return a.PrintSecret(t, t.Token, about, fmt.Sprintf("booter token %s was issued, but could not be written", t.KeyID),
+				"the token is lost; revoke it: muster auth key revoke "+t.KeyID)
+		}),
+	}
 }
 
 func booterRm(a *cmdutil.App) *cobra.Command {

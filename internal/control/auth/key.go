@@ -55,23 +55,42 @@ func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api
 		return api.CreatedKey{}, api.Invalid("comment", "a comment must be one line of at most 200 bytes")
 	}
 	var k api.CreatedKey
-	err := op.Write(ctx, "creating a key", op.Now(), op.by, func(t *store.Tx) error {
-		id, err := op.NewID()
-		if err != nil {
-			return err
-		}
-		k = api.CreatedKey{APIKey: api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Now, CreatedBy: op.by.String()}}
-		if n.ExpiresIn > 0 {
-			at := t.Now.Add(time.Duration(n.ExpiresIn) * time.Second)
-			k.ExpiresAt = &at
-		}
-		if k.Secret, err = MintKey(t, k.APIKey); err != nil {
-			return err
-		}
-		_, err = t.Audit("create_key", "key/"+id, db.Detail{"scope": n.Scope, "comment": n.Comment, "expires_at": k.ExpiresAt})
+	err := op.Write(ctx, "creating a key", op.Now(), op.by, func(t *store.Tx) (err error) {
+		k, err = AddKey(t, n)
 		return err
 	})
 	return k, err
+}
+
+// AddKey creates and audits a key for the transaction's caller. It does not validate n.
+func AddKey(t *store.Tx, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
+	id, err := t.Store.NewID()
+	if err != nil {
+		return k, err
+	}
+	k.APIKey = api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Now, CreatedBy: t.Caller.String()}
+	if n.ExpiresIn > 0 {
+		at := t.Now.Add(time.Duration(n.ExpiresIn) * time.Second)
+		k.ExpiresAt = &at
+	}
+	if k.Secret, err = MintKey(t, k.APIKey); err != nil {
+		return k, err
+	}
+	_, err = t.Audit("create_key", "key/"+id, db.Detail{"scope": n.Scope, "comment": n.Comment, "expires_at": k.ExpiresAt})
+	return k, err
+}
+
+// SpendKey revokes the caller's own key, which is for one use. It fails if that key is already gone.
+func SpendKey(t *store.Tx) error {
+	n, err := t.Exec(dropKeyQuery, t.Caller.KeyID)
+	if err != nil {
+		return err
+	}
+	if n != 1 {
+		return Unauthenticated()
+	}
+	_, err = t.Audit("revoke_key", "key/"+t.Caller.KeyID, db.Detail{"scope": t.Caller.Scope})
+	return err
 }
 
 // Keys returns one page of keys, without secrets.

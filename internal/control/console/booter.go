@@ -12,13 +12,13 @@ import (
 )
 
 func bootersPage(r *request) (*page, error) {
-	p := bootSection(r)
+	p := bootSection(r, r.button("booter-token"))
 	booters, err := r.api.Booters(r.ctx)
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No booter has reported", Text: "A booter serves DHCP and boot files on one network segment. It needs two API keys, with the scopes booter and ur_enroll.",
-		Command: "muster-booter --help", Buttons: []button{linkButton("Go to API keys", "/access/keys")}},
+	t := newTable(empty{Title: "No booter has reported", Text: "A booter serves DHCP and boot files on one network segment. Start one on the control plane's server, or add another server with a token.",
+		Command: "muster init INTERFACE"},
 		"Booter", "Status", "Address", "DHCP", "Staged images", "Connected machines", "Version", "Last report")
 	var findings itemList
 	for _, b := range booters {
@@ -69,6 +69,20 @@ func stagingTable(r *request, digest string) (*table, error) {
 }
 
 var booterActions = []*action{{
+	ID: "booter-token", Label: "Add booter", Permission: api.ActKeyManage,
+	Build: func(r *request, d *dialog) error {
+		d.Title, d.Text = "Add a booter", "This issues a token with which one server joins as a booter."
+		d.Command = command("boot", "booter", "token")
+		d.Run = func(ctx context.Context) error {
+			t, err := r.api.IssueBooterToken(ctx)
+			d.Done = "Issued token " + t.KeyID
+			d.Result = append(shownOnce("Token", t.Token, "It works once and expires "+relativeTime(t.ExpiresAt, r.now)+"."),
+				code{"On the server, run this command and paste the token", "muster init INTERFACE --join -"})
+			return err
+		}
+		return nil
+	},
+}, {
 	ID: "booter-rm", Label: "Remove booter", Permission: api.ActBooterRemove, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")

@@ -37,7 +37,8 @@ func exposedTo(o *api.Operation) string {
 		return "anyone"
 	case o.Permits(api.Caller{NodeID: "n", KeyID: "k"}), o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeAgent}):
 		return "nodes"
-	case o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeBooter}), o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}):
+	case o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeBooter}), o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}),
+		o.Permits(api.Caller{KeyID: "k", Scope: api.ScopeJoin}):
 		return "booters"
 	}
 	return ""

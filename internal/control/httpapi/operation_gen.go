@@ -34,6 +34,8 @@ func bindOperations(a *API) {
 	bindPruneBlueprints(a, api.OpPruneBlueprints)
 	bindBooters(a, api.OpBooters)
 	bindRemoveBooter(a, api.OpRemoveBooter)
+	bindIssueBooterToken(a, api.OpIssueBooterToken)
+	bindJoinBooter(a, api.OpJoinBooter)
 	bindFeed(a, api.OpFeed)
 	bindReportSightings(a, api.OpReportSightings)
 	bindReportBooter(a, api.OpReportBooter)
@@ -445,6 +447,22 @@ func bindRemoveBooter(a *API, o *api.Operation) {
 	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
 		return s.RemoveBooter(ctx, in.Name)
+	})
+}
+
+func bindIssueBooterToken(a *API, o *api.Operation) {
+	type input struct{}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BooterToken, error) {
+		return s.IssueBooterToken(ctx)
+	})
+}
+
+func bindJoinBooter(a *API, o *api.Operation) {
+	type input struct {
+		Body api.JoinRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BooterKeys, error) {
+		return s.JoinBooter(ctx, in.Body)
 	})
 }
 

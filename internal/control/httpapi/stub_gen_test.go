@@ -96,6 +96,14 @@ func (stub stub) RemoveBooter(ctx context.Context, name string) error {
 	return stub.fake.recordCall("RemoveBooter", name)
 }
 
+func (stub stub) IssueBooterToken(ctx context.Context) (api.BooterToken, error) {
+	return fakeResult[api.BooterToken](stub.fake, "IssueBooterToken")
+}
+
+func (stub stub) JoinBooter(ctx context.Context, r api.JoinRequest) (api.BooterKeys, error) {
+	return fakeResult[api.BooterKeys](stub.fake, "JoinBooter", r)
+}
+
 func (stub stub) Feed(ctx context.Context, booter string, after int64, wait time.Duration) (api.BooterFeed, error) {
 	return fakeResult[api.BooterFeed](stub.fake, "Feed", booter, after, wait)
 }

@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/netip"
@@ -13,8 +14,8 @@ import (
 )
 
 // selectNetwork selects the admin network for a request by DHCP option 82, then by relay,
-// then by interface. If the policy has a single network with no selector, that network
-// is the default.
+// then by interface. Where booters' interfaces have the same name, the booter's own address
+// decides. If the policy has a single network with no selector, that network is the default.
 func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	ns := a.Policy.Networks
 	by := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
@@ -37,7 +38,8 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 		})
 	}
 	if v.Interface != "" {
-		if n := by(func(n *api.AdminNetwork) bool { return n.Interface == v.Interface }); n != nil {
+		named := func(n *api.AdminNetwork) bool { return n.Interface == v.Interface }
+		if n := cmp.Or(by(func(n *api.AdminNetwork) bool { return named(n) && a.booterIsOn(n) }), by(named)); n != nil {
 			return n
 		}
 	}
@@ -45,6 +47,30 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 		return &ns[0]
 	}
 	return nil
+}
+
+// booterIsOn reports whether the booter that saw the request has an address in n.
+func (a *admission) booterIsOn(n *api.AdminNetwork) bool {
+	prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
+	return slices.ContainsFunc(a.ownAddrs, func(text string) bool {
+		at, _ := netip.ParseAddr(text)
+		return prefix.Contains(at)
+	})
+}
+
+// loadOwnAddresses reads the booter's addresses, if there is more than one network to choose from.
+func (a *admission) loadOwnAddresses() error {
+	if len(a.Policy.Networks) < 2 {
+		return nil
+	}
+	var document string
+	if found, err := a.Tx.Get(booterByNameQuery, []any{a.Booter}, &document); err != nil || !found {
+		return err
+	}
+	var b api.BooterStatus
+	err := json.Unmarshal([]byte(document), &b)
+	a.ownAddrs = b.Addresses()
+	return err
 }
 
 // lowestFreeAddress returns the lowest unreserved address in the network. The single writer

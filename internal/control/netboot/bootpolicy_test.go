@@ -75,6 +75,25 @@ func TestBootPolicyAdmission(t *testing.T) {
 	}
 }
 
+func TestBootersWithTheSameInterfaceName(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, policy := p.Context(), api.DefaultBootPolicy()
+		policy.Networks = []api.AdminNetwork{
+			{Name: "a", Prefix: "10.1.0.0/24", Start: "10.1.0.10", End: "10.1.0.99", Interface: "eno2"},
+			{Name: "b", Prefix: "10.2.0.0/24", Start: "10.2.0.10", End: "10.2.0.99", Interface: "eno2"},
+		}
+		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
+		for i, network := range []string{"10.1.0.", "10.2.0."} {
+			name := policy.Networks[i].Name
+			p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: name, Address: network + "1"}))
+			records, err := p.Booter.ReportSightings(ctx, name, []api.Sighting{{MAC: MachineNo(i + 1).MAC, Interface: "eno2", At: p.Clock()}})
+			if p.OK(err); len(records) != 1 || records[0].Address != network+"10" {
+				p.Errorf("at booter %s: %+v", name, records)
+			}
+		}
+	})
+}
+
 func TestServiceTagProbe(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()

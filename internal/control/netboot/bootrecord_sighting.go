@@ -84,6 +84,9 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		a := &admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
+		if err := a.loadOwnAddresses(); err != nil {
+			return err
+		}
 		for _, v := range canonical {
 			r, err := a.recordSighting(v)
 			if err != nil {
@@ -104,6 +107,7 @@ type admission struct {
 	Tx          *store.Tx
 	Policy      api.BootPolicy
 	Booter      string
+	ownAddrs    []string            // of Booter
 	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
 	Shared      *inventory.Shared
 	unannounced *unannouncedCounts // loaded on first use

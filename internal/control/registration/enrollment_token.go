@@ -86,23 +86,30 @@ func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFil
 // IssueEnrollmentToken creates and encodes an enrollment token. The database stores
 // only a hash of its secret.
 func (op Operations) IssueEnrollmentToken(ctx context.Context, n api.IssueEnrollmentTokenRequest) (api.IssuedEnrollmentToken, error) {
-	others, err := op.replicas.OtherAddresses(ctx)
+	token, err := op.blankToken(ctx)
 	if err != nil {
-		return api.IssuedEnrollmentToken{}, err
-	}
-	if err := op.keys.RefreshAuthority(ctx); err != nil {
 		return api.IssuedEnrollmentToken{}, err
 	}
 	issued, secret, err := op.CreateEnrollmentToken(ctx, op.Now(), op.by, n)
 	if err != nil {
 		return issued, err
 	}
-	fingerprint, err := hex.DecodeString(op.Authority.Newest().Fingerprint()) // a token may outlast a rotation
-	if err != nil {
-		return api.IssuedEnrollmentToken{}, err
-	}
-	issued.Token, err = enrolltoken.Token{URL: op.URL, OtherURLs: others, Fingerprint: fingerprint, ID: issued.ID, Secret: secret}.Encode()
+	token.ID, token.Secret = issued.ID, secret
+	issued.Token, err = token.Encode()
 	return issued, err
+}
+
+// blankToken returns a token that has only the control plane's addresses and fingerprint.
+func (s *Service) blankToken(ctx context.Context) (t enrolltoken.Token, err error) {
+	t.URL = s.URL
+	if t.OtherURLs, err = s.replicas.OtherAddresses(ctx); err != nil {
+		return t, err
+	}
+	if err := s.keys.RefreshAuthority(ctx); err != nil {
+		return t, err
+	}
+	t.Fingerprint, err = hex.DecodeString(s.Authority.Newest().Fingerprint()) // a token may outlast a rotation
+	return t, err
 }
 
 // CreateEnrollmentToken creates an enrollment token and returns its secret, which is not

@@ -1,6 +1,6 @@
 // Package enrolltoken encodes and decodes enrollment tokens. A token is a single string
 // that gives a new machine the control plane's address, the fingerprint of its CA, and
-// a secret that is valid for one machine.
+// a secret that is valid for one machine. A booter's token has the same form.
 //
 // The package does no I/O, and its errors must never include any part of a token.
 package enrolltoken
@@ -14,6 +14,8 @@ import (
 	"net/url"
 	"strings"
 	"unicode"
+
+	"muster.internal/api"
 )
 
 // Prefix identifies a token and its format version, for people and for secret scanners.
@@ -71,6 +73,11 @@ func checksum(body []byte) uint32 {
 
 // Addresses returns URL and OtherURLs, separated by commas.
 func (t Token) Addresses() string { return strings.Join(append([]string{t.URL}, t.OtherURLs...), ",") }
+
+// APIKey returns the key that the ID and the secret of a booter's token make up.
+func (t Token) APIKey() string {
+	return api.KeyPrefix + t.ID + "_" + base64.RawURLEncoding.EncodeToString(t.Secret)
+}
 
 // hostOf returns a valid address without its scheme.
 func hostOf(address string) (host string, ok bool) {
