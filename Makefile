@@ -13,7 +13,7 @@ VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 
-.PHONY: run build test check race test-full test-parts cluster upgrade firmware soak fuzz sim lab generate screenshots packages package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
+.PHONY: run build test check race test-full test-parts cluster upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -75,12 +75,20 @@ generate: ## rewrite generated code, pages and golden files
 screenshots: ## retake the pictures of the console in docs/images; needs chromium and fonts-inter
 	go test -count=1 -v ./internal/control/console/browsertest -run TestScreenshots -screenshots $(CURDIR)/docs/images
 
-package: build ## build deb, rpm and Arch packages, tarballs, the CLI for macOS and Windows, the SmartOS agent and checksums into dist/
+deb: build ## build only this computer's Debian packages into dist/, in place of any older ones
+	rm -f dist/*.deb
+	PACKAGERS=deb scripts/package $(VERSION)
+
+package: ## build deb, rpm and Arch packages and tarballs for amd64 and arm64, the CLI for macOS and Windows, the SmartOS agent and checksums into dist/ (VERSION=0.1.0)
+	set -e; for arch in amd64 arm64; do \
+		GOOS=linux GOARCH=$$arch go build $(FLAGS) -o bin/linux-$$arch/ ./cmd/...; \
+		ARCH=$$arch BIN=bin/linux-$$arch scripts/package $(VERSION); \
+	done
 	GOOS=illumos GOARCH=amd64 go build $(FLAGS) -o dist/muster-host-illumos ./cmd/muster-host
 	GOOS=darwin GOARCH=arm64 go build $(FLAGS) -o bin/darwin-arm64/ ./cmd/muster
 	GOOS=darwin GOARCH=amd64 go build $(FLAGS) -o bin/darwin-amd64/ ./cmd/muster
 	GOOS=windows GOARCH=amd64 go build $(FLAGS) -o bin/windows-amd64/ ./cmd/muster
-	scripts/package $(VERSION) muster-host muster muster-bundle darwin-arm64 darwin-amd64 windows-amd64
+	scripts/package $(VERSION) darwin-arm64 darwin-amd64 windows-amd64
 	@ls -l dist | awk 'NR>1 {printf "%-52s %5.1f MiB\n", $$NF, $$5/1048576}'
 
 packages: ## install QEMU, firmware and the other programs of the lab and of CI

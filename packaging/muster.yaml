@@ -9,11 +9,12 @@ description: |
   muster control plane, boot server and CLI
   Manages servers from network boot to removal. Contains musterd (control plane),
   muster-booter (DHCP, TFTP and HTTP boot) and muster (command line).
+  Run "muster init" to set them up.
 depends: [systemd]
 overrides:
   deb:
     depends: [systemd]
-    recommends: [ipxe]
+    recommends: [muster-host, kmod, mmdebstrap] # for muster init
 contents:
   - src: ${BIN}/musterd
     dst: /usr/bin/musterd
@@ -36,6 +37,12 @@ contents:
   - src: packaging/muster-booter@.service
     dst: /usr/lib/systemd/system/muster-booter@.service
     file_info: {mode: 0644}
+  - src: packaging/muster-backup.service
+    dst: /usr/lib/systemd/system/muster-backup.service
+    file_info: {mode: 0644}
+  - src: packaging/muster-backup.timer
+    dst: /usr/lib/systemd/system/muster-backup.timer
+    file_info: {mode: 0644}
   - src: packaging/muster.sysusers
     dst: /usr/lib/sysusers.d/muster.conf
     file_info: {mode: 0644}
@@ -47,6 +54,13 @@ contents:
     dst: /etc/muster/muster-booter.env
     type: config|noreplace
     file_info: {mode: 0640}
+  - src: packaging/bundle/embedded.yaml
+    dst: /usr/share/muster-host/bundle/embedded.yaml
+    file_info: {mode: 0644}
+  - src: packaging/bundle/postgresql.yaml # by apt
+    dst: /usr/share/muster-host/bundle/postgresql.yaml
+    packager: deb
+    file_info: {mode: 0644}
   - src: packaging/monitoring/alerts.yml
     dst: /usr/share/muster/alerts.yml
     file_info: {mode: 0644}

@@ -28,6 +28,8 @@ func TestDisruptiveCommandsShowTheirImpact(t *testing.T) {
 		"machine uncordon", "auth operator rm", "image agent rm", "machine power identify", "machine power next-boot", "machine power on", "secret provider rm", "disk encryption abort",
 		"disk encryption disable", "disk encryption enable", "disk encryption rotate", "admin recovery resume", "machine cancel-setup", "secret rm",
 		"auth token revoke", "webhook rm",
+		// It only adds services, on the server where it runs.
+		"init",
 		// These destroy only disks that no placement uses any more, and list them.
 		"disk erase", "machine erase",
 		// A machine in setup has no node. The factory reset before a reinstallation shows the impact.

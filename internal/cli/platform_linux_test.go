@@ -14,6 +14,7 @@ import (
 func TestLinuxOnlyCommandsOnOtherSystems(t *testing.T) {
 	for path, flags := range map[string]string{
 		"dev": "--demo", "dev lab": "--firmware uefi", "module claim kubernetes": "--holder a", "image build": "--zfs none",
+		"init": "--dhcp proxy",
 	} {
 		c := clitest.Command(t, path)
 		c.GroupID = ""

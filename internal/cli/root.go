@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/devcmd"
 	"muster.internal/internal/cli/diskcmd"
 	"muster.internal/internal/cli/imagecmd"
+	"muster.internal/internal/cli/initcmd"
 	"muster.internal/internal/cli/machinecmd"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/rolloutcmd"
@@ -75,7 +76,7 @@ func NewRoot(a *cmdutil.App) *cobra.Command {
 		SilenceErrors: true,
 	}
 	cmdutil.AddSections(root,
-		cmdutil.NewSection("Overview", statuscmd.Status(a), statuscmd.Doctor(a)),
+		cmdutil.NewSection("Overview", initcmd.Init(a), statuscmd.Status(a), statuscmd.Doctor(a)),
 		cmdutil.NewSection("Hardware", machinecmd.Machine(a), diskcmd.Disk(a), imagecmd.Image(a), bootcmd.Boot(a)),
 		cmdutil.NewSection("Workload", applycmd.Apply(a), applycmd.Export(a), modulecmd.Module(a), rolloutcmd.Rollout(a), secretcmd.Secret(a)),
 		cmdutil.NewSection("Site", authcmd.Auth(a), auditcmd.Audit(a), webhookcmd.Webhook(a), admincmd.Admin(a)),

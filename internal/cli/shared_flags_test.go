@@ -172,6 +172,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
 			return
 		}
+		if name == "init" { // it would set up the computer that runs the tests
+			return
+		}
 		args, ok := arguments[name]
 		if !ok {
 			t.Fatalf("add arguments for %s to this test", name)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -63,7 +62,7 @@ func describeBundles(dir string) string {
 		names = append(names, strings.TrimSuffix(filepath.Base(f), ".yaml"))
 	}
 	if names == nil {
-		return "install the package muster-bundle"
+		return "install the package muster"
 	}
 	return "available: " + strings.Join(names, ", ")
 }
@@ -98,11 +97,7 @@ func (e *env) bootstrap(dir, file string, dryRun bool) error {
 	if err := e.applyAndPrint(dir, w); err != nil || dryRun {
 		return err
 	}
-	where := ""
-	if at := e.templateValues(dir, &d)["address"]; at != "" && d.Find(resource.NewRef(resource.KindService, "musterd.service")) != nil {
-		where = ", at https://" + net.JoinHostPort(at, "8443") + " unless /etc/muster/musterd.env overrides that"
-	}
-	fmt.Fprintf(e.err, "muster-host: the control plane is up%s. To enroll this machine as a node, run:\n"+
-		"  muster auth token issue | muster-host enrol --token -\n", where)
+	fmt.Fprint(e.err, "muster-host: the control plane is up. To enroll this machine as a node, run:\n"+
+		"  muster auth token issue | muster-host enrol --token -\n")
 	return nil
 }

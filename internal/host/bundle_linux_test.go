@@ -66,7 +66,7 @@ func TestReconcileAppliesBundle(t *testing.T) {
 func TestReconcileWithoutABundle(t *testing.T) {
 	b := newTestHost(t)
 	code, text := b.run("", "reconcile", "--bundle", "DIR/none.yaml")
-	if code != exitFailed || !strings.Contains(text, "no bundle DIR/none.yaml to bootstrap one from (install the package muster-bundle). Run `muster-host enrol` to make it a node") {
+	if code != exitFailed || !strings.Contains(text, "no bundle DIR/none.yaml to bootstrap one from (install the package muster). Run `muster-host enrol` to make it a node") {
 		t.Errorf("%d %s", code, text)
 	}
 }
@@ -92,7 +92,7 @@ func TestSourceFromStandardInput(t *testing.T) {
 // The packaged bundles are valid, and the package contains every file that they refer
 // to.
 func TestPackagedBundlesAreComplete(t *testing.T) {
-	carried, err := os.ReadFile("../../packaging/muster-bundle.yaml")
+	carried, err := os.ReadFile("../../packaging/muster.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

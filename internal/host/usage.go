@@ -65,8 +65,8 @@ Like the service, it starts nothing that must not run twice, such as a guest or 
 singleton, until the control plane has answered in this boot. --allow-second-copy
 starts those too. Use it only if you know that no other node runs them.
 
-On a machine without a control plane, it bootstraps one from a bundle in the
-package muster-bundle. It is safe to run again, even after an interruption.
+On a machine without a control plane, it starts one from a bundle in the package
+muster. "muster init" does that for you, after it has chosen the settings.
 ` + appliedStatuses},
 	"quorum": {"quorum recover | quorum disk-key DEVICE", `Opens encrypted disks with the trust quorum's recovery key. Use "recover" on a member
 whose peers are lost, and "disk-key" for a disk whose node is lost. Add -h to either

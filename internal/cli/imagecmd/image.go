@@ -128,14 +128,9 @@ every digest.`,
 
 // addImage uploads the image in dir.
 func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) error {
-	i, blobs, err := image.ReadDir(dir)
+	i, err := UploadFiles(ctx, a, f, dir)
 	if err != nil {
 		return err
-	}
-	for _, file := range image.Files(i) {
-		if err := uploadBlob(ctx, a, f, file.Role, file.Digest, file.Size, blobs.Open); err != nil {
-			return err
-		}
 	}
 	previous, _ := f.Image(ctx, i.Name) // only for the warning
 	if i, err = f.AddImage(ctx, i); err != nil {
@@ -145,6 +140,20 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) erro
 		a.Warn(a.Stderr, "the name %s no longer refers to image %s; machines that use that image keep it", i.Name, display.ShortDigest(previous.Digest))
 	}
 	return a.PrintResultf(i, "image %s added, %s", i.Name, i.Digest)
+}
+
+// UploadFiles uploads the files of the image in dir, and returns its manifest for AddImage.
+func UploadFiles(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) (api.Image, error) {
+	i, blobs, err := image.ReadDir(dir)
+	if err != nil {
+		return i, err
+	}
+	for _, file := range image.Files(i) {
+		if err := uploadBlob(ctx, a, f, file.Role, file.Digest, file.Size, blobs.Open); err != nil {
+			return i, err
+		}
+	}
+	return i, nil
 }
 
 // uploadBlob uploads a file unless the control plane has it. label names it in messages.

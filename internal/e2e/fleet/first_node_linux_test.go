@@ -35,24 +35,9 @@ func tutorialCommands(t *testing.T) string {
 // testdata/first.sh runs the tutorial's first line separately, and relies on it being
 // the bootstrap.
 func TestFirstNodeTutorial(t *testing.T) {
-	if commands := tutorialCommands(t); !strings.HasPrefix(commands, "muster-host reconcile\n") {
-		t.Errorf("the tutorial does not begin with muster-host reconcile:\n%s", commands)
+	if commands := tutorialCommands(t); !strings.HasPrefix(commands, "muster init\n") {
+		t.Errorf("the tutorial does not begin with muster init:\n%s", commands)
 	}
-}
-
-// ownDebian returns a private overlay of a shared Debian root.
-func ownDebian(t *testing.T, from string) string {
-	t.Helper()
-	dir := t.TempDir()
-	root := filepath.Join(dir, "root")
-	for _, d := range []string{"root", "upper", "work"} {
-		if err := os.Mkdir(filepath.Join(dir, d), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	hosttest.Run(t, exec.Command("mount", "-t", "overlay", "overlay", "-o", fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%s/work", from, dir, dir), root))
-	t.Cleanup(func() { hosttest.Run(t, exec.Command("umount", "-l", root)) })
-	return root
 }
 
 // The tutorial's three commands turn an empty machine into a control plane and its first
@@ -63,7 +48,7 @@ func TestFirstNodeForReal(t *testing.T) {
 	dist := buildBundlePackages(t)
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
-			root := ownDebian(t, debianRoot(t))
+			root := hosttest.Overlay(t, debianRoot(t))
 			prepareFirstNode(t, root, dist, bundle)
 			for _, start := range []string{"FIRST", "SECOND"} {
 				bootDebian(t, root, dist, start+" BOOT PASSED", "--suppress-sync=yes")
@@ -73,16 +58,15 @@ func TestFirstNodeForReal(t *testing.T) {
 }
 
 // This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
-// With -update, it writes the transcript to docs/reference/first-node-transcript.md.
 func TestFirstNodeInVM(t *testing.T) {
 	testbed.Part(t, "vm-first-node")
 	dist := buildBundlePackages(t)
 	for _, bundle := range bundles {
 		t.Run(bundle, func(t *testing.T) {
-			if bundle == "postgresql" && !*update { // installing it takes half an hour under emulation
+			if bundle == "postgresql" { // installing it takes half an hour under emulation
 				testbed.RunsElsewhere(t, "make test-full PART=first-node")
 			}
-			root := ownDebian(t, debianVM(t))
+			root := hosttest.Overlay(t, debianVM(t))
 			shared := filepath.Join(root, "shared")
 			if err := os.CopyFS(shared, os.DirFS(dist)); err != nil {
 				t.Fatal(err)
@@ -98,30 +82,7 @@ func TestFirstNodeInVM(t *testing.T) {
 			for _, start := range []string{"FIRST", "SECOND"} {
 				bootVM(t, root, disk, start+" BOOT PASSED")
 			}
-			if *update {
-				recordTranscript(t, bundle, readFromDisk(t, disk, "/shared/transcript"))
-			}
 		})
-	}
-}
-
-// recordTranscript replaces one bundle's part of the transcript page, so that the bundles
-// can be recorded separately.
-func recordTranscript(t *testing.T, bundle, transcript string) {
-	t.Helper()
-	const file = "../../../docs/reference/first-node-transcript.md"
-	page, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	heading := "\n## " + bundle + "\n\n```text\n"
-	before, rest, _ := strings.Cut(string(page), heading)
-	_, after, found := strings.Cut(rest, "```\n")
-	if !found {
-		t.Fatalf("%s has no section %q that begins with a text block", file, bundle)
-	}
-	if err := os.WriteFile(file, []byte(before+heading+transcript+"```\n"+after), 0o644); err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -134,7 +95,7 @@ func buildBundlePackages(t *testing.T) string {
 	t.Helper()
 	dist, bin := t.TempDir(), t.TempDir()
 	hosttest.Run(t, exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w -X muster.internal/api.Build=0.0.1", "-o", bin, "../../../cmd/muster-host", "../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-booter"), "CGO_ENABLED=0")
-	hosttest.Run(t, exec.Command("../../../scripts/package", "0.0.1", "muster-host", "muster-bundle"), "BIN="+bin, "DIST="+dist, "PACKAGERS=deb")
+	hosttest.Run(t, exec.Command("../../../scripts/package", "0.0.1", "muster-host", "muster"), "BIN="+bin, "DIST="+dist, "PACKAGERS=deb")
 	return dist
 }
 
@@ -144,7 +105,7 @@ func prepareFirstNode(t *testing.T, root, shared, bundle string) {
 	t.Helper()
 	commands := tutorialCommands(t)
 	if bundle == "postgresql" {
-		commands = strings.Replace(commands, "muster-host reconcile\n", "muster-host reconcile --bundle postgresql\n", 1)
+		commands = strings.Replace(commands, "muster init\n", "muster init --database postgresql\n", 1)
 		prefetchPackage(t, root, "postgresql")
 	}
 	script, err := os.ReadFile("testdata/first.sh")

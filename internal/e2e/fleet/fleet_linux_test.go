@@ -168,7 +168,7 @@ func (f *realFleet) addMachine(disks int) *realMachine {
 	if f.debian == "" { // not earlier: a test with another root has not cached this one, and now has no network
 		f.debian = debianRoot(f.whole)
 	}
-	m.dir, m.root = filepath.Join(f.shared, m.name), ownDebian(f.whole, f.debian)
+	m.dir, m.root = filepath.Join(f.shared, m.name), hosttest.Overlay(f.whole, f.debian)
 	unit := "[Service]\nExecStartPre=/bin/mount --bind " + "/shared/" + m.name + "/block /sys/block\nExecStart=/shared/muster-host run\n"
 	if err := errors.Join(os.MkdirAll(filepath.Join(m.dir, "block"), 0o755), os.WriteFile(filepath.Join(m.root, "etc/hostname"), []byte(m.name+"\n"), 0o644),
 		os.WriteFile(filepath.Join(m.root, "etc/systemd/system/muster-host.service"), []byte(unit), 0o644)); err != nil {

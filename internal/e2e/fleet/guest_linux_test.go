@@ -33,7 +33,7 @@ type guestFleet struct {
 // newGuestFleet returns a fleet without machines, whose root comes from package vmtest.
 func newGuestFleet(t *testing.T, root string) *guestFleet {
 	f := &guestFleet{realFleet: newRealFleet(t)}
-	f.debian, f.timeout, f.syncs = ownDebian(t, root), 6*time.Minute, true
+	f.debian, f.timeout, f.syncs = hosttest.Overlay(t, root), 6*time.Minute, true
 	f.mustSucceed(nil, vmtest.Configure(f.debian))
 	// A bridge otherwise takes the address of one of its ports, and changes it when that machine goes.
 	hosttest.Run(t, exec.Command("ip", "link", "set", "muster0", "address", "02:00:00:00:00:01"))

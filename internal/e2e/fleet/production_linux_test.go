@@ -49,24 +49,53 @@ func TestProductionGuideForReal(t *testing.T) {
 	step("failover", s.checkFailover)
 	step("proxy", s.checkProxy)
 	step("removal", s.checkRemoval)
-	s.guide.block("muster image build") // it needs a Debian mirror; TestLabREADME builds an image
+	for _, text := range []string{"muster init eno2\n", "looking for a DHCP server", "muster is running"} {
+		s.guide.block(text) // the small site needs a Debian mirror
+	}
 	s.guide.requireAllUsed()
 }
 
 func (s *productionSite) loadFirewalls() {
-	for h, rules := range map[siteHost]string{s.balancer: `comment "API"`, s.cp1: "load balancer and", s.cp2: "load balancer and", s.db: "PostgreSQL and", s.booter: "iifname"} {
-		h.follow("policy drop")
-		h.follow(rules)
-		h.follow("nft -f")
+	kept := map[siteHost][]string{s.balancer: {`"API"`}, s.cp1: {"on a replica"}, s.cp2: {"on a replica"}, s.db: {"on the database"},
+		s.booter: {`iifname "eno2"`, "on the booter"}}
+	small := s.guide.block("policy drop")
+	common := regexp.MustCompile(`(?m)^.* comment .*\n`).ReplaceAllString(small, "")
+	for h, marks := range kept {
+		rules := ""
+		for line := range strings.Lines(small + s.guide.block("on a replica")) {
+			if slices.ContainsFunc(marks, func(mark string) bool { return strings.Contains(line, mark) }) {
+				rules += line
+			}
+		}
+		h.write("/etc/nftables.conf", strings.Replace(common, "tcp dport 22 accept\n", "tcp dport 22 accept\n"+rules, 1))
+		h.follow("--now nftables")
 	}
 }
 
+const pgbouncerConfig = `[databases]
+muster = host=127.0.0.1
+[pgbouncer]
+listen_addr = *
+listen_port = 6432
+pool_mode = session
+default_pool_size = 40
+auth_type = scram-sha-256
+auth_file = /etc/pgbouncer/userlist.txt
+client_tls_sslmode = require
+client_tls_cert_file = /etc/postgresql/db.crt
+client_tls_key_file = /etc/postgresql/db.key
+`
+
 func (s *productionSite) startDatabase() {
-	s.db.follow("openssl req")
+	s.db.sh("systemctl start postgresql") // as its installation would have
 	s.db.await("pg_isready")
 	s.db.sh("exec <<<$'change-me\\nchange-me'\n" + s.guide.block("createuser"))
-	s.db.follow("[pgbouncer]")
-	s.db.follow("restart pgbouncer")
+	s.db.follow("listen_addresses")
+	s.db.follow("hostssl")
+	s.db.await("pg_isready")
+	s.db.write("/etc/pgbouncer/pgbouncer.ini", pgbouncerConfig)
+	s.db.sh(`runuser -u postgres -- psql -Atc "SELECT format('\"%s\" \"%s\"', usename, passwd) FROM pg_shadow WHERE usename = 'muster'" >/etc/pgbouncer/userlist.txt
+		systemctl restart pgbouncer`)
 	for _, port := range []string{"5432", "6432"} {
 		psql := "psql -c 'SELECT 1' 'postgres://muster:change-me@192.0.2.111:" + port + "/muster?sslmode="
 		s.cp1.await(psql + "require'")
@@ -92,7 +121,7 @@ func (s *productionSite) startReplicas() {
 	s.cp1.follow("--now musterd")
 	s.cp2.follow("MUSTERD_FLAGS", append(bucket, "192.0.2.101", "192.0.2.102", ":5432", ":6432")...)
 	s.cp1.copyTo("/var/lib/musterd/master.key", s.cp2, "/root/master.key")
-	s.cp2.follow("rm master.key")
+	s.cp2.follow("install -D")
 	s.cp2.follow("--now musterd")
 }
 
@@ -100,6 +129,7 @@ func (s *productionSite) startBalancer() {
 	s.cp1.copyTo(replicaCA, s.balancer, "/etc/haproxy/muster-ca.pem")
 	s.balancer.follow("send-proxy-v2")
 	s.balancer.follow("restart haproxy")
+	s.balancer.await("curl --fail --cacert /etc/haproxy/muster-ca.pem https://192.0.2.100:8443/readyz")
 	// The operator's computer must outlive either replica.
 	s.installMuster(s.tools)
 	s.tools.write("/root/operator.key", s.cp1.sh("muster auth key create --scope full 2>/dev/null"))
@@ -112,20 +142,20 @@ func (s *productionSite) startBalancer() {
 const operator = "muster --url https://192.0.2.100:8443 --ca ca.pem --key-file operator.key "
 
 func (s *productionSite) startBooter() {
-	s.installMuster(s.booter)
-	s.cp1.copyTo(replicaCA, s.booter, "/etc/muster/ca.pem")
-	s.createBooterKeys("")
-	s.booter.follow("--metrics-listen")
-	s.booter.follow("--now muster-booter\n")
 	s.writeImage()
 	s.cp1.follow("muster image add")
+	s.installMuster(s.booter)
+	if out, want := s.joinBooter("eno2"), strings.TrimSpace(s.guide.block("--network")); !strings.Contains(out, want) {
+		s.Errorf("muster init does not end with %s:\n%s", want, out)
+	}
+	s.cp1.follow("--network", "--network", "--enrollment-image debian-12 --network")
+	s.booter.sh("sed -i '/^MUSTER_BOOTER_FLAGS=/s/$/ --metrics-listen 192.0.2.120:9480/' /etc/muster/muster-booter.env; systemctl restart muster-booter")
 }
 
-func (s *productionSite) createBooterKeys(suffix string) {
-	s.cp1.follow("--scope ur_enroll")
-	for _, name := range []string{"booter", "enroll"} {
-		s.cp1.copyTo("/root/"+name+".key", s.booter, "/etc/muster/"+name+suffix+".key")
-	}
+// joinBooter uses the installed boot loaders, because the site has no Debian mirror.
+func (s *productionSite) joinBooter(nic string) string {
+	s.booter.write("/root/token", s.cp1.follow("booter token", "token", "token 2>/dev/null"))
+	return s.booter.follow("--join", "eno2 --join -", nic+" --join - --yes --gateway none --resolver none --loaders /usr/lib/ipxe <token")
 }
 
 // writeImage stands in for muster image build.
@@ -166,9 +196,7 @@ func (s *productionSite) checkBootPorts() {
 }
 
 func (s *productionSite) startSecondBooter() {
-	s.createBooterKeys("-eno3")
-	s.booter.follow("muster-booter-eno3.env")
-	s.booter.follow("muster-booter@eno3")
+	s.joinBooter("eno3")
 	s.cp1.await("muster boot booter ls -o wide | grep " + s.booter.name + "-eno3 | grep 10.78.0.1")
 	s.booter.sh("systemctl is-active muster-booter; test -s /var/lib/muster-booter-eno3/bus-password")
 }
@@ -230,20 +258,23 @@ func (s *productionSite) checkClosedPorts() {
 func (s *productionSite) checkMonitoring() {
 	s.tools.write("/etc/prometheus/muster.key", s.cp1.sh("muster auth key create --scope metrics 2>/dev/null"))
 	s.cp1.copyTo(replicaCA, s.tools, "/etc/prometheus/muster-ca.pem")
-	s.tools.follow("/metrics")
+	for _, replica := range []string{"192.0.2.101", "192.0.2.102"} {
+		s.tools.sh("sed 's/^/Authorization: Bearer /' /etc/prometheus/muster.key | " +
+			"curl -fsS --header @- --cacert /etc/prometheus/muster-ca.pem https://" + replica + ":8443/metrics | grep -c ^muster_")
+	}
+	s.tools.sh("curl -fsS http://192.0.2.120:9480/metrics | grep -c ^muster_")
 	s.Log(s.cp1.follow("muster doctor"))
 }
 
 func (s *productionSite) checkBackup() {
 	s.cp1.sh(readHowTo(s.T, "back-up-and-restore.md").block("age-keygen"))
-	s.cp1.follow("Type=oneshot")
-	s.cp1.follow("OnCalendar")
-	s.cp1.follow("start muster-backup")
+	s.cp1.follow("muster-backup.timer")
+	s.cp1.await("ls /var/lib/muster-backups/*.age; systemctl show -P ActiveState muster-backup.service | grep -x inactive")
+	const restore = "musterd restore --dir restore-test --store= --blobs= --identity backup.key muster.age"
 	s.cp1.copyTo(s.cp1.sh("ls /var/lib/muster-backups/*.age"), s.tools, "/root/muster.age")
 	s.cp1.copyTo("/root/backup.key", s.tools, "/root/backup.key")
-	s.Log(s.tools.follow("musterd restore"))
-	s.tools.follow("musterd restore", "rm -r", "grep -rq "+s.agent.uuid+" restore-test; rm -r")
-	if out, err := s.tools.try("truncate -s -1 muster.age\n" + s.guide.block("musterd restore")); err == nil {
+	s.Log(s.tools.sh(restore + "; grep -rq " + s.agent.uuid + " restore-test; rm -r restore-test"))
+	if out, err := s.tools.try("truncate -s -1 muster.age\n" + restore); err == nil {
 		s.Errorf("a damaged archive passed the check: %s", out)
 	}
 }

@@ -55,7 +55,7 @@ func TestShippedModulesForReal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shared, root := t.TempDir(), ownDebian(t, debianRoot(t))
+	shared, root := t.TempDir(), hosttest.Overlay(t, debianRoot(t))
 	build := exec.Command("go", "build", "-o", filepath.Join(shared, "muster-host"), "../../../cmd/muster-host")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	hosttest.Run(t, build)

@@ -19,7 +19,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-const readmeSection = "The first real machine"
+const readmeSection = "The first server"
 
 // quickKernelArgs turn off hardening and self-tests that are slow to emulate. On a busy
 // host, the kernel would also give up the TSC for a much slower clock.
@@ -34,7 +34,7 @@ const quickCPU = "qemu64,+rdrand"
 const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content: "Acquire::AllowInsecureRepositories true;\nAPT::Get::AllowUnauthenticated true;\n"}
 `
 
-// TestLabREADME runs the commands of the README's first real machine, in order, and
+// TestLabREADME runs the commands of the README's first server, in order, and
 // checks that they take a blank QEMU machine to a node that runs chrony.
 //
 // SERIAL, FINGERPRINT and the NIC name eno2 are substituted. The test also stands

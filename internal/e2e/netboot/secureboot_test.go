@@ -220,7 +220,7 @@ func TestSecureBootInVM(t *testing.T) {
 		fetchLoaders += " --cache " + cache
 	}
 	shell := func(command string) string {
-		c := exec.CommandContext(l.ctx, "sh", "-c", "umask 077; "+command) // as in the README
+		c := exec.CommandContext(l.ctx, "sh", "-c", "umask 077; "+command) // the booter must read the loaders anyway
 		c.Env = append(os.Environ(), "PATH="+l.Programs+":"+os.Getenv("PATH"), "MUSTER_URL="+l.URL, "MUSTER_KEY="+l.Token, "MUSTER_CA="+l.CA)
 		out, err := c.CombinedOutput()
 		t.Logf("$ %s\n%s", command, out)

@@ -43,6 +43,21 @@ func Debian(t *testing.T, release, name, packages string, options ...string) str
 	return root
 }
 
+// Overlay returns a private, writable view of a shared Debian root.
+func Overlay(t *testing.T, from string) string {
+	t.Helper()
+	dir := t.TempDir()
+	root := filepath.Join(dir, "root")
+	for _, d := range []string{"root", "upper", "work"} {
+		if err := os.Mkdir(filepath.Join(dir, d), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	MustRun(t, "mount", "-t", "overlay", "overlay", "-o", fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%s/work", from, dir, dir), root)
+	t.Cleanup(func() { MustRun(t, "umount", "-l", root) })
+	return root
+}
+
 // InContainer boots a cached Debian with systemd in a container, and runs one test of
 // this binary inside. The test's package must be directly below internal/host/driver.
 func InContainer(t *testing.T, name, packages, test string) {

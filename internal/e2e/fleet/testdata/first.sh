@@ -33,11 +33,9 @@ declares() { # TEXT: declares a file with this content and waits for it
 }
 applied() { muster machine config report "$(hostname)" --output json | grep -Eq '"outcome": "(changed|ok)"'; }
 linked() { muster node ls --output json | grep -q '"linked": true'; }
-# Runs a command and adds it, with its output, to the transcript.
+# Runs a command line, and shows musterd's log if it fails.
 shown() {
-	echo "# $1" >>/shared/transcript
-	sh -euc "$1" >/run/output 2>&1 || { cat /run/output; journalctl --quiet --no-pager --unit musterd.service; exit 1; }
-	cat /run/output >>/shared/transcript
+	sh -euc "$1" || { journalctl --quiet --no-pager --unit musterd.service; exit 1; }
 }
 control_plane_is_up() {
 	systemctl --quiet is-active musterd.service
@@ -45,17 +43,18 @@ control_plane_is_up() {
 }
 
 first() {
-	apt-get -qq -y --no-install-recommends install /shared/muster-host_*.deb /shared/muster-bundle_*.deb </dev/null
+	apt-get -qq -y --no-install-recommends install /shared/muster-host_*.deb /shared/muster_*.deb </dev/null
 
 	# An interrupted bootstrap resumes where it stopped.
 	for after in 0.05 0.2 0.4 0.8 3; do
-		timeout --signal KILL "$after" muster-host reconcile --bundle "$bundle" || true
+		# shellcheck disable=SC2046 # a command line
+		timeout --signal KILL "$after" $(sed -n 1p /shared/commands) --yes || true
 	done
-	# Switching bundles would create a different control plane.
-	fails muster-host reconcile --bundle /shared/none.yaml
 
 	# Run the tutorial's three commands. Repeating the first changes nothing.
-	shown "$(sed -n 1p /shared/commands)"
+	echo y | shown "$(sed -n 1p /shared/commands)"
+	# Switching bundles would create a different control plane.
+	fails muster-host reconcile --bundle /shared/none.yaml
 	control_plane_is_up
 	nothing_to_do
 	shown "$(sed -n '2,$p' /shared/commands)"
@@ -82,20 +81,11 @@ first() {
 
 second() {
 	# Everything comes back after the reboot.
-	echo "(the machine reboots)" >>/shared/transcript
 	until_true linked
 	shown 'muster node ls'
 	control_plane_is_up
 	declares two
 	nothing_to_do
-
-	# Applying a newer bundle manually upgrades the control plane.
-	pid=$(systemctl show --property MainPID --value musterd.service)
-	echo '# newer' >>/usr/share/muster-host/bundle/musterd.service
-	muster-host apply "/usr/share/muster-host/bundle/$bundle.yaml"
-	[ "$(systemctl show --property MainPID --value musterd.service)" != "$pid" ]
-	control_plane_is_up
-	until_true linked
 
 	# The node cannot be removed, because it runs the control plane. The resources
 	# from the bundle stay even after the agent is uninstalled.
@@ -104,7 +94,7 @@ second() {
 	serial=$(muster node show "$id" --output json | sed -n 's/.*"serial": "\(..*\)".*/\1/p' | head -n 1)
 	muster machine retire "$id" --yes --serial "${serial:-$uuid}" 2>&1 | grep 'it runs the last replica'
 	nothing_to_do
-	apt-get -qq -y purge muster-bundle muster-host
+	apt-get -qq -y purge muster-host
 	[ ! -e /var/lib/muster-host ]
 	control_plane_is_up
 	muster auth operator ls

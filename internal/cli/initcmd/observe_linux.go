@@ -1,0 +1,229 @@
+package initcmd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/control"
+	"muster.internal/internal/proto/dhcp"
+)
+
+// checkServer returns an error unless this process can set up services.
+func checkServer() error {
+	if os.Geteuid() != 0 {
+		return errors.New("muster init sets up system services, so it must run as root")
+	}
+	if _, err := os.Stat("/run/systemd/system"); err != nil {
+		return cmdutil.WithHint(errors.New("muster init needs a server that runs systemd"), "to try muster without one, use muster dev")
+	}
+	if _, err := os.Stat(controlEnv); err != nil {
+		return cmdutil.WithHint(err, "install the package muster, which make deb builds")
+	}
+	return nil
+}
+
+// observe gathers the facts. It changes nothing.
+func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error) {
+	if err := f.readInterface(o.iface); err != nil {
+		return f, err
+	}
+	f.resolvers, f.sshKeys, f.files = readResolvers(), readUserKeys(a), map[string]string{}
+	names, _ := filepath.Glob(configDir + "/*.env") // the pattern is valid
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			return f, err
+		}
+		f.files[name] = string(text)
+	}
+	if o.token == nil {
+		if err := f.readControl(ctx, a); err != nil {
+			return f, err
+		}
+	}
+	if _, flags := booterFor(o.iface, f.files); o.iface != "" && f.address.IsValid() && len(flags) == 0 {
+		fmt.Fprintf(a.Stderr, "looking for a DHCP server on %s\n", o.iface)
+		if f.offers, err = probeDHCP(ctx, o.iface); err != nil {
+			return f, fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err)
+		}
+	}
+	return f, nil
+}
+
+// readInterface reads the address and router of an interface, by default that of the default route.
+func (f *facts) readInterface(name string) error {
+	routes, err := netlink.RouteList(nil, netlink.FAMILY_V4)
+	if err != nil {
+		return fmt.Errorf("listing routes: %w", err)
+	}
+	routes = slices.DeleteFunc(routes, func(r netlink.Route) bool { return r.Dst != nil && r.Dst.String() != "0.0.0.0/0" || r.Gw == nil })
+	if name == "" && len(routes) == 0 {
+		return nil
+	}
+	var link netlink.Link
+	if name == "" {
+		link, err = netlink.LinkByIndex(routes[0].LinkIndex)
+	} else {
+		link, err = netlink.LinkByName(name)
+	}
+	if err != nil {
+		return cmdutil.WithHint(fmt.Errorf("cannot use the interface %q: %w", name, err), "ip -brief address lists this server's interfaces")
+	}
+	if link.Attrs().Flags&net.FlagLoopback != 0 || link.Attrs().Flags&net.FlagUp == 0 {
+		return fmt.Errorf("cannot use the interface %s: it must be up, and not a loopback interface", link.Attrs().Name)
+	}
+	addresses, err := netlink.AddrList(link, netlink.FAMILY_V4)
+	if err != nil {
+		return fmt.Errorf("listing the addresses of %s: %w", link.Attrs().Name, err)
+	}
+	for _, a := range addresses {
+		if prefix, err := netip.ParsePrefix(a.IPNet.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
+			f.address, f.leased = prefix, a.Flags&unix.IFA_F_PERMANENT == 0
+			break
+		}
+	}
+	if i := slices.IndexFunc(routes, func(r netlink.Route) bool { return r.LinkIndex == link.Attrs().Index }); i >= 0 {
+		f.gateway, _ = netip.AddrFromSlice(routes[i].Gw.To4())
+	}
+	return nil
+}
+
+// readResolvers also returns the servers behind systemd-resolved, whose own address is on loopback.
+func readResolvers() (all []netip.Addr) {
+	for _, file := range []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"} {
+		text, _ := os.ReadFile(file) // the plan warns if none is found
+		for line := range strings.Lines(string(text)) {
+			if words := strings.Fields(line); len(words) > 1 && words[0] == "nameserver" {
+				if a, err := netip.ParseAddr(words[1]); err == nil {
+					all = append(all, a)
+				}
+			}
+		}
+	}
+	return all
+}
+
+// readUserKeys returns the public keys of the person who runs the command, and those with which they log in.
+func readUserKeys(a *cmdutil.App) (lines []string) {
+	homes := []string{a.Getenv("HOME")}
+	if u, err := user.Lookup(a.Getenv("SUDO_USER")); err == nil {
+		homes = append(homes, u.HomeDir)
+	}
+	for _, home := range homes {
+		dir := filepath.Join("/", home, ".ssh")
+		files, _ := filepath.Glob(filepath.Join(dir, "id_*.pub"))
+		for _, file := range append(files, filepath.Join(dir, "authorized_keys")) {
+			text, _ := os.ReadFile(file) // decide refuses if none is found
+			lines = append(lines, api.ParseAuthorizedKeys(string(text))...)
+		}
+	}
+	return slices.DeleteFunc(lines, func(line string) bool { return strings.Contains(line, "-cert-v01@") })
+}
+
+func (f *facts) readControl(ctx context.Context, a *cmdutil.App) error {
+	state, err := os.ReadDir(controlDir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	f.hasState, f.running = len(state) > 0, isRunning(ctx, "musterd")
+	if err := checkLocal(a); err != nil || !f.running {
+		return err
+	}
+	fleet, err := a.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	policy, err := fleet.BootPolicy(ctx)
+	f.policy = &policy
+	return err
+}
+
+// checkLocal keeps init from changing another site, to which the user may be logged in.
+func checkLocal(a *cmdutil.App) error {
+	c, _ := a.ResolveConnection() // without an address there is no other site, and Connect reports any other error
+	if c.URL == "" {
+		return nil
+	}
+	if ca, _, err := control.ReadCA(controlDir); err == nil && len(c.CA) > 0 && bytes.Contains(ca, bytes.TrimSpace(c.CA)) {
+		return nil
+	}
+	return cmdutil.WithHint(
+		api.Problemf(api.CodeConflict, "muster is set to use %s, without the CA of a control plane on this server", c.URL),
+		"to add a booter to that site, use --join; otherwise unset MUSTER_URL, or remove the login with muster auth context rm")
+}
+
+// isRunning reports whether a unit runs now and will after a reboot.
+func isRunning(ctx context.Context, unit string) bool {
+	return exec.CommandContext(ctx, "systemctl", "--quiet", "is-active", unit).Run() == nil &&
+		exec.CommandContext(ctx, "systemctl", "--quiet", "is-enabled", unit).Run() == nil
+}
+
+// probeDHCP broadcasts DHCPDISCOVER, and returns the servers that offer an address. It requests none.
+func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err error) {
+	iface, err := net.InterfaceByName(name)
+	if err != nil {
+		return nil, err
+	}
+	if len(iface.HardwareAddr) != len(dhcp.MAC{}) {
+		return nil, errors.New("it is not an Ethernet interface")
+	}
+	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
+		failed := c.Control(func(fd uintptr) { // this server's own DHCP client may have the port
+			err = errors.Join(unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.BindToDevice(int(fd), name))
+		})
+		return errors.Join(failed, err)
+	}}
+	conn, err := config.ListenPacket(ctx, "udp4", fmt.Sprintf(":%d", dhcp.ClientPort))
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	discover := dhcp.Packet{Op: dhcp.BootRequest, XID: rand.Uint32(), Flags: dhcp.BroadcastFlag}
+	discover.SetMAC(dhcp.MAC(iface.HardwareAddr))
+	discover.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
+	buf := make([]byte, dhcp.MaxSize)
+	// dnsmasq pings an address for three seconds before it offers it.
+	for try := 0; try < 2 && len(servers) == 0 && ctx.Err() == nil; try++ {
+		if _, err := conn.WriteTo(discover.Append(nil), &net.UDPAddr{IP: net.IPv4bcast, Port: dhcp.ServerPort}); err != nil {
+			return nil, err
+		}
+		if err := conn.SetReadDeadline(time.Now().Add(2500 * time.Millisecond)); err != nil {
+			return nil, err
+		}
+		for {
+			n, _, err := conn.ReadFrom(buf)
+			if errors.Is(err, os.ErrDeadlineExceeded) {
+				break
+			} else if err != nil {
+				return nil, err
+			}
+			var offer dhcp.Packet
+			if offer.Parse(buf[:n]) != nil || offer.XID != discover.XID || offer.Type() != dhcp.Offer || offer.YIAddr.IsUnspecified() {
+				continue
+			}
+			if server := offer.Addr(dhcp.OptServerID); server.IsValid() && !slices.Contains(servers, server) && len(servers) < 8 {
+				servers = append(servers, server)
+			}
+		}
+	}
+	return servers, ctx.Err()
+}

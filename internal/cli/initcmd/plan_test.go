@@ -1,0 +1,170 @@
+package initcmd
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/enrolltoken"
+)
+
+const (
+	adaKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f ada"
+	bobKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4e bob"
+)
+
+func addresses(text string) (all []netip.Addr) {
+	for word := range strings.FieldsSeq(text) {
+		all = append(all, netip.MustParseAddr(word))
+	}
+	return all
+}
+
+// newServer returns the facts of a server on which the packages were just installed.
+func newServer() facts {
+	return facts{
+		address: netip.MustParsePrefix("10.77.0.1/24"), gateway: netip.MustParseAddr("10.77.0.254"),
+		resolvers: addresses("127.0.0.53 10.77.0.254 2001:db8::1 10.77.0.254"),
+		sshKeys:   []string{adaKey, `command="backup" ` + bobKey, adaKey + "@laptop"},
+		files:     map[string]string{controlEnv: "# MUSTERD_FLAGS=--listen x\nMUSTERD_FLAGS=\nhttps_proxy=p\n"},
+	}
+}
+
+func mustDecide(t *testing.T, o options, f facts) plan {
+	t.Helper()
+	p, err := decide(o, f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// finished returns the facts after init has run on a new server.
+func finished(t *testing.T, o options) facts {
+	f := newServer()
+	p := mustDecide(t, o, f)
+	f.files[controlEnv] = p.controlEnv
+	f.files[p.booter.env] = withVariable("", booterFlags, p.booterArguments(o, "https://10.77.0.1:8443", []byte{1}))
+	f.hasState, f.running = true, true
+	f.policy = &api.BootPolicy{Networks: []api.AdminNetwork{p.network}, SSHKeys: p.sshKeys, EnrollmentImage: &api.ImageRef{Name: "linux"}}
+	return f
+}
+
+func TestNewServer(t *testing.T) {
+	p := mustDecide(t, options{iface: "eno2"}, newServer())
+	if !p.startControl || !p.addNetwork || !p.addImage || !p.addBooter || p.proxy || len(p.warnings) > 0 {
+		t.Errorf("%+v", p)
+	}
+	if want := "# MUSTERD_FLAGS=--listen x\nMUSTERD_FLAGS=--listen :8443 --name 10.77.0.1\nhttps_proxy=p\n"; p.controlEnv != want {
+		t.Errorf("musterd.env is %q, want %q", p.controlEnv, want)
+	}
+	if n := p.network; n.Prefix != "10.77.0.0/24" || n.Gateway != "10.77.0.254" || !slices.Equal(n.Resolvers, []string{"10.77.0.254"}) {
+		t.Errorf("%+v", n)
+	}
+	if !slices.Equal(p.sshKeys, []string{adaKey}) {
+		t.Errorf("a restricted or repeated key was proposed: %q", p.sshKeys)
+	}
+}
+
+func TestProposedRangeAvoidsKnownHosts(t *testing.T) {
+	for address, want := range map[string]string{
+		"10.77.0.1/24":   "10.77.0.100-10.77.0.199",
+		"10.77.0.110/24": "10.77.0.111-10.77.0.199",
+		"10.77.0.199/24": "10.77.0.100-10.77.0.198",
+		"10.77.0.1/16":   "10.77.100.0-10.77.199.255",
+		"10.77.0.9/29":   "10.77.0.11-10.77.0.13",
+	} {
+		f := newServer()
+		f.address = netip.MustParsePrefix(address)
+		if n := mustDecide(t, options{iface: "eno2"}, f).network; n.Start+"-"+n.End != want {
+			t.Errorf("%s: got %s-%s, want %s", address, n.Start, n.End, want)
+		}
+	}
+}
+
+func TestAnotherDHCPServer(t *testing.T) {
+	f := newServer()
+	f.offers = addresses("10.77.0.254")
+	for role, proxy := range map[string]bool{"": true, dhcpProxy: true, dhcpServer: false} {
+		if p := mustDecide(t, options{iface: "eno2", dhcp: role}, f); p.proxy != proxy || len(p.warnings) == 0 {
+			t.Errorf("--dhcp %q: %+v", role, p)
+		}
+	}
+}
+
+func TestRepeatingChangesNothing(t *testing.T) {
+	for _, o := range []options{
+		{iface: "eno2"},
+		{iface: "eno2", address: "192.0.2.1", addresses: "10.77.0.10-10.77.0.20", gateway: none, resolvers: []string{none},
+			dhcp: dhcpProxy, database: postgreSQL, keyFiles: []string{"bob.pub"}, sshKeys: []string{bobKey}, loaders: "/srv/loaders"},
+	} {
+		f := finished(t, o)
+		if p := mustDecide(t, o, f); p.controlEnv != "" || p.startControl || p.addNetwork || p.addImage || p.addBooter {
+			t.Errorf("%+v", p)
+		}
+		// After an interruption, the settings choose the bundle even without the flag.
+		f.running, f.policy = false, nil
+		if p := mustDecide(t, options{}, f); !p.startControl || p.controlEnv != "" || (p.bundle == postgreSQL) != (o.database == postgreSQL) {
+			t.Errorf("%+v", p)
+		}
+	}
+}
+
+func TestSecondInterface(t *testing.T) {
+	f := finished(t, options{iface: "eno2"})
+	f.address, f.policy.SSHKeys = netip.MustParsePrefix("10.78.0.1/24"), nil
+	p := mustDecide(t, options{iface: "eno3"}, f)
+	if !p.addNetwork || p.addImage || !p.addBooter || p.booter.name != "muster-booter@eno3" || p.network.Gateway != "" {
+		t.Errorf("%+v", p)
+	}
+	if len(p.sshKeys) > 0 {
+		t.Error("a key that was removed from the policy would return")
+	}
+}
+
+func TestJoinLeavesTheControlPlaneAlone(t *testing.T) {
+	f := newServer()
+	f.sshKeys = nil
+	p := mustDecide(t, options{iface: "eno2", token: &enrolltoken.Token{}}, f)
+	if p.controlEnv != "" || p.startControl || p.addNetwork || p.addImage || !p.addBooter {
+		t.Errorf("%+v", p)
+	}
+}
+
+func TestRefusals(t *testing.T) {
+	edit := func(f facts, change func(*facts)) facts { change(&f); return f }
+	site := finished(t, options{iface: "eno2"})
+	for _, c := range []struct {
+		o    options
+		f    facts
+		want string
+	}{
+		{options{}, edit(newServer(), func(f *facts) { f.address = netip.Prefix{} }), "no IPv4 address"},
+		{options{}, edit(newServer(), func(f *facts) { f.address = netip.MustParsePrefix("10.77.0.1/32") }), "from /8 to /29"},
+		{options{}, edit(newServer(), func(f *facts) { f.sshKeys = nil }), "no SSH public key"},
+		{options{}, edit(newServer(), func(f *facts) { f.hasState = true }), "holds a control plane"},
+		{options{addresses: "10.77.0.1-10.77.0.9"}, newServer(), "includes 10.77.0.1"},
+		{options{addresses: "10.77.0.9-10.77.0.5"}, newServer(), "is empty"},
+		{options{addresses: "10.77.0.9-10.77.0.255"}, newServer(), "not a host address"},
+		{options{gateway: "10.78.0.1"}, newServer(), "not a host address"},
+		{options{resolvers: []string{"127.0.0.53"}}, newServer(), "--resolver"},
+		{options{}, edit(site, func(f *facts) { f.address = netip.MustParsePrefix("10.77.0.1/16") }), "overlaps"},
+		{options{}, edit(newServer(), func(f *facts) { f.files["b.env"] = booterFlags + "=--proxy" }), "a control plane elsewhere"},
+		{options{address: "10.77.0.2"}, site, "--address differs"},
+		{options{database: postgreSQL}, site, "--database differs"},
+		{options{addresses: "10.77.0.5-10.77.0.9"}, site, "--range differs"},
+		{options{gateway: none}, site, "--gateway differs"},
+		{options{resolvers: []string{"9.9.9.9"}}, site, "--resolver differs"},
+		{options{dhcp: dhcpProxy}, site, "--dhcp differs"},
+		{options{loaders: "/srv"}, site, "--loaders differs"},
+		{options{keyFiles: []string{"bob.pub"}, sshKeys: []string{bobKey}}, site, "--ssh-key differs"},
+		{options{token: &enrolltoken.Token{URL: "https://other:8443"}}, site, "--join differs"},
+	} {
+		c.o.iface = "eno2"
+		if _, err := decide(c.o, c.f); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%+v: got %v, want %q", c.o, err, c.want)
+		}
+	}
+}
