@@ -87,7 +87,7 @@ func machineApprove(a *cmdutil.App) *cobra.Command {
 	}
 	o.setup.addFlags(a, c)
 	f := c.Flags()
-	f.StringVar(&o.selector, "selector", "", "instead of MACHINE: select "+cmdutil.SelectorExample)
+	cmdutil.SelectorVar(c, &o.selector, "instead of MACHINE: select")
 	f.StringVar(&o.code, "code", "", "claim code of a pending machine, which is admitted without a setup")
 	f.StringVar(&o.confirm, "confirm", "", "with --yes: the digest that --dry-run printed")
 	cmdutil.FlagRequires(c, "confirm", "yes")
@@ -256,7 +256,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	if !o.Flags.Wait {
 		return o.PrintResult(g, func(w io.Writer) {
 			printSetupGrant(o.App, w, g)
-			fmt.Fprintf(o.Stderr, "follow progress: muster registration log --follow %s\n", cmdutil.MachineRef(g.Registration))
+			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", cmdutil.MachineRef(g.Registration))
 		})
 	}
 	printSetupGrant(o.App, o.Stderr, g)

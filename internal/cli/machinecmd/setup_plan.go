@@ -94,8 +94,15 @@ func (s *setupFlags) buildRequest(a *cmdutil.App, c *cobra.Command) (r api.Setup
 	if c.Flags().Changed("width") {
 		r.Width = &s.width
 	}
-	r.Labels, err = cmdutil.ParseLabelFilter(s.labels)
-	return r, err
+	r.Labels = map[string]string{}
+	for _, label := range s.labels {
+		key, value, _ := strings.Cut(label, "=")
+		if had := r.Labels[key]; key == "" || value == "" || had != "" && had != value {
+			return r, cmdutil.Usagef("invalid --label %s: expected key=value, with one value for each key", label)
+		}
+		r.Labels[key] = value
+	}
+	return r, nil
 }
 
 // printSetupPlan prints the pool that would be created and the data that would be lost.

@@ -109,7 +109,7 @@ func (v *arrival) pollSetup(ctx context.Context, f api.Fleet) error {
 	case r.State != api.SettingUp || r.SetupEpoch != v.epoch:
 		reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
 		v.err = cmdutil.WithHint(fmt.Errorf("setup of %s failed: %s", v.name(), display.Clean(reason)),
-			"muster registration log "+cmdutil.MachineRef(r))
+			"muster machine logs --setup "+cmdutil.MachineRef(r))
 	}
 	return nil
 }
