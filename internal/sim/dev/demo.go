@@ -138,16 +138,17 @@ func (m *demo) confirmBMCs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, machine := range m.machines {
+	for i, machine := range m.machines {
 		if machine.labels == nil {
 			continue
 		}
-		certificate, err := m.fleet.ProbeBMC(ctx, api.ProbeBMCRequest{Address: machine.hw.BMCAddress})
+		_, address := m.dev.BMC(i + 1)
+		certificate, err := m.fleet.ProbeBMC(ctx, api.ProbeBMCRequest{Address: address})
 		if err != nil {
 			return err
 		}
 		_, err = m.fleet.ConfirmBMC(ctx, machine.hw.UUID, api.ConfirmBMCRequest{
-			Protocol: api.BMCRedfish, Address: machine.hw.BMCAddress, Fingerprint: certificate.Fingerprint,
+			Protocol: api.BMCRedfish, Address: address, Fingerprint: certificate.Fingerprint,
 			Username: BMCUser, Password: strings.TrimSpace(string(password)),
 		})
 		if err != nil {

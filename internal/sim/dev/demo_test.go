@@ -72,7 +72,7 @@ func (in *installation) checkDemo() (faulty string) {
 		t.Errorf("rollouts = %+v (%v), want 6 that are completed", rollouts, err)
 	}
 	for _, n := range nodes {
-		if p, err := f.MachinePower(t.Context(), n.ID); err != nil || p.BMC == nil {
+		if p, err := f.MachinePower(t.Context(), n.ServerUUID); err != nil || p.BMC == nil {
 			t.Errorf("node %s has no confirmed BMC: %v", n.Hostname, err)
 		}
 	}
