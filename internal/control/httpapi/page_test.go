@@ -12,19 +12,18 @@ import (
 
 // unpagedLists gives the reason why each of these lists needs no cursor.
 var unpagedLists = map[string]string{
-	"/v1/booters":                      "one for each boot network",
-	"/v1/boot-networks":                "one for each boot network",
-	"/v1/discovery-quotas":             "one for each boot network",
-	"/v1/firmware-minimums":            "written by hand, one for each hardware model",
-	"/v1/operators":                    "one for each person",
-	"/v1/replicas":                     "one for each musterd",
-	"/v1/providers":                    "one for each external database",
-	"/v1/webhooks":                     "at most api.MaxWebhooks",
-	"/v1/nodes/{id}/grants":            "the credentials of one node",
-	"/v1/nodes/{id}/inventories":       "only the newest 50 are kept",
-	"/v1/registrations/{uuid}/history": "the states of one machine, each computed from those before it",
-	"/v1/node-endpoints":               "one consistent snapshot for an inventory, which cannot be partial",
-	"/v1/prometheus/targets":           "Prometheus defines the format, and it has no pages",
+	"/v1/booters":                "one for each boot network",
+	"/v1/boot-networks":          "one for each boot network",
+	"/v1/discovery-quotas":       "one for each boot network",
+	"/v1/firmware-minimums":      "written by hand, one for each hardware model",
+	"/v1/operators":              "one for each person",
+	"/v1/replicas":               "one for each musterd",
+	"/v1/providers":              "one for each external database",
+	"/v1/webhooks":               "at most api.MaxWebhooks",
+	"/v1/nodes/{id}/grants":      "the credentials of one node",
+	"/v1/nodes/{id}/inventories": "only the newest 50 are kept",
+	"/v1/node-endpoints":         "one consistent snapshot for an inventory, which cannot be partial",
+	"/v1/prometheus/targets":     "Prometheus defines the format, and it has no pages",
 }
 
 // TestListsHaveCursors checks every GET operation that responds with an array or with items.
