@@ -2,19 +2,17 @@ package netboot
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/image"
 	"muster.internal/internal/lab"
 	"muster.internal/internal/testbed"
 )
@@ -34,29 +32,23 @@ const quickCPU = "qemu64,+rdrand"
 const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content: "Acquire::AllowInsecureRepositories true;\nAPT::Get::AllowUnauthenticated true;\n"}
 `
 
-// TestLabREADME runs the commands of the README's first server, in order, and
-// checks that they take a blank QEMU machine to a node that runs chrony.
+// TestLabREADME types the README's first server on a new Debian system with systemd. That must take
+// a blank QEMU machine to a node that runs chrony and accepts an SSH login. Then it reboots the
+// muster server.
 //
-// SERIAL, FINGERPRINT and the NIC name eno2 are substituted. The test also stands
-// in for the following:
+// SERIAL and the NIC name eno2 are substituted. The test also stands in for the following:
 //
-//   - "apt-get install" only checks that the packages are installed.
-//   - "make build" and "cd bin" become a directory of links to the built programs.
-//   - /var/lib and the home directory are empty temporary directories. Only
-//     "image build" sees the real ones and the real network, for apt and its cache.
+//   - "make deb" becomes packages of the built programs.
 //   - The gateway and resolver are a router that relays to the real Debian mirror.
-//   - The operator powers on the machine, types its serial number, and waits wherever
+//   - The operator powers on the machine, answers the questions, and waits wherever
 //     the README says that something takes time.
 //
-// Under emulation that takes about 13 minutes of CPU time. The short form
-// runs the same commands with three more stand-ins:
+// Under emulation that takes about 15 minutes of CPU time. The short form has more stand-ins:
 //
-//   - The image has the cloud kernel in place of the generic one, whose thousands of
-//     modules take minutes to unpack.
+//   - muster init gets an image that is built outside. It has the cloud kernel in place of the
+//     generic one, whose thousands of modules take minutes to unpack.
 //   - The kernel gets quickKernelArgs, and the CPU is QEMU's basic model.
-//   - The router cuts Debian's package indexes down to chrony and its dependencies.
-//     That voids their signatures, so web.yaml gains a file that lets apt accept
-//     unsigned indexes. The node's apt sources and the packages are still the real ones.
+//   - web.yaml keeps only its file, because apt takes minutes on the node.
 //
 // MUSTER_LAB_TRANSCRIPT names a file that receives the commands and their output.
 func TestLabREADME(t *testing.T) {
@@ -70,23 +62,34 @@ func TestLabREADME(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
 	r := newREADMERun(t, ctx, programs)
-	var indexes aptIndexes
 	if r.quick {
-		indexes = filterAptIndexes(t, ctx, "chrony")
-		declaration = mustReplace(t, declaration, "resources:\n", "resources:\n"+allowUnsigned)
+		declaration, _, _ = strings.Cut(declaration, "  - package:")
+	} else {
+		r.run("sed -i /Recommends/d /etc/apt/apt.conf.d/90test", "")
 	}
-	router := startRouter(t, ctx, r.site.Segment, indexes)
-	if err := os.WriteFile(filepath.Join(r.bin, "web.yaml"), []byte(declaration), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	r.write("/root/web.yaml", declaration)
+	r.write("/root/.ssh/config", "StrictHostKeyChecking accept-new\nBatchMode yes\nConnectionAttempts 60\n")
+	r.run("apt-get update; apt-get install openssh-client; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519", "")
 	for _, command := range commands {
-		r.follow(ctx, command)
+		r.follow(command)
+	}
+	if !r.loggedIn {
+		t.Fatal("the README does not log in with SSH")
+	}
+	if !r.quick {
+		r.waitUntil("chronyd sends an NTP request through the gateway", func() (bool, error) { return r.router.sawChrony.Load(), nil })
 	}
 
-	if r.report.Outcome != resource.OutcomeChanged || r.report.CountOutcomes()[resource.OutcomeKept] > 0 {
-		t.Fatalf("the declaration was not applied: %+v", r.report)
-	}
-	r.waitUntil(ctx, "chronyd sends an NTP request through the gateway", func() (bool, error) { return router.sawChrony.Load(), nil })
+	rebooted := time.Now()
+	r.reboot()
+	r.run("systemctl is-active musterd && systemctl is-active muster-booter", "")
+	r.waitUntil("the booter reports again", func() (bool, error) {
+		booters, err := r.site.Operator.Booters(ctx)
+		return len(booters) == 1 && !booters[0].Stopped && booters[0].LastSeen.After(rebooted) && len(booters[0].Staged) > 0 &&
+			booters[0].SignedLoaders, err
+	})
+	r.write("/root/web.yaml", mustReplace(t, declaration, "Welcome", "Rebooted"))
+	r.run("muster machine config set "+r.machine.Serial+" web.yaml --wait --timeout 10m", "")
 }
 
 // mustReplace replaces the first instance of from in a part of the README.
@@ -126,41 +129,26 @@ func parseREADME(t *testing.T) (commands []string, declaration string) {
 	return commands, declaration
 }
 
-// A readmeRun is the operator's session.
+// A readmeRun is the operator's session on the muster server.
 type readmeRun struct {
-	t       *testing.T
+	*debianServer
 	site    *lab.Site
+	router  *router
 	machine *lab.Machine
-	out     io.Writer // receives the transcript
-	start   time.Time
 	quick   bool // use the stand-ins that save time
 
-	bin, varLib string
-	umask       string // the latest umask command, applied to later commands
-	fingerprint string
-	nodeID      string
-	report      resource.Report
+	nodeID   string
+	loggedIn bool
 }
 
 func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun {
 	t.Helper()
-	dir := t.TempDir()
-	r := &readmeRun{t: t, out: t.Output(), start: time.Now(), bin: filepath.Join(dir, "bin"), varLib: filepath.Join(dir, "var-lib")}
-	r.quick = !testbed.Full()
+	dir, out := t.TempDir(), t.Output()
+	r := &readmeRun{quick: !testbed.Full()}
 	if name := os.Getenv("MUSTER_LAB_TRANSCRIPT"); name != "" {
 		f := must[*os.File](t)(os.Create(name))
 		t.Cleanup(func() { f.Close() })
-		r.out = io.MultiWriter(r.out, f)
-	}
-	for _, d := range []string{r.bin, r.varLib} {
-		if err := os.Mkdir(d, 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, name := range []string{"muster", "musterd", "muster-booter", "muster-host"} {
-		if err := os.Symlink(filepath.Join(programs, name), filepath.Join(r.bin, name)); err != nil {
-			t.Fatal(err)
-		}
+		out = io.MultiWriter(out, f)
 	}
 	r.site = &lab.Site{Segment: must[*lab.Segment](t)(lab.NewSegment(ctx)), Dir: dir, Programs: programs, CA: filepath.Join(dir, "ca.pem")}
 	t.Cleanup(func() {
@@ -168,6 +156,8 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 			t.Error(err)
 		}
 	})
+	r.router = startRouter(t, ctx, r.site.Segment, nil)
+	r.debianServer = newDebianServer(t, ctx, r.site.Namespace, "server", out)
 	// QEMU emulates ERMS copies byte by byte, which slows unpacking the root file system.
 	cpu := "max,-erms,-la57"
 	if r.quick {
@@ -181,136 +171,49 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 	return r
 }
 
-var sha256Hex = regexp.MustCompile(`\b[0-9a-f]{64}\b`)
-
 // follow runs one README command, along with the steps that the prose around it
 // asks of the operator.
-func (r *readmeRun) follow(ctx context.Context, command string) {
-	t, s := r.t, r.site
-	command = strings.NewReplacer("SERIAL", r.machine.Serial, "FINGERPRINT", r.fingerprint, "eno2", s.Bridge).Replace(command)
+func (r *readmeRun) follow(command string) {
+	t, ctx, s := r.t, r.ctx, r.site
+	command = strings.NewReplacer("SERIAL", r.machine.Serial, "eno2", s.Bridge).Replace(command)
 	is := func(prefix string) bool { return strings.HasPrefix(command, prefix) }
 	switch {
-	case is("apt-get install "):
-		r.logf("# already installed: %s", command)
-		if out, err := exec.CommandContext(ctx, "dpkg-query", slices.Concat([]string{"--status"}, strings.Fields(command)[2:])...).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-	case command == "make build", command == "cd bin":
+	case command == "make deb":
 		r.logf("# done by the test: %s", command)
-	case is("umask "):
-		r.logf("$ %s", command)
-		r.umask = command + "; "
-	case is("./musterd --listen "):
-		s.Control = r.serve(ctx, "musterd", command)
-		if err := s.Login(ctx, filepath.Join(r.varLib, "musterd")); err != nil {
-			t.Fatal(err)
-		}
-	case is("./musterd ca"):
-		r.fingerprint = sha256Hex.FindString(r.run(ctx, command, ""))
-	case is("./muster image build "):
+	case is("muster init "):
 		if r.quick {
-			command += " --kernel cloud --arg " + strings.Join(quickKernelArgs, " --arg ")
+			must[string](t)(image.Build(ctx, image.Options{Release: "bookworm", Out: filepath.Join(r.root, "root/image"), Cache: labCache(),
+				Host: filepath.Join(s.Programs, "muster-host"), Args: quickKernelArgs}))
+			command += " --image image"
 		}
-		if cache := labCache(); cache != "" {
-			command += " --cache " + cache
-		}
-		r.logf("$ %s", command)
-		c := exec.CommandContext(ctx, "sh", "-c", "exec "+command)
-		c.Dir, c.Stdout, c.Stderr = r.bin, r.out, r.out
-		if err := c.Run(); err != nil {
-			t.Fatal(err)
-		}
-	case is("./muster-booter "):
-		s.Booter = r.serve(ctx, "muster-booter", command)
-		r.waitUntil(ctx, "the booter has the image", func() (bool, error) {
-			booters, err := s.Operator.Booters(ctx)
-			return len(booters) > 0 && len(booters[0].Staged) > 0, err
-		})
-	case is("./muster registration ls"):
+		r.run(command, "y\n", "https://"+lab.ServerIP+":8443", "/var/lib/musterd/first-login", "muster machine approve")
+		r.check(s.Login(ctx, filepath.Join(r.root, "var/lib/musterd")))
+	case is("muster machine approve "):
 		r.logf("# power on the machine, and wait until it has reported its disks")
-		if err := r.machine.PowerOn(); err != nil {
-			t.Fatal(err)
-		}
+		r.check(r.machine.PowerOn())
 		must[api.Registration](t)(s.Surveyed(ctx, r.machine))
-		r.wantOutput(r.run(ctx, command, ""), r.machine.Serial)
-	case is("./muster machine approve "):
-		r.wantOutput(r.run(ctx, command, r.machine.Serial+"\n"), string(api.Btrfs))
-	case is("./muster node ls"):
-		r.logf("# wait until the agent is connected")
+		r.run("muster machine ls", "", r.machine.Serial)
+		r.run(command, r.machine.Serial+"\n", string(api.Btrfs))
 		r.nodeID = awaitLinked(t, ctx, s, r.machine, time.Time{})
-		r.wantOutput(r.run(ctx, command, ""), r.machine.Serial)
-	case is("./muster machine config report "):
-		r.logf("# wait until the agent has reported")
-		r.report = awaitApplied(t, ctx, s, r.machine, r.nodeID, time.Time{})
-		r.wantOutput(r.run(ctx, command, ""), "package:chrony")
-	default:
-		r.run(ctx, command, "")
-	}
-}
-
-// shell prepares a command to run in a mount namespace with the run's own /var/lib.
-func (r *readmeRun) shell(ctx context.Context, command string) *exec.Cmd {
-	c := exec.CommandContext(ctx, "unshare", "--mount", "--propagation", "private",
-		"sh", "-ec", `mount --bind "$0" /var/lib; `+r.umask+"exec "+command, r.varLib)
-	c.Dir, c.Env = r.bin, []string{"PATH=" + os.Getenv("PATH"), "HOME=" + r.site.Dir}
-	return c
-}
-
-// run runs a command on the segment and returns its output. The command must succeed.
-func (r *readmeRun) run(ctx context.Context, command, stdin string) string {
-	r.t.Helper()
-	r.logf("$ %s", command)
-	var output strings.Builder
-	c := r.shell(ctx, command)
-	c.Stdin, c.Stdout = strings.NewReader(stdin), io.MultiWriter(&output, r.out)
-	c.Stderr = c.Stdout
-	err := r.site.Start(c)
-	if err == nil {
-		err = c.Wait()
-	}
-	if err != nil {
-		r.t.Fatalf("%s: %v", command, err)
-	}
-	return output.String()
-}
-
-// serve starts a server on the segment and waits until it is ready.
-func (r *readmeRun) serve(ctx context.Context, name, command string) *lab.Program {
-	r.t.Helper()
-	r.logf("$ %s", command)
-	p := r.site.NewProgram(name, r.site.Dir, r.start, func() *exec.Cmd { return r.shell(ctx, command) })
-	r.t.Cleanup(func() {
-		if r.t.Failed() {
-			r.t.Logf("%s%s", name, p.Tail())
+	case is("muster machine config set "):
+		r.run(command, "")
+		report := awaitApplied(t, ctx, s, r.machine, r.nodeID, time.Time{})
+		if report.Outcome == resource.OutcomeFailed || report.CountOutcomes()[resource.OutcomeKept] > 0 {
+			t.Fatalf("the declaration was not applied: %+v", report)
 		}
-	})
-	if err := r.site.Serve(ctx, p); err != nil {
-		r.t.Fatal(err)
+	case is("ssh "), is("muster machine ssh "):
+		// The connection needs the resolver and the gateway that muster init proposed.
+		r.run(command, "sh /etc/profile.d/welcome.sh && : </dev/tcp/deb.debian.org/80 && echo online as $(id -un)\n", "Welcome.", "online as root")
+		r.loggedIn = true
+	default:
+		r.run(command, "")
 	}
-	for _, line := range p.Lines(0) {
-		fmt.Fprintln(r.out, line.Text)
-	}
-	return p
 }
 
-func (r *readmeRun) waitUntil(ctx context.Context, condition string, met func() (bool, error)) {
+func (r *readmeRun) waitUntil(condition string, met func() (bool, error)) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
+	ctx, cancel := context.WithTimeout(r.ctx, 5*time.Minute)
 	defer cancel()
-	if err := r.site.Until(ctx, condition, met); err != nil {
-		r.t.Fatal(err)
-	}
+	r.check(r.site.Until(ctx, condition, met))
 	r.logf("# observed: %s", condition)
-}
-
-func (r *readmeRun) wantOutput(output, want string) {
-	r.t.Helper()
-	if !strings.Contains(output, want) {
-		r.t.Errorf("the output does not contain %q", want)
-	}
-}
-
-// logf adds a line to the transcript, with the seconds since the start.
-func (r *readmeRun) logf(format string, args ...any) {
-	fmt.Fprintf(r.out, "\n[%4.0fs] %s\n", time.Since(r.start).Seconds(), fmt.Sprintf(format, args...))
 }
