@@ -12,7 +12,7 @@ import (
 )
 
 // varying matches what differs between runs: times, IDs, durations and the widths of columns.
-var varying = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|[0-9a-f]{8}-[0-9a-f]{4}|for \d+[smhd]|  +`)
+var varying = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|\b[0-9a-f]{10}\b|for \d+[smhd]|  +`)
 
 func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 	t.Parallel()

@@ -11,7 +11,7 @@ import (
 )
 
 // varying matches the IDs, addresses and times in a pattern.
-var varying = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]+|https://[^ ]+\d|\d{4}-\S+Z`)
+var varying = regexp.MustCompile(`[0-9a-f]{8}[0-9a-f-]+|https://[^ ]+\d|\d{4}-\S+Z`)
 
 func TestGiveATeamAccessHowTo(t *testing.T) {
 	t.Parallel()
