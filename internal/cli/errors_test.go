@@ -60,7 +60,7 @@ func TestUnknownCommandSuggestions(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
 	for args, want := range map[string]string{
-		"event --last 3":        `unknown command "event" for "muster": did you mean events?`,
+		"statu --last 3":        `unknown command "statu" for "muster": did you mean status?`,
 		"server ls":             `unknown command "server" for "muster": did you mean machine?`,
 		"machine drian web1 -x": `unknown command "drian" for "muster machine": did you mean drain?`,
 		"machine list":          `unknown command "list" for "muster machine": did you mean ls?`,

@@ -17,7 +17,8 @@ func machineNameOf(uuid, serial string) string {
 }
 
 var (
-	machineNameQuery = db.Define("audit/machine-name", `SELECT `+machineNameOf("$1", `(SELECT serial FROM registrations WHERE server_uuid = $1)`))
+	machineNameQuery = db.Define("audit/machine-name", `SELECT `+machineNameOf("$1",
+		`(SELECT serial FROM registrations WHERE server_uuid = $1), (SELECT hostname FROM expected_machines WHERE expected_id = $1)`))
 
 	// nameQueries find the name of an ID, for each type of subject that has one.
 	nameQueries = map[string]*db.Query{

@@ -134,6 +134,9 @@ func fillValue(v reflect.Value, n *int, depth int) {
 				continue
 			}
 			fillValue(v.Field(i), n, depth+1)
+			if strings.HasPrefix(v.Type().Field(i).Tag.Get("pattern"), "^sha256:") {
+				v.Field(i).SetString(someDigest)
+			}
 		}
 	}
 }

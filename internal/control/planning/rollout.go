@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -246,7 +245,7 @@ func scanRollout(scan func(...any) error) (r api.Rollout, err error) {
 const minRolloutPrefix = 8
 
 // findRollout returns the rollout with the ID ref, or else the latest rollout of the
-// module named ref, or else the only rollout whose ID starts with ref.
+// module named ref, or else the only rollout whose ID starts with ref, or whose short ID it is.
 func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 	all, err := findRollouts(from, rolloutByIDQuery, ref)
 	if err == nil && len(all) == 0 && ref != "" {
@@ -254,7 +253,7 @@ func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 	}
 	if err == nil && len(all) == 0 && len(ref) >= minRolloutPrefix {
 		all, err = findRollouts(from, listRolloutsQuery, api.MaxPageSize)
-		all = slices.DeleteFunc(all, func(r api.Rollout) bool { return !strings.HasPrefix(r.ID, ref) })
+		all = slices.DeleteFunc(all, func(r api.Rollout) bool { return !api.MatchesID(r.ID, ref) })
 	}
 	switch {
 	case err != nil:

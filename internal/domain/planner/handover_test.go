@@ -77,7 +77,7 @@ func TestUnknownIsNotDrained(t *testing.T) {
 		"its node is disconnected":                 func(f *fleet) { f.node("a").Disconnected = true },
 		"its node is held":                         func(f *fleet) { f.node("a").Held = true },
 		"waiting for node a to confirm":            func(f *fleet) { f.node("a").Seen.Age = time.Minute },
-		"it is stopped; start it with: muster nod": nil,
+		"it is stopped; start it with: muster machine uncordon": nil,
 	} {
 		f := newStoreFleet(t, `{"each_disk":true}`)
 		if fault == nil {
