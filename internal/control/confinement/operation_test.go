@@ -109,7 +109,7 @@ func (w *walk) send(method, path, body string) (int, string) {
 
 // mayHideNames lists the operations whose texts can mention other nodes. In any other, a hidden name shows
 // that the operation has read more than it should.
-var mayHideNames = []*api.Operation{api.OpPlan, api.OpExplain, api.OpAudit, api.OpEvents, api.OpRollout}
+var mayHideNames = []*api.Operation{api.OpPlan, api.OpExplain, api.OpAudit, api.OpEvents, api.OpRollout, api.OpRegistrationHistory}
 
 // call is like send, and fails the test if the response mentions something foreign that the request did not.
 func (w *walk) call(o *api.Operation, path, body string) (int, string) {

@@ -48,7 +48,9 @@ func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested 
 		return requested, s.CheckHostnameAvailable(ctx, requested, r.ServerUUID)
 	}
 	var earlier []string
-	if label := firstLabel(r.Hostname); api.ValidHostname(label) && !strings.EqualFold(label, "localhost") {
+	label := firstLabel(r.Hostname)
+	_, notMAC := api.ParseMAC(label) // the enrollment image names a machine after its NIC
+	if api.ValidHostname(label) && !strings.EqualFold(label, "localhost") && notMAC != nil {
 		earlier = append(earlier, label)
 	}
 	err = s.Read(ctx, "choosing a hostname", func(from *db.ReadTx) (err error) {

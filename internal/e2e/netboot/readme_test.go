@@ -193,7 +193,7 @@ func (r *readmeRun) follow(command string) {
 		r.check(r.machine.PowerOn())
 		must[api.Registration](t)(s.Surveyed(ctx, r.machine))
 		r.run("muster machine ls", "", r.machine.Serial)
-		r.run(command, r.machine.Serial+"\n", string(api.Btrfs))
+		r.run(command, r.machine.Serial+"\n", string(api.Btrfs), strings.ToLower(r.machine.Serial)+" to enter service")
 		r.nodeID = awaitLinked(t, ctx, s, r.machine, time.Time{})
 	case is("muster machine config set "):
 		r.run(command, "")
