@@ -103,7 +103,7 @@ func TestCollections(t *testing.T) {
 		if d := Must[api.HardwareDiff](t)(s.Hardware.DiffInventory(ctx, node, 0, 0)); d.From.Number != kept+2 || len(d.Changes) != 1 || d.Changes[0].Part != "memory" {
 			t.Errorf("diff: %+v", d)
 		}
-		if d := Must[api.HardwareDiff](t)(s.Hardware.DiffInventory(ctx, node, kept+1, kept+3)); d.Changes[0].From != "2048 MiB" || d.Changes[0].To != "8192 MiB" {
+		if d := Must[api.HardwareDiff](t)(s.Hardware.DiffInventory(ctx, node, kept+1, kept+3)); d.Changes[0].From != "2 GiB" || d.Changes[0].To != "8 GiB" {
 			t.Errorf("diff: %+v", d)
 		}
 		_, err := s.Hardware.NodeInventory(ctx, node, 99)

@@ -74,9 +74,9 @@ func TestEveryDepartureWaitsForTheDrain(t *testing.T) {
 
 func TestUnknownIsNotDrained(t *testing.T) {
 	for want, fault := range map[string]func(*fleet){
-		"its node is disconnected":                 func(f *fleet) { f.node("a").Disconnected = true },
-		"its node is held":                         func(f *fleet) { f.node("a").Held = true },
-		"waiting for node a to confirm":            func(f *fleet) { f.node("a").Seen.Age = time.Minute },
+		"its node is disconnected":                              func(f *fleet) { f.node("a").Disconnected = true },
+		"its node is held":                                      func(f *fleet) { f.node("a").Held = true },
+		"waiting for node a to confirm":                         func(f *fleet) { f.node("a").Seen.Age = time.Minute },
 		"it is stopped; start it with: muster machine uncordon": nil,
 	} {
 		f := newStoreFleet(t, `{"each_disk":true}`)
