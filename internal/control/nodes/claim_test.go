@@ -74,7 +74,7 @@ func TestClaims(t *testing.T) {
 		raise(lifecycle.NoProvision)
 		state(api.ClaimHeld, "")
 		raise(lifecycle.Quiesce)
-		state(api.ClaimDraining, "quiesced")
+		state(api.ClaimDraining, "drained")
 		check(api.NodeInService)
 		raise(lifecycle.Resume)
 		state(api.ClaimHeld, "")

@@ -58,10 +58,10 @@ func TestExplainMachine(t *testing.T) {
 	did(p.Admin.ExpungeNode(ctx, node, api.ExpungeRequest{Confirm: m.Serial, Reason: "stolen"}))
 	wantContains(m.UUID, "stolen", "readmit", "!token issue")
 	p.OK(p.Admin.DeleteRegistration(ctx, m.UUID))
-	wantContains(m.UUID, "is deleted", "stolen", "readmit", "!registration rm")
+	wantContains(m.UUID, "is deleted", "stolen", "readmit", "!machine forget")
 
 	r := p.MustRegister()
-	wantContains(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve CODE", "!"+r.ClaimCode)
+	wantContains(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve --code CODE", "!"+r.ClaimCode)
 	did(p.Admin.ApproveCode(ctx, r.ClaimCode))
 	wantContains(r.ServerUUID, "has not fetched its key")
 }
