@@ -212,7 +212,7 @@ func TestKilledRestoreDoesNotStart(t *testing.T) {
 		{"--dir", target, "--store", database},
 		{"--dir", target},
 		{"--dir", t.TempDir(), "--store", database},
-		{"--dir", target, "auth", "key", "create", "--scope", "full"},
+		{"--dir", target, "key", "create", "--scope", "full"},
 		{"--dir", target, "--store", database, "backup", "--recipient", recipient, archive + "2"},
 		args,
 	} {

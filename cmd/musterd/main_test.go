@@ -34,9 +34,9 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"version"}, 0, fmt.Sprintf(`^musterd \S+ \(capability %d\)\n$`, api.Capability), `^$`},
 		{[]string{"--help"}, 0, `reset-password`, `^$`},
 		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: musterd creates it on first start\n$`},
-		{[]string{"auth", "key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},
-		{[]string{"auth", "key", "create", "--scope", "agent", "--dir", dir}, exitFailure, `^$`, `approving a machine`},
-		{[]string{"auth", "key", "create", "--scope", "booter", "--comment", "rack 1", "--dir", dir}, 0, `^mus_[a-z0-9]{12}_[A-Za-z0-9_-]{43}\n$`, `^$`},
+		{[]string{"key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},
+		{[]string{"key", "create", "--scope", "agent", "--dir", dir}, exitFailure, `^$`, `approving a machine`},
+		{[]string{"key", "create", "--scope", "booter", "--comment", "rack 1", "--dir", dir}, 0, `^mus_[a-z0-9]{12}_[A-Za-z0-9_-]{43}\n$`, `^$`},
 		{[]string{"reset-password", "nobody", "--dir", dir}, exitFailure, `^$`, `no operator nobody`},
 		{[]string{"reset-password"}, exitUsage, `^$`, `arg`},
 		{[]string{"--store", "postgres://127.0.0.1:1/none?connect_timeout=1", "--dir", dir, "--listen", "127.0.0.1:0"}, exitFailure, `^$`, `open the store`},
@@ -64,7 +64,7 @@ func TestForgottenStoreCreatesNoDatabase(t *testing.T) {
 	}
 	recipient, _ := newBackupKey(t)
 	for _, command := range []string{
-		"auth key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
+		"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
 		"backup --recipient " + recipient + " " + filepath.Join(t.TempDir(), "archive"), "--listen 127.0.0.1:0",
 	} {
 		wantRun(t, exitFailure, "--store", append(strings.Fields(command), "--dir", dir)...)

@@ -26,7 +26,7 @@ func TestEveryCommandRefusesNewerSchema(t *testing.T) {
 	check(t, raw.Close())
 	recipient, _ := newBackupKey(t)
 	for _, command := range []string{
-		"auth key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
+		"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
 		"backup --recipient " + recipient + " " + filepath.Join(t.TempDir(), "archive"), "--listen 127.0.0.1:0",
 	} {
 		wantRun(t, exitFailure, "schema version 9999, but this musterd knows only", append(strings.Fields(command), "--dir", dir)...)
@@ -45,7 +45,7 @@ func TestEveryCommandRefusesSchemaFromBeforeFirstRelease(t *testing.T) {
 	check(t, err)
 	recipient, _ := newBackupKey(t)
 	for _, command := range []string{
-		"auth key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
+		"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key",
 		"backup --recipient " + recipient + " " + filepath.Join(t.TempDir(), "archive"), "--listen 127.0.0.1:0",
 	} {
 		wantRun(t, exitFailure, "keep using the musterd that wrote it", append(strings.Fields(command), "--dir", dir)...)
@@ -86,7 +86,7 @@ func TestOnlyAPreparedServerMigrates(t *testing.T) {
 			t.Fatalf("musterd %s migrated the database to version %d", command, got)
 		}
 	}
-	for _, command := range []string{"auth key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key"} {
+	for _, command := range []string{"key create --scope full", "reset-password admin", "rotate-master-key", "adopt-master-key"} {
 		refuses(command, fmt.Sprintf("schema version %d, and this musterd needs version %d", older, older+1))
 	}
 	otherKey := filepath.Join(t.TempDir(), "key")
@@ -117,9 +117,9 @@ func TestStorePasswordIsNeverPrinted(t *testing.T) {
 	}{
 		{"", exitFailure, "engine=PostgreSQL location=app@127.0.0.1:1/fleet"},
 		{"--help", 0, "MUSTER_STORE"},
-		{"auth key create --scope full", exitFailure, "open the store"},
+		{"key create --scope full", exitFailure, "open the store"},
 		{"--store postgres:/app:Tulip@db", exitUsage, "neither"},
-		{"auth key create --scope full --store postgres://app:x@Tulip@db", exitUsage, "percent-encode"},
+		{"key create --scope full --store postgres://app:x@Tulip@db", exitUsage, "percent-encode"},
 		{"--store host=db password=Tulip", exitUsage, "in quotes"},
 		{"reset-password --store host=db password=Tulip", exitUsage, "in quotes"},
 		{"-store=postgres://app:Tulip@db", exitUsage, "in quotes"},

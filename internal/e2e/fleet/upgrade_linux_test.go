@@ -279,7 +279,7 @@ func (u *upgradeRun) upgradeUnderLoad(maxWriteGap time.Duration) {
 func (u *upgradeRun) upgradeReplica(m *member, waiting []*member) {
 	first := u.newSchema == 0
 	if first {
-		out, err := exec.Command("musterd", "auth", "key", "create", "--scope", "metrics", "--dir", m.dir, "--store", u.store).CombinedOutput()
+		out, err := exec.Command("musterd", "key", "create", "--scope", "metrics", "--dir", m.dir, "--store", u.store).CombinedOutput()
 		if u.note("the newer musterd key create: %s", out); err == nil {
 			u.Error("musterd key create must fail while the schema is older")
 		}
