@@ -172,7 +172,7 @@ func TestApplyShowsNoSecret(t *testing.T) {
 func TestApplyBadInput(t *testing.T) {
 	b := newTestHost(t)
 	b.expect("", exitUsage, "muster-host apply: missing FILE\n", "apply")
-	b.expect("{}", exitFailed, "muster-host: -: missing \"resources\"; to declare none, use \"resources\":[]\n", "apply", "-")
+	b.expect("{}", exitFailed, "muster-host: -: resources: is required; to declare none, use \"resources\":[]\n", "apply", "-")
 	b.expect("", exitFailed, "muster-host: open DIR/none: no such file or directory\n", "apply", "DIR/none")
 	b.expect(`{"confirm":"2m","resources":[]}`, exitFailed, "muster-host: -: confirm: only a declaration from the control plane can be confirmed\n", "apply", "-")
 	b.expect("resources: [{file: {path: DIR/a, mode: 644}}]", exitFailed, "muster-host: -: resources[0] (file:DIR/a): file.mode: must be a quoted string, not a number\n", "apply", "-")
