@@ -46,7 +46,7 @@ disk     node, vendor, model, policy, pool
 A label that nothing has is an error, and so is an unknown host, serial or state.
 "muster machine ls --selector" shows what a selector matches. The flag's short form is -l.`
 
-const removalHelp = `Choose the command by what you want to do. Only "erase" and --erase erase a disk.
+const removalHelp = `Choose the command by what you want to do. Of these, only "erase" and --erase erase a disk.
 
 YOU WANT TO                 COMMAND                   WORKLOADS       TO UNDO
 Do maintenance on a node    machine drain             move or stop    machine uncordon

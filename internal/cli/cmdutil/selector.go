@@ -274,7 +274,11 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 	for _, failure := range r.failed {
 		r.Warn(r.Stderr, "%s is left out: %s", failure[1], failure[2])
 	}
-	return accepted, r.showImpactAndAsk(c, whole, func(*changePreview) error {
+	return accepted, r.showImpactAndAsk(c, whole, func(preview *changePreview) error {
+		s.named = s.named && !whole.overridesBudget(preview)
+		if whole.Warning != "" && !r.Flags.Yes {
+			r.Warn(r.Stderr, "%s", whole.Warning)
+		}
 		if err := r.confirmSelection(c.Context()); err != nil || !r.Flags.Yes {
 			return err
 		}

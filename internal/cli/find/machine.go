@@ -3,6 +3,7 @@
 package find
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -173,21 +174,32 @@ var registrationKeys = api.SelectorKeys{Noun: "machine", Texts: []string{"vendor
 	States: map[string][]string{"state": api.Strings(api.RegistrationStates), "expunged": {"yes", "no"}}}
 
 // RegistrationTargets lists registered machines. Selectors match their state,
-// enrollment method, expunged, host, vendor, model and serial, and their nodes' labels.
+// enrollment method, expunged, host, vendor, model and serial, and their nodes' labels or else the imported ones.
 func RegistrationTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
 	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
 	if err != nil {
 		return nil, err
 	}
+	imported, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
+	if err != nil {
+		return nil, err
+	}
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
-	labels := map[string]map[string]string{}
+	labels := map[string]map[string]string{} // by node ID, or for a machine without a node by UUID
+	for _, x := range imported {
+		labels[x.ServerUUID] = map[string]string{}
+		if x.Rack != "" {
+			labels[x.ServerUUID][api.RackLabel] = x.Rack
+		}
+		maps.Copy(labels[x.ServerUUID], x.Labels)
+	}
 	for _, n := range ns {
 		labels[n.ID] = n.Labels
 	}
 	var ts []cmdutil.Target
 	for _, r := range rs {
 		is := map[string]string{"state": string(r.State), "method": string(r.EnrollmentMethod), "expunged": cmdutil.YesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
-		maps.Copy(is, labels[r.NodeID])
+		maps.Copy(is, labels[cmp.Or(r.NodeID, r.ServerUUID)])
 		ts = append(ts, cmdutil.Target{ID: r.ServerUUID, Name: cmdutil.MachineRef(r), Properties: is})
 	}
 	return cmdutil.MatchTargets(ts, selector, registrationKeys, err)

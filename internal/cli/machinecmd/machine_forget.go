@@ -51,36 +51,27 @@ machine has reported. It is recorded again if it recurs. --import only deletes t
 	return c
 }
 
-// forgetMachine deletes the registration that ref names, or else a conflicting or imported machine.
+// forgetMachine deletes the registration that ref names. It never falls back to an import or a conflict:
+// a command that was meant for one would delete the registration, once the machine has registered.
 func forgetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, ref string) error {
 	ctx := c.Context()
-	r, unknown := find.Registration(ctx, f, ref)
-	if unknown != nil && !api.IsCode(unknown, api.CodeNotFound) {
-		return unknown
-	}
+	r, err := find.Registration(ctx, f, ref)
 	uuid, notUUID := api.ParseUUID(ref)
-	if unknown == nil && notUUID == nil {
-		return forgetRegistration(a, c, f, r)
-	}
-	switch m, err := findConflictingMachine(ctx, f, ref); {
-	case err != nil && !api.IsCode(err, api.CodeNotFound):
+	switch unknown := api.IsCode(err, api.CodeNotFound); {
+	case unknown && notUUID == nil:
+		r.ServerUUID = uuid
+	case unknown:
+		return cmdutil.WithHint(err, "for an imported row use --import, and for an identity conflict --conflict; muster machine ls lists both")
+	case err != nil:
 		return err
-	case isConflicting(m) && unknown == nil:
-		return cmdutil.Usagef("%q matches machine %s and one that is in conflict: use that UUID, or --conflict", ref, r.ServerUUID)
-	case isConflicting(m):
-		return forgetConflict(a, c, f, m.ID)
-	case unknown == nil:
-		return forgetRegistration(a, c, f, r)
+	case notUUID != nil:
+		if m, err := findConflictingMachine(ctx, f, ref); err != nil && !api.IsCode(err, api.CodeNotFound) {
+			return err
+		} else if isConflicting(m) {
+			return cmdutil.Usagef("%q matches machine %s and one that is in conflict: use that UUID, or --conflict", ref, r.ServerUUID)
+		}
 	}
-	if x, err := findExpected(ctx, f, ref); err == nil && x.ServerUUID == "" {
-		return forgetImport(a, c, f, x.ID)
-	} else if err != nil && !api.IsCode(err, api.CodeNotFound) {
-		return err
-	}
-	if notUUID != nil {
-		return unknown
-	}
-	return forgetRegistration(a, c, f, api.Registration{ServerUUID: uuid})
+	return forgetRegistration(a, c, f, r)
 }
 
 func forgetConflict(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, ref string) error {

@@ -191,6 +191,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.Eventually("status", `node web1: .* cannot be stopped yet: app has 2 available and needs at least 2`)
 	f.Succeed("machine drain web1 --force --reason fire --dry-run", oneDown)
 	f.Expect(cmdutil.ExitFailed, "n\n", "machine drain web1 --force --reason fire", oneDown, "nothing was changed", "use --yes")
+	f.Expect(cmdutil.ExitFailed, "n\n", "machine drain web1 web2 --force --reason fire", "nothing was changed")
 	f.Expect(cmdutil.ExitFailed, "n\n", "machine remove web1 --force --reason fire", oneDown, "nothing was changed")
 	if out := f.Succeed("audit ls -o json"); strings.Contains(out, "fire") {
 		t.Errorf("a forced drain took effect without confirmation:\n%s", out)

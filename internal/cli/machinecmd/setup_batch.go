@@ -205,18 +205,17 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 	confirmed := map[string]string{}
 	if o.Flags.Yes { // checkArgs and checkDigest have made sure that --confirm matches
 		given := strings.FieldsFunc(o.Flags.Serial, func(r rune) bool { return r == ',' })
-		unknown := slices.Clone(given)
 		var missing []string
 		for _, e := range review.Entries() {
-			unknown = slices.DeleteFunc(unknown, func(s string) bool { return s == e.Serial() })
-			if confirmed[e.Plan.ServerUUID] = ""; slices.Contains(given, e.Serial()) {
-				confirmed[e.Plan.ServerUUID] = e.Serial()
+			confirmed[e.Plan.ServerUUID] = ""
+			if i := slices.Index(given, e.Serial()); i >= 0 { // once for each, because the sleds of a chassis can share one
+				confirmed[e.Plan.ServerUUID], given = e.Serial(), slices.Delete(given, i, i+1)
 			} else if e.NeedsSerial() {
 				missing = append(missing, e.Serial())
 			}
 		}
-		if len(unknown) > 0 {
-			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", unknown[0])
+		if len(given) > 0 {
+			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", given[0])
 		}
 		return confirmed, requireSerials(missing)
 	}

@@ -20,7 +20,7 @@ var removalWays = []struct{ action, situation, effect string }{
 	{"node-erase", "It has been removed, and its data must be destroyed",
 		"All of its disks are erased and verified. Each gets a signed certificate."},
 	{"registration-delete", "It is disabled or was never approved, and should not be listed",
-		"Its registration and keys are deleted. Nothing is stopped or erased."},
+		"Its registration and keys are deleted. If it still has a node, that is permanently decommissioned. No disk is erased."},
 }
 
 // removalAction changes nothing itself. Each answer opens the dialog of one operation, which has

@@ -49,6 +49,7 @@ var registrationActions = []machineAction{
 			d.Text = "The machine's keys are deleted, and it cannot boot from the network until you enable its boot record. No data is erased."
 			if isLiveNode(m.MachineView) {
 				d.Details = append(d.Details, notice{Tone: display.Danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
+				confirmMachine(d, m.MachineView)
 			}
 			d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, m)
 			d.Command, d.Done, d.Location = command("machine", "forget", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"

@@ -21,8 +21,8 @@ var subjectTypes = append(slices.Clone(webhooks.SubjectTypes), strings.TrimSuffi
 // for them. Whatever it does not know, and a filter that cannot match, is a CodeInvalid problem.
 func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q audit.Query, err error) {
 	q = audit.Query{Kind: f.Kind, People: f.People, Text: strings.TrimSpace(f.Search)}
-	if q.Text != "" && db.LimitOf(ctx) != nil { // a match would confirm a name that the response hides
-		return q, api.Problemf(api.CodeForbidden, "an operator who is limited to a selector cannot search the audit log for text; use the other filters")
+	if (q.Text != "" || f.Archived) && db.LimitOf(ctx) != nil { // a match would confirm what the response hides
+		return q, api.Problemf(api.CodeForbidden, "an operator who is limited to a selector can neither search the audit log for text nor read its archives")
 	}
 	if f.Kind != "" {
 		if err := audit.CheckKind("kind", f.Kind, subjectTypes); err != nil {

@@ -149,3 +149,16 @@ func TestRequestsThatCannotBeShared(t *testing.T) {
 		t.Errorf("an error that is not about a machine: got %v", err)
 	}
 }
+
+func TestRebuildDestroysUnusedMembersOfTheOldPool(t *testing.T) {
+	r := newRack(1)
+	m := r.machines[0]
+	review, err := approval.Plan(r.machines, api.SetupRequest{}, func(uuid string, q api.SetupRequest) (api.SetupPlan, error) {
+		p, err := r.plan(uuid, q)
+		p.Unused = []api.UnusedDisk{{Disk: api.Disk{Path: "/dev/sdc", Size: 960e9, Contents: []api.Content{{Kind: "btrfs", Stamp: m.ServerUUID}}}}}
+		return p, err
+	})
+	if got := fmt.Sprint(review.Groups); err != nil || strings.Contains(got, "untouched") || !strings.Contains(got, "destroyed with the old pool") {
+		t.Errorf("%v: %s", err, got)
+	}
+}

@@ -128,10 +128,17 @@ func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
 		fate := "left untouched"
 		if slices.ContainsFunc(p.Members(), func(member api.Disk) bool { return member.Path == d.Path }) {
 			fate = "will be destroyed"
+		} else if inOldPool(d, p) {
+			fate = "destroyed with the old pool"
 		}
 		e.Data = append(e.Data, fmt.Sprintf("%s: %s (%s)", d.Path, explain.DiskContents(d.Contents, p.ServerUUID), fate))
 	}
 	return e
+}
+
+// inOldPool reports whether d holds part of the machine's own pool, which a rebuild destroys whole.
+func inOldPool(d api.Disk, p api.SetupPlan) bool {
+	return slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Stamp != "" && c.Stamp == p.ServerUUID })
 }
 
 // describe returns what must be equal for machines to share a group. Every result has the same names.
@@ -167,7 +174,11 @@ func describe(m api.MachineView, p api.SetupPlan) []Fact {
 	add(" as log", p.Logs)
 	add(" as cache", p.Cache)
 	for _, u := range p.Unused {
-		untouched = append(untouched, describeDisk(u.Disk))
+		if inOldPool(u.Disk, p) {
+			add(" with the old pool", []api.Disk{u.Disk})
+		} else {
+			untouched = append(untouched, describeDisk(u.Disk))
+		}
 	}
 	return []Fact{
 		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")}, {"erases", tally(erased)},
