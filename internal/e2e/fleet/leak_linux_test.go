@@ -245,7 +245,22 @@ func servePodman(t *testing.T, socket string) {
 		service.Process.Kill()
 		service.Wait()
 		hosttest.Run(t, exec.Command(podman, "rm", "--all", "--force"))
+		// conmon runs "podman container cleanup" afterwards, which would create dir again.
+		for deadline := time.Now().Add(testbed.Patience); isUsedByProcess(dir) && time.Now().Before(deadline); {
+			time.Sleep(50 * time.Millisecond)
+		}
 	})
+}
+
+// isUsedByProcess reports whether the arguments of any process mention dir.
+func isUsedByProcess(dir string) bool {
+	files, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
+	for _, file := range files {
+		if args, err := os.ReadFile(file); err == nil && bytes.Contains(args, []byte(dir)) {
+			return true
+		}
+	}
+	return false
 }
 
 // serveLibvirt stands in for libvirtd. It accepts connections and answers every other call with
