@@ -23,7 +23,7 @@ var (
 	anyCount   = regexp.MustCompile(`\b\d+ (entries)|(entry|to) \d+\b`)
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
 	anyLoad    = regexp.MustCompile(`\nload  .*\ncpu .*\nmemory .*\nfilesystems .*\nuptime .*\n`) // absent until the agent's first poll
-	anyKey     = regexp.MustCompile(`(?m)^(key +)\S+$`)
+	anyKey     = regexp.MustCompile(`(?m)(^key +|by key:)\w+`)
 	cellBreak  = regexp.MustCompile(` {2,}`)
 )
 
