@@ -46,7 +46,7 @@ var (
 	}
 	// OpEnroll is not retried after a lost response; the caller should retry with the same nonce.
 	OpEnroll = &Operation{
-		Route: "POST /v1/agent/enrol", Actions: []Action{ActRegister},
+		Route: "POST /v1/agent/enroll", Actions: []Action{ActRegister},
 		ID: "enroll", Summary: "Redeem an enrollment token for an agent key",
 		Limits: Limits{Body: DefaultBodyLimit, Stores: "one machine for each token"},
 	}

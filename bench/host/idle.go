@@ -53,9 +53,9 @@ func measureIdle(s settings, dir, program string) (i idleUsage, err error) {
 		return i, err
 	}
 	state := filepath.Join(dir, "idle-state")
-	enrol := exec.CommandContext(ctx, program, "enrol", "--token", "-", "--state", state, "--uuid", "6d757374-6572-4265-8e63-680000000001")
-	enrol.Stdin = strings.NewReader(issued.Token)
-	if out, err := enrol.CombinedOutput(); err != nil {
+	enroll := exec.CommandContext(ctx, program, "enroll", "--token", "-", "--state", state, "--uuid", "6d757374-6572-4265-8e63-680000000001")
+	enroll.Stdin = strings.NewReader(issued.Token)
+	if out, err := enroll.CombinedOutput(); err != nil {
 		return i, fmt.Errorf("cannot enroll: %w: %s", err, out)
 	}
 	run := exec.CommandContext(ctx, program, "run", "--state", state)

@@ -71,7 +71,7 @@ var floods = []flood{
 		return func(i int) { s.hold(s.send(i%200, nil, string(text))) }
 	}},
 	{"slow bodies", false, 8, 400, func(s *floodSite) func(int) {
-		text := "POST /v1/agent/enrol HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n\"" + strings.Repeat("x", 990_000)
+		text := "POST /v1/agent/enroll HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n\"" + strings.Repeat("x", 990_000)
 		return func(i int) { s.hold(s.send(i%200, nil, text)) }
 	}},
 	{"slow readers", false, 8, 500, func(s *floodSite) func(int) {
@@ -89,7 +89,7 @@ var floods = []flood{
 		}
 	}},
 	{"anonymous JSON", false, 32, 200, func(s *floodSite) func(int) {
-		return s.poster(s.webClients(32, nil), "", "POST /v1/agent/enrol",
+		return s.poster(s.webClients(32, nil), "", "POST /v1/agent/enroll",
 			repeated(`{"sysinfo":[`, "{}", "]}", 300_000), repeated(`{"token_id":[`, `{"a":1}`, "]}", 24_000), bytes.Repeat([]byte("["), 1<<20))
 	}},
 	{"node JSON", true, 8, 30, func(s *floodSite) func(int) {
@@ -310,9 +310,9 @@ func (s *floodSite) startAgent() (log *testbed.Buffer, nodeID string) {
 	token, err := s.admin.IssueEnrollmentToken(s.Context(), api.IssueEnrollmentTokenRequest{})
 	check(s, err)
 	state := filepath.Join(s.TempDir(), "agent")
-	enroll, log := startProgram(s.T, runAsAgent, token.Token, "enrol", "--token", "-", "--state", state, "--uuid", uuid.NewString())
+	enroll, log := startProgram(s.T, runAsAgent, token.Token, "enroll", "--token", "-", "--state", state, "--uuid", uuid.NewString())
 	if err := enroll.Wait(); err != nil {
-		s.Fatalf("muster-host enrol: %v\n%s", err, log)
+		s.Fatalf("muster-host enroll: %v\n%s", err, log)
 	}
 	_, log = startProgram(s.T, runAsAgent, "", "run", "--state", state)
 	waitUntil(s, "the agent is linked", func() bool {

@@ -140,7 +140,7 @@ func newDrill(t *testing.T) *drill {
 func (d *drill) startAgent() string {
 	issued, err := d.admin.IssueEnrollmentToken(d.Context(), api.IssueEnrollmentTokenRequest{})
 	check(d, err)
-	enroll := exec.Command(filepath.Join(d.bin, "muster-host"), "enrol", "--token", "-", "--state", d.path("agent"), "--uuid", "6d757374-6572-4000-8000-000000000001")
+	enroll := exec.Command(filepath.Join(d.bin, "muster-host"), "enroll", "--token", "-", "--state", d.path("agent"), "--uuid", "6d757374-6572-4000-8000-000000000001")
 	enroll.Stdin = strings.NewReader(issued.Token)
 	if out, err := enroll.CombinedOutput(); err != nil {
 		d.Fatalf("%v: %s", err, out)

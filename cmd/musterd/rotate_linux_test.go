@@ -93,7 +93,7 @@ type agentProcess struct {
 
 func (s *installation) addNode(name string) *agentProcess {
 	a := &agentProcess{installation: s, name: name}
-	s.run("muster auth token issue | muster-host enrol --token - --uuid 4c4c4544-0000-4000-8000-000000000001 --state " + name)
+	s.run("muster auth token issue | muster-host enroll --token - --uuid 4c4c4544-0000-4000-8000-000000000001 --state " + name)
 	a.resume()
 	waitUntil(s.T, name+" has a certificate", func() bool { a.id = a.identity().NodeID(); return a.id != "" })
 	file := filepath.Join(s.home, name+".txt")

@@ -249,7 +249,7 @@ func (w *walk) registerMachine(m *sim.Machine) {
 func (w *walk) redeemToken(m *sim.Machine) {
 	node, err := clitest.EnrollWithToken(w.t.Context(), w.fleet.ClientWith(""), m, m.Name, w.ids["WORD"])
 	w.ok(err)
-	w.writeMachineOutput("muster-host enrol --token -", "enrolled as node "+node+"\n")
+	w.writeMachineOutput("muster-host enroll --token -", "enrolled as node "+node+"\n")
 }
 
 // advanceClock moves the clock forward and logs in again, because an operator token

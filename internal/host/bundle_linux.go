@@ -46,7 +46,7 @@ func (s *store) selectBundle(name string, dryRun bool) (string, error) {
 		return "", fmt.Errorf("already bootstrapping a control plane from %s, so cannot switch to %s; run muster-host reconcile to continue", begun, file)
 	}
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enrol` to make it a node, or `muster-host apply FILE` to apply a file", file, describeBundles(filepath.Dir(file)))
+		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enroll` to make it a node, or `muster-host apply FILE` to apply a file", file, describeBundles(filepath.Dir(file)))
 	}
 	if begun == file || dryRun {
 		return file, nil
@@ -98,6 +98,6 @@ func (e *env) bootstrap(dir, file string, dryRun bool) error {
 		return err
 	}
 	fmt.Fprint(e.err, "muster-host: the control plane is up. To enroll this machine as a node, run:\n"+
-		"  muster auth token issue | muster-host enrol --token -\n")
+		"  muster auth token issue | muster-host enroll --token -\n")
 	return nil
 }

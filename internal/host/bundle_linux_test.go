@@ -44,7 +44,7 @@ func TestReconcileAppliesBundle(t *testing.T) {
 		t.Errorf("%d %s", code, text)
 	}
 	begun := "muster-host: bootstrapping a control plane from DIR/bundle/one.yaml\nmuster-host: 1 of 4: directory:DIR/etc\nmuster-host: 2 of 4: file:DIR/etc/motd\nmuster-host: 3 of 4: file:DIR/etc/where\nmuster-host: 4 of 4: action:once\n"
-	up := "muster-host: the control plane is up. To enroll this machine as a node, run:\n  muster auth token issue | muster-host enrol --token -\n"
+	up := "muster-host: the control plane is up. To enroll this machine as a node, run:\n  muster auth token issue | muster-host enroll --token -\n"
 	made := "changed  directory:DIR/etc  created\nchanged  file:DIR/etc/motd  created\nchanged  file:DIR/etc/where  created\nchanged  action:once  ran\noutcome: changed (4 changed)\n"
 	b.expect("", 0, begun+made+up, "reconcile", "--bundle", "DIR/bundle/one.yaml")
 	b.expect("", 0, begun+"outcome: ok (4 ok)\n"+up, "reconcile")
@@ -66,7 +66,7 @@ func TestReconcileAppliesBundle(t *testing.T) {
 func TestReconcileWithoutABundle(t *testing.T) {
 	b := newTestHost(t)
 	code, text := b.run("", "reconcile", "--bundle", "DIR/none.yaml")
-	if code != exitFailed || !strings.Contains(text, "no bundle DIR/none.yaml to bootstrap one from (install the package muster). Run `muster-host enrol` to make it a node") {
+	if code != exitFailed || !strings.Contains(text, "no bundle DIR/none.yaml to bootstrap one from (install the package muster). Run `muster-host enroll` to make it a node") {
 		t.Errorf("%d %s", code, text)
 	}
 }

@@ -29,12 +29,12 @@ const (
 	enrollRetryDelay = 2 * time.Second // delay between attempts
 )
 
-// enrollCommand implements "muster-host enrol". It enrolls this machine with an
+// enrollCommand implements "muster-host enroll". It enrolls this machine with an
 // enrollment token.
 func enrollCommand(ctx context.Context, e *env) error {
 	var from, uuid string
 	dir, again := stateDir, false
-	err := e.parseFlags("enrol", func(f *flag.FlagSet) {
+	err := e.parseFlags("enroll", func(f *flag.FlagSet) {
 		f.Usage = func() { printEnrollHelp(f) }
 		f.BoolVar(&again, "again", false, "re-enroll an enrolled machine: replace its credential but keep its managed resources")
 		f.StringVar(&from, "token", "", "where to read the enrollment token: - for standard input, or @FILE (default: prompt)")
@@ -86,12 +86,12 @@ func (e *env) obtainToken(from string) (string, error) {
 		defer f.Close()
 		return readToken(f)
 	case from != "":
-		fmt.Fprintln(e.err, "muster-host enrol: --token takes - (standard input) or @FILE, never the token itself, because every user on this machine can read arguments; if you passed a token, revoke it")
+		fmt.Fprintln(e.err, "muster-host enroll: --token takes - (standard input) or @FILE, never the token itself, because every user on this machine can read arguments; if you passed a token, revoke it")
 		return "", exitStatus(exitUsage)
 	}
 	in, ok := e.in.(*os.File)
 	if !ok || !term.IsTerminal(int(in.Fd())) {
-		fmt.Fprintln(e.err, "muster-host enrol: cannot prompt for the token without a terminal; use --token - for standard input, or --token @FILE")
+		fmt.Fprintln(e.err, "muster-host enroll: cannot prompt for the token without a terminal; use --token - for standard input, or --token @FILE")
 		return "", exitStatus(exitUsage)
 	}
 	fmt.Fprint(e.err, "Enrollment token (not shown): ")

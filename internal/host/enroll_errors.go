@@ -16,7 +16,7 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// Exit statuses of enrol, for automated installers. Each of them leaves the machine
+// Exit statuses of enroll, for automated installers. Each of them leaves the machine
 // unchanged.
 const (
 	exitTokenDamaged = 10 + iota
@@ -52,7 +52,7 @@ var enrollStatuses = []struct {
 }
 
 func printEnrollHelp(f *flag.FlagSet) {
-	fmt.Fprint(f.Output(), `usage: muster-host enrol [--token - | --token @FILE] [flags]
+	fmt.Fprint(f.Output(), `usage: muster-host enroll [--token - | --token @FILE] [flags]
 
 Enrolls this machine with a token from "muster auth token issue". The token holds the
 control plane's URL, the fingerprint of its CA, and a single-use secret. The

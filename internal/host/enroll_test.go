@@ -31,7 +31,7 @@ func (c *controlPlane) newToken(t *testing.T, change func(*enrolltoken.Token)) s
 
 func TestEnroll(t *testing.T) {
 	c := newControlPlane(t)
-	c.reply["/v1/agent/enrol"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
+	c.reply["/v1/agent/enroll"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
 	file := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(file, []byte(c.newToken(t, nil)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func TestEnroll(t *testing.T) {
 	for from, in := range map[string]string{"-": c.newToken(t, nil) + "\n", "@" + file: ""} {
 		state := t.TempDir()
 		var out bytes.Buffer
-		args := []string{"enrol", "--token", from, "--state", state, "--uuid", machine}
+		args := []string{"enroll", "--token", from, "--state", state, "--uuid", machine}
 		if code := runCommand(t.Context(), args, strings.NewReader(in), &out, &out); code != 0 || !strings.Contains(out.String(), "node N1") || strings.Contains(out.String(), "planted") {
 			t.Fatalf("%s: status %d\n%s", from, code, out.String())
 		}
@@ -73,7 +73,7 @@ func TestEnrollSendsNothing(t *testing.T) {
 		"no file":             {"@/no/such", "", exitFailed, "/no/such"},
 	} {
 		var out bytes.Buffer
-		code := runCommand(t.Context(), []string{"enrol", "--token", k.from, "--state", t.TempDir(), "--uuid", machine}, strings.NewReader(k.in), &out, &out)
+		code := runCommand(t.Context(), []string{"enroll", "--token", k.from, "--state", t.TempDir(), "--uuid", machine}, strings.NewReader(k.in), &out, &out)
 		if code != k.code || !strings.Contains(out.String(), k.wantText) || strings.Contains(out.String(), good[10:40]) {
 			t.Errorf("%s: status %d: %s", name, code, out.String())
 		}
@@ -85,10 +85,10 @@ func TestEnrollSendsNothing(t *testing.T) {
 
 func TestEnrollRejected(t *testing.T) {
 	c := newControlPlane(t)
-	c.reply["/v1/agent/enrol"] = api.Problemf(api.CodeConflict, "enrolment token q2qywnguwzb4 was used already")
+	c.reply["/v1/agent/enroll"] = api.Problemf(api.CodeConflict, "enrollment token q2qywnguwzb4 was used already")
 	state := t.TempDir()
 	var out bytes.Buffer
-	if code := runCommand(t.Context(), []string{"enrol", "--token", "-", "--state", state, "--uuid", machine}, strings.NewReader(c.newToken(t, nil)), &out, &out); code != exitRefused || !strings.Contains(out.String(), "used already") {
+	if code := runCommand(t.Context(), []string{"enroll", "--token", "-", "--state", state, "--uuid", machine}, strings.NewReader(c.newToken(t, nil)), &out, &out); code != exitRefused || !strings.Contains(out.String(), "used already") {
 		t.Errorf("status %d: %s", code, out.String())
 	}
 	if left, _ := os.ReadDir(state); len(left) != 0 || len(c.requests) != 2 {
@@ -98,14 +98,14 @@ func TestEnrollRejected(t *testing.T) {
 
 func TestEnrollSavesProxy(t *testing.T) {
 	c := newControlPlane(t)
-	c.reply["/v1/agent/enrol"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
+	c.reply["/v1/agent/enroll"] = api.EnrollReply{NodeID: "N1", APIKey: "mus_planted"}
 	state := t.TempDir()
 	enroll := func(proxyURL string, want int) {
 		t.Helper()
 		t.Setenv("HTTPS_PROXY", proxyURL)
 		var out bytes.Buffer
 		token := strings.NewReader("\ufeff" + c.newToken(t, nil) + " \r\n")
-		if got := runCommand(t.Context(), []string{"enrol", "--token", "-", "--state", state, "--uuid", "4c4c4544-0043-5810-8032-b8c04f503533"}, token, &out, &out); got != want || strings.Contains(out.String(), "hunter2") {
+		if got := runCommand(t.Context(), []string{"enroll", "--token", "-", "--state", state, "--uuid", "4c4c4544-0043-5810-8032-b8c04f503533"}, token, &out, &out); got != want || strings.Contains(out.String(), "hunter2") {
 			t.Fatalf("exit status %d, want %d and no password: %s", got, want, &out)
 		}
 	}

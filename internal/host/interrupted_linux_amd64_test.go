@@ -58,7 +58,7 @@ func TestEnrollInterruptedForReal(t *testing.T) {
 		}
 		var at point
 		var text string
-		at, over, text = b.runAndKill(n, nil, nil, "enrol", "--token", "@"+token, "--uuid", machine)
+		at, over, text = b.runAndKill(n, nil, nil, "enroll", "--token", "@"+token, "--uuid", machine)
 		switch code, out := b.enroll(word); code {
 		case 0, exitEnrolled:
 		case exitTokenUsed:

@@ -28,10 +28,10 @@ func newRealPlane(t *testing.T, now func() time.Time) *realPlane {
 	return &realPlane{planetest.Start(t, control.Config{Listen: testbed.Address(), Now: now, Budget: &api.Budget{}})}
 }
 
-// enroll runs the enrol command with a token on standard input.
+// enroll runs the enroll command with a token on standard input.
 func (b *testHost) enroll(token string, more ...string) (int, string) {
 	var out bytes.Buffer
-	code := runCommand(b.t.Context(), append([]string{"enrol", "--token", "-", "--state", b.state, "--uuid", machine}, more...), strings.NewReader(token), &out, &out)
+	code := runCommand(b.t.Context(), append([]string{"enroll", "--token", "-", "--state", b.state, "--uuid", machine}, more...), strings.NewReader(token), &out, &out)
 	return code, out.String()
 }
 
@@ -186,7 +186,7 @@ declaration. The machine re-enrolls as the same node, with a token from
 'muster auth token issue --as NODE':
 
 '''text
-# muster-host enrol --token -
+# muster-host enroll --token -
 %s# muster-host run
 %s'''
 

@@ -48,7 +48,7 @@ const usage = `usage: muster-host COMMAND [flags]
   survey     show the disks and their contents (read-only)
   version    show the version of this program
   register   enroll this machine with a claim code that an operator approves
-  enrol      enroll this machine with an enrollment token
+  enroll     enroll this machine with an enrollment token
   run        run the agent (started by init or a service manager)
   ticket     verify a ticket presented to this machine
 ` + systemUsage + `
@@ -77,7 +77,7 @@ var commands = map[string]func(ctx context.Context, e *env) error{
 	"survey":    surveyCommand,
 	"version":   versionCommand,
 	"register":  registerCommand,
-	"enrol":     enrollCommand,
+	"enroll":    enrollCommand,
 	"run":       runAgent,
 	"ticket":    checkTicket,
 }

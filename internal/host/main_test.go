@@ -29,7 +29,7 @@ func TestCommandLine(t *testing.T) {
 		{nil, 0, "usage: muster-host"},
 		{[]string{"help"}, 0, "register"},
 		{[]string{"wipe"}, exitUsage, `unknown command "wipe"`},
-		{[]string{"enroll"}, exitUsage, `unknown command "enroll": did you mean enrol?`},
+		{[]string{"enrol"}, exitUsage, `unknown command "enrol": did you mean enroll?`},
 		{[]string{"brief"}, exitUsage, "did you mean briefing?"},
 		{[]string{"version"}, 0, "muster-host unknown"},
 		{[]string{"version", "--output", "json"}, 0, fmt.Sprintf(`"capability": %d`, api.Capability)},

@@ -93,7 +93,7 @@ func awaitCredential(ctx context.Context, e *env, file string) (setup.Credential
 			return c, err
 		}
 		if !waited {
-			e.logf("hosted: waiting for a credential in %s; run `muster-host enrol` or `muster-host register` to get one", filepath.Dir(file))
+			e.logf("hosted: waiting for a credential in %s; run `muster-host enroll` or `muster-host register` to get one", filepath.Dir(file))
 			waited = true
 			debug.FreeOSMemory()
 		}

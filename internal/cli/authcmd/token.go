@@ -22,7 +22,7 @@ a claim code. The token is a single string that contains the control plane's add
 its certificate fingerprint and a secret. It can be used once and expires after an hour
 by default. On the machine, run:
 
-  muster-host enrol --token -`,
+  muster-host enroll --token -`,
 		tokenIssue(a), tokenLs(a), tokenRevoke(a))
 	a.Complete(c, cmdutil.CompleteNodes, "--as")
 	return a.Complete(c, completeTokens, "ID")

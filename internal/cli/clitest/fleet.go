@@ -285,7 +285,7 @@ func ReadEnvFile(t testing.TB, file string) map[string]string {
 	return vars
 }
 
-// EnrollWithToken does what "muster-host enrol" does, and returns the node's ID.
+// EnrollWithToken does what "muster-host enroll" does, and returns the node's ID.
 func EnrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, hostname, token string) (string, error) {
 	t, err := enrolltoken.Decode(token)
 	if err = errors.Join(err, m.PowerOn()); err != nil {

@@ -393,7 +393,7 @@ func (s *setup) printResult() error {
 	}
 	next := "power on a machine, find its serial number with muster machine ls, and run: muster machine approve SERIAL --wait"
 	if s.o.iface == "" {
-		next = "make this server a node with: muster auth token issue | muster-host enrol --token -"
+		next = "make this server a node with: muster auth token issue | muster-host enroll --token -"
 	}
 	return s.a.PrintResult(map[string]string{"url": c.URL}, func(w io.Writer) {
 		fmt.Fprintln(w, "\nmuster is running, and starts again after a reboot")

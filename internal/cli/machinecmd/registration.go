@@ -100,7 +100,7 @@ func registrationTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done strin
 			return a.PrintResult(r, func(w io.Writer) {
 				printRegistrationResult(a, w, r, done)
 				if e == lifecycle.Disable && r.Tombstone == nil {
-					fmt.Fprintf(a.Stderr, "to re-enable it: muster auth token issue, then muster-host enrol --again on the machine; other options: muster machine explain %s\n", cmdutil.MachineRef(r))
+					fmt.Fprintf(a.Stderr, "to re-enable it: muster auth token issue, then muster-host enroll --again on the machine; other options: muster machine explain %s\n", cmdutil.MachineRef(r))
 				}
 			})
 		}),

@@ -41,7 +41,7 @@ func enrollmentPage(r *request) (*page, error) {
 	return p.add(
 		columns{netbootCard(r, policy), stack{
 			newCard("With a token", paragraph("For a server that already runs an operating system. Install muster-host, run this command on it and paste the token. Its disks are not changed."),
-				code{Text: "muster-host enrol"}).withButtons(r.button("token-issue")),
+				code{Text: "muster-host enroll"}).withButtons(r.button("token-issue")),
 			newCard("With a claim code", paragraph("The server registers itself and shows a code on its screen, which you enter here. \"musterd ca\" prints the fingerprint."),
 				code{Text: "muster-host register --url URL --ca-fingerprint FINGERPRINT"}).withButtons(r.button("approve-code")),
 		}},
@@ -191,7 +191,7 @@ var enrollmentActions = []*action{{
 			t, err := r.api.IssueEnrollmentToken(ctx, n)
 			d.Done = "Issued token " + t.ID
 			d.Result = append(shownOnce("Token", t.Token, "It works once and expires "+relativeTime(t.ExpiresAt, r.now)+". "+sentence(orZero(t.EnrollmentOutcome).Reason)),
-				code{"On the server, run this command and paste the token", "muster-host enrol"})
+				code{"On the server, run this command and paste the token", "muster-host enroll"})
 			return err
 		}
 		return nil

@@ -197,12 +197,12 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 	s.addStatus("its key is revoked; run muster-host register on the machine to make it pending again")
 	deleteEffect := "deletes it, provided it has no placements or claims"
 	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
-		s.suggest("auth token issue", "issues a token to enroll it again with muster-host enrol")
+		s.suggest("auth token issue", "issues a token to enroll it again with muster-host enroll")
 	} else {
 		node := r.EnrollmentOutcome.NodeID
 		deleteEffect += "; this also removes its node and disks and leaves no tombstone, so expunge a stolen machine first"
 		s.addStatus("its node is %s", Held(r.State))
-		s.suggest("auth token issue --as "+node, "issues a token to enroll it as the same node with muster-host enrol --again")
+		s.suggest("auth token issue --as "+node, "issues a token to enroll it as the same node with muster-host enroll --again")
 		s.suggest("machine expunge "+node+" --reason REASON", "removes it permanently; its placements are marked lost and replaced")
 	}
 	s.suggestVerb("factory-reset", "resets it for a new setup, provided it has no placements or claims")

@@ -129,7 +129,7 @@ func TestErasureForReal(t *testing.T) {
 		t.Fatal(err)
 	}
 	const node = "5ca1ab1e-0000-4000-8000-000000000001"
-	s.run(true, "muster-host enrol --state agent --token @token --uuid "+node, "")
+	s.run(true, "muster-host enroll --state agent --token @token --uuid "+node, "")
 	killAgent := s.start("muster-host run --state agent", t.Output())
 	s.waitFor("muster disk ls --unadopted", func(out []byte) bool { return bytes.Contains(out, []byte("LAB7X1")) })
 	s.waitFor("muster machine ls", func(out []byte) bool { return bytes.Contains(out, []byte(" connected")) })

@@ -281,7 +281,7 @@ func (m *realMachine) enroll(labels map[string]string) {
 	if err := os.WriteFile(token, []byte(m.plane.IssueToken("")), 0o600); err != nil {
 		m.Fatal(err)
 	}
-	m.mustExec("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
+	m.mustExec("/shared/muster-host", "enroll", "--again", "--token", "@/shared/"+m.name+"/token", "--uuid", m.uuid)
 	nodes, err := api.All(m.Context(), m.Admin.Nodes, api.NodeFilter{})
 	if err != nil {
 		m.Fatal(err)

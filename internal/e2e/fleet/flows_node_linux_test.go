@@ -178,7 +178,7 @@ func flowExpunge(t *testing.T, f *realFleet) {
 	f.waitUntil("it stays stopped after a reboot", func() bool {
 		return strings.Contains(m.mustExec("sh", "-c", "/shared/muster-host briefing || true"), "remains stopped") && m.servingReplica() == ""
 	})
-	if out, err := m.exec("sh", "-c", "/shared/muster-host enrol --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
+	if out, err := m.exec("sh", "-c", "/shared/muster-host enroll --again --token @/shared/"+m.name+"/token --uuid "+m.uuid); err == nil {
 		t.Errorf("it enrolled again: %s", out)
 	}
 	if now, err := f.Admin.Declaration(t.Context(), node); err != nil || now.Generation != delivered.Generation {

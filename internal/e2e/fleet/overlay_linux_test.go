@@ -84,7 +84,7 @@ func TestPlacedWireGuard(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(c.dir, "token"), []byte(f.IssueToken(c.node)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.mustExec("/shared/muster-host", "enrol", "--again", "--token", "@/shared/"+c.name+"/token", "--uuid", c.uuid)
+	c.mustExec("/shared/muster-host", "enroll", "--again", "--token", "@/shared/"+c.name+"/token", "--uuid", c.uuid)
 	c.mustExec("systemctl", "start", "muster-host")
 	f.waitUntil("c is back at its address", connected)
 	if now := c.detail().Overlay; now.Address != toC || now.PublicKey == firstKey {

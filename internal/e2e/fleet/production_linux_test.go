@@ -203,7 +203,7 @@ func (s *productionSite) startSecondBooter() {
 
 func (s *productionSite) enrollAgent() {
 	s.agent.sh("apt-get install /shared/dist/muster-host_*.deb")
-	s.enroll("muster-host enrol")
+	s.enroll("muster-host enroll")
 	s.requireDelivery("enrolled")
 }
 
@@ -348,7 +348,7 @@ func (s *productionSite) checkProxy() {
 
 	s.tools.sh("systemctl start tinyproxy")
 	s.agent.sh(cutOff)
-	s.enroll("env "+strings.ReplaceAll(setting, "\n", " ")+"muster-host enrol --again", "--as", s.agent.name)
+	s.enroll("env "+strings.ReplaceAll(setting, "\n", " ")+"muster-host enroll --again", "--as", s.agent.name)
 	if got, want := s.agent.sh("stat -c %a "+file+"; cat "+file), "600\n"+strings.TrimSpace(setting); got != want {
 		s.Errorf("enrollment saved %q, want %q", got, want)
 	}

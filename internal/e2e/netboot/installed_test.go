@@ -139,10 +139,10 @@ func (in *installer) boot(all ...*installedMachine) {
 	}
 }
 
-func (m *installedMachine) enrol() {
+func (m *installedMachine) enroll() {
 	m.in.t.Helper()
 	token := strings.TrimSpace(must[string](m.in.t)(m.in.CLI(m.in.ctx, "auth", "token", "issue")))
-	m.hidden("echo " + token + " | muster-host enrol --token -")
+	m.hidden("echo " + token + " | muster-host enroll --token -")
 }
 
 // hidden is run for a command that contains a secret.

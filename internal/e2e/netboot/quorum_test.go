@@ -199,7 +199,7 @@ func (r *rack) join(all ...*installedMachine) {
 	r.t.Helper()
 	r.boot(all...)
 	for _, m := range all {
-		m.enrol()
+		m.enroll()
 	}
 	for _, m := range all {
 		awaitLinked(r.t, r.ctx, r.installer.Site, m.Machine, time.Time{})

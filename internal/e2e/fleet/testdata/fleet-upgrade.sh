@@ -44,7 +44,7 @@ rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*
 dpkg --install /shared/0.0.1/*.deb
 systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true muster machine ls
-muster auth token issue | muster-host enrol --token -
+muster auth token issue | muster-host enroll --token -
 node=$(muster machine ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 muster image agent add /shared/0.0.*

@@ -35,7 +35,7 @@ muster-host install-service
 # The running service picks up the enrollment and applies a declaration.
 systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true muster machine ls
-muster auth token issue | muster-host enrol --token -
+muster auth token issue | muster-host enroll --token -
 node=$(muster machine ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 echo '{"resources": [{"file": {"path": "/etc/hello", "content": "hello"}}]}' | muster machine config set "$node" -
 until_true test -e /etc/hello

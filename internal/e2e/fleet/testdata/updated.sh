@@ -37,7 +37,7 @@ printf '[Timer]\nOnActiveSec=\nOnUnitActiveSec=\nOnActiveSec=2s\nOnUnitActiveSec
 apt-get -qq -y install muster-host=0.0.1 </dev/null
 systemd-run --quiet --unit musterd /shared/bin/musterd
 until_true muster machine ls
-muster auth token issue | muster-host enrol --token -
+muster auth token issue | muster-host enroll --token -
 node=$(muster machine ls -o json | grep -o '"node_id": "[^"]*"' | cut -d '"' -f 4)
 until_true proven
 
