@@ -111,7 +111,7 @@ type RegisterStatus struct {
 // A RefreshRequest replaces the control plane's information about an enrolled machine.
 type RefreshRequest struct {
 	Hostname string          `json:"hostname,omitempty"`
-	Epoch    int64           `json:"setup_epoch,omitempty"` // number (epoch) of the setup attempt that created the agent's credential
+	Attempt  int64           `json:"setup_attempt,omitempty"` // number of the setup attempt that created the agent's credential
 	Sysinfo  json.RawMessage `json:"sysinfo,omitempty"`
 	Disks    []Disk          `json:"disks,omitempty"`
 	Version  string          `json:"version,omitempty"` // version of the agent

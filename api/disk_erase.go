@@ -102,8 +102,8 @@ type ErasurePlan struct {
 	NodeName string `json:"node_name,omitempty"`
 	Disk     Disk   `json:"disk"`              // with the contents that the agent last reported
 	DiskID   string `json:"disk_id,omitempty"` // empty if the node never adopted the disk
-	// Epoch numbers the erasures of this disk on this node, so that an approval works once.
-	Epoch int64 `json:"epoch"`
+	// Attempt numbers the erasures of this disk on this node, so that an approval works once.
+	Attempt int64 `json:"attempt"`
 	// Digest covers the other fields, except for the node's name and the disk's path.
 	Digest string `json:"digest"`
 }

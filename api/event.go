@@ -51,7 +51,7 @@ const ProgressKind = "registration.progress"
 // A ProgressDetail is the detail of a progress event.
 type ProgressDetail struct {
 	OperationID string `json:"operation_id"`
-	Epoch       int64  `json:"setup_epoch"`
+	Attempt     int64  `json:"setup_attempt"`
 	InstallLine
 }
 

@@ -6,7 +6,7 @@ import "time"
 type MachineErasurePlan struct {
 	Disks   []ErasurePlan `json:"disks"`
 	Skipped []SkippedDisk `json:"skipped,omitempty"`
-	// Digest covers the machine, and the identity, size and epoch of each disk. It does not cover
+	// Digest covers the machine, and the identity, size and attempt of each disk. It does not cover
 	// their contents, which change until the node has left.
 	Digest string `json:"digest"`
 }

@@ -114,7 +114,7 @@ type Registration struct {
 	ClaimCodeExpires *time.Time `json:"claim_code_expires_at,omitempty"`
 	BoundKeyID       string     `json:"bound_api_key_id,omitempty"`
 
-	SetupEpoch     int64      `json:"setup_epoch,omitempty"`
+	SetupAttempt   int64      `json:"setup_attempt,omitempty"`
 	SetupDeadline  *time.Time `json:"setup_deadline,omitempty"`
 	BundleTaken    bool       `json:"bundle_taken,omitempty"`
 	OperationID    string     `json:"operation_id,omitempty"`

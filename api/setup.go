@@ -184,14 +184,14 @@ type SetupApproval struct {
 type SetupGrant struct {
 	Registration Registration `json:"registration"`
 	OperationID  string       `json:"operation_id"`
-	Epoch        int64        `json:"setup_epoch"`
+	Attempt      int64        `json:"setup_attempt"`
 	Deadline     time.Time    `json:"setup_deadline"`
 }
 
 // An Install describes an approved setup to a booter. It contains no secrets.
 type Install struct {
 	ServerUUID  string    `json:"server_uuid"`
-	Epoch       int64     `json:"setup_epoch"`
+	Attempt     int64     `json:"setup_attempt"`
 	Session     string    `json:"session"` // the boot bus session that the approval is bound to
 	Taken       bool      `json:"taken"`
 	Deadline    time.Time `json:"deadline"`
@@ -203,7 +203,7 @@ type Install struct {
 // A TakeRequest requests the credential bundle of an approved setup, which is delivered
 // only once.
 type TakeRequest struct {
-	Epoch   int64  `json:"setup_epoch"`
+	Attempt int64  `json:"setup_attempt"`
 	Session string `json:"session"`
 }
 
@@ -211,15 +211,15 @@ type TakeRequest struct {
 // nodes, and Env holds the node-specific values. Its secrets are encrypted to the
 // public key that the machine announced. SmartOS announces none, and gets them unencrypted.
 type TakenBundle struct {
-	Epoch  int64             `json:"setup_epoch"`
-	Script string            `json:"script"`
-	Env    map[string]string `json:"env"`
+	Attempt int64             `json:"setup_attempt"`
+	Script  string            `json:"script"`
+	Env     map[string]string `json:"env"`
 }
 
 // A SetupOutcome reports the end of a setup. On success, Proof is the HMAC from the
 // script's success line, which shows that the machine decrypted its credentials.
 type SetupOutcome struct {
-	Epoch   int64    `json:"setup_epoch"`
+	Attempt int64    `json:"setup_attempt"`
 	Session string   `json:"session,omitempty"`
 	Proof   string   `json:"proof,omitempty"`
 	Reason  string   `json:"reason,omitempty"` // cause of a failure; truncated to 512 bytes

@@ -20,7 +20,7 @@ type SetupStep struct {
 // A SetupProgress is a batch of install log lines, oldest first. Session must be the
 // boot bus session that the setup's approval is bound to.
 type SetupProgress struct {
-	Epoch   int64       `json:"setup_epoch"`
+	Attempt int64       `json:"setup_attempt"`
 	Session string      `json:"session"`
 	Steps   []SetupStep `json:"steps"`
 	Dropped int         `json:"dropped,omitempty"` // number of earlier lines that the booter dropped
@@ -47,7 +47,7 @@ type InstallLine struct {
 type InstallLog struct {
 	OperationID string         `json:"operation_id"`
 	ServerUUID  string         `json:"server_uuid"`
-	Epoch       int64          `json:"setup_epoch"`
+	Attempt     int64          `json:"setup_attempt"`
 	StartedAt   time.Time      `json:"started_at"`
 	EndedAt     *time.Time     `json:"ended_at,omitempty"`
 	Outcome     InstallOutcome `json:"outcome"`
@@ -61,12 +61,11 @@ type InstallLog struct {
 	Stderr      string         `json:"stderr,omitempty"`
 }
 
-// An InstallQuery selects a setup attempt by operation ID, or by machine and attempt
-// number (epoch).
+// An InstallQuery selects a setup attempt by operation ID, or by machine and attempt number.
 type InstallQuery struct {
 	OperationID string
 	ServerUUID  string
-	Epoch       int64 // number of the setup attempt; 0 selects the newest
+	Attempt     int64 // number of the setup attempt; 0 selects the newest
 	After       int64 // return only lines with a higher number
 	// Wait is how long to wait for a new line or the end of the setup.
 	Wait time.Duration

@@ -344,7 +344,7 @@ func TestCloudImageFileIsStagedOnlyForAnInstall(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.do(func() {
-		p.installs = []api.Install{{ServerUUID: "11111111-2222-3333-4444-555555555555", Epoch: 1, CloudImage: ref}}
+		p.installs = []api.Install{{ServerUUID: "11111111-2222-3333-4444-555555555555", Attempt: 1, CloudImage: ref}}
 	})
 	waitFor(t, "the file is staged", func() bool { return b.stage.isInstallable(ref.Digest) })
 	if err := b.stage.blobs.Check(file.Digest); err != nil {
@@ -398,8 +398,8 @@ func TestFeedRewindReloadsDirectory(t *testing.T) {
 		return !one && two
 	})
 
-	// After a recovery the position may be higher than before; only the epoch tells.
-	p.do(func() { p.records, p.seq, p.epoch = map[string]api.BootRecord{}, 200, 1 })
+	// After a recovery the position may be higher than before; only the incarnation tells.
+	p.do(func() { p.records, p.seq, p.incarnation = map[string]api.BootRecord{}, 200, 1 })
 	waitFor(t, "the lost record is dropped", func() bool { _, ok := b.Directory().Record(mac(2)); return !ok })
 	waitFor(t, "the checkpoint is on disk, although no further response comes", func() bool {
 		text, _ := os.ReadFile(filepath.Join(cfg.Dir, "checkpoint"))

@@ -16,7 +16,7 @@ func TestDirectoryFollowsTheFeed(t *testing.T) {
 	before := d.Changed()
 	if invalid := d.Apply(0, api.BooterFeed{Seq: 7, Records: []api.BootRecord{
 		record("52:54:00:77:00:a1", api.Discovered, 5), record("52:54:00:77:00:a2", api.Enrolled, 7), record("nonsense", api.Enrolled, 6)},
-		Installs: []api.Install{{ServerUUID: "u", Epoch: 1}}}); len(invalid) != 1 {
+		Installs: []api.Install{{ServerUUID: "u", Attempt: 1}}}); len(invalid) != 1 {
 		t.Errorf("invalid records = %v, want 1", invalid)
 	}
 	select {
@@ -54,7 +54,7 @@ func TestDirectoryFollowsTheFeed(t *testing.T) {
 func TestDirectoryFromCacheResumesNoInstall(t *testing.T) {
 	d := newDirectory()
 	d.Apply(0, api.BooterFeed{Seq: 7, Records: []api.BootRecord{record("52:54:00:77:00:a2", api.Enrolled, 7)},
-		Installs: []api.Install{{ServerUUID: "u", Epoch: 1}}})
+		Installs: []api.Install{{ServerUUID: "u", Attempt: 1}}})
 	e := newDirectory()
 	e.restore(d.snapshot())
 	if _, ok := e.Record("52:54:00:77:00:a2"); !ok || len(e.Installs()) != 0 || e.Live() {

@@ -24,7 +24,7 @@ import (
 // A fakePlane is a small control plane for tests. It stores records, policy and images,
 // serves the feed, and can simulate an outage.
 type fakePlane struct {
-	epoch int64 // of its checkpoints; guarded by mu
+	incarnation int64 // of its checkpoints; guarded by mu
 
 	api.BooterService // nil; panics on methods that these tests do not use
 
@@ -131,7 +131,7 @@ func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait t
 }
 
 func (p *fakePlane) checkpoint() string {
-	return checkpoint.Checkpoint{Seq: p.seq, Epoch: p.epoch}.String()
+	return checkpoint.Checkpoint{Seq: p.seq, Incarnation: p.incarnation}.String()
 }
 
 func (p *fakePlane) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {

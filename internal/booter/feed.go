@@ -53,7 +53,7 @@ func (f *failures) record() (shouldLog bool, delay time.Duration) {
 // history or come from another control plane. It calls polled after each response or
 // failure.
 func (b *Booter) followFeed(ctx context.Context, polled func()) error {
-	var after, epoch int64
+	var after, incarnation int64
 	var failed failures
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -77,8 +77,8 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 			b.log.Info("control plane is reachable again", "attempts", int(failed))
 			failed = 0
 		}
-		position, _ := checkpoint.Parse(f.Checkpoint) // an invalid one counts as epoch 0
-		if after > 0 && (f.Seq < after || position.Epoch != epoch) {
+		position, _ := checkpoint.Parse(f.Checkpoint) // an invalid one counts as incarnation 0
+		if after > 0 && (f.Seq < after || position.Incarnation != incarnation) {
 			b.log.Warn("the control plane's database went back in time; reloading all records", "from", after, "to", f.Seq)
 			after = 0
 			ctxtime.Sleep(ctx, feedPause)
@@ -93,7 +93,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		if f.Policy != nil { // a quirk may name a new loader
 			b.loaders.refresh()
 		}
-		after, epoch = f.Seq, position.Epoch
+		after, incarnation = f.Seq, position.Incarnation
 		b.feedAnswered.Store(new(b.now()))
 		polled()
 		// Every response lists all installs.

@@ -53,7 +53,7 @@ const reportedTTL = time.Hour
 // decideAction returns the next action for an install, and the reason if it is actFail.
 // It holds all the logic of the installer.
 //
-// The script of a setup attempt (epoch) is sent at most once. It is sent only from step
+// The script of a setup attempt is sent at most once. It is sent only from step
 // "taken", by the process that holds the credential bundle in memory, and only to the
 // approved boot bus session, which cannot outlive that process.
 func decideAction(s installState) (action, string) {
@@ -69,10 +69,10 @@ func decideAction(s installState) (action, string) {
 		}
 		return actTake, ""
 	}
-	if in != nil && in.Epoch < e.Epoch { // the Directory is behind the journal
+	if in != nil && in.Attempt < e.Attempt { // the Directory is behind the journal
 		in, s.fresh = nil, false
 	}
-	over := in == nil && s.fresh || in != nil && in.Epoch > e.Epoch
+	over := in == nil && s.fresh || in != nil && in.Attempt > e.Attempt
 	switch e.Step {
 	case stepReported:
 		if over || s.now.Sub(e.At) > reportedTTL {
@@ -108,13 +108,13 @@ const maxLog = 16 << 10
 
 // parseOutcome interprets the reply to a setup script. Only the success line (sentinel)
 // of this setup attempt means success, regardless of the exit status.
-func parseOutcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
+func parseOutcome(attempt int64, r busReply) (o api.SetupOutcome, success bool) {
 	if r.lost {
-		return api.SetupOutcome{Epoch: epoch, Reason: reasonLost}, false
+		return api.SetupOutcome{Attempt: attempt, Reason: reasonLost}, false
 	}
-	o = api.SetupOutcome{Epoch: epoch, Log: scriptLog(r), Stdout: withoutProof(r.Stdout, maxStream), Stderr: withoutProof(r.Stderr, maxStream)}
+	o = api.SetupOutcome{Attempt: attempt, Log: scriptLog(r), Stdout: withoutProof(r.Stdout, maxStream), Stderr: withoutProof(r.Stderr, maxStream)}
 	e, proof, ok := setup.ParseSentinel(r.Stdout)
-	if ok && e == epoch {
+	if ok && e == attempt {
 		o.Proof = proof
 		return o, true
 	}
@@ -123,7 +123,7 @@ func parseOutcome(epoch int64, r busReply) (o api.SetupOutcome, success bool) {
 	} else if reason, is := setup.ParseFailure(r.Stderr); is {
 		o.Reason = reason
 	} else if ok {
-		o.Reason = fmt.Sprintf("the machine reported success for setup attempt %d, but attempt %d was sent", e, epoch)
+		o.Reason = fmt.Sprintf("the machine reported success for setup attempt %d, but attempt %d was sent", e, attempt)
 	} else {
 		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, lastOutput(r)))
 	}

@@ -56,11 +56,11 @@ func TestInstallSurvivesKill(t *testing.T) {
 func TestFailingInstallSurvivesKill(t *testing.T) {
 	for n := 0; ; n++ {
 		tries := 0
-		died := runInstallTest(t, n, time.Second, func(epoch int64) busclient.Reply {
+		died := runInstallTest(t, n, time.Second, func(attempt int64) busclient.Reply {
 			if tries++; tries == 1 {
 				return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("a foreign pool is on /dev/vdb") + "\n"}
 			}
-			return successfulScript(epoch)
+			return successfulScript(attempt)
 		}, func(l *installTest) {
 			if state, how := l.plane.now(); state != api.Approved || l.plane.approvals > 4 {
 				t.Errorf("killed at operation %d: %s, %d approvals", n, how, l.plane.approvals)
@@ -97,7 +97,7 @@ func TestFinishedInstallOverridesRecord(t *testing.T) {
 			l.plane.down = down
 		}
 		work.Go(func() {
-			l.machine(ctx, func(epoch int64) busclient.Reply { away(true); return successfulScript(epoch) })
+			l.machine(ctx, func(attempt int64) busclient.Reply { away(true); return successfulScript(attempt) })
 		})
 		is := func(when string, want bool) {
 			t.Helper()
@@ -134,11 +134,11 @@ func TestCanceledWhileScriptRuns(t *testing.T) {
 		var work sync.WaitGroup
 		l.start(-1, nil)
 		work.Go(func() {
-			l.machine(ctx, func(epoch int64) busclient.Reply {
-				if epoch == 1 {
+			l.machine(ctx, func(attempt int64) busclient.Reply {
+				if attempt == 1 {
 					return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("a disk is in use") + "\n"}
 				}
-				return successfulScript(epoch)
+				return successfulScript(attempt)
 			})
 		})
 		time.Sleep(30 * time.Second)
@@ -181,7 +181,7 @@ func TestCanceledWhileScriptRuns(t *testing.T) {
 
 // TestImpostorAfterApproval has an impostor claim the machine's queue name between
 // approval and script, from the machine's address or from another. The impostor must
-// receive no script, the epoch is voided, and the next approval sets up the machine.
+// receive no script, the attempt is voided, and the next approval sets up the machine.
 func TestImpostorAfterApproval(t *testing.T) {
 	for _, source := range []string{ipA, ipB} {
 		testbed.Synctest(t, func(t *testing.T) {
@@ -218,7 +218,7 @@ func TestImpostorAfterApproval(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			l.plane.mu.Lock()
 			if len(l.plane.ends) == 0 || l.plane.ends[0] != "voided by a conflicting session" && source == ipA || l.plane.ends[0] != "voided by a lost session" && source == ipB {
-				t.Errorf("from %s the epoch ended by %q", source, l.plane.ends)
+				t.Errorf("from %s the attempt ended by %q", source, l.plane.ends)
 			}
 			l.plane.holdTake = false
 			l.plane.mu.Unlock()
@@ -241,12 +241,12 @@ func TestImpostorAfterApproval(t *testing.T) {
 // The goroutine that records an outcome may continue only after the next attempt has begun.
 func TestEndOfAttemptKeepsStateOfNext(t *testing.T) {
 	i := &installer{
-		awaited: map[string]pendingReply{uuidA: {epoch: 2, forget: func() {}, over: make(chan struct{})}},
-		bundles: map[string]api.TakenBundle{uuidA: {Epoch: 2}},
+		awaited: map[string]pendingReply{uuidA: {attempt: 2, forget: func() {}, over: make(chan struct{})}},
+		bundles: map[string]api.TakenBundle{uuidA: {Attempt: 2}},
 	}
-	for epoch, want := range []int{1, 1, 0} {
-		if i.dropState(entry{ServerUUID: uuidA, Epoch: int64(epoch)}); len(i.awaited) != want || len(i.bundles) != want {
-			t.Errorf("after the end of attempt %d: %d replies awaited and %d bundles, want %d", epoch, len(i.awaited), len(i.bundles), want)
+	for attempt, want := range []int{1, 1, 0} {
+		if i.dropState(entry{ServerUUID: uuidA, Attempt: int64(attempt)}); len(i.awaited) != want || len(i.bundles) != want {
+			t.Errorf("after the end of attempt %d: %d replies awaited and %d bundles, want %d", attempt, len(i.awaited), len(i.bundles), want)
 		}
 	}
 }

@@ -17,7 +17,7 @@ func (i *installer) expectReply(e entry) {
 	answer, forget := i.o.Bus.Expect(e.Request, e.ServerUUID, e.MAC, e.Session, e.PublicKey)
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.awaited[e.ServerUUID] = pendingReply{e.Epoch, answer, forget, make(chan struct{})}
+	i.awaited[e.ServerUUID] = pendingReply{e.Attempt, answer, forget, make(chan struct{})}
 	i.o.Bus.Follow(e.Request, func(p setup.Progress) { i.handleProgress(e, p) })
 }
 
@@ -59,7 +59,7 @@ func (i *installer) handleReply(e entry, r busReply) error {
 		delete(i.running, e.ServerUUID)
 	}
 	i.mu.Unlock()
-	o, success := parseOutcome(e.Epoch, r)
+	o, success := parseOutcome(e.Attempt, r)
 	return i.recordOutcome(e, o, success)
 }
 
@@ -75,7 +75,7 @@ func (i *installer) recordOutcome(e entry, o api.SetupOutcome, success bool) err
 		return err
 	}
 	i.dropState(e)
-	i.o.Log.Info("install ended", "machine", e.ServerUUID, "epoch", e.Epoch, "success", success, "reason", o.Reason)
+	i.o.Log.Info("install ended", "machine", e.ServerUUID, "attempt", e.Attempt, "success", success, "reason", o.Reason)
 	trySignal(i.wakeup)
 	return nil
 }
@@ -86,12 +86,12 @@ func (i *installer) dropState(e entry) {
 	uuid := e.ServerUUID
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if a, ok := i.awaited[uuid]; ok && a.epoch <= e.Epoch {
+	if a, ok := i.awaited[uuid]; ok && a.attempt <= e.Attempt {
 		a.forget()
 		close(a.over)
 		delete(i.awaited, uuid)
 	}
-	if i.bundles[uuid].Epoch <= e.Epoch {
+	if i.bundles[uuid].Attempt <= e.Attempt {
 		delete(i.bundles, uuid)
 	}
 	delete(i.attempts, uuid)
@@ -123,12 +123,12 @@ func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 		}
 		if err == nil || isFinalRejection(err) {
 			if err != nil {
-				i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "epoch", e.Epoch, "success", e.Success, "error", err)
+				i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "attempt", e.Attempt, "success", e.Success, "error", err)
 				e.Success = false // the control plane's boot record takes precedence
 			}
 			return i.writeStep(&e, stepReported)
 		}
-		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
+		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "attempt", e.Attempt, "error", err)
 		if ctxtime.Sleep(ctx, retryDelay(n)) != nil {
 			return nil
 		}

@@ -22,14 +22,14 @@ import (
 )
 
 // installPlane is a control plane with one machine that approves every survey. It
-// enforces the setup rules: one epoch at a time, bound to a session, with the bundle
+// enforces the setup rules: one attempt at a time, bound to a session, with the bundle
 // fetched once.
 type installPlane struct {
 	api.BooterService
 
 	mu        sync.Mutex
 	state     api.RegistrationState
-	epoch     int64
+	attempt   int64
 	session   string // the boot bus session that the setup approval is bound to
 	key       string
 	taken     bool
@@ -38,8 +38,8 @@ type installPlane struct {
 	seq       int64
 	approvals int
 	dir       *Directory // belongs to the running booter
-	ends      []string   // how each epoch ended
-	ended     time.Time  // when the last epoch ended
+	ends      []string   // how each attempt ended
+	ended     time.Time  // when the last attempt ended
 	down      bool
 	holdTake  bool // TakeBundle fails temporarily
 	holdEnd   bool // SetupComplete fails temporarily
@@ -56,7 +56,7 @@ func (p *installPlane) feed() {
 	p.seq++
 	f := api.BooterFeed{Seq: p.seq, Records: []api.BootRecord{reserved(macA, ipA)}}
 	if p.state == api.SettingUp {
-		f.Installs = []api.Install{{ServerUUID: uuidA, Epoch: p.epoch, Session: p.session, Taken: p.taken, Deadline: p.deadline}}
+		f.Installs = []api.Install{{ServerUUID: uuidA, Attempt: p.attempt, Session: p.session, Taken: p.taken, Deadline: p.deadline}}
 	}
 	p.dir.Apply(0, f)
 }
@@ -106,14 +106,14 @@ func (p *installPlane) Survey(_ context.Context, _ string, s api.Survey) error {
 			return api.Problemf(api.CodeConflict, "not awaiting setup")
 		}
 		p.surveyed, p.session, p.state, p.taken = s.Session, s.Session, api.SettingUp, false
-		p.epoch++
+		p.attempt++
 		p.approvals++
-		epoch := p.epoch
+		attempt := p.attempt
 		p.deadline = time.Now().Add(api.SetupDeadline)
 		time.AfterFunc(api.SetupDeadline, func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			if p.state == api.SettingUp && p.epoch == epoch {
+			if p.state == api.SettingUp && p.attempt == attempt {
 				p.end(api.AwaitingSetup, "expired")
 			}
 		})
@@ -136,13 +136,13 @@ func (p *installPlane) TakeBundle(_ context.Context, _ string, r api.TakeRequest
 		if p.holdTake {
 			return api.Problemf(api.CodeUnavailable, "later")
 		}
-		if p.state != api.SettingUp || p.taken || r.Epoch != p.epoch || r.Session != p.session {
-			return api.Problemf(api.CodeConflict, "there is no bundle for setup %d", r.Epoch)
+		if p.state != api.SettingUp || p.taken || r.Attempt != p.attempt || r.Session != p.session {
+			return api.Problemf(api.CodeConflict, "there is no bundle for setup %d", r.Attempt)
 		}
 		p.taken = true
 		p.feed()
-		b = api.TakenBundle{Epoch: p.epoch, Script: setup.Script, Env: map[string]string{
-			setup.EnvServerUUID: uuidA, setup.EnvEpoch: strconv.FormatInt(p.epoch, 10), setup.EnvBundle: "sealed"}}
+		b = api.TakenBundle{Attempt: p.attempt, Script: setup.Script, Env: map[string]string{
+			setup.EnvServerUUID: uuidA, setup.EnvAttempt: strconv.FormatInt(p.attempt, 10), setup.EnvBundle: "sealed"}}
 		return nil
 	})
 	return b, err
@@ -153,11 +153,11 @@ func (p *installPlane) SetupComplete(_ context.Context, _ string, o api.SetupOut
 		if p.holdEnd {
 			return api.Problemf(api.CodeUnavailable, "later")
 		}
-		if p.state == api.Approved && o.Epoch == p.epoch {
+		if p.state == api.Approved && o.Attempt == p.attempt {
 			return nil
 		}
-		if p.state != api.SettingUp || o.Epoch != p.epoch || o.Proof != setup.Proof(proofKey, uuidA, p.epoch) {
-			return api.Problemf(api.CodeConflict, "setup %d is not under way", o.Epoch)
+		if p.state != api.SettingUp || o.Attempt != p.attempt || o.Proof != setup.Proof(proofKey, uuidA, p.attempt) {
+			return api.Problemf(api.CodeConflict, "setup %d is not under way", o.Attempt)
 		}
 		if len(o.MACs) != 1 || o.MACs[0] != macA {
 			return api.Invalid("macs", "is %v", o.MACs)
@@ -169,8 +169,8 @@ func (p *installPlane) SetupComplete(_ context.Context, _ string, o api.SetupOut
 
 func (p *installPlane) SetupFailed(_ context.Context, _ string, o api.SetupOutcome) error {
 	return p.call(func() error {
-		if p.state != api.SettingUp || o.Epoch != p.epoch {
-			return api.Problemf(api.CodeConflict, "setup %d is not under way", o.Epoch)
+		if p.state != api.SettingUp || o.Attempt != p.attempt {
+			return api.Problemf(api.CodeConflict, "setup %d is not under way", o.Attempt)
 		}
 		p.end(api.AwaitingSetup, "failed: "+o.Reason)
 		return nil
@@ -179,18 +179,18 @@ func (p *installPlane) SetupFailed(_ context.Context, _ string, o api.SetupOutco
 
 func (p *installPlane) SetupProgress(_ context.Context, _ string, r api.SetupProgress) error {
 	return p.call(func() error {
-		if p.state != api.SettingUp || r.Epoch != p.epoch {
-			return api.Problemf(api.CodeConflict, "setup %d is not under way", r.Epoch)
+		if p.state != api.SettingUp || r.Attempt != p.attempt {
+			return api.Problemf(api.CodeConflict, "setup %d is not under way", r.Attempt)
 		}
 		return nil
 	})
 }
 
 // refresh simulates the proof that the machine sends on its second boot.
-func (p *installPlane) refresh(epoch int64) {
+func (p *installPlane) refresh(attempt int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.state == api.SettingUp && p.epoch == epoch {
+	if p.state == api.SettingUp && p.attempt == attempt {
 		p.end(api.Approved, "proved by the machine")
 	}
 }
@@ -259,8 +259,8 @@ type installTest struct {
 	stop     context.CancelFunc
 
 	began      time.Time
-	runs       map[string]int // setup scripts run, by epoch
-	setUp      int64          // epoch whose credential is on the machine's pool
+	runs       map[string]int // setup scripts run, by attempt
+	setUp      int64          // attempt whose credential is on the machine's pool
 	afterSetup int            // scripts that ran after the machine was set up
 	active     int            // setup scripts running now
 	concurrent int            // scripts that started while another was running
@@ -321,7 +321,7 @@ func (l *installTest) connect(ctx context.Context, addr string) (net.Conn, error
 
 // machine runs a machine until it has been set up and has sent its proof, or ctx is
 // canceled. It stays in the enrollment image until a script requests a reboot.
-func (l *installTest) machine(ctx context.Context, script func(epoch int64) busclient.Reply) {
+func (l *installTest) machine(ctx context.Context, script func(attempt int64) busclient.Reply) {
 	key := publicKey()
 	a := &busclient.Agent{
 		Options: busclient.Options{User: "muster", Password: "s3cret", UUID: uuidA, MAC: macA, Connect: l.connect},
@@ -331,12 +331,12 @@ func (l *installTest) machine(ctx context.Context, script func(epoch int64) busc
 			if m.Script == setup.SurveyScript {
 				return busclient.Reply{Stdout: "[]"}
 			}
-			epoch, err := strconv.ParseInt(m.Env[setup.EnvEpoch], 10, 64)
+			attempt, err := strconv.ParseInt(m.Env[setup.EnvAttempt], 10, 64)
 			if m.Script != setup.Script || err != nil {
 				return busclient.Reply{ExitStatus: 127, Stderr: "unexpected script"}
 			}
 			l.mu.Lock()
-			l.runs[m.Env[setup.EnvEpoch]]++
+			l.runs[m.Env[setup.EnvAttempt]]++
 			if l.setUp != 0 {
 				l.afterSetup++
 			}
@@ -345,13 +345,13 @@ func (l *installTest) machine(ctx context.Context, script func(epoch int64) busc
 			}
 			l.mu.Unlock()
 			time.Sleep(2 * time.Minute) // create the pool, in virtual time
-			r := script(epoch)
+			r := script(attempt)
 			l.mu.Lock()
 			l.active--
 			l.mu.Unlock()
 			if r.ExitStatus == setup.ExitReboot {
 				l.mu.Lock()
-				l.setUp = epoch
+				l.setUp = attempt
 				l.mu.Unlock()
 			}
 			return r
@@ -364,8 +364,8 @@ func (l *installTest) machine(ctx context.Context, script func(epoch int64) busc
 	l.plane.refresh(l.setUp)
 }
 
-func successfulScript(epoch int64) busclient.Reply {
-	return busclient.Reply{ExitStatus: setup.ExitReboot, Stdout: "pool zones built\n" + setup.Sentinel(epoch, setup.Proof(proofKey, uuidA, epoch)) + "\n"}
+func successfulScript(attempt int64) busclient.Reply {
+	return busclient.Reply{ExitStatus: setup.ExitReboot, Stdout: "pool zones built\n" + setup.Sentinel(attempt, setup.Proof(proofKey, uuidA, attempt)) + "\n"}
 }
 
 // runInstallTest runs a machine and a booter in a synctest bubble. The booter is killed
@@ -394,9 +394,9 @@ func runInstallTest(t *testing.T, n int, down time.Duration, script func(int64) 
 			died = true
 		default:
 		}
-		for epoch, n := range l.runs {
+		for attempt, n := range l.runs {
 			if n > 1 {
-				t.Errorf("the script of setup %s ran %d times", epoch, n)
+				t.Errorf("the script of setup %s ran %d times", attempt, n)
 			}
 		}
 		if l.concurrent > 0 {

@@ -39,7 +39,7 @@ func startInstaller(t *testing.T, l *pipeListener) (b *testBus, approve func(ses
 	b = serveBus(t, l, busOptions{}, newFakeControl())
 	b.control.survey = false
 	b.control.take = func(string, api.TakeRequest) (api.TakenBundle, error) {
-		return api.TakenBundle{Epoch: 4, Script: setup.Script, Env: map[string]string{setup.EnvEpoch: "4"}}, nil
+		return api.TakenBundle{Attempt: 4, Script: setup.Script, Env: map[string]string{setup.EnvAttempt: "4"}}, nil
 	}
 	i, err := newInstaller(installerOptions{Journal: filepath.Join(t.TempDir(), "journal"), Machines: b.dir, Bus: b.Bus, Control: b.control,
 		Log: slog.New(slog.NewTextHandler(io.Discard, nil)), disk: quickDisk()})
@@ -52,12 +52,12 @@ func startInstaller(t *testing.T, l *pipeListener) (b *testBus, approve func(ses
 	stop := b.stop
 	b.stop = func() { cancel(); <-done; stop() }
 	return b, func(session string) {
-		b.dir.Apply(1, api.BooterFeed{Seq: 2, Installs: []api.Install{{ServerUUID: uuidA, Epoch: 4, Session: session, Deadline: time.Now().Add(api.SetupDeadline)}}})
+		b.dir.Apply(1, api.BooterFeed{Seq: 2, Installs: []api.Install{{ServerUUID: uuidA, Attempt: 4, Session: session, Deadline: time.Now().Add(api.SetupDeadline)}}})
 	}
 }
 
 // TestProgressIsReported checks that progress is reported in batches, in order and
-// before the outcome, and is accepted only from the install's connection and epoch.
+// before the outcome, and is accepted only from the install's connection and attempt.
 func TestProgressIsReported(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		l := newPipeListener()
@@ -77,17 +77,17 @@ func TestProgressIsReported(t *testing.T) {
 		var a *busclient.Agent
 		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, func(msg busclient.Message) busclient.Reply {
 			for n := 1; n <= 4; n++ {
-				a.Progress(msg.ID, setup.Progress{Epoch: 4, Step: fmt.Sprintf("s%d", n), Percent: 20 * n, Text: "step\x1b[31m"})
+				a.Progress(msg.ID, setup.Progress{Attempt: 4, Step: fmt.Sprintf("s%d", n), Percent: 20 * n, Text: "step\x1b[31m"})
 				time.Sleep(time.Second)
 			}
-			a.Progress(msg.ID, setup.Progress{Epoch: 3, Step: "old"})
-			a.Progress(msg.ID, setup.Progress{Epoch: 4, Step: "NO"})
-			a.Progress("1", setup.Progress{Epoch: 4, Step: "who"})
+			a.Progress(msg.ID, setup.Progress{Attempt: 3, Step: "old"})
+			a.Progress(msg.ID, setup.Progress{Attempt: 4, Step: "NO"})
+			a.Progress("1", setup.Progress{Attempt: 4, Step: "who"})
 			for _, c := range []*busclient.Conn{other, twin} {
-				c.Publish("ur.progress."+uuidA+"."+msg.ID, []byte(`{"epoch":4,"step":"forged","percent":99}`))
-				c.Publish("ur.progress."+uuidB+"."+msg.ID, []byte(`{"epoch":4,"step":"forged","percent":99}`))
+				c.Publish("ur.progress."+uuidA+"."+msg.ID, []byte(`{"attempt":4,"step":"forged","percent":99}`))
+				c.Publish("ur.progress."+uuidB+"."+msg.ID, []byte(`{"attempt":4,"step":"forged","percent":99}`))
 			}
-			a.Progress(msg.ID, setup.Progress{Epoch: 4, Percent: 80, Text: "the last word"})
+			a.Progress(msg.ID, setup.Progress{Attempt: 4, Percent: 80, Text: "the last word"})
 			time.Sleep(time.Millisecond)
 			return busclient.Reply{ExitStatus: 1, Stdout: setup.FailureLine("no luck") + "\n", Stderr: "zpool: a reason\n"}
 		})
@@ -100,7 +100,7 @@ func TestProgressIsReported(t *testing.T) {
 		if got := strings.Join(lines, "; "); got != want || batches < 4 || batches > 6 {
 			t.Errorf("%d batches: %s\nwant %s", batches, got, want)
 		}
-		if n := b.Counters()["bus_refused_progress"]; n != 5 { // wrong epoch, invalid step, wrong request, twin, other machine
+		if n := b.Counters()["bus_refused_progress"]; n != 5 { // wrong attempt, invalid step, wrong request, twin, other machine
 			t.Errorf("%d refused: %v", n, b.Counters())
 		}
 		b.control.mu.Lock()
@@ -161,8 +161,8 @@ func TestProgressIsBounded(t *testing.T) {
 		t.Errorf("%d lines, %d steps, %d left out, the last is %q", len(b.Steps), steps, b.Dropped, b.Steps[len(b.Steps)-1].Text)
 	}
 	ps.add(uuidA, 2, "s2", api.SetupStep{Text: "x"})
-	ps.add(uuidA, 1, "s", api.SetupStep{Text: "of an epoch that is over"})
-	if b := ps.takeBatch(uuidA); b.Epoch != 2 || len(b.Steps) != 1 {
+	ps.add(uuidA, 1, "s", api.SetupStep{Text: "of an attempt that is over"})
+	if b := ps.takeBatch(uuidA); b.Attempt != 2 || len(b.Steps) != 1 {
 		t.Errorf("%+v", b)
 	}
 }

@@ -15,11 +15,11 @@ var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
 // TestDecideTable checks the action for each step of an install.
 func TestDecideTable(t *testing.T) {
-	install := func(epoch int64, taken bool) *api.Install {
-		return &api.Install{ServerUUID: uuidA, Epoch: epoch, Session: "s", Taken: taken, Deadline: noon.Add(time.Hour)}
+	install := func(attempt int64, taken bool) *api.Install {
+		return &api.Install{ServerUUID: uuidA, Attempt: attempt, Session: "s", Taken: taken, Deadline: noon.Add(time.Hour)}
 	}
 	at := func(s step) *entry {
-		return &entry{ServerUUID: uuidA, Epoch: 2, Step: s, At: noon, GiveUp: noon.Add(time.Hour)}
+		return &entry{ServerUUID: uuidA, Attempt: 2, Step: s, At: noon, GiveUp: noon.Add(time.Hour)}
 	}
 	late := noon.Add(2 * time.Hour)
 	for _, c := range []struct {
@@ -68,7 +68,7 @@ func TestDecideInvariants(t *testing.T) {
 	bools := []bool{false, true}
 	n := 0
 	for _, st := range []step{"", stepTaking, stepTaken, stepSent, stepOutcome, stepReported} {
-		for _, epoch := range []int64{0, 1, 2, 3} { // 0: no install
+		for _, attempt := range []int64{0, 1, 2, 3} { // 0: no install
 			for bits := range 64 {
 				bit := func(i int) bool { return bools[bits>>i&1] }
 				s := installState{fresh: bit(0), alive: bit(1), holding: bit(2), running: bit(3), now: noon}
@@ -76,19 +76,19 @@ func TestDecideInvariants(t *testing.T) {
 					s.now = noon.Add(100 * time.Hour)
 				}
 				if st != "" {
-					s.entry = &entry{ServerUUID: uuidA, Epoch: 2, Step: st, At: noon, GiveUp: noon.Add(time.Hour)}
+					s.entry = &entry{ServerUUID: uuidA, Attempt: 2, Step: st, At: noon, GiveUp: noon.Add(time.Hour)}
 				}
-				if epoch > 0 {
-					s.install = &api.Install{ServerUUID: uuidA, Epoch: epoch, Session: "s", Taken: bit(5)}
+				if attempt > 0 {
+					s.install = &api.Install{ServerUUID: uuidA, Attempt: attempt, Session: "s", Taken: bit(5)}
 				}
 				n++
 				a, reason := decideAction(s)
 				where := fmt.Sprintf("%+v, entry %+v, install %+v: %s", s, s.entry, s.install, a)
-				over := s.install == nil && s.fresh || epoch > 2
+				over := s.install == nil && s.fresh || attempt > 2
 				if a == actSend && (st != stepTaken || !s.alive || !s.holding || over) {
 					t.Errorf("sends without permission: %s", where)
 				}
-				if a == actTake && (!s.alive || st != "" && (st != stepTaking || over) || st == "" && (epoch == 0 || s.install.Taken || s.running)) {
+				if a == actTake && (!s.alive || st != "" && (st != stepTaking || over) || st == "" && (attempt == 0 || s.install.Taken || s.running)) {
 					t.Errorf("takes without permission: %s", where)
 				}
 				if (a == actFail) != (reason != "") {
@@ -128,7 +128,7 @@ func TestOutcome(t *testing.T) {
 		{"success with an error name as status", busReply{Status: "ENOENT", Stdout: good + "\r\n"}, true, ""},
 		{"status 0 is not success", busReply{Status: "0", Stdout: "all went well\n"}, false, "the script exited with status 0 without reporting success: all went well"},
 		{"sentinel on stderr is ignored", busReply{Status: "0", Stderr: good}, false, "the script exited with status 0 without reporting success: " + good},
-		{"another epoch", busReply{Status: "0", Stdout: setup.Sentinel(6, proof)}, false, "the machine reported success for setup attempt 6, but attempt 7 was sent"},
+		{"another attempt", busReply{Status: "0", Stdout: setup.Sentinel(6, proof)}, false, "the machine reported success for setup attempt 6, but attempt 7 was sent"},
 		{"two sentinels", busReply{Status: "0", Stdout: good + "\n" + setup.Sentinel(7, strings.Repeat("cd", 32))}, false, ""},
 		{"failure", busReply{Status: "1", Stdout: setup.FailureLine("a foreign pool zones is on /dev/vdb"), Stderr: "zpool: no\n"}, false, "a foreign pool zones is on /dev/vdb"},
 		{"failure on stderr", busReply{Status: "1", Stderr: setup.FailureLine("no clock")}, false, "no clock"},
@@ -136,7 +136,7 @@ func TestOutcome(t *testing.T) {
 		{"no interpreter", busReply{Status: "ENOENT"}, false, "the script exited with status ENOENT without reporting success: no output"},
 	} {
 		o, ok := parseOutcome(7, c.r)
-		if ok != c.ok || ok && o.Proof != proof || !ok && o.Proof != "" || o.Epoch != 7 {
+		if ok != c.ok || ok && o.Proof != proof || !ok && o.Proof != "" || o.Attempt != 7 {
 			t.Errorf("%s: %v %+v", c.name, ok, o)
 		}
 		if c.reason != "" && o.Reason != c.reason || !ok && (o.Reason == "" || len(o.Reason) > setup.MaxReason) {

@@ -54,10 +54,10 @@ type installer struct {
 
 // pendingReply is a script reply that has not arrived yet.
 type pendingReply struct {
-	epoch  int64
-	answer <-chan busReply
-	forget func()
-	over   chan struct{} // closed when the reply is no longer needed
+	attempt int64
+	answer  <-chan busReply
+	forget  func()
+	over    chan struct{} // closed when the reply is no longer needed
 }
 
 // newInstaller opens the journal of the previous booter process. Call it before serving
@@ -84,7 +84,7 @@ func newInstaller(o installerOptions) (*installer, error) {
 		return e.Step == stepOutcome && e.Success
 	}
 	for _, e := range j.allEntries() {
-		o.Log.Info("resuming install from the previous run", "machine", e.ServerUUID, "epoch", e.Epoch, "step", string(e.Step))
+		o.Log.Info("resuming install from the previous run", "machine", e.ServerUUID, "attempt", e.Attempt, "step", string(e.Step))
 		if e.Step == stepSent {
 			i.expectReply(e)
 		}
@@ -192,7 +192,7 @@ func (i *installer) currentState(uuid string) installState {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	b, ok := i.bundles[uuid]
-	s.holding = ok && s.entry != nil && b.Epoch == s.entry.Epoch
+	s.holding = ok && s.entry != nil && b.Attempt == s.entry.Attempt
 	r := i.running[uuid]
 	s.running = here && r.boot == bootID(session, key) && s.now.Before(r.end)
 	return s
@@ -227,7 +227,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 	if s.entry != nil {
 		e = *s.entry
 	} else if in := s.install; in != nil {
-		e = entry{ServerUUID: uuid, Epoch: in.Epoch, Session: in.Session, FeedSeq: s.seq, GiveUp: in.Deadline, CloudImage: in.CloudImage}
+		e = entry{ServerUUID: uuid, Attempt: in.Attempt, Session: in.Session, FeedSeq: s.seq, GiveUp: in.Deadline, CloudImage: in.CloudImage}
 		_, e.MAC, e.PublicKey, _ = i.o.Bus.Holder(in.Session)
 	}
 	switch a, reason := decideAction(s); a {
@@ -236,11 +236,11 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 	case actSend:
 		return i.sendScript(ctx, e)
 	case actFail:
-		return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: reason}, false)
+		return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: reason}, false)
 	case actReport:
 		return i.reportOutcome(ctx, e)
 	case actForget:
-		i.o.Log.Info("install removed from the journal", "machine", uuid, "epoch", e.Epoch, "step", string(e.Step))
+		i.o.Log.Info("install removed from the journal", "machine", uuid, "attempt", e.Attempt, "step", string(e.Step))
 		i.abandon(e)
 		return i.writeStep(&e, stepGone)
 	}
@@ -256,7 +256,7 @@ func (i *installer) writeStep(e *entry, s step) error {
 		return err
 	}
 	i.counts.add("install_" + string(s))
-	i.o.Log.Info("install", "machine", e.ServerUUID, "epoch", e.Epoch, "step", string(s), "session", e.Session)
+	i.o.Log.Info("install", "machine", e.ServerUUID, "attempt", e.Attempt, "step", string(s), "session", e.Session)
 	return nil
 }
 
@@ -266,18 +266,18 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 			return err
 		}
 	}
-	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Epoch: e.Epoch, Session: e.Session})
-	if err == nil && (b.Epoch != e.Epoch || b.Script == "") {
-		err = api.Problemf(api.CodeConflict, "the control plane returned a credential bundle (setup attempt %d) that is empty or for the wrong attempt", b.Epoch)
+	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Attempt: e.Attempt, Session: e.Session})
+	if err == nil && (b.Attempt != e.Attempt || b.Script == "") {
+		err = api.Problemf(api.CodeConflict, "the control plane returned a credential bundle (setup attempt %d) that is empty or for the wrong attempt", b.Attempt)
 	}
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		if isFinalRejection(err) {
-			return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot fetch the setup's credential bundle from the control plane: " + err.Error()}, false)
+			return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: "cannot fetch the setup's credential bundle from the control plane: " + err.Error()}, false)
 		}
-		i.o.Log.Warn("cannot fetch setup bundle; retrying", "machine", e.ServerUUID, "epoch", e.Epoch, "error", err)
+		i.o.Log.Warn("cannot fetch setup bundle; retrying", "machine", e.ServerUUID, "attempt", e.Attempt, "error", err)
 		i.mu.Lock()
 		i.attempts[e.ServerUUID]++
 		n := i.attempts[e.ServerUUID]
@@ -323,7 +323,7 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 		i.mu.Lock()
 		delete(i.running, e.ServerUUID)
 		i.mu.Unlock()
-		return i.recordOutcome(e, api.SetupOutcome{Epoch: e.Epoch, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
+		return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ const (
 // the machine's credentials.
 type entry struct {
 	ServerUUID string            `json:"server_uuid"`
-	Epoch      int64             `json:"setup_epoch,omitempty"`
+	Attempt    int64             `json:"setup_attempt,omitempty"`
 	Step       step              `json:"step"`
 	At         time.Time         `json:"at"`
 	Session    string            `json:"session,omitempty"`
@@ -150,12 +150,12 @@ func (j *journal) countMACs(e entry, by int) {
 }
 
 // put durably writes e and then makes it the current entry. The machine's existing
-// entry must have the same epoch and be at step from; if from is "", there must be
+// entry must have the same attempt and be at step from; if from is "", there must be
 // none. Otherwise put returns errStale.
 func (j *journal) put(from step, e entry) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	if now, ok := j.get(e.ServerUUID); ok != (from != "") || ok && (now.Step != from || now.Epoch != e.Epoch) {
+	if now, ok := j.get(e.ServerUUID); ok != (from != "") || ok && (now.Step != from || now.Attempt != e.Attempt) {
 		return errStale
 	}
 	if j.broken != nil {

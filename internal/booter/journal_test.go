@@ -111,12 +111,12 @@ func (f faultyFile) Truncate(size int64) error {
 // by machine, and the entry that was being written at the failure.
 func writeInstalls(j *journal) (done map[string]entry, cut entry, err error) {
 	done = map[string]entry{}
-	for epoch := range int64(1) {
+	for attempt := range int64(1) {
 		for _, uuid := range []string{uuidA, uuidB} {
 			from := step("")
 			for _, to := range []step{stepTaking, stepTaken, stepSent, stepOutcome, stepReported, stepGone} {
-				e := entry{ServerUUID: uuid, Epoch: epoch, Step: to, At: noon, Session: strings.Repeat("s", 20),
-					Outcome: &api.SetupOutcome{Epoch: epoch, Log: strings.Repeat("log ", 500)}}
+				e := entry{ServerUUID: uuid, Attempt: attempt, Step: to, At: noon, Session: strings.Repeat("s", 20),
+					Outcome: &api.SetupOutcome{Attempt: attempt, Log: strings.Repeat("log ", 500)}}
 				if err := j.put(from, e); err != nil {
 					return done, e, err
 				}
@@ -192,7 +192,7 @@ func TestJournalOnAFullDisk(t *testing.T) {
 		}
 		from, failures := step(""), 0
 		for _, to := range []step{stepTaking, stepTaken, stepSent, stepOutcome, stepReported} {
-			e := entry{ServerUUID: uuidA, Epoch: 1, Step: to, At: noon}
+			e := entry{ServerUUID: uuidA, Attempt: 1, Step: to, At: noon}
 			for j.put(from, e) != nil {
 				failures++
 				if now, _ := j.get(uuidA); now.Step != from {
@@ -237,7 +237,7 @@ func TestJournalAfterAmbiguousRename(t *testing.T) {
 	}
 	put := func(from, to step) {
 		t.Helper()
-		if err := j.put(from, entry{ServerUUID: uuidA, Epoch: 1, Step: to, At: noon}); err != nil {
+		if err := j.put(from, entry{ServerUUID: uuidA, Attempt: 1, Step: to, At: noon}); err != nil {
 			t.Fatal(err)
 		}
 		again, err := openJournal(path, quickDisk())
@@ -269,7 +269,7 @@ func TestJournalCutAnywhere(t *testing.T) {
 	steps := []step{stepTaking, stepTaken, stepSent, stepOutcome}
 	from := step("")
 	for _, to := range steps {
-		if err := j.put(from, entry{ServerUUID: uuidA, Epoch: 1, Step: to, At: noon, Session: "s"}); err != nil {
+		if err := j.put(from, entry{ServerUUID: uuidA, Attempt: 1, Step: to, At: noon, Session: "s"}); err != nil {
 			t.Fatal(err)
 		}
 		from = to
@@ -305,7 +305,7 @@ func TestJournalCutAnywhere(t *testing.T) {
 // because it may have recorded that a script was sent.
 func TestJournalRefusesDamage(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal")
-	line := `{"server_uuid":"` + uuidA + `","setup_epoch":1,"step":"sent","at":"2026-11-30T12:00:00Z"}` + "\n"
+	line := `{"server_uuid":"` + uuidA + `","setup_attempt":1,"step":"sent","at":"2026-11-30T12:00:00Z"}` + "\n"
 	for _, bad := range []string{"x\n", "{}\n", `{"server_uuid":"x"}` + "\n", "\x00\x00\n"} {
 		os.WriteFile(path, []byte(line+bad+line), 0o600)
 		if _, err := openJournal(path, osDisk{}); err == nil || !strings.Contains(err.Error(), "line 2") {
@@ -319,21 +319,21 @@ func TestJournalRejectsStaleSteps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put := func(from step, epoch int64, to step) error {
-		return j.put(from, entry{ServerUUID: uuidA, Epoch: epoch, Step: to})
+	put := func(from step, attempt int64, to step) error {
+		return j.put(from, entry{ServerUUID: uuidA, Attempt: attempt, Step: to})
 	}
 	for _, c := range []struct {
-		from  step
-		epoch int64
-		to    step
-		stale bool
+		from    step
+		attempt int64
+		to      step
+		stale   bool
 	}{
 		{stepTaking, 1, stepTaken, true}, {"", 1, stepTaking, false}, {"", 1, stepTaking, true}, {"", 2, stepTaking, true}, {stepTaking, 2, stepTaken, true},
 		{stepTaking, 1, stepTaken, false}, {stepTaken, 1, stepSent, false}, {stepTaken, 1, stepSent, true}, {stepSent, 1, stepOutcome, false},
 		{stepSent, 1, stepOutcome, true}, {stepOutcome, 1, stepGone, false}, {"", 2, stepTaking, false},
 	} {
-		if err := put(c.from, c.epoch, c.to); errors.Is(err, errStale) != c.stale || err != nil && !c.stale {
-			t.Errorf("from %q to %q of epoch %d: %v", c.from, c.to, c.epoch, err)
+		if err := put(c.from, c.attempt, c.to); errors.Is(err, errStale) != c.stale || err != nil && !c.stale {
+			t.Errorf("from %q to %q of attempt %d: %v", c.from, c.to, c.attempt, err)
 		}
 	}
 }

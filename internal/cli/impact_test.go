@@ -145,7 +145,7 @@ func TestNoArgumentIsIgnored(t *testing.T) {
 		"machine expunge web1 --reason a --reason=b":                      "--reason is given twice",
 		"machine drain web1 --selector rack=r1":                           "either machines or --selector",
 		"module show --shipped dns --version 2":                           "--shipped and --version are mutually exclusive",
-		"machine logs --setup --operation 0190f3a5 --epoch 2":             "--operation and --epoch are mutually exclusive",
+		"machine logs --setup --operation 0190f3a5 --attempt 2":           "--operation and --attempt are mutually exclusive",
 		"machine config set --selector a=b x.yaml --dry-run --timeout 5s": "--timeout requires --wait",
 	} {
 		if code, output := runCommand(fleet, io.Discard, strings.Fields(line)...); code != cmdutil.ExitUsage || !strings.Contains(output, want) {

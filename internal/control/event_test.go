@@ -159,8 +159,8 @@ func TestInstallEvents(t *testing.T) {
 	}
 	ready.Wait()
 	grant := m.StartSetup()
-	b := m.OpenBundle(grant.Epoch)
-	p.OK(p.Booter.SetupProgress(p.Context(), m.UUID, api.SetupProgress{Epoch: grant.Epoch, Session: m.Session,
+	b := m.OpenBundle(grant.Attempt)
+	p.OK(p.Booter.SetupProgress(p.Context(), m.UUID, api.SetupProgress{Attempt: grant.Attempt, Session: m.Session,
 		Steps: []api.SetupStep{{Step: "build", Percent: 60, Text: "building the pool"}, {Text: "a line"}}}))
 	wait, err := o.Admin.InstallLog(p.Context(), api.InstallQuery{ServerUUID: m.UUID, After: 2, Wait: 30 * time.Second})
 	p.OK(err)

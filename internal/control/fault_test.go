@@ -129,7 +129,7 @@ func TestRestart(t *testing.T) {
 		}
 		p.Login()
 		p.ConnectBooter()
-		p.OK(m.Complete(m.OpenBundle(grant.Epoch)))
+		p.OK(m.Complete(m.OpenBundle(grant.Attempt)))
 		if r := p.Registration(m.UUID); r.State != api.Approved {
 			p.Errorf("%+v", r)
 		}

@@ -120,8 +120,8 @@ func TestBooterCannotTakeConnectedMachine(t *testing.T) {
 		}
 		waiting, approved, running := p.NewBareMachine(1), p.NewBareMachine(2), p.NewBareMachine(3)
 		waiting.ReadyForApproval()
-		epoch := approved.StartSetup().Epoch
-		bundle := running.OpenBundle(running.StartSetup().Epoch)
+		attempt := approved.StartSetup().Attempt
+		bundle := running.OpenBundle(running.StartSetup().Attempt)
 		for _, m := range []*BareMachine{waiting, approved, running} {
 			p.WantProblem(announce(*m, "b2"), api.CodeForbidden)
 			p.WantProblem(announce(*m, ""), api.CodeInvalid) // no key would own the session
@@ -131,7 +131,7 @@ func TestBooterCannotTakeConnectedMachine(t *testing.T) {
 				p.WantProblem(other.SessionChanged(ctx, m.UUID, c), api.CodeForbidden)
 			}
 		}
-		p.OK(approved.Complete(approved.OpenBundle(epoch)))
+		p.OK(approved.Complete(approved.OpenBundle(attempt)))
 		p.OK(running.Complete(bundle))
 
 		// A machine can move to another booter.

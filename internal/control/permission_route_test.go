@@ -74,8 +74,8 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	p.AddBootImage()
 	victim, attacker := p.NewAgent(1), p.NewAgent(2)
 	victimMachine, approved, running := p.NewBareMachine(1), p.NewBareMachine(3), p.NewBareMachine(4)
-	epoch := approved.StartSetup().Epoch
-	running.OpenBundle(running.StartSetup().Epoch)
+	attempt := approved.StartSetup().Attempt
+	running.OpenBundle(running.StartSetup().Attempt)
 	p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2"}))
 	p.OK(ErrorOf(p.Admin.RenameNode(ctx, victim.Node, api.RenameRequest{Hostname: "victim"})))
 	p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, victim.UUID, api.RootPassword{Password: "root's password"})))
@@ -110,10 +110,10 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 		"/v1/booter/announce":                             {"", approved.Announcement()},
 		"/v1/booter/registrations/{uuid}/survey":          {approved.UUID, api.Survey{Session: approved.Session}},
 		"/v1/booter/registrations/{uuid}/session-changed": {approved.UUID, api.SessionChange{Lost: approved.Session, Source: approved.Addr}},
-		"/v1/booter/registrations/{uuid}/take":            {approved.UUID, api.TakeRequest{Epoch: epoch, Session: approved.Session}},
-		"/v1/booter/registrations/{uuid}/progress":        {running.UUID, api.SetupProgress{Epoch: epoch, Session: running.Session, Steps: []api.SetupStep{}}},
-		"/v1/booter/registrations/{uuid}/setup-failed":    {running.UUID, api.SetupOutcome{Epoch: epoch}},
-		"/v1/booter/registrations/{uuid}/setup-complete":  {running.UUID, api.SetupOutcome{Epoch: epoch, Proof: strings.Repeat("0", 64)}},
+		"/v1/booter/registrations/{uuid}/take":            {approved.UUID, api.TakeRequest{Attempt: attempt, Session: approved.Session}},
+		"/v1/booter/registrations/{uuid}/progress":        {running.UUID, api.SetupProgress{Attempt: attempt, Session: running.Session, Steps: []api.SetupStep{}}},
+		"/v1/booter/registrations/{uuid}/setup-failed":    {running.UUID, api.SetupOutcome{Attempt: attempt}},
+		"/v1/booter/registrations/{uuid}/setup-complete":  {running.UUID, api.SetupOutcome{Attempt: attempt, Proof: strings.Repeat("0", 64)}},
 		"/v1/booter/boot-records/{mac}/root-password":     {"", api.BootSecretRequest{Booter: "b1", Nonce: strings.Repeat("0", 32)}},
 		"/v1/booter/boot-records/{mac}/erasure-key":       {"", api.ErasureKeyRequest{Booter: "b1", KeyHash: strings.Repeat("0", 64)}},
 		"/v1/link/logs":                                   {"", api.LogUpload{ID: stream.Request.ID, Seq: 2, End: true}},
@@ -182,7 +182,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 			t.Fatalf("%s changed another subject:\n%s", c.name, diff)
 		}
 	}
-	p.OK(approved.Complete(approved.OpenBundle(epoch)))
+	p.OK(approved.Complete(approved.OpenBundle(attempt)))
 }
 
 func TestBooterNamePassesToReplacementKey(t *testing.T) {

@@ -39,7 +39,7 @@ func TestTwoControlPlanes(t *testing.T) {
 	// Approve at p, take the bundle at q, complete at p.
 	grant := m.StartSetup()
 	m.Server = q
-	b := m.OpenBundle(grant.Epoch)
+	b := m.OpenBundle(grant.Attempt)
 	m.Server = p
 	p.OK(m.Complete(b))
 

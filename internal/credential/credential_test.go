@@ -12,14 +12,14 @@ import (
 
 func TestFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "state", "credential")
-	want := setup.Credential{URL: "https://m", CA: "pem", APIKey: "mus_planted", ServerUUID: "00112233-4455-6677-8899-aabbccddeea1", Epoch: 3}
+	want := setup.Credential{URL: "https://m", CA: "pem", APIKey: "mus_planted", ServerUUID: "00112233-4455-6677-8899-aabbccddeea1", Attempt: 3}
 	for range 2 { // create, then overwrite
 		if err := credential.Store(file, want); err != nil {
 			t.Fatal(err)
 		}
 	}
 	got, err := credential.Load(file)
-	if err != nil || got.APIKey != want.APIKey || got.Epoch != 3 {
+	if err != nil || got.APIKey != want.APIKey || got.Attempt != 3 {
 		t.Errorf("%+v, %v", got, err)
 	}
 	st, _ := os.Stat(file)

@@ -194,7 +194,7 @@ func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed,
 func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]byte, error) {
 	c := i.Credential
 	metadata, err := json.Marshal(map[string]any{ // JSON is YAML
-		"instance-id":    fmt.Sprintf("muster-%s-%d", c.ServerUUID, c.Epoch),
+		"instance-id":    fmt.Sprintf("muster-%s-%d", c.ServerUUID, c.Attempt),
 		"local-hostname": c.Hostname,
 		"public-keys":    append([]string{}, i.SSHKeys...),
 	})

@@ -144,7 +144,7 @@ func (l *link) describeIfDue() error {
 // refresh sends the inventory on the link's connection. A second connection would double the
 // handshakes when a whole site starts at once.
 func (l *link) refresh() error {
-	h := heartbeatClient{ctx: l.ctx, e: l.e, remote: l.certClient, epoch: l.credential.Epoch}
+	h := heartbeatClient{ctx: l.ctx, e: l.e, remote: l.certClient, attempt: l.credential.Attempt}
 	return h.Refresh()
 }
 

@@ -24,7 +24,7 @@ const (
 // A progressReporter streams the output of a running setup line by line, without ever
 // blocking it.
 type progressReporter struct {
-	epoch   int64
+	attempt int64
 	report  func(setup.Progress) error
 	lines   chan string
 	lost    atomic.Int64
@@ -35,11 +35,11 @@ type progressReporter struct {
 // startProgress starts a reporter for the script in m. It returns nil if the script is
 // not a setup.
 func startProgress(m busclient.Message, report func(setup.Progress) error) *progressReporter {
-	epoch, err := strconv.ParseInt(m.Env[setup.EnvEpoch], 10, 64)
+	attempt, err := strconv.ParseInt(m.Env[setup.EnvAttempt], 10, 64)
 	if m.Script != setup.Script || err != nil || report == nil {
 		return nil
 	}
-	t := &progressReporter{epoch: epoch, report: report, lines: make(chan string, progressQueue), done: make(chan struct{})}
+	t := &progressReporter{attempt: attempt, report: report, lines: make(chan string, progressQueue), done: make(chan struct{})}
 	go t.run()
 	return t
 }
@@ -50,7 +50,7 @@ func (t *progressReporter) run() {
 	for line := range t.lines {
 		now := time.Now()
 		budget, last = min(progressBurst, budget+now.Sub(last).Seconds()*progressRate), now
-		p, ok := setup.ParseLine(t.epoch, t.percent, line)
+		p, ok := setup.ParseLine(t.attempt, t.percent, line)
 		if !ok {
 			continue
 		}
@@ -60,7 +60,7 @@ func (t *progressReporter) run() {
 		}
 		budget--
 		if n := t.lost.Swap(0); n > 0 {
-			t.report(setup.Progress{Epoch: t.epoch, Percent: t.percent, Text: fmt.Sprintf("(%d lines omitted)", n)})
+			t.report(setup.Progress{Attempt: t.attempt, Percent: t.percent, Text: fmt.Sprintf("(%d lines omitted)", n)})
 		}
 		t.percent = max(t.percent, p.Percent)
 		t.report(p)

@@ -14,7 +14,7 @@ import (
 // Steps are always reported, other lines are rate limited, the proof is never sent, and
 // a stalled network does not block the setup.
 func TestProgressReporter(t *testing.T) {
-	order := busclient.Message{Script: setup.Script, Env: map[string]string{setup.EnvEpoch: "3"}}
+	order := busclient.Message{Script: setup.Script, Env: map[string]string{setup.EnvAttempt: "3"}}
 	testbed.Synctest(t, func(t *testing.T) {
 		var got []setup.Progress
 		tl := startProgress(order, func(p setup.Progress) error { got = append(got, p); return nil })
@@ -27,7 +27,7 @@ func TestProgressReporter(t *testing.T) {
 		}
 		fmt.Fprintf(out, "\n%s\n", setup.StepLine(9, 11, "stamp", "stamping"))
 		tl.flush()
-		if len(got) != progressBurst+2 || got[0] != (setup.Progress{Epoch: 3, Step: "build", Percent: 63, Text: "building the pool"}) || got[1].Text != "half a line" || got[1].Percent != 63 {
+		if len(got) != progressBurst+2 || got[0] != (setup.Progress{Attempt: 3, Step: "build", Percent: 63, Text: "building the pool"}) || got[1].Text != "half a line" || got[1].Percent != 63 {
 			t.Fatalf("%d reports, %+v", len(got), got[:2])
 		}
 		if end := got[len(got)-2:]; end[0].Text != "(302 lines omitted)" || end[1].Step != "stamp" {

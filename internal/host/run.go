@@ -125,7 +125,7 @@ func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential,
 		return err
 	}
 	defer remote.Close()
-	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, epoch: c.Epoch}, once)
+	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, attempt: c.Attempt}, once)
 }
 
 // newKeyClient returns a client that authenticates with the agent key.
@@ -139,10 +139,10 @@ func (e *env) newKeyClient(state string, c setup.Credential) (*client.Client, er
 
 // A heartbeatClient implements agent.Transport with the API client.
 type heartbeatClient struct {
-	ctx    context.Context
-	e      *env
-	remote api.AgentService
-	epoch  int64
+	ctx     context.Context
+	e       *env
+	remote  api.AgentService
+	attempt int64
 
 	foreign   []api.ForeignName // unmanaged workloads last sent to the control plane
 	checkedAt time.Time         // when foreign was last checked
@@ -157,7 +157,7 @@ func (l *heartbeatClient) Refresh() error {
 		return err
 	}
 	f.Foreign = l.e.machine.Foreign()
-	r := api.RefreshRequest{Epoch: l.epoch, Disks: f.Disks, Version: api.Build}
+	r := api.RefreshRequest{Attempt: l.attempt, Disks: f.Disks, Version: api.Build}
 	if h, err := os.Hostname(); err == nil && h != "localhost" && api.ValidHostname(h) {
 		r.Hostname = h // otherwise the node keeps its assigned hostname
 	}

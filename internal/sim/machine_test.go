@@ -29,7 +29,7 @@ func newRunningMachine(t interface{ Fatal(...any) }, n int) *Machine {
 
 // newOrder returns the setup order that the control plane would send after approving
 // the machine's current survey.
-func newOrder(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) {
+func newOrder(m *Machine, attempt int64, q api.SetupRequest) (setup.Order, error) {
 	disks, err := m.Survey()
 	if err != nil {
 		return setup.Order{}, err
@@ -39,9 +39,9 @@ func newOrder(m *Machine, epoch int64, q api.SetupRequest) (setup.Order, error) 
 		return setup.Order{}, err
 	}
 	p.Digest = setup.PlanDigest(p)
-	sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: m.UUID, Epoch: epoch, Plan: p.Digest, ProofKey: make([]byte, 32),
+	sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: m.UUID, Attempt: attempt, Plan: p.Digest, ProofKey: make([]byte, 32),
 		URL: "https://cp:8443", CA: "pem", APIKey: "key"})
-	o := setup.Order{ServerUUID: m.UUID, Epoch: epoch, Time: noon, Hostname: q.Hostname, Plan: p, Bundle: sealed}
+	o := setup.Order{ServerUUID: m.UUID, Attempt: attempt, Time: noon, Hostname: q.Hostname, Plan: p, Bundle: sealed}
 	if err != nil {
 		return o, err
 	}
@@ -67,7 +67,7 @@ func TestSetupCreatesNode(t *testing.T) {
 		}
 		m = powerCycle(t, m)
 		b, cred := agent.Start("node", m.UUID, m.Driver())
-		if b.Role != agent.RoleNode || cred.APIKey != "key" || cred.Epoch != 1 {
+		if b.Role != agent.RoleNode || cred.APIKey != "key" || cred.Attempt != 1 {
 			t.Errorf("%s starts as %s: %s", m.Name, b.Role, b.Reason)
 		}
 	}
@@ -107,7 +107,7 @@ func TestPowerCutAnywhere(t *testing.T) {
 			t.Fatalf("setup result %q disagrees with power state %v", r.Line, m.On())
 		}
 		m = powerCycle(t, m)
-		for epoch := int64(2); ; epoch++ {
+		for attempt := int64(2); ; attempt++ {
 			b, cred := agent.Start("enroll", m.UUID, m.Driver())
 			if b.Role == agent.RoleNode {
 				if cred.ServerUUID != m.UUID {
@@ -115,11 +115,11 @@ func TestPowerCutAnywhere(t *testing.T) {
 				}
 				return
 			}
-			if epoch > 3 {
+			if attempt > 3 {
 				t.Fatalf("still not a node: %s", b.Reason)
 			}
 			pools, _ := m.Driver().Pools()
-			o, err := newOrder(m, epoch, api.SetupRequest{Rebuild: len(pools) > 0})
+			o, err := newOrder(m, attempt, api.SetupRequest{Rebuild: len(pools) > 0})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -118,7 +118,7 @@ func JoinOr[S ~string](of []S) string {
 	return strings.Join(all, "")
 }
 
-// MaxSeq is the largest audit sequence number or setup attempt number (epoch): the
+// MaxSeq is the largest audit sequence number or setup attempt number: the
 // largest integer that JSON represents exactly.
 const MaxSeq = 1<<53 - 1
 

@@ -19,7 +19,7 @@ func machineLogs(a *cmdutil.App) *cobra.Command {
 		Long: "Show a node's systemd journal, or the log of one unit or container.\n\n" + cmdutil.LogHelp + `
 
 --setup shows the log of the machine's latest setup instead, and exits with code 1 if that
-failed. The last 16 are kept, also for a forgotten machine: select one by --epoch, or by the
+failed. The last 16 are kept, also for a forgotten machine: select one by --attempt, or by the
 --operation in the audit log. A long log keeps its first and last lines and the end of the
 script's output. Secrets are redacted.
 
@@ -60,14 +60,14 @@ it waits. Ctrl-C does not stop the setup.`,
 	f.StringVarP(&o.Query.Unit, "unit", "u", "", "show only this systemd unit")
 	f.StringVar(&o.Query.Container, "container", "", "show this container's log instead of the journal")
 	f.BoolVar(&setup, "setup", false, "show the log of the machine's setup instead of the journal")
-	cmdutil.NumberVar(f, &q.Epoch, "epoch", 0, 1, cmdutil.MaxSeq, "with --setup, the number of the attempt (default: the latest)")
+	cmdutil.NumberVar(f, &q.Attempt, "attempt", 0, 1, cmdutil.MaxSeq, "with --setup, the number of the attempt (default: the latest)")
 	f.StringVar(&q.OperationID, "operation", "", "with --setup and instead of MACHINE, the operation ID of the setup")
 	cmdutil.AddLogFlags(c, &o)
 	cmdutil.FlagExcludes(c, "unit", "container")
 	cmdutil.FlagExcludes(c, "setup", "unit", "container", "since", "tail")
-	cmdutil.FlagExcludes(c, "operation", "epoch", "follow")
-	cmdutil.FlagExcludes(c, "epoch", "follow")
-	cmdutil.FlagRequires(c, "epoch", "setup")
+	cmdutil.FlagExcludes(c, "operation", "attempt", "follow")
+	cmdutil.FlagExcludes(c, "attempt", "follow")
+	cmdutil.FlagRequires(c, "attempt", "setup")
 	cmdutil.FlagRequires(c, "operation", "setup")
 	return c
 }

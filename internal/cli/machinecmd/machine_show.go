@@ -131,8 +131,8 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 
 func registrationFields(a *cmdutil.App, r api.Registration) []any {
 	fields := []any{"registration", display.State(r.State), "enrolled by", r.EnrollmentMethod, "disconnected", r.DisconnectReason}
-	if r.SetupEpoch > 0 {
-		fields = append(fields, "setup epoch", r.SetupEpoch, "operation", r.OperationID)
+	if r.SetupAttempt > 0 {
+		fields = append(fields, "setup", fmt.Sprintf("attempt %d", r.SetupAttempt), "operation", r.OperationID)
 	}
 	if r.SetupDeadline != nil {
 		fields = append(fields, "deadline", r.SetupDeadline)

@@ -267,7 +267,7 @@ func printSetupGrant(a *cmdutil.App, w io.Writer, g api.SetupGrant) {
 	printRegistrationResult(a, w, g.Registration, "setup started")
 	a.PrintFields(w,
 		"operation", g.OperationID,
-		"epoch", g.Epoch,
+		"attempt", g.Attempt,
 		"deadline", fmt.Sprintf("%s (%s)", g.Deadline.UTC().Format(time.RFC3339), a.RelativeTime(&g.Deadline)),
 	)
 }

@@ -33,7 +33,7 @@ const noAgentNote = "SmartOS has no muster-host, so the node stays initializing 
 // An arrival follows an approved machine until its node is in service.
 type arrival struct {
 	registration api.Registration
-	epoch        int64
+	attempt      int64
 	operation    string        // of the setup; empty for a claim code
 	log          *setupWatcher // prints the setup's steps, and follows its position in the log
 
@@ -44,7 +44,7 @@ type arrival struct {
 }
 
 func newArrival(g api.SetupGrant) *arrival {
-	return &arrival{registration: g.Registration, epoch: g.Epoch, operation: g.OperationID}
+	return &arrival{registration: g.Registration, attempt: g.Attempt, operation: g.OperationID}
 }
 
 func (v *arrival) name() string {
@@ -102,11 +102,11 @@ func (v *arrival) pollSetup(ctx context.Context, f api.Fleet) error {
 		v.detail = l.Step
 	}
 	switch {
-	case r.State == api.Approved && r.SetupEpoch == v.epoch:
+	case r.State == api.Approved && r.SetupAttempt == v.attempt:
 		if v.registration, v.stage = r, stageConnecting; v.hasNoAgent() {
 			v.stage = stageDone
 		}
-	case r.State != api.SettingUp || r.SetupEpoch != v.epoch:
+	case r.State != api.SettingUp || r.SetupAttempt != v.attempt:
 		reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
 		v.err = cmdutil.WithHint(fmt.Errorf("setup of %s failed: %s", v.name(), display.Clean(reason)),
 			"muster machine logs --setup "+cmdutil.MachineRef(r))

@@ -30,27 +30,27 @@ func followSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) e
 	if err != nil {
 		return err
 	}
-	epoch, err := epochToWatch(ctx, a, f, r)
+	attempt, err := attemptToWatch(ctx, a, f, r)
 	if err != nil {
 		return err
 	}
-	return watchSetup(ctx, a, f, r.ServerUUID, epoch)
+	return watchSetup(ctx, a, f, r.ServerUUID, attempt)
 }
 
-// epochToWatch returns the attempt number (epoch) of the running or completed setup, or
+// attemptToWatch returns the attempt number of the running or completed setup, or
 // waits for the next one to be approved.
-func epochToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Registration) (int64, error) {
+func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Registration) (int64, error) {
 	switch r.State {
 	case api.SettingUp:
-		return r.SetupEpoch, nil
+		return r.SetupAttempt, nil
 	case api.Approved:
-		if r.SetupEpoch > 0 {
-			return r.SetupEpoch, nil // The log of the completed setup is still available.
+		if r.SetupAttempt > 0 {
+			return r.SetupAttempt, nil // The log of the completed setup is still available.
 		}
 	case api.AwaitingSetup:
 		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", cmdutil.MachineRef(r))
-		before, away := r.SetupEpoch, ""
-		for r.State == api.AwaitingSetup && r.SetupEpoch == before {
+		before, away := r.SetupAttempt, ""
+		for r.State == api.AwaitingSetup && r.SetupAttempt == before {
 			away = printConnectivityChange(a, r.DisconnectReason, away)
 			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
 				return 0, err
@@ -63,8 +63,8 @@ func epochToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regist
 				return 0, err
 			}
 		}
-		if r.SetupEpoch > before {
-			return r.SetupEpoch, nil
+		if r.SetupAttempt > before {
+			return r.SetupAttempt, nil
 		}
 	}
 	p := api.Problemf(api.CodeConflict, "machine %s is %s: there is no setup to watch", r.ServerUUID, r.State)
@@ -94,12 +94,12 @@ type setupWatcher struct {
 }
 
 // watchSetup follows one setup until it ends, across control plane restarts.
-func watchSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, uuid string, epoch int64) error {
+func watchSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, uuid string, attempt int64) error {
 	v := &setupWatcher{App: a, w: a.Stdout}
 	defer v.clearBar()
 	away := false
 	for {
-		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Epoch: epoch, After: v.last, Wait: v.pollTimeout()})
+		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Attempt: attempt, After: v.last, Wait: v.pollTimeout()})
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -237,7 +237,7 @@ func printInstallLog(a *cmdutil.App, w io.Writer, l api.InstallLog) {
 	a.PrintFields(w,
 		"machine", l.ServerUUID,
 		"operation", l.OperationID,
-		"epoch", l.Epoch,
+		"attempt", l.Attempt,
 		"started", l.StartedAt.UTC().Format(time.DateTime)+" UTC",
 		"duration", display.ShortDuration(took),
 		"outcome", display.Install(l.Outcome),

@@ -163,16 +163,16 @@ func surveyedDisks(m api.MachineDetail, s api.SetupRequest) poolDiagram {
 // machineSetupTab shows the progress and log of the newest setup, or of an earlier attempt.
 func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	attempt, _ := strconv.ParseInt(r.query("attempt"), 10, 64) // 0 selects the newest
-	log, err := r.api.InstallLog(r.ctx, api.InstallQuery{ServerUUID: m.ServerUUID, Epoch: attempt})
+	log, err := r.api.InstallLog(r.ctx, api.InstallQuery{ServerUUID: m.ServerUUID, Attempt: attempt})
 	if isNotFound(err) {
 		p.add(newCard("", empty{Title: "There is no setup log", Text: "A log starts when the machine's setup is approved. The last 16 are kept."}))
 		return nil
 	} else if err != nil {
 		return err
 	}
-	status := card{Title: "Setup", Note: fmt.Sprintf("attempt %d, started %s", log.Epoch, relativeTime(log.StartedAt, r.now))}
-	if log.Epoch > 1 {
-		status.More = link("Previous attempt", r.changeQuery("attempt", strconv.FormatInt(log.Epoch-1, 10)))
+	status := card{Title: "Setup", Note: fmt.Sprintf("attempt %d, started %s", log.Attempt, relativeTime(log.StartedAt, r.now))}
+	if log.Attempt > 1 {
+		status.More = link("Previous attempt", r.changeQuery("attempt", strconv.FormatInt(log.Attempt-1, 10)))
 	}
 	switch log.Outcome {
 	case api.InstallFailed:
@@ -204,7 +204,7 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	done[len(done)-1].Tone = display.Install(log.Outcome).Severity
 	status.Body = []component{meters{{text(stateLabel(log.Outcome)), progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%")}}, done}
 	var side stack
-	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Epoch == m.RegistrationRecord.SetupEpoch {
+	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Attempt == m.RegistrationRecord.SetupAttempt {
 		if plan.Install != nil {
 			side = append(side, newCard("Approved installation", newPoolDiagram(*plan), cloudInitProperties(plan.Install)))
 		} else {

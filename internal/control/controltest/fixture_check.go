@@ -93,8 +93,8 @@ SELECT r.server_uuid FROM registrations r LEFT JOIN api_keys k ON k.id = r.key_i
 SELECT server_uuid FROM registrations WHERE credential <> '' AND state NOT IN ('approved', 'setting_up')`,
 	"ticket keys of a machine without a live credential": `
 SELECT k.server_uuid FROM ticket_keys k JOIN registrations r ON r.server_uuid = k.server_uuid WHERE r.credential <> 'live'`,
-	"a setup without deadline, operation or epoch": `
-SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR operation_id = '' OR setup_epoch = 0)`,
+	"a setup without deadline, operation or attempt": `
+SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR operation_id = '' OR setup_attempt = 0)`,
 	"setup leftovers": `
 SELECT server_uuid FROM registrations WHERE state <> 'setting_up' AND setup_deadline IS NOT NULL`,
 	"an approved machine without a live node": `

@@ -92,7 +92,7 @@ func SetUpNode(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecre
 	AnnounceAndSurvey(t, s, b, now)
 	k := CompleteSetup(t, s, b, now)
 	c := Must[api.Caller](t)(s.CallerOf(t.Context(), now, k.APIKey, ""))
-	Must[api.Registration](t)(s.At(now, c).Refresh(t.Context(), api.RefreshRequest{Epoch: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
+	Must[api.Registration](t)(s.At(now, c).Refresh(t.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
 	if _, m := LoadMachine(t, s, b.UUID); m.Node.State != api.NodeInService {
 		t.Fatalf("node: %+v", m.Node)
 	}
@@ -196,12 +196,12 @@ type CapturedSecrets struct{ registration.Secrets }
 // Seal records the secrets, and returns a bundle without them.
 func (k *CapturedSecrets) Seal(r api.Registration, key string, v registration.Secrets) (api.TakenBundle, error) {
 	k.Secrets = v
-	return api.TakenBundle{Epoch: r.SetupEpoch, Script: setup.Script, Env: map[string]string{"MUSTER_SERVER_UUID": r.ServerUUID}}, nil
+	return api.TakenBundle{Attempt: r.SetupAttempt, Script: setup.Script, Env: map[string]string{"MUSTER_SERVER_UUID": r.ServerUUID}}, nil
 }
 
-// Proof returns what the machine sends when its setup of that epoch has succeeded.
-func (k *CapturedSecrets) Proof(b Machine, epoch int64) string {
-	return setup.Proof(k.ProofKey, b.UUID, epoch)
+// Proof returns what the machine sends when its setup of that attempt has succeeded.
+func (k *CapturedSecrets) Proof(b Machine, attempt int64) string {
+	return setup.Proof(k.ProofKey, b.UUID, attempt)
 }
 
 // CompleteSetup runs a machine's setup, from awaiting_setup to approved.
@@ -210,8 +210,8 @@ func CompleteSetup(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedS
 	ctx := t.Context()
 	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
 	var k CapturedSecrets
-	Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
-	if err := s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: g.Epoch, Proof: k.Proof(b, g.Epoch), MACs: []string{b.MAC}}); err != nil {
+	Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Attempt: g.Attempt, Session: "s1"}, k.Seal))
+	if err := s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: g.Attempt, Proof: k.Proof(b, g.Attempt), MACs: []string{b.MAC}}); err != nil {
 		t.Fatal(err)
 	}
 	return k

@@ -30,7 +30,7 @@ type Agent struct {
 func (p *Server) NewAgent(n int) *Agent {
 	p.Helper()
 	m := p.NewBareMachine(n)
-	b := m.OpenBundle(m.StartSetup().Epoch)
+	b := m.OpenBundle(m.StartSetup().Attempt)
 	p.OK(m.Complete(b))
 	h := &Agent{UUID: m.UUID, Key: b.APIKey}
 	var err error

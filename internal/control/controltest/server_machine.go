@@ -148,15 +148,15 @@ func (m *BareMachine) StartSetup() api.SetupGrant {
 	})
 }
 
-// TakeBundle fetches the setup bundle of an epoch, as the booter does.
-func (m *BareMachine) TakeBundle(epoch int64) (api.TakenBundle, error) {
-	return m.Server.Booter.TakeBundle(m.Server.Context(), m.UUID, api.TakeRequest{Epoch: epoch, Session: m.Session})
+// TakeBundle fetches the setup bundle of an attempt, as the booter does.
+func (m *BareMachine) TakeBundle(attempt int64) (api.TakenBundle, error) {
+	return m.Server.Booter.TakeBundle(m.Server.Context(), m.UUID, api.TakeRequest{Attempt: attempt, Session: m.Session})
 }
 
 // OpenBundle takes the bundle and decrypts it as the machine would.
-func (m *BareMachine) OpenBundle(epoch int64) setup.Bundle {
+func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 	m.Server.Helper()
-	taken, err := m.TakeBundle(epoch)
+	taken, err := m.TakeBundle(attempt)
 	m.Server.OK(err)
 	if taken.Script != setup.Script {
 		m.Server.Fatalf("script: %q", taken.Script)
@@ -180,7 +180,7 @@ func (m *BareMachine) OpenBundle(epoch int64) setup.Bundle {
 // saw.
 func (m *BareMachine) Complete(b setup.Bundle, others ...string) error {
 	return m.Server.Booter.SetupComplete(m.Server.Context(), m.UUID, api.SetupOutcome{
-		Epoch: b.Epoch, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Epoch), MACs: append(others, m.MAC)})
+		Attempt: b.Attempt, Session: m.Session, Proof: setup.Proof(b.ProofKey, m.UUID, b.Attempt), MACs: append(others, m.MAC)})
 }
 
 // TokenRequest issues a token and returns a request that redeems it for machine n.

@@ -56,11 +56,11 @@ func planErasure(from db.Querier, n api.Node, name string) (p api.ErasurePlan, d
 
 func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.ErasurePlan, error) {
 	p := api.ErasurePlan{NodeID: n.ID, NodeName: cmp.Or(n.Hostname, n.Serial), Disk: d.Disk, DiskID: d.Record.ID}
-	if _, err := from.Get(hardware.ErasureEpochQuery, []any{d.PreciseIdentity(), n.ID}, &p.Epoch); err != nil {
+	if _, err := from.Get(hardware.ErasureAttemptQuery, []any{d.PreciseIdentity(), n.ID}, &p.Attempt); err != nil {
 		return p, err
 	}
 	var err error
-	p.Digest, err = erasurePlanDigest(p.NodeID, p.DiskID, p.Epoch, d.PreciseIdentity(), d.Size, d.Contents)
+	p.Digest, err = erasurePlanDigest(p.NodeID, p.DiskID, p.Attempt, d.PreciseIdentity(), d.Size, d.Contents)
 	return p, err
 }
 

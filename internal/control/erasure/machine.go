@@ -100,7 +100,7 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 		if err != nil {
 			return p, err
 		}
-		p.Disks, covered = append(p.Disks, one), append(covered, d.PreciseIdentity(), d.Size, one.Epoch)
+		p.Disks, covered = append(p.Disks, one), append(covered, d.PreciseIdentity(), d.Size, one.Attempt)
 	}
 	for _, d := range missing {
 		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: "it was missing when the machine last reported its disks"})

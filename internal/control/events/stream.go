@@ -187,7 +187,7 @@ func (h *eventHub) broadcast(ctx context.Context, es []api.FeedEvent, pos int64,
 func progressEvents(l api.InstallLog) []api.FeedEvent {
 	var es []api.FeedEvent
 	for _, line := range l.Lines {
-		d, err := json.Marshal(api.ProgressDetail{OperationID: l.OperationID, Epoch: l.Epoch, InstallLine: line})
+		d, err := json.Marshal(api.ProgressDetail{OperationID: l.OperationID, Attempt: l.Attempt, InstallLine: line})
 		if err != nil {
 			continue // unreachable: the value has only numbers and strings
 		}

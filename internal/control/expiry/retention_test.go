@@ -91,7 +91,7 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 			{"disk_locations", "slot, identity, server_uuid, since, until", "('drop', 'd', 'a', 1, OLD), ('keep1', 'd', 'b', 1, RECENT), ('keep2', 'd', 'c', 1, NULL)"},
 			{"grants", "name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error",
 				"('drop', 'app', 'NODE', '', 'revoked', '', 1, '', OLD, 0, 0, ''), ('keep1', 'app', 'NODE', '', 'revoked', '', 1, '', RECENT, 0, 0, ''), ('keep2', 'app', 'NODE', '', 'revoking', '', 1, '', 1, 0, 0, '')"},
-			{"install_logs", "operation_id, server_uuid, setup_epoch, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr",
+			{"install_logs", "operation_id, server_uuid, setup_attempt, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr",
 				"('drop', 'gone', 1, 1, OLD, 'failed', '', '', '', 0, 1, '', ''), ('keep1', 'gone', 2, 1, RECENT, 'failed', '', '', '', 0, 1, '', ''), ('keep2', 'UUID', 9, 1, 2, 'failed', '', '', '', 0, 1, '', '')"},
 			{"install_lines", "operation_id, n, at, step, percent, line", "('drop', 1, 1, '', 0, ''), ('keep1', 1, 1, '', 0, ''), ('keep2', 1, 1, '', 0, '')"},
 			{"moves", "move_id, placement_id, from_node, to_node, outcome, started_at, ended_at", "('keep1', 'p', 'a', 'b', 'done', 1, RECENT), ('keep2', 'p', 'a', 'b', '', 1, NULL)" + manyMoves},

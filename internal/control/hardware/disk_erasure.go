@@ -8,7 +8,7 @@ import (
 
 var disksInErasureQuery = db.DefineLookup("erasures/of-disks", `SELECT identity, erasure_id FROM erasures WHERE identity IN %s AND deadline IS NOT NULL`)
 
-var ErasureEpochQuery = db.Define("erasures/epoch", `SELECT COUNT(*) + 1 FROM erasures WHERE identity = $1 AND node_id = $2`)
+var ErasureAttemptQuery = db.Define("erasures/attempt", `SELECT COUNT(*) + 1 FROM erasures WHERE identity = $1 AND node_id = $2`)
 
 // DescribeErasures returns, by precise identity, why the disks that are being erased anywhere in
 // the fleet cannot be used.
@@ -25,7 +25,7 @@ func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]st
 
 // wasEverApprovedForErasure reports whether a disk has an erasure on this node, in any state.
 func wasEverApprovedForErasure(t *store.Tx, nodeID string, d api.Disk) (bool, error) {
-	var epoch int64
-	_, err := t.Get(ErasureEpochQuery, []any{d.PreciseIdentity(), nodeID}, &epoch)
-	return epoch > 1, err
+	var attempt int64
+	_, err := t.Get(ErasureAttemptQuery, []any{d.PreciseIdentity(), nodeID}, &attempt)
+	return attempt > 1, err
 }

@@ -23,7 +23,7 @@ func TestForeignWorkloadsFromRefresh(t *testing.T) {
 		by := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, SetUpNode(t, s, b, StartTime).APIKey, ""))
 		refresh := func(own string, want int) (node string) {
 			t.Helper()
-			node = Must[api.Registration](t)(s.At(StartTime, by).Refresh(ctx, api.RefreshRequest{Epoch: 1, Sysinfo: sysinfoWith(b, own)})).NodeID
+			node = Must[api.Registration](t)(s.At(StartTime, by).Refresh(ctx, api.RefreshRequest{Attempt: 1, Sysinfo: sysinfoWith(b, own)})).NodeID
 			if got := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Foreign; len(got) != want {
 				t.Errorf("after %q: %+v", own, got)
 			}

@@ -63,8 +63,8 @@ func (h *Cache) Opened() time.Time { return h.opened }
 // before any other use of h.
 func (h *Cache) OnChange(f func()) { h.onChange = append(h.onChange, f) }
 
-// Epoch returns the epoch of the latest view, without a query. There must have been a view.
-func (h *Cache) Epoch() int64 { return h.latest.Load().Epoch }
+// Incarnation returns the incarnation of the latest view, without a query. There must have been a view.
+func (h *Cache) Incarnation() int64 { return h.latest.Load().Incarnation }
 
 // Recent returns a view that is at most MaxLag old.
 func (h *Cache) Recent(ctx context.Context) (*View, error) {
@@ -94,7 +94,7 @@ func (h *Cache) Current(ctx context.Context) (*View, error) {
 		}
 		return nil, err
 	}
-	if prev != nil && (prev.Active != v.Active || prev.Epoch != v.Epoch || v.Active && prev.Head != v.Head) { // nodes may need another check
+	if prev != nil && (prev.Active != v.Active || prev.Incarnation != v.Incarnation || v.Active && prev.Head != v.Head) { // nodes may need another check
 		for _, f := range h.onChange {
 			f()
 		}
@@ -116,7 +116,7 @@ func (h *Cache) read(ctx context.Context, prev *View) (v *View, err error) {
 		return nil, err
 	}
 	v.signed = sync.OnceValues(func() (string, error) {
-		signed, err := h.SignCheckpoint(v.Head, v.Epoch)
+		signed, err := h.SignCheckpoint(v.Head, v.Incarnation)
 		h.Remember(sha256.Sum256([]byte(signed)))
 		return signed, err
 	})
@@ -124,8 +124,8 @@ func (h *Cache) read(ctx context.Context, prev *View) (v *View, err error) {
 }
 
 // SignCheckpoint returns a signed checkpoint of p, made now.
-func (h *Cache) SignCheckpoint(p db.Position, epoch int64) (string, error) {
-	return h.store.Signer.Sign(checkpoint.Checkpoint{Seq: p.Seq, Hash: p.Hash, Epoch: epoch, At: h.now()})
+func (h *Cache) SignCheckpoint(p db.Position, incarnation int64) (string, error) {
+	return h.store.Signer.Sign(checkpoint.Checkpoint{Seq: p.Seq, Hash: p.Hash, Incarnation: incarnation, At: h.now()})
 }
 
 // IsKnown reports whether Remember was called with the digest of a checkpoint.

@@ -13,9 +13,9 @@ var getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, r
 // A State is the stored state of recovery mode.
 type State struct {
 	Active bool
-	// Epoch is that of the checkpoints to sign. See checkpoint.Checkpoint.
-	Epoch int64
-	// ResumedAt is when the epoch began, and RestoredSeq the last audit entry before the latest
+	// Incarnation is that of the checkpoints to sign. See checkpoint.Checkpoint.
+	Incarnation int64
+	// ResumedAt is when the incarnation began, and RestoredSeq the last audit entry before the latest
 	// recovery. They are zero if there has been none.
 	ResumedAt   time.Time
 	RestoredSeq int64
@@ -23,7 +23,7 @@ type State struct {
 	Since, RestoredAt time.Time
 	Cause             string
 	Lost              checkpoint.Checkpoint
-	Resumed           string // signed, so that write access to the database cannot raise Epoch
+	Resumed           string // signed, so that write access to the database cannot raise Incarnation
 	Journaled         bool   // a replica's journal had all the lost changes
 }
 
@@ -38,7 +38,7 @@ func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error)
 	st.Since, st.RestoredAt = db.FromMicros(since), db.FromMicros(restoredAt)
 	st.Lost, _ = checkpoint.Parse(lost)     // zero if there is none
 	resumed, _ := signer.Verify(st.Resumed) // likewise
-	st.Epoch, st.ResumedAt = resumed.Epoch, resumed.At
+	st.Incarnation, st.ResumedAt = resumed.Incarnation, resumed.At
 	return st, nil
 }
 

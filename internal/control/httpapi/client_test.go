@@ -97,7 +97,7 @@ var constrainedArguments = map[string][][]any{
 	"ImageByDigest":          {{someDigest}},
 	"PutBlob":                {{someDigest, len(blobText)}},
 	"InstallLog": {
-		{api.InstallQuery{ServerUUID: "u", Epoch: 2, After: 7, Wait: 2 * time.Second}},
+		{api.InstallQuery{ServerUUID: "u", Attempt: 2, After: 7, Wait: 2 * time.Second}},
 		{api.InstallQuery{OperationID: "o", After: 7}},
 	},
 	"Events": {

@@ -8,10 +8,10 @@ import (
 )
 
 type progressQuery struct {
-	UUID  string        `path:"uuid" maxLength:"64"`
-	Epoch int64         `query:"epoch" minimum:"0" doc:"Setup epoch; 0 selects the newest"`
-	After int64         `query:"after" minimum:"0" doc:"Return only lines with a higher number"`
-	Wait  time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a new line or the end of the setup"`
+	UUID    string        `path:"uuid" maxLength:"64"`
+	Attempt int64         `query:"attempt" minimum:"0" doc:"Setup attempt; 0 selects the newest"`
+	After   int64         `query:"after" minimum:"0" doc:"Return only lines with a higher number"`
+	Wait    time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a new line or the end of the setup"`
 }
 
 type operationQuery struct {
@@ -21,7 +21,7 @@ type operationQuery struct {
 
 func bindInstallLog(a *API, o *api.Operation) {
 	handleJSON(a, o, func(ctx context.Context, s Session, in *progressQuery) (api.InstallLog, error) {
-		return s.InstallLog(ctx, api.InstallQuery{ServerUUID: in.UUID, Epoch: in.Epoch, After: in.After, Wait: in.Wait})
+		return s.InstallLog(ctx, api.InstallQuery{ServerUUID: in.UUID, Attempt: in.Attempt, After: in.After, Wait: in.Wait})
 	})
 }
 

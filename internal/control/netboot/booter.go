@@ -18,7 +18,7 @@ import (
 
 var (
 	runningInstallsQuery = db.Define("feed/installs", `
-SELECT server_uuid, setup_epoch, setup_session, bundle, setup_deadline, operation_id, coalesce(i.name, ''), coalesce(i.digest, '')
+SELECT server_uuid, setup_attempt, setup_session, bundle, setup_deadline, operation_id, coalesce(i.name, ''), coalesce(i.digest, '')
 FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = 'cloud'
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
@@ -74,7 +74,7 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 			var i api.Install
 			var bundle string
 			var deadline *int64
-			if err := scan(&i.ServerUUID, &i.Epoch, &i.Session, &bundle, &deadline, &i.OperationID, &i.CloudImage.Name, &i.CloudImage.Digest); err != nil {
+			if err := scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID, &i.CloudImage.Name, &i.CloudImage.Digest); err != nil {
 				return err
 			}
 			i.Taken = bundle == "taken"

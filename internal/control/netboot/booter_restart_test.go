@@ -124,7 +124,7 @@ func TestBooterKilled(t *testing.T) {
 			wantContains(name, r.LastSetupError, scenario.substrings...)
 			// S4: neither connection gets the bundle.
 			for _, s := range []string{bound, m.Session} {
-				_, err := p.Booter.TakeBundle(p.Context(), m.UUID, api.TakeRequest{Epoch: grant.Epoch, Session: s})
+				_, err := p.Booter.TakeBundle(p.Context(), m.UUID, api.TakeRequest{Attempt: grant.Attempt, Session: s})
 				p.WantProblem(err, api.CodeConflict)
 			}
 			log := MustCall(p, func(ctx context.Context) (api.InstallLog, error) {
@@ -152,7 +152,7 @@ func TestBooterKilled(t *testing.T) {
 		// rebooting continues, and the install log shows both events.
 		m, _ = connectedMachine()
 		grant := MustCall(p, func(context.Context) (api.SetupGrant, error) { return approve(m) })
-		b := m.OpenBundle(grant.Epoch)
+		b := m.OpenBundle(grant.Attempt)
 		next = newBooterRun(p, 2*n+1)
 		next.sendStatus()
 		reconnect(m)

@@ -60,7 +60,7 @@ func TestRemoveBooter(t *testing.T) {
 			Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
 		}
 		var k CapturedSecrets
-		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, taken.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal))
+		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, taken.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal))
 
 		// A booter that reports, or only follows the feed, cannot be removed.
 		now = StartTime.Add(44 * time.Second)
@@ -148,7 +148,7 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 		AnnounceAndSurvey(t, s, taken, StartTime)
 		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, taken.UUID, BuildApproval(t.Context(), s, taken, StartTime)))
 		var k CapturedSecrets
-		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, taken.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal))
+		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, taken.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal))
 		reportedAt := StartTime.Add(30 * time.Second)
 		if err := s.Netboot.SaveBooterStatus(ctx, reportedAt, BooterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)

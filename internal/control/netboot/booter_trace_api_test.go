@@ -72,7 +72,7 @@ func TestExplainTombstone(t *testing.T) {
 		ctx := p.Context()
 		m := p.NewBareMachine(1)
 		g := m.StartSetup()
-		p.OK(m.Complete(m.OpenBundle(g.Epoch)))
+		p.OK(m.Complete(m.OpenBundle(g.Attempt)))
 		_, err := p.Admin.ExpungeNode(ctx, p.Registration(m.UUID).NodeID, api.ExpungeRequest{Confirm: m.Serial, Reason: "stolen"})
 		p.OK(err)
 		other := unansweredTrace(p, "52:54:00:00:00:99", api.SwapUUID(m.UUID))

@@ -21,7 +21,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	p.AddBootImage()
 	m := p.NewBareMachine(1)
 	m.ReportSighting()
-	p.OK(m.Complete(m.OpenBundle(m.StartSetup().Epoch)))
+	p.OK(m.Complete(m.OpenBundle(m.StartSetup().Attempt)))
 	q := p.Replica()
 	ctx := p.Context()
 	node := MustList(p, p.Admin.Nodes)[0].ID
@@ -68,7 +68,7 @@ func TestClaimsPage(t *testing.T) {
 	p.AddBootImage()
 	m := p.NewBareMachine(1)
 	m.ReportSighting()
-	p.OK(m.Complete(m.OpenBundle(m.StartSetup().Epoch)))
+	p.OK(m.Complete(m.OpenBundle(m.StartSetup().Attempt)))
 	k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeClaims})
 	})

@@ -18,7 +18,7 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 		full := p.AddBootImage()
 		p.SetEnrollmentImage(full, "tiny", api.LinuxImage, "kernel", "initrd")
 		m := p.NewBareMachine(1)
-		p.OK(m.Complete(m.OpenBundle(m.StartSetup().Epoch)))
+		p.OK(m.Complete(m.OpenBundle(m.StartSetup().Attempt)))
 		id := p.Registration(m.UUID).NodeID
 		declaration := resource.Declaration{Resources: []resource.Resource{{Package: &resource.Package{Name: "chrony"}}}}
 		mod, err := module.Parse("test", []byte(`{"module":"time","version":1,"place":{"each_node":true},"resources":[{"package":{"name":"chrony"}}]}`))
@@ -140,7 +140,7 @@ func TestImageMustImportThePool(t *testing.T) {
 	p.OK(err)
 	grant, err := p.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{SetupRequest: request, Plan: plan.Digest, Confirm: m.Serial})
 	p.OK(err)
-	p.OK(m.Complete(m.OpenBundle(grant.Epoch)))
+	p.OK(m.Complete(m.OpenBundle(grant.Attempt)))
 	for name, refused := range map[string]bool{"old": false, "fuse": true, "none": true, "unknown": true} {
 		_, err := p.Admin.SetBootRecord(ctx, m.MAC, api.BootChange{AssignedImage: &name})
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "could not import the ZFS pool of machine "+m.Serial) {

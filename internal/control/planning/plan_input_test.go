@@ -148,7 +148,7 @@ func TestEarlyRefreshCountsAsInventory(t *testing.T) {
 		AnnounceAndSurvey(t, s, b, StartTime)
 		k := CompleteSetup(t, s, b, created)
 		c := Must[api.Caller](t)(s.CallerOf(t.Context(), created, k.APIKey, ""))
-		Must[api.Registration](t)(s.At(created.Add(-time.Millisecond), c).Refresh(t.Context(), api.RefreshRequest{Epoch: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
+		Must[api.Registration](t)(s.At(created.Add(-time.Millisecond), c).Refresh(t.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
 		state := Must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(t.Context(), created))
 		if n := state.Nodes[0]; n.State != api.NodeInService || !n.HasInventory {
 			t.Errorf("node is %s, HasInventory = %v; want it in service with an inventory", n.State, n.HasInventory)

@@ -80,7 +80,7 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 	e := Evidence{Checkpoint: saved}
 	if n := len(entries); n > 0 && entries[n-1].Seq > saved.Seq {
 		last := entries[n-1]
-		e.Checkpoint = checkpoint.Checkpoint{Seq: last.Seq, Hash: last.Hash, Epoch: saved.Epoch, At: last.At}
+		e.Checkpoint = checkpoint.Checkpoint{Seq: last.Seq, Hash: last.Hash, Incarnation: saved.Incarnation, At: last.At}
 	}
 	found, err := s.Contains(ctx, db.Position{Seq: e.Checkpoint.Seq, Hash: e.Checkpoint.Hash})
 	if err != nil {
@@ -290,9 +290,9 @@ func (s *Service) SaveCheckpoint() error {
 	l.saving.Lock()
 	defer l.saving.Unlock()
 	l.mu.Lock()
-	p, epoch := s.LastSeenPosition(), s.History.Epoch()
+	p, incarnation := s.LastSeenPosition(), s.History.Incarnation()
 	journal, unsynced := l.journal, l.unsynced
-	current := l.lost || l.saved.Seq == p.Seq && l.saved.Epoch == epoch
+	current := l.lost || l.saved.Seq == p.Seq && l.saved.Incarnation == incarnation
 	l.unsynced = false
 	l.mu.Unlock() // commits must not wait for the disk
 	if unsynced {
@@ -301,13 +301,13 @@ func (s *Service) SaveCheckpoint() error {
 	if current {
 		return nil
 	}
-	signed, err := s.History.SignCheckpoint(p, epoch)
+	signed, err := s.History.SignCheckpoint(p, incarnation)
 	if err == nil {
 		err = atomicfile.Replace(filepath.Join(l.dir, checkpointFile), []byte(signed), 0o600)
 	}
 	if err == nil {
 		l.mu.Lock()
-		l.saved = checkpoint.Checkpoint{Seq: p.Seq, Epoch: epoch}
+		l.saved = checkpoint.Checkpoint{Seq: p.Seq, Incarnation: incarnation}
 		l.mu.Unlock()
 	}
 	return err

@@ -78,20 +78,20 @@ func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Calle
 		if err != nil {
 			return err
 		}
-		if !deliberate && e.Checkpoint.Epoch < st.Epoch { // as from a replica that was stopped throughout
+		if !deliberate && e.Checkpoint.Incarnation < st.Incarnation { // as from a replica that was stopped throughout
 			return s.saveLostChanges(t, e.Changes)
 		}
 		switch entered = !st.Active; {
 		case entered:
 			st, err = enter(t, st, e)
-		case deliberate || e.Checkpoint.Epoch > max(st.Epoch, st.Lost.Epoch): // it went back to a time in recovery mode
+		case deliberate || e.Checkpoint.Incarnation > max(st.Incarnation, st.Lost.Incarnation): // it went back to a time in recovery mode
 			st.Journaled = false
 			err = distrustState(t, st, e)
 		}
 		if err != nil {
 			return err
 		}
-		isNewest := e.Checkpoint.Epoch > st.Lost.Epoch || e.Checkpoint.Epoch == st.Lost.Epoch && e.Checkpoint.Seq > st.Lost.Seq
+		isNewest := e.Checkpoint.Incarnation > st.Lost.Incarnation || e.Checkpoint.Incarnation == st.Lost.Incarnation && e.Checkpoint.Seq > st.Lost.Seq
 		if e.HasJournal && e.JournalStart <= st.RestoredSeq+1 && (isNewest || !isMuchLater(st.Lost, e.Checkpoint)) {
 			st.Journaled = true
 		} else if isNewest && isMuchLater(e.Checkpoint, st.Lost) {
@@ -177,7 +177,7 @@ func (s *Service) saveLostChanges(t *store.Tx, changes []api.AuditEntry) error {
 	return nil
 }
 
-// SaveResumption ends recovery mode and starts a new epoch, in which the checkpoints of the
+// SaveResumption ends recovery mode and starts a new incarnation, in which the checkpoints of the
 // lost changes no longer count as evidence.
 func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Caller) error {
 	return s.Write(ctx, "resuming from recovery mode", now, by, func(t *store.Tx) error {
@@ -189,9 +189,9 @@ func (s *Service) SaveResumption(ctx context.Context, now time.Time, by api.Call
 		if err != nil {
 			return err
 		}
-		// The time puts the epoch above those of lost recoveries that no checkpoint has shown yet.
-		epoch := max(t.Now.Unix(), st.Epoch+1, st.Lost.Epoch+1)
-		if st.Resumed, err = s.Signer.Sign(checkpoint.Checkpoint{Seq: e.Seq, Hash: e.Hash, Epoch: epoch, At: t.Now}); err != nil {
+		// The time puts the incarnation above those of lost recoveries that no checkpoint has shown yet.
+		incarnation := max(t.Now.Unix(), st.Incarnation+1, st.Lost.Incarnation+1)
+		if st.Resumed, err = s.Signer.Sign(checkpoint.Checkpoint{Seq: e.Seq, Hash: e.Hash, Incarnation: incarnation, At: t.Now}); err != nil {
 			return err
 		}
 		st.Active = false

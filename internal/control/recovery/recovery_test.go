@@ -366,7 +366,7 @@ func TestRewrittenAuditLogFailsVerification(t *testing.T) {
 			})
 			// Write access to the database cannot end recovery mode either.
 			tamper(func(exec func(string, ...any)) {
-				exec("UPDATE recovery SET active = FALSE, resumed = ?", checkpoint.Checkpoint{Seq: 1, Epoch: 1 << 60}.String())
+				exec("UPDATE recovery SET active = FALSE, resumed = ?", checkpoint.Checkpoint{Seq: 1, Incarnation: 1 << 60}.String())
 			})
 		})
 	}

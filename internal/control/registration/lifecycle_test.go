@@ -44,7 +44,7 @@ func TestMachineLifecycle(t *testing.T) {
 			t.Fatalf("the agent key authenticates as %+v", c)
 		}
 		// After the second boot the agent reports, and the node enters service.
-		Must[api.Registration](t)(s.At(StartTime.Add(2*time.Minute), c).Refresh(ctx, api.RefreshRequest{Epoch: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
+		Must[api.Registration](t)(s.At(StartTime.Add(2*time.Minute), c).Refresh(ctx, api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo(), Version: "1"}))
 		if ns := Must[[]api.Node](t)(api.All(ctx, s.Nodes.ListNodes, api.NodeFilter{})); ns[0].State != api.NodeInService {
 			t.Fatalf("nodes: %+v", ns)
 		}

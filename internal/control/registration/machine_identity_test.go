@@ -36,7 +36,7 @@ func TestTwoMachinesOneUUID(t *testing.T) {
 		grant := m.StartSetup()
 		_, err = twin.Announce()
 		p.WantProblem(err, api.CodeConflict)
-		b := m.OpenBundle(grant.Epoch)
+		b := m.OpenBundle(grant.Attempt)
 		_, err = twin.Announce()
 		p.WantProblem(err, api.CodeConflict)
 		// The booter saw both NICs claim this UUID.
@@ -58,9 +58,9 @@ func TestSetupKeepsOtherMachinesBootRecord(t *testing.T) {
 			return p.Booter.ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7, Interface: "br0", UUID: a.UUID, ServiceTag: a.Serial}})
 		})
 		grant := a.StartSetup()
-		key := a.OpenBundle(grant.Epoch)
-		p.OK(p.Booter.SetupComplete(p.Context(), a.UUID, api.SetupOutcome{Epoch: grant.Epoch, Session: a.Session,
-			Proof: setup.Proof(key.ProofKey, a.UUID, grant.Epoch), MACs: []string{a.MAC, b.MAC, "52:54:00:00:00:77"}}))
+		key := a.OpenBundle(grant.Attempt)
+		p.OK(p.Booter.SetupComplete(p.Context(), a.UUID, api.SetupOutcome{Attempt: grant.Attempt, Session: a.Session,
+			Proof: setup.Proof(key.ProofKey, a.UUID, grant.Attempt), MACs: []string{a.MAC, b.MAC, "52:54:00:00:00:77"}}))
 		if r := bootRecord(p, a.MAC); r.State != api.Enrolled || r.ServerUUID != a.UUID {
 			p.Errorf("A's record: %+v", r)
 		}
@@ -92,7 +92,7 @@ func TestApprovalIsBoundToReviewedMachine(t *testing.T) {
 		p.OK(twin.Survey())
 		_, err = p.Admin.ApproveSetup(ctx, m.UUID, right)
 		p.WantProblem(err, api.CodeConflict)
-		if r := p.Registration(m.UUID); r.State != api.AwaitingSetup || r.SetupEpoch != 0 || r.BoundKeyID != "" {
+		if r := p.Registration(m.UUID); r.State != api.AwaitingSetup || r.SetupAttempt != 0 || r.BoundKeyID != "" {
 			p.Fatalf("approved: %+v", r)
 		}
 
@@ -105,9 +105,9 @@ func TestApprovalIsBoundToReviewedMachine(t *testing.T) {
 		p.WantProblem(err, api.CodeConflict)
 		p.OK(m.Survey())
 		grant := MustCall(p, func(ctx context.Context) (api.SetupGrant, error) { return p.Admin.ApproveSetup(ctx, m.UUID, right) })
-		_, err = twin.TakeBundle(grant.Epoch)
+		_, err = twin.TakeBundle(grant.Attempt)
 		p.WantProblem(err, api.CodeConflict)
-		m.OpenBundle(grant.Epoch)
+		m.OpenBundle(grant.Attempt)
 	})
 }
 

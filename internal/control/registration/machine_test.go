@@ -40,7 +40,7 @@ func TestExplainMachine(t *testing.T) {
 	m.Boot()
 	g := m.StartSetup()
 	wantContains(m.UUID, "is setting up", "nothing has been sent", in(api.SetupDeadline), "cancel-setup", "!will be deleted")
-	p.OK(m.Complete(m.OpenBundle(g.Epoch)))
+	p.OK(m.Complete(m.OpenBundle(g.Attempt)))
 	node := p.Registration(m.UUID).NodeID
 
 	twin := p.NewBareMachine(2)

@@ -97,12 +97,12 @@ func TestBadInventoryValuesAreWarnings(t *testing.T) {
 		}
 
 		h := p.NewAgent(0x40)
-		sendRaw(p, "POST", "/v1/agent/refresh", h.Key, tls.Certificate{}, fmt.Sprintf(`{"setup_epoch":1,"sysinfo":%s,%s}`, odd(h.UUID), disks))
+		sendRaw(p, "POST", "/v1/agent/refresh", h.Key, tls.Certificate{}, fmt.Sprintf(`{"setup_attempt":1,"sysinfo":%s,%s}`, odd(h.UUID), disks))
 		wantWarnings(p, h.UUID, slices.Concat([]string{"serial"}, fields, diskFields)...)
 		view, err := p.Admin.MachineView(ctx, h.UUID)
 		p.OK(err)
 		p.OK(ErrorOf(p.Admin.TransitionMachine(ctx, view.MachineID, lifecycle.Forget)))
-		_, err = p.Anonymous.WithToken(h.Key).Refresh(ctx, api.RefreshRequest{Epoch: 1, Sysinfo: fmt.Appendf(nil, `{"UUID":%q}`, h.UUID)})
+		_, err = p.Anonymous.WithToken(h.Key).Refresh(ctx, api.RefreshRequest{Attempt: 1, Sysinfo: fmt.Appendf(nil, `{"UUID":%q}`, h.UUID)})
 		p.OK(err)
 		sendRaw(p, "PUT", "/v1/link/hardware", "", h.Pair, "{\"vendor\":\"\xff\x01\","+`"memory_mib":1e400,"nics":[{"mac":"zz"}],"serial":"a","serial":"b",`+disks+`}`)
 		wantWarnings(p, h.UUID, append([]string{"vendor", "memory_mib", "nics[0].mac", "serial"}, diskFields...)...)

@@ -224,7 +224,7 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
 	}
-	// Keep the setup attempt counter (epoch), so that a number is never reused.
+	// Keep the setup attempt counter, so that a number is never reused.
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
 	r.SetupSession, r.SetupKey, r.ProofHash = "", "", ""
 	r.SessionID, r.AnnouncedKey, r.SurveySession, r.SurveyedAt, r.RefreshedAt = "", "", "", nil, nil

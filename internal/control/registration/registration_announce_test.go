@@ -61,7 +61,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 			Must[api.SetupGrant](t)(s.Registration.SaveApproval(t.Context(), StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 			var k CapturedSecrets
 			take := func() error {
-				_, err := s.Registration.IssueBundle(t.Context(), StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal)
+				_, err := s.Registration.IssueBundle(t.Context(), StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal)
 				return err
 			}
 			if c.taken {
@@ -93,7 +93,7 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 				if n := CountAuditEntries(t, s, store.RegistrationSubject(b.UUID), "reconnected"); n != back {
 					t.Errorf("%s: %d reconnection entries", c.name, n)
 				}
-				o := api.SetupOutcome{Epoch: 1, Proof: k.Proof(b, 1)}
+				o := api.SetupOutcome{Attempt: 1, Proof: k.Proof(b, 1)}
 				if err := s.At(StartTime, BooterCaller).SetupComplete(t.Context(), b.UUID, o); err != nil {
 					t.Errorf("%s: %v", c.name, err)
 				}
@@ -263,9 +263,9 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 		}
 		ok(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC}}))
 		approve("s1")
-		ok(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, new(CapturedSecrets).Seal))
+		ok(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, new(CapturedSecrets).Seal))
 		ok(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s2")))
-		ok(nil, s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Epoch: 1, Reason: "the script never came"}))
+		ok(nil, s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "the script never came"}))
 		approve("s2")
 	})
 }
@@ -282,8 +282,8 @@ func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 			{MAC: spare, Arch: 7, ServiceTag: b.Serial}, {MAC: other.MAC, Arch: 7, ServiceTag: b.Serial}}))
 		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var k CapturedSecrets
-		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
-		o := api.SetupOutcome{Epoch: g.Epoch, Proof: k.Proof(b, g.Epoch), MACs: []string{b.MAC, other.MAC, spare}}
+		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: g.Attempt, Session: "s1"}, k.Seal))
+		o := api.SetupOutcome{Attempt: g.Attempt, Proof: k.Proof(b, g.Attempt), MACs: []string{b.MAC, other.MAC, spare}}
 		if err := s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, o); err != nil {
 			t.Fatal(err)
 		}

@@ -146,7 +146,7 @@ func TestExpire(t *testing.T) {
 		AnnounceAndSurvey(t, s, b, StartTime)
 		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var k CapturedSecrets
-		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal))
+		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal))
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
 		rescue, hour := api.RescueMode, 3600
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, d.MAC, api.BootChange{Mode: &rescue, RescueFor: &hour}))
@@ -164,7 +164,7 @@ func TestExpire(t *testing.T) {
 		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		// A report from the expired attempt is rejected.
-		err = s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: 1, Proof: k.Proof(b, 1)})
+		err = s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: 1, Proof: k.Proof(b, 1)})
 		WantCode(t, err, api.CodeConflict)
 
 		if done := Must[expiry.Expired](t)(s.Expiry.Expire(ctx, StartTime.Add(time.Hour))); done != (expiry.Expired{Codes: 1, Rescues: 1}) {

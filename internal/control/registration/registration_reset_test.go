@@ -78,11 +78,11 @@ func TestFactoryReset(t *testing.T) {
 			t.Fatal(err)
 		}
 		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, later, Ada, b.UUID, BuildApproval(t.Context(), s, b, later)))
-		if g.Epoch != 2 {
-			t.Errorf("epoch %d: an epoch must not be reused", g.Epoch)
+		if g.Attempt != 2 {
+			t.Errorf("attempt %d: an attempt must not be reused", g.Attempt)
 		}
-		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, later, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s2"}, k.Seal))
-		if err := s.At(later, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: g.Epoch, Proof: k.Proof(b, g.Epoch), MACs: []string{b.MAC}}); err != nil {
+		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, later, BooterCaller, b.UUID, api.TakeRequest{Attempt: g.Attempt, Session: "s2"}, k.Seal))
+		if err := s.At(later, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: g.Attempt, Proof: k.Proof(b, g.Attempt), MACs: []string{b.MAC}}); err != nil {
 			t.Fatal(err)
 		}
 		if _, again := LoadMachine(t, s, b.UUID); again.Node.ID == m.Node.ID || again.Node.State != api.NodeInitializing {

@@ -47,9 +47,9 @@ func (op Operations) TakeBundle(ctx context.Context, serverUUID string, r api.Ta
 	}
 	now := op.Now()
 	return op.IssueBundle(ctx, now, op.by, uuid, r, func(reg api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error) {
-		order := setup.Order{ServerUUID: uuid, Epoch: reg.SetupEpoch, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
+		order := setup.Order{ServerUUID: uuid, Attempt: reg.SetupAttempt, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
 		return packBundle(order, setup.Bundle{
-			ServerUUID: uuid, Epoch: reg.SetupEpoch, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
+			ServerUUID: uuid, Attempt: reg.SetupAttempt, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
 			URL: op.URL, CA: string(op.Authority.PEM()), APIKey: secrets.APIKey, Tickets: secrets.Tickets, UserData: secrets.UserData,
 		}, publicKey)
 	})
@@ -65,7 +65,7 @@ func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		next, _, err := m.Transition(lifecycle.Take, lifecycle.Facts{
-			Epoch:   q.Epoch == m.Registration.SetupEpoch,
+			Attempt: q.Attempt == m.Registration.SetupAttempt,
 			Session: q.Session != "" && q.Session == m.Registration.SetupSession,
 		})
 		if err != nil {
@@ -82,7 +82,7 @@ func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		seq, err := t.Audit(string(lifecycle.Take), store.RegistrationSubject(m.UUID), db.Detail{
-			"operation_id": m.Registration.OperationID, "setup_epoch": m.Registration.SetupEpoch, "api_key": m.Registration.BoundKeyID})
+			"operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt, "api_key": m.Registration.BoundKeyID})
 		if err != nil {
 			return err
 		}
@@ -105,7 +105,7 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 	if v.ProofKey, err = t.Store.RandomBytes(32); err != nil {
 		return v, err
 	}
-	m.Registration.ProofHash = setup.HashProof(setup.Proof(v.ProofKey, m.UUID, m.Registration.SetupEpoch))
+	m.Registration.ProofHash = setup.HashProof(setup.Proof(v.ProofKey, m.UUID, m.Registration.SetupAttempt))
 	for _, k := range []struct {
 		purpose string
 		key     *[]byte
@@ -150,8 +150,8 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 		macs = excludeForeignNICs(m, macs)
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
 		f := lifecycle.Facts{
-			Epoch: o.Epoch == m.Registration.SetupEpoch,
-			Proof: m.Registration.ProofHash != "" && setup.ProofMatches(o.Proof, m.Registration.ProofHash),
+			Attempt: o.Attempt == m.Registration.SetupAttempt,
+			Proof:   m.Registration.ProofHash != "" && setup.ProofMatches(o.Proof, m.Registration.ProofHash),
 		}
 		next, changed, err := m.Transition(lifecycle.SetupComplete, f)
 		if err != nil || !changed {
@@ -214,7 +214,7 @@ func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e a
 		}
 	}
 	m.Registration.LastSeen = t.Now
-	d := db.Detail{"from": m.StoredState, "to": next.Registration, "operation_id": m.Registration.OperationID, "setup_epoch": m.Registration.SetupEpoch,
+	d := db.Detail{"from": m.StoredState, "to": next.Registration, "operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt,
 		"api_key": m.Registration.BoundKeyID, "enrolled": enrolled, "assigned_pi": m.Registration.AssignedImage}
 	if log != "" {
 		d["log"] = store.OutputTail(log, 4096)
@@ -250,7 +250,7 @@ func (s *Service) SaveSetupFailure(ctx context.Context, now time.Time, by api.Ca
 			return err
 		}
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
-		return t.EndWithReason(m, lifecycle.SetupFailed, lifecycle.Facts{Epoch: o.Epoch == m.Registration.SetupEpoch}, reason)
+		return t.EndWithReason(m, lifecycle.SetupFailed, lifecycle.Facts{Attempt: o.Attempt == m.Registration.SetupAttempt}, reason)
 	})
 }
 
@@ -286,7 +286,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if err := recordAnomalies(t, m, &info); err != nil {
 		return err
 	}
-	next, changed, err := m.Transition(lifecycle.Refresh, lifecycle.Facts{Epoch: q.Epoch == m.Registration.SetupEpoch})
+	next, changed, err := m.Transition(lifecycle.Refresh, lifecycle.Facts{Attempt: q.Attempt == m.Registration.SetupAttempt})
 	if err != nil {
 		return err
 	}

@@ -191,7 +191,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if r.OperationID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
 		return grant, err
 	}
-	r.SetupEpoch++
+	r.SetupAttempt++
 	r.SetupDeadline, r.SetupSession, r.SetupKey = &a.Deadline, r.SessionID, r.AnnouncedKey
 	r.AssignedImage, r.DiskLayout, r.LastSetupError = image, &a.Plan, ""
 	if m.Disks, err = store.FindDisks(t, m.Node.ID, r.DiskLayout); err != nil {
@@ -203,7 +203,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		disks = append(disks, d.Path+" "+d.Describe())
 	}
 	detail := db.Detail{
-		"operation_id": r.OperationID, "setup_epoch": r.SetupEpoch, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
+		"operation_id": r.OperationID, "setup_attempt": r.SetupAttempt, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
 		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
 		"address": r.SourceAddress, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
 	if a.Review != "" {
@@ -222,7 +222,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err := t.SaveUserData(m.UUID, a.UserData); err != nil {
 		return grant, err
 	}
-	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Epoch: r.SetupEpoch, Deadline: a.Deadline}, nil
+	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Attempt: r.SetupAttempt, Deadline: a.Deadline}, nil
 }
 
 // ApproveSetup passes the plan that the operator reviewed and the current plan to the
@@ -264,7 +264,7 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 // checkSendable rejects a plan that is too large to send to the machine, before any
 // credentials are created.
 func checkSendable(plan api.SetupPlan, now time.Time) error {
-	_, err := setup.Order{ServerUUID: plan.ServerUUID, Epoch: 1, Time: now, Hostname: plan.Hostname, Plan: plan, Bundle: make([]byte, 8<<10)}.Env()
+	_, err := setup.Order{ServerUUID: plan.ServerUUID, Attempt: 1, Time: now, Hostname: plan.Hostname, Plan: plan, Bundle: make([]byte, 8<<10)}.Env()
 	if err != nil {
 		return api.Invalid("exclude", "%v", err)
 	}

@@ -116,7 +116,7 @@ func TestCloudImageSetup(t *testing.T) {
 		p.WalkStateFiles(p.CheckNoSecrets)
 		p.WantProblem(p.Admin.RemoveImage(ctx, "noble"), api.CodeConflict)
 
-		bundle := m.OpenBundle(grant.Epoch)
+		bundle := m.OpenBundle(grant.Attempt)
 		if string(bundle.UserData) != q.UserData {
 			p.Errorf("the bundle has %d bytes of user data", len(bundle.UserData))
 		}

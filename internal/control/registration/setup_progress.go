@@ -16,9 +16,9 @@ import (
 var (
 	logByOperationQuery = db.Define("install-logs/by-operation", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
 	newestLogQuery      = db.Define("install-logs/newest", `
-SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDER BY started_at DESC, setup_epoch DESC LIMIT 1`)
-	logByEpochQuery = db.Define("install-logs/by-epoch", `
-SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_epoch = $2 ORDER BY started_at DESC LIMIT 1`)
+SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDER BY started_at DESC, setup_attempt DESC LIMIT 1`)
+	logByAttemptQuery = db.Define("install-logs/by-attempt", `
+SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_attempt = $2 ORDER BY started_at DESC LIMIT 1`)
 	runningLogsQuery = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
 	linesAfterQuery  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
 )
@@ -57,8 +57,8 @@ func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.C
 		if r == nil {
 			return store.RegistrationNotFound(serverUUID)
 		}
-		if r.State != api.SettingUp || r.SetupEpoch != p.Epoch || r.BundleState != lifecycle.BundleTaken || p.Session == "" || r.SetupSession != p.Session {
-			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup attempt %d on that boot bus session", serverUUID, p.Epoch)
+		if r.State != api.SettingUp || r.SetupAttempt != p.Attempt || r.BundleState != lifecycle.BundleTaken || p.Session == "" || r.SetupSession != p.Session {
+			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup attempt %d on that boot bus session", serverUUID, p.Attempt)
 		}
 		return t.AppendSetupSteps(r.ServerUUID, p.Steps, min(max(p.Dropped, 0), 1<<20))
 	})
@@ -102,8 +102,8 @@ func (s *Service) LoadInstallLog(ctx context.Context, q api.InstallQuery) (api.I
 		switch {
 		case q.OperationID != "":
 			query, args = logByOperationQuery, []any{q.OperationID}
-		case q.Epoch > 0:
-			query, args = logByEpochQuery, []any{q.ServerUUID, q.Epoch}
+		case q.Attempt > 0:
+			query, args = logByAttemptQuery, []any{q.ServerUUID, q.Attempt}
 		}
 		found, err := store.FindInstallLog(r, query, args...)
 		if err == nil && found == nil && q.OperationID == "" {
@@ -127,8 +127,8 @@ func logNotFound(q api.InstallQuery) error {
 	switch {
 	case q.OperationID != "":
 		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
-	case q.Epoch > 0:
-		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup attempt %d; the last %d logs of each machine are kept", q.ServerUUID, q.Epoch, store.MaxInstallLogs)
+	case q.Attempt > 0:
+		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup attempt %d; the last %d logs of each machine are kept", q.ServerUUID, q.Attempt, store.MaxInstallLogs)
 	}
 	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup was ever approved for it", q.ServerUUID)
 }

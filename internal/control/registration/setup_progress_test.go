@@ -22,7 +22,7 @@ func logSteps(l api.InstallLog) string {
 }
 
 // TestInstallLog checks that a log starts at approval, accepts only that setup's lines
-// and ends with it. It can be found by machine, epoch or operation, even after the
+// and ends with it. It can be found by machine, attempt or operation, even after the
 // machine is deleted.
 func TestInstallLog(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
@@ -33,17 +33,17 @@ func TestInstallLog(t *testing.T) {
 		_, err := s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID})
 		WantCode(t, err, api.CodeNotFound)
 		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
-		report := api.SetupProgress{Epoch: g.Epoch, Session: "s1", Steps: []api.SetupStep{
+		report := api.SetupProgress{Attempt: g.Attempt, Session: "s1", Steps: []api.SetupStep{
 			{At: StartTime.Add(time.Second), Step: "build", Percent: 60, Text: "building"}, {Percent: 10, Text: "api_key=x mus_abcdefghijkl_secretsecret " + strings.Repeat("ä", 600)},
 			{Text: setup.Sentinel(1, setup.Proof([]byte("k"), "u", 1))}}, Dropped: 7}
 		WantCode(t, s.Registration.SaveSetupProgress(ctx, StartTime, BooterCaller, b.UUID, report), api.CodeConflict) // the setup's credential bundle has not been fetched yet
 		var k CapturedSecrets
-		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: g.Epoch, Session: "s1"}, k.Seal))
+		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: g.Attempt, Session: "s1"}, k.Seal))
 		head := Must[int64](t)(s.Head(ctx))
 		if err := s.Registration.SaveSetupProgress(ctx, StartTime, BooterCaller, b.UUID, report); err != nil {
 			t.Fatal(err)
 		}
-		for _, wrong := range []api.SetupProgress{{Epoch: 2, Session: "s1"}, {Epoch: 1, Session: "s2"}, {Epoch: 1}} {
+		for _, wrong := range []api.SetupProgress{{Attempt: 2, Session: "s1"}, {Attempt: 1, Session: "s2"}, {Attempt: 1}} {
 			WantCode(t, s.Registration.SaveSetupProgress(ctx, StartTime, BooterCaller, b.UUID, wrong), api.CodeConflict)
 		}
 		WantCode(t, s.Registration.SaveSetupProgress(ctx, StartTime, BooterCaller, MachineNo(9).UUID, report), api.CodeNotFound)
@@ -58,7 +58,7 @@ func TestInstallLog(t *testing.T) {
 			t.Errorf("the lines are %s", all)
 		}
 		secret := "MUSTER_X root_shadow=$6$abc\nmus_abcdefghijkl_secretsecret\n" + strings.Repeat("x", store.MaxInstallOutput) + "\nthe end"
-		if err := s.Registration.SaveSetupFailure(ctx, StartTime.Add(time.Minute), BooterCaller, b.UUID, api.SetupOutcome{Epoch: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
+		if err := s.Registration.SaveSetupFailure(ctx, StartTime.Add(time.Minute), BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
 			t.Fatal(err)
 		}
 		l = Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, After: 11}))
@@ -71,14 +71,14 @@ func TestInstallLog(t *testing.T) {
 		// The next setup succeeds.
 		k = CompleteSetup(t, s, b, StartTime.Add(time.Hour))
 		l = Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID}))
-		if l.Epoch != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || logSteps(l) != "1 approved, 2 taken, 3 complete" {
+		if l.Attempt != 2 || l.Outcome != api.InstallComplete || l.Percent != 100 || logSteps(l) != "1 approved, 2 taken, 3 complete" {
 			t.Errorf("%+v", l)
 		}
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
 		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
 			t.Fatal(err)
 		}
-		if l := Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, Epoch: 1})); l.OperationID != g.OperationID {
+		if l := Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, Attempt: 1})); l.OperationID != g.OperationID {
 			t.Errorf("%+v", l)
 		}
 		CheckStore(t, s)
@@ -93,19 +93,19 @@ func TestInstallLogsAreBounded(t *testing.T) {
 		SetUpSite(t, s)
 		b := MachineNo(0)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
-			now := StartTime.Add(time.Duration(epoch) * time.Hour)
+		for attempt := int64(1); attempt <= store.MaxInstallLogs+2; attempt++ {
+			now := StartTime.Add(time.Duration(attempt) * time.Hour)
 			Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
 			var k CapturedSecrets
-			Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Epoch: epoch, Session: "s1"}, k.Seal))
-			if epoch == 1 {
+			Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Attempt: attempt, Session: "s1"}, k.Seal))
+			if attempt == 1 {
 				seen := map[string]int64{}
 				for n := range 10 {
 					steps := make([]api.SetupStep, 100)
 					for i := range steps {
 						steps[i].Text = fmt.Sprint(n, " ", i)
 					}
-					if err := s.Registration.SaveSetupProgress(ctx, now, BooterCaller, b.UUID, api.SetupProgress{Epoch: 1, Session: "s1", Steps: steps}); err != nil {
+					if err := s.Registration.SaveSetupProgress(ctx, now, BooterCaller, b.UUID, api.SetupProgress{Attempt: 1, Session: "s1", Steps: steps}); err != nil {
 						t.Fatal(err)
 					}
 					logs, next, err := s.Registration.InstallProgressSince(ctx, seen)
@@ -119,14 +119,14 @@ func TestInstallLogsAreBounded(t *testing.T) {
 					t.Fatalf("%d lines, the last is %d", len(l.Lines), l.Last)
 				}
 			}
-			if err := s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Epoch: epoch, Reason: "again"}); err != nil {
+			if err := s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "again"}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for epoch := int64(1); epoch <= store.MaxInstallLogs+2; epoch++ {
-			_, err := s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, Epoch: epoch})
-			if gone := api.IsCode(err, api.CodeNotFound); gone != (epoch <= 2) {
-				t.Errorf("log of setup %d: %v", epoch, err)
+		for attempt := int64(1); attempt <= store.MaxInstallLogs+2; attempt++ {
+			_, err := s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, Attempt: attempt})
+			if gone := api.IsCode(err, api.CodeNotFound); gone != (attempt <= 2) {
+				t.Errorf("log of setup %d: %v", attempt, err)
 			}
 		}
 		CheckStore(t, s)

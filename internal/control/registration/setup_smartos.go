@@ -58,7 +58,7 @@ func checkSmartOSOptions(q api.SetupRequest) error {
 // packBundle returns the script and environment that deliver an order and its secrets.
 // publicKey is empty only if checkUnsealed allowed the approval.
 func packBundle(o setup.Order, b setup.Bundle, publicKey string) (taken api.TakenBundle, err error) {
-	taken.Epoch = o.Epoch
+	taken.Attempt = o.Attempt
 	if publicKey == "" {
 		taken.Script = setup.SmartOSScript
 		taken.Env, err = o.SmartOSEnv(b)

@@ -75,7 +75,7 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 	}
 	grant, err := approve()
 	p.OK(err)
-	taken, err := m.TakeBundle(grant.Epoch)
+	taken, err := m.TakeBundle(grant.Attempt)
 	p.OK(err)
 	var credential setup.Credential
 	p.OK(json.Unmarshal([]byte(taken.Env[setup.EnvCredential]), &credential))
@@ -99,7 +99,7 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 	m.Public = key
 	grant, err = approve()
 	p.OK(err)
-	if taken, err = m.TakeBundle(grant.Epoch); err != nil || taken.Script != setup.Script || taken.Env[setup.EnvCredential] != "" {
+	if taken, err = m.TakeBundle(grant.Attempt); err != nil || taken.Script != setup.Script || taken.Env[setup.EnvCredential] != "" {
 		t.Errorf("the bundle is not sealed: %v", err)
 	}
 }

@@ -101,31 +101,31 @@ func TestNetbootToNode(t *testing.T) {
 			p.Error("a rejected approval changed state")
 		}
 		grant := MustCall(p, func(ctx context.Context) (api.SetupGrant, error) { return p.Admin.ApproveSetup(ctx, m.UUID, right) })
-		if grant.Epoch != 1 || !grant.Deadline.Equal(p.Clock().Add(api.SetupDeadline)) || grant.OperationID == "" || grant.Registration.State != api.SettingUp {
+		if grant.Attempt != 1 || !grant.Deadline.Equal(p.Clock().Add(api.SetupDeadline)) || grant.OperationID == "" || grant.Registration.State != api.SettingUp {
 			p.Fatalf("granted: %+v", grant)
 		}
 		_, err = p.Admin.ApproveSetup(ctx, m.UUID, right)
 		p.WantProblem(err, api.CodeConflict)
 
-		// Taken: once, by epoch and session, sealed to the machine.
+		// Taken: once, by attempt and session, sealed to the machine.
 		feed, err = p.Booter.Feed(ctx, "b1", feed.Seq, 0)
 		p.OK(err)
-		if len(feed.Installs) != 1 || feed.Installs[0].Session != m.Session || feed.Installs[0].Epoch != 1 || feed.Installs[0].Taken || feed.Installs[0].OperationID != grant.OperationID {
+		if len(feed.Installs) != 1 || feed.Installs[0].Session != m.Session || feed.Installs[0].Attempt != 1 || feed.Installs[0].Taken || feed.Installs[0].OperationID != grant.OperationID {
 			p.Fatalf("installs: %+v", feed.Installs)
 		}
 		_, err = m.TakeBundle(2)
 		p.WantProblem(err, api.CodeConflict)
-		_, err = p.Booter.TakeBundle(ctx, m.UUID, api.TakeRequest{Epoch: 1, Session: strings.Repeat("f", 32)})
+		_, err = p.Booter.TakeBundle(ctx, m.UUID, api.TakeRequest{Attempt: 1, Session: strings.Repeat("f", 32)})
 		p.WantProblem(err, api.CodeConflict)
-		b := m.OpenBundle(grant.Epoch)
+		b := m.OpenBundle(grant.Attempt)
 		if b.URL != p.Control.URL() || b.CA != string(p.Control.CA()) || b.ServerUUID != m.UUID || b.Plan != plan.Digest {
 			p.Fatalf("bundle belongs to another setup: %s %s %s", b.URL, b.ServerUUID, b.Plan)
 		}
-		_, err = m.TakeBundle(grant.Epoch)
+		_, err = m.TakeBundle(grant.Attempt)
 		p.WantProblem(err, api.CodeConflict)
 
 		// Complete: needs a valid proof, and is idempotent.
-		forged := api.SetupOutcome{Epoch: 1, Session: m.Session, Proof: setup.Proof(make([]byte, 32), m.UUID, 1), MACs: []string{m.MAC}}
+		forged := api.SetupOutcome{Attempt: 1, Session: m.Session, Proof: setup.Proof(make([]byte, 32), m.UUID, 1), MACs: []string{m.MAC}}
 		if err := p.Booter.SetupComplete(ctx, m.UUID, forged); err == nil {
 			p.Error("a forged proof was accepted")
 		}
@@ -145,7 +145,7 @@ func TestNetbootToNode(t *testing.T) {
 
 		// Booted from its own pool: the machine refreshes and sends heartbeats.
 		host := p.Anonymous.WithToken(b.APIKey)
-		r, err = host.Refresh(ctx, api.RefreshRequest{Epoch: b.Epoch, Sysinfo: m.Sysinfo(), Version: "1"})
+		r, err = host.Refresh(ctx, api.RefreshRequest{Attempt: b.Attempt, Sysinfo: m.Sysinfo(), Version: "1"})
 		p.OK(err)
 		if r.State != api.Approved || r.RefreshedAt == nil {
 			p.Errorf("refreshed: %+v", r)
@@ -205,11 +205,11 @@ func TestFailedInstallsCanBeRetried(t *testing.T) {
 		for _, c := range []struct {
 			name   string
 			taken  bool
-			end    func(m *BareMachine, epoch int64) error
+			end    func(m *BareMachine, attempt int64) error
 			reason string
 		}{
-			{"the script failed", true, func(m *BareMachine, epoch int64) error {
-				return p.Booter.SetupFailed(ctx, m.UUID, api.SetupOutcome{Epoch: epoch, Session: m.Session, Reason: "zpool create: no such device " + strings.Repeat("x", 600)})
+			{"the script failed", true, func(m *BareMachine, attempt int64) error {
+				return p.Booter.SetupFailed(ctx, m.UUID, api.SetupOutcome{Attempt: attempt, Session: m.Session, Reason: "zpool create: no such device " + strings.Repeat("x", 600)})
 			}, "zpool create"},
 			{"an impostor came before the take", false, func(m *BareMachine, _ int64) error {
 				return p.Enroll.SessionChanged(ctx, m.UUID, api.SessionChange{Session: strings.Repeat("e", 32), MAC: m.MAC, Source: "10.77.0.66", Reason: "took the queue name over"})
@@ -236,16 +236,16 @@ func TestFailedInstallsCanBeRetried(t *testing.T) {
 			grant := m.StartSetup()
 			var b setup.Bundle
 			if c.taken {
-				b = m.OpenBundle(grant.Epoch)
+				b = m.OpenBundle(grant.Attempt)
 			}
-			p.OK(c.end(m, grant.Epoch))
+			p.OK(c.end(m, grant.Attempt))
 			r := p.Registration(m.UUID)
 			if r.State != api.AwaitingSetup || r.LastSetupError == "" || !strings.Contains(r.LastSetupError, c.reason) || len(r.LastSetupError) > 512 ||
 				r.BoundKeyID != "" || r.SetupDeadline != nil || r.BundleTaken {
 				p.Errorf("%s: %+v", c.name, r)
 			}
 			if c.taken {
-				_, err := p.Anonymous.WithToken(b.APIKey).Refresh(ctx, api.RefreshRequest{Epoch: grant.Epoch})
+				_, err := p.Anonymous.WithToken(b.APIKey).Refresh(ctx, api.RefreshRequest{Attempt: grant.Attempt})
 				if !api.IsCode(err, api.CodeUnauthenticated) {
 					p.Errorf("%s: its key still works: %v", c.name, err)
 				}
@@ -253,16 +253,16 @@ func TestFailedInstallsCanBeRetried(t *testing.T) {
 					p.Errorf("%s: late success: got %v, want a conflict", c.name, err)
 				}
 			}
-			if _, err := m.TakeBundle(grant.Epoch); !api.IsCode(err, api.CodeConflict) {
-				p.Errorf("%s: taking the old epoch: got %v, want a conflict", c.name, err)
+			if _, err := m.TakeBundle(grant.Attempt); !api.IsCode(err, api.CodeConflict) {
+				p.Errorf("%s: taking the old attempt: got %v, want a conflict", c.name, err)
 			}
 			// Retry after a reboot.
 			m.Boot()
 			second := m.StartSetup()
-			if second.Epoch != grant.Epoch+1 {
-				p.Errorf("%s: second epoch %d", c.name, second.Epoch)
+			if second.Attempt != grant.Attempt+1 {
+				p.Errorf("%s: second attempt %d", c.name, second.Attempt)
 			}
-			p.OK(m.Complete(m.OpenBundle(second.Epoch)))
+			p.OK(m.Complete(m.OpenBundle(second.Attempt)))
 			if r := p.Registration(m.UUID); r.State != api.Approved || r.LastSetupError != "" {
 				p.Errorf("%s: after the second attempt: %+v", c.name, r)
 			}
@@ -285,7 +285,7 @@ func TestReconnect(t *testing.T) {
 		p.AddBootImage()
 		m := p.NewBareMachine(1)
 		grant := m.StartSetup()
-		b := m.OpenBundle(grant.Epoch)
+		b := m.OpenBundle(grant.Attempt)
 		m.Session = strings.Repeat("d", 32)
 		a, err := m.Announce()
 		p.OK(err)
@@ -302,11 +302,11 @@ func TestRefreshCompletesSetup(t *testing.T) {
 		p.AddBootImage()
 		m := p.NewBareMachine(1)
 		grant := m.StartSetup()
-		b := m.OpenBundle(grant.Epoch)
+		b := m.OpenBundle(grant.Attempt)
 		host := p.Anonymous.WithToken(b.APIKey)
-		_, err := host.Refresh(p.Context(), api.RefreshRequest{Epoch: grant.Epoch + 1, Sysinfo: m.Sysinfo()})
+		_, err := host.Refresh(p.Context(), api.RefreshRequest{Attempt: grant.Attempt + 1, Sysinfo: m.Sysinfo()})
 		p.WantProblem(err, api.CodeConflict)
-		r, err := host.Refresh(p.Context(), api.RefreshRequest{Epoch: grant.Epoch, Sysinfo: m.Sysinfo()})
+		r, err := host.Refresh(p.Context(), api.RefreshRequest{Attempt: grant.Attempt, Sysinfo: m.Sysinfo()})
 		p.OK(err)
 		if r.State != api.Approved || bootRecord(p, m.MAC).State != api.Enrolled {
 			p.Errorf("refreshed: %+v %+v", r, bootRecord(p, m.MAC))

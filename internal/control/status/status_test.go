@@ -48,8 +48,8 @@ func TestMachineViewFollowsSetup(t *testing.T) {
 		}
 
 		grant := m.StartSetup()
-		bundle := m.OpenBundle(grant.Epoch)
-		p.OK(p.Booter.SetupProgress(ctx, m.UUID, api.SetupProgress{Epoch: grant.Epoch, Session: m.Session, Steps: []api.SetupStep{{At: p.Clock(), Step: "pool", Percent: 40}}}))
+		bundle := m.OpenBundle(grant.Attempt)
+		p.OK(p.Booter.SetupProgress(ctx, m.UUID, api.SetupProgress{Attempt: grant.Attempt, Session: m.Session, Steps: []api.SetupStep{{At: p.Clock(), Step: "pool", Percent: 40}}}))
 		v := onlyView(p, m.Serial)
 		if want := (api.HardwareSummary{MemoryMiB: 2048, DiskCount: 2, DiskBytes: 16 << 30}); v.Status != "setting_up" || v.HardwareSummary != want || v.Vendor != "ACME" {
 			p.Errorf("during the setup: %+v", v.MachineView)

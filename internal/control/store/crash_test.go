@@ -68,9 +68,9 @@ func crashSteps() []crashStep {
 			return err
 		}}
 	}
-	take := func(b Machine, epoch int64, session string) crashStep {
+	take := func(b Machine, attempt int64, session string) crashStep {
 		return crashStep{"take", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			_, err := s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: epoch, Session: session}, k.Seal)
+			_, err := s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: attempt, Session: session}, k.Seal)
 			return err
 		}}
 	}
@@ -117,7 +117,7 @@ func crashSteps() []crashStep {
 	return []crashStep{
 		sight(b), announce(b, "s1"), survey(b, "s1"), approveSetup(b), take(b, 1, "s1"),
 		{"setup_failed", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			return s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Epoch: 1, Reason: "foreign pool"})
+			return s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "foreign pool"})
 		}},
 		approveSetup(b), announce(b, "s2"), // a new session voids the approval
 		survey(b, "s2"), approveSetup(b),
@@ -128,12 +128,12 @@ func crashSteps() []crashStep {
 		approveSetup(b), take(b, 5, "s2"), clock("expire", api.SetupDeadline+time.Minute),
 		approveSetup(b), take(b, 6, "s2"),
 		{"setup_complete", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			return s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: 6, Proof: k.Proof(b, 6), MACs: []string{b.MAC, "52:54:00:00:00:77"}})
+			return s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: 6, Proof: k.Proof(b, 6), MACs: []string{b.MAC, "52:54:00:00:00:77"}})
 		}},
 		{"refresh", func(ctx context.Context, t testing.TB, s *Fixture) error {
 			r := Must[api.Registration](t)(s.Registration.Registration(ctx, b.UUID))
 			by := api.Caller{KeyID: r.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: b.UUID}
-			_, err := s.At(StartTime, by).Refresh(ctx, api.RefreshRequest{Epoch: 6, Sysinfo: b.Sysinfo()})
+			_, err := s.At(StartTime, by).Refresh(ctx, api.RefreshRequest{Attempt: 6, Sysinfo: b.Sysinfo()})
 			return err
 		}},
 		{"conflict", func(ctx context.Context, _ testing.TB, s *Fixture) error {

@@ -78,7 +78,7 @@ func (t *Tx) AddErasure(e *api.Erasure) error {
 	if _, err := t.Exec(addErasureQuery, e.ID, e.NodeID, e.Disk.PreciseIdentity(), names, string(e.State), db.Micros(t.Now), deadline, document); err != nil {
 		return err
 	}
-	return t.auditErasure(ActionApproveErasure, e, db.Detail{"reason": e.Reason, "epoch": e.Epoch, "plan": e.Digest})
+	return t.auditErasure(ActionApproveErasure, e, db.Detail{"reason": e.Reason, "attempt": e.Attempt, "plan": e.Digest})
 }
 
 func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error {

@@ -38,11 +38,11 @@ func TestConcurrentTransitions(t *testing.T) {
 				return err
 			}, false},
 			{lifecycle.Take, store.RegistrationSubject(b.UUID), func(int) error {
-				_, err := s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Epoch: 1, Session: "s1"}, k.Seal)
+				_, err := s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal)
 				return err
 			}, false},
 			{lifecycle.SetupComplete, store.RegistrationSubject(b.UUID), func(int) error {
-				return s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: 1, Proof: k.Proof(b, 1)})
+				return s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: 1, Proof: k.Proof(b, 1)})
 			}, true},
 			{lifecycle.Disable, store.RegistrationSubject(b.UUID), func(int) error {
 				_, err := s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable)

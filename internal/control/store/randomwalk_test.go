@@ -186,7 +186,7 @@ func reachable(from, to lifecycle.State, events []api.Event) bool {
 // externalFacts lists the external facts to try: all true, and with each fact that can block
 // a transition false.
 var externalFacts = func() []lifecycle.Facts {
-	all := lifecycle.Facts{Epoch: true, Session: true, SessionAlive: true, SessionOver: true, OtherSession: true, OtherKey: true, Proof: true, Surveyed: true, PlanSeen: true,
+	all := lifecycle.Facts{Attempt: true, Session: true, SessionAlive: true, SessionOver: true, OtherSession: true, OtherKey: true, Proof: true, Surveyed: true, PlanSeen: true,
 		Layout: true, Confirmed: true, EnrollmentImage: true, Code: true, SameMachine: true, Overdue: true, WindowOpen: true, Admitted: true, TokenValid: true, MayReplace: true, AutoEnroll: true, OnAllowlist: true,
 		TagWanted: true, NetworkKnown: true, AddressFree: true, NothingPlaced: true, NoReservation: true, NoMove: true, Acknowledged: true, Inventory: true, NothingRuns: true, Unclaimed: true, HostConfirmed: true,
 		CaseAllows: true, Incumbent: true, UniqueUUID: true, Unwanted: true}
@@ -213,9 +213,9 @@ func (w *randomWalk) nodeOf(uuid string) string {
 
 func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 	s, ctx, now := w.s, w.outer.Context(), w.now
-	epoch := int64(0)
+	attempt := int64(0)
 	if reg, err := s.Registration.Registration(ctx, b.UUID); err == nil {
-		epoch = reg.SetupEpoch - int64(rapid.IntRange(0, 4).Draw(r, "stale")/4)
+		attempt = reg.SetupAttempt - int64(rapid.IntRange(0, 4).Draw(r, "stale")/4)
 	}
 	session := w.sessions[b.MAC]
 	k := w.secrets[b.MAC]
@@ -241,18 +241,18 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 		_, err := s.Registration.SaveApproval(ctx, now, Ada, b.UUID, a)
 		return "approve_setup", err
 	case 8:
-		_, err := s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Epoch: epoch, Session: session}, k.Seal)
+		_, err := s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Attempt: attempt, Session: session}, k.Seal)
 		return "take", err
 	case 9:
-		return "setup_complete", s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Epoch: epoch, Proof: k.Proof(b, epoch), MACs: []string{b.MAC}})
+		return "setup_complete", s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: attempt, Proof: k.Proof(b, attempt), MACs: []string{b.MAC}})
 	case 10:
-		return "setup_failed", s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Epoch: epoch, Reason: "no luck"})
+		return "setup_failed", s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "no luck"})
 	case 11:
 		c, err := s.CallerOf(ctx, now, k.APIKey, "")
 		if err != nil {
 			return "authenticate", err
 		}
-		_, err = s.At(now, c).Refresh(ctx, api.RefreshRequest{Epoch: epoch, Sysinfo: b.Sysinfo()})
+		_, err = s.At(now, c).Refresh(ctx, api.RefreshRequest{Attempt: attempt, Sysinfo: b.Sysinfo()})
 		return "refresh", err
 	case 12:
 		e := rapid.SampledFrom([]api.Event{lifecycle.Disable, lifecycle.CancelSetup}).Draw(r, "verb")

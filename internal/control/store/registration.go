@@ -19,7 +19,7 @@ const registrationColumns = `server_uuid, rev, state, enrollment_method, hostnam
  registered_at, last_seen, approved_at, refreshed_at,
  claim_hash, claim_expires, claim_used, poll_hash, key_id, credential,
  boot_mac, session, source, public_key,
- setup_epoch, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
+ setup_attempt, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
  pi_name, pi_digest, disk_layout, surveyed_at, survey_session, disks,
  console_port, console_pin, conflicts, host_version, seq, was_disabled,
  session_booter, session_run, session_seq, disconnect_reason, survey_error, reported_hostname, warnings`
@@ -108,7 +108,7 @@ func (r *Registration) rowValues() ([]any, error) {
 		db.Micros(r.RegisteredAt), db.Micros(r.LastSeen), db.NullableMicros(r.ApprovedAt), db.NullableMicros(r.RefreshedAt),
 		nilIfEmpty(r.ClaimHash), db.NullableMicros(r.ClaimCodeExpires), nilIfEmpty(r.UsedClaimHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
 		r.AnnouncedMAC, r.SessionID, r.SourceAddress, r.AnnouncedKey,
-		r.SetupEpoch, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
+		r.SetupAttempt, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
 		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
 		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings),
@@ -133,7 +133,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 		&registered, &seen, &approved, &refreshed,
 		&r.ClaimHash, &claim, &r.UsedClaimHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
 		&r.AnnouncedMAC, &r.SessionID, &r.SourceAddress, &r.AnnouncedKey,
-		&r.SetupEpoch, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
+		&r.SetupAttempt, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
 		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
 		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.AgentVersion, &r.Seq, &r.wasDisabled,
 		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, &warnings,
@@ -289,7 +289,7 @@ func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason st
 		d["reason"] = reason
 	}
 	if m.StoredState == api.SettingUp {
-		d["setup_epoch"], d["operation_id"] = m.Registration.SetupEpoch, m.Registration.OperationID
+		d["setup_attempt"], d["operation_id"] = m.Registration.SetupAttempt, m.Registration.OperationID
 		m.Registration.LastSetupError = reason
 		m.Registration.SetupSession, m.Registration.SetupKey, m.Registration.ProofHash = "", "", ""
 		m.Registration.DiskLayout, m.Registration.OperationID = nil, ""

@@ -18,11 +18,11 @@ const (
 	MaxInstallLogs      = 16 // logs per machine
 )
 
-const InstallLogColumns = `operation_id, server_uuid, setup_epoch, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr`
+const InstallLogColumns = `operation_id, server_uuid, setup_attempt, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr`
 
 var (
 	addLogQuery = db.Define("install-logs/add", `
-INSERT INTO install_logs (operation_id, server_uuid, setup_epoch, started_at, outcome, reason, step, step_text, percent, lines, stdout, stderr)
+INSERT INTO install_logs (operation_id, server_uuid, setup_attempt, started_at, outcome, reason, step, step_text, percent, lines, stdout, stderr)
 VALUES ($1, $2, $3, $4, 'running', '', '', '', 0, 0, '', '')`)
 	runningLogQuery = db.Define("install-logs/running-of", `SELECT `+InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND ended_at IS NULL`)
 	oldLogsQuery    = db.Define("install-logs/old", `
@@ -54,7 +54,7 @@ func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
 	l := api.InstallLog{Lines: []api.InstallLine{}}
 	var started int64
 	var ended *int64
-	err := scan(&l.OperationID, &l.ServerUUID, &l.Epoch, &started, &ended, &l.Outcome, &l.Reason, &l.Step, &l.StepText, &l.Percent, &l.Last, &l.Stdout, &l.Stderr)
+	err := scan(&l.OperationID, &l.ServerUUID, &l.Attempt, &started, &ended, &l.Outcome, &l.Reason, &l.Step, &l.StepText, &l.Percent, &l.Last, &l.Stdout, &l.Stderr)
 	l.StartedAt, l.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
 	return l, err
 }
@@ -88,7 +88,7 @@ func (t *Tx) beginLog(m *Machine) error {
 			return err
 		}
 	}
-	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupEpoch, db.Micros(t.Now))
+	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupAttempt, db.Micros(t.Now))
 	return err
 }
 

@@ -5,7 +5,7 @@ import "muster.internal/api"
 // Facts are the conditions outside State that the caller checked for an event.
 // Unchecked facts are false, so the zero value satisfies no precondition.
 type Facts struct {
-	Epoch               bool // the request names the setup attempt (epoch) of the current or last approval
+	Attempt             bool // the request names the setup attempt of the current or last approval
 	Session             bool // the request names the boot bus session that the approval or announcement is bound to
 	SessionAlive        bool // the boot bus session on which the machine announced itself is still connected
 	SessionOver         bool // the boot bus session that the setup approval is bound to has ended
@@ -125,7 +125,7 @@ const (
 
 // Facts supplied by the caller.
 var (
-	epoch              = callerFact("epoch", "the setup attempt (epoch) matches the approval", "the setup attempt (epoch) does not match the approval", func(f *Facts) *bool { return &f.Epoch })
+	attempt            = callerFact("attempt", "the setup attempt matches the approval", "the setup attempt does not match the approval", func(f *Facts) *bool { return &f.Attempt })
 	session            = callerFact("session", "the boot bus session matches", "the boot bus session does not match", func(f *Facts) *bool { return &f.Session })
 	sessionAlive       = callerFact("session alive", "the machine is connected to the boot bus", "the machine is no longer connected to the boot bus", func(f *Facts) *bool { return &f.SessionAlive })
 	sessionOver        = callerFact("session over", "the approved boot bus session has ended", "the approved boot bus session is not known to have ended", func(f *Facts) *bool { return &f.SessionOver })
@@ -261,7 +261,7 @@ var (
 
 // all returns a pointer to every field of Facts.
 func (f *Facts) all() []*bool {
-	return []*bool{&f.Epoch, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof, &f.Surveyed, &f.PlanSeen,
+	return []*bool{&f.Attempt, &f.Session, &f.SessionAlive, &f.SessionOver, &f.OtherSession, &f.OtherKey, &f.Proof, &f.Surveyed, &f.PlanSeen,
 		&f.Layout, &f.Confirmed, &f.EnrollmentImage, &f.Code, &f.SameMachine, &f.Overdue, &f.WindowOpen, &f.Admitted, &f.TokenValid, &f.MayReplace, &f.InheritsRemoval, &f.InheritsQuiesce, &f.InheritsNoProvision, &f.AutoEnroll, &f.OnAllowlist,
 		&f.TagWanted, &f.NetworkKnown, &f.AddressFree, &f.NothingPlaced, &f.NoReservation, &f.NoMove, &f.Acknowledged, &f.Inventory, &f.NothingRuns, &f.Unclaimed, &f.HostConfirmed, &f.PoolSpares, &f.KeepRecords,
 		&f.CaseAllows, &f.Incumbent, &f.UniqueUUID, &f.Unwanted}

@@ -16,9 +16,9 @@ var machineSteps = []stepInvariant{
 		return s.e == ApproveSetup && !(s.enters(api.SettingUp) && s.next.Credential == Reserved && s.next.Bundle == BundleReady &&
 			(s.next.Image == Assigned) == s.f.EnrollmentImage)
 	}},
-	{"the bundle is taken once, by the booter, for the approved epoch and session", func(s *step) bool {
+	{"the bundle is taken once, by the booter, for the approved attempt and session", func(s *step) bool {
 		taken := s.old.Bundle != BundleTaken && s.next.Bundle == BundleTaken
-		return (taken || s.e == Take) && !(taken && s.e == Take && s.info.By == Booter && s.old.Bundle == BundleReady && s.f.Epoch && s.f.Session)
+		return (taken || s.e == Take) && !(taken && s.e == Take && s.info.By == Booter && s.old.Bundle == BundleReady && s.f.Attempt && s.f.Session)
 	}},
 	{"a key becomes active only on delivery: by bundle, poll or token", func(s *step) bool {
 		return s.old.Credential != Live && s.next.Credential == Live && !s.is(Take, Deliver, Redeem, TakeOver)
@@ -30,16 +30,16 @@ var machineSteps = []stepInvariant{
 		return s.leaves(api.SettingUp) && !(s.next.Registration == api.Approved && s.next.Credential == Live ||
 			s.next.Registration == api.AwaitingSetup && s.next.Credential == NoCredential)
 	}},
-	{"a setup is approved by its proof, or by its own key, for its epoch, after the bundle was taken", func(s *step) bool {
+	{"a setup is approved by its proof, or by its own key, for its attempt, after the bundle was taken", func(s *step) bool {
 		return s.leaves(api.SettingUp) && s.next.Registration == api.Approved &&
-			!(s.f.Epoch && s.old.Bundle == BundleTaken && (s.e == SetupComplete && s.info.By == Booter && s.f.Proof || s.e == Refresh && s.info.By == Host))
+			!(s.f.Attempt && s.old.Bundle == BundleTaken && (s.e == SetupComplete && s.info.By == Booter && s.f.Proof || s.e == Refresh && s.info.By == Host))
 	}},
-	{"a report of another epoch, or without proof, is refused", func(s *step) bool {
-		return s.is(SetupComplete, SetupFailed) && !s.f.Epoch || s.e == SetupComplete && !s.f.Proof
+	{"a report of another attempt, or without proof, is refused", func(s *step) bool {
+		return s.is(SetupComplete, SetupFailed) && !s.f.Attempt || s.e == SetupComplete && !s.f.Proof
 	}},
-	{"a setup is aborted only by a failure report for its epoch, a timeout, an impostor or an operator", func(s *step) bool {
+	{"a setup is aborted only by a failure report for its attempt, a timeout, an impostor or an operator", func(s *step) bool {
 		back := s.leaves(api.SettingUp) && s.next.Registration == api.AwaitingSetup
-		return back && !(s.e == SetupFailed && s.info.By == Booter && s.f.Epoch || s.e == Expire && s.info.By == Clock && s.f.Overdue ||
+		return back && !(s.e == SetupFailed && s.info.By == Booter && s.f.Attempt || s.e == Expire && s.info.By == Clock && s.f.Overdue ||
 			s.e == CancelSetup && s.info.By == Operator || s.e == Void && s.info.By == Control && (s.f.OtherSession || s.f.SessionOver))
 	}},
 	{"reconnecting with the same key after the bundle was taken does not void a setup", func(s *step) bool {

@@ -26,16 +26,16 @@ var possible = []stepInvariant{
 		return s.e == ApproveSetup && s.old.Registration == api.AwaitingSetup && s.f.SessionAlive && s.f.Surveyed && s.f.Layout && s.f.PlanSeen && s.f.Confirmed
 	}},
 	{"an approved bundle can be taken", func(s *step) bool {
-		return s.e == Take && s.old.Bundle == BundleReady && s.f.Epoch && s.f.Session
+		return s.e == Take && s.old.Bundle == BundleReady && s.f.Attempt && s.f.Session
 	}},
 	{"a proved setup is complete", func(s *step) bool {
-		return s.e == SetupComplete && s.f.Epoch && s.f.Proof && (s.old.Bundle == BundleTaken || s.old.Registration == api.Approved)
+		return s.e == SetupComplete && s.f.Attempt && s.f.Proof && (s.old.Bundle == BundleTaken || s.old.Registration == api.Approved)
 	}},
 	{"an installed machine's key completes its setup and later refreshes it", func(s *step) bool {
-		return s.e == Refresh && s.old.Credential == Live && (s.f.Epoch || s.old.Registration == api.Approved)
+		return s.e == Refresh && s.old.Credential == Live && (s.f.Attempt || s.old.Registration == api.Approved)
 	}},
 	{"a failure can be reported, before and after the bundle was taken, and again", func(s *step) bool {
-		return s.e == SetupFailed && s.f.Epoch && among(s.old.Registration, api.SettingUp, api.AwaitingSetup)
+		return s.e == SetupFailed && s.f.Attempt && among(s.old.Registration, api.SettingUp, api.AwaitingSetup)
 	}},
 	{"an impostor voids a setup", func(s *step) bool {
 		return s.e == Void && s.old.Registration == api.SettingUp && s.f.OtherSession && (s.old.Bundle == BundleReady || s.f.OtherKey)

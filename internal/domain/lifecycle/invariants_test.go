@@ -180,7 +180,7 @@ var allSteps = []stepInvariant{
 		if !slices.Contains(repeatable, s.e) {
 			return false
 		}
-		_, ok, _ := s.rules.step(s.next, s.info, s.m, &Facts{Epoch: true, Proof: true, SameMachine: true, Admitted: true})
+		_, ok, _ := s.rules.step(s.next, s.info, s.m, &Facts{Attempt: true, Proof: true, SameMachine: true, Admitted: true})
 		return !ok
 	}},
 }

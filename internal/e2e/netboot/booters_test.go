@@ -126,8 +126,8 @@ func TestLabTwoBooters(t *testing.T) {
 	if err := s.Serve(ctx, dead); err != nil {
 		t.Fatal(err)
 	}
-	if g := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}); g.Epoch <= void.Epoch {
-		t.Errorf("epoch %d, want more than %d", g.Epoch, void.Epoch)
+	if g := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}); g.Attempt <= void.Attempt {
+		t.Errorf("attempt %d, want more than %d", g.Attempt, void.Attempt)
 	}
 	waitForNode(t, ctx, s, m)
 	if n := []int{countLines(both[0], 0, sendsSetup), countLines(both[1], 0, sendsSetup)}; n[0]+n[1] != 1 || countLines(alive, 0, sendsSetup) != 1 {

@@ -126,13 +126,13 @@ var buildsPool = regexp.MustCompile(`muster-host: setup .*building the pool`)
 // interruptSetup cuts a machine's power when its console matches at, and returns once
 // it is awaiting setup again. The cut races with the setup: if the machine has already
 // stored its credential, it correctly becomes a node, and another machine is tried.
-func interruptSetup(t *testing.T, ctx context.Context, s *lab.Site, at *regexp.Regexp) (m *lab.Machine, epoch int64, r api.Registration) {
+func interruptSetup(t *testing.T, ctx context.Context, s *lab.Site, at *regexp.Regexp) (m *lab.Machine, attempt int64, r api.Registration) {
 	t.Helper()
 	for n := 1; n <= 3; n++ {
 		m = addMachine(t, ctx, s, n, lab.BIOS)
 		bootAndSurvey(t, ctx, s, m)
 		mark := m.Mark()
-		epoch = approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}).Epoch
+		attempt = approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"}).Attempt
 		must[lab.Line](t)(m.WaitFor(ctx, mark, at))
 		m.Cut()
 		cut := time.Now()
@@ -143,7 +143,7 @@ func interruptSetup(t *testing.T, ctx context.Context, s *lab.Site, at *regexp.R
 			return surveyedAfter(cut)(r) || refreshedAfter(cut)(r)
 		}))
 		if r.State == api.AwaitingSetup {
-			return m, epoch, r
+			return m, attempt, r
 		}
 		t.Logf("machine %d stored its credential before the power cut", n)
 		m.Cut()
@@ -167,15 +167,15 @@ func TestLabPowerCut(t *testing.T) {
 		t.Run(at.name, func(t *testing.T) {
 			t.Parallel()
 			ctx, s := newLab(t)
-			m, epoch, r := interruptSetup(t, ctx, s, at.seen)
+			m, attempt, r := interruptSetup(t, ctx, s, at.seen)
 			if r.LastSetupError == "" {
 				t.Error("the interrupted setup recorded no error")
 			}
 			t.Log("reason:", r.LastSetupError)
 			checkNoKeys(t, ctx, s, m)
 			second := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror", Rebuild: true})
-			if second.Epoch <= epoch {
-				t.Errorf("epoch %d, want more than %d", second.Epoch, epoch)
+			if second.Attempt <= attempt {
+				t.Errorf("attempt %d, want more than %d", second.Attempt, attempt)
 			}
 			waitForNode(t, ctx, s, m)
 			m.Cut()
@@ -298,8 +298,8 @@ func TestLabImpostor(t *testing.T) {
 	}
 	must[api.Registration](t)(s.WaitRegistration(ctx, m, "is surveyed again", surveyedAfter(cut)))
 	second := approve(t, ctx, s, m, api.SetupRequest{Layout: "mirror"})
-	if second.Epoch <= first.Epoch {
-		t.Errorf("epoch %d, want more than %d", second.Epoch, first.Epoch)
+	if second.Attempt <= first.Attempt {
+		t.Errorf("attempt %d, want more than %d", second.Attempt, first.Attempt)
 	}
 	waitForNode(t, ctx, s, m)
 }

@@ -79,7 +79,7 @@ func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
 		}
 	}
 	return Result{
-		Line: setup.Sentinel(o.Epoch, setup.Proof(j.bundle.ProofKey, o.ServerUUID, o.Epoch)),
+		Line: setup.Sentinel(o.Attempt, setup.Proof(j.bundle.ProofKey, o.ServerUUID, o.Attempt)),
 		Exit: setup.ExitReboot, OK: true,
 	}
 }

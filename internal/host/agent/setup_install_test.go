@@ -42,12 +42,12 @@ func TestInstall(t *testing.T) {
 			m.disks[1].Contents = seed
 			p := api.SetupPlan{ServerUUID: me, Hostname: "n1", VDevs: []api.VDev{{Disks: slices.Clone(m.disks[1:])}}, Install: &api.ImageInstall{UserDataSize: 4}}
 			p.Digest = setup.PlanDigest(p)
-			sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: me, Epoch: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "key", UserData: []byte("data")})
+			sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: me, Attempt: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "key", UserData: []byte("data")})
 			if err != nil {
 				t.Fatal(err)
 			}
 			c.change(m.machine)
-			r := agent.Setup(setup.Order{ServerUUID: me, Epoch: 1, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, m, func(agent.Progress) {})
+			r := agent.Setup(setup.Order{ServerUUID: me, Attempt: 1, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, m, func(agent.Progress) {})
 			if c.want != "" {
 				if r.OK || !strings.Contains(r.Line, c.want) || !slices.Equal(m.log, []string{"clock"}) {
 					t.Errorf("result %q after %v; want %q before any change", r.Line, m.log, c.want)

@@ -23,7 +23,7 @@ func twoDisks() []api.Disk {
 	}
 }
 
-var epoch int64
+var attempt int64
 
 // approve acts as the control plane: it surveys, plans and seals. It requests a rebuild
 // if the plan needs one.
@@ -40,11 +40,11 @@ func approve(m *machine) (setup.Order, error) {
 		return setup.Order{}, err
 	}
 	p.Digest = setup.PlanDigest(p)
-	epoch++
+	attempt++
 	sealed, err := setup.Seal(m.public, setup.Bundle{
-		ServerUUID: m.uuid, Epoch: epoch, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: fmt.Sprintf("mus_key_%d", epoch),
+		ServerUUID: m.uuid, Attempt: attempt, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: fmt.Sprintf("mus_key_%d", attempt),
 	})
-	return setup.Order{ServerUUID: m.uuid, Epoch: epoch, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, err
+	return setup.Order{ServerUUID: m.uuid, Attempt: attempt, Time: time.Unix(1700000000, 0), Hostname: "n1", Plan: p, Bundle: sealed}, err
 }
 
 // runSetup runs a setup. cut reports whether a power loss interrupted it.
@@ -72,7 +72,7 @@ func TestSetup(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	e, proof, ok := setup.ParseSentinel(r.Line)
-	if !ok || e != o.Epoch || proof != setup.Proof(bytes.Repeat([]byte{1}, 32), me, o.Epoch) {
+	if !ok || e != o.Attempt || proof != setup.Proof(bytes.Repeat([]byte{1}, 32), me, o.Attempt) {
 		t.Errorf("sentinel %q", r.Line)
 	}
 	if want := []string{"clock", "wipe /dev/vdb", "wipe /dev/vdc", "create", "mark", "stamp", "credential", "export"}; !reflect.DeepEqual(m.log, want) {
@@ -86,7 +86,7 @@ func TestSetup(t *testing.T) {
 	}
 	m.boot()
 	b, c := agent.Start("node", me, m)
-	if b.Role != agent.RoleNode || c.Epoch != o.Epoch || c.APIKey == "" || c.ServerUUID != me || c.Hostname != "n1" {
+	if b.Role != agent.RoleNode || c.Attempt != o.Attempt || c.APIKey == "" || c.ServerUUID != me || c.Hostname != "n1" {
 		t.Errorf("after setup, Start returned %+v", b)
 	}
 	if b, _ := agent.Start("enroll", me, m); b.Role != agent.RoleNode {
@@ -120,7 +120,7 @@ func TestSetupRefuses(t *testing.T) {
 			o.Plan.Rebuild = true
 			o.Plan.Digest = setup.PlanDigest(o.Plan)
 		}, "different plan"},
-		{"another epoch", nil, func(m *machine, o *setup.Order) { o.Epoch++ }, "setup attempt"},
+		{"another attempt", nil, func(m *machine, o *setup.Order) { o.Attempt++ }, "setup attempt"},
 		{"a disk pulled", nil, func(m *machine, o *setup.Order) { m.disks = m.disks[:1] }, "/dev/vdc (serial B) is missing"},
 		{"a disk swapped", nil, func(m *machine, o *setup.Order) { m.disks[1].Serial = "Z" }, "/dev/vdc (serial B) is missing"},
 		{"a disk grown", nil, func(m *machine, o *setup.Order) { m.disks[1].Size++ }, "4000000001 bytes, not 4000000000"},
@@ -219,7 +219,7 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 			m.boot()
 			b, c := agent.Start("enroll", me, m)
 			switch {
-			case b.Role == agent.RoleNode && c.Epoch == o.Epoch:
+			case b.Role == agent.RoleNode && c.Attempt == o.Attempt:
 				if at != "export" {
 					t.Errorf("cut before %s: already a node", at)
 				}
@@ -246,7 +246,7 @@ func TestPowerCutAtEveryEffect(t *testing.T) {
 				t.Errorf("cut before %s: the second try failed: %s", at, r.Line)
 			}
 			m.boot()
-			if b, c := agent.Start("enroll", me, m); b.Role != agent.RoleNode || c.Epoch != o.Epoch {
+			if b, c := agent.Start("enroll", me, m); b.Role != agent.RoleNode || c.Attempt != o.Attempt {
 				t.Errorf("cut before %s, set up again: %+v", at, b)
 			}
 		}

@@ -75,11 +75,11 @@ func approve(t testing.TB, l *testMachine, public []byte, q api.SetupRequest) (s
 		return setup.Order{}, err
 	}
 	p.Digest = setup.PlanDigest(p)
-	sealed, err := setup.Seal(public, setup.Bundle{ServerUUID: l.UUID, Epoch: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "mus_planted"})
+	sealed, err := setup.Seal(public, setup.Bundle{ServerUUID: l.UUID, Attempt: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "mus_planted"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return setup.Order{ServerUUID: l.UUID, Epoch: 1, Time: time.Unix(1700000000, 0), Plan: p, Bundle: sealed}, nil
+	return setup.Order{ServerUUID: l.UUID, Attempt: 1, Time: time.Unix(1700000000, 0), Plan: p, Bundle: sealed}, nil
 }
 
 // testPoolLifecycle tests real pools of one kind through setup, reboot, image changes,

@@ -8,7 +8,7 @@
 //	muster audit log
 //	SEQUENCE NUMBER
 //	HASH
-//	EPOCH
+//	INCARNATION
 //	TIME (RFC 3339)
 package checkpoint
 
@@ -37,15 +37,15 @@ const (
 type Checkpoint struct {
 	Seq  int64  // sequence number of an entry; 0 for an empty log
 	Hash string // that entry's hash
-	// Epoch increases each time an admin accepts that the database went back in time. A
-	// checkpoint of an earlier epoch may name an entry that was lost then.
-	Epoch int64
-	At    time.Time // when the checkpoint was signed, to the second
+	// Incarnation increases each time an admin accepts that the database went back in time. A
+	// checkpoint of an earlier incarnation may name an entry that was lost then.
+	Incarnation int64
+	At          time.Time // when the checkpoint was signed, to the second
 }
 
 // String returns the text that is signed.
 func (c Checkpoint) String() string {
-	return fmt.Sprintf("%s\n%d\n%s\n%d\n%s\n", origin, c.Seq, c.Hash, c.Epoch, c.At.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("%s\n%d\n%s\n%d\n%s\n", origin, c.Seq, c.Hash, c.Incarnation, c.At.UTC().Format(time.RFC3339))
 }
 
 // Parse returns the checkpoint in text without verifying a signature, which may be absent.
@@ -54,12 +54,12 @@ func Parse(text string) (c Checkpoint, err error) {
 	if len(lines) < 6 || lines[0] != origin {
 		return c, errMalformed
 	}
-	var seqErr, epochErr error
+	var seqErr, incarnationErr error
 	c.Hash = lines[2]
 	c.Seq, seqErr = strconv.ParseInt(lines[1], 10, 64)
-	c.Epoch, epochErr = strconv.ParseInt(lines[3], 10, 64)
+	c.Incarnation, incarnationErr = strconv.ParseInt(lines[3], 10, 64)
 	c.At, err = time.Parse(time.RFC3339, lines[4])
-	if errors.Join(err, seqErr, epochErr) != nil || c.Seq < 0 {
+	if errors.Join(err, seqErr, incarnationErr) != nil || c.Seq < 0 {
 		return Checkpoint{}, errMalformed
 	}
 	return c, nil

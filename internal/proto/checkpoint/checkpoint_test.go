@@ -19,7 +19,7 @@ func newSigner(t *testing.T, b byte) *Signer {
 }
 
 func TestOnlyTheSignedCheckpointVerifies(t *testing.T) {
-	want := Checkpoint{Seq: math.MaxInt64, Hash: strings.Repeat("ab", 32), Epoch: math.MaxInt64, At: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)}
+	want := Checkpoint{Seq: math.MaxInt64, Hash: strings.Repeat("ab", 32), Incarnation: math.MaxInt64, At: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)}
 	signed, err := newSigner(t, 1).Sign(want)
 	if err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ import (
 // the setup script with only these.
 const (
 	EnvServerUUID = "MUSTER_SERVER_UUID"
-	EnvEpoch      = "MUSTER_EPOCH"
+	EnvAttempt    = "MUSTER_ATTEMPT"
 	EnvTime       = "MUSTER_TIME"
 	EnvHostname   = "MUSTER_HOSTNAME"
 	EnvPlan       = "MUSTER_PLAN"
@@ -34,7 +34,7 @@ var originPattern = regexp.MustCompile(`^https://[A-Za-z0-9.:\[\]-]{1,300}$`)
 // An Order holds the machine-specific parameters of one approved setup.
 type Order struct {
 	ServerUUID string
-	Epoch      int64
+	Attempt    int64
 	Time       time.Time // the time to set the machine's clock to, in whole seconds
 	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
@@ -53,7 +53,7 @@ func (o Order) Env() (map[string]string, error) {
 	}
 	env := map[string]string{
 		EnvServerUUID: o.ServerUUID,
-		EnvEpoch:      strconv.FormatInt(o.Epoch, 10),
+		EnvAttempt:    strconv.FormatInt(o.Attempt, 10),
 		EnvTime:       strconv.FormatInt(o.Time.Unix(), 10),
 		EnvHostname:   o.Hostname,
 		EnvPlan:       string(plan),
@@ -71,7 +71,7 @@ func (o Order) Env() (map[string]string, error) {
 // ParseOrder decodes and validates the setup parameters that Env encoded.
 func ParseOrder(env map[string]string) (Order, error) {
 	var o Order
-	for _, k := range []string{EnvServerUUID, EnvEpoch, EnvTime, EnvHostname, EnvPlan, EnvBundle} {
+	for _, k := range []string{EnvServerUUID, EnvAttempt, EnvTime, EnvHostname, EnvPlan, EnvBundle} {
 		v := env[k]
 		if v == "" && k != EnvHostname {
 			return o, fmt.Errorf("the setup parameters have no %s", k)
@@ -87,8 +87,8 @@ func ParseOrder(env map[string]string) (Order, error) {
 	if o.ServerUUID, err = api.ParseUUID(env[EnvServerUUID]); err != nil || o.ServerUUID != env[EnvServerUUID] {
 		return Order{}, fmt.Errorf("%s is not a machine UUID in canonical format", EnvServerUUID)
 	}
-	if o.Epoch, err = parseDecimal(env[EnvEpoch]); err != nil || o.Epoch < 1 {
-		return Order{}, fmt.Errorf("%s is not a setup attempt number (epoch)", EnvEpoch)
+	if o.Attempt, err = parseDecimal(env[EnvAttempt]); err != nil || o.Attempt < 1 {
+		return Order{}, fmt.Errorf("%s is not a setup attempt number", EnvAttempt)
 	}
 	secs, err := parseDecimal(env[EnvTime])
 	if err != nil || secs < 1 || secs > 253402300799 { // the year 9999
@@ -136,8 +136,8 @@ func (o Order) Check(b Bundle) error {
 	switch {
 	case b.ServerUUID != o.ServerUUID:
 		return fmt.Errorf("the credential bundle is for machine %s, but the setup parameters are for %s", b.ServerUUID, o.ServerUUID)
-	case b.Epoch != o.Epoch:
-		return fmt.Errorf("the credential bundle is for setup attempt %d, but the setup parameters are for attempt %d", b.Epoch, o.Epoch)
+	case b.Attempt != o.Attempt:
+		return fmt.Errorf("the credential bundle is for setup attempt %d, but the setup parameters are for attempt %d", b.Attempt, o.Attempt)
 	case b.Plan != o.Plan.Digest:
 		return fmt.Errorf("the credential bundle was created for a different plan than the one in the setup parameters")
 	case len(b.ProofKey) < 32 || b.APIKey == "" || b.URL == "":

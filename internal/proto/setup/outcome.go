@@ -21,9 +21,9 @@ const MaxReason = 512
 
 // Proof returns the HMAC by which a machine that completed its setup proves that it
 // decrypted the credential bundle.
-func Proof(key []byte, serverUUID string, epoch int64) string {
+func Proof(key []byte, serverUUID string, attempt int64) string {
 	m := hmac.New(sha256.New, key)
-	fmt.Fprintf(m, "muster setup complete\n%s\n%d", serverUUID, epoch)
+	fmt.Fprintf(m, "muster setup complete\n%s\n%d", serverUUID, attempt)
 	return hex.EncodeToString(m.Sum(nil))
 }
 
@@ -41,32 +41,32 @@ func ProofMatches(proof, hash string) bool {
 
 // Sentinel returns the output line that signals a successful setup. Nothing else does,
 // regardless of the exit status.
-func Sentinel(epoch int64, proof string) string {
-	return fmt.Sprintf("%s epoch=%d proof=%s", completeMarker, epoch, proof)
+func Sentinel(attempt int64, proof string) string {
+	return fmt.Sprintf("%s attempt=%d proof=%s", completeMarker, attempt, proof)
 }
 
 // ParseSentinel finds the success line (see Sentinel) in a setup script's output. It
 // fails if there are two different ones.
-func ParseSentinel(output string) (epoch int64, proof string, ok bool) {
+func ParseSentinel(output string) (attempt int64, proof string, ok bool) {
 	for line := range strings.Lines(output) {
 		e, p, is := parseSentinelLine(strings.TrimRight(line, "\r\n"))
 		if !is {
 			continue
 		}
-		if ok && (e != epoch || p != proof) {
+		if ok && (e != attempt || p != proof) {
 			return 0, "", false
 		}
-		epoch, proof, ok = e, p, true
+		attempt, proof, ok = e, p, true
 	}
-	return epoch, proof, ok
+	return attempt, proof, ok
 }
 
-func parseSentinelLine(line string) (epoch int64, proof string, ok bool) {
+func parseSentinelLine(line string) (attempt int64, proof string, ok bool) {
 	f := strings.Split(line, " ")
 	if len(f) != 3 || f[0] != completeMarker {
 		return 0, "", false
 	}
-	es, is1 := strings.CutPrefix(f[1], "epoch=")
+	es, is1 := strings.CutPrefix(f[1], "attempt=")
 	ps, is2 := strings.CutPrefix(f[2], "proof=")
 	raw, err := hex.DecodeString(ps)
 	if !is1 || !is2 || err != nil || len(raw) != sha256.Size || ps != strings.ToLower(ps) {

@@ -12,7 +12,7 @@ import (
 // A Progress is a boot bus message about a running setup. It reports the start of a
 // step or, if Step is empty, a line of script output.
 type Progress struct {
-	Epoch   int64  `json:"epoch"`
+	Attempt int64  `json:"attempt"`
 	Step    string `json:"step,omitempty"`
 	Percent int    `json:"percent"`
 	Text    string `json:"text,omitempty"`
@@ -69,18 +69,18 @@ func stepNumber(digits string) (int, bool) {
 // ParseLine converts a line of setup output to a Progress. A step line determines its
 // own percentage; other lines keep percent. It returns false for blank lines and for
 // the success line, which contains the secret proof.
-func ParseLine(epoch int64, percent int, line string) (Progress, bool) {
+func ParseLine(attempt int64, percent int, line string) (Progress, bool) {
 	line = strings.TrimSpace(line)
 	if _, _, secret := ParseSentinel(line); secret || line == "" {
 		return Progress{}, false
 	}
 	if n, of, name, text, is := parseStepLine(line); is && n >= 1 && n <= of {
-		return Progress{epoch, name, StepPercent(n, of), text}, true
+		return Progress{attempt, name, StepPercent(n, of), text}, true
 	}
 	if len(line) > 512 {
 		line = strings.ToValidUTF8(line[:512], "")
 	}
-	return Progress{Epoch: epoch, Percent: percent, Text: line}, true
+	return Progress{Attempt: attempt, Percent: percent, Text: line}, true
 }
 
 // StepPercent returns the percentage completed at the start of a step.

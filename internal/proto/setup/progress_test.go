@@ -63,9 +63,9 @@ func TestStepLines(t *testing.T) {
 }
 
 func FuzzParseProgress(f *testing.F) {
-	f.Add([]byte(`{"epoch":1,"step":"build","percent":40,"text":"x"}`))
-	f.Add([]byte(`{"epoch":1,"percent":-4,"text":"x"}`))
-	f.Add([]byte(`{"epoch":1,"step":"B!","percent":400}`))
+	f.Add([]byte(`{"attempt":1,"step":"build","percent":40,"text":"x"}`))
+	f.Add([]byte(`{"attempt":1,"percent":-4,"text":"x"}`))
+	f.Add([]byte(`{"attempt":1,"step":"B!","percent":400}`))
 	f.Add([]byte(`[]`))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		p, err := ParseProgress(body)

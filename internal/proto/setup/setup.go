@@ -43,7 +43,7 @@ type TicketKeys struct {
 // returns it, sealed to the machine's announced key, and never stored.
 type Bundle struct {
 	ServerUUID string `json:"server_uuid"`
-	Epoch      int64  `json:"setup_epoch"`
+	Attempt    int64  `json:"setup_attempt"`
 	// Plan is the digest of the approved setup plan. It binds the unencrypted Order to
 	// the encrypted bundle.
 	Plan string `json:"plan"`
@@ -65,8 +65,8 @@ type Credential struct {
 	CA         string     `json:"ca"` // PEM
 	APIKey     string     `json:"api_key"`
 	ServerUUID string     `json:"server_uuid"`
-	Epoch      int64      `json:"setup_epoch,omitempty"` // number of the setup attempt; 0 if enrolled without a setup
-	Hostname   string     `json:"hostname,omitempty"`    // chosen at approval
+	Attempt    int64      `json:"setup_attempt,omitempty"` // number of the setup attempt; 0 if enrolled without a setup
+	Hostname   string     `json:"hostname,omitempty"`      // chosen at approval
 	Tickets    TicketKeys `json:"ticket_keys"`
 	// OtherURLs are the addresses of the other replicas when the credential was issued.
 	OtherURLs []string `json:"other_urls,omitempty"`
@@ -79,7 +79,7 @@ func (c Credential) Addresses() string {
 
 // Credential returns the part of the bundle that the machine stores after its setup.
 func (b Bundle) Credential() Credential {
-	return Credential{URL: b.URL, CA: b.CA, APIKey: b.APIKey, ServerUUID: b.ServerUUID, Epoch: b.Epoch, Tickets: b.Tickets}
+	return Credential{URL: b.URL, CA: b.CA, APIKey: b.APIKey, ServerUUID: b.ServerUUID, Attempt: b.Attempt, Tickets: b.Tickets}
 }
 
 // PlanDigest returns the digest that binds an approval to a setup plan. It covers every

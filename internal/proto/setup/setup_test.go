@@ -28,12 +28,12 @@ func plan() api.SetupPlan {
 }
 
 func order() setup.Order {
-	return setup.Order{ServerUUID: uuid, Epoch: 3, Time: time.Unix(1700000000, 0).UTC(), Hostname: "n1", Plan: plan(), Bundle: []byte("sealed"),
+	return setup.Order{ServerUUID: uuid, Attempt: 3, Time: time.Unix(1700000000, 0).UTC(), Hostname: "n1", Plan: plan(), Bundle: []byte("sealed"),
 		OtherURLs: []string{"https://b:8443", "https://[2001:db8::1]:8443"}}
 }
 
 func bundle() setup.Bundle {
-	return setup.Bundle{ServerUUID: uuid, Epoch: 3, Plan: plan().Digest, ProofKey: bytes.Repeat([]byte{7}, 32), URL: "https://m:8443", APIKey: "mus_x_y"}
+	return setup.Bundle{ServerUUID: uuid, Attempt: 3, Plan: plan().Digest, ProofKey: bytes.Repeat([]byte{7}, 32), URL: "https://m:8443", APIKey: "mus_x_y"}
 }
 
 func TestTheScriptsAreConstants(t *testing.T) {
@@ -66,9 +66,9 @@ func TestParseOrderRejectsInvalidValues(t *testing.T) {
 		{setup.EnvServerUUID, "", "no MUSTER_SERVER_UUID"},
 		{setup.EnvServerUUID, strings.ToUpper(uuid), "canonical"},
 		{setup.EnvServerUUID, "00000000-0000-0000-0000-000000000000", "UUID"},
-		{setup.EnvEpoch, "0", "epoch"},
-		{setup.EnvEpoch, "+3", "epoch"},
-		{setup.EnvEpoch, "3; reboot", "epoch"},
+		{setup.EnvAttempt, "0", "attempt"},
+		{setup.EnvAttempt, "+3", "attempt"},
+		{setup.EnvAttempt, "3; reboot", "attempt"},
 		{setup.EnvTime, "-1", "time"},
 		{setup.EnvTime, "99999999999999", "time"},
 		{setup.EnvHostname, "n1'; reboot", "RFC 1123"},
@@ -95,7 +95,7 @@ func TestBundleIsBoundToItsOrder(t *testing.T) {
 	}
 	for name, spoil := range map[string]func(*setup.Bundle){
 		"machine": func(b *setup.Bundle) { b.ServerUUID = "00112233-4455-6677-8899-aabbccddeea2" },
-		"epoch":   func(b *setup.Bundle) { b.Epoch++ },
+		"attempt": func(b *setup.Bundle) { b.Attempt++ },
 		"plan":    func(b *setup.Bundle) { b.Plan = "sha256:00" },
 		"proof":   func(b *setup.Bundle) { b.ProofKey = nil },
 		"key":     func(b *setup.Bundle) { b.APIKey = "" },
@@ -167,13 +167,13 @@ func TestSentinel(t *testing.T) {
 		{"two that differ", line + "\n" + setup.Sentinel(4, proof), false},
 		{"proof in capitals", strings.ToUpper(line), false},
 		{"short proof", setup.Sentinel(3, proof[2:]), false},
-		{"negative epoch", setup.Sentinel(-3, proof), false},
-		{"epoch with a zero before it", strings.Replace(line, "=3", "=03", 1), false},
+		{"negative attempt", setup.Sentinel(-3, proof), false},
+		{"attempt with a zero before it", strings.Replace(line, "=3", "=03", 1), false},
 		{"nothing", "", false},
 	} {
-		epoch, p, ok := setup.ParseSentinel(c.output)
-		if ok != c.ok || ok && (epoch != 3 || p != proof) {
-			t.Errorf("%s: got %d %q %v", c.why, epoch, p, ok)
+		attempt, p, ok := setup.ParseSentinel(c.output)
+		if ok != c.ok || ok && (attempt != 3 || p != proof) {
+			t.Errorf("%s: got %d %q %v", c.why, attempt, p, ok)
 		}
 	}
 	if !setup.ProofMatches(proof, setup.HashProof(proof)) || setup.ProofMatches("", setup.HashProof(proof)) {
@@ -181,7 +181,7 @@ func TestSentinel(t *testing.T) {
 	}
 	for _, other := range []string{setup.Proof([]byte("l"), uuid, 3), setup.Proof([]byte("k"), uuid, 4), setup.Proof([]byte("k"), "x", 3)} {
 		if other == proof {
-			t.Error("the proof does not depend on key, machine and epoch")
+			t.Error("the proof does not depend on key, machine and attempt")
 		}
 	}
 }
@@ -231,9 +231,9 @@ func TestPlanDigestCoversEverything(t *testing.T) {
 
 func FuzzParseOrder(f *testing.F) {
 	env, _ := order().Env()
-	f.Add(env[setup.EnvServerUUID], env[setup.EnvEpoch], env[setup.EnvTime], env[setup.EnvHostname], env[setup.EnvPlan], env[setup.EnvBundle])
+	f.Add(env[setup.EnvServerUUID], env[setup.EnvAttempt], env[setup.EnvTime], env[setup.EnvHostname], env[setup.EnvPlan], env[setup.EnvBundle])
 	f.Fuzz(func(t *testing.T, u, e, tm, h, p, b string) {
-		o, err := setup.ParseOrder(map[string]string{setup.EnvServerUUID: u, setup.EnvEpoch: e, setup.EnvTime: tm, setup.EnvHostname: h, setup.EnvPlan: p, setup.EnvBundle: b})
+		o, err := setup.ParseOrder(map[string]string{setup.EnvServerUUID: u, setup.EnvAttempt: e, setup.EnvTime: tm, setup.EnvHostname: h, setup.EnvPlan: p, setup.EnvBundle: b})
 		if err != nil {
 			return
 		}
@@ -246,9 +246,9 @@ func FuzzParseOrder(f *testing.F) {
 func FuzzParseSentinel(f *testing.F) {
 	f.Add(setup.Sentinel(1, setup.Proof([]byte("k"), uuid, 1)))
 	f.Fuzz(func(t *testing.T, s string) {
-		epoch, proof, ok := setup.ParseSentinel(s)
-		if ok && !strings.Contains(s, setup.Sentinel(epoch, proof)) {
-			t.Errorf("%q is not in the output", setup.Sentinel(epoch, proof))
+		attempt, proof, ok := setup.ParseSentinel(s)
+		if ok && !strings.Contains(s, setup.Sentinel(attempt, proof)) {
+			t.Errorf("%q is not in the output", setup.Sentinel(attempt, proof))
 		}
 	})
 }

@@ -93,7 +93,7 @@ func (o Order) SmartOSEnv(b Bundle) (map[string]string, error) {
 		EnvCompression: p.Compression,
 		EnvRebuild:     replaceablePool(p),
 		EnvCredential:  string(credential),
-		EnvSentinel:    Sentinel(o.Epoch, Proof(b.ProofKey, o.ServerUUID, o.Epoch)),
+		EnvSentinel:    Sentinel(o.Attempt, Proof(b.ProofKey, o.ServerUUID, o.Attempt)),
 	}
 	for _, v := range p.VDevs {
 		if slices.ContainsFunc(v.Disks, func(d api.Disk) bool { return d.Size != v.Disks[0].Size }) {

@@ -23,7 +23,7 @@ const (
 	fileDiskSize = 128 << 20
 )
 
-var smartOSBundle = setup.Bundle{ServerUUID: smartOSUUID, Epoch: 3, ProofKey: bytes.Repeat([]byte{7}, 32), URL: "https://muster.example:8443", CA: "two\nlines '$(reboot)'", APIKey: "secret-key"}
+var smartOSBundle = setup.Bundle{ServerUUID: smartOSUUID, Attempt: 3, ProofKey: bytes.Repeat([]byte{7}, 32), URL: "https://muster.example:8443", CA: "two\nlines '$(reboot)'", APIKey: "secret-key"}
 
 func TestSmartOSScriptsPassShellcheck(t *testing.T) {
 	shellcheck := testbed.Program(t, "shellcheck")
@@ -257,7 +257,7 @@ func (p platform) approve(rebuild bool) map[string]string {
 	disks := p.survey()
 	plan := api.SetupPlan{ServerUUID: smartOSUUID, VDevs: []api.VDev{{Type: "mirror", Disks: disks[:2]}}, Unused: []api.UnusedDisk{{Disk: disks[2]}},
 		Capacity: fileDiskSize, Compression: "gzip", Rebuild: rebuild}
-	env, err := setup.Order{ServerUUID: smartOSUUID, Epoch: 3, Time: time.Date(2031, 3, 4, 5, 6, 7, 0, time.UTC), Plan: plan}.SmartOSEnv(smartOSBundle)
+	env, err := setup.Order{ServerUUID: smartOSUUID, Attempt: 3, Time: time.Date(2031, 3, 4, 5, 6, 7, 0, time.UTC), Plan: plan}.SmartOSEnv(smartOSBundle)
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -267,7 +267,7 @@ func (p platform) approve(rebuild bool) map[string]string {
 func (p platform) wantSuccess(env map[string]string) {
 	p.Helper()
 	stdout, stderr, status := p.run(setup.SmartOSScript, env)
-	if epoch, proof, _ := setup.ParseSentinel(stdout); epoch != 3 || proof != setup.Proof(smartOSBundle.ProofKey, smartOSUUID, 3) || status != setup.ExitReboot {
+	if attempt, proof, _ := setup.ParseSentinel(stdout); attempt != 3 || proof != setup.Proof(smartOSBundle.ProofKey, smartOSUUID, 3) || status != setup.ExitReboot {
 		p.Fatalf("status %d: %s%s", status, stdout, stderr)
 	}
 }

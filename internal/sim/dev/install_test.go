@@ -55,8 +55,8 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	in.waitFor("the second node", inService(uuid))
 	first := in.registration(uuid)
 	with(func(hw *sim.Machine) {
-		if s := hw.System; first.SetupEpoch != 2 || s.UserData != userData || !strings.Contains(s.NetworkConfig, hw.MACs[0]) {
-			t.Errorf("attempt %d installed %+v", first.SetupEpoch, s)
+		if s := hw.System; first.SetupAttempt != 2 || s.UserData != userData || !strings.Contains(s.NetworkConfig, hw.MACs[0]) {
+			t.Errorf("attempt %d installed %+v", first.SetupAttempt, s)
 		}
 		hw.Disks[0].Contents = []api.Content{{Kind: "xfs"}}
 	})

@@ -336,7 +336,7 @@ func (m *machine) setUp(env map[string]string, report func(setup.Progress)) agen
 	driver.Driver = m.hw.Driver()
 	r := agent.Setup(o, driver, func(p agent.Progress) {
 		m.emit(Event{time.Now(), m.hw.Name, StageSetup, fmt.Sprintf("setup %d/%d: %s", p.Step, p.Of, p.Text)})
-		report(setup.Progress{Epoch: o.Epoch, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
+		report(setup.Progress{Attempt: o.Attempt, Step: p.Name, Percent: setup.StepPercent(p.Step, p.Of), Text: p.Text})
 	})
 	if r.OK && o.Hostname != "" {
 		m.hw.Hostname = o.Hostname
@@ -366,7 +366,7 @@ func (m *machine) runNode(ctx context.Context, cred setup.Credential, once bool)
 	var linkDone sync.WaitGroup
 	defer linkDone.Wait()
 	defer cancelBoot(nil)
-	l := &transport{ctx, m, c, cred.Epoch, func() {}}
+	l := &transport{ctx, m, c, cred.Attempt, func() {}}
 	if m.linked {
 		l.onAccepted = sync.OnceFunc(func() { linkDone.Go(func() { m.runLink(ctx, cancelBoot, l, cred) }) })
 	}
@@ -382,14 +382,14 @@ type transport struct {
 	ctx        context.Context
 	m          *machine
 	api        api.AgentService
-	epoch      int64
+	attempt    int64
 	onAccepted func() // called when the control plane accepts the node
 }
 
 // Refresh implements agent.Transport.
 func (l *transport) Refresh() error {
 	l.m.mu.Lock()
-	r := api.RefreshRequest{Hostname: l.m.hw.Hostname, Epoch: l.epoch, Sysinfo: l.m.hw.Sysinfo(api.Build), Version: api.Build}
+	r := api.RefreshRequest{Hostname: l.m.hw.Hostname, Attempt: l.attempt, Sysinfo: l.m.hw.Sysinfo(api.Build), Version: api.Build}
 	var err error
 	r.Disks, err = l.m.hw.Survey()
 	l.m.mu.Unlock()

@@ -71,7 +71,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	m.node.Image = m.image
 	m.mu.Unlock()
 	m.boots++
-	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.epoch, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
+	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.attempt, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
 	n.journal = newJournal(m.node.Facts.Hostname)
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
 	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)

@@ -71,7 +71,7 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer agent.Close()
-	if _, err := agent.Refresh(t.Context(), api.RefreshRequest{Epoch: credential.Epoch, Sysinfo: sysinfo, Version: api.Build}); err != nil {
+	if _, err := agent.Refresh(t.Context(), api.RefreshRequest{Attempt: credential.Attempt, Sysinfo: sysinfo, Version: api.Build}); err != nil {
 		t.Fatal(err)
 	}
 	in.waitFor("the node to enter service", func() bool {

@@ -295,7 +295,7 @@ CREATE TABLE registrations (
     session           text NOT NULL,
     source            text NOT NULL,
     public_key        text NOT NULL,
-    setup_epoch       bigint NOT NULL,
+    setup_attempt     bigint NOT NULL,
     setup_deadline    bigint,
     bundle            text NOT NULL CHECK (bundle IN ('', 'ready', 'taken')),
     operation_id      text NOT NULL,
@@ -404,19 +404,19 @@ CREATE INDEX enrollment_tokens_in_order ON enrollment_tokens (created_at, id);
 
 -- The log of each approved setup. It outlives the registration.
 CREATE TABLE install_logs (
-    operation_id text PRIMARY KEY,
-    server_uuid  text NOT NULL,
-    setup_epoch  bigint NOT NULL,
-    started_at   bigint NOT NULL,
-    ended_at     bigint,
-    outcome      text NOT NULL CHECK (outcome IN ('running', 'complete', 'failed')),
-    reason       text NOT NULL,
-    step         text NOT NULL,
-    step_text    text NOT NULL,
-    percent      bigint NOT NULL,
-    lines        bigint NOT NULL, -- number of the last line
-    stdout       text NOT NULL,
-    stderr       text NOT NULL,
+    operation_id  text PRIMARY KEY,
+    server_uuid   text NOT NULL,
+    setup_attempt bigint NOT NULL,
+    started_at    bigint NOT NULL,
+    ended_at      bigint,
+    outcome       text NOT NULL CHECK (outcome IN ('running', 'complete', 'failed')),
+    reason        text NOT NULL,
+    step          text NOT NULL,
+    step_text     text NOT NULL,
+    percent       bigint NOT NULL,
+    lines         bigint NOT NULL, -- number of the last line
+    stdout        text NOT NULL,
+    stderr        text NOT NULL,
     CHECK ((ended_at IS NULL) = (outcome = 'running'))
 );
 CREATE INDEX install_logs_of_machine ON install_logs (server_uuid, started_at);
@@ -1189,7 +1189,7 @@ CREATE TABLE recovery (
     restored_seq bigint NOT NULL,               -- with restored_at, the last audit entry when recovery began
     restored_at  bigint NOT NULL,
     lost         text NOT NULL,                 -- the newest checkpoint that the database lacks; may be empty
-    resumed      text NOT NULL,                 -- the signed checkpoint that began the current epoch; may be empty
+    resumed      text NOT NULL,                 -- the signed checkpoint that began the current incarnation; may be empty
     journaled    boolean NOT NULL DEFAULT false -- a replica's journal had all the changes that the database lost
 );
 
