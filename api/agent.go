@@ -9,7 +9,7 @@ import (
 // AgentService is the API that an agent calls to enroll and to report in with its agent key.
 // See LinkService for the calls that use the node certificate.
 type AgentService interface {
-	// Register requests a claim code. It needs no credentials.
+	// Register requests an approval code. It needs no credentials.
 	Register(ctx context.Context, r RegisterRequest) (RegisterReply, error)
 	// RegisterStatus waits up to wait for the registration to be approved. It needs only the poll
 	// token.
@@ -31,7 +31,7 @@ type AgentService interface {
 var (
 	OpRegister = &Operation{
 		Route: "POST /v1/agent/register", Actions: []Action{ActRegister},
-		ID: "register", Summary: "Register a machine and get a claim code",
+		ID: "register", Summary: "Register a machine and get an approval code",
 		Limits: Limits{Body: DefaultBodyLimit, Stores: storesUnapproved},
 	}
 	// OpRegisterStatus is not retried, because a lost response may have held the key.
@@ -77,7 +77,7 @@ var (
 	}
 )
 
-// A RegisterRequest starts enrollment by claim code. ConsolePort and ConsolePin must be
+// A RegisterRequest starts enrollment by approval code. ConsolePort and ConsolePin must be
 // set together or not at all.
 type RegisterRequest struct {
 	ServerUUID  string          `json:"server_uuid"`
@@ -88,14 +88,14 @@ type RegisterRequest struct {
 	ConsolePin  string          `json:"console_tls_spki_sha256_hex,omitempty"`
 }
 
-// A RegisterReply carries the claim code for the operator and the poll token for the
+// A RegisterReply carries the approval code for the operator and the poll token for the
 // agent.
 type RegisterReply struct {
-	ServerUUID       string            `json:"server_uuid"`
-	State            RegistrationState `json:"state"`
-	ClaimCode        string            `json:"claim_code,omitempty"` // XXX-XXX
-	ClaimCodeExpires *time.Time        `json:"claim_code_expires_at,omitempty"`
-	PollToken        string            `json:"poll_token"`
+	ServerUUID          string            `json:"server_uuid"`
+	State               RegistrationState `json:"state"`
+	ApprovalCode        string            `json:"approval_code,omitempty"` // XXX-XXX
+	ApprovalCodeExpires *time.Time        `json:"approval_code_expires_at,omitempty"`
+	PollToken           string            `json:"poll_token"`
 }
 
 // A RegisterStatus is the state of a pending registration. After approval it delivers

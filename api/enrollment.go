@@ -76,17 +76,17 @@ var (
 type EnrollmentMethod string
 
 const (
-	EnrollByNetboot   EnrollmentMethod = "netboot"
-	EnrollByClaimCode EnrollmentMethod = "claim"
-	EnrollByWindow    EnrollmentMethod = "window" // an auto-approve window
-	EnrollByToken     EnrollmentMethod = "token"  // an enrollment token
+	EnrollByNetboot      EnrollmentMethod = "netboot"
+	EnrollByApprovalCode EnrollmentMethod = "code"
+	EnrollByWindow       EnrollmentMethod = "window" // an auto-approve window
+	EnrollByToken        EnrollmentMethod = "token"  // an enrollment token
 )
 
 // WindowKind selects which machines an enrollment window admits.
 type WindowKind string
 
 const (
-	// AutoApproveWindow approves self-registering machines without a claim code.
+	// AutoApproveWindow approves self-registering machines without a code.
 	AutoApproveWindow WindowKind = "auto-approve"
 	// EnrollmentWindow lets new machines announce themselves while the boot policy's
 	// auto_enroll is off. It does not approve them.

@@ -160,32 +160,32 @@ func ValidHostname(s string) bool {
 	return true
 }
 
-// claimAlphabet is Crockford's base 32, which omits I, L, O and U.
-const claimAlphabet = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
+// codeAlphabet is Crockford's base 32, which omits I, L, O and U.
+const codeAlphabet = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
-// ClaimCode encodes the low 30 bits of random as six characters, without a hyphen.
-func ClaimCode(random uint32) string {
+// ApprovalCode encodes the low 30 bits of random as six characters, without a hyphen.
+func ApprovalCode(random uint32) string {
 	b := make([]byte, 6)
 	for i := range b {
-		b[i] = claimAlphabet[random&31]
+		b[i] = codeAlphabet[random&31]
 		random >>= 5
 	}
 	return string(b)
 }
 
-// FormatClaimCode formats a six-character code for display as XXX-XXX.
-func FormatClaimCode(code string) string { return code[:3] + "-" + code[3:] }
+// FormatApprovalCode formats a six-character code for display as XXX-XXX.
+func FormatApprovalCode(code string) string { return code[:3] + "-" + code[3:] }
 
-// ParseClaimCode returns the canonical form of a claim code, ignoring case, hyphens and
+// ParseApprovalCode returns the canonical form of an approval code, ignoring case, hyphens and
 // spaces. It rejects letters outside the alphabet instead of guessing what was meant.
-func ParseClaimCode(s string) (string, error) {
+func ParseApprovalCode(s string) (string, error) {
 	t := strings.ToUpper(strings.NewReplacer("-", "", " ", "").Replace(s))
 	if len(t) != 6 {
-		return "", fmt.Errorf("a claim code has six characters (XXX-XXX)")
+		return "", fmt.Errorf("an approval code has six characters (XXX-XXX)")
 	}
 	for _, r := range t {
-		if !strings.ContainsRune(claimAlphabet, r) {
-			return "", fmt.Errorf("a claim code never contains %q", r)
+		if !strings.ContainsRune(codeAlphabet, r) {
+			return "", fmt.Errorf("an approval code never contains %q", r)
 		}
 	}
 	return t, nil

@@ -79,7 +79,7 @@ func TestMACFormats(t *testing.T) {
 // TestParsingIsIdempotent checks that a parsed value parses to itself.
 func TestParsingIsIdempotent(t *testing.T) {
 	near := rapid.OneOf(rapid.String(), rapid.StringMatching(`[0-9A-Fa-f:.\- ]{0,40}`), rapid.StringMatching(`[0-9a-fF]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`))
-	for name, parse := range map[string]func(string) (string, error){"MAC": api.ParseMAC, "UUID": api.ParseUUID, "claim code": api.ParseClaimCode} {
+	for name, parse := range map[string]func(string) (string, error){"MAC": api.ParseMAC, "UUID": api.ParseUUID, "approval code": api.ParseApprovalCode} {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			s := near.Draw(t, "text")
 			a, err := parse(s)
@@ -93,36 +93,36 @@ func TestParsingIsIdempotent(t *testing.T) {
 	}
 }
 
-// TestClaimCodes checks that a code encodes 30 bits, that case and separators are
+// TestApprovalCodes checks that a code encodes 30 bits, that case and separators are
 // ignored, and that letters outside the alphabet are rejected.
-func TestClaimCodes(t *testing.T) {
+func TestApprovalCodes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Uint32().Draw(t, "random")
-		code := api.ClaimCode(n)
+		code := api.ApprovalCode(n)
 		if len(code) != 6 || strings.ContainsAny(code, "ILOU") {
 			t.Fatalf("%d: code %q", n, code)
 		}
-		if api.ClaimCode(n|3<<30) != code {
+		if api.ApprovalCode(n|3<<30) != code {
 			t.Fatal("the top two bits affect the code")
 		}
-		if bit := rapid.IntRange(0, 29).Draw(t, "bit"); api.ClaimCode(n^1<<bit) == code {
+		if bit := rapid.IntRange(0, 29).Draw(t, "bit"); api.ApprovalCode(n^1<<bit) == code {
 			t.Fatalf("bit %d of %d does not affect the code", bit, n)
 		}
-		shown := api.FormatClaimCode(code)
+		shown := api.FormatApprovalCode(code)
 		if len(shown) != 7 || shown[3] != '-' {
 			t.Fatalf("formatted as %q", shown)
 		}
 		for _, s := range []string{code, shown, strings.ToLower(shown), " " + code[:3] + " " + code[3:] + " "} {
-			if got, err := api.ParseClaimCode(s); err != nil || got != code {
+			if got, err := api.ParseApprovalCode(s); err != nil || got != code {
 				t.Fatalf("%q: %q, %v", s, got, err)
 			}
 		}
 		i := rapid.IntRange(0, 5).Draw(t, "place")
 		bad := rapid.SampledFrom([]string{"I", "L", "O", "U", "i", "o", "!", "é"}).Draw(t, "letter")
-		if got, err := api.ParseClaimCode(code[:i] + bad + code[i+1:]); err == nil {
+		if got, err := api.ParseApprovalCode(code[:i] + bad + code[i+1:]); err == nil {
 			t.Fatalf("%q at index %d was accepted as %q", bad, i, got)
 		}
-		if got, err := api.ParseClaimCode(code[:i]); err == nil {
+		if got, err := api.ParseApprovalCode(code[:i]); err == nil {
 			t.Fatalf("%d characters were accepted as %q", i, got)
 		}
 	})

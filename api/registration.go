@@ -18,7 +18,7 @@ type RegistrationService interface {
 	// outlives the registration, so a deleted machine can also be named by its last hostname or
 	// serial number. A caller who may not read the audit log gets only the changes of state.
 	RegistrationHistory(ctx context.Context, serverUUID string, f HistoryFilter) (Page[HistoryEntry], error)
-	// ApproveCode approves the pending registration that has this claim code.
+	// ApproveCode approves the pending registration that has this approval code.
 	ApproveCode(ctx context.Context, code string) (Registration, error)
 	// ApproveMachine is like ApproveCode, but succeeds only if the code belongs to this machine.
 	ApproveMachine(ctx context.Context, serverUUID, code string) (Registration, error)
@@ -47,16 +47,16 @@ var (
 		Limited: LimitedToMachine,
 	}
 	OpApproveCode = &Operation{
-		Route: "POST /v1/claim-codes/approve", Actions: []Action{ActRegistrationApprove},
-		ID: "approve-claim-code", Summary: "Approve the pending registration that has this claim code",
-		BodySchema: "ClaimCode",
-		Params:     Params{"code": claimCodeParam},
+		Route: "POST /v1/approval-codes/approve", Actions: []Action{ActRegistrationApprove},
+		ID: "approve-code", Summary: "Approve the pending registration that has this approval code",
+		BodySchema: "ApprovalCode",
+		Params:     Params{"code": approvalCodeParam},
 	}
 	OpApproveMachine = &Operation{
 		Route: "POST /v1/registrations/{uuid}/approve", Actions: []Action{ActRegistrationApprove},
-		ID: "approve-machine", Summary: "Approve a pending machine if the claim code is its own",
-		BodySchema: "ClaimCode",
-		Params:     Params{"code": claimCodeParam},
+		ID: "approve-machine", Summary: "Approve a pending machine if the approval code is its own",
+		BodySchema: "ApprovalCode",
+		Params:     Params{"code": approvalCodeParam},
 	}
 	OpTransitionRegistration = &Operation{
 		Route: "POST /v1/registrations/{uuid}/{event}", Actions: []Action{ActRegistrationChange}, DryRun: true,
@@ -76,7 +76,7 @@ var (
 	}
 )
 
-const claimCodeParam = `json:"code" doc:"The code that the machine displays: XXX-XXX"`
+const approvalCodeParam = `json:"code" doc:"The code that the machine displays: XXX-XXX"`
 
 // RegistrationState is the control plane's level of trust in a machine. Clients must
 // tolerate unknown states.
@@ -94,7 +94,7 @@ const (
 var RegistrationStates = []RegistrationState{Pending, Approved, Disabled, AwaitingSetup, SettingUp}
 
 // A Registration is the control plane's record of one machine, keyed by the UUID that
-// its hardware reports. It never contains secrets (claim code, poll token, keys).
+// its hardware reports. It never contains secrets (approval code, poll token, keys).
 type Registration struct {
 	ServerUUID       string            `json:"server_uuid"`
 	State            RegistrationState `json:"state"`
@@ -111,8 +111,8 @@ type Registration struct {
 	ApprovedAt   *time.Time `json:"approved_at,omitempty"`
 	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // last authenticated refresh by the agent
 
-	ClaimCodeExpires *time.Time `json:"claim_code_expires_at,omitempty"`
-	BoundKeyID       string     `json:"bound_api_key_id,omitempty"`
+	ApprovalCodeExpires *time.Time `json:"approval_code_expires_at,omitempty"`
+	BoundKeyID          string     `json:"bound_api_key_id,omitempty"`
 
 	SetupAttempt   int64      `json:"setup_attempt,omitempty"`
 	SetupDeadline  *time.Time `json:"setup_deadline,omitempty"`

@@ -26,7 +26,7 @@ func masterKeyCredential() string {
 func newAdoptMasterKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	return &cobra.Command{Use: "adopt-master-key", Short: "switch to a new master key after the original is lost",
 		Long: "A database opens only with its master key. If that is lost, stop every replica and run this command. It adopts the\n" +
-			"key in --dir, creating one if needed. Pending claim codes, ticket keys, secrets, grants, webhooks and declarations are\n" +
+			"key in --dir, creating one if needed. Pending approval codes, ticket keys, secrets, grants, webhooks and declarations are\n" +
 			"lost; agents keep running their current declarations. Afterwards, set secrets and grants again, then redeclare the\n" +
 			"nodes or add new versions of their modules. The action is audited.\n\n" +
 			"The CA's key is lost too, so this command adds a new CA. Keep each replica's DIR/tls: musterd serves the certificate\n" +

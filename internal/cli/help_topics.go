@@ -117,7 +117,7 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --dry-run
     Print what would be done, and change nothing. It never prompts. The control
     plane checks the request, so a dry run needs the same permission and fails
-    with the same error as the real command. Only the claim code of machine approve
+    with the same error as the real command. Only the approval code of machine approve
     is not checked.
 
     A command that can stop, move or remove workloads prints its impact, for all

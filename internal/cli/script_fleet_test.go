@@ -67,7 +67,7 @@ func (s *script) elapse(_ bool, args []string) {
 }
 
 // "[!] register laptop|N [FIELD=VALUE]..." registers a machine that has its own operating system, and sets
-// CODE to its claim code. The machine is a laptop without a serial number, or sim.Hardware(N).
+// CODE to its approval code. The machine is a laptop without a serial number, or sim.Hardware(N).
 func (s *script) register(neg bool, args []string) {
 	m := sim.Hardware(9)
 	m.Name, m.UUID, m.Serial, m.Manufacturer, m.Product = "laptop", "9f1f7a30-62a1-4f4e-9a55-8d2f6a0c1b77", "", "Lenovo", "ThinkPad"
@@ -82,7 +82,7 @@ func (s *script) register(neg bool, args []string) {
 	if (err != nil) != neg {
 		s.Fatalf("registration: %v", err)
 	}
-	s.Setenv("CODE", r.ClaimCode)
+	s.Setenv("CODE", r.ApprovalCode)
 }
 
 // "booter NAME failing|stopped" and "booter NAME retrying MAC" send the reports of another booter. With

@@ -186,7 +186,7 @@ func (w *walk) waitForGeneration(generation int64) {
 
 const claimant = "c1a1ab1e-0009-4000-8000-000000000009"
 
-// register starts a real muster-host and waits for its claim code.
+// register starts a real muster-host and waits for its approval code.
 func (w *walk) register() {
 	cmd := exec.Command(w.host, "register", "--url", w.fleet.Vars["MUSTER_URL"], "--ca", w.fleet.Vars["MUSTER_CA"], "--state", filepath.Join(w.fleet.Dir, "state"), "--uuid", claimant)
 	out, err := cmd.StdoutPipe()
@@ -197,7 +197,7 @@ func (w *walk) register() {
 	ended := w.ended
 	go func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
-			if _, c, ok := strings.Cut(lines.Text(), "Claim code:  "); ok {
+			if _, c, ok := strings.Cut(lines.Text(), "Approval code:  "); ok {
 				code <- c
 			}
 		}
@@ -207,12 +207,12 @@ func (w *walk) register() {
 	select {
 	case w.ids["CODE"] = <-code:
 	case <-ended:
-		w.t.Fatal("muster-host register exited without a claim code")
+		w.t.Fatal("muster-host register exited without an approval code")
 	case <-time.After(testbed.Patience):
-		w.t.Fatal("timed out waiting for a claim code")
+		w.t.Fatal("timed out waiting for an approval code")
 	}
 	w.names[w.ids["CODE"]] = "4K7-9PQ"
-	w.writeMachineOutput("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
+	w.writeMachineOutput("muster-host register", "\n    Approval code:  4K7-9PQ\n\n")
 }
 
 // writeMachineOutput adds a command run on a machine, and its output, to the page.
@@ -233,8 +233,8 @@ func (w *walk) registerMachine(m *sim.Machine) {
 	case err != nil:
 		w.t.Fatal(err)
 	case r.State != api.Approved:
-		w.ids["CODE"], w.names[r.ClaimCode] = r.ClaimCode, "4K7-9PQ"
-		w.writeMachineOutput("muster-host register", "\n    Claim code:  4K7-9PQ\n\n")
+		w.ids["CODE"], w.names[r.ApprovalCode] = r.ApprovalCode, "4K7-9PQ"
+		w.writeMachineOutput("muster-host register", "\n    Approval code:  4K7-9PQ\n\n")
 		return
 	}
 	s, err := remote.RegisterStatus(w.t.Context(), r.PollToken, 0)

@@ -28,10 +28,10 @@ func cpuTime() time.Duration {
 // metric covers client and server.
 func BenchmarkHeartbeat(b *testing.B) {
 	p := NewServer(b, "")
-	reply, err := p.Anonymous.Register(b.Context(), api.RegisterRequest{ServerUUID: ClaimUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + ClaimUUID + `"}`)})
+	reply, err := p.Anonymous.Register(b.Context(), api.RegisterRequest{ServerUUID: CodeUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + CodeUUID + `"}`)})
 	p.OK(err)
 	MustCall(p, func(ctx context.Context) (api.Registration, error) {
-		return p.Admin.ApproveCode(ctx, reply.ClaimCode)
+		return p.Admin.ApproveCode(ctx, reply.ApprovalCode)
 	})
 	key := p.Poll(reply.PollToken).APIKey
 	pool := x509.NewCertPool()

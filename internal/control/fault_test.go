@@ -54,11 +54,11 @@ func TestBadInputChangesNothing(t *testing.T) {
 			field                           string
 		}{
 			{"20 MiB", "POST", "/v1/booter/announce", enroll, `{"mac":"` + strings.Repeat("x", 20<<20) + `"}`, ""},
-			{"unknown field", "POST", "/v1/agent/register", "", `{"server_uuid":"` + ClaimUUID + `","hostname":"h","sysinfo":{},"root":1}`, "root"},
-			{"NUL", "POST", "/v1/agent/register", "", `{"server_uuid":"` + ClaimUUID + `","hostname":"h\u0000","sysinfo":{"UUID":"` + ClaimUUID + `"}}`, "hostname"},
+			{"unknown field", "POST", "/v1/agent/register", "", `{"server_uuid":"` + CodeUUID + `","hostname":"h","sysinfo":{},"root":1}`, "root"},
+			{"NUL", "POST", "/v1/agent/register", "", `{"server_uuid":"` + CodeUUID + `","hostname":"h\u0000","sysinfo":{"UUID":"` + CodeUUID + `"}}`, "hostname"},
 			{"quotes", "POST", "/v1/agent/register", "", `{"server_uuid":"'; DROP TABLE registrations; --","hostname":"h","sysinfo":{}}`, "server_uuid"},
 			{"nil UUID", "POST", "/v1/agent/register", "", `{"server_uuid":"00000000-0000-0000-0000-000000000000","hostname":"h","sysinfo":{}}`, "server_uuid"},
-			{"other UUID in sysinfo", "POST", "/v1/agent/register", "", `{"server_uuid":"` + ClaimUUID + `","hostname":"h","sysinfo":{"UUID":"` + m.UUID + `"}}`, ""},
+			{"other UUID in sysinfo", "POST", "/v1/agent/register", "", `{"server_uuid":"` + CodeUUID + `","hostname":"h","sysinfo":{"UUID":"` + m.UUID + `"}}`, ""},
 			{"announce: sysinfo is a list", "POST", "/v1/booter/announce", enroll, sysinfo(`[]`), "sysinfo"},
 			{"announce: sysinfo is text", "POST", "/v1/booter/announce", enroll, sysinfo(`"x"`), "sysinfo"},
 			{"announce: no UUID", "POST", "/v1/booter/announce", enroll, sysinfo(`{}`), ""},
@@ -66,7 +66,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 				a.ServerUUID = "ffffffff-ffff-ffff-ffff-ffffffffffff"
 				a.Sysinfo = json.RawMessage(`{"UUID":"ffffffff-ffff-ffff-ffff-ffffffffffff"}`)
 			}), "server_uuid"},
-			{"announce: topic and body differ", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.ServerUUID = ClaimUUID }), ""},
+			{"announce: topic and body differ", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.ServerUUID = CodeUUID }), ""},
 			{"announce: MAC", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.MAC = "52:54" }), "mac"},
 			{"announce: session", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.Session = "" }), "session"},
 			{"announce: public key", "POST", "/v1/booter/announce", enroll, announce(func(a *api.Announcement) { a.PublicKey = "AAAA" }), "public_key"},

@@ -269,7 +269,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	p.OK(err)
 	placement := MustList(p, p.Admin.Placements)[0].ID
 	values := map[string][]string{
-		"{id}": {w.node, placement, MustList(p, p.Admin.Machines)[0].ID}, "{uuid}": {w.uuid, ClaimUUID}, "{ref}": {"target", "app", w.node},
+		"{id}": {w.node, placement, MustList(p, p.Admin.Machines)[0].ID}, "{uuid}": {w.uuid, CodeUUID}, "{ref}": {"target", "app", w.node},
 		"{name}": {"app"}, "{kind}": {"node", "placement", "machine"}, "{number}": {"1"}, "{mac}": {"52:54:00:00:00:01"},
 	}
 	expand := func(path string) []string {

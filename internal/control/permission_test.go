@@ -69,8 +69,8 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 		effect string
 		call   func(*client.Client) error
 	}{
-		{"become an existing node", func(c *client.Client) error { return ErrorOf(c.ApproveCode(ctx, takeover.ClaimCode)) }},
-		{"become a new node", func(c *client.Client) error { return ErrorOf(c.ApproveMachine(ctx, ClaimUUID, madeUp.ClaimCode)) }},
+		{"become an existing node", func(c *client.Client) error { return ErrorOf(c.ApproveCode(ctx, takeover.ApprovalCode)) }},
+		{"become a new node", func(c *client.Client) error { return ErrorOf(c.ApproveMachine(ctx, CodeUUID, madeUp.ApprovalCode)) }},
 		{"expunge by deletion", func(c *client.Client) error { return c.DeleteRegistration(ctx, deleted.UUID) }},
 		{"expunge by factory reset", func(c *client.Client) error {
 			return ErrorOf(c.TransitionRegistration(ctx, reset.UUID, lifecycle.FactoryReset))

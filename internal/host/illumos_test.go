@@ -35,7 +35,7 @@ func smartOS(t *testing.T, sample string) func(*slog.Logger) system {
 	}
 }
 
-// A SmartOS machine enrolls by claim code and refreshes with its key. It reports its
+// A SmartOS machine enrolls by approval code and refreshes with its key. It reports its
 // sysinfo with the passwords redacted.
 func TestSmartOSMachine(t *testing.T) {
 	const uuid = "00000000-0000-0000-0000-ac1f6b2c3d0a"

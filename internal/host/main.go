@@ -34,7 +34,7 @@ import (
 const (
 	exitFailed         = 1
 	exitUsage          = 2
-	exitNotApproved    = 3 // register: the claim code was not approved in time
+	exitNotApproved    = 3 // register: the approval code was not approved in time
 	exitIncomplete     = 4 // apply: a resource was kept as it is, or its state is unknown
 	exitAlreadyRunning = 6 // run: another agent is using this state directory
 	// run --boot: PID 1 should switch to the node's root file system.
@@ -47,7 +47,7 @@ const usage = `usage: muster-host COMMAND [flags]
   inventory  show the hardware: firmware, NICs, disks
   survey     show the disks and their contents (read-only)
   version    show the version of this program
-  register   enroll this machine with a claim code that an operator approves
+  register   enroll this machine with an approval code that an operator approves
   enroll     enroll this machine with an enrollment token
   run        run the agent (started by init or a service manager)
   ticket     verify a ticket presented to this machine

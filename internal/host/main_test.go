@@ -48,7 +48,7 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// A controlPlane is a fake that serves claim-code enrollment and heartbeats.
+// A controlPlane is a fake that serves approval-code enrollment and heartbeats.
 type controlPlane struct {
 	*httptest.Server
 	ca       string
@@ -73,7 +73,7 @@ func newControlPlane(t *testing.T) *controlPlane {
 	t.Cleanup(c.Close)
 	c.ca = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate().Raw}))
 	c.reply["/v1/version"] = api.Version{CA: c.ca}
-	c.reply["/v1/agent/register"] = api.RegisterReply{State: api.Pending, ClaimCode: "ABC-123", PollToken: "t"}
+	c.reply["/v1/agent/register"] = api.RegisterReply{State: api.Pending, ApprovalCode: "ABC-123", PollToken: "t"}
 	c.reply["/v1/agent/register/status"] = api.RegisterStatus{State: api.Approved, APIKey: "mus_planted"}
 	c.reply["/v1/agent/refresh"] = api.Registration{}
 	c.reply["/v1/agent/heartbeat"] = api.HeartbeatReply{NextSeconds: 60}
@@ -101,7 +101,7 @@ func TestRegister(t *testing.T) {
 		t.Errorf("stored %+v, %v", cred, err)
 	}
 	st, _ := os.Stat(file)
-	_, err = os.Lstat(filepath.Join(state, "claim-code"))
+	_, err = os.Lstat(filepath.Join(state, "approval-code"))
 	if st.Mode().Perm() != 0o600 || !os.IsNotExist(err) {
 		t.Errorf("%v has mode %v; the code must be gone: %v", file, st.Mode(), err)
 	}

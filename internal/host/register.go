@@ -25,7 +25,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// registerCommand enrolls this machine with a claim code.
+// registerCommand enrolls this machine with an approval code.
 func registerCommand(ctx context.Context, e *env) error {
 	var url, fingerprint, caFile, uuid string
 	state := stateDir
@@ -73,7 +73,7 @@ func registerCommand(ctx context.Context, e *env) error {
 	urls := strings.Split(url, ",")
 	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, start: time.Now(), state: state,
 		credential: setup.Credential{URL: urls[0], OtherURLs: urls[1:], CA: string(ca), ServerUUID: f.UUID}}
-	if err := agent.Claim(d); err != nil {
+	if err := agent.Register(d); err != nil {
 		return err
 	}
 	e.logf("approved; the credential is in %s", path)
@@ -150,7 +150,7 @@ func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byt
 	}
 }
 
-// An enrollClient implements agent.ClaimClient. Token enrollment uses it too.
+// An enrollClient implements agent.RegisterClient. Token enrollment uses it too.
 type enrollClient struct {
 	ctx        context.Context
 	e          *env
@@ -190,13 +190,13 @@ func (d *enrollClient) Store(key string) error {
 	return replaceIdentity(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
 }
 
-func (d *enrollClient) codeFile() string { return filepath.Join(d.state, "claim-code") }
+func (d *enrollClient) codeFile() string { return filepath.Join(d.state, "approval-code") }
 
 // ShowCode prints the code and, if possible, writes it to a file.
 func (d *enrollClient) ShowCode(code string) {
-	fmt.Fprintf(d.e.out, "\n    Claim code:  %s\n\nApprove it within an hour:  muster machine approve --code %s\n\n", code, code)
+	fmt.Fprintf(d.e.out, "\n    Approval code:  %s\n\nApprove it within an hour:  muster machine approve --code %s\n\n", code, code)
 	if err := os.WriteFile(d.codeFile(), []byte(code+"\n"), 0o600); err != nil {
-		d.e.logf("cannot write the claim code to a file: %v", err)
+		d.e.logf("cannot write the approval code to a file: %v", err)
 	}
 }
 

@@ -21,7 +21,7 @@ var helpTexts = map[string]helpText{
 	"inventory": {"inventory", "Shows this machine's hardware: firmware, NICs and disks. It changes nothing.\n"},
 	"survey":    {"survey", "Shows this machine's disks and their contents. It changes nothing.\n"},
 	"ticket":    {"ticket", "Reads a ticket from standard input, verifies that the control plane issued it for\nthis machine, and prints its holder. Workloads use it to authenticate callers.\n"},
-	"register": {"register --url URL --ca-fingerprint FINGERPRINT", `Registers this machine with a control plane and shows a claim code. The command
+	"register": {"register --url URL --ca-fingerprint FINGERPRINT", `Registers this machine with a control plane and shows an approval code. The command
 waits for an operator to approve the code (muster machine approve --code), then
 stores the credential. Exit status 3: the code was not approved in time.
 `},

@@ -18,7 +18,7 @@ import (
 func tokenCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("token", "Manage enrollment tokens",
 		`An enrollment token approves one machine that already runs an operating system, without
-a claim code. The token is a single string that contains the control plane's address,
+an approval code. The token is a single string that contains the control plane's address,
 its certificate fingerprint and a secret. It can be used once and expires after an hour
 by default. On the machine, run:
 

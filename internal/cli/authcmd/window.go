@@ -15,7 +15,7 @@ import (
 const windowLong = `A window relaxes admission for a limited time (at most 24 hours) and, with --count,
 for a limited number of machines.
 
-  auto-approve  Machines that register are approved without a claim code. Pending
+  auto-approve  Machines that register are approved without a code. Pending
                 machines are approved when they next register. Machines that have
                 ever been disabled are excluded.
   enrollment    New machines may announce themselves from the enrollment image even

@@ -29,7 +29,7 @@ approve it again.`,
 func registrationDisable(a *cmdutil.App) *cobra.Command {
 	return registrationTransitionCmd(a, "disable", "Disable a machine and revoke its key",
 		`Disable a machine and revoke its key immediately. Its workloads keep running, but
-lose their database grants. To return, the machine must register again with a new claim
+lose their database grants. To return, the machine must register again with a new approval
 code or setup.`,
 		"disabled", trait.Destructive|trait.Disruptive|trait.Removal)
 }

@@ -44,7 +44,7 @@ network, the user data, and the SSH keys of --ssh-key and of the boot policy.
 
 With --code, the command admits a pending machine, which already has an operating
 system. That never erases anything. The code is on the machine's console and in
-/var/lib/muster-host/claim-code. If you name the machine too, it must be its code.`
+/var/lib/muster-host/approval-code. If you name the machine too, it must be its code.`
 
 const approveExample = `  # Review one machine, confirm, and wait until it is in service
   muster machine approve 8CX2P53 --hostname web1 --wait
@@ -63,7 +63,7 @@ const approveExample = `  # Review one machine, confirm, and wait until it is in
   # Install a distribution's cloud image
   muster machine approve 8CX2P53 --image ubuntu-24.04 --ssh-key ada.pub --user-data web.yaml
 
-  # Admit a machine by its claim code
+  # Admit a machine by its approval code
   muster machine approve --code K7P-2QX`
 
 // An approver holds the options of "muster machine approve".
@@ -88,7 +88,7 @@ func machineApprove(a *cmdutil.App) *cobra.Command {
 	o.setup.addFlags(a, c)
 	f := c.Flags()
 	cmdutil.SelectorVar(c, &o.selector, "instead of MACHINE: select")
-	f.StringVar(&o.code, "code", "", "claim code of a pending machine, which is admitted without a setup")
+	f.StringVar(&o.code, "code", "", "approval code of a pending machine, which is admitted without a setup")
 	f.StringVar(&o.confirm, "confirm", "", "with --yes: the digest that --dry-run printed")
 	cmdutil.FlagRequires(c, "confirm", "yes")
 	return c
@@ -115,9 +115,9 @@ func (o *approver) checkArgs(c *cobra.Command, args []string) error {
 
 func (o *approver) checkCodeArgs(c *cobra.Command, args []string) (err error) {
 	if len(args) > 1 {
-		return cmdutil.Usagef("a claim code belongs to one machine")
+		return cmdutil.Usagef("an approval code belongs to one machine")
 	}
-	if o.code, err = api.ParseClaimCode(o.code); err != nil {
+	if o.code, err = api.ParseApprovalCode(o.code); err != nil {
 		return cmdutil.Usagef("--code: %v", err)
 	}
 	allowed := map[string]bool{"code": true, "dry-run": true, "yes": true, "wait": true, "timeout": true}
@@ -147,7 +147,7 @@ func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 	}
 	if r.State == api.Pending {
 		return cmdutil.WithHint(
-			api.Problemf(api.CodeConflict, "machine %s is pending: it needs no setup, but its claim code", cmdutil.MachineRef(r)),
+			api.Problemf(api.CodeConflict, "machine %s is pending: it needs no setup, but its approval code", cmdutil.MachineRef(r)),
 			"muster machine approve --code CODE, with the code on its console")
 	}
 	return o.approveOne(c.Context(), f, r, request)
@@ -162,7 +162,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		}
 		if r.State != api.Pending {
 			return cmdutil.WithHint(
-				api.Problemf(api.CodeConflict, "machine %s has no claim code: its state is %s", cmdutil.MachineRef(r), r.State),
+				api.Problemf(api.CodeConflict, "machine %s has no approval code: its state is %s", cmdutil.MachineRef(r), r.State),
 				"muster machine explain "+r.ServerUUID)
 		}
 		whom = "machine " + cmdutil.MachineRef(r)
@@ -171,7 +171,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		}
 	}
 	if o.Flags.DryRun {
-		return o.PrintDryRun(c, cmdutil.Change{Action: "approve " + whom, Warning: "a dry run does not check the claim code"})
+		return o.PrintDryRun(c, cmdutil.Change{Action: "approve " + whom, Warning: "a dry run does not check the approval code"})
 	}
 	r, err := approve(ctx, o.code)
 	if err != nil {

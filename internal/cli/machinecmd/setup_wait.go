@@ -34,7 +34,7 @@ const noAgentNote = "SmartOS has no muster-host, so the node stays initializing 
 type arrival struct {
 	registration api.Registration
 	attempt      int64
-	operation    string        // of the setup; empty for a claim code
+	operation    string        // of the setup; empty for an approval code
 	log          *setupWatcher // prints the setup's steps, and follows its position in the log
 
 	stage  int

@@ -140,7 +140,7 @@ func TestThrottledSourceAcceptsValidKeys(t *testing.T) {
 	})
 }
 
-// Valid enrollment and poll tokens work from a throttled address. Claim codes, which
+// Valid enrollment and poll tokens work from a throttled address. Approval codes, which
 // are short, do not.
 func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
@@ -180,7 +180,7 @@ func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
 			_, err := p.Admin.ApproveCode(ctx, "AAA-AAA")
 			p.WantProblem(err, api.CodeNotFound)
 		}
-		_, err = p.Admin.ApproveCode(ctx, reply.ClaimCode)
+		_, err = p.Admin.ApproveCode(ctx, reply.ApprovalCode)
 		if wait := p.WantProblem(err, api.CodeTooMany).RetryAfter; wait != 30 {
 			p.Errorf("Retry-After for a valid code after ten wrong ones = %d s, want 30", wait)
 		}

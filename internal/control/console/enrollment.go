@@ -42,7 +42,7 @@ func enrollmentPage(r *request) (*page, error) {
 		columns{netbootCard(r, policy), stack{
 			newCard("With a token", paragraph("For a server that already runs an operating system. Install muster-host, run this command on it and paste the token. Its disks are not changed."),
 				code{Text: "muster-host enroll"}).withButtons(r.button("token-issue")),
-			newCard("With a claim code", paragraph("The server registers itself and shows a code on its screen, which you enter here. \"musterd ca\" prints the fingerprint."),
+			newCard("With an approval code", paragraph("The server registers itself and shows a code on its screen, which you enter here. \"musterd ca\" prints the fingerprint."),
 				code{Text: "muster-host register --url URL --ca-fingerprint FINGERPRINT"}).withButtons(r.button("approve-code")),
 		}},
 		card{Title: "Admission windows", Note: "relax admission for a limited time", Body: []component{windows}},
@@ -72,7 +72,7 @@ func netbootCard(r *request, policy api.BootPolicy) card {
 }
 
 var windowEffects = map[api.WindowKind]string{
-	api.AutoApproveWindow: "Servers that register are approved without a claim code, unless they have ever been disabled.",
+	api.AutoApproveWindow: "Servers that register are approved without a code, unless they have ever been disabled.",
 	api.EnrollmentWindow:  "New machines may announce themselves although automatic enrollment is off. They still need setup approval.",
 }
 
@@ -127,10 +127,10 @@ func windowSubject(d *dialog) (api.WindowKind, error) {
 }
 
 var enrollmentActions = []*action{{
-	ID: "approve-code", Label: "Enter claim code", Permission: api.ActRegistrationApprove,
+	ID: "approve-code", Label: "Enter approval code", Permission: api.ActRegistrationApprove,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Submit, d.Text = "Approve a machine", "Approve", "The machine that shows this code joins the fleet."
-		code := d.text(field{Name: "code", Label: "Claim code", Placeholder: "XXX-XXX", Required: true, Help: "It is on the machine's screen, and in /var/lib/muster-host/claim-code."})
+		code := d.text(field{Name: "code", Label: "Approval code", Placeholder: "XXX-XXX", Required: true, Help: "It is on the machine's screen, and in /var/lib/muster-host/approval-code."})
 		d.Command = command("machine", "approve", option("code", orPlaceholder(code, "CODE")))
 		d.Run = func(ctx context.Context) error {
 			m, err := r.api.ApproveCode(ctx, code)
@@ -174,7 +174,7 @@ var enrollmentActions = []*action{{
 }, {
 	ID: "token-issue", Label: "Issue token", Permission: api.ActEnrollmentChange,
 	Build: func(r *request, d *dialog) error {
-		d.Title, d.Text = "Issue an enrollment token", "The token approves one server, without a claim code."
+		d.Title, d.Text = "Issue an enrollment token", "The token approves one server, without a code."
 		n := api.IssueEnrollmentTokenRequest{
 			Comment:   d.text(field{Name: "comment", Label: "Comment", Placeholder: "What it is for"}),
 			ExpiresIn: d.duration(field{Name: "expires_in_seconds", Label: "Expires after", Placeholder: "1h", Help: "At most 30d."}),

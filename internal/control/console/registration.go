@@ -10,11 +10,11 @@ import (
 
 var registrationActions = []machineAction{
 	{
-		action:  action{ID: "approve-machine", Label: "Enter claim code", Permission: api.ActRegistrationApprove},
+		action:  action{ID: "approve-machine", Label: "Enter approval code", Permission: api.ActRegistrationApprove},
 		Blocker: registrationAccepts(lifecycle.Approve),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Title, d.Submit, d.Details = "Approve", "Approve", []component{machineFacts(m.MachineView)}
-			code := d.text(field{Name: "code", Label: "Claim code", Placeholder: "XXX-XXX", Required: true, Help: "Read it from the machine's own screen, because any machine can report any serial number."})
+			code := d.text(field{Name: "code", Label: "Approval code", Placeholder: "XXX-XXX", Required: true, Help: "Read it from the machine's own screen, because any machine can report any serial number."})
 			d.Command, d.Done = command("machine", "approve", m.ServerUUID, option("code", orPlaceholder(code, "CODE"))), "Approved "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.ApproveMachine(ctx, m.ServerUUID, code)) }
 			return nil

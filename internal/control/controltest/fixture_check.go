@@ -113,8 +113,8 @@ WHERE c.state = 'held' AND (n.policy IN ('quiesce', 'graceful_remove') OR d.poli
 SELECT d.disk_id FROM disks d JOIN nodes n ON n.node_id = d.node_id WHERE d.state = 'in_service' AND n.state = 'decommissioned'`,
 	"a servable record without an address": `
 SELECT mac FROM boot_records WHERE state IN ('enrolling', 'enrolled') AND address = ''`,
-	"a claim code outside pending": `
-SELECT server_uuid FROM registrations WHERE claim_hash IS NOT NULL AND state <> 'pending'`,
+	"an approval code outside pending": `
+SELECT server_uuid FROM registrations WHERE code_hash IS NOT NULL AND state <> 'pending'`,
 	"a change ahead of the feed": `
 SELECT mac FROM boot_records WHERE seq > (SELECT seq FROM audit_head) UNION ALL
 SELECT server_uuid FROM registrations WHERE seq > (SELECT seq FROM audit_head) UNION ALL

@@ -262,7 +262,7 @@ func CurrentNode(t testing.TB, s *Fixture, uuid string) api.Node {
 	return m.Node
 }
 
-// RegisterRequest returns the machine's request for a claim code.
+// RegisterRequest returns the machine's request for an approval code.
 func (b Machine) RegisterRequest() api.RegisterRequest {
 	return api.RegisterRequest{ServerUUID: b.UUID, Hostname: "node-1", Sysinfo: b.Sysinfo()}
 }

@@ -211,24 +211,24 @@ func Incompressible(n int) (s string) {
 	return s[:n]
 }
 
-// ClaimUUID is the UUID of the machine that Server.Register registers.
-const ClaimUUID = "4c4c4544-0042-4a10-8054-00000000c1a1"
+// CodeUUID is the UUID of the machine that Server.Register registers.
+const CodeUUID = "4c4c4544-0042-4a10-8054-00000000c1a1"
 
-// Register asks for a claim code as the machine with ClaimUUID.
+// Register asks for an approval code as the machine with CodeUUID.
 func (p *Server) Register() (api.RegisterReply, error) {
-	return p.Anonymous.Register(p.Context(), api.RegisterRequest{ServerUUID: ClaimUUID, Hostname: "box",
-		Sysinfo: json.RawMessage(`{"UUID":"` + ClaimUUID + `","Serial Number":"CL-1"}`)})
+	return p.Anonymous.Register(p.Context(), api.RegisterRequest{ServerUUID: CodeUUID, Hostname: "box",
+		Sysinfo: json.RawMessage(`{"UUID":"` + CodeUUID + `","Serial Number":"CL-1"}`)})
 }
 
-// MustRegister is Register, and checks that the machine is pending with a claim code.
+// MustRegister is Register, and checks that the machine is pending with an approval code.
 func (p *Server) MustRegister() api.RegisterReply {
 	p.Helper()
 	r, err := p.Register()
 	p.OK(err)
-	if r.State != api.Pending || len(r.ClaimCode) != 7 || len(r.PollToken) != 32 || r.ClaimCodeExpires == nil {
+	if r.State != api.Pending || len(r.ApprovalCode) != 7 || len(r.PollToken) != 32 || r.ApprovalCodeExpires == nil {
 		p.Fatalf("registered: %+v", r)
 	}
-	p.AddSecrets(r.PollToken, r.ClaimCode)
+	p.AddSecrets(r.PollToken, r.ApprovalCode)
 	return r
 }
 

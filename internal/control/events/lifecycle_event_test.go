@@ -24,7 +24,7 @@ func TestOperatorEvents(t *testing.T) {
 		own  map[string][3]string // method, path and body of verbs that are not POST .../VERB
 	}{
 		{lifecycle.Registrations, "/v1/registrations/" + unknownUUID, map[string][3]string{
-			"approve":       {"POST", "/v1/claim-codes/approve", `{"code":"000-000"}`},
+			"approve":       {"POST", "/v1/approval-codes/approve", `{"code":"000-000"}`},
 			"approve-setup": {"POST", "/v1/registrations/" + unknownUUID + "/approve-setup", `{"plan":"","confirm":""}`},
 			"delete":        {"DELETE", "/v1/registrations/" + unknownUUID, ""}}},
 		{lifecycle.BootRecords, "/v1/boot-records/" + nic, map[string][3]string{

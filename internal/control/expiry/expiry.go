@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Tick expires overdue setups, claim codes, keys, rescue boots, service tag probes and
+// Tick expires overdue setups, approval codes, keys, rescue boots, service tag probes and
 // enrollment windows. It also ends the boot bus sessions of booters that have stopped
 // reporting.
 func (s *Service) Tick(ctx context.Context) error {
@@ -25,7 +25,7 @@ func (s *Service) Tick(ctx context.Context) error {
 	now := s.Now() // read once, so a clock jump cannot reorder expirations
 	done, err := s.Expire(ctx, now)
 	if done != (Expired{}) {
-		s.Log.Info("expired overdue state", "setups", done.Setups, "claim_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
+		s.Log.Info("expired overdue state", "setups", done.Setups, "approval_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
 			"erasures", done.Erasures, "nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
@@ -48,7 +48,7 @@ type Expired struct {
 
 var (
 	overdueSetupsQuery  = db.Define("expiry/setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND (setup_deadline IS NULL OR setup_deadline <= $1) ORDER BY server_uuid`)
-	overdueCodesQuery   = db.Define("expiry/codes", `SELECT server_uuid FROM registrations WHERE claim_expires IS NOT NULL AND claim_expires <= $1 ORDER BY server_uuid`)
+	overdueCodesQuery   = db.Define("expiry/codes", `SELECT server_uuid FROM registrations WHERE code_expires IS NOT NULL AND code_expires <= $1 ORDER BY server_uuid`)
 	OverdueKeysQuery    = db.Define("expiry/keys", `SELECT server_uuid FROM registrations WHERE state = 'approved' AND credential = 'undelivered' AND (approved_at IS NULL OR approved_at <= $1) ORDER BY server_uuid`)
 	overdueRescuesQuery = db.Define("expiry/rescues", `SELECT mac FROM boot_records WHERE rescue_until IS NOT NULL AND rescue_until <= $1 ORDER BY mac`)
 	overdueProbesQuery  = db.Define("expiry/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
@@ -66,8 +66,8 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		one   func(t *store.Tx, key string) (bool, error)
 	}{
 		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
-		{overdueCodesQuery, now, &done.Codes, registration.ExpireClaimCode},
-		{OverdueKeysQuery, now.Add(-lifecycle.ClaimDeadline), &done.Keys, registration.ExpireUndeliveredKey},
+		{overdueCodesQuery, now, &done.Codes, registration.ExpireApprovalCode},
+		{OverdueKeysQuery, now.Add(-lifecycle.CodeDeadline), &done.Keys, registration.ExpireUndeliveredKey},
 		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},

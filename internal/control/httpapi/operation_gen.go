@@ -1958,7 +1958,7 @@ func bindApproveCode(a *API, o *api.Operation) {
 	type input struct {
 		Body struct {
 			Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
-		} `nameHint:"ClaimCode"`
+		} `nameHint:"ApprovalCode"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
 		return s.ApproveCode(ctx, in.Body.Code)
@@ -1970,7 +1970,7 @@ func bindApproveMachine(a *API, o *api.Operation) {
 		ServerUUID string `path:"uuid" maxLength:"64"`
 		Body       struct {
 			Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
-		} `nameHint:"ClaimCode"`
+		} `nameHint:"ApprovalCode"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
 		return s.ApproveMachine(ctx, in.ServerUUID, in.Body.Code)

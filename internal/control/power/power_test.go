@@ -58,8 +58,8 @@ func TestPowerControlEndsWithMembership(t *testing.T) {
 func TestExpectedMachineKeepsItsBMC(t *testing.T) {
 	s, ctx := NewFixture(t, SQLiteURL(t)), t.Context()
 	SetUpSite(t, s)
-	netbooted, claimed := MachineNo(1), MachineNo(2)
-	MustImport(t, s, api.ExpectedRow{Serial: netbooted.Serial, Hostname: "a"}, api.ExpectedRow{Serial: claimed.Serial, Hostname: "b"},
+	netbooted, registered := MachineNo(1), MachineNo(2)
+	MustImport(t, s, api.ExpectedRow{Serial: netbooted.Serial, Hostname: "a"}, api.ExpectedRow{Serial: registered.Serial, Hostname: "b"},
 		api.ExpectedRow{Serial: "GONE123", Hostname: "c"}, api.ExpectedRow{MACs: []string{"52:54:00:aa:bb:cc"}, Hostname: "d"})
 	for _, name := range []string{"a", "b", "c"} {
 		ConfirmBMC(t, s, ExpectedByHostname(t, s, name).ID)
@@ -67,16 +67,16 @@ func TestExpectedMachineKeepsItsBMC(t *testing.T) {
 	WantCode(t, ErrorOf(s.Power.BMCIdentity(ctx, ExpectedByHostname(t, s, "d").ID)), api.CodeConflict)
 	MustSucceed(t, s.At(StartTime, Ada).RemoveExpected(ctx, ExpectedByHostname(t, s, "c").ID))
 	AnnounceAndSurvey(t, s, netbooted, StartTime)
-	Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, claimed.RegisterRequest()))
+	Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, registered.RegisterRequest()))
 
 	if all := Must[api.Page[api.MachinePower]](t)(s.At(StartTime, api.SystemCaller).PowerStates(ctx, api.PowerFilter{})).Items; len(all) != 2 {
 		t.Errorf("BMCs: %+v", all)
 	}
 	MustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{netbooted.UUID}, Action: api.PowerActionOff}))
-	WantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{claimed.UUID}, Action: api.PowerActionOff}), api.CodeConflict)
+	WantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{registered.UUID}, Action: api.PowerActionOff}), api.CodeConflict)
 	LeaseBMCs(t, s, StartTime.Add(time.Minute), 1) // the shared machine is not even polled
-	Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(ctx, claimed.UUID, api.OwnershipRequest{Ownership: api.FleetOwned}))
-	MustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{claimed.UUID}, Action: api.PowerActionOff}))
+	Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(ctx, registered.UUID, api.OwnershipRequest{Ownership: api.FleetOwned}))
+	MustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{registered.UUID}, Action: api.PowerActionOff}))
 }
 
 func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {

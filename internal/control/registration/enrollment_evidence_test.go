@@ -18,7 +18,7 @@ import (
 // A machine with a live machine's NIC or UUID is held as a conflict, and an anonymous
 // caller cannot change the live machine.
 func TestEnrollmentDetectsConflicts(t *testing.T) {
-	for _, method := range []string{"claim", "window", "token"} {
+	for _, method := range []string{"code", "window", "token"} {
 		t.Run(method, func(t *testing.T) {
 			ForEachEngine(t, func(t *testing.T, s *Fixture) { testEnrollmentConflicts(t, s, method) })
 		})
@@ -123,14 +123,14 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 			named[b.UUID], namedSecret[b.UUID] = IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.Node.ID})
 			Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, m.Node.ID, api.ExpungeRequest{Confirm: b.UUID, Reason: "gone"}))
 		}
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, shown.ClaimCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, shown.ApprovalCode)
 		WantCode(t, err, api.CodeNotFound)
 		for _, when := range []string{"expunged", "decommissioned", "deleted"} {
 			for _, b := range []Machine{in, again} {
 				prev, _ := LoadMachine(t, s, b.UUID)
 				for _, c := range []Machine{b, {UUID: api.SwapUUID(b.UUID), MAC: b.MAC, Serial: b.Serial}} {
 					for name, f := range map[string]func() error{
-						"claim, window": func() error {
+						"code, window": func() error {
 							_, err := s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest())
 							return err
 						},

@@ -102,7 +102,7 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	a.MAC = "52:54:00:00:77:01" // its spare NIC
 	predicted := Must[api.Registration](t)(s.Registration.Registration(ctx, a.UUID)).EnrollmentOutcome
 	r := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime.Add(time.Minute), Anonymous, a.RegisterRequest()))
-	back := Must[api.Registration](t)(s.At(StartTime.Add(time.Minute), Ada).ApproveCode(ctx, r.ClaimCode))
+	back := Must[api.Registration](t)(s.At(StartTime.Add(time.Minute), Ada).ApproveCode(ctx, r.ApprovalCode))
 	if predicted == nil || predicted.Outcome != "new_node" || back.NodeID == node {
 		t.Errorf("predicted %+v, enrolled as %+v", predicted, back)
 	}

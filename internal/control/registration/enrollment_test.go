@@ -42,13 +42,13 @@ func TestWindowEnrollment(t *testing.T) {
 				switch {
 				case err != nil:
 					p.Errorf("machine %d: %v", i, err)
-				case r.State == api.Approved && r.ClaimCode == "":
+				case r.State == api.Approved && r.ApprovalCode == "":
 					s, err := p.Anonymous.RegisterStatus(ctx, r.PollToken, 0)
 					if err != nil || s.APIKey == "" {
 						p.Errorf("machine %d: %+v, %v", i, s, err)
 					}
 					in.Add(1)
-				case r.State == api.Pending && r.ClaimCode != "":
+				case r.State == api.Pending && r.ApprovalCode != "":
 					waits.Add(1)
 				default:
 					p.Errorf("machine %d: %+v", i, r)
@@ -147,7 +147,7 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 		code := func(n int) string {
 			return MustCall(p, func(ctx context.Context) (api.RegisterReply, error) {
 				return p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(n), Hostname: "box", Sysinfo: SampleSysinfo(n)})
-			}).ClaimCode
+			}).ApprovalCode
 		}
 		ada := as("ada", "192.0.2.1")
 		p.OK(ada(code(1)))

@@ -386,7 +386,7 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	}
 	d["api_key"] = r.BoundKeyID
 	r.EnrollmentMethod, r.LastSeen, r.SourceAddress = api.EnrollByToken, t.Now, t.Caller.Source
-	r.ConsolePort, r.ConsolePin, r.UsedClaimHash, r.PollHash = q.ConsolePort, q.ConsolePin, nil, nil
+	r.ConsolePort, r.ConsolePin, r.UsedCodeHash, r.PollHash = q.ConsolePort, q.ConsolePin, nil, nil
 	if reply.APIKey, err = mintAgentKey(t, m); err != nil {
 		return reply, err
 	}

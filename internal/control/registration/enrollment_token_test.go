@@ -198,12 +198,12 @@ func TestReenrollment(t *testing.T) {
 	clock := StartTime
 	now := func() time.Time { clock = clock.Add(time.Second); return clock } // distinct times order a machine's nodes
 	methods := map[string]func(t *testing.T, s *Fixture, b Machine) (api.EnrollmentOutcome, error){
-		"claim": func(t *testing.T, s *Fixture, b Machine) (api.EnrollmentOutcome, error) {
+		"code": func(t *testing.T, s *Fixture, b Machine) (api.EnrollmentOutcome, error) {
 			r, err := s.Registration.SaveRegistration(t.Context(), now(), Anonymous, b.RegisterRequest())
 			if err != nil {
 				return api.EnrollmentOutcome{}, err
 			}
-			reg := Must[api.Registration](t)(s.At(now(), Ada).ApproveCode(t.Context(), r.ClaimCode))
+			reg := Must[api.Registration](t)(s.At(now(), Ada).ApproveCode(t.Context(), r.ApprovalCode))
 			return *reg.EnrollmentOutcome, nil
 		},
 		"token": func(t *testing.T, s *Fixture, b Machine) (api.EnrollmentOutcome, error) {

@@ -112,7 +112,7 @@ func registerRace(t *testing.T, stores ...*Fixture) {
 		if err != nil {
 			return false, err
 		}
-		if (r.State == api.Approved) == (r.ClaimCode != "") || r.PollToken == "" {
+		if (r.State == api.Approved) == (r.ApprovalCode != "") || r.PollToken == "" {
 			return false, fmt.Errorf("answered %+v", r)
 		}
 		st, err := s.Registration.PollRegistration(ctx, StartTime, Anonymous, r.PollToken)
@@ -203,7 +203,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		}
 		old := register(waiting)
 		for _, b := range []Machine{prev, gone} {
-			Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(b).ClaimCode))
+			Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(b).ApprovalCode))
 			Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
 		}
 		register(prev) // pending again, but still marked as once disabled
@@ -212,15 +212,15 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		}
 		openWindow(t, s, api.AutoApproveWindow, slots(2))
 		for range 2 {
-			if r := register(prev); r.State != api.Pending || r.ClaimCode == "" {
+			if r := register(prev); r.State != api.Pending || r.ApprovalCode == "" {
 				t.Fatalf("the window approved a machine that was disabled: %+v", r)
 			}
 		}
 		r := register(waiting)
-		if r.State != api.Approved || r.ClaimCode != "" {
+		if r.State != api.Approved || r.ApprovalCode != "" {
 			t.Fatalf("a pending machine: %+v", r)
 		}
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, old.ClaimCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, old.ApprovalCode)
 		WantCode(t, err, api.CodeNotFound)
 		_, err = s.Registration.PollRegistration(ctx, StartTime, Anonymous, old.PollToken)
 		WantCode(t, err, api.CodeNotFound)
@@ -245,7 +245,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 			t.Errorf("%+v", r)
 		}
 		// An operator can still approve the machine that was disabled.
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(prev).ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(prev).ApprovalCode))
 		CheckStore(t, s)
 	})
 }

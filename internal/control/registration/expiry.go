@@ -54,14 +54,14 @@ func ExpireSetup(t *store.Tx, uuid string) (bool, error) {
 	return due, t.EndWithReason(m, lifecycle.Expire, f, SetupTimeoutReason)
 }
 
-// ExpireClaimCode invalidates a claim code that was not approved in time.
-func ExpireClaimCode(t *store.Tx, uuid string) (bool, error) {
+// ExpireApprovalCode invalidates an approval code that was not approved in time.
+func ExpireApprovalCode(t *store.Tx, uuid string) (bool, error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return false, err
 	}
-	at := m.Registration.ClaimCodeExpires
-	return at != nil, t.EndWithReason(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.Now.Before(*at)}, "the claim code was not approved in time")
+	at := m.Registration.ApprovalCodeExpires
+	return at != nil, t.EndWithReason(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.Now.Before(*at)}, "the approval code was not approved in time")
 }
 
 // ExpireUndeliveredKey revokes an approval whose agent key the machine did not fetch in
@@ -72,7 +72,7 @@ func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 		return false, err
 	}
 	due := m.Registration.CredentialState == lifecycle.Undelivered
-	f := lifecycle.Facts{Overdue: store.Elapsed(t.Now, m.Registration.ApprovedAt, lifecycle.ClaimDeadline)}
+	f := lifecycle.Facts{Overdue: store.Elapsed(t.Now, m.Registration.ApprovedAt, lifecycle.CodeDeadline)}
 	return due, t.EndWithReason(m, lifecycle.ExpireKey, f, "the machine did not fetch its key in time")
 }
 

@@ -116,7 +116,7 @@ func TestUnapprovedMachineReportsDuplicateNIC(t *testing.T) {
 				_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a)
 				return err
 			},
-			"claim code": func() error {
+			"approval code": func() error {
 				q := asks.RegisterRequest()
 				q.Sysinfo = asks.SysinfoWithNIC(in.MAC)
 				_, err := s.Registration.SaveRegistration(ctx, StartTime, Anonymous, q)

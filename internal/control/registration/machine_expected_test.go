@@ -46,7 +46,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		if reply.State != api.Pending {
 			t.Errorf("the import approved the machine: %+v", reply)
 		}
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
 
 		for b, rack := range map[Machine]string{boots: "r1", token: "r2", claims: "r3"} {
 			if n := CurrentNode(t, s, b.UUID); n.Labels["rack"] != rack {
@@ -65,7 +65,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		}
 		old := CurrentNode(t, s, claims.UUID).ID
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, claims.RegisterRequest()))
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
 		if n := CurrentNode(t, s, claims.UUID); n.ID == old || n.Labels["rack"] != "r3" {
 			t.Errorf("after enrolling again: %+v, was %s", n, old)
 		}

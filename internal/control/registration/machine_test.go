@@ -61,12 +61,12 @@ func TestExplainMachine(t *testing.T) {
 	wantContains(m.UUID, "is deleted", "stolen", "readmit", "!machine forget")
 
 	r := p.MustRegister()
-	wantContains(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve --code CODE", "!"+r.ClaimCode)
-	did(p.Admin.ApproveCode(ctx, r.ClaimCode))
+	wantContains(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve --code CODE", "!"+r.ApprovalCode)
+	did(p.Admin.ApproveCode(ctx, r.ApprovalCode))
 	wantContains(r.ServerUUID, "has not fetched its key")
 }
 
-// A machine's inventory is available before adoption, and another machine's claim code
+// A machine's inventory is available before adoption, and another machine's approval code
 // cannot approve it.
 func TestBeforeAdoption(t *testing.T) {
 	t.Parallel()
@@ -83,11 +83,11 @@ func TestBeforeAdoption(t *testing.T) {
 	if p.OK(err); d.From.Source != api.SourceSysinfo {
 		t.Errorf("%+v", d)
 	}
-	for uuid, code := range map[string]string{m.UUID: r.ClaimCode, r.ServerUUID: "AAA-AAA"} {
+	for uuid, code := range map[string]string{m.UUID: r.ApprovalCode, r.ServerUUID: "AAA-AAA"} {
 		_, err = p.Admin.ApproveMachine(ctx, uuid, code)
 		p.WantProblem(err, api.CodeNotFound)
 	}
-	in, err := p.Admin.ApproveMachine(ctx, r.ServerUUID, r.ClaimCode)
+	in, err := p.Admin.ApproveMachine(ctx, r.ServerUUID, r.ApprovalCode)
 	if p.OK(err); in.State != api.Approved {
 		t.Errorf("%+v", in)
 	}

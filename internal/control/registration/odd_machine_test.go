@@ -156,7 +156,7 @@ func TestHostnamesAreUnique(t *testing.T) {
 
 		pending, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(3), Hostname: "DEBIAN", Sysinfo: SampleSysinfo(3)})
 		p.OK(err)
-		_, err = p.Admin.ApproveCode(ctx, pending.ClaimCode)
+		_, err = p.Admin.ApproveCode(ctx, pending.ApprovalCode)
 		p.OK(err)
 		wantName(3, "debian-d-3", "hostname")
 

@@ -18,10 +18,10 @@ import (
 )
 
 var (
-	registrationByClaimQuery     = db.Define("registrations/by-claim", `SELECT server_uuid, claim_hash FROM registrations WHERE claim_hash = $1`)
-	registrationByUsedClaimQuery = db.Define("registrations/by-used-claim", `SELECT server_uuid, claim_used FROM registrations WHERE claim_used = $1 LIMIT 1`)
-	registrationByPollQuery      = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
-	setSysinfoQuery              = db.Define("sysinfos/set", `
+	registrationByCodeQuery     = db.Define("registrations/by-code", `SELECT server_uuid, code_hash FROM registrations WHERE code_hash = $1`)
+	registrationByUsedCodeQuery = db.Define("registrations/by-used-code", `SELECT server_uuid, code_used FROM registrations WHERE code_used = $1 LIMIT 1`)
+	registrationByPollQuery     = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
+	setSysinfoQuery             = db.Define("sysinfos/set", `
 INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
 ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
 
@@ -282,10 +282,10 @@ func (s *Service) Registrations(ctx context.Context, f api.RegistrationFilter) (
 	return s.Store.Registrations(ctx, f)
 }
 
-// ApproveCode approves the machine that displays the claim code. Wrong and expired
+// ApproveCode approves the machine that displays the approval code. Wrong and expired
 // codes return the same error; a used code returns a conflict.
 func (op Operations) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	return op.approveClaimCode(ctx, "", code)
+	return op.approveWithCode(ctx, "", code)
 }
 
 func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
@@ -293,7 +293,7 @@ func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string
 	if err != nil {
 		return api.Registration{}, err
 	}
-	return op.approveClaimCode(ctx, uuid, code)
+	return op.approveWithCode(ctx, uuid, code)
 }
 
 // checkQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would

@@ -1,5 +1,5 @@
 // Package registration brings machines into the fleet: announcements, identity
-// conflicts, claim codes, enrollment tokens and windows, and setup.
+// conflicts, approval codes, enrollment tokens and windows, and setup.
 package registration
 
 import (
@@ -24,8 +24,8 @@ type Service struct {
 
 	heartbeatInterval time.Duration
 
-	approverSources  ratelimit.KnownSources    // addresses from which operators have approved claim codes
-	codeLimiter      *ratelimit.FailureLimiter // limits wrong claim codes
+	approverSources  ratelimit.KnownSources    // addresses from which operators have approved approval codes
+	codeLimiter      *ratelimit.FailureLimiter // limits wrong approval codes
 	pollTokenLimiter *ratelimit.FailureLimiter // limits unknown poll tokens
 	enrollLimiter    *ratelimit.FailureLimiter // limits invalid enrollment tokens
 	registerLimiter  *ratelimit.FailureLimiter // limits registrations, which are unauthenticated
@@ -38,8 +38,8 @@ func New(
 ) *Service {
 	s := &Service{Core: c, replicas: replicas, keys: keys, images: images, netboot: netboot}
 	s.heartbeatInterval = heartbeatInterval
-	// A claim code has 30 random bits and lasts an hour. This allows about 3,650 guesses in that time.
-	s.codeLimiter = ratelimit.NewFailureLimiter("wrong claim codes",
+	// An approval code has 30 random bits and lasts an hour. This allows about 3,650 guesses in that time.
+	s.codeLimiter = ratelimit.NewFailureLimiter("wrong approval codes",
 		ratelimit.Rate{Interval: 30 * time.Second, Burst: 10}, ratelimit.Rate{Interval: time.Second, Burst: 50}).Strict()
 	s.pollTokenLimiter = ratelimit.NewFailureLimiter("unknown poll tokens",
 		ratelimit.Rate{Interval: 6 * time.Second, Burst: 20}, ratelimit.Rate{Interval: time.Second / 20, Burst: 200})

@@ -100,7 +100,7 @@ func crashSteps() []crashStep {
 		return err
 	}}
 	approve := crashStep{"approve", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode)
 		return err
 	}}
 	deliver := crashStep{"deliver", func(ctx context.Context, _ testing.TB, s *Fixture) error {

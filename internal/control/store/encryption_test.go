@@ -31,7 +31,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		c := MachineNo(2)
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ClaimCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
 		st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken))
 		open2 := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(3).RegisterRequest()))
 
@@ -56,7 +56,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		secrets := map[string]string{
 			"password": password, "token": tok.Token[17:], "key": key.Secret[17:], "agent key": st.APIKey[17:], "setup key": k.APIKey[17:], "failed setup's key": failed.APIKey[17:],
 			"poll token": reply.PollToken, "open poll token": open2.PollToken,
-			"claim code": strings.ReplaceAll(open2.ClaimCode, "-", ""), "shown claim code": open2.ClaimCode, "proof": proof,
+			"approval code": strings.ReplaceAll(open2.ApprovalCode, "-", ""), "shown approval code": open2.ApprovalCode, "proof": proof,
 			"root password": "planted-shadow-hash", "bus password": "planted-bus-password", "master key": string(MasterKey),
 			"console key": string(k.Tickets.Console), "move key": string(k.Tickets.Move), "metadata key": string(k.Tickets.Metadata), "proof key": string(k.ProofKey),
 		}

@@ -46,7 +46,7 @@ type replacedKey struct {
 	Until       time.Time  `json:"until"` // when everything that Lookup can find has expired
 }
 
-// lookupGrace outlasts claim codes, logins in progress and idempotency keys.
+// lookupGrace outlasts approval codes, logins in progress and idempotency keys.
 const lookupGrace = api.IdempotencyTTL + time.Hour
 
 const replacedKeysOwner = "replaced master keys"

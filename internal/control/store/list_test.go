@@ -110,7 +110,7 @@ func pagedLists(t testing.TB, s *Fixture) []pagedList {
 		return []rowSource{{table, original, idColumn, set}}
 	}
 	nodes := one("nodes", "policy = 'in_service'", "node_id", set{"server_uuid": "id", "created_at": "at", "hostname": "id"})
-	registrations := one("registrations", "state = 'pending'", "server_uuid", set{"claim_hash": "NULL", "poll_hash": "NULL"})
+	registrations := one("registrations", "state = 'pending'", "server_uuid", set{"code_hash": "NULL", "poll_hash": "NULL"})
 	audit := one("audit", "seq = 2", "subject", set{"seq": "i"})
 	tokens := func(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
 		return s.At(StartTime, api.SystemCaller).EnrollmentTokens(ctx, f)

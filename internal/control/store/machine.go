@@ -106,8 +106,8 @@ func (m *Machine) State() lifecycle.State {
 	if m.StoredState != lifecycle.NoRegistration {
 		s.Machine = api.MachineKnown
 	}
-	if len(m.Registration.ClaimHash) > 0 {
-		s.Claim = lifecycle.ClaimOpen
+	if len(m.Registration.CodeHash) > 0 {
+		s.Code = lifecycle.CodeOpen
 	}
 	if m.Registration.wasDisabled {
 		s.Past = lifecycle.WasDisabled
@@ -229,8 +229,8 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 	}
 	r.State, r.CredentialState, r.BundleState = next.Registration, next.Credential, next.Bundle
 	r.BundleTaken, r.wasDisabled = r.BundleState == lifecycle.BundleTaken, next.Past == lifecycle.WasDisabled
-	if next.Claim == lifecycle.NoClaim {
-		r.ClaimHash, r.ClaimCodeExpires = nil, nil
+	if next.Code == lifecycle.NoCode {
+		r.CodeHash, r.ApprovalCodeExpires = nil, nil
 	}
 	if next.Bundle == lifecycle.NoBundle {
 		r.SetupDeadline = nil

@@ -30,7 +30,7 @@ func MasterKeyFingerprint(master []byte) string {
 }
 
 // openVault verifies the master key against the stored fingerprint, and stores the
-// fingerprint on first use. With the wrong key, claim codes would not match and secrets
+// fingerprint on first use. With the wrong key, approval codes would not match and secrets
 // would not decrypt.
 func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 	row, err := s.readMasterKeyRow(ctx)
@@ -79,7 +79,7 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 }
 
 // AdoptMasterKey switches the store to a new master key after the old one is lost. Open
-// claim codes and all encrypted data are lost with the old key. If that includes the CA's key,
+// approval codes and all encrypted data are lost with the old key. If that includes the CA's key,
 // it adds a generation from createCA. It opens and closes the store itself.
 func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller, createCA func(generation int64) (Authority, error)) (newCA bool, err error) {
 	o.SkipMasterKeyCheck = true

@@ -24,7 +24,7 @@ var nextMasterKey = bytes.Repeat([]byte{9}, 32)
 var plainColumns = strings.Fields(`
 api_keys.secret_hash api_keys.old_hash tokens.secret_hash revoked_keys.secret_hash
 enrollment_tokens.secret_hash enrollment_tokens.nonce_hash
-registrations.claim_hash registrations.claim_used registrations.poll_hash root_passwords.last_nonce
+registrations.code_hash registrations.code_used registrations.poll_hash root_passwords.last_nonce
 declarations.digest own_declarations.digest node_reports.digest node_mirrors.digest collections.digest node_commands.key_hash
 blueprints.document blueprints.report idempotency_keys.key_hash idempotency_keys.fingerprint
 `)
@@ -174,7 +174,7 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 		ctx, node := t.Context(), TwoNodes(t, s)[0]
 		Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "one"}))
 		declared := Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, node, DeclarationWithSecret("key")))
-		code := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(30).RegisterRequest())).ClaimCode
+		code := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(30).RegisterRequest())).ApprovalCode
 		key := s.NewIdempotencyKey(Ada, "k", nil, "first")
 		Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(key.Bind(ctx), api.CreateKeyRequest{Scope: api.ScopeFull}))
 		if err := s.SaveIdempotentResponse(ctx, StartTime, key, "a response"); err != nil {

@@ -17,7 +17,7 @@ import (
 // the revision.
 const registrationColumns = `server_uuid, rev, state, enrollment_method, hostname, manufacturer, product, serial, macs, node_id,
  registered_at, last_seen, approved_at, refreshed_at,
- claim_hash, claim_expires, claim_used, poll_hash, key_id, credential,
+ code_hash, code_expires, code_used, poll_hash, key_id, credential,
  boot_mac, session, source, public_key,
  setup_attempt, setup_deadline, bundle, operation_id, last_setup_error, setup_session, setup_key, proof_hash,
  pi_name, pi_digest, disk_layout, surveyed_at, survey_session, disks,
@@ -62,8 +62,8 @@ func Placeholders(from, to int) string {
 type Registration struct {
 	api.Registration
 	rev             int64
-	ClaimHash       []byte
-	UsedClaimHash   []byte // hash of the last approved code, to detect reuse
+	CodeHash        []byte
+	UsedCodeHash    []byte // hash of the last approved code, to detect reuse
 	PollHash        []byte
 	CredentialState lifecycle.Credential
 	BundleState     lifecycle.Bundle
@@ -106,7 +106,7 @@ func (r *Registration) rowValues() ([]any, error) {
 	return []any{
 		r.ServerUUID, r.rev, string(r.State), string(r.EnrollmentMethod), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
 		db.Micros(r.RegisteredAt), db.Micros(r.LastSeen), db.NullableMicros(r.ApprovedAt), db.NullableMicros(r.RefreshedAt),
-		nilIfEmpty(r.ClaimHash), db.NullableMicros(r.ClaimCodeExpires), nilIfEmpty(r.UsedClaimHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
+		nilIfEmpty(r.CodeHash), db.NullableMicros(r.ApprovalCodeExpires), nilIfEmpty(r.UsedCodeHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
 		r.AnnouncedMAC, r.SessionID, r.SourceAddress, r.AnnouncedKey,
 		r.SetupAttempt, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
 		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
@@ -126,12 +126,12 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 	r := new(Registration)
 	var macs, disks, conflicts, warnings, piName, piDigest string
 	var registered, seen int64
-	var approved, refreshed, claim, deadline, surveyed *int64
+	var approved, refreshed, code, deadline, surveyed *int64
 	var layout *string
 	err := scan(
 		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, &macs, &r.NodeID,
 		&registered, &seen, &approved, &refreshed,
-		&r.ClaimHash, &claim, &r.UsedClaimHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
+		&r.CodeHash, &code, &r.UsedCodeHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
 		&r.AnnouncedMAC, &r.SessionID, &r.SourceAddress, &r.AnnouncedKey,
 		&r.SetupAttempt, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
 		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
@@ -142,7 +142,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 		return nil, err
 	}
 	r.RegisteredAt, r.LastSeen = db.FromMicros(registered), db.FromMicros(seen)
-	r.ApprovedAt, r.RefreshedAt, r.ClaimCodeExpires = db.FromNullableMicros(approved), db.FromNullableMicros(refreshed), db.FromNullableMicros(claim)
+	r.ApprovedAt, r.RefreshedAt, r.ApprovalCodeExpires = db.FromNullableMicros(approved), db.FromNullableMicros(refreshed), db.FromNullableMicros(code)
 	r.SetupDeadline, r.SurveyedAt = db.FromNullableMicros(deadline), db.FromNullableMicros(surveyed)
 	r.AssignedImage = imageRefOrNil(piName, piDigest)
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken

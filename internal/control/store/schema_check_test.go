@@ -20,7 +20,7 @@ func TestCheckConstraintsMatchGoValues(t *testing.T) {
 		"registrations.credential": orNone(lifecycle.StateNames("credential")),
 		"registrations.bundle":     orNone(lifecycle.StateNames("bundle")),
 		"registrations.enrollment_method": {
-			string(api.EnrollByNetboot), string(api.EnrollByClaimCode), string(api.EnrollByWindow), string(api.EnrollByToken),
+			string(api.EnrollByNetboot), string(api.EnrollByApprovalCode), string(api.EnrollByWindow), string(api.EnrollByToken),
 		},
 		"machines.state":     lifecycle.StateNames("machine"),
 		"boot_records.state": lifecycle.StateNames("boot record"),

@@ -34,7 +34,7 @@ type Options struct {
 	// URL names the database; see db.ParseLocation.
 	URL string
 	// MasterKey is 32 bytes. It encrypts stored secrets, declarations and the CA's key, and
-	// keys the hash of claim codes.
+	// keys the hash of approval codes.
 	MasterKey []byte
 	// LoadMasterKeys, if set, replaces MasterKey. It returns one or more keys, oldest first. It
 	// is called once the database is open, and again whenever a key is missing.

@@ -44,13 +44,13 @@ type vaultKey struct {
 // LookupKeys protect short-lived values that a rotation cannot re-encrypt, because they are
 // hashes or are kept by clients.
 type LookupKeys struct {
-	ClaimCode   []byte `json:"claim_code"`  // claim codes are short enough to guess
-	Idempotency []byte `json:"idempotency"` // see IdempotencyKey
-	Login       []byte `json:"login"`       // single sign-on logins in progress
+	ApprovalCode []byte `json:"approval_code"` // approval codes are short enough to guess
+	Idempotency  []byte `json:"idempotency"`   // see IdempotencyKey
+	Login        []byte `json:"login"`         // single sign-on logins in progress
 }
 
-// HashClaimCode returns the keyed hash under which a claim code is stored.
-func (k LookupKeys) HashClaimCode(code string) []byte { return deriveKey(k.ClaimCode, code) }
+// HashApprovalCode returns the keyed hash under which an approval code is stored.
+func (k LookupKeys) HashApprovalCode(code string) []byte { return deriveKey(k.ApprovalCode, code) }
 
 // NewVault derives a vault from one or more 32-byte master keys.
 func NewVault(masters ...[]byte) (*Vault, error) {
@@ -75,7 +75,7 @@ func newVaultKey(master []byte) (*vaultKey, error) {
 		return nil, err
 	}
 	return &vaultKey{MasterKeyFingerprint(master), gcm, LookupKeys{
-		ClaimCode: deriveKey(master, "muster claim codes"), Idempotency: deriveKey(master, "muster idempotency keys"), Login: deriveKey(master, "muster logins"),
+		ApprovalCode: deriveKey(master, "muster claim codes"), Idempotency: deriveKey(master, "muster idempotency keys"), Login: deriveKey(master, "muster logins"),
 	}}, nil
 }
 

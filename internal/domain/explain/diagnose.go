@@ -190,7 +190,7 @@ func (c *diagnosis) checkRegistration() bool {
 		if rebooted {
 			return false
 		}
-		c.setVerdict(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows a claim code that needs approval.", name))
+		c.setVerdict(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows an approval code that needs approval.", name))
 		c.advise("Read the code from its console and approve it.", "muster machine approve --code CODE")
 	case api.Disabled:
 		if rebooted {

@@ -148,11 +148,11 @@ func (s *machineExplainer) describeTombstone() {
 }
 
 func (s *machineExplainer) describePending(r *api.Registration) {
-	if r.ClaimCodeExpires != nil {
-		s.addWait("waiting for an operator to approve its claim code, which expires at %s", formatTime(*r.ClaimCodeExpires))
+	if r.ApprovalCodeExpires != nil {
+		s.addWait("waiting for an operator to approve its approval code, which expires at %s", formatTime(*r.ApprovalCodeExpires))
 		s.suggest("machine approve --code CODE", "approves it; the code is on its console")
 	} else {
-		s.addWait("its claim code has expired; run muster-host register on the machine to get a new one")
+		s.addWait("its approval code has expired; run muster-host register on the machine to get a new one")
 	}
 	s.suggestVerb("disable", "rejects it and excludes it from auto-approval")
 	s.suggest("machine forget "+s.ID, "deletes it")
@@ -215,7 +215,7 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 
 func (s *machineExplainer) describeApproved(r *api.Registration) {
 	if s.allows(lifecycle.ExpireKey) && r.ApprovedAt != nil {
-		s.addWait("it has not fetched its key and will be disabled at %s unless it does", formatTime(r.ApprovedAt.Add(lifecycle.ClaimDeadline)))
+		s.addWait("it has not fetched its key and will be disabled at %s unless it does", formatTime(r.ApprovedAt.Add(lifecycle.CodeDeadline)))
 	}
 	s.suggestVerb("disable", "revokes its key immediately; its workloads keep running")
 }

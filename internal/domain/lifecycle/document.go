@@ -104,7 +104,7 @@ func (i Info) route() string {
 	case "delete":
 		return "`DELETE`"
 	case "approve":
-		return "`POST /v1/claim-codes/approve`"
+		return "`POST /v1/approval-codes/approve`"
 	}
 	return "`" + i.Verb + "`"
 }

@@ -50,7 +50,7 @@ const (
 	Delete        api.Event = "delete"
 	Readmit       api.Event = "readmit"
 	Expire        api.Event = "expire"      // a setup timed out
-	ExpireCode    api.Event = "expire_code" // a claim code was not approved in time
+	ExpireCode    api.Event = "expire_code" // an approval code was not approved in time
 	ExpireKey     api.Event = "expire_key"  // a key was not fetched in time
 
 	Sight        api.Event = "sight"
@@ -102,9 +102,9 @@ type Info struct {
 // allEvents returns every event in documentation order.
 func allEvents() []Info {
 	return append([]Info{
-		{Register, Anonymous, Registrations, "registration", "", "request to join; approved at once in an auto-approve window, otherwise the machine shows a claim code"},
+		{Register, Anonymous, Registrations, "registration", "", "request to join; approved at once in an auto-approve window, otherwise the machine shows an approval code"},
 		{Redeem, Redeemer, Registrations, "registration", "", "join with an enrollment token; the response contains the agent key"},
-		{Approve, Operator, Registrations, "registration", "approve", "approve the machine that shows this claim code"},
+		{Approve, Operator, Registrations, "registration", "approve", "approve the machine that shows this approval code"},
 		{Deliver, Poller, Registrations, "credential", "", "deliver the new agent key, once, to the machine that polls for it"},
 		{Announce, Booter, Registrations, "registration", "", "a bare machine reports its hardware over the boot bus"},
 		{Survey, Booter, Registrations, "registration", "", "report the result of a read-only inspection of the machine's disks"},
@@ -120,7 +120,7 @@ func allEvents() []Info {
 		{FactoryReset, Operator, Registrations, "registration", "factory-reset", "reset the machine so that it is set up again as a new node; no data is destroyed until the next approval"},
 		{Delete, Operator, Registrations, "registration", "delete", "delete the registration and decommission its boot records"},
 		{Readmit, Operator, Registrations, "tombstone", "readmit", "remove the tombstone of an expunged machine so that it can register again"},
-		{ExpireCode, Clock, Registrations, "claim code", "", "expire a claim code that was not approved in time"},
+		{ExpireCode, Clock, Registrations, "approval code", "", "expire an approval code that was not approved in time"},
 		{ExpireKey, Clock, Registrations, "registration", "", "cancel an approval whose key was not fetched in time"},
 
 		{Sight, Booter, BootRecords, "boot record", "", "a NIC sent a network boot request"},

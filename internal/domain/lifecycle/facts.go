@@ -17,7 +17,7 @@ type Facts struct {
 	Layout              bool // the layout can be built from these disks
 	Confirmed           bool // the operator confirmed the machine's serial number
 	EnrollmentImage     bool // the boot policy has an enrollment image
-	Code                bool // the claim code matches the one the machine shows
+	Code                bool // the approval code matches the one the machine shows
 	SameMachine         bool // the machine's UUID, serial number, NICs and disks do not match another machine
 	Overdue             bool // the deadline has passed, or there is none
 	WindowOpen          bool // an auto-approve window (a period of automatic approval) is open, with a free slot
@@ -137,7 +137,7 @@ var (
 	layout             = fieldFact("layout", "layout", "the layout can be built from its disks", "the layout cannot be built from its disks", func(f *Facts) *bool { return &f.Layout })
 	confirmed          = fieldFact("confirm", "confirmed", "the operator confirmed its serial number", "does not match the machine's serial number", func(f *Facts) *bool { return &f.Confirmed })
 	hasEnrollmentImage = callerFact("enrollment image", "the boot policy has an enrollment image", "the boot policy has no enrollment image", func(f *Facts) *bool { return &f.EnrollmentImage })
-	code               = callerFact("code", "the claim code matches", "the claim code does not match the one the machine shows", func(f *Facts) *bool { return &f.Code })
+	code               = callerFact("code", "the approval code matches", "the approval code does not match the one the machine shows", func(f *Facts) *bool { return &f.Code })
 	sameMachine        = callerFact("same machine", "its identity does not conflict with another machine", "its identity conflicts with another machine", func(f *Facts) *bool { return &f.SameMachine })
 	overdue            = callerFact("overdue", "its deadline has passed or is not set", "its deadline has not passed", func(f *Facts) *bool { return &f.Overdue })
 	windowOpen         = callerFact("window open", "an auto-approve window is open, with a free slot", "no auto-approve window is open with a free slot", func(f *Facts) *bool { return &f.WindowOpen })
@@ -164,8 +164,8 @@ var (
 var (
 	neverDisabled = stateFact("never disabled", "it was never disabled", "it was previously disabled",
 		func(s *State, _ int) bool { return s.Past == NoPast && s.Registration != api.Disabled })
-	claimOpen = stateFact("claim open", "its claim code is open", "its claim code has expired",
-		func(s *State, _ int) bool { return s.Claim == ClaimOpen })
+	codeOpen = stateFact("code open", "its approval code is open", "its approval code has expired",
+		func(s *State, _ int) bool { return s.Code == CodeOpen })
 	// autoApproved holds if an auto-approve window accepts the machine. A window never
 	// accepts a previously disabled machine.
 	autoApproved = both("let in", "an auto-approve window has a free slot, and the machine was never disabled", "no auto-approve window has a free slot, or the machine was previously disabled", neverDisabled, windowOpen)

@@ -30,7 +30,7 @@ var postconditions = map[api.Event]func(s *State, m int) bool{
 	FactoryReset:  registered(api.AwaitingSetup),
 	Delete:        registered(NoRegistration),
 	Readmit:       func(s *State, _ int) bool { return s.Tombstone == NoTombstone },
-	ExpireCode:    func(s *State, _ int) bool { return s.Claim == NoClaim },
+	ExpireCode:    func(s *State, _ int) bool { return s.Code == NoCode },
 	ExpireKey:     registered(api.Disabled),
 	Lapse:         registered(NoRegistration),
 
@@ -93,7 +93,7 @@ var mustEnd = map[string]struct {
 	"credential/reserved":         {45 * time.Minute, CancelSetup},
 	"bundle/ready":                {45 * time.Minute, CancelSetup},
 	"bundle/taken":                {45 * time.Minute, CancelSetup},
-	"claim code/open":             {time.Hour, Disable},
+	"approval code/open":          {time.Hour, Disable},
 	"credential/undelivered":      {time.Hour, Disable},
 	"probe/on":                    {15 * time.Minute, Enroll},
 	"registration/pending":        {7 * 24 * time.Hour, Disable},

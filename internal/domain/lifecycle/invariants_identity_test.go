@@ -55,7 +55,7 @@ var identitySteps = []stepInvariant{
 		bound := s.anyBoot(func(old, _ Boot) bool { return old.Bound == BoundHere })
 		touched := s.anyBoot(func(old, next Boot) bool { return old != next })
 		return bound || touched || !s.f.Overdue || !gone(s.old) || s.old.Past != NoPast || !among(s.old.Registration, api.Pending, api.AwaitingSetup) ||
-			s.info.By != Clock || s.next.Claim != NoClaim || s.next.Image != NoImage || s.next.Tombstone != s.old.Tombstone
+			s.info.By != Clock || s.next.Code != NoCode || s.next.Image != NoImage || s.next.Tombstone != s.old.Tombstone
 	}},
 	{"a boot record expires only if unbound and unused, and releases its address", func(s *step) bool {
 		if s.e != ExpireRecord {

@@ -48,20 +48,20 @@ var machineSteps = []stepInvariant{
 	{"the end of a bus session after the bundle was taken does not void a setup", func(s *step) bool {
 		return s.e == Void && s.old.Bundle == BundleTaken && !s.f.OtherSession
 	}},
-	{"a machine becomes approved by its claim code, its token, a window, or its setup", func(s *step) bool {
+	{"a machine becomes approved by its approval code, its token, a window, or its setup", func(s *step) bool {
 		return s.enters(api.Approved) && !(s.old.Registration == api.SettingUp || s.e == Approve && s.info.By == Operator && s.old.Registration == api.Pending ||
 			s.is(Redeem, TakeOver) && s.info.By == Redeemer || s.e == Register && s.info.By == Anonymous)
 	}},
 	{"a window approves only new or pending machines that were never disabled or expunged", func(s *step) bool {
 		return s.e == Register && s.enters(api.Approved) && !(s.f.WindowOpen && s.old.Past == NoPast && s.old.Tombstone == NoTombstone &&
-			among(s.old.Registration, NoRegistration, api.Pending) && gone(s.old) && s.next.Claim == NoClaim && s.next.Credential == Undelivered)
+			among(s.old.Registration, NoRegistration, api.Pending) && gone(s.old) && s.next.Code == NoCode && s.next.Credential == Undelivered)
 	}},
 	{"an open window approves every eligible machine", func(s *step) bool {
 		return s.e == Register && s.f.WindowOpen && s.old.Past == NoPast && s.old.Registration != api.Disabled && !s.enters(api.Approved)
 	}},
 	{"a valid token approves a new, pending or disabled machine once and activates its key", func(s *step) bool {
 		want := *s.old
-		want.Registration, want.Credential, want.Claim, want.Past, want.Machine = api.Approved, Live, NoClaim, NoPast, api.MachineKnown
+		want.Registration, want.Credential, want.Code, want.Past, want.Machine = api.Approved, Live, NoCode, NoPast, api.MachineKnown
 		want.NodePolicy, want.NodeState = s.next.NodePolicy, s.next.NodeState
 		return s.e == Redeem && !(s.info.By == Redeemer && s.f.TokenValid && s.f.SameMachine && s.old.Tombstone == NoTombstone && s.next.Equal(want) &&
 			(among(s.old.Registration, NoRegistration, api.Pending, api.Disabled) ||
@@ -80,14 +80,14 @@ var machineSteps = []stepInvariant{
 	{"only an operator's authorization clears the disabled history", func(s *step) bool {
 		return s.old.Past == WasDisabled && s.next.Past == NoPast && !(s.is(Approve, ApproveSetup, Delete) && s.info.By == Operator || s.is(Redeem, TakeOver))
 	}},
-	{"a claim code is approved once, while it is open, and leaves a key to fetch", func(s *step) bool {
-		return s.e == Approve && !(s.old.Claim == ClaimOpen && s.f.Code && s.next.Claim == NoClaim && s.next.Credential == Undelivered && s.next.Registration == api.Approved)
+	{"an approval code is approved once, while it is open, and leaves a key to fetch", func(s *step) bool {
+		return s.e == Approve && !(s.old.Code == CodeOpen && s.f.Code && s.next.Code == NoCode && s.next.Credential == Undelivered && s.next.Registration == api.Approved)
 	}},
 	{"an anonymous machine can only become pending, or approved by a window", func(s *step) bool {
 		want := *s.old
-		want.Registration, want.Claim, want.Machine = api.Pending, ClaimOpen, api.MachineKnown
+		want.Registration, want.Code, want.Machine = api.Pending, CodeOpen, api.MachineKnown
 		if s.enters(api.Approved) {
-			want.Registration, want.Claim, want.Credential = api.Approved, NoClaim, Undelivered
+			want.Registration, want.Code, want.Credential = api.Approved, NoCode, Undelivered
 			want.NodePolicy, want.NodeState = api.PolicyInService, api.NodeInitializing
 		}
 		return s.info.By == Anonymous && !(s.e == Register && s.next.Equal(want) && s.old.Tombstone == NoTombstone &&
@@ -116,11 +116,11 @@ var machineSteps = []stepInvariant{
 	}},
 	{"disable, reset, delete, expunge and decommission leave no key, no bundle, no code", func(s *step) bool {
 		return s.is(Disable, FactoryReset, Delete, Expunge, DecommissionNode, Supersede) && !s.already() &&
-			!(s.next.Credential == NoCredential && s.next.Bundle == NoBundle && s.next.Claim == NoClaim)
+			!(s.next.Credential == NoCredential && s.next.Bundle == NoBundle && s.next.Code == NoCode)
 	}},
 	{"disabling keeps everything but key and code", func(s *step) bool {
 		want := *s.old
-		want.Registration, want.Credential, want.Claim, want.Past = api.Disabled, NoCredential, NoClaim, WasDisabled
+		want.Registration, want.Credential, want.Code, want.Past = api.Disabled, NoCredential, NoCode, WasDisabled
 		return s.e == Disable && !(s.next.Equal(want) && s.info.By == Operator)
 	}},
 	{"an unfetched key disables the machine", func(s *step) bool {
@@ -128,10 +128,10 @@ var machineSteps = []stepInvariant{
 		want.Registration, want.Credential, want.Past = api.Disabled, NoCredential, WasDisabled
 		return s.e == ExpireKey && !(s.old.Credential == Undelivered && s.next.Equal(want))
 	}},
-	{"an expired claim code changes nothing else", func(s *step) bool {
+	{"an expired approval code changes nothing else", func(s *step) bool {
 		want := *s.old
-		want.Claim = NoClaim
-		return s.e == ExpireCode && !(s.old.Claim == ClaimOpen && s.next.Equal(want))
+		want.Code = NoCode
+		return s.e == ExpireCode && !(s.old.Code == CodeOpen && s.next.Equal(want))
 	}},
 	{"a factory reset needs an operator, an empty node, an enrollment image and no tombstone", func(s *step) bool {
 		return s.e == FactoryReset && !s.already() && !(s.info.By == Operator && mayReset(s.f) && s.old.Tombstone == NoTombstone &&

@@ -13,8 +13,8 @@ var possible = []stepInvariant{
 		return s.e == Redeem && s.f.TokenValid && s.f.SameMachine && s.old.Tombstone == NoTombstone &&
 			(among(s.old.Registration, NoRegistration, api.Pending, api.Disabled) || s.f.MayReplace && s.old.Registration == api.Approved)
 	}},
-	{"an open claim code can be approved", func(s *step) bool {
-		return s.e == Approve && s.old.Claim == ClaimOpen && s.f.Code
+	{"an open approval code can be approved", func(s *step) bool {
+		return s.e == Approve && s.old.Code == CodeOpen && s.f.Code
 	}},
 	{"an announcement is accepted in every state", func(s *step) bool {
 		return s.e == Announce && s.f.SameMachine && s.old.Tombstone == NoTombstone && (s.old.Registration != NoRegistration || s.f.Admitted)

@@ -10,7 +10,7 @@ var replaceSteps = []stepInvariant{
 			return false
 		}
 		want := s.next.clone() // boot records have their own invariant
-		want.Registration, want.Credential, want.Claim, want.Image, want.Past = api.Disabled, NoCredential, NoClaim, NoImage, WasDisabled
+		want.Registration, want.Credential, want.Code, want.Image, want.Past = api.Disabled, NoCredential, NoCode, NoImage, WasDisabled
 		want.NodePolicy, want.NodeState = NoPolicy, NoNode
 		want.Bundle, want.Tombstone, want.Machine = s.old.Bundle, s.old.Tombstone, s.old.Machine
 		for i := range want.Disks {
@@ -25,7 +25,7 @@ var replaceSteps = []stepInvariant{
 	}},
 	{"replacement hardware needs a valid token, no conflict, and no node or key", func(s *step) bool {
 		want := *s.old
-		want.Registration, want.Credential, want.Claim, want.Past, want.Machine = api.Approved, Live, NoClaim, NoPast, api.MachineKnown
+		want.Registration, want.Credential, want.Code, want.Past, want.Machine = api.Approved, Live, NoCode, NoPast, api.MachineKnown
 		want.NodePolicy, want.NodeState = inheritedPolicy(s.f), api.NodeInitializing
 		return s.e == TakeOver && !(s.info.By == Redeemer && s.f.TokenValid && s.f.SameMachine && s.old.Tombstone == NoTombstone &&
 			gone(s.old) && s.old.Credential == NoCredential && s.next.Equal(want))

@@ -77,8 +77,8 @@ var states = []stateInvariant{
 	{"a bundle exists exactly while a machine is being set up", func(s *State) bool {
 		return (s.Bundle != NoBundle) != (s.Registration == api.SettingUp)
 	}},
-	{"a claim code exists only for a pending machine", func(s *State) bool {
-		return s.Claim != NoClaim && s.Registration != api.Pending
+	{"an approval code exists only for a pending machine", func(s *State) bool {
+		return s.Code != NoCode && s.Registration != api.Pending
 	}},
 	{"an image is pinned only after an approval", func(s *State) bool {
 		return s.Image != NoImage && among(s.Registration, NoRegistration, api.AwaitingSetup)

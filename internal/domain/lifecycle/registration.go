@@ -8,7 +8,7 @@ import (
 
 // Timeouts of transitional states.
 const (
-	ClaimDeadline = time.Hour // for approving a claim code, and for fetching the key afterwards
+	CodeDeadline  = time.Hour // for approving an approval code, and for fetching the key afterwards
 	ProbeDeadline = 15 * time.Minute
 	RescueDefault = 4 * time.Hour
 	MaxRescue     = 24 * time.Hour
@@ -17,7 +17,7 @@ const (
 const none api.RegistrationState = NoRegistration
 
 // registrationRows returns the registration lifecycle and those that depend on it:
-// claim code, credential, credential bundle, pinned image, tombstone, and whether the
+// approval code, credential, credential bundle, pinned image, tombstone, and whether the
 // machine was ever disabled.
 func registrationRows() []*lifecycle {
 	const (
@@ -45,10 +45,10 @@ func registrationRows() []*lifecycle {
 			},
 			append(replaceRegistration(), []R{
 				{On: Register, From: in(none, pending), When: all(autoApproved), Needs: all(untombstoned, sameMachine), To: appr, Doc: "uses one slot of the window"},
-				{On: Register, From: in(none, pending, disabled), When: all(not(autoApproved)), Needs: all(untombstoned, sameMachine), To: pending, Doc: "a new claim code and poll token each time"},
+				{On: Register, From: in(none, pending, disabled), When: all(not(autoApproved)), Needs: all(untombstoned, sameMachine), To: pending, Doc: "a new approval code and poll token each time"},
 				{On: Redeem, From: in(none, pending, disabled), Needs: all(untombstoned, sameMachine, tokenValid), To: appr, Doc: "tokens are single-use"},
 				{On: Redeem, From: in(appr), Needs: all(sameMachine, tokenValid, mayReplace), Stay: true, Doc: "the same node; the old key is revoked"},
-				{On: Approve, From: in(pending), Needs: all(claimOpen, code), To: appr},
+				{On: Approve, From: in(pending), Needs: all(codeOpen, code), To: appr},
 				{On: ExpireKey, From: in(appr), Needs: all(keyUndelivered, overdue), To: disabled, Doc: "the machine must register again"},
 
 				{On: Announce, From: in(none), Needs: all(untombstoned, sameMachine, admitted), To: awaiting},
@@ -80,31 +80,31 @@ func registrationRows() []*lifecycle {
 				{On: Expunge, From: in(pending, appr, disabled), To: disabled},
 				{On: DecommissionNode, From: in(pending, appr, disabled), To: disabled, Doc: "it may register again, as a new node"},
 			}...)),
-		claimRows(), credentialRows(), bundleRows(), imageRows(), tombstoneRows(), pastRows(),
+		codeRows(), credentialRows(), bundleRows(), imageRows(), tombstoneRows(), pastRows(),
 	}
 }
 
-func claimRows() *lifecycle {
-	type R = row[Claim]
-	return define("claim code", "the six-character code that an operator enters to approve a pending machine", perMachine,
-		func(s *State, _ int) *Claim { return &s.Claim },
-		[]stateDef[Claim]{
-			{State: NoClaim, Doc: "no code; the machine must register again to get one"},
-			{State: ClaimOpen, Doc: "displayed on the machine", End: &stateExit[Claim]{After: ClaimDeadline, Raises: ExpireCode, Leads: NoClaim, Out: Disable}},
+func codeRows() *lifecycle {
+	type R = row[Code]
+	return define("approval code", "the six-character code that an operator enters to approve a pending machine", perMachine,
+		func(s *State, _ int) *Code { return &s.Code },
+		[]stateDef[Code]{
+			{State: NoCode, Doc: "no code; the machine must register again to get one"},
+			{State: CodeOpen, Doc: "displayed on the machine", End: &stateExit[Code]{After: CodeDeadline, Raises: ExpireCode, Leads: NoCode, Out: Disable}},
 		},
 		[]R{
-			{On: Register, From: in(NoClaim, ClaimOpen), When: all(not(autoApproved)), To: ClaimOpen, Doc: "invalidates any earlier code"},
-			{On: Register, From: in(NoClaim, ClaimOpen), When: all(autoApproved), To: NoClaim, Doc: "no code is needed"},
-			{On: Redeem, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: TakeOver, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: Supersede, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: Approve, From: in(ClaimOpen), To: NoClaim, Doc: "single use"},
-			{On: ExpireCode, From: in(ClaimOpen), Needs: all(overdue), To: NoClaim},
-			{On: Disable, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: Delete, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: Lapse, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: Expunge, From: in(NoClaim, ClaimOpen), To: NoClaim},
-			{On: DecommissionNode, From: in(NoClaim, ClaimOpen), To: NoClaim},
+			{On: Register, From: in(NoCode, CodeOpen), When: all(not(autoApproved)), To: CodeOpen, Doc: "invalidates any earlier code"},
+			{On: Register, From: in(NoCode, CodeOpen), When: all(autoApproved), To: NoCode, Doc: "no code is needed"},
+			{On: Redeem, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: TakeOver, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: Supersede, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: Approve, From: in(CodeOpen), To: NoCode, Doc: "single use"},
+			{On: ExpireCode, From: in(CodeOpen), Needs: all(overdue), To: NoCode},
+			{On: Disable, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: Delete, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: Lapse, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: Expunge, From: in(NoCode, CodeOpen), To: NoCode},
+			{On: DecommissionNode, From: in(NoCode, CodeOpen), To: NoCode},
 		})
 }
 
@@ -117,7 +117,7 @@ func credentialRows() *lifecycle {
 			{State: Reserved, Doc: "has an ID; the secret is generated when the booter fetches the credential bundle", End: &stateExit[Credential]{
 				After: api.SetupDeadline, Raises: Expire, Leads: NoCredential, Out: CancelSetup}},
 			{State: Undelivered, Doc: "has an ID; the secret is generated when the machine polls for it", End: &stateExit[Credential]{
-				After: ClaimDeadline, Raises: ExpireKey, Leads: NoCredential, Out: Disable}},
+				After: CodeDeadline, Raises: ExpireKey, Leads: NoCredential, Out: Disable}},
 			{State: Live, Doc: "authenticates the machine"},
 		},
 		[]R{

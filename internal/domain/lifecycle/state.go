@@ -18,7 +18,7 @@ import (
 // machine.
 type State struct {
 	Registration api.RegistrationState // NoRegistration if there is none
-	Claim        Claim
+	Code         Code
 	Credential   Credential
 	Bundle       Bundle
 	Image        Image
@@ -61,12 +61,12 @@ const (
 	NoDiskPolicy   api.DiskPolicy        = ""
 )
 
-// Claim is the claim code of a pending registration.
-type Claim string
+// Code is the approval code of a pending registration.
+type Code string
 
 const (
-	NoClaim   Claim = ""
-	ClaimOpen Claim = "open" // a code has been issued and can be approved
+	NoCode   Code = ""
+	CodeOpen Code = "open" // a code has been issued and can be approved
 )
 
 // Credential is the agent key that is bound to the machine.
@@ -150,7 +150,7 @@ func (s State) Equal(o State) bool {
 // core is the comparable part of a State.
 type core struct {
 	r  api.RegistrationState
-	c  Claim
+	c  Code
 	k  Credential
 	b  Bundle
 	i  Image
@@ -162,7 +162,7 @@ type core struct {
 }
 
 func (s State) core() core {
-	return core{s.Registration, s.Claim, s.Credential, s.Bundle, s.Image, s.Tombstone, s.Past, s.Machine, s.NodePolicy, s.NodeState}
+	return core{s.Registration, s.Code, s.Credential, s.Bundle, s.Image, s.Tombstone, s.Past, s.Machine, s.NodePolicy, s.NodeState}
 }
 
 func (s State) clone() State {

@@ -85,7 +85,7 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	case m.State == api.MachineConflict:
 		l.add(api.AttentionConflict, machine, "identity conflict: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
 	case r.State == api.Pending:
-		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval with the claim code on its console", "machine approve --code CODE")
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval with the code on its screen", "machine approve --code CODE")
 	case r.State != api.AwaitingSetup:
 	case r.SurveyError != "":
 		l.add(api.AttentionSetupFailed, machine, "disk survey failed: "+r.SurveyError, "boot explain "+ref)

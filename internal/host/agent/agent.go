@@ -1,5 +1,5 @@
 // Package agent contains the decision logic of muster-host: the order and preconditions
-// of setup, the role of a machine at boot, enrollment by claim code, heartbeat timing,
+// of setup, the role of a machine at boot, enrollment by approval code, heartbeat timing,
 // applying declarations, and the main loop of a connected node.
 //
 // The package never touches the machine. All side effects go through interfaces such as

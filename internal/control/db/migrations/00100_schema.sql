@@ -269,7 +269,7 @@ CREATE INDEX boot_traces_by_mac ON boot_traces (mac);
 -- Registration and setup
 --
 
--- A machine's registration, with the state of its claim code, agent key, boot bus session and setup.
+-- A machine's registration, with the state of its approval code, agent key, boot bus session and setup.
 CREATE TABLE registrations (
     server_uuid       text PRIMARY KEY,
     state             text NOT NULL
@@ -285,9 +285,9 @@ CREATE TABLE registrations (
     last_seen         bigint NOT NULL,
     approved_at       bigint,
     refreshed_at      bigint,
-    claim_hash        bytea,
-    claim_expires     bigint,
-    claim_used        bytea,                        -- hash of the claim code with which it was last approved
+    code_hash         bytea,
+    code_expires      bigint,
+    code_used         bytea,                        -- hash of the approval code with which it was last approved
     poll_hash         bytea,
     key_id            text NOT NULL,
     credential        text NOT NULL CHECK (credential IN ('', 'reserved', 'undelivered', 'live')),
@@ -314,8 +314,8 @@ CREATE TABLE registrations (
     conflicts         text NOT NULL,
     host_version      text NOT NULL,
     seq               bigint NOT NULL,
-    enrollment_method text NOT NULL DEFAULT 'claim'
-        CHECK (enrollment_method IN ('netboot', 'claim', 'window', 'token')),
+    enrollment_method text NOT NULL DEFAULT 'code'
+        CHECK (enrollment_method IN ('netboot', 'code', 'window', 'token')),
     was_disabled      boolean NOT NULL DEFAULT false,
     session_booter    text NOT NULL DEFAULT '', -- with session_run and session_seq, where the boot bus session began
     session_run       text NOT NULL DEFAULT '',
@@ -329,13 +329,13 @@ CREATE TABLE registrations (
     CHECK ((credential = '') = (key_id = '')),
     CHECK ((bundle = '') = (state <> 'setting_up'))
 );
-CREATE UNIQUE INDEX registrations_by_claim ON registrations (claim_hash) WHERE claim_hash IS NOT NULL;
+CREATE UNIQUE INDEX registrations_by_code ON registrations (code_hash) WHERE code_hash IS NOT NULL;
 CREATE UNIQUE INDEX registrations_by_poll ON registrations (poll_hash) WHERE poll_hash IS NOT NULL;
 CREATE UNIQUE INDEX registrations_node_live ON registrations (node_id)
     WHERE node_id <> '' AND state IN ('approved', 'setting_up');
-CREATE INDEX registrations_by_used_claim ON registrations (claim_used) WHERE claim_used IS NOT NULL;
+CREATE INDEX registrations_by_used_code ON registrations (code_used) WHERE code_used IS NOT NULL;
 CREATE INDEX registrations_by_state ON registrations (state, server_uuid);
-CREATE INDEX registrations_claims_due ON registrations (claim_expires) WHERE claim_expires IS NOT NULL;
+CREATE INDEX registrations_codes_due ON registrations (code_expires) WHERE code_expires IS NOT NULL;
 CREATE INDEX registrations_last_seen ON registrations (last_seen) WHERE state IN ('pending', 'awaiting_setup');
 CREATE INDEX registrations_by_booter ON registrations (session_booter) WHERE session <> '';
 CREATE INDEX registrations_undelivered ON registrations (state, server_uuid) WHERE credential = 'undelivered';

@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	// ClaimTimeout is how long a machine waits for its claim code to be approved.
-	ClaimTimeout      = time.Hour
-	claimPollTimeout  = 30 * time.Second // duration of one long poll
-	claimPollInterval = time.Second      // delay between polls
-	claimRetryDelay   = 5 * time.Second  // delay after a transient error
+	// RegisterTimeout is how long a machine waits for its approval code to be approved.
+	RegisterTimeout      = time.Hour
+	registerPollTimeout  = 30 * time.Second // duration of one long poll
+	registerPollInterval = time.Second      // delay between polls
+	registerRetryDelay   = 5 * time.Second  // delay after a transient error
 )
 
-// A ClaimClient provides the operations that a machine needs to enroll by claim code.
-type ClaimClient interface {
+// A RegisterClient provides the operations that a machine needs to enroll by approval code.
+type RegisterClient interface {
 	Register() (api.RegisterReply, error)
 	Status(pollToken string, wait time.Duration) (api.RegisterStatus, error)
 	// Ready returns an error if the agent's API key could not be stored. It is called
@@ -27,17 +27,17 @@ type ClaimClient interface {
 	ShowCode(code string)
 	HideCode()
 	Log(text string)
-	Elapsed() time.Duration // time since the machine asked for a claim code
+	Elapsed() time.Duration // time since the machine asked for an approval code
 	// Pause sleeps for d. It returns an error if the program is asked to stop.
 	Pause(d time.Duration) error
 }
 
-// ErrNotApproved means that the claim code was not approved in time.
-var ErrNotApproved = errors.New("the claim code was not approved within an hour; register again to get a new code")
+// ErrNotApproved means that the approval code was not approved in time.
+var ErrNotApproved = errors.New("the approval code was not approved within an hour; register again to get a new code")
 
-// Claim registers this machine, displays its claim code, and waits for an operator to
+// Register registers this machine, displays its approval code, and waits for an operator to
 // approve that code. It always hides the code before returning.
-func Claim(d ClaimClient) error {
+func Register(d RegisterClient) error {
 	if err := d.Ready(); err != nil {
 		return fmt.Errorf("not requesting a credential because it could not be stored: %w", err)
 	}
@@ -47,16 +47,16 @@ func Claim(d ClaimClient) error {
 		return fmt.Errorf("registering: %w", err)
 	}
 	defer d.HideCode()
-	if reply.ClaimCode != "" {
-		d.ShowCode(reply.ClaimCode)
+	if reply.ApprovalCode != "" {
+		d.ShowCode(reply.ApprovalCode)
 	}
 	for {
-		left := ClaimTimeout - d.Elapsed()
+		left := RegisterTimeout - d.Elapsed()
 		if left <= 0 {
 			return ErrNotApproved
 		}
 		var s api.RegisterStatus
-		err := retryTransient(d, func() (err error) { s, err = d.Status(reply.PollToken, min(claimPollTimeout, left)); return err })
+		err := retryTransient(d, func() (err error) { s, err = d.Status(reply.PollToken, min(registerPollTimeout, left)); return err })
 		if err != nil {
 			return fmt.Errorf("polling for approval: %w", err)
 		}
@@ -71,14 +71,14 @@ func Claim(d ClaimClient) error {
 		case s.State == api.Disabled:
 			return errors.New("an operator disabled this registration; register again if that was a mistake")
 		}
-		if err := d.Pause(claimPollInterval); err != nil {
+		if err := d.Pause(registerPollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// retryTransient retries fn after transient errors until ClaimTimeout expires.
-func retryTransient(d ClaimClient, fn func() error) error {
+// retryTransient retries fn after transient errors until RegisterTimeout expires.
+func retryTransient(d RegisterClient, fn func() error) error {
 	logged := false
 	for {
 		err := fn()
@@ -89,7 +89,7 @@ func retryTransient(d ClaimClient, fn func() error) error {
 		if !transient {
 			return err
 		}
-		if d.Elapsed()+delay >= ClaimTimeout {
+		if d.Elapsed()+delay >= RegisterTimeout {
 			return fmt.Errorf("the control plane did not respond: %w", err)
 		}
 		if !logged {
@@ -106,11 +106,11 @@ func retryTransient(d ClaimClient, fn func() error) error {
 func retryDelay(err error) (time.Duration, bool) {
 	var p *api.Problem
 	if !errors.As(err, &p) {
-		return claimRetryDelay, true // no response
+		return registerRetryDelay, true // no response
 	}
 	switch p.Code {
 	case api.CodeUnavailable, api.CodeInternal, api.CodeTooMany:
-		return max(claimRetryDelay, time.Duration(min(p.RetryAfter, 600))*time.Second), true
+		return max(registerRetryDelay, time.Duration(min(p.RetryAfter, 600))*time.Second), true
 	}
 	return 0, false
 }

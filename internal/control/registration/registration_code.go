@@ -44,7 +44,7 @@ func (op Operations) Register(ctx context.Context, r api.RegisterRequest) (api.R
 	return op.SaveRegistration(ctx, now, op.by, r)
 }
 
-// SaveRegistration starts enrollment by claim code. It is anonymous and creates no boot record.
+// SaveRegistration starts enrollment by approval code. It is anonymous and creates no boot record.
 // While an auto-approve window is open, it approves the machine instead of issuing a
 // code.
 func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Caller, q api.RegisterRequest) (api.RegisterReply, error) {
@@ -122,7 +122,7 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 }
 
 // saveNewRegistration stores an accepted registration, either approving it under an
-// open auto-approve window or issuing a claim code.
+// open auto-approve window or issuing an approval code.
 func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, info store.Sysinfo) (reply api.RegisterReply, err error) {
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, err
@@ -140,9 +140,9 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 		r.ApplySysinfo(info)
 		r.SourceAddress = t.Caller.Source
 	}
-	r.EnrollmentMethod, r.LastSeen = api.EnrollByClaimCode, t.Now
+	r.EnrollmentMethod, r.LastSeen = api.EnrollByApprovalCode, t.Now
 	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
-	r.UsedClaimHash, r.PollHash = nil, store.HashSecret(token)
+	r.UsedCodeHash, r.PollHash = nil, store.HashSecret(token)
 	d := db.Detail{"from": m.StoredState, "to": next.Registration, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs}
 	if byWindow := next.Registration == api.Approved; byWindow {
 		r.EnrollmentMethod = api.EnrollByWindow
@@ -153,7 +153,7 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 		if err := takeSlot(t, w, m.UUID); err != nil {
 			return reply, err
 		}
-	} else if reply, err = issueClaimCode(t, r); err != nil {
+	} else if reply, err = issueApprovalCode(t, r); err != nil {
 		return reply, err
 	}
 	seq, err := t.Audit(string(lifecycle.Register), store.RegistrationSubject(m.UUID), d)
@@ -176,19 +176,19 @@ func sharedUUIDError(uuid string, row api.SharedIdentity) error {
 	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); run muster-host register --uuid with a unique UUID", uuid, row.Vendor)
 }
 
-// issueClaimCode issues a claim code for the machine to display.
-func issueClaimCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err error) {
+// issueApprovalCode issues an approval code for the machine to display.
+func issueApprovalCode(t *store.Tx, r *store.Registration) (reply api.RegisterReply, err error) {
 	keys, err := t.LookupKeys()
 	if err != nil {
 		return reply, err
 	}
-	code, err := newClaimCode(t)
+	code, err := newApprovalCode(t)
 	if err != nil {
 		return reply, err
 	}
-	expires := t.Now.Add(lifecycle.ClaimDeadline)
-	r.ClaimHash, r.ClaimCodeExpires = keys[0].HashClaimCode(code), &expires
-	return api.RegisterReply{ClaimCode: api.FormatClaimCode(code), ClaimCodeExpires: &expires}, nil
+	expires := t.Now.Add(lifecycle.CodeDeadline)
+	r.CodeHash, r.ApprovalCodeExpires = keys[0].HashApprovalCode(code), &expires
+	return api.RegisterReply{ApprovalCode: api.FormatApprovalCode(code), ApprovalCodeExpires: &expires}, nil
 }
 
 func bootMACOf(info store.Sysinfo) string {
@@ -198,23 +198,23 @@ func bootMACOf(info store.Sysinfo) string {
 	return info.Facts.AdminMAC
 }
 
-// newClaimCode generates a claim code that is not in use.
-func newClaimCode(t *store.Tx) (string, error) {
+// newApprovalCode generates an approval code that is not in use.
+func newApprovalCode(t *store.Tx) (string, error) {
 	for range 100 {
 		n, err := t.Store.RandomUint32()
 		if err != nil {
 			return "", err
 		}
-		code := api.ClaimCode(n)
-		_, taken, err := findByClaimCode(t, registrationByClaimQuery, code)
+		code := api.ApprovalCode(n)
+		_, taken, err := findByApprovalCode(t, registrationByCodeQuery, code)
 		if err == nil && !taken { // approving a code again must not approve another machine
-			_, taken, err = findByClaimCode(t, registrationByUsedClaimQuery, code)
+			_, taken, err = findByApprovalCode(t, registrationByUsedCodeQuery, code)
 		}
 		if err != nil || !taken {
 			return code, err
 		}
 	}
-	return "", errors.New("no unused claim code found in 100 attempts")
+	return "", errors.New("no unused approval code found in 100 attempts")
 }
 
 // findBySecretHash finds the machine that a secret's hash belongs to. It confirms the index
@@ -225,28 +225,28 @@ func findBySecretHash(t *store.Tx, q *db.Query, hash []byte) (uuid string, found
 	return uuid, found && store.ConstantTimeEqual(stored, hash), err
 }
 
-// findByClaimCode is like findBySecretHash for a code that may predate a rotation of the
+// findByApprovalCode is like findBySecretHash for a code that may predate a rotation of the
 // master key.
-func findByClaimCode(t *store.Tx, q *db.Query, code string) (uuid string, found bool, err error) {
+func findByApprovalCode(t *store.Tx, q *db.Query, code string) (uuid string, found bool, err error) {
 	keys, err := t.LookupKeys()
 	for _, k := range keys {
-		if uuid, found, err = findBySecretHash(t, q, k.HashClaimCode(code)); found || err != nil {
+		if uuid, found, err = findBySecretHash(t, q, k.HashApprovalCode(code)); found || err != nil {
 			break
 		}
 	}
 	return uuid, found, err
 }
 
-// approveClaimCode approves a machine by claim code. Wrong codes are limited per source
+// approveWithCode approves a machine by approval code. Wrong codes are limited per source
 // and in total, because a code has only 30 bits and lasts an hour. An operator who has
 // approved from the same source before is exempt from the total limit.
-func (op Operations) approveClaimCode(ctx context.Context, serverUUID, code string) (api.Registration, error) {
+func (op Operations) approveWithCode(ctx context.Context, serverUUID, code string) (api.Registration, error) {
 	now := op.Now()
 	refund, err := op.codeLimiter.Reserve(now, op.by.Source, op.approverSources.Contains(op.by.String(), op.by.Source))
 	if err != nil {
 		return api.Registration{}, err
 	}
-	r, err := op.approveByClaimCode(ctx, now, op.by, serverUUID, code)
+	r, err := op.approveByCode(ctx, now, op.by, serverUUID, code)
 	if !api.IsCode(err, api.CodeNotFound) {
 		refund()
 	}
@@ -256,30 +256,30 @@ func (op Operations) approveClaimCode(ctx context.Context, serverUUID, code stri
 	return r, err
 }
 
-// approveByClaimCode approves a claim code only if it belongs to the given machine; an
+// approveByCode approves an approval code only if it belongs to the given machine; an
 // empty UUID matches any. Another machine's code is treated as unknown.
-func (s *Service) approveByClaimCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
+func (s *Service) approveByCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
 	var approved api.Registration
-	plain, err := api.ParseClaimCode(code)
+	plain, err := api.ParseApprovalCode(code)
 	if err != nil {
 		return approved, api.Invalid("code", "%v", err)
 	}
-	err = s.Write(ctx, "approving a claim code", now, by, func(t *store.Tx) error {
-		uuid, found, err := findByClaimCode(t, registrationByClaimQuery, plain)
+	err = s.Write(ctx, "approving an approval code", now, by, func(t *store.Tx) error {
+		uuid, found, err := findByApprovalCode(t, registrationByCodeQuery, plain)
 		if err != nil {
 			return err
 		}
 		if wantUUID != "" && !(found && api.SameUUID(uuid, wantUUID)) {
-			return api.Problemf(api.CodeNotFound, "machine %s is not showing this claim code; codes are single-use and last an hour, so check the code on that machine", wantUUID)
+			return api.Problemf(api.CodeNotFound, "machine %s is not showing this approval code; codes are single-use and last an hour, so check the code on that machine", wantUUID)
 		}
 		if !found {
-			return rejectClaimCode(t, plain)
+			return rejectApprovalCode(t, plain)
 		}
 		m, err := t.LoadMachine(uuid)
 		if err != nil {
 			return err
 		}
-		if m.Registration.ClaimCodeExpires == nil || !t.Now.Before(*m.Registration.ClaimCodeExpires) {
+		if m.Registration.ApprovalCodeExpires == nil || !t.Now.Before(*m.Registration.ApprovalCodeExpires) {
 			return unknownCodeError()
 		}
 		outcome := m.EnrollmentOutcome(false)
@@ -294,10 +294,10 @@ func (s *Service) approveByClaimCode(ctx context.Context, now time.Time, by api.
 	return approved, err
 }
 
-// rejectClaimCode returns the error for a claim code that is not open, distinguishing one
+// rejectApprovalCode returns the error for an approval code that is not open, distinguishing one
 // that was already used.
-func rejectClaimCode(t *store.Tx, code string) error {
-	uuid, found, err := findByClaimCode(t, registrationByUsedClaimQuery, code)
+func rejectApprovalCode(t *store.Tx, code string) error {
+	uuid, found, err := findByApprovalCode(t, registrationByUsedCodeQuery, code)
 	if err != nil {
 		return err
 	}
@@ -308,13 +308,13 @@ func rejectClaimCode(t *store.Tx, code string) error {
 	if err != nil || reg == nil {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "this claim code was already used, for machine %s; codes are single-use", uuid)
+	p := api.Problemf(api.CodeConflict, "this approval code was already used, for machine %s; codes are single-use", uuid)
 	p.State = string(reg.State)
 	return p
 }
 
 func unknownCodeError() error {
-	return api.Problemf(api.CodeNotFound, "no machine is showing this claim code; codes are single-use and last an hour, so check the code on the machine")
+	return api.Problemf(api.CodeNotFound, "no machine is showing this approval code; codes are single-use and last an hour, so check the code on the machine")
 }
 
 func approveRegistration(t *store.Tx, m *store.Machine) error {
@@ -326,7 +326,7 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 	if err != nil {
 		return err
 	}
-	m.Registration.BoundKeyID, m.Registration.UsedClaimHash = id, m.Registration.ClaimHash
+	m.Registration.BoundKeyID, m.Registration.UsedCodeHash = id, m.Registration.CodeHash
 	seq, err := t.Audit(string(lifecycle.Approve), store.RegistrationSubject(m.UUID), db.Detail{"from": m.StoredState, "to": next.Registration, "api_key": id})
 	if err != nil {
 		return err

@@ -12,9 +12,9 @@ import (
 	. "muster.internal/internal/control/controltest"
 )
 
-// TestClaimCodeEnrollmentOverHTTP enrolls a running machine by claim code, disables it and
+// TestApprovalCodeEnrollmentOverHTTP enrolls a running machine by approval code, disables it and
 // enrolls it again.
-func TestClaimCodeEnrollmentOverHTTP(t *testing.T) {
+func TestApprovalCodeEnrollmentOverHTTP(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		ctx := p.Context()
 		p.WithViewer()
@@ -22,26 +22,26 @@ func TestClaimCodeEnrollmentOverHTTP(t *testing.T) {
 		if s := p.Poll(reply.PollToken); s.State != api.Pending || s.APIKey != "" {
 			p.Fatalf("polled: %+v", s)
 		}
-		if r := p.Registration(ClaimUUID); r.Serial != "CL-1" || r.EnrollmentMethod != api.EnrollByClaimCode || r.ClaimCodeExpires == nil {
+		if r := p.Registration(CodeUUID); r.Serial != "CL-1" || r.EnrollmentMethod != api.EnrollByApprovalCode || r.ApprovalCodeExpires == nil {
 			p.Errorf("registration: %+v", r)
 		}
 
 		// Wrong codes fail. Approval needs an administrator or a full key.
 		_, err := p.Admin.ApproveCode(ctx, "ZZZ-ZZZ")
 		p.WantProblem(err, api.CodeNotFound)
-		_, err = p.Viewer.ApproveCode(ctx, reply.ClaimCode)
+		_, err = p.Viewer.ApproveCode(ctx, reply.ApprovalCode)
 		p.WantProblem(err, api.CodeForbidden)
 		for _, bad := range []string{"", "short", "ILO-UUU", "ABCDEFG", "'; --"} {
 			_, err := p.Admin.ApproveCode(ctx, bad)
 			p.WantProblem(err, api.CodeInvalid)
 		}
 		r := MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, strings.ToLower(strings.Replace(reply.ClaimCode, "-", " ", 1)))
+			return p.Admin.ApproveCode(ctx, strings.ToLower(strings.Replace(reply.ApprovalCode, "-", " ", 1)))
 		})
 		if r.State != api.Approved || r.NodeID == "" {
 			p.Fatalf("approved: %+v", r)
 		}
-		_, err = p.Admin.ApproveCode(ctx, reply.ClaimCode) // single use
+		_, err = p.Admin.ApproveCode(ctx, reply.ApprovalCode) // single use
 		p.WantProblem(err, api.CodeConflict)
 
 		// The key is delivered once.
@@ -56,7 +56,7 @@ func TestClaimCodeEnrollmentOverHTTP(t *testing.T) {
 		host := p.Anonymous.WithToken(s.APIKey)
 		_, err = host.Refresh(ctx, api.RefreshRequest{Hostname: "box-2"})
 		p.OK(err)
-		if r := p.Registration(ClaimUUID); r.Hostname != "box" || r.Pending(api.SourceHostname) != "box-2" {
+		if r := p.Registration(CodeUUID); r.Hostname != "box" || r.Pending(api.SourceHostname) != "box-2" {
 			p.Errorf("hostname %q, warnings %v", r.Hostname, r.Warnings)
 		}
 
@@ -68,7 +68,7 @@ func TestClaimCodeEnrollmentOverHTTP(t *testing.T) {
 		// its old key is invalid.
 		node := r.NodeID
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.TransitionRegistration(ctx, ClaimUUID, "disable")
+			return p.Admin.TransitionRegistration(ctx, CodeUUID, "disable")
 		})
 		_, err = host.Heartbeat(ctx, api.Heartbeat{})
 		p.WantProblem(err, api.CodeUnauthenticated)
@@ -77,38 +77,38 @@ func TestClaimCodeEnrollmentOverHTTP(t *testing.T) {
 			p.Error("the old poll token still works")
 		}
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, second.ClaimCode)
+			return p.Admin.ApproveCode(ctx, second.ApprovalCode)
 		})
 		s = p.Poll(second.PollToken)
 		p.AddSecrets(s.APIKey)
 		_, err = p.Anonymous.WithToken(s.APIKey).Heartbeat(ctx, api.Heartbeat{})
 		p.OK(err)
-		if r := p.Registration(ClaimUUID); r.NodeID != node {
+		if r := p.Registration(CodeUUID); r.NodeID != node {
 			p.Errorf("a disabled machine returned as node %s, want %s", r.NodeID, node)
 		}
 		if rs := MustCall(p, func(ctx context.Context) ([]api.BootRecord, error) {
 			return api.All(ctx, p.Admin.BootRecords, api.BootFilter{})
 		}); len(rs) != 0 {
-			p.Errorf("claim code enrollment created boot records: %+v", rs)
+			p.Errorf("approval code enrollment created boot records: %+v", rs)
 		}
 		checkNoLeaks(p)
 	})
 }
 
-// A claim code expires after an hour, and the machine can register again.
-func TestClaimCodeExpires(t *testing.T) {
+// An approval code expires after an hour, and the machine can register again.
+func TestApprovalCodeExpires(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		reply := p.MustRegister()
 		p.Advance(time.Hour + time.Second)
 		p.Login()
-		_, err := p.Admin.ApproveCode(p.Context(), reply.ClaimCode)
+		_, err := p.Admin.ApproveCode(p.Context(), reply.ApprovalCode)
 		if err == nil {
 			p.Fatal("an expired code was approved")
 		}
 		p.OK(p.Control.Expiry.Tick(p.Context()))
 		again := p.MustRegister()
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, again.ClaimCode)
+			return p.Admin.ApproveCode(ctx, again.ApprovalCode)
 		})
 	})
 }
@@ -118,7 +118,7 @@ func TestUnfetchedKeyExpires(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		reply := p.MustRegister()
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, reply.ClaimCode)
+			return p.Admin.ApproveCode(ctx, reply.ApprovalCode)
 		})
 		p.Advance(time.Hour + time.Second)
 		p.OK(p.Control.Expiry.Tick(p.Context()))
@@ -138,7 +138,7 @@ func TestApprovalWakesPoll(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { s, err = p.Anonymous.RegisterStatus(p.Context(), reply.PollToken, time.Minute) })
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, reply.ClaimCode)
+			return p.Admin.ApproveCode(ctx, reply.ApprovalCode)
 		})
 		wg.Wait()
 		p.OK(err)
@@ -148,8 +148,8 @@ func TestApprovalWakesPoll(t *testing.T) {
 	})
 }
 
-// Wrong claim codes are limited per address.
-func TestClaimCodeGuessingIsLimited(t *testing.T) {
+// Wrong approval codes are limited per address.
+func TestApprovalCodeGuessingIsLimited(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		reply := p.MustRegister()
 		var err error
@@ -161,7 +161,7 @@ func TestClaimCodeGuessingIsLimited(t *testing.T) {
 		if problem := p.WantProblem(err, api.CodeTooMany); problem.RetryAfter <= 0 {
 			p.Errorf("%+v", problem)
 		}
-		_, err = p.Admin.ApproveCode(p.Context(), reply.ClaimCode)
+		_, err = p.Admin.ApproveCode(p.Context(), reply.ApprovalCode)
 		p.WantProblem(err, api.CodeTooMany) // the right code too, or guessing could continue
 	})
 }
@@ -174,7 +174,7 @@ func TestConcurrentCodeApproval(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range errs {
 			wg.Go(func() {
-				_, errs[i] = p.Control.As(api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.1"}).ApproveCode(p.Context(), reply.ClaimCode)
+				_, errs[i] = p.Control.As(api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.1"}).ApproveCode(p.Context(), reply.ApprovalCode)
 			})
 		}
 		wg.Wait()
@@ -199,7 +199,7 @@ func TestConsolePinComesWithPort(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		before := p.AuditHead()
 		for _, r := range []api.RegisterRequest{{ConsolePort: 443}, {ConsolePin: strings.Repeat("a", 64)}, {ConsolePort: 70000, ConsolePin: strings.Repeat("a", 64)}, {ConsolePort: 443, ConsolePin: "a"}} {
-			r.ServerUUID, r.Hostname, r.Sysinfo = ClaimUUID, "box", json.RawMessage(`{"UUID":"`+ClaimUUID+`"}`)
+			r.ServerUUID, r.Hostname, r.Sysinfo = CodeUUID, "box", json.RawMessage(`{"UUID":"`+CodeUUID+`"}`)
 			_, err := p.Anonymous.Register(p.Context(), r)
 			p.WantProblem(err, api.CodeInvalid)
 		}

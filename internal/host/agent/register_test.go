@@ -11,8 +11,8 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// A fakeClaimClient returns scripted responses and advances a fake clock when it waits.
-type fakeClaimClient struct {
+// A fakeRegisterClient returns scripted responses and advances a fake clock when it waits.
+type fakeRegisterClient struct {
 	registers []any // RegisterReply or error
 	answers   []any // RegisterStatus or error
 	notReady  error
@@ -22,7 +22,7 @@ type fakeClaimClient struct {
 	shown     string
 }
 
-func (d *fakeClaimClient) next(list *[]any) any {
+func (d *fakeRegisterClient) next(list *[]any) any {
 	if len(*list) == 0 {
 		d.now += 30 * time.Second
 		return api.RegisterStatus{State: api.Pending}
@@ -32,7 +32,7 @@ func (d *fakeClaimClient) next(list *[]any) any {
 	return v
 }
 
-func (d *fakeClaimClient) Register() (api.RegisterReply, error) {
+func (d *fakeRegisterClient) Register() (api.RegisterReply, error) {
 	d.did = append(d.did, "register")
 	switch v := d.next(&d.registers).(type) {
 	case api.RegisterReply:
@@ -40,10 +40,10 @@ func (d *fakeClaimClient) Register() (api.RegisterReply, error) {
 	case error:
 		return api.RegisterReply{}, v
 	}
-	return api.RegisterReply{State: api.Pending, ClaimCode: "ABC-123", PollToken: "t"}, nil
+	return api.RegisterReply{State: api.Pending, ApprovalCode: "ABC-123", PollToken: "t"}, nil
 }
 
-func (d *fakeClaimClient) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
+func (d *fakeRegisterClient) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
 	switch v := d.next(&d.answers).(type) {
 	case api.RegisterStatus:
 		return v, nil
@@ -53,44 +53,46 @@ func (d *fakeClaimClient) Status(token string, wait time.Duration) (api.Register
 	panic("a scripted answer must be a status or an error")
 }
 
-func (d *fakeClaimClient) Ready() error { return d.notReady }
-func (d *fakeClaimClient) Store(key string) error {
+func (d *fakeRegisterClient) Ready() error { return d.notReady }
+func (d *fakeRegisterClient) Store(key string) error {
 	d.did = append(d.did, "store "+key)
 	return d.storeErr
 }
-func (d *fakeClaimClient) ShowCode(code string)   { d.did, d.shown = append(d.did, "show "+code), code }
-func (d *fakeClaimClient) HideCode()              { d.did, d.shown = append(d.did, "hide"), "" }
-func (d *fakeClaimClient) Log(s string)           {}
-func (d *fakeClaimClient) Elapsed() time.Duration { return d.now }
-func (d *fakeClaimClient) Pause(t time.Duration) error {
+func (d *fakeRegisterClient) ShowCode(code string) {
+	d.did, d.shown = append(d.did, "show "+code), code
+}
+func (d *fakeRegisterClient) HideCode()              { d.did, d.shown = append(d.did, "hide"), "" }
+func (d *fakeRegisterClient) Log(s string)           {}
+func (d *fakeRegisterClient) Elapsed() time.Duration { return d.now }
+func (d *fakeRegisterClient) Pause(t time.Duration) error {
 	d.now += t
 	return nil
 }
 
-func TestClaim(t *testing.T) {
+func TestRegister(t *testing.T) {
 	pending := api.RegisterStatus{State: api.Pending}
 	approved := api.RegisterStatus{State: api.Approved, APIKey: "mus_k"}
 	unreachable := api.Problemf(api.CodeUnavailable, "not now")
 	for _, c := range []struct {
 		name string
-		door fakeClaimClient
+		door fakeRegisterClient
 		want string // substring of the error; empty for success
 		did  []string
 	}{
-		{"approved at once", fakeClaimClient{answers: []any{approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"approved after a while", fakeClaimClient{answers: []any{pending, errors.New("reset"), unreachable, pending, approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"control plane comes up late", fakeClaimClient{registers: []any{errors.New("refused"), unreachable}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
-		{"no code, a window was open", fakeClaimClient{registers: []any{api.RegisterReply{State: api.Approved, PollToken: "t"}}, answers: []any{approved}}, "", []string{"register", "store mus_k", "hide"}},
-		{"refused: already approved", fakeClaimClient{registers: []any{api.Problemf(api.CodeConflict, "it is approved")}}, "it is approved", []string{"register"}},
-		{"never approved", fakeClaimClient{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
-		{"token is unknown", fakeClaimClient{answers: []any{api.Problemf(api.CodeNotFound, "no such token")}}, "no such token", []string{"register", "show ABC-123", "hide"}},
-		{"disabled", fakeClaimClient{answers: []any{pending, api.RegisterStatus{State: api.Disabled}}}, "disabled", []string{"register", "show ABC-123", "hide"}},
-		{"key was lost", fakeClaimClient{answers: []any{api.RegisterStatus{State: api.Approved, Delivered: true}}}, "already delivered", []string{"register", "show ABC-123", "hide"}},
-		{"nowhere to store", fakeClaimClient{notReady: errors.New("read-only file system")}, "read-only", nil},
-		{"storing fails", fakeClaimClient{storeErr: errors.New("disk full"), answers: []any{approved}}, "delivered only once; ask an operator to disable", []string{"register", "show ABC-123", "store mus_k", "hide"}},
-		{"never answers", fakeClaimClient{registers: repeatValue(2000, errors.New("refused"))}, "did not respond", nil},
+		{"approved at once", fakeRegisterClient{answers: []any{approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"approved after a while", fakeRegisterClient{answers: []any{pending, errors.New("reset"), unreachable, pending, approved}}, "", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"control plane comes up late", fakeRegisterClient{registers: []any{errors.New("refused"), unreachable}, answers: []any{approved}}, "", []string{"register", "register", "register", "show ABC-123", "store mus_k", "hide"}},
+		{"no code, a window was open", fakeRegisterClient{registers: []any{api.RegisterReply{State: api.Approved, PollToken: "t"}}, answers: []any{approved}}, "", []string{"register", "store mus_k", "hide"}},
+		{"refused: already approved", fakeRegisterClient{registers: []any{api.Problemf(api.CodeConflict, "it is approved")}}, "it is approved", []string{"register"}},
+		{"never approved", fakeRegisterClient{}, "within an hour", []string{"register", "show ABC-123", "hide"}},
+		{"token is unknown", fakeRegisterClient{answers: []any{api.Problemf(api.CodeNotFound, "no such token")}}, "no such token", []string{"register", "show ABC-123", "hide"}},
+		{"disabled", fakeRegisterClient{answers: []any{pending, api.RegisterStatus{State: api.Disabled}}}, "disabled", []string{"register", "show ABC-123", "hide"}},
+		{"key was lost", fakeRegisterClient{answers: []any{api.RegisterStatus{State: api.Approved, Delivered: true}}}, "already delivered", []string{"register", "show ABC-123", "hide"}},
+		{"nowhere to store", fakeRegisterClient{notReady: errors.New("read-only file system")}, "read-only", nil},
+		{"storing fails", fakeRegisterClient{storeErr: errors.New("disk full"), answers: []any{approved}}, "delivered only once; ask an operator to disable", []string{"register", "show ABC-123", "store mus_k", "hide"}},
+		{"never answers", fakeRegisterClient{registers: repeatValue(2000, errors.New("refused"))}, "did not respond", nil},
 	} {
-		err := agent.Claim(&c.door)
+		err := agent.Register(&c.door)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: got %v, want %q", c.name, err, c.want)
 		}
@@ -100,7 +102,7 @@ func TestClaim(t *testing.T) {
 		if c.door.shown != "" {
 			t.Errorf("%s: the code is still shown", c.name)
 		}
-		if c.door.now > agent.ClaimTimeout+time.Minute {
+		if c.door.now > agent.RegisterTimeout+time.Minute {
 			t.Errorf("%s: it took %v", c.name, c.door.now)
 		}
 		if err != nil && strings.Contains(err.Error(), "mus_k") {
