@@ -137,7 +137,7 @@ type LogBatch struct {
 // A LogRequest asks an agent to start a log stream.
 type LogRequest struct {
 	ID      string         `json:"id"`
-	Ticket  string         `json:"ticket"`            // a console ticket for the machine
+	Ticket  string         `json:"ticket"`            // a log ticket for the machine
 	Sources []resource.Ref `json:"sources,omitempty"` // services and containers; none means the whole journal
 	Since   time.Time      `json:"since,omitzero"`
 	Tail    int            `json:"tail"` // 0 means no past lines
@@ -167,7 +167,7 @@ func (l *NodeLink) LogBlocker() string {
 	case l == nil:
 		return "its agent has never connected"
 	case !l.Linked:
-		return fmt.Sprintf("its agent has been disconnected since %s; check the machine's power and network, or run journalctl on its console", l.LastLinked.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("its agent has been disconnected since %s; check the machine's power and network, or run journalctl on its serial console", l.LastLinked.UTC().Format(time.RFC3339))
 	}
 	return ""
 }

@@ -19,14 +19,14 @@ type SerialConsoleService interface {
 // The operations of SerialConsoleService.
 var (
 	OpOpenSerialConsole = &Operation{
-		Route: "POST /v1/power/{id}/console", Actions: []Action{ActSerialConsole},
+		Route: "POST /v1/power/{id}/serial-console", Actions: []Action{ActSerialConsole},
 		ID:      "open-serial-console",
 		Summary: `Open a machine's serial console, and stream it as server-sent events: "output", then "end" with a problem`,
 		Custom:  true, Produces: SSEMediaType,
 	}
 	// OpSendSerialInput can be repeated, because the offset identifies the input.
 	OpSendSerialInput = &Operation{
-		Route: "POST /v1/consoles/{id}/input", Actions: []Action{ActSerialConsole},
+		Route: "POST /v1/serial-consoles/{id}/input", Actions: []Action{ActSerialConsole},
 		ID: "send-serial-input", Summary: "Type into a serial console session",
 		Retry: RetryAlways,
 	}

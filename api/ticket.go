@@ -22,13 +22,13 @@ var OpIssueTicket = &Operation{
 type TicketKind string
 
 const (
-	TicketConsole  TicketKind = "console"
+	TicketLog      TicketKind = "log"
 	TicketMetadata TicketKind = "metadata"
 	TicketMove     TicketKind = "move"
 )
 
 // TicketKinds lists every kind.
-var TicketKinds = []TicketKind{TicketConsole, TicketMetadata, TicketMove}
+var TicketKinds = []TicketKind{TicketLog, TicketMetadata, TicketMove}
 
 // A TicketRequest requests a ticket for one machine.
 type TicketRequest struct {

@@ -17,7 +17,7 @@ func (c *Client) OpenSerialConsole(ctx context.Context, machine string, r api.Se
 		}
 		var out api.SerialOutput
 		if err := json.Unmarshal(data, &out); err != nil {
-			return fmt.Errorf("cannot decode the console's output: %w", err)
+			return fmt.Errorf("cannot decode the serial console's output: %w", err)
 		}
 		return f(out)
 	})

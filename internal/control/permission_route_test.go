@@ -85,11 +85,11 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	p.Declare(victim.Node, "x")
 
 	own := MustCall(p, func(ctx context.Context) (api.Ticket, error) {
-		return p.Admin.IssueTicket(ctx, attacker.UUID, api.TicketRequest{Kind: api.TicketConsole})
+		return p.Admin.IssueTicket(ctx, attacker.UUID, api.TicketRequest{Kind: api.TicketLog})
 	})
-	key, err := newWorkers(p).s.Registration.TicketKey(ctx, p.Clock(), Ada, victim.UUID, api.TicketConsole)
+	key, err := newWorkers(p).s.Registration.TicketKey(ctx, p.Clock(), Ada, victim.UUID, api.TicketLog)
 	p.OK(err)
-	if _, _, err := ticket.Verify(key.Key, api.TicketConsole, victim.UUID, own.Ticket, p.Clock()); err == nil {
+	if _, _, err := ticket.Verify(key.Key, api.TicketLog, victim.UUID, own.Ticket, p.Clock()); err == nil {
 		t.Error("a node accepts another's ticket")
 	}
 	token, err := p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: attacker.Node})

@@ -30,7 +30,7 @@ const maxTicket = 4 << 10
 func checkTicket(ctx context.Context, e *env) error {
 	var kind, path string
 	err := e.parseFlags("ticket", func(f *flag.FlagSet) {
-		f.StringVar(&kind, "kind", string(api.TicketMetadata), "console, metadata or move")
+		f.StringVar(&kind, "kind", string(api.TicketMetadata), "log, metadata or move")
 		f.StringVar(&path, "credential", "", "file with this machine's credential (default: on its pool, else in "+stateDir+")")
 	})
 	if err != nil {
@@ -48,7 +48,7 @@ func checkTicket(ctx context.Context, e *env) error {
 	if err != nil && err != io.EOF {
 		return err
 	}
-	key := map[api.TicketKind][]byte{api.TicketConsole: c.Tickets.Console, api.TicketMetadata: c.Tickets.Metadata, api.TicketMove: c.Tickets.Move}[api.TicketKind(kind)]
+	key := map[api.TicketKind][]byte{api.TicketLog: c.Tickets.Log, api.TicketMetadata: c.Tickets.Metadata, api.TicketMove: c.Tickets.Move}[api.TicketKind(kind)]
 	holder, until, err := ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), time.Now())
 	if errors.As(err, new(ticket.TimeError)) { // this machine's clock may be wrong
 		if now, known := controlPlaneTime(ctx, dir, c); known {

@@ -16,7 +16,7 @@ import (
 
 func TestTicket(t *testing.T) {
 	const uuid = "00112233-4455-6677-8899-aabbccddeea1"
-	keys := setup.TicketKeys{Console: bytes.Repeat([]byte{1}, 32), Metadata: bytes.Repeat([]byte{2}, 32), Move: bytes.Repeat([]byte{3}, 32)}
+	keys := setup.TicketKeys{Log: bytes.Repeat([]byte{1}, 32), Metadata: bytes.Repeat([]byte{2}, 32), Move: bytes.Repeat([]byte{3}, 32)}
 	file := filepath.Join(t.TempDir(), "credential")
 	if err := credential.Store(file, setup.Credential{URL: "https://x", APIKey: "k", ServerUUID: uuid, Tickets: keys}); err != nil {
 		t.Fatal(err)

@@ -23,7 +23,7 @@ func nodeTicket(a *cmdutil.App) *cobra.Command {
 		Short: "Issue a short-lived access ticket for a machine",
 		Long: `Issue a short-lived ticket that proves to a machine that the control plane authorized
 its bearer. The machine verifies it locally with "muster-host ticket". The maximum
-lifetime is 1 minute for console tickets, 10 minutes for move tickets and 6 hours for
+lifetime is 1 minute for log tickets, 10 minutes for move tickets and 6 hours for
 metadata tickets.`,
 		Example: `  muster machine credential ticket 8CX2P53 --kind metadata --seconds 600`,
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, m api.Registration) error {
@@ -37,7 +37,7 @@ metadata tickets.`,
 			})
 		}),
 	}
-	cmdutil.ChoiceVar(c, &r.Kind, "kind", api.TicketConsole, "ticket type", api.TicketKinds...)
+	cmdutil.ChoiceVar(c, &r.Kind, "kind", api.TicketLog, "ticket type", api.TicketKinds...)
 	cmdutil.NumberVar(c.Flags(), &r.Seconds, "seconds", 0, 1, 6*3600, "lifetime in seconds (default: the maximum for its kind)")
 	return c
 }

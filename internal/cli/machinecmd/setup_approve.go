@@ -43,7 +43,7 @@ image to one disk, and leaves the others untouched. cloud-init gets the hostname
 network, the user data, and the SSH keys of --ssh-key and of the boot policy.
 
 With --code, the command admits a pending machine, which already has an operating
-system. That never erases anything. The code is on the machine's console and in
+system. That never erases anything. The code is on the machine's screen and in
 /var/lib/muster-host/approval-code. If you name the machine too, it must be its code.`
 
 const approveExample = `  # Review one machine, confirm, and wait until it is in service
@@ -148,7 +148,7 @@ func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 	if r.State == api.Pending {
 		return cmdutil.WithHint(
 			api.Problemf(api.CodeConflict, "machine %s is pending: it needs no setup, but its approval code", cmdutil.MachineRef(r)),
-			"muster machine approve --code CODE, with the code on its console")
+			"muster machine approve --code CODE, with the code on its screen")
 	}
 	return o.approveOne(c.Context(), f, r, request)
 }

@@ -26,7 +26,7 @@ const (
 	resetTerminal = "\x1b[0m\x1b[?25h\x1b(B\x1b[?7h"
 )
 
-var errConsoleClosed = errors.New("the operator closed the console")
+var errConsoleClosed = errors.New("the operator closed the serial console")
 
 // Console returns the command "muster machine console".
 func Console(a *cmdutil.App) *cobra.Command {

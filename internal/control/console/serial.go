@@ -27,7 +27,7 @@ func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 		}
 	}
 	if power.BMC == nil {
-		p.add(newCard("", empty{Title: "No serial console", Text: "The console comes from the machine's BMC. Confirm a BMC first."}))
+		p.add(newCard("", empty{Title: "No serial console", Text: "It comes from the machine's BMC. Confirm a BMC first."}))
 		return nil
 	}
 	p.InlineStyles = true

@@ -166,8 +166,8 @@ func (m *BareMachine) OpenBundle(attempt int64) setup.Bundle {
 	b, err := setup.Open(m.private, order.Bundle)
 	m.Server.OK(err)
 	m.Server.OK(order.Check(b))
-	m.Server.AddSecrets(b.APIKey, string(b.ProofKey), string(b.Tickets.Console))
-	for _, k := range [][]byte{b.ProofKey, b.Tickets.Console, b.Tickets.Metadata, b.Tickets.Move} {
+	m.Server.AddSecrets(b.APIKey, string(b.ProofKey), string(b.Tickets.Log))
+	for _, k := range [][]byte{b.ProofKey, b.Tickets.Log, b.Tickets.Metadata, b.Tickets.Move} {
 		if len(k) != 32 {
 			m.Server.Fatalf("a key of %d bytes", len(k))
 		}

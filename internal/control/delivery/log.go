@@ -40,7 +40,7 @@ func logRequestOwner(id string) string { return "log request " + id }
 
 func logBatchOwner(id string) string { return "log batch " + id }
 
-// OpenLogStream audits a request for a node's logs, issues its console ticket and queues
+// OpenLogStream audits a request for a node's logs, issues its log ticket and queues
 // it for the agent. placementID may be empty. The caller must call closeLogStream.
 func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Caller, n api.Node, placementID string, r api.LogRequest) (id string, err error) {
 	if r.ID, err = s.RandomHex(16); err != nil {
@@ -50,11 +50,11 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 		if err := checkLogStreamLimits(t, n); err != nil {
 			return err
 		}
-		key, err := s.findConsoleKey(t, n.ServerUUID)
+		key, err := s.findLogKey(t, n.ServerUUID)
 		if err != nil {
 			return err
 		}
-		if r.Ticket, err = ticket.Mint(key, api.TicketConsole, n.ServerUUID, by.String(), t.Now, ticket.MaxTTL[api.TicketConsole]); err != nil {
+		if r.Ticket, err = ticket.Mint(key, api.TicketLog, n.ServerUUID, by.String(), t.Now, ticket.MaxTTL[api.TicketLog]); err != nil {
 			return err
 		}
 		sealed, err := t.SealJSON(r, logRequestOwner(r.ID))
@@ -193,16 +193,16 @@ func (s *Service) openJSON(sealed []byte, owner string, v any) error {
 // actionReadLogs is the audit action of a request for a node's logs.
 const actionReadLogs = "read_logs"
 
-// findConsoleKey returns the key with which a machine's agent verifies log requests: its
-// console key or, if it was enrolled without a setup, one derived from its agent key.
-func (s *Service) findConsoleKey(from db.Querier, serverUUID string) ([]byte, error) {
-	if key, err := s.FindTicketKey(from, serverUUID, api.TicketConsole); err != nil || key != nil {
+// findLogKey returns the key with which a machine's agent verifies log requests: its
+// log key or, if it was enrolled without a setup, one derived from its agent key.
+func (s *Service) findLogKey(from db.Querier, serverUUID string) ([]byte, error) {
+	if key, err := s.FindTicketKey(from, serverUUID, api.TicketLog); err != nil || key != nil {
 		return key, err
 	}
 	var hash []byte
 	found, err := from.Get(agentKeyHashQuery, []any{serverUUID}, &hash)
 	if err == nil && !found {
-		err = api.Problemf(api.CodeConflict, "cannot issue a console ticket for machine %s: its agent key was revoked; see muster machine explain %[1]s", serverUUID)
+		err = api.Problemf(api.CodeConflict, "cannot issue a log ticket for machine %s: its agent key was revoked; see muster machine explain %[1]s", serverUUID)
 	}
 	return ticket.DeriveKey(hash), err
 }

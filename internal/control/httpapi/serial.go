@@ -17,7 +17,7 @@ type openSerialRequest struct {
 func bindOpenSerialConsole(a *API, o *api.Operation) {
 	handleStream(a, o, func(_ context.Context, s Session, in *openSerialRequest) (func(huma.Context), error) {
 		return func(hc huma.Context) {
-			a.serveSSE(hc, "open the console again", func(ctx context.Context, o *sseWriter) error {
+			a.serveSSE(hc, "open the serial console again", func(ctx context.Context, o *sseWriter) error {
 				return s.OpenSerialConsole(ctx, in.ID, api.SerialConsoleRequest{TakeOver: in.TakeOver}, func(out api.SerialOutput) error {
 					data, _ := json.Marshal(out) // plain data
 					return o.write("event: output\ndata: %s\n\n", data)

@@ -23,8 +23,8 @@ var (
 
 // Audit actions of the serial console.
 const (
-	ActionOpenConsole  = "open_console"
-	ActionCloseConsole = "close_console"
+	ActionOpenSerialConsole  = "open_serial_console"
+	ActionCloseSerialConsole = "close_serial_console"
 )
 
 const (
@@ -55,7 +55,7 @@ func serialOwner(id string) string { return "serial input " + id }
 func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
 	found, err := from.Get(getSerialQuery, []any{id}, &row.bmcID, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
 	if err == nil && !found {
-		err = api.Problemf(api.CodeGone, "the console session has ended, or another operator took it over; see muster audit ls --kind power.%s", ActionOpenConsole)
+		err = api.Problemf(api.CodeGone, "the serial console session has ended, or another operator took it over; see muster audit ls --kind power.%s", ActionOpenSerialConsole)
 	}
 	return row, err
 }
@@ -92,7 +92,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 		}
 		if session.TookOver {
 			if !r.TakeOver {
-				return api.Problemf(api.CodeConflict, "cannot open the console of machine %s: %s has it open; ask them, or take it over (--take-over)", p.name, holder)
+				return api.Problemf(api.CodeConflict, "cannot open the serial console of machine %s: %s has it open; ask them, or take it over (--take-over)", p.name, holder)
 			}
 			detail["taken_from"] = holder
 			if err := t.UpdateOne(dropSerialQuery, other); err != nil {
@@ -104,12 +104,12 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 			return err
 		}
 		if open >= maxSerialSessions {
-			return api.Problemf(api.CodeConflict, "cannot open the console of machine %s: %d consoles are open, which is the limit; close one", p.name, open)
+			return api.Problemf(api.CodeConflict, "cannot open the serial console of machine %s: %d serial consoles are open, which is the limit; close one", p.name, open)
 		}
 		if _, err := t.Exec(addSerialQuery, session.ID, p.bmc.ID, by.String(), by.TokenID, db.Micros(t.Now.Add(serialLease))); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionOpenConsole, store.PowerSubject(p.id), detail)
+		_, err = t.Audit(ActionOpenSerialConsole, store.PowerSubject(p.id), detail)
 		return err
 	})
 	return session, err
@@ -121,7 +121,7 @@ func (s *Service) closeSerialSession(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(dropSerialQuery, session.ID); err != nil {
 			return err
 		}
-		_, err := t.Audit(ActionCloseConsole, store.PowerSubject(session.BMC.MachineID()), db.Detail{"reason": reason})
+		_, err := t.Audit(ActionCloseSerialConsole, store.PowerSubject(session.BMC.MachineID()), db.Detail{"reason": reason})
 		return err
 	})
 }
@@ -131,25 +131,25 @@ func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Call
 	if len(in.Data) == 0 || len(in.Data) > api.MaxSerialInput || in.Offset < 0 {
 		return api.Invalid("data", "must have 1 to %d bytes, at an offset that is not negative", api.MaxSerialInput)
 	}
-	return s.Write(ctx, "saving console input", now, by, func(t *store.Tx) error {
+	return s.Write(ctx, "saving serial console input", now, by, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		row, err := findSerialRow(t, id)
 		switch {
 		case err != nil:
 			return err
 		case row.openedBy != by.String() || row.tokenID != by.TokenID:
-			return api.Problemf(api.CodeForbidden, "cannot type into the console session: another login opened it")
+			return api.Problemf(api.CodeForbidden, "cannot type into the serial console session: another login opened it")
 		case in.Offset <= row.received-int64(len(in.Data)):
 			return nil // a repeated request
 		case in.Offset != row.received:
-			return api.Problemf(api.CodeConflict, "cannot type at offset %d: the console session has received %d bytes", in.Offset, row.received)
+			return api.Problemf(api.CodeConflict, "cannot type at offset %d: the serial console session has received %d bytes", in.Offset, row.received)
 		}
 		waiting, err := s.openSerialInput(id, row)
 		if err != nil {
 			return err
 		}
 		if len(waiting)+len(in.Data) > maxSerialBacklog {
-			return api.Problemf(api.CodeTooLarge, "cannot type into the console session: %d bytes are still waiting "+
+			return api.Problemf(api.CodeTooLarge, "cannot type into the serial console session: %d bytes are still waiting "+
 				"for the BMC, and the limit is %d; paste less at a time", len(waiting), maxSerialBacklog)
 		}
 		sealed, err := t.Seal(append(waiting, in.Data...), serialOwner(id))
@@ -171,7 +171,7 @@ func (s *Service) checkSerialSession(ctx context.Context, session SerialSession)
 		hasInput = len(row.sealed) > 0
 		bmcs, err := store.FindBMCs(r, bmcByIDQuery, row.bmcID)
 		if err != nil || len(bmcs) == 0 || !bmcs[0].Controllable() {
-			return cmp.Or[error](err, api.Problemf(api.CodeGone, "the console session has ended: the BMC of machine %s was removed or replaced, or the machine is now shared", session.BMC.Name()))
+			return cmp.Or[error](err, api.Problemf(api.CodeGone, "the serial console session has ended: the BMC of machine %s was removed or replaced, or the machine is now shared", session.BMC.Name()))
 		}
 		return nil
 	})
@@ -180,7 +180,7 @@ func (s *Service) checkSerialSession(ctx context.Context, session SerialSession)
 
 // takeSerialInput removes and returns a session's waiting input, and renews its lease.
 func (s *Service) takeSerialInput(ctx context.Context, now time.Time, id string) (input []byte, err error) {
-	err = s.Write(ctx, "taking console input", now, api.SystemCaller, func(t *store.Tx) error {
+	err = s.Write(ctx, "taking serial console input", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		row, err := findSerialRow(t, id)
 		if err != nil {

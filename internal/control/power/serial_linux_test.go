@@ -103,7 +103,7 @@ func TestSerialConsole(t *testing.T) {
 		for _, e := range page.Items {
 			counts[e.Action]++
 		}
-		if counts[power.ActionOpenConsole] != 4 || counts[power.ActionCloseConsole] != 4 {
+		if counts[power.ActionOpenSerialConsole] != 4 || counts[power.ActionCloseSerialConsole] != 4 {
 			p.Errorf("audit entries: %v", counts)
 		}
 	})

@@ -81,7 +81,7 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 }
 
 func serialProblem(serial SerialSession, err error) error {
-	return api.Problemf(api.CodeConflict, "cannot use the console of machine %s: %s", serial.BMC.Name(), describeBMCError(err))
+	return api.Problemf(api.CodeConflict, "cannot use the serial console of machine %s: %s", serial.BMC.Name(), describeBMCError(err))
 }
 
 // activateConsole opens the console. After a takeover, it waits for the other session to
@@ -155,7 +155,7 @@ func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, op
 			continue
 		}
 		if s.Now().Sub(typed) >= api.SerialIdleTimeout {
-			return api.Problemf(api.CodeGone, "the console session has ended after an hour without input; open it again")
+			return api.Problemf(api.CodeGone, "the serial console session has ended after an hour without input; open it again")
 		}
 		select {
 		case <-updates:

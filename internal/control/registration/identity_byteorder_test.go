@@ -37,8 +37,8 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 		if r := Must[api.Registration](t)(s.Registration.Registration(ctx, swapped(b).UUID)); r.ServerUUID != b.UUID || r.RootPassword == nil || len(r.Sysinfo) == 0 {
 			t.Errorf("looked up: %+v", r)
 		}
-		own := Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, swapped(b).UUID, api.TicketConsole))
-		if own.ServerUUID != b.UUID || string(own.Key) != string(Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, api.TicketConsole)).Key) {
+		own := Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, swapped(b).UUID, api.TicketLog))
+		if own.ServerUUID != b.UUID || string(own.Key) != string(Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, api.TicketLog)).Key) {
 			t.Errorf("ticket key of %s", own.ServerUUID)
 		}
 		if l := Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: swapped(b).UUID})); l.ServerUUID != b.UUID {

@@ -34,7 +34,7 @@ func TestMachineLifecycle(t *testing.T) {
 		if len(ns) != 1 || ns[0].ID != r.NodeID || ns[0].State != api.NodeInitializing || ns[0].Policy != api.PolicyInService {
 			t.Fatalf("nodes: %+v", ns)
 		}
-		for _, purpose := range []string{"console", "metadata", "move"} {
+		for _, purpose := range []string{"log", "metadata", "move"} {
 			if key := Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, api.TicketKind(purpose))).Key; len(key) != 32 {
 				t.Fatalf("%s key has %d bytes", purpose, len(key))
 			}

@@ -254,7 +254,7 @@ type TicketKey struct {
 	Key        []byte
 }
 
-// TicketKey decrypts one of a machine's ticket keys (console, metadata or move) so that
+// TicketKey decrypts one of a machine's ticket keys (log, metadata or move) so that
 // the caller can issue a ticket. The request is audited.
 func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, serverUUID string, kind api.TicketKind) (TicketKey, error) {
 	k := TicketKey{ServerUUID: serverUUID}

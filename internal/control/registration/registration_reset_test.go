@@ -45,7 +45,7 @@ func TestFactoryReset(t *testing.T) {
 		}
 		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
-		_, err = s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, api.TicketConsole)
+		_, err = s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, api.TicketLog)
 		WantCode(t, err, api.CodeConflict)
 
 		for i, now := range Must[[]api.BootRecord](t)(api.All(ctx, s.Netboot.BootRecords, api.BootFilter{})) {

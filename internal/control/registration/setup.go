@@ -109,7 +109,7 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 	for _, k := range []struct {
 		purpose string
 		key     *[]byte
-	}{{"console", &v.Tickets.Console}, {"metadata", &v.Tickets.Metadata}, {"move", &v.Tickets.Move}} {
+	}{{"log", &v.Tickets.Log}, {"metadata", &v.Tickets.Metadata}, {"move", &v.Tickets.Move}} {
 		if *k.key, err = t.Store.RandomBytes(32); err != nil {
 			return v, err
 		}

@@ -322,7 +322,7 @@ func TestRefreshCompletesSetup(t *testing.T) {
 		}
 		_, err = p.Admin.IssueTicket(p.Context(), m.UUID, api.TicketRequest{Kind: "root"})
 		p.WantProblem(err, api.CodeInvalid)
-		_, err = p.Admin.IssueTicket(p.Context(), m.UUID, api.TicketRequest{Kind: api.TicketConsole, Seconds: 61})
+		_, err = p.Admin.IssueTicket(p.Context(), m.UUID, api.TicketRequest{Kind: api.TicketLog, Seconds: 61})
 		p.WantProblem(err, api.CodeInvalid)
 		_, err = p.Admin.TransitionRegistration(p.Context(), m.UUID, "disable")
 		p.OK(err)

@@ -58,7 +58,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 			"poll token": reply.PollToken, "open poll token": open2.PollToken,
 			"approval code": strings.ReplaceAll(open2.ApprovalCode, "-", ""), "shown approval code": open2.ApprovalCode, "proof": proof,
 			"root password": "planted-shadow-hash", "bus password": "planted-bus-password", "master key": string(MasterKey),
-			"console key": string(k.Tickets.Console), "move key": string(k.Tickets.Move), "metadata key": string(k.Tickets.Metadata), "proof key": string(k.ProofKey),
+			"log key": string(k.Tickets.Log), "move key": string(k.Tickets.Move), "metadata key": string(k.Tickets.Metadata), "proof key": string(k.ProofKey),
 		}
 		haystacks := map[string]string{"the tables": DumpDB(t, RawDB(t, s))}
 		if !s.Shared() {
@@ -81,8 +81,8 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 			}
 		}
 		// With the master key, the ticket keys can still be read.
-		if got := Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, "console")).Key; !bytes.Equal(got, k.Tickets.Console) {
-			t.Error("the console key does not round-trip")
+		if got := Must[registration.TicketKey](t)(s.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, "log")).Key; !bytes.Equal(got, k.Tickets.Log) {
+			t.Error("the log key does not round-trip")
 		}
 		if s.Shared() {
 			return
@@ -92,7 +92,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer otherKeyStore.Close()
-		if _, err := otherKeyStore.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, "console"); err == nil {
+		if _, err := otherKeyStore.Registration.TicketKey(ctx, StartTime, Ada, b.UUID, "log"); err == nil {
 			t.Error("a different master key decrypted the ticket key")
 		}
 	})

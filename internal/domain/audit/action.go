@@ -42,7 +42,7 @@ var declarations = map[Effect]string{
 		deny_replica master_key_exposed rotate_master_key revoke_member remove label`,
 
 	KeepsAccess: `
-		create_key create_operator login refused issue_ticket read_logs open_console close_console
+		create_key create_operator login refused issue_ticket read_logs open_serial_console close_serial_console
 		backup archive_audit reencrypt rotate_ca resume_from_recovery hold accept_rollback
 		allow_replica deliver_master_key replica_revoked add test redeliver skip_archived
 

@@ -68,13 +68,13 @@ var phrases = map[string]string{
 	"rescue_off":               "rescue mode turned off",
 	"expire_rescue":            "rescue mode timed out",
 
-	"confirm_bmc":     "BMC confirmed",
-	"remove_bmc":      "BMC removed",
-	"set_ownership":   "marked as {ownership}",
-	"request_power":   "power {action} requested",
-	"power_succeeded": "power {action} done",
-	"power_failed":    "power {action} failed ({error}), requested",
-	"open_console":    "serial console opened",
+	"confirm_bmc":         "BMC confirmed",
+	"remove_bmc":          "BMC removed",
+	"set_ownership":       "marked as {ownership}",
+	"request_power":       "power {action} requested",
+	"power_succeeded":     "power {action} done",
+	"power_failed":        "power {action} failed ({error}), requested",
+	"open_serial_console": "serial console opened",
 
 	"pool_degraded":     "pool degraded",
 	"pool_recovered":    "pool recovered",
@@ -136,7 +136,7 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 		notable = c.Rollout == "" // otherwise they are steps of a reboot
 	case "override_budget":
 		notable = d.text("operation") != string(api.CommandReboot)
-	case "read_logs", "issue_ticket", "close_console", "adopt_disk", "machine_erasure_due":
+	case "read_logs", "issue_ticket", "close_serial_console", "adopt_disk", "machine_erasure_due":
 		notable = false
 	}
 	return cmp.Or(phrase, strings.ReplaceAll(typeOf(e)+" "+e.Action, "_", " ")), notable

@@ -181,11 +181,11 @@ func (d *Decision) whereToSet() string {
 func (d *Decision) loopHint() string {
 	switch d.Loop.Stage {
 	case Loader:
-		return "the firmware downloads the loader, but the loader sends no request; check the console, because Secure Boot rejects iPXE and revoked loaders, or try another boot mode (BIOS, UEFI, HTTP)"
+		return "the firmware downloads the loader, but the loader sends no request; check the screen, because Secure Boot rejects iPXE and revoked loaders, or try another boot mode (BIOS, UEFI, HTTP)"
 	case Start:
 		return "iPXE gets an address but never fetches the script; check that it can reach the booter's HTTP port"
 	}
-	return "the loader gets the script but fails to boot it; check the console, and that the image suits this machine"
+	return "the loader gets the script but fails to boot it; check the screen, and that the image suits this machine"
 }
 
 // affectsOnlyBoot reports whether r concerns only the boot files, so that an address

@@ -57,7 +57,7 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("No action needed: this booter runs in proxyDHCP mode. If the machine gets no address, check the site's DHCP server.", "")
 	},
 	boot.Looping.String(): func(c *diagnosis) {
-		c.adviseSilentLoader("Check the machine's console: the file it was served did not start.")
+		c.adviseSilentLoader("Check the machine's screen: the file it was served did not start.")
 		c.advise("The booter resumes serving after a pause. Assigning a new image or changing the record resets the count.", "muster boot show "+c.mac)
 	},
 	boot.NoImage.String(): func(c *diagnosis) {

@@ -191,7 +191,7 @@ func (c *diagnosis) checkRegistration() bool {
 			return false
 		}
 		c.setVerdict(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows an approval code that needs approval.", name))
-		c.advise("Read the code from its console and approve it.", "muster machine approve --code CODE")
+		c.advise("Read the code from its screen and approve it.", "muster machine approve --code CODE")
 	case api.Disabled:
 		if rebooted {
 			return false
@@ -237,7 +237,7 @@ func (c *diagnosis) checkRebootDuringSetup(name string) bool {
 				"The setup fails when the machine announces itself again, or at its deadline.",
 			name, display.Duration(c.Now.Sub(began)), display.Duration(c.Now.Sub(s.At))))
 		c.x.Since = &s.At
-		c.advise("If it does not announce itself within a few minutes, check its console and its power.", "")
+		c.advise("If it does not announce itself within a few minutes, check its screen and its power.", "")
 		c.advise("To approve it again before the deadline, cancel the setup.", "muster machine cancel-setup "+name)
 		return true
 	}
@@ -248,7 +248,7 @@ func (c *diagnosis) diagnoseSurveyFailure(name string) {
 	c.setVerdict(api.BootStuck, "survey_failed", fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. Setup cannot be approved without one. The booter retries about once a minute.",
 		name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
 	c.advise("Except on SmartOS, the survey runs muster-host. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster boot policy show")
-	c.advise("If the image is right, check the machine's console for errors of a disk or its controller. To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
+	c.advise("If the image is right, check the machine's screen for errors of a disk or its controller. To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
 }
 
 // bootedAfter reports whether the machine has started to boot since t. An invalid TFTP or
@@ -287,7 +287,7 @@ func (c *diagnosis) checkRestart(name string) {
 		if r.Install() != nil {
 			c.advise(diskBootAdvice, "")
 		} else {
-			c.advise("Check its console. Network boot must be first in its boot order.", "")
+			c.advise("Check its screen. Network boot must be first in its boot order.", "")
 		}
 	}
 	c.setVerdict(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, display.Duration(ago)))
@@ -347,12 +347,12 @@ func (c *diagnosis) checkLoop() bool {
 	c.x.Since = &first
 	switch stage {
 	case boot.Loader.String():
-		c.adviseSilentLoader("Either the loader does not start, or its DHCP request is not recognized as iPXE. Check the machine's console.")
+		c.adviseSilentLoader("Either the loader does not start, or its DHCP request is not recognized as iPXE. Check the machine's screen.")
 		c.advise("Check whether another DHCP server answers the loader.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	case boot.File.String():
-		c.advise("The machine loads the whole image and then restarts, so the kernel fails early. Check its console, or add a serial console.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
+		c.advise("The machine loads the whole image and then restarts, so the kernel fails early. Check its screen, or add a serial console.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.advise(c.loaderName()+" keeps restarting. The console shows the line that fails.", "")
+		c.advise(c.loaderName()+" keeps restarting. The screen shows the line that fails.", "")
 	}
 	return true
 }
@@ -413,11 +413,11 @@ func (c *diagnosis) diagnoseProgress() {
 		c.adviseTFTPLimits()
 	case s.Outcome == "client_error":
 		c.setStuck("transfer_client_error", fmt.Sprintf("The machine's download of %s over %s failed%s: %s.", s.Request, s.Via, describeBytesSent(s), s.Detail),
-			"Check its console. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
+			"Check its screen. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
 		c.adviseTFTPLimits()
 	case s.Outcome == "aborted" && quiet:
 		c.setStuck("loader_unasked", fmt.Sprintf("The machine asked for the size of %s, but never downloaded it.", s.Request),
-			"Check its console. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
+			"Check its screen. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
 		c.adviseTFTPLimits()
 	case s.Outcome == "failed":
 		c.setStuck("booter_failed", fmt.Sprintf("The booter failed to serve %s.", s.Request), "Check the booter's log.")
@@ -435,21 +435,21 @@ func (c *diagnosis) diagnoseProgress() {
 		c.advise("Some firmware receives only broadcasts, although it does not ask for them.", c.quirkCommand("broadcast=true"))
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
 		c.setStuck("loader_unasked", fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.", s.Loader),
-			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. If the console names another server (PXE-E32, PXE-E18), that server is also answering.")
+			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. If the screen names another server (PXE-E32, PXE-E18), that server is also answering.")
 		c.advise("Some firmware stops if the reply has PXE options. Try it without them.", c.quirkCommand("client=pxe,drop-option=60,drop-option=43"))
 	case s.Via == boot.DHCP.String():
 		c.setStuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
-			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The console shows the error.")
+			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The screen shows the error.")
 	case s.Stage == boot.Loader.String(), s.Stage == boot.Autoexec.String():
 		c.setVerdict(api.BootStuck, "loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request))
 		c.x.Since = new(s.At)
-		c.adviseSilentLoader("The loader may hang or have no driver for the NIC; check the console.")
+		c.adviseSilentLoader("The loader may hang or have no driver for the NIC; check the screen.")
 		c.adviseCapture()
 	case s.Stage == boot.Start.String() && c.usesGRUB():
 		c.setStuck("script_unasked", "GRUB loaded its configuration, but never requested its script over HTTP.",
-			"Allow TCP port 80 on the booter. The console shows the error.")
+			"Allow TCP port 80 on the booter. The screen shows the error.")
 	case s.Stage == boot.Start.String(), s.Stage == boot.Script.String():
-		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The "+c.loaderName()+" console shows the line at which it stopped.")
+		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The "+c.loaderName()+" screen shows the line at which it stopped.")
 	default:
 		c.diagnoseLoaded()
 	}
@@ -487,7 +487,7 @@ func (c *diagnosis) diagnoseLoaded() {
 		c.advise("Or enroll all new machines automatically.", "muster boot policy set --auto-enroll")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil:
 		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), display.Duration(c.age)),
-			"Check its console. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
+			"Check its screen. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
 		c.advise("Enable a serial console and restart it.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
 		c.setVerdict(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, display.Duration(c.age)))

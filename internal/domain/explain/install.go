@@ -60,7 +60,7 @@ func describeInterface(n *resource.Network, l resource.Link) string {
 	return strings.Join(parts, ", ")
 }
 
-const diskBootAdvice = "Check its console. Its system disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware."
+const diskBootAdvice = "Check its screen. Its system disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware."
 
 // checkSentToDisk diagnoses a machine with a cloud image whose last request was for its boot
 // script, and reports whether it did. No download follows that script.

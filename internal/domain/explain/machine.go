@@ -150,7 +150,7 @@ func (s *machineExplainer) describeTombstone() {
 func (s *machineExplainer) describePending(r *api.Registration) {
 	if r.ApprovalCodeExpires != nil {
 		s.addWait("waiting for an operator to approve its approval code, which expires at %s", formatTime(*r.ApprovalCodeExpires))
-		s.suggest("machine approve --code CODE", "approves it; the code is on its console")
+		s.suggest("machine approve --code CODE", "approves it; the code is on its screen")
 	} else {
 		s.addWait("its approval code has expired; run muster-host register on the machine to get a new one")
 	}

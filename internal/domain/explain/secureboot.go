@@ -54,9 +54,9 @@ func (c *diagnosis) adviseSilentLoader(general string) {
 	}
 	switch {
 	case boot.IsShim(s.Request):
-		c.advise("Shim never requested GRUB. If the console says Access Denied or Security Violation, the firmware does not trust Microsoft's UEFI CA for third parties, or has revoked this shim.", "")
+		c.advise("Shim never requested GRUB. If the screen says Access Denied or Security Violation, the firmware does not trust Microsoft's UEFI CA for third parties, or has revoked this shim.", "")
 	case boot.IsGRUB(s.Request):
-		c.advise("GRUB never requested its configuration. If the console says Verification failed or SBAT, shim has revoked this GRUB. If it shows a grub> prompt, the DHCP reply did not name the booter as the next server.", "")
+		c.advise("GRUB never requested its configuration. If the screen says Verification failed or SBAT, shim has revoked this GRUB. If it shows a grub> prompt, the DHCP reply did not name the booter as the next server.", "")
 	default:
 		c.adviseSignedChain(s) // first, because servers ship with Secure Boot on
 		c.advise(general, "")
@@ -102,7 +102,7 @@ func (c *diagnosis) checkRejectedKernel() bool {
 	}
 	c.setVerdict(api.BootLoop, "kernel_rejected", fmt.Sprintf("%s downloads the kernel again and again, but never the initrd, so it rejects the kernel.", c.loaderName()))
 	if c.usesGRUB() {
-		c.advise("If the console says bad shim signature, Debian did not sign this kernel, or has revoked it. Build a new image and assign it.", "muster image build")
+		c.advise("If the screen says bad shim signature, Debian did not sign this kernel, or has revoked it. Build a new image and assign it.", "muster image build")
 	} else {
 		c.advise("With Secure Boot on, an iPXE in the NIC's ROM cannot start Debian's kernel. Make it load shim.", c.quirkCommand("client=ipxe,treat-as=pxe"))
 	}

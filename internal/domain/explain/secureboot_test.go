@@ -25,7 +25,7 @@ func TestSignedChain(t *testing.T) {
 		"shim is rejected":         {[]api.BootStep{shim}, "loader_silent", "Microsoft's UEFI CA"},
 		"GRUB is rejected":         {[]api.BootStep{shim, grub}, "loader_silent", "shim has revoked this GRUB"},
 		"HTTP is blocked":          {[]api.BootStep{shim, grub, config}, "script_unasked", "TCP port 80"},
-		"the script stops":         {[]api.BootStep{shim, grub, config, script}, "script_silent", "The GRUB console"},
+		"the script stops":         {[]api.BootStep{shim, grub, config, script}, "script_silent", "The GRUB screen"},
 		"the kernel is rejected":   {[]api.BootStep{shim, grub, config, script, size, kernel, script, size, kernel}, "kernel_rejected", "bad shim signature"},
 		"the booter then pauses":   {[]api.BootStep{shim, grub, config, script, kernel, script, kernel, paused}, "kernel_rejected", "bad shim signature"},
 		"the size is asked first":  {[]api.BootStep{shim, grub, config, script, size, kernel}, "no_announce", ""},

@@ -204,7 +204,7 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	boot, want := &n.in.Boot, entry.Image
 	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
 	case !returned && b.isOverdue(entry):
-		b.fail(entry, "it did not return within %v; check its console and power-cycle it", b.r.Deadline())
+		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
 	case !returned:
 		b.wait(entry, "has not returned from its reboot yet")
 	case want.Digest == "" || boot.Running.Digest == want.Digest:

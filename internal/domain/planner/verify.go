@@ -183,7 +183,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		return ""
 	case n.in.Disconnected && revert > 0:
 		if p.hasPassed(v.StartedAt.Add(revert)) && p.hasPassed(n.in.LastContact.Add(revert)) {
-			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; check its console", revert)
+			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; check its screen", revert)
 		}
 	case n.in.Disconnected:
 		if limit := min(deadline, disconnectTimeout); p.hasPassed(v.StartedAt.Add(limit)) && p.hasPassed(n.in.LastContact.Add(limit)) {

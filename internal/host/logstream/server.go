@@ -113,8 +113,8 @@ func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
 // read verifies a stream's request and fills its queue.
 func (s *Server) read(ctx context.Context, t *stream, c setup.Credential, now time.Time) error {
 	r := t.request
-	if _, _, err := ticket.Verify(consoleKey(c), api.TicketConsole, c.ServerUUID, r.Ticket, now); err != nil {
-		return fmt.Errorf("its agent rejected the console ticket at %s: %w", now.UTC().Format(time.RFC3339), err)
+	if _, _, err := ticket.Verify(logKey(c), api.TicketLog, c.ServerUUID, r.Ticket, now); err != nil {
+		return fmt.Errorf("its agent rejected the log ticket at %s: %w", now.UTC().Format(time.RFC3339), err)
 	}
 	sources, err := s.openSources(r.Sources)
 	if err != nil {
@@ -151,11 +151,11 @@ func (s *Server) openSources(refs []resource.Ref) ([]Source, error) {
 	return s.open(refs), nil
 }
 
-// consoleKey returns the key that signs log requests for the machine. Only a setup
+// logKey returns the key that signs log requests for the machine. Only a setup
 // delivers ticket keys.
-func consoleKey(c setup.Credential) []byte {
-	if len(c.Tickets.Console) > 0 {
-		return c.Tickets.Console
+func logKey(c setup.Credential) []byte {
+	if len(c.Tickets.Log) > 0 {
+		return c.Tickets.Log
 	}
 	hash := sha256.Sum256([]byte(c.APIKey))
 	return ticket.DeriveKey(hash[:])

@@ -70,7 +70,7 @@ type fixture struct {
 func runFixture(t *testing.T, sources []*fakeSource, test func(*fixture)) {
 	testbed.Synctest(t, func(t *testing.T) {
 		f := &fixture{T: t, uploads: make(chan api.LogUpload), gone: make(chan struct{}),
-			credential: setup.Credential{ServerUUID: "m1", APIKey: "key", Tickets: setup.TicketKeys{Console: bytes.Repeat([]byte{1}, 32)}}}
+			credential: setup.Credential{ServerUUID: "m1", APIKey: "key", Tickets: setup.TicketKeys{Log: bytes.Repeat([]byte{1}, 32)}}}
 		var all []Source
 		for _, s := range sources {
 			s.live, all = make(chan string), append(all, s)
@@ -108,7 +108,7 @@ func (f *fixture) mint(key []byte, kind api.TicketKind, machine string, age time
 
 func (f *fixture) start(r api.LogRequest) {
 	if r.ID = "s1"; r.Ticket == "" {
-		r.Ticket = f.mint(f.credential.Tickets.Console, api.TicketConsole, "m1", 0)
+		r.Ticket = f.mint(f.credential.Tickets.Log, api.TicketLog, "m1", 0)
 	}
 	f.server.Start(api.LinkResponse{Logs: []api.LogRequest{r, r}, Time: controlPlaneTime}, f.credential, f) // a repeated request starts no second stream
 }
@@ -177,14 +177,14 @@ func TestFailedSource(t *testing.T) {
 func TestInvalidRequestReadsNothing(t *testing.T) {
 	source := &fakeSource{past: linesAt(1)}
 	runFixture(t, []*fakeSource{source}, func(f *fixture) {
-		key := f.credential.Tickets.Console
-		derived := consoleKey(setup.Credential{APIKey: f.credential.APIKey})
+		key := f.credential.Tickets.Log
+		derived := logKey(setup.Credential{APIKey: f.credential.APIKey})
 		for want, r := range map[string]api.LogRequest{
-			"not signed with":      {Ticket: f.mint(derived, api.TicketConsole, "m1", 0)},
-			"for machine m1":       {Ticket: f.mint(key, api.TicketConsole, "m2", 0)},
-			"not a console ticket": {Ticket: f.mint(key, api.TicketMove, "m1", 0)},
-			"expired":              {Ticket: f.mint(key, api.TicketConsole, "m1", 2*time.Minute)},
-			"invalid service":      {Sources: []resource.Ref{"service:--file=/etc/shadow"}},
+			"not signed with":  {Ticket: f.mint(derived, api.TicketLog, "m1", 0)},
+			"for machine m1":   {Ticket: f.mint(key, api.TicketLog, "m2", 0)},
+			"not a log ticket": {Ticket: f.mint(key, api.TicketMove, "m1", 0)},
+			"expired":          {Ticket: f.mint(key, api.TicketLog, "m1", 2*time.Minute)},
+			"invalid service":  {Sources: []resource.Ref{"service:--file=/etc/shadow"}},
 		} {
 			if u, _ := f.read(r); !strings.Contains(u.Error, want) || source.tails > 0 {
 				f.Errorf("got error %q after %d reads, want %q", u.Error, source.tails, want)

@@ -34,7 +34,7 @@ const CredentialPath = "var/muster-host/credential"
 
 // TicketKeys are a node's three HS256 keys for signing access tickets, 32 bytes each.
 type TicketKeys struct {
-	Console  []byte `json:"console"`
+	Log      []byte `json:"log"`
 	Metadata []byte `json:"metadata"`
 	Move     []byte `json:"move"`
 }

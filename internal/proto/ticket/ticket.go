@@ -20,12 +20,12 @@ import (
 
 // MaxTTL is the maximum lifetime of each kind of ticket.
 var MaxTTL = map[api.TicketKind]time.Duration{
-	api.TicketConsole:  time.Minute,
+	api.TicketLog:      time.Minute,
 	api.TicketMetadata: 6 * time.Hour,
 	api.TicketMove:     10 * time.Minute,
 }
 
-// DeriveKey returns the console key of a machine that was enrolled without a setup, and
+// DeriveKey returns the log key of a machine that was enrolled without a setup, and
 // so received no ticket keys. agentKeyHash is the SHA-256 hash of its agent key, which is
 // all that the control plane stores. Because that hash is not encrypted, the result is
 // good only for requests that also arrive over the agent's link.

@@ -44,7 +44,7 @@ func TestVerify(t *testing.T) {
 		{"good until the end", good, api.TicketMetadata, now.Add(time.Minute), ""},
 		{"expired", good, api.TicketMetadata, now.Add(2 * time.Minute), "expired at 2026-11-30T12:01:00Z"},
 		{"from the future", good, api.TicketMetadata, now.Add(-time.Hour), "issued in the future"},
-		{"another kind", good, api.TicketConsole, now, "not a console ticket"},
+		{"another kind", good, api.TicketLog, now, "not a log ticket"},
 		{"another machine", mint(t, key, api.TicketMetadata, other), api.TicketMetadata, now, "not a metadata ticket for machine " + uuid},
 		{"another key", mint(t, bytes.Repeat([]byte{8}, 32), api.TicketMetadata, uuid), api.TicketMetadata, now, "not signed with this machine's"},
 		{"no algorithm", none + "." + parts[1] + ".", api.TicketMetadata, now, "not signed with this machine's"},

@@ -12,7 +12,7 @@ func TestSerialConsole(t *testing.T) {
 	f := startFleet(t, 187, dev.Config{})
 	machine := ipmisim.AddMachine(t, f.admin, "web1")
 	b := f.openBrowser(t)
-	b.open("/machines/" + machine + "/console")
+	b.open("/machines/" + machine + "/serial-console")
 	b.waitUntil("%s", css(".serial [name=connect]:enabled"))
 	b.click(control("Connect"))
 	b.waitForText(".serial [role=status]", "Connected.")
