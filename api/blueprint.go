@@ -185,11 +185,11 @@ type BlueprintPlacement struct {
 	AbandonedFor int64 `json:"abandoned_for_version,omitempty"`
 	// AbandonedPath means that an operator lets the placement get Inputs that change the path of its data.
 	AbandonedPath bool `json:"abandoned_path,omitempty"`
-	// Drain, StopCheck and Forget are the module commands that the planner is waiting for. Like
+	// Evacuation, StopCheck and Forget are the module commands that the planner is waiting for. Like
 	// Unverified, they must not be modified.
-	Drain     *Drain     `json:"drain,omitempty"`
-	StopCheck *StopCheck `json:"stop_check,omitempty"`
-	Forget    *Forget    `json:"forget,omitempty"`
+	Evacuation *Evacuation `json:"evacuation,omitempty"`
+	StopCheck  *StopCheck  `json:"stop_check,omitempty"`
+	Forget     *Forget     `json:"forget,omitempty"`
 }
 
 // A PhaseProgress times a placement's stay in a transitional phase.

@@ -7,7 +7,7 @@ import (
 
 // ClaimService manages workload claims, by which other schedulers (Kubernetes, Nomad, a
 // VM manager) record that they still need a node or disk. They are unrelated to the
-// approval codes used for enrollment. Quiescing and graceful removal ask each claim to
+// approval codes used for enrollment. Draining and graceful removal ask each claim to
 // drain and wait for it; an expunge does not wait.
 //
 // Only the caller that created a claim can renew or release it. A claim that is not
@@ -128,7 +128,7 @@ func (c Claim) Deadline(now time.Time) time.Time {
 	return c.ExpiresAt
 }
 
-// Live reports whether the workload claim still blocks quiescing and removal of its
+// Live reports whether the workload claim still blocks the drain and removal of its
 // node or disk.
 func (c Claim) Live() bool { return c.State != ClaimReleased }
 

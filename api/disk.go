@@ -179,7 +179,7 @@ type NodeDisk struct {
 	Replaces string `json:"replaces,omitempty"`
 	// NodeName is the hostname or else the serial number of the node. Only lists set it.
 	NodeName string `json:"node_name,omitempty"`
-	// HandOvers lists its placements that are being drained or forgotten. Only lists set it.
+	// HandOvers lists its placements that are being evacuated or forgotten. Only lists set it.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
 

@@ -6,10 +6,10 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Drain records that a placement is leaving for good, or was until recently.
-type Drain struct {
-	StartedAt time.Time `json:"started_at"` // of the drain, or of its cancellation
-	// Request is the resource.TaskID.Request of the module's drain or cancel command. It is 0
+// An Evacuation records that a placement is leaving for good, or was until recently.
+type Evacuation struct {
+	StartedAt time.Time `json:"started_at"` // of the evacuation, or of its cancellation
+	// Request is the resource.TaskID.Request of the module's evacuate or cancel command. It is 0
 	// until the agent can be asked.
 	Request  int64 `json:"request,omitempty"`
 	Canceled bool  `json:"canceled,omitempty"`
@@ -46,7 +46,7 @@ type Forget struct {
 // A TaskResult is the latest result of a resource.Task.
 type TaskResult struct {
 	resource.TaskID
-	// OK is true if the command succeeded. For drain and ok_to_stop, the agent withdraws it
+	// OK is true if the command succeeded. For evacuate and ok_to_stop, the agent withdraws it
 	// unless the command keeps succeeding.
 	OK bool `json:"ok"`
 	// Output is the last line that the command printed, or else why it failed.
@@ -62,14 +62,14 @@ const StallTime = 2 * time.Minute
 type HandOverStep string
 
 const (
-	HandOverDraining   HandOverStep = "draining"   // the drain command has yet to succeed
-	HandOverDrained    HandOverStep = "drained"    // it succeeds, and the placement has yet to stop
+	HandOverEvacuating HandOverStep = "evacuating" // the evacuate command has yet to succeed
+	HandOverEvacuated  HandOverStep = "evacuated"  // it succeeds, and the placement has yet to stop
 	HandOverCanceling  HandOverStep = "canceling"  // the cancel command has yet to succeed
 	HandOverForgetting HandOverStep = "forgetting" // the forget command has yet to succeed
 )
 
 // HandOverSteps lists every step.
-var HandOverSteps = []HandOverStep{HandOverDraining, HandOverDrained, HandOverCanceling, HandOverForgetting}
+var HandOverSteps = []HandOverStep{HandOverEvacuating, HandOverEvacuated, HandOverCanceling, HandOverForgetting}
 
 // A HandOverStatus is the progress of a placement that is leaving, or that has gone and is not
 // forgotten yet.
@@ -88,7 +88,7 @@ type HandOverStatus struct {
 	Stalled bool `json:"stalled,omitempty"`
 }
 
-// Summary returns the step and its progress, as in "draining: 12 objects left".
+// Summary returns the step and its progress, as in "evacuating: 12 objects left".
 func (h HandOverStatus) Summary() string {
 	text := string(h.Step)
 	if h.Stalled {

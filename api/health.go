@@ -20,7 +20,7 @@ type FleetHealth struct {
 	Modules    map[string]ModuleStatus    `json:"modules"`    // desired modules, by name
 	Nodes      map[string]NodeStatus      `json:"nodes"`      // by node ID; excludes decommissioned nodes
 	Placements map[string]PlacementStatus `json:"placements"` // by placement ID; excludes ended placements
-	// HandOvers lists the placements that are being drained or forgotten.
+	// HandOvers lists the placements that are being evacuated or forgotten.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 	// LeftBehind lists the data that ended placements have left, until it is released.
 	LeftBehind []PlacementData `json:"left_behind,omitempty"`

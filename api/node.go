@@ -147,7 +147,7 @@ const (
 // NodePolicies lists every policy.
 var NodePolicies = []NodePolicy{PolicyInService, PolicyNoProvision, PolicyQuiesce, PolicyGracefulRemove, PolicyExpunged}
 
-// Describe returns a predicate for messages, as in "node web1 has policy quiesce".
+// Describe returns a predicate for messages, as in "node web1 is expunged".
 func (p NodePolicy) Describe() string {
 	if p == PolicyExpunged {
 		return "is expunged"
@@ -256,7 +256,7 @@ type NodeDetail struct {
 	Health []PlacementHealth `json:"health,omitempty"`
 	// Stopped lists the IDs of its placements that are declared as stopped and were read back as stopped.
 	Stopped []string `json:"stopped,omitempty"`
-	// HandOvers lists its placements that are being drained or forgotten.
+	// HandOvers lists its placements that are being evacuated or forgotten.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 	// LeftBehind lists the data that ended placements have left on it.
 	LeftBehind []PlacementData `json:"left_behind,omitempty"`

@@ -134,7 +134,7 @@ type PlacementDetail struct {
 	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
 	DNS    DNSStatus        `json:"dns,omitempty"` // as in PlacementStatus
-	// HandOver is set while the placement is being drained or forgotten.
+	// HandOver is set while the placement is being evacuated or forgotten.
 	HandOver *HandOverStatus `json:"hand_over,omitempty"`
 	// Hooks lists the hook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`

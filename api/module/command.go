@@ -30,7 +30,7 @@ func (c Command) Fill(value Value) ([]string, error) {
 
 // Commands holds the commands of a module. Those that it lacks are nil.
 type Commands struct {
-	Health, OKToStop, Drain, Cancel, Forget Command
+	Health, OKToStop, Evacuate, Cancel, Forget Command
 }
 
 // Commands returns the commands of m, which may be nil.
@@ -39,26 +39,26 @@ func (m *Module) Commands() (c Commands) {
 		c.Health, c.OKToStop = m.Health.Command, m.Health.OKToStop
 	}
 	if m != nil && m.HandOver != nil {
-		c.Drain, c.Cancel, c.Forget = m.HandOver.Drain, m.HandOver.Cancel, m.HandOver.Forget
+		c.Evacuate, c.Cancel, c.Forget = m.HandOver.Evacuate, m.HandOver.Cancel, m.HandOver.Forget
 	}
 	return c
 }
 
 // commandFields names the results of Commands.all.
-var commandFields = []string{"health.command", "health.ok_to_stop", "hand_over.drain", "hand_over.cancel", "hand_over.forget"}
+var commandFields = []string{"health.command", "health.ok_to_stop", "hand_over.evacuate", "hand_over.cancel", "hand_over.forget"}
 
 func (c Commands) all() []Command {
-	return []Command{c.Health, c.OKToStop, c.Drain, c.Cancel, c.Forget}
+	return []Command{c.Health, c.OKToStop, c.Evacuate, c.Cancel, c.Forget}
 }
 
 // HasCommands reports whether m, which may be nil, has any command.
 func (m *Module) HasCommands() bool {
 	c := m.Commands()
-	return len(c.Health)+len(c.OKToStop)+len(c.Drain)+len(c.Cancel)+len(c.Forget) > 0
+	return len(c.Health)+len(c.OKToStop)+len(c.Evacuate)+len(c.Cancel)+len(c.Forget) > 0
 }
 
-// Drains reports whether a placement of m, which may be nil, must be drained before it is removed.
-func (m *Module) Drains() bool { return len(m.Commands().Drain) > 0 }
+// Evacuates reports whether a placement of m, which may be nil, must be evacuated before it is removed.
+func (m *Module) Evacuates() bool { return len(m.Commands().Evacuate) > 0 }
 
 // HasMoveResources reports whether m, which may be nil, declares other resources during a live move.
 func (m *Module) HasMoveResources() bool {
@@ -78,14 +78,14 @@ func (m *Module) checkCommands(report reportFunc) {
 			report(commandFields[i], "%v", err)
 		}
 	}
-	if commands.Cancel != nil && commands.Drain == nil {
-		report("hand_over.cancel", "undoes a drain, so it requires hand_over.drain")
+	if commands.Cancel != nil && commands.Evacuate == nil {
+		report("hand_over.cancel", "undoes an evacuation, so it requires hand_over.evacuate")
 	}
-	if commands.Drain != nil && m.Base {
-		report("hand_over.drain", "a base module cannot hold data")
+	if commands.Evacuate != nil && m.Base {
+		report("hand_over.evacuate", "a base module cannot hold data")
 	}
-	if m.HandOver != nil && !m.HasMoveResources() && commands.Drain == nil && commands.Cancel == nil && commands.Forget == nil {
-		report("hand_over", "must have drain, forget, or leaving and arriving")
+	if m.HandOver != nil && !m.HasMoveResources() && commands.Evacuate == nil && commands.Cancel == nil && commands.Forget == nil {
+		report("hand_over", "must have evacuate, forget, or leaving and arriving")
 	}
 }
 

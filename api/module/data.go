@@ -12,12 +12,12 @@ import (
 
 // HoldsData reports whether the placements of m keep data that would be missed. A writable mount, a
 // disk and a guest's disk are data unless they are marked disposable. So is a durable disk, and
-// whatever a caught_up check or a drain command looks after. m may be nil.
+// whatever a caught_up check or an evacuate command looks after. m may be nil.
 func (m *Module) HoldsData() bool { return m != nil && (m.ChecksCopies() || m.anyStore(nil)) }
 
 // ChecksCopies reports whether m, which may be nil, has its own way to show that other placements
 // have a placement's data.
-func (m *Module) ChecksCopies() bool { return m.ChecksCatchUp() || m.Drains() }
+func (m *Module) ChecksCopies() bool { return m.ChecksCatchUp() || m.Evacuates() }
 
 // ChecksCatchUp reports whether m, which may be nil, has a caught_up check.
 func (m *Module) ChecksCatchUp() bool { return m != nil && m.Health != nil && m.Health.CaughtUp != "" }

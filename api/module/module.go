@@ -142,10 +142,10 @@ type HandOver struct {
 	// live move. Afterwards the destination gets the module's regular resources.
 	Leaving  []resource.Resource `json:"leaving,omitempty"`
 	Arriving []resource.Resource `json:"arriving,omitempty"`
-	// Drain is repeated while a running placement leaves for good. It starts the drain, and
+	// Evacuate is repeated while a running placement leaves for good. It starts the evacuation, and
 	// succeeds once the application is safe without the placement.
-	Drain Command `json:"drain,omitempty"`
-	// Cancel is repeated after a drain was canceled, until it succeeds.
+	Evacuate Command `json:"evacuate,omitempty"`
+	// Cancel is repeated after an evacuation was canceled, until it succeeds.
 	Cancel Command `json:"cancel,omitempty"`
 	// Forget runs beside one surviving placement for each that has gone for good, until it
 	// succeeds.

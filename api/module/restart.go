@@ -52,7 +52,7 @@ func (m *Module) RequiredLabels() (keys []string) {
 
 // SameWorkload reports whether m and o run the same thing, and differ at most in where
 // it is placed and how it is changed. Switching between them restarts nothing, so a faulty
-// drain or ok_to_stop command cannot block its own correction.
+// evacuate or ok_to_stop command cannot block its own correction.
 func (m *Module) SameWorkload(o *Module) bool {
 	workload := func(m *Module) *Module {
 		w := &Module{Requests: m.Requests, Ports: m.Ports, DNS: m.DNS, Overlay: m.Overlay, Resources: m.Resources}

@@ -8,7 +8,8 @@ import (
 )
 
 // Digests returns a hash of each resource, by Ref, and of each value, by value:NAME, and a key
-// drain:NAME for each placement that is draining. Secrets can be guessed from these hashes, so treat them as secrets.
+// evacuation:NAME for each placement that is evacuating. Secrets can be guessed from these hashes,
+// so treat them as secrets.
 func (d Declaration) Digests() map[string]string {
 	all := make(map[string]string, len(d.Resources)+len(d.Values))
 	for i := range d.Resources {
@@ -20,8 +21,8 @@ func (d Declaration) Digests() map[string]string {
 		all[string(d.Resources[i].Ref())] = digest
 	}
 	for _, c := range d.Commands {
-		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return t.Kind == TaskDrain }) {
-			all["drain:"+c.Name] = Hash(c.ID) // a drain that the database has lost would never be undone
+		if slices.ContainsFunc(c.Tasks, func(t Task) bool { return t.Kind == TaskEvacuate }) {
+			all["evacuation:"+c.Name] = Hash(c.ID) // an evacuation that the database has lost would never be undone
 		}
 	}
 	for name, value := range d.Values {

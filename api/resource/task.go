@@ -18,7 +18,7 @@ type TaskKind string
 
 const (
 	TaskOKToStop TaskKind = "ok_to_stop"
-	TaskDrain    TaskKind = "drain"
+	TaskEvacuate TaskKind = "evacuate"
 	TaskCancel   TaskKind = "cancel"
 	TaskForget   TaskKind = "forget"
 )

@@ -19,7 +19,7 @@ const (
 	withdrawnTaskGrace = 5 * time.Second
 )
 
-// A taskRunner runs the drain, cancel, forget and ok_to_stop commands of modules in the
+// A taskRunner runs the evacuate, cancel, forget and ok_to_stop commands of modules in the
 // background. It sets no timer while the declaration has none.
 type taskRunner struct {
 	monitor *monitor

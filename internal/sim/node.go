@@ -76,7 +76,7 @@ type Node struct {
 	// OnTask, if set, is called after each run of a module command.
 	OnTask func(*agent.Task, agent.TaskOutcome)
 
-	drains map[string]time.Time // when each placement's drain began
+	evacuations map[string]time.Time // when each placement's evacuation began
 }
 
 // A Hypervisor runs and migrates simulated guests. Package hypervisor implements it.

@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// DrainTime is how long a simulated drain takes.
-const DrainTime = 20 * time.Second
+// EvacuationTime is how long a simulated evacuation takes.
+const EvacuationTime = 20 * time.Second
 
 // FailingProgram is the module command that never succeeds on a simulated node, so that users can
 // try a stall or a refusal.
@@ -25,21 +25,21 @@ func (l *Session) RunTasks() (ran bool) {
 	return ran
 }
 
-// runTask simulates a module command. Only a drain takes time.
+// runTask simulates a module command. Only an evacuation takes time.
 func (n *Node) runTask(t *agent.Task, now time.Time) agent.TaskOutcome {
 	o := runCommand(t.Command)
 	switch {
 	case !o.OK:
 	case t.Kind == resource.TaskCancel:
-		delete(n.drains, t.Placement)
-	case t.Kind == resource.TaskDrain:
-		if n.drains == nil {
-			n.drains = map[string]time.Time{}
+		delete(n.evacuations, t.Placement)
+	case t.Kind == resource.TaskEvacuate:
+		if n.evacuations == nil {
+			n.evacuations = map[string]time.Time{}
 		}
-		if n.drains[t.Placement].IsZero() {
-			n.drains[t.Placement] = now
+		if n.evacuations[t.Placement].IsZero() {
+			n.evacuations[t.Placement] = now
 		}
-		done := min(100*now.Sub(n.drains[t.Placement])/DrainTime, 100)
+		done := min(100*now.Sub(n.evacuations[t.Placement])/EvacuationTime, 100)
 		o = agent.TaskOutcome{OK: done == 100, Output: fmt.Sprintf("%d%% of the data has moved", done)}
 	}
 	if n.OnTask != nil {

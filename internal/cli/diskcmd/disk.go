@@ -55,7 +55,7 @@ func diskRemove(a *cmdutil.App) *cobra.Command {
 data stays readable without it. If the pool would lose redundancy, the command shows
 the effect and asks for the disk's serial number; --yes then requires --serial. To
 swap in another disk instead, use "muster disk replace".`,
-		"will be removed once it is drained", func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
+		"will be removed once it is evacuated", func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
 			cost, err := poolRemovalCost(c.Context(), f, d)
 			if err != nil {
 				return err

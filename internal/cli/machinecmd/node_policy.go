@@ -40,8 +40,8 @@ func nodeUncordon(a *cmdutil.App) *cobra.Command {
 }
 
 func nodeRemove(a *cmdutil.App) *cobra.Command {
-	return nodeTransitionCmd(a, "graceful-remove", "Drain a node, then remove it from the fleet",
-		`Drain a node, then remove it from the fleet. Once it is empty, the node and its disks
+	return nodeTransitionCmd(a, "graceful-remove", "Evacuate a node, then remove it from the fleet",
+		`Evacuate a node, then remove it from the fleet. Once it is empty, the node and its disks
 are decommissioned, its key is revoked and its boot records are no longer served. A
 node with no placements or claims is removed immediately. Until then, uncordon cancels
 the removal.
@@ -53,7 +53,7 @@ command.
 With --keep-boot-records, the machine still boots its image at its address, without a
 root password. It is not a fleet member, and its disks are not touched until a factory
 reset and a new approval.`,
-		"will be removed once it is drained", "the node will leave the fleet as soon as it has no placements",
+		"will be removed once it is evacuated", "the node will leave the fleet as soon as it has no placements",
 		trait.Destructive|trait.SerialConditional|trait.Async|trait.Disruptive|trait.ImpactChecked|trait.Removal)
 }
 

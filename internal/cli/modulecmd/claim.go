@@ -20,7 +20,7 @@ import (
 func claimCmd(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("claim", "Manage workload claims, which other schedulers hold on nodes and disks",
 		`A claim records that another scheduler, such as Kubernetes, Nomad or a VM manager,
-still uses a node or disk. Quiescing, gracefully removing or retiring a node, and
+still uses a node or disk. Draining, gracefully removing or retiring a node, and
 removing a disk, all wait for its claims to end. Those claims become "draining", which
 tells their holders to move their workloads. A factory reset is refused while the node
 has claims. Expunging does not wait for claims.

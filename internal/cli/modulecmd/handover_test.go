@@ -8,10 +8,10 @@ import (
 	"muster.internal/internal/cli/clitest"
 )
 
-// TestDrainHowTo runs the console blocks of the guide, and waits for the output that they show.
-func TestDrainHowTo(t *testing.T) {
+// TestEvacuationHowTo runs the console blocks of the guide, and waits for the output that they show.
+func TestEvacuationHowTo(t *testing.T) {
 	t.Parallel()
-	page := clitest.ReadPage(t, "how-to/drain-data.md")
+	page := clitest.ReadPage(t, "how-to/evacuate-data.md")
 	f := clitest.StartNodes(t, 1)
 	file := f.WriteFile("relay.yaml", page.Blocks("yaml")[0])
 	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
@@ -22,10 +22,10 @@ func TestDrainHowTo(t *testing.T) {
 		}
 		f.Eventually(command, "(?m)^"+strings.ReplaceAll(regexp.QuoteMeta(output), `\.\.\.`, ".*")+"$")
 		if strings.HasPrefix(command, "machine show") {
-			f.Succeed("module placements", `(?m)^relay-\w+: draining: \d+% of the data has moved$`)
+			f.Succeed("module placements", `(?m)^relay-\w+: evacuating: \d+% of the data has moved$`)
 		}
 	}
-	// A retiring agent removes everything, so it must not get the command before the drain is over.
+	// A retiring agent removes everything, so it must not get the command before the evacuation is over.
 	f.Succeed("machine retire web1 --yes --serial SIM00001")
-	f.Eventually("machine show web1", `(?s)pending command.*not delivered yet.*draining: \d+%`)
+	f.Eventually("machine show web1", `(?s)pending command.*not delivered yet.*evacuating: \d+%`)
 }

@@ -230,7 +230,7 @@ func formatPlacementHealth(a *cmdutil.App, s api.PlacementStatus) cmdutil.Styled
 	return text
 }
 
-// PrintHandOvers prints the progress of placements that are being drained or forgotten.
+// PrintHandOvers prints the progress of placements that are being evacuated or forgotten.
 func PrintHandOvers(a *cmdutil.App, w io.Writer, all ...api.HandOverStatus) {
 	for _, h := range all {
 		fmt.Fprintf(w, "%s on %s, started %s: %s\n", display.Clean(h.Name), display.Clean(h.NodeName), a.RelativeTime(&h.Since), display.Clean(h.Summary()))

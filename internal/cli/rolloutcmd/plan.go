@@ -27,12 +27,12 @@ type whatIfOption struct {
 
 var whatIfOptions = []whatIfOption{
 	{"expunge", "MACHINE", "expunge a node and lose its placements", nodeWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteNodes, "expunge")},
-	{"remove", "MACHINE", "drain and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "remove")},
+	{"remove", "MACHINE", "evacuate and remove a node", nodeWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteNodes, "remove")},
 	{"drain", "MACHINE", "drain a node for maintenance", nodeWhatIf(lifecycle.Quiesce), cmdutil.ForVerb(cmdutil.CompleteNodes, "drain")},
 	{"cordon", "MACHINE", "stop placing new work on a node", nodeWhatIf(lifecycle.NoProvision), cmdutil.ForVerb(cmdutil.CompleteNodes, "cordon")},
 	{"uncordon", "MACHINE", "return a node to service", nodeWhatIf(lifecycle.Resume), cmdutil.ForVerb(cmdutil.CompleteNodes, "uncordon")},
 	{"expunge-disk", "DISK", "expunge a disk and lose its data", diskWhatIf(lifecycle.Expunge), cmdutil.ForVerb(cmdutil.CompleteDisks, "expunge")},
-	{"remove-disk", "DISK", "drain and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "remove")},
+	{"remove-disk", "DISK", "evacuate and remove a disk", diskWhatIf(lifecycle.GracefulRemove), cmdutil.ForVerb(cmdutil.CompleteDisks, "remove")},
 	{"add-module", "FILE", "add a module version", func(a *cmdutil.App, _ context.Context, _ cmdutil.Fleet, ref string) (api.WhatIf, error) {
 		m, _, err := a.ReadModule(ref)
 		return api.WhatIf{AddModules: []module.Module{m}}, err

@@ -130,7 +130,7 @@ var nodeActions = []machineAction{
 		action:  action{ID: "node-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.GracefulRemove),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Title, d.Text = "Remove", "The node is drained. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service."
+			d.Title, d.Text = "Remove", "The node is evacuated. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service."
 			// Only needed for the warning, and many nodes have no declaration.
 			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
 				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "First, " + explain.OwnRemoval + "."})

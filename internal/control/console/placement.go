@@ -54,7 +54,7 @@ func placementHealth(s api.PlacementStatus) value {
 	return badge(s.Health).withDetail(cmp.Or(s.HandOver, s.Reason))
 }
 
-// handOverNotices returns a notice for each placement that is being drained or forgotten.
+// handOverNotices returns a notice for each placement that is being evacuated or forgotten.
 func handOverNotices(all ...api.HandOverStatus) (notices []component) {
 	for _, h := range all {
 		n := notice{Tone: display.Busy, Title: h.Name, Text: h.Summary(), Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))}}

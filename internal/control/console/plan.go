@@ -165,9 +165,9 @@ var whatIfKinds = []whatIfKind{
 	{"drain", "Drain a node for maintenance", lifecycle.Quiesce, askForNode},
 	{"cordon", "Stop placing new work on a node", lifecycle.NoProvision, askForNode},
 	{"uncordon", "Return a node to service", lifecycle.Resume, askForNode},
-	{"remove", "Drain and remove a node", lifecycle.GracefulRemove, askForNode},
+	{"remove", "Evacuate and remove a node", lifecycle.GracefulRemove, askForNode},
 	{"expunge", "Expunge a node and lose its placements", lifecycle.Expunge, askForNode},
-	{"remove-disk", "Drain and remove a disk", lifecycle.GracefulRemove, askForDisk},
+	{"remove-disk", "Evacuate and remove a disk", lifecycle.GracefulRemove, askForDisk},
 	{"expunge-disk", "Expunge a disk and lose its data", lifecycle.Expunge, askForDisk},
 	{"add-module", "Add a module version", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
 		m := d.moduleField("")

@@ -185,7 +185,7 @@ func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
 	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan func(...any) error) error {
 		var name, module, id string
 		err := scan(&name, &module, &id)
-		reason = "module " + module + " is placed on it (" + id + "); drain it first (muster disk remove)"
+		reason = "module " + module + " is placed on it (" + id + "); evacuate it first (muster disk remove)"
 		return err
 	})
 	return reason, err

@@ -24,7 +24,7 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	all := planner.Releasable(in, module, r)
 	if len(all) == 0 && r.Placement != "" {
 		return result, api.Problemf(api.CodeConflict, "cannot release the data of placement %.64q: it is no placement of module %.64q "+
-			"that has left data behind or waits for an operator; a drain command cannot be skipped; see muster module explain", r.Placement, module)
+			"that has left data behind or waits for an operator; an evacuate command cannot be skipped; see muster module explain", r.Placement, module)
 	}
 	for _, a := range all {
 		result.Released = append(result.Released, a.PlacementData)

@@ -107,7 +107,7 @@ func (s *Service) QueueRequest(ctx context.Context, now time.Time, by api.Caller
 }
 
 func quorumRefusal(i api.Impact) error {
-	return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or resume its other members first, or override the disruption budget with --now", i)
+	return api.Problemf(api.CodeConflict, "cannot cut the power: %s; start or uncordon its other members first, or override the disruption budget with --now", i)
 }
 
 // queuePowerRequest queues the action of r on each of its machines. It returns the IDs of the

@@ -21,7 +21,7 @@ func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.Nod
 	return page, err
 }
 
-// handOvers returns the progress of the placements that are being drained or forgotten. It reads
+// handOvers returns the progress of the placements that are being evacuated or forgotten. It reads
 // the fleet's status only if the target blueprint has any.
 func (s *Service) handOvers(ctx context.Context, match func(api.HandOverStatus) bool) (found []api.HandOverStatus, err error) {
 	_, target, err := s.planning.LoadTarget(ctx)
@@ -39,7 +39,7 @@ func (s *Service) handOvers(ctx context.Context, match func(api.HandOverStatus) 
 
 func hasHandOver(n api.BlueprintNode) bool {
 	for i := range n.Placements {
-		if p := &n.Placements[i]; p.Drain != nil || p.Forget != nil {
+		if p := &n.Placements[i]; p.Evacuation != nil || p.Forget != nil {
 			return true
 		}
 	}

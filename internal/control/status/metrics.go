@@ -27,7 +27,7 @@ var (
 	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
 	overdueGauge       = metrics.Gauge("muster_placements_overdue", "Placements that have outlasted the deadline of their phase. At most 200 have their own series.")
 	overdueSince       = metrics.Gauge("muster_placement_overdue_since_timestamp_seconds", "When an overdue placement entered its phase.", "module", "placement", "placement_id", "phase")
-	handOversGauge     = metrics.Gauge("muster_hand_overs", "Placements that are being drained or forgotten, by step. Stalled ones are among muster_attention_items.", "step")
+	handOversGauge     = metrics.Gauge("muster_hand_overs", "Placements that are being evacuated or forgotten, by step. Stalled ones are among muster_attention_items.", "step")
 	rolloutsGauge      = metrics.Gauge("muster_rollouts", "Rollouts that have not ended, by state.", "state")
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")

@@ -43,7 +43,7 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 // transition. While the blueprint has placements on a node, only it records what runs
 // there. Without a target, the stored state alone decides.
 func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
-	if e == lifecycle.Resumed && n.Policy == api.PolicyGracefulRemove { // only to drain its placements
+	if e == lifecycle.Resumed && n.Policy == api.PolicyGracefulRemove { // only to evacuate its placements
 		return s.share != nil && s.share.State == api.NodeInService
 	}
 	if !s.Planned {

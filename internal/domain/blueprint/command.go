@@ -29,12 +29,12 @@ func indexUnforgotten(nodes []api.BlueprintNode) map[string][]gonePlacement {
 	return all
 }
 
-// DrainTask returns the ID of the task that a drain or its cancellation runs.
-func DrainTask(d *api.Drain) resource.TaskID {
+// EvacuationTask returns the ID of the task that an evacuation or its cancellation runs.
+func EvacuationTask(d *api.Evacuation) resource.TaskID {
 	if d.Canceled {
 		return resource.TaskID{Kind: resource.TaskCancel, Request: d.Request}
 	}
-	return resource.TaskID{Kind: resource.TaskDrain, Request: d.Request}
+	return resource.TaskID{Kind: resource.TaskEvacuate, Request: d.Request}
 }
 
 // StopTask returns the ID of the task that a stop check runs.
@@ -62,10 +62,10 @@ func (r *Renderer) appendCommands(d *resource.Declaration, n *api.BlueprintNode,
 			out.Tasks = append(out.Tasks, t)
 		}
 	}
-	if drain := p.Drain; drain != nil && drain.Canceled {
-		add(DrainTask(drain), commands.Cancel, stopKind(true))
-	} else if drain != nil {
-		add(DrainTask(drain), commands.Drain, stopKind(true))
+	if e := p.Evacuation; e != nil && e.Canceled {
+		add(EvacuationTask(e), commands.Cancel, stopKind(true))
+	} else if e != nil {
+		add(EvacuationTask(e), commands.Evacuate, stopKind(true))
 	}
 	if c := p.StopCheck; c != nil {
 		add(StopTask(c), commands.OKToStop, append(stoppingEnvironment(n, c.Together), stopKind(c.Leaving)...))
@@ -107,13 +107,13 @@ func (r *Renderer) HasHealthCommand(p *api.BlueprintPlacement) bool {
 	return r.modules[key{p.Module, p.Version}].Commands().Health != nil
 }
 
-// MustAskBeforeRemoval reports whether a node has protected data, or a placement with a drain or
+// MustAskBeforeRemoval reports whether a node has protected data, or a placement with an evacuate or
 // ok_to_stop command.
 func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
 	n := FindNode(b, nodeID)
 	return n != nil && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
 		m := versionIn(b, &p)
-		return HasData(&p, m) || !p.HasEnded() && (m.Drains() || m.Commands().OKToStop != nil)
+		return HasData(&p, m) || !p.HasEnded() && (m.Evacuates() || m.Commands().OKToStop != nil)
 	})
 }
 
@@ -123,10 +123,10 @@ func describeHandOver(p *api.BlueprintPlacement) string {
 	switch {
 	case p.Forget != nil:
 		steps = append(steps, string(api.HandOverForgetting))
-	case p.Drain != nil && p.Drain.Canceled:
+	case p.Evacuation != nil && p.Evacuation.Canceled:
 		steps = append(steps, string(api.HandOverCanceling))
-	case p.Drain != nil:
-		steps = append(steps, string(api.HandOverDraining))
+	case p.Evacuation != nil:
+		steps = append(steps, string(api.HandOverEvacuating))
 	}
 	if p.StopCheck != nil {
 		steps = append(steps, "asking whether it may stop")

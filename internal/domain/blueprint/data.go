@@ -117,7 +117,7 @@ func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) 
 			if p.Retained && versionIn(&b, p).Commands().Forget != nil { // the module may return without it
 				p.Forget = &api.Forget{EndedAt: at, Hostname: n.Hostname, Address: n.Address}
 			}
-			p.Retained, p.Abandoned, p.Drain, what = false, false, nil, "released"
+			p.Retained, p.Abandoned, p.Evacuation, what = false, false, nil, "released"
 		}
 		report.Done = append(report.Done, api.PlanLine{Node: n.ID, Module: p.Module, Placement: p.ID,
 			Text: "the data of " + a.Title() + " is " + what})
@@ -252,6 +252,6 @@ func (c *dataCheck) needsNoCopy(p *api.BlueprintPlacement, m *module.Module) boo
 		}
 	}
 	arriving := p.State == api.PlacementReserved && (c.live[p.Replaces] || p.Declared() && p.Unverified != nil && !p.Unverified.Restarted)
-	drained := m.Drains() && p.Drain != nil && !p.Drain.Canceled
-	return arriving || drained || c.caughtUp[p.Module]
+	evacuated := m.Evacuates() && p.Evacuation != nil && !p.Evacuation.Canceled
+	return arriving || evacuated || c.caughtUp[p.Module]
 }

@@ -17,7 +17,7 @@ import (
 //
 // Restore preserves current facts: nodes that joined later or are out of service are
 // unchanged, and no placement is assumed gone without confirmation. It neither removes a
-// placement that needs a drain, nor brings back one that was drained or forgotten. It does not
+// placement that needs an evacuation, nor brings back one that was evacuated or forgotten. It does not
 // move an exclusive placement, because that takes a stop and a start in separate blueprints.
 func Restore(old, target *api.Blueprint, id string, at time.Time, reason string, floors map[string]int64) (api.Blueprint, api.PlanReport) {
 	b, report := restore(old, target, id, at, reason, floors, nil)
@@ -122,8 +122,8 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			continue
 		}
 		p.Abandoned, p.AbandonedFor, p.AbandonedPath = false, 0, false
-		if p.Drain, p.StopCheck = nil, nil; now != nil {
-			p.ID, p.Name, p.Drain = now.ID, now.Name, now.Drain
+		if p.Evacuation, p.StopCheck = nil, nil; now != nil {
+			p.ID, p.Name, p.Evacuation = now.ID, now.Name, now.Evacuation
 		}
 		back[p.ID] = true
 		if now != nil && !now.HasEnded() && sameIntent(p, *now) {
@@ -157,8 +157,8 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			continue
 		}
 		m := r.target.modules[key{p.Module, p.Version}]
-		if live := p.Since > 0 && !p.HasEnded(); live && m.Drains() {
-			r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can drain it", p.Name, title)
+		if live := p.Since > 0 && !p.HasEnded(); live && m.Evacuates() {
+			r.reportNote(n, "%s on %s was added later, but stays: it holds data, and only the planner can evacuate it", p.Name, title)
 			all = append(all, p)
 			continue
 		} else if live && m.Commands().Forget != nil {
@@ -183,13 +183,13 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
 }
 
-// wasHandedOver reports whether p, of the older blueprint, has since ended after a drain or with a
+// wasHandedOver reports whether p, of the older blueprint, has since ended after an evacuation or with a
 // forget command. now is its counterpart, or nil.
 func (r *restorer) wasHandedOver(p, now *api.BlueprintPlacement) bool {
 	if now != nil && (!now.HasEnded() || now.Retained) {
 		return false
 	}
-	hasCommand := func(m *module.Module) bool { return m.Drains() || m.Commands().Forget != nil }
+	hasCommand := func(m *module.Module) bool { return m.Evacuates() || m.Commands().Forget != nil }
 	return hasCommand(r.old.modules[key{p.Module, p.Version}]) || now != nil && now.Forget != nil ||
 		slices.ContainsFunc(r.target.b.Modules, func(m module.Module) bool { return m.Name == p.Module && hasCommand(&m) })
 }
@@ -237,16 +237,16 @@ func (r *restorer) outdateAnswers(b *api.Blueprint) {
 	for i := 0; len(r.bumped) > 0 && i < len(b.Nodes); i++ {
 		n := &b.Nodes[i]
 		for at, p := range n.Placements {
-			if p.StopCheck == nil && (p.Drain == nil || p.Drain.Request == 0) {
+			if p.StopCheck == nil && (p.Evacuation == nil || p.Evacuation.Request == 0) {
 				continue
 			}
 			if p.StopCheck != nil {
 				p.StopCheck = nil
 				r.bumpGeneration(n)
 			}
-			if p.Drain != nil {
-				p.Drain = new(*p.Drain)
-				p.Drain.Outdated = true
+			if p.Evacuation != nil {
+				p.Evacuation = new(*p.Evacuation)
+				p.Evacuation.Outdated = true
 			}
 			n.Placements = slices.Clone(n.Placements)
 			n.Placements[at] = p

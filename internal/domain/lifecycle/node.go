@@ -89,7 +89,7 @@ func nodeStateRows() *lifecycle {
 		{On: Confirm, From: in(serving), Already: true},
 		{On: Quiesced, From: in(initial, serving), Needs: all(toQuiesce, nothingRuns, unclaimed), To: quiesced},
 		{On: Quiesced, From: in(quiesced), Already: true},
-		{On: Resumed, From: in(quiesced), Needs: all(toServe), To: serving, Doc: "during a removal, only if a stopped placement must run to be drained"},
+		{On: Resumed, From: in(quiesced), Needs: all(toServe), To: serving, Doc: "during a removal, only if a stopped placement must run to be evacuated"},
 		{On: Resumed, From: in(serving), Already: true},
 		{On: DecommissionNode, From: in(initial, serving, quiesced), Needs: all(nodeLeaving, nothingPlaced, unclaimed), To: decom},
 		{On: DecommissionNode, From: in(decom), Already: true},

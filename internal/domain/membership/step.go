@@ -337,7 +337,7 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 		}
 		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, api.JoinList(s.names(disconnected)), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:
-		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; resume %s", p.Threshold, present-len(drained), api.JoinList(s.names(drained)))
+		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; uncordon %s", p.Threshold, present-len(drained), api.JoinList(s.names(drained)))
 	}
 	return nil
 }

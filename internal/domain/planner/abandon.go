@@ -120,7 +120,7 @@ func Releasable(in Input, name string, r api.ReleaseDataRequest) (all []blueprin
 		case pl.LeftData():
 			all = append(all, a)
 		case r == api.ReleaseDataRequest{}, k.desired == nil, n.in == nil, !p.isProtected(k, pl):
-		case !p.needsDrain(pl) && (pl.Guest == "" && p.isUnwanted(n, pl, k.desired) || surplus > 0 && r.Placement != ""):
+		case !p.needsEvacuation(pl) && (pl.Guest == "" && p.isUnwanted(n, pl, k.desired) || surplus > 0 && r.Placement != ""):
 			all = append(all, a)
 		case r.Placement != "" && droppedData(pl, p.versionOf(pl), k.desired) != "":
 			a.Version = k.desired.Version

@@ -22,7 +22,7 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 	asked := false
 	for _, i := range at {
 		switch pl := &n.now.Placements[i]; {
-		case p.needsDrain(pl): // the application knows better than a count of placements
+		case p.needsEvacuation(pl): // the application knows better than a count of placements
 			asked = true
 		case !p.isProtected(k, pl):
 		case k.desired == nil:
@@ -43,7 +43,7 @@ func (p *plan) dataBlocker(k *moduleState, n *node, at ...int) string {
 	return ""
 }
 
-const noEvidence = "it holds data, and its module has no caught_up check or drain command to show that there is a copy"
+const noEvidence = "it holds data, and its module has no caught_up check or evacuate command to show that there is a copy"
 
 // isProtected reports whether pl has data that no operator has given up.
 func (p *plan) isProtected(k *moduleState, pl *api.BlueprintPlacement) bool {
@@ -54,7 +54,7 @@ func (p *plan) isProtected(k *moduleState, pl *api.BlueprintPlacement) bool {
 // lacksEvidence reports whether nothing could show that another placement of a desired module has
 // the data of pl. A replacement would start empty.
 func (p *plan) lacksEvidence(k *moduleState, pl *api.BlueprintPlacement) bool {
-	return p.isProtected(k, pl) && !p.needsDrain(pl) && !k.desired.ChecksCatchUp()
+	return p.isProtected(k, pl) && !p.needsEvacuation(pl) && !k.desired.ChecksCatchUp()
 }
 
 // copyBlocker returns why no placement besides the given ones is known to have caught up with pl, or "".

@@ -119,7 +119,7 @@ func (p *plan) removeNode(i int) {
 			return
 		}
 	}
-	if reason := p.removeDrained(n); reason != "" {
+	if reason := p.removeEvacuated(n); reason != "" {
 		stays("%s", reason)
 		return
 	}

@@ -21,9 +21,9 @@ func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	k := p.moduleState(pl.Module)
 	pl.StopCheck = nil
 	if k.desired == nil && pl.State == api.PlacementRemoved {
-		return // it may return with its module, and then its drain must be undone
+		return // it may return with its module, and then its evacuation must be undone
 	}
-	pl.Drain = nil
+	pl.Evacuation = nil
 	if pl.Since == 0 {
 		return
 	}
@@ -139,7 +139,7 @@ func (p *plan) usableSurvivors(k *moduleState) (all []ref) {
 func (p *plan) nextSurvivor(all []ref, current, attempts int) ref {
 	for i := 1; attempts < 3 && i <= len(all); i++ {
 		r := all[(current+i)%len(all)]
-		if n, pl := p.at(r); n.isServing(r.at) && !isDraining(pl) && (current < 0 || r.node != all[current].node) {
+		if n, pl := p.at(r); n.isServing(r.at) && !isEvacuating(pl) && (current < 0 || r.node != all[current].node) {
 			return r
 		}
 	}
@@ -159,7 +159,7 @@ func forgetState(gone *api.BlueprintPlacement, n *node, survivor *api.BlueprintP
 	return result
 }
 
-// listHandOvers returns the progress of every drain, cancellation and forget task in in.Parent.
+// listHandOvers returns the progress of every evacuation, cancellation and forget task in in.Parent.
 func listHandOvers(in *Input, nodes map[string]*Node, isDesired func(module string) bool) (all []api.HandOverStatus) {
 	for i := 0; in.Parent != nil && i < len(in.Parent.Nodes); i++ {
 		share := &in.Parent.Nodes[i]

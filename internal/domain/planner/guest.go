@@ -317,7 +317,7 @@ func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module
 func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node) string) *chooser {
 	var staying []ref
 	for _, r := range k.all {
-		if n, pl := p.at(r); !pl.HasEnded() && pl.State != api.PlacementMoving && p.drainReason(n, pl, k.desired) == "" {
+		if n, pl := p.at(r); !pl.HasEnded() && pl.State != api.PlacementMoving && p.departureReason(n, pl, k.desired) == "" {
 			staying = append(staying, r)
 		}
 	}
@@ -354,7 +354,7 @@ func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 // keepOrMove starts a guest that was stopped, or moves one that must leave its node.
 func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	n, pl := owner.n, owner.placement()
-	reason, about := p.drainReason(n, pl, k.desired), n.subjectOf(pl)
+	reason, about := p.departureReason(n, pl, k.desired), n.subjectOf(pl)
 	if reason == "" && g.FailedOn != nil {
 		g.FailedOn, p.guestsChanged = nil, true
 		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())

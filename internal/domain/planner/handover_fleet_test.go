@@ -17,7 +17,7 @@ type application struct {
 	// reliedOn holds the placements that were running when a command last said yes, by kind and
 	// placement ID.
 	reliedOn  map[string][]string
-	out       map[string]bool   // names of the placements whose drain has begun and was not canceled
+	out       map[string]bool   // names of the placements whose evacuation has begun and was not canceled
 	forgotten map[string]string // environment of the forget command, by the gone placement's name
 }
 
@@ -33,7 +33,7 @@ func (f *fleet) runTasks(n *planner.Node, h *host) map[string][]api.TaskResult {
 			refusal := h.refuses[string(task.Kind)+" "+c.Name]
 			results[c.ID] = append(results[c.ID], api.TaskResult{TaskID: task.TaskID, OK: refusal == "", Output: refusal})
 			switch {
-			case task.Kind == resource.TaskDrain:
+			case task.Kind == resource.TaskEvacuate:
 				f.app.out[c.Name] = true
 			case refusal != "":
 			case task.Kind == resource.TaskCancel:
@@ -55,7 +55,7 @@ func (f *fleet) runTasks(n *planner.Node, h *host) map[string][]api.TaskResult {
 	return results
 }
 
-// verifyHandOvers checks that a plan removes a placement with a drain command, or stops one with
+// verifyHandOvers checks that a plan removes a placement with an evacuate command, or stops one with
 // ok_to_stop, only on an answer that did not rely on another that was leaving.
 func (f *fleet) verifyHandOvers(in planner.Input, b *api.Blueprint) {
 	f.t.Helper()
@@ -69,11 +69,11 @@ func (f *fleet) verifyHandOvers(in planner.Input, b *api.Blueprint) {
 			}
 			n := &in.Nodes[k]
 			arriving := was.Replaces != "" && was.State == api.PlacementReserved && !was.Held
-			if m.Drains() && (was.Declared() || was.Held) && is.State == api.PlacementRemoved && !arriving && n.State != api.NodeDecommissioned {
-				if was.Drain == nil || was.Drain.Canceled {
-					f.t.Fatalf("%s was removed without a drain", was.Name)
+			if m.Evacuates() && (was.Declared() || was.Held) && is.State == api.PlacementRemoved && !arriving && n.State != api.NodeDecommissioned {
+				if was.Evacuation == nil || was.Evacuation.Canceled {
+					f.t.Fatalf("%s was removed without an evacuation", was.Name)
 				}
-				f.verifyAnswer(n, b, &was, blueprint.DrainTask(was.Drain), func(other *api.BlueprintPlacement) bool { return other.State == api.PlacementRemoved })
+				f.verifyAnswer(n, b, &was, blueprint.EvacuationTask(was.Evacuation), func(other *api.BlueprintPlacement) bool { return other.State == api.PlacementRemoved })
 			}
 			if m.Commands().OKToStop != nil && isUp(n, &was) && !n.Forced && (!is.Declared() || is.Since != was.Since) && !onExpungedDisk(n, &was) {
 				if was.StopCheck == nil {
@@ -103,7 +103,7 @@ func (f *fleet) verifyAnswer(n *planner.Node, b *api.Blueprint, p *api.Blueprint
 
 // storeModule returns a module that has every command, with the given placement rule.
 func storeModule(version any, place string) string {
-	return fmt.Sprintf(`{"module":"store","version":%v,"place":%s,"health":{"ok_to_stop":["ok"]},"hand_over":{"drain":["drain"],"cancel":["cancel"],"forget":["forget"]},
+	return fmt.Sprintf(`{"module":"store","version":%v,"place":%s,"health":{"ok_to_stop":["ok"]},"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]},
 "resources":[{"file":{"path":"/srv/{{ placement.name }}","content":"data"}}]}`, version, place)
 }
 

@@ -38,7 +38,7 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 			w.step()
 			switch rapid.IntRange(0, 7).Draw(rt, "next") {
 			case 0:
-				kinds := []resource.TaskKind{resource.TaskDrain, resource.TaskCancel, resource.TaskForget, resource.TaskOKToStop}
+				kinds := []resource.TaskKind{resource.TaskEvacuate, resource.TaskCancel, resource.TaskForget, resource.TaskOKToStop}
 				w.f.refuseAll(rapid.SampledFrom(kinds).Draw(rt, "command"), rapid.SampledFrom([]string{"", "no"}).Draw(rt, "answer"))
 			case 1:
 				w.operatorAction()
@@ -61,7 +61,7 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 		}
 		w.checkConverged()
 		for _, h := range planner.Health(w.f.input()).HandOvers {
-			if h.Step != api.HandOverDrained && len(w.f.where(h.Module)) > 0 {
+			if h.Step != api.HandOverEvacuated && len(w.f.where(h.Module)) > 0 {
 				rt.Errorf("%s is still %s\n%s", h.Name, h.Summary(), w.f.lastReport())
 			}
 		}

@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-func TestEveryDepartureWaitsForTheDrain(t *testing.T) {
+func TestEveryDepartureWaitsForTheEvacuation(t *testing.T) {
 	const perDisk, perNode, replicas, pinned = `{"each_disk":true}`, `{"each_node":true,"where":{"role":"store"}}`, `{"replicas":2,"where":{"role":"store"}}`, `{"pinned":["a","b"]}`
 	policy := func(p api.NodePolicy) func(*fleet) { return func(f *fleet) { f.node("a").Policy = p } }
 	diskPolicy := func(p api.DiskPolicy) func(*fleet) { return func(f *fleet) { f.disk("ad1").Policy = p } }
@@ -46,23 +46,23 @@ func TestEveryDepartureWaitsForTheDrain(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, cancel := range []bool{false, true} {
 				f := newStoreFleet(t, c.place)
-				f.refuseAll(resource.TaskDrain, "7 objects left")
+				f.refuseAll(resource.TaskEvacuate, "7 objects left")
 				c.leave(f)
 				f.converge()
-				f.wantReport("it is draining: 7 objects left")
+				f.wantReport("it is evacuating: 7 objects left")
 				h := planner.Health(f.input()).HandOvers
-				if len(h) == 0 || h[0].Summary() != "draining: 7 objects left" || !f.app.out[h[0].Name] || len(f.app.forgotten) > 0 {
+				if len(h) == 0 || h[0].Summary() != "evacuating: 7 objects left" || !f.app.out[h[0].Name] || len(f.app.forgotten) > 0 {
 					t.Fatalf("hand-overs: %+v, application: %+v", h, f.app)
 				}
 				if cancel && c.stay != nil {
 					c.stay(f)
 					f.converge()
-					if p := findPlacement(f.target, h[0].Placement); c.place != replicas && (p == nil || !p.Declared()) || p != nil && (f.app.out[p.Name] && p.Drain == nil || p.Drain != nil && c.place != replicas) {
+					if p := findPlacement(f.target, h[0].Placement); c.place != replicas && (p == nil || !p.Declared()) || p != nil && (f.app.out[p.Name] && p.Evacuation == nil || p.Evacuation != nil && c.place != replicas) {
 						t.Fatalf("after the cancel: %+v, application: %+v\n%s", p, f.app, f.lastReport())
 					}
 					continue
 				}
-				f.refuseAll(resource.TaskDrain, "")
+				f.refuseAll(resource.TaskEvacuate, "")
 				f.converge()
 				if findPlacement(f.target, h[0].Placement) != nil || !strings.Contains(f.app.forgotten[h[0].Name], "MUSTER_GONE_REASON=removed") || len(planner.Health(f.input()).HandOvers) > 0 {
 					t.Fatalf("%s was not removed and forgotten: %+v\n%s", h[0].Name, f.app.forgotten, f.lastReport())
@@ -72,7 +72,7 @@ func TestEveryDepartureWaitsForTheDrain(t *testing.T) {
 	}
 }
 
-func TestUnknownIsNotDrained(t *testing.T) {
+func TestUnknownIsNotEvacuated(t *testing.T) {
 	for want, fault := range map[string]func(*fleet){
 		"its node is disconnected":                              func(f *fleet) { f.node("a").Disconnected = true },
 		"its node is held":                                      func(f *fleet) { f.node("a").Held = true },
@@ -85,7 +85,7 @@ func TestUnknownIsNotDrained(t *testing.T) {
 			f.converge()
 		}
 		f.disk("ad1").Policy = api.DiskPolicyGracefulRemove
-		for range 2 { // the drain and the stop check say yes
+		for range 2 { // the evacuation and the stop check say yes
 			f.plan()
 			f.deploy()
 		}
@@ -108,10 +108,10 @@ func TestYesDoesNotSurviveACancel(t *testing.T) {
 		}
 	}
 	f.plan()
-	f.wantReport("it is draining: waiting for its agent")
+	f.wantReport("it is evacuating: waiting for its agent")
 }
 
-func TestDrainedPlacementsLeaveOneAtATime(t *testing.T) {
+func TestEvacuatedPlacementsLeaveOneAtATime(t *testing.T) {
 	f := newStoreFleet(t, `{"each_disk":true}`)
 	f.disk("ad1").Policy, f.disk("ad2").Policy, f.disk("bd1").Policy = api.DiskPolicyGracefulRemove, api.DiskPolicyGracefulRemove, api.DiskPolicyGracefulRemove
 	for len(f.where("store")) == 6 {
@@ -120,7 +120,7 @@ func TestDrainedPlacementsLeaveOneAtATime(t *testing.T) {
 			t.Fatalf("stuck:\n%s", f.lastReport())
 		}
 	}
-	f.refuseAll(resource.TaskDrain, "the last copy is here")
+	f.refuseAll(resource.TaskEvacuate, "the last copy is here")
 	if f.converge(); len(f.where("store")) != 5 {
 		t.Errorf("store is on %v", f.where("store"))
 	}
@@ -213,9 +213,9 @@ func TestLostPlacementIsForgotten(t *testing.T) {
 	}
 }
 
-func TestRemovedModuleIsNeitherDrainedNorForgotten(t *testing.T) {
+func TestRemovedModuleIsNeitherEvacuatedNorForgotten(t *testing.T) {
 	f := newStoreFleet(t, `{"each_disk":true}`)
-	f.refuseAll(resource.TaskDrain, "7 objects left")
+	f.refuseAll(resource.TaskEvacuate, "7 objects left")
 	f.disk("ad1").Policy = api.DiskPolicyGracefulRemove
 	f.node("b").Policy = api.PolicyGracefulRemove
 	f.converge()
@@ -224,14 +224,14 @@ func TestRemovedModuleIsNeitherDrainedNorForgotten(t *testing.T) {
 	if f.converge(); len(f.where("store")) > 0 || len(f.app.forgotten) > 0 {
 		t.Fatalf("store is on %v, forgotten: %v\n%s", f.where("store"), f.app.forgotten, f.lastReport())
 	}
-	f.refuseAll(resource.TaskDrain, "")
+	f.refuseAll(resource.TaskEvacuate, "")
 	f.want(storeModule(1, `{"each_disk":true}`))
 	if f.converge(); len(f.where("store")) != 5 || f.app.out["store-bd1"] {
 		t.Errorf("after its return, store is on %v, and these are out: %v", f.where("store"), f.app.out)
 	}
 }
 
-func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
+func TestRemovedModuleReleasesNoUnevacuatedData(t *testing.T) {
 	for _, place := range []string{`{"each_disk":true}`, `{"each_node":true}`, `{"replicas":2}`} {
 		for _, what := range []string{"disk", "node"} {
 			for _, wayOut := range []string{"restore", "release", "expunge"} {
@@ -251,7 +251,7 @@ func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 					isReleased := func() bool {
 						return f.disk("ad1").State == api.DiskDecommissioned || f.node("a").State == api.NodeDecommissioned
 					}
-					f.refuseAll(resource.TaskDrain, "7 objects left")
+					f.refuseAll(resource.TaskEvacuate, "7 objects left")
 					set(api.DiskPolicyGracefulRemove, api.PolicyGracefulRemove)
 					f.unwant("store")
 					if f.converge(); isReleased() || len(f.where("store")) > 0 {
@@ -263,7 +263,7 @@ func TestRemovedModuleReleasesNoUndrainedData(t *testing.T) {
 						f.want(storeModule(1, place))
 						f.converge()
 						f.wantReport("7 objects left")
-						f.refuseAll(resource.TaskDrain, "")
+						f.refuseAll(resource.TaskEvacuate, "")
 						f.converge()
 					case "release":
 						f.release("store", api.ReleaseDataRequest{})
@@ -318,7 +318,7 @@ func TestRestoreRespectsHandOvers(t *testing.T) {
 	}
 }
 
-func TestPreviewAssumesThatDrainsFinish(t *testing.T) {
+func TestPreviewAssumesThatEvacuationsFinish(t *testing.T) {
 	f := newStoreFleet(t, `{"each_disk":true}`)
 	f.node("a").Policy = api.PolicyGracefulRemove
 	if p := planner.Preview(f.input()); p.Final == nil || len(p.Final.Waits) > 0 {
@@ -366,7 +366,7 @@ func TestLossWhileTheModuleIsAbsentIsForgotten(t *testing.T) {
 	}
 }
 
-func TestDrainOfANewVersionProtectsOldPlacements(t *testing.T) {
+func TestEvacuationOfANewVersionProtectsOldPlacements(t *testing.T) {
 	for name, leave := range map[string]func(*fleet){
 		"disk": func(f *fleet) { f.disk("cd2").Policy = api.DiskPolicyGracefulRemove },
 		"node": func(f *fleet) { f.node("c").Policy = api.PolicyGracefulRemove },
@@ -377,21 +377,21 @@ func TestDrainOfANewVersionProtectsOldPlacements(t *testing.T) {
 		}
 		f.want(`{"module":"store","version":1,"place":{"each_disk":true},"resources":[{"file":{"path":"/srv/{{ placement.name }}","content":"old"}}]}`)
 		f.converge()
-		f.refuseAll(resource.TaskDrain, "7 objects left")
+		f.refuseAll(resource.TaskEvacuate, "7 objects left")
 		f.want(storeModule(2, `{"each_disk":true}`))
 		leave(f)
 		if f.converge(); len(f.where("store")) != 6 || !f.app.out["store-cd2"] {
-			t.Errorf("%s: store is on %v, and these are draining: %v\n%s", name, f.where("store"), f.app.out, f.lastReport())
+			t.Errorf("%s: store is on %v, and these are evacuating: %v\n%s", name, f.where("store"), f.app.out, f.lastReport())
 		}
 	}
 }
 
-func TestModuleThatReturnsWhileLeavingDNSKeepsItsDrain(t *testing.T) {
+func TestModuleThatReturnsWhileLeavingDNSKeepsItsEvacuation(t *testing.T) {
 	const place = `{"each_disk":true},"ports":{"from":20000,"to":20099}`
 	f := newStoreFleet(t, place)
 	f.want(dnsModule)
 	f.convergeDNS()
-	f.refuseAll(resource.TaskDrain, "7 objects left")
+	f.refuseAll(resource.TaskEvacuate, "7 objects left")
 	f.hosts["a"].unhealthy[f.targetNode("a").Placements[0].ID] = "it crashed" // so it has no TTL to wait for
 	f.disk(f.targetNode("a").Placements[0].Disk).Policy = api.DiskPolicyGracefulRemove
 	f.converge()
@@ -399,11 +399,11 @@ func TestModuleThatReturnsWhileLeavingDNSKeepsItsDrain(t *testing.T) {
 	f.converge()
 	f.want(storeModule(1, place))
 	f.converge()
-	f.wantReport("it is draining: 7 objects left")
+	f.wantReport("it is evacuating: 7 objects left")
 }
 
-// The removal is held up by the TTL or by ok_to_stop each time that the drain says yes.
-func TestDrainThatTogglesCausesFewBlueprints(t *testing.T) {
+// The removal is held up by the TTL or by ok_to_stop each time that the evacuation says yes.
+func TestEvacuationThatTogglesCausesFewBlueprints(t *testing.T) {
 	for _, obstacle := range []string{"DNS", "ok_to_stop"} {
 		t.Run(obstacle, func(t *testing.T) {
 			f := newStoreFleet(t, `{"each_disk":true},"ports":{"from":20000,"to":20099}`)
@@ -419,15 +419,15 @@ func TestDrainThatTogglesCausesFewBlueprints(t *testing.T) {
 			f.disk(leaving.Disk).Policy = api.DiskPolicyGracefulRemove
 			before := f.made
 			for i := range 300 {
-				if f.refuseAll(resource.TaskDrain, "1 object left"); i%10 < 2 {
-					f.refuseAll(resource.TaskDrain, "")
+				if f.refuseAll(resource.TaskEvacuate, "1 object left"); i%10 < 2 {
+					f.refuseAll(resource.TaskEvacuate, "")
 				}
 				f.advance(4 * time.Second)
 			}
 			if made := f.made - before; made > 25 {
 				t.Errorf("30 changes of mind made %d blueprints", made)
 			}
-			f.refuseAll(resource.TaskDrain, "")
+			f.refuseAll(resource.TaskEvacuate, "")
 			f.refuseAll(resource.TaskOKToStop, "")
 			f.convergeDNS()
 			if p := findPlacement(f.target, leaving.ID); p != nil && !p.Gone() {

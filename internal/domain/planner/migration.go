@@ -285,7 +285,7 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 		return "the destination is " + string(a.destination.n.in.Registration), true
 	case a.received.Step == resource.MigrationFailed:
 		return cmp.Or(a.received.Error, "the destination gave no reason"), true
-	case desired.Guest() == nil || a.drainReason(a.source.n, a.source.placement(), desired) == "" || a.drainReason(a.destination.n, a.destination.placement(), desired) != "":
+	case desired.Guest() == nil || a.departureReason(a.source.n, a.source.placement(), desired) == "" || a.departureReason(a.destination.n, a.destination.placement(), desired) != "":
 		return "", true
 	case m.State == api.MigrationPreparing && !a.destination.n.isReachable():
 		return "the destination disconnected", true

@@ -139,7 +139,7 @@ func TestPendingReplicaStartsOnResume(t *testing.T) {
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.converge()
 	f.node("n2").Policy = api.PolicyExpunged
-	if f.converge(); !strings.Contains(f.lastReport(), "resume that node first") {
+	if f.converge(); !strings.Contains(f.lastReport(), "uncordon that node first") {
 		t.Fatal(f.lastReport())
 	}
 	f.node("n1").Policy = api.PolicyInService

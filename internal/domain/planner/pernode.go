@@ -206,7 +206,7 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).isReleased() && !p.needsDrain(pl) &&
+		case pl.Held && n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl) &&
 			p.stopPlacement(forDeparture, r, "its disk is being removed") == "": // no point in restarting it just to remove it
 			return
 		default:
@@ -228,7 +228,7 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl) {
 		return false
 	}
-	if n.in.Policy == api.PolicyGracefulRemove && (pl.Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToDrain(n)) {
+	if n.in.Policy == api.PolicyGracefulRemove && (pl.Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n)) {
 		return false
 	}
 	if w := p.startBlocker(k, n, pl); w.reason != "" {
@@ -344,7 +344,7 @@ func (p *plan) activateNodes() {
 		case n.now.State == api.NodeQuiesced && (n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision):
 			n.now.State, n.changed = api.NodeInService, true
 			p.reportDone(subject{node: n.now.ID}, "node %s is back in service", n.title())
-		case n.now.State == api.NodeQuiesced && p.runsToDrain(n):
+		case n.now.State == api.NodeQuiesced && p.runsToEvacuate(n):
 			n.now.State, n.changed = api.NodeInService, true
 			p.reportDone(subject{node: n.now.ID}, "node %s is no longer drained: its placements must run to hand over their data", n.title())
 		case n.now.State != api.NodeInitializing:

@@ -83,7 +83,7 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 		}
 	}
 	// Migrations and hand-overs may take hours, and are reported when they stop making progress.
-	if deadline == 0 || pl.InMigration() || pl.Drain != nil || p.in.assumeVerified {
+	if deadline == 0 || pl.InMigration() || pl.Evacuation != nil || p.in.assumeVerified {
 		return 0
 	}
 	if m != nil && n.up[at] { // it or its replacement may have come up just in time

@@ -311,7 +311,7 @@ func (w *randomFleet) checkConverged() {
 	for _, l := range f.report.Waits {
 		resumes := l.Node != "" && (f.node(l.Node).Policy == api.PolicyQuiesce || f.node(l.Node).Policy == api.PolicyGracefulRemove)
 		resumes = resumes || slices.ContainsFunc(f.nodes, func(n planner.Node) bool { // the wait may name another node
-			return (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove) && strings.HasSuffix(l.Text, n.ID+": resume that node first")
+			return (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove) && strings.HasSuffix(l.Text, n.ID+": uncordon that node first")
 		})
 		// A drained node leaves no budget for restarts.
 		resumes = resumes || strings.Contains(l.Text, "available and needs at least") && slices.ContainsFunc(f.nodes, func(n planner.Node) bool { return n.State == api.NodeQuiesced })

@@ -51,8 +51,8 @@ type service struct {
 	p            *plan
 	k            *moduleState
 	staying      []ref
-	draining     []drainingReplica
-	replacements map[string]ref // replacement of each draining replica, by the draining replica's ID
+	departing    []departingReplica
+	replacements map[string]ref // replacement of each departing replica, by the departing replica's ID
 	byID         map[string]ref // built on first use
 	// stopped names the node whose stopped replica holds the module's data while no
 	// replica is up to copy from. A new replica would start empty and be mistaken for a
@@ -62,8 +62,8 @@ type service struct {
 	updating bool // new replicas carry the desired version to connected nodes
 }
 
-// A drainingReplica is a replica that must move or be replaced.
-type drainingReplica struct {
+// A departingReplica is a replica that must move or be replaced.
+type departingReplica struct {
 	ref
 	reason string
 }
@@ -80,8 +80,8 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if !pl.HasEnded() {
-			if reason := p.drainReason(n, pl, k.desired); reason != "" {
-				s.draining = append(s.draining, drainingReplica{r, reason})
+			if reason := p.departureReason(n, pl, k.desired); reason != "" {
+				s.departing = append(s.departing, departingReplica{r, reason})
 				continue
 			} else if pl.State == api.PlacementMoving {
 				perhaps = append(perhaps, r)
@@ -90,10 +90,10 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 			s.staying = append(s.staying, r)
 		}
 	}
-	if len(s.draining)+len(perhaps) == 0 {
+	if len(s.departing)+len(perhaps) == 0 {
 		return s
 	}
-	s.unlinkDraining()
+	s.unlinkDeparting()
 	for _, r := range s.staying {
 		if _, pl := p.at(r); pl.Replaces != "" {
 			s.replacements[pl.Replaces] = r
@@ -103,11 +103,11 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 		n, pl := p.at(r)
 		_, has := s.replacements[pl.ID]
 		if has && p.updatesBySurge(k, pl) {
-			s.draining = append(s.draining, drainingReplica{r, oldVersion})
+			s.departing = append(s.departing, departingReplica{r, oldVersion})
 			continue
 		}
 		if has && n.keepsPlacements() {
-			s.draining = append(s.draining, drainingReplica{r, "its move has already started"})
+			s.departing = append(s.departing, departingReplica{r, "its move has already started"})
 			continue
 		}
 		s.cancelMove(r)
@@ -127,10 +127,10 @@ func (s *service) findStopped() {
 	}
 }
 
-// unlinkDraining clears Replaces on each replacement replica that must itself leave its
+// unlinkDeparting clears Replaces on each replacement replica that must itself leave its
 // node before the move has finished.
-func (s *service) unlinkDraining() {
-	for _, l := range s.draining {
+func (s *service) unlinkDeparting() {
+	for _, l := range s.departing {
 		if _, pl := s.p.at(l.ref); s.isActiveReplacement(pl) {
 			s.unlink(l.ref, l.reason)
 		}
@@ -198,8 +198,8 @@ func movesOnDrain(pl *api.BlueprintPlacement, m *module.Module) bool {
 	return m.Movable() || pl.Guest != ""
 }
 
-// drainReason returns why a replica must leave its node or disk, or "" if it can stay.
-func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+// departureReason returns why a replica must leave its node or disk, or "" if it can stay.
+func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
 	if n.keepsPlacements() {
 		return ""
 	}
@@ -224,7 +224,7 @@ func (p *plan) drainReason(n *node, pl *api.BlueprintPlacement, m *module.Module
 	return ""
 }
 
-// addMissing creates missing replicas and replacements for draining ones. One that must
+// addMissing creates missing replicas and replacements for departing ones. One that must
 // wait for a lost replica to stop is only reserved.
 func (s *service) addMissing() {
 	p, k := s.p, s.k
@@ -236,8 +236,8 @@ func (s *service) addMissing() {
 		return
 	}
 	p.report.Done, k.all = slices.Grow(p.report.Done, missing), slices.Grow(k.all, missing)
-	for i := range s.draining {
-		l := &s.draining[i]
+	for i := range s.departing {
+		l := &s.departing[i]
 		n, pl := p.at(l.ref)
 		if _, has := s.replacements[pl.ID]; has || missing == 0 {
 			continue
@@ -268,7 +268,7 @@ func (s *service) addMissing() {
 
 // waitsOutReboot reports whether a replica on a rebooting node is better stopped in place
 // than moved. Only an operator rebalances replicas, so a move to a more crowded rack would last.
-func (s *service) waitsOutReboot(l *drainingReplica) bool {
+func (s *service) waitsOutReboot(l *departingReplica) bool {
 	n, m := &s.p.nodes[l.node], s.k.desired
 	return n.rebooting && l.reason == nodeQuiesced && m.Minimum() < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
 }
@@ -314,11 +314,11 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	return made
 }
 
-// finishMoves removes each draining replica whose replacement is up or, for modules
+// finishMoves removes each departing replica whose replacement is up or, for modules
 // that move by restarting, reserved.
 func (s *service) finishMoves() {
 	p := s.p
-	for _, l := range s.draining {
+	for _, l := range s.departing {
 		n, pl := p.at(l.ref)
 		r, has := s.replacements[pl.ID]
 		if !has {
@@ -335,16 +335,16 @@ func (s *service) finishMoves() {
 			p.reportWait(n.subjectOf(pl), "%s stays on %s until %s is up on %s: %s", pl.Name, n.title(), replacement.Name, at.title(), reason)
 			continue
 		}
-		if reason := s.removeDraining(l, replacement.Name+" on "+at.title()+" replaces it"); reason != "" {
+		if reason := s.removeDeparting(l, replacement.Name+" on "+at.title()+" replaces it"); reason != "" {
 			s.markMoving(l.ref)
 			p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 		}
 	}
 }
 
-// replacementWait returns why replacement r cannot take over from a draining replica
+// replacementWait returns why replacement r cannot take over from a departing replica
 // yet, or "".
-func (s *service) replacementWait(l drainingReplica, r ref) string {
+func (s *service) replacementWait(l departingReplica, r ref) string {
 	n, pl := s.p.at(r)
 	switch {
 	case !s.k.desired.StartsFirst():
@@ -359,19 +359,19 @@ func (s *service) replacementWait(l drainingReplica, r ref) string {
 	return ""
 }
 
-// removeDraining removes a draining replica, or returns why not yet. detail says why it is not needed.
-func (s *service) removeDraining(l drainingReplica, detail string) string {
+// removeDeparting removes a departing replica, or returns why not yet. detail says why it is not needed.
+func (s *service) removeDeparting(l departingReplica, detail string) string {
 	return s.p.stopPlacement(forDeparture, l.ref, l.reason+", and "+detail)
 }
 
-// removeUnreplaced removes a draining replica that needs no replacement because enough
+// removeUnreplaced removes a departing replica that needs no replacement because enough
 // others remain.
-func (s *service) removeUnreplaced(l drainingReplica) {
+func (s *service) removeUnreplaced(l departingReplica) {
 	n, pl := s.p.at(l.ref)
 	if len(s.staying) < s.k.desired.Place.Replicas {
 		return // addMissing reported why it has no replacement
 	}
-	if reason := s.removeDraining(l, "enough replicas remain"); reason != "" {
+	if reason := s.removeDeparting(l, "enough replicas remain"); reason != "" {
 		s.p.reportWait(n.subjectOf(pl), "%s cannot leave %s yet: %s", pl.Name, n.title(), reason)
 	}
 }
@@ -404,9 +404,9 @@ func (s *service) startHeld() {
 		}
 	}
 	s.startStaying(held, true)
-	for _, l := range s.draining {
+	for _, l := range s.departing {
 		_, pl := s.p.at(l.ref)
-		if (s.stopped != "" || s.p.needsDrain(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Held && pl.Since > 0 && s.p.startHeld(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Held && pl.Since > 0 && s.p.startHeld(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}
@@ -422,7 +422,7 @@ func (s *service) startStaying(held []ref, hasRun bool) {
 		switch {
 		case !pl.Held || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
-			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: resume that node first", pl.Name, n.title(), s.stopped)
+			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: uncordon that node first", pl.Name, n.title(), s.stopped)
 		default:
 			s.p.startHeld(s.k, r)
 		}
@@ -468,7 +468,7 @@ func (s *service) surgeUpdate(old []ref) {
 		case n.keepsPlacements(): // the plan report already gives the reason
 		case n.isFrozen():
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.drainReason(n, pl, k.desired) != "": // the plan report already gives the reason
+		case p.departureReason(n, pl, k.desired) != "": // the plan report already gives the reason
 		case len(s.staying) > k.desired.Place.Replicas:
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)): // its version may be at fault, and it may hold the only spare node

@@ -398,7 +398,7 @@ func (p *plan) deferReason(n *node, pl *api.BlueprintPlacement) string {
 	case n.isFrozen():
 		return "its node's registration is not approved"
 	case n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl),
-		n.in.Policy == api.PolicyGracefulRemove && (!p.needsDrain(pl) || p.isReplica(pl)): // the update may repair a stalled drain
+		n.in.Policy == api.PolicyGracefulRemove && (!p.needsEvacuation(pl) || p.isReplica(pl)): // the update may repair a stalled evacuation
 		return "its node is " + describePolicy(n.in.Policy)
 	case n.in.Disconnected:
 		return "its node is disconnected"

@@ -38,14 +38,14 @@ func (s *service) removeSurplus() {
 	}
 }
 
-// dropReplacement records that a replica lost its replacement. If it was draining only
+// dropReplacement records that a replica lost its replacement. If it was departing only
 // for its old version, it counts as staying again and dropReplacement returns true.
 func (s *service) dropReplacement(id string) (stays bool) {
 	delete(s.replacements, id)
-	for i, l := range s.draining {
+	for i, l := range s.departing {
 		if _, pl := s.p.at(l.ref); pl.ID == id && l.reason == oldVersion {
 			s.cancelMove(l.ref)
-			s.staying, s.draining = append(s.staying, l.ref), slices.Delete(s.draining, i, i+1)
+			s.staying, s.departing = append(s.staying, l.ref), slices.Delete(s.departing, i, i+1)
 			return true
 		}
 	}
@@ -57,7 +57,7 @@ func (s *service) dropReplacement(id string) (stays bool) {
 func (s *service) isArriving(r ref) bool {
 	n, pl := s.p.at(r)
 	return pl.State == api.PlacementReserved && !n.up[r.at] && s.isActiveReplacement(pl) &&
-		!((s.p.needsDrain(pl) || s.p.lacksEvidence(s.k, pl)) && s.p.mayHoldData(pl))
+		!((s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && s.p.mayHoldData(pl))
 }
 
 // replacesUpdated reports whether pl replaces a replica that has the desired revision and
@@ -69,7 +69,7 @@ func (s *service) replacesUpdated(pl *api.BlueprintPlacement) bool {
 	})
 }
 
-// removalOrder sorts the replicas that are not already draining, first to be removed
+// removalOrder sorts the replicas that are not already departing, first to be removed
 // first: the least healthy, then those in the most crowded group of the spread label
 // (such as a rack), then those on the most crowded node.
 func (s *service) removalOrder() []ref {
@@ -84,7 +84,7 @@ func (s *service) removalOrder() []ref {
 		switch {
 		case pl.Abandoned: // an operator has named it
 			all[i] = rank{ref: r, worth: -3}
-		case isDraining(pl): // choosing another would move the data twice
+		case isEvacuating(pl): // choosing another would move the data twice
 			all[i] = rank{ref: r, worth: -2}
 		case p.isWithdrawn(pl, api.WithdrawForRemoval) && !n.isServing(r.at): // chosen by an earlier plan
 			all[i] = rank{ref: r, worth: -1}

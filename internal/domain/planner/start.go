@@ -98,7 +98,7 @@ func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlace
 		return false
 	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
 		// It must run even to leave, or it is about to be removed, which its agent has to confirm again.
-		return !k.desired.StartsFirst() && (p.needsDrain(other) || other.Paused && n.isReachable())
+		return !k.desired.StartsFirst() && (p.needsEvacuation(other) || other.Paused && n.isReachable())
 	}
 	return true
 }

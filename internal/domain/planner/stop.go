@@ -60,7 +60,7 @@ var (
 	forDeparture = stopCause{effect: remove, dns: api.WithdrawForRemoval}
 	// Its module's labels or pins no longer select its node or disk.
 	forUnselect = stopCause{effect: remove, dns: api.WithdrawForRemoval, inRollout: true}
-	// The placements with a drain command go first when their node is removed, and then all the rest.
+	// The placements with an evacuate command go first when their node is removed, and then all the rest.
 	forHandOver    = stopCause{effect: remove, dns: api.WithdrawForRemoval, wholeNode: true}
 	forNodeRemoval = stopCause{effect: remove, dns: api.WithdrawForDrain, wholeNode: true}
 	// An operator removed its module. Its data is retained.

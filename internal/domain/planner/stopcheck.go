@@ -105,7 +105,7 @@ func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) 
 		case n.rebooting && !asking.rebooting:
 			return "waiting for " + n.title() + " to finish its reboot"
 		case n != asking && pl.Declared() && n.isDrained() && n.needsBudget(r.at): // the application still counts on it
-			return pl.Name + " keeps running on " + n.title() + ", which is drained and may be switched off; resume that node, or set on_drain: stop"
+			return pl.Name + " keeps running on " + n.title() + ", which is drained and may be switched off; uncordon that node, or set on_drain: stop"
 		case !pl.Declared() && pl.AsOf > 0 && (pl.State != api.PlacementLost || n.isReachable()):
 			return "waiting for " + pl.Name + " on " + n.title() + " to stop"
 		case pl.Declared() && n.isReachable() && p.isRestarting(k, n, r.at):
@@ -120,8 +120,8 @@ func (p *plan) updateStopCheck(k *moduleState, r ref) {
 	n, pl := p.at(r)
 	was, ids, leaving := pl.StopCheck, k.tasks.stopping[r].Together, k.tasks.stopping[r].Leaving
 	valid := was != nil && !k.tasks.disrupted && was.Request >= pl.Since
-	// A placement that drains is asked throughout, or each change of its drain's result would be a blueprint.
-	if ids == nil && valid && (isDraining(pl) || !p.hasPassed(was.AskedAt.Add(stopCheckLinger))) {
+	// A placement that evacuates is asked throughout, or each change of its evacuation's result would be a blueprint.
+	if ids == nil && valid && (isEvacuating(pl) || !p.hasPassed(was.AskedAt.Add(stopCheckLinger))) {
 		ids, leaving = was.Together, was.Leaving
 	}
 	if ids != nil && (k.desired == nil || !pl.Declared() || pl.Since == n.newGeneration || p.disruptionInProgress(k, n, ids) != "") {

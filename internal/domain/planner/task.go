@@ -9,7 +9,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// The planner asks applications through the commands of their modules: drain and cancel
+// The planner asks applications through the commands of their modules: evacuate and cancel
 // (handover.go), ok_to_stop (stopcheck.go) and forget (forget.go). The steps of a plan only note
 // what they need to know, and read the answers to the requests in the parent blueprint.
 // updateTasks then writes the requests, once it is known what this plan has stopped.
@@ -30,7 +30,7 @@ func (p *plan) versionOf(pl *api.BlueprintPlacement) *module.Module {
 }
 
 func hasTask(pl *api.BlueprintPlacement) bool {
-	return pl.Drain != nil || pl.StopCheck != nil || pl.Forget != nil
+	return pl.Evacuation != nil || pl.StopCheck != nil || pl.Forget != nil
 }
 
 // modulesWithTasks returns the modules that have or need tasks, sorted by name.
@@ -51,7 +51,7 @@ func (p *plan) updateTasks() {
 		unsettled := p.departureInProgress(k) != ""
 		for _, r := range k.all {
 			if n, pl := p.at(r); n.in != nil && !pl.HasEnded() {
-				p.updateDrain(k, r, unsettled)
+				p.updateEvacuation(k, r, unsettled)
 				p.updateStopCheck(k, r)
 			}
 		}

@@ -28,24 +28,24 @@ const cephSnapshot = `{
 func TestCephOSDDecisions(t *testing.T) {
 	jq := testbed.Program(t, "jq")
 	const definitions = `include "cluster";
-		def drain($id): (.tree.nodes[] | select(.id == $id).crush_weight) = 0;
+		def evacuate($id): (.tree.nodes[] | select(.id == $id).crush_weight) = 0;
 		def by_rack: .map.pools[0].crush_rule = 1;
 		def unlabel: (.tree.nodes[] | select(.name == "rack-a").children) = [-2];`
 	for _, c := range []struct{ program, want string }{
-		{`drain(1) | stall`, ""},
-		{`drain(1) | drain(2) | stall`, "pool rbd needs 3 hosts, and only 2 can take data; add a disk in another host"},
-		{`by_rack | drain(0) | stall`, ""},
-		{`by_rack | drain(1) | stall`, "pool rbd needs 3 racks, and only 2 can take data; add a disk in another rack"},
+		{`evacuate(1) | stall`, ""},
+		{`evacuate(1) | evacuate(2) | stall`, "pool rbd needs 3 hosts, and only 2 can take data; add a disk in another host"},
+		{`by_rack | evacuate(0) | stall`, ""},
+		{`by_rack | evacuate(1) | stall`, "pool rbd needs 3 racks, and only 2 can take data; add a disk in another rack"},
 		{`.status.mgrmap.available = false | stall`, "no Ceph manager is active"},
 		{`.status.health.checks.PG_BACKFILL_FULL = {} | stall`, "the other disks are too full (PG_BACKFILL_FULL); add a disk or delete data"},
 		{`.map.flags_set += ["norebalance"] | stall`, "the flag norebalance is set; run: ceph osd unset norebalance"},
-		{`.map.osds[1, 2].up = 0 | drain(1) | .status.pgmap.misplaced_objects = 7 | .status.pgmap.pgs_by_state[0].state_name += "+remapped" | progress`,
+		{`.map.osds[1, 2].up = 0 | evacuate(1) | .status.pgmap.misplaced_objects = 7 | .status.pgmap.pgs_by_state[0].state_name += "+remapped" | progress`,
 			"0/8 placement groups are clean, 7 object copies to move; down: osd.2"},
 		{`"active+clean+scrubbing+deep", "active+clean+remapped", "stale+active+clean", "active+clean+inconsistent", "active+undersized", "unknown" | select(is_clean)`,
 			"active+clean+scrubbing+deep"},
 		{`pools_for_racks`, "rbd"},
 		{`unlabel | pools_for_racks`, ""},
-		{`unlabel | drain(3) | pools_for_racks`, "rbd"},
+		{`unlabel | evacuate(3) | pools_for_racks`, "rbd"},
 		{`.map.pools[0].size = 4 | pools_for_racks`, ""},
 		{`refusal("-1"; "")`, ""},
 		{`by_rack | refusal("-3"; "rack-b"), refusal("-1"; "rack-d"), refusal("-new"; "rack-a")`, ""},

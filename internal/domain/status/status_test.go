@@ -216,11 +216,11 @@ func TestAttention(t *testing.T) {
 			f.Revocations = []Revocation{{api.Grant{NodeID: "n9", Provider: "mq", ChangedAt: f.AsOf, Attempts: 1, Error: "refused"}, "web09"}}
 		},
 			"revocation_overdue|node n9||node web09: its credential at provider mq may still work: refused|muster machine credential ls n9"},
-		{func(f *Fleet, _ *Records) { f.Health.HandOvers = []api.HandOverStatus{{Step: api.HandOverDraining}} }, ""},
+		{func(f *Fleet, _ *Records) { f.Health.HandOvers = []api.HandOverStatus{{Step: api.HandOverEvacuating}} }, ""},
 		{func(f *Fleet, _ *Records) {
-			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverDraining, Progress: "7 left", Stalled: true}}
+			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverEvacuating, Progress: "7 left", Stalled: true}}
 		},
-			"hand_over_stalled|placement p1||module db: db-1 on web01: draining (stalled): 7 left|muster module explain p1"},
+			"hand_over_stalled|placement p1||module db: db-1 on web01: evacuating (stalled): 7 left|muster module explain p1"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverForgetting}}
 		},

@@ -149,7 +149,7 @@ func (f *cephFleet) stallAndCancel(m *realMachine) {
 	f.waitForPlan("needs 3 racks, and only 2 can take data")
 	f.follow("muster status", "muster status", "muster status || :")
 	if f.crushMap() == before {
-		f.Fatalf("the drain has changed no weight:\n%s", before)
+		f.Fatalf("the evacuation has changed no weight:\n%s", before)
 	}
 	f.follow("disk keep", "S4EVNX0R", disk)
 	f.waitForCeph("the OSD has its weight again", func() bool { return f.crushMap() == before })

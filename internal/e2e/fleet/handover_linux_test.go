@@ -22,7 +22,7 @@ health:
   command: [/usr/local/bin/shard, health]
   ok_to_stop: [/usr/local/bin/shard, ok_to_stop]
 hand_over:
-  drain: [/usr/local/bin/shard, drain]
+  evacuate: [/usr/local/bin/shard, evacuate]
   cancel: [/usr/local/bin/shard, cancel]
   forget: [/usr/local/bin/shard, forget]
 resources:
@@ -40,7 +40,7 @@ resources:
       echo "$1 $host" $MUSTER_GONE_HOSTNAME $MUSTER_GONE_REASON $MUSTER_GONE_DISK >>/shared/log
 `
 
-// A disk's drain stalls, is canceled and then finishes. A node's drain waits for ok_to_stop, and
+// A disk's evacuation stalls, is canceled and then finishes. A node's evacuation waits for ok_to_stop, and
 // an expunged node is forgotten by the second survivor after the first has failed.
 func TestHandOverForReal(t *testing.T) {
 	testbed.Part(t, "safety")
@@ -92,13 +92,13 @@ func TestHandOverForReal(t *testing.T) {
 	}
 	f.invariants["disk"] = func() string {
 		if _, err := n1.exec("mountpoint", "/srv/"+disk); err != nil || released() {
-			return "the disk was released before it was drained"
+			return "the disk was released before it was evacuated"
 		}
 		return ""
 	}
-	refuse("drain-n1", "starting\n\x1b[31m7 objects left for hunter2hunter2\x00\n\n")
+	refuse("evacuate-n1", "starting\n\x1b[31m7 objects left for hunter2hunter2\x00\n\n")
 	f.mustSucceed(f.Admin.TransitionDisk(t.Context(), disk, lifecycle.RemoveDisk))
-	awaitHandOver(n1, "draining: 7 objects left for [secret]")
+	awaitHandOver(n1, "evacuating: 7 objects left for [secret]")
 	n1.mustExec("systemctl", "restart", "muster-host")
 	f.waitUntil("muster status shows the stall", func() bool {
 		time.Sleep(time.Second)
@@ -107,12 +107,12 @@ func TestHandOverForReal(t *testing.T) {
 	})
 	f.mustSucceed(f.Admin.TransitionDisk(t.Context(), disk, lifecycle.KeepDisk))
 	awaitLog("cancel n1")
-	f.waitUntil("the drain is undone", func() bool { return len(n1.detail().HandOvers) == 0 })
+	f.waitUntil("the evacuation is undone", func() bool { return len(n1.detail().HandOvers) == 0 })
 
 	f.mustSucceed(f.Admin.TransitionDisk(t.Context(), disk, lifecycle.RemoveDisk))
-	awaitHandOver(n1, "draining: 7 objects left")
+	awaitHandOver(n1, "evacuating: 7 objects left")
 	clear(f.invariants)
-	allow("drain-n1")
+	allow("evacuate-n1")
 	safe := time.Now()
 	f.waitUntil("the disk is released", released)
 	t.Logf("the disk was released %v after the application was safe", time.Since(safe).Round(100*time.Millisecond))
@@ -123,9 +123,9 @@ func TestHandOverForReal(t *testing.T) {
 	awaitWait("may stop: degraded")
 	allow("ok_to_stop-n2")
 	n2.awaitState(api.NodeQuiesced)
-	refuse("drain-n2", "3 objects left")
+	refuse("evacuate-n2", "3 objects left")
 	n2.transition(lifecycle.GracefulRemove) // its placement has to start again
-	awaitHandOver(n2, "draining: 3 objects left")
+	awaitHandOver(n2, "evacuating: 3 objects left")
 	n2.awaitState(api.NodeInService)
 
 	refuse("forget-n1", "no quorum")

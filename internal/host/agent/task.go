@@ -15,7 +15,7 @@ const (
 	// followed by a pause of only minTaskPause, because its answer is already old.
 	taskInterval = 5 * time.Second
 	minTaskPause = time.Second
-	// maxAnswerAge is how long a successful drain or ok_to_stop counts, beyond the time that its run
+	// maxAnswerAge is how long a successful evacuate or ok_to_stop counts, beyond the time that its run
 	// took. The next run takes as long, and a stop needs a yes that lasts: from several commands at
 	// once, and while the placement leaves DNS.
 	maxAnswerAge = 15 * time.Second
@@ -45,17 +45,17 @@ func (t *Task) Timeout() time.Duration {
 // isQuestion reports whether the task's success describes a state that may end. The other tasks
 // are done once they succeed.
 func (t *Task) isQuestion() bool {
-	return t.Kind == resource.TaskDrain || t.Kind == resource.TaskOKToStop
+	return t.Kind == resource.TaskEvacuate || t.Kind == resource.TaskOKToStop
 }
 
 func (t *Task) equals(o *Task) bool {
 	return t.Placement == o.Placement && t.TaskID == o.TaskID && slices.Equal(t.Command, o.Command) && slices.Equal(t.Environment, o.Environment)
 }
 
-// excludes reports whether two tasks must not run at the same time. A drain that overlapped with
+// excludes reports whether two tasks must not run at the same time. An evacuation that overlapped with
 // its cancellation could have the last word.
 func (t *Task) excludes(o *Task) bool {
-	undoes := func(k resource.TaskKind) bool { return k == resource.TaskDrain || k == resource.TaskCancel }
+	undoes := func(k resource.TaskKind) bool { return k == resource.TaskEvacuate || k == resource.TaskCancel }
 	return t.Placement == o.Placement && t.Gone == o.Gone && (t.Kind == o.Kind || undoes(t.Kind) && undoes(o.Kind))
 }
 
@@ -95,7 +95,7 @@ func (t *TaskTracker) Applied(d *resource.Declaration, trigger string, now time.
 }
 
 // Polled records the outcome of a poll. Tasks run only while the declaration is known to be the
-// newest. Otherwise a drain may have been canceled, or the name to forget may be in use again.
+// newest. Otherwise an evacuation may have been canceled, or the name to forget may be in use again.
 func (t *TaskTracker) Polled(a api.LinkResponse, err error) {
 	t.current = err == nil && a.Generation <= t.generation
 }

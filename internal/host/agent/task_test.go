@@ -15,9 +15,9 @@ func declareTask(kind resource.TaskKind, request int64) *resource.Declaration {
 	return &resource.Declaration{Generation: request, Commands: []resource.PlacementCommands{{ID: "p", Tasks: []resource.Task{task}}}}
 }
 
-func TestDrainResultAges(t *testing.T) {
+func TestEvacuationResultAges(t *testing.T) {
 	var tasks TaskTracker
-	tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+	tasks.Applied(declareTask(resource.TaskEvacuate, 1), triggerDeclaration, 0)
 	run := func(now time.Duration, o TaskOutcome) api.TaskResult {
 		t.Helper()
 		due := tasks.Start(now)
@@ -39,19 +39,19 @@ func TestDrainResultAges(t *testing.T) {
 	if r := run(time.Hour, TaskOutcome{OK: true}); !r.OK || r.Stalled || tasks.Results(time.Hour + 16*time.Second)[0].OK {
 		t.Errorf("a yes is reported as %+v, or never expires", r)
 	}
-	if tasks.Applied(declareTask(resource.TaskDrain, 2), triggerDeclaration, time.Hour); len(tasks.Results(time.Hour)) > 0 {
+	if tasks.Applied(declareTask(resource.TaskEvacuate, 2), triggerDeclaration, time.Hour); len(tasks.Results(time.Hour)) > 0 {
 		t.Error("a yes answers a later request")
 	}
 }
 
-func TestCancelWaitsForTheDrainAndRunsOnce(t *testing.T) {
+func TestCancelWaitsForTheEvacuationAndRunsOnce(t *testing.T) {
 	var tasks TaskTracker
-	tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
-	drain := tasks.Start(0)
-	if withdrawn := tasks.Applied(declareTask(resource.TaskCancel, 2), triggerDeclaration, 0); !slices.Equal(withdrawn, drain) || len(tasks.Start(0)) > 0 {
-		t.Fatal("the drain was not withdrawn, or the cancel overlaps with it")
+	tasks.Applied(declareTask(resource.TaskEvacuate, 1), triggerDeclaration, 0)
+	evacuate := tasks.Start(0)
+	if withdrawn := tasks.Applied(declareTask(resource.TaskCancel, 2), triggerDeclaration, 0); !slices.Equal(withdrawn, evacuate) || len(tasks.Start(0)) > 0 {
+		t.Fatal("the evacuation was not withdrawn, or the cancel overlaps with it")
 	}
-	tasks.Finish(drain[0], TaskOutcome{OK: true}, 0)
+	tasks.Finish(evacuate[0], TaskOutcome{OK: true}, 0)
 	tasks.Finish(tasks.Start(0)[0], TaskOutcome{OK: true}, 0)
 	if r := tasks.Results(time.Hour); len(tasks.Start(time.Hour)) > 0 || len(r) != 1 || r[0].Kind != resource.TaskCancel || !r[0].OK {
 		t.Errorf("the cancel runs again, or its result is %+v", r)
@@ -75,7 +75,7 @@ func TestTasksNeedTheNewestDeclaration(t *testing.T) {
 func TestSlowCommandKeepsItsYesBetweenRuns(t *testing.T) {
 	const takes = 25 * time.Second
 	var tasks TaskTracker
-	tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+	tasks.Applied(declareTask(resource.TaskEvacuate, 1), triggerDeclaration, 0)
 	tasks.Finish(tasks.Start(0)[0], TaskOutcome{OK: true}, takes)
 	tasks.Start(takes + taskInterval)
 	if r := tasks.Results(takes + taskInterval + takes)[0]; !r.OK {
@@ -89,7 +89,7 @@ func TestSlowCommandKeepsItsYesBetweenRuns(t *testing.T) {
 func TestRunTimeCountsTowardTheInterval(t *testing.T) {
 	for takes, next := range map[time.Duration]time.Duration{0: 5 * time.Second, 3 * time.Second: 5 * time.Second, 8 * time.Second: 9 * time.Second} {
 		var tasks TaskTracker
-		tasks.Applied(declareTask(resource.TaskDrain, 1), triggerDeclaration, 0)
+		tasks.Applied(declareTask(resource.TaskEvacuate, 1), triggerDeclaration, 0)
 		tasks.Finish(tasks.Start(0)[0], TaskOutcome{}, takes)
 		if len(tasks.Start(next-time.Millisecond)) > 0 || len(tasks.Start(next)) != 1 {
 			t.Errorf("a command that takes %v does not run again at %v", takes, next)

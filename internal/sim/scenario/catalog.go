@@ -40,7 +40,7 @@ var catalog = map[string]catalogEntry{
 	"pinned": {fields: `"place":{"pinned":["none"]}`},
 	"access": {fields: `"place":{"each_node":true},"confirm":"2m"`},
 	"volume": {fields: `"place":{"each_disk":true}`},
-	"shard":  {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"drain":["drain"],"cancel":["cancel"],"forget":["forget"]}`},
+	"shard":  {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]}`},
 	"vault":  {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
 }
 

@@ -1,4 +1,4 @@
-# Two Ceph managers, of which one is active. Without one, no OSD can be drained or
+# Two Ceph managers, of which one is active. Without one, no OSD can be evacuated or
 # stopped.
 module: ceph-mgr
 place: {replicas: 2, minimum: 1}

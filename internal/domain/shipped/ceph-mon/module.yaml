@@ -11,7 +11,7 @@ health:
   command: [sh, /etc/ceph/muster-mon/mon.sh, health]
   ok_to_stop: [sh, /etc/ceph/muster-mon/mon.sh, ok_to_stop]
 hand_over:
-  drain: [sh, /etc/ceph/muster-mon/mon.sh, drain]
+  evacuate: [sh, /etc/ceph/muster-mon/mon.sh, evacuate]
   cancel: [sh, /etc/ceph/muster-mon/mon.sh, cancel]
   forget: [sh, /etc/ceph/muster-mon/mon.sh, forget]
 resources:

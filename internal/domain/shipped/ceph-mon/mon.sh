@@ -129,9 +129,9 @@ discard_store() {
 	systemctl start muster-ceph-mon
 }
 
-# drain leaves the cluster while the monitor still runs, because the change may need its
+# evacuate leaves the cluster while the monitor still runs, because the change may need its
 # vote. All others must be in the quorum, so that several can leave at the same time.
-drain() {
+evacuate() {
 	mkdir -p "$state"
 	[ -d "$store" ] || [ ! -e "$state/leaving" ] || yes "mon.$name has left the cluster"
 	read_quorum
@@ -164,6 +164,6 @@ forget() {
 }
 
 case $1 in
-run | health | ok_to_stop | drain | cancel | forget) "$1" ;;
+run | health | ok_to_stop | evacuate | cancel | forget) "$1" ;;
 *) no "unknown command $1" ;;
 esac

@@ -12,7 +12,7 @@ health:
   command: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", health]
   ok_to_stop: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", ok_to_stop]
 hand_over:
-  drain: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", drain]
+  evacuate: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", evacuate]
   cancel: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", cancel]
   forget: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", forget]
 resources:

@@ -78,7 +78,7 @@ erase_hint="remove the disk from the fleet, erase it and adopt it again"
 create() {
 	exec 9>"$state/lock"
 	flock 9
-	[ ! -e "$state/draining" ] || no "the disk is being removed"
+	[ ! -e "$state/evacuating" ] || no "the disk is being removed"
 	take_snapshot
 	if [ -z "$(find_osd "$disk")" ]; then
 		! holds_osd || no "the disk holds an OSD that is not in the cluster; $erase_hint"
@@ -155,7 +155,7 @@ run() {
 # stopping keeps Ceph from rebuilding the data of an OSD that is stopped on purpose, however
 # long the reboot takes. It does nothing after a crash, or if the disk has failed.
 stopping() {
-	[ -n "${MAINPID:-}" ] && [ ! -e "$state/draining" ] || return 0
+	[ -n "${MAINPID:-}" ] && [ ! -e "$state/evacuating" ] || return 0
 	timeout 10 dd if="$data/block" of=/dev/null iflag=direct bs=4096 count=1 status=none || return 0
 	take_snapshot
 	id=$(find_osd "$disk")
@@ -177,7 +177,7 @@ not_yet() { no "$1$(query '("stalled: " + stall) // progress')"; }
 
 ok_to_stop() {
 	if [ "${MUSTER_STOPPING_DISKS:-$disk}" = "$disk" ] && [ -n "$(find "$state/empty" -newermt '15 seconds ago' 2>/dev/null)" ]; then
-		yes "the drain has just found the OSD empty"
+		yes "the evacuation has just found the OSD empty"
 	fi
 	take_snapshot
 	ids=$(query '[osd_on($disks | split(" ")[]) | select(.up == 1).osd] | join(" ")' --arg disks "${MUSTER_STOPPING_DISKS:-$disk}")
@@ -212,13 +212,13 @@ empty_osd() {
 	no "osd.$1: waiting for Ceph to report it safe to destroy"
 }
 
-drain() {
+evacuate() {
 	mkdir -p "$state"
 	exec 9>"$state/lock"
 	flock -w 20 9 || no "the OSD is being created"
 	trap 'if [ $? = 0 ]; then touch "$state/empty"; else rm -f "$state/empty"; fi' EXIT
 	take_snapshot
-	touch "$state/draining"
+	touch "$state/evacuating"
 	id=$(find_osd "$disk")
 	if [ -z "$id" ]; then
 		! holds_osd || [ "$(cat "$data/ceph_fsid")" = "$(query .map.fsid)" ] || no "stalled: the disk holds an OSD of another cluster; expunge it to discard the data"
@@ -242,7 +242,7 @@ cancel() {
 		id=$(find_osd "$disk")
 		[ -z "$id" ] || cluster osd crush reweight "osd.$id" "$(cat "$state/weight")"
 	fi
-	rm -f "$state/weight" "$state/draining"
+	rm -f "$state/weight" "$state/evacuating"
 	yes "the OSD has its weight again"
 }
 
@@ -276,6 +276,6 @@ forget() {
 }
 
 case $1 in
-run | stopping | health | ok_to_stop | drain | cancel | forget) "$1" ;;
+run | stopping | health | ok_to_stop | evacuate | cancel | forget) "$1" ;;
 *) no "unknown command $1" ;;
 esac
