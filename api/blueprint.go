@@ -147,11 +147,11 @@ type BlueprintPlacement struct {
 	// Since is the first generation of the node's declaration that contains the
 	// placement in its current form.
 	Since int64 `json:"since,omitempty"`
-	// Held is set while the placement's capacity is reserved but it must not run. It is left
+	// Suspended is set while the placement's capacity is reserved but it must not run. It is left
 	// out of the node's declaration unless it is also Paused: then it stays there, with its
 	// workloads declared as stopped.
-	Held   bool `json:"held,omitempty"`
-	Paused bool `json:"paused,omitempty"`
+	Suspended bool `json:"suspended,omitempty"`
+	Paused    bool `json:"paused,omitempty"`
 	// AsOf is the first generation of the node's declaration that stops or omits the placement.
 	// Ready is set once the agent has confirmed that. An ended placement can then be cleaned up.
 	AsOf  int64 `json:"as_of,omitempty"`
@@ -228,7 +228,7 @@ func (p *BlueprintPlacement) InDeclaration() bool { return p.Paused || p.Declare
 
 // Declared reports whether the placement is declared as running.
 func (p *BlueprintPlacement) Declared() bool {
-	return !p.Held && (p.State == PlacementReserved || p.State == PlacementPlaced || p.State == PlacementMoving)
+	return !p.Suspended && (p.State == PlacementReserved || p.State == PlacementPlaced || p.State == PlacementMoving)
 }
 
 // HasEnded reports whether the placement is removed or lost. It may still be running.

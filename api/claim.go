@@ -66,16 +66,16 @@ var (
 type ClaimState string
 
 const (
-	// ClaimHeld and ClaimDraining last until the lease expires at most. The holder of a
+	// ClaimActive and ClaimDraining last until the lease expires at most. The holder of a
 	// draining claim should evacuate its workloads and release the claim.
-	ClaimHeld     ClaimState = "held"
+	ClaimActive   ClaimState = "active"
 	ClaimDraining ClaimState = "draining"
 	// ClaimReleased is the final state. Claim.Ended gives the cause.
 	ClaimReleased ClaimState = "released"
 )
 
 // ClaimStates lists every state.
-var ClaimStates = []ClaimState{ClaimHeld, ClaimDraining, ClaimReleased}
+var ClaimStates = []ClaimState{ClaimActive, ClaimDraining, ClaimReleased}
 
 // ClaimEnd is the reason why a workload claim ended.
 type ClaimEnd string
@@ -166,6 +166,6 @@ type ClaimFilter struct {
 // A ClaimWait makes a request wait up to Wait for a workload claim to leave state
 // Unless.
 type ClaimWait struct {
-	Unless ClaimState    `query:"unless" enum:"held,draining,released" doc:"With wait: respond once the claim is not in this state"`
+	Unless ClaimState    `query:"unless" enum:"active,draining,released" doc:"With wait: respond once the claim is not in this state"`
 	Wait   time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for the claim to leave the state given by unless"`
 }

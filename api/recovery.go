@@ -144,9 +144,9 @@ type HeldNode struct {
 	Add    []string `json:"add,omitempty"`
 	// Commands lists the pending commands, which may have been carried out or canceled since.
 	Commands []CommandKind `json:"commands,omitempty"`
-	// Claims lists the guests that the node says it has, and that the database has elsewhere.
+	// ReportedGuests lists the guests that the node says it has, and that the database has elsewhere.
 	// Accepting gives them to the node, with their secrets, instead of removing them.
-	Claims []string `json:"claims,omitempty"`
+	ReportedGuests []string `json:"reported_guests,omitempty"`
 }
 
 // An AcceptRollbackRequest names the held nodes to release.
@@ -214,7 +214,7 @@ func (n HeldNode) Effects() (lines []string) {
 }
 
 func (n HeldNode) otherEffects() (lines []string) {
-	for _, name := range n.Claims {
+	for _, name := range n.ReportedGuests {
 		lines = append(lines, "keep the guest "+name+" and its resources instead; only this node's word says that it moved here")
 	}
 	if !n.Compared {

@@ -223,7 +223,7 @@ func (w *fixture) runDrainScenario() {
 	w.node("kube-1", strings.ToUpper(serverUUID(0)), object{})
 	w.node("worker-2", "", object{})
 	w.node("elsewhere", "", object{})
-	w.until("both machines are claimed", func() bool { return w.claim(0).State == api.ClaimHeld && w.claim(1).State == api.ClaimHeld })
+	w.until("both machines are claimed", func() bool { return w.claim(0).State == api.ClaimActive && w.claim(1).State == api.ClaimActive })
 	if c := w.claim(0); c.Holder != "kubernetes/prod" || c.Reason != "in the cluster as kube-1" || c.CreatedBy != "key:"+w.keyID {
 		w.Errorf("%+v", c)
 	}
@@ -258,7 +258,7 @@ func (w *fixture) runDrainScenario() {
 	w.until("the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimReleasedByOwner })
 	w.until("the node is quiesced", func() bool { return w.state(1) == api.NodeQuiesced })
 	w.transition(1, "resume")
-	w.until("it is claimed again", func() bool { return w.claim(1).State == api.ClaimHeld })
+	w.until("it is claimed again", func() bool { return w.claim(1).State == api.ClaimActive })
 	if is, mark := w.unschedulable("worker-2"); !is || mark != nil {
 		w.Errorf("the administrator's cordon changed: %v, %v", is, mark)
 	}

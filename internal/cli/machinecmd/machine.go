@@ -67,7 +67,7 @@ except with --wait and in "muster machine config set".`
 func identityLong() string {
 	b := new(strings.Builder)
 	b.WriteString(`A machine is identified by its registration. If a new machine's evidence (UUID,
-serial number, MAC addresses, disks) partly matches a known machine, it is held in
+serial number, MAC addresses, disks) partly matches a known machine, it stays in
 conflict without a registration, and the known machine is not changed. These are the
 conflict cases and the commands that resolve them, most likely first:
 

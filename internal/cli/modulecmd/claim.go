@@ -202,7 +202,7 @@ func printClaim(a *cmdutil.App, w io.Writer, k api.Claim, on string) {
 	case k.State == api.ClaimDraining:
 		fmt.Fprintf(w, "claim %s by %s on %s is draining: %s; expires %s\n", k.ID, display.Clean(k.Holder), on, display.Clean(k.StateReason), formatClaimRemaining(a, k, "in "))
 	default:
-		fmt.Fprintf(w, "claim %s by %s on %s is held for %s\n", k.ID, display.Clean(k.Holder), on, display.Remaining(k.ExpiresAt.Sub(a.Now())))
+		fmt.Fprintf(w, "claim %s by %s on %s is active for %s\n", k.ID, display.Clean(k.Holder), on, display.Remaining(k.ExpiresAt.Sub(a.Now())))
 	}
 }
 

@@ -20,10 +20,10 @@ func TestClaimEnd(t *testing.T) {
 		state   api.ClaimState
 		want    string
 	}{
-		{5 * time.Minute, nil, api.ClaimHeld, "in 5m"},
+		{5 * time.Minute, nil, api.ClaimActive, "in 5m"},
 		{5 * time.Minute, &given, api.ClaimDraining, "in 5m"},
-		{-16 * time.Second, &given, api.ClaimHeld, "overdue, extended by 9m"},
-		{-16 * time.Second, nil, api.ClaimHeld, "now"},
+		{-16 * time.Second, &given, api.ClaimActive, "overdue, extended by 9m"},
+		{-16 * time.Second, nil, api.ClaimActive, "now"},
 		{-16 * time.Second, nil, api.ClaimReleased, "expired"},
 	} {
 		a := cmdutil.App{Env: cmdutil.Env{Now: func() time.Time { return noon }}}

@@ -106,9 +106,9 @@ SELECT node_id FROM registrations WHERE state IN ('approved', 'setting_up') AND 
 	"a claim on a removed node or disk": `
 SELECT c.claim_id FROM claims c JOIN nodes n ON n.node_id = c.node_id LEFT JOIN disks d ON d.disk_id = c.disk_id
 WHERE c.state <> 'released' AND (n.state = 'decommissioned' OR n.policy = 'expunged' OR d.state = 'decommissioned' OR d.policy = 'expunged')`,
-	"a held claim on a draining node or disk": `
+	"an active claim on a draining node or disk": `
 SELECT c.claim_id FROM claims c JOIN nodes n ON n.node_id = c.node_id LEFT JOIN disks d ON d.disk_id = c.disk_id
-WHERE c.state = 'held' AND (n.policy IN ('quiesce', 'graceful_remove') OR d.policy = 'graceful_remove')`,
+WHERE c.state = 'active' AND (n.policy IN ('quiesce', 'graceful_remove') OR d.policy = 'graceful_remove')`,
 	"a disk in service on a decommissioned node": `
 SELECT d.disk_id FROM disks d JOIN nodes n ON n.node_id = d.node_id WHERE d.state = 'in_service' AND n.state = 'decommissioned'`,
 	"a servable record without an address": `

@@ -24,7 +24,7 @@ var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')
  AND NOT EXISTS (SELECT 1 FROM erasures e WHERE e.node_id = o.node_id AND e.deadline IS NOT NULL
-  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + quorums.HeldByQuorumSQL("o.node_id") + `) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
 
 var (
 	dueCommandsQuery = db.Define("node-commands/due", `

@@ -27,9 +27,9 @@ func (q *Poll) mustHoldRetire(ctx context.Context) (bool, error) {
 const (
 	linkWait = 45 * time.Second // long poll duration, plus up to 10 s of jitter
 
-	// heldRebootInterval is how often a poll checks a reboot that waits for a booter.
+	// waitingRebootInterval is how often a poll checks a reboot that waits for a booter.
 	// Booters' positions are not in the change feed, so nothing wakes the poll.
-	heldRebootInterval = 500 * time.Millisecond
+	waitingRebootInterval = 500 * time.Millisecond
 )
 
 // nextPollSeconds returns the jittered delay before an agent's next poll.
@@ -100,8 +100,8 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 			return a, err
 		}
 		var recheck <-chan time.Time
-		if q.rebootHeld {
-			recheck = time.After(heldRebootInterval)
+		if q.rebootWaits {
+			recheck = time.After(waitingRebootInterval)
 		}
 		select {
 		case <-updates:
@@ -123,7 +123,7 @@ type Poll struct {
 	request api.LinkPoll
 	handle  *presence.Poll
 
-	rebootHeld bool // the last Check withheld a drained reboot
+	rebootWaits bool // the last Check withheld a drained reboot
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
@@ -194,7 +194,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.SSHKeys, err = q.changedSSHKeys(ctx); err != nil {
 		return a, false, err
 	}
-	if q.rebootHeld, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
+	if q.rebootWaits, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
 		return a, false, err
 	}
 	var undelivered []api.CommandKind
@@ -208,7 +208,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 			}
 		}
 		if kind == api.CommandRebootDrained {
-			if q.rebootHeld {
+			if q.rebootWaits {
 				continue
 			}
 			kind = api.CommandReboot

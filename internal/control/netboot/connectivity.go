@@ -60,15 +60,15 @@ func AppendSetupMessage(t *store.Tx, m *store.Machine, text string) error {
 	return t.AppendSetupSteps(m.UUID, []api.SetupStep{{At: t.Now, Text: text}}, 0)
 }
 
-// HeldSession is a boot bus session that a machine announced itself on and that is
+// OpenSession is a boot bus session that a machine announced itself on and that is
 // believed to be open.
-type HeldSession struct{ UUID, Booter, Session, Run string }
+type OpenSession struct{ UUID, Booter, Session, Run string }
 
 // booterSessions returns the boot bus sessions announced through a booter up to a
 // change feed position.
-func booterSessions(t *store.Tx, booter string, upTo int64) (all []HeldSession, err error) {
+func booterSessions(t *store.Tx, booter string, upTo int64) (all []OpenSession, err error) {
 	err = t.Each(booterSessionsQuery, []any{booter, upTo}, func(scan func(...any) error) error {
-		h := HeldSession{Booter: booter}
+		h := OpenSession{Booter: booter}
 		err := scan(&h.UUID, &h.Session, &h.Run)
 		all = append(all, h)
 		return err

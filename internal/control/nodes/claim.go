@@ -15,7 +15,7 @@ import (
 var (
 	addClaimQuery = db.Define("claims/add", `
 INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, state_reason, ended, created_at, created_by, lease_seconds, expires_at)
-VALUES ($1, $2, $3, $4, $5, 'held', $6, '', '', $6, $7, $8, $9)`)
+VALUES ($1, $2, $3, $4, $5, 'active', $6, '', '', $6, $7, $8, $9)`)
 	renewClaimQuery = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
 	dropClaimQuery  = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
 	claimByIDQuery  = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
@@ -148,7 +148,7 @@ func (op Operations) AddClaim(ctx context.Context, n api.CreateClaimRequest) (c 
 		if err != nil {
 			return err
 		}
-		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimHeld, Since: t.Now,
+		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimActive, Since: t.Now,
 			CreatedAt: t.Now, CreatedBy: op.by.String(), Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease)}
 		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, db.Micros(t.Now), c.CreatedBy, c.Lease, db.Micros(c.ExpiresAt)); err != nil {
 			return err
@@ -172,7 +172,7 @@ func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	if diskID != "" {
 		label = "disk " + hardware.DiskTitle(t, diskID)
 	}
-	if state, reason := w.For(diskID); state != api.ClaimHeld {
+	if state, reason := w.For(diskID); state != api.ClaimActive {
 		p := api.Problemf(api.CodeConflict, "cannot claim %s: %s", label, reason)
 		p.State = string(m.Node.State)
 		return p

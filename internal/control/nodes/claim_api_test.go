@@ -34,7 +34,7 @@ func TestClaimAcrossControlPlanes(t *testing.T) {
 	var received api.Claim
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		received, err = q.Admin.Claim(ctx, c.ID, api.ClaimWait{Unless: api.ClaimHeld, Wait: time.Minute})
+		received, err = q.Admin.Claim(ctx, c.ID, api.ClaimWait{Unless: api.ClaimActive, Wait: time.Minute})
 	})
 	MustCall(p, func(ctx context.Context) (api.Node, error) {
 		return p.Admin.TransitionNode(ctx, node, "graceful_remove")

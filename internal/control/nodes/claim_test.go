@@ -28,7 +28,7 @@ func TestClaims(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
 		node, c := newClaimedNode(t, s)
-		if c.State != api.ClaimHeld || c.Lease != 600 || !c.ExpiresAt.Equal(StartTime.Add(10*time.Minute)) || c.CreatedBy != "key:kube" {
+		if c.State != api.ClaimActive || c.Lease != 600 || !c.ExpiresAt.Equal(StartTime.Add(10*time.Minute)) || c.CreatedBy != "key:kube" {
 			t.Errorf("%+v", c)
 		}
 		again := Must[api.Claim](t)(s.At(StartTime.Add(time.Minute), Scheduler).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "kubernetes/prod", Lease: 60}))
@@ -72,12 +72,12 @@ func TestClaims(t *testing.T) {
 			}
 		}
 		raise(lifecycle.NoProvision)
-		state(api.ClaimHeld, "")
+		state(api.ClaimActive, "")
 		raise(lifecycle.Quiesce)
 		state(api.ClaimDraining, "drained")
 		check(api.NodeInService)
 		raise(lifecycle.Resume)
-		state(api.ClaimHeld, "")
+		state(api.ClaimActive, "")
 		raise(lifecycle.GracefulRemove)
 		state(api.ClaimDraining, "being removed from the fleet")
 		check(api.NodeInService)

@@ -23,7 +23,7 @@ INSERT INTO quorum_policy (id, enabled, recovery_key, label, allow_standalone) V
 ON CONFLICT (id) DO UPDATE SET enabled = $1, recovery_key = $2, label = $3, allow_standalone = $4
 WHERE quorum_policy.enabled = $5 AND quorum_policy.recovery_key = $6 AND quorum_policy.label = $7 AND quorum_policy.allow_standalone = $8`)
 	nonMemberLabelsQuery = db.Define("quorum-policy/labels", `
-SELECT labels FROM nodes WHERE state <> 'decommissioned' AND policy NOT IN ('expunged', 'graceful_remove') AND NOT `+HeldByQuorumSQL("nodes.node_id")+` AND `+store.CanJoinQuorumSQL)
+SELECT labels FROM nodes WHERE state <> 'decommissioned' AND policy NOT IN ('expunged', 'graceful_remove') AND NOT `+NeededByQuorumSQL("nodes.node_id")+` AND `+store.CanJoinQuorumSQL)
 )
 
 // validatePolicy never quotes the key, which may be the private half by mistake.

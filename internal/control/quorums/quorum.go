@@ -239,8 +239,8 @@ const QuorumVersionSQL = `COALESCE((SELECT CASE WHEN m.report = '' THEN '` + quo
  (SELECT '` + quorumVersionUnreported + `' FROM quorum_policy WHERE id = 1 AND enabled),
  (SELECT '` + quorumVersionUnreported + `' FROM disks WHERE node_id = $1 AND encrypted AND NOT member AND state = 'in_service' LIMIT 1), '')`
 
-// HeldByQuorumSQL returns SQL for membership.Standing.BlocksRemoval of the node whose ID is in column.
-func HeldByQuorumSQL(column string) string {
+// NeededByQuorumSQL returns SQL for membership.Standing.BlocksRemoval of the node whose ID is in column.
+func NeededByQuorumSQL(column string) string {
 	return `EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = ` + column + ` AND m.standing IN ('proposed', 'member', 'leaving'))`
 }
 

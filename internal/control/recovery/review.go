@@ -24,7 +24,7 @@ func (s *Service) Recovery(ctx context.Context) (r api.Recovery, err error) {
 	_, claims, err := s.readGuestClaims(ctx)
 	for _, c := range claims {
 		if i := slices.IndexFunc(r.Held, func(n api.HeldNode) bool { return n.NodeID == c.Node }); i >= 0 {
-			r.Held[i].Claims = append(r.Held[i].Claims, c.Guest)
+			r.Held[i].ReportedGuests = append(r.Held[i].ReportedGuests, c.Guest)
 		}
 	}
 	return r, err

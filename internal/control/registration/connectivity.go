@@ -24,9 +24,9 @@ WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup
 // BooterSilence. After startup, give booters time to report before calling it.
 func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
 	since := db.Micros(now.Add(-netboot.BooterSilence))
-	silent := func(from db.Querier) (all []netboot.HeldSession, err error) {
+	silent := func(from db.Querier) (all []netboot.OpenSession, err error) {
 		err = from.Each(silentSessionsQuery, []any{since}, func(scan func(...any) error) error {
-			var h netboot.HeldSession
+			var h netboot.OpenSession
 			err := scan(&h.UUID, &h.Booter)
 			all = append(all, h)
 			return err

@@ -132,7 +132,7 @@ func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 	case d.policy == api.DiskPolicyGracefulRemove:
 		return api.ClaimDraining, "the disk is being removed from the fleet"
 	}
-	return api.ClaimHeld, ""
+	return api.ClaimActive, ""
 }
 
 // syncClaims updates the workload claims on a node and its disks to match their current

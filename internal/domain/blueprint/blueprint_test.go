@@ -159,7 +159,7 @@ func TestLint(t *testing.T) {
 			p(b, 0, 0).State, p(b, 0, 0).Since, p(b, 0, 0).AsOf = api.PlacementRemoved, 3, 2
 		}},
 		{"node n1: time-n1: lost without a removal generation", func(b *api.Blueprint) { p(b, 0, 0).State = api.PlacementLost }},
-		{"node n1: time-n1: placed but held", func(b *api.Blueprint) { p(b, 0, 0).Held = true }},
+		{"node n1: time-n1: placed but suspended", func(b *api.Blueprint) { p(b, 0, 0).Suspended = true }},
 		{"node n2: time-n2: placed on a decommissioned node", func(b *api.Blueprint) { n(b, 1).State = api.NodeDecommissioned }},
 		{"node n2: db-2: declared on a quiesced node", func(b *api.Blueprint) { n(b, 1).State = api.NodeQuiesced }},
 		{"db-1 and db-2 both replace p8", func(b *api.Blueprint) { p(b, 0, 2).Replaces, p(b, 1, 2).Replaces = "p8", "p8" }},

@@ -189,10 +189,10 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 		add("declared since generation %d and gone as of %d", p.Since, p.AsOf)
 	case ended && p.Since > 0 && p.AsOf == 0:
 		add("%s without a removal generation", p.State)
-	case p.Held && p.State != api.PlacementReserved && !ended:
-		add("%s but held", p.State)
-	case p.Paused && (!p.Held || ended || p.Since == 0 || p.AsOf == 0):
-		add("paused, but not held after having been declared")
+	case p.Suspended && p.State != api.PlacementReserved && !ended:
+		add("%s but suspended", p.State)
+	case p.Paused && (!p.Suspended || ended || p.Since == 0 || p.AsOf == 0):
+		add("paused, but not suspended after having been declared")
 	case n.State == api.NodeDecommissioned && !ended: // an ended one may wait for the node to be fenced
 		add("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && !m.Place.EachNode:

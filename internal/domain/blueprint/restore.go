@@ -89,7 +89,7 @@ func (r *restorer) reportDone(n *api.BlueprintNode, p *api.BlueprintPlacement, f
 }
 
 // intendedPlacements returns the placements that a node should have, whether they are
-// running or held stopped, sorted by ID. It omits those that are not restored.
+// running or suspended, sorted by ID. It omits those that are not restored.
 func (r *restorer) intendedPlacements(n *api.BlueprintNode) (all []api.BlueprintPlacement) {
 	for _, p := range n.Placements {
 		if !p.HasEnded() && !r.isFixed(&p) {
@@ -106,7 +106,7 @@ func (r *restorer) isFixed(p *api.BlueprintPlacement) bool {
 
 // sameIntent reports whether two placements are the same, ignoring their progress.
 func sameIntent(a, b api.BlueprintPlacement) bool {
-	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.Held == b.Held
+	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.Suspended == b.Suspended
 }
 
 // restoreNode restores the placements that a node had and removes those added since.
@@ -138,9 +138,9 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		} else {
 			p.Secrets = nil
 		}
-		if p.Paused = p.Held && now != nil && now.InDeclaration(); p.Paused || p.Held && now != nil && MayRun(now) {
+		if p.Paused = p.Suspended && now != nil && now.InDeclaration(); p.Paused || p.Suspended && now != nil && MayRun(now) {
 			p.Since, p.AsOf = now.Since, next
-		} else if p.Held {
+		} else if p.Suspended {
 			p.Since = 0
 		} else if now != nil && now.Declared() {
 			p.State = now.State
@@ -167,10 +167,10 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		p.Abandoned = p.Abandoned || !p.HasEnded() && HasData(&p, m) // so that it is listed
 		if p.StopCheck = nil; p.InDeclaration() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
-			p.Held, p.Paused, p.Ready = false, false, false
+			p.Suspended, p.Paused, p.Ready = false, false, false
 			r.reportDone(n, &p, "%s on %s is removed: it was added later", p.Name, title)
-		} else if p.Held {
-			p.State, p.Held, p.Ready = api.PlacementRemoved, false, p.Ready || p.AsOf == 0
+		} else if p.Suspended {
+			p.State, p.Suspended, p.Ready = api.PlacementRemoved, false, p.Ready || p.AsOf == 0
 			r.reportDone(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
 		}
 		all = append(all, p)

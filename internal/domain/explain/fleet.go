@@ -131,7 +131,7 @@ func Target(p *api.BlueprintPlacement) string {
 		return "it has ended and been cleaned up, and is no longer in the target blueprint"
 	case p.Paused:
 		return fmt.Sprintf("it has been declared as stopped since generation %d, and keeps its files, accounts and data", p.AsOf)
-	case p.Held:
+	case p.Suspended:
 		return "its capacity is reserved, but it is not in its node's declaration yet"
 	case p.Declared():
 		return fmt.Sprintf("it has been in its node's declaration since generation %d", p.Since)

@@ -33,8 +33,8 @@ func TestFleet(t *testing.T) {
 	gone.Expunged = &api.Expunged{At: at, By: "ada", Reason: "it burnt"}
 	removing.Policy, removing.Link = api.PolicyGracefulRemove, nil
 	removing.Placements = []api.Placement{{ID: "p1", State: api.PlacementPlaced}, {ID: "p2", State: api.PlacementMoving}, {ID: "p3", State: api.PlacementPlaced}, {ID: "p4", State: api.PlacementRemoved}}
-	held := target(0, 0, api.PlacementReserved)
-	held.Held = true
+	suspended := target(0, 0, api.PlacementReserved)
+	suspended.Suspended = true
 	ready := target(1, 3, api.PlacementLost)
 	ready.Ready = true
 	untold := serving()
@@ -53,7 +53,7 @@ func TestFleet(t *testing.T) {
 		{"placed", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementPlaced, target(3, 0, api.PlacementPlaced)), DesiredVersion: 2, Target: goes}, []string{
 			"db-1 has been placed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
 			"it has the desired version 2 of module db", "the agent on node web1 (n1) is connected and has generation 4"}},
-		{"outdated, disconnected, planning paused", explain.FleetInput{Node: away, Placed: placed(api.PlacementReserved, held), DesiredVersion: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
+		{"outdated, disconnected, planning paused", explain.FleetInput{Node: away, Placed: placed(api.PlacementReserved, suspended), DesiredVersion: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
 			"db-1 has been reserved since 2026-05-04T10:00:00Z on node web1 (n1)", "its capacity is reserved, but it is not in its node's declaration yet",
 			"it has version 2 of module db; the desired version is 3",
 			"the agent on node web1 (n1) is disconnected (last connected at 2026-05-04T10:00:00Z); muster never assumes that a node is permanently lost, so reconnect it or expunge it",

@@ -94,7 +94,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 		case !n.isReachable() || k.desired.Place.Replicas > 0:
 		case p.isLeavingDNS(pl):
 			e.disrupted[r.node] = true
-		case pl.Held && pl.AsOf > 0 && (n.now.State != api.NodeQuiesced || !pl.Ready),
+		case pl.Suspended && pl.AsOf > 0 && (n.now.State != api.NodeQuiesced || !pl.Ready),
 			pl.Declared() && p.isRestarting(k, n, r.at):
 			e.disrupted[r.node] = true
 		}
@@ -253,7 +253,7 @@ func (p *plan) countUnavailable() {
 		unavailable := n.rebooting
 		switch n.in.Policy {
 		case api.PolicyQuiesce:
-			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Held && pl.Since > 0 })
+			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Suspended && pl.Since > 0 })
 		case api.PolicyGracefulRemove:
 			// An empty node that waits for its quorum must not hold up the removals that it waits for.
 			waits := n.in.QuorumWait != "" && !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() })

@@ -287,7 +287,7 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	}
 	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
 	n.changed = true
-	if pl.Held = pl.Held || p.startBlocker(k, n, &pl).reason != ""; !pl.Held {
+	if pl.Suspended = pl.Suspended || p.startBlocker(k, n, &pl).reason != ""; !pl.Suspended {
 		pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, false)
 		n.noteFailingNode(&pl)
 		k.markChanged(i)

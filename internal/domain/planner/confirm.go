@@ -174,7 +174,7 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	case pl.AsOf == 0: // never part of the node's declaration, so the agent has no removal to confirm
 		pl.Ready = true
 	}
-	pl.Held, pl.Paused = false, false
+	pl.Suspended, pl.Paused = false, false
 	p.endTasks(n, pl)
 }
 
@@ -209,7 +209,7 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 
 // switchTransient restarts a placement with another transient disk.
 func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) (w stopWait) {
-	if !n.now.Placements[at].Held {
+	if !n.now.Placements[at].Suspended {
 		w = p.requestStop(stop{cause: cause, n: n, at: []int{at}})
 	}
 	if w.reason == "" {

@@ -100,7 +100,7 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 		return api.ProgressDeferred, deferred
 	}
 	switch {
-	case !updated || pl.Held || m == nil:
+	case !updated || pl.Suspended || m == nil:
 		return api.ProgressPending, reason
 	case pl.Unverified != nil:
 		if failure := p.verificationFailure(m, n, r.at); failure != "" {

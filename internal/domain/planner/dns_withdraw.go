@@ -225,7 +225,7 @@ func (p *plan) hasExpired(r *record) bool {
 	n, pl := p.at(r.ref)
 	if pl.Declared() && (pl.Flaps == nil || pl.Flaps.At.Before(due)) {
 		p.countFlap(n, r.at)
-		p.reportDone(n.subjectOf(pl), "the %s of %s on %s is canceled or held up", r.Withdrawal.Cause, pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), "the %s of %s on %s is canceled or delayed", r.Withdrawal.Cause, pl.Name, n.title())
 	}
 	return !p.isDamped(&n.now.Placements[r.at])
 }

@@ -46,7 +46,9 @@ func (s site) placement() *api.BlueprintPlacement { return &s.n.now.Placements[s
 func (s site) ref() ref                           { return ref{s.n.index, s.at} }
 
 // hasEnded reports whether the placement is removed or lost. It may still be running.
-func (s site) hasEnded() bool { return s.n == nil || !s.placement().Declared() && !s.placement().Held }
+func (s site) hasEnded() bool {
+	return s.n == nil || !s.placement().Declared() && !s.placement().Suspended
+}
 
 // isGone reports whether the placement is known not to run.
 func (s site) isGone() bool { return s.n == nil || s.placement().Gone() }
@@ -359,10 +361,10 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 		g.FailedOn, p.guestsChanged = nil, true
 		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())
 	}
-	if pl.Held && p.startHeld(k, owner.ref()) {
+	if pl.Suspended && p.startSuspended(k, owner.ref()) {
 		pl = owner.placement()
 	}
-	stopped := pl.Held || owner.guestState() == resource.GuestStopped
+	stopped := pl.Suspended || owner.guestState() == resource.GuestStopped
 	switch {
 	case reason == "":
 	case stopped && reason == nodeQuiesced:

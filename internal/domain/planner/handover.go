@@ -41,7 +41,7 @@ func (p *plan) evacuationWait(k *moduleState, r ref) string {
 	}
 	k.tasks.active, k.tasks.leaving[r] = true, true
 	n, pl := p.at(r)
-	if pl.Held && !p.isReplica(pl) && p.startHeld(k, r) { // service.startHeld starts replicas
+	if pl.Suspended && !p.isReplica(pl) && p.startSuspended(k, r) { // service.startSuspended starts replicas
 		_, pl = p.at(r)
 	}
 	if !p.versionOf(pl).Evacuates() {

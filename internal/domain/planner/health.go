@@ -119,9 +119,9 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 		status.Health = api.HealthUnknown
 	case pl.Paused && o != nil && s.Reconciled >= n.now.Generation:
 		status.Reason = "it should be stopped: " + o.Reason
-	case pl.Held && pl.Since == 0:
+	case pl.Suspended && pl.Since == 0:
 		status.Health = api.HealthPending
-	case pl.Held:
+	case pl.Suspended:
 		status.Health = api.HealthStopped
 	case pl.InMigration():
 		status.Health, status.Reason = api.HealthStarting, "its guest is being migrated"

@@ -204,7 +204,7 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 		return "it was stopped for its node's drain"
 	case pl.Paused:
 		return "it is being stopped for its node's drain"
-	case pl.Held:
+	case pl.Suspended:
 		return "it has not been started yet"
 	case n.isFrozen():
 		return fmt.Sprintf("its node's registration is %s", n.in.Registration)

@@ -39,7 +39,7 @@ func (p *plan) removeUnwanted() {
 					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
 					continue
 				}
-				arriving := pl.State == api.PlacementReserved && !pl.Held && wasLive[pl.Replaces]
+				arriving := pl.State == api.PlacementReserved && !pl.Suspended && wasLive[pl.Replaces]
 				hasData := started && p.versionOf(pl).HoldsData() && pl.Since > 0 && !pl.Abandoned && !arriving
 				if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" { // it has left DNS
 					n.editPlacement(r.at).Retained = hasData
@@ -52,7 +52,7 @@ func (p *plan) removeUnwanted() {
 // mayHoldData reports whether a placement has been up, or was allowed to start empty.
 func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 	if !pl.Declared() {
-		return pl.Held && pl.Since > 0 || pl.Retained
+		return pl.Suspended && pl.Since > 0 || pl.Retained
 	}
 	return pl.First || pl.Guest != "" || !p.isReplica(pl) || pl.State != api.PlacementReserved || pl.Unverified == nil || pl.Unverified.Restarted
 }
@@ -75,7 +75,7 @@ func (p *plan) restoreRetained() {
 				}
 			}
 			pl = n.editPlacement(k.all[i].at)
-			pl.State, pl.Held, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
+			pl.State, pl.Suspended, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 			if pl.Transient != "" && n.in != nil && !n.diskInService(pl.Transient) && p.otherTransient(n, pl) != "" {
 				p.switchTransient(forCatchUp, n, k.all[i].at, p.otherTransient(n, pl), "its transient disk is no longer in service")
@@ -206,12 +206,12 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			}
 			return
-		case pl.Held && n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl) &&
+		case pl.Suspended && n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl) &&
 			p.stopPlacement(forDeparture, r, "its disk is being removed") == "": // no point in restarting it just to remove it
 			return
 		default:
-			if pl.Held {
-				p.startHeld(k, r)
+			if pl.Suspended {
+				p.startSuspended(k, r)
 			}
 			return
 		}
@@ -221,9 +221,9 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 	}
 }
 
-// startHeld declares a held placement (reserved but not running, such as one that a drain has
+// startSuspended declares a suspended placement (reserved but not running, such as one that a drain has
 // paused) as running. It reports whether it did.
-func (p *plan) startHeld(k *moduleState, r ref) bool {
+func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	n, pl := p.at(r)
 	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl) {
 		return false
@@ -237,7 +237,7 @@ func (p *plan) startHeld(k *moduleState, r ref) bool {
 	}
 	hasRun := pl.Since > 0
 	pl = p.restartPlacement(n, r.at)
-	pl.Held, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
+	pl.Suspended, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
 	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
 		p.setRevision(n, pl, k.startRevision)
 	}
@@ -315,10 +315,10 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		return
 	}
 	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
-	if k.progress.total++; pl.Held {
+	if k.progress.total++; pl.Suspended {
 		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), k.name, describePlacement(m))
 		p.reuseData(n, pl)
-		p.startHeld(k, k.all[len(k.all)-1]) // reports what it waits for
+		p.startSuspended(k, k.all[len(k.all)-1]) // reports what it waits for
 		return
 	}
 	if m == k.desired && n.isReachable() {

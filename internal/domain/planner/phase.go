@@ -21,11 +21,11 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 			return api.PhaseAwaitingFence
 		}
 		return api.PhaseRemoving
-	case pl.Held && pl.AsOf > 0 && !pl.Ready:
+	case pl.Suspended && pl.AsOf > 0 && !pl.Ready:
 		return api.PhaseStopping
-	case pl.Held && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced):
+	case pl.Suspended && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced):
 		return api.PhaseStopped
-	case pl.Held:
+	case pl.Suspended:
 		return api.PhasePending
 	case pl.State == api.PlacementMoving:
 		return api.PhaseMoving

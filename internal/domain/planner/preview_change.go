@@ -272,7 +272,7 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateMoves
 		case c.Event == api.WhatIfReboot:
 			e.fate, e.inTurn = fateStops, true
-		case final.Held:
+		case final.Suspended:
 			e.fate = fateStops
 		case final.Since != pl.Since && pl.Since > 0 && !replaced:
 			e.fate = fateRestarts

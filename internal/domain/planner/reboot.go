@@ -260,7 +260,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 	}
 	for at := range n.now.Placements {
 		switch pl := &n.now.Placements[at]; {
-		case !pl.Declared() && (!pl.Held || drained), slices.Contains(entry.AlreadyDown, pl.ID):
+		case !pl.Declared() && (!pl.Suspended || drained), slices.Contains(entry.AlreadyDown, pl.ID):
 		case !n.up[at]:
 			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):
@@ -412,7 +412,7 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	if entry.BootID == "" {
 		entry.ApplyFailed = boot.ApplyFailed
 		for at, pl := range n.now.Placements {
-			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.Held || n.in.Policy != api.PolicyQuiesce) {
+			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.Suspended || n.in.Policy != api.PolicyQuiesce) {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
 			}
 		}

@@ -27,7 +27,7 @@ func (p *plan) placeReplicas() {
 		s.removeSurplus() // before finishing moves, because it may remove a replacement
 		s.unlinkCanceled()
 		s.finishMoves()
-		s.startHeld()
+		s.startSuspended()
 	}
 }
 
@@ -121,7 +121,7 @@ func (s *service) findStopped() {
 		return
 	}
 	for _, r := range s.k.all {
-		if n, pl := s.p.at(r); pl.Held && pl.Since > 0 {
+		if n, pl := s.p.at(r); pl.Suspended && pl.Since > 0 {
 			s.stopped = n.title()
 		}
 	}
@@ -168,7 +168,7 @@ func (s *service) unlink(r ref, reason string) {
 	pl := n.editPlacement(r.at)
 	pl.Replaces = ""
 	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
-	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.Held {
+	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.Suspended {
 		pl.Since = n.bumpGeneration()
 	}
 }
@@ -291,7 +291,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if !ok {
 		return nil
 	}
-	pl := api.BlueprintPlacement{Held: s.stopped != ""}
+	pl := api.BlueprintPlacement{Suspended: s.stopped != ""}
 	if old != nil {
 		pl.Replaces = old.ID
 	}
@@ -303,7 +303,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if reason == "" {
 		reason = "one of " + api.Count(k.desired.Place.Replicas, "replica")
 	}
-	if reason += n.encryptionNote(made); made.Held {
+	if reason += n.encryptionNote(made); made.Suspended {
 		p.reportDone(n.subjectOf(made), "%s is reserved on %s: %s", made.Name, n.title(), reason)
 	} else {
 		p.reportDone(n.subjectOf(made), "%s is scheduled on %s: %s", made.Name, n.title(), reason)
@@ -394,37 +394,37 @@ func (s *service) markMoving(r ref) {
 	}
 }
 
-// startHeld starts the replicas that are reserved but not running. Those that ran
+// startSuspended starts the replicas that are reserved but not running. Those that ran
 // before start first because they have the data, even if only to hand it over.
-func (s *service) startHeld() {
-	var held []ref
+func (s *service) startSuspended() {
+	var suspended []ref
 	for _, r := range s.staying {
-		if _, pl := s.p.at(r); pl.Held {
-			held = append(held, r)
+		if _, pl := s.p.at(r); pl.Suspended {
+			suspended = append(suspended, r)
 		}
 	}
-	s.startStaying(held, true)
+	s.startStaying(suspended, true)
 	for _, l := range s.departing {
 		_, pl := s.p.at(l.ref)
-		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Held && pl.Since > 0 && s.p.startHeld(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Suspended && pl.Since > 0 && s.p.startSuspended(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}
 		}
 	}
 	s.findStopped()
-	s.startStaying(held, false)
+	s.startStaying(suspended, false)
 }
 
-func (s *service) startStaying(held []ref, hasRun bool) {
-	for _, r := range held {
+func (s *service) startStaying(suspended []ref, hasRun bool) {
+	for _, r := range suspended {
 		n, pl := s.p.at(r)
 		switch {
-		case !pl.Held || (pl.Since > 0) != hasRun:
+		case !pl.Suspended || (pl.Since > 0) != hasRun:
 		case pl.Since == 0 && s.stopped != "":
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: uncordon that node first", pl.Name, n.title(), s.stopped)
 		default:
-			s.p.startHeld(s.k, r)
+			s.p.startSuspended(s.k, r)
 		}
 	}
 }

@@ -355,9 +355,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		updated := k.isUpdated(pl)
 		c.mixed = c.mixed || !updated
 		switch v := pl.Unverified; {
-		case updated && v == nil && !pl.Held:
+		case updated && v == nil && !pl.Suspended:
 			c.updated, c.verified = c.updated+1, c.verified+1
-		case updated && !pl.Held && !v.StartedAt.IsZero() && !n.isFrozen():
+		case updated && !pl.Suspended && !v.StartedAt.IsZero() && !n.isFrozen():
 			c.updated++
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
@@ -375,10 +375,10 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			if rollingOut && n.in.Disconnected {
 				c.lost++
 			}
-		case updated && pl.Held && p.deferReason(n, pl) == "":
+		case updated && pl.Suspended && p.deferReason(n, pl) == "":
 			c.outdated++
 		case updated || p.deferReason(n, pl) != "":
-			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Held && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
+			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Suspended && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
 				c.stopping++
 			}
 		default:
@@ -414,7 +414,7 @@ func (k *moduleState) canaryPassed() bool {
 }
 
 // chooseStartRevision chooses what new placements run. Until the canary has passed, and
-// while the rollout is held, that is the stable revision, so that a failed version does
+// while the rollout is paused or halted, that is the stable revision, so that a failed version does
 // not spread through new nodes or replacements.
 func (p *plan) chooseStartRevision(k *moduleState) {
 	k.starts, k.startRevision = k.desired, k.target
@@ -441,7 +441,7 @@ func (p *plan) finishRollouts() {
 		deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
 		c.updated -= c.reverted
 		advanced := c.updated > r.Updated || c.verified > r.Verified
-		// A rollout can be held for days, in which a node may come and go any number of times.
+		// A rollout can be paused for days, in which a node may come and go any number of times.
 		deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
 		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || deferredChanged {
 			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true

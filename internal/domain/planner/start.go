@@ -7,7 +7,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// This file is the gate for starting an exclusive placement. Only createPlacement and startHeld
+// This file is the gate for starting an exclusive placement. Only createPlacement and startSuspended
 // declare a placement as running, and both ask startBlocker. No override applies to it.
 
 // A startWait says why a placement may not start. It is zero if it may.
@@ -24,7 +24,7 @@ func (w startWait) String() string {
 	return w.reason + ": muster " + w.command
 }
 
-// startBlocker returns why pl, a new or held placement of module k on node n, may not start.
+// startBlocker returns why pl, a new or suspended placement of module k on node n, may not start.
 func (p *plan) startBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement) startWait {
 	m := k.desired
 	if m.Copies() == 0 || !m.IsExclusive() && !p.wasExclusive[k.name] {
@@ -94,7 +94,7 @@ func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
 // first start of pl.
 func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
-	case !other.Held || other.Since == 0 || pl.Since > 0:
+	case !other.Suspended || other.Since == 0 || pl.Since > 0:
 		return false
 	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
 		// It must run even to leave, or it is about to be removed, which its agent has to confirm again.

@@ -226,7 +226,7 @@ func (p *plan) pausePlacement(n *node, at int) {
 func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
-	pl.State, pl.Held, pl.Paused, pl.AsOf, pl.Unverified = api.PlacementReserved, true, true, n.bumpGeneration(), nil
+	pl.State, pl.Suspended, pl.Paused, pl.AsOf, pl.Unverified = api.PlacementReserved, true, true, n.bumpGeneration(), nil
 	p.moduleState(pl.Module).markChanged(n.index)
 	return pl
 }

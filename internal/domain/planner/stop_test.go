@@ -19,7 +19,7 @@ func TestStopsPassTheGate(t *testing.T) {
 		"pausePlacement":     {"carryOut"},
 		"holdPlacement":      {"carryOut", "pausePlacement"},
 		"takeNode":           {"carryOut"},
-		"restartPlacement":   {"carryOut", "startHeld"},
+		"restartPlacement":   {"carryOut", "startSuspended"},
 		"endPlacement":       {"removePlacement", "markLost", "expungeNode"},
 		"disruptionBlocker":  {"requestStop"},
 		"dnsBlocker":         {"requestStop"},

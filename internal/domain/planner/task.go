@@ -77,9 +77,9 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 		return "its node is disconnected"
 	case n.in.Held:
 		return heldReason
-	case pl.Held && n.in.Policy == api.PolicyQuiesce:
+	case pl.Suspended && n.in.Policy == api.PolicyQuiesce:
 		return "it is stopped; start it with: muster machine uncordon " + n.now.ID
-	case pl.Held:
+	case pl.Suspended:
 		return "it is stopped"
 	}
 	return ""

@@ -157,7 +157,7 @@ func (p *plan) updatePaused(k *moduleState, r ref) {
 	pl = n.editPlacement(r.at)
 	p.setRevision(n, pl, k.target)
 	if n.bumpGeneration(); p.runsWhileDrained(pl) {
-		p.startHeld(k, r)
+		p.startSuspended(k, r)
 	}
 }
 

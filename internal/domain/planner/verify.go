@@ -51,7 +51,7 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 // starts or restarts.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
-	restarted := n.needsBudget(at) || pl.Held && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
+	restarted := n.needsBudget(at) || pl.Suspended && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
 	if p.isWithdrawn(pl, api.WithdrawForRestart) { // also if it was not serving
 		p.recordOf(pl).Withdrawal = nil
 	}

@@ -331,7 +331,7 @@ func TestPlacedGuestAcrossRestore(t *testing.T) {
 	f.mustSucceed(nil, accept(source))
 	f.waitFor("the source is released", func([]*realMachine) bool { return held(source).NodeID == "" })
 	f.waitFor("the destination can keep the guest", func([]*realMachine) bool {
-		return slices.Equal(held(destination).Claims, []string{"vm-1"}) && accept(destination) == nil
+		return slices.Equal(held(destination).ReportedGuests, []string{"vm-1"}) && accept(destination) == nil
 	})
 	f.waitForGuestOn(destination)
 	finish()

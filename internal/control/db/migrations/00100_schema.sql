@@ -678,7 +678,7 @@ CREATE TABLE claims (
     disk_id       text NOT NULL, -- empty for the whole node
     holder        text NOT NULL,
     reason        text NOT NULL,
-    state         text NOT NULL CHECK (state IN ('held', 'draining', 'released')),
+    state         text NOT NULL CHECK (state IN ('active', 'draining', 'released')),
     since         bigint NOT NULL,
     state_reason  text NOT NULL, -- why it is draining, or has ended
     ended         text NOT NULL CHECK (ended IN ('', 'released', 'expired', 'broken', 'gone')),
