@@ -90,8 +90,11 @@ func (r *Refusal) Error() string {
 	if verb == "" {
 		verb = strings.ReplaceAll(string(r.Event), "_", "-")
 	}
-	if r.Event == Quiesce {
+	switch r.Event {
+	case Quiesce:
 		verb = "drain"
+	case NoProvision:
+		verb = "cordon"
 	}
 	subject := r.Subject
 	if subject == "" {
