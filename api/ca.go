@@ -10,7 +10,7 @@ import (
 
 // CAService rotates the control plane's certificate authority (CA).
 type CAService interface {
-	// CAStatus returns the CA's generations and, during a rotation, what depends on the old one.
+	// CAStatus returns the CA's versions and, during a rotation, what depends on the old one.
 	CAStatus(ctx context.Context) (CAStatus, error)
 	// RotateCA adds a new CA. The old one stays valid until RetireCA. It returns CodeConflict if
 	// a rotation is in progress.
@@ -24,7 +24,7 @@ type CAService interface {
 var (
 	OpCAStatus = &Operation{
 		Route: "GET /v1/ca", Actions: []Action{ActKeyRead},
-		ID: "get-ca", Summary: "Get the CA's generations and what depends on an old one",
+		ID: "get-ca", Summary: "Get the CA's versions and what depends on an old one",
 	}
 	OpRotateCA = &Operation{
 		Route: "POST /v1/ca/rotate", Actions: []Action{ActCARotate},
@@ -41,7 +41,7 @@ type RetireCARequest struct {
 	Force bool `json:"force,omitempty"`
 }
 
-// A CAState is the role of one generation of the CA.
+// A CAState is the role of one version of the CA.
 type CAState string
 
 const (
@@ -50,9 +50,9 @@ const (
 	CARetired CAState = "retired"
 )
 
-// A CAGeneration is one CA certificate of an installation.
-type CAGeneration struct {
-	Generation  int64      `json:"generation"`
+// A CAVersion is one CA certificate of an installation.
+type CAVersion struct {
+	Version     int64      `json:"version"`
 	State       CAState    `json:"state"`
 	Fingerprint string     `json:"fingerprint"` // hex SHA-256 of the certificate
 	CreatedAt   time.Time  `json:"created_at"`
@@ -76,8 +76,8 @@ const MaxCADependents = 100
 
 // CAStatus describes the CA and the progress of its rotation.
 type CAStatus struct {
-	Generations     []CAGeneration `json:"generations"` // oldest first
-	Rotating        bool           `json:"rotating"`    // an old CA is still trusted
+	Versions        []CAVersion    `json:"versions"` // oldest first
+	Rotating        bool           `json:"rotating"` // an old CA is still trusted
 	Dependents      []CADependent  `json:"dependents,omitempty"`
 	DependentCounts map[string]int `json:"dependent_counts,omitempty"` // by kind, including those not listed
 }

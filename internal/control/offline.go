@@ -83,7 +83,7 @@ func AdoptMasterKey(ctx context.Context, cfg Config) (newCA bool, err error) {
 	}
 	load := func(bool) ([][]byte, error) { return keys.ReadMasterKeys(cfg.keyFile()) }
 	return store.AdoptMasterKey(ctx, store.Options{URL: cfg.storeURL(), LoadMasterKeys: load, KeepSchema: true}, time.Now(), Local,
-		func(generation int64) (store.Authority, error) { return keys.NewStoredCA(generation, time.Now()) })
+		func(version int64) (store.Authority, error) { return keys.NewStoredCA(version, time.Now()) })
 }
 
 // checkDatabaseExists keeps a command that lacks --store from creating an empty SQLite file.

@@ -65,10 +65,10 @@ reconnect.`,
 
 func printCAStatus(a *cmdutil.App, w io.Writer, s api.CAStatus) {
 	var rows [][]any
-	for _, g := range s.Generations {
-		rows = append(rows, []any{g.Generation, g.State, g.CreatedAt, "sha256:" + g.Fingerprint})
+	for _, g := range s.Versions {
+		rows = append(rows, []any{g.Version, g.State, g.CreatedAt, "sha256:" + g.Fingerprint})
 	}
-	a.PrintTable(w, []string{"GENERATION", "STATE", "CREATED", "FINGERPRINT"}, rows)
+	a.PrintTable(w, []string{"VERSION", "STATE", "CREATED", "FINGERPRINT"}, rows)
 	if !s.Rotating {
 		return
 	}

@@ -16,11 +16,11 @@ func caPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	generations := newTable(empty{}, "Generation", "State", "SHA-256 fingerprint", "Created", "Expires")
-	for _, g := range s.Generations {
-		generations.add(g.Fingerprint, text(fmt.Sprint(g.Generation)), text(sentenceCase(string(g.State))), mono(g.Fingerprint), at(g.CreatedAt), at(g.NotAfter))
+	versions := newTable(empty{}, "Version", "State", "SHA-256 fingerprint", "Created", "Expires")
+	for _, g := range s.Versions {
+		versions.add(g.Fingerprint, text(fmt.Sprint(g.Version)), text(sentenceCase(string(g.State))), mono(g.Fingerprint), at(g.CreatedAt), at(g.NotAfter))
 	}
-	if p.add(newCard("", generations)); !s.Rotating {
+	if p.add(newCard("", versions)); !s.Rotating {
 		return p, nil
 	}
 	dependents := newTable(empty{Title: "Nothing needs the old CA", Text: "You can retire it."}, "Kind", "Name")

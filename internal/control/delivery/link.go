@@ -25,7 +25,7 @@ ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_gene
 	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
 	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
 	allLoadsQuery         = db.Define("links/loads", `SELECT node_id, load_summary FROM node_links WHERE load_summary <> ''`)
-	setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_generation = $2 WHERE node_id = $1 AND ca_generation <> $2`)
+	setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_version = $2 WHERE node_id = $1 AND ca_version <> $2`)
 	agentVersionsQuery    = db.Define("links/versions", `
 SELECT l.version, l.capability, count(*) FROM node_links l JOIN nodes n ON n.node_id = l.node_id
 WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged' GROUP BY l.version, l.capability`)
@@ -143,11 +143,11 @@ func (s *Service) NodeLoads(ctx context.Context) (map[string]*api.Load, error) {
 	})
 }
 
-// recordCertificate audits the issuance of a node certificate. caGeneration is that of the CA that
+// recordCertificate audits the issuance of a node certificate. caVersion is that of the CA that
 // signed it, or 0 if the node has not confirmed that it trusts that CA.
-func (s *Service) recordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caGeneration int64) error {
+func (s *Service) recordCertificate(ctx context.Context, now time.Time, by api.Caller, nodeID, serial, key string, notAfter time.Time, caVersion int64) error {
 	return s.Write(ctx, "recording a certificate", now, by, func(t *store.Tx) error {
-		if _, err := t.Exec(setNodeAuthorityQuery, nodeID, caGeneration); err != nil {
+		if _, err := t.Exec(setNodeAuthorityQuery, nodeID, caVersion); err != nil {
 			return err
 		}
 		_, err := t.Audit("sign_certificate", store.NodeSubject(nodeID), db.Detail{"serial": serial, "public_key_sha256": key, "not_after": notAfter, "api_key": by.KeyID})

@@ -60,7 +60,7 @@ func (op Operations) LinkCertificate(ctx context.Context, r api.CertificateReque
 	}
 	ca, confirmed := op.Authority.Newest(), int64(0)
 	if r.CA == op.Authority.Digest() {
-		confirmed = ca.Generation
+		confirmed = ca.Version
 	}
 	cert, err := op.Authority.Sign(ca, r.CSR, nodeID, op.by.KeyID)
 	if err != nil {

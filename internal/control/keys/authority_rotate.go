@@ -11,9 +11,9 @@ import (
 )
 
 var (
-	RetireAuthoritiesQuery = db.Define("authorities/retire", `UPDATE authorities SET retired_at = $2 WHERE generation < $1 AND retired_at IS NULL`)
+	RetireAuthoritiesQuery = db.Define("authorities/retire", `UPDATE authorities SET retired_at = $2 WHERE version < $1 AND retired_at IS NULL`)
 	dependentNodesQuery    = db.Define("authorities/nodes", `
-SELECT node_id, hostname FROM nodes WHERE ca_generation < $1 AND state <> 'decommissioned' AND policy <> 'expunged' ORDER BY hostname, node_id`)
+SELECT node_id, hostname FROM nodes WHERE ca_version < $1 AND state <> 'decommissioned' AND policy <> 'expunged' ORDER BY hostname, node_id`)
 	dependentTokensQuery = db.Define("authorities/tokens", `
 SELECT id, comment FROM enrollment_tokens WHERE created_at <= $1 AND expires_at > $2 AND used_at IS NULL AND revoked_at IS NULL ORDER BY created_at, id`)
 )
@@ -22,7 +22,7 @@ func isRotating(all []store.Authority) bool {
 	return len(all) > 1 && all[len(all)-2].RetiredAt == nil
 }
 
-// RotateCA adds a generation of the CA.
+// RotateCA adds a version of the CA.
 func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
 	err := op.Write(ctx, "rotating the CA", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := op.ReadAuthorities(t)
@@ -39,13 +39,13 @@ func (op Operations) RotateCA(ctx context.Context) (api.CAStatus, error) {
 		if err := t.AddAuthority(a); err != nil {
 			return err
 		}
-		_, err = t.Audit("rotate_ca", "store", db.Detail{"generation": a.Generation})
+		_, err = t.Audit("rotate_ca", "store", db.Detail{"version": a.Version})
 		return err
 	})
 	return op.afterCAChange(ctx, err)
 }
 
-// RetireCA retires every generation of the CA but the newest.
+// RetireCA retires every version of the CA but the newest.
 func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.CAStatus, error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost dependents
 		return api.CAStatus{}, err
@@ -61,17 +61,17 @@ func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.C
 		if dependents := status.DescribeDependents(); dependents != "" && !r.Force {
 			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster admin ca show, and wait for them or use --force", dependents)
 		}
-		newest := all[len(all)-1].Generation
+		newest := all[len(all)-1].Version
 		if _, err := t.Exec(RetireAuthoritiesQuery, newest, db.Micros(t.Now)); err != nil {
 			return err
 		}
-		_, err = t.Audit("retire_ca", "store", db.Detail{"before_generation": newest, "dependents": status.DependentCounts})
+		_, err = t.Audit("retire_ca", "store", db.Detail{"before_version": newest, "dependents": status.DependentCounts})
 		return err
 	})
 	return op.afterCAChange(ctx, err)
 }
 
-// authorityStatus returns the generations of the CA, and its status without them.
+// authorityStatus returns the versions of the CA, and its status without them.
 func (s *Service) authorityStatus(ctx context.Context, now time.Time) (all []store.Authority, status api.CAStatus, err error) {
 	err = s.Snapshot(ctx, "reading the CA's status", func(r *db.ReadTx) (err error) {
 		all, status, err = s.findAuthorityStatus(r, now)
@@ -99,7 +99,7 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 		})
 	}
 	newest := all[len(all)-1]
-	if err := addRows("node", dependentNodesQuery, newest.Generation); err != nil {
+	if err := addRows("node", dependentNodesQuery, newest.Version); err != nil {
 		return nil, status, err
 	}
 	booters, err := store.FindBooters(from)

@@ -30,14 +30,14 @@ func (s *Service) CAStatus(ctx context.Context) (api.CAStatus, error) {
 	}
 	cas, err := parseCAs(stored)
 	for i, ca := range cas {
-		g := api.CAGeneration{Generation: ca.Generation, State: api.CAOld, Fingerprint: ca.Fingerprint(),
+		g := api.CAVersion{Version: ca.Version, State: api.CAOld, Fingerprint: ca.Fingerprint(),
 			CreatedAt: stored[i].CreatedAt, NotAfter: ca.Certificate.NotAfter, RetiredAt: stored[i].RetiredAt}
 		if ca.Retired {
 			g.State = api.CARetired
 		} else if i == len(cas)-1 {
 			g.State = api.CACurrent
 		}
-		status.Generations = append(status.Generations, g)
+		status.Versions = append(status.Versions, g)
 	}
 	return status, err
 }

@@ -60,7 +60,7 @@ func ErrUnusedDatabase(dir string) error {
 		"To start a new installation, use an empty --dir", dir)
 }
 
-// loadCAs returns every generation of the CA, oldest first.
+// loadCAs returns every version of the CA, oldest first.
 func (s *Service) loadCAs(ctx context.Context) ([]pki.CA, error) {
 	stored, err := s.authorities(ctx)
 	if err != nil {
@@ -73,28 +73,28 @@ func parseCAs(stored []store.Authority) (_ []pki.CA, err error) {
 	all := make([]pki.CA, len(stored))
 	for i, a := range stored {
 		if all[i], err = pki.ParseCA(a.Certificate, a.Key); err != nil {
-			return nil, fmt.Errorf("CA %d in the database is damaged: %w; restore the database from a backup", a.Generation, err)
+			return nil, fmt.Errorf("CA %d in the database is damaged: %w; restore the database from a backup", a.Version, err)
 		}
-		all[i].Generation, all[i].Retired = a.Generation, a.RetiredAt != nil
+		all[i].Version, all[i].Retired = a.Version, a.RetiredAt != nil
 	}
 	return all, nil
 }
 
 func storedForm(ca pki.CA) (store.Authority, error) {
 	key, err := x509.MarshalPKCS8PrivateKey(ca.Key)
-	return store.Authority{Generation: ca.Generation, Certificate: ca.PEM(), Key: key}, err
+	return store.Authority{Version: ca.Version, Certificate: ca.PEM(), Key: key}, err
 }
 
-// NewStoredCA creates a generation of the CA, in the form in which it is stored.
-func NewStoredCA(generation int64, latest time.Time) (store.Authority, error) {
-	ca, err := pki.NewCA(generation, latest)
+// NewStoredCA creates a version of the CA, in the form in which it is stored.
+func NewStoredCA(version int64, latest time.Time) (store.Authority, error) {
+	ca, err := pki.NewCA(version, latest)
 	if err != nil {
 		return store.Authority{}, err
 	}
 	return storedForm(ca)
 }
 
-// authorities returns every generation of the CA, oldest first.
+// authorities returns every version of the CA, oldest first.
 func (s *Service) authorities(ctx context.Context) ([]store.Authority, error) {
 	return db.Load(ctx, s.Read, "reading the CA", func(r *db.ReadTx) ([]store.Authority, error) {
 		return s.ReadAuthorities(r)

@@ -67,7 +67,7 @@ func TestCARotation(t *testing.T) {
 		p.WantProblem(err, api.CodeConflict)
 		_, err = p.Full.RotateCA(ctx)
 		p.WantProblem(err, api.CodeForbidden)
-		newest := MustCall(p, p.Admin.RotateCA).Generations[1]
+		newest := MustCall(p, p.Admin.RotateCA).Versions[1]
 		_, err = p.Admin.RotateCA(ctx)
 		p.WantProblem(err, api.CodeConflict)
 		wantCADependents(p, map[string]int{"node": 1, "booter": 1, "token": 1})

@@ -45,28 +45,28 @@ var EarliestTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // issued them. A later start would protect nothing.
 var validFrom = time.Unix(0, 0)
 
-// An Authority is the CA of one installation, in all its generations. It also keeps the
+// An Authority is the CA of one installation, in all its versions. It also keeps the
 // server certificate renewed.
 //
-// Clients trust, and nodes may use the certificates of, every generation that is not retired.
+// Clients trust, and nodes may use the certificates of, every version that is not retired.
 // The newest signs node certificates. The oldest signs the server certificate, because every
 // client trusts it. A client that says it does not, such as one that has missed a whole
-// rotation, gets a certificate from a generation that it names.
+// rotation, gets a certificate from a version that it names.
 type Authority struct {
 	dir         string
 	now, latest func() time.Time
 	names       []string // DNS names and addresses of the server
-	cas         atomic.Pointer[generations]
+	cas         atomic.Pointer[versions]
 
 	mu       sync.Mutex
 	server   *tls.Certificate
 	serving  CA                         // the issuer of server
-	others   map[int64]*tls.Certificate // server certificates from other generations
+	others   map[int64]*tls.Certificate // server certificates from other versions
 	exported string                     // the digest of the certificates in dir
 }
 
-// generations is one state of the CA. It is not modified.
-type generations struct {
+// versions is one state of the CA. It is not modified.
+type versions struct {
 	all, trusted []CA     // oldest first
 	protocols    []string // for each of all
 	pool         *x509.CertPool
@@ -74,7 +74,7 @@ type generations struct {
 	digest       string
 }
 
-// OpenAuthority returns the authority with the generations cas, oldest first, and writes their
+// OpenAuthority returns the authority with the versions cas, oldest first, and writes their
 // certificates to dir. The server certificate covers names and the loopback addresses. now is
 // the control plane's clock, and latest the latest time that it may really be, at which clients
 // must still accept the server.
@@ -87,13 +87,13 @@ func OpenAuthority(dir string, names []string, cas []CA, now, latest func() time
 	return a, err
 }
 
-// Update switches to the generations cas, and reports whether they have changed. They are in
+// Update switches to the versions cas, and reports whether they have changed. They are in
 // use even if it cannot write its files.
 func (a *Authority) Update(cas []CA) (changed bool, err error) {
 	if len(cas) == 0 || cas[len(cas)-1].Key == nil {
 		return false, errors.New("the CA's key cannot be decrypted with this master key; restore the database from a backup, or run musterd adopt-master-key")
 	}
-	next := &generations{all: cas, pool: x509.NewCertPool()}
+	next := &versions{all: cas, pool: x509.NewCertPool()}
 	for _, ca := range cas {
 		next.protocols = append(next.protocols, api.CAProtocolPrefix+ca.Fingerprint())
 		if !ca.Retired {
@@ -120,7 +120,7 @@ func (a *Authority) Update(cas []CA) (changed bool, err error) {
 
 // export updates the copy of the trusted certificates. It writes nothing if the copy is
 // current, so that musterd can start on a full disk.
-func (a *Authority) export(g *generations) error {
+func (a *Authority) export(g *versions) error {
 	if a.exported == g.digest {
 		return nil
 	}
@@ -159,7 +159,7 @@ func (a *Authority) servingCA() CA {
 	return a.serving
 }
 
-// Newest returns the generation that signs node certificates.
+// Newest returns the version that signs node certificates.
 func (a *Authority) Newest() CA {
 	all := a.cas.Load().all
 	return all[len(all)-1]
@@ -202,7 +202,7 @@ func (a *Authority) serverCertificate(hello *tls.ClientHelloInfo) (*tls.Certific
 	for i, ca := range g.all {
 		switch {
 		case !slices.Contains(hello.SupportedProtos, g.protocols[i]):
-		case ca.Generation == a.serving.Generation:
+		case ca.Version == a.serving.Version:
 			return standard, nil
 		case ca.Key != nil:
 			issuer = &ca
@@ -211,12 +211,12 @@ func (a *Authority) serverCertificate(hello *tls.ClientHelloInfo) (*tls.Certific
 	if issuer == nil {
 		return standard, nil
 	}
-	pair := a.others[issuer.Generation]
+	pair := a.others[issuer.Version]
 	if pair == nil || !a.isCurrent(pair, *issuer) {
 		if pair, err = a.issueServerCertificate(*issuer, a.horizon().Add(serverTTL)); err != nil {
 			return nil, err
 		}
-		a.others[issuer.Generation] = pair
+		a.others[issuer.Version] = pair
 	}
 	return pair, nil
 }
@@ -234,7 +234,7 @@ func (a *Authority) defaultCertificate() (*tls.Certificate, error) {
 	issuer := trusted[slices.IndexFunc(trusted, func(ca CA) bool { return ca.Key != nil })]
 	if stored, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil {
 		for _, ca := range trusted {
-			if ca.Generation <= issuer.Generation && a.isUsable(&stored, ca) {
+			if ca.Version <= issuer.Version && a.isUsable(&stored, ca) {
 				a.server, a.serving = &stored, ca
 				return a.server, nil
 			}

@@ -16,9 +16,9 @@ import (
 	"muster.internal/client"
 )
 
-func newCA(t *testing.T, generation int64, now time.Time) CA {
+func newCA(t *testing.T, version int64, now time.Time) CA {
 	t.Helper()
-	ca, err := NewCA(generation, now)
+	ca, err := NewCA(version, now)
 	if err != nil {
 		t.Fatal(err)
 	}

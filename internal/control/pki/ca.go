@@ -23,16 +23,16 @@ import (
 // CertificateFile, in an Authority's directory, is a copy of the trusted CA certificates.
 const CertificateFile = "ca.pem"
 
-// A CA is one generation of an installation's self-signed certificate authority.
+// A CA is one version of an installation's self-signed certificate authority.
 type CA struct {
-	Generation  int64
+	Version     int64
 	Certificate *x509.Certificate
 	Key         *ecdsa.PrivateKey // nil if it is lost
 	Retired     bool
 }
 
 // NewCA creates a CA. latest is the latest time that it may really be.
-func NewCA(generation int64, latest time.Time) (CA, error) {
+func NewCA(version int64, latest time.Time) (CA, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return CA{}, err
@@ -42,8 +42,8 @@ func NewCA(generation int64, latest time.Time) (CA, error) {
 		return CA{}, err
 	}
 	name := api.CANamePrefix
-	if generation > 1 { // some TLS libraries look up an issuer by name only
-		name = fmt.Sprint(name, " ", generation)
+	if version > 1 { // some TLS libraries look up an issuer by name only
+		name = fmt.Sprint(name, " ", version)
 	}
 	t := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: name},
@@ -56,7 +56,7 @@ func NewCA(generation int64, latest time.Time) (CA, error) {
 		return CA{}, err
 	}
 	cert, err := x509.ParseCertificate(der)
-	return CA{Generation: generation, Certificate: cert, Key: key}, err
+	return CA{Version: version, Certificate: cert, Key: key}, err
 }
 
 // ParseCA parses a PEM certificate and its PKCS #8 key, which is nil if it is lost.
@@ -99,7 +99,7 @@ func ReadDirectory(dir string) (all []CA, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s is damaged: %w; restore it, or remove it if the database has the CA", file, err)
 		}
-		all = append(all, CA{Generation: 1, Certificate: cert})
+		all = append(all, CA{Version: 1, Certificate: cert})
 	}
 	return all, nil
 }

@@ -68,7 +68,7 @@ func (a *Authority) SignPackage(ref api.PackageRef, f api.PackageFile) (api.Sign
 	return credential.SignPackage(a.statementCA().Key, ref, f)
 }
 
-// statementCA returns the generation that signs statements for nodes, which is the one that
+// statementCA returns the version that signs statements for nodes, which is the one that
 // all of them trust unless its key is lost.
 func (a *Authority) statementCA() CA {
 	if ca := a.servingCA(); ca.Key != nil {

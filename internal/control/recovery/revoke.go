@@ -247,10 +247,10 @@ func removeWebhook(c lostChange) (outcome, error) {
 }
 
 func retireCA(c lostChange) (outcome, error) {
-	generation := detailOf[struct {
-		Before int64 `json:"before_generation"`
+	version := detailOf[struct {
+		Before int64 `json:"before_version"`
 	}](c).Before
-	if found, err := retireAuthoritiesBefore(c.Tx, generation); err != nil || !found {
+	if found, err := retireAuthoritiesBefore(c.Tx, version); err != nil || !found {
 		return notRepeated("the database lost the new CA, and trusts the old one; run muster admin ca rotate, then muster admin ca retire"), err
 	}
 	return repeated(true, "the old CA is retired"), nil
@@ -280,13 +280,13 @@ func revokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (cha
 	return true, t.PutOwnDeclaration(own, d)
 }
 
-// retireAuthoritiesBefore retires the generations of the CA that precede one. It reports false,
+// retireAuthoritiesBefore retires the versions of the CA that precede one. It reports false,
 // and does nothing, if that one does not exist.
-func retireAuthoritiesBefore(t *store.Tx, generation int64) (bool, error) {
+func retireAuthoritiesBefore(t *store.Tx, version int64) (bool, error) {
 	all, err := t.Store.ReadAuthorities(t)
-	if err != nil || int64(len(all)) < generation {
+	if err != nil || int64(len(all)) < version {
 		return false, err
 	}
-	_, err = t.Exec(keys.RetireAuthoritiesQuery, generation, db.Micros(t.Now))
+	_, err = t.Exec(keys.RetireAuthoritiesQuery, version, db.Micros(t.Now))
 	return true, err
 }

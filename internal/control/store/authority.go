@@ -8,32 +8,32 @@ import (
 )
 
 var (
-	listAuthoritiesQuery = db.Define("authorities/list", `SELECT generation, certificate, sealed_key, created_at, retired_at FROM authorities WHERE generation > 0 ORDER BY generation`)
-	addAuthorityQuery    = db.Define("authorities/add", `INSERT INTO authorities (generation, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
+	listAuthoritiesQuery = db.Define("authorities/list", `SELECT version, certificate, sealed_key, created_at, retired_at FROM authorities WHERE version > 0 ORDER BY version`)
+	addAuthorityQuery    = db.Define("authorities/add", `INSERT INTO authorities (version, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
 )
 
-// An Authority is one generation of the installation's CA.
+// An Authority is one version of the installation's CA.
 type Authority struct {
-	Generation  int64  // from 1
+	Version     int64  // from 1
 	Certificate []byte // PEM
 	Key         []byte // PKCS #8; nil if it was encrypted with a lost master key
 	CreatedAt   time.Time
 	RetiredAt   *time.Time
 }
 
-func authorityOwner(generation int64) string { return fmt.Sprint("authority/", generation) }
+func authorityOwner(version int64) string { return fmt.Sprint("authority/", version) }
 
-// ReadAuthorities returns every generation of the CA.
+// ReadAuthorities returns every version of the CA.
 func (s *Store) ReadAuthorities(q db.Querier) (all []Authority, err error) {
 	err = q.Each(listAuthoritiesQuery, nil, func(scan func(...any) error) error {
 		var a Authority
 		var sealed []byte
 		var created int64
 		var retired *int64
-		if err := scan(&a.Generation, &a.Certificate, &sealed, &created, &retired); err != nil {
+		if err := scan(&a.Version, &a.Certificate, &sealed, &created, &retired); err != nil {
 			return err
 		}
-		a.Key, _ = s.Vault.Open(sealed, authorityOwner(a.Generation))
+		a.Key, _ = s.Vault.Open(sealed, authorityOwner(a.Version))
 		a.CreatedAt, a.RetiredAt = db.FromMicros(created), db.FromNullableMicros(retired)
 		all = append(all, a)
 		return nil
@@ -41,24 +41,24 @@ func (s *Store) ReadAuthorities(q db.Querier) (all []Authority, err error) {
 	return all, err
 }
 
-// AddAuthority stores a generation of the CA, and encrypts its key.
+// AddAuthority stores a version of the CA, and encrypts its key.
 func (t *Tx) AddAuthority(a Authority) error {
-	sealed, err := t.sealKey(a.Key, authorityOwner(a.Generation))
+	sealed, err := t.sealKey(a.Key, authorityOwner(a.Version))
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(addAuthorityQuery, a.Generation, string(a.Certificate), sealed, db.Micros(t.Now))
+	_, err = t.Exec(addAuthorityQuery, a.Version, string(a.Certificate), sealed, db.Micros(t.Now))
 	return err
 }
 
-// replaceLostAuthority adds a generation of the CA if the key of the newest cannot be
-// decrypted, and reports whether it did. The older generations stay trusted.
-func (t *Tx) replaceLostAuthority(create func(generation int64) (Authority, error)) (bool, error) {
+// replaceLostAuthority adds a version of the CA if the key of the newest cannot be
+// decrypted, and reports whether it did. The older versions stay trusted.
+func (t *Tx) replaceLostAuthority(create func(version int64) (Authority, error)) (bool, error) {
 	all, err := t.Store.ReadAuthorities(t)
 	if err != nil || len(all) == 0 || all[len(all)-1].Key != nil {
 		return false, err
 	}
-	a, err := create(all[len(all)-1].Generation + 1)
+	a, err := create(all[len(all)-1].Version + 1)
 	if err != nil {
 		return false, err
 	}

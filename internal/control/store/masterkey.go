@@ -80,8 +80,8 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 
 // AdoptMasterKey switches the store to a new master key after the old one is lost. Open
 // approval codes and all encrypted data are lost with the old key. If that includes the CA's key,
-// it adds a generation from createCA. It opens and closes the store itself.
-func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller, createCA func(generation int64) (Authority, error)) (newCA bool, err error) {
+// it adds a version from createCA. It opens and closes the store itself.
+func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller, createCA func(version int64) (Authority, error)) (newCA bool, err error) {
 	o.SkipMasterKeyCheck = true
 	s, err := Open(ctx, o, nil) // no machine or module changes
 	if err != nil {

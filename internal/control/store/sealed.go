@@ -12,7 +12,7 @@ import (
 // SealedColumns lists every column whose values come from Tx.Seal, so that a rotation of the
 // master key re-encrypts them. A column comes after those from which its values are copied.
 var SealedColumns = []*SealedColumn{
-	sealedColumn("authorities", "sealed_key", "authority/%d", "generation", int64(0)),
+	sealedColumn("authorities", "sealed_key", "authority/%d", "version", int64(0)),
 	sealedColumn("bmcs", "sealed", "bmc %s", "bmc_id", ""),
 	sealedColumn("declarations", "sealed", "declaration %s %d", "node_id, generation", "", int64(0)),
 	sealedColumn("declarations", "share", "share %s %d", "node_id, generation", "", int64(0)),

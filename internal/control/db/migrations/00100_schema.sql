@@ -81,9 +81,9 @@ CREATE TABLE installation_keys (
     sealed bytea NOT NULL
 );
 
--- The generations of the certificate authority.
+-- The versions of the certificate authority.
 CREATE TABLE authorities (
-    generation  bigint PRIMARY KEY,
+    version     bigint PRIMARY KEY,
     certificate text NOT NULL,  -- PEM
     sealed_key  bytea NOT NULL, -- PKCS #8
     created_at  bigint NOT NULL,
@@ -576,7 +576,7 @@ CREATE TABLE nodes (
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots
     force_reason       text NOT NULL DEFAULT '',       -- the reason for overriding the disruption budget
-    ca_generation      bigint NOT NULL DEFAULT 0, -- the CA that signed its last certificate, if the node also trusts it
+    ca_version         bigint NOT NULL DEFAULT 0, -- the CA that signed its last certificate, if the node also trusts it
     fence              text NOT NULL DEFAULT '', -- evidence that an expunged node has stopped; empty for other nodes
     fence_since        bigint NOT NULL DEFAULT 0,
     fenced_at          bigint,
