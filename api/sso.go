@@ -10,12 +10,12 @@ import (
 // sign-on). It needs no credentials. A login may start on one control plane and finish
 // on another.
 type SSOService interface {
-	// LoginMethods returns the ways to log in. It does not contact the provider.
+	// LoginMethods returns the ways to log in. It does not contact the identity provider.
 	LoginMethods(ctx context.Context) (LoginMethods, error)
 	// StartSSOLogin starts a login. It fails with CodeNotFound if single sign-on is not
-	// configured, and with CodeUnavailable if the provider does not respond.
+	// configured, and with CodeUnavailable if the identity provider does not respond.
 	StartSSOLogin(ctx context.Context, r StartSSORequest) (SSOLogin, error)
-	// FinishSSOLogin exchanges a login that the provider has approved for a token. It
+	// FinishSSOLogin exchanges a login that the identity provider has approved for a token. It
 	// fails with CodeForbidden if the person is in no group that has a role, and with
 	// CodeUnauthenticated if the login was denied, has expired or was already finished.
 	FinishSSOLogin(ctx context.Context, r FinishSSORequest) (SSOResult, error)
@@ -42,15 +42,15 @@ var (
 	}
 )
 
-// SSOCallbackPath is the path of the console page to which the provider redirects
+// SSOCallbackPath is the path of the console page to which the identity provider redirects
 // browsers.
 const SSOCallbackPath = "/signin/sso/callback"
 
-// SSOOperatorPrefix starts the name of every operator who logs in through the provider.
+// SSOOperatorPrefix starts the name of every operator who logs in through the identity provider.
 // The name of an operator with a password cannot contain a colon.
 const SSOOperatorPrefix = "sso:"
 
-// IsSSOOperator reports whether the named operator logs in through the provider.
+// IsSSOOperator reports whether the named operator logs in through the identity provider.
 func IsSSOOperator(name string) bool { return strings.HasPrefix(name, SSOOperatorPrefix) }
 
 // LoginMethods lists the ways to log in besides a password, which always works.
@@ -61,7 +61,7 @@ type LoginMethods struct {
 // An SSOMethod describes the single sign-on configuration.
 type SSOMethod struct {
 	Issuer string `json:"issuer"`
-	// ConsoleURL is the origin to which the provider redirects browsers.
+	// ConsoleURL is the origin to which the identity provider redirects browsers.
 	ConsoleURL string `json:"console_url"`
 }
 
@@ -88,7 +88,7 @@ type SSOLogin struct {
 	// Handle is the encrypted state of the login. Keep it secret, and never put it in a
 	// URL: it proves that the caller who finishes the login also started it.
 	Handle string `json:"handle"`
-	// URL is the provider's page that the person must open.
+	// URL is the identity provider's page that the person must open.
 	URL       string    `json:"url"`
 	ExpiresAt time.Time `json:"expires_at"`
 	// UserCode is the code to enter or confirm on that page, and Interval the time to
@@ -98,7 +98,7 @@ type SSOLogin struct {
 }
 
 // A FinishSSORequest finishes a login. In the code flow, State, Code and Error are the
-// query parameters of the provider's redirect.
+// query parameters of the identity provider's redirect.
 type FinishSSORequest struct {
 	Handle string `json:"handle"`
 	State  string `json:"state,omitempty"`

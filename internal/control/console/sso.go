@@ -9,7 +9,7 @@ import (
 
 const (
 	ssoStartPath = "/signin/sso"
-	// ssoCookie holds a login's handle, which binds the provider's response to the browser
+	// ssoCookie holds a login's handle, which binds the identity provider's response to the browser
 	// that started the login, and the page to open afterwards.
 	ssoCookie = "muster_sso"
 	// maxSSOCookieBytes is below the size at which browsers drop a cookie.
@@ -17,7 +17,7 @@ const (
 )
 
 // ssoLink returns the URL that starts single sign-on, or "" if that is not configured. It
-// is on the host to which the provider redirects, because the cookie must be set there.
+// is on the host to which the identity provider redirects, because the cookie must be set there.
 // It is a link because the Content Security Policy stops a form from redirecting to the
 // provider.
 func (c *Console) ssoLink(r *http.Request, next string) string {
@@ -45,7 +45,7 @@ func (c *Console) startSSO(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, login.URL, http.StatusSeeOther)
 }
 
-// finishSSO handles the provider's redirect. It keeps the cookie after a failure, so that
+// finishSSO handles the identity provider's redirect. It keeps the cookie after a failure, so that
 // a forged or stale redirect cannot cancel a login in progress.
 func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 	var saved url.Values
@@ -55,7 +55,7 @@ func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	result, err := c.newClient(r, "").FinishSSOLogin(r.Context(), api.FinishSSORequest{Handle: saved.Get("handle"), State: q.Get("state"), Code: q.Get("code"), Error: q.Get("error")})
 	if err == nil && result.Token == nil { // the cookie held the handle of a device login
-		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the provider has not approved it; sign in again")
+		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the identity provider has not approved it; sign in again")
 	}
 	if err != nil {
 		c.showSignInError(w, r, signInPage{Next: saved.Get("next")}, err)

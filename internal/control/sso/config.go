@@ -138,7 +138,7 @@ func (c Config) newHTTPClient() (*http.Client, error) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: roundTripFunc(func(r *http.Request) (*http.Response, error) {
 			if r.URL.Scheme != "https" {
-				return nil, errors.New("the provider's endpoints must use HTTPS")
+				return nil, errors.New("the identity provider's endpoints must use HTTPS")
 			}
 			resp, err := transport.RoundTrip(r)
 			if err == nil {
