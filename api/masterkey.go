@@ -28,15 +28,15 @@ var (
 	}
 	OpAllowKeyHolder = &Operation{
 		Route: "POST /v1/nodes/{id}/allow-master-key", Actions: []Action{ActMasterKey}, DryRun: true,
-		ID: "allow-master-key", Summary: "Let a node run a replica and fetch the master key",
+		ID: "allow-master-key", Summary: "Let a node run a musterd replica and fetch the master key",
 	}
 	OpDenyKeyHolder = &Operation{
 		Route: "POST /v1/nodes/{id}/deny-master-key", Actions: []Action{ActMasterKey},
-		ID: "deny-master-key", Summary: "Move a node's replica away, and revoke its database login",
+		ID: "deny-master-key", Summary: "Move a node's musterd replica away, and revoke its database login",
 	}
 	OpRotateMasterKey = &Operation{
 		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey},
-		ID: "rotate-master-key", Summary: "Replace the master key on every running replica",
+		ID: "rotate-master-key", Summary: "Replace the master key on every running musterd replica",
 	}
 )
 

@@ -164,7 +164,7 @@ type DeclarationDigests struct {
 func (r Recovery) Warning() string {
 	var warnings []string
 	if r.RevocationsUnknown {
-		warnings = append(warnings, "revocations are unknown, because no replica's journal covers all that the database lost: "+
+		warnings = append(warnings, "revocations are unknown, because no musterd replica's journal covers all that the database lost: "+
 			"any key, password, role, node, grant, webhook, account or SSH key that was revoked after the database's last entry "+
 			"may be valid again; check them before you resume")
 	}

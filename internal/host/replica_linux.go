@@ -62,7 +62,7 @@ func fetchReplicaCommand(ctx context.Context, e *env) error {
 		setup, err = d.fetchSetup(ctx, remote)
 	}
 	if err != nil && d.has("store.env") && d.has("musterd") {
-		fmt.Fprintf(e.err, "muster-host: starting the replica with the files that it has: %v\n", err)
+		fmt.Fprintf(e.err, "muster-host: starting the musterd replica with the files that it has: %v\n", err)
 		return nil
 	} else if err != nil {
 		return fmt.Errorf("cannot get the replica's key and database login: %w", err)

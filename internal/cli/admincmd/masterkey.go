@@ -41,7 +41,7 @@ func masterKeyShow(a *cmdutil.App) *cobra.Command {
 func masterKeyAllow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "allow MACHINE",
-		Short: "Let a node receive the master key and run a replica",
+		Short: "Let a node receive the master key and run a musterd replica",
 		Long: `Let a node fetch the master key and a database login. Whoever is root there then controls
 the whole fleet. Only an admin can do this; no API key, label or module can.`,
 		Example:     `  muster admin master-key allow cp1`,
@@ -58,7 +58,7 @@ the whole fleet. Only an admin can do this; no API key, label or module can.`,
 func masterKeyDeny(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "deny MACHINE",
-		Short: "Move a node's replica away, and revoke its database login",
+		Short: "Move a node's musterd replica away, and revoke its database login",
 		Long: `Stop using a node for the control plane. Its replica runs until another allowed node has
 replaced it. Its login is then revoked, and "muster status" asks for a rotation, because
 the node still has the key. To end its access at once, expunge or disable the node.`,
@@ -72,7 +72,7 @@ the node still has the key. To end its access at once, expunge or disable the no
 func masterKeyRotate(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rotate",
-		Short: "Replace the master key on every replica",
+		Short: "Replace the master key on every musterd replica",
 		Long: `Create a new master key, give it to every running replica, and encrypt the database with
 it. The API stays up. If it is interrupted, run it again.
 

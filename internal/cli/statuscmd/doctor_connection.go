@@ -118,9 +118,9 @@ func excuseStoppedReplicas(ctx context.Context, f cmdutil.Fleet, conn cmdutil.Co
 		switch {
 		case !p.absent:
 		case stopped[p.address]:
-			warn("the replica was stopped", "start it again, or remove it from the configured addresses; muster forgets a learned one after a day")
+			warn("the musterd replica was stopped", "start it again, or remove it from the configured addresses; muster forgets a learned one after a day")
 		case !slices.Contains(known.All(), p.address):
-			warn("no replica has this address any more", "run muster doctor again; the address is now forgotten")
+			warn("no musterd replica has this address any more", "run muster doctor again; the address is now forgotten")
 		}
 	}
 }

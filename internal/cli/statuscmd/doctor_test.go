@@ -123,7 +123,7 @@ func TestDoctorWarnsOfStoppedReplica(t *testing.T) {
 		code     int
 		want     string
 	}{
-		{[]api.ReplicaStatus{api.ReplicaStopped}, cmdutil.ExitOK, `^warning +connection +127.0.0.1:1: the replica was stopped`},
+		{[]api.ReplicaStatus{api.ReplicaStopped}, cmdutil.ExitOK, `^warning +connection +127.0.0.1:1: the musterd replica was stopped`},
 		{[]api.ReplicaStatus{api.ReplicaSilent}, cmdutil.ExitFailed, `^failed +connection`},
 		{[]api.ReplicaStatus{api.ReplicaRunning, api.ReplicaStopped}, cmdutil.ExitFailed, `^failed +connection`}, // a load balancer
 	} {
@@ -154,5 +154,5 @@ func TestDoctorWarnsOfStoppedReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Dial = cmdutil.Dial // a reused client would not read the file
-	f.Succeed("doctor", `warning +connection +127.0.0.1:1: no replica has this address`)
+	f.Succeed("doctor", `warning +connection +127.0.0.1:1: no musterd replica has this address`)
 }

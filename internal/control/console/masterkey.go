@@ -42,7 +42,7 @@ var masterKeyActions = []*action{{
 		if err != nil {
 			return err
 		}
-		d.Subject, d.Text = n.Title(), "The node's replica runs until another allowed node has replaced it. Its database login is then revoked, and the key needs a rotation."
+		d.Subject, d.Text = n.Title(), "The node's musterd replica runs until another allowed node has replaced it. Its database login is then revoked, and the key needs a rotation."
 		d.Command, d.Done = command("admin", "master-key", "deny", n.ID), "Denied the master key to "+n.Title()
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.DenyKeyHolder(ctx, n.ID)) }
 		return nil
@@ -50,7 +50,7 @@ var masterKeyActions = []*action{{
 }, {
 	ID: "master-key-rotate", Label: "Rotate master key", Permission: api.ActMasterKey,
 	Build: func(r *request, d *dialog) error {
-		d.Text = "Every running replica gets a new key, and the database is encrypted with it. Your copies of master.key become useless, so take a backup afterwards."
+		d.Text = "Every running musterd replica gets a new key, and the database is encrypted with it. Your copies of master.key become useless, so take a backup afterwards."
 		d.Command, d.Done = command("admin", "master-key", "rotate"), "Rotated the master key"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.RotateMasterKey(ctx)) }
 		return nil

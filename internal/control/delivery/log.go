@@ -158,7 +158,7 @@ func (s *Service) takeLogBatch(ctx context.Context, now time.Time, id string) (*
 	}
 	u := new(api.LogUpload)
 	if err := s.openJSON(sealed, logBatchOwner(id), u); err != nil {
-		return nil, fmt.Errorf("log stream %s: %w (do all replicas have the same master key?)", id, err)
+		return nil, fmt.Errorf("log stream %s: %w (do all musterd replicas have the same master key?)", id, err)
 	}
 	return u, s.writeWithoutPlanning(ctx, "taking log lines", now, func(t *store.Tx) error {
 		_, err := t.Exec(clearLogBatchQuery, id, db.Micros(t.Now.Add(LogStreamLease)))

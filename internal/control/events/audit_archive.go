@@ -123,7 +123,7 @@ func (s *Service) checkArchivesContinue(ctx context.Context, previous db.Archive
 }
 
 func (s *Service) missingArchive(a db.Archive) string {
-	return fmt.Sprintf("the archive of entries %d to %d (%s) is not in %s; restore it from a backup, and give replicas the same storage", a.First, a.Last, a.Digest, s.Blobs.Audit)
+	return fmt.Sprintf("the archive of entries %d to %d (%s) is not in %s; restore it from a backup, and give musterd replicas the same storage", a.First, a.Last, a.Digest, s.Blobs.Audit)
 }
 
 // addArchive stores a, reads it back, and only then deletes its entries. A blob that ends up

@@ -57,7 +57,7 @@ var RetentionRules = []retentionRule{
 	{"blob_leases", "Until they expire, after a day at most."},
 	{"lost_changes", "Those of the latest recovery."},
 	{"key_holders", "One per node that has the master key, and per former one until the key is rotated."},
-	{"replicas", "One per replica, until a day after its last report."},
+	{"replicas", "One per musterd replica, until a day after its last report."},
 
 	{"registrations machines evidence distinct_machines sysinfos ticket_keys root_passwords foreign_workloads",
 		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.", netboot.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
@@ -79,7 +79,7 @@ var RetentionRules = []retentionRule{
 	{"disk_health", "One per disk that is attached to a node or in service on it. The last ones are kept with the node."},
 	{"erasures", "One per approved erasure. Kept, because certificates of erasure are made from them."},
 	{"declarations", fmt.Sprintf("The last %d of each node.", store.MaxDeclarations)},
-	{"serial_sessions", "Only open sessions. One that a crashed replica left is deleted when the next is opened."},
+	{"serial_sessions", "Only open sessions. One that a crashed musterd replica left is deleted when the next is opened."},
 	{"log_streams", "Only open streams."},
 	{"grants", "Until " + days(HistoryRetention) + " after their revocation."},
 

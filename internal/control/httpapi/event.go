@@ -43,7 +43,7 @@ func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(
 	select {
 	case a.streams <- struct{}{}:
 	default:
-		return nil, busyProblem("too many concurrent event streams (the limit is %d for each replica)", maxEventStreams)
+		return nil, busyProblem("too many concurrent event streams (the limit is %d for each musterd replica)", maxEventStreams)
 	}
 	return func(ctx huma.Context) {
 		defer func() { <-a.streams }()

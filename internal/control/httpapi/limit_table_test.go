@@ -109,7 +109,7 @@ func formatSeconds(d time.Duration) string { return fmt.Sprintf("%.0f s", d.Seco
 
 func TestLimitsReference(t *testing.T) {
 	var b strings.Builder
-	b.WriteString("# Limits\n\nGenerated from the code by `make generate`. Do not edit. The [security model](../security.md#limits)\nexplains how the limits work. Each replica applies them separately, except for stored bytes.\n")
+	b.WriteString("# Limits\n\nGenerated from the code by `make generate`. Do not edit. The [security model](../security.md#limits)\nexplains how the limits work. Each musterd replica applies them separately, except for stored bytes.\n")
 	table := func(title string, rows ...[2]any) {
 		fmt.Fprintf(&b, "\n## %s\n\n| What | Limit |\n|---|---|\n", title)
 		for _, r := range rows {

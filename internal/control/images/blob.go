@@ -146,7 +146,7 @@ func (s *Service) IncompleteImages(ctx context.Context) ([]string, error) {
 // MissingBlobAdvice returns the remedy for a blob that should be stored and is not.
 func (s *Service) MissingBlobAdvice() string {
 	if s.Shared() && !s.Blobs.Shared {
-		return "another replica may have them; " + ShareBlobsAdvice
+		return "another musterd replica may have them; " + ShareBlobsAdvice
 	}
 	return "upload them with muster image add"
 }

@@ -235,7 +235,7 @@ func declaresAgent(version string, lists ...[]resource.Resource) bool {
 
 func (s *Service) missingPackageAdvice() string {
 	if s.Shared() && !s.Blobs.Shared {
-		return "another replica may have it; " + ShareBlobsAdvice
+		return "another musterd replica may have it; " + ShareBlobsAdvice
 	}
 	return "upload it with muster image agent add"
 }

@@ -122,7 +122,7 @@ func (s *Service) runPowerAction(ctx context.Context, controller bmc.Controller,
 	case api.PowerActionIdentifyOn, api.PowerActionIdentifyOff:
 		return controller.SetIdentify(ctx, action == api.PowerActionIdentifyOn)
 	}
-	return fmt.Errorf("this version of musterd does not know the action %s; upgrade every replica", l.Run.Action)
+	return fmt.Errorf("this version of musterd does not know the action %s; upgrade every musterd replica", l.Run.Action)
 }
 
 // cyclePower powers the machine off and on. In between it checks that the cycle is still

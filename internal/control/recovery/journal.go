@@ -87,7 +87,7 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 		return err
 	}
 	if l.saved, l.lost = saved, !found; l.lost {
-		e.Cause = fmt.Sprintf("a replica's state directory records audit entry %d, which the database lacks", e.Checkpoint.Seq)
+		e.Cause = fmt.Sprintf("a musterd replica's state directory records audit entry %d, which the database lacks", e.Checkpoint.Seq)
 		if e.Changes, err = s.lostChanges(ctx, entries); err != nil {
 			return err
 		}

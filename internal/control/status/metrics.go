@@ -18,7 +18,7 @@ var (
 	bootRecordsGauge   = metrics.Gauge("muster_boot_records", "Boot records by state.", "state")
 	nodesGauge         = metrics.Gauge("muster_nodes", "Nodes by state, without decommissioned ones.", "state")
 	nodePoliciesGauge  = metrics.Gauge("muster_node_policies", "Nodes by policy, without decommissioned ones.", "policy")
-	nodeLinksGauge     = metrics.Gauge("muster_node_links", "Nodes by whether their agent is connected to any replica.", "state")
+	nodeLinksGauge     = metrics.Gauge("muster_node_links", "Nodes by whether their agent is connected to any musterd replica.", "state")
 	bootSourcesGauge   = metrics.Gauge("muster_node_boot_sources", "Nodes that run one of muster's images, by what they can boot from: only the network, or also some or all of their pool's disks.", "source")
 	clockSkewGauge     = metrics.Gauge("muster_node_clock_skew_max_seconds", "The largest difference between the clock of a connected node and the control plane's, or 0 if it is under a minute.")
 	disksGauge         = metrics.Gauge("muster_disks", "Adopted disks by policy, without decommissioned ones. A disk that should be in service and is absent counts as missing.", "status")

@@ -63,7 +63,7 @@ type keyring struct {
 func (v *Vault) keyring(row masterKeyRow) (*keyring, error) {
 	for _, fingerprint := range []string{row.current, row.previous} {
 		if fingerprint != "" && v.find(fingerprint) == nil {
-			p := api.Problemf(api.CodeUnavailable, "this replica lacks the master key %.8s, which the database uses since a rotation; copy the master key file from the replica where the rotation ran", fingerprint)
+			p := api.Problemf(api.CodeUnavailable, "this replica lacks the master key %.8s, which the database uses since a rotation; copy the master key file from the musterd replica where the rotation ran", fingerprint)
 			p.RetryAfter = 2
 			return nil, p
 		}

@@ -19,7 +19,7 @@ var (
 )
 
 // MasterKeyAdvice is the next step for an operator who lacks the database's master key.
-const MasterKeyAdvice = "copy master.key from another replica or from your secret storage; if it is lost, see musterd adopt-master-key --help"
+const MasterKeyAdvice = "copy master.key from another musterd replica or from your secret storage; if it is lost, see musterd adopt-master-key --help"
 
 // ErrWrongMasterKey is returned for a database that is encrypted with a different master key.
 var ErrWrongMasterKey = errors.New("the database is encrypted with another master key; " + MasterKeyAdvice)
