@@ -187,8 +187,7 @@ type NodeDisk struct {
 func (d NodeDisk) Title() string { return DiskTitle(d.ID, d.Disk) }
 
 // DiskTitle returns a disk's display name: its serial number or WWN, followed by enough
-// of its ID to select it on the command line. The prefix is longer than ShortID because
-// disks adopted together have similar IDs.
+// of its ID to select it on the command line.
 func DiskTitle(id string, d Disk) string {
 	name := strings.TrimSpace(d.Serial)
 	if name == "" && d.WWN != "" {
@@ -197,10 +196,7 @@ func DiskTitle(id string, d Disk) string {
 	if name == "" || name == id {
 		return id
 	}
-	if _, err := ParseUUID(id); err != nil {
-		return name + " (" + id + ")"
-	}
-	return name + " (" + id[:18] + ")"
+	return name + " (" + ShortID(id) + ")"
 }
 
 // A ReplaceDiskRequest names the new disk by serial number, WWN, path or, if it is

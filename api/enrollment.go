@@ -82,6 +82,9 @@ const (
 	EnrollByToken        EnrollmentMethod = "token"  // an enrollment token
 )
 
+// EnrollmentMethods lists every method.
+var EnrollmentMethods = []EnrollmentMethod{EnrollByNetboot, EnrollByApprovalCode, EnrollByWindow, EnrollByToken}
+
 // WindowKind selects which machines an enrollment window admits.
 type WindowKind string
 

@@ -221,7 +221,8 @@ func SameUUID(a, b string) bool { return a == b || a == SwapUUID(b) }
 const ShortIDLength = 10
 
 // ShortID returns the last digits of a UUID, which are random: a version 7 UUID (RFC 9562) begins
-// with a time that objects created together share. Other IDs are returned unchanged.
+// with a time that objects created together share. Other IDs are returned unchanged. It is only for
+// the IDs that muster assigns: no part of a machine's own UUID need be random.
 func ShortID(id string) string {
 	if _, err := ParseUUID(id); err != nil {
 		return id

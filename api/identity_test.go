@@ -203,6 +203,9 @@ func TestDiskIdentity(t *testing.T) {
 
 func TestShortIDsOfOneMillisecondDiffer(t *testing.T) {
 	const a, b = "01a2b756-74a4-75e9-8448-768700c89923", "01a2b756-74a4-7594-9a74-c8f554aac348"
+	if title := api.DiskTitle(a, api.Disk{Serial: "S"}); title != "S ("+api.ShortID(a)+")" {
+		t.Errorf("a disk has the title %s", title)
+	}
 	if short := api.ShortID(a); !api.MatchesID(a, short) || api.MatchesID(b, short) {
 		t.Errorf("the short ID %s does not select exactly one", short)
 	}

@@ -81,6 +81,7 @@ type MachineView struct {
 	ConflictActions []string          `json:"conflict_actions,omitempty"` // see Machine.Actions
 	ServerUUID      string            `json:"server_uuid,omitempty"`
 	Registration    RegistrationState `json:"registration_state,omitempty"`
+	EnrolledBy      EnrollmentMethod  `json:"enrollment_method,omitempty"`
 	Expunged        bool              `json:"expunged,omitempty"` // the registration has a tombstone
 	NodeID          string            `json:"node_id,omitempty"`
 	NodePolicy      NodePolicy        `json:"node_policy,omitempty"`
@@ -145,10 +146,16 @@ var MachineSorts = []MachineSort{SortByName, SortByStatus, SortByRack, SortBySer
 
 // A MachineViewFilter selects and orders servers; zero fields match everything.
 type MachineViewFilter struct {
+	// Name is like the ref of StatusService.MachineView, but also returns the servers that share the serial
+	// number or UUID prefix of the one that it names, and those in conflict with its UUID or MAC address.
+	Name string `query:"name" maxLength:"512" doc:"Return only the servers that this ID, UUID, name, serial number, MAC address or IP address can stand for"`
+	// Current is for choosing what to change. In a large fleet, the request can then take seconds.
+	Current bool `query:"current" doc:"Wait until the result includes every audited change, also in a large fleet"`
 	// Search ignores case.
 	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, an ID, a serial number of the machine or a disk, an address of the machine or its BMC, the model, the note, or the name of a switch or guest"`
 	Status MachineStatus `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
-	// Selector matches labels and the properties in NodeSelectorKeys, and "boot", the state of the first of Boots.
+	// Selector matches labels, the properties in NodeSelectorKeys, and "method" (EnrolledBy), "expunged" (yes or no)
+	// and "boot", the state of the first of Boots.
 	Selector       string      `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	NeedsAttention bool        `query:"needs_attention" doc:"Return only servers that have an attention item"`
 	Sort           MachineSort `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`

@@ -8,7 +8,7 @@ import (
 )
 
 // StatusService summarizes the fleet for people. Its results come from a read cache and say
-// how recent they are, so do not base a change on them.
+// how recent they are, so do not base a change on them without MachineViewFilter.Current.
 //
 // In a fleet of up to 1,000 machines, a result reflects every completed request. In a larger
 // one it reflects operators' changes to individual machines that it already lists, and may

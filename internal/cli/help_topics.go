@@ -36,17 +36,20 @@ rack                any value
 
 A key is a label or one of these properties:
 
-machine  host, serial, vendor, model, registration, the node's policy and state, and
-           the image that it runs. "machine ls" and "machine set" also have boot.
-         In machine approve, cancel-setup, disable, factory-reset, readmit and forget:
-           host, serial, vendor, model, method, expunged, and the registration's state
-boot     the same as machine disable, mode, network, and the assigned image
+machine  host, serial, vendor, model, method (of enrollment), expunged (yes or no), the
+           states registration and boot, and its node's policy, state and running image
+boot     the record's state, mode, network and assigned image, and its machine's host,
+           serial, vendor, model, method and expunged
 disk     node, vendor, model, policy, pool
 
 A label that nothing has is an error, and so is an unknown host, serial or state.
-"muster machine ls --selector" shows what a selector matches. The flag's short form is -l.`
+A machine without a node has the labels of its import. The flag's short form is -l.
+
+"muster machine ls --selector" shows what a selector matches. A command passes over the
+matches that lack what it acts on: "machine drain", for example, those without a live node.`
 
 const removalHelp = `Choose the command by what you want to do. Of these, only "erase" and --erase erase a disk.
+So does "machine approve", when it sets up a machine again.
 
 YOU WANT TO                 COMMAND                   WORKLOADS       TO UNDO
 Do maintenance on a node    machine drain             move or stop    machine uncordon
@@ -86,6 +89,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     Skip the confirmation prompt. Every command that removes or revokes something
     asks first, and so does every command given --selector. Without --yes the
     answer is read from standard input; if there is none, nothing is changed.
+    It never suffices for a permanent removal of machines that --selector chose:
+    machine remove, retire, expunge, factory-reset and forget refuse the two together.
 
 --serial SERIAL
     A command that destroys data or gives it up needs the serial number of the
@@ -93,8 +98,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     one. These commands are machine approve, machine factory-reset,
     machine retire, machine expunge, machine erase, disk expunge, disk erase
     and any with --erase. If the hardware has no serial number, use the machine's UUID
-    or the disk's ID, or its WWN to erase it. With --selector, they prompt for each
-    serial number and do not accept --yes.
+    or the disk's ID, or its WWN to erase it. With --selector or several names,
+    they prompt for each serial number and do not accept --yes.
 
     disk remove needs the serial number only if the disk's pool would
     lose redundancy. With --selector and --yes, it fails for such disks.

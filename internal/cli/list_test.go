@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
@@ -63,28 +64,52 @@ func TestListsAreCompleteAndFilteredByTheServer(t *testing.T) {
 // Every list begins with something other than an ID, fits 120 columns, and can be printed as CSV.
 func TestListsFitATerminal(t *testing.T) {
 	t.Parallel()
-	f := clitest.Start(t, 2)
-	f.AddNode("SIM00001", "rack12-node07")
+	const node = "rack12-node07"
+	f := clitest.Start(t, 3)
+	f.Succeed("machine import " + f.WriteFile("rack.csv", "serial,hostname,rack\nSIM00001,"+node+",r12\n"))
+	f.AddNode("SIM00001", node)
+	f.AddNode("SIM00002", "rack12-node08")
+	f.Succeed("machine remove rack12-node08 --yes" + clitest.Wait)
 	f.Succeed("module add " + f.ModuleFile("frontend", "each_node: true") + clitest.Wait)
-	f.Succeed("module claim add rack12-node07 --holder kubernetes/prod")
-	f.Succeed("auth token issue")
-	commands := []string{"machine ls --state known", "machine ls --unadopted", "rollout ls --all"}
+	f.Succeed("module claim add " + node + " --holder kubernetes/prod")
+	f.Succeed("auth token issue --as " + node)
+	f.Succeed("machine cordon " + node + ` --reason "` + strings.Repeat("a long reason ", 12) + `"`)
+	commands := []string{"machine ls --former", "machine ls --imported", "disk ls --all", "disk ls --unadopted", "rollout ls --all", "audit ls --people"}
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
-		if strings.HasPrefix(c.Short, "List ") && trait.Has(c, trait.Watchable) && len(requiredArgs(c)) == 0 && path[0] != "audit" {
-			commands = append(commands, strings.Join(path, " "))
+		if args := strings.Join(requiredArgs(c), " "); trait.Has(c, trait.Watchable) && (args == "" || args == "MACHINE") &&
+			(strings.HasPrefix(c.Short, "List ") || c.Name() == "ls") {
+			commands = append(commands, strings.Join(path, " ")+" "+strings.ReplaceAll(args, "MACHINE", node))
 		}
 	})
 	startsWithID := regexp.MustCompile(`^([0-9a-f]{8}-[0-9a-f-]{27}|[0-9a-f]{10}) `)
-	for _, command := range commands {
-		_, table, _ := f.Run("", command+" --no-headers")
+	checkLines := func(command, table string) {
 		for line := range strings.Lines(table) {
 			if utf8.RuneCountInString(line) > 121 || startsWithID.MatchString(line) {
 				t.Errorf("muster %s:\n%s", command, line)
 			}
 		}
-		code, text, stderr := f.Run("", command+" -o csv --no-headers")
-		if rows, err := csv.NewReader(strings.NewReader(text)).ReadAll(); code != 0 || err != nil || len(rows) != strings.Count(table, "\n") {
-			t.Errorf("muster %s -o csv: %v\n%s%s", command, err, text, stderr)
+	}
+	for _, command := range commands {
+		checkLines(command, f.Succeed(command))
+		if command == "audit ls " { // it grows between two runs
+			continue
+		}
+		table := f.Succeed(command + " --no-headers")
+		text := f.Succeed(command + " -o csv --no-headers")
+		if rows, err := csv.NewReader(strings.NewReader(text)).ReadAll(); err != nil || len(rows) != strings.Count(table, "\n") {
+			t.Errorf("muster %s -o csv: %v\n%s", command, err, text)
 		}
 	}
+	checkLines("machine history", f.Succeed("machine history "+node))
+	f.Succeed("audit ls --people -o csv", "(a long reason ){11}")
+
+	// Free text has no limit, so a terminal gets it wrapped.
+	f.Succeed(`auth key create --scope read_only --comment "` + strings.Repeat("a long comment ", 8) + `ends"`)
+	var out strings.Builder
+	e := f.NewEnv("")
+	e.Stdout, e.Stderr, e.Terminal = &out, &out, true
+	if cli.Run(t.Context(), e, []string{"auth", "key", "ls"}); !strings.Contains(out.String(), "ends") {
+		t.Errorf("the comment is cut:\n%s", &out)
+	}
+	checkLines("auth key ls", out.String())
 }

@@ -15,7 +15,6 @@ var (
 	anyTime    = regexp.MustCompile(`20\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?Z?`)
 	anyClock   = regexp.MustCompile(`(?m)^\d\d:\d\d:\d\d `)                     // in the log of a setup
 	anyShort   = regexp.MustCompile(`\b[0-9a-f]{10}\b`)                         // an api.ShortID
-	anyPrefix  = regexp.MustCompile(`\([0-9a-f]{8}(-[0-9a-f]{4}){2}\)`)         // of a disk's ID
 	anyAgo     = regexp.MustCompile(`\b\d+s( ago)?\b|\b\d+[mhd] ago\b|\bnow\b`) // a step can take minutes under load
 	anyLeft    = regexp.MustCompile(`\bin \d+[mh]\b|\b\d+m left\b`)
 	anyMinutes = regexp.MustCompile(`\d+[mh]`)
@@ -49,7 +48,6 @@ func (w *walk) normalize(out string) string {
 		return w.names[id]
 	})
 	out = anyShort.ReplaceAllString(out, "0123456789")
-	out = anyPrefix.ReplaceAllString(out, "(01980000-0000-7000)")
 	out = anyKey.ReplaceAllString(out, "${1}fpj6mwtkspgb")
 	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")

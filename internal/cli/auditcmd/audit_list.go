@@ -115,9 +115,8 @@ func warnIncomplete(ctx context.Context, a *cmdutil.App, f api.AuditService, fil
 	return err
 }
 
-// The widths of the table, and the largest of its columns of names.
+// The largest widths of the columns of names.
 const (
-	tableWidth   = 120
 	actorWidth   = 24
 	subjectWidth = 32
 )
@@ -126,7 +125,10 @@ const (
 func auditCells(e api.AuditEntry, wide bool) []string {
 	actor, subject := audit.ActorName(e), audit.SubjectName(e)
 	if subjectType, id, found := strings.Cut(subject, "/"); !wide && found {
-		subject = display.Truncate(subjectType+"/"+api.ShortID(id), subjectWidth)
+		if !slices.Contains([]string{"registration", "machine-of", "power"}, subjectType) { // a machine's own UUID has no short form
+			id = api.ShortID(id)
+		}
+		subject = display.Truncate(subjectType+"/"+id, subjectWidth)
 	}
 	if !wide {
 		actor = display.Truncate(actor, actorWidth)
@@ -135,12 +137,13 @@ func auditCells(e api.AuditEntry, wide bool) []string {
 }
 
 func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) error {
-	wide := a.Output == "wide"
+	wide := a.Output == "wide" || a.Output == "csv"
 	list := cmdutil.List[api.AuditEntry]{Columns: []string{"TIME (UTC)", "ACTOR", "ACTION", "SUBJECT", "DETAIL"}, Empty: "no match so far"}
+	list.Name = func(e api.AuditEntry) string { return fmt.Sprint(e.Seq) }
 	if complete {
 		list.Empty = "no audit entry matches all of the filters; archived entries are not searched"
 	}
-	detailWidth := tableWidth
+	detailWidth := cmdutil.TableWidth
 	for i, heading := range list.Columns[:4] {
 		width := len(heading)
 		for _, e := range entries {
@@ -223,7 +226,7 @@ func printAuditEntry(a *cmdutil.App, e api.AuditEntry) error {
 	if wide {
 		line = fmt.Sprint(e.Seq, "  ", line)
 	} else {
-		line = display.Truncate(line, tableWidth)
+		line = display.Truncate(line, cmdutil.TableWidth)
 	}
 	_, err := fmt.Fprintln(a.Stdout, line)
 	return err

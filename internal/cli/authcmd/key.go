@@ -1,6 +1,7 @@
 package authcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -70,17 +71,20 @@ key's details go to standard error.`,
 }
 
 func keyLs(a *cmdutil.App) *cobra.Command {
+	var names map[string]string
 	return &cobra.Command{
 		Use:     "ls",
 		Short:   "List API keys",
 		Example: `  muster auth key ls`,
 		RunE: cmdutil.List[api.APIKey]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.APIKey, error) {
+				names = find.Names(ctx, f)
 				return api.All(ctx, f.Keys, api.KeyFilter{})
 			},
 			Columns: []string{"ID", "SCOPE", "MACHINE", "BY", "CREATED", "USED", "EXPIRES", "COMMENT"},
 			Row: func(k api.APIKey) []any {
-				return []any{k.ID, k.Scope, api.ShortID(k.ServerUUID), k.CreatedBy, k.CreatedAt, k.LastUsed, formatKeyExpiry(a, k), cmdutil.Plain(k.Comment)}
+				return []any{k.ID, k.Scope, cmp.Or(names[k.ServerUUID], k.ServerUUID), k.CreatedBy, k.CreatedAt, k.LastUsed,
+					formatKeyExpiry(a, k), cmdutil.Plain(k.Comment)}
 			},
 			Empty: "no keys found",
 		}.Run(a),

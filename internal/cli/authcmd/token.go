@@ -1,6 +1,7 @@
 package authcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -75,11 +76,13 @@ its BMC's report, or --confirm-off.`,
 }
 
 func tokenLs(a *cmdutil.App) *cobra.Command {
+	var names map[string]string
 	return &cobra.Command{
 		Use: "ls", Short: "List enrollment tokens",
 		Example: "  muster auth token ls",
 		RunE: cmdutil.List[api.EnrollmentToken]{
 			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.EnrollmentToken, error) {
+				names = find.Names(ctx, f)
 				return api.All(ctx, f.EnrollmentTokens, api.EnrollmentTokenFilter{})
 			},
 			Columns: []string{"ID", "STATE", "BY", "ISSUED", "EXPIRES", "USED BY", "AS NODE", "COMMENT"},
@@ -88,7 +91,8 @@ func tokenLs(a *cmdutil.App) *cobra.Command {
 				if t.State == api.TokenUnused {
 					end = a.RelativeTime(&t.ExpiresAt)
 				}
-				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, api.ShortID(t.UsedBy), t.AsNode, cmdutil.Plain(t.Comment)}
+				return []any{t.ID, t.State, t.CreatedBy, t.CreatedAt, end, cmp.Or(names[t.UsedBy], t.UsedBy),
+					cmp.Or(names[t.AsNode], api.ShortID(t.AsNode)), cmdutil.Plain(t.Comment)}
 			},
 			Empty: "no enrollment tokens found; to issue one: muster auth token issue",
 		}.Run(a),

@@ -43,8 +43,8 @@ of its machine.`)
 		cmdutil.NewSection("Inspection", bootLs(a), bootShow(a), bootNetworks(a), bootLimits(a)),
 		cmdutil.NewSection("Site", policyCmd(a), booterCmd(a)),
 		cmdutil.NewSection("Troubleshooting", bootExplain(a), bootReplay(a)),
-		cmdutil.NewSection("Change", a.WithSelector(bootSet(a), "NIC", bootRecordTargets, "address", "hostname", "uuid"),
-			a.WithSelector(bootEnable(a), "NIC", bootRecordTargets), a.WithSelector(bootDisable(a), "NIC", bootRecordTargets)))
+		cmdutil.NewSection("Change", a.WithTargets(bootSet(a), "NIC", bootRecordFinder, "address", "hostname", "uuid"),
+			a.WithTargets(bootEnable(a), "NIC", bootRecordFinder), a.WithTargets(bootDisable(a), "NIC", bootRecordFinder)))
 }
 
 func bootLs(a *cmdutil.App) *cobra.Command {
@@ -268,7 +268,7 @@ func bootDisable(a *cmdutil.App) *cobra.Command {
 		Example:     "  muster boot disable 52:54:00:77:00:01",
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, findBootRecord, func(c *cobra.Command, f cmdutil.Fleet, was api.BootRecord) error {
-			change := cmdutil.Change{Action: "decommission boot record " + was.MAC}
+			change := cmdutil.Change{Action: "stop serving NIC " + was.MAC}
 			if was.ServerUUID != "" {
 				change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{was.MAC}}, was.ServerUUID)
 			}
@@ -301,17 +301,22 @@ func printBootState(a *cmdutil.App, r api.BootRecord) error {
 var bootRecordKeys = api.SelectorKeys{Noun: "boot record", Texts: []string{"vendor", "model", "method", "mode", "image"},
 	Names: []string{"host", "serial", "network"}, States: map[string][]string{"state": api.Strings(api.BootStates), "expunged": {"yes", "no"}}}
 
+var bootRecordFinder = cmdutil.Finder{BySelector: bootRecordTargets}
+
 // bootRecordTargets lists boot records. Selectors match their state, mode, network and
 // image, and the properties of the machine they are bound to. The UUID that a NIC
 // merely reports is ignored.
 func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
-	ms, err := find.RegistrationTargets(ctx, f, "")
+	ms, err := find.Registrations.Select(ctx, f, "")
 	if err != nil {
 		return nil, err
 	}
 	machines := map[string]cmdutil.Target{}
 	for _, m := range ms {
-		machines[m.ID] = m
+		is := map[string]string{"host": m.Name, "serial": m.Serial, "vendor": m.Vendor, "model": m.Product,
+			"method": string(m.EnrolledBy), "expunged": cmdutil.YesNo(m.Expunged), api.RackLabel: m.Rack}
+		maps.Copy(is, m.Labels)
+		machines[m.ServerUUID] = cmdutil.Target{Name: find.Title(m), Properties: is}
 	}
 	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
 	var ts []cmdutil.Target

@@ -9,9 +9,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-
-	"muster.internal/api"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // App holds the environment and global flags of one invocation.
@@ -161,20 +158,4 @@ func OrZero[T any](p *T) (value T) {
 		value = *p
 	}
 	return value
-}
-
-// EventForVerb returns the lifecycle event for a verb. It panics if the transition
-// table has no such verb.
-func EventForVerb(on lifecycle.Subject, verb string) api.Event {
-	i, ok := lifecycle.ByVerb(on, verb)
-	if !ok {
-		Must(fmt.Errorf("%s have no event %q", on, verb))
-	}
-	return i.Event
-}
-
-// CommandName returns the last word of the command for a lifecycle verb.
-func CommandName(on lifecycle.Subject, verb string) string {
-	command, _, _ := strings.Cut(lifecycle.Command(on, verb), " --")
-	return command[strings.LastIndex(command, " ")+1:]
 }

@@ -140,7 +140,7 @@ func ExactArgs(want ...string) cobra.PositionalArgs {
 func usageArgs(c *cobra.Command, args []string) error {
 	use, _, _ := strings.Cut(c.Use, " --")
 	required, optional, _ := strings.Cut(use, " [")
-	want := strings.Fields(strings.TrimSuffix(required, "..."))[1:]
+	want := strings.Fields(strings.ReplaceAll(required, "...", ""))[1:]
 	most := len(want) + len(strings.Fields(optional))
 	if strings.Contains(use, "...") {
 		most = len(args)

@@ -35,7 +35,8 @@ type CompletionRequest struct {
 func (r CompletionRequest) AllowedStates(on lifecycle.Subject) map[string]bool {
 	states := map[string]bool{}
 	for _, t := range lifecycle.Transitions(lifecycle.Operator) {
-		if t.Subject == on && t.Verb != "" && CommandName(on, t.Verb) == r.Verb {
+		command, _, _ := strings.Cut(lifecycle.Command(on, t.Verb), " --")
+		if t.Subject == on && t.Verb != "" && strings.HasSuffix(command, " "+r.Verb) {
 			states[t.From] = true
 		}
 	}

@@ -45,7 +45,7 @@ func MachineCandidates(all []api.Registration, accept func(api.Registration) boo
 	for _, r := range all {
 		if accept(r) {
 			words = append(words, r.ServerUUID+"\t"+display.Clean(strings.TrimSpace(r.Hostname+" "+r.Serial)+" "+string(r.State)))
-			words = append(words, AliasCandidates(api.ShortID(r.ServerUUID), r.Hostname, r.Serial)...)
+			words = append(words, AliasCandidates(r.ServerUUID, r.Hostname, r.Serial)...)
 		}
 	}
 	return words

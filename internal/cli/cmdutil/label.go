@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -71,8 +70,7 @@ func labelArgs(what string) cobra.PositionalArgs {
 // A Labeler labels one kind of object.
 type Labeler[T any] struct {
 	Argument string // as in the usage line, such as MACHINE
-	Targets  targetLister
-	FindID   func(ctx context.Context, f Fleet, ref string) (string, error)
+	Find     Finder
 	Label    func(f Fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
 	WhatIf   func(api.BulkLabelChange) *api.WhatIf
 	Describe func(T) string
@@ -103,26 +101,19 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 }
 
 func (l Labeler[T]) parseChange(a *App, c *cobra.Command, f Fleet, args []string) (change api.BulkLabelChange, err error) {
+	var ts []Target
 	if selector := c.Flag("selector").Value.String(); selector != "" {
-		ts, err := a.SelectTargets(c, l.Argument, selector, l.Targets)
-		if err != nil {
-			return change, err
-		}
-		for _, t := range ts {
-			change.IDs = append(change.IDs, t.ID)
-		}
+		ts, err = a.SelectTargets(c, l.Argument, selector, l.Find.BySelector)
 	} else {
 		var names []string
 		names, args = splitLabelArgs(args)
-		for _, name := range names {
-			id, err := l.FindID(c.Context(), f, name)
-			if err != nil {
-				return change, err
-			}
-			if !slices.Contains(change.IDs, id) {
-				change.IDs = append(change.IDs, id)
-			}
-		}
+		ts, err = l.Find.Named(c.Context(), f, names)
+	}
+	if err != nil {
+		return change, err
+	}
+	for _, t := range ts {
+		change.IDs = append(change.IDs, t.ID)
 	}
 	change.LabelChange, err = parseLabelChanges(args)
 	return change, err

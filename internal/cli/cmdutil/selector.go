@@ -18,7 +18,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A Target is an object that a command can act on through --selector.
+// A Target is one of several objects that a command acts on.
 type Target struct {
 	ID, Name   string
 	Properties map[string]string // properties and labels that a selector can match
@@ -26,6 +26,27 @@ type Target struct {
 
 // A targetLister lists the objects that a command can act on and that match selector.
 type targetLister func(ctx context.Context, f Fleet, selector string) ([]Target, error)
+
+// A Finder finds the targets of a command.
+type Finder struct {
+	ByName     func(ctx context.Context, f Fleet, name string) (Target, error) // nil if it takes one name only
+	BySelector targetLister                                                    // nil if it has no --selector
+}
+
+// Named returns the distinct targets that have these names. A mistyped name fails all of them, so that
+// nothing is changed.
+func (find Finder) Named(ctx context.Context, f Fleet, names []string) (ts []Target, err error) {
+	for _, name := range names {
+		t, err := find.ByName(ctx, f, name)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(ts, func(o Target) bool { return o.ID == t.ID }) {
+			ts = append(ts, t)
+		}
+	}
+	return ts, nil
+}
 
 // MatchTargets returns the targets whose properties match selector, for the selectors that
 // the control plane cannot evaluate.
@@ -46,21 +67,27 @@ func SelectorVar(c *cobra.Command, to *string, purpose string) {
 	c.Flags().StringVarP(to, "selector", "l", "", purpose+" by labels or properties, such as rack=r1,host!=web3 (see muster help selectors)")
 }
 
-// WithSelector adds --selector to a command that acts on one object, so that it runs
-// once for each match. If its usage line ends with "MACHINE...", it also runs once for each
-// argument. A command that asks for a serial number still asks for each
-// object. If what names two arguments, a target's ID holds both, separated by a space.
-// own lists the flags whose value cannot be shared by several objects.
-func (a *App) WithSelector(c *cobra.Command, what string, find targetLister, own ...string) *cobra.Command {
+// WithTargets makes a command that acts on one object run once for each of several: for the matches of
+// --selector or, if its usage line has what with three dots, for the names in that place. A command that asks
+// for a serial number still asks for each object. If what names two arguments, a target's ID holds both,
+// separated by a space. own lists the flags whose value cannot be shared by several objects.
+func (a *App) WithTargets(c *cobra.Command, what string, find Finder, own ...string) *cobra.Command {
 	one, check := c.RunE, c.Args
 	if check == nil {
 		check = usageArgs
 	}
 	var selector string
-	SelectorVar(c, &selector, "instead of "+what+": select")
-	takesSeveral := strings.HasSuffix(c.Use, " MACHINE...")
+	if find.BySelector != nil {
+		SelectorVar(c, &selector, "instead of "+what+": select")
+	}
+	countNames := func(args []string) int {
+		if _, following, takesSeveral := strings.Cut(c.Use, " "+what+"..."); takesSeveral {
+			return len(args) - len(strings.Fields(following))
+		}
+		return 0
+	}
 	c.Args = func(c *cobra.Command, args []string) error {
-		several := takesSeveral && len(args) > 1
+		several := countNames(args) > 1
 		for _, name := range append(own, "serial") {
 			if (selector != "" || several) && c.Flags().Changed(name) {
 				return Usagef("--%s applies to a single target and cannot be used with --selector or several names", name)
@@ -71,54 +98,56 @@ func (a *App) WithSelector(c *cobra.Command, what string, find targetLister, own
 			return Usagef("--yes cannot be used with several machines here: each must be confirmed by its serial number")
 		case selector == "":
 			return check(c, args)
-		case takesSeveral && len(args) > 0:
+		case countNames(args) > 0:
 			return Usagef("specify either machines or --selector")
 		}
 		return check(c, append(strings.Fields(what), args...))
 	}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		var ts []Target
-		switch {
+		switch n := countNames(args); {
 		case selector != "":
-			ts, err = a.SelectTargets(c, what, selector, find)
-		case takesSeveral && len(args) > 1:
-			ts, err = a.nameTargets(c, args)
-			args = nil
+			ts, err = a.SelectTargets(c, what, selector, find.BySelector)
+		case n > 1:
+			ts, err = a.nameTargets(c, args[:n], find)
+			args = args[n:]
 		default:
 			return one(c, args)
 		}
 		if err != nil {
 			return err
 		}
+		ctx := c.Context()
 		return a.forEachSelected(c, what, ts, func(t Target) error {
+			c.SetContext(context.WithValue(ctx, targetKey{}, t.ID))
 			return one(c, append(strings.SplitN(t.ID, " ", len(strings.Fields(what))), args...))
 		})
 	}
 	return c
 }
 
-// nameTargets returns a target for each distinct machine in names. It looks all of them up
-// first, so that a mistyped name changes nothing.
-func (a *App) nameTargets(c *cobra.Command, names []string) (ts []Target, err error) {
+type targetKey struct{}
+
+// IsTargetID reports whether an argument is the ID of a target that WithTargets has found. It must not be
+// looked up again: as a name, it could stand for another machine than the one that the user confirms.
+func IsTargetID(ctx context.Context, arg string) bool { return ctx.Value(targetKey{}) == arg }
+
+// nameTargets returns the targets of a command that was given several names, and lists them if it asks first.
+func (a *App) nameTargets(c *cobra.Command, names []string, find Finder) ([]Target, error) {
 	f, err := a.Connect(c.Context())
 	if err != nil {
 		return nil, err
 	}
-	seen := map[string]bool{}
-	for _, name := range names {
-		m, err := f.MachineView(c.Context(), name)
-		if err != nil {
-			return nil, err
-		}
-		if !seen[m.ID] {
-			seen[m.ID], ts = true, append(ts, Target{ID: name, Name: strings.TrimSpace(m.Name + " " + m.Serial)})
-		}
+	ts, err := find.Named(c.Context(), f, names)
+	if err != nil {
+		return nil, err
 	}
 	if trait.Has(c, trait.Prompting) {
 		a.ListSelection(c, ts)
 	} else {
-		a.Flags.Selection = &selection{size: len(ts), named: true}
+		a.Flags.Selection = &selection{size: len(ts)}
 	}
+	a.Flags.Selection.named = true
 	return ts, nil
 }
 
@@ -154,7 +183,8 @@ const defaultPaceTimeout = 10 * time.Minute
 // A selection is the state of a command that was given --selector or several machines.
 type selection struct {
 	size      int
-	named     bool // the user listed the targets of a command that does not ask, so their number needs no answer
+	named     bool // the user listed the targets
+	asks      bool // the user must type their number
 	confirmed bool
 	Paced     bool // the command waits for each target although --wait was not given
 	// While Collecting is set, Confirm adds each target's change to changes and makes none.
@@ -165,9 +195,9 @@ type selection struct {
 // ListSelection prints the targets. The user confirms them later, after their impact.
 func (a *App) ListSelection(c *cobra.Command, ts []Target) {
 	for _, t := range ts {
-		fmt.Fprintf(a.Stderr, "%s  %s %s\n", c.CommandPath(), display.Clean(t.ID), display.Clean(t.Name))
+		fmt.Fprintf(a.Stderr, "%s  %s (%s)\n", c.CommandPath(), display.Clean(t.Name), display.Clean(t.ID))
 	}
-	a.Flags.Selection = &selection{size: len(ts)}
+	a.Flags.Selection = &selection{size: len(ts), asks: true}
 }
 
 // confirmSelection asks the operator once to type the number of targets, unless --yes was given.
@@ -176,7 +206,7 @@ func (a *App) confirmSelection(ctx context.Context) error {
 	if s == nil || s.confirmed {
 		return nil
 	}
-	if !a.Flags.Yes && !a.Flags.DryRun && !s.named {
+	if !a.Flags.Yes && !a.Flags.DryRun && s.asks {
 		typed, err := a.Prompt(ctx, "", fmt.Sprintf("Type the number of targets (%d) to continue, or anything else to cancel: ", s.size))
 		if err != nil {
 			return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
@@ -233,7 +263,7 @@ func (r *targetRun) mustStop(c *cobra.Command, t Target, err error) bool {
 	if err == nil || errors.Is(err, errDryRun) {
 		return false
 	}
-	r.failed = append(r.failed, []any{t.ID, t.Name, err.Error()})
+	r.failed = append(r.failed, []any{t.Name, err.Error()})
 	return c.Context().Err() != nil || r.Flags.Wait
 }
 
@@ -241,7 +271,7 @@ func (r *targetRun) result() error {
 	if len(r.failed) == 0 {
 		return nil
 	}
-	r.PrintTable(r.Stderr, []string{r.what, "NAME", "ERROR"}, r.failed)
+	r.PrintTable(r.Stderr, []string{r.what, "ERROR"}, r.failed)
 	return fmt.Errorf("%d of %d failed", len(r.failed), r.total)
 }
 
@@ -272,10 +302,10 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 		return nil, nil
 	}
 	for _, failure := range r.failed {
-		r.Warn(r.Stderr, "%s is left out: %s", failure[1], failure[2])
+		r.Warn(r.Stderr, "%s is left out: %s", failure[0], failure[1])
 	}
 	return accepted, r.showImpactAndAsk(c, whole, func(preview *changePreview) error {
-		s.named = s.named && !whole.overridesBudget(preview)
+		s.asks = s.asks && !(s.named && whole.Harmless) || whole.overridesBudget(preview)
 		if whole.Warning != "" && !r.Flags.Yes {
 			r.Warn(r.Stderr, "%s", whole.Warning)
 		}
@@ -290,6 +320,7 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 func mergeChanges(all []Change) (whole Change) {
 	var actions, warnings []string
 	var gated api.ImpactPreview
+	whole.Harmless = !slices.ContainsFunc(all, func(c Change) bool { return !c.Harmless })
 	for _, c := range all {
 		if actions = append(actions, c.Action); c.Warning != "" && !slices.Contains(warnings, c.Warning) {
 			warnings = append(warnings, c.Warning)

@@ -89,6 +89,8 @@ func (a *App) validateSharedFlags(c *cobra.Command) error {
 		return Usagef("--serial requires --yes; without both, you are prompted for the serial number")
 	case s.Yes && trait.Has(c, trait.SerialRequired) && c.Flags().Changed("selector"):
 		return Usagef("--yes cannot be combined with --selector here: each match must be confirmed by its serial number")
+	case s.Yes && trait.Has(c, trait.Permanent) && c.Flags().Changed("selector"):
+		return Usagef("--yes cannot be combined with --selector here: the removal is permanent, so name the machines or confirm at the prompt")
 	case s.Serial != "" && c.Flags().Changed("selector") && !c.Flags().Changed("confirm"): // a digest fixes the matches
 		return Usagef("--serial applies to a single target and cannot be used with --selector")
 	case s.Yes && trait.Has(c, trait.SerialRequired) && s.Serial == "" && !s.DryRun:

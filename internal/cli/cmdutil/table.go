@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/jedib0t/go-pretty/v6/text"
 
 	"muster.internal/internal/domain/display"
 )
@@ -78,8 +79,15 @@ func (a *App) PrintFields(w io.Writer, pairs ...any) {
 	}
 }
 
+// TableWidth is the number of columns that a table should fit.
+const TableWidth = 120
+
+// minWrapWidth keeps a wrapped column readable, also if the others leave it no room.
+const minWrapWidth = 20
+
 // PrintTable prints a header and rows of Cell values in aligned columns, without borders. An empty
-// value is shown as a dash, unless it is Styled.
+// value is shown as a dash, unless it is Styled. On a terminal, it wraps the last column, where tables
+// have their free text, at TableWidth.
 func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 	t := table.NewWriter()
 	st := table.StyleDefault
@@ -87,9 +95,9 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 	st.Box.PaddingLeft, st.Box.PaddingRight = "", "  "
 	st.Format.Header = 0
 	t.SetStyle(st)
-	var names table.Row
-	for _, name := range header {
-		names = append(names, name)
+	names, widths := make(table.Row, len(header)), make([]int, len(header))
+	for i, name := range header {
+		names[i], widths[i] = name, len(name)
 	}
 	if !a.Flags.noHeaders {
 		t.AppendHeader(names)
@@ -101,9 +109,16 @@ func (a *App) PrintTable(w io.Writer, header []string, rows [][]any) {
 			if _, styled := values[i].(Styled); cell == "" && !styled {
 				cell = "-"
 			}
-			row[i] = string(cell)
+			row[i], widths[i] = string(cell), max(widths[i], text.LongestLineLen(string(cell)))
 		}
 		t.AppendRow(row)
+	}
+	if a.Terminal && a.Output != "wide" {
+		room := TableWidth
+		for _, width := range widths[:len(widths)-1] {
+			room -= width + len(st.Box.PaddingRight)
+		}
+		t.SetColumnConfigs([]table.ColumnConfig{{Number: len(header), WidthMax: max(room, minWrapWidth), WidthMaxEnforcer: text.WrapSoft}})
 	}
 	for line := range strings.Lines(t.Render()) {
 		fmt.Fprintln(w, strings.TrimRight(line, " \n"))

@@ -24,17 +24,26 @@ import (
 
 // Disk returns the command "muster disk".
 func Disk(a *cmdutil.App) *cobra.Command {
-	selectable := func(c *cobra.Command) *cobra.Command { return a.WithSelector(c, "DISK", diskTargets) }
+	selectable := func(c *cobra.Command) *cobra.Command { return a.WithTargets(c, "DISK", diskFinder) }
+	adopt := a.WithTargets(diskAdopt(a), "MACHINE DISK", cmdutil.Finder{BySelector: unadoptedDiskTargets})
 	c := cmdutil.Group("disk", "Manage disks",
 		`The disks in a node's pool are adopted with the node. Adopt other disks with
 "muster disk adopt". DISK is a serial number or an ID, whole or as lists show it.`)
 	a.Complete(c, completeDiskLabels, "KEY=VALUE", "--selector")
 	a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNodes, ""), "MACHINE")
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Basic", diskLs(a), diskShow(a), diskExplain(a), a.WithSelector(diskAdopt(a), "MACHINE DISK", unadoptedDiskTargets), diskLabel(a), encryptionCmd(a)),
+		cmdutil.NewSection("Basic", diskLs(a), diskShow(a), diskExplain(a), adopt, diskLabel(a), encryptionCmd(a)),
 		cmdutil.NewSection("Removal", selectable(diskRemove(a)), diskReplace(a),
-			selectable(diskTransitionCmd(a, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
+			selectable(diskTransitionCmd(a, lifecycle.KeepDisk, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
 			selectable(diskExpunge(a)), diskErase(a), erasureCmd(a)))
+}
+
+var diskFinder = cmdutil.Finder{
+	BySelector: diskTargets,
+	ByName: func(ctx context.Context, f cmdutil.Fleet, name string) (cmdutil.Target, error) {
+		d, err := find.Disk(ctx, f, name)
+		return cmdutil.Target{ID: d.ID, Name: name}, err
+	},
 }
 
 func diskExplain(a *cmdutil.App) *cobra.Command {
@@ -50,7 +59,7 @@ func diskExplain(a *cmdutil.App) *cobra.Command {
 }
 
 func diskRemove(a *cmdutil.App) *cobra.Command {
-	c := diskTransitionCmd(a, "graceful-remove", "Move placements off a disk, then remove it",
+	c := diskTransitionCmd(a, lifecycle.RemoveDisk, "remove", "Move placements off a disk, then remove it",
 		`Move placements off a disk, then remove it. A pool member is removed only if all
 data stays readable without it. If the pool would lose redundancy, the command shows
 the effect and asks for the disk's serial number; --yes then requires --serial. To
@@ -136,9 +145,8 @@ disk keep" to cancel.`,
 
 // diskTransitionCmd returns a command that changes a disk's policy. If before is not
 // nil, it runs first and can abort the change.
-func diskTransitionCmd(a *cmdutil.App, verb, shortHelp, long, done string, before func(*cobra.Command, cmdutil.Fleet, api.NodeDisk) error) *cobra.Command {
-	e := cmdutil.EventForVerb(lifecycle.Disks, verb)
-	name := cmdutil.CommandName(lifecycle.Disks, verb)
+func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, long, done string,
+	before func(*cobra.Command, cmdutil.Fleet, api.NodeDisk) error) *cobra.Command {
 	return &cobra.Command{
 		Use:     name + " DISK",
 		Short:   shortHelp,
@@ -264,12 +272,8 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 
 func diskLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.NodeDisk]{
-		Argument: "DISK", Targets: diskTargets, Label: cmdutil.Fleet.LabelDisks,
+		Argument: "DISK", Find: diskFinder, Label: cmdutil.Fleet.LabelDisks,
 		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Disks: c.IDs, Labels: c.ByID()} },
-		FindID: func(ctx context.Context, f cmdutil.Fleet, ref string) (string, error) {
-			d, err := find.Disk(ctx, f, ref)
-			return d.ID, err
-		},
 		Describe: func(d api.NodeDisk) string {
 			return fmt.Sprintf("disk %s (%s) labeled: %s", d.ID, cmdutil.OrDash(d.Disk.Serial), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
 		},

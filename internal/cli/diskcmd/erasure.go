@@ -172,7 +172,7 @@ func findErasureOrMachine(ctx context.Context, f api.Fleet, ref string) (string,
 	if e, err := findErasure(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return e.ID, err
 	}
-	if uuid, err := find.HistoricalUUID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+	if uuid, err := find.History.ID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return uuid, err
 	}
 	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref}) // they outlive the serial number of a deleted machine

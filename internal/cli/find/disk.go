@@ -25,7 +25,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 			found = append(found, d)
 		}
 	}
-	found = Prefer(found, func(d api.NodeDisk) bool { return d.State == api.DiskInService })
+	found = prefer(found, func(d api.NodeDisk) bool { return d.State == api.DiskInService })
 	switch len(found) {
 	case 1:
 		return found[0], nil

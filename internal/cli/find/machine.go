@@ -1,208 +1,243 @@
-// Package find resolves what a user types, such as a hostname, a serial number or an ID prefix, to one
-// object of the fleet. A reference that matches several objects is an error.
 package find
 
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/status"
 )
 
-// Registration resolves a full UUID, serial number, hostname, MAC address, node or machine ID, or UUID
-// prefix of at least four characters. Several matches are an error, even if one is exact:
-// a machine can name itself after another's prefix.
-func Registration(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
-	ref = expandRecordID(ctx, f, ref)
-	if uuid, err := api.ParseUUID(ref); err == nil {
-		return f.Registration(ctx, uuid)
+// A Record is the record of a machine that a command acts on. The control plane says which machines a
+// name can stand for, and the record chooses among them.
+type Record struct {
+	id func(api.MachineView) string // "" if the machine has no such record
+	// lack completes the error for such a machine, which has the code CodeNotFound unless code is set.
+	lack string
+	code api.Code
+	// usual, if set, decides between machines that share a name. Selectors match no others.
+	usual func(api.MachineView) bool
+	// deleted lets a full UUID stand for a machine that muster no longer lists.
+	deleted bool
+}
+
+// The records. Each has the ID that the API's operations on it take.
+var (
+	// Nodes are a machine's live node, or else its newest.
+	Nodes = Record{id: func(v api.MachineView) string { return v.NodeID }, lack: "has no node",
+		usual: func(v api.MachineView) bool { return v.NodeID != "" && v.NodeState != api.NodeDecommissioned }}
+	// Registrations have the machine's UUID as their ID.
+	Registrations = Record{id: serverUUID, lack: "has no registration"}
+	// RegistrationsOrDeleted is for what outlives a registration, such as a tombstone.
+	RegistrationsOrDeleted = Record{id: serverUUID, lack: Registrations.lack, deleted: true}
+	// Imports are the rows of imported machines.
+	Imports = Record{id: func(v api.MachineView) string { return v.ExpectedID }, lack: "has no imported row"}
+	// Conflicts are the identities that await an operator's decision.
+	Conflicts = Record{lack: "has no identity conflict, so there is nothing to resolve", code: api.CodeConflict,
+		id: func(v api.MachineView) string { return idIf(len(v.ConflictActions) > 0, v.MachineID) }}
+	// Power is a machine's power control.
+	Power = Record{id: api.MachineView.PowerID, deleted: true, code: api.CodeConflict,
+		lack: "is neither registered nor imported, so muster cannot identify its BMC"}
+	// Views are the machines that have more than a boot record, by the ID of their api.MachineView.
+	Views = Record{lack: "is neither registered nor imported", code: api.CodeConflict,
+		id: func(v api.MachineView) string { return idIf(v.MachineID != "" || v.PowerID() != "", v.ID) }}
+	// History has the UUID of a machine that is or was registered. Use it only in commands that change
+	// nothing: it accepts the name of a former node, and the machine may have another by now.
+	History = Record{id: func(v api.MachineView) string { return idIf(isOrWasRegistered(v), v.UUID) },
+		lack: "has not registered", usual: isOrWasRegistered, deleted: true}
+)
+
+func serverUUID(v api.MachineView) string { return v.ServerUUID }
+
+func isOrWasRegistered(v api.MachineView) bool { return v.ServerUUID != "" || v.NodeID != "" }
+
+func idIf(exists bool, id string) string {
+	if exists {
+		return id
 	}
-	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{Name: ref})
+	return ""
+}
+
+func (r Record) isOf(v api.MachineView) bool { return r.id(v) != "" }
+
+// ID returns the record's ID for the machine that ref names: by its hostname, serial number, MAC address,
+// IP address or UUID, or by the ID of any of its records.
+func (r Record) ID(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	if cmdutil.IsTargetID(ctx, ref) {
+		return ref, nil
+	}
+	t, err := r.target(ctx, f, ref)
+	return t.ID, err
+}
+
+func (r Record) target(ctx context.Context, f api.Fleet, ref string) (cmdutil.Target, error) {
+	v, err := r.machine(ctx, f, ref)
+	uuid, notUUID := api.ParseUUID(ref)
+	switch {
+	case err == nil && r.isOf(v):
+		return r.targetOf(v), nil
+	case r.deleted && notUUID == nil && (api.IsCode(err, api.CodeNotFound) || err == nil && api.SameUUID(v.UUID, uuid)):
+		return cmdutil.Target{ID: uuid, Name: uuid}, nil
+	case err == nil:
+		err = api.Problemf(cmp.Or(r.code, api.CodeNotFound), "machine %s %s", v.Name, r.lack)
+		err = cmdutil.WithHint(err, "muster machine show "+v.ID)
+	}
+	return cmdutil.Target{}, err
+}
+
+func (r Record) targetOf(v api.MachineView) cmdutil.Target {
+	return cmdutil.Target{ID: r.id(v), Name: Title(v)}
+}
+
+// machine returns the one machine that ref names for a command on the record. It may lack the record.
+func (r Record) machine(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
+	if strings.TrimSpace(ref) == "" { // as a filter, it would match every machine
+		return v, notFound(ref)
+	}
+	found, err := MachineViews(ctx, f, api.MachineViewFilter{Name: ref, Current: true})
+	if err != nil {
+		return v, err
+	}
+	if !slices.ContainsFunc(found, func(v api.MachineView) bool { return r.isOf(v) || v.ServerUUID != "" }) {
+		if v, err := formerNode(ctx, f, ref); len(found) == 0 || err == nil && r.isOf(v) {
+			return v, err
+		}
+	}
+	// A machine in conflict stays a candidate: a command that was meant for it must not reach the known machine.
+	found = prefer(found, func(v api.MachineView) bool { return r.isOf(v) || v.MachineState == api.MachineConflict })
+	found = prefer(found, func(v api.MachineView) bool { return r.isOf(v) && strings.EqualFold(v.ServerUUID, ref) })
+	if r.usual != nil {
+		found = prefer(found, r.usual)
+	}
+	if len(found) > 1 {
+		return v, ambiguous(ref, found)
+	}
+	return found[0], nil
+}
+
+// formerNode returns, as a machine, the newest decommissioned node that has ref as its ID, hostname or
+// machine's UUID. The control plane lists only the newest node of a machine, and none of a forgotten one.
+func formerNode(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: ref, State: api.NodeDecommissioned})
+	if err != nil {
+		return v, err
+	}
+	low := strings.ToLower(strings.TrimSpace(ref))
+	if _, notUUID := api.ParseUUID(low); notUUID == nil { // a machine chose its name, so that never stands for a UUID
+		ns = slices.DeleteFunc(ns, func(n api.Node) bool { return n.ID != low && !api.SameUUID(n.ServerUUID, low) })
+	}
+	var found []api.MachineView
+	for _, n := range slices.Backward(prefer(ns, func(n api.Node) bool { return n.ID == low })) {
+		if !slices.ContainsFunc(found, func(v api.MachineView) bool { return v.UUID == n.ServerUUID }) {
+			found = append(found, api.MachineView{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID), Status: api.MachineStatus(n.State),
+				Serial: n.Serial, UUID: n.ServerUUID, NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, Labels: n.Labels})
+		}
+	}
+	switch len(found) {
+	case 0:
+		return v, notFound(ref)
+	case 1:
+		return found[0], nil
+	}
+	return v, ambiguous(ref, found)
+}
+
+func notFound(ref string) error {
+	return cmdutil.WithHint(status.NotFound(ref), "list machines with muster machine ls, and forgotten nodes with --former")
+}
+
+func ambiguous(ref string, found []api.MachineView) error {
+	ids := firstFew(found, func(v api.MachineView) string { return cmp.Or(v.ServerUUID, v.ID) + " (" + Title(v) + ")" })
+	return cmdutil.WithHint(cmdutil.Usagef("%q matches %d machines: %s", ref, len(found), ids), "name it by one of these IDs")
+}
+
+// Title returns a machine's name, and its serial number unless that is the same.
+func Title(v api.MachineView) string {
+	if strings.EqualFold(v.Name, v.Serial) {
+		return display.Clean(v.Name)
+	}
+	return display.Clean(strings.TrimSpace(v.Name + " " + v.Serial))
+}
+
+// Select returns the machines that "machine ls" lists for selector, and that have the record.
+func (r Record) Select(ctx context.Context, f api.Fleet, selector string) ([]api.MachineView, error) {
+	views, err := MachineViews(ctx, f, api.MachineViewFilter{Selector: selector, Current: true})
+	return slices.DeleteFunc(views, func(v api.MachineView) bool { return !r.isOf(v) || r.usual != nil && !r.usual(v) }), err
+}
+
+// Finder returns the finder of a command that acts on the record that *r is when the command runs.
+func (r *Record) Finder() cmdutil.Finder {
+	return cmdutil.Finder{
+		ByName: func(ctx context.Context, f cmdutil.Fleet, name string) (cmdutil.Target, error) {
+			return r.target(ctx, f, name)
+		},
+		BySelector: func(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
+			views, err := r.Select(ctx, f, selector)
+			for _, v := range views {
+				ts = append(ts, r.targetOf(v))
+			}
+			return ts, err
+		},
+	}
+}
+
+// Machine returns the machine that ref names, for a command that only displays it. Among namesakes, that is
+// the node, or else the machine in conflict.
+func Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, error) {
+	d, err := f.MachineView(ctx, ref)
+	switch {
+	case api.IsCode(err, api.CodeNotFound):
+		d.MachineView, err = formerNode(ctx, f, ref)
+	case api.IsCode(err, api.CodeInvalid):
+		err = cmdutil.WithHint(cmdutil.Usagef("%v", err), "muster machine ls -o wide")
+	}
+	return d, err
+}
+
+// Node returns the node of the machine that ref names. See Nodes.
+func Node(ctx context.Context, f api.Fleet, ref string) (api.Node, error) {
+	id, err := Nodes.ID(ctx, f, ref)
+	if err != nil {
+		return api.Node{}, err
+	}
+	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{Name: id}) // far cheaper than the node's details
+	if i := slices.IndexFunc(ns, func(n api.Node) bool { return n.ID == id }); i >= 0 {
+		return ns[i], err
+	}
+	return api.Node{}, cmp.Or(err, notFound(ref))
+}
+
+// NodeID is like Node, for an optional filter: it returns "" if ref is empty.
+func NodeID(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	if ref == "" {
+		return "", nil
+	}
+	return Nodes.ID(ctx, f, ref)
+}
+
+// Registration returns the registration of the machine that ref names.
+func Registration(ctx context.Context, f api.Fleet, ref string) (api.Registration, error) {
+	uuid, err := Registrations.ID(ctx, f, ref)
 	if err != nil {
 		return api.Registration{}, err
 	}
-	found := dropImpostors(matchRegistrations(rs, ref), ref)
-	switch len(found) {
-	case 1:
-		// List results omit some fields, so fetch the full registration.
-		return f.Registration(ctx, found[0].ServerUUID)
-	case 0:
-		return api.Registration{}, cmdutil.WithHint(
-			api.Problemf(api.CodeNotFound, "no registered machine has the name, serial number, MAC address or ID %q", ref),
-			"list machines with muster machine ls",
-		)
-	}
-	return api.Registration{}, cmdutil.Usagef("%q matches %d machines: %s", ref, len(found), DescribeRegistrations(found))
+	return f.Registration(ctx, uuid)
 }
 
-// recordID matches the IDs that muster assigns, whole or short.
-var recordID = regexp.MustCompile(fmt.Sprintf(`^([0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f-]{21}|[0-9a-f]{%d})$`, api.ShortIDLength))
-
-// expandRecordID returns the UUID of the machine that has ref as its node ID or machine ID, and
-// otherwise ref. IDs come first, because a machine can report another's as its UUID or name.
-func expandRecordID(ctx context.Context, f api.Fleet, ref string) string {
-	low := strings.ToLower(strings.TrimSpace(ref))
-	if !recordID.MatchString(low) {
-		return ref
+// Names returns the names of the registered machines by their UUIDs and their nodes' IDs, for a list that
+// refers to them. It returns none if the caller may not list machines.
+func Names(ctx context.Context, f api.Fleet) map[string]string {
+	views, _ := MachineViews(ctx, f, api.MachineViewFilter{})
+	names := map[string]string{}
+	for _, v := range views {
+		names[v.ServerUUID], names[v.NodeID] = v.Name, v.Name
 	}
-	m, err := f.MachineView(ctx, low)
-	if err != nil || m.ServerUUID == "" || !api.MatchesID(m.NodeID, low) && !api.MatchesID(m.MachineID, low) {
-		return ref
-	}
-	return m.ServerUUID
-}
-
-// dropImpostors removes the unapproved machines from matches that include a node, because anyone
-// can register under any name. It keeps those that share the node's serial number or UUID
-// prefix: real machines do, and a command for one of them must not reach the node.
-func dropImpostors(found []api.Registration, ref string) []api.Registration {
-	if !slices.ContainsFunc(found, isNodeRegistration) {
-		return found
-	}
-	low := strings.ToLower(strings.TrimSpace(ref))
-	hasSerial := func(r api.Registration) bool { return strings.EqualFold(r.Serial, low) }
-	hasPrefix := func(r api.Registration) bool { return hasUUIDPrefix(r.ServerUUID, low) }
-	nodes := Prefer(found, isNodeRegistration)
-	sharedSerial, sharedPrefix := slices.ContainsFunc(nodes, hasSerial), slices.ContainsFunc(nodes, hasPrefix)
-	return Prefer(found, func(r api.Registration) bool {
-		return isNodeRegistration(r) || sharedSerial && hasSerial(r) || sharedPrefix && hasPrefix(r)
-	})
-}
-
-// hasUUIDPrefix reports whether uuid, in either byte order, starts with a long enough prefix, or
-// has it as its short ID.
-func hasUUIDPrefix(uuid, prefix string) bool {
-	return api.MatchesID(uuid, prefix) || api.MatchesID(api.SwapUUID(uuid), prefix)
-}
-
-// isNodeRegistration reports whether r is approved, or held with its node still live.
-func isNodeRegistration(r api.Registration) bool {
-	return r.State == api.Approved || r.EnrollmentOutcome != nil && r.EnrollmentOutcome.NodeID != ""
-}
-
-// Prefer returns the elements that are preferred, or all if none is.
-func Prefer[T any](all []T, preferred func(T) bool) []T {
-	if !slices.ContainsFunc(all, preferred) {
-		return all
-	}
-	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return !preferred(v) })
-}
-
-// UUID resolves ref to a machine UUID. A full UUID is not looked up, because its
-// registration may have been deleted.
-func UUID(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	if uuid, err := api.ParseUUID(expandRecordID(ctx, f, ref)); err == nil {
-		return uuid, nil
-	}
-	r, err := Registration(ctx, f, ref)
-	if api.IsCode(err, api.CodeNotFound) {
-		err = cmdutil.WithHint(err, "list machines with muster machine ls; "+DeletedMachineHint)
-	}
-	return r.ServerUUID, err
-}
-
-func matchRegistrations(rs []api.Registration, ref string) (found []api.Registration) {
-	low := strings.ToLower(strings.TrimSpace(ref))
-	mac, macErr := api.ParseMAC(ref)
-	for _, r := range rs {
-		switch {
-		case low != "" && (strings.ToLower(r.Serial) == low || strings.ToLower(r.Hostname) == low),
-			macErr == nil && slices.Contains(r.MACs, mac),
-			hasUUIDPrefix(r.ServerUUID, low):
-			found = append(found, r)
-		}
-	}
-	return found
-}
-
-// DescribeRegistrations names the first few of rs, for an error.
-func DescribeRegistrations(rs []api.Registration) string {
-	return firstFew(rs, func(r api.Registration) string {
-		return fmt.Sprintf("%s (%s)", r.ServerUUID, strings.TrimSpace(display.Clean(r.Hostname+" "+r.Serial)))
-	})
-}
-
-func firstFew[T any](all []T, describe func(T) string) string {
-	var names []string
-	for _, v := range all[:min(len(all), 5)] {
-		names = append(names, describe(v))
-	}
-	if more := len(all) - len(names); more > 0 {
-		names = append(names, fmt.Sprintf("and %d more", more))
-	}
-	return strings.Join(names, ", ")
-}
-
-// ByIDPrefix expands a unique ID prefix. A full UUID is not looked up, because its
-// object may have been deleted. noun and list (the command that lists such objects)
-// appear in errors.
-func ByIDPrefix[T any](noun, list, ref string, all func() ([]T, error), id func(T) string) (string, error) {
-	low := strings.ToLower(strings.TrimSpace(ref))
-	if _, err := api.ParseUUID(low); err == nil {
-		return low, nil
-	}
-	ts, err := all()
-	if err != nil {
-		return "", err
-	}
-	var found []string
-	for _, t := range ts {
-		switch is := id(t); {
-		case is == low || is == ref:
-			return is, nil
-		case api.MatchesID(is, low):
-			found = append(found, is)
-		}
-	}
-	switch len(found) {
-	case 1:
-		return found[0], nil
-	case 0:
-		return "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no %s has the ID or ID prefix %.64q", noun, ref), list)
-	}
-	return "", cmdutil.WithHint(cmdutil.Usagef("%d %s IDs start with %s: use a longer prefix", len(found), noun, low), list)
-}
-
-var registrationKeys = api.SelectorKeys{Noun: "machine", Texts: []string{"vendor", "model", "method"}, Names: []string{"host", "serial"},
-	States: map[string][]string{"state": api.Strings(api.RegistrationStates), "expunged": {"yes", "no"}}}
-
-// RegistrationTargets lists registered machines. Selectors match their state,
-// enrollment method, expunged, host, vendor, model and serial, and their nodes' labels or else the imported ones.
-func RegistrationTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
-	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
-	if err != nil {
-		return nil, err
-	}
-	imported, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
-	if err != nil {
-		return nil, err
-	}
-	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
-	labels := map[string]map[string]string{} // by node ID, or for a machine without a node by UUID
-	for _, x := range imported {
-		labels[x.ServerUUID] = map[string]string{}
-		if x.Rack != "" {
-			labels[x.ServerUUID][api.RackLabel] = x.Rack
-		}
-		maps.Copy(labels[x.ServerUUID], x.Labels)
-	}
-	for _, n := range ns {
-		labels[n.ID] = n.Labels
-	}
-	var ts []cmdutil.Target
-	for _, r := range rs {
-		is := map[string]string{"state": string(r.State), "method": string(r.EnrollmentMethod), "expunged": cmdutil.YesNo(r.Tombstone != nil), "host": r.Hostname, "vendor": r.Manufacturer, "model": r.Product, "serial": r.Serial}
-		maps.Copy(is, labels[cmp.Or(r.NodeID, r.ServerUUID)])
-		ts = append(ts, cmdutil.Target{ID: r.ServerUUID, Name: cmdutil.MachineRef(r), Properties: is})
-	}
-	return cmdutil.MatchTargets(ts, selector, registrationKeys, err)
+	delete(names, "")
+	return names
 }
 
 // MachineViews returns every server that matches filter.
@@ -214,6 +249,7 @@ func MachineViews(ctx context.Context, f api.StatusService, filter api.MachineVi
 			return nil, err
 		}
 		views = append(views, page.Items...)
+		filter.Current = false // the first page has waited
 		if filter.After = page.Next; filter.After == "" {
 			return views, nil
 		}

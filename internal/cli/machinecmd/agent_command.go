@@ -7,29 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
-	"muster.internal/internal/cli/trait"
 )
-
-func nodeRekey(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "rekey MACHINE...",
-		Short: "Rotate a node's key pair",
-		Long: `Have a node's agent generate a new key pair and obtain a new certificate and agent key.
-The old credentials stay valid until the new ones are first used. A disconnected agent
-does this when it reconnects; "muster machine show" lists the pending command.`,
-		Example:     `  muster machine credential rekey 8CX2P53`,
-		Annotations: trait.Set(trait.Async),
-		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			return sendNodeCommand(c.Context(), a, f, n, api.CommandRekey, "will rotate its key pair")
-		}),
-	}
-}
 
 // sendNodeCommand queues a command for a node's agent and prints what the agent will
 // do.

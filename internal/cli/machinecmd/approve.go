@@ -16,6 +16,8 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/approval"
+	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 )
 
 const approveLong = `Approve machines that await setup, which destroys the data on the planned disks. With
@@ -222,7 +224,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	}
 	target := cmdutil.MachineIdentity(p.ServerUUID, p.Serial, r.Hostname)
 	target.SerialOnly = true
-	a := api.SetupApproval{SetupRequest: request, Plan: p.Digest}
+	a, hasData := api.SetupApproval{SetupRequest: request, Plan: p.Digest}, len(disklayout.DisksWithData(p)) > 0
 	if o.Flags.DryRun {
 		a.Confirm = cmp.Or(strings.TrimSpace(o.Flags.Serial), target.DryRunAnswer())
 		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
@@ -232,7 +234,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		}
 		return o.PrintResult(p, func(w io.Writer) {
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
-			printConfirmHint(o.Stderr, p.Digest, serialsToConfirm(p))
+			printConfirmHint(w, p.Digest, hasData)
 		})
 	}
 	if r.DisconnectReason != "" {
@@ -241,9 +243,12 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	if !o.Flags.Yes {
 		fmt.Fprintln(o.Stderr)
 	}
-	if o.confirm != "" && o.Flags.Serial == "" {
-		a.Review, err = p.Digest, requireSerials(serialsToConfirm(p))
-	} else {
+	switch byDigest := o.confirm != "" && o.Flags.Serial == ""; {
+	case byDigest && hasData:
+		err = requireSerials([]string{cmp.Or(p.Serial, p.ServerUUID)})
+	case byDigest:
+		a.Review = p.Digest
+	default:
 		a.Confirm, err = o.ConfirmSerial(ctx, *target, "All data on "+theseDisks(len(p.Members()))+" will be destroyed.")
 	}
 	if err != nil {
@@ -277,4 +282,20 @@ func theseDisks(n int) string {
 		return "this disk"
 	}
 	return fmt.Sprintf("these %d disks", n)
+}
+
+// enrollmentSuffix describes the node that an approved machine became.
+func enrollmentSuffix(r api.Registration) string {
+	if r.EnrollmentOutcome == nil || r.EnrollmentOutcome.NodeID == "" {
+		return ""
+	}
+	if r.EnrollmentOutcome.Outcome == "same_node" {
+		return " as node " + r.EnrollmentOutcome.NodeID + " again"
+	}
+	return " as new node " + r.EnrollmentOutcome.NodeID
+}
+
+// printRegistrationResult prints the one-line result of a change to a registration.
+func printRegistrationResult(a *cmdutil.App, w io.Writer, r api.Registration, what string) {
+	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(display.Clean(cmp.Or(r.Hostname, r.Product)+" "+r.Serial)), what)
 }

@@ -14,7 +14,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/domain/approval"
-	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
 )
@@ -90,7 +89,7 @@ func (o *approver) findBatch(ctx context.Context, f api.Fleet, args []string) (m
 		uuids = append(uuids, r.ServerUUID)
 	}
 	if o.selector != "" {
-		matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector})
+		matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
 		if err != nil {
 			return nil, err
 		}
@@ -154,18 +153,16 @@ func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 
 // dryRunBatch lets the control plane check every approval, and prints the digest.
 func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval.Review) error {
-	var serials []string
 	for _, e := range review.Entries() {
 		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
 			return cmdutil.ErrorOf(f.ApproveSetup(ctx, e.Plan.ServerUUID, review.Approval(e, e.Serial())))
 		}); err != nil {
 			return err
 		}
-		serials = append(serials, serialsToConfirm(e.Plan)...)
 	}
 	err := o.PrintResult(review, func(w io.Writer) {
 		fmt.Fprintln(w, "\ndry run: nothing was changed")
-		printConfirmHint(w, review.Digest, serials)
+		printConfirmHint(w, review.Digest, slices.ContainsFunc(review.Entries(), approval.Entry.NeedsSerial))
 	})
 	if n := len(review.Refused); err == nil && n > 0 {
 		return fmt.Errorf("%d of %d machines cannot be approved", n, n+len(review.Entries()))
@@ -173,19 +170,11 @@ func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval
 	return err
 }
 
-// serialsToConfirm returns the machine's serial number if a digest is not enough to approve p.
-func serialsToConfirm(p api.SetupPlan) []string {
-	if len(disklayout.DisksWithData(p)) == 0 {
-		return nil
-	}
-	return []string{cmp.Or(p.Serial, p.ServerUUID)}
-}
-
 // printConfirmHint leaves the serial numbers for the operator to fill in.
-func printConfirmHint(w io.Writer, digest string, serials []string) {
-	flags := "--yes --confirm " + approval.ShortDigest(digest)
-	if len(serials) > 0 {
-		flags += " --serial " + strings.Repeat("SERIAL,", min(len(serials), 2)-1) + "SERIAL"
+func printConfirmHint(w io.Writer, digest string, hasData bool) {
+	flags := "--yes --confirm " + display.ShortDigest(digest)
+	if hasData {
+		flags += " --serial SERIAL"
 	}
 	fmt.Fprintf(w, "to approve exactly this in a script, replace --dry-run with %s\n", flags)
 }
@@ -204,18 +193,19 @@ func requireSerials(missing []string) error {
 func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (map[string]string, error) {
 	confirmed := map[string]string{}
 	if o.Flags.Yes { // checkArgs and checkDigest have made sure that --confirm matches
-		given := strings.FieldsFunc(o.Flags.Serial, func(r rune) bool { return r == ',' })
+		given := "," + o.Flags.Serial + "," // not split, because a serial number can contain a comma
 		var missing []string
-		for _, e := range review.Entries() {
+		for _, e := range withDataFirst(review.Entries()) {
 			confirmed[e.Plan.ServerUUID] = ""
-			if i := slices.Index(given, e.Serial()); i >= 0 { // once for each, because the sleds of a chassis can share one
-				confirmed[e.Plan.ServerUUID], given = e.Serial(), slices.Delete(given, i, i+1)
+			// Each counts once, because the sleds of a chassis can share one.
+			if before, after, found := strings.Cut(given, ","+e.Serial()+","); found {
+				confirmed[e.Plan.ServerUUID], given = e.Serial(), before+","+after
 			} else if e.NeedsSerial() {
 				missing = append(missing, e.Serial())
 			}
 		}
-		if len(given) > 0 {
-			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", given[0])
+		if given = strings.Trim(given, ","); given != "" {
+			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", given)
 		}
 		return confirmed, requireSerials(missing)
 	}
@@ -251,6 +241,12 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 		return nil, errors.New("nothing was changed: every machine was left out")
 	}
 	return confirmed, nil
+}
+
+// withDataFirst keeps an empty machine from using up the serial number that it shares with one that has data.
+func withDataFirst(entries []approval.Entry) []approval.Entry {
+	slices.SortStableFunc(entries, func(a, b approval.Entry) int { return min(len(b.Data), 1) - min(len(a.Data), 1) })
+	return entries
 }
 
 // startSetups approves the confirmed machines, and returns a result for each machine of the review.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,9 +15,9 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-func nodeGrant(a *cmdutil.App) *cobra.Command {
+func credentialGrant(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "grant MACHINE PROVIDER ROLE",
+		Use:   "grant MACHINE... PROVIDER ROLE",
 		Short: "Create an account (a grant) for a node at a credential provider",
 		Long: `Create an account for a node at a provider, with the privileges of ROLE, which the provider
 must offer. Files marked "secret" in the node's declaration can use the credentials in
@@ -33,7 +34,8 @@ The variables are grant_PROVIDER_ followed by:
 The grant is revoked automatically when the node is disabled, retired, removed or
 expunged: the account is deleted and its connections stop working. Revocation is retried
 until it succeeds; "muster status" shows it while it is overdue.`,
-		Example:     `  muster machine credential grant 8CX2P53 app app_readwrite`,
+		Example: `  muster machine credential grant 8CX2P53 app app_readwrite
+  muster machine credential grant web1 web2 app app_readonly`,
 		Annotations: trait.Set(trait.Async),
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			g, err := f.GrantNode(c.Context(), n.ID, api.CreateGrantRequest{Provider: args[1], MemberOf: args[2]})
@@ -48,9 +50,9 @@ until it succeeds; "muster status" shows it while it is overdue.`,
 	}
 }
 
-func nodeRevoke(a *cmdutil.App) *cobra.Command {
+func credentialRevoke(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "revoke MACHINE PROVIDER",
+		Use:   "revoke MACHINE... PROVIDER",
 		Short: "Revoke a node's account (its grant) at a credential provider",
 		Long: `Revoke a node's account at a provider. Its connections are closed at once, outside
 the disruption budget. If placements on the node use the role, the command shows the
@@ -78,7 +80,7 @@ has on_drain: stop.`,
 	}
 }
 
-func nodeGrants(a *cmdutil.App) *cobra.Command {
+func credentialLs(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "ls MACHINE",
 		Short: "List a node's current and past credentials",
@@ -128,4 +130,45 @@ func grantIsSettled(f api.Fleet, g *api.Grant) cmdutil.Condition {
 		}
 		return "provider " + g.Provider, nil
 	}
+}
+
+func credentialRekey(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rekey MACHINE...",
+		Short: "Rotate a node's key pair",
+		Long: `Have a node's agent generate a new key pair and obtain a new certificate and agent key.
+The old credentials stay valid until the new ones are first used. A disconnected agent
+does this when it reconnects; "muster machine show" lists the pending command.`,
+		Example:     `  muster machine credential rekey 8CX2P53`,
+		Annotations: trait.Set(trait.Async),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
+			return sendNodeCommand(c.Context(), a, f, n, api.CommandRekey, "will rotate its key pair")
+		}),
+	}
+}
+
+func credentialTicket(a *cmdutil.App) *cobra.Command {
+	r := api.TicketRequest{}
+	c := &cobra.Command{
+		Use:   "ticket MACHINE --kind KIND",
+		Short: "Issue a short-lived access ticket for a machine",
+		Long: `Issue a short-lived ticket that proves to a machine that the control plane authorized
+its bearer. The machine verifies it locally with "muster-host ticket". The maximum
+lifetime is 1 minute for log tickets, 10 minutes for move tickets and 6 hours for
+metadata tickets.`,
+		Example: `  muster machine credential ticket 8CX2P53 --kind metadata --seconds 600`,
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, m api.Registration) error {
+			t, err := f.IssueTicket(c.Context(), m.ServerUUID, r)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(t, func(w io.Writer) {
+				fmt.Fprintln(w, t.Ticket)
+				fmt.Fprintf(a.Stderr, "%s ticket for %s, valid until %s\n", t.Kind, t.ServerUUID, t.ExpiresAt.Format(time.RFC3339))
+			})
+		}),
+	}
+	cmdutil.ChoiceVar(c, &r.Kind, "kind", api.TicketLog, "ticket type", api.TicketKinds...)
+	cmdutil.NumberVar(c.Flags(), &r.Seconds, "seconds", 0, 1, 6*3600, "lifetime in seconds (default: the maximum for its kind)")
+	return c
 }

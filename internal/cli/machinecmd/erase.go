@@ -20,10 +20,10 @@ import (
 
 const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster machine erase" does`
 
-func nodeErase(a *cmdutil.App) *cobra.Command {
+func machineErase(a *cmdutil.App) *cobra.Command {
 	var reason string
 	c := &cobra.Command{
-		Use:   "erase MACHINE",
+		Use:   "erase MACHINE...",
 		Short: "Erase all disks of a machine that has left (destroys its data)",
 		Long: `Erase all disks of a machine whose node was removed or expunged, including those of its
 pool. To do both at once, add --erase to "muster machine remove" or "muster machine expunge".
@@ -32,7 +32,7 @@ The machine must be fleet-owned and boot from muster. Its BMC or its agent resta
 into the enrollment image, which erases and verifies the disks and then powers it off.
 If it has neither, power it on yourself. Each verified disk gets a certificate.
 
-This requires an admin login and the machine's serial number. The approval is bound to
+This requires an admin login and each machine's serial number. The approval is bound to
 the disks that are listed, and expires if the machine does not boot within a week.
 "muster machine show" lists the steps, and "muster disk erasure cancel" cancels all of its disks.`,
 		Example: `  muster machine erase 8CX2P53 --dry-run

@@ -1,9 +1,8 @@
 package machinecmd
 
 import (
+	"cmp"
 	"context"
-	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -32,59 +31,20 @@ To debug network boot, use "muster boot explain".`,
 }
 
 // explainMachine joins the explanation of a machine to that of its newest node, if it has had one.
-func explainMachine(ctx context.Context, f api.Fleet, ref string) (api.Explanation, error) {
-	var ofNode api.Explanation
-	n, err := find.Node(ctx, f, ref)
-	id := n.ServerUUID
-	if err == nil {
-		ofNode, err = f.Explain(ctx, api.SubjectNode, n.ID)
-	} else if api.IsCode(err, api.CodeNotFound) {
-		id, err = findAnyMachine(ctx, f, ref)
+func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explanation, err error) {
+	m, err := find.Machine(ctx, f, ref)
+	id := cmp.Or(m.ServerUUID, m.MachineID, m.ExpectedID, m.UUID)
+	switch uuid, notUUID := api.ParseUUID(ref); {
+	case notUUID == nil && api.IsCode(err, api.CodeNotFound): // it may have been deleted
+		id = uuid
+	case err != nil:
+		return x, err
+	case id == "":
+		return x, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s has only asked to boot", m.Name), "muster boot explain "+m.MAC)
 	}
-	if err != nil {
-		return api.Explanation{}, err
-	}
-	x, err := f.Explain(ctx, api.SubjectMachine, id)
-	if err != nil || n.ID == "" {
+	if x, err = f.Explain(ctx, api.SubjectMachine, id); err != nil || m.NodeID == "" {
 		return x, err
 	}
-	return joinExplanations(ofNode, x, n), nil
-}
-
-// joinExplanations adds what the explanation of a machine says beyond that of its node n.
-func joinExplanations(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
-	if n.State != api.NodeDecommissioned && n.Held == "" && n.Policy != api.PolicyExpunged {
-		// That it is approved goes without saying, and revoking its key is nobody's next step.
-		ofMachine.Status = ofMachine.Status[1:]
-		ofMachine.SuggestedActions = slices.DeleteFunc(ofMachine.SuggestedActions, func(s api.SuggestedAction) bool {
-			return strings.HasPrefix(s.Command, "muster machine disable ")
-		})
-	}
-	for _, line := range ofMachine.Status {
-		if n.Held == "" || !strings.HasSuffix(line, explain.Held(n.Held)) {
-			ofNode.Status = append(ofNode.Status, line)
-		}
-	}
-	ofNode.Waits = append(ofNode.Waits, ofMachine.Waits...)
-	ofNode.SuggestedActions = append(ofNode.SuggestedActions, ofMachine.SuggestedActions...)
-	return ofNode
-}
-
-// findAnyMachine resolves ref to the ID of a machine in any state. A registered machine
-// takes precedence, because its explanation lists the machines that conflict with it.
-func findAnyMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	if r, err := find.Registration(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
-		return r.ServerUUID, err
-	}
-	if m, err := findMachine(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
-		return m.ID, err
-	}
-	// An operator with a selector cannot list expected machines.
-	if x, err := findExpected(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeForbidden) {
-		return x.ID, err
-	}
-	if uuid, err := find.HistoricalUUID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
-		return uuid, err
-	}
-	return "", cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no registered, conflicting or expected machine matches %q", ref), "muster machine ls; "+find.DeletedMachineHint)
+	ofNode, err := f.Explain(ctx, api.SubjectNode, m.NodeID)
+	return explain.JoinNode(ofNode, x, api.Node{State: m.NodeState, Policy: m.NodePolicy, Held: m.NodeHeld}), err
 }

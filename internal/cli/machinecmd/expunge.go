@@ -16,7 +16,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func nodeExpunge(a *cmdutil.App) *cobra.Command {
+func machineExpunge(a *cmdutil.App) *cobra.Command {
 	var x api.ExpungeRequest
 	var erase bool
 	c := &cobra.Command{
@@ -83,94 +83,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 	return c
 }
 
-func nodeAcknowledge(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "acknowledge-foreign MACHINE...",
-		Short: "Accept the loss of workloads that muster does not manage",
-		Long: `Acknowledge that the virtual machines and containers that run on a node and are not
-managed by muster may be lost. A factory reset is refused until you do. Workloads that
-appear later need a new acknowledgment.`,
-		Example: `  muster machine acknowledge-foreign 8CX2P53`,
-		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			d, err := f.AcknowledgeForeign(c.Context(), n.ID)
-			if err != nil {
-				return err
-			}
-			return a.PrintResultf(d, "%s on %s acknowledged", api.Count(len(d.Foreign), "foreign workload"), d.Title())
-		}),
-	}
-}
-
-func nodeRetire(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "retire MACHINE...",
-		Short: "Undo a node's configuration, then remove it from the fleet",
-		Long: `Have a node's agent undo its configuration, then remove the node from the fleet.
-Resources that the agent created are removed, services are stopped, and adopted files
-and directories are restored. Packages stay installed. The final report lists the
-result for each resource. The agent then deletes its identity and the node is
-decommissioned. The machine can rejoin as a new node with an enrollment token.
-
-Resources applied locally with "muster-host apply FILE" are left in place and listed in
-the report.
-
-The command takes effect once the node has no placements and its agent is connected;
-until then, "muster machine show" lists it as pending. Uncordon cancels it until the agent
-receives it. If the agent will never reconnect, use "muster machine expunge".
-
-Requires confirmation of the machine's serial number.`,
-		Example: `  muster machine retire 8CX2P53
-  muster machine retire 8CX2P53 --yes --serial 8CX2P53`,
-		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
-		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			change := cmdutil.Change{Action: "retire node " + n.Title(), Warning: "the node's configuration will be undone and it will leave the fleet",
-				Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname), WhatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{n.ID}}}
-			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SendCommand(ctx, n.ID, api.CommandRetire)) }
-			if err := a.ConfirmChange(c, change); err != nil {
-				return err
-			}
-			return sendNodeCommand(c.Context(), a, f, n, api.CommandRetire, "will undo its configuration and leave the fleet")
-		}),
-	}
-}
-
 const confirmOffUsage = "assert that the machine is off and will stay off; recorded in the audit log"
-
-func nodeFence(a *cmdutil.App) *cobra.Command {
-	var r api.FenceRequest
-	c := &cobra.Command{
-		Use:   "fence MACHINE",
-		Short: "Assert that an expunged node is off",
-		Long: `Assert that an expunged node's machine is off, so that its placements are replaced.
-
-A placement must not run twice if its module has "moves: restart" or "moves: live", or
-has one replica or one pinned node and no "moves". It is replaced only on evidence that
-it has stopped: the machine's BMC reports it off, its agent confirms, or you assert it
-with this command. If the machine is in fact running, the placement runs twice.
-
-Requires an admin login and a reason. A node that is already fenced is left unchanged.`,
-		Example:     `  muster machine fence 8CX2P53 --confirm-off --reason "pulled both power cords"`,
-		Annotations: trait.Set(trait.Previewable | trait.Async),
-		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			if !r.ConfirmOff {
-				return cmdutil.Usagef("--confirm-off is required; first make sure that the machine of node %s is off", n.Title())
-			}
-			change := cmdutil.Change{Action: "fence node " + n.Title()}
-			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDetail, error) {
-				return f.FenceNode(ctx, n.ID, r)
-			})
-			if err != nil {
-				return err
-			}
-			return a.PrintResultAndWait(c.Context(), &d, expungeIsDone(a, f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "%s is fenced\n", display.Clean(d.Title()))
-			})
-		}),
-	}
-	cmdutil.RequireReason(c, &r.Reason)
-	c.Flags().BoolVar(&r.ConfirmOff, "confirm-off", false, confirmOffUsage+" (required)")
-	return c
-}
 
 func printExpungeSteps(a *cmdutil.App, w io.Writer, steps []api.ExpungeStep) {
 	for _, s := range steps {

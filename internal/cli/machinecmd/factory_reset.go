@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -12,11 +11,10 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func registrationFactoryReset(a *cmdutil.App) *cobra.Command {
+func machineFactoryReset(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "factory-reset MACHINE...",
 		Short: "Reset a machine so that it enrolls again as a new node",
@@ -52,64 +50,4 @@ The reset is refused, with instructions, if:
 			})
 		}),
 	}
-}
-
-func registrationReadmit(a *cmdutil.App) *cobra.Command {
-	c := &cobra.Command{
-		Use:   "readmit MACHINE...",
-		Short: "Allow an expunged machine to register again",
-		Long: `Remove the tombstone of an expunged machine whose node is decommissioned, so that it
-can register as a new node. Its old key stays revoked. Its boot records stay
-decommissioned until you run "muster boot enable".
-
-Exits with code 6 if the machine is not expunged.`,
-		Example: `  muster machine readmit 4c4c4544-0043-5810-8032-b8c04f503533`,
-		RunE: cmdutil.WithResolved(a, find.UUID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
-			r, err := f.TransitionRegistration(c.Context(), uuid, lifecycle.Readmit)
-			if err != nil {
-				return err
-			}
-			return a.PrintResultf(r, "%[1]s readmitted; it can register as a new node with a token (`muster-host enroll --again`); to reinstall it over the network, run `muster machine factory-reset %[1]s` and `muster boot enable MAC`, then reboot it",
-				uuid)
-		}),
-	}
-	return a.Complete(c, completeExpunged, "MACHINE")
-}
-
-// printTombstone prints who expunged a machine and why, and which booters have
-// confirmed it.
-func printTombstone(a *cmdutil.App, w io.Writer, x *api.Expunged) {
-	if x == nil {
-		return
-	}
-	line := fmt.Sprintf("expunged %s by %s", a.RelativeTime(&x.At), display.Clean(x.By))
-	if x.Reason != "" {
-		line += ": " + display.Clean(x.Reason)
-	}
-	fmt.Fprintln(w, a.Colorize(cmdutil.Red, line))
-	if len(x.Booters) > 0 {
-		fmt.Fprintln(w, formatConfirmations(a, x.Booters))
-	}
-}
-
-func formatConfirmations(a *cmdutil.App, bs []api.BooterConfirmation) string {
-	n := 0
-	var late []string
-	for _, b := range bs {
-		if b.Confirmed {
-			n++
-			continue
-		}
-		late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", display.Clean(b.Booter), a.RelativeTime(b.LastSeen)))
-	}
-	line := fmt.Sprintf("confirmed by %d of %s", n, api.Count(len(bs), "booter"))
-	if len(late) > 0 {
-		line += "; " + strings.Join(late, "; ")
-	}
-	return line
-}
-
-func completeExpunged(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {
-	all, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
-	return cmdutil.MachineCandidates(all, func(r api.Registration) bool { return r.Tombstone != nil }), err
 }

@@ -1,6 +1,7 @@
 package machinecmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -17,9 +18,12 @@ import (
 
 func machineForget(a *cmdutil.App) *cobra.Command {
 	var onlyConflict, onlyImport bool
+	// Only the flags choose the record. A command that was meant for an import or a conflict would otherwise
+	// delete the registration, once the machine has registered.
+	record, forget := find.RegistrationsOrDeleted, forgetRegistration
 	c := &cobra.Command{
 		Use:   "forget MACHINE...",
-		Short: "Delete a machine that is disabled, unapproved, in conflict or only imported",
+		Short: "Delete a disabled or unapproved machine; with flags, a conflict or an imported row",
 		Long: `Delete muster's entry for a machine that is not in service. No data is erased, and its
 audit entries are kept. Forgetting an unknown UUID succeeds.
 
@@ -34,66 +38,61 @@ machine has reported. It is recorded again if it recurs. --import only deletes t
 		Example: `  muster machine forget 8CX2P53
   muster machine forget --conflict 52:54:00:77:00:66
   muster machine forget --import web1`,
-		Annotations: trait.Set(trait.Destructive | trait.SerialConditional | trait.Disruptive | trait.Removal),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			switch {
-			case onlyConflict:
-				return forgetConflict(a, c, f, args[0])
-			case onlyImport:
-				return forgetImport(a, c, f, args[0])
+		Annotations: trait.Set(trait.Destructive | trait.SerialConditional | trait.Permanent | trait.Disruptive | trait.Removal),
+		PreRun: func(*cobra.Command, []string) {
+			if onlyConflict {
+				record, forget = find.Conflicts, forgetConflict
+			} else if onlyImport {
+				record, forget = find.Imports, forgetImport
 			}
-			return forgetMachine(a, c, f, args[0])
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			id, err := record.ID(c.Context(), f, args[0])
+			if api.IsCode(err, api.CodeNotFound) && !onlyConflict && !onlyImport {
+				return cmdutil.WithHint(err, "for an imported row use --import, and for an identity conflict --conflict; muster machine ls lists both")
+			} else if err != nil {
+				return err
+			}
+			return forget(a, c, f, id)
 		}),
 	}
 	c.Flags().BoolVar(&onlyConflict, "conflict", false, "only dismiss the machine's identity conflict")
 	c.Flags().BoolVar(&onlyImport, "import", false, "only delete the machine's imported row")
 	cmdutil.FlagExcludes(c, "conflict", "import")
-	return c
+	return a.WithTargets(c, "MACHINE", record.Finder())
 }
 
-// forgetMachine deletes the registration that ref names. It never falls back to an import or a conflict:
-// a command that was meant for one would delete the registration, once the machine has registered.
-func forgetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, ref string) error {
-	ctx := c.Context()
-	r, err := find.Registration(ctx, f, ref)
-	uuid, notUUID := api.ParseUUID(ref)
-	switch unknown := api.IsCode(err, api.CodeNotFound); {
-	case unknown && notUUID == nil:
-		r.ServerUUID = uuid
-	case unknown:
-		return cmdutil.WithHint(err, "for an imported row use --import, and for an identity conflict --conflict; muster machine ls lists both")
-	case err != nil:
-		return err
-	case notUUID != nil:
-		if m, err := findConflictingMachine(ctx, f, ref); err != nil && !api.IsCode(err, api.CodeNotFound) {
-			return err
-		} else if isConflicting(m) {
-			return cmdutil.Usagef("%q matches machine %s and one that is in conflict: use that UUID, or --conflict", ref, r.ServerUUID)
-		}
-	}
-	return forgetRegistration(a, c, f, r)
-}
-
-func forgetConflict(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, ref string) error {
-	m, err := findConflictingMachine(c.Context(), f, ref)
+func forgetConflict(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, id string) error {
+	m, err := f.Machine(c.Context(), id)
 	if err != nil {
 		return err
 	}
-	return resolveConflict(a, c, f, m, lifecycle.Forget, "forget the identity conflict of machine ")
-}
-
-func forgetImport(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, ref string) error {
-	x, err := findExpected(c.Context(), f, ref)
+	change := cmdutil.Change{Action: "forget the identity conflict of machine " + cmp.Or(m.Serial, id)}
+	m, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Machine, error) { return f.TransitionMachine(ctx, id, lifecycle.Forget) })
 	if err != nil {
 		return err
 	}
+	return printResolution(a, m)
+}
+
+func forgetImport(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, id string) error {
+	m, err := f.MachineView(c.Context(), id)
+	if err != nil {
+		return err
+	}
+	x := cmdutil.OrZero(m.Expected)
 	name := inventory.ExpectedName(x.ExpectedRow)
-	remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, x.ID) }
+	remove := func(ctx context.Context) error { return f.RemoveExpected(ctx, id) }
 	return a.Remove(c, "remove expected machine "+name, remove, x, "expected machine %s removed", name)
 }
 
-func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
-	uuid := r.ServerUUID
+func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid string) error {
+	r, err := f.Registration(c.Context(), uuid)
+	if api.IsCode(err, api.CodeNotFound) {
+		r.ServerUUID = uuid
+	} else if err != nil {
+		return err
+	}
 	n, err := findLiveNode(c.Context(), f, uuid)
 	if err != nil {
 		return err

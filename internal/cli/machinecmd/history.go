@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-func registrationHistory(a *cmdutil.App) *cobra.Command {
+func machineHistory(a *cmdutil.App) *cobra.Command {
 	var filter api.HistoryFilter
 	var limit int
 	c := &cobra.Command{
@@ -32,7 +32,7 @@ removed. Once entries are archived, only the changes of state remain.`,
   muster machine history 8CX2P53 --all --limit 500`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			ref, err := find.HistoricalUUID(c.Context(), f, args[0])
+			ref, err := find.History.ID(c.Context(), f, args[0])
 			if api.IsCode(err, api.CodeNotFound) {
 				ref = args[0] // the audit log may remember the name
 			} else if err != nil {
@@ -68,7 +68,7 @@ removed. Once entries are archived, only the changes of state remain.`,
 
 // formatHistoryEntry wraps a long sentence, so that the table fits 120 columns.
 func formatHistoryEntry(e api.HistoryEntry, now time.Time) cmdutil.Styled {
-	const width = 120 - len(time.DateTime) - 2
+	const width = cmdutil.TableWidth - len(time.DateTime) - 2
 	parts := []string{e.Text}
 	if e.Rollout != "" {
 		parts = append(parts, "(rollout "+api.ShortID(e.Rollout)+")")

@@ -2,7 +2,6 @@ package machinecmd
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -50,7 +49,7 @@ are updated. Use --dry-run to preview the result of each row.`,
 		Example: `  muster machine import machines.csv --dry-run
   muster machine import machines.csv
   muster machine import assets.csv --map "Asset S/N=serial" --map Site=label:site
-  muster machine ls --state expected`,
+  muster machine ls --imported`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			columns, err := inventory.ParseColumnMap(mapping)
@@ -125,47 +124,16 @@ func printImport(a *cmdutil.App, w io.Writer, m api.ImportedMachines) {
 	fmt.Fprintln(a.Stderr, sum)
 }
 
-// findExpected returns the imported machine with the given ID, hostname, serial number
-// or MAC address.
-func findExpected(ctx context.Context, f api.Fleet, ref string) (api.ExpectedMachine, error) {
-	xs, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
-	if err != nil {
-		return api.ExpectedMachine{}, err
-	}
-	ref = strings.TrimSpace(ref)
-	mac, _ := api.ParseMAC(ref)
-	for _, x := range xs {
-		if x.ID == ref || x.ServerUUID == ref || x.NodeID == ref || x.Hostname != "" && x.Hostname == inventory.Hostname(ref) || x.Serial != "" && strings.EqualFold(x.Serial, ref) || slices.Contains(x.MACs, mac) {
-			return x, nil
-		}
-	}
-	return api.ExpectedMachine{}, cmdutil.WithHint(
-		api.Problemf(api.CodeNotFound, "no imported machine has the hostname, serial number, MAC address or ID %q", ref),
-		"list them: muster machine ls --state expected",
-	)
-}
-
 func printExpected(a *cmdutil.App, xs []api.ExpectedMachine, titles map[string]string) error {
 	return cmdutil.List[api.ExpectedMachine]{
-		Columns: []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "SEEN", "IMPORTED"},
+		Columns: []string{"EXPECTED", "SERIAL", "MAC", "LABELS", "POOL", "IMPORTED", "SEEN"},
 		Row: func(x api.ExpectedMachine) []any {
 			return []any{inventory.ExpectedName(x.ExpectedRow), x.Serial, strings.Join(x.MACs, " "), inventory.LabelText(x.Labels),
-				strings.TrimSpace(string(x.Pool) + " " + x.Layout), describeExpectedMatch(a, x, titles), x.ImportedAt}
+				strings.TrimSpace(string(x.Pool) + " " + x.Layout), x.ImportedAt, describeExpectedMatch(a, x, titles)}
 		},
+		Name:  func(x api.ExpectedMachine) string { return x.ID },
 		Empty: "no imported machines found; see muster machine import --help",
 	}.Print(a, xs)
-}
-
-// machineTitles maps machine UUIDs to display names.
-func machineTitles(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) map[string]string {
-	rs, err := api.All(ctx, f.Registrations, api.RegistrationFilter{})
-	titles := map[string]string{}
-	for _, r := range rs {
-		if name := cmp.Or(r.Hostname, r.Serial); err == nil && name != "" {
-			titles[r.ServerUUID] = name
-		}
-	}
-	return titles
 }
 
 // describeExpectedMatch describes the registration, or the boot request seen by a
@@ -173,11 +141,8 @@ func machineTitles(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) map[str
 func describeExpectedMatch(a *cmdutil.App, x api.ExpectedMachine, titles map[string]string) string {
 	var parts []string
 	if x.ServerUUID != "" {
-		what := fmt.Sprintf("machine %s, %s", display.Clean(cmp.Or(titles[x.ServerUUID], x.Serial, x.ServerUUID)), x.State)
-		if x.NodeID != "" {
-			what += ", node " + api.ShortID(x.NodeID)
-		}
-		parts = append(parts, what+", "+a.RelativeTime(x.MatchedAt))
+		name := display.Clean(cmp.Or(titles[x.ServerUUID], x.Serial, x.ServerUUID))
+		parts = append(parts, fmt.Sprintf("machine %s, %s, %s", name, x.State, a.RelativeTime(x.MatchedAt)))
 	}
 	if x.Note != "" {
 		parts = append(parts, display.Clean(x.Note))

@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-func nodeInventory(a *cmdutil.App) *cobra.Command {
+func machineInventory(a *cmdutil.App) *cobra.Command {
 	var history, diff, profile bool
 	var numbers [2]int64
 	c := &cobra.Command{
@@ -100,20 +100,18 @@ status of the node's pool, and the facts that file templates can use.`,
 // findNodeOrMachine resolves ref to a node ID or, for a machine without a node, to its
 // UUID.
 func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	n, err := find.Node(ctx, f, ref)
-	if api.IsCode(err, api.CodeNotFound) {
-		if r, err := find.Registration(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
-			return r.ServerUUID, err
-		}
+	m, err := find.Machine(ctx, f, ref)
+	if err == nil && m.NodeID == "" && m.ServerUUID == "" {
+		err = api.Problemf(api.CodeNotFound, "machine %s has not registered, so it has no inventory", m.Name)
 	}
-	return n.ID, err
+	return cmp.Or(m.NodeID, m.ServerUUID), err
 }
 
 func printCollections(a *cmdutil.App, cs []api.Collection) error {
 	return cmdutil.List[api.Collection]{
 		Columns: []string{"NUMBER", "COLLECTED", "SOURCE", "NODE"},
 		Row: func(c api.Collection) []any {
-			return []any{c.Number, c.CollectedAt, c.Source, c.NodeID}
+			return []any{c.Number, c.CollectedAt, c.Source, api.ShortID(c.NodeID)}
 		},
 	}.Print(a, cs)
 }

@@ -1,7 +1,6 @@
 package machinecmd
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -13,14 +12,10 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-func nodeLabel(a *cmdutil.App) *cobra.Command {
+func machineLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.Node]{
-		Argument: "MACHINE", Targets: nodeTargets, Label: cmdutil.Fleet.LabelNodes,
+		Argument: "MACHINE", Find: find.Nodes.Finder(), Label: cmdutil.Fleet.LabelNodes,
 		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: c.ByID()} },
-		FindID: func(ctx context.Context, f cmdutil.Fleet, ref string) (string, error) {
-			n, err := find.Node(ctx, f, ref)
-			return n.ID, err
-		},
 		Describe: func(n api.Node) string {
 			return fmt.Sprintf("%s labeled: %s", display.Clean(n.Title()), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)))
 		},

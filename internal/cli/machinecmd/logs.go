@@ -49,7 +49,7 @@ it waits. Ctrl-C does not stop the setup.`,
 			case o.Query.Follow:
 				return followSetup(ctx, a, f, args[0])
 			case q.OperationID == "":
-				if q.ServerUUID, err = find.HistoricalUUID(ctx, f, args[0]); err != nil {
+				if q.ServerUUID, err = find.History.ID(ctx, f, args[0]); err != nil {
 					return err
 				}
 			}

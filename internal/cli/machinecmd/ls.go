@@ -17,13 +17,9 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// stateExpected is the state shown for an imported machine that has not registered.
-const stateExpected api.MachineState = "expected"
-
 func machineLs(a *cmdutil.App) *cobra.Command {
-	var state api.MachineState
 	var word string
-	var unadopted, former bool
+	var imported, former bool
 	var filter api.MachineViewFilter
 	c := &cobra.Command{
 		Use:   "ls",
@@ -34,32 +30,24 @@ one that it is assigned. HEALTH counts a node's healthy placements, and names th
 of the problems that "muster status" reports for the machine.
 
 STATUS sums up four states. -o wide shows each, and a selector filters by each: registration,
-the node's policy and state, and boot.
-
---state lists identity records instead, with the actions that resolve a conflict.
---state expected lists all imported machines, including those that have registered.`,
+the node's policy and state, and boot. "muster machine identity ls" has the details of conflicts.`,
 		Example: `  muster machine ls
   muster machine ls -o wide --watch
   muster machine ls --status drained -o name
   muster machine ls -l rack=r1 --needs-attention
   muster machine ls -l registration=approved,policy=no_provision
-  muster machine ls --search 52:54:00
-  muster machine ls --state conflict`,
+  muster machine ls --search 52:54:00`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			ctx := c.Context()
 			switch {
-			case unadopted:
-				return listUnadopted(ctx, a, f)
 			case former:
 				return listFormerNodes(ctx, a, f)
-			case state == stateExpected:
+			case imported:
 				xs, err := api.All(ctx, f.ExpectedMachines, api.ExpectedMachineFilter{})
 				if err != nil {
 					return err
 				}
-				return printExpected(a, xs, machineTitles(ctx, a, f))
-			case state != "":
-				return listIdentities(ctx, a, f, state)
+				return printExpected(a, xs, find.Names(ctx, f))
 			}
 			for _, s := range api.MachineStatuses {
 				if word == statusLabel(s).Text || word == string(s) {
@@ -73,15 +61,14 @@ the node's policy and state, and boot.
 			return printMachineViews(a, views)
 		}),
 	}
-	cmdutil.ChoiceVar(c, &state, "state", "", "list the identity records in this state", append(slices.Clone(api.MachineStates), stateExpected)...)
 	c.Flags().StringVar(&filter.Search, "search", "", "list the machines that have this text in their name, serial number, UUID, MAC address or address")
 	cmdutil.ChoiceVar(c, &word, "status", "", "list the machines with this status", statusWords()...)
 	cmdutil.SelectorVar(c, &filter.Selector, "filter")
 	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the machines that muster status reports")
-	c.Flags().BoolVar(&unadopted, "unadopted", false, "list known machines that are not in the fleet, with vendor, part and serial number")
+	c.Flags().BoolVar(&imported, "imported", false, "list the rows of muster machine import, also those of machines that have registered")
 	c.Flags().BoolVar(&former, "former", false, "list decommissioned nodes, also those of machines that were reinstalled or forgotten")
-	flags := []string{"former", "unadopted", "state", "search", "status", "selector", "needs-attention"}
-	for i, otherList := range flags[:3] {
+	flags := []string{"former", "imported", "search", "status", "selector", "needs-attention"}
+	for i, otherList := range flags[:2] {
 		cmdutil.FlagExcludes(c, otherList, flags[i+1:]...)
 	}
 	return c
@@ -160,48 +147,6 @@ func describeBoot(a *cmdutil.App, r api.BootRecord) display.Label {
 	return display.State(r.State)
 }
 
-// machineTargets lists the machines that "machine ls" shows for selector.
-func machineTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
-	views, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: selector})
-	for _, v := range views {
-		ts = append(ts, cmdutil.Target{ID: v.ID, Name: v.Name})
-	}
-	return ts, err
-}
-
-func listIdentities(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, state api.MachineState) error {
-	ms, err := api.All(ctx, f.Machines, api.MachineFilter{State: state})
-	if err != nil {
-		return err
-	}
-	return cmdutil.List[api.Machine]{
-		Columns: []string{"SERIAL", "ID", "STATE", "MAC", "CASE", "ACTIONS", "SEEN"},
-		Wide:    []string{"UUID"},
-		Row: func(m api.Machine) []any {
-			return []any{m.Serial, api.ShortID(m.ID), display.State(m.State), cmp.Or(m.BootMAC, strings.Join(m.MACs, " ")),
-				m.Case, strings.Join(m.Actions, ", "), m.LastSeen, m.UUID}
-		},
-		Name:  func(m api.Machine) string { return m.ID },
-		Empty: "no machines found",
-	}.Print(a, ms)
-}
-
-func listUnadopted(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) error {
-	ms, err := api.All(ctx, f.UnadoptedMachines, api.UnadoptedMachineFilter{})
-	if err != nil {
-		return err
-	}
-	return cmdutil.List[api.UnadoptedMachine]{
-		Columns: []string{"SERIAL", "VENDOR", "PART", "STATE", "SEEN", "NEXT"},
-		Wide:    []string{"UUID"},
-		Row: func(m api.UnadoptedMachine) []any {
-			return []any{m.Serial, m.Vendor, m.Part, m.State, m.LastSeen, m.Next, m.ServerUUID}
-		},
-		Name:  func(m api.UnadoptedMachine) string { return status.CommandArgument(m.Serial, m.ServerUUID) },
-		Empty: "no unadopted machines found",
-	}.Print(a, ms)
-}
-
 func listFormerNodes(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) error {
 	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{State: api.NodeDecommissioned})
 	if err != nil {
@@ -216,4 +161,27 @@ func listFormerNodes(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) error
 		Name:  func(n api.Node) string { return n.ID },
 		Empty: "no decommissioned nodes found",
 	}.Print(a, ns)
+}
+
+// formatLink returns the connection status of a node's agent.
+func formatLink(a *cmdutil.App, n api.Node) cmdutil.Styled {
+	l := n.Link
+	switch {
+	case l == nil, n.State == api.NodeDecommissioned:
+		return "-"
+	case n.Held != "": // The node's key is revoked, however recently it connected.
+		return a.Colorize(cmdutil.Yellow, "blocked")
+	case l.Linked:
+		return a.Colorize(cmdutil.Green, "connected")
+	}
+	return a.Colorize(cmdutil.Red, "disconnected "+display.ShortDuration(a.Now().Sub(l.LastLinked)))
+}
+
+// formatNodePolicy returns a node's policy for display. It hides "expunged" if the machine has no
+// tombstone: forgetting a machine and a factory reset set that policy too.
+func formatNodePolicy(n api.Node, hasTombstone bool) string {
+	if n.State == api.NodeDecommissioned && n.Policy == api.PolicyExpunged && !hasTombstone {
+		return "-"
+	}
+	return display.Clean(string(n.Policy))
 }

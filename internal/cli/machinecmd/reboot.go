@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-func nodeReboot(a *cmdutil.App) *cobra.Command {
+func machineReboot(a *cmdutil.App) *cobra.Command {
 	var selector, image string
 	var deadline cmdutil.DurationFlag
 	var now bool
@@ -81,7 +81,7 @@ first. A disconnected agent reboots when it reconnects.`,
 // findRebootNodes returns the named nodes, or the matches of selector.
 func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string) (nodes []api.Node, err error) {
 	if selector != "" {
-		matches, err := a.SelectTargets(c, "MACHINE", selector, nodeTargets)
+		matches, err := a.SelectTargets(c, "MACHINE", selector, find.Nodes.Finder().BySelector)
 		if err != nil {
 			return nil, err
 		}
@@ -89,8 +89,8 @@ func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []
 		for _, t := range matches {
 			selected[t.ID] = true
 		}
-		nodes, err = api.All(c.Context(), f.Nodes, api.NodeFilter{Live: true, Selector: selector})
-		return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return !selected[n.ID] }), err
+		nodes, err = api.All(c.Context(), f.Nodes, api.NodeFilter{Live: true})
+		return slices.DeleteFunc(nodes, func(n api.Node) bool { return !selected[n.ID] }), err
 	}
 	for _, name := range names {
 		n, err := find.Node(c.Context(), f, name)

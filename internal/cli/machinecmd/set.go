@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -59,7 +60,11 @@ and deleted when the machine is reset, forgotten or expunged.`,
   muster machine set -l rack=r1 --reserve-cpu-millis 2000 --reserve-memory-mib 8192
   mkpasswd -m sha-512 | muster machine set web1 --root-password-hash`,
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive),
-		RunE: cmdutil.WithResolved(a, findMachineView, func(c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) error {
+		RunE: cmdutil.WithResolved(a, find.Views.ID, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+			m, err := f.MachineView(c.Context(), id)
+			if err != nil {
+				return err
+			}
 			return o.apply(a, c, f, m)
 		}),
 	}

@@ -43,26 +43,8 @@ and "expected".`,
 	}
 }
 
-// findMachineView returns the server that ref names.
-func findMachineView(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, error) {
-	d, err := f.MachineView(ctx, ref)
-	switch {
-	case api.IsCode(err, api.CodeNotFound):
-		err = cmdutil.WithHint(err, listMachinesHint)
-	case api.IsCode(err, api.CodeInvalid):
-		err = cmdutil.WithHint(cmdutil.Usagef("%v", err), "muster machine ls -o wide")
-	}
-	return d, err
-}
-
 func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMachine, err error) {
-	m.MachineDetail, err = findMachineView(ctx, f, ref)
-	if api.IsCode(err, api.CodeNotFound) { // a node outlives its machine's registration
-		if n, other := find.Node(ctx, f, ref); !api.IsCode(other, api.CodeNotFound) {
-			m.MachineView, err = api.MachineView{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID), Status: api.MachineStatus(n.State),
-				Serial: n.Serial, UUID: n.ServerUUID, NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, Labels: n.Labels}, other
-		}
-	}
+	m.MachineDetail, err = find.Machine(ctx, f, ref)
 	if err == nil && m.RegistrationRecord != nil {
 		*m.RegistrationRecord, err = f.Registration(ctx, m.ServerUUID)
 	}
@@ -107,7 +89,7 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	if v.Node != nil {
 		fields = append(fields, nodeFields(a, n)...)
 	}
-	if isConflicting(m) {
+	if m.State == api.MachineConflict {
 		fields = append(fields, "conflicts with", m.Incumbent, "source", strings.TrimSpace(m.BootMAC+" "+m.Source),
 			"disks", strings.Join(m.Disks, ", "))
 	}
@@ -166,4 +148,64 @@ func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.Inventor
 	for _, warning := range warnings {
 		a.Warn(w, "%s", warning.String())
 	}
+}
+
+// printRegistration prints what keeps a machine from being approved, and with surveyed its disks.
+func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, surveyed bool) {
+	if r.EnrollmentOutcome != nil {
+		fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Dim, "On approval:"), display.Clean(r.EnrollmentOutcome.Reason))
+	}
+	if r.LastSetupError != "" {
+		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "last setup failed: "+r.LastSetupError))
+	}
+	for _, x := range r.Conflicts {
+		a.Warn(w, "%s from %s also claims this UUID: %s", x.MAC, cmdutil.OrDash(x.Source), x.Reason)
+	}
+	if r.State == api.AwaitingSetup && r.SurveyError != "" {
+		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+r.SurveyError))
+		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", cmdutil.MachineRef(r))
+	} else if surveyed && len(r.Disks) > 0 {
+		fmt.Fprintln(w)
+		printDisks(a, w, r.Disks, r.ServerUUID)
+	} else if r.State == api.AwaitingSetup {
+		fmt.Fprintln(w, "its disks have not been surveyed yet, so it cannot be approved")
+	}
+	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
+		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
+	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
+		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", cmdutil.MachineRef(r))
+	}
+}
+
+// printTombstone prints who expunged a machine and why, and which booters have
+// confirmed it.
+func printTombstone(a *cmdutil.App, w io.Writer, x *api.Expunged) {
+	if x == nil {
+		return
+	}
+	line := fmt.Sprintf("expunged %s by %s", a.RelativeTime(&x.At), display.Clean(x.By))
+	if x.Reason != "" {
+		line += ": " + display.Clean(x.Reason)
+	}
+	fmt.Fprintln(w, a.Colorize(cmdutil.Red, line))
+	if len(x.Booters) > 0 {
+		fmt.Fprintln(w, formatConfirmations(a, x.Booters))
+	}
+}
+
+func formatConfirmations(a *cmdutil.App, bs []api.BooterConfirmation) string {
+	n := 0
+	var late []string
+	for _, b := range bs {
+		if b.Confirmed {
+			n++
+			continue
+		}
+		late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", display.Clean(b.Booter), a.RelativeTime(b.LastSeen)))
+	}
+	line := fmt.Sprintf("confirmed by %d of %s", n, api.Count(len(bs), "booter"))
+	if len(late) > 0 {
+		line += "; " + strings.Join(late, "; ")
+	}
+	return line
 }

@@ -36,7 +36,7 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls 
 				return err
 			}
 			if q.ServerUUID != "" {
-				if q.ServerUUID, err = find.HistoricalUUID(ctx, f, q.ServerUUID); err != nil {
+				if q.ServerUUID, err = find.History.ID(ctx, f, q.ServerUUID); err != nil {
 					return err
 				}
 			}

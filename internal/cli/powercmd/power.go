@@ -75,16 +75,11 @@ it failed on any machine. Interrupting the command does not cancel the action.
 }
 
 func findMachinePower(ctx context.Context, f api.Fleet, ref string) (api.MachinePower, error) {
-	v, err := f.MachineView(ctx, ref)
-	if uuid, notUUID := api.ParseUUID(ref); notUUID == nil && api.IsCode(err, api.CodeNotFound) {
-		return f.MachinePower(ctx, uuid) // an expunged machine outlives its registration
-	} else if err != nil {
+	id, err := find.Power.ID(ctx, f, ref)
+	if err != nil {
 		return api.MachinePower{}, err
 	}
-	if v.PowerID() == "" {
-		return api.MachinePower{}, cmdutil.WithHint(api.Problemf(api.CodeConflict, "machine %s is neither registered nor imported, so muster cannot identify its BMC", v.Name), "muster machine show "+v.ID)
-	}
-	return f.MachinePower(ctx, v.PowerID())
+	return f.MachinePower(ctx, id)
 }
 
 // findPowerTargets returns the named machines, or the registered and expected ones that match selector.
@@ -104,15 +99,13 @@ func findPowerTargets(ctx context.Context, f api.Fleet, names []string, selector
 	if err := cmdutil.CheckSelector(selector); err != nil {
 		return nil, err
 	}
-	views, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: selector})
+	views, err := find.Power.Select(ctx, f, selector)
 	if err != nil {
 		return nil, err
 	}
 	var ids []string
 	for _, v := range views {
-		if id := v.PowerID(); id != "" {
-			ids = append(ids, id)
-		}
+		ids = append(ids, v.PowerID())
 	}
 	if len(ids) == 0 {
 		return nil, api.Problemf(api.CodeNotFound, "no machine matches %s", selector)

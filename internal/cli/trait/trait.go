@@ -35,6 +35,9 @@ const (
 	ReadOnly
 	// Removal commands are in the table of "muster help removal", and refer to it.
 	Removal
+	// Permanent commands remove machines for good, and so refuse --yes with --selector. SerialRequired
+	// commands need not declare it.
+	Permanent
 	showsImpact
 
 	// Disruptive commands can stop, move or remove workloads. They print their impact, for the

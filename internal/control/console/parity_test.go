@@ -49,7 +49,7 @@ var exceptions = map[string]exception{
 	"get-machine":             {console: inMachineViews},
 	"list-registrations":      {console: inMachineViews},
 	"get-registration":        {console: inMachineViews},
-	"list-unadopted-machines": {console: inMachineViews},
+	"list-unadopted-machines": {"`muster machine ls` lists them with the others", inMachineViews},
 	"events":                  {"`muster audit ls --follow` polls the audit log", "pages poll, and the audit log lists every event"},
 	"get-briefing":            {console: "it derives the briefing from the report"},
 	"get-health":              {console: "placement lists include health"},

@@ -177,7 +177,7 @@ func TestAgentReportDecidesReplacement(t *testing.T) {
 
 		// The old disk is kept too late.
 		p := replace(disks[0], "p1")
-		replace(disks[0], p.ID[:18]) // the ID prefix shown in its title
+		replace(disks[0], api.ShortID(p.ID)) // the ID shown in its title
 		ReportProfile(t, s, node, inventory.Profile{})
 		keep(disks[0], "has not reported an open pool")
 		ReportPool(t, s, node, 1, disks...)

@@ -166,7 +166,7 @@ func explainRejectedResolution(err error, n *api.Machine) error {
 		return err
 	}
 	if p.Allowed = n.Actions; n.Case == "" {
-		p.Detail = "machine " + n.ID + " is registered and has no identity anomaly, so there is nothing to resolve (muster machine ls --state conflict lists conflicts)"
+		p.Detail = "machine " + n.ID + " is registered and has no identity anomaly, so there is nothing to resolve (muster machine identity ls --state conflict lists conflicts)"
 	}
 	return p
 }

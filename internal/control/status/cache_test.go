@@ -62,6 +62,10 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	if s := f.Status(); s.Machines["no_provision"] != 1 || len(s.Machines) != 1 {
 		t.Errorf("after a cordon: machines %v", s.Machines)
 	}
+	byName := api.MachineViewFilter{Name: f.Node.NodeID, Current: true}
+	if page, err := admin.MachineViews(brief, byName); err != nil || len(page.Items) != 1 {
+		t.Errorf("resolving the name of an unchanged machine waited for a build: %+v, %v", page, err)
+	}
 	impatient, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 	defer cancel()
 	if _, err := cache.GetCurrent(impatient); err == nil {
@@ -73,14 +77,23 @@ func TestStatusOfLargeFleet(t *testing.T) {
 		t.Errorf("a machine that is newer than the snapshot: %+v, %v", d, err)
 	}
 	f.ImportMachine("LATER2")
+	if page, err := admin.MachineViews(ctx, api.MachineViewFilter{Current: true}); err != nil || page.Counts["expected"] != 2 {
+		t.Errorf("a current list lacks a new machine: %+v, %v", page, err)
+	}
+	_, err = f.A.As(api.SystemCaller).RenameNode(ctx, f.Node.NodeID, api.RenameRequest{Hostname: "renamed"}) // no patch applies this
+	f.OK(err)
+	if page, err := admin.MachineViews(ctx, byName); err != nil || len(page.Items) != 1 || page.Items[0].Name != "renamed" {
+		t.Errorf("a name was resolved from stale records: %+v, %v", page, err)
+	}
+	f.ImportMachine("LATER3")
 	f.Advance(status.MaxStatusAge + time.Second)
-	if s := f.Status(); s.Machines["expected"] != 2 || !s.AsOf.Equal(f.Now()) {
+	if s := f.Status(); s.Machines["expected"] != 3 || !s.AsOf.Equal(f.Now()) {
 		t.Errorf("an old snapshot was served: %+v", s)
 	}
 
-	f.ImportMachine("LATER3")
+	f.ImportMachine("LATER4")
 	cache.Refreshing = false
-	for deadline := time.Now().Add(time.Minute); f.Status().Machines["expected"] != 3; {
+	for deadline := time.Now().Add(time.Minute); f.Status().Machines["expected"] != 4; {
 		if time.Now().After(deadline) {
 			t.Fatal("the background refresh never ran")
 		}

@@ -27,7 +27,29 @@ func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (ap
 	if err != nil {
 		return api.MachineViewPage{}, err
 	}
+	page, err := withinLimit(ctx, snapshot).List(f)
+	// Checking the one match of a name costs far less than a new snapshot of a large fleet.
+	if err != nil || !f.Current || f.Name != "" && len(page.Items) == 1 && s.isUnchanged(ctx, snapshot, page.Items[0]) {
+		return page, err
+	}
+	if snapshot, err = s.cache.getWithAudited(ctx); err != nil {
+		return api.MachineViewPage{}, err
+	}
 	return withinLimit(ctx, snapshot).List(f)
+}
+
+// isUnchanged reports whether a server still has the names and records of v, which is from snapshot. That
+// cannot be known for one without a registration, because it may have gained one.
+func (s *Service) isUnchanged(ctx context.Context, snapshot *status.Snapshot, v api.MachineView) bool {
+	keys, err := snapshot.Find(v.ID)
+	if err != nil || v.ServerUUID == "" {
+		return false
+	}
+	now, err := s.readDetail(ctx, snapshot, keys)
+	identify := func(v api.MachineView) []string {
+		return slices.Concat([]string{v.Name, v.Serial, v.Address, v.ServerUUID, v.NodeID, string(v.NodeState)}, v.MACs, v.ConflictActions)
+	}
+	return err == nil && slices.Equal(identify(now.MachineView), identify(v))
 }
 
 func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDetail, err error) {
@@ -44,9 +66,13 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 	if err != nil {
 		return d, err
 	}
+	return s.readDetail(ctx, snapshot, keys)
+}
+
+func (s *Service) readDetail(ctx context.Context, snapshot *status.Snapshot, keys status.Keys) (api.MachineDetail, error) {
 	records, err := s.registration.MachineRecords(ctx, keys)
 	if err != nil {
-		return d, err
+		return api.MachineDetail{}, err
 	}
 	return snapshot.Detail(keys.ID, records)
 }

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/approval"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -101,12 +102,12 @@ func TestDigestCoversEveryMachineAndDisk(t *testing.T) {
 		"a disk got data":    func(r *rack) { (*r.disks(2))[0].Contents = []api.Content{{Kind: "xfs"}} },
 	} {
 		r := newRack(3)
-		if change(r); approval.Confirms(approval.ShortDigest(reviewed), r.review(t, "").Digest) {
+		if change(r); approval.Confirms(display.ShortDigest(reviewed), r.review(t, "").Digest) {
 			t.Errorf("%s, and the digest still confirms", name)
 		}
 	}
 	again := newRack(3).review(t, "").Digest
-	if !approval.Confirms(approval.ShortDigest(reviewed), again) || !approval.Confirms(reviewed, again) || approval.Confirms("", again) {
+	if !approval.Confirms(display.ShortDigest(reviewed), again) || !approval.Confirms(reviewed, again) || approval.Confirms("", again) {
 		t.Error("exactly the short and the full digest must confirm")
 	}
 }

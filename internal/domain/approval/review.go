@@ -101,13 +101,10 @@ func (r Review) Title(i int) string {
 
 const digestPrefix = "sha256:"
 
-// ShortDigest returns the part of a digest that an operator must pass back.
-func ShortDigest(digest string) string {
-	return fmt.Sprintf("%.16s", strings.TrimPrefix(digest, digestPrefix))
-}
-
 // Confirms reports whether given is digest, in full or short.
-func Confirms(given, digest string) bool { return given == digest || given == ShortDigest(digest) }
+func Confirms(given, digest string) bool {
+	return given == digest || given == display.ShortDigest(digest)
+}
 
 func digest(entries []Entry) string {
 	if len(entries) == 1 {

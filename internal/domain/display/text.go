@@ -58,8 +58,9 @@ func LabelPairs(labels map[string]string) (pairs []string) {
 	return pairs
 }
 
-// ShortDigest returns the first 12 hexadecimal digits of a SHA-256 digest.
+// ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. They also confirm a review, so
+// there must be too many for a machine to forge.
 func ShortDigest(digest string) string {
 	digest = strings.TrimPrefix(digest, "sha256:")
-	return digest[:min(len(digest), 12)]
+	return digest[:min(len(digest), 16)]
 }

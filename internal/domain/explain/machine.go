@@ -49,6 +49,24 @@ func Machine(k MachineInput) api.Explanation {
 	return s.x
 }
 
+// JoinNode adds to the explanation of node n what that of its machine says beyond it.
+func JoinNode(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
+	status, actions := ofMachine.Status, ofMachine.SuggestedActions
+	if n.State != api.NodeDecommissioned && n.Held == "" && n.Policy != api.PolicyExpunged {
+		// That it is approved goes without saying, and revoking its key is nobody's next step.
+		status = status[min(1, len(status)):]
+		actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool { return s.Effect == disableEffect })
+	}
+	ofNode.Status = append(ofNode.Status, slices.DeleteFunc(status, func(line string) bool { return line == nodeIsHeld(n.Held) })...)
+	ofNode.Waits = append(ofNode.Waits, ofMachine.Waits...)
+	ofNode.SuggestedActions = append(ofNode.SuggestedActions, actions...)
+	return ofNode
+}
+
+const disableEffect = "revokes its key immediately; its workloads keep running"
+
+func nodeIsHeld(s api.RegistrationState) string { return "its node is " + Held(s) }
+
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 func (s *machineExplainer) addStatus(format string, args ...any) {
@@ -201,7 +219,7 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 	} else {
 		node := r.EnrollmentOutcome.NodeID
 		deleteEffect += "; this also removes its node and disks and leaves no tombstone, so expunge a stolen machine first"
-		s.addStatus("its node is %s", Held(r.State))
+		s.addStatus("%s", nodeIsHeld(r.State))
 		s.suggest("auth token issue --as "+node, "issues a token to enroll it as the same node with muster-host enroll --again")
 		s.suggest("machine expunge "+node+" --reason REASON", "removes it permanently; its placements are marked lost and replaced")
 	}
@@ -217,7 +235,7 @@ func (s *machineExplainer) describeApproved(r *api.Registration) {
 	if s.allows(lifecycle.ExpireKey) && r.ApprovedAt != nil {
 		s.addWait("it has not fetched its key and will be disabled at %s unless it does", formatTime(r.ApprovedAt.Add(lifecycle.CodeDeadline)))
 	}
-	s.suggestVerb("disable", "revokes its key immediately; its workloads keep running")
+	s.suggestVerb("disable", disableEffect)
 }
 
 // describeEvidence adds the conflicts and anomalies in the machine's hardware identity

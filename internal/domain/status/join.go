@@ -115,7 +115,7 @@ func (s *server) view(now time.Time) api.MachineView {
 		Image:     valueOrZero(cmp.Or(s.boot.AssignedImage, r.AssignedImage)).Name,
 		LastSeen:  slices.MaxFunc([]time.Time{r.LastSeen, m.LastSeen, valueOrZero(n.LastSeen), valueOrZero(s.boot.LastSeen)}, time.Time.Compare),
 		MachineID: m.ID, MachineState: m.State, ConflictActions: m.Actions,
-		ServerUUID: r.ServerUUID, Registration: r.State, Expunged: r.Tombstone != nil,
+		ServerUUID: r.ServerUUID, Registration: r.State, EnrolledBy: r.EnrollmentMethod, Expunged: r.Tombstone != nil,
 		NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, NodeHeld: n.Held, ExpectedID: x.ID,
 	}
 	v.Name = cmp.Or(r.Hostname, n.Hostname, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)

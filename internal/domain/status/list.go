@@ -66,6 +66,7 @@ func parseCursor(cursor string, by api.MachineSort) (p position, err error) {
 
 // A matcher applies every part of a filter but the status.
 type matcher struct {
+	named          map[*entry]bool // nil without a name
 	words          []string
 	selector       api.Selector
 	needsAttention bool
@@ -74,6 +75,13 @@ type matcher struct {
 
 func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 	m.needsAttention, m.imageDigest = f.NeedsAttention, f.ImageDigest
+	if f.Name != "" {
+		m.named = map[*entry]bool{}
+		best, namesakes := s.lookUp(f.Name)
+		for _, e := range slices.Concat(best, namesakes) {
+			m.named[e] = true
+		}
+	}
 	for _, word := range strings.Fields(strings.ToLower(f.Search)) {
 		if mac, err := api.ParseMAC(word); err == nil && strings.ContainsAny(word, ":-.") {
 			word = mac
@@ -82,7 +90,8 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 	}
 	keys := api.NodeSelectorKeys
 	keys.Noun, keys.States = "machine", maps.Clone(keys.States)
-	keys.States["boot"] = api.Strings(api.BootStates)
+	keys.States["boot"], keys.States["expunged"] = api.Strings(api.BootStates), []string{"yes", "no"}
+	keys.States["method"] = api.Strings(api.EnrollmentMethods)
 	m.selector, err = keys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
 		for _, e := range s.entries() {
 			if !yield(e.attributes()) {
@@ -94,10 +103,13 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 }
 
 func (m *matcher) matchesAll() bool {
-	return len(m.words) == 0 && len(m.selector) == 0 && !m.needsAttention && m.imageDigest == ""
+	return m.named == nil && len(m.words) == 0 && len(m.selector) == 0 && !m.needsAttention && m.imageDigest == ""
 }
 
 func (m *matcher) matches(e *entry) bool {
+	if m.named != nil && !m.named[e] {
+		return false
+	}
 	if m.needsAttention && e.Attention == nil || m.imageDigest != "" && !slices.Contains(e.imageDigests[:], m.imageDigest) {
 		return false
 	}
@@ -124,6 +136,13 @@ func (e *entry) property(key string) string {
 		return string(e.NodeState)
 	case "registration":
 		return string(e.Registration)
+	case "method":
+		return string(e.EnrolledBy)
+	case "expunged":
+		if e.Expunged {
+			return "yes"
+		}
+		return "no"
 	case "boot":
 		if len(e.Boots) > 0 {
 			return string(e.Boots[0].State)

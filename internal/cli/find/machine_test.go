@@ -1,0 +1,150 @@
+package find
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/status"
+)
+
+const (
+	webUUID, otherUUID = "4c4c4544-0042-4a10-8054-000000000001", "99999999-0042-4a10-8054-000000000002"
+	webNode, otherNode = "01a2b0e3-93bd-75e9-8448-768700c89923", "01a2b0e3-9a0f-7594-9a74-c8f554aac348"
+	webID, otherID     = "01b7c1f4-0000-7000-8000-1111111111aa", "01b7c1f4-0000-7000-8000-2222222222bb"
+	webMAC             = "52:54:00:00:00:01"
+)
+
+// A fleet answers from its records as the control plane does.
+type fleet struct {
+	api.Fleet
+	records status.Records
+}
+
+// newFleet returns a fleet with the node web1, whose serial number is SN1.
+func newFleet() *fleet {
+	return &fleet{records: status.Records{
+		Machines:      []api.Machine{{ID: webID, State: api.MachineKnown, ServerUUID: webUUID, Source: "10.0.0.5"}},
+		Registrations: []api.Registration{{ServerUUID: webUUID, State: api.Approved, Hostname: "web1", Serial: "SN1", MACs: []string{webMAC}}},
+		Nodes:         []api.Node{{ID: webNode, ServerUUID: webUUID, Hostname: "web1", State: api.NodeInService}},
+	}}
+}
+
+// register adds a machine that reports name as its hostname and serial number. It has a node in the given state, if any.
+func (f *fleet) register(name string, state api.NodeState) *fleet {
+	r := &f.records
+	r.Machines = append(r.Machines, api.Machine{ID: otherID, State: api.MachineKnown, ServerUUID: otherUUID})
+	r.Registrations = append(r.Registrations, api.Registration{ServerUUID: otherUUID, State: api.Pending, Hostname: name, Serial: name})
+	if state != "" {
+		r.Nodes = append(r.Nodes, api.Node{ID: otherNode, ServerUUID: otherUUID, Hostname: name, State: state})
+	}
+	return f
+}
+
+func (f *fleet) MachineViews(_ context.Context, filter api.MachineViewFilter) (api.MachineViewPage, error) {
+	return status.New(status.Fleet{}, f.records).List(filter)
+}
+
+func (f *fleet) Nodes(_ context.Context, filter api.NodeFilter) (page api.Page[api.Node], _ error) {
+	for _, n := range f.records.Nodes {
+		if n.State == filter.State && (n.Hostname == filter.Name || api.MatchesID(n.ID, filter.Name) || api.MatchesID(n.ServerUUID, filter.Name)) {
+			page.Items = append(page.Items, n)
+		}
+	}
+	return page, nil
+}
+
+// expect checks that ref resolves to the ID want, or fails with an error that contains it.
+func (f *fleet) expect(t *testing.T, r Record, ref, want string) {
+	t.Helper()
+	id, err := r.ID(t.Context(), f, ref)
+	if _, isText := api.ParseUUID(want); err == nil && id != want || err != nil && (isText == nil || !strings.Contains(err.Error(), want)) {
+		t.Errorf("%q: got %q, %v; want %s", ref, id, err, want)
+	}
+}
+
+func TestEveryNameFindsEveryRecord(t *testing.T) {
+	f := newFleet()
+	for _, ref := range []string{"WEB1", "sn1", "52-54-0-0-0-1", "10.0.0.5", webUUID, api.SwapUUID(webUUID), webUUID[:8],
+		webNode, webNode[:35], api.ShortID(webNode), webID, api.ShortID(webID)} {
+		f.expect(t, Nodes, ref, webNode)
+		f.expect(t, Views, ref, webID)
+		for _, r := range []Record{Registrations, RegistrationsOrDeleted, Power, History} {
+			f.expect(t, r, ref, webUUID)
+		}
+		f.expect(t, Conflicts, ref, "has no identity conflict")
+		f.expect(t, Imports, ref, "has no imported row")
+	}
+	for _, ref := range []string{"", " ", webNode[:3], "web"} {
+		f.expect(t, Nodes, ref, "no machine has")
+	}
+}
+
+func TestUnapprovedMachineDoesNotShadowNode(t *testing.T) {
+	for _, ref := range []string{"web1", "SN1", webUUID, webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, webID, webNode, api.ShortID(webNode)} {
+		f, want := newFleet().register(ref, ""), webUUID
+		if ref == "SN1" { // real machines share serial numbers, and a command for one must not reach the node
+			want = "matches 2 machines"
+		}
+		f.expect(t, Nodes, ref, webNode)
+		f.expect(t, Registrations, ref, want)
+	}
+	newFleet().register("SN1", api.NodeDecommissioned).expect(t, Nodes, "SN1", webNode)
+}
+
+func TestNameThatIsAnotherNodesIDIsAmbiguous(t *testing.T) {
+	for _, ref := range []string{webUUID[:8], api.ShortID(webNode), webNode[:8]} {
+		f := newFleet().register(ref, api.NodeInService)
+		f.expect(t, Nodes, ref, "matches 2 machines")
+		f.expect(t, Registrations, ref, "matches 2 machines")
+	}
+	newFleet().register("web2", api.NodeInService).expect(t, Nodes, webNode[:8], "matches 2 machines")
+	if got := cmdutil.MachineRef(api.Registration{ServerUUID: otherUUID, Serial: webNode}); got != otherUUID {
+		t.Errorf("a hint names machine %s as %s", otherUUID, got)
+	}
+}
+
+func TestConflictAndKnownMachine(t *testing.T) {
+	f := newFleet()
+	f.records.Machines = append(f.records.Machines,
+		api.Machine{ID: otherID, State: api.MachineConflict, UUID: webUUID, Serial: "SN1", MACs: []string{webMAC}, Actions: []string{"accept"}})
+	for _, ref := range []string{"SN1", webMAC, webUUID} {
+		f.expect(t, Conflicts, ref, otherID)
+		f.expect(t, Nodes, ref, webNode)
+		f.expect(t, History, ref, webUUID)
+	}
+	f.expect(t, Registrations, "SN1", "matches 2 machines")
+	f.expect(t, Registrations, webUUID, webUUID)
+	f.expect(t, Registrations, otherID, "has no registration")
+	f.records.Machines[1].Serial = webID
+	f.expect(t, Views, webID, webID)
+}
+
+func TestOldNamesDirectNoChangeToAMachine(t *testing.T) {
+	f := newFleet()
+	f.records.Nodes = append(f.records.Nodes, api.Node{ID: otherNode, ServerUUID: webUUID, Hostname: "old", State: api.NodeDecommissioned})
+	f.records.Expected = []api.ExpectedMachine{{ID: otherID, ServerUUID: webUUID, ExpectedRow: api.ExpectedRow{Hostname: "imported"}}}
+	f.expect(t, Nodes, "imported", "no machine has")
+	for _, ref := range []string{"old", otherNode, api.ShortID(otherNode)} {
+		f.expect(t, Nodes, ref, otherNode)
+		f.expect(t, History, ref, webUUID)
+		f.expect(t, RegistrationsOrDeleted, ref, "has no registration")
+	}
+}
+
+func TestDeletedMachine(t *testing.T) {
+	const deleted = "5ca1ab1e-0000-4000-8000-000000000003"
+	f := newFleet().register(deleted, "") // a reported name never stands for a UUID
+	f.expect(t, RegistrationsOrDeleted, deleted, deleted)
+	f.expect(t, Registrations, deleted, "no machine has")
+
+	// Its imported row does not hide its node.
+	f.records.Nodes = append(f.records.Nodes, api.Node{ID: otherNode, ServerUUID: deleted, Hostname: "gone", State: api.NodeDecommissioned})
+	f.records.Expected = []api.ExpectedMachine{{ID: "row", ExpectedRow: api.ExpectedRow{Hostname: "gone"}}}
+	f.expect(t, Nodes, "gone", otherNode)
+	f.expect(t, Imports, "gone", "row")
+	f.expect(t, RegistrationsOrDeleted, "gone", "has no registration")
+	f.expect(t, RegistrationsOrDeleted, deleted, deleted)
+}

@@ -1,0 +1,80 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func machineCordon(a *cmdutil.App) *cobra.Command {
+	return withPolicyChange(a, lifecycle.NoProvision, "will receive no new placements", &cobra.Command{
+		Use:         "cordon MACHINE...",
+		Short:       "Stop placing new work on a node",
+		Long:        "Stop placing new work on a node. Existing placements keep running. Undo with uncordon.",
+		Example:     "  muster machine cordon 8CX2P53",
+		Annotations: trait.Set(trait.Previewable),
+	})
+}
+
+func machineUncordon(a *cmdutil.App) *cobra.Command {
+	return withPolicyChange(a, lifecycle.Resume, "returns to service", &cobra.Command{
+		Use:         "uncordon MACHINE...",
+		Short:       "Return a node to service",
+		Long:        "Return a node to service. Cancels a cordon, a drain or an unfinished removal.",
+		Example:     "  muster machine uncordon 8CX2P53",
+		Annotations: trait.Set(trait.Previewable | trait.Async),
+	})
+}
+
+// withPolicyChange makes c apply an event that stops no workload.
+func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Command) *cobra.Command {
+	c.RunE = cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
+		change := cmdutil.Change{Action: c.Name() + " node " + was.Title(), WhatIf: &api.WhatIf{Event: e, Nodes: []string{was.ID}}}
+		n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) { return f.TransitionNode(ctx, was.ID, e) })
+		if err != nil {
+			return err
+		}
+		return a.PrintResultAndWait(c.Context(), &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
+			fmt.Fprintf(w, "%s %s\n", display.Clean(n.Title()), result)
+			configcmd.WarnHeld(a, was)
+		})
+	})
+	cmdutil.OptionalReason(c)
+	return c
+}
+
+// nodeReachesPolicy waits until the state of *n matches the policy that it has now,
+// and keeps *n up to date.
+func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
+	policy, want := n.Policy, api.NodeDecommissioned
+	switch policy {
+	case api.PolicyQuiesce:
+		want = api.NodeQuiesced
+	case api.PolicyInService, api.PolicyNoProvision:
+		want = api.NodeInService
+	}
+	return func(ctx context.Context) (string, error) {
+		d, err := f.Node(ctx, n.ID)
+		if err != nil {
+			return "", err
+		}
+		*n = d.Node
+		if n.Policy != policy {
+			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
+		}
+		if n.State != want {
+			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
+		}
+		return "", nil
+	}
+}

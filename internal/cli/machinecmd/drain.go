@@ -1,0 +1,84 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/configcmd"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func machineDrain(a *cmdutil.App) *cobra.Command {
+	var o api.Override
+	c := &cobra.Command{
+		Use:   "drain MACHINE...",
+		Short: "Drain a node for maintenance",
+		Long: `Drain a node for maintenance: move the placements that can move, and stop the others in
+place with their files, accounts and data. An each_node module keeps running, unless it
+has on_drain: stop. Undo with uncordon.`,
+		Example:     "  muster machine drain 8CX2P53",
+		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Removal),
+		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
+			change := cmdutil.Change{Action: "drain node " + was.Title(),
+				WhatIf: &api.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{was.ID}, Force: o.Force}}
+			n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) {
+				if o.Force {
+					return f.DrainNode(ctx, was.ID, o)
+				}
+				return f.TransitionNode(ctx, was.ID, lifecycle.Quiesce)
+			})
+			if err != nil {
+				return err
+			}
+			return followDrain(c.Context(), a, f, was, &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
+				fmt.Fprintf(w, "%s is draining\n", display.Clean(n.Title()))
+			})
+		}),
+	}
+	addForceFlag(c, &o)
+	return c
+}
+
+// addForceFlag adds --force, which needs the --reason that every disruptive command has.
+func addForceFlag(c *cobra.Command, o *api.Override) {
+	c.Flags().BoolVar(&o.Force, "force", false, "emergency override: ignore the disruption budget and module minimums; requires --reason")
+	c.PreRunE = func(c *cobra.Command, _ []string) error {
+		if o.Reason = c.Flag("reason").Value.String(); o.Force && o.Reason == "" {
+			return cmdutil.Usagef("--force requires --reason; it is recorded in the audit log")
+		}
+		return nil
+	}
+}
+
+// followDrain prints the result of a drain or removal with what can delay it, and waits for done if asked to.
+func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.Node, n *api.Node, done cmdutil.Condition,
+	printResult func(io.Writer)) error {
+	claims, err := api.All(ctx, f.Claims, api.ClaimFilter{NodeID: n.ID})
+	if err != nil {
+		return err
+	}
+	return a.PrintResultAndWait(ctx, n, done, func(w io.Writer) {
+		printResult(w)
+		warnForced(a, w, *n)
+		if n.State != api.NodeDecommissioned {
+			configcmd.WarnHeld(a, was)
+		}
+		modulecmd.PrintClaims(a, w, claims)
+		a.PrintProgressHint(api.SubjectNode, n.Ref())
+	})
+}
+
+func warnForced(a *cmdutil.App, w io.Writer, n api.Node) {
+	if n.ForceReason != "" && n.State != api.NodeDecommissioned {
+		a.Warn(w, "the node ignores the disruption budget until its policy changes: %s", n.ForceReason)
+	}
+}
