@@ -135,7 +135,7 @@ func TestSeveralMachines(t *testing.T) {
 	f.Eventually("machine ls --former -o name", `\S+\n\S+\n`)
 	f.Expect(cmdutil.ExitFailed, "2\nSIM00001\nSIM00001\n", "machine erase web1 old", "disks of web1 .* will be erased", "is not the serial number of machine old")
 	both := sim.Hardware(1).UUID + " " + sim.Hardware(2).UUID
-	f.Succeed("disk erasure cancel SIM00001-1 --yes")
+	f.Succeed("disk erasure cancel SIM00001-1")
 	f.Succeed("machine forget " + both + " --yes")
 	f.Succeed("machine readmit "+both, "(?s)readmitted.*readmitted")
 }
