@@ -87,8 +87,8 @@ type AdminNetwork struct {
 	End       string   `json:"end"`               // last assignable address
 	Gateway   string   `json:"gateway,omitempty"` //
 	Resolvers []string `json:"resolvers,omitempty"`
-	// A DHCP request belongs to this network if it arrived on Interface, carries
-	// CircuitID, or came through a relay whose giaddr is in Prefix or Giaddrs.
+	// A DHCP request belongs to this network if it arrived on Interface, carries CircuitID, or came through a relay
+	// whose giaddr is in Prefix or Giaddrs. With none of the three, also if its booter has an address in Prefix.
 	Interface string   `json:"interface,omitempty"`
 	Giaddrs   []string `json:"giaddrs,omitempty"`
 	CircuitID string   `json:"circuit_id,omitempty"`

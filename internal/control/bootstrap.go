@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -23,6 +24,12 @@ const firstLoginFile = "first-login"
 // FirstLoginFile returns the path of the first-login file in the state directory dir.
 // Only root and the user that runs musterd can read it.
 func FirstLoginFile(dir string) string { return filepath.Join(dir, firstLoginFile) }
+
+// CheckSSHKeys returns the error with which the boot policy would refuse these public keys, or nil.
+func CheckSSHKeys(keys ...string) error {
+	_, err := netboot.CheckSSHKeys(keys)
+	return err
+}
 
 // A FirstLogin holds everything needed to log in as the first operator.
 type FirstLogin struct {

@@ -126,6 +126,8 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
+	cancelAsGroup(c) // so that it unmounts and removes its root
+	c.WaitDelay = 2 * time.Minute
 	var stderr bytes.Buffer
 	c.Stderr = &stderr
 	out, err := c.StdoutPipe()

@@ -79,19 +79,36 @@ func formatBooterSeen(a *cmdutil.App, b api.BooterStatus) string {
 }
 
 func booterToken(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
+	var network string
+	c := &cobra.Command{
 		Use:   "token",
 		Short: "Issue a token with which another server joins as a booter",
 		Long: `Issue a token for "muster init INTERFACE --join" on another server. It contains the
 control plane's address, the fingerprint of its CA, and a key that is exchanged for the
 booter's own keys. It works once and expires after an hour. Until it is used,
-"muster auth key ls" lists it with the scope join. Requires an admin login.`,
+"muster auth key ls" lists it with the scope join. Requires an admin login.
+
+A token cannot change the boot policy. If the booter will serve a new network, --network
+adds that now. It takes the settings of "boot policy set --network", but requires only
+prefix=. The range defaults to .100 to .199 of a /24.`,
 		Example: `  muster boot booter token
+  muster boot booter token --network prefix=10.78.0.0/24,gateway=10.78.0.254,resolver=10.77.0.254
   muster boot booter token | ssh root@rack2 muster init eno3 --join - --yes`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			n, err := parseNewNetwork(network)
+			if network != "" && err != nil {
+				return err
+			}
+			// The token comes first, because it needs more permission than the policy does.
 			t, err := f.IssueBooterToken(c.Context())
 			if err != nil {
 				return err
+			}
+			if network != "" {
+				if err := addNetwork(c.Context(), a, f, n); err != nil {
+					_ = f.RevokeKey(c.Context(), t.KeyID) // nobody has seen it, and it expires
+					return err
+				}
 			}
 			about := fmt.Sprintf("booter token %s, single use, expires %s; on the booter, run: muster init INTERFACE --join -",
 				t.KeyID, a.RelativeTime(&t.ExpiresAt))
@@ -99,6 +116,8 @@ booter's own keys. It works once and expires after an hour. Until it is used,
 				"the token is lost; revoke it: muster auth key revoke "+t.KeyID)
 		}),
 	}
+	c.Flags().StringVar(&network, "network", "", "also add the booter's network to the boot policy: prefix=…,gateway=…,resolver=…")
+	return c
 }
 
 func booterRm(a *cmdutil.App) *cobra.Command {

@@ -125,8 +125,9 @@ policy with a JSON or YAML document in the format of "boot policy show --output 
 
 --network requires name=, prefix= (CIDR) and range=FIRST-LAST. It also accepts
 gateway=, resolver= (repeatable), interface= (where its requests arrive), giaddr= (its
-DHCP relay; repeatable), circuit= and lease= (seconds). It replaces any network with
-the same name.
+DHCP relay; repeatable), circuit= and lease= (seconds). Without interface=, giaddr= and
+circuit=, the booters that have an address in the network serve it. It replaces any
+network with the same name.
 
 --ssh-key lets the holders of the public keys in a file log in as root on every node
 that runs one of muster's images, and on machines in rescue mode. Only an admin
@@ -298,6 +299,9 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 		if err != nil {
 			return err
 		}
+		if n.Name == "" || n.Prefix == "" || n.Start == "" {
+			return cmdutil.Usagef("--network %s: name=, prefix= and range= are required", s)
+		}
 		dropNetwork(p, n.Name)
 		p.Networks = append(p.Networks, n)
 	}
@@ -363,9 +367,6 @@ func parseNetwork(s string) (api.AdminNetwork, error) {
 		default:
 			return n, cmdutil.Usagef("--network: unknown key %q (name, prefix, range, gateway, resolver, interface, giaddr, circuit, lease)", key)
 		}
-	}
-	if n.Name == "" || n.Prefix == "" || n.Start == "" {
-		return n, cmdutil.Usagef("--network %s: name=, prefix= and range= are required", s)
 	}
 	return n, nil
 }

@@ -55,7 +55,8 @@ muster-booter. Both services run under systemd, and start again after a reboot.
 
 init never changes what is already set up, so you can repeat it after an interruption.
 With another interface, it adds a network and a booter. Without one, it starts only the
-control plane. With --join, it starts only a booter, for a control plane elsewhere.`,
+control plane. With --join, it starts only a booter, for a control plane elsewhere whose
+boot policy has the interface's network.`,
 		Example: `  muster init eno2
   muster init eno2 --dry-run
   muster init eno2 --range 10.77.0.50-10.77.0.99 --gateway 10.77.0.254 --ssh-key ada.pub --yes
@@ -89,11 +90,9 @@ control plane. With --join, it starts only a booter, for a control plane elsewhe
 	cmdutil.ChoiceVar(c, &o.database, "database", "", "the control plane's database; PostgreSQL is installed with apt (default: sqlite)",
 		sqlite, postgreSQL)
 	f.StringVar(&o.image, "image", "", `directory from "muster image build" (default: build an image of this Debian release, without ZFS)`)
-	f.StringVar(&o.loaders, "loaders", "", `directory from "muster-booter loaders" (default: download them to `+loadersDir+")")
+	f.StringVar(&o.loaders, "loaders", "", `directory from "muster-booter loaders", to copy to `+loadersDir+" (default: download them)")
 	f.StringVar(&o.tokenFile, "join", "", `file with a token from "muster boot booter token", or - for standard input`)
-	for _, name := range []string{"address", "database", "ssh-key", "image"} {
-		cmdutil.FlagExcludes(c, "join", name)
-	}
+	cmdutil.FlagExcludes(c, "join", "address", "database", "range", "gateway", "resolver", "ssh-key", "image")
 	a.CompleteWith(c, cmdutil.Files(), "--ssh-key", "--image", "--loaders", "--join")
 	return cmdutil.LinuxOnly(c)
 }

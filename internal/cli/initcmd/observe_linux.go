@@ -46,7 +46,9 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 	if err := f.readInterface(o.iface); err != nil {
 		return f, err
 	}
-	f.resolvers, f.sshKeys, f.files = readResolvers(), readUserKeys(a), map[string]string{}
+	f.readUserKeys()
+	_, err = os.Lstat(nodeCredential)
+	f.isNode, f.resolvers, f.files = err == nil, readResolvers(), map[string]string{}
 	names, _ := filepath.Glob(configDir + "/*.env") // the pattern is valid
 	for _, name := range names {
 		text, err := os.ReadFile(name)
@@ -60,17 +62,28 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 			return f, err
 		}
 	}
-	if _, flags := booterFor(o.iface, f.files); o.iface != "" && f.address.IsValid() && len(flags) == 0 {
-		fmt.Fprintf(a.Stderr, "looking for a DHCP server on %s\n", o.iface)
-		if f.offers, err = probeDHCP(ctx, o.iface); err != nil {
-			return f, fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err)
-		}
+	_, flags := booterFor(o.iface, f.files)
+	if o.iface == "" || len(f.addresses) == 0 || f.noCarrier || len(flags) > 0 || o.token == nil && f.policyUnknown() {
+		return f, nil
 	}
-	return f, nil
+	fmt.Fprintf(a.Stderr, "looking for a DHCP server on %s\n", o.iface)
+	if f.offers, err = probeDHCP(ctx, o.iface); err != nil && o.dhcp == "" {
+		return f, cmdutil.WithHint(fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err),
+			"pass --dhcp proxy if the network has one, and otherwise --dhcp server")
+	}
+	return f, ctx.Err()
 }
 
-// readInterface reads the address and router of an interface, by default that of the default route.
+// readInterface reads the addresses and router of an interface, by default that of the default route.
 func (f *facts) readInterface(name string) error {
+	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return fmt.Errorf("listing this server's addresses: %w", err)
+	}
+	for _, a := range all {
+		ip, _ := netip.AddrFromSlice(a.IP)
+		f.own = append(f.own, ip.Unmap())
+	}
 	routes, err := netlink.RouteList(nil, netlink.FAMILY_V4)
 	if err != nil {
 		return fmt.Errorf("listing routes: %w", err)
@@ -88,21 +101,46 @@ func (f *facts) readInterface(name string) error {
 	if err != nil {
 		return cmdutil.WithHint(fmt.Errorf("cannot use the interface %q: %w", name, err), "ip -brief address lists this server's interfaces")
 	}
-	if link.Attrs().Flags&net.FlagLoopback != 0 || link.Attrs().Flags&net.FlagUp == 0 {
-		return fmt.Errorf("cannot use the interface %s: it must be up, and not a loopback interface", link.Attrs().Name)
+	if name != "" {
+		if err := checkBootInterface(name, link.Attrs()); err != nil {
+			return err
+		}
 	}
+	f.noCarrier = link.Attrs().RawFlags&unix.IFF_RUNNING == 0
 	addresses, err := netlink.AddrList(link, netlink.FAMILY_V4)
 	if err != nil {
 		return fmt.Errorf("listing the addresses of %s: %w", link.Attrs().Name, err)
 	}
 	for _, a := range addresses {
 		if prefix, err := netip.ParsePrefix(a.IPNet.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
-			f.address, f.leased = prefix, a.Flags&unix.IFA_F_PERMANENT == 0
-			break
+			if f.addresses = append(f.addresses, prefix); a.Flags&unix.IFA_F_PERMANENT == 0 {
+				f.leased = append(f.leased, prefix)
+			}
 		}
 	}
 	if i := slices.IndexFunc(routes, func(r netlink.Route) bool { return r.LinkIndex == link.Attrs().Index }); i >= 0 {
 		f.gateway, _ = netip.AddrFromSlice(routes[i].Gw.To4())
+	}
+	return nil
+}
+
+// checkBootInterface returns an error unless a booter could listen on the interface.
+func checkBootInterface(name string, link *netlink.LinkAttrs) error {
+	refuse := func(why, hint string) error {
+		return cmdutil.WithHint(fmt.Errorf("cannot use the interface %s: %s", name, why), hint)
+	}
+	if link.MasterIndex != 0 {
+		if master, err := netlink.LinkByIndex(link.MasterIndex); err == nil && master.Type() != "vrf" {
+			return refuse("it is part of the "+master.Type()+" "+master.Attrs().Name, "name that interface instead")
+		}
+	}
+	switch {
+	case link.Name != name:
+		return refuse("that is an alternative name", "use "+link.Name)
+	case link.EncapType != "ether":
+		return refuse("it is not an Ethernet interface", "ip -brief address lists this server's interfaces")
+	case link.Flags&net.FlagUp == 0:
+		return refuse("it is down", addressHint+", and bring it up")
 	}
 	return nil
 }
@@ -122,21 +160,23 @@ func readResolvers() (all []netip.Addr) {
 	return all
 }
 
-// readUserKeys returns the public keys of the person who runs the command, and those with which they log in.
-func readUserKeys(a *cmdutil.App) (lines []string) {
-	homes := []string{a.Getenv("HOME")}
-	if u, err := user.Lookup(a.Getenv("SUDO_USER")); err == nil {
+// readUserKeys finds the public keys of the person who runs the command, and those with which they log in.
+// Under sudo, that is in root's home directory and in their own.
+func (f *facts) readUserKeys() {
+	homes := []string{os.Getenv("HOME")}
+	if u, err := user.Lookup(os.Getenv("SUDO_USER")); err == nil {
 		homes = append(homes, u.HomeDir)
 	}
-	for _, home := range homes {
+	for _, home := range slices.Compact(homes) {
 		dir := filepath.Join("/", home, ".ssh")
+		f.sshDirs = append(f.sshDirs, dir)
 		files, _ := filepath.Glob(filepath.Join(dir, "id_*.pub"))
 		for _, file := range append(files, filepath.Join(dir, "authorized_keys")) {
 			text, _ := os.ReadFile(file) // decide refuses if none is found
-			lines = append(lines, api.ParseAuthorizedKeys(string(text))...)
+			f.sshKeys = append(f.sshKeys, api.ParseAuthorizedKeys(string(text))...)
 		}
 	}
-	return slices.DeleteFunc(lines, func(line string) bool { return strings.Contains(line, "-cert-v01@") })
+	f.sshKeys = slices.DeleteFunc(f.sshKeys, func(key string) bool { return control.CheckSSHKeys(key) != nil })
 }
 
 func (f *facts) readControl(ctx context.Context, a *cmdutil.App) error {
@@ -182,9 +222,6 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 	iface, err := net.InterfaceByName(name)
 	if err != nil {
 		return nil, err
-	}
-	if len(iface.HardwareAddr) != len(dhcp.MAC{}) {
-		return nil, errors.New("it is not an Ethernet interface")
 	}
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
 		failed := c.Control(func(fd uintptr) { // this server's own DHCP client may have the port

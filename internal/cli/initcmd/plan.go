@@ -3,7 +3,6 @@ package initcmd
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/bootcmd"
 	"muster.internal/internal/cli/cmdutil"
 )
 
@@ -23,6 +23,8 @@ const (
 	controlEnv = configDir + "/musterd.env"
 	controlDir = "/var/lib/musterd"
 	loadersDir = "/var/lib/muster-loaders"
+	// nodeCredential exists once the package muster-host has enrolled this server.
+	nodeCredential = "/var/lib/muster-host/credential"
 
 	controlFlags = "MUSTERD_FLAGS"
 	booterFlags  = "MUSTER_BOOTER_FLAGS"
@@ -34,34 +36,48 @@ const (
 
 // facts holds what was observed on this server.
 type facts struct {
-	address   netip.Prefix // of the interface or, without one, of the default route; invalid if there is none
-	leased    bool         // the address is from DHCP
-	gateway   netip.Addr   // of a default route through the interface
+	addresses []netip.Prefix // of the interface or, without one, of the default route, in the kernel's order
+	leased    []netip.Prefix // those that are from DHCP
+	own       []netip.Addr   // of every interface
+	noCarrier bool
+	gateway   netip.Addr // of a default route through the interface
 	resolvers []netip.Addr
 	offers    []netip.Addr // the DHCP servers that answered on the interface
-	sshKeys   []string     // lines of the user's public key files
+	sshDirs   []string
+	sshKeys   []string // from the public key files in sshDirs
 
 	files    map[string]string // the environment files in configDir, by path
+	isNode   bool              // of this site or another
 	hasState bool              // controlDir is not empty
 	running  bool              // musterd is active and enabled
 	policy   *api.BootPolicy   // nil unless it is running
 }
 
+// policyUnknown reports whether this server may have a boot policy that cannot be read now.
+func (f facts) policyUnknown() bool {
+	return !f.running && variable(f.files[controlEnv], controlFlags) != ""
+}
+
 // A plan says what init does. Its fields describe the site as it will be, and the booleans which
 // parts are still missing.
 type plan struct {
+	address netip.Prefix // this server's, on the boot network
+
 	controlEnv   string // new content of that file, or "" to keep it
-	bundle       string
+	bundle       string // that starts musterd, or "" if systemctl does
 	startControl bool
+	// partial is set if the plan ends once musterd runs. The rest depends on its boot policy.
+	partial bool
 
 	network    api.AdminNetwork
 	sshKeys    []string
 	addNetwork bool
 	addImage   bool
 
-	booter    booterUnit
-	proxy     bool
-	addBooter bool
+	booter     booterUnit
+	proxy      bool
+	addLoaders bool
+	addBooter  bool
 
 	warnings []string
 }
@@ -71,9 +87,8 @@ type booterUnit struct{ name, env, key, enrollKey string }
 
 // decide returns the plan for a server. It refuses options that contradict what is already set up.
 func decide(o options, f facts) (p plan, err error) {
-	if o.iface != "" && !f.address.IsValid() {
-		return p, cmdutil.WithHint(fmt.Errorf("cannot set up %s: it has no IPv4 address", o.iface),
-			"give it a static one, such as 10.77.0.1/24, in /etc/network/interfaces or /etc/systemd/network")
+	if p.address = chooseAddress(o, f); o.iface != "" && !p.address.IsValid() {
+		return p, cmdutil.WithHint(fmt.Errorf("cannot set up %s: it has no IPv4 address", o.iface), addressHint)
 	}
 	if o.token == nil {
 		if err := p.decideControl(o, f); err != nil {
@@ -83,10 +98,41 @@ func decide(o options, f facts) (p plan, err error) {
 	if o.iface == "" {
 		return p, nil
 	}
-	if err := p.decideNetwork(o, f); err != nil {
+	if p.network, err = proposeNetwork(o, f, p.address); err != nil {
 		return p, err
 	}
+	if o.token == nil {
+		if p.partial = f.policyUnknown(); p.partial {
+			return p, nil
+		}
+		if err := p.decidePolicy(o, f); err != nil {
+			return p, err
+		}
+	}
 	return p, p.decideBooter(o, f)
+}
+
+const addressHint = "give it a static address, such as 10.77.0.1/24, in /etc/network/interfaces or /etc/systemd/network"
+
+func fitsBootNetwork(p netip.Prefix) bool { return p.Bits() >= 8 && p.Bits() <= 29 }
+
+// chooseAddress returns the best of the interface's addresses, or the zero Prefix if it has none.
+func chooseAddress(o options, f facts) netip.Prefix {
+	from, _, _ := strings.Cut(o.addresses, "-")
+	start, _ := netip.ParseAddr(from) // no prefix contains an invalid address
+	policy := cmdutil.OrZero(f.policy)
+	for _, fits := range []func(netip.Prefix) bool{
+		func(a netip.Prefix) bool { return networkIndex(policy, a.Masked().String()) >= 0 },
+		func(a netip.Prefix) bool { return a.Contains(start) },
+		func(a netip.Prefix) bool { return fitsBootNetwork(a) && !slices.Contains(f.leased, a) },
+		fitsBootNetwork,
+		netip.Prefix.IsValid,
+	} {
+		if i := slices.IndexFunc(f.addresses, fits); i >= 0 {
+			return f.addresses[i]
+		}
+	}
+	return netip.Prefix{}
 }
 
 func (p *plan) warn(format string, args ...any) {
@@ -100,6 +146,9 @@ func conflict(flag, remedy string) error {
 		"leave out the flag, or "+remedy)
 }
 
+// startOver names the section of the documentation that removes a site.
+const startOver = `see "Start over" in the production guide`
+
 func (p *plan) decideControl(o options, f facts) error {
 	env := f.files[controlEnv]
 	flags, store := variable(env, controlFlags), variable(env, controlStore)
@@ -107,48 +156,73 @@ func (p *plan) decideControl(o options, f facts) error {
 	case flags != "" && o.address != "" && !slices.Contains(strings.Fields(flags), o.address):
 		return conflict("--address", "edit "+controlEnv)
 	case (flags != "" || store != "") && o.database != "" && (o.database == postgreSQL) != (store != ""):
-		return conflict("--database", "move the data with musterd backup and musterd restore")
-	case flags == "" && f.hasState:
+		return conflict("--database", "move the data with musterd backup and musterd restore; if there is none, "+startOver)
+	case flags == "" && f.hasState: // as after apt purge
 		return cmdutil.WithHint(
-			api.Problemf(api.CodeConflict, "%s holds a control plane, but %s does not say at which address", controlDir, controlEnv),
-			"set "+controlFlags+" in that file as it was before, and repeat this command")
+			api.Problemf(api.CodeConflict, "%s holds a control plane, but %s has lost its settings", controlDir, controlEnv),
+			"restore them, such as "+controlFlags+"="+listenFlags+"ADDRESS and any "+controlStore+", and repeat this command\n"+
+				"to discard that site instead, "+startOver)
+	case flags == "" && f.isNode:
+		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "this server is a node of a control plane elsewhere"),
+			"to add a booter to that site, use --join; a new site needs a server that is not a node")
 	case flags == "" && hasBooter(f.files):
 		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "this server is a booter of a control plane elsewhere"),
 			"to add another booter here, use --join")
 	case flags == "":
-		address := o.address
-		if address == "" && f.address.IsValid() {
-			address = f.address.Addr().String()
-		} else if address == "" {
-			address = "127.0.0.1"
-			p.warn("this server has no default route, so no other machine will find the control plane; see --address")
-		}
-		if f.leased && o.address == "" {
-			p.warn("%s is leased by DHCP; nodes lose the control plane if it changes", address)
-		}
-		p.controlEnv = withVariable(env, controlFlags, "--listen :8443 --name "+address)
+		p.controlEnv = withVariable(env, controlFlags, listenFlags+p.newControlAddress(o, f))
 		if store == "" && o.database == postgreSQL {
 			store = localPostgreSQL
 			p.controlEnv = withVariable(p.controlEnv, controlStore, store)
 		}
 	}
-	p.bundle, p.startControl = "embedded", !f.running
-	if store == localPostgreSQL {
+	p.startControl = !f.running
+	switch {
+	case f.running || f.hasState || f.isNode: // the agent applies a bundle only to a new server
+	case store == localPostgreSQL:
 		p.bundle = postgreSQL
+	default:
+		p.bundle = "embedded"
 	}
 	return nil
 }
 
-func (p *plan) decideNetwork(o options, f facts) (err error) {
-	var policy api.BootPolicy
-	if f.policy != nil {
-		policy = *f.policy
+// listenFlags, followed by an address, are the flags of a new control plane.
+const listenFlags = "--listen :8443 --name "
+
+func (p *plan) newControlAddress(o options, f facts) string {
+	switch a, _ := netip.ParseAddr(o.address); {
+	case a.IsValid():
+		if !slices.Contains(f.own, a) {
+			p.warn("%s is not an address of this server, so it must be forwarded here, also from this server itself", a)
+		}
+		return o.address
+	case !p.address.IsValid():
+		p.warn("this server has no default route, so no other machine will find the control plane; see --address")
+		return "127.0.0.1"
+	case slices.Contains(f.leased, p.address):
+		p.warn("%s is leased by DHCP; nodes lose the control plane if it changes", p.address.Addr())
 	}
-	p.addImage = o.token == nil && policy.EnrollmentImage == nil
-	if p.network, err = proposeNetwork(o, f); err != nil {
-		return err
+	return p.address.Addr().String()
+}
+
+// controlAddress returns the IP address that machines are given for the control plane, if the flags show one.
+func (p *plan) controlAddress(f facts) netip.Addr {
+	flags := strings.Fields(variable(cmp.Or(p.controlEnv, f.files[controlEnv]), controlFlags))
+	if url := flagValue(flags, "--advertise"); url != "" {
+		at, _ := netip.ParseAddrPort(strings.TrimPrefix(url, "https://"))
+		return at.Addr()
 	}
-	if p.sshKeys = usableKeys(o.sshKeys); len(o.keyFiles) == 0 && o.token == nil {
+	a, _ := netip.ParseAddr(flagValue(flags, "--name"))
+	return a
+}
+
+// decidePolicy compares the proposed network with the boot policy, and chooses the SSH keys and the image.
+func (p *plan) decidePolicy(o options, f facts) error {
+	policy := cmdutil.OrZero(f.policy)
+	if p.addImage = policy.EnrollmentImage == nil; !p.addImage && o.image != "" {
+		p.warn("--image is not used, because the boot policy has the image %s", policy.EnrollmentImage.Name)
+	}
+	if p.sshKeys = usableKeys(o.sshKeys); len(o.keyFiles) == 0 {
 		p.sshKeys = usableKeys(f.sshKeys)
 	}
 	next, err := withNetwork(policy, p.network, p.sshKeys)
@@ -158,13 +232,13 @@ func (p *plan) decideNetwork(o options, f facts) (err error) {
 	if len(o.keyFiles) > 0 && !sameKeys(next.SSHKeys, p.sshKeys) {
 		return conflict("--ssh-key", "use muster boot policy set --ssh-key")
 	}
-	if len(policy.Networks) == 0 && len(next.SSHKeys) == 0 && len(o.keyFiles) == 0 && o.token == nil {
-		return cmdutil.WithHint(errors.New("found no SSH public key in ~/.ssh, so nobody could log in to a node"),
+	if len(policy.Networks) == 0 && len(next.SSHKeys) == 0 && len(o.keyFiles) == 0 {
+		return cmdutil.WithHint(
+			fmt.Errorf("found no SSH public key in %s, so nobody could log in to a node", strings.Join(f.sshDirs, " or ")),
 			"create one with ssh-keygen, or pass --ssh-key FILE or --ssh-key none")
 	}
 	proposed := p.network
 	p.network, p.sshKeys = next.Networks[networkIndex(next, proposed.Prefix)], next.SSHKeys
-	p.addNetwork = o.token == nil && len(next.Networks) > len(policy.Networks)
 	const remedy = "use muster boot policy set --network"
 	switch n := p.network; {
 	case o.addresses != "" && (n.Start != proposed.Start || n.End != proposed.End):
@@ -174,11 +248,29 @@ func (p *plan) decideNetwork(o options, f facts) (err error) {
 	case len(o.resolvers) > 0 && !slices.Equal(n.Resolvers, proposed.Resolvers):
 		return conflict("--resolver", remedy)
 	}
-	if p.addNetwork && p.network.Gateway == "" && o.gateway == "" {
+	if p.addNetwork = len(next.Networks) > len(policy.Networks); !p.addNetwork {
+		return nil
+	}
+	return p.checkNewNetwork(o, f)
+}
+
+// checkNewNetwork looks for what nodes on the network could not reach.
+func (p *plan) checkNewNetwork(o options, f facts) error {
+	switch control := p.controlAddress(f); {
+	case control.IsLoopback():
+		return cmdutil.WithHint(fmt.Errorf("cannot set up %s: machines cannot reach a control plane at %s", o.iface, control),
+			"give it another address with --address or, if it is set up, after --name in "+controlEnv+", and restart musterd")
+	case control.IsValid() && p.network.Gateway == "" && !p.address.Contains(control):
+		p.warn("without a gateway, machines on %s cannot reach the control plane at %s; name one with --gateway", o.iface, control)
+	case p.network.Gateway == "" && o.gateway == "":
 		p.warn("this server has no router on %s, so nodes cannot download packages; name one with --gateway", o.iface)
 	}
-	if p.addNetwork && len(p.network.Resolvers) == 0 && len(o.resolvers) == 0 {
+	if len(p.network.Resolvers) == 0 && len(o.resolvers) == 0 {
 		p.warn("this server has no DNS resolver that nodes could use; name one with --resolver")
+	}
+	elsewhere := func(a netip.Prefix) bool { return fitsBootNetwork(a) && !p.address.Contains(a.Addr()) }
+	if i := slices.IndexFunc(f.addresses, elsewhere); i >= 0 && o.addresses == "" {
+		p.warn("%s is also in %s; to boot machines there instead, give a --range in it", o.iface, f.addresses[i].Masked())
 	}
 	return nil
 }
@@ -196,7 +288,7 @@ func withNetwork(policy api.BootPolicy, n api.AdminNetwork, sshKeys []string) (a
 	for _, other := range policy.Networks {
 		if prefix, _ := netip.ParsePrefix(other.Prefix); prefix.Overlaps(netip.MustParsePrefix(n.Prefix)) {
 			return policy, cmdutil.WithHint(
-				api.Problemf(api.CodeConflict, "%s is in %s, which overlaps the boot policy's %s", n.Interface, n.Prefix, other.Prefix),
+				api.Problemf(api.CodeConflict, "the interface's network %s overlaps the boot policy's %s", n.Prefix, other.Prefix),
 				"correct the interface's address, or use muster boot policy set --network")
 		}
 	}
@@ -207,16 +299,17 @@ func withNetwork(policy api.BootPolicy, n api.AdminNetwork, sshKeys []string) (a
 	return policy, nil
 }
 
-func proposeNetwork(o options, f facts) (n api.AdminNetwork, err error) {
-	prefix := f.address.Masked()
-	if prefix.Bits() < 8 || prefix.Bits() > 29 {
-		return n, fmt.Errorf("cannot set up %s: its address is %s, and a boot network must be from /8 to /29", o.iface, f.address)
+// proposeNetwork names no interface, so that a further booter on the network may have another name for it.
+func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwork, err error) {
+	if !fitsBootNetwork(address) {
+		return n, cmdutil.WithHint(
+			fmt.Errorf("cannot set up %s: its address is %s, and a boot network must be from /8 to /29", o.iface, address), addressHint)
 	}
-	n = api.AdminNetwork{Name: "net-" + strings.ReplaceAll(prefix.Addr().String(), ".", "-"), Interface: o.iface, Prefix: prefix.String()}
-	size := uint64(1) << (32 - prefix.Bits())
+	prefix := address.Masked()
+	n = bootcmd.DefaultNetwork(prefix)
 	host := func(flag, text string) (netip.Addr, error) {
 		a, err := netip.ParseAddr(text)
-		if err != nil || !prefix.Contains(a) || a == prefix.Addr() || a == nth(prefix, size-1) {
+		if err != nil || !prefix.Contains(a.Prev()) || !prefix.Contains(a.Next()) {
 			return a, cmdutil.Usagef("%s: %q is not a host address in %s, the network of %s", flag, text, prefix, o.iface)
 		}
 		return a, nil
@@ -238,8 +331,7 @@ func proposeNetwork(o options, f facts) (n api.AdminNetwork, err error) {
 		return n, err
 	}
 
-	// Sites tend to number their own hosts from either end of a network.
-	first, last := nth(prefix, size*100/256), nth(prefix, size*200/256-1)
+	first, last := netip.MustParseAddr(n.Start), netip.MustParseAddr(n.End)
 	if o.addresses != "" {
 		from, to, _ := strings.Cut(o.addresses, "-")
 		if first, err = host("--range", from); err != nil {
@@ -249,7 +341,7 @@ func proposeNetwork(o options, f facts) (n api.AdminNetwork, err error) {
 			return n, err
 		}
 	}
-	for _, used := range slices.Concat([]netip.Addr{f.address.Addr(), gateway}, f.resolvers, f.offers) {
+	for _, used := range slices.Concat([]netip.Addr{address.Addr(), gateway}, f.own, f.resolvers, f.offers) {
 		switch {
 		case used.Less(first) || last.Less(used):
 		case o.addresses != "":
@@ -288,11 +380,6 @@ func proposeResolvers(o options, f facts) (all []string, err error) {
 
 func number(a netip.Addr) uint32 { return binary.BigEndian.Uint32(a.AsSlice()) }
 
-// nth returns the address at an offset in an IPv4 network.
-func nth(p netip.Prefix, offset uint64) netip.Addr {
-	return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, number(p.Addr())+uint32(offset))))
-}
-
 // booterFor returns the unit that serves an interface, or will, and its flags if it has any. The first
 // booter of a server is muster-booter.service, and any other an instance of its template.
 func booterFor(iface string, files map[string]string) (booterUnit, []string) {
@@ -309,26 +396,39 @@ func booterFor(iface string, files map[string]string) (booterUnit, []string) {
 	return u, nil
 }
 
+// anyBooter reports whether a booter on this server has flags that match.
+func anyBooter(files map[string]string, match func(flags []string) bool) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(files)), func(text string) bool {
+		return match(strings.Fields(variable(text, booterFlags)))
+	})
+}
+
 func hasBooter(files map[string]string) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(files)), func(text string) bool { return variable(text, booterFlags) != "" })
+	return anyBooter(files, func(flags []string) bool { return len(flags) > 0 })
 }
 
 func (p *plan) decideBooter(o options, f facts) error {
 	var flags []string
-	if p.booter, flags = booterFor(o.iface, f.files); len(flags) > 0 {
+	p.booter, flags = booterFor(o.iface, f.files)
+	p.addBooter = len(flags) == 0
+	p.addLoaders = p.addBooter && !anyBooter(f.files, func(flags []string) bool { return flagValue(flags, "--ipxe") == loadersDir })
+	if o.loaders != "" && !p.addLoaders {
+		p.warn("--loaders is not used, because this server has its boot loaders already")
+	}
+	if f.noCarrier {
+		p.warn("%s has no carrier, so no machine can boot there yet, and another DHCP server would go unnoticed", o.iface)
+	}
+	if !p.addBooter {
 		p.proxy = slices.Contains(flags, "--proxy")
-		remedy := "edit " + p.booter.env
 		switch {
 		case o.dhcp != "" && (o.dhcp == dhcpProxy) != p.proxy:
-			return conflict("--dhcp", remedy)
-		case o.loaders != "" && o.loaders != flagValue(flags, "--ipxe"):
-			return conflict("--loaders", remedy)
+			return conflict("--dhcp", "edit "+p.booter.env)
 		case o.token != nil && !slices.Contains(strings.Split(flagValue(flags, "--control"), ","), o.token.URL):
 			return conflict("the control plane of --join", "empty "+booterFlags+" in "+p.booter.env)
 		}
 		return nil
 	}
-	p.addBooter, p.proxy = true, o.dhcp == dhcpProxy || o.dhcp == "" && len(f.offers) > 0
+	p.proxy = o.dhcp == dhcpProxy || o.dhcp == "" && len(f.offers) > 0
 	switch {
 	case len(f.offers) > 0 && !p.proxy:
 		p.warn("the DHCP server %s answers on %s too; machines that accept its offer will not boot", f.offers[0], o.iface)
@@ -342,10 +442,30 @@ func (p *plan) decideBooter(o options, f facts) error {
 	return nil
 }
 
+// checkJoinedNetwork returns an error unless the policy of the site that was joined has a network for the interface.
+func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy) error {
+	for _, n := range policy.Networks {
+		prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
+		if slices.ContainsFunc(f.addresses, func(a netip.Prefix) bool { return prefix.Contains(a.Addr()) }) {
+			return nil
+		}
+	}
+	n := p.network
+	network := fmt.Sprintf("name=%s,prefix=%s,range=%s-%s", n.Name, n.Prefix, n.Start, n.End)
+	if n.Gateway != "" {
+		network += ",gateway=" + n.Gateway
+	}
+	for _, resolver := range n.Resolvers {
+		network += ",resolver=" + resolver
+	}
+	return fmt.Errorf("the boot policy has no network for %s\nadd it as an admin: muster boot policy set --network %s\n"+
+		"or, if this booter serves only DHCP relays, start it yourself: systemctl enable --now %s", o.iface, network, p.booter.name)
+}
+
 // booterArguments returns the flags of a new booter that trusts the CA with the given fingerprint.
 func (p *plan) booterArguments(o options, control string, fingerprint []byte) string {
 	flags := fmt.Sprintf("--control %s --ca %x --key-file %s --enroll-key-file %s --ipxe %s",
-		control, fingerprint, p.booter.key, p.booter.enrollKey, cmp.Or(o.loaders, loadersDir))
+		control, fingerprint, p.booter.key, p.booter.enrollKey, loadersDir)
 	if !strings.Contains(p.booter.name, "@") { // an instance is named after its interface
 		flags = "--interface " + o.iface + " " + flags
 	}

@@ -22,10 +22,19 @@ func addresses(text string) (all []netip.Addr) {
 	return all
 }
 
+func prefixes(text string) (all []netip.Prefix) {
+	for word := range strings.FieldsSeq(text) {
+		all = append(all, netip.MustParsePrefix(word))
+	}
+	return all
+}
+
+func edit(f facts, change func(*facts)) facts { change(&f); return f }
+
 // newServer returns the facts of a server on which the packages were just installed.
 func newServer() facts {
 	return facts{
-		address: netip.MustParsePrefix("10.77.0.1/24"), gateway: netip.MustParseAddr("10.77.0.254"),
+		addresses: prefixes("10.77.0.1/24"), own: addresses("127.0.0.1 ::1 10.77.0.1"), gateway: netip.MustParseAddr("10.77.0.254"),
 		resolvers: addresses("127.0.0.53 10.77.0.254 2001:db8::1 10.77.0.254"),
 		sshKeys:   []string{adaKey, `command="backup" ` + bobKey, adaKey + "@laptop"},
 		files:     map[string]string{controlEnv: "# MUSTERD_FLAGS=--listen x\nMUSTERD_FLAGS=\nhttps_proxy=p\n"},
@@ -54,7 +63,7 @@ func finished(t *testing.T, o options) facts {
 
 func TestNewServer(t *testing.T) {
 	p := mustDecide(t, options{iface: "eno2"}, newServer())
-	if !p.startControl || !p.addNetwork || !p.addImage || !p.addBooter || p.proxy || len(p.warnings) > 0 {
+	if !p.startControl || !p.addNetwork || !p.addImage || !p.addLoaders || !p.addBooter || p.proxy || len(p.warnings) > 0 {
 		t.Errorf("%+v", p)
 	}
 	if want := "# MUSTERD_FLAGS=--listen x\nMUSTERD_FLAGS=--listen :8443 --name 10.77.0.1\nhttps_proxy=p\n"; p.controlEnv != want {
@@ -77,7 +86,7 @@ func TestProposedRangeAvoidsKnownHosts(t *testing.T) {
 		"10.77.0.9/29":   "10.77.0.11-10.77.0.13",
 	} {
 		f := newServer()
-		f.address = netip.MustParsePrefix(address)
+		f.addresses = prefixes(address)
 		if n := mustDecide(t, options{iface: "eno2"}, f).network; n.Start+"-"+n.End != want {
 			t.Errorf("%s: got %s-%s, want %s", address, n.Start, n.End, want)
 		}
@@ -101,11 +110,11 @@ func TestRepeatingChangesNothing(t *testing.T) {
 			dhcp: dhcpProxy, database: postgreSQL, keyFiles: []string{"bob.pub"}, sshKeys: []string{bobKey}, loaders: "/srv/loaders"},
 	} {
 		f := finished(t, o)
-		if p := mustDecide(t, o, f); p.controlEnv != "" || p.startControl || p.addNetwork || p.addImage || p.addBooter {
+		if p := mustDecide(t, o, f); p.controlEnv != "" || p.startControl || p.addNetwork || p.addImage || p.addLoaders || p.addBooter {
 			t.Errorf("%+v", p)
 		}
 		// After an interruption, the settings choose the bundle even without the flag.
-		f.running, f.policy = false, nil
+		f.hasState, f.running, f.policy = false, false, nil
 		if p := mustDecide(t, options{}, f); !p.startControl || p.controlEnv != "" || (p.bundle == postgreSQL) != (o.database == postgreSQL) {
 			t.Errorf("%+v", p)
 		}
@@ -114,9 +123,9 @@ func TestRepeatingChangesNothing(t *testing.T) {
 
 func TestSecondInterface(t *testing.T) {
 	f := finished(t, options{iface: "eno2"})
-	f.address, f.policy.SSHKeys = netip.MustParsePrefix("10.78.0.1/24"), nil
+	f.addresses, f.policy.SSHKeys = prefixes("10.78.0.1/24"), nil
 	p := mustDecide(t, options{iface: "eno3"}, f)
-	if !p.addNetwork || p.addImage || !p.addBooter || p.booter.name != "muster-booter@eno3" || p.network.Gateway != "" {
+	if !p.addNetwork || p.addImage || p.addLoaders || !p.addBooter || p.booter.name != "muster-booter@eno3" || p.network.Gateway != "" {
 		t.Errorf("%+v", p)
 	}
 	if len(p.sshKeys) > 0 {
@@ -126,23 +135,87 @@ func TestSecondInterface(t *testing.T) {
 
 func TestJoinLeavesTheControlPlaneAlone(t *testing.T) {
 	f := newServer()
-	f.sshKeys = nil
-	p := mustDecide(t, options{iface: "eno2", token: &enrolltoken.Token{}}, f)
+	f.sshKeys, f.isNode = nil, true
+	o := options{iface: "eno2", token: &enrolltoken.Token{}}
+	p := mustDecide(t, o, f)
 	if p.controlEnv != "" || p.startControl || p.addNetwork || p.addImage || !p.addBooter {
 		t.Errorf("%+v", p)
 	}
+	policy := api.BootPolicy{Networks: []api.AdminNetwork{{Prefix: "10.76.0.0/24"}}}
+	const remedy = "name=net-10-77-0-0,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.254,resolver=10.77.0.254"
+	if err := p.checkJoinedNetwork(o, f, policy); err == nil || !strings.Contains(err.Error(), remedy) {
+		t.Errorf("without its network: %v", err)
+	}
+	policy.Networks = append(policy.Networks, api.AdminNetwork{Prefix: "10.77.0.0/16"})
+	if err := p.checkJoinedNetwork(o, f, policy); err != nil {
+		t.Error(err)
+	}
 }
 
-func TestRefusals(t *testing.T) {
-	edit := func(f facts, change func(*facts)) facts { change(&f); return f }
+func TestStoppedControlPlaneIsStartedFirst(t *testing.T) {
+	for _, isNode := range []bool{false, true} {
+		f := finished(t, options{iface: "eno2"})
+		f.running, f.policy, f.sshKeys, f.isNode, f.hasState = false, nil, nil, isNode, !isNode
+		p := mustDecide(t, options{iface: "eno2"}, f)
+		if !p.startControl || !p.partial || p.bundle != "" || p.addNetwork || p.addImage || p.addBooter || len(p.sshKeys) > 0 {
+			t.Errorf("%+v", p)
+		}
+	}
+}
+
+func TestSeveralAddresses(t *testing.T) {
+	f := newServer()
+	f.addresses, f.leased = prefixes("192.0.2.9/32 10.76.0.7/24 10.77.0.1/24 10.77.0.110/24 10.78.0.1/24"), prefixes("10.76.0.7/24")
+	f.own = append(f.own, addresses("10.77.0.110")...)
+	site := edit(f, func(f *facts) {
+		f.running, f.files = true, map[string]string{controlEnv: controlFlags + "=" + listenFlags + "10.78.0.1"}
+		f.policy = &api.BootPolicy{Networks: []api.AdminNetwork{{Prefix: "10.78.0.0/24", Start: "10.78.0.50"}}}
+	})
+	for _, c := range []struct {
+		f                facts
+		addresses, start string
+	}{{f, "", "10.77.0.111"}, {f, "10.78.0.10-10.78.0.20", "10.78.0.10"}, {site, "", "10.78.0.50"}} {
+		if p := mustDecide(t, options{iface: "eno2", addresses: c.addresses}, c.f); p.network.Start != c.start {
+			t.Errorf("the range starts at %s, want %s", p.network.Start, c.start)
+		}
+	}
+}
+
+func TestWarnings(t *testing.T) {
 	site := finished(t, options{iface: "eno2"})
 	for _, c := range []struct {
 		o    options
 		f    facts
 		want string
 	}{
-		{options{}, edit(newServer(), func(f *facts) { f.address = netip.Prefix{} }), "no IPv4 address"},
-		{options{}, edit(newServer(), func(f *facts) { f.address = netip.MustParsePrefix("10.77.0.1/32") }), "from /8 to /29"},
+		{options{address: "10.77.0.11"}, newServer(), "not an address of this server"},
+		{options{}, edit(newServer(), func(f *facts) { f.leased = f.addresses }), "leased by DHCP"},
+		{options{}, edit(newServer(), func(f *facts) { f.noCarrier = true }), "no carrier"},
+		{options{}, edit(newServer(), func(f *facts) { f.addresses = prefixes("10.77.0.1/24 10.78.0.1/24") }), "also in 10.78.0.0/24"},
+		{options{}, edit(site, func(f *facts) { f.addresses = prefixes("10.78.0.1/24") }), "cannot reach the control plane at 10.77.0.1"},
+		{options{loaders: "/srv"}, site, "--loaders is not used"},
+		{options{image: "/srv"}, site, "--image is not used"},
+	} {
+		c.o.iface = "eno2"
+		if got := mustDecide(t, c.o, c.f).warnings; len(got) != 1 || !strings.Contains(got[0], c.want) {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}
+
+func TestRefusals(t *testing.T) {
+	site := finished(t, options{iface: "eno2"})
+	for _, c := range []struct {
+		o    options
+		f    facts
+		want string
+	}{
+		{options{}, edit(newServer(), func(f *facts) { f.addresses = nil }), "no IPv4 address"},
+		{options{}, edit(newServer(), func(f *facts) { f.addresses = prefixes("10.77.0.1/32") }), "from /8 to /29"},
+		{options{}, edit(newServer(), func(f *facts) { f.addresses = prefixes("10.77.0.1/31") }), "from /8 to /29"},
+		{options{}, edit(newServer(), func(f *facts) { f.isNode = true }), "is a node of a control plane elsewhere"},
+		{options{address: "127.0.0.1"}, newServer(), "cannot reach a control plane at 127.0.0.1"},
+		{options{addresses: "10.77.0.0-10.77.0.9"}, newServer(), "not a host address"},
 		{options{}, edit(newServer(), func(f *facts) { f.sshKeys = nil }), "no SSH public key"},
 		{options{}, edit(newServer(), func(f *facts) { f.hasState = true }), "holds a control plane"},
 		{options{addresses: "10.77.0.1-10.77.0.9"}, newServer(), "includes 10.77.0.1"},
@@ -150,7 +223,7 @@ func TestRefusals(t *testing.T) {
 		{options{addresses: "10.77.0.9-10.77.0.255"}, newServer(), "not a host address"},
 		{options{gateway: "10.78.0.1"}, newServer(), "not a host address"},
 		{options{resolvers: []string{"127.0.0.53"}}, newServer(), "--resolver"},
-		{options{}, edit(site, func(f *facts) { f.address = netip.MustParsePrefix("10.77.0.1/16") }), "overlaps"},
+		{options{}, edit(site, func(f *facts) { f.addresses = prefixes("10.77.0.1/16") }), "overlaps"},
 		{options{}, edit(newServer(), func(f *facts) { f.files["b.env"] = booterFlags + "=--proxy" }), "a control plane elsewhere"},
 		{options{address: "10.77.0.2"}, site, "--address differs"},
 		{options{database: postgreSQL}, site, "--database differs"},
@@ -158,7 +231,6 @@ func TestRefusals(t *testing.T) {
 		{options{gateway: none}, site, "--gateway differs"},
 		{options{resolvers: []string{"9.9.9.9"}}, site, "--resolver differs"},
 		{options{dhcp: dhcpProxy}, site, "--dhcp differs"},
-		{options{loaders: "/srv"}, site, "--loaders differs"},
 		{options{keyFiles: []string{"bob.pub"}, sshKeys: []string{bobKey}}, site, "--ssh-key differs"},
 		{options{token: &enrolltoken.Token{URL: "https://other:8443"}}, site, "--join differs"},
 	} {

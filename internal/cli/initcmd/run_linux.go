@@ -3,16 +3,13 @@ package initcmd
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -25,7 +22,6 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
-	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/flock"
 )
@@ -45,10 +41,11 @@ type setup struct {
 type step struct {
 	title string
 	do    func(context.Context) error
+	// offline is the flag that replaces the step, if it needs a Debian mirror.
+	offline string
 }
 
 func run(a *cmdutil.App, c *cobra.Command, o options) error {
-	ctx := c.Context()
 	if err := checkServer(); err != nil {
 		return err
 	}
@@ -63,20 +60,31 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 		return err
 	}
 	defer lock.Close()
-
-	s := &setup{a: a, o: o}
-	if o.loaders != "" { // the booter has another working directory
-		if s.o.loaders, err = filepath.Abs(a.Abs(o.loaders)); err != nil {
+	if os.Getenv("HOME") == "" { // as under cloud-init; downloads are cached there
+		if err := os.Setenv("HOME", "/root"); err != nil {
 			return err
 		}
 	}
+	for {
+		s := &setup{a: a, o: o}
+		if err := s.planAndApply(c); err != nil {
+			return err
+		}
+		if !s.partial {
+			return s.printResult()
+		}
+	}
+}
+
+func (s *setup) planAndApply(c *cobra.Command) (err error) {
+	ctx, a := c.Context(), s.a
 	if s.f, err = observe(ctx, a, s.o); err != nil {
 		return err
 	}
 	if s.plan, err = decide(s.o, s.f); err != nil {
 		return err
 	}
-	if err := s.checkInputs(); err != nil {
+	if err := cmp.Or(s.checkInputs(), s.checkPorts(ctx), s.checkSpace()); err != nil {
 		return err
 	}
 	steps := s.steps()
@@ -84,63 +92,41 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 	if !a.Flags.DryRun {
 		show(a.Stderr)
 	}
-	if err := a.ConfirmChange(c, cmdutil.Change{Action: "set up this server", Details: show}); err != nil {
+	change := cmdutil.Change{Action: "set up this server", Details: show, Harmless: len(steps) == 0}
+	if err := a.ConfirmChange(c, change); err != nil {
 		return err
 	}
 	for i, step := range steps {
 		fmt.Fprintf(a.Stderr, "[%d/%d] %s\n", i+1, len(steps), step.title)
 		if err := step.do(ctx); err != nil {
-			return cmdutil.WithHint(fmt.Errorf("cannot %s: %w", step.title, err), "repeat this command to continue from here")
-		}
-	}
-	return s.printResult()
-}
-
-// checkInputs finds missing programs and files before anything is changed.
-func (s *setup) checkInputs() error {
-	var programs, missing []string // each is in the package of the same name
-	if s.startControl {
-		programs = []string{"muster-host"}
-	}
-	if s.addImage && s.o.image == "" {
-		programs = []string{"muster-host", "mmdebstrap", "kmod"}
-	}
-	for _, name := range programs {
-		if _, err := exec.LookPath(name); err != nil {
-			missing = append(missing, name)
-		}
-	}
-	if len(missing) > 0 {
-		return cmdutil.WithHint(fmt.Errorf("cannot find %s", strings.Join(missing, ", ")), "install the packages with those names")
-	}
-	if s.addImage && s.o.image != "" {
-		if _, _, err := image.ReadDir(s.a.Abs(s.o.image)); err != nil {
-			return cmdutil.Usagef("--image: %v", err)
-		}
-	}
-	if s.addBooter && s.o.loaders != "" {
-		if files, _ := filepath.Glob(s.o.loaders + "/*.efi"); len(files) == 0 || strings.ContainsAny(s.o.loaders, " \t\n\"'\\$") {
-			return cmdutil.Usagef("--loaders: %s must contain boot loaders, and its path no spaces or quotes", s.o.loaders)
+			hint := "repeat this command to continue from here"
+			if step.offline != "" {
+				hint += "; if this server cannot reach a Debian mirror, add " + step.offline
+			}
+			return cmdutil.WithHint(fmt.Errorf("cannot %s: %w", step.title, err), hint)
 		}
 	}
 	return nil
 }
 
 func (s *setup) steps() (steps []step) {
-	add := func(needed bool, title string, do func(context.Context) error) {
+	add := func(needed bool, st step) {
 		if needed {
-			steps = append(steps, step{title, do})
+			steps = append(steps, st)
 		}
 	}
-	add(s.startControl, "start musterd", s.runControl)
-	add(s.addNetwork, "add the network to the boot policy", s.setNetwork)
-	add(s.addImage && s.o.image == "", "build a Debian image, which takes a few minutes", s.buildImage)
-	add(s.addImage, "upload the image, and select it for new machines", s.setImage)
-	add(s.addBooter && s.o.loaders == "", "download iPXE and the signed boot loaders", s.fetchLoaders)
-	add(s.addBooter, "create the booter's keys and "+s.booter.env, s.configureBooter)
-	add(s.o.iface != "", "start "+s.booter.name+" unless it runs, and check it", s.runBooter)
+	add(s.startControl, step{title: "start musterd", do: s.runControl})
+	add(s.addNetwork, step{title: "add the network to the boot policy", do: s.setNetwork})
+	add(s.buildsImage(), step{"build a Debian image, which takes a few minutes", s.buildImage, "--image DIR"})
+	add(s.addImage, step{title: "upload the image, and select it for new machines", do: s.setImage})
+	add(s.addLoaders && s.o.loaders == "", step{"download iPXE and the signed boot loaders", s.fetchLoaders, "--loaders DIR"})
+	add(s.addLoaders && s.o.loaders != "", step{title: "copy the boot loaders to " + loadersDir, do: s.copyLoaders})
+	add(s.addBooter, step{title: "create the booter's keys and " + s.booter.env, do: s.configureBooter})
+	add(s.o.iface != "" && !s.partial, step{title: "start " + s.booter.name + " unless it runs, and check it", do: s.runBooter})
 	return steps
 }
+
+func (s *setup) buildsImage() bool { return s.addImage && s.o.image == "" }
 
 func (s *setup) printPlan(w io.Writer, steps []step) {
 	var fields []any
@@ -154,7 +140,11 @@ func (s *setup) printPlan(w io.Writer, steps []step) {
 	default:
 		fields = append(fields, "control plane", "as set up in "+controlEnv)
 	}
-	if n := s.network; s.o.iface != "" {
+	switch n := s.network; {
+	case s.o.token != nil: // the boot policy, which a token cannot read, decides the rest
+		role := map[bool]string{false: "the booter assigns addresses", true: "proxy; your DHCP server assigns addresses"}[s.proxy]
+		fields = append(fields, "boot network", n.Prefix+" on "+s.o.iface, "DHCP", role)
+	case s.o.iface != "" && !s.partial:
 		role := "the booter assigns " + n.Start + " to " + n.End + ", which nothing else may use"
 		if s.proxy {
 			role = "proxy; your DHCP server assigns " + n.Start + " to " + n.End
@@ -174,12 +164,16 @@ func (s *setup) printPlan(w io.Writer, steps []step) {
 	if len(steps) == 0 {
 		fmt.Fprintln(w, "there is nothing left to do")
 	}
+	if s.partial {
+		fmt.Fprintln(w, "the rest of the plan depends on the boot policy, and is shown once musterd runs")
+	}
 	for _, warning := range s.warnings {
 		s.a.Warn(w, "%s", warning)
 	}
 }
 
-// runControl applies the first-node bundle, which also installs PostgreSQL if that was chosen.
+// runControl starts musterd. On a new server it applies the first-node bundle, which also installs
+// PostgreSQL if that was chosen.
 func (s *setup) runControl(ctx context.Context) error {
 	if s.controlEnv != "" {
 		if err := atomicfile.Replace(controlEnv, []byte(s.controlEnv), 0o640); err != nil {
@@ -187,7 +181,13 @@ func (s *setup) runControl(ctx context.Context) error {
 		}
 	}
 	defer s.showElapsed().stop()
-	if err := execute(ctx, "muster-host", "reconcile", "--bundle", s.bundle); err != nil {
+	command := []string{"systemctl", "enable", "--now", "musterd"}
+	if s.bundle != "" {
+		command = []string{"muster-host", "reconcile", "--bundle", s.bundle}
+	} else if variable(s.f.files[controlEnv], controlStore) == localPostgreSQL {
+		command = append(command, "postgresql")
+	}
+	if err := execute(ctx, command[0], command[1:]...); err != nil {
 		return err
 	}
 	if !isRunning(ctx, "musterd") {
@@ -203,7 +203,7 @@ func (s *setup) runControl(ctx context.Context) error {
 	return f.Ready(ctx)
 }
 
-// editPolicy reads the boot policy again, because the plan may have been made while musterd was down.
+// editPolicy reads the boot policy again, because someone may have changed it since the plan was made.
 func (s *setup) editPolicy(ctx context.Context, edit func(cmdutil.Fleet, *api.BootPolicy) (changed bool, err error)) error {
 	f, err := s.a.Connect(ctx)
 	if err != nil {
@@ -256,132 +256,9 @@ func (s *setup) setImage(ctx context.Context) error {
 	return os.RemoveAll(imageDir)
 }
 
-func (s *setup) fetchLoaders(ctx context.Context) error {
-	progress := s.showElapsed()
-	defer progress.stop()
-	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Progress: progress}))
-}
-
-// configureBooter redeems a token, so the first booter gets its keys as any other does. It writes
-// the flags last, because they mark the booter as set up.
-func (s *setup) configureBooter(ctx context.Context) error {
-	token, err := s.booterToken(ctx)
-	if err != nil {
-		return err
-	}
-	name, err := s.booterName()
-	if err != nil {
-		return err
-	}
-	f, err := s.a.Dial(cmdutil.Connection{URL: token.Addresses(), Token: token.APIKey(), Fingerprint: hex.EncodeToString(token.Fingerprint)})
-	if err != nil {
-		return err
-	}
-	keys, err := f.JoinBooter(ctx, api.JoinRequest{Booter: name})
-	if api.IsCode(err, api.CodeUnauthenticated) {
-		return errors.New("the token has been used, has expired, or is not a booter's; issue another with muster boot booter token")
-	} else if err != nil {
-		return err
-	}
-	if err := errors.Join(atomicfile.Replace(s.booter.key, []byte(keys.Booter+"\n"), 0o600),
-		atomicfile.Replace(s.booter.enrollKey, []byte(keys.Enroll+"\n"), 0o600)); err != nil {
-		return err
-	}
-	env := withVariable(s.f.files[s.booter.env], booterFlags, s.booterArguments(s.o, token.Addresses(), token.Fingerprint))
-	s.f.files[s.booter.env] = env
-	return atomicfile.Replace(s.booter.env, []byte(env), 0o640)
-}
-
-func (s *setup) booterToken(ctx context.Context) (enrolltoken.Token, error) {
-	if s.o.token != nil {
-		return *s.o.token, nil
-	}
-	f, err := s.a.Connect(ctx)
-	if err != nil {
-		return enrolltoken.Token{}, err
-	}
-	issued, err := f.IssueBooterToken(ctx)
-	if err != nil {
-		return enrolltoken.Token{}, err
-	}
-	return enrolltoken.Decode(issued.Token)
-}
-
-// booterName returns the name under which the booter reports.
-func (s *setup) booterName() (string, error) {
-	name, err := os.Hostname()
-	if strings.Contains(s.booter.name, "@") {
-		name += "-" + s.o.iface
-	}
-	_, flags := booterFor(s.o.iface, s.f.files)
-	return cmp.Or(flagValue(flags, "--name"), name), err
-}
-
-func (s *setup) runBooter(ctx context.Context) error {
-	if err := execute(ctx, "systemctl", "enable", "--now", s.booter.name); err != nil {
-		return err
-	}
-	const patience = 10 * time.Minute
-	limited, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	err := s.a.WaitUntil(limited, s.awaitBooter)
-	if err != nil && ctx.Err() == nil && limited.Err() != nil {
-		return fmt.Errorf("it is not ready after %v; see journalctl -u %s", patience, s.booter.name)
-	}
-	return err
-}
-
-// awaitBooter is met when the booter listens and, if the control plane is here to ask, can serve the image.
-func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
-	_, flags := booterFor(s.o.iface, s.f.files)
-	address := net.JoinHostPort(s.f.address.Addr().String(), cmp.Or(flagValue(flags, "--bus-port"), "5672"))
-	conn, refused := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", address)
-	if refused == nil {
-		conn.Close()
-	}
-	switch {
-	case !isRunning(ctx, s.booter.name):
-		return "", notRunning(ctx, s.booter.name)
-	case refused != nil:
-		return "the booter to listen", nil
-	case s.o.token != nil:
-		return "", nil
-	}
-	f, err := s.a.Connect(ctx)
-	if err != nil {
-		return "", err
-	}
-	name, err := s.booterName()
-	if err != nil {
-		return "", err
-	}
-	policy, err := f.BootPolicy(ctx)
-	if err != nil {
-		return "", err
-	}
-	booters, err := f.Booters(ctx)
-	i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == name && !b.Stopped && !b.Offline })
-	switch {
-	case i < 0:
-		return "the booter to report", err
-	case !slices.Contains(booters[i].Staged, cmdutil.OrZero(policy.EnrollmentImage).Digest):
-		return strings.Join(append([]string{"the booter to download the image"}, booters[i].Errors...), ": "), nil
-	}
-	return "", nil
-}
-
 func (s *setup) printResult() error {
 	if s.o.token != nil {
-		n := s.network
-		network := fmt.Sprintf("name=%s,interface=%s,prefix=%s,range=%s-%s", n.Name, n.Interface, n.Prefix, n.Start, n.End)
-		if n.Gateway != "" {
-			network += ",gateway=" + n.Gateway
-		}
-		for _, resolver := range n.Resolvers {
-			network += ",resolver=" + resolver
-		}
-		return s.a.PrintResultf(map[string]any{"url": s.o.token.URL, "network": n},
-			"the booter runs; unless the boot policy has its network, add it as an admin: muster boot policy set --network %s", network)
+		return s.a.PrintResultf(map[string]string{"url": s.o.token.URL}, "the booter runs, and starts again after a reboot")
 	}
 	c, err := s.a.ResolveConnection()
 	if err != nil {
@@ -391,13 +268,19 @@ func (s *setup) printResult() error {
 	if _, err := os.Stat(file); err == nil {
 		signIn = "as " + control.FirstOperator + ", with the password in " + file
 	}
-	next := "power on a machine, find its serial number with muster machine ls, and run: muster machine approve SERIAL --wait"
-	if s.o.iface == "" {
-		next = "make this server a node with: muster auth token issue | muster-host enroll --token -"
+	sudo := ""
+	if os.Getenv("SUDO_USER") != "" { // only root is logged in
+		sudo = "sudo "
+	}
+	next := "power on a machine, find it with %[1]smuster machine ls, and run: %[1]smuster machine approve SERIAL --wait"
+	if s.o.iface == "" && s.f.isNode {
+		next = "add network boot, if you need it, with: %[1]smuster init INTERFACE"
+	} else if s.o.iface == "" {
+		next = "make this server a node with: %[1]smuster auth token issue | %[1]smuster-host enroll --token -"
 	}
 	return s.a.PrintResult(map[string]string{"url": c.URL}, func(w io.Writer) {
 		fmt.Fprintln(w, "\nmuster is running, and starts again after a reboot")
-		s.a.PrintFields(w, "console", c.URL, "sign in", signIn, "next", next)
+		s.a.PrintFields(w, "console", c.URL, "sign in", signIn, "next", fmt.Sprintf(next, sudo))
 	})
 }
 

@@ -71,7 +71,8 @@ func stagingTable(r *request, digest string) (*table, error) {
 var booterActions = []*action{{
 	ID: "booter-token", Label: "Add booter", Permission: api.ActKeyManage,
 	Build: func(r *request, d *dialog) error {
-		d.Title, d.Text = "Add a booter", "This issues a token with which one server joins as a booter."
+		d.Title, d.Text = "Add a booter", "This issues a token with which one server joins as a booter. "+
+			"If that server is on a new network, add the network to the boot policy first."
 		d.Command = command("boot", "booter", "token")
 		d.Run = func(ctx context.Context) error {
 			t, err := r.api.IssueBooterToken(ctx)

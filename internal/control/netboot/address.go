@@ -15,7 +15,8 @@ import (
 
 // selectNetwork selects the admin network for a request by DHCP option 82, then by relay,
 // then by interface. Where booters' interfaces have the same name, the booter's own address
-// decides. If the policy has a single network with no selector, that network is the default.
+// decides. A network with no selector belongs to the booters that have an address in it and in no
+// other such network. If it is the policy's only network, it is the default.
 func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	ns := a.Policy.Networks
 	by := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
@@ -39,14 +40,23 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	}
 	if v.Interface != "" {
 		named := func(n *api.AdminNetwork) bool { return n.Interface == v.Interface }
-		if n := cmp.Or(by(func(n *api.AdminNetwork) bool { return named(n) && a.booterIsOn(n) }), by(named)); n != nil {
+		local := func(n *api.AdminNetwork) bool { return hasNoSelector(n) && a.booterIsOn(n) }
+		own := by(local)
+		if by(func(n *api.AdminNetwork) bool { return n != own && local(n) }) != nil {
+			own = nil // a sighting does not say which of the booter's addresses is on its interface
+		}
+		if n := cmp.Or(by(func(n *api.AdminNetwork) bool { return named(n) && a.booterIsOn(n) }), own, by(named)); n != nil {
 			return n
 		}
 	}
-	if len(ns) == 1 && ns[0].Interface == "" && ns[0].CircuitID == "" && len(ns[0].Giaddrs) == 0 {
+	if len(ns) == 1 && hasNoSelector(&ns[0]) {
 		return &ns[0]
 	}
 	return nil
+}
+
+func hasNoSelector(n *api.AdminNetwork) bool {
+	return n.Interface == "" && n.CircuitID == "" && len(n.Giaddrs) == 0
 }
 
 // booterIsOn reports whether the booter that saw the request has an address in n.

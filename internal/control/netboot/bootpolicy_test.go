@@ -94,6 +94,34 @@ func TestBootersWithTheSameInterfaceName(t *testing.T) {
 	})
 }
 
+func TestNetworksWithoutSelectorFollowTheBootersAddress(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, policy := p.Context(), api.DefaultBootPolicy()
+		policy.Networks = []api.AdminNetwork{
+			{Name: "a", Prefix: "10.1.0.0/24", Start: "10.1.0.10", End: "10.1.0.99", Interface: "eno2"},
+			{Name: "b", Prefix: "10.2.0.0/24", Start: "10.2.0.10", End: "10.2.0.99"},
+			{Name: "c", Prefix: "10.3.0.0/24", Start: "10.3.0.10", End: "10.3.0.99"},
+		}
+		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
+		for i, c := range []struct{ addresses, iface, want string }{
+			{"10.2.0.1", "eno2", "10.2.0.10"},
+			{"10.2.0.2", "br0", "10.2.0.11"},
+			{"10.3.0.1", "br0", "10.3.0.10"},
+			{"10.1.0.1 10.2.0.3", "eno2", "10.1.0.10"},
+			{"10.2.0.4 10.3.0.4", "br0", ""},
+			{"10.4.0.1", "br0", ""},
+		} {
+			own := strings.Fields(c.addresses)
+			p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: own[0], Address: own[0], OtherAddresses: own[1:]}))
+			seen := []api.Sighting{{MAC: MachineNo(i + 1).MAC, Interface: c.iface, At: p.Clock()}}
+			records, err := p.Booter.ReportSightings(ctx, own[0], seen)
+			if p.OK(err); len(records) != 1 || records[0].Address != c.want {
+				p.Errorf("%+v: got %+v", c, records)
+			}
+		}
+	})
+}
+
 func TestServiceTagProbe(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()

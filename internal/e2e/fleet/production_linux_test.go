@@ -145,17 +145,15 @@ func (s *productionSite) startBooter() {
 	s.writeImage()
 	s.cp1.follow("muster image add")
 	s.installMuster(s.booter)
-	if out, want := s.joinBooter("eno2"), strings.TrimSpace(s.guide.block("--network")); !strings.Contains(out, want) {
-		s.Errorf("muster init does not end with %s:\n%s", want, out)
-	}
-	s.cp1.follow("--network", "--network", "--enrollment-image debian-12 --network")
+	s.joinBooter("eno2", "10.77")
 	s.booter.sh("sed -i '/^MUSTER_BOOTER_FLAGS=/s/$/ --metrics-listen 192.0.2.120:9480/' /etc/muster/muster-booter.env; systemctl restart muster-booter")
 }
 
-// joinBooter uses the installed boot loaders, because the site has no Debian mirror.
-func (s *productionSite) joinBooter(nic string) string {
-	s.booter.write("/root/token", s.cp1.follow("booter token", "token", "token 2>/dev/null"))
-	return s.booter.follow("--join", "eno2 --join -", nic+" --join - --yes --gateway none --resolver none --loaders /usr/lib/ipxe <token")
+// joinBooter adds the network that begins with the two octets. It uses the installed boot loaders, because
+// the site has no Debian mirror.
+func (s *productionSite) joinBooter(nic, octets string) {
+	s.booter.write("/root/token", s.cp1.follow("booter token", "token", "token 2>/dev/null", "10.78", octets))
+	s.booter.follow("--join", "eno2 --join -", nic+" --join - --yes --loaders /usr/lib/ipxe <token")
 }
 
 // writeImage stands in for muster image build.
@@ -196,7 +194,7 @@ func (s *productionSite) checkBootPorts() {
 }
 
 func (s *productionSite) startSecondBooter() {
-	s.joinBooter("eno3")
+	s.joinBooter("eno3", "10.78")
 	s.cp1.await("muster boot booter ls -o wide | grep " + s.booter.name + "-eno3 | grep 10.78.0.1")
 	s.booter.sh("systemctl is-active muster-booter; test -s /var/lib/muster-booter-eno3/bus-password")
 }

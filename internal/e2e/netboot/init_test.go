@@ -3,18 +3,29 @@ package netboot
 import (
 	"bufio"
 	"context"
+	"encoding/json"
+	"net"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/lab"
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 )
 
-// TestInitForReal kills muster init as each of its steps begins, and checks that it leaves a finished
-// site alone. Then a second booter joins, on a network that has gained another DHCP server.
+// initCommand chooses PostgreSQL, because TestLabREADME has SQLite.
+const initCommand = "muster init br0 --database postgresql --yes"
+
+// TestInitForReal kills muster init as each of its steps begins, and checks that it leaves a finished site
+// alone, also a stopped or purged one. Further booters join, on a network that has gained another DHCP server
+// and on new ones.
 func TestInitForReal(t *testing.T) {
 	t.Parallel()
 	testbed.Part(t, "init")
@@ -26,49 +37,190 @@ func TestInitForReal(t *testing.T) {
 	startRouter(t, ctx, segment, nil)
 
 	first := newDebianServer(t, ctx, segment.Namespace, "first", t.Output())
-	first.run("apt-get update; apt-get install ./dist/*.deb", "")
-	first.refuse("muster init br0 --yes", "", "found no SSH public key")
-	first.write("/root/.ssh/authorized_keys", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f ada\n")
-	first.refuse("muster init br0 --yes", "", "cannot find mmdebstrap, kmod")
-	first.run("apt-get install kmod mmdebstrap", "")
-	first.run("muster init br0 --dry-run", "", "10.77.0.100 to 10.77.0.199", "dry run")
-	first.refuse("muster init br0", "n\n", "not confirmed")
-	first.refuse("muster-host reconcile", "", "run muster init")
-	first.run("test ! -e /var/lib/musterd; test -z \"$(dpkg --verify muster | grep /etc)\"", "")
-
-	for _, step := range []string{"start musterd", "add the network", "build a Debian image", "download iPXE", "create the booter's keys", "start muster-booter"} {
-		first.interruptInit(step)
-	}
-	first.run("muster init br0 --yes", "", "https://10.77.0.1:8443")
-	first.run("muster boot policy set --rm-ssh-key ada", "")
-	const snapshot = "sha256sum /etc/muster/*; muster boot policy show -o json; systemctl show -P MainPID musterd muster-booter"
-	before := first.run(snapshot, "")
-	first.run("muster init br0 --yes", "", "muster is running")
-	first.refuse("muster init br0 --yes --range 10.77.0.10-10.77.0.20", "", "never changes")
-	first.refuse("MUSTER_URL=https://192.0.2.1:8443 muster init br0 --yes", "", "use --join")
-	if first.run(snapshot, "") != before {
-		t.Error("repeating muster init changed the site")
-	}
+	first.checkInitRefusals()
+	first.checkInterruptedInit()
+	first.checkRepeatedInit()
+	first.checkBridgeWithoutCarrier()
 
 	other := must[*lab.Peer](t)(segment.NewPeer(ctx, "10.77.0.253"))
 	dnsmasq := exec.Command("dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--port=0", "--leasefile-ro", "--dhcp-range=10.77.0.200,10.77.0.210")
 	first.check(other.Start(dnsmasq))
 	t.Cleanup(func() { dnsmasq.Process.Kill(); dnsmasq.Wait() })
 	second := newDebianServer(t, ctx, must[*lab.Peer](t)(segment.NewPeer(ctx, "10.77.0.2")).Namespace, "second", t.Output())
-	second.run("apt-get update; apt-get install ./dist/muster_*.deb", "")
-	token := string(must[[]byte](t)(first.command(ctx, "muster boot booter token").Output()))
-	second.run("muster init eth0 --join - --yes", token, "the DHCP server 10.77.0.253 answers", "the booter runs")
-	first.run("until muster boot booter ls -o wide | grep '^second .* yes '; do sleep 1; done", "")
-	second.run("muster init eth0 --join - --yes", token, "the booter runs")
-	second.run("systemctl stop muster-booter; : >/etc/muster/muster-booter.env", "")
-	second.refuse("muster init eth0 --join - --yes --loaders /var/lib/muster-loaders", token, "the token has been used")
+	second.checkJoin(first)
+	second.checkJoinOnNewNetwork(first)
+	first.checkInitAfterPurge()
+}
+
+// output returns the standard output of a script, and keeps it out of the transcript.
+func (s *debianServer) output(script string) string {
+	s.t.Helper()
+	return string(must[[]byte](s.t)(s.command(s.ctx, script).Output()))
+}
+
+// ip runs commands of ip(8), which the server does not have.
+func (s *debianServer) ip(commands ...string) {
+	s.t.Helper()
+	for _, command := range commands {
+		s.check(lab.IP(s.ctx, strings.Fields("-n "+s.ns.Name+" "+command)...))
+	}
+}
+
+// refuseWithPortInUse requires that muster init notices a program on a TCP port.
+func (s *debianServer) refuseWithPortInUse(script, stdin, port string) {
+	s.t.Helper()
+	var l net.Listener
+	s.check(s.ns.RunInside(func() (err error) { l, err = net.Listen("tcp4", ":"+port); return err }))
+	defer l.Close()
+	s.refuse(script, stdin, "port "+port+"/tcp, which is in use")
+}
+
+// requireUnconfigured fails if muster init has changed the server.
+func (s *debianServer) requireUnconfigured() {
+	s.t.Helper()
+	s.run(`test ! -e /var/lib/musterd; test ! -e /var/lib/muster-loaders; test -z "$(dpkg --verify muster | grep /etc)"`, "")
+}
+
+func (s *debianServer) checkInitRefusals() {
+	s.run("apt-get update; apt-get install ./dist/*.deb", "")
+	s.refuse("muster init br0 --yes", "", "found no SSH public key in /root/.ssh,")
+	s.run("useradd ada", "")
+	s.write("/home/ada/.ssh/authorized_keys", unsupportedKey+"\n"+adaKey+"\n")
+	s.refuse("SUDO_USER=ada muster init br0 --yes", "", "cannot find mmdebstrap, kmod")
+	s.run("apt-get install kmod mmdebstrap", "")
+	if plan := s.run("SUDO_USER=ada muster init br0 --dry-run", "", "10.77.0.100 to 10.77.0.199", " ada\n"); strings.Contains(plan, " old\n") {
+		s.t.Error("the plan has a key that the boot policy refuses")
+	}
+	s.write("/root/.ssh/authorized_keys", adaKey+"\n")
+	s.refuse("muster init br0", "n\n", "not confirmed")
+	s.refuse("env -u HOME muster init br0", "", "use --yes")
+	s.refuseWithPortInUse("muster init --yes", "", "8443")
+	s.refuse("mount -t tmpfs -o size=1M full /var/cache; trap 'umount /var/cache' EXIT; "+initCommand, "", "is free in /var/cache")
+	s.refuse("muster-host reconcile", "", "run muster init")
+	s.requireUnconfigured()
+}
+
+const (
+	adaKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f ada"
+	// unsupportedKey is an RSA key that is too short.
+	unsupportedKey = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAIH9/f39/f39/f39/f39/f39/f39/f39/f39/f39/f38B old"
+)
+
+func (s *debianServer) checkInterruptedInit() {
+	for _, step := range []string{"start musterd", "add the network", "build a Debian image"} {
+		s.interruptInit(step)
+	}
+	// Ctrl-C while mmdebstrap runs. With another date, it runs even if the cache holds a root file system.
+	s.refuse(`set -m; SOURCE_DATE_EPOCH=$RANDOM `+initCommand+` & init=$!
+		until test -e /tmp/mmdebstrap.*/var; do kill -0 $init; sleep 0.2; done; kill -INT -- -$init; wait $init`, "", "muster: interrupted")
+	s.refuse("ls -d /tmp/mmdebstrap.*", "", "No such file")
+	for _, step := range []string{"download iPXE", "create the booter's keys", "start muster-booter"} {
+		s.interruptInit(step)
+	}
+	s.run(initCommand, "", "https://10.77.0.1:8443")
+	s.run("muster doctor || true", "", "PostgreSQL, ")
+}
+
+// checkRepeatedInit ends on a server that is a node of its own site.
+func (s *debianServer) checkRepeatedInit() {
+	s.run("muster boot policy set --rm-ssh-key ada; rm .ssh/authorized_keys", "")
+	const settings, processes = "sha256sum /etc/muster/*; muster boot policy show -o json", "systemctl show -P MainPID musterd muster-booter"
+	before, running := s.output(settings), s.output(processes)
+	s.run("muster init br0 --yes", "", "muster is running")
+	s.run("muster init", "", "nothing left to do")
+	s.refuse("muster init br0 --yes --range 10.77.0.10-10.77.0.20", "", "never changes")
+	s.refuse("MUSTER_URL=https://192.0.2.1:8443 muster init br0 --yes", "", "use --join")
+	if s.output(processes) != running {
+		s.t.Error("repeating muster init restarted a service")
+	}
+
+	s.run("muster auth token issue | muster-host enroll --token -; systemctl disable --now musterd postgresql", "")
+	if plan := s.run("muster init br0", "y\ny\n", "1. start musterd", "muster is running"); strings.Contains(plan, "Debian image") {
+		s.t.Error("with musterd stopped, muster init planned as for a new site")
+	}
+	s.run("systemctl is-enabled musterd; systemctl is-enabled postgresql", "")
+	if s.output(settings) != before {
+		s.t.Error("repeating muster init changed the site")
+	}
+}
+
+// checkBridgeWithoutCarrier adds a booter on a bridge whose only machine is off.
+func (s *debianServer) checkBridgeWithoutCarrier() {
+	s.ip("link add br9 type bridge", "link add port9 type veth peer name machine9", "link set port9 master br9 up")
+	s.refuse("muster init port9 --yes", "", "part of the bridge br9")
+	s.refuse("muster init br9 --yes", "", "it is down")
+	s.ip("link set br9 up")
+	s.refuse("muster init br9 --yes", "", "no IPv4 address")
+	s.ip("addr add 10.79.0.1/16 dev br9")
+	s.run("muster init br9 --yes", "", "br9 has no carrier", "10.79.100.0 to 10.79.199.255", "muster is running")
+}
+
+// checkJoin adds a booter on a node, with boot loaders from below /root.
+func (s *debianServer) checkJoin(site *debianServer) {
+	s.run("apt-get update; apt-get install ./dist/*.deb", "")
+	s.run("muster-host enroll --token - --uuid 00112233-4455-6677-8899-aabbccdd0002", site.output("muster auth token issue"))
+	s.refuse("muster init --yes", "", "a node of a control plane elsewhere")
+	s.check(os.CopyFS(filepath.Join(s.root, "root/loaders"), os.DirFS(filepath.Join(site.root, "var/lib/muster-loaders"))))
+	const join = "muster init eth0 --join - --yes --loaders loaders"
+	token := site.output("muster boot booter token")
+	s.refuseWithPortInUse(join, token, "80")
+	s.requireUnconfigured()
+	s.run("umask 077; "+join, token, "the DHCP server 10.77.0.253 answers", "the booter runs")
+	site.awaitBooter("second", func(b api.BooterStatus) bool { return b.Proxy && b.SignedLoaders })
+	s.run(join, token, "the booter runs")
+
+	const forget = "systemctl stop muster-booter; : >/etc/muster/muster-booter.env; "
+	s.run(forget+join+" --dhcp proxy", token, "the booter runs") // with the keys that it has
+	s.refuse(forget+"rm /etc/muster/*.key; "+join, token, "the token has been used")
+	token = site.output("muster boot booter token")
+	s.refuse(join, token, "muster boot booter rm second")
+	site.run("for i in $(seq 60); do muster boot booter rm second --yes && exit; sleep 2; done; false", "") // musterd must have run for a while
+	s.run(join, token, "the booter runs")
+}
+
+// checkJoinOnNewNetwork uses an interface that is named like a VLAN.
+func (s *debianServer) checkJoinOnNewNetwork(site *debianServer) {
+	s.ip("link add lan.78 type veth peer name machine78", "addr add 10.78.0.1/24 dev lan.78", "link set lan.78 up", "link set machine78 up")
+	const join = "muster init lan.78 --join - --yes"
+	s.refuse(join, site.output("muster boot booter token"), "the boot policy has no network for lan.78")
+	s.refuse("systemctl is-active muster-booter@lan.78", "", "inactive")
+	s.run(join, site.output("muster boot booter token --network prefix=10.78.0.0/24"), "the booter runs")
+	site.awaitBooter("second-lan.78", func(b api.BooterStatus) bool { return b.Address == "10.78.0.1" && !b.Offline })
+}
+
+func (s *debianServer) checkInitAfterPurge() {
+	const keys = "sha256sum /etc/muster/*.key"
+	before := s.output(keys)
+	s.run("cp /etc/muster/musterd.env .; apt-get purge muster; apt-get install ./dist/muster_*.deb", "")
+	s.refuse(initCommand, "", "has lost its settings")
+	s.run("cp musterd.env /etc/muster; "+initCommand, "", "muster is running")
+	if s.output(keys) != before {
+		s.t.Error("the booter has new keys")
+	}
+}
+
+// awaitBooter waits until the site's list has a booter that matches.
+func (s *debianServer) awaitBooter(name string, match func(api.BooterStatus) bool) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.ctx, testbed.Patience)
+	defer cancel()
+	for {
+		var all []api.BooterStatus
+		s.check(json.Unmarshal([]byte(s.output("muster boot booter ls -o json")), &all))
+		if slices.ContainsFunc(all, func(b api.BooterStatus) bool { return b.Booter == name && match(b) }) {
+			return
+		}
+		if ctxtime.Sleep(ctx, time.Second) != nil {
+			s.t.Fatalf("booter %s is not as expected: %+v", name, all)
+		}
+	}
 }
 
 // interruptInit kills muster init and its children when it announces a step.
 func (s *debianServer) interruptInit(step string) {
 	s.t.Helper()
-	s.logf("%s$ muster init br0 --yes # killed at: %s", s.name, step)
-	c := s.command(s.ctx, "set -m; muster init br0 --yes 2>&1 & echo $! >/run/init.pid; wait")
+	s.logf("%s$ %s # killed at: %s", s.name, initCommand, step)
+	c := s.command(s.ctx, "set -m; "+initCommand+" 2>&1 & echo $! >/run/init.pid; wait")
 	out, err := c.StdoutPipe()
 	s.check(err)
 	s.check(c.Start())

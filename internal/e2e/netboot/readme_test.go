@@ -201,7 +201,7 @@ func (r *readmeRun) follow(command string) {
 		if report.Outcome == resource.OutcomeFailed || report.CountOutcomes()[resource.OutcomeKept] > 0 {
 			t.Fatalf("the declaration was not applied: %+v", report)
 		}
-	case is("ssh "), is("muster machine ssh "):
+	case is("muster machine ssh "):
 		// The connection needs the resolver and the gateway that muster init proposed.
 		r.run(command, "sh /etc/profile.d/welcome.sh && : </dev/tcp/deb.debian.org/80 && echo online as $(id -un)\n", "Welcome.", "online as root")
 		r.loggedIn = true

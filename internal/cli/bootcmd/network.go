@@ -1,0 +1,70 @@
+package bootcmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// DefaultNetwork returns a network with a name and a range for an IPv4 prefix of at most 30 bits. The range
+// is .100 to .199 of a /24, and the same part of any other, because sites number their own hosts from either end.
+func DefaultNetwork(prefix netip.Prefix) api.AdminNetwork {
+	base, size := prefix.Masked().Addr(), uint64(1)<<(32-prefix.Bits())
+	nth := func(offset uint64) string {
+		number := binary.BigEndian.Uint32(base.AsSlice()) + uint32(offset)
+		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, number))).String()
+	}
+	return api.AdminNetwork{
+		Name: "net-" + strings.ReplaceAll(base.String(), ".", "-"), Prefix: prefix.Masked().String(),
+		Start: nth(size * 100 / 256), End: nth(size*200/256 - 1),
+	}
+}
+
+// parseNewNetwork is parseNetwork with the defaults of DefaultNetwork.
+func parseNewNetwork(s string) (api.AdminNetwork, error) {
+	n, err := parseNetwork(s)
+	if err != nil {
+		return n, err
+	}
+	prefix, err := netip.ParsePrefix(n.Prefix)
+	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 || prefix != prefix.Masked() {
+		return n, cmdutil.Usagef("--network needs prefix= with an IPv4 network from /8 to /30, such as 10.78.0.0/24")
+	}
+	d := DefaultNetwork(prefix)
+	if n.Name = cmp.Or(n.Name, d.Name); n.Start == "" && n.End == "" {
+		n.Start, n.End = d.Start, d.End
+	}
+	return n, nil
+}
+
+// addNetwork adds n to the boot policy unless it is there. It changes no existing network.
+func addNetwork(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.AdminNetwork) error {
+	p, err := f.BootPolicy(ctx)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(p.Networks, func(other api.AdminNetwork) bool { return other.Prefix == n.Prefix }); i >= 0 {
+		if reflect.DeepEqual(p.Networks[i], n) {
+			return nil
+		}
+		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "the boot policy has %s already, with other settings", n.Prefix),
+			"leave out --network, or change the network with muster boot policy set --network")
+	}
+	p.Networks = append(p.Networks, n)
+	if _, err := f.SetBootPolicy(ctx, p); err != nil {
+		return err
+	}
+	fmt.Fprintf(a.Stderr, "added network %s to the boot policy; its machines get %s to %s\n", n.Name, n.Start, n.End)
+	if n.Gateway == "" || len(n.Resolvers) == 0 {
+		a.Warn(a.Stderr, "without gateway= and resolver=, its nodes may not reach the control plane or a package mirror")
+	}
+	return nil
+}
