@@ -48,7 +48,8 @@ func (s *store) selectBundle(name string, dryRun bool) (string, error) {
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enroll` to make it a node, or `muster-host apply FILE` to apply a file", file, describeBundles(filepath.Dir(file)))
 	}
-	if begun == file || dryRun {
+	// The default is not a choice. It fails until muster init has run, which may then name another bundle.
+	if begun == file || dryRun || name == "" {
 		return file, nil
 	}
 	return file, s.dir.Save(bundleRecord, file)
