@@ -164,7 +164,8 @@ func (s *script) capture(_ bool, args []string) {
 // line, and the width of columns does not matter.
 func (s *script) like(_ bool, args []string) {
 	want := os.Expand(s.ReadFile(args[1]), s.Getenv)
-	if !regexp.MustCompile("^" + clitest.OutputPattern(want) + "$").MatchString(s.ReadFile(args[0])) {
+	pattern := regexp.MustCompile(` +`).ReplaceAllString(strings.ReplaceAll(regexp.QuoteMeta(want), `\.\.\.`, ".*"), " +")
+	if !regexp.MustCompile("^" + pattern + "$").MatchString(s.ReadFile(args[0])) {
 		s.Fatalf("%s is not like this:\n%s", args[0], want)
 	}
 }

@@ -24,22 +24,15 @@ func TestSimulatedFleetTutorial(t *testing.T) {
 		strings.NewReplacer("2s", "0s", "10s", "3s", "path: /}", "path: /missing}").Replace(yaml[1])}
 	for _, step := range clitest.ConsoleSteps(page) {
 		if name := regexp.MustCompile(`\S+\.yaml`).FindString(step.Command); name != "" {
-			step.Command, files = strings.Replace(step.Command, name, f.WriteFile(name, files[0]), 1), files[1:]
+			f.WriteFile(name, files[0])
+			files = files[1:]
 		}
-		if strings.Contains(step.Command, " ls") { // a reader is slower than the fleet
-			for _, pattern := range step.Patterns {
-				f.Eventually(step.Command, pattern)
-			}
-			continue
+		step.Input = "SIM00001\n"
+		if strings.Contains(step.Command, " ls") || strings.HasPrefix(step.Command, "module placements") || step.Command == "status" {
+			f.Await(step)
+		} else {
+			f.Type(step)
 		}
-		if step.Command == "status" { // its items are in the order of the page
-			step.Patterns = []string{strings.Join(step.Patterns, "(?s:.*)")}
-		}
-		f.Expect(step.Code, "SIM00001\n", step.Command, step.Patterns...)
-	}
-	listed := regexp.MustCompile(`(?m)^\S+ +\d.* completed`)
-	if want, got := len(listed.FindAllString(page.Blocks("console")[0], -1))+1, strings.Count(f.Succeed("module ls"), "\n")-1; got != want {
-		t.Errorf("the fleet has %d modules, and the tutorial lists or adds %d", got, want)
 	}
 	f.WriteFile("dev/disk-faults", regexp.MustCompile(`SIM\S+ failing`).FindString(page.Text))
 	f.Eventually("status", `muster disk replace .*SIM00105-5`)

@@ -1,7 +1,6 @@
 package applycmd_test
 
 import (
-	"bytes"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -10,14 +9,12 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/shipped"
 )
 
-// TestGitHowTo writes the page's files and runs its commands, in order. In the output
-// shown, a line with three dots stands for any lines.
+// TestGitHowTo writes the page's files and runs its commands, in order.
 func TestGitHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/manage-a-fleet-from-git.md").Text
@@ -41,15 +38,14 @@ func TestGitHowTo(t *testing.T) {
 				}
 				continue
 			}
-			var out bytes.Buffer
-			e := f.NewEnv("")
-			e.Stdout, e.Stderr, e.Abs = &out, &out, func(p string) string { return filepath.Join(f.Dir, strings.TrimPrefix(p, f.Dir)) }
-			code := cli.Run(t.Context(), e, args[1:])
-			pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(want)+"\n"), "\\.\\.\\.\n", "(.*\n)*")
-			fails := strings.Contains(want, "error:") || strings.Contains(want, "[y/N]")
-			if got := strings.ReplaceAll(out.String(), " \n", "\n"); !regexp.MustCompile("^"+pattern+"$").MatchString(got) || fails != (code != cmdutil.ExitOK) {
-				t.Fatalf("%s: exit code %d, output:\n%s\nwant:\n%s", command, code, got, want)
+			typed := clitest.Step{Command: strings.TrimPrefix(command, "muster "), Output: want, Input: "n\n"}
+			if strings.Contains(want, "error:") {
+				typed.Code = cmdutil.ExitFailed
 			}
+			if strings.Contains(want, "configuration has 1 error") {
+				typed.Code = cmdutil.ExitUsage
+			}
+			f.Type(typed)
 		}
 	}
 	if commands < 9 {

@@ -1,18 +1,12 @@
 package auditcmd_test
 
 import (
-	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 )
-
-// varying matches what differs between runs: times, IDs, durations and the widths of columns.
-var varying = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|\b[0-9a-f]{10}\b|for \d+[smhd]|  +`)
 
 func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 	t.Parallel()
@@ -22,12 +16,8 @@ func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 	for _, script := range page.Blocks("sh") {
 		f.Shell(script)
 	}
-	for _, block := range page.Blocks("console") {
-		command, want, _ := strings.Cut(strings.TrimPrefix(block, "$ muster "), "\n")
-		got := f.Succeed(command)
-		if diff := cmp.Diff(varying.ReplaceAllString(want, "_"), varying.ReplaceAllString(got, "_")); diff != "" {
-			t.Errorf("muster %s (-documented +actual):\n%s\n%s", command, diff, got)
-		}
+	for _, step := range clitest.ConsoleSteps(page) {
+		f.Type(step)
 	}
 	f.Succeed("machine history web1 --all", "drain started by admin: kernel update", "reboot started by admin: kernel update")
 	f.Succeed("rollout status app", "by admin: ticket 4711")

@@ -2,16 +2,12 @@ package authcmd_test
 
 import (
 	"maps"
-	"regexp"
 	"strings"
 	"testing"
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 )
-
-// varying matches the IDs, addresses and times in a pattern.
-var varying = regexp.MustCompile(`[0-9a-f]{8}[0-9a-f-]+|https://[^ ]+\d|\d{4}-\S+Z`)
 
 func TestGiveATeamAccessHowTo(t *testing.T) {
 	t.Parallel()
@@ -29,10 +25,8 @@ func TestGiveATeamAccessHowTo(t *testing.T) {
 		case step.Code != cmdutil.ExitOK:
 			step.Code = cmdutil.ExitNotFound
 		}
-		for i, p := range step.Patterns {
-			step.Patterns[i] = varying.ReplaceAllLiteralString(p, ".+")
-		}
-		f.Expect(step.Code, "a long enough password\n", step.Command, step.Patterns...)
+		step.Input, step.Output = "a long enough password\n", strings.ReplaceAll(step.Output, "10.77.0.1", "127.0.0.1")
+		f.Type(step)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -40,15 +41,25 @@ func ForEachCommand(do func(path []string, c *cobra.Command)) {
 	walk(nil, Root())
 }
 
+// checked holds the tree for CheckCommandLine, which sets no flag and is called thousands of times.
+var checked struct {
+	sync.Mutex
+	root *cobra.Command
+}
+
 // CheckCommandLine returns an error if args name a command or flag that does not exist.
 // It does not count arguments or validate values, which the pages often abbreviate.
 func CheckCommandLine(args []string) error {
-	root := Root()
-	root.InitDefaultCompletionCmd()
+	checked.Lock()
+	defer checked.Unlock()
+	if checked.root == nil {
+		checked.root = Root()
+		checked.root.InitDefaultCompletionCmd()
+	}
 	if len(args) > 0 && args[0] == "help" {
 		args = args[1:]
 	}
-	c, rest, err := root.Find(args)
+	c, rest, err := checked.root.Find(args)
 	if err != nil {
 		return err
 	}

@@ -104,12 +104,16 @@ func (f *Fleet) Run(stdin, command string) (code int, stdout, stderr string) {
 	var out, errs bytes.Buffer
 	e := f.NewEnv(stdin)
 	e.Stdout, e.Stderr = &out, &errs
+	code = cli.Run(f.T.Context(), e, splitCommand(command))
+	return code, out.String(), errs.String()
+}
+
+func splitCommand(command string) []string {
 	args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(command, -1)
 	for i := range args {
 		args[i] = strings.Trim(args[i], `"`)
 	}
-	code = cli.Run(f.T.Context(), e, args)
-	return code, out.String(), errs.String()
+	return args
 }
 
 // Expect runs a command, checks its exit code and that its output matches every

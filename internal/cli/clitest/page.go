@@ -1,15 +1,17 @@
 package clitest
 
 import (
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/testbed"
 )
@@ -41,35 +43,91 @@ func repositoryRoot(t testing.TB) string {
 	return ""
 }
 
-// A consoleStep is one command of a page's console blocks.
-type consoleStep struct {
-	Command  string
-	Code     int
-	Patterns []string // one for each line of output, where "..." matches anything
+// A Step is one command of a page's console blocks.
+type Step struct {
+	Command string // without "muster"
+	Output  string // as the page shows it; if it is empty, any output is accepted
+	Code    int
+	Input   string   // what the reader answers
+	Varying []string // for testbed.CompareOutput
 }
 
-// OutputPattern returns a regular expression for output like text, in which "..." matches anything
-// within a line, and any number of spaces matches any other.
-func OutputPattern(text string) string {
-	return regexp.MustCompile(` +`).ReplaceAllString(strings.ReplaceAll(regexp.QuoteMeta(text), `\.\.\.`, ".*"), " +")
-}
-
-// ConsoleSteps returns the commands of a page's console blocks, with the output that it shows.
-func ConsoleSteps(page testbed.Page) (steps []consoleStep) {
+// ConsoleSteps returns the commands of a page's console blocks.
+func ConsoleSteps(page testbed.Page) (steps []Step) {
 	for _, text := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
 		command, output, _ := strings.Cut(text, "\n")
-		step := consoleStep{Command: command, Code: cmdutil.ExitOK}
+		step := Step{Command: command, Output: output, Code: cmdutil.ExitOK}
 		if strings.Contains(output, "muster: error:") {
 			step.Code = cmdutil.ExitFailed
-		}
-		for _, line := range strings.Split(output, "\n") {
-			if line != "" {
-				step.Patterns = append(step.Patterns, "(?m)^"+OutputPattern(line)+" *$")
-			}
 		}
 		steps = append(steps, step)
 	}
 	return steps
+}
+
+// Type runs a step in the test's directory, and compares its exit code and output with the page's.
+// It returns the standard output. A command may end with "> FILE".
+func (f *Fleet) Type(s Step) string {
+	f.T.Helper()
+	code, stdout, screen := f.runStep(s)
+	if code != s.Code {
+		f.T.Fatalf("muster %s: exit code %d, want %d\n%s", s.Command, code, s.Code, screen)
+	}
+	if err := s.Compare(screen); err != nil {
+		f.T.Errorf("muster %s: %v", s.Command, err)
+	}
+	return stdout
+}
+
+// Await repeats a step until it has the page's exit code and output, since a reader is slower than the fleet.
+func (f *Fleet) Await(s Step) {
+	f.T.Helper()
+	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
+		code, _, screen := f.runStep(s)
+		err := s.Compare(screen)
+		if code == s.Code && err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			f.T.Fatalf("muster %s: exit code %d, want %d: %v", s.Command, code, s.Code, err)
+		}
+	}
+}
+
+// Compare returns an error unless the page shows what was printed.
+func (s Step) Compare(printed string) error {
+	if s.Output == "" {
+		return nil
+	}
+	return testbed.CompareOutput(s.Output, printed, s.Varying...)
+}
+
+// runStep also returns what a terminal would show: both output streams, and the answers to questions.
+func (f *Fleet) runStep(s Step) (code int, stdout, screen string) {
+	command, file, redirected := strings.Cut(s.Command, " > ")
+	if strings.Contains(command, "--wait") && !strings.Contains(command, "--timeout") {
+		command += " --timeout " + testbed.Patience.String()
+	}
+	out, all := NewBuffer(), NewBuffer()
+	e := f.NewEnv(s.Input)
+	e.Stdout, e.Stderr = io.MultiWriter(out, all), all
+	if strings.HasSuffix(s.Input, "\n") { // a terminal echoes lines
+		e.Stdin = io.TeeReader(e.Stdin, all)
+	}
+	e.Abs = func(path string) string {
+		if filepath.IsAbs(path) {
+			return path
+		}
+		return filepath.Join(f.Dir, path)
+	}
+	if redirected {
+		e.Stdout = out
+	}
+	code = cli.Run(f.T.Context(), e, splitCommand(command))
+	if redirected {
+		f.WriteFile(file, out.String())
+	}
+	return code, out.String(), all.String()
 }
 
 // FollowPage runs a page's sh blocks, and then its console blocks, whose output must

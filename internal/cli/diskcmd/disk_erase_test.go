@@ -40,18 +40,15 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitConflict, "", "disk erasure certificate SIM00001-3", "has no certificate")
 	f.Eventually("status", "disk SIM00001-3.*is not erased")
 
-	var certificate string
+	f.WriteFile("ca.pem", clitest.ReadText(t, f.Vars["MUSTER_CA"]))
 	for _, step := range clitest.ConsoleSteps(page) {
-		command, file, redirected := strings.Cut(step.Command, " > ")
-		command = strings.NewReplacer("SIM00001-3.json", f.Dir+"/SIM00001-3.json", "ca.pem", f.Vars["MUSTER_CA"], "--wait", "--wait --timeout 5m").Replace(command)
 		if step.Code != cmdutil.ExitOK {
 			step.Code = cmdutil.ExitConflict
 		}
-		if out := f.Expect(step.Code, "", command, step.Patterns...); redirected {
-			certificate = f.WriteFile(file, out)
-			f.WriteFile("forged.json", strings.ReplaceAll(out, "SIM00001-3", "SIM00001-4"))
-		}
+		f.Type(step)
 	}
+	certificate := f.Dir + "/SIM00001-3.json"
+	f.WriteFile("forged.json", strings.ReplaceAll(clitest.ReadText(t, certificate), "SIM00001-3", "SIM00001-4"))
 	f.Succeed("disk ls --unadopted", "SIM00001-4.*contains xfs")
 
 	// A member of the pool leaves it first, and the last one cannot.

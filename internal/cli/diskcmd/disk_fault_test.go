@@ -39,11 +39,10 @@ func TestReplaceADiskHowTo(t *testing.T) {
 			block = block[len(m[0]):]
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + block + "```\n"}) {
-			if len(step.Patterns) == 0 {
-				f.Succeed(strings.Replace(step.Command, "--wait", "--wait --timeout 5m", 1))
-			}
-			for _, p := range step.Patterns {
-				f.Eventually(step.Command, p)
+			if step.Command == "status" {
+				f.Await(step)
+			} else {
+				f.Type(step)
 			}
 		}
 	}

@@ -51,10 +51,7 @@ func TestEncryptDisksHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitNotFound, "", "disk encryption rotate --yes", "there is no quorum")
 
 	for _, step := range clitest.ConsoleSteps(page) {
-		command, _, redirected := strings.Cut(step.Command, " > ")
-		if redirected {
-			step.Patterns = []string{`"recovery":`}
-		}
+		command := step.Command
 		switch {
 		case strings.HasPrefix(command, "machine label web4"):
 			f.Succeed("module add --wait --timeout 5m " + f.WriteFile("data.yaml", encryptedDataModule))
@@ -72,7 +69,9 @@ func TestEncryptDisksHowTo(t *testing.T) {
 			f.Eventually("status", "margin 0")
 			f.Expect(cmdutil.ExitConflict, "", "disk encryption abort", "not preparing")
 		}
-		f.Succeed(strings.ReplaceAll(command, "--wait", "--wait --timeout 5m"), step.Patterns...)
+		if out := f.Type(step); strings.Contains(command, " > ") && !strings.Contains(out, `"recovery":`) {
+			t.Errorf("muster %s wrote no certificate:\n%s", command, out)
+		}
 	}
 	f.Succeed("disk encryption status --wait --timeout 5m", `policy +off: `, `web1 +unlocked +- `)
 

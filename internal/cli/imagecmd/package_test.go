@@ -50,9 +50,9 @@ func TestUpgradeAgentsHowTo(t *testing.T) {
 	}
 	f.Expect(cmdutil.ExitNotFound, "", "image agent rm 1.0.0 --yes", "no package of version 1.0.0")
 
-	module := f.WriteFile("agent.yaml", strings.Replace(page.Blocks("yaml")[0], "30s", "0s", 1))
+	f.WriteFile("agent.yaml", strings.Replace(page.Blocks("yaml")[0], "30s", "0s", 1))
 	for _, step := range clitest.ConsoleSteps(page) {
-		f.Expect(step.Code, "", strings.NewReplacer("agent.yaml", module, " dist", " "+dist).Replace(step.Command), step.Patterns...)
+		f.Type(step)
 	}
 	f.Expect(cmdutil.ExitNotFound, "", "image agent rm 1.1.0 --yes", "no package of version 1.1.0")
 }

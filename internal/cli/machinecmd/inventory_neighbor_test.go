@@ -14,7 +14,5 @@ func TestSwitchPortsBeforeApproval(t *testing.T) {
 	if len(steps) == 0 {
 		t.Fatal("the page has no example")
 	}
-	for _, pattern := range steps[0].Patterns {
-		f.Eventually(steps[0].Command, pattern)
-	}
+	f.Await(steps[0])
 }

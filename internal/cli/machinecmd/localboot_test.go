@@ -37,9 +37,9 @@ func TestBootWithoutTheBooterHowTo(t *testing.T) {
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: block}) {
 			if strings.HasPrefix(step.Command, "machine show") {
-				f.Eventually(step.Command, step.Patterns[0])
+				f.Await(step)
 			} else {
-				f.Expect(step.Code, "", strings.Replace(step.Command, "--wait", "--wait --timeout 5m", 1), step.Patterns...)
+				f.Type(step)
 			}
 		}
 	}

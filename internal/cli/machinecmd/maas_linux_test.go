@@ -94,11 +94,12 @@ func TestComingFromMAAS(t *testing.T) {
 	const inService = `web1 +SIM00001 +in_service .* connected`
 	for _, step := range clitest.ConsoleSteps(page) {
 		is := func(text string) bool { return strings.Contains(step.Command, text) }
-		answer := "SIM00001\n"
+		step.Input = "SIM00001\n"
 		if is("machine bmc confirm") {
-			answer = "y\n"
+			step.Input = "y\n"
 		}
-		output := f.Expect(step.Code, answer, local.Replace(step.Command), step.Patterns...)
+		step.Command, step.Output = local.Replace(step.Command), local.Replace(step.Output)
+		output := f.Type(step)
 		switch {
 		case is("auth token issue"):
 			enrollInstalledMachine(f, sim.Hardware(2), "db1", output)

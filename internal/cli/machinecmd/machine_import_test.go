@@ -22,14 +22,8 @@ func TestImportHowTo(t *testing.T) {
 	for line := range strings.Lines(strings.Join(page.Blocks("sh"), "")) {
 		f.Succeed(inTempDir.Replace(strings.TrimPrefix(line, "muster ")))
 	}
-	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
-		command, want, _ := strings.Cut(step, "\n")
-		code, stdout, stderr := f.Run("", inTempDir.Replace(command))
-		for line := range strings.Lines(want) {
-			if code != cmdutil.ExitOK || !strings.Contains(stdout+stderr, strings.TrimSpace(line)) {
-				t.Errorf("muster %s: exit code %d, no line %q in\n%s%s", command, code, line, stdout, stderr)
-			}
-		}
+	for _, step := range clitest.ConsoleSteps(page) {
+		f.Type(step)
 	}
 	f.Succeed("machine show app1", `7XK1Q93`, `rack=Rack-12`)
 	f.Succeed("machine show cache1", `9ZT4R11`, `24:6e:96:aa:bb:21`, `site=North-Hall`)

@@ -23,13 +23,11 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 	f.Succeed("machine bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
 
 	for _, step := range clitest.ConsoleSteps(page) {
-		command := strings.NewReplacer("--wait", "--wait --timeout 5m", `"mainboard failure"`, "failure", `"pulled both power cords"`, "unplugged", `"end of lease"`, "lease").Replace(step.Command)
-		serial := ""
-		if _, rest, found := strings.Cut(command, " web"); found {
-			serial = "SIM0000" + rest[:1] + "\n"
+		if _, rest, found := strings.Cut(step.Command, " web"); found {
+			step.Input = "SIM0000" + rest[:1] + "\n"
 		}
-		f.Expect(step.Code, serial, command, step.Patterns...)
-		if strings.HasPrefix(command, "machine remove web1") {
+		f.Type(step)
+		if strings.HasPrefix(step.Command, "machine remove web1") {
 			f.Eventually("machine show web1", "decommissioned")
 		}
 	}

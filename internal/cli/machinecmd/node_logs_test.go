@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"io"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -27,8 +26,7 @@ func (w interruptingWriter) Write(b []byte) (int, error) {
 	return w.Writer.Write(b)
 }
 
-// TestReadLogsHowTo runs the console blocks of the guide. Each line of output that they
-// show must be printed, where "..." matches anything.
+// TestReadLogsHowTo runs the console blocks of the guide.
 func TestReadLogsHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/read-logs.md")
@@ -38,22 +36,19 @@ func TestReadLogsHowTo(t *testing.T) {
 	f.AddNode("SIM00001", "web1")
 	f.Succeed("module add " + f.WriteFile("web.yaml", "module: web\nplace: {replicas: 1}\nhealth: {port: 8080}\nresources:\n- service: {name: web}\n"))
 	f.Eventually("module placements web-1", "last log lines")
-	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
-		command, output, _ := strings.Cut(step, "\n")
-		var patterns []string
-		for line := range strings.Lines(output) {
-			patterns = append(patterns, "(?m)^"+strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSuffix(line, "\n")), `\.\.\.`, ".*")+"$")
-		}
-		if !strings.Contains(command, "--follow") {
-			f.Succeed(command, patterns...)
+	for _, step := range clitest.ConsoleSteps(page) {
+		step.Varying = []string{`(\d+\.\d\d,? ){3}`} // the load
+		if !strings.Contains(step.Command, "--follow") {
+			f.Type(step)
 			continue
 		}
 		var out bytes.Buffer
 		ctx, interrupt := context.WithTimeout(t.Context(), testbed.Patience)
 		e := f.NewEnv("")
 		e.Stdout, e.Stderr = interruptingWriter{&out, interrupt}, &out
-		if code := cli.Run(ctx, e, strings.Fields(command)); code != cmdutil.ExitOK || !regexp.MustCompile(patterns[0]).Match(out.Bytes()) {
-			t.Errorf("muster %s: exit code %d\n%s", command, code, &out)
+		code := cli.Run(ctx, e, strings.Fields(step.Command))
+		if err := step.Compare(out.String()); code != cmdutil.ExitOK || err != nil {
+			t.Errorf("muster %s: exit code %d: %v", step.Command, code, err)
 		}
 		interrupt()
 	}

@@ -44,7 +44,7 @@ func TestApproveRackHowTo(t *testing.T) {
 	dryRun := f.Succeed(clitest.ConsoleSteps(testbed.Page{Text: text})[0].Command)
 	text = reviewDigest.ReplaceAllString(text, reviewDigest.FindString(dryRun)) // it differs with every boot
 	for _, step := range clitest.ConsoleSteps(testbed.Page{Text: text}) {
-		f.Succeed(strings.Replace(step.Command, " --wait", clitest.Wait, 1), step.Patterns...)
+		f.Type(step)
 	}
 	f.Succeed("machine show r1-n05", "SIM00009", "rack=r1", "role=compute")
 

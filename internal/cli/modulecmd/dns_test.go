@@ -14,15 +14,14 @@ func TestDiscoverServicesHowTo(t *testing.T) {
 	f.Succeed("rollout budget set --min-healthy 0s")
 	text := page.Blocks("yaml")[0]
 	for _, step := range clitest.ConsoleSteps(page) {
-		command := step.Command
-		if strings.HasPrefix(command, "module add web.yaml") {
-			command = strings.Replace(command, "web.yaml", f.WriteFile("web.yaml", text), 1)
+		switch {
+		case step.Command == "rollout plan" || strings.HasPrefix(step.Command, "module placements"):
+			f.Await(step)
+			continue
+		case strings.HasPrefix(step.Command, "module add web.yaml"):
+			f.WriteFile("web.yaml", text)
 			text = strings.Replace(text, "1.26", "1.27", 1)
 		}
-		if command == "rollout plan" || strings.HasPrefix(command, "module placements") {
-			f.Eventually(command, step.Patterns[len(step.Patterns)-1])
-			continue
-		}
-		f.Expect(step.Code, "", command, step.Patterns...)
+		f.Type(step)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/testbed"
 )
 
 // TestVirtualMachinesHowTo runs the console blocks of the guide against simulated hypervisors.
@@ -23,12 +24,21 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 	f.Shell(strings.NewReplacer("muster module init", "(muster module init --checksum "+strings.Repeat("a", 64),
 		" | ", "; echo 'rollout: {min_healthy: 0s}') | ").Replace(page.Blocks("sh")[0]))
 	f.Eventually("rollout ls mail", "completed")
+	// Simulated nodes have no sshd, and simulated guests no operating system.
+	f.WriteFile("ssh", "#!/bin/sh\necho \"$*\"\n")
+	logins := f.Shell("chmod +x ssh\n" + strings.Join(page.Blocks("sh")[1:], ""))
+	if want := `-l root 127.77.0.1 virsh domiflist mail-1
+debian@192.0.2.57
+-l root 127.77.0.1 -t virsh console mail-1
+`; testbed.CompareOutput(want, logins) != nil {
+		t.Errorf("ssh was run with:\n%swant:\n%s", logins, want)
+	}
 	for _, step := range clitest.ConsoleSteps(page) {
-		command := strings.NewReplacer("--wait", "--wait --timeout 5m", `"burned out"`, "fire").Replace(step.Command)
-		if command == "status" {
-			f.Eventually(command, "was lost") // a reader is slower than the planner
+		if step.Command == "status" {
+			f.Await(step)
+		} else {
+			f.Type(step)
 		}
-		f.Expect(step.Code, "", command, step.Patterns...)
 	}
 	f.Succeed("status -o json", `"kind": "guest_lost",\s+"severity": "critical"`)
 	f.Succeed("audit ls", `(?s)migration_preparing.*migration_copying.*migration_completed|migration_completed.*migration_copying.*migration_preparing`)

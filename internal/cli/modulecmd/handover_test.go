@@ -1,7 +1,6 @@
 package modulecmd_test
 
 import (
-	"regexp"
 	"strings"
 	"testing"
 
@@ -13,15 +12,14 @@ func TestEvacuationHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/evacuate-data.md")
 	f := clitest.StartNodes(t, 1)
-	file := f.WriteFile("relay.yaml", page.Blocks("yaml")[0])
-	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
-		command, output, _ := strings.Cut(strings.TrimSpace(step), "\n")
-		if output == "" {
-			f.Succeed(strings.Replace(command, "relay.yaml", file, 1))
+	f.WriteFile("relay.yaml", page.Blocks("yaml")[0])
+	for _, step := range clitest.ConsoleSteps(page) {
+		if step.Output == "" {
+			f.Type(step)
 			continue
 		}
-		f.Eventually(command, "(?m)^"+strings.ReplaceAll(regexp.QuoteMeta(output), `\.\.\.`, ".*")+"$")
-		if strings.HasPrefix(command, "machine show") {
+		f.Await(step)
+		if strings.HasPrefix(step.Command, "machine show") {
 			f.Succeed("module placements", `(?m)^relay-\w+: evacuating: \d+% of the data has moved$`)
 		}
 	}

@@ -13,9 +13,9 @@ func TestNetworksHowTo(t *testing.T) {
 	t.Parallel()
 	page, f := clitest.ReadPage(t, "how-to/configure-networks.md"), clitest.StartNodes(t, 3)
 	f.Succeed("rollout budget set --min-healthy 0s")
-	file := f.WriteFile("network.yaml", page.Blocks("yaml")[0])
+	f.WriteFile("network.yaml", page.Blocks("yaml")[0])
 	for _, step := range clitest.ConsoleSteps(page) {
-		f.Expect(step.Code, "", strings.Replace(step.Command, "network.yaml", file, 1), step.Patterns...)
+		f.Type(step)
 	}
 	f.Succeed("machine config show web2 --all --output json", `10\.20\.0\.12/24`, `fd00:20::12/64`)
 	f.Succeed("machine label web2 host=13")

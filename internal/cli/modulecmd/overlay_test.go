@@ -15,11 +15,11 @@ func TestWireGuardHowTo(t *testing.T) {
 	for _, step := range clitest.ConsoleSteps(page) {
 		switch {
 		case strings.HasPrefix(step.Command, "machine show"):
-			f.Eventually(step.Command, step.Patterns[0])
+			f.Await(step)
 			continue
 		case strings.HasPrefix(step.Command, "machine disable"):
 			f.Succeed("admin blueprint disable --reason test") // the guide promises that this makes no difference
 		}
-		f.Expect(step.Code, "", step.Command, step.Patterns...)
+		f.Type(step)
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -32,52 +31,45 @@ func TestPowerHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "y\n", "machine bmc confirm --selector state=in_service --username admin", "the machine itself reported", "none of the 2 BMCs")
 	_, first := f.Dev.BMC(1)
 	_, second := f.Dev.BMC(2)
-	local := strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.Dev.BMCPasswordFile(), "[y/N] y", "[y/N]")
-	varying := regexp.MustCompile(`[0-9a-f]{64}|\d+[sm] ago|\bnow\b`)
-	normalize := func(s string) string { return strings.Join(strings.Fields(varying.ReplaceAllString(s, "~")), " ") }
-	commands := 0
-	for _, block := range page.Blocks("console") {
-		for _, step := range strings.Split("\n"+local.Replace(block), "\n$ muster ")[1:] {
-			command, want, _ := strings.Cut(step, "\n")
-			code, stdout, stderr := f.Run("y\n", command)
-			if commands++; code != cmdutil.ExitOK || normalize(want) != "..." && normalize(stderr+stdout) != normalize(want) {
-				t.Fatalf("muster %s: exit code %d, output:\n%s%s\nwant:\n%s", command, code, stderr, stdout, want)
+	page.Text = strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.Dev.BMCPasswordFile()).Replace(page.Text)
+	steps := clitest.ConsoleSteps(page)
+	for _, step := range steps {
+		step.Input = "y\n"
+		f.Type(step)
+		switch step.Command {
+		case "machine power status":
+			f.Expect(cmdutil.ExitConflict, "", "machine power off web1 --yes", "not drained", "--now")
+			f.Succeed("machine power off web1 --now --dry-run", "would power off web1")
+			f.Succeed("machine power status web1", `web1 +on .* - +-`)
+		case "machine power cycle web2 --now --reason \"kernel is stuck\" --yes":
+			screen, stdout := io.Pipe()
+			keys, typed := io.Pipe()
+			e, exit := f.NewEnv(""), make(chan int, 1)
+			e.Stdin, e.Stdout, e.Stderr = keys, stdout, t.Output()
+			go func() {
+				exit <- cli.Run(t.Context(), e, []string{"machine", "console", "web2"})
+				stdout.Close()
+				keys.Close()
+			}()
+			io.WriteString(typed, "\r")
+			lines := bufio.NewScanner(screen)
+			for lines.Scan() && !strings.Contains(lines.Text(), "has no shell") {
 			}
-			switch command {
-			case "machine power status":
-				f.Expect(cmdutil.ExitConflict, "", "machine power off web1 --yes", "not drained", "--now")
-				f.Succeed("machine power off web1 --now --dry-run", "would power off web1")
-				f.Succeed("machine power status web1", `web1 +on .* - +-`)
-			case "machine power cycle web2 --now --reason \"kernel is stuck\" --yes":
-				screen, stdout := io.Pipe()
-				keys, typed := io.Pipe()
-				e, exit := f.NewEnv(""), make(chan int, 1)
-				e.Stdin, e.Stdout, e.Stderr = keys, stdout, t.Output()
-				go func() {
-					exit <- cli.Run(t.Context(), e, []string{"machine", "console", "web2"})
-					stdout.Close()
-					keys.Close()
-				}()
-				io.WriteString(typed, "\r")
-				lines := bufio.NewScanner(screen)
-				for lines.Scan() && !strings.Contains(lines.Text(), "has no shell") {
-				}
-				go io.Copy(io.Discard, screen)
-				io.WriteString(typed, "\x1d")
-				if code := <-exit; code != cmdutil.ExitOK {
-					t.Errorf("the serial console exited with %d", code)
-				}
-			case "machine power off web1 --graceful":
-				f.Eventually("machine ls", `web1 .* disconnected`)
-				f.Succeed("machine show web1", `power +off`)
-				f.Succeed("machine explain web1", "is powered off", "muster machine power on")
-			case "machine power on web1":
-				f.Eventually("machine ls", `web1 .* connected`)
+			go io.Copy(io.Discard, screen)
+			io.WriteString(typed, "\x1d")
+			if code := <-exit; code != cmdutil.ExitOK {
+				t.Errorf("the serial console exited with %d", code)
 			}
+		case "machine power off web1 --graceful":
+			f.Eventually("machine ls", `web1 .* disconnected`)
+			f.Succeed("machine show web1", `power +off`)
+			f.Succeed("machine explain web1", "is powered off", "muster machine power on")
+		case "machine power on web1":
+			f.Eventually("machine ls", `web1 .* connected`)
 		}
 	}
-	if commands < 11 {
-		t.Errorf("ran only %d commands", commands)
+	if len(steps) < 11 {
+		t.Errorf("ran only %d commands", len(steps))
 	}
 	password, err := os.ReadFile(f.Dev.BMCPasswordFile())
 	if err != nil {

@@ -1,13 +1,11 @@
 package powercmd_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"os"
 	"reflect"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -52,15 +50,9 @@ func TestSerialConsoleHowTo(t *testing.T) {
 	ipmisim.AddMachine(t, admin, "web1")
 	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
-	for _, step := range strings.Split("\n"+strings.Join(page.Blocks("console"), ""), "\n$ muster ")[1:] {
-		command, want, _ := strings.Cut(step, "\n")
-		var out bytes.Buffer
-		e := f.NewEnv("\x1d")
-		e.Stdout, e.Stderr = &out, &out
-		pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(want)), `\.\.\.`, ".*")
-		if code := cli.Run(ctx, e, strings.Fields(command)); code != cmdutil.ExitOK || !regexp.MustCompile(pattern).Match(out.Bytes()) {
-			t.Errorf("muster %s: exit code %d\n%s", command, code, &out)
-		}
+	for _, step := range clitest.ConsoleSteps(page) {
+		step.Input = "\x1d"
+		f.Type(step)
 	}
 
 	operator, terminal := openTerminal(t)

@@ -3,7 +3,6 @@ package webhookcmd_test
 import (
 	"net/http"
 	"net/http/httptest"
-	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,18 +18,13 @@ func webhookHowTo(t *testing.T) testbed.Page {
 	return page
 }
 
-// TestWebhookHowTo runs the page's commands. In the output shown, three dots stand for any
-// lines, and times, secrets and column widths may differ.
+// TestWebhookHowTo runs the page's commands.
 func TestWebhookHowTo(t *testing.T) {
 	t.Parallel()
 	var status atomic.Int32
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
 	defer receiver.Close()
 	local := strings.NewReplacer("https://ops.example.net", receiver.URL, "ops.example.net", receiver.Listener.Addr().String())
-	varying := regexp.MustCompile(`whsec_\S+|\d+ms|\d+[sm] ago|in \d+s|\b(now|due)\b|\(\d+ failures? in a row\)|pending +\d+`)
-	normalize := func(s string) string {
-		return strings.Join(strings.Fields(varying.ReplaceAllString(s, "~")), " ")
-	}
 	f := clitest.Start(t, 0)
 	commands := 0
 	for _, block := range webhookHowTo(t).Blocks("console") {
@@ -38,16 +32,12 @@ func TestWebhookHowTo(t *testing.T) {
 		if strings.Contains(block, "503") {
 			status.Store(http.StatusServiceUnavailable)
 		}
-		for _, step := range strings.Split("\n"+local.Replace(block), "\n$ muster ")[1:] {
-			command, want, _ := strings.Cut(step, "\n")
-			if commands++; strings.HasPrefix(command, "webhook deliveries") {
-				f.Eventually(command, "503")
+		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + local.Replace(block) + "```\n"}) {
+			if commands++; strings.HasPrefix(step.Command, "webhook deliveries") {
+				f.Eventually(step.Command, "503")
 			}
-			code, stdout, stderr := f.Run("", command)
-			want, partial := strings.CutSuffix(normalize(want), "...")
-			if got := normalize(stderr + stdout); code != cmdutil.ExitOK || got != want && !(partial && strings.HasPrefix(got, want)) {
-				t.Fatalf("muster %s: exit code %d, output:\n%s%s\nwant:\n%s", command, code, stderr, stdout, want)
-			}
+			step.Varying = []string{`\d+ failures? in a row`, `pending +\d+`} // deliveries are retried meanwhile
+			f.Type(step)
 		}
 	}
 	if commands < 8 {
