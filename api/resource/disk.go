@@ -69,6 +69,6 @@ func (k *DataDisk) validate(_ scope, report reportFunc) {
 
 func checkIdentity(identity, field string, report reportFunc) {
 	if kind, which, _ := strings.Cut(identity, " "); kind != "wwn" && kind != "serial" || which == "" || len(identity) > 300 {
-		report(field, "%q must be \"wwn …\" or \"serial …\", as shown by muster inventory", identity)
+		report(field, "%q must be \"wwn …\" or \"serial …\", as shown by muster machine inventory", identity)
 	}
 }

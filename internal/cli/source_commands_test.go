@@ -22,12 +22,15 @@ import (
 const unknown = "$X"
 
 var (
-	// mention matches the word "muster", and what follows it in the same clause.
-	mention = regexp.MustCompile("(?:^|[\\s\"'`(>])(\\w+ )?muster ((?:[^\\n\"'`,;:()|<>#&.\\\\]|\\.\\S)+)")
+	// mention matches the word "muster" with its article, if any, and clause the words that follow it.
+	mention = regexp.MustCompile("(?:^|[\\s\"'`(>])((?:[Aa]|the|another) )?muster ")
+	clause  = regexp.MustCompile("^(?:[^\\n\"'`,;:()|<>#&.\\\\]|\\.\\S)*")
+	// notCommand matches the labels that are part of keys and signatures, and the description of a package.
+	notCommand = regexp.MustCompile(`^(claim codes|machine uuid|erasure marker|audit (1|log|archive)|node agent)`)
+	// advice matches where the rules name a command without "muster": in status items, plans and explanations.
+	advice = regexp.MustCompile(`l\.add\(.*, "|reportAdvice\(.*?Attention\w+, "|\.suggest\("`)
 	// proseWord matches where a sentence goes on after a command.
-	proseWord = regexp.MustCompile(` (and|or|then|to|with|for|if|on|is|--)( .*)?$`)
-	// auxiliary matches the words between "muster" as the subject of a sentence and its verb.
-	auxiliary  = regexp.MustCompile(`^(can|cannot|could|did|does|may|must|will|would|to)$`)
+	proseWord  = regexp.MustCompile(` (and|or|then|to|with|for|if|on|is|--)( .*)?$`)
 	formatVerb = regexp.MustCompile(`%[-+#\d.\[\]]*[a-zA-Z]`)
 	// systemTest matches the files that type commands without "muster", and that "make test" does not run.
 	systemTest = regexp.MustCompile(`^(internal/e2e/|internal/lab/|bench/|cmd/.*_test\.go$)`)
@@ -42,31 +45,34 @@ var (
 // A commandFinder finds muster's command lines in text, where "muster" is also a name.
 type commandFinder struct {
 	paths, names map[string]bool // of all commands
+	nouns        map[string]bool // words that follow "muster" only in a command, now or formerly
 	lines        []string
 }
 
 func newCommandFinder() *commandFinder {
-	f := &commandFinder{paths: map[string]bool{"help": true}, names: map[string]bool{}}
+	f := &commandFinder{paths: map[string]bool{"help": true}, names: map[string]bool{},
+		nouns: map[string]bool{"node": true, "registration": true, "placement": true, "explain": true, "plan": true, "login": true}}
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		f.paths[strings.Join(path, " ")], f.names[c.Name()] = true, true
+		f.nouns[c.Name()] = f.nouns[c.Name()] || c.HasSubCommands()
 	})
 	return f
 }
 
-// addIfCommand also recognizes a command that has been renamed or moved, by the name of a subcommand or by a flag.
-func (f *commandFinder) addIfCommand(line string) {
+// isCommand also recognizes a command that has been renamed or moved, by the name of a subcommand or by a flag.
+func (f *commandFinder) isCommand(line string) bool {
 	words := append(strings.Fields(line), "", "")
 	first, second := words[0], words[1]
-	if f.paths[first] || f.names[first] && (second == "" || second == unknown) ||
-		!auxiliary.MatchString(first) && (f.names[second] && !f.paths[second] || strings.HasPrefix(second, "--")) {
-		f.lines = append(f.lines, line)
-	}
+	return first != "" && (f.paths[first] || f.nouns[first] || f.names[first] && (second == "" || second == unknown) ||
+		slices.Contains([]string{"ls", "show", "rm"}, second) || strings.HasPrefix(second, "--"))
 }
 
 func (f *commandFinder) addMentions(text string) {
-	for _, m := range mention.FindAllStringSubmatch(strings.ReplaceAll(text, "\\\n", " "), -1) {
-		if !slices.Contains([]string{"a ", "A ", "the ", "another "}, m[1]) {
-			f.addIfCommand(proseWord.ReplaceAllString(m[2], ""))
+	text = strings.ReplaceAll(text, "\\\n", " ")
+	for _, m := range mention.FindAllStringSubmatchIndex(text, -1) {
+		line := proseWord.ReplaceAllString(clause.FindString(text[m[1]:]), "")
+		if hasArticle := m[2] >= 0; !hasArticle && f.isCommand(line) && !notCommand.MatchString(line) {
+			f.lines = append(f.lines, line)
 		}
 	}
 }
@@ -84,7 +90,7 @@ func (f *commandFinder) addArguments(function string, args []ast.Expr) {
 	}
 	line := strings.Join(words, " ")
 	if strings.Contains(words[0], " ") || words[0] == "status" { // the others are expected output
-		line = words[0]
+		line, _, _ = strings.Cut(words[0], ";")
 	}
 	fields := append(strings.Fields(line), "", "")
 	switch {
@@ -199,6 +205,9 @@ func TestCommandsInSourceExist(t *testing.T) {
 			return nil
 		}
 		text, err := fs.ReadFile(files, name)
+		if isGo && strings.HasPrefix(name, "internal/domain/") {
+			text = advice.ReplaceAll(text, []byte("${0}muster "))
+		}
 		if !isGo {
 			f.addMentions(string(text))
 		} else if systemTest.MatchString(name) || strings.Contains(string(text), "muster ") {

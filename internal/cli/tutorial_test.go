@@ -27,7 +27,7 @@ func TestSimulatedFleetTutorial(t *testing.T) {
 			f.WriteFile(name, files[0])
 			files = files[1:]
 		}
-		step.Input = "SIM00001\n"
+		step.Input, step.Varying = "SIM00001\n", []string{`cache-\d`} // the demo's nodes join in any order
 		if strings.Contains(step.Command, " ls") || strings.HasPrefix(step.Command, "module placements") || step.Command == "status" {
 			f.Await(step)
 		} else {

@@ -21,6 +21,7 @@ func TestCompareOutput(t *testing.T) {
 		{"2026-12-29 15:56:16 up", "2027-01-01 00:00:00 up", true},
 		{"2026-12-29T15:56:16.5Z", "2027-01-01T00:00:00Z", true},
 		{"2026-12-29T15:56:16Z", "2026-12-29 15:56:16", false},
+		{"14:05:54   54%  wipe", "09:00:00    0%  wipe", true},
 		{"seen 2s ago, for 12ms", "seen now, for 1m30s", true},
 		{"seen 2s ago", "seen never", false},
 		{"3% of 8 CPUs, 58.2 GB free", "100% of 8 CPUs, 1.0 TB free", true},
@@ -44,6 +45,9 @@ func TestCompareOutput(t *testing.T) {
 		{"a\n...\nc", "a\nc", true},
 		{"...\nb\nc\n...", "a\nb\nb\nc\nd", true},
 		{"...\nb\n...\na", "a\nb", false},
+		{"a\ndone", "a\nwaiting for b\nwaiting for c\ndone", true},
+		{"waiting for c\ndone", "waiting for b\nwaiting for c\ndone", true},
+		{"waiting for c\ndone", "waiting for b\ndone", false},
 		{"a ... c", "a b c", false},
 	} {
 		if err := CompareOutput(c.shown, c.printed, `load [\d.]+`); (err == nil) != c.equal {

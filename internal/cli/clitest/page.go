@@ -123,7 +123,7 @@ func (f *Fleet) runStep(s Step) (code int, stdout, screen string) {
 	if redirected {
 		e.Stdout = out
 	}
-	code = cli.Run(f.T.Context(), e, splitCommand(command))
+	code = cli.Run(f.T.Context(), e, splitCommand(strings.ReplaceAll(command, "'", `"`)))
 	if redirected {
 		f.WriteFile(file, out.String())
 	}

@@ -52,6 +52,7 @@ func TestUpgradeAgentsHowTo(t *testing.T) {
 
 	f.WriteFile("agent.yaml", strings.Replace(page.Blocks("yaml")[0], "30s", "0s", 1))
 	for _, step := range clitest.ConsoleSteps(page) {
+		step.Varying = []string{`[\d.]+ M?B`} // the test's packages have a few bytes
 		f.Type(step)
 	}
 	f.Expect(cmdutil.ExitNotFound, "", "image agent rm 1.1.0 --yes", "no package of version 1.1.0")

@@ -89,7 +89,8 @@ func TestComingFromMAAS(t *testing.T) {
 	}
 	const image = "noble-server-cloudimg-amd64.img"
 	_, bmc := f.Dev.BMC(1)
-	local := strings.NewReplacer("8CX2P53", "SIM00001", "S4EVNX0R", "SIM00001-1", "10.0.9.11", bmc, "bmc.password", f.Dev.BMCPasswordFile(),
+	local := strings.NewReplacer("8CX2P53", "SIM00001", "S4EVNX0R", "SIM00001-1", "S4EVNX0T", "SIM00001-2",
+		"10.77.0.100", "127.77.0.1", "10.0.9.11", bmc, "bmc.password", f.Dev.BMCPasswordFile(),
 		image, f.WriteFile(image, string(testbed.CloudDisk(true, "BOOTX64"))), "ada.pub", f.WriteFile("ada.pub", string(ssh.MarshalAuthorizedKey(key))))
 	const inService = `web1 +SIM00001 +in_service .* connected`
 	for _, step := range clitest.ConsoleSteps(page) {
@@ -99,6 +100,9 @@ func TestComingFromMAAS(t *testing.T) {
 			step.Input = "y\n"
 		}
 		step.Command, step.Output = local.Replace(step.Command), local.Replace(step.Output)
+		if is("machine ls") {
+			f.Await(step)
+		}
 		output := f.Type(step)
 		switch {
 		case is("auth token issue"):

@@ -26,6 +26,8 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 		if _, rest, found := strings.Cut(step.Command, " web"); found {
 			step.Input = "SIM0000" + rest[:1] + "\n"
 		}
+		// The BMC may be read before or after the machine is off, and disks approved together are listed in any order.
+		step.Varying = []string{`its BMC reports it off|it was told to power itself off`, `(?m)^web1 +SIM00001-[12]`}
 		f.Type(step)
 		if strings.HasPrefix(step.Command, "machine remove web1") {
 			f.Eventually("machine show web1", "decommissioned")

@@ -40,8 +40,7 @@ func TestApproveRackHowTo(t *testing.T) {
 	_, text, _ := strings.Cut(clitest.ReadPage(t, "how-to/add-many-machines.md").Text, "## Approve a rack")
 	text, _, _ = strings.Cut(text, "\n## ")
 	f := startRack(t, 1, 3, 4, 5, 9)
-	text = strings.ReplaceAll(text, "'", `"`)
-	dryRun := f.Succeed(clitest.ConsoleSteps(testbed.Page{Text: text})[0].Command)
+	dryRun := f.Type(clitest.ConsoleSteps(testbed.Page{Text: text})[0])
 	text = reviewDigest.ReplaceAllString(text, reviewDigest.FindString(dryRun)) // it differs with every boot
 	for _, step := range clitest.ConsoleSteps(testbed.Page{Text: text}) {
 		f.Type(step)

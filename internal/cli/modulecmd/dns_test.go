@@ -14,6 +14,9 @@ func TestDiscoverServicesHowTo(t *testing.T) {
 	f.Succeed("rollout budget set --min-healthy 0s")
 	text := page.Blocks("yaml")[0]
 	for _, step := range clitest.ConsoleSteps(page) {
+		if step.Command == "rollout plan" || strings.Contains(step.Output, "withdrawn") {
+			step.Varying = []string{`web-?\d`} // a slow test sees a later replica leave
+		}
 		switch {
 		case step.Command == "rollout plan" || strings.HasPrefix(step.Command, "module placements"):
 			f.Await(step)

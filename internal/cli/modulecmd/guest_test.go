@@ -34,7 +34,8 @@ debian@192.0.2.57
 		t.Errorf("ssh was run with:\n%swant:\n%s", logins, want)
 	}
 	for _, step := range clitest.ConsoleSteps(page) {
-		if step.Command == "status" {
+		step.Varying = []string{`is copying \(.*`}
+		if step.Command == "status" || strings.HasPrefix(step.Command, "module ") && step.Output != "" {
 			f.Await(step)
 		} else {
 			f.Type(step)

@@ -73,6 +73,9 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 				entries[i] = placementEntry{p, cmdutil.OrZero(p.Status)}
 				entries[i].Status = nil // its fields are at the top level
 			}
+			slices.SortStableFunc(entries, func(p, q placementEntry) int { // web-2 before web-10
+				return cmp.Or(cmp.Compare(p.Module, q.Module), cmp.Compare(len(p.Name), len(q.Name)), cmp.Compare(p.Name, q.Name))
+			})
 			if !a.Structured() {
 				defer PrintLeftBehind(a.Stderr, left)
 			}

@@ -51,7 +51,7 @@ func TestSerialConsoleHowTo(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	for _, step := range clitest.ConsoleSteps(page) {
-		step.Input = "\x1d"
+		step.Input, step.Output = "\x1d", strings.ReplaceAll(step.Output, "10.0.9.11", "127.0.0.1")
 		f.Type(step)
 	}
 

@@ -41,6 +41,11 @@ func TestRollOutHowTo(t *testing.T) {
 		if step.Command == "rollout ls" {
 			f.Eventually(step.Command, "version 1 to 2") // a reader is slower than the planner
 		}
+		// The test's times are so short that a rollout may advance between commands, or fail before the first probe.
+		step.Varying = []string{`not up within .*`}
+		if len(edits) == 1 {
+			step.Varying = []string{`\d/3( updated,)? +\d`}
+		}
 		f.Type(step)
 	}
 	if len(edits) > 0 {

@@ -44,7 +44,7 @@ var repeaters = map[string]repeater{
 	secrets.ActionSetSecret: replaceSecret,
 	"rotate_master_key":     byHand("the old master key is in use; run muster admin master-key rotate"),
 	"adopt_master_key":      byHand("the old master key is in use; run muster admin master-key rotate"),
-	"revoke_member":         byHand("members report it when they connect; check muster quorum show, and repeat the expunge"),
+	"revoke_member":         byHand("members report it when they connect; check muster disk encryption status, and repeat the expunge"),
 
 	"grant": restoreGrant, // gives access, which could otherwise never be revoked
 }
