@@ -28,7 +28,7 @@ var (
 	// notCommand matches the labels that are part of keys and signatures, and the description of a package.
 	notCommand = regexp.MustCompile(`^(claim codes|machine uuid|erasure marker|audit (1|log|archive)|node agent)`)
 	// advice matches where the rules name a command without "muster": in status items, plans and explanations.
-	advice = regexp.MustCompile(`l\.add\(.*, "|reportAdvice\(.*?Attention\w+, "|\.suggest\("`)
+	advice = regexp.MustCompile(`(l\.add\(.*, "|reportAdvice\(.*?Attention\w+, "|\.suggest\(")([a-z])`)
 	// proseWord matches where a sentence goes on after a command.
 	proseWord  = regexp.MustCompile(` (and|or|then|to|with|for|if|on|is|--)( .*)?$`)
 	formatVerb = regexp.MustCompile(`%[-+#\d.\[\]]*[a-zA-Z]`)
@@ -53,8 +53,8 @@ func newCommandFinder() *commandFinder {
 	f := &commandFinder{paths: map[string]bool{"help": true}, names: map[string]bool{},
 		nouns: map[string]bool{"node": true, "registration": true, "placement": true, "explain": true, "plan": true, "login": true}}
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
-		f.paths[strings.Join(path, " ")], f.names[c.Name()] = true, true
-		f.nouns[c.Name()] = f.nouns[c.Name()] || c.HasSubCommands()
+		f.paths[strings.Join(path, " ")], f.names[c.Name()] = true, c.HasParent()
+		f.nouns[c.Name()] = f.nouns[c.Name()] || c.HasParent() && c.HasSubCommands()
 	})
 	return f
 }
@@ -206,7 +206,7 @@ func TestCommandsInSourceExist(t *testing.T) {
 		}
 		text, err := fs.ReadFile(files, name)
 		if isGo && strings.HasPrefix(name, "internal/domain/") {
-			text = advice.ReplaceAll(text, []byte("${0}muster "))
+			text = advice.ReplaceAll(text, []byte("${1}muster $2"))
 		}
 		if !isGo {
 			f.addMentions(string(text))
