@@ -89,16 +89,21 @@ func TestComingFromMAAS(t *testing.T) {
 	}
 	const image = "noble-server-cloudimg-amd64.img"
 	_, bmc := f.Dev.BMC(1)
-	local := strings.NewReplacer("8CX2P53", "SIM00001", "S4EVNX0R", "SIM00001-1", "10.0.9.11", bmc, "bmc.password", f.Dev.BMCPasswordFile(),
+	local := strings.NewReplacer("8CX2P53", "SIM00001", "S4EVNX0R", "SIM00001-1", "S4EVNX0T", "SIM00001-2",
+		"10.77.0.100", "127.77.0.1", "10.0.9.11", bmc, "bmc.password", f.Dev.BMCPasswordFile(),
 		image, f.WriteFile(image, string(testbed.CloudDisk(true, "BOOTX64"))), "ada.pub", f.WriteFile("ada.pub", string(ssh.MarshalAuthorizedKey(key))))
 	const inService = `web1 +SIM00001 +in_service .* connected`
 	for _, step := range clitest.ConsoleSteps(page) {
 		is := func(text string) bool { return strings.Contains(step.Command, text) }
-		answer := "SIM00001\n"
+		step.Input = "SIM00001\n"
 		if is("machine bmc confirm") {
-			answer = "y\n"
+			step.Input = "y\n"
 		}
-		output := f.Expect(step.Code, answer, local.Replace(step.Command), step.Patterns...)
+		step.Command, step.Output = local.Replace(step.Command), local.Replace(step.Output)
+		if is("machine ls") {
+			f.Await(step)
+		}
+		output := f.Type(step)
 		switch {
 		case is("auth token issue"):
 			enrollInstalledMachine(f, sim.Hardware(2), "db1", output)
