@@ -122,6 +122,8 @@ type AttentionItem struct {
 	Machine string `json:"machine,omitempty"`
 	Message string `json:"message"`
 	Command string `json:"command"` // what to run next
+	// Approval is the event that Command raises if it approves the machine: approve or approve_setup.
+	Approval Event `json:"approval,omitempty"`
 }
 
 // An ObjectRef identifies the subject of an attention item.

@@ -58,7 +58,10 @@ func (c *Control) Start() error {
 		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
 		Confine: c.Confinement.Confine,
 	})
-	pages := console.Options{Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import")}
+	pages := console.Options{
+		Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import"),
+		FreeBytes: func() (int64, error) { return freeBytes(c.cfg.Dir) },
+	}
 	s := &server{api: a, console: console.New(a, pages), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.Core.Authority.Config())
 	ctx, quit := context.WithCancel(context.Background())

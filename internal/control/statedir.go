@@ -12,16 +12,22 @@ import (
 // to be ready.
 const minFreeBytes = 1 << 20
 
-// checkFreeSpace returns an error if dir's file system is nearly full.
-func checkFreeSpace(dir string) error {
+// freeBytes returns the space that is left on dir's file system.
+func freeBytes(dir string) (int64, error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(dir, &st); err != nil {
-		return api.Problemf(api.CodeUnavailable, "cannot check the state directory: %v", err)
+		return 0, api.Problemf(api.CodeUnavailable, "cannot check the state directory: %v", err)
 	}
-	if free := uint64(st.Bavail) * uint64(st.Bsize); free < minFreeBytes {
+	return int64(st.Bavail) * int64(st.Bsize), nil
+}
+
+// checkFreeSpace returns an error if dir's file system is nearly full.
+func checkFreeSpace(dir string) error {
+	free, err := freeBytes(dir)
+	if err == nil && free < minFreeBytes {
 		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory is full: %d KiB free", free>>10)
 	}
-	return nil
+	return err
 }
 
 // DefaultDir returns the default state directory: /var/lib/musterd for root and for its

@@ -187,7 +187,10 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 }
 
 func plannerOf(ctx context.Context, f api.Fleet) approval.Planner {
-	return func(uuid string, q api.SetupRequest) (api.SetupPlan, error) { return f.PlanSetup(ctx, uuid, q) }
+	return approval.Planner{
+		Plan:      func(uuid string, q api.SetupRequest) (api.SetupPlan, error) { return f.PlanSetup(ctx, uuid, q) },
+		LiveNodes: func() ([]api.Node, error) { return api.All(ctx, f.Nodes, api.NodeFilter{Live: true}) },
+	}
 }
 
 // planOutput returns where plans are shown. With JSON or YAML output the operator must still see them.

@@ -220,8 +220,7 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 		return confirmed, requireSerials(missing)
 	}
 	fmt.Fprintln(o.Stderr)
-	if machines, disks := review.Empty(); machines > 0 {
-		warning := fmt.Sprintf("%s in %s will be erased. The survey found no data on them.", api.Count(disks, "disk"), api.Count(machines, "machine"))
+	if machines, warning := review.Empty(); machines > 0 {
 		typed, err := o.Prompt(ctx, warning, fmt.Sprintf("Type the number of these machines (%d) to continue, or anything else to cancel: ", machines))
 		if err != nil {
 			return nil, fmt.Errorf("nothing was changed: not confirmed (%w)", err)

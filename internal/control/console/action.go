@@ -14,16 +14,19 @@ import (
 
 // An action is something that an operator can do. The browser shows it as a dialog.
 type action struct {
-	ID         string // last segment of its URL
-	Label      string // text of its button
-	Permission api.Action
-	// FleetWide hides the action from a limited operator who has the permission.
-	FleetWide bool
+	ID    string // last segment of its URL
+	Label string // text of its button
+	// Operation is what the action calls. Its declaration decides who is offered the action.
+	Operation *api.Operation
+	// AlsoNeeds is a permission that the operation requires only for this use of it.
+	AlsoNeeds api.Action
+	// Reason adds an optional reason for the audit log. The equivalent command must accept --reason.
+	Reason bool
 	// Destructive actions are shown in red, and run only if what the dialog displayed is
 	// still true.
 	Destructive bool
-	// DryRun is set if the API operation supports a dry run. The dialog then shows a
-	// refusal or an impact before the operator submits it.
+	// DryRun tries the operation, which must support that, on every change of the input. The dialog
+	// then shows a refusal or an impact before the operator submits it.
 	DryRun bool
 	// Build describes the dialog. It is called when the dialog opens, whenever a field
 	// changes and on submission, and must not change anything itself.
@@ -68,12 +71,13 @@ type dialog struct {
 	IdempotencyKey string
 	Destructive    bool
 	Revision       string
-	Selected       []string // see selectList
+	Selected       string // see selectList
 	Impacts        []api.Impact
 	Error          string
 
-	request *request
-	impact  *api.ImpactPreview // set by previewImpact
+	request  *request
+	commands []string           // the lines of Command, if it has one for each object
+	impact   *api.ImpactPreview // set by previewImpact
 }
 
 // Names of the form fields that every dialog has.
@@ -85,7 +89,7 @@ const (
 	idempotencyField = "idempotency-key"
 )
 
-// fromParam names the action whose dialog led to this one. It takes the same "id".
+// fromParam names the action whose dialog led to this one. It takes the same objects.
 const fromParam = "from"
 
 // confirmedModules returns the modules whose impact the operator accepted, for the Confirm
@@ -98,14 +102,19 @@ func (d *dialog) confirmedModules(ctx context.Context) []string {
 }
 
 func (r *request) deniedReason(a *action) string {
+	unlimited := r.operator.Caller()
+	unlimited.Selector = ""
 	switch {
-	case !r.may(a.Permission):
+	case !a.Operation.Permits(unlimited), a.AlsoNeeds != "" && !r.may(a.AlsoNeeds):
 		return "You are signed in as a " + string(r.operator.Role) + ", who may not do this."
-	case a.FleetWide && r.operator.Selector != "":
+	case !a.Operation.Permits(r.operator.Caller()):
 		return "This concerns the whole fleet, and you are limited to " + r.operator.Selector + "."
 	}
 	return ""
 }
+
+// maxCommandBytes omits the equivalent command of hundreds of objects, which nobody would paste.
+const maxCommandBytes = 16 << 10
 
 // serveAction opens a dialog (GET), updates it after a field has changed (POST with
 // "preview"), or submits it (POST).
@@ -120,12 +129,18 @@ func serveAction(r *request) {
 		d.IdempotencyKey = rand.Text()
 	}
 	if from := r.console.actions[r.query(fromParam)]; from != nil {
-		d.Back = withQuery("/actions/"+from.ID, "id", r.query("id"))
+		d.Back = r.withSelection(from.ID, "")
 	}
 	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
 	err := d.selectList()
 	if err == nil {
 		err = a.Build(r, d)
+	}
+	if a.Reason && (d.Run != nil || len(d.Fields) > 0) {
+		d.offerReason()
+	}
+	if len(d.Command) > maxCommandBytes {
+		d.Command = ""
 	}
 	if err != nil {
 		d.Run = nil

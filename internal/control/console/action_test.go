@@ -127,3 +127,29 @@ func TestDialogs(t *testing.T) {
 		t.Errorf("%d keys were created (%v):\n%s\n%s", len(keys), err, textOf(first.root), textOf(second.root))
 	}
 }
+
+func TestReasonsAreAudited(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 235, dev.Config{Machines: 1, Auto: true})
+	admin, maintainer := f.signIn(f.URL(), "ada", api.Admin), f.signIn(f.URL(), "max", api.Maintainer)
+	m := f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	for _, c := range []struct {
+		v            *visitor
+		path, reason string
+	}{
+		{maintainer, "/actions/node-drain?id=" + m.ID, "new fan"},
+		{admin, "/actions/module-add", "first try"},
+		{admin, "/actions/module-rm?name=web", "not needed"},
+	} {
+		opened := c.v.get(c.path)
+		shown := c.v.post(c.path, opened.form("reason", c.reason, "preview", "true",
+			"definition", "module: web\nplace: {replicas: 1}\nresources:\n- service: {name: web}\n"))
+		if opened.element("field-force") != nil || !strings.Contains(equivalentCommand(shown), "--reason='"+c.reason+"'") {
+			t.Errorf("%s offers an override, or its command has no reason:\n%s", c.path, textOf(shown.root))
+		}
+		r := c.v.post(c.path, shown.form())
+		if found, err := f.admin.Audit(t.Context(), api.AuditFilter{Search: c.reason}); err != nil || len(found.Items) == 0 {
+			t.Errorf("%s: the reason was not recorded: %v\n%s", c.path, err, textOf(r.root))
+		}
+	}
+}

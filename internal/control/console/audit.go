@@ -136,7 +136,7 @@ func auditSubject(e api.AuditEntry) value {
 }
 
 var auditActions = []*action{{
-	ID: "audit-entry", Label: "View details", Permission: api.ActAuditRead,
+	ID: "audit-entry", Label: "View details", Operation: api.OpAudit,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Subject, d.ReadOnly, d.Wide = "Audit entry", r.query("seq"), true, true
 		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // no entry has the number 0
@@ -156,7 +156,7 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-verify", Label: "Verify the chain", Permission: api.ActAuditRead, FleetWide: true,
+	ID: "audit-verify", Label: "Verify the chain", Operation: api.OpVerifyAudit,
 	Build: func(r *request, d *dialog) error {
 		saved := d.textarea(field{Name: "checkpoint", Label: "Saved checkpoint", Help: "Optional. The log must still contain its entry."})
 		d.Submit, d.Command = "Verify", command("audit", "verify")
@@ -179,7 +179,7 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-checkpoint", Label: "Get a checkpoint", Permission: api.ActAuditRead, FleetWide: true,
+	ID: "audit-checkpoint", Label: "Get a checkpoint", Operation: api.OpAuditCheckpoint,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.ReadOnly, d.Wide, d.Command = "Signed checkpoint", true, true, command("audit", "checkpoint")
 		d.Text = "Keep the checkpoint and the key where the administrators of muster cannot change them. Later, they show whether the log was truncated or rewritten."

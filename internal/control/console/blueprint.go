@@ -135,7 +135,7 @@ func blueprintNodesTab(r *request, p *page, b api.BlueprintDetail) error {
 }
 
 var blueprintActions = []*action{{
-	ID: "blueprint-set", Label: "Roll back to this blueprint", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID: "blueprint-set", Label: "Roll back to this blueprint", Operation: api.OpSetTarget, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		b, err := r.api.Blueprint(r.ctx, r.query("number"))
 		if err != nil {
@@ -163,7 +163,7 @@ var blueprintActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "planning-pause", Label: "Pause planning", Permission: api.ActPlanChange,
+	ID: "planning-pause", Label: "Pause planning", Operation: api.OpSetPlanning,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The control plane keeps applying the current target. Rollouts do not advance, and placements on a node that fails are not replaced."
 		reason := d.auditReason(true)
@@ -174,7 +174,7 @@ var blueprintActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "planning-resume", Label: "Resume planning", Permission: api.ActPlanChange,
+	ID: "planning-resume", Label: "Resume planning", Operation: api.OpSetPlanning,
 	Build: func(r *request, d *dialog) error {
 		plan, err := r.api.Plan(r.ctx, api.WhatIf{})
 		if err != nil {
@@ -189,7 +189,7 @@ var blueprintActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "blueprint-prune", Label: "Delete old blueprints", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID: "blueprint-prune", Label: "Delete old blueprints", Operation: api.OpPruneBlueprints, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "You can no longer compare with or roll back to a deleted blueprint. Automatic pruning keeps about 1,000."
 		keep := d.optionalNumber(field{Name: "keep", Label: "Blueprints to keep besides the target", Value: "100", Required: true})

@@ -69,7 +69,7 @@ func stagingTable(r *request, digest string) (*table, error) {
 }
 
 var booterActions = []*action{{
-	ID: "booter-token", Label: "Add booter", Permission: api.ActKeyManage,
+	ID: "booter-token", Label: "Add booter", Operation: api.OpIssueBooterToken,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Text = "Add a booter", "This issues a token with which one server joins as a booter."
 		d.Command = command("boot", "booter", "token")
@@ -83,7 +83,7 @@ var booterActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "booter-rm", Label: "Remove booter", Permission: api.ActBooterRemove, Destructive: true, DryRun: true,
+	ID: "booter-rm", Label: "Remove booter", Operation: api.OpRemoveBooter, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
 		d.Text = "For a booter that is permanently gone. Machines that were connected to it are marked disconnected, and their approvals are canceled unless setup has started."

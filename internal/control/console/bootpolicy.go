@@ -127,7 +127,7 @@ func quotaTable(r *request) (*table, error) {
 // must replace the policy's slices and maps instead of changing them. It returns the flags
 // of "muster boot policy set".
 func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
-	a.Permission = cmp.Or(a.Permission, api.ActPolicyChange)
+	a.Operation = api.OpSetBootPolicy
 	a.Build = func(r *request, d *dialog) error {
 		was, err := r.api.BootPolicy(r.ctx)
 		if err != nil {
@@ -219,8 +219,8 @@ var bootPolicyActions = []*action{
 		}
 		return []string{option("rm-network", d.Subject)}
 	}),
-	policyAction(action{ID: "policy-ssh-key", Label: "Add SSH key", Permission: api.ActRootPassword}, addSSHKeys),
-	policyAction(action{ID: "policy-ssh-key-rm", Label: "Remove SSH key", Permission: api.ActRootPassword, Destructive: true}, removeSSHKey),
+	policyAction(action{ID: "policy-ssh-key", Label: "Add SSH key", AlsoNeeds: api.ActRootPassword}, addSSHKeys),
+	policyAction(action{ID: "policy-ssh-key-rm", Label: "Remove SSH key", AlsoNeeds: api.ActRootPassword, Destructive: true}, removeSSHKey),
 	policyAction(action{ID: "policy-quirk", Label: "Add quirk"}, editQuirk),
 	policyAction(action{ID: "policy-quirk-rm", Label: "Remove quirk", Destructive: true}, removeQuirk),
 	policyImageAction("enrollment", "New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.", func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage }),

@@ -110,11 +110,14 @@ func machineNetworkTab(r *request, p *page, m api.MachineDetail) error {
 
 // bootAction returns an action on the boot records that the parameter "id" names.
 func bootAction(a action, build func(r *request, d *dialog, s selection[api.BootRecord])) *action {
-	a.Permission = api.ActBootChange
+	a.Operation = cmp.Or(a.Operation, api.OpSetBootRecord)
 	a.Build = func(r *request, d *dialog) error {
-		find := func(r *request, mac string) (api.BootRecord, error) { return r.api.BootRecord(r.ctx, mac) }
-		s, err := loadSelection(d, "boot record", find, func(b api.BootRecord) string { return b.MAC }, nil)
-		if err == nil {
+		mac := func(b api.BootRecord) string { return b.MAC }
+		s, err := loadSelection(d, source[api.BootRecord]{
+			noun: "boot record", id: mac, name: mac, all: api.Each(r.ctx, r.api.BootRecords, api.BootFilter{}),
+			find: func(mac string) (api.BootRecord, error) { return r.api.BootRecord(r.ctx, mac) },
+		})
+		if err == nil && len(s.items) > 0 {
 			build(r, d, s)
 		}
 		return err
@@ -130,7 +133,7 @@ func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, f
 }
 
 var bootRecordActions = []*action{
-	bootAction(action{ID: "boot-enable", Label: "Enable", DryRun: true}, func(r *request, d *dialog, s selection[api.BootRecord]) {
+	bootAction(action{ID: "boot-enable", Label: "Enable", Operation: api.OpTransitionBootRecord, DryRun: true}, func(r *request, d *dialog, s selection[api.BootRecord]) {
 		d.Text = "A node is served its own image again. Any other machine gets an address and the enrollment image, even if the " +
 			"boot policy does not admit it. Its disks are not changed until you approve its setup."
 		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", "enable", b.MAC} })
@@ -138,7 +141,7 @@ var bootRecordActions = []*action{
 			return errorOf(lifecycle.Enable(b, func(e api.Event) (api.BootRecord, error) { return r.api.TransitionBootRecord(ctx, b.MAC, e) }))
 		})
 	}),
-	bootAction(action{ID: "boot-decommission", Label: "Disable", DryRun: true, Destructive: true}, func(r *request, d *dialog, s selection[api.BootRecord]) {
+	bootAction(action{ID: "boot-decommission", Label: "Disable", Operation: api.OpTransitionBootRecord, Reason: true, DryRun: true, Destructive: true}, func(r *request, d *dialog, s selection[api.BootRecord]) {
 		d.Text = "Booters stop serving this network adapter, except in rescue mode. A machine that depends on network boot will not start again."
 		if b := s.items[0]; len(s.items) == 1 {
 			d.Details = []component{facts{{"State", badge(b.State)}, {"Machine", text(bootRecordMachine(b).Text)}, {"Address", mono(b.Address)}}}
@@ -187,7 +190,7 @@ var bootRecordActions = []*action{
 		setBootChange(s, "Changed the UUID of", api.BootChange{AssignedUUID: &uuid}, "--uuid="+uuid)
 	}),
 	{
-		ID: "boot-explain", Label: "Explain a MAC address", Permission: api.ActBootRead,
+		ID: "boot-explain", Label: "Explain a MAC address", Operation: api.OpExplainBoot,
 		Build: func(_ *request, d *dialog) error {
 			d.Submit, d.Text = "Explain", "Find out why a machine does or does not boot, even if no booter has seen it."
 			mac, err := api.ParseMAC(d.text(field{Name: "mac", Label: "MAC address", Placeholder: "52:54:00:77:00:01"}))

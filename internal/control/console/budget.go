@@ -68,7 +68,7 @@ func (d *dialog) warnOfUnlabeledNodes(label string) error {
 }
 
 var budgetActions = []*action{{
-	ID: "budget-set", Label: "Change budget", Permission: api.ActPlanChange,
+	ID: "budget-set", Label: "Change budget", Operation: api.OpSetBudget,
 	Build: func(r *request, d *dialog) error {
 		b, err := r.api.Budget(r.ctx)
 		if err != nil {

@@ -35,7 +35,7 @@ func caPage(r *request) (*page, error) {
 }
 
 var caActions = []*action{{
-	ID: "ca-rotate", Label: "Rotate CA", Permission: api.ActCARotate,
+	ID: "ca-rotate", Label: "Rotate CA", Operation: api.OpRotateCA,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "This adds a new CA. Agents, booters and the CLI learn it on their own, and nodes get new certificates. The old CA stays valid until you retire it."
 		d.Command, d.Done = command("admin", "ca", "rotate"), "Added a new CA"
@@ -43,7 +43,7 @@ var caActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "ca-retire", Label: "Retire old CA", Permission: api.ActCARotate, Destructive: true, DryRun: true,
+	ID: "ca-retire", Label: "Retire old CA", Operation: api.OpRetireCA, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "Its node certificates are refused from now on, and programs that trust only the old CA can no longer connect. This cannot be undone."
 		force := d.checkbox(field{Name: "force", Label: "Retire it even if nodes, booters or tokens still need it",

@@ -45,7 +45,7 @@ func claimedObject(c api.Claim) value {
 }
 
 var claimActions = []*action{{
-	ID: "claim-break", Label: "Break claim", Permission: api.ActClaimBreak, Destructive: true, DryRun: true,
+	ID: "claim-break", Label: "Break claim", Operation: api.OpBreakClaim, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		c, err := r.api.Claim(r.ctx, r.query("id"), api.ClaimWait{})
 		if err != nil {

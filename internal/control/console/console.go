@@ -34,6 +34,8 @@ type Options struct {
 	Now func() time.Time // default time.Now
 	// ImportDir holds the files of an image while it is imported. The console creates and deletes it.
 	ImportDir string
+	// FreeBytes returns the space that is left for ImportDir and for stored images. Without it, there is none.
+	FreeBytes func() (int64, error)
 }
 
 // A Console is the HTTP handler of the web console. Create it with New.
@@ -43,9 +45,11 @@ type Console struct {
 	now       func() time.Time
 	mux       *http.ServeMux
 	origins   *http.CrossOriginProtection
+	pages     map[string]route
 	actions   map[string]*action
 	links     signInLinks
 	importDir string
+	freeBytes func() (int64, error)
 	importing atomic.Bool               // one import at a time bounds disk space and CPU time
 	templates func() *template.Template // parsed on first use
 }
@@ -59,7 +63,10 @@ func New(apiHandler http.Handler, o Options) *Console {
 	if c.now == nil {
 		c.now = time.Now
 	}
-	c.importDir = o.ImportDir
+	c.pages, c.importDir, c.freeBytes = allPages(), o.ImportDir, o.FreeBytes
+	if c.freeBytes == nil {
+		c.freeBytes = func() (int64, error) { return 0, nil }
+	}
 	if err := os.RemoveAll(c.importDir); err != nil {
 		c.log.Warn("cannot delete the files of an interrupted image import", "error", err)
 	}
@@ -67,8 +74,8 @@ func New(apiHandler http.Handler, o Options) *Console {
 	for _, a := range allActions() {
 		c.actions[a.ID] = a
 	}
-	for pattern, p := range allPages() {
-		c.mux.Handle("GET "+pattern, c.withSession(servePage(p)))
+	for pattern, p := range c.pages {
+		c.mux.Handle("GET "+pattern, c.withSession(servePage(p.build)))
 	}
 	c.mux.Handle("GET /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("POST /actions/{action}", c.withSession(serveAction))

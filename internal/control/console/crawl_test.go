@@ -119,13 +119,19 @@ func poison(key string, v any) any {
 // intact, so that links to the objects work.
 var linkedNames = []string{"cache", "ntp", "orders-db", "storefront", "simulated-1", "alerts"}
 
+// newProxy returns the fleet's API as a handler, for a console that a test configures.
+func (f *fleet) newProxy() *httputil.ReverseProxy {
+	target, err := url.Parse(f.URL())
+	check(f.t, err)
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.Transport = f.transport
+	return proxy
+}
+
 // newHostileConsole returns the URL of a console whose API responses are poisoned, as if
 // the control plane validated nothing that machines report.
 func newHostileConsole(t *testing.T, f *fleet) string {
-	target, err := url.Parse(f.URL())
-	check(t, err)
-	proxy := httputil.NewSingleHostReverseProxy(target)
-	proxy.Transport = f.transport
+	proxy := f.newProxy()
 	proxy.ModifyResponse = func(r *http.Response) error {
 		var body any
 		d := json.NewDecoder(r.Body)
@@ -306,9 +312,20 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 	})
 
+	t.Run("the overview offers each kind of approval", func(t *testing.T) {
+		for _, action := range []string{"approve-machine", "approve-setup"} {
+			if !strings.Contains(admin.get("/?attention=more").body, "/actions/"+action+"?id=") {
+				t.Errorf("no button leads to %s", action)
+			}
+		}
+	})
+
 	t.Run("commands are valid, and previews change nothing", func(t *testing.T) {
 		for _, id := range actions {
 			r := admin.get(found.dialogs[id])
+			if r.element("field-reason") != nil {
+				r = admin.post(found.dialogs[id], r.form("reason", "a reason", "preview", "true"))
+			}
 			if line := equivalentCommand(r); line != "" {
 				checkCommand(t, id, line)
 			} else if submit := r.element("dialog-submit"); submit != nil {

@@ -128,7 +128,7 @@ func formatDeclaration(d resource.Declaration) string {
 }
 
 var declarationActions = []machineAction{{
-	action:  action{ID: "node-declare", Label: "Edit declaration", Permission: api.ActDeclare, DryRun: true},
+	action:  action{ID: "node-declare", Label: "Edit declaration", Operation: api.OpDeclare, Reason: true, DryRun: true},
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		current, err := r.api.Declaration(r.ctx, m.NodeID)
@@ -153,7 +153,7 @@ var declarationActions = []machineAction{{
 		return nil
 	},
 }, {
-	action:  action{ID: "node-resolve", Label: "Resolve conflict", Permission: api.ActDeclare},
+	action:  action{ID: "node-resolve", Label: "Resolve conflict", Operation: api.OpResolveConflict},
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref"))}

@@ -10,27 +10,31 @@ import (
 )
 
 var diskActions = []*action{
-	{ID: "disk-adopt", Label: "Adopt", Permission: api.ActNodeChange, Build: buildDiskAdopt},
-	{ID: "disk-replace", Label: "Replace", Permission: api.ActNodeChange, Destructive: true, DryRun: true, Build: buildDiskReplace},
+	{ID: "disk-adopt", Label: "Adopt", Operation: api.OpAdoptDisk, Build: buildDiskAdopt},
+	{ID: "disk-replace", Label: "Replace", Operation: api.OpReplaceDisk, Destructive: true, DryRun: true, Build: buildDiskReplace},
 	{
-		ID: "disk-label", Label: "Edit labels", Permission: api.ActNodeChange, DryRun: true,
+		ID: "disk-label", Label: "Edit labels", Operation: api.OpLabelDisks, Reason: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			s, err := selectedDisks(d)
-			if err != nil {
+			if err != nil || len(s.items) == 0 {
 				return err
+			}
+			var ids []string
+			for _, k := range s.items {
+				ids = append(ids, k.ID)
 			}
 			d.Text = "Modules select disks by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", k.ID}, args...) })
-			d.previewImpact(api.WhatIf{Disks: s.ids, Labels: api.BulkLabelChange{IDs: s.ids, LabelChange: change}.ByID()})
+			d.previewImpact(api.WhatIf{Disks: ids, Labels: api.BulkLabelChange{IDs: ids, LabelChange: change}.ByID()})
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
-				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: s.ids, LabelChange: change}))
+				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: ids, LabelChange: change}))
 			}
 			return nil
 		},
 	}, {
-		ID: "disk-keep", Label: "Cancel removal", Permission: api.ActNodeChange, DryRun: true,
+		ID: "disk-keep", Label: "Cancel removal", Operation: api.OpTransitionDisk, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			s, err := selectedDisks(d)
 			if err != nil {
@@ -44,7 +48,7 @@ var diskActions = []*action{
 			return nil
 		},
 	}, {
-		ID: "disk-explain", Label: "Explain", Permission: api.ActPlanRead,
+		ID: "disk-explain", Label: "Explain", Operation: api.OpExplain,
 		Build: func(r *request, d *dialog) error {
 			k, err := diskSubject(d)
 			if d.ReadOnly = true; err != nil {
@@ -55,18 +59,21 @@ var diskActions = []*action{
 			return err
 		},
 	}, {
-		ID: "disk-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true,
+		ID: "disk-remove", Label: "Remove from the fleet", Operation: api.OpTransitionDisk, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			k, err := diskSubject(d)
 			if err != nil {
 				return err
 			}
 			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel."
+			reason := d.auditReason(false)
 			if wantsErasure(d) {
-				return buildRemovalWithErasure(d, k, lifecycle.RemoveDisk, reasonInput{})
+				return buildRemovalWithErasure(d, k, lifecycle.RemoveDisk, reason)
 			}
-			d.Command, d.Done = command("disk", "remove", k.ID), "Started to remove "+d.Subject
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.RemoveDisk)) }
+			d.Command, d.Done = command("disk", "remove", k.ID, reason.option()), "Started to remove "+d.Subject
+			d.Run = func(ctx context.Context) error {
+				return errorOf(r.api.TransitionDisk(api.WithReason(ctx, reason.text), k.ID, lifecycle.RemoveDisk))
+			}
 			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
 			if affectsPool {
 				confirmDisk(d, k)
@@ -74,7 +81,7 @@ var diskActions = []*action{
 			return err
 		},
 	}, {
-		ID: "disk-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true, DryRun: true,
+		ID: "disk-expunge", Label: "Expunge", Operation: api.OpExpungeDisk, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			k, err := diskSubject(d)
 			if err != nil {
@@ -98,7 +105,10 @@ var diskActions = []*action{
 
 func buildDiskAdopt(r *request, d *dialog) error {
 	name := func(u api.UnadoptedDisk) string { return u.Name }
-	s, err := loadSelection(d, "disk", findUnadoptedDisk, name, nil)
+	s, err := loadSelection(d, source[api.UnadoptedDisk]{
+		noun: "disk", id: unadoptedDiskID, name: name, all: api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{}),
+		find: func(id string) (api.UnadoptedDisk, error) { return findUnadoptedDisk(r, id) },
+	})
 	if err != nil {
 		return err
 	}
@@ -172,7 +182,13 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 
 // selectedDisks loads the disks that the parameter "id" names.
 func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
-	return loadSelection(d, "disk", findDisk, func(k api.NodeDisk) string { return diskName(k.Disk) }, nil)
+	r := d.request
+	return loadSelection(d, source[api.NodeDisk]{
+		noun: "disk", all: api.Each(r.ctx, r.api.Disks, api.DiskFilter{}),
+		id:   func(k api.NodeDisk) string { return k.ID },
+		name: func(k api.NodeDisk) string { return diskName(k.Disk) },
+		find: func(id string) (api.NodeDisk, error) { return findDisk(r, id) },
+	})
 }
 
 // diskSubject loads the disk that the parameter "id" names, and shows how to find it.

@@ -33,7 +33,7 @@ func erasuresPage(r *request) (*page, error) {
 
 var erasureActions = []*action{
 	{
-		ID: "disk-erase", Label: "Erase", Permission: api.ActErase, Destructive: true, DryRun: true,
+		ID: "disk-erase", Label: "Erase", Operation: api.OpEraseDisk, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			nodeID, name, _ := strings.Cut(r.query("id"), "/")
 			d.Text = "All data on the disk is destroyed. You can cancel only until the agent starts. A verified erasure gets a signed certificate."
@@ -48,7 +48,7 @@ var erasureActions = []*action{
 			return buildErasure(d, nodeID, api.EraseDiskRequest{Disk: name, Method: api.ErasureMethod(method)}, reason)
 		},
 	}, {
-		ID: "erasure-cancel", Label: "Cancel erasure", Permission: api.ActErase, Destructive: true, DryRun: true,
+		ID: "erasure-cancel", Label: "Cancel erasure", Operation: api.OpCancelErasure, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			e, err := r.api.Erasure(r.ctx, r.query("id"))
 			if err != nil {

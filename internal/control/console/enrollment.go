@@ -127,7 +127,7 @@ func windowSubject(d *dialog) (api.WindowKind, error) {
 }
 
 var enrollmentActions = []*action{{
-	ID: "approve-code", Label: "Enter approval code", Permission: api.ActRegistrationApprove,
+	ID: "approve-code", Label: "Enter approval code", Operation: api.OpApproveCode,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Submit, d.Text = "Approve a machine", "Approve", "The machine that shows this code joins the fleet."
 		code := d.text(field{Name: "code", Label: "Approval code", Placeholder: "XXX-XXX", Required: true, Help: "It is on the machine's screen, and in /var/lib/muster-host/approval-code."})
@@ -140,7 +140,7 @@ var enrollmentActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "window-open", Label: "Open window", Permission: api.ActEnrollmentChange,
+	ID: "window-open", Label: "Open window", Operation: api.OpOpenEnrollmentWindow,
 	Build: func(r *request, d *dialog) error {
 		kind, err := windowSubject(d)
 		if err != nil {
@@ -160,7 +160,7 @@ var enrollmentActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "window-close", Label: "Close window", Permission: api.ActEnrollmentChange,
+	ID: "window-close", Label: "Close window", Operation: api.OpCloseEnrollmentWindow,
 	Build: func(r *request, d *dialog) error {
 		kind, err := windowSubject(d)
 		if err != nil {
@@ -172,7 +172,7 @@ var enrollmentActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "token-issue", Label: "Issue token", Permission: api.ActEnrollmentChange,
+	ID: "token-issue", Label: "Issue token", Operation: api.OpIssueEnrollmentToken,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Text = "Issue an enrollment token", "The token approves one server, without a code."
 		n := api.IssueEnrollmentTokenRequest{
@@ -197,7 +197,7 @@ var enrollmentActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "token-revoke", Label: "Revoke token", Permission: api.ActEnrollmentChange, Destructive: true, DryRun: true,
+	ID: "token-revoke", Label: "Revoke token", Operation: api.OpRevokeEnrollmentToken, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("id"), "No server can enroll with this token any more."
 		d.Command, d.Done = command("auth", "token", "revoke", orPlaceholder(d.Subject, "ID")), "Revoked token "+d.Subject

@@ -29,7 +29,7 @@ func expungeCard(r *request, node api.NodeDetail) component {
 
 // fenceActions take a node ID, because the machine may have been deleted or become another node.
 var fenceActions = []*action{{
-	ID: "node-fence", Label: "Confirm that it is off", Permission: api.ActExpunge, Destructive: true,
+	ID: "node-fence", Label: "Confirm that it is off", Operation: api.OpFenceNode, Destructive: true,
 	Build: func(r *request, d *dialog) error {
 		n, err := r.api.Node(r.ctx, r.query("id"))
 		if err != nil {

@@ -26,7 +26,7 @@ func firmwarePage(r *request) (*page, error) {
 }
 
 var firmwareActions = []*action{{
-	ID: "firmware-set", Label: "Set a minimum", Permission: api.ActPolicyChange,
+	ID: "firmware-set", Label: "Set a minimum", Operation: api.OpSetFirmwareMinimum,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Submit, d.Text = "Set a firmware minimum", "Save", "The vendor and part must match a machine's Hardware tab."
 		m := api.FirmwareMinimum{
@@ -39,7 +39,7 @@ var firmwareActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "firmware-rm", Label: "Remove minimum", Permission: api.ActPolicyChange, Destructive: true, DryRun: true,
+	ID: "firmware-rm", Label: "Remove minimum", Operation: api.OpRemoveFirmwareMinimum, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		vendor, part := r.query("vendor"), r.query("part")
 		d.Title, d.Subject, d.Text = "Remove the minimum for", strings.TrimSpace(vendor+" "+part), "Old firmware on this part no longer causes a warning."

@@ -187,11 +187,19 @@ func (d *dialog) namedConfirmation(name, what, want string) string {
 // optionalConfirmation adds a field into which the operator types f.Placeholder or nothing. Unlike
 // a confirmation, it stays among the other fields, because a dialog may have many.
 func (d *dialog) optionalConfirmation(f field) string {
-	typed := strings.TrimSpace(d.addField("optional-confirmation", f).Value)
+	typed := strings.TrimSpace(d.addField("inline-confirmation", f).Value)
 	if typed != "" && typed != f.Placeholder {
 		d.reject("type " + f.Placeholder + ", or leave this empty")
 	}
 	return typed
+}
+
+// requiredConfirmation is like optionalConfirmation, but the operator must type it.
+func (d *dialog) requiredConfirmation(f field) {
+	f.Required = true
+	if strings.TrimSpace(d.addField("inline-confirmation", f).Value) != f.Placeholder {
+		d.reject("type " + f.Placeholder)
+	}
 }
 
 // A reasonInput is an operator's reason for a change.
@@ -209,6 +217,21 @@ func (d *dialog) auditReason(required bool) reasonInput {
 		f.Label = "Reason"
 	}
 	return reasonInput{d.text(f), required}
+}
+
+// offerReason adds an optional reason to a dialog that is otherwise complete.
+func (d *dialog) offerReason() {
+	reason := d.auditReason(false)
+	if d.Command != "" && reason.text != "" {
+		flag := " --reason=" + shellQuote(reason.text)
+		if d.commands != nil {
+			d.Command = strings.Join(d.commands, flag+"\n")
+		}
+		d.Command += flag
+	}
+	if run := d.Run; run != nil {
+		d.Run = func(ctx context.Context) error { return run(api.WithReason(ctx, reason.text)) }
+	}
 }
 
 // value returns the reason for a request. A dry run gets a placeholder, so that the dialog

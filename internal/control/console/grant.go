@@ -20,7 +20,7 @@ func grantsCard(r *request, m api.MachineDetail) (card, error) {
 }
 
 var grantActions = []machineAction{{
-	action:  action{ID: "node-grant", Label: "Grant access", Permission: api.ActDeclare},
+	action:  action{ID: "node-grant", Label: "Grant access", Operation: api.OpGrantNode},
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		providers, err := r.api.Providers(r.ctx)
@@ -45,7 +45,7 @@ var grantActions = []machineAction{{
 		return nil
 	},
 }, {
-	action:  action{ID: "node-revoke", Label: "Revoke access", Permission: api.ActDeclare, Destructive: true, DryRun: true},
+	action:  action{ID: "node-revoke", Label: "Revoke access", Operation: api.OpRevokeGrant, Reason: true, Destructive: true, DryRun: true},
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		provider := r.query("provider")

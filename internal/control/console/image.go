@@ -129,7 +129,7 @@ func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 }
 
 var imageActions = []*action{imageImportAction, {
-	ID: "image-rm", Label: "Remove image", Permission: api.ActBootContent, Destructive: true, DryRun: true,
+	ID: "image-rm", Label: "Remove image", Operation: api.OpRemoveImage, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "Every image with this name is deleted, with the files that no other image uses."
 		d.Command, d.Done, d.Location = command("image", "rm", orPlaceholder(d.Subject, "IMAGE")), "Removed image "+d.Subject, "/images"

@@ -24,12 +24,16 @@ const (
 	imageUploadPath = "/images/upload"
 	maxImportBytes  = 8 << 30
 	importTimeout   = time.Hour
+	// importReserve is the space that an import leaves for the database and the recovery journal.
+	importReserve = 1 << 30
+	// importCopies allows for the upload, its conversion and the stored image.
+	importCopies = 3
 
 	importIsRunning = "another image is being imported; try again when it has been added"
 )
 
 var imageImportAction = &action{
-	ID: "image-add", Label: "Add an image", Permission: api.ActImageChange,
+	ID: "image-add", Label: "Add an image", Operation: api.OpAddImage,
 	Build: func(r *request, d *dialog) error {
 		d.Submit = "Upload and add"
 		d.Text = "Upload a distribution's cloud image, raw or qcow2, or a SmartOS platform archive. " +
@@ -52,11 +56,18 @@ var imageImportAction = &action{
 		}
 		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum), option("arch", in.arch))
 		d.Run = func(context.Context) error {
+			if !api.OpAddImage.Permits(r.operator.Caller()) {
+				return errBlocked
+			}
 			if r.console.importing.Load() {
 				return api.Problemf(api.CodeConflict, importIsRunning)
 			}
+			maxBytes, tooLarge, err := r.console.uploadLimit()
+			if err != nil {
+				return err
+			}
 			d.Title, d.Subject = "Add", in.file
-			d.Result = []component{upload{CSRF: r.csrf, MaxBytes: maxImportBytes, Retry: r.button("image-add").labeled("Try again"),
+			d.Result = []component{upload{CSRF: r.csrf, MaxBytes: maxBytes, TooLarge: sentence(tooLarge), Retry: r.button("image-add").labeled("Try again"),
 				URL: withQuery(imageUploadPath, "file", in.file, "name", in.name, "checksum", in.checksum, "arch", in.arch)}}
 			return nil
 		}
@@ -68,6 +79,7 @@ var imageImportAction = &action{
 type upload struct {
 	URL, CSRF string
 	MaxBytes  int64
+	TooLarge  string // the message for a larger file
 	Retry     button
 }
 
@@ -97,6 +109,27 @@ func (in imageImport) problems() map[string]string {
 		found["checksum"] = err.Error()
 	}
 	return found
+}
+
+// uploadLimit returns the size of the largest file that can be imported now, and what to say about a larger one.
+func (c *Console) uploadLimit() (maxBytes int64, tooLarge string, err error) {
+	free, err := c.freeBytes()
+	if maxBytes = max(free-importReserve, 0) / importCopies; maxBytes >= maxImportBytes {
+		return maxImportBytes, "the file has more than " + display.BinarySize(maxImportBytes) + "; add it with muster image add", err
+	}
+	return maxBytes, fmt.Sprintf("musterd's state directory has %s free, which is enough to convert a file of %s; "+
+		"make room, or use muster image add, which converts it on your computer", display.BinarySize(free), display.BinarySize(maxBytes)), err
+}
+
+// checkReserve returns an error if writing more bytes would use the reserve. A compressed file can
+// expand beyond what uploadLimit allows for.
+func (c *Console) checkReserve(more int64) error {
+	free, err := c.freeBytes()
+	if err == nil && free-more < importReserve {
+		return api.Problemf(api.CodeConflict, "the import was stopped, because musterd's state directory has only %s free; "+
+			"make room, or remove unused images", display.BinarySize(free))
+	}
+	return err
 }
 
 func serveImageUpload(r *request) {
@@ -144,7 +177,15 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	source := filepath.Join(uploads, in.file)
 	if err = receiveFile(ctx, r, source); err == nil {
 		progress("converting", 0, 1)
-		err = in.convert(ctx, source, out, progress)
+		converting, stop := context.WithCancelCause(ctx)
+		defer stop(nil)
+		err = in.convert(converting, source, out, func(step string, done, total int64) {
+			if full := c.checkReserve(0); full != nil {
+				stop(full)
+			}
+			progress(step, done, total)
+		})
+		err = cmp.Or(context.Cause(converting), err, os.Remove(source))
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("the import took over %s; use muster image add, which has no limit", display.Duration(importTimeout))
@@ -159,6 +200,9 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	}
 	for n, file := range image.Files(i) {
 		progress("storing", int64(n), int64(len(image.Files(i))))
+		if err := c.checkReserve(file.Size); err != nil {
+			return i, err
+		}
 		content, err := blobs.Open(file.Digest)
 		if err != nil {
 			return i, err
@@ -184,8 +228,13 @@ func (in imageImport) convert(ctx context.Context, source, out string, progress 
 
 // receiveFile stores the request's body. It gives up on a browser that sends too slowly.
 func receiveFile(ctx context.Context, r *request, name string) error {
-	if r.ContentLength <= 0 || r.ContentLength > maxImportBytes {
-		return fmt.Errorf("the file must have between 1 byte and %s; add a larger one with muster image add", display.BinarySize(maxImportBytes))
+	switch maxBytes, tooLarge, err := r.console.uploadLimit(); {
+	case err != nil:
+		return err
+	case r.ContentLength <= 0:
+		return errors.New("the file is empty, or its size is unknown")
+	case r.ContentLength > maxBytes:
+		return errors.New(tooLarge)
 	}
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return fmt.Errorf("cannot store the upload: %w", err)

@@ -2,13 +2,18 @@ package console_test
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/console"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
@@ -42,10 +47,34 @@ func TestImageImport(t *testing.T) {
 		"not a file name":                upload(admin, csrf, "/images/upload?file=../../muster.db", disk[:512]),
 		"import noble.img: its checksum": upload(admin, csrf, url, disk[:512]),
 		"import a.xz: it is compressed":  upload(admin, csrf, "/images/upload?file=a.xz", append([]byte("\xfd7zXZ\x00"), disk[:512]...)),
-		"must have between 1 byte":       upload(admin, csrf, url, nil),
+		"the file is empty":              upload(admin, csrf, url, nil),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)
+		}
+	}
+	// Each check of the free space gets the next number, and the last is repeated.
+	const plenty, reserve = 1 << 40, 1 << 30
+	for i, c := range []struct {
+		free []int64
+		want string
+	}{
+		{[]int64{reserve + 3*int64(len(disk)) - 1}, "use muster image add"},
+		{[]int64{plenty, reserve - 1, plenty}, "import was stopped"}, // while it is converted
+		{[]int64{plenty, reserve}, "import was stopped"},             // before it is stored
+	} {
+		dir := filepath.Join(t.TempDir(), "import")
+		server := httptest.NewServer(console.New(f.newProxy(), console.Options{ImportDir: dir, FreeBytes: func() (int64, error) {
+			free := c.free[0]
+			c.free = c.free[min(1, len(c.free)-1):]
+			return free, nil
+		}}))
+		name := fmt.Sprint("full", i)
+		v := f.signIn(server.URL, name, api.Admin)
+		got := upload(v, v.get(dialog).form().Get("csrf"), url, disk)
+		server.Close()
+		if _, err := os.Stat(dir); !strings.Contains(got, c.want) || err == nil || len(f.changesBy(name)) > 0 {
+			t.Errorf("got %s, want %q and no files or changes (%v)", got, c.want, err)
 		}
 	}
 	if changes := slices.Concat(f.changesBy("alice"), f.changesBy("carol")); len(changes) > 0 {

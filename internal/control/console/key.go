@@ -64,7 +64,7 @@ func keySubject(d *dialog) error {
 }
 
 var keyActions = []*action{{
-	ID: "key-create", Label: "Create API key", Permission: api.ActKeyManage,
+	ID: "key-create", Label: "Create API key", Operation: api.OpCreateKey,
 	Build: func(r *request, d *dialog) error {
 		n := api.CreateKeyRequest{
 			Scope: api.Scope(d.choose(field{Name: "scope", Label: "Scope", Help: "No key can admit or expunge a machine, choose what it boots, or manage keys.", Options: []choice{
@@ -89,7 +89,7 @@ var keyActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "key-rotate", Label: "Rotate key", Permission: api.ActKeyManage,
+	ID: "key-rotate", Label: "Rotate key", Operation: api.OpRotateKey,
 	Build: func(r *request, d *dialog) error {
 		if err := keySubject(d); err != nil {
 			return err
@@ -109,7 +109,7 @@ var keyActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "key-revoke", Label: "Revoke key", Permission: api.ActKeyManage, Destructive: true, DryRun: true,
+	ID: "key-revoke", Label: "Revoke key", Operation: api.OpRevokeKey, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		if err := keySubject(d); err != nil {
 			return err

@@ -1,7 +1,10 @@
 package console
 
 import (
+	"cmp"
+	"iter"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -15,7 +18,8 @@ type machineAction struct {
 	// Blocker returns why a machine cannot take the action, or "".
 	Blocker func(m api.MachineView) string
 	One     func(r *request, d *dialog, m api.MachineDetail) error
-	Many    func(r *request, d *dialog, s machineSelection) error
+	// Many may get machines without their records, unless the action is destructive.
+	Many func(r *request, d *dialog, s machineSelection) error
 }
 
 type machineSelection = selection[api.MachineDetail]
@@ -32,10 +36,14 @@ func allMachineActions() []*action {
 
 // build loads the machines, and passes those that can take the action to One or Many.
 func (a machineAction) build(r *request, d *dialog) error {
-	find := func(r *request, id string) (api.MachineDetail, error) { return r.api.MachineView(r.ctx, id) }
-	name := func(m api.MachineDetail) string { return m.Name }
-	blocker := func(m api.MachineDetail) string { return a.Blocker(m.MachineView) }
-	s, err := loadSelection(d, "machine", find, name, blocker)
+	s, err := loadSelection(d, source[api.MachineDetail]{
+		noun:    "machine",
+		id:      func(m api.MachineDetail) string { return m.ID },
+		name:    func(m api.MachineDetail) string { return m.Name },
+		find:    func(id string) (api.MachineDetail, error) { return r.api.MachineView(r.ctx, id) },
+		all:     eachMachine(r, api.MachineViewFilter{}),
+		blocker: func(m api.MachineDetail) string { return a.Blocker(m.MachineView) },
+	})
 	switch {
 	case err != nil || len(s.items) == 0:
 		return err
@@ -45,13 +53,36 @@ func (a machineAction) build(r *request, d *dialog) error {
 		d.Details = append(d.Details, machineFacts(s.items[0].MachineView))
 	}
 	// The action must apply to exactly the records that the dialog showed.
+	var records []string
 	for _, m := range s.items {
-		d.Revision += m.ServerUUID + " " + m.NodeID + " " + m.MachineID + "\n"
+		records = append(records, m.ServerUUID, m.NodeID, m.MachineID)
 	}
+	d.Revision += strings.Join(records, " ")
 	if len(s.ids) > 1 || a.One == nil {
 		return a.Many(r, d, s)
 	}
 	return a.One(r, d, s.items[0])
+}
+
+// eachMachine yields the machines that a filter selects, without their records. The order is by
+// name, because a machine whose status or last contact changes between two pages would be skipped.
+func eachMachine(r *request, f api.MachineViewFilter) iter.Seq2[api.MachineDetail, error] {
+	return func(yield func(api.MachineDetail, error) bool) {
+		f.After, f.Limit = "", api.MaxPageSize
+		for more := true; more; more = f.After != "" {
+			found, err := r.api.MachineViews(r.ctx, f)
+			if err != nil {
+				yield(api.MachineDetail{}, err)
+				return
+			}
+			for _, m := range found.Items {
+				if !yield(api.MachineDetail{MachineView: m}, nil) {
+					return
+				}
+			}
+			f.After = found.Next
+		}
+	}
 }
 
 // machineFacts shows what an operator can check against the machine's label and position.
@@ -66,6 +97,18 @@ func confirmMachine(d *dialog, m api.MachineView) string {
 		return d.confirmation("UUID", m.UUID)
 	}
 	return d.confirmation("serial number", m.Serial)
+}
+
+// confirmMachines makes the operator type the number of machines. The dialog's revision binds that to
+// the very machines that it names.
+func confirmMachines(s machineSelection) {
+	s.dialog.confirmation("number of machines", strconv.Itoa(len(s.items)))
+}
+
+// confirmOneOfSeveral is confirmMachine for a dialog of several machines. purpose begins the label.
+func confirmOneOfSeveral(d *dialog, m api.MachineView, purpose, help string) {
+	d.requiredConfirmation(field{Name: "confirm-" + m.ID, Placeholder: cmp.Or(m.Serial, m.UUID),
+		Label: purpose + ", type its serial number", Help: help})
 }
 
 // machineButton returns the button of a machineAction, disabled if m cannot take it.

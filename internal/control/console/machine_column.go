@@ -180,11 +180,9 @@ func machineTable(r *request, found api.MachineViewPage, columns []machineColumn
 
 const machineExportPath = "/machines.csv"
 
-// serveMachineExport sends every machine that the list's filter selects. The order is by name,
-// because a machine whose status or last contact changes between two pages would be skipped.
+// serveMachineExport sends every machine that the list's filter selects.
 func serveMachineExport(r *request) {
-	columns, f := selectColumns(r.query(columnsParam)), machineViewFilter(r)
-	f.Limit = api.MaxPageSize
+	columns := selectColumns(r.query(columnsParam))
 	var file bytes.Buffer // so that a failure cannot leave a file that looks complete
 	out := csv.NewWriter(&file)
 	var header []string
@@ -194,16 +192,12 @@ func serveMachineExport(r *request) {
 		}
 	}
 	out.Write(header) // writing to memory cannot fail
-	for more := true; more; more = f.After != "" {
-		found, err := r.api.MachineViews(r.ctx, f)
+	for m, err := range eachMachine(r, machineViewFilter(r)) {
 		if err != nil {
 			r.writeError(err)
 			return
 		}
-		for i := range found.Items {
-			out.Write(machineRecord(&found.Items[i], columns))
-		}
-		f.After = found.Next
+		out.Write(machineRecord(&m.MachineView, columns))
 	}
 	out.Flush()
 	r.w.Header().Set("Content-Type", "text/csv; charset=utf-8")

@@ -11,7 +11,7 @@ import (
 )
 
 var eraseMachineAction = machineAction{
-	action: action{ID: "node-erase", Label: "Erase all disks", Permission: api.ActErase, Destructive: true, DryRun: true},
+	action: action{ID: "node-erase", Label: "Erase all disks", Operation: api.OpEraseMachine, Destructive: true, DryRun: true},
 	Blocker: func(m api.MachineView) string {
 		if m.NodeID == "" || isLiveNode(m) && m.NodePolicy != api.PolicyGracefulRemove && m.NodePolicy != api.PolicyExpunged {
 			return "Only a machine that is removed or expunged can be erased."
@@ -60,22 +60,28 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 		return nil, err
 	}
 	erased := notice{Tone: display.Danger, Title: "All data on these disks will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + "."}
-	for _, e := range p.Disks {
-		parts := []string{e.Disk.Describe(), display.Size(e.Disk.Size)}
-		for _, c := range e.Disk.Contents {
-			parts = append(parts, disklayout.DescribeContent(c))
-		}
-		erased.Items = append(erased.Items, strings.Join(parts, ", "))
-	}
 	skipped := notice{Tone: display.Warning, Title: "These disks will not be erased"}
-	for _, s := range p.Skipped {
-		skipped.Items = append(skipped.Items, s.Disk.Describe()+": "+s.Reason)
-	}
+	erased.Items, skipped.Items = describeMachineErasure(p)
 	if d.Consequences = append(d.Consequences, erased); len(skipped.Items) > 0 {
 		d.Consequences = append(d.Consequences, skipped)
 	}
 	d.submitErases(api.Count(len(p.Disks), "disk"))
 	return &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(m.Serial, m.ServerUUID)}, nil
+}
+
+// describeMachineErasure returns a line for each disk that p erases, and for each that it skips.
+func describeMachineErasure(p api.MachineErasurePlan) (erased, skipped []string) {
+	for _, e := range p.Disks {
+		parts := []string{e.Disk.Describe(), display.Size(e.Disk.Size)}
+		for _, c := range e.Disk.Contents {
+			parts = append(parts, disklayout.DescribeContent(c))
+		}
+		erased = append(erased, strings.Join(parts, ", "))
+	}
+	for _, s := range p.Skipped {
+		skipped = append(skipped, s.Disk.Describe()+": "+s.Reason)
+	}
+	return erased, skipped
 }
 
 // submitErases makes the submit button say that it erases, after whatever else it says.

@@ -36,9 +36,9 @@ func expectedMachinesPage(r *request) (*page, error) {
 }
 
 var expectedMachineActions = []*action{
-	{ID: "machine-import", Label: "Import machines", Permission: api.ActMachineChange, Build: buildMachineImport},
+	{ID: "machine-import", Label: "Import machines", Operation: api.OpImportMachines, Reason: true, Build: buildMachineImport},
 	{
-		ID: "machine-rm-expected", Label: "Remove from the list", Permission: api.ActMachineChange, Destructive: true, DryRun: true,
+		ID: "machine-rm-expected", Label: "Remove from the list", Operation: api.OpRemoveExpected, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			id := r.query("id")
 			found, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Search: id})

@@ -17,7 +17,7 @@ var identityActions = []machineAction{
 	conflictAction("machine-move-nic", "Move the NIC here", lifecycle.MoveNIC, "The network adapter has moved from the other machine to this one."),
 	conflictAction("machine-forget", "Forget", lifecycle.Forget, "The entry is deleted until the machine registers again."),
 	{
-		action: action{ID: "machine-note", Label: "Edit note", Permission: api.ActMachineChange},
+		action: action{ID: "machine-note", Label: "Edit note", Operation: api.OpNoteMachine},
 		Blocker: func(m api.MachineView) string {
 			if m.MachineID == "" && !isLiveNode(m) {
 				return "The machine has not registered."
@@ -34,7 +34,7 @@ var identityActions = []machineAction{
 			return nil
 		},
 	}, {
-		action: action{ID: "machine-explain", Label: "Explain", Permission: api.ActMachineRead},
+		action: action{ID: "machine-explain", Label: "Explain", Operation: api.OpExplain},
 		Blocker: func(m api.MachineView) string {
 			if m.ServerUUID == "" && m.MachineID == "" && m.ExpectedID == "" {
 				return "The machine has only asked to boot. See its Network boot tab."
@@ -55,7 +55,7 @@ var identityActions = []machineAction{
 
 func conflictAction(id, label string, e api.Event, effect string) machineAction {
 	return machineAction{
-		action: action{ID: id, Label: label, Permission: api.ActIdentityChange, DryRun: true, Destructive: e == lifecycle.Forget},
+		action: action{ID: id, Label: label, Operation: api.OpTransitionMachine, DryRun: true, Destructive: e == lifecycle.Forget},
 		Blocker: func(m api.MachineView) string {
 			if !slices.ContainsFunc(m.ConflictActions, func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }) {
 				return "This does not resolve this kind of conflict."

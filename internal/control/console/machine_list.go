@@ -24,7 +24,7 @@ func machinesPage(r *request) (*page, error) {
 	sort := cmp.Or(r.query("sort"), string(api.SortByName))
 	f := machineViewFilter(r)
 	f.Sort, f.Descending = api.MachineSort(strings.TrimPrefix(sort, "-")), strings.HasPrefix(sort, "-")
-	f.After, f.Limit = r.query(cursorParam), pageSize
+	f.After, f.Limit = r.query(cursorParam), r.pageLimit()
 	if racks {
 		f.Sort, f.Descending, f.Limit = api.SortByRack, false, rackPageSize
 	}
@@ -49,7 +49,8 @@ func machinesPage(r *request) (*page, error) {
 		}
 	}
 	t.sortable(r, sort, sortKeys)
-	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
+	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"),
+		r.button("node-reboot"), r.button("node-label"), r.button("machine-removal").labeled("Remove")}
 	return p.add(newCard("", t)), nil
 }
 

@@ -34,7 +34,7 @@ func sharedIdentitiesPage(r *request) (*page, error) {
 }
 
 var sharedIdentityActions = []*action{{
-	ID: "shared-add", Label: "Add shared identity", Permission: api.ActIdentityChange,
+	ID: "shared-add", Label: "Add shared identity", Operation: api.OpAddSharedIdentity,
 	Build: func(r *request, d *dialog) error {
 		d.Submit, d.Text = "Add", "This value will no longer identify a machine."
 		s := api.SharedIdentity{
@@ -48,7 +48,7 @@ var sharedIdentityActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "shared-rm", Label: "Remove", Permission: api.ActIdentityChange, Destructive: true, DryRun: true,
+	ID: "shared-rm", Label: "Remove", Operation: api.OpRemoveSharedIdentity, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("value"), "This value identifies a machine again. Machines that share it will be in conflict."
 		d.Command, d.Done = command("machine", "identity", "shared", "rm", r.query("kind"), d.Subject), "Removed "+d.Subject

@@ -24,7 +24,7 @@ func masterKeyCard(r *request) (card, error) {
 }
 
 var allowMasterKeyAction = machineAction{
-	action:  action{ID: "master-key-allow", Label: "Allow master key", Permission: api.ActMasterKey, Destructive: true, DryRun: true},
+	action:  action{ID: "master-key-allow", Label: "Allow master key", Operation: api.OpAllowKeyHolder, Destructive: true, DryRun: true},
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		d.Title, d.Submit = "Give the master key to", "Allow"
@@ -36,7 +36,7 @@ var allowMasterKeyAction = machineAction{
 }
 
 var masterKeyActions = []*action{{
-	ID: "master-key-deny", Label: "Deny master key", Permission: api.ActMasterKey,
+	ID: "master-key-deny", Label: "Deny master key", Operation: api.OpDenyKeyHolder,
 	Build: func(r *request, d *dialog) error {
 		n, err := r.api.Node(r.ctx, r.query("id"))
 		if err != nil {
@@ -48,7 +48,7 @@ var masterKeyActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "master-key-rotate", Label: "Rotate master key", Permission: api.ActMasterKey,
+	ID: "master-key-rotate", Label: "Rotate master key", Operation: api.OpRotateMasterKey,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "Every running musterd replica gets a new key, and the database is encrypted with it. Your copies of master.key become useless, so take a backup afterwards."
 		d.Command, d.Done = command("admin", "master-key", "rotate"), "Rotated the master key"

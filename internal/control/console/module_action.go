@@ -13,12 +13,12 @@ import (
 )
 
 var moduleActions = []*action{{
-	ID: "module-add", Label: "Add module", Permission: api.ActPlanChange, DryRun: true,
+	ID: "module-add", Label: "Add module", Operation: api.OpAddModule, Reason: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		return buildModuleAdd(r, d, d.moduleField(""), "FILE")
 	},
 }, {
-	ID: "module-add-shipped", Label: "Add shipped module", Permission: api.ActPlanChange, DryRun: true,
+	ID: "module-add-shipped", Label: "Add shipped module", Operation: api.OpAddModule, Reason: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		name := d.choose(field{Name: "name", Label: "Module", Required: true, Options: append([]choice{{"", "Choose a module"}}, literalChoices(shipped.Names()...)...)})
 		if name == "" {
@@ -44,7 +44,7 @@ var moduleActions = []*action{{
 		return err
 	},
 }, {
-	ID: "module-edit", Label: "Edit definition", Permission: api.ActPlanChange, DryRun: true,
+	ID: "module-edit", Label: "Edit definition", Operation: api.OpAddModule, Reason: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		v, err := findDefinition(r, r.query("name"))
 		if err != nil {
@@ -59,9 +59,9 @@ var moduleActions = []*action{{
 		return buildModuleAdd(r, d, m, v.Name+".yaml")
 	},
 }, {
-	ID: "module-set-desired", Label: "Set desired version", Permission: api.ActPlanChange, DryRun: true, Build: buildSetDesired,
+	ID: "module-set-desired", Label: "Set desired version", Operation: api.OpSetDesiredVersion, Reason: true, DryRun: true, Build: buildSetDesired,
 }, {
-	ID: "module-rm", Label: "Remove module", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID: "module-rm", Label: "Remove module", Operation: api.OpRemoveModule, Reason: true, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		v, err := findModule(r, r.query("name"))
 		if err != nil {

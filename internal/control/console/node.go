@@ -35,7 +35,7 @@ var nodeActions = []machineAction{
 	nodeTransition("node-cordon", "Cordon", "cordon", lifecycle.NoProvision, "Cordoned", "No new work is placed there. Existing placements keep running."),
 	nodeTransition("node-resume", "Return to service", "uncordon", lifecycle.Resume, "Returned to service:", "This cancels a cordon, a drain or an unfinished removal."),
 	{
-		action:  action{ID: "node-drain", Label: "Drain", Permission: api.ActNodeMaintain, DryRun: true},
+		action:  action{ID: "node-drain", Label: "Drain", Operation: api.OpDrainNode, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Quiesce),
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Placements move, or stop in place with their data, as fast as the disruption budget allows. " +
@@ -49,11 +49,16 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-reboot", Label: "Reboot", Permission: api.ActNodeMaintain, DryRun: true},
-		Blocker: requireLiveNode,
-		Many:    buildReboot,
+		action: action{ID: "node-reboot", Label: "Reboot", Operation: api.OpRebootNodes, Reason: true, DryRun: true},
+		Blocker: func(m api.MachineView) string {
+			if m.NodePolicy == api.PolicyQuiesce {
+				return requireLiveNode(m)
+			}
+			return nodeAccepts(lifecycle.Quiesce)(m)
+		},
+		Many: buildReboot,
 	}, {
-		action:  action{ID: "node-force-reboot", Label: "Reboot without draining", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
+		action:  action{ID: "node-force-reboot", Label: "Reboot without draining", Operation: api.OpForceReboot, Destructive: true, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
@@ -66,22 +71,21 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-label", Label: "Edit labels", Permission: api.ActNodeChange, DryRun: true},
+		action:  action{ID: "node-label", Label: "Edit labels", Operation: api.OpLabelNodes, Reason: true, DryRun: true},
 		Blocker: requireLiveNode,
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
-			reason := d.auditReason(false)
-			s.setCommand(nodeCommand("label", append([]string{reason.option()}, args...)...))
+			s.setCommand(nodeCommand("label", args...))
 			d.previewNodes(api.WhatIf{Labels: api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}.ByID()}, s.items...)
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
-				return errorOf(r.api.LabelNodes(api.WithReason(ctx, reason.text), api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
+				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
 			}
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-rename", Label: "Rename", Permission: api.ActNodeChange},
+		action:  action{ID: "node-rename", Label: "Rename", Operation: api.OpRenameNode},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			name := d.text(field{Name: "hostname", Label: "Name", Required: true, Value: orZero(m.Node).Hostname, Help: "The machine's own hostname is not changed."})
@@ -96,7 +100,7 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-reservoir", Label: "Reserve capacity", Permission: api.ActNodeChange},
+		action:  action{ID: "node-reservoir", Label: "Reserve capacity", Operation: api.OpSetReservoir},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
@@ -116,7 +120,7 @@ var nodeActions = []machineAction{
 	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "machine credential rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
 	agentCommand("node-apply", "Apply now", api.CommandReportNow, "machine config report --now", "The agent applies its declaration again and reports the result. It then retries any removal that it had reverted."),
 	{
-		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Permission: api.ActNodeChange, Destructive: true},
+		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Operation: api.OpAcknowledgeForeign, Destructive: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			node, err := r.api.Node(r.ctx, m.NodeID)
@@ -127,28 +131,29 @@ var nodeActions = []machineAction{
 			return err
 		},
 	}, {
-		action:  action{ID: "node-remove", Label: "Remove from the fleet", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
+		action:  action{ID: "node-remove", Label: "Remove from the fleet", Operation: api.OpRemoveNode, Destructive: true, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.GracefulRemove),
+		Many:    buildBatchRemoval,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Title, d.Text = "Remove", "The node is evacuated. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service."
 			// Only needed for the warning, and many nodes have no declaration.
 			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
 				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "First, " + explain.OwnRemoval + "."})
 			}
-			removal := api.RemoveNodeRequest{KeepBootRecords: d.checkbox(field{Name: "keep_boot_records", Label: "Let it keep booting its image", Advanced: true}, false), Override: overrideFields(d)}
+			removal, flags := removalFields(d)
 			d.Submit = "Remove the machine"
 			var err error
 			if removal.Erase, err = offerMachineErasure(d, m); err != nil {
 				return err
 			}
 			confirmMachine(d, m.MachineView)
-			d.Command = command("machine", "remove", m.NodeID, toggle("erase", removal.Erase != nil), toggle("keep-boot-records", removal.KeepBootRecords), toggle("force", removal.Force), option("reason", removal.Reason))
+			d.Command = command(append([]string{"machine", "remove", m.NodeID, toggle("erase", removal.Erase != nil)}, flags...)...)
 			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
 			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove, Force: removal.Force}, m)
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Permission: api.ActNodeChange, Destructive: true, DryRun: true},
+		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Operation: api.OpSendCommand, Reason: true, Destructive: true, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Title, d.Submit = "Retire", "Undo its configuration and remove it"
@@ -160,7 +165,7 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-expunge", Label: "Expunge", Permission: api.ActExpunge, Destructive: true, DryRun: true},
+		action:  action{ID: "node-expunge", Label: "Expunge", Operation: api.OpExpungeNode, Destructive: true, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Expunge),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. A fleet-owned machine is powered off. This cannot be undone."
@@ -193,14 +198,13 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
-		action:  action{ID: id, Label: label, Permission: api.ActNodeMaintain, DryRun: true},
+		action:  action{ID: id, Label: label, Operation: api.OpTransitionNode, Reason: true, DryRun: true},
 		Blocker: nodeAccepts(e),
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = effect
-			reason := d.auditReason(false)
-			s.setCommand(nodeCommand(verb, reason.option()))
+			s.setCommand(nodeCommand(verb))
 			s.setRun(done, func(ctx context.Context, m api.MachineDetail) error {
-				return errorOf(r.api.TransitionNode(api.WithReason(ctx, reason.text), m.NodeID, e))
+				return errorOf(r.api.TransitionNode(ctx, m.NodeID, e))
 			})
 			return nil
 		},
@@ -209,7 +213,7 @@ func nodeTransition(id, label, verb string, e api.Event, done, effect string) ma
 
 func agentCommand(id, label string, kind api.CommandKind, verb, effect string) machineAction {
 	return machineAction{
-		action:  action{ID: id, Label: label, Permission: api.ActNodeChange, DryRun: true},
+		action:  action{ID: id, Label: label, Operation: api.OpSendCommand, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Command, d.Done = effect, command(slices.Concat(strings.Fields(verb), []string{m.NodeID})...), "Asked "+m.Name+" to "+kind.Describe()
@@ -231,39 +235,54 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 			return err
 		}
 	}
+	image := field{Name: "image", Label: "Image", Options: []choice{{"", "Keep the assigned image"}}}
 	// A node that runs an installed system reports no image.
-	canChangeImage := !slices.ContainsFunc(s.items, func(m api.MachineDetail) bool { return m.Connected && m.RunningImage == "" })
-	options := []choice{{"", "Keep the assigned image"}}
+	installed := slices.IndexFunc(s.items, func(m api.MachineDetail) bool { return m.Connected && m.RunningImage == "" })
+	if installed >= 0 && len(images) > 0 && len(s.items) > 1 {
+		image.Help = s.items[installed].Name + " boots an installed system. To upgrade the others, add the term image to the list's labels."
+	}
 	for _, i := range images {
-		if canChangeImage && i.RunsAgent() {
-			options = append(options, choice{i.Name, i.Name})
+		if installed < 0 && i.RunsAgent() {
+			image.Options = append(image.Options, choice{i.Name, i.Name})
 		}
 	}
 	request := api.RebootRequest{
 		NodeIDs:         nodeIDs(s.items),
-		Image:           d.choose(field{Name: "image", Label: "Image", Options: options}),
+		Image:           d.choose(image),
 		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
 	}
-	reason := d.auditReason(false)
 	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
-	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds)), reason.option()})...)
+	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
-		rollout, err := r.api.RebootNodes(api.WithReason(ctx, reason.text), request)
+		if api.IsDryRun(ctx) && len(request.NodeIDs) > maxDryRunNodes {
+			return api.ErrDryRun
+		}
+		rollout, err := r.api.RebootNodes(ctx, request)
 		d.Done, d.Location = "Started to reboot "+d.Subject, href("/rollouts", rollout.ID)
 		return err
 	}
 	return nil
 }
 
+// maxDryRunNodes keeps a dialog from blocking other changes whenever its input changes. The dry run
+// of a reboot reads every node in a write transaction. The request itself makes the same checks.
+const maxDryRunNodes = 200
+
+// removalFields adds the choices for the removal of one node or many, and returns them as a request and as flags.
+func removalFields(d *dialog) (api.RemoveNodeRequest, []string) {
+	keep := d.checkbox(field{Name: "keep_boot_records", Label: "Keep serving the boot image after the removal", Advanced: true}, false)
+	o := overrideFields(d)
+	return api.RemoveNodeRequest{KeepBootRecords: keep, Override: o},
+		[]string{toggle("keep-boot-records", keep), toggle("force", o.Force), option("reason", o.Reason)}
+}
+
 // overrideFields adds the reason, and the emergency override of the disruption budget. With that, the
 // dialog is destructive and the reason is required.
 func overrideFields(d *dialog) (o api.Override) {
-	if !d.request.may(api.ActNodeChange) {
-		return o
+	if d.request.may(api.ActNodeChange) {
+		o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false)
 	}
-	if o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false); o.Force {
-		d.Destructive = true
-	}
+	d.Destructive = d.Destructive || o.Force
 	o.Reason = d.auditReason(o.Force).text
 	return o
 }

@@ -39,7 +39,7 @@ func selectorField(value string) field {
 }
 
 var operatorActions = []*action{{
-	ID: "operator-create", Label: "Create operator", Permission: api.ActOperatorManage,
+	ID: "operator-create", Label: "Create operator", Operation: api.OpCreateOperator,
 	Build: func(r *request, d *dialog) error {
 		n := api.CreateOperatorRequest{
 			Name:     d.text(field{Name: "name", Label: "Name", Required: true}),
@@ -52,7 +52,7 @@ var operatorActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "operator-set", Label: "Change access or password", Permission: api.ActOperatorManage,
+	ID: "operator-set", Label: "Change access or password", Operation: api.OpChangeOperator,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Submit = r.query("name"), "Save"
 		operators, err := r.api.Operators(r.ctx)
@@ -74,7 +74,7 @@ var operatorActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "operator-rm", Label: "Remove operator", Permission: api.ActOperatorManage, Destructive: true, DryRun: true,
+	ID: "operator-rm", Label: "Remove operator", Operation: api.OpRemoveOperator, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "The operator's sessions end at once. API keys that they created stay valid."
 		d.Command, d.Done = command("auth", "operator", "rm", d.Subject), "Removed operator "+d.Subject
@@ -82,7 +82,7 @@ var operatorActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "operator-password", Label: "Change password", Permission: api.ActPasswordChange,
+	ID: "operator-password", Label: "Change password", Operation: api.OpChangePassword,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.operator.Name, "All of your sessions end, including this one."
 		c := api.PasswordChange{

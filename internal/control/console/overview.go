@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 func overviewPage(r *request) (*page, error) {
@@ -88,9 +89,9 @@ func attentionCard(r *request, s api.FleetStatus) card {
 func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{Tone: display.SeverityOf(a.Severity), Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
 	switch {
-	case strings.HasPrefix(a.Command, "muster machine approve --code "):
+	case a.Approval == lifecycle.Approve:
 		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
-	case strings.HasPrefix(a.Command, "muster machine approve "):
+	case a.Approval == lifecycle.ApproveSetup:
 		review := r.button("approve-setup", "id", a.Machine).labeled("Review setup")
 		review.Style = ""
 		i.Buttons = []button{review}
@@ -102,7 +103,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionFenceWaiting:
 		i.Buttons = []button{r.button("node-fence", "id", a.Object.ID)}
-	case strings.HasPrefix(a.Command, "muster module move "):
+	case a.Kind == api.AttentionSpreadLost && a.Object.Kind == api.RefPlacement:
 		i.Buttons = []button{r.button("placement-move", "id", a.Object.ID)}
 	case a.Kind == api.AttentionDrainWaiting:
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}

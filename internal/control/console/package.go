@@ -26,14 +26,14 @@ func packagesPage(r *request) (*page, error) {
 }
 
 var packageActions = []*action{{
-	ID: "package-add", Label: "Add packages", Permission: api.ActPackageRead,
+	ID: "package-add", Label: "Add packages", Operation: api.OpAddPackage,
 	Build: func(_ *request, d *dialog) error {
 		d.ReadOnly, d.Text = true, "An admin uploads packages from the command line. Nodes run them as root."
 		d.Details = []component{code{"In a clone of muster's repository", packageUploadCommand}}
 		return nil
 	},
 }, {
-	ID: "package-rm", Label: "Remove version", Permission: api.ActPackageChange, Destructive: true, DryRun: true,
+	ID: "package-rm", Label: "Remove version", Operation: api.OpRemovePackages, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("version"), "Every package of this version is deleted. Nodes that have installed it keep it. A version that a module or a declaration uses cannot be removed."
 		d.Command, d.Done, d.Location = command("image", "agent", "rm", orPlaceholder(d.Subject, "VERSION")), "Removed the packages of version "+d.Subject, "/packages"

@@ -24,6 +24,8 @@ type request struct {
 	w       http.ResponseWriter
 	console *Console
 	csrf    string
+	// selecting is set while a list is built only for the IDs of its rows.
+	selecting bool
 }
 
 // query returns a parameter of the page's URL.

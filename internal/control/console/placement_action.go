@@ -8,7 +8,7 @@ import (
 )
 
 var placementActions = []*action{{
-	ID: "placement-release", Label: "Give up its data", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID: "placement-release", Label: "Give up its data", Operation: api.OpReleaseData, Reason: true, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		p, err := r.api.Placement(r.ctx, r.query("id"))
 		if err != nil {
@@ -29,10 +29,10 @@ var placementActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "placement-move", Label: "Move", Permission: api.ActPlanChange,
+	ID: "placement-move", Label: "Move", Operation: api.OpMovePlacement,
 	Build: func(r *request, d *dialog) error { return buildPlacementMove(r, d, api.MoveRequest{}) },
 }, {
-	ID: "placement-move-cancel", Label: "Cancel move", Permission: api.ActPlanChange,
+	ID: "placement-move-cancel", Label: "Cancel move", Operation: api.OpMovePlacement,
 	Build: func(r *request, d *dialog) error { return buildPlacementMove(r, d, api.MoveRequest{Cancel: true}) },
 }}
 

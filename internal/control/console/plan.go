@@ -205,7 +205,7 @@ func askForDisk(d *dialog) (string, func() (api.WhatIf, error)) {
 }
 
 var planActions = []*action{{
-	ID: "plan-what-if", Label: "What if…", Permission: api.ActPlanRead,
+	ID: "plan-what-if", Label: "What if…", Operation: api.OpPlan,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Submit, d.Wide, d.Text = "What if", "Show plan", true, "Preview how the planner would react to a change. Nothing is changed."
 		f := field{Name: "change", Label: "Change"}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
@@ -52,16 +53,32 @@ func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	p.addGroup("Hot spares", true, plan.Spares, plan.ServerUUID)
 	p.addGroup("Log", true, plan.Logs, plan.ServerUUID)
 	p.addGroup("Read cache", true, plan.Cache, plan.ServerUUID)
-	if len(plan.Unused) > 0 {
-		unused := poolGroup{Role: "Untouched"}
-		for _, u := range plan.Unused {
+	addUnused := func(g poolGroup, disks []api.UnusedDisk) {
+		for _, u := range disks {
 			disk := newPoolDisk(u.Disk, plan.ServerUUID)
 			disk.Note = u.Reason
-			unused.Disks = append(unused.Disks, disk)
+			g.Disks = append(g.Disks, disk)
 		}
-		p.Groups = append(p.Groups, unused)
+		if len(disks) > 0 {
+			p.Groups = append(p.Groups, g)
+		}
 	}
+	untouched, oldPool := unusedByFate(plan)
+	addUnused(poolGroup{Role: sentenceCase(string(disklayout.DestroyedWithOldPool)), Erased: true}, oldPool)
+	addUnused(poolGroup{Role: "Untouched"}, untouched)
 	return p
+}
+
+// unusedByFate divides the disks that a plan does not use.
+func unusedByFate(plan api.SetupPlan) (untouched, oldPool []api.UnusedDisk) {
+	for _, u := range plan.Unused {
+		if disklayout.FateOf(plan, u.Disk) == disklayout.Untouched {
+			untouched = append(untouched, u)
+		} else {
+			oldPool = append(oldPool, u)
+		}
+	}
+	return untouched, oldPool
 }
 
 func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serverUUID string) {

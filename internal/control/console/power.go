@@ -3,6 +3,7 @@ package console
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -75,9 +76,13 @@ func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
 // the request and returns the command's options.
 func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog, q *api.PowerRequest) []string) machineAction {
 	return machineAction{
-		action:  action{ID: "power-" + verb, Label: label, Permission: api.ActPower, Destructive: kind.CutsPower(), DryRun: true},
+		action:  action{ID: "power-" + verb, Label: label, Operation: api.OpRequestPower, Destructive: kind.CutsPower(), DryRun: true},
 		Blocker: requirePowerID,
 		Many: func(r *request, d *dialog, s machineSelection) error {
+			if len(s.items) > api.MaxPowerMachines {
+				d.Blocked = fmt.Sprintf("One power request takes at most %d machines. Select fewer.", api.MaxPowerMachines)
+				return nil
+			}
 			q := api.PowerRequest{Action: kind}
 			for _, m := range s.items {
 				q.Machines = append(q.Machines, m.PowerID())
@@ -131,11 +136,11 @@ var powerActions = []machineAction{
 		return []string{toggle("off", q.Action == api.PowerActionIdentifyOff)}
 	}),
 	{
-		action:  action{ID: "bmc-confirm", Label: "Confirm BMC", Permission: api.ActBMCManage},
+		action:  action{ID: "bmc-confirm", Label: "Confirm BMC", Operation: api.OpConfirmBMC},
 		Blocker: requirePowerID,
 		One:     buildConfirmBMC,
 	}, {
-		action:  action{ID: "bmc-rm", Label: "Remove BMC", Permission: api.ActBMCManage, Destructive: true, DryRun: true},
+		action:  action{ID: "bmc-rm", Label: "Remove BMC", Operation: api.OpRemoveBMC, Destructive: true, DryRun: true},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			id := m.PowerID()
@@ -145,7 +150,7 @@ var powerActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "machine-ownership", Label: "Change ownership", Permission: api.ActBMCManage, DryRun: true},
+		action:  action{ID: "machine-ownership", Label: "Change ownership", Operation: api.OpSetOwnership, DryRun: true},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			power, err := r.api.MachinePower(r.ctx, m.PowerID())

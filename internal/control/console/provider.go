@@ -27,7 +27,7 @@ func rolesField(d *dialog, current []string) []string {
 }
 
 var providerActions = []*action{{
-	ID: "provider-add", Label: "Add provider", Permission: api.ActProviderManage,
+	ID: "provider-add", Label: "Add provider", Operation: api.OpAddProvider,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Text = "Add a provider", "muster checks that the user in the URL can create and revoke accounts, and names any privilege that is missing."
 		var kinds []choice
@@ -50,7 +50,7 @@ var providerActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "provider-replace", Label: "Change URL", Permission: api.ActProviderManage,
+	ID: "provider-replace", Label: "Change URL", Operation: api.OpAddProvider,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "Use this after the provider's password or servers changed. Its grants stay."
 		n := api.AddProviderRequest{Name: d.Subject, Kind: api.ProviderPostgreSQL, Replace: true}
@@ -66,7 +66,7 @@ var providerActions = []*action{{
 		return err
 	},
 }, {
-	ID: "provider-set-roles", Label: "Edit roles", Permission: api.ActProviderManage,
+	ID: "provider-set-roles", Label: "Edit roles", Operation: api.OpSetProviderRoles,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "Live grants of other roles stay until you revoke them."
 		providers, err := r.api.Providers(r.ctx)
@@ -84,7 +84,7 @@ var providerActions = []*action{{
 		return err
 	},
 }, {
-	ID: "provider-rm", Label: "Remove provider", Permission: api.ActProviderManage, Destructive: true, DryRun: true,
+	ID: "provider-rm", Label: "Remove provider", Operation: api.OpRemoveProvider, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "muster deletes its credential for this provider. The provider is not changed."
 		d.Command, d.Done = command("secret", "provider", "rm", orPlaceholder(d.Subject, "NAME")), "Removed provider "+d.Subject

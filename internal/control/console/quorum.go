@@ -75,7 +75,7 @@ func dialogQuorum(d *dialog) (api.Quorum, error) {
 
 var quorumActions = []*action{
 	{
-		ID: "quorum-policy", Label: "Change policy", Permission: api.ActQuorumManage,
+		ID: "quorum-policy", Label: "Change policy", Operation: api.OpSetQuorumPolicy,
 		Build: func(r *request, d *dialog) error {
 			s, err := r.api.QuorumStatus(r.ctx, api.QuorumFilter{})
 			if err != nil {
@@ -98,7 +98,7 @@ var quorumActions = []*action{
 			return nil
 		},
 	}, {
-		ID: "quorum-rotate", Label: "Rotate secret", Permission: api.ActQuorumManage, DryRun: true,
+		ID: "quorum-rotate", Label: "Rotate secret", Operation: api.OpRotateQuorum, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			q, err := dialogQuorum(d)
 			d.Text = "A new epoch gets a new secret and the policy's recovery key, and the members rekey their disks."
@@ -111,7 +111,7 @@ var quorumActions = []*action{
 			return err
 		},
 	}, {
-		ID: "quorum-abort", Label: "Abort epoch", Permission: api.ActQuorumManage, DryRun: true,
+		ID: "quorum-abort", Label: "Abort epoch", Operation: api.OpAbortQuorumEpoch, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			q, err := dialogQuorum(d)
 			epoch := orZero(q.Pending).Epoch
@@ -126,7 +126,7 @@ var quorumActions = []*action{
 			return err
 		},
 	}, {
-		ID: "quorum-export", Label: "Show certificate", Permission: api.ActQuorumManage,
+		ID: "quorum-export", Label: "Show certificate", Operation: api.OpQuorumCertificate,
 		Build: func(r *request, d *dialog) error {
 			c, err := r.api.QuorumCertificate(r.ctx, r.query("id"))
 			d.ReadOnly, d.Wide, d.Subject, d.Command = true, true, c.Quorum, command("disk", "encryption", "export", c.Quorum)

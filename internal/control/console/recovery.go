@@ -52,7 +52,7 @@ func revocationWarning(state api.Recovery) []component {
 }
 
 var recoveryActions = []*action{{
-	ID: "recovery-resume", Label: "End recovery mode", Permission: api.ActRecover, Destructive: true, DryRun: true,
+	ID: "recovery-resume", Label: "End recovery mode", Operation: api.OpResumeFromRecovery, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		state, err := r.api.Recovery(r.ctx)
 		if err != nil {
@@ -64,7 +64,7 @@ var recoveryActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "recovery-accept", Label: "Accept rollback", Permission: api.ActRecover, Destructive: true, DryRun: true,
+	ID: "recovery-accept", Label: "Accept rollback", Operation: api.OpAcceptRollback, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		state, err := r.api.Recovery(r.ctx)
 		if err != nil {

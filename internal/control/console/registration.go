@@ -10,7 +10,7 @@ import (
 
 var registrationActions = []machineAction{
 	{
-		action:  action{ID: "approve-machine", Label: "Enter approval code", Permission: api.ActRegistrationApprove},
+		action:  action{ID: "approve-machine", Label: "Enter approval code", Operation: api.OpApproveMachine},
 		Blocker: registrationAccepts(lifecycle.Approve),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Title, d.Submit, d.Details = "Approve", "Approve", []component{machineFacts(m.MachineView)}
@@ -27,7 +27,7 @@ var registrationActions = []machineAction{
 	registrationTransition("factory-reset", "Factory reset", "factory-reset", lifecycle.FactoryReset, "Reset",
 		"The machine's keys are revoked, and its node and disks are decommissioned. It enrolls again at its next boot. No data is destroyed until you approve its setup again."),
 	{
-		action: action{ID: "readmit", Label: "Readmit", Permission: api.ActExpunge},
+		action: action{ID: "readmit", Label: "Readmit", Operation: api.OpReadmit},
 		Blocker: func(m api.MachineView) string {
 			if !m.Expunged {
 				return "The machine is not expunged."
@@ -43,8 +43,9 @@ var registrationActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "registration-delete", Label: "Delete registration", Permission: api.ActRegistrationChange, Destructive: true, DryRun: true},
+		action:  action{ID: "registration-delete", Label: "Delete registration", Operation: api.OpDeleteRegistration, Reason: true, Destructive: true, DryRun: true},
 		Blocker: registrationAccepts(lifecycle.Delete),
+		Many:    buildBatchForget,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text = "The machine's keys are deleted, and it cannot boot from the network until you enable its boot record. No data is erased."
 			if isLiveNode(m.MachineView) {
@@ -57,7 +58,7 @@ var registrationActions = []machineAction{
 			return nil
 		},
 	}, {
-		action: action{ID: "root-password", Label: "Set root password", Permission: api.ActRootPassword},
+		action: action{ID: "root-password", Label: "Set root password", Operation: api.OpSetRootPassword},
 		Blocker: func(m api.MachineView) string {
 			if m.Registration != api.Approved {
 				return "The machine is not approved."
@@ -81,7 +82,7 @@ var registrationActions = []machineAction{
 
 func registrationTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
-		action:  action{ID: id, Label: label, Permission: api.ActRegistrationChange, Destructive: true, DryRun: true},
+		action:  action{ID: id, Label: label, Operation: api.OpTransitionRegistration, Reason: e != lifecycle.CancelSetup, Destructive: true, DryRun: true},
 		Blocker: registrationAccepts(e),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			if e == lifecycle.FactoryReset {

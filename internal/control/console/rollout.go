@@ -241,7 +241,7 @@ func buildRolloutResume(r *request, d *dialog, force bool) error {
 }
 
 var rolloutActions = []*action{{
-	ID: "rollout-pause", Label: "Pause", Permission: api.ActNodeMaintain,
+	ID: "rollout-pause", Label: "Pause", Operation: api.OpPauseRollout,
 	Build: func(r *request, d *dialog) error {
 		o, err := d.rolloutSubject(lifecycle.PauseRollout)
 		if err != nil {
@@ -256,13 +256,13 @@ var rolloutActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "rollout-resume", Label: "Resume", Permission: api.ActNodeMaintain, DryRun: true,
+	ID: "rollout-resume", Label: "Resume", Operation: api.OpResumeRollout, DryRun: true,
 	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, false) },
 }, {
-	ID: "rollout-force", Label: "Force", Permission: api.ActPlanChange, Destructive: true, DryRun: true,
+	ID: "rollout-force", Label: "Force", Operation: api.OpResumeRollout, AlsoNeeds: api.ActPlanChange, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, true) },
 }, {
-	ID: "rollout-undo", Label: "Undo", Permission: api.ActNodeMaintain, Destructive: true, DryRun: true,
+	ID: "rollout-undo", Label: "Undo", Operation: api.OpUndoRollout, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		o, err := d.rolloutSubject(lifecycle.UndoRollout)
 		if err != nil {

@@ -4,89 +4,98 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"muster.internal/api"
 )
 
+// A route is a page, with the most restricted operation that it cannot do without. Links to it are
+// offered to those whom the operation's declaration permits.
+type route struct {
+	build pageFunc
+	needs *api.Operation
+}
+
 // allPages returns the pages by URL pattern.
-func allPages() map[string]pageFunc {
-	return map[string]pageFunc{
-		"/{$}": overviewPage,
+func allPages() map[string]route {
+	return map[string]route{
+		"/{$}": {overviewPage, api.OpFleetStatus},
 
-		"/machines":                      machinesPage,
-		"/machines/{ref}":                machineTab(machineSummaryTab),
-		"/machines/{ref}/hardware":       machineTab(machineHardwareTab),
-		"/machines/{ref}/disks":          machineTab(machineDisksTab),
-		"/machines/{ref}/network":        machineTab(machineNetworkTab),
-		"/machines/{ref}/power":          machineTab(machinePowerTab),
-		"/machines/{ref}/setup":          machineTab(machineSetupTab),
-		"/machines/{ref}/configuration":  machineTab(machineConfigurationTab),
-		"/machines/{ref}/logs":           machineTab(machineLogsTab),
-		"/machines/{ref}/serial-console": machineTab(machineConsoleTab),
-		"/machines/{ref}/lifecycles":     machineTab(machineLifecyclesTab),
-		"/machines/{ref}/timeline":       machineTimelinePage,
+		"/machines":                      {machinesPage, api.OpMachineViews},
+		"/machines/{ref}":                {machineTab(machineSummaryTab), api.OpMachineView},
+		"/machines/{ref}/hardware":       {machineTab(machineHardwareTab), api.OpNodeInventory},
+		"/machines/{ref}/disks":          {machineTab(machineDisksTab), api.OpDisks},
+		"/machines/{ref}/network":        {machineTab(machineNetworkTab), api.OpExplainBoot},
+		"/machines/{ref}/power":          {machineTab(machinePowerTab), api.OpMachinePower},
+		"/machines/{ref}/setup":          {machineTab(machineSetupTab), api.OpInstallLog},
+		"/machines/{ref}/configuration":  {machineTab(machineConfigurationTab), api.OpDeclaration},
+		"/machines/{ref}/logs":           {machineTab(machineLogsTab), api.OpNodeLogs},
+		"/machines/{ref}/serial-console": {machineTab(machineConsoleTab), api.OpOpenSerialConsole},
+		"/machines/{ref}/lifecycles":     {machineTab(machineLifecyclesTab), api.OpMachineView},
+		"/machines/{ref}/timeline":       {machineTimelinePage, api.OpRegistrationHistory},
 
-		"/power": powerPage,
+		"/power": {powerPage, api.OpPowerStates},
 
-		"/disks":                    disksPage,
-		"/disks/unadopted":          unadoptedDisksPage,
-		"/disks/erasures":           erasuresPage,
-		"/disks/erasures/{machine}": certificatesPage,
-		"/disks/quorums":            quorumsPage,
-		"/disks/firmware":           firmwarePage,
-		"/disks/{id}":               diskPage,
+		"/disks":                    {disksPage, api.OpDisks},
+		"/disks/unadopted":          {unadoptedDisksPage, api.OpUnadoptedDisks},
+		"/disks/erasures":           {erasuresPage, api.OpErasures},
+		"/disks/erasures/{machine}": {certificatesPage, api.OpErasureCertificate},
+		"/disks/quorums":            {quorumsPage, api.OpQuorumStatus},
+		"/disks/firmware":           {firmwarePage, api.OpFirmwareMinimums},
+		"/disks/{id}":               {diskPage, api.OpDisks},
 
-		"/enrollment":          enrollmentPage,
-		"/enrollment/tokens":   tokensPage,
-		"/enrollment/expected": expectedMachinesPage,
-		"/enrollment/shared":   sharedIdentitiesPage,
+		"/enrollment":          {enrollmentPage, api.OpEnrollmentWindow},
+		"/enrollment/tokens":   {tokensPage, api.OpEnrollmentTokens},
+		"/enrollment/expected": {expectedMachinesPage, api.OpExpectedMachines},
+		"/enrollment/shared":   {sharedIdentitiesPage, api.OpSharedIdentities},
 
-		"/modules":                           modulesPage,
-		"/modules/{name}":                    moduleTab(modulePlacementsTab),
-		"/modules/{name}/definition":         moduleTab(moduleDefinitionTab),
-		"/modules/{name}/versions":           moduleTab(moduleVersionsTab),
-		"/modules/{name}/versions/{version}": moduleTab(moduleDefinitionTab),
-		"/modules/{name}/rollouts":           moduleTab(moduleRolloutsTab),
+		"/modules":                           {modulesPage, api.OpModules},
+		"/modules/{name}":                    {moduleTab(modulePlacementsTab), api.OpModules},
+		"/modules/{name}/definition":         {moduleTab(moduleDefinitionTab), api.OpModuleVersions},
+		"/modules/{name}/versions":           {moduleTab(moduleVersionsTab), api.OpModuleVersions},
+		"/modules/{name}/versions/{version}": {moduleTab(moduleDefinitionTab), api.OpModuleVersions},
+		"/modules/{name}/rollouts":           {moduleTab(moduleRolloutsTab), api.OpModules},
 
-		"/placements":                  placementsPage,
-		"/placements/moves":            movesPage,
-		"/placements/hooks":            hookCallsPage,
-		"/placements/claims":           claimsPage,
-		"/placements/{id}":             placementTab(placementOverviewTab),
-		"/placements/{id}/logs":        placementTab(placementLogsTab),
-		"/placements/{id}/explanation": placementTab(placementExplanationTab),
+		"/placements":                  {placementsPage, api.OpPlacements},
+		"/placements/moves":            {movesPage, api.OpMoves},
+		"/placements/hooks":            {hookCallsPage, api.OpHookCalls},
+		"/placements/claims":           {claimsPage, api.OpClaims},
+		"/placements/{id}":             {placementTab(placementOverviewTab), api.OpPlacement},
+		"/placements/{id}/logs":        {placementTab(placementLogsTab), api.OpPlacementLogs},
+		"/placements/{id}/explanation": {placementTab(placementExplanationTab), api.OpExplain},
 
-		"/rollouts":        rolloutsPage,
-		"/rollouts/budget": budgetPage,
-		"/rollouts/{id}":   rolloutPage,
+		"/rollouts":        {rolloutsPage, api.OpRollouts},
+		"/rollouts/budget": {budgetPage, api.OpBudget},
+		"/rollouts/{id}":   {rolloutPage, api.OpRollout},
 
-		"/plans":                        planPage,
-		"/plans/blueprints":             blueprintsPage,
-		"/plans/blueprints/{ref}":       blueprintTab(blueprintChangesTab),
-		"/plans/blueprints/{ref}/nodes": blueprintTab(blueprintNodesTab),
+		"/plans":                        {planPage, api.OpBlueprints},
+		"/plans/blueprints":             {blueprintsPage, api.OpBlueprints},
+		"/plans/blueprints/{ref}":       {blueprintTab(blueprintChangesTab), api.OpBlueprintDiff},
+		"/plans/blueprints/{ref}/nodes": {blueprintTab(blueprintNodesTab), api.OpBlueprint},
 
-		"/packages":      packagesPage,
-		"/images":        imagesPage,
-		"/images/{name}": imagePage,
+		"/packages":      {packagesPage, api.OpPackages},
+		"/images":        {imagesPage, api.OpImages},
+		"/images/{name}": {imagePage, api.OpImage},
 
-		"/boot/records":       bootRecordsPage,
-		"/boot/records/{mac}": bootRecordPage,
-		"/boot/policy":        bootPolicyPage,
-		"/boot/booters":       bootersPage,
+		"/boot/records":       {bootRecordsPage, api.OpBootRecords},
+		"/boot/records/{mac}": {bootRecordPage, api.OpExplainBoot},
+		"/boot/policy":        {bootPolicyPage, api.OpBootPolicy},
+		"/boot/booters":       {bootersPage, api.OpBooters},
 
-		"/access/keys":      keysPage,
-		"/access/ca":        caPage,
-		"/access/operators": operatorsPage,
-		"/access/secrets":   secretsPage,
-		"/access/providers": providersPage,
+		"/access/keys":      {keysPage, api.OpKeys},
+		"/access/ca":        {caPage, api.OpCAStatus},
+		"/access/operators": {operatorsPage, api.OpOperators},
+		"/access/secrets":   {secretsPage, api.OpSecrets},
+		"/access/providers": {providersPage, api.OpProviders},
 
-		"/audit":          auditPage,
-		"/audit/recovery": recoveryPage,
+		"/audit":          {auditPage, api.OpAudit},
+		"/audit/recovery": {recoveryPage, api.OpRecovery},
 
-		"/replicas": replicasPage,
-		"/doctor":   doctorPage,
+		"/replicas": {replicasPage, api.OpReplicas},
+		"/doctor":   {doctorPage, api.OpDiagnose},
 
-		"/webhooks":                   webhooksPage,
-		"/webhooks/{name}":            webhookPage,
-		"/webhooks/{name}/{delivery}": webhookDeliveryPage,
+		"/webhooks":                   {webhooksPage, api.OpWebhooks},
+		"/webhooks/{name}":            {webhookPage, api.OpWebhook},
+		"/webhooks/{name}/{delivery}": {webhookDeliveryPage, api.OpWebhookDelivery},
 	}
 }
 

@@ -39,9 +39,9 @@ func secretsPage(r *request) (*page, error) {
 func secretReference(name string) string { return "{{ " + resource.SecretPrefix + name + " }}" }
 
 var secretActions = []*action{
-	{ID: "secret-set", Label: "Add secret", Permission: api.ActDeclare, Build: buildSecretSet},
+	{ID: "secret-set", Label: "Add secret", Operation: api.OpSetSecret, Reason: true, Build: buildSecretSet},
 	{
-		ID: "secret-rm", Label: "Remove secret", Permission: api.ActDeclare, Destructive: true, DryRun: true,
+		ID: "secret-rm", Label: "Remove secret", Operation: api.OpRemoveSecret, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
 			d.Subject, d.Text = r.query("name"), "Its value cannot be recovered."
 			d.Command, d.Done = command("secret", "rm", orPlaceholder(d.Subject, "NAME")), "Removed secret "+d.Subject

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"net/http"
 	"net/url"
 	"slices"
@@ -13,17 +14,25 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
+// A source says how to load and name one kind of object.
+type source[T any] struct {
+	noun     string
+	id, name func(T) string
+	find     func(id string) (T, error)
+	all      iter.Seq2[T, error] // read instead of finding each, if more than a page is selected
+	blocker  func(T) string      // why an object cannot take the action, or ""; may be nil
+}
+
 // A selection is the objects to which a dialog applies.
 type selection[T any] struct {
+	source[T]
 	dialog *dialog
-	noun   string
-	name   func(T) string
 	ids    []string // as requested, including those of skipped objects
 	items  []T
 }
 
-// maxSelection bounds the work of a dialog, which loads every object again for each preview.
-const maxSelection = api.MaxPowerMachines
+// maxSelection is the longest list that the API accepts. That many IDs also fit into a form.
+const maxSelection = api.DefaultValueLimit
 
 // Parameters and form fields of a bulk action.
 const (
@@ -32,14 +41,15 @@ const (
 )
 
 // selectList resolves the parameter "list" when the dialog opens. From then on, the form carries
-// the IDs, so that the action never reaches an object that began to match later.
+// the IDs, so that the action never reaches an object that began to match later. They share one
+// field, because net/url limits the number of fields.
 func (d *dialog) selectList() error {
 	r := d.request
 	if r.query(listParam) == "" {
 		return nil
 	}
 	if r.Method == http.MethodPost {
-		d.Selected = r.PostForm[selectedField]
+		d.Selected = r.PostForm.Get(selectedField)
 		return nil
 	}
 	first, err := url.Parse(r.query(listParam))
@@ -53,14 +63,34 @@ func (d *dialog) selectList() error {
 			return err
 		}
 		for _, row := range t.Rows {
-			ids = append(ids, row.ID)
+			ids = append(ids, url.PathEscape(row.ID))
 		}
 		if next = t.NextPage; len(ids) > maxSelection {
-			return api.Problemf(api.CodeInvalid, "more than %d rows match; narrow the filter, or use --selector in the CLI", maxSelection)
+			return api.Problemf(api.CodeInvalid, "more than %d rows match; narrow the filter", maxSelection)
 		}
 	}
-	d.Selected = ids
+	d.Selected = strings.Join(ids, " ")
 	return nil
+}
+
+// selectedIDs returns the distinct IDs that the parameter "id" or "list" names.
+func (d *dialog) selectedIDs() []string {
+	ids := d.request.URL.Query()["id"]
+	for escaped := range strings.FieldsSeq(d.Selected) {
+		id, _ := url.PathUnescape(escaped) // a malformed one is not found
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// withSelection returns the URL of another action on the objects of r's dialog. from may be empty.
+func (r *request) withSelection(actionID, from string) string {
+	pairs := []string{fromParam, from, listParam, r.query(listParam)}
+	for _, id := range r.URL.Query()["id"] {
+		pairs = append(pairs, "id", id)
+	}
+	return withQuery("/actions/"+actionID, pairs...)
 }
 
 var errNoList = api.Problemf(api.CodeInvalid, "the selection does not come from a list; reload the page and select again")
@@ -80,10 +110,10 @@ func (r *request) bulkTableAt(location string) (*table, error) {
 		return nil, errNoList
 	}
 	r = r.withURL(u)
-	_, pattern := r.console.mux.Handler(r.Request)
-	pattern = strings.TrimPrefix(pattern, "GET ")
-	build, names, values := allPages()[pattern], strings.Split(pattern, "/"), strings.Split(u.Path, "/")
-	if build == nil || len(names) != len(values) {
+	r.selecting = true
+	list, pattern := r.console.routeOf(u)
+	names, values := strings.Split(pattern, "/"), strings.Split(u.Path, "/")
+	if list.build == nil || len(names) != len(values) {
 		return nil, errNoList
 	}
 	for i, name := range names {
@@ -91,7 +121,7 @@ func (r *request) bulkTableAt(location string) (*table, error) {
 			r.SetPathValue(strings.Trim(name, "{}"), values[i])
 		}
 	}
-	p, err := build(r)
+	p, err := list.build(r)
 	if err != nil {
 		return nil, err
 	}
@@ -106,39 +136,79 @@ func (r *request) bulkTableAt(location string) (*table, error) {
 	return nil, errNoList
 }
 
-// loadSelection loads the objects that the parameter "id" or "list" names, and shows them in the
-// dialog. blocker, which may be nil, returns why an object cannot take the action. Such
-// objects are skipped, and the dialog is blocked if none remains.
-func loadSelection[T any](d *dialog, noun string, find func(*request, string) (T, error), name, blocker func(T) string) (selection[T], error) {
-	ids := slices.Concat(d.request.URL.Query()["id"], d.Selected)
-	s := selection[T]{dialog: d, noun: noun, name: name, ids: slices.Compact(slices.Sorted(slices.Values(ids)))}
+// loadSelection loads the selected objects, and shows them in the dialog. Those that cannot take the
+// action are skipped, and the dialog is blocked if none remains.
+func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
+	s := selection[T]{source: from, dialog: d, ids: d.selectedIDs()}
 	if len(s.ids) == 0 || len(s.ids) > maxSelection {
-		return s, api.Problemf(api.CodeInvalid, "select 1 to %s", api.Count(maxSelection, noun))
+		return s, api.Problemf(api.CodeInvalid, "select 1 to %s", api.Count(maxSelection, s.noun))
+	}
+	if s.blocker == nil {
+		s.blocker = func(T) string { return "" }
+	}
+	listed, err := s.readList()
+	if err != nil {
+		return s, err
 	}
 	var skipped []string
 	for _, id := range s.ids {
-		item, err := find(d.request, id)
+		var err error
+		item, found := listed[id]
+		if !found || d.Destructive && s.blocker(item) == "" { // a list may lag
+			item, err = s.find(id)
+		}
 		switch {
+		case isNotFound(err) && len(s.ids) > 1:
+			skipped = append(skipped, id+": It no longer exists.")
 		case err != nil:
 			return s, err
-		case blocker == nil || blocker(item) == "":
+		case s.blocker(item) == "":
 			s.items = append(s.items, item)
 		case len(s.ids) == 1:
-			d.Subject, d.Blocked = name(item), blocker(item)
+			d.Subject, d.Blocked = s.name(item), s.blocker(item)
 			return s, nil
 		default:
-			skipped = append(skipped, name(item)+": "+blocker(item))
+			skipped = append(skipped, s.name(item)+": "+s.blocker(item))
 		}
 	}
-	slices.SortStableFunc(s.items, func(a, b T) int { return cmp.Compare(name(a), name(b)) })
+	slices.SortStableFunc(s.items, func(a, b T) int { return cmp.Compare(s.name(a), s.name(b)) })
 	s.show(skipped)
 	return s, nil
 }
 
-// maxSkippedShown keeps the skipped objects from pushing the affected ones out of view.
-const maxSkippedShown = 6
+// readList returns the selected objects by ID, or none if it is cheaper to find each.
+func (s selection[T]) readList() (map[string]T, error) {
+	if len(s.ids) <= pageSize {
+		return nil, nil
+	}
+	listed := map[string]T{}
+	for item, err := range s.all {
+		if err != nil {
+			return nil, err
+		}
+		if _, selected := slices.BinarySearch(s.ids, s.id(item)); selected {
+			listed[s.id(item)] = item
+		}
+	}
+	return listed, nil
+}
 
-// show names the selected objects in the dialog, and lists those that are skipped.
+// These keep the names from pushing the rest of a dialog out of view.
+const (
+	maxNamesShown   = pageSize
+	maxSkippedShown = 4
+)
+
+// abbreviate returns at most limit items, the last of which may count the others.
+func abbreviate(items []string, limit int) []string {
+	if len(items) <= limit {
+		return items
+	}
+	return append(items[:limit-1:limit-1], fmt.Sprintf("and %d more", len(items)-limit+1))
+}
+
+// show names the selected objects in the dialog, and lists those that are skipped. A destructive
+// action names every one.
 func (s selection[T]) show(skipped []string) {
 	d := s.dialog
 	if len(s.ids) == 1 {
@@ -149,17 +219,17 @@ func (s selection[T]) show(skipped []string) {
 	for _, item := range s.items {
 		names = append(names, s.name(item))
 	}
-	if d.Subject = api.Count(len(names), s.noun); len(names) > 0 {
+	if d.Subject = api.Count(len(names), s.noun); !d.Destructive {
+		names = abbreviate(names, maxNamesShown)
+	}
+	if len(names) > 0 {
 		d.Details = append(d.Details, chips(names...))
 	} else {
 		d.Blocked = "None of the selected " + s.noun + "s can take this action."
 	}
 	if slices.Sort(skipped); len(skipped) > 0 {
 		title := fmt.Sprintf("%d of the %d selected %ss will be skipped", len(skipped), len(s.ids), s.noun)
-		if len(skipped) > maxSkippedShown {
-			skipped = append(skipped[:maxSkippedShown-1], fmt.Sprintf("and %d more", len(skipped)-maxSkippedShown+1))
-		}
-		d.Details = append(d.Details, notice{Tone: display.Warning, Title: title, Items: skipped})
+		d.Details = append(d.Details, notice{Tone: display.Warning, Title: title, Items: abbreviate(skipped, maxSkippedShown)})
 	}
 }
 
@@ -169,7 +239,7 @@ func (s selection[T]) setCommand(args func(T) []string) {
 	for _, item := range s.items {
 		lines = append(lines, command(args(item)...))
 	}
-	s.dialog.Command = strings.Join(lines, "\n")
+	s.dialog.commands, s.dialog.Command = lines, strings.Join(lines, "\n")
 }
 
 // setRun makes the dialog call request for each object. With several objects, a failure
@@ -193,7 +263,7 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 		}
 		if len(failures) > 0 {
 			d.Done = fmt.Sprintf("%s %d of %s", done, len(s.items)-len(failures), api.Count(len(s.items), s.noun))
-			d.Result = append(d.Result, notice{Tone: display.Danger, Title: d.Done + ". These failed:", Items: failures})
+			d.Result = append(d.Result, notice{Tone: display.Danger, Title: d.Done + ". These failed:", Items: abbreviate(failures, maxNamesShown)})
 		}
 		return nil
 	}

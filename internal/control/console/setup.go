@@ -18,7 +18,7 @@ import (
 )
 
 var approveSetupAction = machineAction{
-	action:  action{ID: "approve-setup", Label: "Approve setup", Permission: api.ActSetupApprove, Destructive: true},
+	action:  action{ID: "approve-setup", Label: "Approve setup", Operation: api.OpApproveSetup, Destructive: true},
 	Blocker: registrationAccepts(lifecycle.ApproveSetup),
 	Many:    buildBatchApproval,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
@@ -27,7 +27,7 @@ var approveSetupAction = machineAction{
 		confirm := confirmMachine(d, m.MachineView)
 		d.Command = command(slices.Concat([]string{"machine", "approve", m.ServerUUID}, args)...)
 		d.Details = []component{machineFacts(m.MachineView)}
-		request, plan, err := approval.PlanOne(m.ServerUUID, m.Serial, request, r.planSetup)
+		request, plan, err := approval.PlanOne(m.ServerUUID, m.Serial, request, r.setupPlanner())
 		if err != nil {
 			d.Details = append(d.Details, surveyedDisks(m, request))
 			return err
@@ -39,10 +39,8 @@ var approveSetupAction = machineAction{
 		if sources := plan.BootSources(); sources != "" {
 			d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The node will boot from the " + sources + "."})
 		}
-		for _, w := range plan.Warnings {
-			if !disklayout.IsDataWarning(w) { // destructionNotice lists these
-				d.Details = append(d.Details, notice{Tone: display.Warning, Text: sentence(w)})
-			}
+		for _, w := range disklayout.WarningsBesidesData(plan) {
+			d.Details = append(d.Details, notice{Tone: display.Warning, Text: sentence(w)})
 		}
 		d.Done, d.Location = "Approved the setup of "+m.Name, href("/machines", m.ID, "setup")
 		d.Run = func(ctx context.Context) error {
@@ -52,8 +50,16 @@ var approveSetupAction = machineAction{
 	},
 }
 
-func (r *request) planSetup(serverUUID string, q api.SetupRequest) (api.SetupPlan, error) {
-	return r.api.PlanSetup(r.ctx, serverUUID, q)
+func (r *request) setupPlanner() approval.Planner {
+	return approval.Planner{
+		Plan:      func(uuid string, q api.SetupRequest) (api.SetupPlan, error) { return r.api.PlanSetup(r.ctx, uuid, q) },
+		LiveNodes: func() ([]api.Node, error) { return api.All(r.ctx, r.api.Nodes, api.NodeFilter{Live: true}) },
+	}
+}
+
+// hasOwnPool reports whether the machine cannot be set up without a rebuild.
+func hasOwnPool(m api.MachineDetail) bool {
+	return slices.ContainsFunc(orZero(m.RegistrationRecord).Disks, func(d api.Disk) bool { return disklayout.HoldsOwnPool(d, m.ServerUUID) })
 }
 
 func orAutomatic(choices []choice) []choice { return append([]choice{{"", "Automatic"}}, choices...) }
@@ -80,14 +86,12 @@ func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []st
 func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 	s, args := commonSetupFields(d, field{Label: "Hostname", Placeholder: cmp.Or(orZero(m.Expected).Hostname, "Automatic")})
 	var disks []choice
-	hasOwnPool := false
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
 	for i, name := range disklayout.UniqueNames(surveyed) {
 		disk := surveyed[i].Disk
 		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), diskName(disk), display.Size(disk.Size))})
-		hasOwnPool = hasOwnPool || slices.ContainsFunc(disk.Contents, func(c api.Content) bool { return c.Stamp == m.ServerUUID })
 	}
-	if hasOwnPool {
+	if hasOwnPool(m) {
 		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace this machine's existing pool, and lose its data"}, false)
 	}
 	if s.Image != "" {
@@ -139,9 +143,13 @@ func cloudInitProperties(in *api.ImageInstall) (all properties) {
 }
 
 func destructionNotice(plan api.SetupPlan) notice {
-	members := plan.Members()
-	n := notice{Tone: display.Warning, Title: "Everything on " + api.Count(len(members), "disk") + " will be destroyed", Text: "The survey found no data."}
-	for _, disk := range members {
+	_, oldPool := unusedByFate(plan)
+	destroyed := plan.Members()
+	for _, u := range oldPool {
+		destroyed = append(destroyed, u.Disk)
+	}
+	n := notice{Tone: display.Warning, Title: "Everything on " + api.Count(len(destroyed), "disk") + " will be destroyed", Text: "The survey found no data."}
+	for _, disk := range destroyed {
 		if contents := explain.DiskContents(disk.Contents, plan.ServerUUID); contents != "" {
 			n.Tone, n.Text = display.Danger, "This data will be lost:"
 			n.Items = append(n.Items, diskPaths(disk)+", "+disk.Describe()+": "+contents)

@@ -2,7 +2,6 @@ package console
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,17 +16,20 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
 	d.Details = slices.DeleteFunc(d.Details, func(c component) bool { _, isNames := c.(value); return isNames })
 	approval.Sort(s.items)
-	request, options := batchSetupFields(d)
+	request, options := batchSetupFields(d, slices.ContainsFunc(s.items, hasOwnPool))
 	args := []string{"machine", "approve"}
 	for _, m := range s.items {
 		args = append(args, m.ServerUUID)
 	}
 	d.Command = command(append(args, options...)...)
-	review, err := approval.Plan(s.items, request, r.planSetup)
+	review, err := approval.Plan(s.items, request, r.setupPlanner())
 	if err != nil {
 		return err
 	}
-	d.Revision, d.Details = review.Digest, append(d.Details, reviewComponents(review)...)
+	d.Revision, d.Details = review.Digest, append(d.Details, reviewNotices(review)...)
+	for i, g := range review.Groups { // below the fields, which a rack would push out of view
+		d.Consequences = append(d.Consequences, reviewCard(review.Title(i), g))
+	}
 	if len(review.Groups) == 0 {
 		d.Blocked = "None of the selected machines can be approved with these choices."
 		return nil
@@ -45,14 +47,17 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 }
 
 // batchSetupFields is setupFields without the choices that name a disk.
-func batchSetupFields(d *dialog) (api.SetupRequest, []string) {
+func batchSetupFields(d *dialog, offerRebuild bool) (api.SetupRequest, []string) {
 	s, args := commonSetupFields(d, field{Label: "Hostnames", Placeholder: "r1-n{01} or r1-{serial}"})
+	if offerRebuild {
+		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace the machines' existing pools, and lose their data"}, false)
+	}
 	if s.Image != "" {
 		args = append(args, cloudInitFields(d, &s)...)
 	} else {
 		args = append(args, advancedPoolFields(d, &s)...)
 	}
-	return s, args
+	return s, append(args, toggle("rebuild", s.Rebuild))
 }
 
 // confirmReview adds the confirmations. It returns the approvals of the confirmed machines by
@@ -82,7 +87,7 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 	return approvals, leftOut
 }
 
-func reviewComponents(review approval.Review) (all []component) {
+func reviewNotices(review approval.Review) (all []component) {
 	var data, refused []string
 	for _, e := range review.Entries() {
 		if e.NeedsSerial() {
@@ -92,9 +97,8 @@ func reviewComponents(review approval.Review) (all []component) {
 	for _, r := range review.Refused {
 		refused = append(refused, r.Name()+": "+r.Reason)
 	}
-	if machines, disks := review.Empty(); machines > 0 {
-		all = append(all, notice{Tone: display.Warning, Text: "The survey found no data on them.",
-			Title: fmt.Sprintf("%s in %s will be erased", api.Count(disks, "disk"), api.Count(machines, "machine"))})
+	if machines, warning := review.Empty(); machines > 0 {
+		all = append(all, notice{Tone: display.Warning, Title: warning})
 	}
 	if len(data) > 0 {
 		all = append(all, notice{Tone: display.Danger, Title: api.Count(len(data), "machine has", "machines have") + " data",
@@ -107,9 +111,6 @@ func reviewComponents(review approval.Review) (all []component) {
 	}
 	if len(refused) > 0 {
 		all = append(all, notice{Tone: display.Warning, Title: api.Count(len(refused), "machine") + " cannot be approved", Items: refused})
-	}
-	for i, g := range review.Groups {
-		all = append(all, reviewCard(review.Title(i), g))
 	}
 	return all
 }

@@ -65,3 +65,37 @@ func TestApproveAllPagesOfAFilter(t *testing.T) {
 		}
 	}
 }
+
+func TestRebuildInABatch(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 234, dev.Config{Machines: 2, Hardware: func(n int) *sim.Machine {
+		m := sim.Hardware(n)
+		if n == 1 {
+			m.Pools = []sim.Pool{{Kind: api.Btrfs, Name: api.PoolName, GUID: "77", Stamp: m.UUID,
+				Members: []string{m.Disks[0].Identity(), m.Disks[1].Identity()}}}
+		}
+		return m
+	}})
+	v, waiting := f.signIn(f.URL(), "ada", api.Admin), api.MachineStatus(api.AwaitingSetup)
+	used, empty := f.waitForStatus("SIM00001", waiting), f.waitForStatus("SIM00002", waiting)
+
+	single := "/actions/approve-setup?id=" + used.ID
+	r := v.post(single, v.get(single).form("rebuild", "on", "exclude", "SIM00001-2", "preview", "true"))
+	if text := textOf(r.element("dialog-details")); !strings.Contains(text, "Everything on 2 disks") || strings.Contains(text, "Untouched") {
+		t.Errorf("the excluded half of the old pool seems to survive:\n%s", text)
+	}
+
+	batch := single + "&id=" + empty.ID
+	opened := v.get(batch)
+	if !strings.Contains(opened.body, "1 machine cannot be approved") || opened.element("field-rebuild") == nil {
+		t.Fatalf("a rebuild is not offered, or is the default:\n%s", textOf(opened.root))
+	}
+	shown := v.post(batch, opened.form("rebuild", "on", "preview", "true"))
+	if !strings.Contains(shown.body, "1 machine has data") || !strings.Contains(equivalentCommand(shown), "--rebuild") {
+		t.Errorf("the old pool does not count as data:\n%s", textOf(shown.root))
+	}
+	if r := v.post(batch, shown.form("confirm", "1", "confirm-"+used.ServerUUID, used.Serial)); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	f.waitForStatus(used.Serial, api.MachineStatus(api.NodeInService))
+}

@@ -81,7 +81,15 @@ func (t *table) paginate(r *request, next string) *table {
 
 // paging selects the page of an API list that the URL's cursor names.
 func (r *request) paging() api.Paging {
-	return api.Paging{After: r.query(cursorParam), Limit: pageSize}
+	return api.Paging{After: r.query(cursorParam), Limit: r.pageLimit()}
+}
+
+// pageLimit returns the number of rows to ask the API for.
+func (r *request) pageLimit() int {
+	if r.selecting {
+		return api.MaxPageSize
+	}
+	return pageSize
 }
 
 // pageOf paginates t over a list that the API returns whole, and returns the items to add.

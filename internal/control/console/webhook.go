@@ -105,7 +105,7 @@ func (d *dialog) showQueued(name string, queued api.WebhookDelivery, err error) 
 }
 
 var webhookActions = []*action{{
-	ID: "webhook-add", Label: "Add webhook", Permission: api.ActWebhookManage,
+	ID: "webhook-add", Label: "Add webhook", Operation: api.OpAddWebhook,
 	Build: func(r *request, d *dialog) error {
 		n := api.AddWebhookRequest{
 			Name:  d.text(field{Name: "name", Label: "Name", Required: true, Placeholder: "alerts"}),
@@ -123,7 +123,7 @@ var webhookActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "webhook-test", Label: "Send test event", Permission: api.ActWebhookManage,
+	ID: "webhook-test", Label: "Send test event", Operation: api.OpTestWebhook,
 	Build: func(r *request, d *dialog) error {
 		d.Subject, d.Text = r.query("name"), "Sends one webhook.test event, which is not retried."
 		d.Command = command("webhook", "test", d.Subject)
@@ -134,7 +134,7 @@ var webhookActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "webhook-redeliver", Label: "Redeliver", Permission: api.ActWebhookManage,
+	ID: "webhook-redeliver", Label: "Redeliver", Operation: api.OpRedeliverWebhook,
 	Build: func(r *request, d *dialog) error {
 		name, n := r.query("name"), r.query("delivery")
 		delivery, err := findWebhookDelivery(r, name, n)
@@ -147,7 +147,7 @@ var webhookActions = []*action{{
 		return err
 	},
 }, {
-	ID: "webhook-rm", Label: "Remove webhook", Permission: api.ActWebhookManage, Destructive: true, DryRun: true,
+	ID: "webhook-rm", Label: "Remove webhook", Operation: api.OpRemoveWebhook, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		w, err := r.api.Webhook(r.ctx, r.query("name"))
 		d.Subject, d.Text = w.Name, "Its signing secret and its deliveries are deleted. "+api.Count(w.Pending, "pending event")+" will not be sent."

@@ -18,6 +18,8 @@ import (
 type rack struct {
 	machines []api.MachineDetail
 	taken    []string // hostnames
+	nodes    []api.Node
+	requests int
 }
 
 func newRack(size int) *rack {
@@ -38,7 +40,10 @@ func (r *rack) disks(i int) *[]api.Disk { return &r.machines[i].RegistrationReco
 
 func (r *rack) plan(uuid string, q api.SetupRequest) (api.SetupPlan, error) {
 	m := r.machines[slices.IndexFunc(r.machines, func(m api.MachineDetail) bool { return m.ServerUUID == uuid })]
-	if q.Hostname = cmp.Or(q.Hostname, strings.ToLower(m.Serial)); slices.Contains(r.taken, q.Hostname) {
+	r.requests++
+	q.Hostname = cmp.Or(q.Hostname, strings.ToLower(m.Serial))
+	isNamed := func(n api.Node) bool { return n.Hostname == q.Hostname && n.ServerUUID != uuid }
+	if slices.Contains(r.taken, q.Hostname) || slices.ContainsFunc(r.nodes, isNamed) {
 		p := api.Problemf(api.CodeConflict, "taken")
 		p.Errors = []api.FieldError{{Field: "hostname"}}
 		return api.SetupPlan{}, p
@@ -48,9 +53,16 @@ func (r *rack) plan(uuid string, q api.SetupRequest) (api.SetupPlan, error) {
 	return p, err
 }
 
+func (r *rack) planner() approval.Planner {
+	return approval.Planner{Plan: r.plan, LiveNodes: func() ([]api.Node, error) {
+		r.requests++
+		return r.nodes, nil
+	}}
+}
+
 func (r *rack) review(t *testing.T, hostname string) approval.Review {
 	t.Helper()
-	review, err := approval.Plan(r.machines, api.SetupRequest{Hostname: hostname}, r.plan)
+	review, err := approval.Plan(r.machines, api.SetupRequest{Hostname: hostname}, r.planner())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,8 +99,11 @@ func TestDifferencesAndDataStandOut(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	if machines, disks := review.Empty(); machines != 4 || disks != 8 || len(review.Refused) != 1 || review.Refused[0].Name() != "S5" {
-		t.Errorf("%d empty machines with %d disks, refused: %v", machines, disks, review.Refused)
+	if machines, warning := review.Empty(); machines != 4 || !strings.HasPrefix(warning, "8 disks in 4 machines will be erased.") {
+		t.Errorf("%d empty machines: %s", machines, warning)
+	}
+	if len(review.Refused) != 1 || review.Refused[0].Name() != "S5" {
+		t.Errorf("refused: %v", review.Refused)
 	}
 }
 
@@ -134,31 +149,49 @@ func TestHostnames(t *testing.T) {
 	}
 }
 
+func TestCounterPassesOverAFleetInOneRequest(t *testing.T) {
+	r := newRack(3)
+	for n := 1; n <= 2000; n++ {
+		r.nodes = append(r.nodes, api.Node{Hostname: fmt.Sprintf("n%04d", n), ServerUUID: "other"})
+	}
+	r.nodes[6].ServerUUID = r.machines[0].ServerUUID // a machine may keep its own name
+	var got []string
+	for _, e := range r.review(t, "n{0001}").Entries() {
+		got = append(got, e.Plan.Hostname)
+	}
+	if strings.Join(got, " ") != "n0007 n2001 n2002" || r.requests != 5 {
+		t.Errorf("got %v after %d requests", got, r.requests)
+	}
+}
+
 func TestRequestsThatCannotBeShared(t *testing.T) {
 	r := newRack(2)
 	for _, q := range []api.SetupRequest{
 		{Hostname: "web1"}, {Hostname: "n{rack}"}, {Hostname: "n{1}-{1}"}, {Hostname: "n{1}.example.com"},
 		{Network: "version: 2\nethernets: {eth0: {addresses: [10.0.0.5/24]}}"},
 	} {
-		if _, err := approval.Plan(r.machines, q, r.plan); !api.IsCode(err, api.CodeInvalid) {
+		if _, err := approval.Plan(r.machines, q, r.planner()); !api.IsCode(err, api.CodeInvalid) {
 			t.Errorf("%+v: got %v", q, err)
 		}
 	}
 	down := errors.New("unreachable")
-	if _, err := approval.Plan(r.machines, api.SetupRequest{}, func(string, api.SetupRequest) (p api.SetupPlan, _ error) { return p, down }); !errors.Is(err, down) {
+	failing := approval.Planner{Plan: func(string, api.SetupRequest) (p api.SetupPlan, _ error) { return p, down }}
+	if _, err := approval.Plan(r.machines, api.SetupRequest{}, failing); !errors.Is(err, down) {
 		t.Errorf("an error that is not about a machine: got %v", err)
 	}
 }
 
 func TestRebuildDestroysUnusedMembersOfTheOldPool(t *testing.T) {
-	r := newRack(1)
-	m := r.machines[0]
-	review, err := approval.Plan(r.machines, api.SetupRequest{}, func(uuid string, q api.SetupRequest) (api.SetupPlan, error) {
-		p, err := r.plan(uuid, q)
-		p.Unused = []api.UnusedDisk{{Disk: api.Disk{Path: "/dev/sdc", Size: 960e9, Contents: []api.Content{{Kind: "btrfs", Stamp: m.ServerUUID}}}}}
-		return p, err
-	})
-	if got := fmt.Sprint(review.Groups); err != nil || strings.Contains(got, "untouched") || !strings.Contains(got, "destroyed with the old pool") {
-		t.Errorf("%v: %s", err, got)
+	for _, removable := range []bool{false, true} {
+		r := newRack(1)
+		old := &(*r.disks(0))[1]
+		old.Removable = removable
+		old.Contents = []api.Content{{Kind: "btrfs", Name: api.PoolName, Stamp: r.machines[0].ServerUUID}}
+		review, err := approval.Plan(r.machines, api.SetupRequest{Rebuild: true, Exclude: []string{old.Serial}}, r.planner())
+		got := fmt.Sprint(review.Groups[0].Facts, review.Groups[0].Warnings, review.Entries()[0].Data)
+		if err != nil || strings.Contains(got, "leaves") || !strings.Contains(got, "(destroyed with the old pool)") ||
+			!strings.Contains(got, "no redundancy") || strings.Contains(got, "the rebuild destroys") { // said once
+			t.Errorf("%v: %s", err, got)
+		}
 	}
 }

@@ -20,8 +20,13 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A Planner returns the plan for one machine, as api.SetupService.PlanSetup does.
-type Planner func(serverUUID string, q api.SetupRequest) (api.SetupPlan, error)
+// A Planner asks the control plane.
+type Planner struct {
+	// Plan returns the plan for one machine, as api.SetupService.PlanSetup does.
+	Plan func(serverUUID string, q api.SetupRequest) (api.SetupPlan, error)
+	// LiveNodes is called at most once, when a counter first gives a name that is taken.
+	LiveNodes func() ([]api.Node, error)
+}
 
 // Sort orders machines by serial number, so that a pattern always numbers them alike.
 func Sort(machines []api.MachineDetail) {
@@ -86,7 +91,8 @@ const serialVariable = "{serial}"
 
 var counterVariable = regexp.MustCompile(`\{[0-9]{1,9}\}`)
 
-// maxTakenNames bounds the requests that the search for one free name makes.
+// maxTakenNames bounds the requests that the search for one free name makes. The names of nodes
+// cost none, but those of imported rows and running setups do.
 const maxTakenNames = 1000
 
 // A namer gives each machine a hostname that no other has.
@@ -95,6 +101,7 @@ type namer struct {
 	counter string // as written in the pattern, or ""
 	next    int    // the counter's value
 	used    map[string]bool
+	owners  map[string]string // the server UUIDs of live nodes, by hostname; nil until it is needed
 }
 
 func newNamer(pattern string) (*namer, error) {
@@ -121,8 +128,13 @@ func (n *namer) expand(serial string) string {
 func (n *namer) name(uuid, serial string, attempt int) string {
 	switch {
 	case n.counter != "":
-		defer func() { n.next++ }()
-		return n.expand(inventory.DefaultHostname(serial, uuid, 0))
+		for {
+			name := n.expand(inventory.DefaultHostname(serial, uuid, 0))
+			n.next++
+			if owner, taken := n.owners[inventory.Hostname(name)]; !taken || owner == uuid {
+				return name
+			}
+		}
 	case n.pattern != "":
 		return n.expand(inventory.DefaultHostname(serial, uuid, attempt))
 	case attempt == 0:
@@ -136,9 +148,12 @@ func (n *namer) name(uuid, serial string, attempt int) string {
 func (n *namer) plan(uuid, serial string, q api.SetupRequest, plan Planner) (api.SetupRequest, api.SetupPlan, error) {
 	for attempt := range maxTakenNames {
 		q.Hostname = n.name(uuid, serial, attempt)
-		p, err := plan(uuid, q)
+		p, err := plan.Plan(uuid, q)
 		name := inventory.Hostname(p.Hostname)
 		if err == nil && n.used[name] || isNameTaken(err) && q.Hostname != "" && !n.isLiteral() {
+			if err := n.readOwners(plan); err != nil {
+				return q, api.SetupPlan{}, err
+			}
 			continue
 		}
 		if err == nil {
@@ -148,6 +163,19 @@ func (n *namer) plan(uuid, serial string, q api.SetupRequest, plan Planner) (api
 	}
 	return q, api.SetupPlan{}, api.Invalid("hostname", "%d names are taken, up to %s; start the counter after that",
 		maxTakenNames, q.Hostname)
+}
+
+// readOwners lets a counter pass over the names of a fleet without asking for each.
+func (n *namer) readOwners(plan Planner) error {
+	if n.counter == "" || n.owners != nil {
+		return nil
+	}
+	nodes, err := plan.LiveNodes()
+	n.owners = map[string]string{}
+	for _, node := range nodes {
+		n.owners[inventory.Hostname(node.Hostname)] = node.ServerUUID
+	}
+	return err
 }
 
 func isNameTaken(err error) bool {

@@ -72,14 +72,16 @@ func (r Review) Entries() (all []Entry) {
 	return all
 }
 
-// Empty returns the numbers of machines without data, and of the disks that their plans erase.
-func (r Review) Empty() (machines, disks int) {
+// Empty returns the number of machines without data, and the warning to confirm them by.
+func (r Review) Empty() (machines int, warning string) {
+	disks := 0
 	for _, e := range r.Entries() {
 		if !e.NeedsSerial() {
 			machines, disks = machines+1, disks+len(e.Plan.Members())
 		}
 	}
-	return machines, disks
+	return machines, fmt.Sprintf("%s in %s will be erased. The survey found no data on them.",
+		api.Count(disks, "disk"), api.Count(machines, "machine"))
 }
 
 // Approval returns the request that approves e. serial is what the operator typed for it, if anything.
@@ -122,23 +124,12 @@ func digest(entries []Entry) string {
 }
 
 func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
-	e := Entry{MAC: m.MAC, Plan: p, request: q, facts: describe(m, p)}
-	e.Warnings = slices.DeleteFunc(slices.Clone(p.Warnings), disklayout.IsDataWarning)
+	e := Entry{MAC: m.MAC, Warnings: disklayout.WarningsBesidesData(p), Plan: p, request: q, facts: describe(m, p)}
 	for _, d := range disklayout.DisksWithData(p) {
-		fate := "left untouched"
-		if slices.ContainsFunc(p.Members(), func(member api.Disk) bool { return member.Path == d.Path }) {
-			fate = "will be destroyed"
-		} else if inOldPool(d, p) {
-			fate = "destroyed with the old pool"
-		}
-		e.Data = append(e.Data, fmt.Sprintf("%s: %s (%s)", d.Path, explain.DiskContents(d.Contents, p.ServerUUID), fate))
+		contents := explain.DiskContents(d.Contents, p.ServerUUID)
+		e.Data = append(e.Data, fmt.Sprintf("%s: %s (%s)", d.Path, contents, disklayout.FateOf(p, d)))
 	}
 	return e
-}
-
-// inOldPool reports whether d holds part of the machine's own pool, which a rebuild destroys whole.
-func inOldPool(d api.Disk, p api.SetupPlan) bool {
-	return slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Stamp != "" && c.Stamp == p.ServerUUID })
 }
 
 // describe returns what must be equal for machines to share a group. Every result has the same names.
@@ -174,7 +165,7 @@ func describe(m api.MachineView, p api.SetupPlan) []Fact {
 	add(" as log", p.Logs)
 	add(" as cache", p.Cache)
 	for _, u := range p.Unused {
-		if inOldPool(u.Disk, p) {
+		if disklayout.FateOf(p, u.Disk) == disklayout.DestroyedWithOldPool {
 			add(" with the old pool", []api.Disk{u.Disk})
 		} else {
 			untouched = append(untouched, describeDisk(u.Disk))

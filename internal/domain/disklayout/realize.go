@@ -160,7 +160,7 @@ func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []
 			switch owner := reservation(d.Disk, reserved); {
 			case owner != "":
 				return api.Problemf(api.CodeConflict, "disk %s holds another machine's pool '%s': %s", describe(d.Disk), c.Name, owner)
-			case c.Stamp != serverUUID || c.Stamp == "":
+			case !isOwn(c, serverUUID):
 				return api.Problemf(api.CodeConflict,
 					"disk %s (%s) holds a pool '%s' (guid %s) %s: it does not belong to this machine; remove the disk or erase it manually, then survey again",
 					d.Path, d.Describe(), c.Name, c.GUID, whose)

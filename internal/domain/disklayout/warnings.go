@@ -3,7 +3,6 @@ package disklayout
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -12,7 +11,7 @@ import (
 // planWarnings lists the data that approving the setup plan destroys, the disks with
 // doubtful identifiers, and what makes the pool a poor use of the candidates.
 func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
-	all := slices.Concat(dataWarnings(p), identityWarnings(p))
+	all := slices.Concat(dataWarnings(p), seedWarnings(p), identityWarnings(p))
 	if p.Layout == "single" {
 		all = append(all, "the pool has no redundancy: if its only disk fails, all data is lost")
 	}
@@ -38,21 +37,33 @@ func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
 
 const selectAdvice = "to build another pool, select or exclude disks"
 
+// dataWarnings lists the data that the plan destroys.
 func dataWarnings(p api.SetupPlan) (all []string) {
-	isOwn := func(c api.Content) bool { return c.Stamp != "" && c.Stamp == p.ServerUUID }
-	for _, d := range p.Members() {
-		for _, c := range d.Contents {
-			what := "contains " + DescribeContent(c)
-			if isOwn(c) {
-				what = "holds this machine's own " + DescribeContent(c)
+	for _, d := range DisksWithData(p) {
+		switch FateOf(p, d) {
+		case Destroyed:
+			for _, c := range d.Contents {
+				what := "contains "
+				if isOwn(c, p.ServerUUID) {
+					what = "holds this machine's own "
+				}
+				all = append(all, describe(d)+" "+what+DescribeContent(c)+": it will be destroyed")
 			}
-			all = append(all, describe(d)+" "+what+destroyedSuffix)
+		case DestroyedWithOldPool:
+			all = append(all, describe(d)+" is not in the new pool, but the rebuild destroys the part of the old pool that it holds")
 		}
 	}
+	return all
+}
+
+// WarningsBesidesData returns a plan's warnings for an interface that shows the fate of data by itself.
+func WarningsBesidesData(p api.SetupPlan) []string {
+	data := dataWarnings(p)
+	return slices.DeleteFunc(slices.Clone(p.Warnings), func(w string) bool { return slices.Contains(data, w) })
+}
+
+func seedWarnings(p api.SetupPlan) (all []string) {
 	for _, u := range p.Unused {
-		if slices.ContainsFunc(u.Contents, isOwn) {
-			all = append(all, describe(u.Disk)+" is not in the new pool, but the rebuild destroys the part of the old pool that it holds")
-		}
 		if HoldsSeed(u.Disk) {
 			all = append(all, describe(u.Disk)+" keeps an earlier cloud image and its user data; the firmware may start it while no booter answers, so select or erase that disk")
 		}
@@ -108,21 +119,3 @@ func totalSize(disks []api.Disk) (sum int64) {
 	}
 	return sum
 }
-
-// DisksWithData returns the disks of a plan's machine that hold data or could not be read, whether
-// the plan uses them or not. Removable ones do not count: no plan uses them, and the empty virtual
-// drives of a BMC cannot be read.
-func DisksWithData(p api.SetupPlan) []api.Disk {
-	all := p.Members()
-	for _, u := range p.Unused {
-		if !u.Removable {
-			all = append(all, u.Disk)
-		}
-	}
-	return slices.DeleteFunc(all, func(d api.Disk) bool { return len(d.Contents) == 0 })
-}
-
-// IsDataWarning reports whether a plan's warning is about the contents of a disk that it uses.
-func IsDataWarning(warning string) bool { return strings.HasSuffix(warning, destroyedSuffix) }
-
-const destroyedSuffix = ": it will be destroyed"

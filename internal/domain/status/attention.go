@@ -12,6 +12,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // A subject is what attention items are about.
@@ -78,6 +79,11 @@ func (l *itemList) addBootLoop(mac string) {
 	l.add(api.AttentionBootLoop, newSubject("machine "+mac, api.RefBootRecord, mac), "stuck in a boot loop", "boot explain "+mac)
 }
 
+func (l *itemList) addApproval(e api.Event, machine subject, message, argument string) {
+	l.add(api.AttentionAwaitingApproval, machine, message, "machine approve "+argument)
+	(*l)[len(*l)-1].Approval = e
+}
+
 func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	machine, m, r := newSubject("machine "+v.Name, api.RefMachine, v.ID), &s.identity, &s.registration
 	ref := CommandArgument(r.Serial, r.ServerUUID)
@@ -85,7 +91,7 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	case m.State == api.MachineConflict:
 		l.add(api.AttentionConflict, machine, "identity conflict: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
 	case r.State == api.Pending:
-		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval with the code on its screen", "machine approve --code CODE")
+		l.addApproval(lifecycle.Approve, machine, "awaiting approval with the code on its screen", "--code CODE")
 	case r.State != api.AwaitingSetup:
 	case r.SurveyError != "":
 		l.add(api.AttentionSetupFailed, machine, "disk survey failed: "+r.SurveyError, "boot explain "+ref)
@@ -94,7 +100,7 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	case r.DisconnectReason != "":
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
 	default:
-		l.add(api.AttentionAwaitingApproval, machine, "awaiting approval of its setup", "machine approve "+ref)
+		l.addApproval(lifecycle.ApproveSetup, machine, "awaiting approval of its setup", ref)
 	}
 }
 

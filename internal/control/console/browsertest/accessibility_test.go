@@ -1,14 +1,19 @@
 package browsertest
 
 import (
+	"cmp"
+	"flag"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
+	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
 	"muster.internal/api"
@@ -23,6 +28,26 @@ const phoneWidth = 390
 type auditor struct {
 	*browser
 	axe string // its source
+}
+
+func newAuditor(t *testing.T, b *browser) auditor {
+	axe, err := os.ReadFile(filepath.Join(testbed.NodeModules(t, "testdata/axe-core"), "axe-core", "axe.min.js"))
+	check(t, err)
+	return auditor{b, string(axe)}
+}
+
+var auditedDir = flag.String("audited", "", "save a picture of each audited view in this directory")
+
+// savePicture saves what the browser shows, if -audited is given.
+func (a auditor) savePicture(name string) {
+	a.t.Helper()
+	if *auditedDir == "" {
+		return
+	}
+	var png []byte
+	a.run(chromedp.CaptureScreenshot(&png))
+	name = strings.Trim(regexp.MustCompile(`\W+`).ReplaceAllString(name, "-"), "-")
+	check(a.t, os.WriteFile(filepath.Join(*auditedDir, cmp.Or(name, "overview")+".png"), png, 0o644))
 }
 
 // violations returns axe-core's serious and critical findings, in the dialog if that is
@@ -51,6 +76,7 @@ func (a auditor) audit(name string) {
 		}
 	}
 	a.run(evaluate(`typeof refreshTimer === "number" && (scheduleRefresh = () => {}, clearTimeout(refreshTimer))`, nil)) // axe-core needs a still page
+	a.savePicture(name)
 	report("light", a.violations("{}"))
 	a.setColorScheme("dark")
 	report("dark", a.violations(`{ runOnly: ["color-contrast", "link-in-text-block"] }`)) // only colors differ
@@ -75,11 +101,9 @@ func (a auditor) overflows() (found []string) {
 func TestAccessibility(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 172, dev.Config{Demo: true})
-	axe, err := os.ReadFile(filepath.Join(testbed.NodeModules(t, "testdata/axe-core"), "axe-core", "axe.min.js"))
-	check(t, err)
-	a := auditor{f.openBrowser(t), string(axe)}
+	a := newAuditor(t, f.openBrowser(t))
 	f.waitForDemo(t)
-	_, err = f.admin.AddWebhook(t.Context(), api.AddWebhookRequest{Name: "alerts", URL: "http://127.0.0.1:1/", Kinds: []string{"webhook"}})
+	_, err := f.admin.AddWebhook(t.Context(), api.AddWebhookRequest{Name: "alerts", URL: "http://127.0.0.1:1/", Kinds: []string{"webhook"}})
 	check(t, err)
 	_, err = f.admin.TestWebhook(t.Context(), "alerts")
 	check(t, err)
@@ -94,6 +118,10 @@ func TestAccessibility(t *testing.T) {
 	})
 	a.subtest("pages", a.auditPages)
 	a.subtest("dialogs", a.auditDialogs)
+	a.subtest("removal", a.auditRemoval)
+	a.subtest("upload", a.auditUpload)
+	a.subtest("history", a.auditHistory)
+	a.subtest("limited operator", func(t *testing.T) { a.auditLimitedOperator(t, f) })
 }
 
 // auditPages follows links until it has seen every pattern.
@@ -137,6 +165,7 @@ func (a auditor) auditDialogs(*testing.T) {
 		{node, []string{"Drain"}},
 		{node, []string{"More actions", "Remove or reset"}},
 		{"/images", []string{"Add an image"}},
+		{"/modules", []string{"Add shipped module"}},
 		{node, []string{"More actions", "Explain"}},
 		{"/machines?search=r1", []string{"Select all on this page", "Reboot"}},
 		{"/modules/storefront", []string{"Edit definition"}},
@@ -155,10 +184,74 @@ func (a auditor) auditDialogs(*testing.T) {
 	a.audit("a rejected dialog")
 
 	a.press(kb.Escape)
-	a.open("/machines")
+	a.open("/machines?columns=status,labels,power,image,os,load")
 	a.click(control("Columns"))
 	a.audit("the choice of columns")
 	a.open("/access/operators")
 	a.click(control("Actions for admin"))
 	a.audit("an open menu")
+}
+
+func (a auditor) auditRemoval(*testing.T) {
+	a.open("/machines?search=r2")
+	a.click(control("Select all on this page"))
+	a.audit("a selection")
+	a.open("/machines")
+	for _, name := range []string{"r1-n01", "r1-n02", "SIM00002", "SIM00003"} {
+		a.click(control("Select " + name))
+	}
+	a.click(css("#bulk").control("Remove"))
+	a.waitUntil("%s", css(".answers"))
+	a.audit("what happened to several")
+	a.click(containing(".answers button", "were never approved"))
+	a.waitForText("#dialog-submit", "Delete 2 registrations")
+	a.audit("forgetting several")
+	a.click(control("Back"))
+	a.click(containing(".answers button", "are leaving the fleet"))
+	a.click(field("erase"))
+	a.waitForText("#dialog-submit", "Remove 2 machines and erase")
+	a.audit("erasing several")
+}
+
+func (a auditor) auditUpload(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "noble.img")
+	check(t, os.WriteFile(file, []byte("not an image"), 0o600))
+	a.open("/images")
+	a.click(control("Add an image"))
+	a.waitUntil("%s", field("file"))
+	a.run(chromedp.SetUploadFiles("#field-file", []string{file}, chromedp.ByQuery))
+	a.submit("image add")
+	a.waitForText("#upload .notice", "Cannot import")
+	a.audit("a failed upload")
+}
+
+func (a auditor) auditHistory(*testing.T) {
+	a.open("/machines/r1-n03")
+	a.click(control("Drain"))
+	a.fill(field("reason"), "replace a fan")
+	a.submit("replace a fan")
+	a.waitForToast("Started to drain")
+	a.click(control("Timeline"))
+	a.waitForText(".steps", "replace a fan")
+	a.audit("a timeline")
+	a.open("/audit?subject=r1-n03&since=1d&people=true")
+	a.waitForText("tbody", "replace a fan")
+	a.audit("a filtered audit log")
+}
+
+func (a auditor) auditLimitedOperator(t *testing.T, f *fleet) {
+	_, err := f.admin.CreateOperator(t.Context(),
+		api.CreateOperatorRequest{Name: "sam", Role: api.Maintainer, Selector: "rack=r2", Password: testPassword})
+	check(t, err)
+	a.open("/signin")
+	a.fill(css("#name"), "sam")
+	a.fill(css("#password"), testPassword+"\n")
+	a.waitForText(".account", "sam")
+	for _, path := range []string{"/", "/machines", "/audit", "/machines/" + dev.DemoFaultyNode} {
+		a.open(path)
+		a.audit("limited " + path)
+	}
+	a.click(control("Drain"))
+	a.waitUntil("%s", field("reason"))
+	a.audit("limited drain")
 }

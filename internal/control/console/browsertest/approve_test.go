@@ -2,14 +2,11 @@ package browsertest
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"testing"
 
 	"muster.internal/api"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
-	"muster.internal/internal/testbed"
 )
 
 func TestApproveRack(t *testing.T) {
@@ -27,9 +24,9 @@ func TestApproveRack(t *testing.T) {
 			return err == nil
 		})
 	}
-	axe, err := os.ReadFile(filepath.Join(testbed.NodeModules(t, "testdata/axe-core"), "axe-core", "axe.min.js"))
-	check(t, err)
-	a := auditor{f.openBrowser(t), string(axe)}
+	a := newAuditor(t, f.openBrowser(t))
+	a.waitForText("main", "Next: approve it")
+	a.audit("the first run")
 
 	a.open("/machines")
 	a.waitForText(".pager", "50 of 52")
@@ -40,10 +37,25 @@ func TestApproveRack(t *testing.T) {
 	a.click(css("#bulk").control("Approve setup"))
 	a.waitForText("#dialog-title", "5 machines")
 	a.fill(field("hostname"), "r1-n{01}")
-	a.waitForText("#dialog-details", "r1-n05")
+	a.waitForText("#dialog-consequences", "r1-n05")
 	a.audit("the review")
+	a.run(evaluate(string(css("#dialog-consequences"))+".scrollIntoView()", nil))
+	a.savePicture("the groups of the review")
 	a.fill(field("confirm-"+sim.Hardware(3).UUID), "SIM00003")
 	a.fill(field("confirm"), "4")
 	a.submit("r1-n{01}")
 	a.waitForToast("Approved the setup of 5 machines")
+}
+
+func TestFirstRunOfAnEmptySite(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 236, dev.Config{})
+	policy, err := f.admin.BootPolicy(t.Context())
+	check(t, err)
+	policy.EnrollmentImage = nil
+	_, err = f.admin.SetBootPolicy(t.Context(), policy)
+	check(t, err)
+	a := newAuditor(t, f.openBrowser(t))
+	a.waitForText("main", "Next: add an enrollment image")
+	a.audit("an empty site")
 }

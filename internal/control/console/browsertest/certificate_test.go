@@ -2,18 +2,16 @@ package browsertest
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 	"regexp"
 	"testing"
 
+	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
 
 	"muster.internal/api"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
-	"muster.internal/internal/testbed"
 )
 
 func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
@@ -23,9 +21,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 		m.AddDisks(8-len(m.Disks), 960e9, true)
 		return m
 	}})
-	axe, err := os.ReadFile(filepath.Join(testbed.NodeModules(t, "testdata/axe-core"), "axe-core", "axe.min.js"))
-	check(t, err)
-	ctx, a := t.Context(), auditor{f.openBrowser(t), string(axe)}
+	ctx, a := t.Context(), newAuditor(t, f.openBrowser(t))
 	var m api.MachineDetail
 	waitFor(t, "a node", func() bool {
 		if m, _ = f.admin.MachineView(ctx, "SIM00001"); m.Registration == api.AwaitingSetup {
@@ -35,12 +31,22 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 		}
 		return m.Connected && m.NodeState == api.NodeInService
 	})
-	waitFor(t, "the approval", func() bool {
+	waitFor(t, "its disks", func() bool {
 		p, _ := f.admin.PlanMachineErasure(ctx, m.NodeID)
-		erase := &api.EraseMachineRequest{Plan: p.Digest, Confirm: m.Serial, Reason: "end of lease"}
-		_, err := f.admin.RemoveNode(ctx, m.NodeID, api.RemoveNodeRequest{Erase: erase})
-		return err == nil
+		return len(p.Disks) == 8
 	})
+	a.open("/machines/" + m.ID)
+	a.click(control("More actions"))
+	a.click(control("Remove or reset"))
+	a.click(containing(".answers button", "is leaving the fleet"))
+	a.fill(field("reason"), "end of lease")
+	a.click(field("erase"))
+	a.waitForText("#dialog-submit", "erase 8 disks")
+	a.assert(`((r) => document.elementFromPoint(r.x + 4, r.y + 4))(%[1]s.getBoundingClientRect()) === %[1]s`, field("erase")) // still in view
+	a.audit("erasing eight disks")
+	a.fill(field("confirm"), m.Serial)
+	a.submit("end of lease")
+	a.waitForToast("Started to remove")
 	waitFor(t, "eight certificates", func() bool {
 		c, _ := f.admin.ErasureCertificate(ctx, m.ServerUUID)
 		return len(c.Erasures) == 8
@@ -56,4 +62,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 	if pages := regexp.MustCompile(`/Type /Page\b`).FindAll(pdf, -1); len(pages) != 1 {
 		t.Errorf("they print on %d pages", len(pages))
 	}
+	a.run(emulation.SetEmulatedMedia().WithMedia("print"))
+	a.resize(700) // the width of A4 within its margins
+	a.savePicture("the printed certificates")
 }

@@ -45,6 +45,12 @@ document.body.addEventListener("htmx:beforeSwap", ({ detail }) => {
   detail.xhr.merged = detail.shouldSwap;
 });
 
+// An action on all pages of a list may make a request for each of thousands of objects.
+function timeoutFor(url, target) {
+  if (target === content) return 15_000;
+  return new URL(url, location).searchParams.has("list") ? 900_000 : 60_000;
+}
+
 // load requests HTML for target, and cancels an earlier request for it. It resolves to
 // "merged", "canceled", "signed-out" or "offline".
 function load(method, url, target, values) {
@@ -53,7 +59,7 @@ function load(method, url, target, values) {
   let canceled = false;
   target.addEventListener("htmx:beforeSend", ({ detail }) => {
     xhr = detail.xhr;
-    xhr.timeout = target === content ? 15000 : 60000;
+    xhr.timeout = timeoutFor(url, target);
     xhr.addEventListener("abort", () => (canceled = true));
   }, { once: true });
   const outcome = () => {
@@ -245,7 +251,7 @@ function uploadFile(view, file) {
   close.textContent = "Cancel";
   close.classList.remove("primary");
   dialog.querySelector(".dialog-body").focus(); // a second Enter must not cancel
-  if (file.size > view.dataset.maxBytes) return fail("The file is too large for the console. Add it with muster image add.");
+  if (file.size > view.dataset.maxBytes) return fail(view.dataset.tooLarge);
   hasInput = true;
   const xhr = new XMLHttpRequest();
   const running = new AbortController();

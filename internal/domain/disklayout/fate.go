@@ -1,0 +1,48 @@
+package disklayout
+
+import (
+	"slices"
+
+	"muster.internal/api"
+)
+
+// A Fate is what a setup does to the contents of a disk, in the words that a review shows.
+type Fate string
+
+const (
+	Untouched Fate = "left untouched"
+	Destroyed Fate = "will be destroyed"
+	// DestroyedWithOldPool is for a disk that the plan does not use. A rebuild destroys the old pool whole.
+	DestroyedWithOldPool Fate = "destroyed with the old pool"
+)
+
+// FateOf returns what approving p does to d, one of its machine's disks.
+func FateOf(p api.SetupPlan, d api.Disk) Fate {
+	switch {
+	case slices.ContainsFunc(p.Members(), func(member api.Disk) bool { return member.Path == d.Path }):
+		return Destroyed
+	case HoldsOwnPool(d, p.ServerUUID):
+		return DestroyedWithOldPool
+	}
+	return Untouched
+}
+
+// HoldsOwnPool reports whether d holds part of a pool that an earlier setup of the machine built.
+func HoldsOwnPool(d api.Disk, serverUUID string) bool {
+	return slices.ContainsFunc(d.Contents, func(c api.Content) bool { return isOwn(c, serverUUID) })
+}
+
+func isOwn(c api.Content, serverUUID string) bool { return c.Stamp != "" && c.Stamp == serverUUID }
+
+// DisksWithData returns the disks of a plan's machine that hold data or could not be read, whether
+// the plan uses them or not. Removable ones that it leaves untouched do not count, because the empty
+// virtual drives of a BMC cannot be read.
+func DisksWithData(p api.SetupPlan) []api.Disk {
+	all := p.Members()
+	for _, u := range p.Unused {
+		if !u.Removable || FateOf(p, u.Disk) != Untouched {
+			all = append(all, u.Disk)
+		}
+	}
+	return slices.DeleteFunc(all, func(d api.Disk) bool { return len(d.Contents) == 0 })
+}
