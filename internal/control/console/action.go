@@ -149,7 +149,7 @@ func serveAction(r *request) {
 	}
 	if err == nil && submitted {
 		if err = d.submit(); err == nil {
-			r.console.writeHTML(r.w, http.StatusOK, "dialog-done", d)
+			r.writeHTML(http.StatusOK, "dialog-done", d)
 			return
 		}
 	}
@@ -164,7 +164,7 @@ func serveAction(r *request) {
 	if reason := r.deniedReason(a); reason != "" {
 		d.Blocked = reason
 	}
-	r.console.writeHTML(r.w, status, "dialog", d)
+	r.writeHTML(status, "dialog", d)
 }
 
 // check makes a dry run, if the action has one, and computes the dialog's revision.

@@ -6,9 +6,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
@@ -32,14 +32,18 @@ func auditTone(action, by string) display.Severity {
 func auditPage(r *request) (*page, error) {
 	// Rows should not move while they are read.
 	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-checkpoint"), r.button("audit-verify")}}
-	p.add(r.filters(
+	form := r.filters(
 		field{Name: "subject", Label: "Subject", Placeholder: "Machine or other name"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as ada"},
 		field{Name: "search", Label: "Text", Placeholder: "Text, such as a reason"},
 		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node"},
+		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}},
 		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d"},
-		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"},
-		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}}))
+		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"})
+	if r.operator.Selector != "" { // the API refuses it, because a match could reveal hidden text
+		form.Fields = slices.DeleteFunc(form.Fields, func(f field) bool { return f.Name == "search" })
+	}
+	p.add(form)
 	entries, err := r.api.Audit(r.ctx, api.AuditFilter{
 		Paging: r.paging(), NewestFirst: true, WithNames: true, Subject: r.query("subject"), Actor: r.query("actor"), People: r.query("people") != "",
 		Search: r.query("search"), Kind: r.query("kind"), Since: r.query("since"), Until: r.query("until"),
@@ -54,7 +58,7 @@ func auditPage(r *request) (*page, error) {
 	t := newTable(none, "Time (UTC)", "Action", "Subject", "Actor")
 	for _, e := range entries.Items {
 		seq := strconv.FormatInt(e.Seq, 10)
-		t.add(seq, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
+		t.add(seq, exactly(e.At), text(stateLabel(e.Action)).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
 			r.button("audit-entry", "seq", seq),
 			linkButton("Show only this subject", r.changeQuery("subject", e.Subject)),
 			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)))

@@ -12,7 +12,6 @@
 package console
 
 import (
-	"html/template"
 	"log/slog"
 	"net"
 	"net/http"
@@ -50,8 +49,8 @@ type Console struct {
 	links     signInLinks
 	importDir string
 	freeBytes func() (int64, error)
-	importing atomic.Bool               // one import at a time bounds disk space and CPU time
-	templates func() *template.Template // parsed on first use
+	importing atomic.Bool // one import at a time bounds disk space and CPU time
+	templates sync.Map    // see templatesFor
 }
 
 // New returns a console for the API that apiHandler serves.
@@ -70,7 +69,6 @@ func New(apiHandler http.Handler, o Options) *Console {
 	if err := os.RemoveAll(c.importDir); err != nil {
 		c.log.Warn("cannot delete the files of an interrupted image import", "error", err)
 	}
-	c.templates = sync.OnceValue(func() *template.Template { return parseTemplates(c.now) })
 	for _, a := range allActions() {
 		c.actions[a.ID] = a
 	}

@@ -398,25 +398,16 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 		nodes, err := api.All(t.Context(), f.admin.Nodes, api.NodeFilter{})
 		check(t, err)
-		menus := regexp.MustCompile(`(?s)<nav .*?</nav>`)
-		offered := regexp.MustCompile(`<a href="(/[^"]*)"`)
 		seen := crawlConsole(v, func(path string, r response) {
+			if r.StatusCode != http.StatusOK {
+				t.Errorf("%s is offered, but fails: %.300s", path, textOf(r.element("content")))
+			}
 			for _, n := range nodes {
 				if n.ID != own.NodeID && (strings.Contains(r.body, n.ID) || n.Serial != "" && strings.Contains(r.body, n.Serial)) {
 					t.Errorf("%s mentions node %s", path, n.Title())
 				}
 			}
 		})
-		checked := map[string]bool{}
-		for _, visited := range seen.pages {
-			for _, link := range offered.FindAllStringSubmatch(strings.Join(menus.FindAllString(v.get(visited[0]).body, -1), ""), -1) {
-				if path := link[1]; !checked[path] {
-					if checked[path] = true; v.get(path).StatusCode != http.StatusOK {
-						t.Errorf("%s is offered, but fails: %.300s", path, textOf(v.get(path).element("content")))
-					}
-				}
-			}
-		}
 		for id, path := range seen.dialogs {
 			if r := v.get(path); strings.Contains(r.body, "may not do this") {
 				t.Errorf("%s is offered, but refused", id)

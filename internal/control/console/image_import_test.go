@@ -47,7 +47,7 @@ func TestImageImport(t *testing.T) {
 		"not a file name":                upload(admin, csrf, "/images/upload?file=../../muster.db", disk[:512]),
 		"import noble.img: its checksum": upload(admin, csrf, url, disk[:512]),
 		"import a.xz: it is compressed":  upload(admin, csrf, "/images/upload?file=a.xz", append([]byte("\xfd7zXZ\x00"), disk[:512]...)),
-		"the file is empty":              upload(admin, csrf, url, nil),
+		"file is empty":                  upload(admin, csrf, url, nil),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)

@@ -30,6 +30,7 @@ func (d *dialog) previewNodes(w api.WhatIf, machines ...api.MachineDetail) {
 		}
 	}
 	if len(w.Nodes) > 0 {
+		d.Wide = d.Wide || len(w.Nodes) > 1 // for the names in the table
 		d.previewImpact(w)
 	}
 }

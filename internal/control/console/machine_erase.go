@@ -37,8 +37,8 @@ var eraseMachineAction = machineAction{
 }
 
 // offerMachineErasure adds the option to erase a machine after its removal. It returns nil unless
-// the option is chosen.
-func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
+// the option is chosen. reason goes into the certificates.
+func offerMachineErasure(d *dialog, m api.MachineDetail, reason string) (*api.EraseMachineRequest, error) {
 	if !d.checkbox(field{Name: "erase", Label: "Erase all of its disks afterwards", Help: "The machine restarts to erase them, and then powers off."}, false) {
 		if m.Node != nil && m.NodePolicy == api.PolicyGracefulRemove {
 			n, err := d.request.api.Node(d.request.ctx, m.NodeID)
@@ -49,7 +49,11 @@ func offerMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReque
 		}
 		return nil, nil
 	}
-	return showMachineErasure(d, m)
+	erase, err := showMachineErasure(d, m)
+	if err == nil {
+		erase.Reason = reason
+	}
+	return erase, err
 }
 
 // showMachineErasure lists the disks. The list names the plan, so the submission fails if the

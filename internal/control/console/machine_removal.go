@@ -42,7 +42,7 @@ var batchRemovalWays = []removalWay{
 		"Their registrations and keys are deleted. Nodes that they still have are permanently decommissioned. No disk is erased."},
 }
 
-const removalText = "Nothing changes yet. The next step shows the effect and asks you to confirm."
+const removalText = "Nothing changes yet. The next step shows the effect."
 
 // removalAction changes nothing itself. Each answer opens the dialog of one operation, which has
 // its own permission, preview and confirmation.
@@ -100,7 +100,9 @@ func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 	confirmMachines(s)
 	d.Command = command(slices.Concat([]string{"machine", "remove"}, nodeIDs(s.items), []string{toggle("erase", erase)}, flags)...)
 	s.setRun("Started to remove", func(ctx context.Context, m api.MachineDetail) error {
-		removal.Erase = erasures[m.NodeID]
+		if removal.Erase = erasures[m.NodeID]; erase {
+			removal.Erase.Reason = removal.Reason
+		}
 		return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal))
 	})
 	d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove, Force: removal.Force}, s.items...)

@@ -81,12 +81,14 @@ func TestRemoveAndForgetSeveral(t *testing.T) {
 	checkCommand(t, "node-remove", equivalentCommand(shown))
 	refused(remove, shown.form(serials[:6]...), "Type SIM00002")
 	refused(remove, shown.form(slices.Concat(serials[:7], []string{one.Serial})...), "Type SIM00002")
-	if r := v.post(remove, shown.form(serials...)); !strings.Contains(r.body, "Started to remove 2 machines") {
+	if r := v.post(remove, shown.form(append(serials, "reason", "end of lease")...)); !strings.Contains(r.body, "Started to remove 2 machines") {
 		t.Fatal(textOf(r.root))
 	}
 	for _, m := range []api.MachineDetail{one, two} {
 		if n, err := f.admin.Node(ctx, m.NodeID); err != nil || n.Policy != api.PolicyGracefulRemove || n.Erasure == nil {
 			t.Errorf("%s has the policy %s and the erasure %v: %v", m.Name, n.Policy, n.Erasure, err)
+		} else if got := n.Erasure.Erasures[0].Reason; got != "end of lease" {
+			t.Errorf("the certificates of %s will give the reason %q", m.Name, got)
 		}
 	}
 }

@@ -143,7 +143,7 @@ var nodeActions = []machineAction{
 			removal, flags := removalFields(d)
 			d.Submit = "Remove the machine"
 			var err error
-			if removal.Erase, err = offerMachineErasure(d, m); err != nil {
+			if removal.Erase, err = offerMachineErasure(d, m, removal.Reason); err != nil {
 				return err
 			}
 			confirmMachine(d, m.MachineView)
@@ -171,7 +171,7 @@ var nodeActions = []machineAction{
 			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. A fleet-owned machine is powered off. This cannot be undone."
 			d.Submit = "Expunge the machine"
 			reason := d.auditReason(true)
-			erase, err := offerMachineErasure(d, m)
+			erase, err := offerMachineErasure(d, m, reason.text)
 			if err != nil {
 				return err
 			}
@@ -248,8 +248,10 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	}
 	request := api.RebootRequest{
 		NodeIDs:         nodeIDs(s.items),
-		Image:           d.choose(image),
 		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
+	}
+	if len(images) > 0 {
+		request.Image = d.choose(image)
 	}
 	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
 	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)

@@ -157,7 +157,7 @@ func (r *request) writePage(status int, p *page) {
 	if isPartial(r.Request) {
 		template = "content"
 	}
-	r.console.writeHTML(r.w, status, template, layout{p, r.operator, r.csrf, r.navigation()})
+	r.writeHTML(status, template, layout{p, r.operator, r.csrf, r.navigation()})
 }
 
 // href returns base followed by escaped path segments.

@@ -5,6 +5,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"muster.internal/api"
 )
 
 // routeOf returns the page at u and its pattern. The route is zero if there is none.
@@ -14,15 +16,17 @@ func (c *Console) routeOf(u *url.URL) (route, string) {
 	return c.pages[pattern], pattern
 }
 
-// canOpen reports whether the operator can use the page at a URL. It only selects what to show; the API decides.
-func (r *request) canOpen(href string) bool {
+// canOpen reports whether a link is of use to the caller. It only selects what to show; the API decides.
+func (c *Console) canOpen(by api.Caller, href string) bool {
 	u, err := url.Parse(href)
 	if err != nil {
 		return false
 	}
-	p, _ := r.console.routeOf(u)
-	return p.needs != nil && p.needs.Permits(r.operator.Caller())
+	p, _ := c.routeOf(u)
+	return p.needs == nil || p.needs.Permits(by) // a download is not a page
 }
+
+func (r *request) canOpen(href string) bool { return r.console.canOpen(r.operator.Caller(), href) }
 
 // navigation returns the parts of the main navigation that the operator can use.
 func (r *request) navigation() (groups []navigationGroup) {
@@ -32,9 +36,4 @@ func (r *request) navigation() (groups []navigationGroup) {
 		}
 	}
 	return groups
-}
-
-// pageButton is like linkButton, but hidden if the operator cannot use the page.
-func (r *request) pageButton(label, href string) button {
-	return linkButton(label, href).hiddenIf(!r.canOpen(href))
 }

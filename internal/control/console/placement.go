@@ -110,7 +110,7 @@ func placementsPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t.Empty.Buttons = []button{r.pageButton("Go to modules", "/modules")}
+	t.Empty.Buttons = []button{linkButton("Go to modules", "/modules")}
 	t.Empty = r.emptyUnlessFiltered(t.Empty, "search", "machine", "module", "state")
 	return p.add(newCard("", t)), nil
 }

@@ -8,6 +8,7 @@ import (
 	"html/template"
 	"io/fs"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -19,8 +20,21 @@ import (
 //go:embed templates static
 var files embed.FS
 
+// templatesFor returns the templates for operators like o, which link only to pages that they can open.
+func (c *Console) templatesFor(o api.Operator) *template.Template {
+	like := api.Caller{Operator: "any", Role: o.Role}
+	if o.Selector != "" {
+		like.Selector = "any"
+	}
+	t, parsed := c.templates.Load(like)
+	if !parsed {
+		t, _ = c.templates.LoadOrStore(like, parseTemplates(c.now, func(href string) bool { return c.canOpen(like, href) }))
+	}
+	return t.(*template.Template)
+}
+
 // parseTemplates returns the templates, which show times relative to now.
-func parseTemplates(now func() time.Time) *template.Template {
+func parseTemplates(now func() time.Time, canOpen func(href string) bool) *template.Template {
 	t := template.New("")
 	t.Funcs(template.FuncMap{
 		"render": func(c component) (template.HTML, error) {
@@ -35,9 +49,12 @@ func parseTemplates(now func() time.Time) *template.Template {
 		"relative": func(at time.Time) string { return relativeTime(at, now()) },
 		"asset":    func(name string) string { return "/static/" + name + "?v=" + assetVersion() },
 		"menu":     newMenu,
-		"shown":    shownButtons,
-		"digest":   shortDigest,
-		"version":  func() string { return api.Build },
+		"canOpen":  canOpen,
+		"shown": func(all []button) []button {
+			return slices.DeleteFunc(shownButtons(all), func(b button) bool { return b.Href != "" && !canOpen(b.Href) })
+		},
+		"digest":  shortDigest,
+		"version": func() string { return api.Build },
 	})
 	return template.Must(t.ParseFS(files, "templates/*.html"))
 }
@@ -46,9 +63,13 @@ func parseTemplates(now func() time.Time) *template.Template {
 // text around it. Templates apply it to all text, apart from the values of inputs.
 func clean(s string) string { return api.Mask(s, unicode.ReplacementChar, "\n\t") }
 
-func (c *Console) writeHTML(w http.ResponseWriter, status int, name string, data any) {
+func (r *request) writeHTML(status int, name string, data any) {
+	r.console.writeHTML(r.w, r.operator, status, name, data)
+}
+
+func (c *Console) writeHTML(w http.ResponseWriter, to api.Operator, status int, name string, data any) {
 	b := new(bytes.Buffer)
-	if err := c.templates().ExecuteTemplate(b, name, data); err != nil {
+	if err := c.templatesFor(to).ExecuteTemplate(b, name, data); err != nil {
 		c.log.Error("cannot render a console page", "error", err)
 		http.Error(w, "internal error; see the musterd log", http.StatusInternalServerError)
 		return

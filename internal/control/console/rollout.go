@@ -88,7 +88,7 @@ func rolloutsPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{r.pageButton("Go to modules", "/modules")},
+	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{linkButton("Go to modules", "/modules")},
 		Text: "A new module version, a changed secret or a reboot starts a rollout. It changes a canary first, and then one batch at a time."}, "active"))
 	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
 }

@@ -136,6 +136,8 @@ func (r *request) bulkTableAt(location string) (*table, error) {
 	return nil, errNoList
 }
 
+const vanished = "It no longer exists."
+
 // loadSelection loads the selected objects, and shows them in the dialog. Those that cannot take the
 // action are skipped, and the dialog is blocked if none remains.
 func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
@@ -150,7 +152,7 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 	if err != nil {
 		return s, err
 	}
-	var skipped []string
+	skipped := map[string][]string{} // names, by reason
 	for _, id := range s.ids {
 		var err error
 		item, found := listed[id]
@@ -159,7 +161,7 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 		}
 		switch {
 		case isNotFound(err) && len(s.ids) > 1:
-			skipped = append(skipped, id+": It no longer exists.")
+			skipped[vanished] = append(skipped[vanished], id)
 		case err != nil:
 			return s, err
 		case s.blocker(item) == "":
@@ -168,7 +170,7 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 			d.Subject, d.Blocked = s.name(item), s.blocker(item)
 			return s, nil
 		default:
-			skipped = append(skipped, s.name(item)+": "+s.blocker(item))
+			skipped[s.blocker(item)] = append(skipped[s.blocker(item)], s.name(item))
 		}
 	}
 	slices.SortStableFunc(s.items, func(a, b T) int { return cmp.Compare(s.name(a), s.name(b)) })
@@ -193,14 +195,9 @@ func (s selection[T]) readList() (map[string]T, error) {
 	return listed, nil
 }
 
-// These keep the names from pushing the rest of a dialog out of view.
-const (
-	maxNamesShown   = pageSize
-	maxSkippedShown = 4
-)
-
-// abbreviate returns at most limit items, the last of which may count the others.
-func abbreviate(items []string, limit int) []string {
+// abbreviate returns at most a page of items, the last of which may count the others.
+func abbreviate(items []string) []string {
+	const limit = pageSize
 	if len(items) <= limit {
 		return items
 	}
@@ -209,7 +206,7 @@ func abbreviate(items []string, limit int) []string {
 
 // show names the selected objects in the dialog, and lists those that are skipped. A destructive
 // action names every one.
-func (s selection[T]) show(skipped []string) {
+func (s selection[T]) show(skipped map[string][]string) {
 	d := s.dialog
 	if len(s.ids) == 1 {
 		d.Subject = s.name(s.items[0])
@@ -220,16 +217,20 @@ func (s selection[T]) show(skipped []string) {
 		names = append(names, s.name(item))
 	}
 	if d.Subject = api.Count(len(names), s.noun); !d.Destructive {
-		names = abbreviate(names, maxNamesShown)
+		names = abbreviate(names)
 	}
 	if len(names) > 0 {
 		d.Details = append(d.Details, chips(names...))
 	} else {
 		d.Blocked = "None of the selected " + s.noun + "s can take this action."
 	}
-	if slices.Sort(skipped); len(skipped) > 0 {
-		title := fmt.Sprintf("%d of the %d selected %ss will be skipped", len(skipped), len(s.ids), s.noun)
-		d.Details = append(d.Details, notice{Tone: display.Warning, Title: title, Items: abbreviate(skipped, maxSkippedShown)})
+	if len(skipped) > 0 {
+		n := notice{Tone: display.Warning, Title: fmt.Sprintf("%d of the %d selected %ss will be skipped", len(s.ids)-len(s.items), len(s.ids), s.noun)}
+		for _, reason := range sortedKeys(skipped) {
+			slices.Sort(skipped[reason])
+			n.Items = append(n.Items, api.JoinNames(skipped[reason])+": "+reason)
+		}
+		d.Details = append(d.Details, n)
 	}
 }
 
@@ -263,7 +264,7 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 		}
 		if len(failures) > 0 {
 			d.Done = fmt.Sprintf("%s %d of %s", done, len(s.items)-len(failures), api.Count(len(s.items), s.noun))
-			d.Result = append(d.Result, notice{Tone: display.Danger, Title: d.Done + ". These failed:", Items: abbreviate(failures, maxNamesShown)})
+			d.Result = append(d.Result, notice{Tone: display.Danger, Title: d.Done + ". These failed:", Items: abbreviate(failures)})
 		}
 		return nil
 	}

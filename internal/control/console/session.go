@@ -157,7 +157,7 @@ type signInPage struct {
 
 func (c *Console) showSignIn(w http.ResponseWriter, r *http.Request, status int, p signInPage) {
 	p.SSOLink = c.ssoLink(r, p.Next)
-	c.writeHTML(w, status, "signin", p)
+	c.writeHTML(w, api.Operator{}, status, "signin", p)
 }
 
 func (c *Console) showSignInError(w http.ResponseWriter, r *http.Request, p signInPage, err error) {

@@ -106,8 +106,8 @@ func reviewNotices(review approval.Review) (all []component) {
 	}
 	if len(review.Groups) > 1 {
 		others := len(review.Entries()) - len(review.Groups[0].Machines)
-		all = append(all, notice{Tone: display.Warning, Text: "The groups below show how.",
-			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group"})
+		all = append(all, notice{Tone: display.Warning,
+			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. The groups below show how."})
 	}
 	if len(refused) > 0 {
 		all = append(all, notice{Tone: display.Warning, Title: api.Count(len(refused), "machine") + " cannot be approved", Items: refused})

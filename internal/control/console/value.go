@@ -50,6 +50,9 @@ func number[N ~int | ~int64](n N) value { return text(strconv.FormatInt(int64(n)
 // at returns a time that is shown relative to now, with the exact time as a tooltip.
 func at(t time.Time) value { return value{Time: t} }
 
+// exactly returns a time that is shown to the second, in UTC.
+func exactly(t time.Time) value { return value{Time: t, Text: t.UTC().Format(time.DateTime)} }
+
 func atOrNever(t *time.Time) value {
 	if t == nil {
 		return text("Never")

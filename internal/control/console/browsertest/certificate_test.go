@@ -53,6 +53,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 	})
 
 	a.open("/disks/erasures/" + m.ServerUUID)
+	a.waitForText("main", "by admin: end of lease")
 	a.audit("the certificates")
 	var pdf []byte
 	a.run(chromedp.ActionFunc(func(ctx context.Context) (err error) {
