@@ -6,9 +6,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
@@ -32,14 +32,18 @@ func auditTone(action, by string) display.Severity {
 func auditPage(r *request) (*page, error) {
 	// Rows should not move while they are read.
 	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-checkpoint"), r.button("audit-verify")}}
-	p.add(r.filters(
+	form := r.filters(
 		field{Name: "subject", Label: "Subject", Placeholder: "Machine or other name"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as ada"},
 		field{Name: "search", Label: "Text", Placeholder: "Text, such as a reason"},
 		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node"},
+		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}},
 		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d"},
-		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"},
-		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}}))
+		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"})
+	if r.operator.Selector != "" { // the API refuses it, because a match could reveal hidden text
+		form.Fields = slices.DeleteFunc(form.Fields, func(f field) bool { return f.Name == "search" })
+	}
+	p.add(form)
 	entries, err := r.api.Audit(r.ctx, api.AuditFilter{
 		Paging: r.paging(), NewestFirst: true, WithNames: true, Subject: r.query("subject"), Actor: r.query("actor"), People: r.query("people") != "",
 		Search: r.query("search"), Kind: r.query("kind"), Since: r.query("since"), Until: r.query("until"),
@@ -54,7 +58,7 @@ func auditPage(r *request) (*page, error) {
 	t := newTable(none, "Time (UTC)", "Action", "Subject", "Actor")
 	for _, e := range entries.Items {
 		seq := strconv.FormatInt(e.Seq, 10)
-		t.add(seq, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
+		t.add(seq, exactly(e.At), text(stateLabel(e.Action)).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
 			r.button("audit-entry", "seq", seq),
 			linkButton("Show only this subject", r.changeQuery("subject", e.Subject)),
 			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)))
@@ -136,7 +140,7 @@ func auditSubject(e api.AuditEntry) value {
 }
 
 var auditActions = []*action{{
-	ID: "audit-entry", Label: "View details", Permission: api.ActAuditRead,
+	ID: "audit-entry", Label: "View details", Operation: api.OpAudit,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Subject, d.ReadOnly, d.Wide = "Audit entry", r.query("seq"), true, true
 		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // no entry has the number 0
@@ -156,7 +160,7 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-verify", Label: "Verify the chain", Permission: api.ActAuditRead, FleetWide: true,
+	ID: "audit-verify", Label: "Verify the chain", Operation: api.OpVerifyAudit,
 	Build: func(r *request, d *dialog) error {
 		saved := d.textarea(field{Name: "checkpoint", Label: "Saved checkpoint", Help: "Optional. The log must still contain its entry."})
 		d.Submit, d.Command = "Verify", command("audit", "verify")
@@ -179,7 +183,7 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-checkpoint", Label: "Get a checkpoint", Permission: api.ActAuditRead, FleetWide: true,
+	ID: "audit-checkpoint", Label: "Get a checkpoint", Operation: api.OpAuditCheckpoint,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.ReadOnly, d.Wide, d.Command = "Signed checkpoint", true, true, command("audit", "checkpoint")
 		d.Text = "Keep the checkpoint and the key where the administrators of muster cannot change them. Later, they show whether the log was truncated or rewritten."

@@ -119,13 +119,19 @@ func poison(key string, v any) any {
 // intact, so that links to the objects work.
 var linkedNames = []string{"cache", "ntp", "orders-db", "storefront", "simulated-1", "alerts"}
 
+// newProxy returns the fleet's API as a handler, for a console that a test configures.
+func (f *fleet) newProxy() *httputil.ReverseProxy {
+	target, err := url.Parse(f.URL())
+	check(f.t, err)
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.Transport = f.transport
+	return proxy
+}
+
 // newHostileConsole returns the URL of a console whose API responses are poisoned, as if
 // the control plane validated nothing that machines report.
 func newHostileConsole(t *testing.T, f *fleet) string {
-	target, err := url.Parse(f.URL())
-	check(t, err)
-	proxy := httputil.NewSingleHostReverseProxy(target)
-	proxy.Transport = f.transport
+	proxy := f.newProxy()
 	proxy.ModifyResponse = func(r *http.Response) error {
 		var body any
 		d := json.NewDecoder(r.Body)
@@ -306,9 +312,20 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 	})
 
+	t.Run("the overview offers each kind of approval", func(t *testing.T) {
+		for _, action := range []string{"approve-machine", "approve-setup"} {
+			if !strings.Contains(admin.get("/?attention=more").body, "/actions/"+action+"?id=") {
+				t.Errorf("no button leads to %s", action)
+			}
+		}
+	})
+
 	t.Run("commands are valid, and previews change nothing", func(t *testing.T) {
 		for _, id := range actions {
 			r := admin.get(found.dialogs[id])
+			if r.element("field-reason") != nil {
+				r = admin.post(found.dialogs[id], r.form("reason", "a reason", "preview", "true"))
+			}
 			if line := equivalentCommand(r); line != "" {
 				checkCommand(t, id, line)
 			} else if submit := r.element("dialog-submit"); submit != nil {
@@ -381,25 +398,16 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 		nodes, err := api.All(t.Context(), f.admin.Nodes, api.NodeFilter{})
 		check(t, err)
-		menus := regexp.MustCompile(`(?s)<nav .*?</nav>`)
-		offered := regexp.MustCompile(`<a href="(/[^"]*)"`)
 		seen := crawlConsole(v, func(path string, r response) {
+			if r.StatusCode != http.StatusOK {
+				t.Errorf("%s is offered, but fails: %.300s", path, textOf(r.element("content")))
+			}
 			for _, n := range nodes {
 				if n.ID != own.NodeID && (strings.Contains(r.body, n.ID) || n.Serial != "" && strings.Contains(r.body, n.Serial)) {
 					t.Errorf("%s mentions node %s", path, n.Title())
 				}
 			}
 		})
-		checked := map[string]bool{}
-		for _, visited := range seen.pages {
-			for _, link := range offered.FindAllStringSubmatch(strings.Join(menus.FindAllString(v.get(visited[0]).body, -1), ""), -1) {
-				if path := link[1]; !checked[path] {
-					if checked[path] = true; v.get(path).StatusCode != http.StatusOK {
-						t.Errorf("%s is offered, but fails: %.300s", path, textOf(v.get(path).element("content")))
-					}
-				}
-			}
-		}
 		for id, path := range seen.dialogs {
 			if r := v.get(path); strings.Contains(r.body, "may not do this") {
 				t.Errorf("%s is offered, but refused", id)

@@ -24,13 +24,13 @@ func machinesPage(r *request) (*page, error) {
 	sort := cmp.Or(r.query("sort"), string(api.SortByName))
 	f := machineViewFilter(r)
 	f.Sort, f.Descending = api.MachineSort(strings.TrimPrefix(sort, "-")), strings.HasPrefix(sort, "-")
-	f.After, f.Limit = r.query(cursorParam), pageSize
+	f.After, f.Limit = r.query(cursorParam), r.pageLimit()
 	if racks {
 		f.Sort, f.Descending, f.Limit = api.SortByRack, false, rackPageSize
 	}
 	found, err := r.api.MachineViews(r.ctx, f)
 	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).disabledIf(found.Total == 0, "The list is empty.")
-	p := &page{Title: "Machines", Buttons: []button{export, r.pageButton("Add machines", "/enrollment")}}
+	p := &page{Title: "Machines", Buttons: []button{export, linkButton("Add machines", "/enrollment")}}
 	columns, form := selectColumns(r.query(columnsParam)), machineFilters(r, found.Counts, racks)
 	if !racks {
 		form.Columns = columnPicker(columns)
@@ -49,7 +49,8 @@ func machinesPage(r *request) (*page, error) {
 		}
 	}
 	t.sortable(r, sort, sortKeys)
-	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"), r.button("node-reboot"), r.button("node-label")}
+	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"),
+		r.button("node-reboot"), r.button("node-label"), r.button("machine-removal").labeled("Remove")}
 	return p.add(newCard("", t)), nil
 }
 

@@ -24,6 +24,8 @@ type request struct {
 	w       http.ResponseWriter
 	console *Console
 	csrf    string
+	// selecting is set while a list is built only for the IDs of its rows.
+	selecting bool
 }
 
 // query returns a parameter of the page's URL.
@@ -155,7 +157,7 @@ func (r *request) writePage(status int, p *page) {
 	if isPartial(r.Request) {
 		template = "content"
 	}
-	r.console.writeHTML(r.w, status, template, layout{p, r.operator, r.csrf, r.navigation()})
+	r.writeHTML(status, template, layout{p, r.operator, r.csrf, r.navigation()})
 }
 
 // href returns base followed by escaped path segments.
