@@ -51,8 +51,13 @@ func (l NodeLimit) Matches(labels map[string]string) bool {
 	return slices.ContainsFunc(l, func(s Selector) bool { return s.Matches(Attributes{Labels: labels}) })
 }
 
-// Limited says how an operation treats an operator who has a NodeLimit. Whatever it says, other nodes
-// are removed from the response, and their names in its texts become HiddenNode.
+// Limited says how an operation treats an operator who has a NodeLimit. Whatever it says, objects with
+// the node_id of another node are removed from the response, and that node's IDs and NodeTitle become
+// HiddenNode in every text. A bare hostname cannot be told from other words, so a text must use NodeTitle
+// for any node but the one that it is about.
+//
+// Two struct tags refine this. limited:"refused" marks a parameter that reaches beyond the caller's nodes.
+// limited:"node names" marks a field of a response in which every string is the name of a node.
 type Limited string
 
 const (
@@ -66,17 +71,18 @@ const (
 
 	// The remaining values give the kind of object that the path names. Unless that belongs to one of the
 	// caller's nodes, it is not found. So is any other node in a node parameter or a node_ids field.
+	// LimitedToMachine is also filtered, because a machine may have been another team's node before.
 	LimitedToNode      Limited = "node"
 	LimitedToMachine   Limited = "machine" // by machine ID, server UUID or node ID
 	LimitedToPlacement Limited = "placement"
-	LimitedToRollout   Limited = "rollout"  // see Rollout.RebootsOnly
+	LimitedToRollout   Limited = "rollout"  // see Rollout.OnlyOn
 	LimitedToNamedKind Limited = "any kind" // the path has the kind too, as {kind}
 )
 
-// HiddenNode replaces the name, serial number or ID of a node that is outside the caller's limit.
+// HiddenNode replaces the name or ID of a node that is outside the caller's limit.
 const HiddenNode = "(hidden)"
 
-// RebootsOnly reports whether r is a reboot rollout whose nodes are all among the given IDs.
-func (r Rollout) RebootsOnly(nodes map[string]bool) bool {
+// OnlyOn reports whether r reboots or upgrades nodes, and all of them are among the given IDs.
+func (r Rollout) OnlyOn(nodes map[string]bool) bool {
 	return len(r.Nodes) > 0 && !slices.ContainsFunc(r.Nodes, func(n RolloutNode) bool { return !nodes[n.ID] })
 }

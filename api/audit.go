@@ -90,14 +90,14 @@ type AuditFilter struct {
 	Paging
 	Subject     string `query:"subject" maxLength:"256" doc:"Subject or its name, such as node/ID or node/web1. A machine's hostname, serial number or ID alone selects all its subjects"`
 	Kind        string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
-	Actor       string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system. With a subject, also what was done at the actor's request"`
+	Actor       string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system. Also selects what was done at the actor's request"`
 	People      bool   `query:"people" doc:"Only what operators did. With a subject, also what was done at their request"`
-	Search      string `query:"search" maxLength:"256" doc:"Text in the actor, action, subject or detail, ignoring case"`
+	Search      string `query:"search" maxLength:"256" limited:"refused" doc:"Text in the actor, action, subject or detail, ignoring case"`
 	Since       string `query:"since" maxLength:"64" doc:"Earliest time: an age such as 12h or 7d, or in UTC 2026-11-30 or 2026-11-30 14:00, or RFC 3339"`
 	Until       string `query:"until" maxLength:"64" doc:"Latest time, written like since. A date includes that day"`
 	WithNames   bool   `query:"with_names" doc:"Include the names of subjects and actors"`
 	NewestFirst bool   `query:"newest_first" doc:"Start with the newest entry; after then selects older entries"`
-	Archived    bool   `query:"archived" doc:"Include archived entries"`
+	Archived    bool   `query:"archived" limited:"refused" doc:"Include archived entries"`
 	// Wait is how long the call waits for an entry if none match.
 	Wait time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait if there are no entries yet"`
 }

@@ -87,7 +87,7 @@ type Impact struct {
 	Total int `json:"total"`
 	// Nodes names the nodes that would lose a placement. It is empty for a scale-down,
 	// where the planner chooses them later.
-	Nodes []string `json:"nodes,omitempty"`
+	Nodes []string `json:"nodes,omitempty" limited:"node names"`
 	// HostConfiguration is set if the ended placements are the configuration of nodes that stay in
 	// the fleet, such as their accounts or firewall.
 	HostConfiguration bool `json:"host_configuration,omitempty"`
@@ -99,7 +99,7 @@ type Impact struct {
 	// Drops names data that the new version no longer has, or marks as disposable.
 	Drops string `json:"drops,omitempty"`
 	// Effect is nil if only the placement rules were compared.
-	Effect *Effect `json:"effect,omitempty"`
+	Effect *Effect `json:"effect,omitempty" limited:"node names"`
 }
 
 // QuorumImpactPrefix marks the Impact on a trust quorum.

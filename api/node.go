@@ -202,6 +202,9 @@ type Node struct {
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
 	Note      string            `json:"note,omitempty"`
+	// LostLabels lists the keys of the labels whose change a restore has lost. Until they are set or
+	// removed again, they count for no operator's selector.
+	LostLabels []string `json:"lost_labels,omitempty"`
 	// Fence is set once the node is expunged.
 	Fence *Fence `json:"fence,omitempty"`
 	// Status is set only in lists, by NodeFilter.WithStatus, unless the node is decommissioned.

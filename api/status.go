@@ -202,6 +202,7 @@ const (
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionModuleRolledBack   AttentionKind = "module_rolled_back"
 	AttentionAccessWithheld     AttentionKind = "access_withheld"
+	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
 	AttentionClockSkew          AttentionKind = "clock_skew"
@@ -224,7 +225,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
-	AttentionModuleRolledBack, AttentionAccessWithheld,
+	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }
 

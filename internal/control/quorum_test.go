@@ -116,7 +116,7 @@ func TestQuorumFollowsNodes(t *testing.T) {
 		// A member stays when its label changes, and a removal waits for a replacement.
 		r.label(b, "r2")
 		p.OK(r.transition(c, lifecycle.GracefulRemove))
-		r.waitForNext("removing n3 would leave fewer than 3")
+		r.waitForNext("removing " + api.NodeTitle(c.Node, c.name, "") + " would leave fewer than 3")
 		r.wantText(r.node(b).Quorum.Detail, "it stays in this quorum")
 		if d := r.node(c); d.State != api.NodeInService || r.first().Epoch != first.Epoch {
 			p.Fatalf("the removal did not wait: %+v", d)
@@ -132,7 +132,8 @@ func TestQuorumFollowsNodes(t *testing.T) {
 		r.wantText(r.first().Next, "an operator aborted it")
 		d.deaf, c.off = false, true // its key is about to be revoked
 		p.OK(r.rotate(api.RotateQuorumRequest{}))
-		if q := r.settle(3); q.Epoch <= aborted || r.node(c).State != api.NodeDecommissioned {
+		r.until("n3 is decommissioned", func() bool { return r.node(c).State == api.NodeDecommissioned })
+		if q := r.settle(3); q.Epoch <= aborted {
 			p.Fatalf("after the replacement: %+v", q)
 		}
 
@@ -169,7 +170,8 @@ func TestQuorumWithMembersAway(t *testing.T) {
 		r := newQuorumRack(p)
 		m := r.form(5)
 		r.switchOff(m[3], m[4])
-		r.wantText(p.WantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(), "needs 4 of its 5 members, and 3 are connected; away: n4, n5; start them")
+		r.wantText(p.WantProblem(r.rotate(api.RotateQuorumRequest{}), api.CodeConflict).Error(),
+			"needs 4 of its 5 members, and 3 are connected; away: "+r.node(m[3]).Title()+", "+r.node(m[4]).Title()+"; start them")
 		before := r.first()
 		p.OK(r.rotate(api.RotateQuorumRequest{Force: true}))
 		if q := r.settle(5); q.Epoch != before.Epoch+1 || q.Margin != 0 {

@@ -31,8 +31,8 @@ func auditLs(a *cmdutil.App) *cobra.Command {
 actor or kind that does not exist is an error. For one machine, "muster machine history"
 is easier to read. Use "muster audit export" for archived entries.
 
-The name of a machine also selects its disks, NICs and BMC. With --subject, --actor and
---people also find what muster did at someone's request, such as a rollout's reboot.
+The name of a machine also selects its disks, NICs and BMC. --actor also finds what muster
+did at the actor's request, such as a rollout's reboot, and so does --people with --subject.
 
 A time is an age (30m, 12h, 7d), a date or time in UTC (2026-11-30, 2026-11-30T14:00), or
 RFC 3339. --until includes the day or minute that it names.

@@ -15,17 +15,20 @@ import (
 // the caller's own objects mention them: a drain waits for another node, or a replica moves to one.
 type censor struct {
 	*request
-	known string // what the caller has sent, if that must stay
-	err   error
+	known   string // what the caller has sent, if that must stay
+	inNames bool   // within a field whose strings are the names of nodes
+	err     error
 }
 
-// clean removes the parts of v that are about other nodes, and hides their names in the rest. It returns
+// clean removes the parts of v that are about other nodes, and hides their IDs in the rest. It returns
 // false if v as a whole is about another node. It copies what v points to, which may be cached.
 func (c *censor) clean(v reflect.Value) (keep bool) {
 	switch v.Kind() {
 	case reflect.String:
-		if v.Type() == reflect.TypeFor[string]() { // a state stays, even if a node has its name
-			v.SetString(c.hideNames(v.String()))
+		if text := v.String(); !c.inNames {
+			v.SetString(c.hideIDs(text))
+		} else if text != "" && !c.limit.Nodes[text] && !slices.ContainsFunc(c.directory.byName[text], c.limit.Allows) {
+			v.SetString(api.HiddenNode)
 		}
 	case reflect.Struct:
 		return c.cleanStruct(v)
@@ -58,16 +61,15 @@ func (c *censor) cleanStruct(v reflect.Value) (keep bool) {
 		return false
 	}
 	t := v.Type()
-	_, ofModule := t.FieldByName("Module")
 	for i := range t.NumField() {
 		f, value := t.Field(i), v.Field(i)
-		switch name := jsonName(f); {
+		switch {
 		case !f.IsExported():
-		case name == "node_id" && value.String() != "" && !c.limit.Nodes[value.String()]:
+		case jsonName(f) == "node_id" && value.String() != "" && !c.limit.Nodes[value.String()]:
 			return false
-		case name == "labels", value.Kind() == reflect.String && (name == "module" || name == "name" && ofModule):
-			// These do not name a node, even if one is called the same.
-		case value.Kind() == reflect.String && (name == "selector" || name == "next"): // the caller sends them back
+		case f.Tag.Get("limited") == "node names":
+			names := censor{request: c.request, inNames: true}
+			names.clean(value)
 		case c.clean(value):
 		case f.Anonymous || f.Name == "Body":
 			return false
@@ -80,22 +82,19 @@ func (c *censor) cleanStruct(v reflect.Value) (keep bool) {
 
 // maySee decides about the objects that name their node other than in a field node_id.
 func (c *censor) maySee(object any) bool {
-	var subject string
+	own, err := true, error(nil)
 	switch o := object.(type) {
 	case *api.AuditEntry:
-		subject = o.Subject
+		own, err = c.ownsEntry(o.Subject, o.Seq)
 	case *api.FeedEvent:
-		subject = o.Subject
+		own, err = c.ownsEntry(o.Subject, o.ID)
+	case *api.HardwareDiff: // its changes describe both collections
+		own = (o.From.NodeID == "" || c.limit.Nodes[o.From.NodeID]) && (o.To.NodeID == "" || c.limit.Nodes[o.To.NodeID])
 	case *api.Rollout:
-		if o.Kind != api.RolloutReboot || len(o.Nodes) > 0 {
-			return o.RebootsOnly(c.limit.Nodes)
+		if own = o.OnlyOn(c.limit.Nodes); o.Kind == api.RolloutReboot && len(o.Nodes) == 0 { // lists omit the nodes
+			own, err = c.ownsRollout(o.ID)
 		}
-		subject = "rollout/" + o.ID // lists omit the nodes
-	default:
-		return true
 	}
-	kind, id, _ := strings.Cut(subject, "/")
-	own, err := c.owns(kind, id)
 	c.err = cmp.Or(c.err, err)
 	return own
 }
@@ -132,7 +131,7 @@ func (c *censor) cleanMap(v reflect.Value) {
 }
 
 func (c *censor) cleanJSON(raw json.RawMessage) json.RawMessage {
-	if text := string(raw); c.hideNames(text) == text && !strings.Contains(text, `\`) { // an escape could disguise a name
+	if text := string(raw); c.hideIDs(text) == text && !strings.Contains(text, `\`) { // an escape could disguise an ID
 		return raw
 	}
 	var tree any
@@ -144,35 +143,29 @@ func (c *censor) cleanJSON(raw json.RawMessage) json.RawMessage {
 	return raw
 }
 
-// hideNames replaces the words of a text that identify another node.
-func (c *censor) hideNames(text string) string {
+// hideIDs replaces the IDs of other nodes in a text, and with a short ID the rest of its api.NodeTitle. IDs
+// do not occur by chance, so the caller's own data stays as it is, whatever other nodes are called.
+func (c *censor) hideIDs(text string) string {
 	var out strings.Builder
 	copied := 0
-	for i := 0; i < len(text); i++ {
-		if i > 0 && inWord(text[i-1]) {
+	for start, end := 0, 0; start < len(text); start = end + 1 {
+		for end = start; end < len(text) && inWord(text[end]); {
+			end++
+		}
+		word := text[start:end]
+		nodes := c.directory.byID[word]
+		if nodes == nil || slices.ContainsFunc(nodes, c.limit.Allows) || strings.Contains(c.known, word) {
 			continue
 		}
-		name := c.directory.nameAt(text[i:])
-		if name == "" {
-			continue
+		before := text[copied:start]
+		copied = end
+		name, opens := strings.CutSuffix(before, " (")
+		if opens && len(word) == api.ShortIDLength && strings.HasPrefix(text[end:], ")") {
+			before, copied = name[:strings.LastIndexAny(name, " \n\"(")+1], end+1
 		}
-		if !slices.ContainsFunc(c.directory.named[name], c.limit.Allows) && !strings.Contains(c.known, name) {
-			out.WriteString(text[copied:i] + api.HiddenNode)
-			copied = i + len(name)
-		}
-		i += len(name) - 1
+		out.WriteString(before + api.HiddenNode)
 	}
 	return out.String() + text[copied:]
-}
-
-// nameAt returns the longest name that text begins with, as a whole word, or "".
-func (d *directory) nameAt(text string) string {
-	for _, n := range d.lengths {
-		if (n == len(text) || n < len(text) && !inWord(text[n])) && d.named[text[:n]] != nil {
-			return text[:n]
-		}
-	}
-	return ""
 }
 
 func inWord(b byte) bool {

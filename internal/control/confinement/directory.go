@@ -11,30 +11,25 @@ import (
 )
 
 var (
-	lastChangeQuery = db.Define("confinement/last-change", `SELECT COALESCE(MAX(seq), 0) FROM nodes`)
-	directoryQuery  = db.Define("confinement/directory", `
-SELECT n.node_id, n.state, n.labels, n.lost_labels, n.server_uuid, n.hostname, COALESCE(r.serial, '')
-FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid`)
-
-	machineOwnerQuery = db.Define("confinement/machine", `
-SELECT node_id FROM nodes WHERE state <> 'decommissioned'
- AND server_uuid = COALESCE((SELECT m.server_uuid FROM machines m WHERE m.machine_id = $1), $1)`)
-	// ownerQueries return the node of an object, by its kind or the type of its audit subject.
-	ownerQueries = map[string]*db.Query{
-		"machine": machineOwnerQuery, "registration": machineOwnerQuery, "power": machineOwnerQuery,
-		"disk":      db.Define("confinement/disk", `SELECT node_id FROM disks WHERE disk_id = $1`),
-		"placement": db.Define("confinement/placement", `SELECT node_id FROM placements WHERE placement_id = $1`),
-	}
+	lastChangeQuery   = db.Define("confinement/last-change", `SELECT COALESCE(MAX(seq), 0) FROM nodes`)
+	changedNodesQuery = db.Define("confinement/changed-nodes", `
+SELECT node_id, state = 'decommissioned', labels, lost_labels, server_uuid, hostname FROM nodes WHERE seq > $1`)
 )
 
-// A directory holds the labels and names of all nodes. It is read again when a node has changed.
+// A nodeRow is what a directory is made from.
+type nodeRow struct {
+	decommissioned                           bool
+	labels, lostLabels, serverUUID, hostname string
+}
+
+// A directory holds the labels and names of all nodes. It is replaced when one of its rows has changed.
 type directory struct {
-	seq int64
+	rows map[string]nodeRow // by node ID
 	// labels is by node ID. It omits decommissioned nodes, whose machines may have gone to another team.
-	labels  map[string]map[string]string
-	named   map[string][]string  // the IDs of the nodes that have an ID, name, serial number or UUID
-	lengths []int                // of the keys of named, longest first
-	limits  map[string]*db.Limit // by selector
+	labels map[string]map[string]string
+	// These give the IDs of the nodes that have an ID, short ID or server UUID, and that have a hostname.
+	byID, byName map[string][]string
+	limits       map[string]*db.Limit // by selector
 }
 
 // limitOf returns the current directory, and the nodes that a selector matches in it.
@@ -45,12 +40,10 @@ func (s *Service) limitOf(ctx context.Context, selector string) (*directory, *db
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.latest == nil || s.latest.seq != seq {
-		d, err := db.Load(ctx, s.Snapshot, "reading the labels of nodes", readDirectory)
-		if err != nil {
+	if s.latest == nil || s.seq != seq {
+		if err := s.Snapshot(ctx, "reading the labels of nodes", s.catchUp); err != nil {
 			return nil, nil, err
 		}
-		s.latest = d
 	}
 	d := s.latest
 	if d.limits[selector] == nil {
@@ -74,63 +67,105 @@ func lastChange(r *db.ReadTx) (seq int64, err error) {
 	return seq, err
 }
 
-func readDirectory(r *db.ReadTx) (_ *directory, err error) {
-	d := &directory{labels: map[string]map[string]string{}, named: map[string][]string{}, limits: map[string]*db.Limit{}}
-	if d.seq, err = lastChange(r); err != nil {
-		return nil, err
+// catchUp makes the directory current. Most changes to nodes, such as drains, leave it as it is.
+func (s *Service) catchUp(r *db.ReadTx) error {
+	seq, err := lastChange(r)
+	if err != nil {
+		return err
 	}
-	err = r.Each(directoryQuery, nil, func(scan func(...any) error) error {
-		var n api.Node
-		var labels, lost string
-		if err := scan(&n.ID, &n.State, &labels, &lost, &n.ServerUUID, &n.Hostname, &n.Serial); err != nil {
+	isCurrent := s.latest != nil && s.seq <= seq
+	if isCurrent {
+		changed, err := readRows(r, s.seq)
+		if err != nil {
 			return err
 		}
-		for _, name := range []string{n.ID, api.ShortID(n.ID), n.ServerUUID, n.Hostname, n.Serial, n.Title()} {
-			d.addName(name, n.ID)
+		for id, row := range changed {
+			isCurrent = isCurrent && s.latest.rows[id] == row
 		}
-		if n.State == api.NodeDecommissioned || labels == "" {
-			return nil
+	}
+	if !isCurrent {
+		d, err := readDirectory(r)
+		if err != nil {
+			return err
 		}
-		err := json.Unmarshal([]byte(labels), &n.Labels)
-		for key := range strings.FieldsSeq(lost) {
-			delete(n.Labels, key)
-		}
-		d.labels[n.ID] = n.Labels
+		s.latest = d
+	}
+	s.seq = seq
+	return nil
+}
+
+// readRows returns the nodes that have changed after an audit entry.
+func readRows(r *db.ReadTx, after int64) (map[string]nodeRow, error) {
+	rows := map[string]nodeRow{}
+	return rows, r.Each(changedNodesQuery, []any{after}, func(scan func(...any) error) error {
+		var id string
+		var n nodeRow
+		err := scan(&id, &n.decommissioned, &n.labels, &n.lostLabels, &n.serverUUID, &n.hostname)
+		rows[id] = n
 		return err
 	})
-	slices.Sort(d.lengths)
-	slices.Reverse(d.lengths)
-	return d, err
 }
 
-func (d *directory) addName(name, nodeID string) {
-	if name == "" {
-		return
+func readDirectory(r *db.ReadTx) (_ *directory, err error) {
+	d := &directory{
+		labels: map[string]map[string]string{}, limits: map[string]*db.Limit{},
+		byID: map[string][]string{}, byName: map[string][]string{},
 	}
-	if d.named[name] = append(d.named[name], nodeID); !slices.Contains(d.lengths, len(name)) {
-		d.lengths = append(d.lengths, len(name))
+	if d.rows, err = readRows(r, -1); err != nil {
+		return nil, err
 	}
-}
-
-func (d *directory) isNode(id string) bool { return slices.Contains(d.named[id], id) }
-
-// owns reports whether an object belongs to the caller's nodes. One of an unknown kind does not.
-func (r *request) owns(kind, id string) (bool, error) {
-	switch d := r.directory; {
-	case kind == "node", kind == "machine" && d.isNode(id):
-		return r.limit.Nodes[id], nil
-	case kind == "rollout":
-		rollout, err := r.planning.LoadRollout(r.ctx, id)
-		if api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeInvalid) {
-			return false, nil
+	for id, n := range d.rows {
+		for _, key := range []string{id, api.ShortID(id), n.serverUUID} {
+			d.byID[key] = append(d.byID[key], id)
 		}
-		return rollout.RebootsOnly(r.limit.Nodes), err
-	case ownerQueries[kind] == nil:
+		if d.byName[n.hostname] = append(d.byName[n.hostname], id); n.decommissioned || n.labels == "" {
+			continue
+		}
+		var labels map[string]string
+		if err := json.Unmarshal([]byte(n.labels), &labels); err != nil {
+			return nil, err
+		}
+		for key := range strings.FieldsSeq(n.lostLabels) {
+			delete(labels, key)
+		}
+		d.labels[id] = labels
+	}
+	return d, nil
+}
+
+func (d *directory) isNode(id string) bool { return slices.Contains(d.byID[id], id) }
+
+// owns reports whether an object that the request names belongs to the caller's nodes.
+func (r *request) owns(kind, id string) (bool, error) {
+	switch {
+	case kind == "rollout":
+		return r.ownsRollout(id)
+	case kind == "machine" && r.directory.isNode(id):
+		kind = "node"
+	}
+	o, err := r.OwnerOf(r.ctx, kind+"/"+id)
+	if err == nil && kind == "machine" && o.NodeID == "" {
+		o, err = r.OwnerOf(r.ctx, "registration/"+id)
+	}
+	return r.limit.Nodes[o.NodeID], err
+}
+
+// ownsEntry reports whether the audit entry seq about a subject belongs to the caller's nodes. seq is 0 for the present.
+func (r *request) ownsEntry(subject string, seq int64) (bool, error) {
+	o, err := r.OwnerOf(r.ctx, subject)
+	if err != nil || !r.limit.Nodes[o.NodeID] || seq != 0 && seq < o.Since {
+		return false, err
+	}
+	if id, isRollout := strings.CutPrefix(subject, "rollout/"); isRollout {
+		return r.ownsRollout(id)
+	}
+	return true, nil
+}
+
+func (r *request) ownsRollout(ref string) (bool, error) {
+	rollout, err := r.planning.LoadRollout(r.ctx, ref)
+	if api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeInvalid) {
 		return false, nil
 	}
-	return db.Load(r.ctx, r.Read, "finding the node of an object", func(from *db.ReadTx) (bool, error) {
-		var nodeID string
-		_, err := from.Get(ownerQueries[kind], []any{id}, &nodeID)
-		return r.limit.Nodes[nodeID], err
-	})
+	return rollout.OnlyOn(r.limit.Nodes), err
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -15,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/control/events"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 )
@@ -28,6 +30,9 @@ type walk struct {
 	mine, theirs api.MachineDetail
 	own          []string // the IDs of the caller's objects
 	foreign      []string // whatever identifies another machine or its objects
+	earlierNode  string   // which the caller's machine was before
+	archivedTo   int64
+	joinedAfter  int64 // the last audit entry from that time
 }
 
 func must[T any](v T, err error) T {
@@ -37,9 +42,11 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// newWalk starts a fleet whose other node has one of everything. A third machine awaits approval.
+// newWalk starts a fleet whose other node has one of everything. The caller's machine was another team's node
+// before, partly in an archive of the audit log. A third machine awaits approval, and the caller's team has
+// lost a fourth.
 func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
-	f := clitest.Start(t, 3, func(cfg *dev.Config) {
+	f := clitest.Start(t, 4, func(cfg *dev.Config) {
 		cfg.Hardware = func(n int) *sim.Machine {
 			m := sim.Hardware(n)
 			m.AddDisks(2, 960e9, true)
@@ -50,13 +57,34 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	addModule := func(name, place string) {
 		f.Succeed("module add " + f.WriteFile(name+".yaml", "module: "+name+"\nplace: {"+place+"}\nresources:\n- service: {name: "+name+"}\n") + clitest.Wait)
 	}
-	addNode := func(serial, name, team string) api.MachineDetail {
-		f.AddNode(serial, name, "--disks", serial+"-1,"+serial+"-2")
+	addNode := func(serial, name, team string, flags ...string) api.MachineDetail {
+		f.AddNode(serial, name, append(flags, "--disks", serial+"-1,"+serial+"-2")...)
 		m := must(admin.MachineView(ctx, name))
 		must(admin.LabelNode(ctx, m.NodeID, api.LabelChange{Set: map[string]string{"team": team}}))
 		return m
 	}
-	w.mine = addNode("SIM00001", "mine", "a")
+	earlier := addNode("SIM00001", "earlier-life", "their-team")
+	w.earlierNode = earlier.NodeID
+	earlierDisk := must(admin.Node(ctx, earlier.NodeID)).Disks[0].ID
+	for i := range events.MinLiveEntries + 1 {
+		must(admin.SetSecret(ctx, "their_secret", api.SecretValue{Value: fmt.Sprint("value ", i)}))
+	}
+	if err := f.Dev.ArchiveAudit(ctx); err != nil {
+		t.Fatal(err)
+	}
+	w.archivedTo = must(admin.VerifyAudit(ctx)).ArchivedTo
+	f.Succeed("machine cordon earlier-life --reason their-team")
+	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{Note: "their-team"}))
+	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{}))
+	f.Succeed("machine factory-reset earlier-life --yes --serial SIM00001")
+	_, bmc := f.Dev.BMC(1)
+	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine power cycle SIM00001 --yes --reason their-team")
+	w.joinedAfter = must(admin.VerifyAudit(ctx)).VerifiedTo
+	removed := addNode("SIM00004", "removed-one", "a")
+	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
+
+	w.mine = addNode("SIM00001", "mine", "a", "--rebuild")
 	addModule("app", "replicas: 1") // a drain would move it to the other node
 	w.theirs = addNode("SIM00002", "theirs", "their-team")
 	addModule("everywhere", "each_node: true")
@@ -67,6 +95,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	w.foreign = []string{"theirs", "their-team", "their-module", "SIM00002", "SIM00003", f.LatestRollout().ID, w.theirs.Address, w.theirs.MAC,
 		must(admin.MachineView(ctx, "SIM00003")).ID, must(admin.Erasures(ctx, api.ErasureFilter{})).Items[0].ID,
 		must(admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: w.theirs.NodeID, Holder: "their-team"})).ID}
+	w.foreign = append(w.foreign, "their_secret", "earlier-life", earlier.NodeID, earlierDisk, "removed-one", removed.NodeID, removed.ServerUUID)
 	// A drain would move the caller's replica, so the rollout stays in its first step.
 	f.Succeed("admin blueprint disable --reason test")
 	w.own = []string{must(admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{w.mine.NodeID}})).ID}
@@ -115,6 +144,9 @@ var mayHideNames = []*api.Operation{api.OpPlan, api.OpExplain, api.OpAudit, api.
 func (w *walk) call(o *api.Operation, path, body string) (int, string) {
 	status, response := w.send(o.Method(), path, body)
 	for _, id := range w.foreign {
+		if o == api.OpNodeLogs && id == w.earlierNode { // a simulated machine keeps its journal
+			continue
+		}
 		if echo := status >= 400 && strings.Contains(must(url.QueryUnescape(path))+body, id); !echo && strings.Contains(response, id) {
 			w.Errorf("%s %s %s mentions %s: %.2000s", o.Method(), path, body, id, response)
 		}
@@ -138,7 +170,10 @@ func (w *walk) probe(o *api.Operation, path, body, value string) (status int) {
 	absentPath, absentBody := fill(absent)
 	status, got := w.call(o, foreignPath, foreignBody)
 	wantStatus, want := w.send(o.Method(), absentPath, absentBody)
-	if status != wantStatus || status >= 400 && strings.ReplaceAll(got, absentStart, start) != strings.ReplaceAll(want, absentStart, start) {
+	var page, wantPage api.Page[any] // these stay empty for other responses
+	_, _ = json.Unmarshal([]byte(got), &page), json.Unmarshal([]byte(want), &wantPage)
+	if status != wantStatus || page.Next != wantPage.Next || len(page.Items) != len(wantPage.Items) ||
+		status >= 400 && strings.ReplaceAll(got, absentStart, start) != strings.ReplaceAll(want, absentStart, start) {
 		w.Errorf("%s %s %s reveals that %s exists:\n%d %.500s\n%d %.500s", o.Method(), path, body, value, status, got, wantStatus, want)
 	}
 	return status
@@ -213,6 +248,16 @@ func TestEveryOperation(t *testing.T) {
 	if _, body := w.call(api.OpPlan, "/v1/plan", `{"event": "quiesce", "node_ids": ["`+w.mine.NodeID+`"]}`); !strings.Contains(body, `"to":"`+api.HiddenNode) {
 		t.Errorf("the preview does not show that a replica moves away: %s", body)
 	}
+	for _, c := range must(f.Client().NodeInventories(t.Context(), w.mine.NodeID)) {
+		if _, err := lim.DiffInventory(t.Context(), w.mine.NodeID, c.Number, 0); c.NodeID == w.earlierNode && err == nil {
+			t.Errorf("the caller can compare with collection %d of the earlier node", c.Number)
+		}
+	}
+	history := must(lim.RegistrationHistory(t.Context(), w.mine.ServerUUID, api.HistoryFilter{All: true})).Items
+	entries := must(api.All(t.Context(), lim.Audit, api.AuditFilter{}))
+	if w.archivedTo == 0 || history[len(history)-1].Seq <= w.joinedAfter || entries[0].Seq <= w.joinedAfter {
+		t.Errorf("the machine was reset at entry %d, but the caller sees %+v and %+v", w.joinedAfter, history[len(history)-1], entries[0])
+	}
 	for _, e := range must(api.All(t.Context(), f.Client().Audit, api.AuditFilter{Actor: "operator:lim"})) {
 		if slices.ContainsFunc(w.foreign, func(id string) bool { return strings.HasSuffix(e.Subject, id) }) {
 			t.Errorf("the caller changed %s: %s", e.Subject, e.Action)
@@ -237,7 +282,7 @@ func (w *walk) checkOperation(o *api.Operation, spec *document) {
 		}
 	}
 	if o == api.OpEvents {
-		query = "?after=0&"
+		query = fmt.Sprintf("?after=%d&", w.archivedTo)
 	}
 	served := false
 	for _, path := range paths(o) {
@@ -261,17 +306,27 @@ func (w *walk) checkOperation(o *api.Operation, spec *document) {
 	}
 
 	path := strings.ReplaceAll(paths(o)[0], "$", w.mine.NodeID) + query
-	t := w.theirs
+	limit, switches, texts := "", []string{""}, []string{}
 	for _, p := range described.Parameters {
 		switch {
 		case p.In != "query":
 		case p.Name == "limit" && !strings.Contains(o.Path(), "{"):
 			w.checkPages(o, path)
+			limit = "limit=1&" // a cursor can reveal a row that is not shown
 		case p.Schema.Type == "boolean" && p.Name != "follow" && p.Name != "dry_run":
 			w.call(o, path+p.Name+"=true", body)
+			switches = append(switches, p.Name+"=true&")
 		case p.Schema.Type == "string" && p.Schema.Enum == nil && p.Name != "after":
-			for _, v := range []string{t.NodeID, t.ServerUUID, t.Name, t.Serial, "their-module", "host=" + t.Name, "node/" + t.NodeID, "node:" + t.NodeID} {
-				w.probe(o, path+p.Name+"=$", body, v)
+			texts = append(texts, p.Name)
+		}
+	}
+	t := w.theirs
+	values := []string{t.NodeID, t.ServerUUID, t.Name, t.Serial, "their-module", "host=" + t.Name,
+		"node/" + t.NodeID, "node:" + t.NodeID, "secret/their_secret"}
+	for _, on := range switches {
+		for _, name := range texts {
+			for _, v := range values {
+				w.probe(o, path+limit+on+name+"=$", body, v)
 			}
 		}
 	}
@@ -294,7 +349,7 @@ func (w *walk) checkPages(o *api.Operation, path string) {
 		var page api.Page[any]
 		_, body := w.call(o, path+"limit=1"+after, "")
 		_ = json.Unmarshal([]byte(body), &page)
-		if len(page.Items) == 0 && page.Next+after != "" && o != api.OpRollouts { // SQL does not know a rollout's nodes
+		if len(page.Items) == 0 && page.Next+after != "" {
 			w.Errorf("%s has an empty page; set Within in its db.List", o.Route)
 		}
 		if count, after = count+len(page.Items), "&after="+url.QueryEscape(page.Next); page.Next == "" {

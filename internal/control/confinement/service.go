@@ -3,6 +3,7 @@
 package confinement
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -22,8 +23,9 @@ type Service struct {
 	*core.Core
 	planning *planning.Service
 
-	mu     sync.Mutex // guards latest and its limits
+	mu     sync.Mutex // guards the following, and the limits of latest
 	latest *directory // nil until a limited operator calls
+	seq    int64      // the last change to a node that latest covers
 }
 
 // New returns the service.
@@ -52,7 +54,7 @@ func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation
 	if err := r.admit(); err != nil {
 		return nil, nil, err
 	}
-	if o.Limited == api.LimitedFiltered {
+	if o.Limited == api.LimitedFiltered || o.Limited == api.LimitedToMachine {
 		ctx = db.WithLimit(ctx, r.limit)
 	}
 	return ctx, r.filter, nil
@@ -63,6 +65,10 @@ func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation
 func (r *request) admit() error {
 	var named arguments
 	named.collect(reflect.ValueOf(r.input).Elem())
+	if named.refused != "" {
+		return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may not use the parameter %s, "+
+			"because it is not confined to their nodes", r.selector, named.refused)
+	}
 	for _, id := range named.nodes {
 		if err := r.require("node", id); err != nil {
 			return err
@@ -92,6 +98,7 @@ func (r *request) require(kind, id string) error {
 type arguments struct {
 	kind, object string // from the path
 	nodes        []string
+	refused      string // a parameter that limited operators may not use
 }
 
 // collect finds the arguments in a decoded request by the tags of its fields.
@@ -101,6 +108,8 @@ func (a *arguments) collect(v reflect.Value) {
 		switch path := f.Tag.Get("path"); {
 		case (f.Anonymous || f.Name == "Body") && value.Kind() == reflect.Struct:
 			a.collect(value)
+		case f.Tag.Get("limited") == "refused" && !value.IsZero():
+			a.refused = cmp.Or(f.Tag.Get("query"), jsonName(f))
 		case path == "kind":
 			a.kind = value.String()
 		case path == "id" || path == "uuid" || path == "ref":
@@ -120,13 +129,19 @@ func jsonName(f reflect.StructField) string {
 
 // filter implements httpapi.Filter.
 func (r *request) filter(response any) error {
+	// Most events are about other nodes. If this one is not any more, the stream's next checkpoint fails.
+	if e, isEvent := response.(*api.FeedEvent); isEvent {
+		if own, err := r.ownsEntry(e.Subject, e.ID); !own {
+			return cmp.Or(err, r.notFound())
+		}
+	}
 	directory, limit, err := r.limitOf(r.ctx, r.selector)
 	if err != nil {
 		return err
 	}
 	c := censor{request: r}
 	if _, isError := response.(*api.Problem); isError {
-		// Hiding a name that the caller sent would confirm that a node has it.
+		// Hiding an ID that the caller sent would confirm that a node has it.
 		c.known = fmt.Sprint(r.input)
 	} else if r.operation.IsRead() && limit != r.limit && !maps.Equal(limit.Nodes, r.limit.Nodes) {
 		p := api.Problemf(api.CodeUnavailable, "the nodes that match your limit, %s, have changed; repeat the request", r.selector)
@@ -137,7 +152,11 @@ func (r *request) filter(response any) error {
 		return nil
 	}
 	if kept := c.clean(reflect.ValueOf(response).Elem()); c.err == nil && !kept {
-		return api.Problemf(api.CodeNotFound, "there is no such object within your limit, %s", r.selector)
+		return r.notFound()
 	}
 	return c.err
+}
+
+func (r *request) notFound() error {
+	return api.Problemf(api.CodeNotFound, "there is no such object within your limit, %s", r.selector)
 }

@@ -122,7 +122,7 @@ func (f *fleet) waitForStatus(ref string, status api.MachineStatus) (m api.Machi
 // changesBy returns the actions that the audit log records for an operator, other than
 // signing in and being refused.
 func (f *fleet) changesBy(operator string) (actions []string) {
-	entries, err := api.All(f.t.Context(), f.admin.Audit, api.AuditFilter{Actor: "operator:" + operator})
+	entries, err := api.All(f.t.Context(), f.admin.Audit, api.AuditFilter{Actor: "operator:" + operator, People: true})
 	check(f.t, err)
 	for _, e := range entries {
 		if e.Action != "login" && e.Action != api.ActionRefused {

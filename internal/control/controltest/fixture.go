@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/testbed"
 )
 
@@ -62,6 +63,14 @@ func featuresAt(s *store.Store, now time.Time) *control.Features {
 // At returns the API's operations for a caller, on a replica whose clock stands at now.
 func (f *Fixture) At(now time.Time, by api.Caller) httpapi.Session {
 	return featuresAt(f.Store, now).As(by)
+}
+
+// Audit returns one page of the audit log. Unlike the API, it knows only exact subjects, actors and kinds,
+// and accepts those that do not exist.
+func (f *Fixture) Audit(ctx context.Context, filter api.AuditFilter) (api.Page[api.AuditEntry], error) {
+	q := audit.Query{Subjects: strings.Fields(filter.Subject), Actor: filter.Actor, Kind: filter.Kind}
+	found, err := f.SearchAudit(ctx, q, filter.Paging, filter.NewestFirst)
+	return found.Page, err
 }
 
 // CallerOf returns the caller that a secret identifies at now.

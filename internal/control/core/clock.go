@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/sys/steady"
 )
 
@@ -58,7 +59,7 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 	if c.Clock.Simulated() {
 		return nil
 	}
-	newest, err := c.Audit(ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
+	newest, err := c.SearchAudit(ctx, audit.Query{}, api.Paging{Limit: 1}, true)
 	floor := pki.EarliestTime
 	for _, e := range newest.Items {
 		if at := e.At.Add(-store.MaxClockSkew); at.After(floor) { // another replica may have written it

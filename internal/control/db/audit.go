@@ -1,6 +1,7 @@
 package db
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -21,7 +22,7 @@ SELECT at, actor, detail FROM (`+SelectWithExcerpts(`subject = $1 AND action = $
 
 	addAuditEntriesQuery = DefineBatch("audit/add", func(n int) string {
 		return `
-INSERT INTO audit (seq, at, actor, action, subject, detail, prev_hash, hash) VALUES ` + ValuesList(n, entryColumns)
+INSERT INTO audit (` + auditColumns + `, requested_by) VALUES ` + ValuesList(n, entryColumns+1)
 	})
 
 	auditAfterQuery = Define("audit/after", `
@@ -134,7 +135,17 @@ func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntr
 		t.auditHead.refusals = 0
 	}
 	t.audited = append(t.audited, e)
-	return e, auditRow(e), nil
+	return e, append(auditRow(e), requesterOf(e)), nil
+}
+
+// requesterOf returns the caller for whom another carried e out, or "".
+func requesterOf(e api.AuditEntry) string {
+	if bytes.Contains(e.Detail, []byte(`"requested_by"`)) { // most entries need no decoding
+		if by := audit.CauseOf(e).By; by != e.Actor {
+			return by
+		}
+	}
+	return ""
 }
 
 func auditRow(e api.AuditEntry) []any {
@@ -146,7 +157,7 @@ func (t *Tx) Audited() []api.AuditEntry { return t.audited }
 
 // WriteAuditRows inserts the concatenated rows that NextAuditEntry returned.
 func (t *Tx) WriteAuditRows(rows []any) error {
-	_, err := t.ExecBatch(addAuditEntriesQuery, entryColumns, rows)
+	_, err := t.ExecBatch(addAuditEntriesQuery, entryColumns+1, rows)
 	return err
 }
 
@@ -190,12 +201,15 @@ func (t *Tx) readHead() error {
 
 const selectAudit = `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit`
 
-// HasAuditSubject reports whether an entry that is not archived has a subject.
+// HasAuditSubject reports whether an entry that is not archived has a subject within the limit of ctx.
 func (d *DB) HasAuditSubject(ctx context.Context, subject string) (bool, error) {
+	if first, err := d.FirstVisible(ctx, subject); err != nil || first == neverVisible {
+		return false, err
+	}
 	return d.hasAuditEntry(ctx, "subject", subject)
 }
 
-// HasAuditActor reports whether an entry that is not archived has an actor.
+// HasAuditActor reports whether an entry that is not archived has an actor. It ignores the limit of ctx.
 func (d *DB) HasAuditActor(ctx context.Context, actor string) (bool, error) {
 	return d.hasAuditEntry(ctx, "actor", actor)
 }

@@ -11,18 +11,10 @@ import (
 )
 
 var (
-	auditList       = DefineList(&List{Name: "audit/list", Select: selectAudit, Key: []Key{IntKey("seq")}, Within: auditWithin})
-	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true, Within: auditWithin})
+	auditList       = DefineList(&List{Name: "audit/list", Select: selectAudit, Key: []Key{IntKey("seq")}})
+	newestAuditList = DefineList(&List{Name: "audit/newest", Select: selectAudit, Key: []Key{IntKey("seq")}, Descending: true})
 	auditTimeQuery  = Define("audit/time", `SELECT at FROM audit WHERE seq >= $1 ORDER BY seq LIMIT 1`)
 )
-
-// auditWithin selects the entries about some nodes, and about their machines, disks and placements.
-const auditWithin = `subject IN (
- SELECT 'node/' || node_id FROM nodes WHERE node_id IN ` + LimitedNodes + `
- UNION ALL SELECT 'registration/' || server_uuid FROM nodes WHERE node_id IN ` + LimitedNodes + `
- UNION ALL SELECT 'power/' || server_uuid FROM nodes WHERE node_id IN ` + LimitedNodes + `
- UNION ALL SELECT 'disk/' || disk_id FROM disks WHERE node_id IN ` + LimitedNodes + `
- UNION ALL SELECT 'placement/' || placement_id FROM placements WHERE node_id IN ` + LimitedNodes + `)`
 
 const (
 	// MaxAuditScan is about the number of entries that one search examines.
@@ -38,33 +30,29 @@ type AuditPage struct {
 	End string // the cursor that follows the last entry that was examined
 }
 
-// Audit returns one page of the audit entries that are not archived, by their exact subject, actor and
-// kind.
-func (d *DB) Audit(ctx context.Context, f api.AuditFilter) (api.Page[api.AuditEntry], error) {
-	q := audit.Query{Actor: f.Actor, Kind: f.Kind}
-	if f.Subject != "" {
-		q.Subjects = []string{f.Subject}
-	}
-	found, err := d.SearchAudit(ctx, q, f.Paging, f.NewestFirst)
-	return found.Page, err
-}
-
-// SearchAudit returns one page of the audit entries that are not archived. Indexes find those of a
-// subject, an actor, people and a period. Among them, it gives up after MaxAuditScan, with a cursor
-// to continue from.
+// SearchAudit returns one page of the audit entries that are within the limit of ctx and not archived.
+// Indexes find those of a subject, an actor, people and a period. Among them, it gives up after
+// MaxAuditScan, with a cursor to continue from.
 func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newestFirst bool) (AuditPage, error) {
 	limit, err := PageSize(p)
 	if err != nil {
 		return AuditPage{}, err
 	}
+	sources, err := d.auditSources(ctx, q)
+	if err != nil {
+		return AuditPage{}, err
+	}
 	read := d.Read
-	if len(q.Subjects) > 1 { // an entry that commits between two of the queries could be skipped
+	if len(sources) > 1 { // an entry that commits between two of the queries could be skipped
 		read = d.Snapshot
 	}
 	page, err := Load(ctx, read, "listing the audit log", func(r *ReadTx) (AuditPage, error) {
-		s := auditSearch{ReadTx: r, query: q, list: auditList}
+		s := auditSearch{ReadTx: r, query: q, sources: sources, list: auditList}
 		if newestFirst {
 			s.list = newestAuditList
+		}
+		if len(q.Subjects) == 0 {
+			s.within = LimitOf(ctx)
 		}
 		return s.run(p.After, limit)
 	})
@@ -81,11 +69,43 @@ func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newes
 	return page, err
 }
 
+// An auditSource selects candidates for a query from one index.
+type auditSource struct {
+	condition string // empty for all entries
+	args      []any
+	first     int64
+}
+
+// auditSources returns the best sources for a query. No entry is in two of them.
+func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource, _ error) {
+	switch {
+	case len(q.Subjects) > 0:
+		for _, subject := range q.Subjects {
+			if first, err := d.FirstVisible(ctx, subject); err != nil {
+				return nil, err
+			} else if first != neverVisible {
+				all = append(all, auditSource{"subject = $1", []any{subject}, first})
+			}
+		}
+		return all, nil
+	case q.Actor != "":
+		return []auditSource{
+			{condition: "actor = $1", args: []any{q.Actor}},
+			{condition: "requested_by <> '' AND requested_by = $1", args: []any{q.Actor}},
+		}, nil
+	case q.People:
+		return []auditSource{{condition: "substr(actor, 1, 9) = 'operator:'"}}, nil // as in the index audit_of_people
+	}
+	return []auditSource{{}}, nil
+}
+
 type auditSearch struct {
 	*ReadTx
 	query      audit.Query
+	sources    []auditSource
+	within     *Limit // set if the sources have entries outside it
 	list       *List
-	first, end int64 // the entries that can be in the query's period; end is exclusive, and 0 is no bound
+	first, end int64 // the entries to examine; end is exclusive, and 0 is no bound
 }
 
 func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
@@ -95,6 +115,44 @@ func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
 	if s.end, err = s.seqAt(s.query.Until, auditDisorder); err != nil {
 		return page, err
 	}
+	if s.within == nil {
+		return s.scan(after, limit)
+	}
+	end, more, err := s.narrow(after)
+	if err != nil {
+		return page, err
+	}
+	if page, err = s.scan(after, limit); page.Next == "" {
+		if page.End = api.AfterSeq(end).After; more {
+			page.Next = page.End
+		}
+	}
+	return page, err
+}
+
+// narrow keeps the search to the MaxAuditScan entries that follow a cursor, because scan cannot count those
+// that SQL skips for a limit. It returns the last of them, and whether the search goes on there.
+func (s *auditSearch) narrow(after string) (last int64, more bool, err error) {
+	archive, err := FindNewestArchive(s)
+	if err != nil {
+		return 0, false, err
+	}
+	var head, cursor int64
+	if _, err = s.Get(HeadSeqQuery, nil, &head); err == nil && after != "" {
+		cursor, err = DecodeAuditCursor(after)
+	}
+	s.first, s.end = max(s.first, archive.Last+1), cmp.Or(s.end, head+1)
+	if s.list.Descending {
+		s.end = min(s.end, cmp.Or(cursor, s.end))
+		more, s.first = s.end-s.first > MaxAuditScan, max(s.first, s.end-MaxAuditScan)
+		return s.first, more, err
+	}
+	s.first = max(s.first, min(cursor, head)+1)
+	more, s.end = s.end-s.first > MaxAuditScan, min(s.end, s.first+MaxAuditScan)
+	return max(cursor, s.end-1), more, err
+}
+
+func (s auditSearch) scan(after string, limit int) (page AuditPage, _ error) {
 	page.Items, page.End = []api.AuditEntry{}, after
 	for scanned, batch := 0, limit+1; scanned < MaxAuditScan; scanned, batch = scanned+batch, api.MaxPageSize {
 		batch = min(batch, api.MaxPageSize)
@@ -123,23 +181,15 @@ func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
 	return page, nil
 }
 
-// candidates returns the next entries of the best index for the query.
+// candidates returns the next entries of the sources.
 func (s auditSearch) candidates(p api.Paging) (entries []api.AuditEntry, more bool, _ error) {
-	subjects := s.query.Subjects
-	if len(subjects) == 0 {
-		subjects = []string{""}
-	}
-	for _, subject := range subjects {
-		q := s.list.Page(p)
-		q.WhereIf(s.first > 0, "seq >= $1", s.first)
+	for _, source := range s.sources {
+		q, first := s.list.Page(p), max(s.first, source.first)
+		q.WhereIf(first > 0, "seq >= $1", first)
 		q.WhereIf(s.end > 0, "seq < $1", s.end)
-		switch {
-		case subject != "":
-			q.Equal("subject", subject)
-		case s.query.Actor != "":
-			q.Equal("actor", s.query.Actor)
-		case s.query.People:
-			q.Where("substr(actor, 1, 9) = 'operator:'") // as in the index audit_of_people
+		q.WhereIf(source.condition != "", source.condition, source.args...)
+		if s.within != nil {
+			q.Where(auditWithin, s.within.encoded)
 		}
 		page, err := ReadPage(s.ReadTx, q, ScanAuditEntry)
 		if err != nil {

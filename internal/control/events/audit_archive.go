@@ -34,7 +34,13 @@ const (
 
 // ArchiveAudit moves the audit entries that are past their retention to the blob store.
 func (s *Service) ArchiveAudit(ctx context.Context) error {
-	previous, ends, err := s.planArchives(ctx)
+	// Whole days give one archive a day, and the same ones on every replica.
+	return s.ArchiveAuditBefore(ctx, s.Now().Add(-s.auditRetention).Truncate(24*time.Hour))
+}
+
+// ArchiveAuditBefore moves the entries from before a time to the blob store, except for the MinLiveEntries newest.
+func (s *Service) ArchiveAuditBefore(ctx context.Context, cutoff time.Time) error {
+	previous, ends, err := s.planArchives(ctx, cutoff)
 	if err != nil {
 		return fmt.Errorf("cannot archive audit entries: %w", err)
 	}
@@ -54,10 +60,8 @@ func (s *Service) ArchiveAudit(ctx context.Context) error {
 
 // planArchives returns the newest archive and the last entry of each archive that is due. It
 // verifies the log first, because a signature on an archive must not vouch for altered entries.
-func (s *Service) planArchives(ctx context.Context) (previous db.Archive, ends []db.Position, err error) {
+func (s *Service) planArchives(ctx context.Context, cutoff time.Time) (previous db.Archive, ends []db.Position, err error) {
 	now := s.Now()
-	// Whole days give one archive a day, and the same ones on every replica.
-	cutoff := now.Add(-s.auditRetention).Truncate(24 * time.Hour)
 	head, err := s.Position(ctx)
 	if err != nil {
 		return previous, nil, err

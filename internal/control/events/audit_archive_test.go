@@ -171,7 +171,7 @@ func TestVerifyCoversArchives(t *testing.T) {
 		}, "entry 1 is missing", true},
 		"missing rows": {func(t *testing.T, c *control.Control, _, _ db.Archive) { tamper(t, c, `DELETE FROM audit_archives`) }, "entry 1 is missing", false},
 		"entry before the boundary": {func(t *testing.T, c *control.Control, _, _ db.Archive) {
-			tamper(t, c, `INSERT INTO audit SELECT 0, at, actor, action, subject, detail, prev_hash, hash FROM audit LIMIT 1`)
+			tamper(t, c, `INSERT INTO audit SELECT 0, at, actor, action, subject, detail, prev_hash, hash, '' FROM audit LIMIT 1`)
 		}, "found entry 0", true},
 		"deletion with an earlier seal": {func(t *testing.T, c *control.Control, _, a db.Archive) { deleteAsArchive(t, c, a, a.Seal) }, "is damaged", false},
 		"deletion with a checkpoint as its seal": {func(t *testing.T, c *control.Control, _, a db.Archive) {
@@ -244,7 +244,7 @@ func TestWebhookFallsBehindTheArchive(t *testing.T) {
 	if d, err := c.Webhooks.WebhookDelivery(ctx, "w", 1); err != nil || d.State != api.DeliveryFailed || !strings.Contains(d.Error, "has been archived") {
 		t.Errorf("%+v, %v", d, err)
 	}
-	if skips, err := c.Core.Store.Audit(ctx, api.AuditFilter{Kind: "webhook.skip_archived"}); err != nil || len(skips.Items) != 1 {
+	if skips, err := c.Events.Audit(ctx, api.AuditFilter{Kind: "webhook.skip_archived"}); err != nil || len(skips.Items) != 1 {
 		t.Errorf("entries about skipped events: %+v, %v", skips.Items, err)
 	}
 }

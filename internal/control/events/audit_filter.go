@@ -1,6 +1,7 @@
 package events
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -21,9 +22,6 @@ var subjectTypes = append(slices.Clone(webhooks.SubjectTypes), strings.TrimSuffi
 // for them. Whatever it does not know, and a filter that cannot match, is a CodeInvalid problem.
 func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q audit.Query, err error) {
 	q = audit.Query{Kind: f.Kind, People: f.People, Text: strings.TrimSpace(f.Search)}
-	if (q.Text != "" || f.Archived) && db.LimitOf(ctx) != nil { // a match would confirm what the response hides
-		return q, api.Problemf(api.CodeForbidden, "an operator who is limited to a selector can neither search the audit log for text nor read its archives")
-	}
 	if f.Kind != "" {
 		if err := audit.CheckKind("kind", f.Kind, subjectTypes); err != nil {
 			return q, err
@@ -33,7 +31,7 @@ func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q 
 		return q, err
 	}
 	if f.Until != "" && !f.Archived {
-		if err := s.checkNotArchived(ctx, q.Until); err != nil {
+		if err := s.checkUntil(ctx, q.Until); err != nil {
 			return q, err
 		}
 	}
@@ -52,8 +50,8 @@ func (s *Service) resolveAuditFilter(ctx context.Context, f api.AuditFilter) (q 
 	return q, err
 }
 
-// checkNotArchived returns a problem if all entries before a time are in the archives.
-func (s *Service) checkNotArchived(ctx context.Context, until time.Time) error {
+// checkUntil returns a problem if all entries before a time are in the archives.
+func (s *Service) checkUntil(ctx context.Context, until time.Time) error {
 	oldest, err := s.AuditAfter(ctx, 0, "", 1)
 	if err != nil || len(oldest) == 0 || oldest[0].Seq == 1 || oldest[0].At.Before(until) {
 		return err
@@ -73,7 +71,7 @@ func (s *Service) resolveSubjects(ctx context.Context, f api.AuditFilter) ([]str
 		if uuid, err := s.machineOf(ctx, subject); err != nil {
 			return nil, err
 		} else if uuid != "" {
-			return s.machineSubjects(ctx, uuid)
+			return s.MachineSubjects(ctx, uuid)
 		}
 	}
 	return []string{subject}, nil
@@ -90,6 +88,23 @@ func checkKindPrefix(prefix string) error {
 // resolveSubject returns the subject that TYPE/NAME or NAME stands for. A reader who waits may
 // name a machine or a refusal that is yet to come.
 func (s *Service) resolveSubject(ctx context.Context, ref string, waits, archived bool) (string, error) {
+	if subject, err := s.findSubject(ctx, ref); err != nil || subject != "" || ref == "" {
+		return subject, err
+	}
+	switch subjectType, name, hasType := strings.Cut(ref, "/"); {
+	case hasType && waits && mayAppear(subjectType, name):
+		return ref, nil
+	case hasType && archived:
+		if a, err := s.NewestArchive(ctx); err != nil || a.Last > 0 {
+			return ref, err
+		}
+	}
+	return "", api.Invalid("subject", "nothing is named %.70q, and no audit entry outside the archives is about it; "+
+		"use NAME or TYPE/NAME, where TYPE is one of %s", ref, api.JoinList(subjectTypes))
+}
+
+// findSubject returns the subject that TYPE/NAME or NAME stands for, or "" if there is none.
+func (s *Service) findSubject(ctx context.Context, ref string) (string, error) {
 	if known, err := s.HasAuditSubject(ctx, ref); err != nil || known || ref == "" {
 		return ref, err
 	}
@@ -120,20 +135,10 @@ func (s *Service) resolveSubject(ctx context.Context, ref string, waits, archive
 	if slices.ContainsFunc(found, func(set string) bool { return strings.HasPrefix(set, "node/") }) { // a node stands for its machine
 		found = slices.DeleteFunc(found, func(set string) bool { return strings.HasPrefix(set, "registration/") })
 	}
-	switch {
-	case len(found) == 1:
-		return found[0], nil
-	case len(found) > 1:
+	if len(found) > 1 {
 		return "", api.Invalid("subject", "%.70q is ambiguous; use one of %s", ref, api.ListSome(found))
-	case hasType && waits && mayAppear(subjectType, name):
-		return ref, nil
-	case hasType && archived:
-		if a, err := s.NewestArchive(ctx); err != nil || a.Last > 0 {
-			return ref, err
-		}
 	}
-	return "", api.Invalid("subject", "nothing is named %.70q, and no audit entry outside the archives is about it; "+
-		"use NAME or TYPE/NAME, where TYPE is one of %s", ref, api.JoinList(subjectTypes))
+	return cmp.Or(found...), nil
 }
 
 // mayAppear reports whether a subject can be known before its first audit entry.
@@ -224,14 +229,27 @@ func mapTo[T any](all []T, f func(T) string) (ids []string) {
 
 // resolveActor returns the actor that TYPE:NAME or NAME stands for.
 func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (string, error) {
-	if known, err := s.HasAuditActor(ctx, ref); err != nil || known || slices.Contains([]string{"", "system", "anonymous"}, ref) {
-		return ref, err
+	if slices.Contains([]string{"", "system", "anonymous"}, ref) {
+		return ref, nil
 	}
 	types, name := []string{"operator", "key", "node"}, ref
 	actorType, rest, _ := strings.Cut(ref, ":")
 	hasType := slices.Contains(types, actorType) && rest != "" // the name of an SSO operator has a colon too
 	if hasType {
 		types, name = []string{actorType}, rest
+	}
+	if db.LimitOf(ctx) != nil { // the caller may not learn which actors exist, except for their own nodes
+		nodes, err := s.nodesNamed(ctx, name)
+		switch {
+		case len(nodes) == 1 && slices.Contains(types, "node"):
+			return "node:" + nodes[0].ID, err
+		case hasType:
+			return ref, err
+		}
+		return "operator:" + ref, err
+	}
+	if known, err := s.HasAuditActor(ctx, ref); err != nil || known {
+		return ref, err
 	}
 	var found []string
 	for _, t := range types {
@@ -258,9 +276,6 @@ func (s *Service) resolveActor(ctx context.Context, ref string, archived bool) (
 		if a, err := s.NewestArchive(ctx); err != nil || a.Last > 0 {
 			return ref, err
 		}
-	}
-	if db.LimitOf(ctx) != nil {
-		return "", api.Invalid("actor", "no audit entry about your nodes has the actor %.70q", ref)
 	}
 	operators, err := s.auth.Operators(ctx)
 	if err != nil {

@@ -10,10 +10,11 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// machineNameOf returns SQL for the name of a machine's newest node, or else for serial. The hostname
-// of a machine that nobody has approved is its own claim.
+// machineNameOf returns SQL for the name of a machine's live or newest node, or else for serial. The
+// hostname of a machine that nobody has approved is its own claim.
 func machineNameOf(uuid, serial string) string {
-	return `COALESCE((SELECT NULLIF(n.hostname, '') FROM nodes n WHERE n.server_uuid = ` + uuid + ` ORDER BY n.created_at DESC LIMIT 1), ` + serial + `, '')`
+	return `COALESCE((SELECT NULLIF(n.hostname, '') FROM nodes n WHERE n.server_uuid = ` + uuid + `
+ ORDER BY n.state = 'decommissioned', n.created_at DESC LIMIT 1), ` + serial + `, '')`
 }
 
 var (
@@ -53,7 +54,7 @@ func (s *Service) addNames(ctx context.Context, entries []api.AuditEntry) error 
 		for i := range entries {
 			e := &entries[i]
 			e.SubjectName = nameOf(e.Subject)
-			if id, isNode := strings.CutPrefix(e.Actor, "node:"); isNode {
+			if id, isNode := strings.CutPrefix(e.Actor, "node:"); isNode && db.LimitOf(ctx).Allows(id) {
 				e.ActorName = nameOf(store.NodeSubject(id))
 			}
 		}

@@ -48,7 +48,8 @@ func TestSearchIsBoundedAndComplete(t *testing.T) {
 		}{
 			{audit.Query{Text: "r&d"}, "1", 2},
 			{audit.Query{People: true}, "1", 1},
-			{audit.Query{Actor: Ada.String()}, "1", 1},
+			{audit.Query{Actor: Ada.String()}, "2 1", 1},
+			{audit.Query{Actor: Ada.String(), People: true}, "1", 1},
 			{audit.Query{Subjects: []string{"node/a", "node/b"}}, "3 2 1", 2},
 			{audit.Query{Subjects: []string{"node/a", "node/b"}, Actor: Ada.String()}, "2 1", 1},
 			{audit.Query{Subjects: []string{"node/b"}, People: true}, "2", 1},
@@ -66,6 +67,22 @@ func TestSearchIsBoundedAndComplete(t *testing.T) {
 			}
 			if !slices.Equal(days, strings.Fields(c.days)) || pages != c.pages {
 				t.Errorf("%+v: found the days %v on %d pages, want %s on %d", c.q, days, pages, c.days, c.pages)
+			}
+		}
+
+		// The entries of other nodes count too.
+		ExecSQL(t, s, `INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, seq)
+VALUES ('a', 'u', 'a', 'in_service', 'in_service', 1, 1)`)
+		write(5, Ada, api.Cause{}, "node/a", 1)
+		limited := db.WithLimit(ctx, db.NewLimit(map[string]bool{"a": true}))
+		for newestFirst, want := range map[bool][]int{false: {2, 1}, true: {1, 2}} {
+			var sizes []int
+			for p := (api.Paging{}); len(sizes) == 0 || p.After != ""; {
+				page := Must[db.AuditPage](t)(s.SearchAudit(limited, audit.Query{}, p, newestFirst))
+				sizes, p.After = append(sizes, len(page.Items)), page.Next
+			}
+			if !slices.Equal(sizes, want) {
+				t.Errorf("with a limit and newestFirst=%v, the pages have %v entries, want %v", newestFirst, sizes, want)
 			}
 		}
 	})

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"math"
 	"slices"
 	"strings"
@@ -15,17 +14,7 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-var (
-	machineOfNodeQuery = db.Define("audit/machine-of-node", `SELECT server_uuid FROM nodes WHERE node_id = $1`)
-	// A deleted machine may have returned with the other byte order of its UUID.
-	machineSubjectsQuery = db.Define("audit/machine-subjects", `
-SELECT 'node/' || node_id FROM nodes WHERE server_uuid IN ($1, $2)
-UNION SELECT 'disk/' || d.disk_id FROM nodes n JOIN disks d ON d.node_id = n.node_id WHERE n.server_uuid IN ($1, $2)
-UNION SELECT 'machine/' || machine_id FROM machines WHERE server_uuid <> '' AND server_uuid IN ($1, $2)
-UNION SELECT 'boot-record/' || mac FROM boot_records WHERE server_uuid <> '' AND server_uuid IN ($1, $2)
-UNION SELECT 'expected-machine/' || expected_id FROM expected_machines WHERE server_uuid <> '' AND server_uuid IN ($1, $2)
-UNION SELECT 'power/' || expected_id FROM expected_machines WHERE server_uuid <> '' AND server_uuid IN ($1, $2)`)
-)
+var machineOfNodeQuery = db.Define("audit/machine-of-node", `SELECT server_uuid FROM nodes WHERE node_id = $1`)
 
 // machineOf returns the UUID of the machine whose node or registration is subject, or "".
 func (s *Service) machineOf(ctx context.Context, subject string) (string, error) {
@@ -41,26 +30,14 @@ func (s *Service) machineOf(ctx context.Context, subject string) (string, error)
 	return "", nil
 }
 
-// machineSubjects returns the audit subjects of a machine, and of its nodes, disks, NICs and BMC.
-func (s *Service) machineSubjects(ctx context.Context, uuid string) ([]string, error) {
-	subjects, err := db.Load(ctx, s.Read, "listing what belongs to a machine", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, machineSubjectsQuery, []any{uuid, api.SwapUUID(uuid)})
-	})
-	for _, id := range []string{uuid, api.SwapUUID(uuid)} {
-		subjects = append(subjects, store.RegistrationSubject(id), store.PowerSubject(id), "machine-of/"+id)
-	}
-	slices.Sort(subjects)
-	return slices.Compact(subjects), err
-}
-
 // findMachine returns the UUID of the machine that ref names or once named.
 func (s *Service) findMachine(ctx context.Context, ref string) (string, error) {
 	if id, err := api.ParseUUID(ref); err == nil {
 		uuid, err := s.machineOf(ctx, store.NodeSubject(id))
 		return cmp.Or(uuid, id), err
 	}
-	subject, err := s.resolveSubject(ctx, "registration/"+ref, false, false)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeInvalid && !strings.Contains(p.Error(), "is ambiguous") {
+	subject, err := s.findSubject(ctx, "registration/"+ref)
+	if err == nil && subject == "" {
 		err = api.Problemf(api.CodeNotFound, "no machine has or had the name %.70q; list machines with muster machine ls", ref)
 	}
 	return strings.TrimPrefix(subject, "registration/"), err
@@ -76,11 +53,16 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 	if err != nil {
 		return page, err
 	}
+	first, err := op.FirstVisible(ctx, store.RegistrationSubject(uuid))
+	if err != nil {
+		return page, err
+	}
+	periods = slices.DeleteFunc(periods, func(p api.Period) bool { return p.Seq < first })
 	if !op.by.May(api.ActAuditRead) {
 		page.Items = audit.History(stateEntries(uuid, periods, math.MaxInt64), periods, true)
 		return page, nil
 	}
-	subjects, err := op.machineSubjects(ctx, uuid)
+	subjects, err := op.MachineSubjects(ctx, uuid)
 	if err != nil {
 		return page, err
 	}

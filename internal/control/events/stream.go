@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/feed"
+	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -246,30 +247,27 @@ type eventReader struct {
 
 // replay emits stored events up to position to.
 func (r *eventReader) replay(ctx context.Context, to int64) error {
-	for r.pos < to {
-		if !r.changes {
-			r.pos = to
-			break
-		}
-		entries, err := r.AuditAfter(ctx, r.pos, r.q.Subject, feed.PageSize)
-		if err == nil {
-			err = r.CheckNotArchived(ctx, r.pos)
-		}
+	var q audit.Query
+	if r.q.Subject != "" {
+		q.Subjects = []string{r.q.Subject}
+	}
+	for after := api.AfterSeq(r.pos).After; r.changes && r.pos < to && after != ""; {
+		page, err := r.SearchAudit(ctx, q, api.Paging{After: after, Limit: feed.PageSize}, false)
 		if err != nil {
 			return err
 		}
-		for _, e := range entries {
+		for _, e := range page.Items {
 			if e.Seq > to {
-				break
+				r.pos = to
+				return nil
 			}
 			if err := r.emit(e.Event()); err != nil {
 				return err
 			}
 		}
-		if len(entries) < feed.PageSize || entries[len(entries)-1].Seq >= to {
-			r.pos = to
-		}
+		after = page.Next
 	}
+	r.pos = max(r.pos, to)
 	return nil
 }
 

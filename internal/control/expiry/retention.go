@@ -84,7 +84,7 @@ var RetentionRules = []retentionRule{
 	{"grants", "Until " + days(HistoryRetention) + " after their revocation."},
 
 	{"blueprints", "The last 1,000 to 1,100."},
-	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots.", planning.MaxRolloutHistory)},
+	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots. Also those that are active or can be undone.", planning.MaxRolloutHistory)},
 	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
 	{"moves", "Until " + days(HistoryRetention) + " after they end."},
 	{"modules", "One per version that an operator or key added. Kept, because a version number must never get another meaning."},

@@ -113,6 +113,8 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 		if err != nil {
 			return d, err
 		}
+		limit := db.LimitOf(ctx) // the machine may have been another team's node
+		all = slices.DeleteFunc(all, func(c api.Collection) bool { return c.NodeID != "" && !limit.Allows(c.NodeID) })
 		if from, to, err = defaultDiffRange(nodeID, all, from, to); err != nil {
 			return d, err
 		}

@@ -59,6 +59,10 @@ var (
 // operators.
 const maxLongPolls = 4096
 
+// The streams and long polls of operators with a selector have their own budget, so that one team cannot use up
+// those of the others, the admins and the booters.
+const limitedStreams, limitedStreamShare = maxEventStreams / 2, 8
+
 // maxNodePolls limits the concurrent long polls of agents. Each node has one.
 const maxNodePolls = 16384
 

@@ -25,7 +25,7 @@ func (r *route) isMetered() bool { return r.limits.Body > api.SmallBodyLimit }
 
 // admission holds the state of the limits in limit.go.
 type admission struct {
-	largeBodies, hugeBodies, hugeResponses *ratelimit.Budget
+	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 
 	anonymousDecodes, largeDecodes, hugeDecodes, nodes, expensive *ratelimit.Queue
 
@@ -37,6 +37,7 @@ func newAdmission() admission {
 		largeBodies:      ratelimit.NewBudget(largeBodyBudget, largeBodyShare),
 		hugeBodies:       ratelimit.NewBudget(hugeBodyBudget, hugeBodyShare),
 		hugeResponses:    ratelimit.NewBudget(hugeResponses, 1),
+		limitedStreams:   ratelimit.NewBudget(limitedStreams, limitedStreamShare),
 		anonymousDecodes: ratelimit.NewQueue(anonymousDecodeSlots, 1),
 		largeDecodes:     ratelimit.NewQueue(largeDecodeSlots, 1),
 		hugeDecodes:      ratelimit.NewQueue(hugeDecodeSlots, 1),
@@ -270,7 +271,7 @@ func (b *meteredBody) checkSize() *api.Problem {
 	return nil
 }
 
-// acquireSlot enforces the concurrency limits on large bodies and long polls.
+// acquireSlot enforces the concurrency limits on large bodies, long polls and the streams of limited operators.
 func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (release func(), p *api.Problem) {
 	size := contentLength(ctx)
 	if size < 0 {
@@ -287,6 +288,12 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 	case ctx.Operation().RequestBody != nil && !takesJSON(ctx.Operation()):
 		_ = ctx.SetReadDeadline(time.Time{}) // a blob may take any time
 		return func() {}, nil
+	case caller.Selector != "" && (r.streams || r.LongPoll && requestsWait(ctx.Query("wait"))):
+		budget := a.admission.limitedStreams
+		if !budget.Take(caller.Operator, 1) {
+			return nil, busyProblem("operators with a selector have too many open streams (the limit is %s)", budget.Describe("streams"))
+		}
+		return func() { budget.Return(caller.Operator, 1) }, nil
 	case r.LongPoll && caller.NodeID != "":
 		semaphore, callers = a.nodePolls, "nodes"
 	case !r.LongPoll || !requestsWait(ctx.Query("wait")):

@@ -149,6 +149,7 @@ func TestLimitsReference(t *testing.T) {
 		row{"One entry in a node's list of owned resources", formatBytes(ownedEntryLimit)},
 		row{"Anonymous bodies above " + formatBytes(largeBody) + " being decoded", anonymousDecodeSlots},
 		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", expensiveSlots},
+		row{"Streams and long polls of operators with a selector", fmt.Sprintf("%d, and %d each", limitedStreams, limitedStreamShare)},
 		row{"The wait for a slot", formatSeconds(queueTimeout)})
 	table("Stored bytes of unapproved machines",
 		row{"Each anonymous source", formatBytes(ratelimit.SourceStorage)},

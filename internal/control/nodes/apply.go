@@ -63,7 +63,7 @@ func replaceLabels(t *store.Tx, n *api.Node, labels map[string]string) error {
 			c.Remove = append(c.Remove, key)
 		}
 	}
-	return labelNode(t, n, c)
+	return t.LabelNode(n, c)
 }
 
 // An Index finds nodes by lowercase hostname, serial number or ID. An ID finds only its node.

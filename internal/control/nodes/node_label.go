@@ -47,7 +47,7 @@ func (op Operations) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all
 		}
 		return guardLabels(t, takesAway, c.Confirm, func() error {
 			for i := range all {
-				if err := labelNode(t, &all[i], c.LabelChange); err != nil {
+				if err := t.LabelNode(&all[i], c.LabelChange); err != nil {
 					return err
 				}
 			}
@@ -55,21 +55,6 @@ func (op Operations) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all
 		})
 	})
 	return all, err
-}
-
-func labelNode(t *store.Tx, n *api.Node, c api.LabelChange) error {
-	next, changed, err := c.Apply(n.Labels)
-	if err != nil {
-		return err
-	}
-	if confirmed, err := t.ConfirmLabels(n.ID, c); err != nil || !changed && !confirmed {
-		return err
-	}
-	n.Labels = next
-	if err := t.TouchQuorum(n.ID); err != nil {
-		return err
-	}
-	return t.SetAuditedField(store.ActionLabel, store.NodeSubject(n.ID), store.LabelDetail(c), store.SetNodeLabelsQuery, n.ID, next)
 }
 
 // takesLabelAway reports whether c removes or overwrites one of labels.

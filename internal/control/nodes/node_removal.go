@@ -81,10 +81,10 @@ func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
 	if !o.Force && o.Reason == "" {
 		return nil
 	}
-	if err := t.Caller.Require(api.ActNodeChange, "override the disruption budget"); o.Force && err != nil {
+	if err := store.ValidateReason(o.Reason); err != nil || !o.Force {
 		return err
 	}
-	if err := store.ValidateReason(o.Reason); err != nil || !o.Force || o.Reason == m.Node.ForceReason {
+	if err := t.Caller.Require(api.ActNodeChange, "override the disruption budget"); err != nil || o.Reason == m.Node.ForceReason {
 		return err
 	}
 	m.Node.ForceReason = o.Reason

@@ -18,19 +18,22 @@ import (
 var (
 	listRolloutsQuery = db.Define("rollouts/list", `SELECT document FROM rollouts ORDER BY seq DESC LIMIT $1`)
 	rolloutList       = db.DefineList(&db.List{Name: "rollouts/page", Key: []db.Key{db.IntKey("seq")}, Descending: true,
+		Within: "node_id IN " + db.LimitedNodes, // the gate checks their other nodes
 		Select: `SELECT summary FROM rollouts`})
 	rolloutsByModuleQuery = db.Define("rollouts/of-module", `SELECT document FROM rollouts WHERE module = $2 AND (active OR active = $3) ORDER BY seq DESC LIMIT $1`)
 	rolloutByIDQuery      = db.Define("rollouts/by-id", `SELECT document FROM rollouts WHERE rollout_id = $1`)
 	addRolloutQuery       = db.Define("rollouts/add", `
-INSERT INTO rollouts (rollout_id, active, document, summary, module, seq) VALUES ($1, $2, $3, $4, $5, $6)
+INSERT INTO rollouts (rollout_id, active, document, summary, module, seq, node_id) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (rollout_id) DO UPDATE SET active = $2, document = $3, summary = $4, seq = $6`)
 	updateRolloutQuery = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3, summary = $4 WHERE rollout_id = $1`)
-	pruneRolloutsQuery = db.Define("rollouts/prune", `
-DELETE FROM rollouts WHERE module = $1 AND NOT active AND seq <= (SELECT seq FROM rollouts WHERE module = $1 ORDER BY seq DESC LIMIT 1 OFFSET $2)`)
+	oldRolloutsQuery   = db.Define("rollouts/old", `
+SELECT rollout_id FROM rollouts
+WHERE module = $1 AND seq <= (SELECT seq FROM rollouts WHERE module = $1 ORDER BY seq DESC LIMIT 1 OFFSET $2)`)
+	dropRolloutQuery = db.Define("rollouts/drop", `DELETE FROM rollouts WHERE rollout_id = $1`)
 )
 
 // MaxRolloutHistory is the number of rollouts that are kept for each module, and for
-// reboots.
+// reboots, besides those in the target blueprint.
 const MaxRolloutHistory = 20
 
 // Audit actions for rollouts, besides those of actionRollout.
@@ -110,13 +113,29 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(addRolloutQuery, r.ID, !r.State.Ended(), document, summary, r.Module, seq); err != nil {
+	firstNode := ""
+	if len(r.Nodes) > 0 {
+		firstNode = r.Nodes[0].ID
+	}
+	if _, err := t.Exec(addRolloutQuery, r.ID, !r.State.Ended(), document, summary, r.Module, seq, firstNode); err != nil {
 		return err
 	}
-	if _, err := t.Exec(pruneRolloutsQuery, r.Module, int64(MaxRolloutHistory)); err != nil {
+	if err := pruneRollouts(t, r.Module, b); err != nil {
 		return err
 	}
 	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
+}
+
+// pruneRollouts deletes the old rollouts of a module, or of reboots. Those in b stay, because they are active
+// or can still be undone.
+func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
+	old, err := db.Column[string](t, oldRolloutsQuery, []any{module, int64(MaxRolloutHistory)})
+	for _, id := range old {
+		if err == nil && indexOfRollout(b.Rollouts, id) < 0 {
+			_, err = t.Exec(dropRolloutQuery, id)
+		}
+	}
+	return err
 }
 
 func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {

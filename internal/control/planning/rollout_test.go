@@ -125,6 +125,17 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 	})
 }
 
+func TestRebootsDoNotEvictAnUpgrade(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		upgrade := api.Rollout{ID: "upgrade", Kind: api.RolloutReboot, State: api.RolloutCompleted}
+		for i := range planning.MaxRolloutHistory + 2 {
+			planRollouts(t, s, upgrade, api.Rollout{ID: fmt.Sprint("reboot", i), Kind: api.RolloutReboot, State: api.RolloutCompleted})
+		}
+		Must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), "upgrade"))
+		WantCode(t, ErrorOf(s.Planning.LoadRollout(t.Context(), "reboot0")), api.CodeNotFound)
+	})
+}
+
 func TestPauseAndResumeRollout(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx, later := t.Context(), StartTime.Add(time.Hour)

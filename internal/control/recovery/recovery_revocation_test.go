@@ -12,7 +12,9 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/auth"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/proto/enrolltoken"
 )
 
 const (
@@ -107,6 +109,36 @@ func TestRevocationsAreUnknownWithoutTheJournal(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Without the journal, nothing says which of these have been used or ended.
+func TestRestoreRevivesNothingShortLived(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		mac := p.Registration(p.NewAgent(1).UUID).MACs[0]
+		p.OK(ErrorOf(p.Admin.SetBootRecord(ctx, mac, api.BootChange{Mode: new(api.RescueMode)})))
+		booter, err := enrolltoken.Decode(MustCall(p, p.Admin.IssueBooterToken).Token)
+		p.OK(err)
+		pending, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(2), Sysinfo: SampleSysinfo(2)})
+		p.OK(err)
+		approved := p.MustRegister()
+		p.OK(ErrorOf(p.Admin.ApproveCode(ctx, approved.ApprovalCode)))
+		session, err := p.Control.Auth.LoginSSO(ctx, p.Clock(), "", auth.SSOUser{Issuer: "https://a", Subject: "1", Username: "eve", Role: api.Admin})
+		p.OK(err)
+
+		p.WhileStopped(func() { p.ForgetHistory(); p.EnterRecovery() })
+		p.OK(p.Admin.ResumeFromRecovery(ctx))
+		p.WantProblem(ErrorOf(p.Anonymous.WithToken(booter.APIKey()).JoinBooter(ctx, api.JoinRequest{Booter: "b2"})), api.CodeUnauthenticated)
+		p.WantProblem(ErrorOf(p.Admin.ApproveCode(ctx, pending.ApprovalCode)), api.CodeNotFound)
+		p.WantProblem(ErrorOf(p.Anonymous.RegisterStatus(ctx, approved.PollToken, 0)), api.CodeNotFound)
+		p.WantProblem(tryKey(p, session.Token), api.CodeUnauthenticated)
+		p.OK(p.Control.Expiry.Tick(ctx))
+		if r, err := p.Admin.BootRecord(ctx, mac); err != nil || r.Mode != api.NormalMode {
+			p.Errorf("the boot record is in mode %s: %v", r.Mode, err)
+		}
+		p.MustRegister() // the machine that did not fetch its key can start again
+	})
 }
 
 func TestRestoreRevivesNoAccount(t *testing.T) {

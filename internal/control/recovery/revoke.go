@@ -23,7 +23,18 @@ import (
 var (
 	revokeUnusedTokensQuery = db.Define("recovery/revoke-tokens", `
 UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS NULL AND revoked_at IS NULL AND expires_at > $1`)
-	closeWindowsQuery    = db.Define("recovery/close-windows", `UPDATE windows SET closes_at = $1 WHERE ended = '' AND closes_at > $1`)
+	// endDeadlinesQueries move deadlines to the present. The task that expires overdue state does the rest.
+	endDeadlinesQueries = []*db.Query{
+		db.Define("recovery/close-windows", `UPDATE windows SET closes_at = $1 WHERE ended = '' AND closes_at > $1`),
+		db.Define("recovery/end-codes", `UPDATE registrations SET code_expires = $1 WHERE code_expires > $1`),
+		db.Define("recovery/end-rescues", `UPDATE boot_records SET rescue_until = $1 WHERE rescue_until > $1`),
+	}
+	// A poll token fetches the key of an approved machine. Without approved_at, that key is overdue.
+	dropPollTokensQuery = db.Define("recovery/drop-poll-tokens", `
+UPDATE registrations SET poll_hash = NULL, approved_at = NULL WHERE state = 'approved' AND credential = 'undelivered'`)
+	dropJoinKeysQuery    = db.Define("recovery/drop-join-keys", `DELETE FROM api_keys WHERE scope <> 'agent' AND scope = 'join'`)
+	dropSSOSessionsQuery = db.Define("recovery/drop-sso-sessions", `
+DELETE FROM tokens WHERE operator IN (SELECT name FROM operators WHERE issuer <> '')`)
 	unstartedSetupsQuery = db.Define("recovery/unstarted-setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND bundle <> 'taken' ORDER BY server_uuid`)
 
 	dropKeyQuery        = db.Define("recovery/drop-key", `DELETE FROM api_keys WHERE id = $1 AND server_uuid = ''`)
@@ -35,15 +46,22 @@ UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS N
 	demoteOperatorQuery = db.Define("recovery/demote-operator", `UPDATE operators SET role = $2, selector = $3 WHERE name = $1`)
 )
 
-// withdrawSingleUse withdraws the permissions that work once, because the database no longer
-// knows whether they were used: enrollment tokens and windows, power actions, and approvals
-// to wipe disks.
+// withdrawSingleUse withdraws the permissions that work once or for a short time, because the database no
+// longer knows whether they were used or ended: the tokens of machines and booters, enrollment windows,
+// approval codes, rescue mode, power actions, and approvals to wipe disks.
 func withdrawSingleUse(t *store.Tx) error {
 	if _, err := t.Exec(revokeUnusedTokensQuery, db.Micros(t.Now), t.Caller.String()); err != nil {
 		return err
 	}
-	if _, err := t.Exec(closeWindowsQuery, db.Micros(t.Now)); err != nil {
-		return err
+	for _, q := range endDeadlinesQueries {
+		if _, err := t.Exec(q, db.Micros(t.Now)); err != nil {
+			return err
+		}
+	}
+	for _, q := range []*db.Query{dropPollTokensQuery, dropJoinKeysQuery} {
+		if _, err := t.Exec(q); err != nil {
+			return err
+		}
 	}
 	if err := t.WithdrawErasures("the database went back in time, and may have lost what became of this erasure"); err != nil {
 		return err
@@ -94,12 +112,13 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 		To       api.Role
 		Selector string
 	}](c)
+	isUnsure := false
 	if d.To != "" && d.To != api.Admin {
-		if o, err = demoteOperator(c, d.To, d.Selector); err != nil {
+		if o, isUnsure, err = demoteOperator(c, d.To, d.Selector); err != nil {
 			return o, err
 		}
 	}
-	if c.entry.Action == "change_operator" && !d.Password {
+	if c.entry.Action == "change_operator" && !d.Password && !isUnsure {
 		return o, nil
 	}
 	locked, err := c.Exec(lockOperatorQuery, c.name)
@@ -107,25 +126,30 @@ func restrictOperator(c lostChange) (o outcome, err error) {
 		return o, err
 	}
 	ended, err := c.Exec(dropSessionsQuery, c.name)
+	if isUnsure && locked > 0 { // with single sign-on, the next login sets the selector
+		return notRepeated("the operator has another selector, and is locked; set the selector and a password "+
+			"with muster auth operator set %s", c.name), err
+	}
 	return repeated(locked+ended > 0, "the operator's password and sessions are invalid"), err
 }
 
-// demoteOperator gives an operator the lower of two roles, and the selector of the lost change if it had
-// one. The operator then has no access that the lost change did not leave them.
-func demoteOperator(c lostChange, role api.Role, selector string) (outcome, error) {
+// demoteOperator gives an operator the lower of two roles, and the selector of the lost change if they have
+// none. It does not replace a selector: that would give them other nodes, which a later change may have taken
+// away again. isUnsure reports that the two selectors differ.
+func demoteOperator(c lostChange, role api.Role, selector string) (_ outcome, isUnsure bool, _ error) {
 	var has api.Operator
 	if found, err := c.Get(operatorAccessQuery, []any{c.name}, &has.Role, &has.Selector); err != nil || !found {
-		return repeated(false, ""), err
+		return repeated(false, ""), false, err
 	}
 	if role.Includes(has.Role) {
 		role = has.Role
 	}
-	note := "the operator is a " + string(role)
-	if selector = cmp.Or(selector, has.Selector); selector != "" {
-		note += ", limited to " + selector
+	note, kept := "the operator is a "+string(role), cmp.Or(has.Selector, selector)
+	if kept != "" {
+		note += ", limited to " + kept
 	}
-	_, err := c.Exec(demoteOperatorQuery, c.name, string(role), selector)
-	return repeated(role != has.Role || selector != has.Selector, note), err
+	_, err := c.Exec(demoteOperatorQuery, c.name, string(role), kept)
+	return repeated(role != has.Role || kept != has.Selector, note), selector != "" && selector != kept, err
 }
 
 // distrustLabels keeps the labels that a lost change removed or replaced from giving a limited operator
@@ -154,7 +178,7 @@ func distrustLabels(c lostChange) (outcome, error) {
 		return outcome{}, nil
 	}
 	note := "until they are set again, these labels of the node count for no operator's selector: " + api.JoinList(keys)
-	return repeated(true, note), c.MarkLabelsLost(n.ID, keys)
+	return repeated(true, note), c.MarkLabelsLost(&n, keys)
 }
 
 // disableMachine disables the machine whose agent key a change revoked, which also ends its

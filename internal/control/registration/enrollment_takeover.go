@@ -14,7 +14,8 @@ import (
 
 // The condition ensures that a node moves from its old machine only once.
 var transferNodeQuery = db.Define("nodes/transfer", `
-UPDATE nodes SET server_uuid = $2, state = $4, seq = $5 WHERE node_id = $1 AND server_uuid = $3 AND state <> 'decommissioned'`)
+UPDATE nodes SET server_uuid = $2, state = $4, seq = $5, joined_seq = $5
+WHERE node_id = $1 AND server_uuid = $3 AND state <> 'decommissioned'`)
 
 // takeOver enrolls different hardware as the node that its token names. The old machine
 // is removed in the same transaction, so the two are never both that node. A rejection

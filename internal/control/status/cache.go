@@ -51,6 +51,10 @@ type statusCache struct {
 
 	patching sync.Mutex // keeps concurrent requests from reading the same changes
 
+	partsMu sync.Mutex
+	partsOf *status.Snapshot
+	parts   map[*db.Limit]*status.Snapshot
+
 	mu         sync.Mutex
 	usedAt     time.Time
 	Refreshing bool
@@ -110,6 +114,23 @@ func (s *statusCache) Get(ctx context.Context) (*status.Snapshot, error) {
 		return cached.Snapshot, err
 	}
 	return s.patch(db.WithLimit(ctx, nil), head) // the result is shared
+}
+
+// Within returns the part of a snapshot that is within a limit, which may be nil. A part costs as much as the
+// fleet is large, so those of the last snapshot are kept.
+func (s *statusCache) Within(snapshot *status.Snapshot, limit *db.Limit) *status.Snapshot {
+	if limit == nil {
+		return snapshot
+	}
+	s.partsMu.Lock()
+	defer s.partsMu.Unlock()
+	if s.partsOf != snapshot {
+		s.partsOf, s.parts = snapshot, map[*db.Limit]*status.Snapshot{}
+	}
+	if s.parts[limit] == nil {
+		s.parts[limit] = snapshot.Within(limit.Nodes)
+	}
+	return s.parts[limit]
 }
 
 // GetCurrent returns a snapshot that includes every change made before the call. Concurrent

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/status"
 )
@@ -33,6 +34,22 @@ func TestStatusFollowsConnections(t *testing.T) {
 	expect("after a silence", "disconnected")
 	connect()
 	expect("after another poll", "connected")
+}
+
+func TestPartsOfASnapshotAreKept(t *testing.T) {
+	f := NewReplicaPair(t)
+	cache, a, b := f.A.Status.Cache(), db.NewLimit(map[string]bool{f.Node.NodeID: true}), db.NewLimit(map[string]bool{})
+	snapshot, err := cache.Get(t.Context())
+	f.OK(err)
+	part := cache.Within(snapshot, a)
+	if part.Len() != 1 || cache.Within(snapshot, b).Len() != 0 || cache.Within(snapshot, a) != part {
+		t.Error("a part is wrong, or was computed again")
+	}
+	f.Advance(status.CurrentFor)
+	snapshot, err = cache.Get(t.Context())
+	if f.OK(err); cache.Within(snapshot, a) == part {
+		t.Error("a part outlived its snapshot")
+	}
 }
 
 func TestStatusOfLargeFleet(t *testing.T) {

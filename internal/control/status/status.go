@@ -19,7 +19,7 @@ func (s *Service) FleetStatus(ctx context.Context, f api.StatusFilter) (api.Flee
 	if err != nil {
 		return api.FleetStatus{}, err
 	}
-	return withinLimit(ctx, snapshot).Status(f), nil
+	return s.cache.Within(snapshot, db.LimitOf(ctx)).Status(f), nil
 }
 
 func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (api.MachineViewPage, error) {
@@ -27,7 +27,7 @@ func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (ap
 	if err != nil {
 		return api.MachineViewPage{}, err
 	}
-	return withinLimit(ctx, snapshot).List(f)
+	return s.cache.Within(snapshot, db.LimitOf(ctx)).List(f)
 }
 
 func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDetail, err error) {
@@ -35,10 +35,10 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 	if err != nil {
 		return d, err
 	}
-	keys, err := withinLimit(ctx, snapshot).Find(ref)
+	keys, err := s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
 	if api.IsCode(err, api.CodeNotFound) { // the machine may be newer than the snapshot
 		if snapshot, err = s.cache.getWithAudited(ctx); err == nil {
-			keys, err = withinLimit(ctx, snapshot).Find(ref)
+			keys, err = s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
 		}
 	}
 	if err != nil {
@@ -49,14 +49,6 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 		return d, err
 	}
 	return snapshot.Detail(keys.ID, records)
-}
-
-// withinLimit returns the part of a snapshot that the caller may see.
-func withinLimit(ctx context.Context, snapshot *status.Snapshot) *status.Snapshot {
-	if limit := db.LimitOf(ctx); limit != nil {
-		return snapshot.Within(limit.Nodes)
-	}
-	return snapshot
 }
 
 // readSnapshot reads the whole fleet. The caller must hold s.building.

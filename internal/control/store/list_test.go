@@ -18,6 +18,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
+	auditlog "muster.internal/internal/domain/audit"
 	"muster.internal/internal/testbed"
 )
 
@@ -379,6 +380,11 @@ func TestListFilters(t *testing.T) {
 			on, _, _ := strings.Cut(e.Subject, "/")
 			for _, f := range []api.AuditFilter{{Kind: on}, {Kind: on + "." + e.Action}, {Actor: e.Actor}, {Kind: on, Actor: e.Actor}} {
 				byKind[f] = append(byKind[f], e.Seq)
+			}
+			if by := auditlog.CauseOf(e).By; by != "" && by != e.Actor {
+				for _, f := range []api.AuditFilter{{Actor: by}, {Kind: on, Actor: by}} {
+					byKind[f] = append(byKind[f], e.Seq)
+				}
 			}
 		}
 		byKind[api.AuditFilter{Kind: "nod"}] = nil

@@ -176,7 +176,7 @@ func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) erro
 	c := api.LabelChange{Set: map[string]string{}}
 	for key, value := range now {
 		before, imported := prev[key]
-		if has, ok := n.Labels[key]; ok == imported && has == before {
+		if has, ok := n.Labels[key]; ok == imported && has == before && value != before {
 			c.Set[key] = value
 		}
 	}
@@ -185,9 +185,8 @@ func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) erro
 			c.Remove = append(c.Remove, key)
 		}
 	}
-	next, changed, err := c.Apply(n.Labels)
-	if err != nil || !changed {
-		return err
+	if len(c.Set)+len(c.Remove) == 0 {
+		return nil
 	}
-	return t.SetAuditedField(ActionLabel, NodeSubject(n.ID), LabelDetail(c), SetNodeLabelsQuery, n.ID, next)
+	return t.LabelNode(&n, c)
 }

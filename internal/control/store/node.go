@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -15,7 +16,7 @@ import (
 )
 
 const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir, note,
- fence, fence_since, fenced_at, fenced_by, fence_reason,
+ lost_labels, fence, fence_since, fenced_at, fenced_by, fence_reason,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + HeldCondition + `), '')`
 
@@ -26,13 +27,13 @@ const HeldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pendin
 var (
 	nodesByMachineQuery = db.Define("nodes/machine", `SELECT `+NodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
 	addNodeQuery        = db.Define("nodes/add", `
-INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq, joined_seq)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $8)`)
 	setNodeQuery = db.Define("nodes/set", `
 UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8 WHERE node_id = $1 AND policy = $6 AND state = $7`)
-	NodeByIDQuery      = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
-	LiveNodesQuery     = db.Define("impact/nodes", `SELECT `+NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
-	setProfileQuery    = db.Define("mirrors/set-profile", `UPDATE node_mirrors SET digest = $2, document = $3 WHERE node_id = $1 AND kind = 'profile'`)
-	SetNodeLabelsQuery = db.Define("nodes/labels", `UPDATE nodes SET labels = $2, seq = $3 WHERE node_id = $1`)
+	NodeByIDQuery   = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
+	LiveNodesQuery  = db.Define("impact/nodes", `SELECT `+NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
+	setProfileQuery = db.Define("mirrors/set-profile", `UPDATE node_mirrors SET digest = $2, document = $3 WHERE node_id = $1 AND kind = 'profile'`)
 )
 
 // ScanNode reads a row of NodeColumns.
@@ -41,15 +42,16 @@ func ScanNode(scan func(...any) error) (api.Node, error) {
 	var fence api.Fence
 	var created, expunged int64
 	var seen, fenced *int64
-	var labels, reservoir string
+	var labels, reservoir, lost string
 	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir, &n.Note,
-		&fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
+		&lost, &fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}
 	if fence.Evidence != "" {
 		fence.Since, fence.At = db.FromMicros(expunged), db.FromNullableMicros(fenced)
 		n.Fence = new(fence)
 	}
+	n.LostLabels = slices.Collect(strings.FieldsSeq(lost))
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove
 	n.CreatedAt, n.LastSeen = db.FromMicros(created), db.FromNullableMicros(seen)
 	err := errors.Join(json.Unmarshal([]byte(labels), &n.Labels), json.Unmarshal([]byte(reservoir), &n.Reservoir))
@@ -279,9 +281,6 @@ func (t *Tx) dropOverlayKey(nodeID string) error {
 	return err
 }
 
-// ActionLabel is the audit action for changing labels.
-const ActionLabel = "label"
-
 // SetAuditedField writes an audit entry, then runs q to store value as JSON.
 func (t *Tx) SetAuditedField(action, subject string, d db.Detail, q *db.Query, id string, value any) error {
 	seq, err := t.Audit(action, subject, d)
@@ -293,16 +292,4 @@ func (t *Tx) SetAuditedField(action, subject string, d db.Detail, q *db.Query, i
 		return err
 	}
 	return t.UpdateOne(q, id, string(text), seq)
-}
-
-// LabelDetail returns the audit detail of a change to labels.
-func LabelDetail(c api.LabelChange) db.Detail {
-	d := db.Detail{}
-	if len(c.Set) > 0 {
-		d["set"] = c.Set
-	}
-	if len(c.Remove) > 0 {
-		d["removed"] = c.Remove
-	}
-	return d
 }

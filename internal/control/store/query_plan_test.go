@@ -29,7 +29,6 @@ erasures/count serial/count serial/expire log-streams/count log-streams/expire e
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
 webhooks/list webhooks/list-all hooks/health webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
-confinement/directory
 `)
 
 // TestQueriesUseIndexes checks each statement's query plan on both engines.

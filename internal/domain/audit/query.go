@@ -18,8 +18,8 @@ const operatorPrefix = "operator:"
 // every entry.
 type Query struct {
 	Subjects []string // any of them
-	// With Subjects, Actor and People also match what was done at their request. Without, one
-	// rollout would bury everything else that its operator did.
+	// Actor also matches what was done at the actor's request. People does so only with Subjects, because
+	// one rollout would bury everything else that people did.
 	Actor        string
 	People       bool
 	Kind, Text   string
@@ -30,13 +30,13 @@ type Query struct {
 // Matches reports whether q selects e.
 func (q Query) Matches(e api.AuditEntry) bool {
 	subjectType, action, _ := strings.Cut(q.Kind, ".")
-	requested := func(by string) bool {
-		return len(q.Subjects) > 0 && bytes.Contains(e.Detail, []byte(`"requested_by":"`+by))
-	}
+	hasSubjects := len(q.Subjects) > 0
+	// This also finds the causes of a declaration's modules, for which there is no index.
+	requested := func(by string) bool { return bytes.Contains(e.Detail, []byte(`"requested_by":"`+by)) }
 	switch {
-	case len(q.Subjects) > 0 && !slices.Contains(q.Subjects, e.Subject),
-		q.Actor != "" && q.Actor != e.Actor && !requested(escape(q.Actor)+`"`),
-		q.People && !strings.HasPrefix(e.Actor, operatorPrefix) && !requested(operatorPrefix),
+	case hasSubjects && !slices.Contains(q.Subjects, e.Subject),
+		q.Actor != "" && q.Actor != e.Actor && !(requested(escape(q.Actor)+`"`) && (hasSubjects || CauseOf(e).By == q.Actor)),
+		q.People && !strings.HasPrefix(e.Actor, operatorPrefix) && !(hasSubjects && requested(operatorPrefix)),
 		action != "" && action != e.Action,
 		subjectType != "" && subjectType != typeOf(e),
 		!q.Since.IsZero() && e.At.Before(q.Since),

@@ -134,9 +134,9 @@ func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
 		case r == nil:
 			lines, missing = append(lines, p.Module+" has no replacement"), true
 		case r.State == api.PlacementReserved:
-			lines, starting = append(lines, r.Name+" is not up yet on "+cmp.Or(r.NodeName, r.NodeID)), true
+			lines, starting = append(lines, r.Name+" is not up yet on "+api.NodeTitle(r.NodeID, r.NodeName, "")), true
 		default:
-			lines = append(lines, r.Name+" on "+cmp.Or(r.NodeName, r.NodeID))
+			lines = append(lines, r.Name+" on "+api.NodeTitle(r.NodeID, r.NodeName, ""))
 		}
 	}
 	step.Detail = cmp.Or(strings.Join(lines, ", "), "it ran no services")

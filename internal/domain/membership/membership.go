@@ -285,10 +285,20 @@ func (q *Quorum) names(ids []quorum.MemberID) []string {
 	return all
 }
 
+// titles names members in a message.
+func (q *Quorum) titles(ids ...quorum.MemberID) string {
+	all := make([]string, len(ids))
+	for i, id := range ids {
+		all[i] = api.NodeTitle(id.Node(), q.name(id), "")
+	}
+	slices.Sort(all)
+	return api.JoinList(all)
+}
+
 // withNames replaces the member IDs in a message of package quorum.
 func (q *Quorum) withNames(text string, ids []quorum.MemberID) string {
 	for _, id := range ids {
-		text = strings.ReplaceAll(text, string(id), q.name(id))
+		text = strings.ReplaceAll(text, string(id), q.titles(id))
 	}
 	return text
 }

@@ -160,7 +160,7 @@ func (s *Stepper) revoke(id quorum.MemberID) {
 	s.Group = s.Group.Revoke(id, s.Sign)
 	s.record(ActionRevoke, map[string]any{"node_id": id.Node(), "member": id})
 	if pending != nil && s.Group.Pending == nil {
-		s.recordAbort(pending.Epoch, s.name(id)+" was revoked", 0)
+		s.recordAbort(pending.Epoch, s.titles(id)+" was revoked", 0)
 	}
 	s.RetryAt = time.Time{}
 }
@@ -270,7 +270,7 @@ func (s *Stepper) isNewNode(n *Node) bool {
 // propose starts an epoch if one is needed, or returns why it cannot.
 func (s *Stepper) propose(force bool) error {
 	if i := slices.IndexFunc(s.Nodes, func(n Node) bool { return !n.IsGone() && n.Report.Claim() == s.Name() }); i >= 0 && s.Group.Committed == nil {
-		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; if this lasts, restore a newer backup", s.name(s.Nodes[i].Report.Member))
+		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; if this lasts, restore a newer backup", s.titles(s.Nodes[i].Report.Member))
 	}
 	r, urgent := s.roster(), len(s.Group.Revoked) > 0
 	if urgent && s.Failures%2 == 1 && len(r.staying) > 1 { // a faulty new node must not delay an expunge forever
@@ -285,7 +285,7 @@ func (s *Stepper) propose(force bool) error {
 	var blocked error
 	if kept := min(len(r.leaving), minSize-len(members)); kept > 0 {
 		members = append(members, r.leaving[:kept]...)
-		blocked = fmt.Errorf("removing %s would leave fewer than %d members; add a node first, or remove all the members", api.JoinList(s.names(r.leaving[:kept])), minSize)
+		blocked = fmt.Errorf("removing %s would leave fewer than %d members; add a node first, or remove all the members", s.titles(r.leaving[:kept]...), minSize)
 	}
 	slices.Sort(members)
 	if s.Group.Committed != nil && s.Rotate == "" && slices.Equal(members, s.Committed()) {
@@ -313,7 +313,7 @@ func (s *Stepper) propose(force bool) error {
 	if err := s.checkAvailability(p, reports, force || urgent); err != nil {
 		return err
 	}
-	s.Group, s.Restored, s.Waiting = g, false, fmt.Sprintf("coordinator %s has not reported epoch %d", s.name(p.Coordinator), p.Epoch)
+	s.Group, s.Restored, s.Waiting = g, false, fmt.Sprintf("coordinator %s has not reported epoch %d", s.titles(p.Coordinator), p.Epoch)
 	s.record(ActionPropose, map[string]any{"epoch": p.Epoch, "threshold": p.Threshold, "members": s.names(members), "recovery_key": p.Recipient, "forced": force})
 	return nil
 }
@@ -335,9 +335,9 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 		if present >= p.Threshold {
 			next = "start them, expunge those that are lost, or run muster disk encryption rotate " + s.Name() + " --force"
 		}
-		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, api.JoinList(s.names(disconnected)), next)
+		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, s.titles(disconnected...), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:
-		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; uncordon %s", p.Threshold, present-len(drained), api.JoinList(s.names(drained)))
+		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; uncordon %s", p.Threshold, present-len(drained), s.titles(drained...))
 	}
 	return nil
 }

@@ -145,6 +145,10 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 	if wait := f.waits[n.ID]; draining && wait != "" {
 		l.add(api.AttentionDrainWaiting, node, wait, explain)
 	}
+	for _, key := range n.LostLabels {
+		message := "a restore lost a change to its label " + key + ", which counts for no operator's selector until it is set or removed again"
+		l.add(api.AttentionLabelsLost, node, message, "machine label "+name+" "+key+"=VALUE")
+	}
 	if facts.QuorumObstacle != "" && connected {
 		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle, "disk encryption status")
 	}

@@ -34,7 +34,7 @@ func (f *fleetFacts) within(nodes map[string]bool) *fleetFacts {
 	}
 	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
 		r := &f.Target.Rollouts[i]
-		own[api.ObjectRef{Kind: api.RefRollout, ID: r.ID}] = r.RebootsOnly(nodes)
+		own[api.ObjectRef{Kind: api.RefRollout, ID: r.ID}] = r.OnlyOn(nodes)
 	}
 	part := *f
 	part.Booters, part.Installs, part.loops, part.Health.Modules = nil, nil, nil, map[string]api.ModuleStatus{}

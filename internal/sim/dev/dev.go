@@ -381,6 +381,11 @@ func (d *Dev) URL() string { return d.control.URL() }
 // Fleet returns the API, called as the first operator.
 func (d *Dev) Fleet() api.Fleet { return d.adminSession() }
 
+// ArchiveAudit archives as much of the audit log as if a year had passed.
+func (d *Dev) ArchiveAudit(ctx context.Context) error {
+	return d.control.Events.ArchiveAuditBefore(ctx, d.control.Core.Now())
+}
+
 // emitEvent passes events to Config.OnEvent one at a time.
 func (d *Dev) emitEvent(h Event) {
 	d.emitMu.Lock()

@@ -450,7 +450,7 @@ func (p *controlPlane) resetPolls(node string) {
 func (p *controlPlane) processAudit() {
 	for p.c != nil && p.auditPending {
 		p.auditPending = false
-		entries, err := api.All(p.w.ctx, p.anchor.Core.Audit, api.AuditFilter{Paging: api.AfterSeq(p.feed)})
+		entries, err := p.anchor.Core.AuditAfter(p.w.ctx, p.feed, "", 1<<30)
 		p.w.must(err)
 		var woken []string
 		for _, e := range entries {

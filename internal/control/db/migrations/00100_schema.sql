@@ -15,17 +15,19 @@
 
 -- The hash chain of changes and refusals. Its sequence is also the change feed.
 CREATE TABLE audit (
-    seq       bigint PRIMARY KEY,
-    at        bigint NOT NULL,
-    actor     text NOT NULL,
-    action    text NOT NULL,
-    subject   text NOT NULL,
-    detail    text NOT NULL, -- JSON
-    prev_hash text NOT NULL,
-    hash      text NOT NULL
+    seq          bigint PRIMARY KEY,
+    at           bigint NOT NULL,
+    actor        text NOT NULL,
+    action       text NOT NULL,
+    subject      text NOT NULL,
+    detail       text NOT NULL,           -- JSON
+    prev_hash    text NOT NULL,
+    hash         text NOT NULL,
+    requested_by text NOT NULL DEFAULT '' -- a copy from the detail, for its index
 );
 CREATE INDEX audit_by_subject ON audit (subject, seq);
 CREATE INDEX audit_by_actor ON audit (actor, seq);
+CREATE INDEX audit_by_requester ON audit (requested_by, seq) WHERE requested_by <> '';
 CREATE INDEX audit_of_people ON audit (seq) WHERE substr(actor, 1, 9) = 'operator:';
 CREATE INDEX audit_former_names ON audit (seq) WHERE action IN ('rename', 'delete');
 
@@ -569,6 +571,7 @@ CREATE TABLE nodes (
     created_at         bigint NOT NULL,
     last_seen          bigint,
     seq                bigint NOT NULL,
+    joined_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry with which its machine became this node
     labels             text NOT NULL DEFAULT '{}',     -- JSON
     reservoir          text NOT NULL DEFAULT '{}',     -- JSON
     note               text NOT NULL DEFAULT '',
@@ -1051,6 +1054,7 @@ CREATE TABLE rollouts (
     rollout_id text PRIMARY KEY,
     seq        bigint NOT NULL UNIQUE, -- the audit entry of its start
     module     text NOT NULL,          -- empty for a reboot
+    node_id    text NOT NULL DEFAULT '', -- the first node of a reboot
     active     boolean NOT NULL,
     document   text NOT NULL,
     summary    text NOT NULL           -- the document without its lists of nodes
