@@ -19,7 +19,7 @@ func (s *Service) FleetStatus(ctx context.Context, f api.StatusFilter) (api.Flee
 	if err != nil {
 		return api.FleetStatus{}, err
 	}
-	return withinLimit(ctx, snapshot).Status(f), nil
+	return s.cache.Within(snapshot, db.LimitOf(ctx)).Status(f), nil
 }
 
 func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (api.MachineViewPage, error) {
@@ -27,7 +27,7 @@ func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (ap
 	if err != nil {
 		return api.MachineViewPage{}, err
 	}
-	page, err := withinLimit(ctx, snapshot).List(f)
+	page, err := s.cache.Within(snapshot, db.LimitOf(ctx)).List(f)
 	// Checking the one match of a name costs far less than a new snapshot of a large fleet.
 	if err != nil || !f.Current || f.Name != "" && len(page.Items) == 1 && s.isUnchanged(ctx, snapshot, page.Items[0]) {
 		return page, err
@@ -35,7 +35,7 @@ func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (ap
 	if snapshot, err = s.cache.getWithAudited(ctx); err != nil {
 		return api.MachineViewPage{}, err
 	}
-	return withinLimit(ctx, snapshot).List(f)
+	return s.cache.Within(snapshot, db.LimitOf(ctx)).List(f)
 }
 
 // isUnchanged reports whether a server still has the names and records of v, which is from snapshot. That
@@ -57,10 +57,10 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 	if err != nil {
 		return d, err
 	}
-	keys, err := withinLimit(ctx, snapshot).Find(ref)
+	keys, err := s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
 	if api.IsCode(err, api.CodeNotFound) { // the machine may be newer than the snapshot
 		if snapshot, err = s.cache.getWithAudited(ctx); err == nil {
-			keys, err = withinLimit(ctx, snapshot).Find(ref)
+			keys, err = s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
 		}
 	}
 	if err != nil {
@@ -75,14 +75,6 @@ func (s *Service) readDetail(ctx context.Context, snapshot *status.Snapshot, key
 		return api.MachineDetail{}, err
 	}
 	return snapshot.Detail(keys.ID, records)
-}
-
-// withinLimit returns the part of a snapshot that the caller may see.
-func withinLimit(ctx context.Context, snapshot *status.Snapshot) *status.Snapshot {
-	if limit := db.LimitOf(ctx); limit != nil {
-		return snapshot.Within(limit.Nodes)
-	}
-	return snapshot
 }
 
 // readSnapshot reads the whole fleet. The caller must hold s.building.
