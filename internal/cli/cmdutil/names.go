@@ -9,9 +9,6 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// NodeName returns a node's hostname or serial number.
-func NodeName(n api.Node) string { return OrDash(cmp.Or(n.Hostname, n.Serial)) }
-
 // NodeTitler returns NodeTitle bound to ctx and f.
 func (a *App) NodeTitler(ctx context.Context, f api.Fleet) func(id string) string {
 	return func(id string) string { return a.NodeTitle(ctx, f, id) }

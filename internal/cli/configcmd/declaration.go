@@ -1,5 +1,4 @@
-// Package configcmd implements the commands for a node's own configuration: node declare, declaration,
-// report, owned and resolve.
+// Package configcmd implements the commands for a node's own configuration, "muster machine config".
 package configcmd
 
 import (
@@ -112,12 +111,12 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
 				defer WarnHeld(a, n)
 				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
-					fmt.Fprintf(w, "%s (%s) unchanged, generation %d\n", n.ID, cmdutil.NodeName(n), now.Generation)
+					fmt.Fprintf(w, "%s unchanged, generation %d\n", display.Clean(n.Title()), now.Generation)
 					return
 				}
 				printDeclarationDiff(a, w, changes)
-				fmt.Fprintf(w, "%s (%s) configured, generation %d\n", n.ID, cmdutil.NodeName(n), now.Generation)
-				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.ID)
+				fmt.Fprintf(w, "%s configured, generation %d\n", display.Clean(n.Title()), now.Generation)
+				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})
 		}),
 	}
@@ -178,7 +177,7 @@ func unwrapOwnDeclaration(d *cmdutil.Document) ([]byte, error) {
 // ownDeclarationIsApplied is like generationIsApplied, but also fails if a later
 // generation has replaced a reverted one.
 func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
-	applied := generationIsApplied(f, n.ID, n.Title(), generation)
+	applied := generationIsApplied(f, n, generation)
 	return func(ctx context.Context) (string, error) {
 		if pending, err := applied(ctx); pending != "" || err != nil {
 			return pending, err
@@ -277,16 +276,17 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 		}
 	}
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
-		fmt.Fprintf(a.Stdout, "# the node has other resources too: muster machine config show %s --all\n", n.ID)
+		fmt.Fprintf(a.Stdout, "# the node has other resources too: muster machine config show %s --all\n", n.Ref())
 	}
 	return yamlfmt.Write(a.Stdout, own)
 }
 
 // generationIsApplied waits until the agent of a node has reported on a generation of
 // its declaration, or on a later one.
-func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) cmdutil.Condition {
+func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
+	name := n.Title()
 	return func(ctx context.Context) (string, error) {
-		r, err := f.NodeReport(ctx, nodeID)
+		r, err := f.NodeReport(ctx, n.ID)
 		switch {
 		case err != nil && !api.IsCode(err, api.CodeNotFound):
 			return "", err
@@ -299,7 +299,7 @@ func generationIsApplied(f api.Fleet, nodeID, name string, generation int64) cmd
 			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(own.Generation, display.Clean(own.Reason)))
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
-			return "", cmdutil.WithHint(err, "muster machine config report "+nodeID)
+			return "", cmdutil.WithHint(err, "muster machine config report "+n.Ref())
 		}
 		return "", nil
 	}

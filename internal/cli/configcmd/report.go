@@ -159,8 +159,8 @@ use that command or set "resolve: take" in the module.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) will %s %s, generation %d\n", n.ID, cmdutil.NodeName(n), r.Resolve, display.Clean(string(r.Ref)), d.Generation)
-				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.ID)
+				fmt.Fprintf(w, "%s will %s %s, generation %d\n", display.Clean(n.Title()), r.Resolve, display.Clean(string(r.Ref)), d.Generation)
+				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})
 		}),
 	}
@@ -216,7 +216,7 @@ adopted or found already matching. The agent changes nothing else on the machine
 						}
 						return []any{x.Ref, x.OriginText(), x.Since, x.Generation, x.Removal(), x.Original}
 					},
-					Empty: "the agent on " + o.NodeID + " manages no resources",
+					Empty: "the agent on " + display.Clean(n.Title()) + " manages no resources",
 				}.PrintTable(a, w, o.Owned)
 			})
 		}),
@@ -233,7 +233,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 	err = a.PrintResult(h, func(w io.Writer) {
 		defer WarnHeld(a, n)
 		if h.UnavailableReason != "" {
-			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", h.NodeID, h.UnavailableReason)
+			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", display.Clean(n.Title()), h.UnavailableReason)
 		}
 		cmdutil.List[api.PlacementHealth]{
 			Columns: []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"},
@@ -241,7 +241,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 				return []any{p.ID, cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), p.Since, p.Reason}
 			},
 			Notes: func(w io.Writer, p api.PlacementHealth) { cmdutil.PrintLogExcerpt(w, p.ID, p.Log) },
-			Empty: "the agent on " + h.NodeID + " has not reported any placement health",
+			Empty: "the agent on " + display.Clean(n.Title()) + " has not reported any placement health",
 		}.PrintTable(a, w, h.Placements)
 	})
 	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
@@ -301,13 +301,13 @@ const (
 // reportNow asks a node's agent to apply and report, and waits for the report.
 func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
 	if n.Link != nil && !n.Link.Linked {
-		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.ID, n.Link.LastLinked.UTC().Format(time.DateTime))
+		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.Title(), n.Link.LastLinked.UTC().Format(time.DateTime))
 	}
 	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.Stderr, "waiting for a report from %s (%s), requested at %s UTC\n", n.ID, cmdutil.NodeName(n), asked.RequestedAt.UTC().Format(time.DateTime))
+	fmt.Fprintf(a.Stderr, "waiting for a report from %s, requested at %s UTC\n", display.Clean(n.Title()), asked.RequestedAt.UTC().Format(time.DateTime))
 	for end := time.Now().Add(reportTimeout); ; {
 		d, err := f.Node(ctx, n.ID)
 		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {

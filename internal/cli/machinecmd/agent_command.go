@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/modulecmd"
+	"muster.internal/internal/domain/display"
 )
 
 // sendNodeCommand queues a command for a node's agent and prints what the agent will
@@ -31,7 +32,7 @@ func printQueuedCommand(w io.Writer, n api.Node, result string) {
 	if n.Link != nil && !n.Link.Linked {
 		result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
 	}
-	fmt.Fprintf(w, "the agent on %s (%s) %s\n", n.ID, cmdutil.NodeName(n), result)
+	fmt.Fprintf(w, "the agent on %s %s\n", display.Clean(n.Title()), result)
 }
 
 // commandIsDone waits until the agent of node n has carried out a command.

@@ -17,7 +17,6 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/approval"
 	"muster.internal/internal/domain/disklayout"
-	"muster.internal/internal/domain/display"
 )
 
 const approveLong = `Approve machines that await setup, which destroys the data on the planned disks. With
@@ -165,7 +164,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		if r.State != api.Pending {
 			return cmdutil.WithHint(
 				api.Problemf(api.CodeConflict, "machine %s has no approval code: its state is %s", cmdutil.MachineRef(r), r.State),
-				"muster machine explain "+r.ServerUUID)
+				"muster machine explain "+cmdutil.MachineRef(r))
 		}
 		whom = "machine " + cmdutil.MachineRef(r)
 		approve = func(ctx context.Context, code string) (api.Registration, error) {
@@ -180,7 +179,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		return err
 	}
 	defer printInventoryWarnings(o.App, o.Stderr, r.Warnings)
-	printApproved := func(w io.Writer) { printRegistrationResult(o.App, w, r, "approved"+enrollmentSuffix(r)) }
+	printApproved := func(w io.Writer) { printRegistrationResult(w, r, "approved"+enrollmentSuffix(r)) }
 	if !o.Flags.Wait {
 		return o.PrintResult(r, printApproved)
 	}
@@ -272,7 +271,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 }
 
 func printSetupGrant(a *cmdutil.App, w io.Writer, g api.SetupGrant) {
-	printRegistrationResult(a, w, g.Registration, "setup started")
+	printRegistrationResult(w, g.Registration, "setup started")
 	a.PrintFields(w,
 		"operation", g.OperationID,
 		"attempt", g.Attempt,
@@ -299,6 +298,7 @@ func enrollmentSuffix(r api.Registration) string {
 }
 
 // printRegistrationResult prints the one-line result of a change to a registration.
-func printRegistrationResult(a *cmdutil.App, w io.Writer, r api.Registration, what string) {
-	fmt.Fprintf(w, "%s (%s) %s\n", r.ServerUUID, strings.TrimSpace(display.Clean(cmp.Or(r.Hostname, r.Product)+" "+r.Serial)), what)
+func printRegistrationResult(w io.Writer, r api.Registration, what string) {
+	title := find.Title(api.MachineView{Name: cmp.Or(r.Hostname, r.Product, r.Serial, "machine"), Serial: r.Serial})
+	fmt.Fprintf(w, "%s (%s) %s\n", title, r.ServerUUID, what)
 }

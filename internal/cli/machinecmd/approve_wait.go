@@ -187,9 +187,9 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 	}
 	return a.PrintResult(v.registration, func(w io.Writer) {
 		if v.hasNoAgent() {
-			printRegistrationResult(a, w, v.registration, "is set up; "+noAgentNote)
+			printRegistrationResult(w, v.registration, "is set up; "+noAgentNote)
 		} else {
-			printRegistrationResult(a, w, v.registration, "is in service")
+			printRegistrationResult(w, v.registration, "is in service")
 		}
 	})
 }

@@ -31,7 +31,7 @@ approve it again.`,
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(r, func(w io.Writer) { printRegistrationResult(a, w, r, "is awaiting setup again") })
+			return a.PrintResult(r, func(w io.Writer) { printRegistrationResult(w, r, "is awaiting setup again") })
 		}),
 	}
 }

@@ -43,8 +43,8 @@ until it succeeds; "muster status" shows it while it is overdue.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) granted role %s at %s\n", n.ID, cmdutil.NodeName(n), display.Clean(g.Name), display.Clean(g.Provider))
-				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.ID)
+				fmt.Fprintf(w, "%s granted role %s at %s\n", display.Clean(n.Title()), display.Clean(g.Name), display.Clean(g.Provider))
+				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.Ref())
 			})
 		}),
 	}
@@ -73,8 +73,8 @@ has on_drain: stop.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
-				fmt.Fprintf(w, "revoking role %s of %s at %s\n", display.Clean(g.Name), n.ID, display.Clean(g.Provider))
-				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.ID)
+				fmt.Fprintf(w, "revoking role %s of %s at %s\n", display.Clean(g.Name), display.Clean(n.Title()), display.Clean(g.Provider))
+				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.Ref())
 			})
 		}),
 	}

@@ -33,7 +33,7 @@ code or setup.`,
 				return err
 			}
 			return a.PrintResult(r, func(w io.Writer) {
-				printRegistrationResult(a, w, r, "disabled")
+				printRegistrationResult(w, r, "disabled")
 				if r.Tombstone == nil {
 					fmt.Fprintf(a.Stderr, "to re-enable it: muster auth token issue, then muster-host enroll --again on the machine; "+
 						"other options: muster machine explain %s\n", cmdutil.MachineRef(r))

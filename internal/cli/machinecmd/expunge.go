@@ -65,7 +65,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 				conditions = append(conditions, machineIsErased(a, f, &d))
 			}
 			return a.PrintResultAndWait(c.Context(), &d, cmdutil.WaitForAll(conditions), func(w io.Writer) {
-				fmt.Fprintf(w, "%s (%s) expunged\n", d.ID, cmdutil.NodeName(d.Node))
+				fmt.Fprintf(w, "%s expunged\n", display.Clean(d.Title()))
 				printNodeClaims(a, w, d)
 				printTombstone(a, w, d.Expunged)
 				if !a.Flags.Wait {

@@ -45,7 +45,7 @@ The reset is refused, with instructions, if:
 				return err
 			}
 			return a.PrintResult(r, func(w io.Writer) {
-				printRegistrationResult(a, w, r, "is awaiting setup again")
+				printRegistrationResult(w, r, "is awaiting setup again")
 				fmt.Fprintln(a.Stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild if it has a pool); if it was removed gracefully, first run `muster boot enable MAC`")
 			})
 		}),

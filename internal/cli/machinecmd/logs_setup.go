@@ -204,7 +204,7 @@ func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.Inst
 	if l.Outcome == api.InstallComplete {
 		if !v.Structured() {
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
-				printRegistrationResult(v.App, v.w, r, "approved")
+				printRegistrationResult(v.w, r, "approved")
 			}
 			fmt.Fprintln(v.Stderr, "the machine is rebooting; check that it comes online: muster machine ls")
 		}
