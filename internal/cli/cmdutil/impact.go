@@ -199,7 +199,9 @@ func (a *App) promptToContinue(ctx context.Context) error {
 // PrintImpact prints the table, notes and warnings of an impact preview.
 func (a *App) PrintImpact(w io.Writer, p api.ImpactPreview) {
 	words := explain.DescribeImpact(p)
-	fmt.Fprintln(w, "impact:")
+	if len(words.Rows)+len(words.Notes) > 0 { // warnings stand on their own
+		fmt.Fprintln(w, "impact:")
+	}
 	if len(words.Rows) > 0 {
 		for i := range words.Header {
 			words.Header[i] = strings.ToUpper(words.Header[i])
