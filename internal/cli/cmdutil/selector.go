@@ -207,15 +207,23 @@ func (a *App) confirmSelection(ctx context.Context) error {
 		return nil
 	}
 	if !a.Flags.Yes && !a.Flags.DryRun && s.asks {
-		typed, err := a.Prompt(ctx, "", fmt.Sprintf("Type the number of targets (%d) to continue, or anything else to cancel: ", s.size))
-		if err != nil {
-			return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
-		}
-		if typed != strconv.Itoa(s.size) {
-			return fmt.Errorf("nothing was changed: %q is not %d", display.Clean(typed), s.size)
+		if err := a.ConfirmCount(ctx, "", "targets", s.size); err != nil {
+			return err
 		}
 	}
 	s.confirmed = true
+	return nil
+}
+
+// ConfirmCount prints an optional warning, and returns an error unless the user types n, the number of what.
+func (a *App) ConfirmCount(ctx context.Context, warning, what string, n int) error {
+	typed, err := a.Prompt(ctx, warning, fmt.Sprintf("Type the number of %s (%d) to continue, or anything else to cancel: ", what, n))
+	if err != nil {
+		return fmt.Errorf("nothing was changed: not confirmed (%w)", err)
+	}
+	if typed != strconv.Itoa(n) {
+		return fmt.Errorf("nothing was changed: %q is not %d", display.Clean(typed), n)
+	}
 	return nil
 }
 

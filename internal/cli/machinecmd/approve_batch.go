@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -211,12 +210,8 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 	}
 	fmt.Fprintln(o.Stderr)
 	if machines, warning := review.Empty(); machines > 0 {
-		typed, err := o.Prompt(ctx, warning, fmt.Sprintf("Type the number of these machines (%d) to continue, or anything else to cancel: ", machines))
-		if err != nil {
-			return nil, fmt.Errorf("nothing was changed: not confirmed (%w)", err)
-		}
-		if typed != strconv.Itoa(machines) {
-			return nil, fmt.Errorf("nothing was changed: %q is not %d", typed, machines)
+		if err := o.ConfirmCount(ctx, warning, "these machines", machines); err != nil {
+			return nil, err
 		}
 	}
 	for _, e := range review.Entries() {

@@ -52,7 +52,7 @@ the disks that are listed, and expires if the machine does not boot within a wee
 			return a.PrintResultAndWait(ctx, &d, machineIsErased(a, f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "%s of %s will be erased\n", api.Count(len(d.Erasure.Erasures), "disk"), display.Clean(d.Title()))
 				if !a.Flags.Wait {
-					printErasureSteps(a, w, d.Erasure)
+					printErasureSteps(w, d.Erasure)
 				}
 			})
 		}),
@@ -83,10 +83,10 @@ func planMachineErasure(ctx context.Context, f api.Fleet, n api.Node, reason str
 }
 
 // printErasureSteps prints nothing if x is nil.
-func printErasureSteps(a *cmdutil.App, w io.Writer, x *api.MachineErasure) {
+func printErasureSteps(w io.Writer, x *api.MachineErasure) {
 	if x != nil {
 		fmt.Fprintln(w, "erasure of the machine:")
-		printExpungeSteps(a, w, x.Steps)
+		printExpungeSteps(w, x.Steps)
 	}
 }
 
@@ -105,7 +105,7 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 				return "the step " + display.Clean(describeStep(steps[printed])), nil
 			}
 			if !a.Structured() {
-				printExpungeSteps(a, a.Stdout, steps[printed:printed+1])
+				printExpungeSteps(a.Stdout, steps[printed:printed+1])
 			}
 		}
 		list := "muster disk erasure ls --search " + display.Clean(cmp.Or(d.Hostname, d.Serial, d.ID))

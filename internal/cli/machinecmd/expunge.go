@@ -69,8 +69,8 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 				printNodeClaims(a, w, d)
 				printTombstone(a, w, d.Expunged)
 				if !a.Flags.Wait {
-					printExpungeSteps(a, w, d.ExpungeSteps)
-					printErasureSteps(a, w, d.Erasure)
+					printExpungeSteps(w, d.ExpungeSteps)
+					printErasureSteps(w, d.Erasure)
 				}
 				fmt.Fprintf(a.Stderr, "see booter confirmations: muster machine show %s\n", d.ID)
 				a.PrintProgressHint(api.SubjectNode, d.ID)
@@ -85,7 +85,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 
 const confirmOffUsage = "assert that the machine is off and will stay off; recorded in the audit log"
 
-func printExpungeSteps(a *cmdutil.App, w io.Writer, steps []api.ExpungeStep) {
+func printExpungeSteps(w io.Writer, steps []api.ExpungeStep) {
 	for _, s := range steps {
 		fmt.Fprintf(w, "  %-8s %s\n", display.Clean(string(s.State)), display.Clean(describeStep(s)))
 	}
@@ -114,7 +114,7 @@ func expungeIsDone(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Condi
 		*d = now
 		for _, s := range d.ExpungeSteps {
 			if printed[s.Name] != s && !a.Structured() {
-				printExpungeSteps(a, a.Stdout, []api.ExpungeStep{s})
+				printExpungeSteps(a.Stdout, []api.ExpungeStep{s})
 			}
 			printed[s.Name] = s
 			if s.State == api.StepWaiting && pending == "" {

@@ -46,8 +46,8 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 		fmt.Fprintln(w, display.Clean(strings.TrimSuffix(fmt.Sprintf("%s: %s; %s", strings.TrimSpace("quorum "+q.Quorum), q.State, q.Detail), "; ")))
 	}
 	printNodeClaims(a, w, d)
-	printExpungeSteps(a, w, d.ExpungeSteps)
-	printErasureSteps(a, w, d.Erasure)
+	printExpungeSteps(w, d.ExpungeSteps)
+	printErasureSteps(w, d.Erasure)
 	printLoad(a, w, d.Load)
 	if len(d.Disks) > 0 {
 		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
