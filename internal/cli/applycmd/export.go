@@ -40,12 +40,6 @@ are left out. Every value is marked as unsafe, so Ansible never runs it as a tem
   muster export | muster apply -f - --dry-run
   printf '#!/bin/sh\nexec muster export --ansible "$@"\n' > inventory && chmod +x inventory
   ansible -i inventory label_rack_a1 -m ping`,
-		PreRunE: func(*cobra.Command, []string) error {
-			if !ansible && (list || host != "") {
-				return cmdutil.Usagef("--list and --host require --ansible")
-			}
-			return nil
-		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			if ansible {
 				return exportAnsible(c.Context(), a, f, host)
@@ -71,6 +65,8 @@ are left out. Every value is marked as unsafe, so Ansible never runs it as a tem
 	c.Flags().StringVar(&host, "host", "", "with --ansible, print the variables of the host `NAME`")
 	cmdutil.FlagExcludes(c, "ansible", "dir")
 	cmdutil.FlagExcludes(c, "list", "host")
+	cmdutil.FlagRequires(c, "list", "ansible")
+	cmdutil.FlagRequires(c, "host", "ansible")
 	return c
 }
 

@@ -94,8 +94,6 @@ sessions. The last admin cannot be demoted.`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			change := api.OperatorChange{Role: role}
 			switch {
-			case selector != "" && noSelector:
-				return cmdutil.Usagef("--selector and --no-selector are mutually exclusive")
 			case selector != "" || noSelector:
 				change.Selector = &selector
 			case role == "" && !password:
@@ -123,6 +121,7 @@ sessions. The last admin cannot be demoted.`,
 	c.Flags().StringVar(&selector, "selector", "", selectorUsage)
 	c.Flags().BoolVar(&noSelector, "no-selector", false, "remove the limit, so that the role applies to the whole fleet")
 	c.Flags().BoolVar(&password, "password", false, "prompt for a new password")
+	cmdutil.FlagExcludes(c, "selector", "no-selector")
 	return c
 }
 

@@ -28,12 +28,6 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 		Example: `  muster disk ls
   muster disk ls --selector class=fast
   muster disk ls --unadopted`,
-		PreRunE: func(*cobra.Command, []string) error {
-			if unadopted && (all || selector != "" || search != "") {
-				return cmdutil.Usagef("--unadopted cannot be used with --all, --selector or --search")
-			}
-			return nil
-		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			filter := api.DiskFilter{Search: search}
 			if filter.NodeID, err = find.NodeID(c.Context(), f, node); err != nil {
@@ -64,6 +58,7 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, serial number, model, path or node name")
 	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
+	cmdutil.FlagExcludes(c, "unadopted", "all", "selector", "search")
 	return c
 }
 

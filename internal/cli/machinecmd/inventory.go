@@ -52,21 +52,15 @@ status of the node's pool, and the facts that file templates can use.`,
 			if len(args) != 3 {
 				return cmdutil.ExactArgs("MACHINE")(c, args)
 			}
+			if !diff {
+				return cmdutil.Usagef("collection numbers require --diff")
+			}
 			for i, word := range args[1:] {
 				n, err := strconv.ParseInt(word, 10, 64)
 				if err != nil || n < 1 || n > cmdutil.MaxSeq {
 					return cmdutil.Usagef("%q is not a collection number (see muster machine inventory %s --history)", word, args[0])
 				}
 				numbers[i] = n
-			}
-			return nil
-		},
-		PreRunE: func(c *cobra.Command, args []string) error {
-			if profile && (history || diff) {
-				return cmdutil.Usagef("--profile cannot be combined with --history or --diff")
-			}
-			if history && diff || len(args) > 1 && !diff {
-				return cmdutil.Usagef("--history and --diff are mutually exclusive, and collection numbers require --diff")
 			}
 			return nil
 		},
@@ -93,6 +87,8 @@ status of the node's pool, and the facts that file templates can use.`,
 	c.Flags().BoolVar(&history, "history", false, "list the stored hardware snapshots (collections)")
 	c.Flags().BoolVar(&diff, "diff", false, "show the differences between two hardware snapshots (collections)")
 	c.Flags().BoolVar(&profile, "profile", false, "show the operating system, pool status and template facts instead")
+	cmdutil.FlagExcludes(c, "profile", "history", "diff")
+	cmdutil.FlagExcludes(c, "history", "diff")
 	c.SuggestFor = []string{"profile"}
 	return a.Complete(c, completeCollections, "FROM", "TO")
 }

@@ -67,10 +67,8 @@ the node's policy and state, and boot. "muster machine identity ls" has the deta
 	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the machines that muster status reports")
 	c.Flags().BoolVar(&imported, "imported", false, "list the rows of muster machine import, also those of machines that have registered")
 	c.Flags().BoolVar(&former, "former", false, "list decommissioned nodes, also those of machines that were reinstalled or forgotten")
-	flags := []string{"former", "imported", "search", "status", "selector", "needs-attention"}
-	for i, otherList := range flags[:2] {
-		cmdutil.FlagExcludes(c, otherList, flags[i+1:]...)
-	}
+	cmdutil.FlagExcludes(c, "former", "imported", "search", "status", "selector", "needs-attention")
+	cmdutil.FlagExcludes(c, "imported", "search", "status", "selector", "needs-attention")
 	return c
 }
 
