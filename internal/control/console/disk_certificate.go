@@ -29,7 +29,7 @@ func certificatesPage(r *request) (*page, error) {
 	}
 	first := signed.Erasures[0]
 	p.Subtitle = api.Count(len(signed.Erasures), "disk") + " erased and verified by reading back"
-	p.Buttons = []button{{Label: "Print", Print: true}, {Label: "Download", Href: certificatesHref(uuid) + "/download", Download: true, Style: "primary"}}
+	p.Buttons = []button{{Label: "Print", Print: true}, downloadButton("Download", certificatesHref(uuid)+"/download").primary()}
 	if len(signed.Uncertified) > 0 {
 		n := notice{Tone: display.Danger, Title: "These disks have no certificate, and may still hold data"}
 		for _, d := range signed.Uncertified {

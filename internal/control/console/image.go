@@ -31,7 +31,7 @@ func imagesPage(r *request) (*page, error) {
 			architectures = append(architectures, v.Arch)
 		}
 		t.add(i.Digest, link(i.Name, href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
-			text(display.BinarySize(display.ImageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
+			text(display.Size(display.ImageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
 	}
 	return p.add(newCard("", t.paginate(r, images.Next))), nil
 }
@@ -93,15 +93,15 @@ func imagePage(r *request) (*page, error) {
 	for _, purpose := range imagePurposes(i, policy) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
 	}
-	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.BinarySize(display.ImageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
+	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.Size(display.ImageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
 		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
 		if d := v.Disk; d != nil {
-			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(display.BinarySize(d.Size))})
+			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(display.Size(d.Size))})
 		}
 		for _, f := range v.Files {
-			files.add("", text(f.Role), text(v.Arch), text(display.BinarySize(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
+			files.add("", text(f.Role), text(v.Arch), text(display.Size(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}
 	}
 	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, users, newCard("Files", files)), nil

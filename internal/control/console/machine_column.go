@@ -52,7 +52,7 @@ var machineColumns = []machineColumn{
 	{key: "load", title: "Load", cell: machineLoadCell, headers: []string{"cpu_percent", "memory_percent", "load1"},
 		fields: func(m *api.MachineView) []string {
 			if l := m.Load; l != nil {
-				return []string{strconv.Itoa(l.CPUPercent), fmt.Sprint(percentUsed(l.Memory)), fmt.Sprintf("%.2f", l.Load1)}
+				return []string{strconv.Itoa(l.CPUPercent), strconv.Itoa(l.Memory.Percent()), fmt.Sprintf("%.2f", l.Load1)}
 			}
 			return make([]string, 3)
 		}},
@@ -122,10 +122,8 @@ func machineLoadCell(m *api.MachineView) value {
 	if m.Load == nil {
 		return value{}
 	}
-	return textf("%d%% CPU", m.Load.CPUPercent).withDetail(fmt.Sprintf("%d%% memory", percentUsed(m.Load.Memory)))
+	return textf("%d%% CPU", m.Load.CPUPercent).withDetail(fmt.Sprintf("%d%% memory", m.Load.Memory.Percent()))
 }
-
-func percentUsed(u api.Usage) int64 { return 100 * u.UsedBytes / max(u.TotalBytes, 1) }
 
 // unlessZero formats a number of which zero means that it is unknown.
 func unlessZero[N ~int | ~int64](n N) string {

@@ -19,7 +19,7 @@ func packagesPage(r *request) (*page, error) {
 	t := newTable(r.emptyUnlessFiltered(empty{Title: "No packages yet", Text: "Upload the agent's packages to upgrade nodes without a package repository.", Command: packageUploadCommand}, "search"),
 		"Version", "Architecture", "Format", "Size", "Digest", "Added", "Added by")
 	for _, i := range packages.Items {
-		t.add(i.Name, text(i.Version).withDetail(i.Name), text(i.Arch), text(i.Format), text(display.BinarySize(i.Size)), mono(display.ShortDigest(i.Digest)), at(i.AddedAt), text(i.AddedBy)).
+		t.add(i.Name, text(i.Version).withDetail(i.Name), text(i.Arch), text(i.Format), text(display.Size(i.Size)), mono(display.ShortDigest(i.Digest)), at(i.AddedAt), text(i.AddedBy)).
 			withMenu(r.button("package-rm", "version", i.Version))
 	}
 	return p.add(newCard("", t.paginate(r, packages.Next))), nil

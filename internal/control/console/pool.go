@@ -41,7 +41,7 @@ func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	single := "data, without redundancy"
 	if in := plan.Install; in != nil {
 		p.Title, single = "Image "+orZero(plan.Image).Name, "system disk"
-		p.Detail = joinNonEmpty(in.Arch, display.BinarySize(in.Disk.Size)+", grown to fill the disk", prefixed("hostname ", plan.Hostname))
+		p.Detail = joinNonEmpty(in.Arch, display.Size(in.Disk.Size)+", grown to fill the disk", prefixed("hostname ", plan.Hostname))
 	}
 	for i, v := range plan.VDevs {
 		role := sentenceCase(cmp.Or(v.Type, single))

@@ -35,7 +35,7 @@ var registrationActions = []machineAction{
 			return ""
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text = "The machine may register again as a new node. Its old key stays revoked, and its boot records stay decommissioned until you reactivate them."
+			d.Text = "The machine may register again as a new node. Its old key stays revoked, and its boot records stay decommissioned until you enable them."
 			d.Details, d.Command, d.Done = []component{machineFacts(m.MachineView)}, command("machine", "readmit", m.ServerUUID), "Readmitted "+m.Name
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, lifecycle.Readmit))
