@@ -92,7 +92,7 @@ func (s CloudSource) open(ctx context.Context) (f *os.File, size int64, release 
 		}
 	}
 	if err == nil && h != nil {
-		err = checkSum(h, want)
+		err = verifyHash(h, want)
 	}
 	if err != nil {
 		release()
@@ -127,10 +127,10 @@ func (s CloudSource) sha256(ctx context.Context) (string, error) {
 	if _, err := s.download(ctx, io.MultiWriter(sum, h)); err != nil {
 		return "", err
 	}
-	return hex.EncodeToString(sum.Sum(nil)), checkSum(h, want)
+	return hex.EncodeToString(sum.Sum(nil)), verifyHash(h, want)
 }
 
-func checkSum(h hash.Hash, want string) error {
+func verifyHash(h hash.Hash, want string) error {
 	if hex.EncodeToString(h.Sum(nil)) != want {
 		return fmt.Errorf("its checksum is %x, not %s; the file is damaged, or the checksum is that of another file", h.Sum(nil), want)
 	}

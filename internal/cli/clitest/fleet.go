@@ -158,7 +158,7 @@ func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	}
 }
 
-// AddNode installs a machine, with further flags of approve-setup, and waits until it is in service.
+// AddNode installs a machine, with further flags of machine approve, and waits until it is in service.
 func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 	f.T.Helper()
 	approve := "machine approve " + serial + " " + strings.Join(flags, " ")

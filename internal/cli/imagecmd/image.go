@@ -27,7 +27,6 @@ policy and boot records refer to.`,
 		imageBuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
 }
 
-// imageBuild returns the command "muster build".
 func imageBuild(a *cmdutil.App) *cobra.Command {
 	var o image.Options
 	c := &cobra.Command{

@@ -33,8 +33,8 @@ const (
 	maxStatusPatches = 200
 )
 
-// A statusCache holds this replica's snapshot of the fleet, for people to read. It is built on
-// demand, shares nothing with the planning loop, and must never be used for a decision.
+// A statusCache holds this replica's snapshot of the fleet, for people to read and to name machines by.
+// It is built on demand and shares nothing with the planning loop. It may lag, so no safety rule may rest on it.
 type statusCache struct {
 	service    *Service
 	SmallFleet int

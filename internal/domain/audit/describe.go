@@ -25,7 +25,7 @@ func CauseOf(e api.AuditEntry) (c api.Cause) {
 // Attribute completes a phrase with its cause, as in "rebooted by ada: kernel update".
 func Attribute(phrase string, c api.Cause) string {
 	if c.By != "" {
-		phrase += " by " + CallerName(c.By)
+		phrase += " by " + callerName(c.By)
 	}
 	if c.Reason != "" {
 		phrase += ": " + c.Reason
@@ -33,8 +33,8 @@ func Attribute(phrase string, c api.Cause) string {
 	return phrase
 }
 
-// CallerName shortens an actor such as operator:ada to the operator's name.
-func CallerName(actor string) string { return strings.TrimPrefix(actor, operatorPrefix) }
+// callerName shortens an actor such as operator:ada to the operator's name.
+func callerName(actor string) string { return strings.TrimPrefix(actor, operatorPrefix) }
 
 // A detail is the decoded detail of an entry.
 type detail map[string]any
@@ -142,9 +142,9 @@ func SubjectName(e api.AuditEntry) string {
 
 // ActorName returns the name of an entry's actor and, if that is someone else, of who asked for the change.
 func ActorName(e api.AuditEntry) string {
-	name := cmp.Or(e.ActorName, CallerName(e.Actor))
+	name := cmp.Or(e.ActorName, callerName(e.Actor))
 	if by := CauseOf(e).By; by != "" && by != e.Actor {
-		return name + " for " + CallerName(by)
+		return name + " for " + callerName(by)
 	}
 	return name
 }
