@@ -10,17 +10,19 @@ import (
 // ImageService manages boot images and the blobs that they consist of. Digests have the form
 // "sha256:" followed by 64 hex digits.
 type ImageService interface {
-	// Images returns one page of images, ordered by name.
+	// Images returns one page of images, ordered by name. It includes those that were replaced.
 	Images(ctx context.Context, f ImageFilter) (Page[Image], error)
-	// Image returns the image with this name or manifest digest.
+	// Image returns the image with this name or manifest digest. The first 12 or more digits of a digest
+	// are enough, here and wherever else an image is named.
 	Image(ctx context.Context, ref string) (Image, error)
 	// HasBlob reports whether a blob is already stored.
 	HasBlob(ctx context.Context, digest string) (bool, error)
 	// PutBlob stores the content of r, which must match digest and size (in bytes).
 	PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error
-	// AddImage stores a manifest. All its blobs must be stored first.
-	AddImage(ctx context.Context, i Image) (Image, error)
-	// RemoveImage deletes the image with this name.
+	// AddImage stores a manifest. All its blobs must be stored first. A name that refers to another
+	// image is a conflict, unless replace is set and both are of one kind.
+	AddImage(ctx context.Context, i Image, replace bool) (Image, error)
+	// RemoveImage deletes every image with this name, or the one with this digest.
 	RemoveImage(ctx context.Context, name string) error
 }
 
@@ -49,10 +51,11 @@ var (
 		Route: "POST /v1/images", Actions: []Action{ActImageChange},
 		ID: "add-image", Summary: "Add an image manifest; its blobs must be uploaded first",
 		Status: 201,
+		Params: Params{"replace": `query:"replace" doc:"Take the name from the image that has it"`},
 	}
 	OpRemoveImage = &Operation{
 		Route: "DELETE /v1/images/{ref}", Actions: []Action{ActBootContent}, DryRun: true,
-		ID: "remove-image", Summary: "Remove an image by name",
+		ID: "remove-image", Summary: "Remove an image by name or digest",
 		Params: Params{"name": `path:"ref" maxLength:"128"`},
 	}
 )
@@ -86,6 +89,8 @@ type Image struct {
 	Variants []ImageVariant `json:"variants"`
 	Comment  string         `json:"comment,omitempty"`
 	AddedAt  *time.Time     `json:"added_at,omitempty"`
+	// Replaced is set if the name has passed to another image. Only its digest selects this one.
+	Replaced bool `json:"replaced,omitempty"`
 }
 
 // ImageKind selects how an image is presented to the boot loader.

@@ -121,6 +121,8 @@ type Effect struct {
 	// Available placements are healthy and remain in service.
 	Available int `json:"available"`
 	Minimum   int `json:"minimum"`
+	// HeldBack is set if a reboot has to wait until more placements are available, to keep the minimum.
+	HeldBack bool `json:"held_back,omitempty"`
 
 	// LastCopy is set if placements with data end, and no other is known to have it.
 	// CopiesUnchecked is set instead if others remain, but the module cannot show that they have it.

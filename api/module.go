@@ -19,7 +19,8 @@ type ModuleService interface {
 	// ModuleVersions returns one page of a module's versions with their documents, newest
 	// first. It returns CodeNotFound if the module has none.
 	ModuleVersions(ctx context.Context, f ModuleVersionFilter) (Page[ModuleVersion], error)
-	// SetDesiredVersion selects the stored version that the planner deploys.
+	// SetDesiredVersion selects the stored version that the planner deploys. After a rollback, that
+	// also acknowledges it, even if the version is already the desired one.
 	SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (ModuleVersion, error)
 	// RemoveModule clears the desired version, so the planner removes the module's placements. The
 	// versions stay stored.

@@ -43,4 +43,20 @@ type NodeCommand struct {
 	RequestedAt time.Time   `json:"requested_at"`
 	RequestedBy string      `json:"requested_by"`
 	DeliveredAt *time.Time  `json:"delivered_at,omitempty"`
+	// Turn is set if a rollout has yet to queue the command.
+	Turn *RebootTurn `json:"turn,omitempty"`
+}
+
+// A RebootTurn is what a node waits for in a reboot rollout.
+type RebootTurn struct {
+	Rollout string `json:"rollout_id"`
+	Image   string `json:"image,omitempty"` // the name of the image that it will boot, if the rollout selects one
+}
+
+// Describe returns what the node is doing.
+func (t RebootTurn) Describe() string {
+	if t.Image == "" {
+		return "waiting for its turn to reboot"
+	}
+	return "waiting for its turn to reboot into image " + t.Image
 }

@@ -115,6 +115,8 @@ type Rollout struct {
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
+	// Acknowledged is set once an operator has selected the version that this rollback returns to.
+	Acknowledged bool `json:"acknowledged,omitempty"`
 	// Undone is the newest version that the module has returned from, or nil. Each rollout of the
 	// module passes it on to the next. It must not be modified.
 	Undone *UndoneVersion `json:"undone,omitempty"`
@@ -141,10 +143,16 @@ type Rollout struct {
 // An UndoneVersion is a version of a module that an older one has replaced.
 type UndoneVersion struct {
 	Version int64 `json:"version"`
-	// Reason is why it was rolled back. It is empty if an operator selected the older version.
+	// Reason is why it was rolled back. It is empty if an operator selected an older version, then or since.
 	Reason string `json:"reason,omitempty"`
 	// RevokedKeys lists the SSH keys that it removed. Placements of older versions do not get them.
 	RevokedKeys []resource.Access `json:"revoked_keys,omitempty"`
+}
+
+// WithoutReason returns a copy of u that no longer needs an operator's attention.
+func (u UndoneVersion) WithoutReason() *UndoneVersion {
+	u.Reason = ""
+	return &u
 }
 
 // Revocations returns what u, which may be nil, takes from the access that a version gives.

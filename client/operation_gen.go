@@ -552,8 +552,8 @@ func (c *Client) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Im
 }
 
 // AddImage implements [api.ImageService].
-func (c *Client) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
-	k := newCall(api.OpAddImage).withBody(i)
+func (c *Client) AddImage(ctx context.Context, i api.Image, replace bool) (api.Image, error) {
+	k := newCall(api.OpAddImage).withQuery("replace", replace).withBody(i)
 	return fetch[api.Image](ctx, c, k)
 }
 

@@ -51,7 +51,7 @@ var kernelDigest, auditDigest = image.DigestOf([]byte("kernel")), image.DigestOf
 func addImage(t *testing.T, f api.ImageService) {
 	check(t, f.PutBlob(t.Context(), kernelDigest, 6, strings.NewReader("kernel")))
 	files := []api.ImageFile{{Role: "kernel", Digest: kernelDigest, Size: 6}, {Role: "initrd", Digest: kernelDigest, Size: 6}}
-	_, err := f.AddImage(t.Context(), api.Image{Name: "debian", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", Files: files}}})
+	_, err := f.AddImage(t.Context(), api.Image{Name: "debian", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", Files: files}}}, false)
 	check(t, err)
 }
 

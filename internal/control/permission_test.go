@@ -45,8 +45,8 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 	p.OK(err)
 	madeUp := p.MustRegister()
 	own := api.Image{Name: "from-ci", Kind: image.Kind, Variants: image.Variants}
-	p.OK(ErrorOf(p.Full.AddImage(ctx, own)))
-	p.OK(ErrorOf(p.Full.AddImage(ctx, api.Image{Name: "unused", Kind: image.Kind, Variants: image.Variants})))
+	p.OK(ErrorOf(p.Full.AddImage(ctx, own, false)))
+	p.OK(ErrorOf(p.Full.AddImage(ctx, api.Image{Name: "unused", Kind: image.Kind, Variants: image.Variants}, false)))
 
 	setRecord := func(change api.BootChange) func(*client.Client) error {
 		return func(c *client.Client) error { return ErrorOf(c.SetBootRecord(ctx, mac, change)) }
@@ -89,7 +89,7 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 		{"assign an image", setRecord(api.BootChange{AssignedImage: &own.Name})},
 		{"open a rescue shell", setRecord(api.BootChange{Mode: new(api.RescueMode)})},
 		{"replace an image", func(c *client.Client) error {
-			return ErrorOf(c.AddImage(ctx, api.Image{Name: image.Name, Kind: image.Kind, Variants: image.Variants, Comment: "mine"}))
+			return ErrorOf(c.AddImage(ctx, api.Image{Name: image.Name, Kind: image.Kind, Variants: image.Variants, Comment: "mine"}, true))
 		}},
 		{"publish an agent", func(c *client.Client) error {
 			kernel := image.Variants[0].Files[0]

@@ -33,7 +33,7 @@ var Arches = []string{"amd64", "arm64"}
 // variants sorted by architecture and files by role, without the digest and the
 // server-assigned fields.
 func Canonical(i api.Image) []byte {
-	i.Digest, i.AddedAt = "", nil
+	i.Digest, i.AddedAt, i.Replaced = "", nil, false
 	i.Variants = slices.Clone(i.Variants)
 	for k, v := range i.Variants {
 		v.Files = slices.Clone(v.Files)

@@ -191,7 +191,7 @@ func (s *Site) addImage(ctx context.Context, dir string) (api.Image, error) {
 			return i, err
 		}
 	}
-	return s.Operator.AddImage(ctx, i)
+	return s.Operator.AddImage(ctx, i, true) // an earlier run may have built another
 }
 
 func (s *Site) setPolicy(ctx context.Context) error {

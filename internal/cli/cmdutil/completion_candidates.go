@@ -110,6 +110,7 @@ func CompleteNICs(ctx context.Context, f Fleet, now CompletionRequest) ([]string
 
 func completeImages(ctx context.Context, f Fleet, _ CompletionRequest) ([]string, error) {
 	all, err := api.All(ctx, f.Images, api.ImageFilter{})
+	all = slices.DeleteFunc(all, func(i api.Image) bool { return i.Replaced })
 	return Candidates(all, func(i api.Image) (string, string) { return i.Name, i.Comment }), err
 }
 

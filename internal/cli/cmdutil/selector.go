@@ -143,7 +143,7 @@ func (a *App) nameTargets(c *cobra.Command, names []string, find Finder) ([]Targ
 		return nil, err
 	}
 	if trait.Has(c, trait.Prompting) {
-		a.ListSelection(c, ts)
+		a.ListSelection(ts)
 	} else {
 		a.Flags.Selection = &selection{size: len(ts)}
 	}
@@ -173,7 +173,7 @@ func (a *App) SelectTargets(c *cobra.Command, what, selector string, find target
 	if len(ts) == 0 {
 		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), selector)
 	}
-	a.ListSelection(c, ts)
+	a.ListSelection(ts)
 	return ts, nil
 }
 
@@ -193,9 +193,10 @@ type selection struct {
 }
 
 // ListSelection prints the targets. The user confirms them later, after their impact.
-func (a *App) ListSelection(c *cobra.Command, ts []Target) {
+func (a *App) ListSelection(ts []Target) {
+	fmt.Fprintf(a.Stderr, "selected %s:\n", api.Count(len(ts), "target"))
 	for _, t := range ts {
-		fmt.Fprintf(a.Stderr, "%s  %s (%s)\n", c.CommandPath(), display.Clean(t.Name), display.Clean(t.ID))
+		fmt.Fprintf(a.Stderr, "  %s (%s)\n", display.Clean(t.Name), display.Clean(t.ID))
 	}
 	a.Flags.Selection = &selection{size: len(ts), asks: true}
 }

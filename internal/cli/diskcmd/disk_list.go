@@ -157,12 +157,17 @@ func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
 	return cmdutil.List[api.UnadoptedDisk]{
 		Columns: []string{"NODE", "PATH", "VENDOR", "PART", "SERIAL", "SIZE", "NEXT"},
 		Row: func(u api.UnadoptedDisk) []any {
-			next := "muster disk adopt " + cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
-			if u.PreviousDiskID != "" {
-				next = "was disk " + u.PreviousDiskID + "; " + next
-			}
-			if u.Refused != "" {
+			disk := cmp.Or(u.Hostname, u.NodeID) + " " + u.Name
+			next := "muster disk adopt " + disk
+			switch {
+			case u.Refused != "":
 				next = "cannot adopt: " + u.Refused
+			case u.Health.Failing() && u.PreviousDiskID != "":
+				next = "pull it after muster disk erase " + disk
+			case u.Health.Failing():
+				next = "pull it"
+			case u.PreviousDiskID != "":
+				next = "was disk " + api.ShortID(u.PreviousDiskID) + "; " + next
 			}
 			return []any{cmp.Or(u.Hostname, u.NodeID), DiskPaths(u.Disk.Disk), u.Disk.Vendor, u.Disk.Model, u.Disk.Serial, display.Size(u.Disk.Size), next}
 		},

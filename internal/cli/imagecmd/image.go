@@ -112,13 +112,16 @@ architecture requires the package qemu-user-static.`,
 }
 
 // addImage uploads the image in dir.
-func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) error {
+func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o importFlags) error {
 	i, err := UploadFiles(ctx, a, f, dir)
 	if err != nil {
 		return err
 	}
+	if o.name != "" {
+		i.Name, i.Digest = o.name, "" // the digest covers the name
+	}
 	previous, _ := f.Image(ctx, i.Name) // only for the warning
-	if i, err = f.AddImage(ctx, i); err != nil {
+	if i, err = f.AddImage(ctx, i, o.replace); err != nil {
 		return err
 	}
 	if previous.Digest != "" && previous.Digest != i.Digest {
@@ -181,7 +184,7 @@ func imageLs(a *cmdutil.App) *cobra.Command {
 				for _, v := range i.Variants {
 					archs = append(archs, v.Arch)
 				}
-				return []any{i.Name, i.Kind, strings.Join(archs, " "), display.Size(display.ImageSize(i)), display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
+				return []any{display.ImageName(i), i.Kind, strings.Join(archs, " "), display.Size(display.ImageSize(i)), display.ShortDigest(i.Digest), i.AddedAt, cmdutil.Plain(i.Comment), i.Digest}
 			},
 			Empty: "no images found; run muster image build, then muster image add DIR",
 		}.Run(a),
@@ -199,7 +202,7 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 				return err
 			}
 			return a.PrintResult(i, func(w io.Writer) {
-				a.PrintFields(w, "name", i.Name, "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
+				a.PrintFields(w, "name", display.ImageName(i), "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
 					zfs := cmp.Or(v.ZFS, new(api.ZFSImplementation))
@@ -224,7 +227,9 @@ func imageRm(a *cmdutil.App) *cobra.Command {
 		Use:   "rm IMAGE",
 		Short: "Remove an unused image",
 		Long: `Remove an image that is no longer referenced. Files that no other image uses are
-deleted too. Files uploaded in the last 24 hours are kept until a later removal.`,
+deleted too. Files uploaded in the last 24 hours are kept until a later removal.
+
+A name stands for its image and for those that it replaced. A digest stands for one image.`,
 		Example:     `  muster image rm debian-12-2`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {

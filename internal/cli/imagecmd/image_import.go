@@ -18,6 +18,7 @@ import (
 type importFlags struct {
 	name, arch, checksum, out string
 	args                      []string
+	replace                   bool
 }
 
 func imageAdd(a *cmdutil.App) *cobra.Command {
@@ -41,6 +42,10 @@ boot_archive.hash if that file exists. A machine that boots this image can be in
 with machine approve. Its credential then crosses the boot network unencrypted, and its
 node stays initializing until you install muster-host for illumos on it.
 
+A name that belongs to another image is refused. With --replace, it passes to the new image,
+if that is of the same kind. Machines and the boot policy keep the old image until you select
+the new one. It stays in "muster image ls", and its digest selects it.
+
 With --out, a cloud image or a platform is written to an image directory, and not uploaded.`,
 		Example: `  muster image add ./debian-12-3
   muster image add noble-server-cloudimg-amd64.img --name ubuntu-24.04
@@ -49,13 +54,13 @@ With --out, a cloud image or a platform is written to an image directory, and no
 		RunE: func(c *cobra.Command, args []string) error {
 			source := args[0]
 			isBuilt := !image.IsURL(source) && image.IsDir(a.Abs(source))
-			if isBuilt && o.name+o.arch+o.checksum+o.out+strings.Join(o.args, "") != "" {
-				return cmdutil.Usagef("%s is an image directory, which is added as it is; leave out the flags", source)
+			if isBuilt && o.arch+o.checksum+o.out+strings.Join(o.args, "") != "" {
+				return cmdutil.Usagef("%s is an image directory, which takes only --name and --replace", source)
 			}
 			if o.out == "" {
 				return a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 					if isBuilt {
-						return addImage(c.Context(), a, f, a.Abs(source))
+						return addImage(c.Context(), a, f, a.Abs(source), o)
 					}
 					return importAndAdd(c.Context(), a, f, source, o)
 				})(c, args)
@@ -69,11 +74,13 @@ With --out, a cloud image or a platform is written to an image directory, and no
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.name, "name", "", "image name (default: the file's name, or smartos-STAMP)")
+	f.StringVar(&o.name, "name", "", "image name (default: that of the built image or the file, or smartos-STAMP)")
+	f.BoolVar(&o.replace, "replace", false, "take the name from the image that has it")
 	f.StringVar(&o.checksum, "checksum", "", "SHA-256 or SHA-512 hash of the cloud image's file, in hex")
 	cmdutil.ChoiceVar(c, &o.arch, "arch", "", "architecture that the cloud image must have (default: that of its boot loader)", image.Arches...)
 	f.StringArrayVar(&o.args, "arg", nil, "SmartOS boot property as NAME=VALUE (repeatable)")
 	f.StringVar(&o.out, "out", "", "write the converted image to this directory, instead of uploading it")
+	cmdutil.FlagExcludes(c, "out", "replace")
 	return a.CompleteWith(c, cmdutil.Files(), "SOURCE", "--out")
 }
 
@@ -90,7 +97,7 @@ func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source strin
 	if _, err := importImage(ctx, a, source, dir, o); err != nil {
 		return err
 	}
-	return addImage(ctx, a, f, dir)
+	return addImage(ctx, a, f, dir, o)
 }
 
 // importImage converts source to an image directory.

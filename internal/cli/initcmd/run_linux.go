@@ -245,7 +245,11 @@ func (s *setup) setImage(ctx context.Context) error {
 		}
 		i, err := imagecmd.UploadFiles(ctx, s.a, f, s.a.Abs(cmp.Or(s.o.image, imageDir)))
 		if err == nil {
-			i, err = f.AddImage(ctx, i)
+			_, err = f.AddImage(ctx, i, false)
+		}
+		if api.IsCode(err, api.CodeConflict) {
+			err = cmdutil.WithHint(err, "to use the stored image, run muster boot policy set --enrollment-image "+
+				i.Name+", and then muster init again")
 		}
 		p.EnrollmentImage = &api.ImageRef{Name: i.Name}
 		return true, err

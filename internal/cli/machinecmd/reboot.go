@@ -72,7 +72,7 @@ first. A disconnected agent reboots when it reconnects.`,
 	}
 	f := c.Flags()
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
-	f.StringVar(&image, "image", "", "name of the image to boot (default: each node's assigned image)")
+	f.StringVar(&image, "image", "", "name or digest of the image to boot (default: each node's assigned image)")
 	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
 	return c

@@ -70,7 +70,7 @@ func TestUndoImageUpgrade(t *testing.T) {
 	// A rollout keeps its nodes until a corrected image supersedes it.
 	f.Succeed("admin blueprint disable --reason test")
 	f.Succeed("machine reboot web1 web2 --image simulated-broken")
-	f.Succeed("machine show web2", "pending command.*once it is drained")
+	f.Succeed("machine show web2", "waiting for its turn to reboot into image simulated-broken, requested .* by (operator|key):")
 	f.Expect(cmdutil.ExitConflict, "", "machine reboot web2 --image simulated-2", "it is part of the rollout of image simulated-broken")
 	f.Expect(cmdutil.ExitConflict, "", "image rm simulated-broken --yes", "is used by the rollout of image simulated-broken")
 	broken := f.LatestRollout().ID
@@ -102,7 +102,7 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 		}
 	}
 	report()
-	f.Succeed("machine reboot web1 --image simulated-2")
+	f.Succeed("machine reboot web1 --image simulated-2", "the rollout waits until the booters have downloaded")
 	r := f.LatestRollout()
 	f.Succeed("rollout plan", "web1.* cannot reboot yet: booter .* has not staged image simulated-2")
 	f.Succeed("machine ls", `web1 .* in_service .* simulated-1`)

@@ -33,6 +33,11 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	printKeptBootRecords(w, d.Node)
 	warnForced(a, w, d.Node)
 	for _, o := range d.Commands {
+		if o.Turn != nil {
+			fmt.Fprintf(w, "%s, requested %s by %s; see muster rollout status %s\n", display.Clean(o.Turn.Describe()),
+				a.RelativeTime(&o.RequestedAt), display.Clean(o.RequestedBy), api.ShortID(o.Turn.Rollout))
+			continue
+		}
 		status := "not delivered yet"
 		if o.DeliveredAt != nil {
 			status = "delivered " + a.RelativeTime(o.DeliveredAt)

@@ -260,7 +260,10 @@ func moduleUse(a *cmdutil.App) *cobra.Command {
 		Short: "Set a module's desired version",
 		Long: `Make a stored version of a module the desired version. Use this to roll back a bad
 version or to restore a module after "muster module rm". When it restores a module, it
-says whether the placements return to their data or start empty.`,
+says whether the placements return to their data or start empty.
+
+After a rollback, selecting the version that was restored acknowledges it, so that
+"muster status" no longer lists it.`,
 		Example:     `  muster module use web 3`,
 		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {

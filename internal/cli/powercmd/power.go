@@ -277,7 +277,7 @@ func confirmPowerSelection(a *cmdutil.App, c *cobra.Command, matches []api.Machi
 	if len(selected) == 0 {
 		return nil, cmdutil.WithHint(api.Problemf(api.CodeConflict, "muster can control none of the matching machines"), "muster machine bmc confirm --help")
 	}
-	a.ListSelection(c, targets)
+	a.ListSelection(targets)
 	return selected, nil
 }
 

@@ -115,9 +115,9 @@ use its ID.`,
 }
 
 // checkNotRolledBack returns an error if ref names a module, and r, its latest rollout,
-// takes back the module's last change.
+// takes back the module's last change without an operator's acknowledgment.
 func checkNotRolledBack(ctx context.Context, f api.Fleet, ref string, r api.Rollout) error {
-	if ref != r.Module || r.RollbackOf == "" {
+	if ref != r.Module || r.RollbackOf == "" || r.Acknowledged {
 		return nil
 	}
 	undone, err := f.Rollout(ctx, r.RollbackOf)
@@ -332,7 +332,7 @@ a plain reboot cancels the reboots that have not begun.`,
 				restored = WaitForModules(a, f, map[string]int64{r.Module: r.From.Version})
 			}
 			return a.PrintResultAndWait(c.Context(), r, restored, func(w io.Writer) {
-				fmt.Fprintf(w, "the %s is undone\n", display.Clean(r.Title()))
+				fmt.Fprintf(w, "the %s is being undone\n", display.Clean(r.Title()))
 				if r.Kind == api.RolloutModule {
 					fmt.Fprintf(w, "%s returns to version %d\n", display.Clean(r.Module), r.From.Version)
 					PrintRolloutHint(a, r.Module)

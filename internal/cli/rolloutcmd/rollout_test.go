@@ -159,6 +159,14 @@ func TestRolledBackVersionFailsPipelines(t *testing.T) {
 	rollback := f.LatestRollout().ID
 	f.Succeed("rollout status " + rollback)
 
+	// Selecting the old version acknowledges the rollback. The failed definition is still refused.
+	f.Eventually("status", "version 2 was rolled back: .*muster module use web 1")
+	f.Succeed("module use web 1")
+	f.Succeed("rollout status web")
+	if status := f.Succeed("status"); strings.Contains(status, "was rolled back") {
+		t.Errorf("the acknowledged rollback still needs attention:\n%s", status)
+	}
+
 	const refused = "this definition is version 2 of module web, which was rolled back: web-. on .* failed.*muster module use web 2"
 	f.Expect(cmdutil.ExitUsage, "", "apply -f "+broken, `web.yaml:1.*`+refused)
 	f.Expect(cmdutil.ExitUsage, "", "apply --dry-run -f "+broken, refused)

@@ -246,6 +246,8 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
 		status := value{Text: "Can be adopted", Badge: display.Good}
 		if u.Refused != "" {
 			status = value{Text: "Cannot be adopted", Badge: display.Warning, Detail: sentence(u.Refused)}
+		} else if u.Health.Failing() {
+			status = value{Text: "Failing", Badge: display.Danger, Detail: sentence(u.Health.Reason) + " Erase it if it has had data, and pull it."}
 		} else if len(u.Warnings) > 0 {
 			status = value{Text: "Check before adopting", Badge: display.Warning, Detail: sentence(strings.Join(u.Warnings, "; "))}
 		} else if u.PreviousDiskID != "" {

@@ -30,7 +30,7 @@ func imagesPage(r *request) (*page, error) {
 		for _, v := range i.Variants {
 			architectures = append(architectures, v.Arch)
 		}
-		t.add(i.Digest, link(i.Name, href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
+		t.add(i.Digest, link(display.ImageName(i), href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
 			text(display.Size(display.ImageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
 	}
 	return p.add(newCard("", t.paginate(r, images.Next))), nil
@@ -66,7 +66,11 @@ func imageButtons(r *request, i api.Image, p api.BootPolicy) (buttons []button) 
 		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
 			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network."))
 	}
-	return append(buttons, r.button("image-rm", "name", i.Name).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
+	ref := i.Name
+	if i.Replaced {
+		ref = display.ShortDigest(i.Digest)
+	}
+	return append(buttons, r.button("image-rm", "name", ref).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
 }
 
 func imagePage(r *request) (*page, error) {
@@ -89,7 +93,7 @@ func imagePage(r *request) (*page, error) {
 	users := card{Title: "Nodes", Note: "they run this image, or boot it next",
 		Body: []component{machineTable(r, nodes, selectColumns("status,rack,image,os"), empty{Title: "No node uses this image"})}}
 	buttons := imageButtons(r, i, policy)
-	p := &page{Parent: link("Images", "/images"), Title: i.Name, Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
+	p := &page{Parent: link("Images", "/images"), Title: display.ImageName(i), Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
 	for _, purpose := range imagePurposes(i, policy) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
 	}
@@ -121,8 +125,8 @@ func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	for i, err := range api.Each(d.request.ctx, d.request.api.Images, api.ImageFilter{}) {
 		if err != nil {
 			d.Blocked = sentence(d.request.console.toProblem(err).Error())
-		} else if c := (choice{i.Name, i.Name}); (i.Kind == api.CloudImage) == cloud && !slices.Contains(choices, c) {
-			choices = append(choices, c)
+		} else if (i.Kind == api.CloudImage) == cloud && !i.Replaced {
+			choices = append(choices, choice{i.Name, i.Name})
 		}
 	}
 	return choices
@@ -131,7 +135,7 @@ func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 var imageActions = []*action{imageImportAction, {
 	ID: "image-rm", Label: "Remove image", Operation: api.OpRemoveImage, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("name"), "Every image with this name is deleted, with the files that no other image uses."
+		d.Subject, d.Text = r.query("name"), "The image is deleted, with the files that no other image uses. A name also stands for the images that it replaced."
 		d.Command, d.Done, d.Location = command("image", "rm", orPlaceholder(d.Subject, "IMAGE")), "Removed image "+d.Subject, "/images"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveImage(ctx, d.Subject) }
 		return nil

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -45,16 +46,20 @@ var imageImportAction = &action{
 				Help: "The SHA-256 or SHA-512 that the distribution publishes for a cloud image."}),
 			arch: d.choose(field{Name: "arch", Label: "Architecture of a cloud image", Advanced: true,
 				Options: append([]choice{{"", "That of its boot loader"}}, literalChoices(image.Arches...)...)}),
+			replace: d.checkbox(field{Name: "replace", Label: "Replace the image that has this name",
+				Help: "Machines that use that image keep it."}, false),
 		}
 		for _, f := range d.Fields {
 			if f.invalid == "" {
 				f.invalid = in.problems()[f.Name]
 			}
 		}
-		if api.ValidStamp(in.name) && errorOf(r.api.Image(r.ctx, in.name)) == nil {
-			d.Preview = []component{notice{Tone: display.Warning, Text: "The name will refer to the new image. Machines that use the current one keep it."}}
+		if !in.replace && api.ValidStamp(in.name) && errorOf(r.api.Image(r.ctx, in.name)) == nil {
+			d.Preview = []component{notice{Tone: display.Warning,
+				Text: "An image has this name, so a different one will be refused. Choose another name, or replace that image."}}
 		}
-		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum), option("arch", in.arch))
+		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum), option("arch", in.arch),
+			toggle("replace", in.replace))
 		d.Run = func(context.Context) error {
 			if !api.OpAddImage.Permits(r.operator.Caller()) {
 				return errBlocked
@@ -68,7 +73,8 @@ var imageImportAction = &action{
 			}
 			d.Title, d.Subject = "Add", in.file
 			d.Result = []component{upload{CSRF: r.csrf, MaxBytes: maxBytes, TooLarge: sentence(tooLarge), Retry: r.button("image-add").labeled("Try again"),
-				URL: withQuery(imageUploadPath, "file", in.file, "name", in.name, "checksum", in.checksum, "arch", in.arch)}}
+				URL: withQuery(imageUploadPath, "file", in.file, "name", in.name, "checksum", in.checksum, "arch", in.arch,
+					"replace", strconv.FormatBool(in.replace))}}
 			return nil
 		}
 		return nil
@@ -94,7 +100,10 @@ type uploadEvent struct {
 }
 
 // An imageImport is the operator's input. file is the name of the file in the browser.
-type imageImport struct{ file, name, checksum, arch string }
+type imageImport struct {
+	file, name, checksum, arch string
+	replace                    bool
+}
 
 // problems returns what can be found wrong before the upload, by field.
 func (in imageImport) problems() map[string]string {
@@ -157,7 +166,8 @@ func serveImageUpload(r *request) {
 
 // importImage adds the image in the request's body. It reports no progress until that has been read.
 func importImage(r *request, progress func(step string, done, total int64)) (i api.Image, err error) {
-	c, in := r.console, imageImport{r.query("file"), r.query("name"), r.query("checksum"), r.query("arch")}
+	c := r.console
+	in := imageImport{r.query("file"), r.query("name"), r.query("checksum"), r.query("arch"), r.query("replace") == "true"}
 	// The API would refuse too, but only after the upload had used disk space and CPU time.
 	if reason := r.deniedReason(imageImportAction); reason != "" {
 		return i, api.Problemf(api.CodeForbidden, "%s", reason)
@@ -212,7 +222,7 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 			return i, err
 		}
 	}
-	return r.api.AddImage(ctx, i)
+	return r.api.AddImage(ctx, i, in.replace)
 }
 
 // convert writes an image directory.

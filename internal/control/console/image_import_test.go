@@ -85,4 +85,13 @@ func TestImageImport(t *testing.T) {
 	if err != nil || added.Variants[0].Disk.Digest != image.DigestOf(disk) || !strings.Contains(events, `"Converting","percent":100`) || !strings.Contains(events, added.Digest) {
 		t.Fatalf("%+v, %v after\n%s", added, err, events)
 	}
+
+	other := testbed.CloudDisk(false, "BOOTX64")
+	for _, c := range []struct{ replace, want string }{{"", "choose another name"}, {"on", "Added image noble"}} {
+		form := admin.get(dialog).form("file", "noble.img", "replace", c.replace)
+		url, _ := attribute(admin.post(dialog, form).element("upload"), "data-url")
+		if got := upload(admin, csrf, url, other); !strings.Contains(got, c.want) {
+			t.Errorf("replace=%q: got %s, want %q", c.replace, got, c.want)
+		}
+	}
 }

@@ -148,6 +148,12 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, notice{Tone: display.Warning, Title: "The agent runs its previous version", Text: b.String() + "."})
 	}
 	for _, c := range node.Commands {
+		if c.Turn != nil {
+			notices = append(notices, notice{Tone: display.Neutral, Title: sentenceCase(c.Turn.Describe()),
+				Text:    fmt.Sprintf("Requested %s by %s.", relativeTime(c.RequestedAt, r.now), actorName(c.RequestedBy)),
+				Buttons: []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}})
+			continue
+		}
 		notices = append(notices, notice{Tone: display.Busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
 	}
 	if note := cmp.Or(node.Note, orZero(m.Identity).Note); note != "" {

@@ -124,6 +124,17 @@ func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageF
 	}
 }
 
+// findRolledBack returns a module's last change if that was rolled back and nobody has acknowledged it, or nil.
+func findRolledBack(r *request, name string) (*api.Rollout, error) {
+	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: name, Paging: api.Paging{Limit: 2}})
+	for i, o := range latest.Items {
+		if back := latest.Items[0]; o.State == api.RolloutRolledBack && (i == 0 || back.RollbackOf == o.ID && !back.Acknowledged) {
+			return &o, nil
+		}
+	}
+	return nil, err
+}
+
 func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	fleet, err := r.api.FleetStatus(r.ctx, api.StatusFilter{})
 	if err != nil {
@@ -138,15 +149,18 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	}
 	p.add(leftBehindNotices(r, slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool { return d.Module != v.Name }))...)
 	// After a rollback the module is healthy, which must not hide that its newest version failed.
-	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: v.Name, Paging: api.Paging{Limit: 2}})
+	o, err := findRolledBack(r, v.Name)
 	if err != nil {
 		return err
 	}
-	for i, o := range latest.Items {
-		if o.State == api.RolloutRolledBack && (i == 0 || latest.Items[0].RollbackOf == o.ID) {
-			p.add(notice{Tone: display.Warning, Title: fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
-				Text: sentence(withoutShortIDs(o.Reason)), Buttons: []button{linkButton("View rollout", rolloutLink(o).Href)}})
+	if o != nil {
+		buttons := []button{linkButton("View rollout", rolloutLink(*o).Href)}
+		if v.Desired && v.Version == o.From.Version {
+			keep := r.button("module-set-desired", "name", v.Name, "version", fmt.Sprint(v.Version))
+			buttons = append(buttons, keep.labeled(fmt.Sprint("Keep version ", v.Version)))
 		}
+		p.add(notice{Tone: display.Warning, Title: fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
+			Text: sentence(withoutShortIDs(o.Reason)), Buttons: buttons})
 	}
 	if s, ok := fleet.Modules[v.Name]; ok {
 		healthy := tile{Label: "Healthy", Figure: fmt.Sprint(s.Healthy), Detail: "All are available", Tone: display.ModuleHealth(s)}

@@ -148,8 +148,12 @@ func buildSetDesired(r *request, d *dialog) error {
 	}
 	d.Command, d.Revision = command("module", "use", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
-		d.Blocked = "This is already the desired version."
-		return nil
+		failed, err := findRolledBack(r, v.Name)
+		if failed == nil {
+			d.Blocked = "This is already the desired version."
+			return err
+		}
+		d.Text = fmt.Sprintf("The module keeps this version, and the rollback of version %d no longer needs attention.", failed.To.Version)
 	}
 	if v.Version != current.Version {
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}

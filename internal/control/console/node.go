@@ -242,7 +242,7 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		image.Help = s.items[installed].Name + " boots an installed system. To upgrade the others, add the term image to the list's labels."
 	}
 	for _, i := range images {
-		if installed < 0 && i.RunsAgent() {
+		if installed < 0 && i.RunsAgent() && !i.Replaced {
 			image.Options = append(image.Options, choice{i.Name, i.Name})
 		}
 	}

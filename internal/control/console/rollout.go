@@ -275,7 +275,7 @@ var rolloutActions = []*action{{
 			d.Text += " Nodes that were upgraded reboot into their previous images."
 		}
 		reason := d.auditReason(false)
-		d.Command, d.Done = command("rollout", "undo", o.ID, reason.option()), "Undid the "+o.Title()
+		d.Command, d.Done = command("rollout", "undo", o.ID, reason.option()), "Started to undo the "+o.Title()
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.UndoRollout(ctx, o.ID, api.RolloutRequest{Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
 		}

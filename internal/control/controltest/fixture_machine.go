@@ -156,7 +156,7 @@ func DigestNo(n int) string { return fmt.Sprintf("sha256:%064x", n) }
 // SetUpSite adds an enrollment image and a boot policy that admits machines.
 func SetUpSite(t testing.TB, s *Fixture) {
 	t.Helper()
-	Must[api.Image](t)(s.Images.SaveImage(t.Context(), StartTime, Ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: DigestNo(1)}))
+	Must[api.Image](t)(s.Images.SaveImage(t.Context(), StartTime, Ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: DigestNo(1)}, false))
 	Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), SitePolicy()))
 }
 

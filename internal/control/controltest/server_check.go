@@ -206,7 +206,7 @@ func (p *Server) SetEnrollmentImage(from api.Image, name string, kind api.ImageK
 		file.Role = role
 		variant.Files = append(variant.Files, file)
 	}
-	_, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: kind, Variants: []api.ImageVariant{variant}})
+	_, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: kind, Variants: []api.ImageVariant{variant}}, false)
 	p.OK(err)
 	policy := MustCall(p, p.Admin.BootPolicy)
 	policy.EnrollmentImage = &api.ImageRef{Name: name}

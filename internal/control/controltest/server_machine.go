@@ -34,7 +34,7 @@ func (p *Server) AddBootImage() api.Image {
 		p.OK(p.Admin.PutBlob(p.Context(), d, int64(len(b)), bytes.NewReader(b)))
 		i.Variants[0].Files = append(i.Variants[0].Files, api.ImageFile{Role: role, Digest: d, Size: int64(len(b))})
 	}
-	i = MustCall(p, func(ctx context.Context) (api.Image, error) { return p.Admin.AddImage(ctx, i) })
+	i = MustCall(p, func(ctx context.Context) (api.Image, error) { return p.Admin.AddImage(ctx, i, false) })
 	pol := api.DefaultBootPolicy()
 	pol.EnrollmentImage = &api.ImageRef{Name: i.Name}
 	pol.Networks = []api.AdminNetwork{{Name: "lab", Prefix: "10.77.0.0/24", Start: "10.77.0.100", End: "10.77.0.103", Gateway: "10.77.0.1", Interface: "br0"}}

@@ -1089,10 +1089,11 @@ func bindImages(a *API, o *api.Operation) {
 
 func bindAddImage(a *API, o *api.Operation) {
 	type input struct {
-		Body api.Image
+		Replace bool `query:"replace" doc:"Take the name from the image that has it"`
+		Body    api.Image
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Image, error) {
-		return s.AddImage(ctx, in.Body)
+		return s.AddImage(ctx, in.Body, in.Replace)
 	})
 }
 

@@ -416,8 +416,8 @@ func (stub stub) PutBlob(ctx context.Context, digest string, size int64, r io.Re
 	return stub.fake.recordCall("PutBlob", digest, size, r)
 }
 
-func (stub stub) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
-	return fakeResult[api.Image](stub.fake, "AddImage", i)
+func (stub stub) AddImage(ctx context.Context, i api.Image, replace bool) (api.Image, error) {
+	return fakeResult[api.Image](stub.fake, "AddImage", i, replace)
 }
 
 func (stub stub) RemoveImage(ctx context.Context, name string) error {

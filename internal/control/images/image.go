@@ -13,11 +13,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
 )
 
 func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
-	if !image.ValidDigest(digest) {
+	if !image.ValidDigest(digest) && !store.IsShortDigest(digest) {
 		return api.Image{}, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
 	return s.Image(ctx, digest)
@@ -84,7 +85,7 @@ func (s *Service) Blob(ctx context.Context, digest string) (io.ReadCloser, error
 
 // AddImage stores a manifest. Its blobs must be uploaded first, so that every listed
 // image is bootable.
-func (op Operations) AddImage(ctx context.Context, i api.Image) (api.Image, error) {
+func (op Operations) AddImage(ctx context.Context, i api.Image, replace bool) (api.Image, error) {
 	if err := image.Verify(i); err != nil {
 		return api.Image{}, err
 	}
@@ -103,10 +104,10 @@ func (op Operations) AddImage(ctx context.Context, i api.Image) (api.Image, erro
 		return api.Image{}, p
 	}
 	i.Digest = image.Digest(i)
-	return op.SaveImage(ctx, op.Now(), op.by, i)
+	return op.SaveImage(ctx, op.Now(), op.by, i, replace)
 }
 
-// RemoveImage deletes all images with the given name, then the blobs that are no longer
+// RemoveImage deletes images as DeleteImage does, then the blobs that are no longer
 // referenced. If blob collection fails, the next removal retries it.
 func (op Operations) RemoveImage(ctx context.Context, name string) error {
 	if err := op.DeleteImage(ctx, op.Now(), op.by, name); err != nil {
@@ -123,9 +124,9 @@ func (s *Service) collectAfterRemoval(ctx context.Context) {
 }
 
 var (
-	imageList = db.DefineList(&db.List{Name: "images/list", Key: []db.Key{db.TextKey("name")},
-		Select: `SELECT manifest, digest, added_at FROM (SELECT * FROM images WHERE current) images`})
-	imagesByNameQuery = db.Define("images/named", `SELECT manifest, digest, added_at FROM images WHERE name = $1 ORDER BY digest`)
+	imageList = db.DefineList(&db.List{Name: "images/list", Key: []db.Key{db.TextKey("name"), db.TextKey("digest")},
+		Select: `SELECT manifest, digest, added_at, current FROM images`})
+	imagesByNameQuery = db.Define("images/named", `SELECT manifest, digest, added_at, current FROM images WHERE name = $1 ORDER BY digest`)
 
 	retireImageQuery = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
 	addImageQuery    = db.Define("images/add", `
@@ -142,7 +143,7 @@ ORDER BY 1 LIMIT 4`)
 	activeRebootsQuery = db.Define("feed/reboots", `SELECT document FROM rollouts WHERE active AND module = '' ORDER BY seq`)
 )
 
-// Images returns one page of images: the newest of each name.
+// Images returns one page of images.
 func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.Image], error) {
 	q := imageList.Page(f.Paging)
 	q.Search(f.Search, "name")
@@ -197,10 +198,10 @@ func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
 	return i, err
 }
 
-// SaveImage stores a manifest whose digest and blobs the caller has verified. Reusing a
-// name makes it refer to the new image; references that were already resolved keep the
+// SaveImage stores a manifest whose digest and blobs the caller has verified. With replace, a
+// name that is in use passes to the new image; references that were already resolved keep the
 // old one.
-func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image) (api.Image, error) {
+func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image, replace bool) (api.Image, error) {
 	if !api.ValidStamp(i.Name) {
 		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
@@ -211,19 +212,19 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 	err := s.Write(ctx, "adding an image", now, by, func(t *store.Tx) error {
 		at := t.Now
 		added = i
-		added.AddedAt = &at
+		added.AddedAt, added.Replaced = &at, false
 		if old, found, err := store.FindImage(t, store.ImageByDigestQuery, i.Digest); err != nil {
 			return err
 		} else if found {
 			if old.Name != i.Name {
 				return api.Problemf(api.CodeConflict, "this image already exists as %s", old.Name)
 			}
-			added = old
-			if newest, _, err := store.FindImage(t, store.CurrentImageQuery, i.Name); err != nil || newest.Digest == i.Digest {
-				return err
+			if added = old; !old.Replaced {
+				return nil
 			}
+			added.Replaced = false
 		}
-		if err := authorizeImageName(t, i.Name); err != nil {
+		if err := checkImageName(t, i, replace); err != nil {
 			return err
 		}
 		manifest, err := json.Marshal(added)
@@ -242,18 +243,29 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 	return added, err
 }
 
-// authorizeImageName reserves the reuse of a name for admins. An admin who selects an image by
-// name must get the one that was under that name before.
-func authorizeImageName(t *store.Tx, name string) error {
-	_, taken, err := store.FindImage(t, store.CurrentImageQuery, name)
+// checkImageName lets i take a name that is in use only if an admin asks for that. Whoever selects
+// an image by name expects the one that was under that name before.
+func checkImageName(t *store.Tx, i api.Image, replace bool) error {
+	old, taken, err := store.FindImage(t, store.CurrentImageQuery, i.Name)
 	if err != nil || !taken {
 		return err
 	}
-	return t.Caller.Require(api.ActBootContent, "replace image "+name+" instead of adding one under a new name")
+	err = t.Caller.Require(api.ActBootContent, "replace image "+i.Name+" instead of adding one under a new name")
+	switch {
+	case err != nil:
+		return err
+	case old.Kind != i.Kind:
+		return api.Problemf(api.CodeConflict, "cannot add image %s: the name belongs to a %s image, "+
+			"which a %s image cannot replace; choose another name", i.Name, old.Kind, i.Kind)
+	case !replace:
+		return api.Problemf(api.CodeConflict, "cannot add image %s: the name belongs to image %s, which differs; "+
+			"choose another name, or replace that image with --replace", i.Name, display.ShortDigest(old.Digest))
+	}
+	return nil
 }
 
-// DeleteImage deletes every image with the given name. It fails if any of them is in
-// use.
+// DeleteImage deletes every image with the given name, or else the one with that digest. It fails
+// if any of them is in use.
 func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller, name string) error {
 	return s.Write(ctx, "removing an image", now, by, func(t *store.Tx) error {
 		deleted, err := db.Collect(t, imagesByNameQuery, []any{name}, store.ScanImage)
@@ -261,7 +273,11 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		if len(deleted) == 0 {
-			return nil
+			i, found, err := store.FindImageByReference(t, name)
+			if err != nil || !found {
+				return err
+			}
+			deleted = []api.Image{i}
 		}
 		var digests []string
 		for _, i := range deleted {
@@ -274,14 +290,14 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 				if i.Kind == api.CloudImage {
 					next = "reinstall or remove those machines first"
 				}
-				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; %s", name, i.Digest, strings.Join(users, ", "), next)
+				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; %s", i.Name, i.Digest, strings.Join(users, ", "), next)
 			}
 			if _, err := t.Exec(dropImageQuery, i.Digest); err != nil {
 				return err
 			}
 			digests = append(digests, i.Digest)
 		}
-		_, err = t.Audit("remove_image", "image/"+name, db.Detail{"digests": digests})
+		_, err = t.Audit("remove_image", "image/"+deleted[0].Name, db.Detail{"digests": digests})
 		return err
 	})
 }

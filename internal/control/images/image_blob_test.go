@@ -31,7 +31,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	}
 	add := func(i api.Image) {
 		t.Helper()
-		if _, err := s.AddImage(t.Context(), i); err != nil {
+		if _, err := s.AddImage(t.Context(), i, true); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -75,7 +75,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	wantBlobs("after removing two images", map[string]bool{"kernel": true, "old": false, "newer": false, "orphan": true})
 
 	// An image whose blobs were collected needs them uploaded again.
-	_, err := s.AddImage(t.Context(), made("b", kernel, other))
+	_, err := s.AddImage(t.Context(), made("b", kernel, other), false)
 	if !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("adding an image with missing blobs: %v", err)
 	}

@@ -68,7 +68,7 @@ func TestReplicasShareBucket(t *testing.T) {
 		t.Errorf("a warning despite shared storage: %s", log)
 	}
 	used, usedDigest := imageOf(t, a, "used", "kernel")
-	if _, err := b.As(control.Local).AddImage(ctx, used); err != nil {
+	if _, err := b.As(control.Local).AddImage(ctx, used, false); err != nil {
 		t.Fatal(err)
 	}
 	late, lateDigest := imageOf(t, a, "late", "unreferenced")
@@ -80,7 +80,7 @@ func TestReplicasShareBucket(t *testing.T) {
 	// b is asked to add an image just when a has decided to delete its blob.
 	now = now.Add(48 * time.Hour)
 	a.Core.Blobs.Images = pausedRemoval{a.Core.Blobs.Images, func() {
-		if _, err := b.As(control.Local).AddImage(ctx, late); !api.IsCode(err, api.CodeUnavailable) {
+		if _, err := b.As(control.Local).AddImage(ctx, late, false); !api.IsCode(err, api.CodeUnavailable) {
 			t.Errorf("adding an image whose blob is being deleted: %v", err)
 		}
 	}}
@@ -138,11 +138,11 @@ func TestReplicasWithoutBucketNameTheRemedy(t *testing.T) {
 		t.Errorf("no warning at start-up: %s", log)
 	}
 	i, digest := imageOf(t, a, "debian", "kernel")
-	if _, err := a.As(control.Local).AddImage(t.Context(), i); err != nil {
+	if _, err := a.As(control.Local).AddImage(t.Context(), i, false); err != nil {
 		t.Fatal(err)
 	}
 	_, readErr := b.As(control.Local).Blob(t.Context(), digest)
-	_, addErr := b.As(control.Local).AddImage(t.Context(), i)
+	_, addErr := b.As(control.Local).AddImage(t.Context(), i, false)
 	for _, err := range []error{readErr, addErr} {
 		if err == nil || !strings.Contains(err.Error(), "image debian") || !strings.Contains(err.Error(), "--blobs s3://") {
 			t.Errorf("got %v, want the image's name and the remedy", err)

@@ -258,7 +258,7 @@ func TestInvalidPolicyNamesField(t *testing.T) {
 		}
 		// A policy that is read and written back keeps its image, even if the name now
 		// refers to a newer one.
-		Must[api.Image](t)(s.Images.SaveImage(t.Context(), StartTime, Ada, api.Image{Name: "enroll", Digest: DigestNo(2)}))
+		Must[api.Image](t)(s.Images.SaveImage(t.Context(), StartTime, Ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: DigestNo(2)}, true))
 		old := Must[api.BootPolicy](t)(s.Netboot.BootPolicy(t.Context()))
 		same := Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), old))
 		if *same.EnrollmentImage != *old.EnrollmentImage || same.EnrollmentImage.Digest != DigestNo(1) {

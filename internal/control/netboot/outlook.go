@@ -97,6 +97,9 @@ func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w
 		ids[i], byID[nodes[i].ID] = nodes[i].ID, &nodes[i]
 	}
 	return s.bootOutlooks(ctx, ids, w.Image, w.MACs, func(n api.Node, o boot.Outlook) error {
+		if o.Obstacle == boot.ImageNotStaged && w.Event == api.WhatIfReboot && !w.Force {
+			o.Reason = "the rollout waits until the booters have downloaded the image, as is usual for a new one"
+		}
 		byID[n.ID].Boot = &o.BootOutlook
 		return nil
 	})

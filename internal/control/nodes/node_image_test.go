@@ -75,7 +75,7 @@ func addZFSImage(p *Server, from api.Image, name string, z *api.ZFSImplementatio
 	p.Helper()
 	variant := from.Variants[0]
 	variant.ZFS = z
-	_, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}})
+	_, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}}, false)
 	p.OK(err)
 }
 

@@ -303,8 +303,13 @@ func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (in
 	return v.Version, setDesiredModule(t, &v)
 }
 
-// SetDesiredVersion makes an existing version the desired version of its module.
+// SetDesiredVersion makes an existing version the desired version of its module, and acknowledges
+// a rollback.
 func (op Operations) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
+	id, err := op.newBlueprintID(op.Now())
+	if err != nil {
+		return v, err
+	}
 	err = op.Write(ctx, "selecting a module version", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
@@ -321,7 +326,15 @@ func (op Operations) SetDesiredVersion(ctx context.Context, name string, version
 		if err := loadModuleDocument(t, &v); err != nil {
 			return err
 		}
-		return deployModule(t, &v, isRemoved(all), confirm)
+		wasDesired := v.Desired
+		if err := deployModule(t, &v, isRemoved(all), confirm); err != nil || !wasDesired {
+			return err
+		}
+		// No rollout follows that could record the choice.
+		return op.editRollouts(t, id, confirm, func(_ *store.Tx, b *api.Blueprint) error {
+			acknowledgeRollback(b, v, op.by)
+			return nil
+		})
 	})
 	return v, err
 }

@@ -1,6 +1,7 @@
 package planning
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -218,9 +219,15 @@ func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCo
 		return nil, err
 	}
 	for _, r := range b.Rollouts {
-		if !r.State.Ended() && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step == api.RebootPending }) {
-			return &api.NodeCommand{Kind: api.CommandRebootDrained, RequestedAt: r.StartedAt, RequestedBy: "rollout:" + r.ID}, nil
+		i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step == api.RebootPending })
+		if i < 0 || r.State.Ended() {
+			continue
 		}
+		cause, err := db.Load(ctx, s.Read, "reading who started a rollout", func(from *db.ReadTx) (api.Cause, error) {
+			return findRolloutCause(from, r.ID)
+		})
+		return &api.NodeCommand{Kind: api.CommandRebootDrained, RequestedAt: r.StartedAt, RequestedBy: cmp.Or(cause.By, "a rollout"),
+			Turn: &api.RebootTurn{Rollout: r.ID, Image: r.Nodes[i].Image.Name}}, err
 	}
 	return nil, nil
 }

@@ -30,28 +30,50 @@ func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Call
 		return err
 	}
 	return s.Write(ctx, "changing a rollout", now, by, func(t *store.Tx) error {
-		prev, parent, err := s.FindTargetBlueprint(t)
-		if err != nil {
-			return err
-		}
-		var b api.Blueprint
-		if parent != nil {
-			b = *parent
-		}
-		before := b.Rollouts
-		b.ID, b.Parent, b.CreatedAt, b.Reason, b.Rollouts = id, prev.ID, t.Now, "", slices.Clone(before)
-		if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
-			return err
-		}
-		encoded, err := encodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
-		if err != nil {
-			return err
-		}
-		return GuardChange(t, confirm, func() error {
-			_, err := replaceTarget(t, prev, parent, encoded)
-			return err
-		})
+		return s.editRollouts(t, id, confirm, edit)
 	})
+}
+
+// editRollouts is ChangeRollouts within a transaction. id is for the new blueprint.
+func (s *Service) editRollouts(t *store.Tx, id string, confirm []string, edit func(*store.Tx, *api.Blueprint) error) error {
+	prev, parent, err := s.FindTargetBlueprint(t)
+	if err != nil {
+		return err
+	}
+	var b api.Blueprint
+	if parent != nil {
+		b = *parent
+	}
+	before := b.Rollouts
+	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Rollouts = id, prev.ID, t.Now, "", slices.Clone(before)
+	if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
+		return err
+	}
+	encoded, err := encodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+	if err != nil {
+		return err
+	}
+	return GuardChange(t, confirm, func() error {
+		_, err := replaceTarget(t, prev, parent, encoded)
+		return err
+	})
+}
+
+// acknowledgeRollback records in b that an operator has selected version v after a rollback, which then
+// needs no more attention. The access that the failed version revoked stays revoked.
+func acknowledgeRollback(b *api.Blueprint, v api.ModuleVersion, by api.Caller) {
+	i := slices.IndexFunc(b.Rollouts, func(r api.Rollout) bool { return r.Module == v.Name })
+	if i < 0 {
+		return
+	}
+	r := &b.Rollouts[i]
+	if r.RollbackOf != "" && r.To.Version == v.Version {
+		r.Acknowledged = true
+	}
+	if r.Undone != nil && v.Version < r.Undone.Version {
+		r.Undone = r.Undone.WithoutReason()
+	}
+	b.Reason = "the rollback of module " + v.Name + " was acknowledged by " + by.String()
 }
 
 func (op Operations) PauseRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {

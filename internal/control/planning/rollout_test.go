@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
@@ -242,6 +243,27 @@ func TestAutomaticRollback(t *testing.T) {
 		}
 		_, err := s.Planning.SaveUndo(ctx, StartTime, Ada, "motd", api.RolloutRequest{})
 		WantCode(t, err, api.CodeConflict)
+		CheckStore(t, s)
+	})
+}
+
+func TestSelectingAVersionAcknowledgesARollback(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, revoked := t.Context(), []resource.Access{{User: "ops"}}
+		addMotdVersions(t, s, 2)
+		back := motdRollout("back", 1, 1, api.RolloutCompleted)
+		back.RollbackOf, back.Undone = "r2", &api.UndoneVersion{Version: 2, Reason: "it crashed", RevokedKeys: revoked}
+		use := func() {
+			t.Helper()
+			Must[api.ModuleVersion](t)(s.At(StartTime, Ada).SetDesiredVersion(ctx, "motd", 1))
+		}
+		use() // as the rollback would
+		planRollouts(t, s, back)
+		use()
+		back.Acknowledged, back.Undone = true, &api.UndoneVersion{Version: 2, RevokedKeys: revoked}
+		if diff := cmp.Diff(back, Must[api.Rollout](t)(s.Planning.LoadRollout(ctx, "motd"))); diff != "" {
+			t.Errorf("the rollback (-want +got):\n%s", diff)
+		}
 		CheckStore(t, s)
 	})
 }

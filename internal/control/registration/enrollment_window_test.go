@@ -141,7 +141,7 @@ func announceRace(t *testing.T, stores ...*Fixture) {
 	ctx, s := context.Background(), stores[0]
 	p := SitePolicy()
 	p.AutoEnroll = false
-	Must[api.Image](t)(s.Images.SaveImage(ctx, StartTime, Ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: DigestNo(1)}))
+	Must[api.Image](t)(s.Images.SaveImage(ctx, StartTime, Ada, api.Image{Name: "enroll", Kind: api.LinuxImage, Digest: DigestNo(1)}, false))
 	Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(ctx, p))
 	openWindow(t, s, api.EnrollmentWindow, slots(10))
 	n := raceMachines(t, stores, 100, func(s *Fixture, b Machine) (bool, error) {

@@ -17,7 +17,7 @@ func addCloudImage(p *Server, from api.Image, name, arch string, size int64, fir
 	file := from.Variants[0].Files[0]
 	file.Role = image.DiskRole
 	v := api.ImageVariant{Arch: arch, Files: []api.ImageFile{file}, Disk: &api.DiskImage{Size: size, Digest: file.Digest, Firmware: firmware}}
-	i, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: api.CloudImage, Variants: []api.ImageVariant{v}})
+	i, err := p.Admin.AddImage(p.Context(), api.Image{Name: name, Kind: api.CloudImage, Variants: []api.ImageVariant{v}}, false)
 	p.OK(err)
 	return i
 }

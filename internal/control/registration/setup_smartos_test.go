@@ -124,7 +124,7 @@ func enrollWithSmartOS(p *Server) api.Image {
 		p.OK(p.Admin.PutBlob(p.Context(), file.Digest, file.Size, bytes.NewReader([]byte(role))))
 		i.Variants[0].Files = append(i.Variants[0].Files, file)
 	}
-	i, err := p.Admin.AddImage(p.Context(), i)
+	i, err := p.Admin.AddImage(p.Context(), i, false)
 	p.OK(err)
 	policy, err := p.Admin.BootPolicy(p.Context())
 	p.OK(err)

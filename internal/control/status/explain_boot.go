@@ -30,12 +30,12 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 	if e.Machine, err = s.registrationForRecord(ctx, e.Record); err != nil {
 		return api.BootExplanation{}, err
 	}
-	if e.Machine != nil && e.Machine.State == api.Approved && e.Machine.NodeID != "" {
+	if e.Machine != nil && e.Machine.NodeID != "" {
 		d, err := s.nodes.LoadNode(ctx, e.Machine.NodeID)
 		if err != nil {
 			return api.BootExplanation{}, err
 		}
-		e.Commands = d.Commands
+		e.Commands, e.Removed = d.Commands, d.State == api.NodeDecommissioned
 	}
 	if e.Waiting, err = s.registration.ConflictingMachines(ctx, mac); err != nil {
 		return api.BootExplanation{}, err

@@ -161,7 +161,7 @@ func crashSteps() []crashStep {
 			return err
 		}},
 		{"add_image", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			_, err := s.Images.SaveImage(ctx, StartTime, Ada, api.Image{Name: "other", Digest: DigestNo(2)})
+			_, err := s.Images.SaveImage(ctx, StartTime, Ada, api.Image{Name: "other", Digest: DigestNo(2)}, false)
 			return err
 		}},
 		{"remove_image", func(ctx context.Context, _ testing.TB, s *Fixture) error {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -11,9 +12,9 @@ import (
 )
 
 var (
-	CurrentImageQuery  = db.Define("images/current", `SELECT manifest, digest, added_at FROM images WHERE name = $1 AND current`)
-	ImageByDigestQuery = db.Define("images/digest", `SELECT manifest, digest, added_at FROM images WHERE digest = $1`)
-	StoredImagesQuery  = db.Define("images/kept", `SELECT manifest, digest, added_at FROM images`)
+	CurrentImageQuery  = db.Define("images/current", `SELECT manifest, digest, added_at, current FROM images WHERE name = $1 AND current`)
+	ImageByDigestQuery = db.Define("images/digest", `SELECT manifest, digest, added_at, current FROM images WHERE digest = $1`)
+	StoredImagesQuery  = db.Define("images/kept", `SELECT manifest, digest, added_at, current FROM images`)
 )
 
 // SelectSetupImages selects the image of every enrolled boot record whose machine was set
@@ -52,18 +53,19 @@ func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string
 	return names, err
 }
 
-// ScanImage reads a row of an image's manifest, digest and time of addition.
+// ScanImage reads a row of an image's manifest, digest, time of addition and whether it is current.
 func ScanImage(scan func(...any) error) (i api.Image, err error) {
 	var manifest, digest string
 	var added int64
-	if err := scan(&manifest, &digest, &added); err != nil {
+	var current bool
+	if err := scan(&manifest, &digest, &added, &current); err != nil {
 		return i, err
 	}
 	if err := json.Unmarshal([]byte(manifest), &i); err != nil {
 		return i, fmt.Errorf("image %s: %w", digest, err)
 	}
 	at := db.FromMicros(added)
-	i.Digest, i.AddedAt = digest, &at
+	i.Digest, i.AddedAt, i.Replaced = digest, &at, !current
 	return i, nil
 }
 
@@ -83,8 +85,25 @@ func ImageExists(from db.Querier, digest string) (bool, error) {
 	return found, err
 }
 
-// FindImageByReference finds an image by name or by the digest of its manifest.
+// IsShortDigest reports whether ref is an abbreviated digest, as lists and messages print them.
+func IsShortDigest(ref string) bool {
+	digits := strings.TrimPrefix(ref, "sha256:")
+	return len(digits) >= 12 && len(digits) < 64 && strings.Trim(digits, "0123456789abcdef") == ""
+}
+
+// FindImageByReference finds an image by name or by the digest of its manifest, which may be short.
 func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) {
+	if IsShortDigest(ref) { // first, so that nobody can divert a digest by using it as a name
+		all, err := db.Collect(from, StoredImagesQuery, nil, ScanImage)
+		prefix := "sha256:" + strings.TrimPrefix(ref, "sha256:")
+		all = slices.DeleteFunc(all, func(i api.Image) bool { return !strings.HasPrefix(i.Digest, prefix) })
+		if err != nil || len(all) > 1 {
+			return api.Image{}, false, err
+		}
+		if len(all) == 1 {
+			return all[0], true, nil
+		}
+	}
 	if strings.HasPrefix(ref, "sha256:") {
 		return FindImage(from, ImageByDigestQuery, ref)
 	}
@@ -106,7 +125,7 @@ func ResolveImage(from db.Querier, field string, r *api.ImageRef) (*api.ImageRef
 	if err != nil {
 		return nil, err
 	}
-	if !found || r.Name != "" && i.Name != r.Name {
+	if !found || r.Name != "" && r.Digest != "" && i.Name != r.Name {
 		return nil, api.Invalid(field, "there is no image %s; list images with muster image ls", strings.TrimSpace(r.Name+" "+r.Digest))
 	}
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil

@@ -58,6 +58,14 @@ func LabelPairs(labels map[string]string) (pairs []string) {
 	return pairs
 }
 
+// ImageName returns an image's name, and says so if that has passed to another image.
+func ImageName(i api.Image) string {
+	if i.Replaced {
+		return i.Name + " (replaced)"
+	}
+	return i.Name
+}
+
 // ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. They also confirm a review, so
 // there must be too many for a machine to forge.
 func ShortDigest(digest string) string {

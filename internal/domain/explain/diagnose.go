@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ import (
 func (c *diagnosis) diagnose() {
 	switch {
 	case c.checkExpunged():
+	case c.checkRemoved():
 	case c.last == nil:
 		c.diagnoseNeverSeen()
 	case c.checkConflict():
@@ -112,6 +114,27 @@ func (c *diagnosis) checkExpunged() bool {
 		c.advise("Then enable its boot record. This is rejected while the tombstone exists.", "muster boot enable "+c.mac)
 	}
 	c.advise("To inspect it in place, boot the rescue image.", "muster boot set "+c.mac+" --mode rescue")
+	return true
+}
+
+// checkRemoved diagnoses a machine whose boot record was decommissioned with its node, and reports
+// whether it did.
+func (c *diagnosis) checkRemoved() bool {
+	r := &c.Record
+	if !c.Removed || r.State != api.BootDecommissioned || r.Mode == api.RescueMode || r.Erase {
+		return false
+	}
+	verdict, name := api.BootSilent, nameOf(c.Machine)
+	if c.last == nil {
+		verdict = api.BootNeverSeen
+	}
+	c.setVerdict(verdict, "is_removed", fmt.Sprintf("Node %s was removed from the fleet, so its boot record is decommissioned "+
+		"and is not served.", cmp.Or(c.Machine.Hostname, name)))
+	c.advise("To set the machine up as a new node, reset it. No data is destroyed until you approve that setup.",
+		"muster machine factory-reset "+name)
+	c.advise("Then enable its boot record, and restart it.", "muster boot enable "+c.mac)
+	c.advise("Or boot the rescue image to inspect the machine.", "muster boot set "+c.mac+" --mode rescue")
+	c.advise("See who removed it, and when.", "muster machine history "+name)
 	return true
 }
 

@@ -90,6 +90,29 @@ func TestTombstone(t *testing.T) {
 	}
 }
 
+func TestRemovedNode(t *testing.T) {
+	machine := &api.Registration{ServerUUID: "4c4c4544-0043-5810-8032-b8c04f503533", State: api.Disabled, Hostname: "web1", Serial: "8CX2P53"}
+	for name, c := range map[string]struct {
+		record        api.BootRecord
+		removed, want bool
+	}{
+		"removed":                {api.BootRecord{State: api.BootDecommissioned}, true, true},
+		"only its record is off": {api.BootRecord{State: api.BootDecommissioned}, false, false},
+		"its record was kept":    {api.BootRecord{State: api.Enrolled}, true, false},
+		"rescued":                {api.BootRecord{State: api.BootDecommissioned, Mode: api.RescueMode}, true, false},
+		"being erased":           {api.BootRecord{State: api.BootDecommissioned, Erase: true}, true, false},
+	} {
+		c.record.MAC = "52:54:00:77:00:01"
+		x := Boot(Evidence{Now: noon, Record: c.record, Machine: machine, Removed: c.removed, Policy: api.DefaultBootPolicy(),
+			Traces: []api.BootTrace{{Booter: "b1", Steps: []api.BootStep{step(2, "HTTP", "kernel", "file", "")}}},
+			Image:  func(string) *api.Image { return nil }})
+		if strings.Contains(x.Summary, "Node web1 was removed") != c.want ||
+			c.want && x.Advice[0].Command != "muster machine factory-reset 8CX2P53" {
+			t.Errorf("%s: %s %+v", name, x.Summary, x.Advice)
+		}
+	}
+}
+
 func discover(t *testing.T, uuid string) []byte {
 	t.Helper()
 	p := &dhcp.Packet{Op: dhcp.BootRequest, XID: 7}

@@ -23,6 +23,7 @@ type Evidence struct {
 	Policy   api.BootPolicy
 	Machine  *api.Registration // nil if no machine has announced itself
 	Commands []api.NodeCommand // outstanding commands for the machine's agent
+	Removed  bool              // the machine's node is decommissioned
 	Waiting  []api.Machine     // conflicting machines that use the NIC, newest last
 	Window   api.Window        // the enrollment window, during which new machines may register
 	Traces   []api.BootTrace

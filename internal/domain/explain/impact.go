@@ -33,8 +33,15 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 		if e == nil || strings.HasPrefix(i.Module, api.QuorumImpactPrefix) {
 			continue
 		}
-		if counted = append(counted, i); e.Available < e.Minimum && e.Interrupted == 0 && i.Ended+len(e.Stops)+len(e.Unmanaged)+len(e.Kept) > 0 {
+		switch counted = append(counted, i); {
+		case e.Interrupted > 0: // the impact says so itself
+		case e.HeldBack:
+			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s cannot spare a placement now, "+
+				"so its nodes wait to reboot until it can keep its minimum of %d", i.Module, e.Minimum))
+		case e.Available < e.Minimum && i.Ended+len(e.Stops)+len(e.Unmanaged)+len(e.Kept) > 0:
 			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
+		case e.Available == 0 && len(e.Stops) > 0:
+			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until its node returns to service")
 		}
 	}
 	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed)+len(n.Other) > 0 })

@@ -64,6 +64,7 @@ type effectSum struct {
 	api.Impact
 	affected bool
 	inTurn   map[int]int // by node: the healthy placements that are down during its turn
+	forced   bool        // one of those nodes is exempt from the budget
 
 	losesData, losesGuest bool // of the placements that end
 	avoidable             bool
@@ -107,6 +108,7 @@ func (s *effectSum) add(n *node, pl *api.BlueprintPlacement, m *module.Module, e
 			s.inTurn = map[int]int{}
 		}
 		s.inTurn[n.index]++
+		s.forced = s.forced || n.isForced()
 	}
 	s.addData(n, pl, m, e, healthy)
 }
@@ -127,6 +129,9 @@ func (s *effectSum) finish() api.Impact {
 	e, down := s.Effect, 0
 	for _, n := range s.inTurn {
 		down = max(down, n)
+	}
+	if spare := max(e.Available-e.Minimum, 0); down > spare && !s.forced { // requestStop does not allow that turn
+		down, e.HeldBack = spare, true
 	}
 	e.Available -= down
 	e.LastCopy = s.losesGuest || s.losesData && !s.hasCopy

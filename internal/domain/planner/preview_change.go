@@ -341,7 +341,11 @@ func (c *change) blockers(final *api.PlanReport, impacts []api.Impact) (all []st
 	for _, i := range impacts {
 		affected[i.Module] = true
 	}
-	for _, l := range slices.Concat(final.Refused, final.Waits) {
+	waits := final.Waits
+	if c.Event == api.WhatIfReboot { // the simulated turn never ends, so the other nodes would seem to wait forever
+		waits = slices.DeleteFunc(slices.Clone(waits), func(l api.PlanLine) bool { return c.nodes[l.Node] && l.Node != c.Nodes[0] })
+	}
+	for _, l := range slices.Concat(final.Refused, waits) {
 		if c.nodes[l.Node] || c.disks[l.Disk] || c.modules[l.Module] || affected[l.Module] {
 			all = append(all, l.Text)
 		}

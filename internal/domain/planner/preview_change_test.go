@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -94,7 +95,8 @@ func TestPreviewChange(t *testing.T) {
 		{name: "drain of a selection", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n1", "n2"}},
 			want: []string{"web: moves n1 to n3;", "waits on n", "blocked: db-"}},
 		{name: "reboot", w: api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n1"}},
-			want: []string{"time: stops on n1; copies left 3 of 3; available 2;", "web: moves n1 to n", "wiki: stops on n1;"}},
+			want: []string{"time: stops on n1; copies left 3 of 3; available 2;", "web: moves n1 to n", "wiki: stops on n1;",
+				"module wiki would be unavailable"}, omit: []string{"module db", "module web"}},
 		{name: "rolling reboot", w: api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n3", "n2", "n1"}},
 			want: []string{"db: stops on n1, n2; copies left 2 of 2; available 1; minimum 1;", "web: moves from n1;", "unchecked: where replicas move"}},
 		{name: "power cut", w: api.WhatIf{Event: api.WhatIfCutPower, Nodes: []string{"n1", "n2"}, Force: true},
@@ -154,6 +156,31 @@ func TestPreviewChange(t *testing.T) {
 			}
 		})
 	}
+}
+
+// An upgrade is undone while one replica is down and another node drains. The preview must agree with
+// the planner, which waits and keeps the minimum.
+func TestPreviewOfUndoKeepsTheMinimum(t *testing.T) {
+	u := newUpgrade(t, 3, `"place":{"each_node":true,"minimum":2}`)
+	u.budget.MaxUnavailable, u.node("n2").Claims = "1", []string{"kubernetes"}
+	u.expect(api.RolloutProgressing, "rebooting pending pending")
+	u.boot("n1", newImage)
+	u.expect(api.RolloutProgressing, "done draining pending")
+	u.raise(lifecycle.PauseRollout)
+	u.breakApp("n3")
+	u.advance(time.Second)
+
+	got := strings.Join(describePreview(t, u.fleet, api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n1", "n2"}}), "\n")
+	for text, want := range map[string]bool{"available 2; minimum 2;": true, "module app cannot spare a placement now": true,
+		"below its minimum": false, "blocked: node n2": false} {
+		if strings.Contains(got, text) != want {
+			t.Errorf("contains %q = %t:\n%s", text, !want, got)
+		}
+	}
+	u.raise(lifecycle.UndoRollout)
+	u.node("n2").Claims = nil
+	u.expect(api.RolloutProgressing, "pending unchanged")
+	u.expectReport("app has 2 available and needs at least 2")
 }
 
 func TestRebootWaitsForABootRecord(t *testing.T) {

@@ -121,11 +121,15 @@ func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	if last == nil {
 		return nil
 	}
+	earlier := last.Undone
+	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != k.target.Version {
+		earlier = earlier.WithoutReason() // an operator has chosen a version since
+	}
 	left := p.defs[key{k.name, last.To.Version}]
 	if left == nil || left.Version <= k.target.Version {
-		return last.Undone
+		return earlier
 	}
-	u := blueprint.Undo(last.Undone, left, blueprint.Keys(k.desired))
+	u := blueprint.Undo(earlier, left, blueprint.Keys(k.desired))
 	if u.Version == left.Version && last.State == api.RolloutRolledBack {
 		u.Reason = last.Reason
 	}

@@ -154,6 +154,9 @@ func TestRollbackReturnsNoKey(t *testing.T) {
 	f.want(sshModule(3, aliceKey, formerKey))
 	f.converge()
 	expectKeys(2)
+	if u := f.rolloutOf("ssh").Undone; u == nil || u.Reason != "" || len(u.RevokedKeys) != 1 {
+		t.Errorf("undone, after an operator chose a version: %+v", u)
+	}
 }
 
 // failEverything makes a node report that none of its placements could be applied.

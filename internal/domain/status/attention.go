@@ -286,7 +286,8 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	return l
 }
 
-// checkRollbacks lists the modules that run an older version than the one that was last added.
+// checkRollbacks lists the modules that run an older version than the one that was last added,
+// until an operator selects it.
 func (f *Fleet) checkRollbacks(l *itemList) {
 	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
 		r := &f.Target.Rollouts[i]
@@ -294,10 +295,11 @@ func (f *Fleet) checkRollbacks(l *itemList) {
 		if u == nil || u.Reason == "" || r.To.Version >= u.Version {
 			continue
 		}
-		message := fmt.Sprintf("version %d was rolled back: %s; add a new version", u.Version, u.Reason)
+		message := fmt.Sprintf("version %d was rolled back: %s", u.Version, u.Reason)
 		if n := len(u.RevokedKeys); n > 0 {
-			message += "; until then, version " + fmt.Sprint(r.To.Version) + " lacks " + api.Count(n, "revoked SSH key")
+			message += "; version " + fmt.Sprint(r.To.Version) + " lacks " + api.Count(n, "revoked SSH key")
 		}
+		message += fmt.Sprintf("; add a new version, or accept that with muster module use %s %d", r.Module, r.To.Version)
 		l.add(api.AttentionModuleRolledBack, moduleSubject(r.Module), message, "rollout ls "+r.Module)
 	}
 }

@@ -51,7 +51,12 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 	for _, u := range s.Unadopted {
 		if u.Health.Failing() {
 			disk := subject{diskSubject(u.Disk.Disk, u.Disk.Path, "").text, node.object}
-			l.add(api.AttentionUnusedDiskFailing, disk, describeFailure("node "+name+inSlot(u.Disk.Slot), u.Health)+"; muster does not use it", "disk ls --unadopted --node "+name)
+			advice, command := "muster does not use it", "disk ls --unadopted --node "+name
+			if u.PreviousDiskID != "" { // it has had data
+				advice = "it is no longer used, so pull it once it is erased"
+				command = "disk erase " + name + " " + CommandArgument(u.Name, "DISK")
+			}
+			l.add(api.AttentionUnusedDiskFailing, disk, describeFailure("node "+name+inSlot(u.Disk.Slot), u.Health)+"; "+advice, command)
 		}
 	}
 }

@@ -106,6 +106,11 @@ func TestAttention(t *testing.T) {
 			f.Storage = map[string]Storage{"n1": {Unadopted: []api.UnadoptedDisk{u}}}
 		}, "unused_disk_failing|node n1|m001-id|disk U: failing in node web01 as of 2026-05-04 10:00 UTC: worn; muster does not use it|muster disk ls --unadopted --node web01"},
 		{func(f *Fleet, _ *Records) {
+			u := spare("U", 1e9)
+			u.Health, u.PreviousDiskID = worn, "d0"
+			f.Storage = map[string]Storage{"n1": {Unadopted: []api.UnadoptedDisk{u}}}
+		}, "unused_disk_failing|node n1|m001-id|disk U: failing in node web01 as of 2026-05-04 10:00 UTC: worn; it is no longer used, so pull it once it is erased|muster disk erase web01 U"},
+		{func(f *Fleet, _ *Records) {
 			f.Rollouts, f.Refused = rollout(api.RolloutHalted), []api.PlanLine{{Text: "the rollout of app version 2 is halted"}}
 		}, "rollout_halted|rollout ro||rollout of app version 2: halted: reason|muster rollout status app"},
 		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutStalled) }, "rollout_stalled|rollout ro||rollout of app version 2: stalled: reason|muster rollout status app"},
@@ -163,9 +168,12 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Target = &api.Blueprint{Rollouts: []api.Rollout{
 				{Module: "fw", To: api.Revision{Version: 3}, Undone: &api.UndoneVersion{Version: 2, Reason: "corrected since"}},
+				{Module: "ntp", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2}},
 				{Module: "ssh", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2, Reason: "a typo"}},
 			}}
-		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version|muster rollout ls ssh"},
+		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version, or accept that with muster module use ssh 1|muster rollout ls ssh"},
+		{func(_ *Fleet, r *Records) { r.Nodes[0].LostLabels = []string{"team"} },
+			"labels_lost|node n1|m001-id|node web01: a restore lost a change to its label team, which counts for no operator's selector until it is set or removed again|muster machine label web01 team=VALUE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.ClockSkewSeconds = -90 * 60 },
 			"clock_skew|node n1|m001-id|node web01: its clock is 1 hour 30 minutes behind the control plane's; synchronize it with NTP|muster machine show web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementOverdue) }, "placement_overdue|placement p1||module app: it waits|muster help"},

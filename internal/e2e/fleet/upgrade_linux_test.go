@@ -186,7 +186,7 @@ func (u *upgradeRun) addBootNetwork() {
 	for _, role := range []string{"kernel", "initrd"} {
 		variant.Files = append(variant.Files, api.ImageFile{Role: role, Digest: digest, Size: int64(len(content))})
 	}
-	u.mustSucceed(first.AddImage(u.Context(), api.Image{Name: "linux", Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}}))
+	u.mustSucceed(first.AddImage(u.Context(), api.Image{Name: "linux", Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}}, false))
 	policy := api.DefaultBootPolicy()
 	policy.EnrollmentImage = &api.ImageRef{Name: "linux"}
 	policy.Networks = []api.AdminNetwork{{Name: "boot", Prefix: segment + "0/24", Start: segment + "200", End: segment + "250", Interface: "eth0"}}

@@ -203,7 +203,7 @@ func (l *localBootLab) rollOut(t *testing.T, ctx context.Context, name, arg stri
 	i := l.Image
 	i.Name, i.Digest, i.AddedAt, i.Variants = name, "", nil, slices.Clone(i.Variants)
 	i.Variants[0].Args = append(slices.Clone(i.Variants[0].Args), arg)
-	i = must[api.Image](t)(l.Operator.AddImage(ctx, i))
+	i = must[api.Image](t)(l.Operator.AddImage(ctx, i, false))
 	return i, must[api.Rollout](t)(l.Operator.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{l.id}, Image: name}))
 }
 

@@ -173,7 +173,7 @@ func TestSecureBootRejectsAlteredKernel(t *testing.T) {
 	kernel[len(kernel)/2] ^= 1
 	altered.Name, altered.Digest, file.Digest = "altered", "", fmt.Sprintf("sha256:%x", sha256.Sum256(kernel))
 	l.check(l.Operator.PutBlob(l.ctx, file.Digest, file.Size, bytes.NewReader(kernel)))
-	l.Image = must[api.Image](t)(l.Operator.AddImage(l.ctx, altered))
+	l.Image = must[api.Image](t)(l.Operator.AddImage(l.ctx, altered, false))
 	l.cli("boot", "policy", "set", "--enrollment-image", altered.Name)
 	l.check(l.WaitStaged(l.ctx, l.Booter), l.m.PowerOn())
 	l.awaitConsole(0, `bad shim signature`)

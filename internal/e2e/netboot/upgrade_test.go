@@ -111,7 +111,7 @@ func TestImageUpgradeInVM(t *testing.T) {
 	if err := s.Operator.PutBlob(ctx, initrd.Digest, initrd.Size, bytes.NewReader(garbage)); err != nil {
 		t.Fatal(err)
 	}
-	must[api.Image](t)(s.Operator.AddImage(ctx, broken))
+	must[api.Image](t)(s.Operator.AddImage(ctx, broken, false))
 	boots := []string{link(0).BootID, link(1).BootID}
 	marks = []int{machines[0].Mark(), machines[1].Mark()}
 	out, err := s.CLI(ctx, "machine", "reboot", ids[0], ids[1], "--image", broken.Name, "--deadline", "3m", "--wait")
@@ -183,5 +183,5 @@ func addSecondImage(t *testing.T, ctx context.Context, s *lab.Site) api.Image {
 	if err := s.Operator.PutBlob(ctx, root.Digest, root.Size, &content); err != nil {
 		t.Fatal(err)
 	}
-	return must[api.Image](t)(s.Operator.AddImage(ctx, i))
+	return must[api.Image](t)(s.Operator.AddImage(ctx, i, false))
 }

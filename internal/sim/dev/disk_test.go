@@ -69,7 +69,7 @@ func TestUpgradeNeedsAnImageThatImportsThePool(t *testing.T) {
 		t.Fatal(err)
 	}
 	image.Name, image.Digest, image.Variants[0].ZFS = "btrfs-only", "", &api.ZFSImplementation{Name: api.NoZFS}
-	if _, err := in.d.Fleet().AddImage(t.Context(), image); err != nil {
+	if _, err := in.d.Fleet().AddImage(t.Context(), image, false); err != nil {
 		t.Fatal(err)
 	}
 	in.waitFor("the agent to connect", func() bool {

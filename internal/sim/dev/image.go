@@ -71,7 +71,7 @@ func uploadImage(ctx context.Context, f api.Fleet, i api.Image, roles ...string)
 		}
 		i.Variants[0].Files = append(i.Variants[0].Files, file)
 	}
-	i, err := f.AddImage(ctx, i)
+	i, err := f.AddImage(ctx, i, false)
 	if err != nil {
 		return nil, fmt.Errorf("cannot add image %s: %w", name, err)
 	}

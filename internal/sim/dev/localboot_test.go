@@ -50,7 +50,7 @@ func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	old.Name, old.Digest, old.AddedAt, old.Variants[0].LocalBoot = "old", "", nil, false
-	if _, err := f.AddImage(ctx, old); err != nil {
+	if _, err := f.AddImage(ctx, old, false); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids[1:], Image: "old"}); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), "have EFI partitions") {

@@ -167,7 +167,7 @@ CREATE TABLE images (
     added_at bigint NOT NULL
 );
 CREATE UNIQUE INDEX images_current ON images (name) WHERE current;
-CREATE INDEX images_by_name ON images (name);
+CREATE INDEX images_by_name ON images (name, digest);
 
 -- The agent's own packages, which nodes download over their link.
 CREATE TABLE packages (
