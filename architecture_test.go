@@ -104,6 +104,7 @@ var extraImports = map[string][]string{
 	"internal/domain/quorum":    {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
 	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
 	"internal/domain/approval":  {"crypto/sha256"},                                                                                                       // binds a confirmation to its plans
+	"internal/domain/draft":     {"text/template"},                                                                                                       // fills a module's text in memory
 	"internal/proto/yamlfmt":    {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
 	"internal/proto/ticket":     {"crypto/hmac", "crypto/sha256", "github.com/golang-jwt/jwt/v5"},                                                        // derives keys; the time is passed in
 	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in

@@ -263,6 +263,8 @@ func (c Caller) Require(a Action, operation string) error {
 		return nil
 	case len(accessTable[a].scopes) == 0:
 		return Problemf(CodeForbidden, "cannot %s: only an admin operator may (permission %s); log in with muster auth login", operation, a)
+	case c.Operator != "":
+		return Problemf(CodeForbidden, "cannot %s: the role %s lacks the permission %s; ask an admin", operation, c.Role, a)
 	}
 	return Problemf(CodeForbidden, "cannot %s: %s lacks the permission %s; use an admin account, or a key of scope %s", operation, c, a, accessTable[a].scopes[0])
 }

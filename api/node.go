@@ -259,6 +259,8 @@ type NodeDetail struct {
 	Health []PlacementHealth `json:"health,omitempty"`
 	// Stopped lists the IDs of its placements that are declared as stopped and were read back as stopped.
 	Stopped []string `json:"stopped,omitempty"`
+	// PlacementNames has the name of each of its placements in the target blueprint, by ID.
+	PlacementNames map[string]string `json:"placement_names,omitempty"`
 	// HandOvers lists its placements that are being evacuated or forgotten.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 	// LeftBehind lists the data that ended placements have left on it.

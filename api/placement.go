@@ -134,6 +134,8 @@ type PlacementDetail struct {
 	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
 	DNS    DNSStatus        `json:"dns,omitempty"` // as in PlacementStatus
+	// GuestMAC is the MAC address of its virtual machine, if that has a network.
+	GuestMAC string `json:"guest_mac,omitempty"`
 	// HandOver is set while the placement is being evacuated or forgotten.
 	HandOver *HandOverStatus `json:"hand_over,omitempty"`
 	// Hooks lists the hook calls made after the placement was lost.

@@ -57,6 +57,7 @@ func TestErrors(t *testing.T) {
 		{``, `m: input must be an object with "resources"`},
 		{`[]`, `m: input must be an object with "resources"`},
 		{`{"module":"a","version":"x"}`, `m: version: must be an integer, not a string`},
+		{`{"module":"a","replicas":1}`, `m: replicas: unknown field; did you mean "place.replicas"?`},
 		{`{"module":"a","versoin":1}`, `m: versoin: unknown field; did you mean "version"?`},
 		{`{"module":"a"`, `m:1: unexpected end of input`},
 		{`{"module":"a","place":{"replicas":3,"replicas":1}}`, `m: place.replicas: appears more than once`},

@@ -170,6 +170,10 @@ func describeFlaw(flaw *strictjson.Error) FieldError {
 	switch flaw.Flaw {
 	case strictjson.Syntax:
 		e.Field = "" // where the reader stopped, which need not be the cause
+	case strictjson.WrongType:
+		if len(flaw.Valid) > 0 {
+			e.Message += "; valid fields are " + strings.Join(flaw.Valid, ", ")
+		}
 	case strictjson.UnknownField:
 		if name := nearestField(flaw.Name, flaw.Valid); name != "" {
 			e.Message = fmt.Sprintf("unknown field; did you mean %q?", name)
@@ -184,12 +188,13 @@ var foreignFields = map[string]string{
 	"args": "command", "cmd": "command", "entrypoint": "command", "env": "environment", "volumes": "mounts",
 	"volumemounts": "mounts", "container_name": "name", "depends_on": "after", "healthcheck": "health",
 	"name": "module", "requests": "asks", "selector": "where", "nodeselector": "where", "dest": "path", "src": "source",
+	"replicas": "place.replicas",
 }
 
 // nearestField returns the valid field that name probably stands for, or "".
 func nearestField(name string, valid []string) (nearest string) {
 	name = strings.ToLower(name)
-	if slices.Contains(valid, foreignFields[name]) {
+	if first, _, _ := strings.Cut(foreignFields[name], "."); slices.Contains(valid, first) {
 		return foreignFields[name]
 	}
 	least := min(len(name)/3, 2) + 1 // otherwise any short name would be near any other

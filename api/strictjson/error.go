@@ -30,7 +30,8 @@ type Error struct {
 	Message string
 	// Offset, in bytes, and Line locate a Syntax or TrailingData error. Otherwise they may be 0.
 	Offset, Line int
-	// Valid lists the fields that could stand in place of an UnknownField. It must not be changed.
+	// Valid lists the fields that could stand in place of an UnknownField, or those of the object that
+	// a value of the WrongType should be. It must not be changed.
 	Valid []string
 }
 

@@ -13,10 +13,10 @@ import (
 )
 
 func caCmd(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("ca", "Rotate the certificate authority",
+	return cmdutil.Group("ca", "Show and rotate the certificate authority",
 		`The certificate authority (CA) signs the certificates of musterd and of the nodes. To
 replace it, rotate it, wait until nothing needs the old one, and retire that.`,
-		caShow(a), caRotate(a), caRetire(a))
+		caShow(a), caCertificate(a), caRotate(a), caRetire(a))
 }
 
 func caShow(a *cmdutil.App) *cobra.Command {
@@ -25,6 +25,23 @@ func caShow(a *cmdutil.App) *cobra.Command {
 		Short:   "Show the CA, and what still needs an old one",
 		Example: `  muster admin ca show`,
 		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.CAStatus, printCAStatus),
+	}
+}
+
+func caCertificate(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "certificate",
+		Short: "Print the CA's public certificate",
+		Long: `Print the CA's public certificate in PEM format, and during a rotation the old one too.
+Whoever verifies a certificate of erasure needs it.`,
+		Example: `  muster admin ca certificate > ca.pem`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			v, err := f.Version(c.Context())
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(map[string]string{"ca": v.CA}, func(w io.Writer) { io.WriteString(w, v.CA) })
+		}),
 	}
 }
 

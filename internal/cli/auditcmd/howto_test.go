@@ -20,6 +20,7 @@ func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 		f.Type(step)
 	}
 	f.Succeed("machine history web1 --all", "drain started by admin: kernel update", "reboot started by admin: kernel update")
+	f.Succeed("audit ls --kind rollout.rollout_started -o wide", `kind: reboot; node: web1 \(`)
 	f.Succeed("rollout status app", "by admin: ticket 4711")
 	f.Expect(cmdutil.ExitUsage, "", "machine cordon web1 --reason "+strings.Repeat("x", 513), "at most 512 bytes")
 

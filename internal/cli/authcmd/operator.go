@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 func operatorCmd(a *cmdutil.App) *cobra.Command {
@@ -46,6 +47,7 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			warnUnmatchedLimit(c.Context(), a, f, selector)
 			return a.PrintResultf(o, "operator %s created (%s)", o.Name, describeAccess(o))
 		}),
 	}
@@ -55,6 +57,12 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 }
 
 const selectorUsage = "limit a viewer or maintainer to the nodes with these labels, such as team=storage"
+
+func warnUnmatchedLimit(ctx context.Context, a *cmdutil.App, f api.Fleet, selector string) {
+	if warning := explain.UnmatchedLimit(selector, api.Each(ctx, f.Nodes, api.NodeFilter{Live: true})); warning != "" {
+		a.Warn(a.Stderr, "%s", warning)
+	}
+}
 
 func describeAccess(o api.Operator) string {
 	if o.Selector == "" {
@@ -109,6 +117,7 @@ sessions. The last admin cannot be demoted.`,
 			if err != nil {
 				return err
 			}
+			warnUnmatchedLimit(c.Context(), a, f, selector)
 			return a.PrintResult(o, func(w io.Writer) {
 				fmt.Fprintf(w, "operator %s updated (%s)\n", display.Clean(o.Name), describeAccess(o))
 				if password {

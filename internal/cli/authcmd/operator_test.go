@@ -33,8 +33,12 @@ func TestGiveATeamAccessHowTo(t *testing.T) {
 // checkLimitedCommands runs the everyday commands of a maintainer who is limited to web1.
 func checkLimitedCommands(f *clitest.Fleet) {
 	placement := strings.Fields(strings.Split(f.Succeed("module placements"), "\n")[1])[0]
+	if out := f.Succeed("status"); strings.Contains(out, "booters") {
+		f.T.Errorf("the status counts the booters, which are hidden:\n%s", out)
+	}
+	f.Expect(cmdutil.ExitForbidden, "", "machine remove web1 --dry-run", "the role maintainer lacks")
 	for _, command := range []string{
-		"status", "machine ls", "machine show web1", "machine explain web1", "machine logs web1", "machine history web1",
+		"module placements", "status", "machine ls", "machine show web1", "machine explain web1", "machine logs web1", "machine history web1",
 		"machine inventory web1", "disk ls", "disk ls --unadopted", "audit ls", "rollout ls --all",
 		"module placements " + placement, "module explain " + placement, "module logs " + placement,
 		"machine cordon web1", "machine drain web1 --dry-run", "machine drain web1 --yes" + clitest.Wait,

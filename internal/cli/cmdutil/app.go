@@ -23,6 +23,7 @@ type App struct {
 	flagChanged func(name string) bool // reports whether a flag was given; nil until flags are parsed
 	titles      map[string]string      // cache of node display names, by ID
 	Client      Fleet                  // cached by Connect
+	isOperator  bool                   // Client has an operator's token, not an API key
 	completions map[completionKey]cobra.CompletionFunc
 	helpErr     error // set when help was requested for an unknown command
 }

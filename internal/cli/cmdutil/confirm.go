@@ -39,7 +39,8 @@ type Change struct {
 	WhatIf *api.WhatIf
 	// Impact is what is known about the impact without that.
 	Impact api.ImpactPreview
-	// Details prints more about the change in a dry run. It may be nil.
+	// Details prints more about the change in a dry run, and before the prompt for a serial number.
+	// It may be nil.
 	Details func(io.Writer)
 
 	// Gated are the impacts that the control plane wants confirmed.
@@ -132,6 +133,9 @@ func (a *App) promptForChange(c *cobra.Command, change Change) (string, error) {
 	case a.Flags.Yes && a.Flags.Serial == "":
 		return "", Usagef("--yes requires --serial to %s: %s", display.Clean(change.Action), display.Clean(change.Warning))
 	case change.Hardware != nil:
+		if change.Details != nil && !a.Flags.Yes {
+			change.Details(a.Stderr)
+		}
 		return a.ConfirmSerial(c.Context(), *change.Hardware, change.Warning)
 	case a.Flags.Selection != nil:
 		return "", nil

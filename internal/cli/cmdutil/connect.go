@@ -219,9 +219,19 @@ func (a *App) ConnectTo(ctx context.Context, c Connection) (_ Fleet, err error) 
 	}
 	f, err := a.Dial(c)
 	if err == nil {
-		a.Client = f
+		a.Client, a.isOperator = f, !strings.HasPrefix(c.Token, api.KeyPrefix)
 	}
 	return f, err
+}
+
+// IsLimited reports whether the connected caller is known to be an operator with a selector. Asking
+// first keeps a refusal that the operator did not cause out of the audit log.
+func (a *App) IsLimited(ctx context.Context) bool {
+	if !a.isOperator {
+		return false
+	}
+	me, err := a.Client.CurrentOperator(ctx)
+	return err == nil && me.Selector != ""
 }
 
 // loginLocal logs in with the first-login file, which only its owner can read, and

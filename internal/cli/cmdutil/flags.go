@@ -299,7 +299,7 @@ func validateFlagsAreUsed(c *cobra.Command, commandLine []string) (err error) {
 		_, isList := f.Value.(pflag.SliceValue)
 		isGlobal := c.Root().PersistentFlags().Lookup(f.Name) != nil // a shell alias may set those
 		if first, given := seen[f.Name]; given && first != value && !isList && !isGlobal {
-			err = Usagef("--%s is given twice, with different values; it takes only one", f.Name)
+			err = Usagef("--%s is given twice, with different values; give it once", f.Name)
 		}
 		seen[f.Name] = value
 		return nil

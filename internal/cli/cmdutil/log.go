@@ -38,7 +38,9 @@ type LogOptions struct {
 func AddLogFlags(c *cobra.Command, o *LogOptions) {
 	f := c.Flags()
 	f.Var(&o.since, "since", "omit lines older than a duration (30m, 2d) or an RFC 3339 time")
-	NumberVar(f, &o.Query.Tail, "tail", api.DefaultLogTail, 0, api.MaxLogTail, "number of past lines, at most 10000, which is the default with --since")
+	o.Query.Tail = api.DefaultLogTail
+	f.VarP(intFlag[int]{&o.Query.Tail, 0, api.MaxLogTail}, "tail", "n",
+		"number of past lines, at most 10000, which is the default with --since")
 	f.BoolVarP(&o.Query.Follow, "follow", "f", false, "stream new lines until interrupted")
 }
 

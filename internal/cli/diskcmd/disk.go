@@ -127,7 +127,8 @@ disk keep" to cancel.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s is replacing disk %s (%s), which will be removed when the copy completes\n", d.ReplacedBy, d.ID, cmdutil.OrDash(d.Disk.Serial))
+				fmt.Fprintf(w, "disk %s is replacing disk %s, which will be removed when the copy completes\n",
+					display.Clean(r.By), display.Clean(cmp.Or(d.Disk.Serial, d.ID)))
 				modulecmd.PrintClaims(a, w, d.Claims)
 				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 			})

@@ -111,11 +111,23 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 
 // DescribeErasedDisk returns the identity, paths, size and contents of the disk in p.
 func DescribeErasedDisk(p api.ErasurePlan) string {
-	contents := "no known contents"
-	if len(p.Disk.Contents) > 0 {
-		contents = FormatDiskContents(p.Disk)
+	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), display.Size(p.Disk.Size), erasedContents(p.Disk))
+}
+
+// PrintErasedDisks prints the same as DescribeErasedDisk, as a table.
+func PrintErasedDisks(a *cmdutil.App, w io.Writer, plans []api.ErasurePlan) {
+	rows := cmdutil.Rows(plans, func(p api.ErasurePlan) []any {
+		d := p.Disk
+		return []any{DiskPaths(d), d.Vendor, d.Model, ErasedDiskName(d), display.Size(d.Size), erasedContents(d)}
+	})
+	a.PrintTable(w, []string{"PATH", "VENDOR", "MODEL", "SERIAL", "SIZE", "CONTENTS"}, rows)
+}
+
+func erasedContents(d api.Disk) string {
+	if len(d.Contents) == 0 {
+		return "no known contents"
 	}
-	return fmt.Sprintf("%s (%s, %s, %s)", p.Disk.Describe(), DiskPaths(p.Disk), display.Size(p.Disk.Size), contents)
+	return FormatDiskContents(d)
 }
 
 // ErasedDiskName returns the serial number of d, or else its WWN.

@@ -150,9 +150,11 @@ machine left a disk out, the command prints the other certificates, names the di
 exits with code 1.`,
 		Example: `  muster disk erasure certificate S4EVNX0R > S4EVNX0R.json
   muster disk erasure certificate web1 > web1.json`,
-		RunE: cmdutil.WithResolved(a, findErasureOrMachine, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
+		RunE: cmdutil.WithResolvedFirst(a, findErasureOrMachine, func(c *cobra.Command, f cmdutil.Fleet, id string, args []string) error {
 			signed, err := f.ErasureCertificate(c.Context(), id)
-			if err != nil {
+			if api.IsCode(err, api.CodeNotFound) {
+				return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no disk of %s has been erased", args[0]), "muster disk erasure ls")
+			} else if err != nil {
 				return err
 			}
 			// Write it in any output format, because it is signed.
@@ -199,7 +201,8 @@ func erasureVerify(a *cmdutil.App) *cobra.Command {
 		Short: "Verify certificates of erasure offline",
 		Long: `Verify that each certificate of erasure in a file is unaltered and was signed by the fleet's
 CA, and print what it states. This contacts no control plane and needs no login. The CA's
-certificate comes from --ca or MUSTER_CA, or else from the current context.`,
+certificate comes from --ca or MUSTER_CA, or else from the current context.
+"muster admin ca certificate" prints it.`,
 		Example: `  muster disk erasure verify S4EVNX0R.json --ca ca.pem`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			signed, err := textfile.From(os.ReadFile(a.Abs(args[0])))

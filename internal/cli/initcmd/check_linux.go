@@ -43,8 +43,10 @@ func (s *setup) checkInputs() error {
 		}
 	}
 	if len(missing) > 0 {
-		return cmdutil.WithHint(fmt.Errorf("cannot find %s", strings.Join(missing, ", ")),
-			"install the packages with those names; apt may need apt-get update first")
+		const hint = "install the packages with those names; apt may need apt-get update first"
+		if err := missingPrerequisite(s.a, fmt.Errorf("cannot find %s", strings.Join(missing, ", ")), hint); err != nil {
+			return err
+		}
 	}
 	if err := control.CheckSSHKeys(s.sshKeys...); err != nil {
 		return cmdutil.Usagef("--ssh-key: %v", err)

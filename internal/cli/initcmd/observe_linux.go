@@ -28,20 +28,30 @@ import (
 )
 
 // checkServer returns an error unless this process can set up services.
-func checkServer() error {
+func checkServer(a *cmdutil.App) error {
 	if os.Geteuid() != 0 {
 		return errors.New("muster init sets up system services, so it must run as root")
 	}
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
-		return cmdutil.WithHint(errors.New("muster init needs a server that runs systemd"), "to try muster without one, use muster dev")
+		return missingPrerequisite(a, errors.New("muster init needs a server that runs systemd"), "to try muster without one, use muster dev")
 	}
 	if _, err := os.Stat(controlEnv); err != nil {
-		return cmdutil.WithHint(err, "install the package muster, which make deb builds")
+		return missingPrerequisite(a, err, "install the package muster, which make deb builds")
 	}
 	return nil
 }
 
-// observe gathers the facts. It changes nothing.
+// missingPrerequisite returns err with a hint. A dry run only warns, so that the plan can be read before
+// anything is installed.
+func missingPrerequisite(a *cmdutil.App, err error, hint string) error {
+	if a.Flags.DryRun {
+		a.Warn(a.Stderr, "%v; %s", err, hint)
+		return nil
+	}
+	return cmdutil.WithHint(err, hint)
+}
+
+// observe gathers the facts, except for the offers of DHCP servers. It changes nothing.
 func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error) {
 	if err := f.readInterface(o.iface); err != nil {
 		return f, err
@@ -57,21 +67,21 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 		}
 		f.files[name] = string(text)
 	}
-	if o.token == nil {
-		if err := f.readControl(ctx, a); err != nil {
-			return f, err
-		}
-	}
-	_, flags := booterFor(o.iface, f.files)
-	if o.iface == "" || len(f.addresses) == 0 || f.noCarrier || len(flags) > 0 || o.token == nil && f.policyUnknown() {
+	if o.token != nil {
 		return f, nil
 	}
+	err = f.readControl(ctx, a)
+	return f, err
+}
+
+// readOffers looks for DHCP servers on the interface, which takes a few seconds.
+func (f *facts) readOffers(ctx context.Context, a *cmdutil.App, o options) (err error) {
 	fmt.Fprintf(a.Stderr, "looking for a DHCP server on %s\n", o.iface)
 	if f.offers, err = probeDHCP(ctx, o.iface); err != nil && o.dhcp == "" {
-		return f, cmdutil.WithHint(fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err),
+		return cmdutil.WithHint(fmt.Errorf("cannot look for a DHCP server on %s: %w", o.iface, err),
 			"pass --dhcp proxy if the network has one, and otherwise --dhcp server")
 	}
-	return f, ctx.Err()
+	return ctx.Err()
 }
 
 // readInterface reads the addresses and router of an interface, by default that of the default route.

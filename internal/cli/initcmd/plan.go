@@ -256,12 +256,16 @@ func (p *plan) decidePolicy(o options, f facts) error {
 
 // checkNewNetwork looks for what nodes on the network could not reach.
 func (p *plan) checkNewNetwork(o options, f facts) error {
+	remote := slices.IndexFunc(p.network.Resolvers, func(r string) bool { return !p.address.Contains(netip.MustParseAddr(r)) })
 	switch control := p.controlAddress(f); {
 	case control.IsLoopback():
 		return cmdutil.WithHint(fmt.Errorf("cannot set up %s: machines cannot reach a control plane at %s", o.iface, control),
 			"give it another address with --address or, if it is set up, after --name in "+controlEnv+", and restart musterd")
 	case control.IsValid() && p.network.Gateway == "" && !p.address.Contains(control):
 		p.warn("without a gateway, machines on %s cannot reach the control plane at %s; name one with --gateway", o.iface, control)
+	case p.network.Gateway == "" && remote >= 0:
+		p.warn("without a gateway, nodes cannot download packages or reach the resolver %s; name one with --gateway",
+			p.network.Resolvers[remote])
 	case p.network.Gateway == "" && o.gateway == "":
 		p.warn("this server has no router on %s, so nodes cannot download packages; name one with --gateway", o.iface)
 	}

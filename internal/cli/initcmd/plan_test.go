@@ -193,6 +193,7 @@ func TestWarnings(t *testing.T) {
 		{options{}, edit(newServer(), func(f *facts) { f.noCarrier = true }), "no carrier"},
 		{options{}, edit(newServer(), func(f *facts) { f.addresses = prefixes("10.77.0.1/24 10.78.0.1/24") }), "also in 10.78.0.0/24"},
 		{options{}, edit(site, func(f *facts) { f.addresses = prefixes("10.78.0.1/24") }), "cannot reach the control plane at 10.77.0.1"},
+		{options{gateway: none, resolvers: []string{"9.9.9.9"}}, newServer(), "reach the resolver 9.9.9.9"},
 		{options{loaders: "/srv"}, site, "--loaders is not used"},
 		{options{image: "/srv"}, site, "--image is not used"},
 	} {

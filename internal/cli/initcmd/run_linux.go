@@ -46,20 +46,22 @@ type step struct {
 }
 
 func run(a *cmdutil.App, c *cobra.Command, o options) error {
-	if err := checkServer(); err != nil {
+	if err := checkServer(a); err != nil {
 		return err
 	}
-	dir, err := os.Open(configDir)
-	if err != nil {
-		return err
+	if !a.Flags.DryRun { // which changes nothing, and may precede the package that creates the directory
+		dir, err := os.Open(configDir)
+		if err != nil {
+			return err
+		}
+		lock, err := flock.Take(dir)
+		if errors.Is(err, flock.ErrHeld) {
+			return errors.New("another muster init is running on this server; wait for it, or interrupt it")
+		} else if err != nil {
+			return err
+		}
+		defer lock.Close()
 	}
-	lock, err := flock.Take(dir)
-	if errors.Is(err, flock.ErrHeld) {
-		return errors.New("another muster init is running on this server; wait for it, or interrupt it")
-	} else if err != nil {
-		return err
-	}
-	defer lock.Close()
 	if os.Getenv("HOME") == "" { // as under cloud-init; downloads are cached there
 		if err := os.Setenv("HOME", "/root"); err != nil {
 			return err
@@ -84,7 +86,18 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	if s.plan, err = decide(s.o, s.f); err != nil {
 		return err
 	}
-	if err := cmp.Or(s.checkInputs(), s.checkPorts(ctx), s.checkSpace()); err != nil {
+	if err := s.checkInputs(); err != nil {
+		return err
+	}
+	if s.addBooter && !s.f.noCarrier { // only now, so that a mistake is reported without this wait
+		if err := s.f.readOffers(ctx, a, s.o); err != nil {
+			return err
+		}
+		if s.plan, err = decide(s.o, s.f); err != nil {
+			return err
+		}
+	}
+	if err := cmp.Or(s.checkPorts(ctx), s.checkSpace()); err != nil {
 		return err
 	}
 	steps := s.steps()

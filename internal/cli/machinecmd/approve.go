@@ -30,9 +30,10 @@ does not stop the others.
 
 An approval is bound to the disks that were planned. If one has changed by the time
 setup starts, the machine refuses to install. In a script, pass the digest of a dry
-run to --yes --confirm, and list the machines with data in --serial. Nothing is
-approved if a machine, disk or option differs from the dry run. For one machine,
---yes --serial is enough. Approval requires an operator's login, not an API key.
+run to --yes --confirm, and list the machines with data in --serial, separated by
+commas. Nothing is approved if a machine, disk or option differs from the dry run.
+For one machine, --yes --serial is enough. Approval requires an operator's login, not
+an API key.
 
 The default hostname is the imported one, the machine's earlier one, or its serial
 number in lower case. In --hostname, {serial} stands for that serial number, and {01}
@@ -57,9 +58,9 @@ const approveExample = `  # Review one machine, confirm, and wait until it is in
   # Approve a rack in one review
   muster machine approve --selector rack=r1 --hostname 'r1-n{01}' --label role=compute --wait
 
-  # The same in a script
+  # The same in a script, if two of the machines have data
   muster machine approve --selector rack=r1 --dry-run
-  muster machine approve --selector rack=r1 --yes --confirm 9f86d081884c7d65
+  muster machine approve --selector rack=r1 --yes --confirm 9f86d081884c7d65 --serial 8CX2P53,8DZ6J93
 
   # Install a distribution's cloud image
   muster machine approve 8CX2P53 --image ubuntu-24.04 --ssh-key ada.pub --user-data web.yaml
@@ -225,8 +226,12 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		return err
 	}
 	target := cmdutil.MachineIdentity(p.ServerUUID, p.Serial, r.Hostname)
-	target.SerialOnly = true
-	a, hasData := api.SetupApproval{SetupRequest: request, Plan: p.Digest}, len(disklayout.DisksWithData(p)) > 0
+	target.SerialOnly, target.Title = true, "this machine" // which the plan has just described
+	a := api.SetupApproval{SetupRequest: request, Plan: p.Digest}
+	var withData []string
+	if len(disklayout.DisksWithData(p)) > 0 {
+		withData = []string{cmp.Or(p.Serial, p.ServerUUID)}
+	}
 	if o.Flags.DryRun {
 		a.Confirm = cmp.Or(strings.TrimSpace(o.Flags.Serial), target.DryRunAnswer())
 		if err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error {
@@ -236,7 +241,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		}
 		return o.PrintResult(p, func(w io.Writer) {
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
-			printConfirmHint(w, p.Digest, hasData)
+			printConfirmHint(w, p.Digest, len(withData))
 		})
 	}
 	if r.DisconnectReason != "" {
@@ -246,8 +251,8 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		fmt.Fprintln(o.Stderr)
 	}
 	switch byDigest := o.confirm != "" && o.Flags.Serial == ""; {
-	case byDigest && hasData:
-		err = requireSerials([]string{cmp.Or(p.Serial, p.ServerUUID)})
+	case byDigest && len(withData) > 0:
+		err = requireSerials(withData)
 	case byDigest:
 		a.Review = p.Digest
 	default:

@@ -161,7 +161,8 @@ func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval
 	}
 	err := o.PrintResult(review, func(w io.Writer) {
 		fmt.Fprintln(w, "\ndry run: nothing was changed")
-		printConfirmHint(w, review.Digest, slices.ContainsFunc(review.Entries(), approval.Entry.NeedsSerial))
+		withData := slices.DeleteFunc(review.Entries(), func(e approval.Entry) bool { return !e.NeedsSerial() })
+		printConfirmHint(w, review.Digest, len(withData))
 	})
 	if n := len(review.Refused); err == nil && n > 0 {
 		return fmt.Errorf("%d of %d machines cannot be approved", n, n+len(review.Entries()))
@@ -169,11 +170,13 @@ func (o *approver) dryRunBatch(ctx context.Context, f api.Fleet, review approval
 	return err
 }
 
-// printConfirmHint leaves the serial numbers for the operator to fill in.
-func printConfirmHint(w io.Writer, digest string, hasData bool) {
+// printConfirmHint leaves the serial numbers of the machines with data for the operator to fill in.
+func printConfirmHint(w io.Writer, digest string, withData int) {
 	flags := "--yes --confirm " + display.ShortDigest(digest)
-	if hasData {
+	if withData == 1 {
 		flags += " --serial SERIAL"
+	} else if withData > 1 {
+		flags += " --serial SERIAL,SERIAL,..."
 	}
 	fmt.Fprintf(w, "to approve exactly this in a script, replace --dry-run with %s\n", flags)
 }
@@ -184,7 +187,7 @@ func requireSerials(missing []string) error {
 		return nil
 	}
 	return cmdutil.Usagef("nothing was changed: machines with data also need their serial numbers in --serial: %s",
-		display.Clean(strings.Join(missing, ", ")))
+		display.Clean(strings.Join(missing, ",")))
 }
 
 // confirmBatch returns the confirmed machines by UUID, each with the serial number that was
@@ -206,7 +209,10 @@ func (o *approver) confirmBatch(ctx context.Context, review approval.Review) (ma
 		if given = strings.Trim(given, ","); given != "" {
 			return nil, fmt.Errorf("nothing was changed: %q is not the serial number of a machine in the review", given)
 		}
-		return confirmed, requireSerials(missing)
+		if err := requireSerials(missing); err != nil {
+			return nil, cmdutil.WithHint(err, "separate several serial numbers with commas")
+		}
+		return confirmed, nil
 	}
 	fmt.Fprintln(o.Stderr)
 	if machines, warning := review.Empty(); machines > 0 {
@@ -257,6 +263,9 @@ func startSetups(ctx context.Context, f api.Fleet, review approval.Review, confi
 		}
 		results = append(results, r)
 	}
+	slices.SortStableFunc(results, func(a, b batchResult) int { // n2 before n10
+		return cmp.Or(cmp.Compare(len(a.Hostname), len(b.Hostname)), cmp.Compare(a.Hostname, b.Hostname))
+	})
 	for _, r := range review.Refused {
 		results = append(results, batchResult{ServerUUID: r.ServerUUID, Serial: r.Serial, Outcome: outcomeRefused, Reason: r.Reason})
 	}

@@ -84,7 +84,7 @@ func TestBatchErasesOnlyWhatWasConfirmed(t *testing.T) {
 
 	f.Expect(cmdutil.ExitUsage, "", rack+" --yes", "requires --confirm")
 	f.Expect(cmdutil.ExitUsage, "", "machine approve SIM00001 SIM00005 --yes --serial SIM00001,SIM00005", "requires --confirm")
-	f.Expect(cmdutil.ExitUsage, "", rack+confirm, "serial numbers in --serial: SIM00003")
+	f.Expect(cmdutil.ExitUsage, "", rack+confirm, "serial numbers in --serial: SIM00003", "with commas")
 	f.Expect(cmdutil.ExitFailed, "", rack+confirm+" --serial SIM00003,SIM00004", `"SIM00004" is not`)
 	f.Expect(cmdutil.ExitConflict, "", rack+" --serial SIM00003 --yes "+fewer, "not those of the review")
 	f.Expect(cmdutil.ExitConflict, "", rack+confirm+" --serial SIM00003 --label a=b", "not those of the review")

@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/status"
 )
 
 const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster machine erase" does`
@@ -41,7 +42,7 @@ the disks that are listed, and expires if the machine does not boot within a wee
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			ctx := c.Context()
 			change := cmdutil.Change{Action: "erase the machine of node " + n.Title(), CheckFirst: true}
-			r, err := planMachineErasure(ctx, f, n, reason, &change)
+			r, err := planMachineErasure(ctx, a, f, n, reason, &change)
 			if err != nil {
 				return err
 			}
@@ -63,16 +64,25 @@ the disks that are listed, and expires if the machine does not boot within a wee
 
 // planMachineErasure makes change list the disks of n's machine and ask for its serial number.
 // Send the request that it returns only after change is confirmed.
-func planMachineErasure(ctx context.Context, f api.Fleet, n api.Node, reason string, change *cmdutil.Change) (*api.EraseMachineRequest, error) {
+func planMachineErasure(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, reason string,
+	change *cmdutil.Change) (*api.EraseMachineRequest, error) {
 	p, err := f.PlanMachineErasure(ctx, n.ID)
 	if err != nil {
 		return nil, err
 	}
-	var erased []string
-	for _, d := range p.Disks {
-		erased = append(erased, diskcmd.DescribeErasedDisk(d))
+	change.Details = func(w io.Writer) {
+		fmt.Fprintf(w, "%s will erase these disks, and then power off:\n", display.Clean(n.Title()))
+		diskcmd.PrintErasedDisks(a, w, p.Disks)
 	}
-	warning := "all data on " + api.JoinList(erased) + " will be destroyed"
+	disks := api.Count(len(p.Disks), "disk") + " of " + n.Title()
+	if a.Structured() { // its dry run has no table
+		var erased []string
+		for _, d := range p.Disks {
+			erased = append(erased, diskcmd.DescribeErasedDisk(d))
+		}
+		disks = api.JoinList(erased)
+	}
+	warning := "all data on " + disks + " will be destroyed"
 	for _, s := range p.Skipped {
 		warning += "; " + s.Disk.Describe() + " is NOT erased: " + s.Reason
 	}
@@ -116,7 +126,8 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 		if disk := d.Erasure.UnapprovedDisk(); disk != nil {
 			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it", diskcmd.ErasedDiskName(*disk), api.SkippedUnapproved), list)
 		}
-		fmt.Fprintf(a.Stderr, "list the certificates: %s\n", list)
+		ref := status.CommandArgument(d.Serial, d.ServerUUID) // another node may have its hostname by now
+		fmt.Fprintf(a.Stderr, "save the certificates: muster disk erasure certificate %s > %s.json\n", ref, ref)
 		return "", nil
 	}
 }

@@ -34,6 +34,8 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 		}
 	}
 	f.Succeed("disk erasure certificate SIM00001-1", "signature")
+	f.Succeed("disk erasure certificate SIM00002", "SIM00002-5")
+	f.Expect(cmdutil.ExitNotFound, "", "disk erasure certificate web4", "no disk of web4 has been erased")
 	f.Eventually("machine power status web2", `web2 +off`)
 	f.Expect(cmdutil.ExitConflict, "", "machine power on web2", "expunged")
 	f.Expect(cmdutil.ExitConflict, "", "machine erase web2 --dry-run", "already erased")

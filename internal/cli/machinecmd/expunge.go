@@ -47,7 +47,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 			change := cmdutil.Change{Action: "expunge node " + n.Title(), Warning: "the node will be permanently removed and all of its placements lost",
 				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname), WhatIf: &api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{n.ID}, ConfirmOff: x.ConfirmOff}}
 			if erase {
-				if x.Erase, err = planMachineErasure(c.Context(), f, n, x.Reason, &change); err != nil {
+				if x.Erase, err = planMachineErasure(c.Context(), a, f, n, x.Reason, &change); err != nil {
 					return err
 				}
 			} else if d.Erasure.IsOpen() && !d.Erasure.IsDue() {

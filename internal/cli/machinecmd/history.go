@@ -56,7 +56,7 @@ removed. Once entries are archived, only the changes of state remain.`,
 			return cmdutil.List[api.HistoryEntry]{
 				Columns: []string{"TIME (UTC)", "EVENT"},
 				Row: func(e api.HistoryEntry) []any {
-					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(e, a.Now())}
+					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(e)}
 				},
 			}.Print(a, history)
 		}),
@@ -67,13 +67,13 @@ removed. Once entries are archived, only the changes of state remain.`,
 }
 
 // formatHistoryEntry wraps a long sentence, so that the table fits 120 columns.
-func formatHistoryEntry(e api.HistoryEntry, now time.Time) cmdutil.Styled {
+func formatHistoryEntry(e api.HistoryEntry) cmdutil.Styled {
 	const width = cmdutil.TableWidth - len(time.DateTime) - 2
 	parts := []string{e.Text}
 	if e.Rollout != "" {
 		parts = append(parts, "(rollout "+api.ShortID(e.Rollout)+")")
 	}
-	if note := audit.StateNote(e, now); note != "" {
+	if note := audit.StateNote(e); note != "" {
 		parts = append(parts, "("+note+")")
 	}
 	return cmdutil.Styled(text.WrapSoft(display.Clean(strings.Join(parts, " ")), width))

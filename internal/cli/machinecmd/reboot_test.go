@@ -207,7 +207,7 @@ func TestEmergencyOverrides(t *testing.T) {
 	}
 	f.Expect(0, "y\n", "machine drain web1 --force --reason fire"+wait, oneDown)
 	f.Succeed("module placements", `web1 .*stopped`)
-	f.Succeed("machine show web1", "ignores the disruption budget until its policy changes: fire", `app +per_node +reserved +stopped`)
+	f.Succeed("machine show web1", "ignores the disruption budget until its policy changes: fire", `app-\w+ +app +per_node +reserved +stopped`)
 	f.Succeed("machine uncordon web1" + wait)
 	if out := f.Succeed("machine show web1 -o json"); strings.Contains(out, "force_reason") {
 		t.Errorf("the override outlived the drain:\n%s", out)

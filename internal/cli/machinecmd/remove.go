@@ -67,7 +67,7 @@ func (o *remover) checkArgs(c *cobra.Command, args []string) error {
 func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err error) {
 	ctx, r, change := c.Context(), o.request, o.describe(c.Context(), f, was)
 	if o.erase {
-		if r.Erase, err = planMachineErasure(ctx, f, was, cmp.Or(r.Reason, "removal of its node"), &change); err != nil {
+		if r.Erase, err = planMachineErasure(ctx, o.App, f, was, cmp.Or(r.Reason, "removal of its node"), &change); err != nil {
 			return err
 		}
 	}

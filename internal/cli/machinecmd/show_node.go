@@ -71,7 +71,7 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 		if slices.Contains(d.Stopped, p.ID) {
 			health = []any{api.HealthStopped, ""}
 		}
-		rows[i] = append([]any{api.ShortID(p.ID), p.Module, cmdutil.Plain(string(p.Kind)), state}, health...)
+		rows[i] = append([]any{cmp.Or(d.PlacementNames[p.ID], api.ShortID(p.ID)), p.Module, cmdutil.Plain(string(p.Kind)), state}, health...)
 	}
 	a.PrintSection(w, []string{"PLACEMENT", "MODULE", "KIND", "STATE", "HEALTH", "SINCE"}, rows)
 	modulecmd.PrintHandOvers(a, w, d.HandOvers...)
@@ -100,11 +100,11 @@ func healthCells(a *cmdutil.App, all []api.PlacementHealth, id string) []any {
 		switch {
 		case h.ID != id:
 		case !h.Healthy:
-			return []any{a.Colorize(cmdutil.Red, "down: "+cmp.Or(h.Reason, "not responding")), h.Since}
+			return []any{a.Colorize(cmdutil.Red, "unhealthy: "+cmp.Or(h.Reason, "not responding")), h.Since}
 		case !h.CaughtUp:
-			return []any{a.Colorize(cmdutil.Yellow, "up, not caught up"), h.Since}
+			return []any{a.Colorize(cmdutil.Yellow, "not caught up"), h.Since}
 		default:
-			return []any{a.Colorize(cmdutil.Green, "up"), h.Since}
+			return []any{a.Colorize(cmdutil.Green, "healthy"), h.Since}
 		}
 	}
 	return []any{"-", "-"}

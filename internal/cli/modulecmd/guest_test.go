@@ -27,14 +27,13 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 	// Simulated nodes have no sshd, and simulated guests no operating system.
 	f.WriteFile("ssh", "#!/bin/sh\necho \"$*\"\n")
 	logins := f.Shell("chmod +x ssh\n" + strings.Join(page.Blocks("sh")[1:], ""))
-	if want := `-l root 127.77.0.1 virsh domiflist mail-1
-debian@192.0.2.57
+	if want := `debian@192.0.2.57
 -l root 127.77.0.1 -t virsh console mail-1
 `; testbed.CompareOutput(want, logins) != nil {
 		t.Errorf("ssh was run with:\n%swant:\n%s", logins, want)
 	}
 	for _, step := range clitest.ConsoleSteps(page) {
-		step.Varying = []string{`is copying \(.*`}
+		step.Varying = []string{`is copying \(.*`, `52(:[0-9a-f]{2}){5}`}
 		if step.Command == "status" || strings.HasPrefix(step.Command, "module ") && step.Output != "" {
 			f.Await(step)
 		} else {

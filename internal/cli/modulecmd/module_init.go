@@ -1,42 +1,22 @@
 package modulecmd
 
 import (
-	"bytes"
 	"context"
-	_ "embed"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"text/template"
 
 	"github.com/docker/go-units"
 	"github.com/spf13/cobra"
 
-	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/draft"
 	"muster.internal/internal/image"
 )
 
-//go:embed module_init.tmpl
-var draftTemplate string
-
-// A draft holds the values for draftTemplate.
-type draft struct {
-	Name string
-
-	Container, Data string
-	Port            int
-
-	VM, SHA256, Bridge string
-	CPUs               int
-	Memory, Disk       mebibytes
-	SSHKeys            []string
-}
-
 func moduleInit(a *cmdutil.App) *cobra.Command {
-	d := draft{Memory: 2 << 10, Disk: 20 << 10}
+	d := draft.New()
 	var keyFile, checksum string
 	c := &cobra.Command{
 		Use:   "init NEW-NAME",
@@ -64,14 +44,14 @@ package installs. A copy is in docs/reference/schemas.`,
 				}
 			}
 			if d.VM != "" {
-				if err := d.pinImage(c.Context(), a, checksum); err != nil {
+				if err := pinImage(c.Context(), a, &d, checksum); err != nil {
 					return err
 				}
 				if keyFile == "" {
 					a.Warn(a.Stderr, "nobody can log in to the guest; give it a key with --ssh-key")
 				}
 			}
-			text, m, err := d.render()
+			text, m, err := d.Render()
 			if err != nil {
 				return err
 			}
@@ -84,10 +64,10 @@ package installs. A copy is in docs/reference/schemas.`,
 	f.StringVar(&d.Data, "data", "", "directory in the container whose contents are kept")
 	f.StringVar(&d.VM, "vm", "", "run a virtual machine from the cloud image at this URL")
 	f.StringVar(&checksum, "checksum", "", "SHA-256 or SHA-512 hash of the cloud image, in hex")
-	cmdutil.NumberVar(f, &d.CPUs, "cpus", 2, 1, 255, "CPUs of the virtual machine")
-	f.Var(&d.Memory, "memory", "memory of the virtual machine")
-	f.Var(&d.Disk, "disk-size", "size of the virtual machine's disk")
-	f.StringVar(&d.Bridge, "bridge", "br0", "bridge on the node that the virtual machine connects to")
+	cmdutil.NumberVar(f, &d.CPUs, "cpus", d.CPUs, 1, 255, "CPUs of the virtual machine")
+	f.Var((*mebibytes)(&d.MemoryMiB), "memory", "memory of the virtual machine")
+	f.Var((*mebibytes)(&d.DiskMiB), "disk-size", "size of the virtual machine's disk")
+	f.StringVar(&d.Bridge, "bridge", d.Bridge, "bridge on the node that the virtual machine connects to")
 	f.StringVar(&keyFile, "ssh-key", "", "file with the public keys that may log in to the virtual machine")
 	cmdutil.FlagExcludes(c, "vm", "container")
 	for _, flag := range []string{"port", "data"} {
@@ -100,33 +80,20 @@ package installs. A copy is in docs/reference/schemas.`,
 }
 
 // pinImage sets d.SHA256.
-func (d *draft) pinImage(ctx context.Context, a *cmdutil.App, checksum string) (err error) {
+func pinImage(ctx context.Context, a *cmdutil.App, d *draft.Module, checksum string) (err error) {
 	d.SHA256 = strings.Repeat("0", 64)
-	if _, _, err := d.render(); err != nil { // before a long download
+	if _, _, err := d.Render(); err != nil { // before a long download
 		return err
 	}
 	bar := cmdutil.NewProgressBar(a)
 	d.SHA256, err = image.CloudSource{From: d.VM, Checksum: checksum, Progress: bar.Show}.SHA256(ctx)
-	if bar.Finish(); err == nil && checksum == "" {
-		fmt.Fprintf(a.Stderr, "pinned the image as it was downloaded, with SHA-256 %s\n", d.SHA256)
+	if bar.Finish(); checksum != "" {
+		return err
+	} else if err != nil {
+		return cmdutil.WithHint(err, "to skip the download, give the image's SHA-256 hash as --checksum")
 	}
-	return err
-}
-
-// render returns the text of the module, once it has checked that it is valid.
-func (d *draft) render() ([]byte, module.Module, error) {
-	var text bytes.Buffer
-	// The module has braces of its own.
-	if err := template.Must(template.New("").Delims("<<", ">>").Parse(draftTemplate)).Execute(&text, d); err != nil {
-		return nil, module.Module{}, err
-	}
-	m, err := module.ParseDraft("", text.Bytes())
-	if errs := api.DocumentErrors(err); len(errs) > 0 {
-		err = api.InvalidDocument("cannot make a valid module from these arguments", errs)
-	} else if m.Name != d.Name {
-		err = cmdutil.Usagef("%q is not a valid name for a module", d.Name)
-	}
-	return text.Bytes(), m, err
+	fmt.Fprintf(a.Stderr, "pinned the image as it was downloaded, with SHA-256 %s\n", d.SHA256)
+	return nil
 }
 
 // mebibytes is a flag for a size such as 2GiB.
@@ -143,6 +110,3 @@ func (m *mebibytes) Set(text string) error {
 
 func (m *mebibytes) String() string { return units.BytesSize(float64(*m) * units.MiB) }
 func (m *mebibytes) Type() string   { return "size" }
-
-// MiB returns the number, which a template would otherwise format with String.
-func (m mebibytes) MiB() int64 { return int64(m) }

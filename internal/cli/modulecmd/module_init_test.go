@@ -66,6 +66,7 @@ func TestModuleInit(t *testing.T) {
 
 	for command, want := range map[string]string{
 		vm + "/missing": "answered 404",
+		vm + "/absent":  "hash as --checksum",
 		vm + "/image --checksum " + strings.Repeat("0", 128): "its checksum is",
 		vm + "/image --memory 2048":                          "with a unit",
 		"module init a --vm http://192.0.2.1/image":          "use https, or give",

@@ -64,9 +64,11 @@ the placement: published, withdrawn (before a planned stop) or unpublished.`,
 			if err != nil {
 				return err
 			}
-			left, err := findLeftBehind(c.Context(), f, q.Module, q.Node)
-			if err != nil {
-				a.Warn(a.Stderr, "the health of the placements and the data left behind are unknown: %s", err.Error())
+			var left []api.PlacementData
+			if !a.IsLimited(c.Context()) { // "machine show" has it for each of their nodes
+				if left, err = findLeftBehind(c.Context(), f, q.Module, q.Node); err != nil {
+					a.Warn(a.Stderr, "the health of the placements and the data left behind are unknown: %s", err.Error())
+				}
 			}
 			entries := make([]placementEntry, len(ps))
 			for i, p := range ps {
@@ -110,7 +112,7 @@ func printPlacements(a *cmdutil.App, all []placementEntry) error {
 				fmt.Fprintln(w, display.Clean(p.Name+": "+p.HandOver))
 			}
 		},
-		Empty: "no placements found; use --state any to include ended ones",
+		Empty: "no placements found; new ones take a moment to be planned, and --state any includes ended ones",
 	}.Print(a, all)
 }
 
@@ -180,7 +182,8 @@ func formatRetryTime(at *time.Time) string {
 
 func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
 	a.PrintFields(w, "placement", d.ID, "name", d.Name, "module", fmt.Sprintf("%s version %d", d.Module, d.Version), "kind", d.Kind,
-		"state", a.Cell(display.State(d.State))+", "+a.Cell(d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+d.Hostname), "dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt)
+		"state", a.Cell(display.State(d.State))+", "+a.Cell(d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+d.Hostname),
+		"guest mac", d.GuestMAC, "dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt)
 	if d.NodeHeld != "" {
 		a.Warn(w, "the node is %s", explain.Held(d.NodeHeld))
 	}

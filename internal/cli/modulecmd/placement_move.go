@@ -23,7 +23,7 @@ func placementMoves(a *cmdutil.App) *cobra.Command {
 		Short:      "List placement moves between nodes, including live migrations",
 		Long: `List placement moves between nodes, oldest first. A move is in progress, done,
 failed (the replacement was lost) or canceled. Each attempt to migrate a virtual
-machine is a move, and also shows its state, reason, progress and error.
+machine is a move, and also shows its step, reason, progress and error.
 
 Moves are kept after their nodes are removed. Identify a deleted machine by its full
 UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls --former".`,
@@ -63,7 +63,7 @@ func printMoves(a *cmdutil.App, all []api.MoveRecord, title func(string) string)
 		Row: func(v api.MoveRecord) []any {
 			outcome, details := cmp.Or(string(v.Outcome), "in progress"), ""
 			if m := v.Migration; m != nil {
-				outcome, details = string(m.State), m.Details()
+				outcome, details = cmp.Or(string(v.Outcome), string(m.State)), m.Details()
 			}
 			return []any{cmp.Or(v.Name, v.Placement), title(v.From), title(v.To), v.StartedAt,
 				a.FormatElapsed(v.StartedAt, v.EndedAt), outcome, cmdutil.Plain(details)}

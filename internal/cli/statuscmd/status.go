@@ -4,6 +4,7 @@ package statuscmd
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -36,13 +37,22 @@ The exit code is 0 whenever the status could be read. A read-only key is enough.
   muster status -o json | jq -e '.attention == []'`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			return cmdutil.Show(a, printFleetStatus)(f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured()}))
+			s, err := f.FleetStatus(c.Context(), api.StatusFilter{All: a.Output == "wide" || a.Structured()})
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(s, func(w io.Writer) { printFleetStatus(c.Context(), a, w, s) })
 		}),
 	}
 }
 
-func printFleetStatus(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
-	a.PrintFields(w, "machines", formatStateCounts(s.Machines), "nodes", formatStateCounts(s.Nodes), "placements", formatStateCounts(s.Placements), "booters", formatStateCounts(s.Booters))
+func printFleetStatus(ctx context.Context, a *cmdutil.App, w io.Writer, s api.FleetStatus) {
+	booters := formatStateCounts(s.Booters)
+	if len(s.Booters) == 0 && a.IsLimited(ctx) { // they are hidden, not missing
+		booters = ""
+	}
+	a.PrintFields(w, "machines", formatStateCounts(s.Machines), "nodes", formatStateCounts(s.Nodes),
+		"placements", formatStateCounts(s.Placements), "booters", booters)
 	printInProgress(a, w, s)
 	if len(s.Attention) == 0 {
 		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Green, "Nothing needs attention."))

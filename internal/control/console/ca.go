@@ -10,7 +10,7 @@ import (
 
 func caPage(r *request) (*page, error) {
 	s, err := r.api.CAStatus(r.ctx)
-	p := accessSection(r,
+	p := accessSection(r, downloadCAButton(),
 		r.button("ca-rotate").primary().disabledIf(s.Rotating, "A rotation is in progress."),
 		r.button("ca-retire").disabledIf(!s.Rotating, "There is no old CA."))
 	if err != nil {
@@ -32,6 +32,21 @@ func caPage(r *request) (*page, error) {
 		dependents.add(d.Kind+d.ID, text(sentenceCase(d.Kind)), name)
 	}
 	return p.add(newCard("Still on the old CA: "+cmp.Or(s.DescribeDependents(), "none"), dependents)), nil
+}
+
+const caDownloadPath = "/access/ca/download"
+
+func downloadCAButton() button {
+	return downloadButton("Download the CA's certificate", caDownloadPath)
+}
+
+func serveCA(r *request) {
+	v, err := r.api.Version(r.ctx)
+	if err != nil {
+		r.writeError(err)
+		return
+	}
+	r.writeDownload("ca.pem", "application/x-pem-file", v.CA)
 }
 
 var caActions = []*action{{

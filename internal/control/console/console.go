@@ -78,6 +78,7 @@ func New(apiHandler http.Handler, o Options) *Console {
 	c.mux.Handle("GET /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("POST /actions/{action}", c.withSession(serveAction))
 	c.mux.Handle("GET /disks/erasures/{machine}/download", c.withSession(serveCertificates))
+	c.mux.Handle("GET "+caDownloadPath, c.withSession(serveCA))
 	c.mux.Handle("GET "+machineExportPath, c.withSession(serveMachineExport))
 	c.mux.Handle("POST "+imageUploadPath, c.withOperator(serveImageUpload))
 	c.mux.Handle("GET /logs/stream", c.withSession(serveLogStream))

@@ -29,7 +29,7 @@ func certificatesPage(r *request) (*page, error) {
 	}
 	first := signed.Erasures[0]
 	p.Subtitle = api.Count(len(signed.Erasures), "disk") + " erased and verified by reading back"
-	p.Buttons = []button{{Label: "Print", Print: true}, downloadButton("Download", certificatesHref(uuid)+"/download").primary()}
+	p.Buttons = []button{downloadCAButton(), {Label: "Print", Print: true}, downloadButton("Download", certificatesHref(uuid)+"/download").primary()}
 	if len(signed.Uncertified) > 0 {
 		n := notice{Tone: display.Danger, Title: "These disks have no certificate, and may still hold data"}
 		for _, d := range signed.Uncertified {
@@ -88,9 +88,13 @@ func serveCertificates(r *request) {
 	if e := signed.Erasures[0]; e.ID == r.PathValue("machine") { // the certificate of one erasure
 		name = "erasure-" + e.ID + ".json"
 	}
+	r.writeDownload(name, "application/json", signed.Document)
+}
+
+func (r *request) writeDownload(name, contentType, content string) {
 	h := r.w.Header()
-	h.Set("Content-Type", "application/json")
+	h.Set("Content-Type", contentType)
 	h.Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
 	limitWrite(r.w)
-	io.WriteString(r.w, signed.Document)
+	io.WriteString(r.w, content)
 }

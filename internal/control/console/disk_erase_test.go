@@ -82,6 +82,9 @@ func TestErasureDialogs(t *testing.T) {
 			t.Errorf("the certificate lacks %q:\n%s", want, text)
 		}
 	}
+	if ca := "/access/ca/download"; !strings.Contains(page.body, ca) || !strings.Contains(v.get(ca).body, "BEGIN CERTIFICATE") {
+		t.Error("the page does not offer the CA's certificate")
+	}
 	if r := v.get(certificates + "/download"); strings.Count(r.body, `"signature"`) != 2 || !strings.HasPrefix(r.Header.Get("Content-Disposition"), "attachment") {
 		t.Errorf("the download has the headers %v and the body\n%s", r.Header, r.body)
 	}

@@ -28,3 +28,32 @@ func TestModuleErrorsHaveLines(t *testing.T) {
 		}
 	}
 }
+
+func TestAddAVirtualMachineWithoutADefinition(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 241, dev.Config{})
+	admin := f.signIn(f.URL(), "alice", api.Admin)
+	const path = "/actions/module-add"
+	chosen := admin.post(path, admin.get(path).form("start_from", "vm", "preview", "true"))
+	if chosen.element("field-vm") == nil || textOf(chosen.element("dialog-error")) != "" {
+		t.Fatalf("the fields are missing, or already have an error:\n%s", textOf(chosen.root))
+	}
+	shown := admin.post(path, chosen.form("preview", "true", "name", "mail", "vm", "https://images.example.net/a.qcow2",
+		"sha256", strings.Repeat("a", 64), "memory", "4096"))
+	if got := equivalentCommand(shown); !strings.Contains(got, "--memory=4096MiB") || !strings.Contains(got, "| muster module add -") {
+		t.Errorf("the command is %s", got)
+	}
+	for _, wrong := range [][]string{{"sha256", "abc"}, {"ssh_keys", "-----BEGIN OPENSSH PRIVATE KEY-----"}} {
+		if admin.post(path, shown.form(wrong...)).succeeded() {
+			t.Errorf("%v was accepted", wrong)
+		}
+	}
+	if r := admin.post(path, fillIn(shown)); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	versions, err := f.admin.ModuleVersions(t.Context(), api.ModuleVersionFilter{Module: "mail"})
+	check(t, err)
+	if g := versions.Items[0].Document.Guest(); g.MemoryMiB != 4096 || g.CPUs != 2 {
+		t.Errorf("the guest is %+v", g)
+	}
+}

@@ -54,6 +54,7 @@ func TestFirstMachine(t *testing.T) {
 	if got := textOf(preview(add, "definition", definition+"colour: red").element("help-definition")); !strings.Contains(got, "colour") {
 		t.Errorf("an unknown field yields %q", got)
 	}
+	wantText(preview("/actions/operator-create", "selector", "team=stroage"), "node matches team=stroage")
 	label := "/actions/node-label?id=" + m.ID
 	for _, c := range []struct {
 		labels, typing string

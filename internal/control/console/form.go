@@ -185,7 +185,8 @@ func (d *dialog) namedConfirmation(name, what, want string) string {
 }
 
 // optionalConfirmation adds a field into which the operator types f.Placeholder or nothing. Unlike
-// a confirmation, it stays among the other fields, because a dialog may have many.
+// a confirmation, it stays among the other fields, because a dialog may have many, and typing into
+// it updates the dialog, because it changes what is submitted.
 func (d *dialog) optionalConfirmation(f field) string {
 	typed := strings.TrimSpace(d.addField("inline-confirmation", f).Value)
 	if typed != "" && typed != f.Placeholder {

@@ -56,17 +56,21 @@ func offerMachineErasure(d *dialog, m api.MachineDetail, reason string) (*api.Er
 	return erase, err
 }
 
-// showMachineErasure lists the disks. The list names the plan, so the submission fails if the
-// disks have changed since they were shown. The dialog must ask for the machine's serial number.
+// showMachineErasure lists the disks, last, so that many cannot hide the impact. Its notice names the
+// plan, so the submission fails if the disks have changed since they were shown. The dialog must ask
+// for the machine's serial number.
 func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
 	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
 	if err != nil {
 		return nil, err
 	}
-	erased := notice{Tone: display.Danger, Title: "All data on these disks will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + "."}
+	summary := notice{Tone: display.Danger, Title: "All data on " + api.Count(len(p.Disks), "disk") + " will be destroyed",
+		Text: "The list is below. Plan " + display.ShortDigest(p.Digest) + "."}
+	erased := notice{Tone: display.Danger, Title: "These disks will be erased"}
 	skipped := notice{Tone: display.Warning, Title: "These disks will not be erased"}
 	erased.Items, skipped.Items = describeMachineErasure(p)
-	if d.Consequences = append(d.Consequences, erased); len(skipped.Items) > 0 {
+	d.Appendix = erased
+	if d.Consequences = append(d.Consequences, summary); len(skipped.Items) > 0 {
 		d.Consequences = append(d.Consequences, skipped)
 	}
 	d.submitErases(api.Count(len(p.Disks), "disk"))

@@ -13,10 +13,7 @@ import (
 )
 
 var moduleActions = []*action{{
-	ID: "module-add", Label: "Add module", Operation: api.OpAddModule, Reason: true, DryRun: true,
-	Build: func(r *request, d *dialog) error {
-		return buildModuleAdd(r, d, d.moduleField(""), "FILE")
-	},
+	ID: "module-add", Label: "Add module", Operation: api.OpAddModule, Reason: true, DryRun: true, Build: buildModuleStart,
 }, {
 	ID: "module-add-shipped", Label: "Add shipped module", Operation: api.OpAddModule, Reason: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {

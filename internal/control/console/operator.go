@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 func accessSection(r *request, buttons ...button) *page {
@@ -33,9 +35,15 @@ const (
 		"An admin can erase disks and run anything on any node."
 )
 
-func selectorField(value string) field {
-	return field{Name: "selector", Label: "Limit to nodes with these labels", Value: value, Placeholder: "team=storage",
-		Help: "For a viewer or maintainer. Leave it empty for the whole fleet."}
+// limitField adds the field for an operator's selector, and warns if it matches no node.
+func (d *dialog) limitField(initial string) string {
+	selector := d.text(field{Name: "selector", Label: "Limit to nodes with these labels", Value: initial, Placeholder: "team=storage",
+		Help: "For a viewer or maintainer. Leave it empty for the whole fleet."})
+	nodes := api.Each(d.request.ctx, d.request.api.Nodes, api.NodeFilter{Live: true})
+	if warning := explain.UnmatchedLimit(selector, nodes); warning != "" {
+		d.Preview = append(d.Preview, notice{Tone: display.Warning, Text: sentence(warning)})
+	}
+	return selector
 }
 
 var operatorActions = []*action{{
@@ -44,7 +52,7 @@ var operatorActions = []*action{{
 		n := api.CreateOperatorRequest{
 			Name:     d.text(field{Name: "name", Label: "Name", Required: true}),
 			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Options: choicesOf(api.Viewer, api.Maintainer, api.Admin), Help: roleHelp})),
-			Selector: d.text(selectorField("")),
+			Selector: d.limitField(""),
 			Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: passwordHelp}),
 		}
 		d.Command, d.Done = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role), option("selector", n.Selector)), "Created operator "+n.Name
@@ -65,7 +73,7 @@ var operatorActions = []*action{{
 		}
 		c := api.OperatorChange{
 			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: string(operators[i].Role), Options: choicesOf(api.Roles...), Help: roleHelp})),
-			Selector: new(d.text(selectorField(operators[i].Selector))),
+			Selector: new(d.limitField(operators[i].Selector)),
 			Password: d.password(field{Name: "password", Label: "New password", Help: "Leave it empty to keep the password. A new one ends the operator's sessions."}),
 		}
 		d.Done, d.Command = "Changed operator "+d.Subject, command("auth", "operator", "set", d.Subject, option("role", c.Role),

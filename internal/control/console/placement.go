@@ -203,7 +203,7 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 		}.withoutEmpty()),
 		newCard("Details", properties{
 			{"Module", moduleLink(d.Module)}, {"Version", versionLink(d.Module, d.Version)}, {"Node", nodeLink(d.NodeID, d.NodeName)},
-			{"Kind", text(stateLabel(d.Kind))}, {"Port", port},
+			{"Kind", text(stateLabel(d.Kind))}, {"Port", port}, {"Guest's MAC address", mono(d.GuestMAC)},
 			{"Durable disk", mono(cmp.Or(target.DiskIdentity, d.Disk)).linkedTo(disks)},
 			{"Transient disk", mono(cmp.Or(target.TransientIdentity, d.Transient)).linkedTo(disks)},
 			{"Replaces", replaces}, {"Created", at(d.CreatedAt)}, {"ID", mono(d.ID)},
@@ -259,7 +259,7 @@ func movesPage(r *request) (*page, error) {
 		end := cmp.Or(m.EndedAt, &r.now)
 		outcome := badge(cmp.Or(m.Outcome, "moving"))
 		if m.Migration != nil {
-			outcome = badge(m.Migration.State).withDetail(m.Migration.Details())
+			outcome = badge(cmp.Or(string(m.Outcome), string(m.Migration.State))).withDetail(m.Migration.Details())
 		}
 		t.add(m.ID, placementLink(m.Placement, m.Name), outcome, moduleLink(m.Module),
 			nodeLink(m.From, m.FromName), nodeLink(m.To, m.ToName), at(m.StartedAt), text(display.Duration(max(0, end.Sub(m.StartedAt)))))

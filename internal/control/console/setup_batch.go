@@ -35,6 +35,9 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 		return nil
 	}
 	approvals, leftOut := confirmReview(d, review)
+	if machines, disks := countConfirmed(review, approvals); machines > 0 {
+		d.Submit = "Erase " + api.Count(disks, "disk") + " and install " + api.Count(machines, "machine")
+	}
 	s.items = slices.DeleteFunc(s.items, func(m api.MachineDetail) bool { return approvals[m.ServerUUID].Plan == "" })
 	s.setRun("Approved the setup of", func(ctx context.Context, m api.MachineDetail) error {
 		return errorOf(r.api.ApproveSetup(ctx, m.ServerUUID, approvals[m.ServerUUID]))
@@ -85,6 +88,16 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 		leftOut = append(leftOut, r.Name()+": "+r.Reason)
 	}
 	return approvals, leftOut
+}
+
+// countConfirmed counts the empty machines and those whose serial number was typed, and their planned disks.
+func countConfirmed(review approval.Review, approvals map[string]api.SetupApproval) (machines, disks int) {
+	for _, e := range review.Entries() {
+		if !e.NeedsSerial() || approvals[e.Plan.ServerUUID].Confirm == e.Serial() {
+			machines, disks = machines+1, disks+len(e.Plan.Members())
+		}
+	}
+	return machines, disks
 }
 
 func reviewNotices(review approval.Review) (all []component) {

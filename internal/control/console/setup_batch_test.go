@@ -45,6 +45,12 @@ func TestApproveAllPagesOfAFilter(t *testing.T) {
 		}
 	}
 	withData := "confirm-" + sim.Hardware(3).UUID
+	for serial, want := range map[string]string{"": "install 2 machines", "SIM0": "install 2 machines", "SIM00003": "install 3 machines"} {
+		r := v.post(action, shown.form("preview", "true", withData, serial))
+		if got := textOf(r.element("dialog-submit")); !strings.Contains(got, want) {
+			t.Errorf("with the serial number %q, the button says %q", serial, got)
+		}
+	}
 	for _, wrong := range [][]string{{"confirm", "3"}, {"confirm", "2", withData, "SIM00001"}, {"confirm", "2", "layout", "single"}} {
 		if v.post(action, shown.form(wrong...)).succeeded() || len(f.changesBy("ada")) > 0 {
 			t.Fatalf("%v was accepted", wrong)

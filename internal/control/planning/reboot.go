@@ -236,6 +236,17 @@ func assignsImage(r api.Rollout, n api.RolloutNode) bool {
 	return n.Step == api.RebootDone || n.Step == api.RebootUnchanged
 }
 
+// whyImageIsRestored returns the reason why rollout r no longer assigns its image to node n.
+func whyImageIsRestored(r api.Rollout, n api.RolloutNode) string {
+	switch {
+	case r.State == api.RolloutRolledBack:
+		return "the upgrade was undone"
+	case n.Step == api.RebootFailed:
+		return "the upgrade failed"
+	}
+	return "the upgrade was canceled"
+}
+
 // applyRebootSteps changes boot images and reboot commands to match a change of a reboot
 // rollout. old has no nodes if r is new.
 func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
@@ -271,7 +282,7 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 		if assign && !assigned {
 			err = assignExistingImage(t, m, n.Image, api.ImageRef{})
 		} else if assigned && !assign {
-			restore := t.ActFor(api.Cause{Reason: "the upgrade failed or was undone", Rollout: r.ID})
+			restore := t.ActFor(api.Cause{Reason: whyImageIsRestored(r, n), Rollout: r.ID})
 			err = assignExistingImage(t, m, n.Previous, n.Image)
 			restore()
 		}

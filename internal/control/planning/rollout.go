@@ -179,6 +179,9 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 	}
 	if r.Kind == api.RolloutReboot {
 		d["nodes"], d["image"] = r.Total, r.Image.Name
+		if len(r.Nodes) == 1 { // each node has entries of its own, so a long list is left out
+			d["node"] = r.Nodes[0].Title
+		}
 	}
 	if reason != "" {
 		d["reason"] = reason

@@ -53,7 +53,8 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 	if err != nil {
 		return d, err
 	}
-	d.LeftBehind, d.Stopped = blueprint.LeftOn(target, nodeID), stoppedPlacements(blueprint.FindNode(target, nodeID))
+	planned := blueprint.FindNode(target, nodeID)
+	d.LeftBehind, d.Stopped, d.PlacementNames = blueprint.LeftOn(target, nodeID), stoppedPlacements(planned), placementNames(planned)
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
 		return d, err
 	}
@@ -70,6 +71,15 @@ func stoppedPlacements(n *api.BlueprintNode) (ids []string) {
 		}
 	}
 	return ids
+}
+
+// placementNames returns api.NodeDetail.PlacementNames for n, which may be nil.
+func placementNames(n *api.BlueprintNode) map[string]string {
+	names := map[string]string{}
+	for i := 0; n != nil && i < len(n.Placements); i++ {
+		names[n.Placements[i].ID] = n.Placements[i].Name
+	}
+	return names
 }
 
 // overlayMember returns the node's place in the overlay according to the target blueprint, or nil.

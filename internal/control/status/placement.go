@@ -69,6 +69,7 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		for k := range n.Placements {
 			if n.Placements[k].ID == id {
 				d.Target = new(n.Placements[k])
+				d.GuestMAC = blueprint.GuestMAC(target, d.Target)
 			}
 		}
 	}

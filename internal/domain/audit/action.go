@@ -123,10 +123,19 @@ func CheckKind(field, kind string, types []string) error {
 		return api.Invalid(field, "%.70q is not a subject type; use TYPE or TYPE.ACTION, where TYPE is one of %s", subjectType, api.JoinList(types))
 	}
 	if hasAction && EffectOf(action) == Undeclared {
-		similar := slices.DeleteFunc(Actions(), func(a string) bool { return !strings.HasPrefix(a, action[:min(len(action), 1)]) })
-		return api.Invalid(field, "%.70q is not an action; those that begin alike: %s", action, api.ListSome(similar))
+		return api.Invalid(field, "%.70q is not an action; similar ones: %s", action, api.ListSome(similarActions(action)))
 	}
 	return nil
+}
+
+// similarActions returns the actions with word in their name or phrase, as quiesce has "drain", or
+// else those with its first letter.
+func similarActions(word string) []string {
+	similar := slices.DeleteFunc(Actions(), func(a string) bool { return !strings.Contains(a+" "+phrases[a], word) })
+	if len(similar) > 0 {
+		return similar
+	}
+	return slices.DeleteFunc(Actions(), func(a string) bool { return a[0] != word[0] })
 }
 
 // CheckKindPrefix is like CheckKind, but also accepts the beginning of an action.

@@ -71,6 +71,10 @@ func Summary(e api.AuditEntry) string {
 		delete(d, "from")
 		delete(d, "to")
 	}
+	if image, ok := d["assigned_pi"].(map[string]any); ok { // the API's name for the image
+		d["image"] = image["name"]
+		delete(d, "assigned_pi")
+	}
 	for _, name := range slices.Sorted(maps.Keys(d)) {
 		v := d.text(name)
 		isDigest := len(v) >= 32 && !strings.ContainsAny(v, " =")

@@ -5,7 +5,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -227,13 +226,13 @@ func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.His
 }
 
 // StateNote says which state a row of a history began and how long that lasted, or returns "".
-func StateNote(e api.HistoryEntry, now time.Time) string {
+func StateNote(e api.HistoryEntry) string {
 	state := strings.ReplaceAll(e.State, "_", " ")
 	switch {
 	case e.State == "":
 		return ""
 	case e.Until == nil:
-		return state + " for " + display.ShortDuration(now.Sub(e.At)) + " so far"
+		return "state since then: " + state
 	}
-	return state + " for " + display.ShortDuration(e.Until.Sub(e.At))
+	return "state for the next " + display.ShortDuration(e.Until.Sub(e.At)) + ": " + state
 }

@@ -58,3 +58,18 @@ func TestUntilIncludesItsLastUnit(t *testing.T) {
 		}
 	}
 }
+
+func TestUnknownActionSuggestsItsRecordedName(t *testing.T) {
+	for kind, want := range map[string]string{"node.drain": "quiesce", "node.cordon": "no_provision", "node.lable": "label"} {
+		if err := CheckKind("kind", kind, []string{"node"}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %s", kind, err, want)
+		}
+	}
+}
+
+func TestSummaryNamesTheImage(t *testing.T) {
+	e := api.AuditEntry{Detail: []byte(`{"assigned_pi":{"name":"linux-1","digest":"sha256:00"}}`)}
+	if got := Summary(e); got != "image: linux-1" {
+		t.Errorf("got %q", got)
+	}
+}

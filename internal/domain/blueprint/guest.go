@@ -1,7 +1,10 @@
 package blueprint
 
 import (
+	"slices"
+
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 )
 
@@ -13,6 +16,21 @@ func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resour
 			v.ID, v.ExistingDisks, v.Migration = g.ID, g.Booted, Instruction(g, p.ID)
 		}
 	}
+}
+
+// GuestMAC returns the MAC address of the guest that placement p of b runs, or "" if there is none.
+func GuestMAC(b *api.Blueprint, p *api.BlueprintPlacement) string {
+	g := slices.IndexFunc(b.Guests, func(g api.Guest) bool { return g.ID == p.Guest })
+	m := slices.IndexFunc(b.Modules, func(m module.Module) bool { return m.Name == p.Module && m.Version == p.Version })
+	if g < 0 || m < 0 || b.Modules[m].Guest() == nil || b.Modules[m].Guest().Bridge == "" {
+		return ""
+	}
+	v, err := b.Modules[m].GuestOf(b.Guests[g].Number)
+	if err != nil {
+		return ""
+	}
+	v.ID = p.Guest // as in fillGuest
+	return v.MACAddress()
 }
 
 // Instruction returns what a placement of g must do about the guest's move, or nil.

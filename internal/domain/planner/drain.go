@@ -151,7 +151,7 @@ func (p *plan) removeNode(i int) {
 	for d := range n.now.Disks {
 		n.editDisk(d).Ready = true
 	}
-	p.reportDone(subject{node: n.now.ID}, "node %s is decommissioned: it has no placements, and was not powered off", n.title())
+	p.reportDone(subject{node: n.now.ID}, "node %s is decommissioned: it has no placements", n.title())
 }
 
 // isReplica reports whether pl is a replica, which must be replaced before it is

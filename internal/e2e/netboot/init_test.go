@@ -87,6 +87,7 @@ func (s *debianServer) checkInitRefusals() {
 	s.run("useradd ada", "")
 	s.write("/home/ada/.ssh/authorized_keys", unsupportedKey+"\n"+adaKey+"\n")
 	s.refuse("SUDO_USER=ada muster init br0 --yes", "", "cannot find mmdebstrap, kmod")
+	s.run("SUDO_USER=ada muster init br0 --dry-run", "", "10.77.0.100 to 10.77.0.199", "cannot find mmdebstrap, kmod")
 	s.run("apt-get install kmod mmdebstrap", "")
 	if plan := s.run("SUDO_USER=ada muster init br0 --dry-run", "", "10.77.0.100 to 10.77.0.199", " ada\n"); strings.Contains(plan, " old\n") {
 		s.t.Error("the plan has a key that the boot policy refuses")

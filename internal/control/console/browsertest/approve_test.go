@@ -42,6 +42,7 @@ func TestApproveRack(t *testing.T) {
 	a.run(evaluate(string(css("#dialog-consequences"))+".scrollIntoView()", nil))
 	a.savePicture("the groups of the review")
 	a.fill(field("confirm-"+sim.Hardware(3).UUID), "SIM00003")
+	a.waitForText("#dialog-submit", "install 5 machines")
 	a.fill(field("confirm"), "4")
 	a.submit("r1-n{01}")
 	a.waitForToast("Approved the setup of 5 machines")

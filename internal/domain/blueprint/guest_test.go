@@ -1,0 +1,27 @@
+package blueprint
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+)
+
+func TestGuestMACIsThatOfTheDeclaredMachine(t *testing.T) {
+	guest := api.Guest{ID: "01980000-0000-7000-8000-000000000001", Number: 2}
+	p := &api.BlueprintPlacement{Placement: api.Placement{Module: "mail"}, Version: 1, Guest: guest.ID}
+	declared := []resource.Resource{{VM: &resource.VM{Name: "mail-2"}}}
+	(&Renderer{guests: map[string]*api.Guest{guest.ID: &guest}}).fillGuest(p, declared)
+	for _, c := range []struct{ bridge, mac, want string }{
+		{"br0", "", declared[0].VM.MACAddress()},
+		{"br0", "52:54:00:00:00:0{{ placement.number }}", "52:54:00:00:00:02"},
+		{"", "", ""},
+	} {
+		vm := &resource.VM{Name: "{{ placement.name }}", Bridge: c.bridge, MAC: c.mac}
+		m := module.Module{Name: "mail", Version: 1, Moves: module.Live, Resources: []resource.Resource{{VM: vm}}}
+		if got := GuestMAC(&api.Blueprint{Guests: []api.Guest{guest}, Modules: []module.Module{m}}, p); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}

@@ -1,0 +1,48 @@
+// Package draft writes a first module from a few choices, for the CLI and the console.
+package draft
+
+import (
+	"bytes"
+	_ "embed"
+	"text/template"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+//go:embed module.tmpl
+var moduleTemplate string
+
+// A Module holds the choices. With VM it runs a virtual machine, and otherwise with Container a
+// container. With neither, it writes a file on every node.
+type Module struct {
+	Name string
+
+	Container, Data string // the image, and the directory whose contents are kept
+	Port            int
+
+	VM, SHA256, Bridge string // VM is the URL of a cloud image
+	CPUs               int
+	MemoryMiB, DiskMiB int64
+	SSHKeys            []string
+}
+
+// New returns the default choices.
+func New() Module { return Module{Bridge: "br0", CPUs: 2, MemoryMiB: 2 << 10, DiskMiB: 20 << 10} }
+
+// Render returns the module and its commented text. The error is a CodeInvalid problem if the choices
+// make no valid module.
+func (d Module) Render() ([]byte, module.Module, error) {
+	var text bytes.Buffer
+	// The module has braces of its own.
+	if err := template.Must(template.New("").Delims("<<", ">>").Parse(moduleTemplate)).Execute(&text, d); err != nil {
+		return nil, module.Module{}, err
+	}
+	m, err := module.ParseDraft("", text.Bytes())
+	if errs := api.DocumentErrors(err); len(errs) > 0 {
+		err = api.InvalidDocument("cannot make a valid module from these values", errs)
+	} else if m.Name != d.Name {
+		err = api.Problemf(api.CodeInvalid, "%.70q is not a valid name for a module", d.Name)
+	}
+	return text.Bytes(), m, err
+}
