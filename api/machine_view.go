@@ -30,8 +30,10 @@ type MachineView struct {
 	// ID is the first that the server has of MachineID, ServerUUID, ExpectedID and MAC.
 	ID string `json:"id"`
 	// Name is the hostname, or else the serial number or another identifier.
-	Name   string        `json:"name"`
-	Status MachineStatus `json:"status"`
+	Name string `json:"name"`
+	// SharedNames has those of Name, Serial and ServerUUID that can stand for another server. Use ID instead.
+	SharedNames []string      `json:"shared_names,omitempty"`
+	Status      MachineStatus `json:"status"`
 	// Attention is the most urgent of the server's AttentionCount items.
 	Attention      *AttentionItem `json:"attention,omitempty"`
 	AttentionCount int            `json:"attention_count,omitempty"`
@@ -146,8 +148,7 @@ var MachineSorts = []MachineSort{SortByName, SortByStatus, SortByRack, SortBySer
 
 // A MachineViewFilter selects and orders servers; zero fields match everything.
 type MachineViewFilter struct {
-	// Name is like the ref of StatusService.MachineView, but also returns the servers that share the serial
-	// number or UUID prefix of the one that it names, and those in conflict with its UUID or MAC address.
+	// Name is like the ref of StatusService.MachineView, but returns every server that it can stand for.
 	Name string `query:"name" maxLength:"512" doc:"Return only the servers that this ID, UUID, name, serial number, MAC address or IP address can stand for"`
 	// Current is for choosing what to change. In a large fleet, the request can then take seconds.
 	Current bool `query:"current" doc:"Wait until the result includes every audited change, also in a large fleet"`

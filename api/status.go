@@ -20,8 +20,9 @@ type StatusService interface {
 	MachineViews(ctx context.Context, f MachineViewFilter) (MachineViewPage, error)
 	// MachineView returns one server with all its records. ref is a MachineView.ID, a prefix of
 	// a machine ID or UUID, a UUID, a node ID, a name, a serial number, a MAC address or an IP
-	// address. Unless ref is the key of a record, a node wins over any other machine, and a
-	// machine in conflict over the rest. The error is CodeInvalid if ref still matches several servers.
+	// address. A full ID always names its server. The error is CodeInvalid if any other ref matches
+	// several machines. Among records that may be of one machine, such as a conflict with its serial
+	// number, the node is preferred, and then the conflict.
 	MachineView(ctx context.Context, ref string) (MachineDetail, error)
 }
 

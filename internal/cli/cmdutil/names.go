@@ -40,6 +40,6 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 // ListedNodeTitle returns the name of a node in a list item, or else its short ID.
 func ListedNodeTitle(id, name string) string { return display.Clean(cmp.Or(name, api.ShortID(id))) }
 
-// MachineRef returns a shell-safe reference to a machine for use in suggested commands:
-// its serial number, which is printed on the chassis, or else its UUID.
+// MachineRef returns how a message names a machine: by its serial number, which is printed on the
+// chassis, or else by its UUID. For a suggested command, use find.Argument.
 func MachineRef(r api.Registration) string { return status.CommandArgument(r.Serial, r.ServerUUID) }

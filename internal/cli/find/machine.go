@@ -13,13 +13,13 @@ import (
 )
 
 // A Record is the record of a machine that a command acts on. The control plane says which machines a
-// name can stand for, and the record chooses among them.
+// name can stand for. The record chooses among them only if they may be the same; see status.IsAmbiguous.
 type Record struct {
 	id func(api.MachineView) string // "" if the machine has no such record
 	// lack completes the error for such a machine, which has the code CodeNotFound unless code is set.
 	lack string
 	code api.Code
-	// usual, if set, decides between machines that share a name. Selectors match no others.
+	// usual, if set, decides between a machine and a conflict with it. Selectors match no others.
 	usual func(api.MachineView) bool
 	// deleted lets a full UUID stand for a machine that muster no longer lists.
 	deleted bool
@@ -102,6 +102,9 @@ func (r Record) machine(ctx context.Context, f api.Fleet, ref string) (v api.Mac
 	if err != nil {
 		return v, err
 	}
+	if status.IsAmbiguous(ref, found) { // even if only one of them has the record
+		return v, ambiguous(ref, found)
+	}
 	if !slices.ContainsFunc(found, func(v api.MachineView) bool { return r.isOf(v) || v.ServerUUID != "" }) {
 		if v, err := formerNode(ctx, f, ref); len(found) == 0 || err == nil && r.isOf(v) {
 			return v, err
@@ -151,7 +154,7 @@ func notFound(ref string) error {
 }
 
 func ambiguous(ref string, found []api.MachineView) error {
-	ids := firstFew(found, func(v api.MachineView) string { return cmp.Or(v.ServerUUID, v.ID) + " (" + Title(v) + ")" })
+	ids := firstFew(found, func(v api.MachineView) string { return status.FullID(&v) + " (" + Title(v) + ")" })
 	return cmdutil.WithHint(cmdutil.Usagef("%q matches %d machines: %s", ref, len(found), ids), "name it by one of these IDs")
 }
 
@@ -185,8 +188,7 @@ func (r *Record) Finder() cmdutil.Finder {
 	}
 }
 
-// Machine returns the machine that ref names, for a command that only displays it. Among namesakes, that is
-// the node, or else the machine in conflict.
+// Machine returns the machine that ref names, for a command that only displays it.
 func Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, error) {
 	d, err := f.MachineView(ctx, ref)
 	switch {
@@ -196,6 +198,16 @@ func Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, e
 		err = cmdutil.WithHint(cmdutil.Usagef("%v", err), "muster machine ls -o wide")
 	}
 	return d, err
+}
+
+// Argument returns how a suggested command names a machine: by its serial number, which is printed on the
+// chassis, or by its UUID if that could stand for another.
+func Argument(ctx context.Context, f api.Fleet, r api.Registration) string {
+	d, err := f.MachineView(ctx, r.ServerUUID)
+	if err != nil {
+		return r.ServerUUID
+	}
+	return status.Argument(&d.MachineView, d.Serial)
 }
 
 // Node returns the node of the machine that ref names. See Nodes.

@@ -83,15 +83,33 @@ func TestEveryNameFindsEveryRecord(t *testing.T) {
 }
 
 func TestUnapprovedMachineDoesNotShadowNode(t *testing.T) {
-	for _, ref := range []string{"web1", "SN1", webUUID, webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, webID, webNode, api.ShortID(webNode)} {
-		f, want := newFleet().register(ref, ""), webUUID
-		if ref == "SN1" { // real machines share serial numbers, and a command for one must not reach the node
-			want = "matches 2 machines"
-		}
+	for _, ref := range []string{webUUID, webID, webNode} {
+		f := newFleet().register(ref, "")
 		f.expect(t, Nodes, ref, webNode)
-		f.expect(t, Registrations, ref, want)
+		f.expect(t, Registrations, ref, webUUID)
 	}
-	newFleet().register("SN1", api.NodeDecommissioned).expect(t, Nodes, "SN1", webNode)
+	// A command that was meant for the other machine must not reach the node, although only that has the record.
+	for _, ref := range []string{"web1", "SN1", webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, api.ShortID(webNode)} {
+		f := newFleet().register(ref, "")
+		f.expect(t, Nodes, ref, "matches 2 machines")
+		f.expect(t, Registrations, ref, "matches 2 machines")
+	}
+	newFleet().register("SN1", api.NodeDecommissioned).expect(t, Nodes, "SN1", "matches 2 machines")
+}
+
+func TestHostnamePassesToAnotherNode(t *testing.T) {
+	f := newFleet().register("web1", api.NodeDecommissioned)
+	f.records.Registrations[1].Serial = "SN2"
+	f.expect(t, Nodes, "web1", webNode)
+	f.expect(t, Registrations, "web1", webUUID)
+	f.expect(t, Nodes, "SN2", otherNode)
+}
+
+func TestHostnameThatIsAnImportedSerialIsAmbiguous(t *testing.T) {
+	f := newFleet()
+	f.records.Expected = []api.ExpectedMachine{{ID: "row", ExpectedRow: api.ExpectedRow{Serial: "WEB1"}}}
+	f.expect(t, Nodes, "WEB1", "matches 2 machines")
+	f.expect(t, Imports, "WEB1", "matches 2 machines")
 }
 
 func TestNameThatIsAnotherNodesIDIsAmbiguous(t *testing.T) {

@@ -164,7 +164,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		if r.State != api.Pending {
 			return cmdutil.WithHint(
 				api.Problemf(api.CodeConflict, "machine %s has no approval code: its state is %s", cmdutil.MachineRef(r), r.State),
-				"muster machine explain "+cmdutil.MachineRef(r))
+				"muster machine explain "+find.Argument(ctx, f, r))
 		}
 		whom = "machine " + cmdutil.MachineRef(r)
 		approve = func(ctx context.Context, code string) (api.Registration, error) {
@@ -263,7 +263,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	if !o.Flags.Wait {
 		return o.PrintResult(g, func(w io.Writer) {
 			printSetupGrant(o.App, w, g)
-			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", cmdutil.MachineRef(g.Registration))
+			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", find.Argument(ctx, f, g.Registration))
 		})
 	}
 	printSetupGrant(o.App, o.Stderr, g)

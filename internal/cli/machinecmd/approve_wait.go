@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
@@ -109,7 +110,7 @@ func (v *arrival) pollSetup(ctx context.Context, f api.Fleet) error {
 	case r.State != api.SettingUp || r.SetupAttempt != v.attempt:
 		reason := cmp.Or(r.LastSetupError, "its state is now "+string(r.State))
 		v.err = cmdutil.WithHint(fmt.Errorf("setup of %s failed: %s", v.name(), display.Clean(reason)),
-			"muster machine logs --setup "+cmdutil.MachineRef(r))
+			"muster machine logs --setup "+find.Argument(ctx, f, r))
 	}
 	return nil
 }

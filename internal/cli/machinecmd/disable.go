@@ -36,7 +36,7 @@ code or setup.`,
 				printRegistrationResult(w, r, "disabled")
 				if r.Tombstone == nil {
 					fmt.Fprintf(a.Stderr, "to re-enable it: muster auth token issue, then muster-host enroll --again on the machine; "+
-						"other options: muster machine explain %s\n", cmdutil.MachineRef(r))
+						"other options: muster machine explain %s\n", find.Argument(c.Context(), f, r))
 				}
 			})
 		}),

@@ -48,7 +48,7 @@ func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regi
 			return r.SetupAttempt, nil // The log of the completed setup is still available.
 		}
 	case api.AwaitingSetup:
-		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", cmdutil.MachineRef(r))
+		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", find.Argument(ctx, f, r))
 		before, away := r.SetupAttempt, ""
 		for r.State == api.AwaitingSetup && r.SetupAttempt == before {
 			away = printConnectivityChange(a, r.DisconnectReason, away)

@@ -110,7 +110,7 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 				v.AgentVersion, v.UUID, v.NodeID, strings.Join(v.MACs, ","), v.Product, cmdutil.FormatLabels(v.Labels),
 			}
 		},
-		Name:  func(v api.MachineView) string { return status.CommandArgument(v.Name, cmp.Or(v.ServerUUID, v.ID)) },
+		Name:  func(v api.MachineView) string { return status.Argument(&v, v.Name) },
 		Empty: "no machines found",
 	}.Print(a, views)
 }

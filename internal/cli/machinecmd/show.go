@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/status"
 )
 
 // A wholeMachine is a machine with the complete records of its registration and node.
@@ -105,7 +106,7 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	for _, verb := range m.Actions {
 		fmt.Fprintf(w, "muster %s %s\n", lifecycle.Command(lifecycle.Machines, verb), m.ID)
 	}
-	printRegistration(a, w, r, v.Node == nil || r.State == api.AwaitingSetup || r.State == api.SettingUp)
+	printRegistration(a, w, r, status.Argument(&v.MachineView, r.Serial), v.Node == nil || r.State == api.AwaitingSetup || r.State == api.SettingUp)
 	if v.Node != nil {
 		printNode(a, w, n)
 	}
@@ -151,7 +152,7 @@ func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.Inventor
 }
 
 // printRegistration prints what keeps a machine from being approved, and with surveyed its disks.
-func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, surveyed bool) {
+func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, argument string, surveyed bool) {
 	if r.EnrollmentOutcome != nil {
 		fmt.Fprintf(w, "%s  %s\n", a.Colorize(cmdutil.Dim, "On approval:"), display.Clean(r.EnrollmentOutcome.Reason))
 	}
@@ -163,7 +164,7 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, surveyed
 	}
 	if r.State == api.AwaitingSetup && r.SurveyError != "" {
 		fmt.Fprintln(w, a.Colorize(cmdutil.Red, "disk survey failed: "+r.SurveyError))
-		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", cmdutil.MachineRef(r))
+		fmt.Fprintf(a.Stderr, "\nfor the next steps: muster boot explain %s\n", argument)
 	} else if surveyed && len(r.Disks) > 0 {
 		fmt.Fprintln(w)
 		printDisks(a, w, r.Disks, r.ServerUUID)
@@ -173,7 +174,7 @@ func printRegistration(a *cmdutil.App, w io.Writer, r api.Registration, surveyed
 	if r.State == api.AwaitingSetup && r.DisconnectReason != "" {
 		fmt.Fprintln(a.Stderr, "\nthe machine cannot be approved until it reconnects; it does so within a minute of its booter coming back, or when you reboot it")
 	} else if r.State == api.AwaitingSetup && r.SurveyedAt != nil {
-		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", cmdutil.MachineRef(r))
+		fmt.Fprintf(a.Stderr, "\nto approve it: muster machine approve %s\n", argument)
 	}
 }
 

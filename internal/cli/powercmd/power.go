@@ -209,6 +209,7 @@ func printPowerStates(a *cmdutil.App, all []api.MachinePower) error {
 			}
 			return []any{m.Name, m.State, observed, m.Ownership, address, action, failure}
 		},
+		Name:  func(m api.MachinePower) string { return m.ID },
 		Empty: "no machine has a BMC; add one with muster machine bmc confirm",
 	}.Print(a, all)
 }

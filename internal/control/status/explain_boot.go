@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/explain"
@@ -29,6 +30,10 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 	}
 	if e.Machine, err = s.registrationForRecord(ctx, e.Record); err != nil {
 		return api.BootExplanation{}, err
+	}
+	if e.Machine != nil {
+		view, _ := s.MachineView(ctx, e.Machine.ServerUUID) // only for the wording of suggested commands
+		e.SerialIsShared = slices.Contains(view.SharedNames, e.Machine.Serial)
 	}
 	if e.Machine != nil && e.Machine.State == api.Approved && e.Machine.NodeID != "" {
 		d, err := s.nodes.LoadNode(ctx, e.Machine.NodeID)

@@ -151,7 +151,7 @@ func (c *diagnosis) checkRegistration() bool {
 	}
 	// A boot request long after the machine was last seen means that it has rebooted.
 	rebooted := c.bootedAfter(m.LastSeen.Add(stageTimeout))
-	name := nameOf(c.Machine)
+	name := c.machineName()
 	switch m.State {
 	case api.SettingUp:
 		if c.checkRebootDuringSetup(name) {
@@ -523,7 +523,7 @@ func (c *diagnosis) addNotes() {
 	}
 	if m := c.x.Machine; m != nil && m.Conflicts > 0 {
 		c.x.Summary += " Another running machine claims the same identity."
-		c.advise("Inspect and resolve the conflict.", "muster machine show "+nameOf(c.Machine))
+		c.advise("Inspect and resolve the conflict.", "muster machine show "+c.machineName())
 	}
 	if n := len(c.x.Others); n > 0 && c.x.Verdict != api.BootRunning {
 		from, _, _ := strings.Cut(c.x.Others[n-1].Source, ":")

@@ -29,6 +29,8 @@ type Evidence struct {
 	Booters  []api.BooterStatus
 	Head     int64                          // latest sequence number of the change feed
 	Image    func(digest string) *api.Image // looks up an image in the control plane; returns nil if unknown
+	// SerialIsShared is set if the serial number of Machine can also stand for another machine.
+	SerialIsShared bool
 	// Tombstone returns the tombstone for a server UUID, or nil.
 	Tombstone func(serverUUID string) *api.Expunged
 }

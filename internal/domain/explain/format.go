@@ -32,12 +32,12 @@ func imageOf(s *api.ExplainedStep) string {
 	return s.Image.Name
 }
 
-// nameOf returns the name to use for a machine in suggested commands.
-func nameOf(r *api.Registration) string {
-	if api.ValidStamp(r.Serial) {
-		return r.Serial
+// machineName returns the name to use for the machine in suggested commands.
+func (e *Evidence) machineName() string {
+	if api.ValidStamp(e.Machine.Serial) && !e.SerialIsShared {
+		return e.Machine.Serial
 	}
-	return r.ServerUUID
+	return e.Machine.ServerUUID
 }
 
 func capitalize(s string) string {

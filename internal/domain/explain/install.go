@@ -74,6 +74,6 @@ func (c *diagnosis) checkSentToDisk() bool {
 		verdict = api.BootStuck
 		c.advise(diskBootAdvice, "")
 	}
-	c.setVerdict(verdict, "sent_to_disk", fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.", nameOf(c.Machine), display.Duration(c.age)))
+	c.setVerdict(verdict, "sent_to_disk", fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.", c.machineName(), display.Duration(c.age)))
 	return true
 }

@@ -50,7 +50,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 			f.addLongWaits(&l, f.long[s.node.ID])
 		}
 		f.checkCanBoot(&l, s)
-		l.checkNames(s)
+		l.checkNames(s, v)
 	}
 	for i := range l {
 		l[i].Machine = v.ID
@@ -86,7 +86,7 @@ func (l *itemList) addApproval(e api.Event, machine subject, message, argument s
 
 func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 	machine, m, r := newSubject("machine "+v.Name, api.RefMachine, v.ID), &s.identity, &s.registration
-	ref := CommandArgument(r.Serial, r.ServerUUID)
+	ref := Argument(v, r.Serial)
 	switch {
 	case m.State == api.MachineConflict:
 		l.add(api.AttentionConflict, machine, "identity conflict: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
@@ -105,9 +105,9 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 }
 
 // checkNames lists what a node has reported about its identity and an admin has yet to accept.
-func (l *itemList) checkNames(s *server) {
+func (l *itemList) checkNames(s *server, v *api.MachineView) {
 	n, m := &s.node, &s.identity
-	name := CommandArgument(n.Hostname, n.ID)
+	name := argumentOr(v, n.Hostname, n.ID)
 	node := newSubject("node "+name, api.RefNode, n.ID)
 	if pending := s.registration.Pending(api.SourceHostname); pending != "" {
 		l.add(api.AttentionNameReported, node, "reports the hostname "+pending+", which selects nothing yet; accept it, or rename the node to its current name",
@@ -122,7 +122,7 @@ func (l *itemList) checkNames(s *server) {
 }
 
 // CommandArgument returns a name that a machine reported if it is safe to paste into a shell
-// and cannot be another's ID, and otherwise id.
+// and cannot be another's ID, and otherwise id. For a server whose view is at hand, use Argument.
 func CommandArgument(name, id string) string {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
 	if _, err := api.ParseUUID(name); err == nil || name == "" || name[0] == '-' || strings.Trim(name, safe) != "" {
@@ -132,7 +132,7 @@ func CommandArgument(name, id string) string {
 }
 
 func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
-	name, connected := CommandArgument(n.Hostname, n.ID), v.Connected
+	name, connected := argumentOr(v, n.Hostname, n.ID), v.Connected
 	node, explain := newSubject("node "+name, api.RefNode, n.ID), "machine explain "+name
 	switch {
 	case connected:

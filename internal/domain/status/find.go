@@ -26,11 +26,24 @@ func (e *entry) keys() Keys {
 
 // Find returns the keys of the server that ref names. See api.StatusService.
 func (s *Snapshot) Find(ref string) (Keys, error) {
-	found, _ := s.lookUp(ref)
-	for _, state := range []api.MachineState{api.MachineConflict, api.MachineKnown} {
-		if preferred := slices.DeleteFunc(slices.Clone(found), func(e *entry) bool { return e.MachineState != state }); len(preferred) > 0 {
-			found = preferred
-			break
+	r := parseReference(ref)
+	found := r.lookUp(s.entries())
+	views := make([]api.MachineView, len(found))
+	for i, e := range found {
+		views[i] = e.MachineView
+	}
+	if !IsAmbiguous(ref, views) {
+		for _, isPreferred := range []func(e *entry) bool{
+			(*entry).isNode,
+			func(e *entry) bool {
+				return r.is(e.ServerUUID) || slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == r.mac })
+			},
+			func(e *entry) bool { return e.MachineState == api.MachineConflict },
+			func(e *entry) bool { return e.MachineState == api.MachineKnown },
+		} {
+			if preferred := filter(found, isPreferred); len(preferred) > 0 {
+				found = preferred
+			}
 		}
 	}
 	switch len(found) {
@@ -39,51 +52,147 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 	case 1:
 		return found[0].keys(), nil
 	}
-	return Keys{}, api.Problemf(api.CodeInvalid, "%.70q matches %d machines, such as %s and %s; use a machine ID, a UUID or a MAC address", ref, len(found), found[0].ID, found[1].ID)
+	return Keys{}, api.Problemf(api.CodeInvalid, "%.70q matches %d machines, such as %s and %s; use one of these IDs",
+		ref, len(found), found[0].ID, found[1].ID)
 }
 
-// lookUp holds the rules for naming a machine. It returns the servers with the best claim to ref, and
-// their namesakes: the others that an operator can have meant. Real machines share serial numbers and
-// UUID prefixes, and a machine in conflict has another's UUID or MAC address.
-func (s *Snapshot) lookUp(ref string) (best, namesakes []*entry) {
-	low := strings.ToLower(strings.TrimSpace(ref))
-	mac, _ := api.ParseMAC(ref)
-	uuid, _ := api.ParseUUID(ref)
-	is := func(name string) bool { return name != "" && strings.EqualFold(name, low) }
-	if best = s.filter(func(e *entry) bool { return is(e.ID) || is(e.NodeID) || is(e.ExpectedID) }); len(best) > 0 {
-		return best, nil
-	}
-	hasHardware := func(e *entry) bool {
-		return uuid != "" && e.UUID != "" && api.SameUUID(e.UUID, uuid) || slices.Contains(e.MACs, mac)
-	}
-	hasSerial := func(e *entry) bool { return uuid == "" && is(e.Serial) }
-	hasUUIDPrefix := func(e *entry) bool { return api.MatchesID(e.UUID, low) || api.MatchesID(api.SwapUUID(e.UUID), low) }
-	isNamed := func(e *entry) bool {
-		// A node may have been renamed since its import, and an old name must not direct a change to it.
-		return uuid == "" && (is(e.Serial) || is(e.Name) || is(e.Address) || e.NodeID == "" && is(e.expectedHostname)) ||
-			api.MatchesID(e.MachineID, low) || api.MatchesID(e.NodeID, low) || hasUUIDPrefix(e)
-	}
-	isNode := func(e *entry) bool { return e.NodeID != "" && e.NodeState != api.NodeDecommissioned }
-	// A machine chooses what it reports. That cannot shadow the key of another's record or
-	// anything about a node, and a name that is also another's prefix is ambiguous.
-	for _, matches := range []func(e *entry) bool{
-		func(e *entry) bool { return isNode(e) && hasHardware(e) },
-		func(e *entry) bool {
-			return is(e.ServerUUID) || slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == mac })
-		},
-		hasHardware,
-		func(e *entry) bool { return isNode(e) && isNamed(e) },
-		isNamed,
-	} {
-		if best = s.filter(matches); len(best) == 0 {
-			continue
+// IsAmbiguous reports whether the servers that ref can stand for are different machines. They may be one
+// if they share the hardware identifier ref and at most one is registered: the others are then an imported
+// row, a boot record or a conflict, and the caller chooses the record that it needs.
+func IsAmbiguous(ref string, found []api.MachineView) bool {
+	r, registered := parseReference(ref), 0
+	bySerial, byMAC, byUUID := true, true, true
+	for i := range found {
+		v := &found[i]
+		bySerial, byMAC, byUUID = bySerial && r.isSerial(v), byMAC && r.isMAC(v), byUUID && r.isUUID(v)
+		if v.ServerUUID != "" {
+			registered++
 		}
-		bySerial, byPrefix := slices.ContainsFunc(best, hasSerial), slices.ContainsFunc(best, hasUUIDPrefix)
-		return best, s.filter(func(e *entry) bool {
-			return !matches(e) && (bySerial && hasSerial(e) || byPrefix && hasUUIDPrefix(e) || e.MachineState == api.MachineConflict && hasHardware(e))
-		})
 	}
-	return nil, nil
+	return len(found) > 1 && (registered > 1 || !bySerial && !byMAC && !byUUID)
+}
+
+// A reference is a text that names a machine.
+type reference struct {
+	text      string // in lower case
+	mac, uuid string // empty unless the text is one
+}
+
+func parseReference(ref string) reference {
+	r := reference{text: strings.ToLower(strings.TrimSpace(ref))}
+	r.mac, _ = api.ParseMAC(ref)
+	r.uuid, _ = api.ParseUUID(ref)
+	return r
+}
+
+func (r reference) is(name string) bool { return name != "" && strings.EqualFold(name, r.text) }
+
+// isReported is like is, for a text that a machine can choose. That never stands for a UUID.
+func (r reference) isReported(name string) bool { return r.uuid == "" && r.is(name) }
+
+func (r reference) isSerial(v *api.MachineView) bool { return r.isReported(v.Serial) }
+
+func (r reference) isMAC(v *api.MachineView) bool { return slices.Contains(v.MACs, r.mac) }
+
+func (r reference) isUUID(v *api.MachineView) bool {
+	return api.MatchesID(v.UUID, r.text) || api.MatchesID(api.SwapUUID(v.UUID), r.text)
+}
+
+// isIdentifier reports whether r matches something that a server keeps when it leaves the fleet.
+func (r reference) isIdentifier(e *entry) bool {
+	v := &e.MachineView
+	return r.isSerial(v) || r.isMAC(v) || r.isUUID(v) || api.MatchesID(e.MachineID, r.text) || api.MatchesID(e.NodeID, r.text)
+}
+
+// isName reports whether r matches a hostname or an address, which can pass to another server.
+func (r reference) isName(e *entry) bool {
+	// A node may have been renamed since its import, and an old name must not direct a change to it.
+	return r.isReported(e.Name) || r.isReported(e.Address) || e.NodeID == "" && r.isReported(e.expectedHostname)
+}
+
+// lookUp holds the rules for naming a machine. It returns every server that an operator can have meant.
+// No kind of name outranks another, because machines choose most of theirs. Only a full ID does, so that
+// every server can be named. newNameIndex must know everything that is matched here.
+func (r reference) lookUp(all []*entry) []*entry {
+	if found := filter(all, func(e *entry) bool { return e.hasID(r.text) }); len(found) > 0 {
+		return found
+	}
+	found := filter(all, func(e *entry) bool { return r.isIdentifier(e) || r.isName(e) })
+	switch {
+	case slices.ContainsFunc(found, func(e *entry) bool { return r.is(e.ServerUUID) }):
+		return filter(found, func(e *entry) bool { return r.is(e.ServerUUID) || e.MachineState == api.MachineConflict })
+	case slices.ContainsFunc(found, func(e *entry) bool { return e.isNode() && r.isName(e) }):
+		return filter(found, func(e *entry) bool { return !e.hasLeft() || r.isIdentifier(e) })
+	}
+	return found
+}
+
+func (e *entry) hasID(id string) bool {
+	return id != "" && (e.ID == id || e.NodeID == id || e.ExpectedID == id)
+}
+
+func (e *entry) isNode() bool { return e.NodeID != "" && e.NodeState != api.NodeDecommissioned }
+
+// hasLeft reports whether the server has given up its hostname, which a node may then take.
+func (e *entry) hasLeft() bool {
+	return !e.isNode() && e.Registration != api.SettingUp && (e.NodeID != "" || e.Registration == api.Disabled)
+}
+
+// A nameIndex narrows the servers that lookUp must consider, so that it can run for every server of a fleet.
+type nameIndex map[string][]*entry
+
+func newNameIndex(all []*entry) nameIndex {
+	x := make(nameIndex, 8*len(all))
+	for _, e := range all {
+		keys := append([]string{e.Name, e.Serial, e.Address, e.expectedHostname, e.ID, e.NodeID, e.ExpectedID}, e.MACs...)
+		for _, id := range []string{e.MachineID, e.NodeID, e.UUID, api.SwapUUID(e.UUID)} {
+			keys = append(keys, idPrefix(id), id[max(len(id)-api.ShortIDLength, 0):])
+		}
+		for _, key := range keys {
+			if key = strings.ToLower(key); key != "" {
+				x[key] = append(x[key], e)
+			}
+		}
+	}
+	return x
+}
+
+func idPrefix(id string) string { return id[:min(len(id), api.MinIDPrefix)] }
+
+// sharedNames returns api.MachineView.SharedNames. The index may have an older entry for the same server.
+func (x nameIndex) sharedNames(e *entry) (shared []string) {
+	for _, name := range slices.Compact([]string{e.Name, e.Serial}) {
+		r := parseReference(name)
+		others := filter(slices.Concat(x[r.text], x[idPrefix(r.text)], x[r.mac]), func(o *entry) bool { return o.ID != e.ID })
+		if len(others) > 0 && slices.ContainsFunc(r.lookUp(append(others, e)), func(o *entry) bool { return o != e }) {
+			shared = append(shared, name)
+		}
+	}
+	if slices.ContainsFunc(x[e.ServerUUID], func(o *entry) bool { return o.ID != e.ID && o.hasID(e.ServerUUID) }) {
+		shared = append(shared, e.ServerUUID) // a machine chooses its UUID too
+	}
+	return shared
+}
+
+// Argument returns a server's name or serial number if it can stand for that server, and no other, in a
+// command. Otherwise it returns an ID.
+func Argument(v *api.MachineView, name string) string {
+	return argumentOr(v, name, FullID(v))
+}
+
+// FullID returns a server's UUID if that selects it, and otherwise its ID.
+func FullID(v *api.MachineView) string {
+	if v.ServerUUID == "" || slices.Contains(v.SharedNames, v.ServerUUID) {
+		return v.ID
+	}
+	return v.ServerUUID
+}
+
+func argumentOr(v *api.MachineView, name, id string) string {
+	if slices.Contains(v.SharedNames, name) {
+		return id
+	}
+	return CommandArgument(name, id)
 }
 
 // NotFound returns the error for a ref that names no server.
@@ -91,8 +200,8 @@ func NotFound(ref string) error {
 	return api.Problemf(api.CodeNotFound, "no machine has the name, ID, UUID, serial number or MAC address %.70q", ref)
 }
 
-func (s *Snapshot) filter(matches func(e *entry) bool) (found []*entry) {
-	for _, e := range s.entries() {
+func filter(all []*entry, matches func(e *entry) bool) (found []*entry) {
+	for _, e := range all {
 		if matches(e) {
 			found = append(found, e)
 		}

@@ -77,8 +77,7 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 	m.needsAttention, m.imageDigest = f.NeedsAttention, f.ImageDigest
 	if f.Name != "" {
 		m.named = map[*entry]bool{}
-		best, namesakes := s.lookUp(f.Name)
-		for _, e := range slices.Concat(best, namesakes) {
+		for _, e := range parseReference(f.Name).lookUp(s.entries()) {
 			m.named[e] = true
 		}
 	}

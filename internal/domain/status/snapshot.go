@@ -107,6 +107,7 @@ type fleetFacts struct {
 	long          map[string][]api.PlanLine           // see longWaits
 	loops         map[string]bool                     // MAC addresses that are in a boot loop
 	items         []api.AttentionItem                 // those that belong to no server
+	names         nameIndex                           // of the servers as New saw them
 }
 
 func newFleetFacts(in Fleet) *fleetFacts {
@@ -154,7 +155,18 @@ type entry struct {
 
 func (f *fleetFacts) newEntry(r *api.MachineRecords) *entry {
 	s := newServer(r)
-	e := &entry{MachineView: s.view(f.AsOf), reservoir: s.node.Reservoir, clockSkew: s.node.Link.ClockSkew(), expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
+	return f.complete(s.entry(f.AsOf), s)
+}
+
+// entry returns the parts of the server's entry that come from its records.
+func (s *server) entry(now time.Time) *entry {
+	return &entry{MachineView: s.view(now), reservoir: s.node.Reservoir, clockSkew: s.node.Link.ClockSkew(),
+		expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
+}
+
+// complete adds what the rest of the fleet decides to e, and returns it.
+func (f *fleetFacts) complete(e *entry, s *server) *entry {
+	e.SharedNames = f.names.sharedNames(e)
 	e.HardwareSummary = f.Hardware[e.ServerUUID].HardwareSummary
 	if p := f.Power[e.PowerID()]; p.BMC != nil {
 		e.BMC, e.Power = p.BMC.Address, p.State
@@ -200,10 +212,13 @@ type Snapshot struct {
 func New(f Fleet, r Records) *Snapshot {
 	s := &Snapshot{facts: newFleetFacts(f), sorted: map[api.MachineSort][]*entry{}, totals: newTotals()}
 	var all []*entry
-	for _, records := range join(&r) {
-		e := s.facts.newEntry(records)
-		all = append(all, e)
-		s.totals.add(s.facts, e, 1)
+	servers := join(&r)
+	for _, records := range servers {
+		all = append(all, newServer(records).entry(f.AsOf))
+	}
+	s.facts.names = newNameIndex(all)
+	for i, e := range all {
+		s.totals.add(s.facts, s.facts.complete(e, newServer(servers[i])), 1)
 	}
 	slices.SortFunc(all, compareBy(api.SortByName))
 	for _, by := range api.MachineSorts {

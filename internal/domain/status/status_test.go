@@ -497,6 +497,57 @@ func TestReportedNamesDoNotShadowOtherMachines(t *testing.T) {
 	}
 }
 
+func TestNameOfTwoMachines(t *testing.T) {
+	rename := func(r *Records, name string) { r.Registrations[0].Hostname, r.Nodes[0].Hostname = name, name }
+	awaitSetup := func(r *Records) {
+		r.Nodes, r.Registrations[1].State, r.Registrations[1].Hostname = r.Nodes[:1], api.AwaitingSetup, ""
+	}
+	for _, c := range []struct {
+		ref, want string // want is "" if ref is ambiguous
+		change    func(r *Records)
+	}{
+		{"SN97", "", func(r *Records) { rename(r, "sn97"); awaitSetup(r) }},
+		{"SN97", "", func(r *Records) { r.Registrations[0].Serial = "SN97"; awaitSetup(r) }},
+		{"web01", "", func(r *Records) { awaitSetup(r); r.Registrations[1].Hostname = "web01" }},
+		{"52-54-00-00-00-02", "", func(r *Records) { rename(r, "52-54-00-00-00-02") }},
+		{"10.0.0.102", "", func(r *Records) { rename(r, "10.0.0.102") }},
+		{"m002-i", "", func(r *Records) { rename(r, "m002-i"); awaitSetup(r) }},
+		{"0000000002", "", func(r *Records) { rename(r, "0000000002") }},
+		{"8CX2P53", "", func(r *Records) {
+			rename(r, "8cx2p53")
+			r.Expected = []api.ExpectedMachine{{ID: "x-id", ExpectedRow: api.ExpectedRow{Serial: "8CX2P53"}}}
+		}},
+		{uuidOf(2), "m002-id", func(r *Records) { r.Registrations[0].Serial = uuidOf(2) }},
+		{uuidOf(2), "m001-id", func(r *Records) { r.Nodes[0].ID, r.Registrations[1].Serial = uuidOf(2), "" }},
+		{"web02", "m001-id", func(r *Records) { rename(r, "web02"); r.Nodes[1].State = api.NodeDecommissioned }},
+		{"web02", "m001-id", func(r *Records) { rename(r, "web02"); r.Nodes, r.Registrations[1].State = r.Nodes[:1], api.Disabled }},
+		{"SN98", "m001-id", func(r *Records) {
+			r.Machines = append(r.Machines, api.Machine{ID: "new", State: api.MachineConflict, Serial: "SN98"})
+		}},
+	} {
+		f, r := healthyFleet(2)
+		r.Nodes[0].Link.Linked = false // for a suggested command
+		c.change(&r)
+		s := New(f, r)
+		if k, err := s.Find(c.ref); k.ID != c.want || c.want == "" && !api.IsCode(err, api.CodeInvalid) {
+			t.Errorf("%s: got %q, %v; want %q", c.ref, k.ID, err, c.want)
+		}
+		for _, e := range s.entries() {
+			printed := []string{e.ID, Argument(&e.MachineView, e.Name), Argument(&e.MachineView, e.Serial)}
+			for _, item := range e.items {
+				printed = append(printed, item.Command[strings.LastIndex(item.Command, " ")+1:])
+			}
+			for _, ref := range printed {
+				if got := listNames(t, s, api.MachineViewFilter{Name: ref}); len(got) != 1 {
+					t.Errorf("with %s shared, %s stands for %q", c.ref, ref, got)
+				} else if k, err := s.Find(ref); k.ID != e.ID {
+					t.Errorf("with %s shared, %s is printed for %s, but finds %q, %v", c.ref, ref, e.ID, k.ID, err)
+				}
+			}
+		}
+	}
+}
+
 func TestConflictingMachineKeepsItsOwnView(t *testing.T) {
 	mac := macOf(1)
 	page, _ := New(Fleet{}, Records{
