@@ -6,7 +6,7 @@ import "context"
 type BootPolicyService interface {
 	// BootPolicy returns the current policy.
 	BootPolicy(ctx context.Context) (BootPolicy, error)
-	// SetBootPolicy replaces the whole policy.
+	// SetBootPolicy replaces the whole policy. It returns a conflict of TypeStale if p.Seq is outdated.
 	SetBootPolicy(ctx context.Context, p BootPolicy) (BootPolicy, error)
 	// NetworkUsage returns the address usage of each admin network.
 	NetworkUsage(ctx context.Context) ([]NetworkUsage, error)
@@ -22,7 +22,7 @@ var (
 	}
 	OpSetBootPolicy = &Operation{
 		Route: "PUT /v1/boot-policy", Actions: []Action{ActPolicyChange},
-		ID: "set-boot-policy", Summary: "Replace the boot policy",
+		ID: "set-boot-policy", Summary: "Replace the boot policy; with seq, only if it has not changed since",
 	}
 	OpNetworkUsage = &Operation{
 		Route: "GET /v1/boot-networks", Actions: []Action{ActPolicyRead},
@@ -53,7 +53,8 @@ type BootPolicy struct {
 	// SSHKeys lists OpenSSH public keys that may log in as root on nodes that run one of
 	// muster's images, and in rescue mode. Only an admin operator may change the list.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
-	Seq     int64    `json:"seq,omitempty"`
+	// Seq is the change feed position of the last change. For its meaning in a request, see ExpectSeq.
+	Seq int64 `json:"seq,omitempty"`
 }
 
 // A DiskAdoption determines how a disk that appears in a node joins the fleet.

@@ -137,4 +137,6 @@ type BootChange struct {
 	KernelArgs    *[]string   `json:"kernel_args,omitempty"`
 	Networking    *Networking `json:"networking,omitempty"`
 	AssignedUUID  *string     `json:"own_uuid,omitempty"` // "" clears
+	// Seq makes the change conditional on the record's; see ExpectSeq. Use it to change a part of Networking.
+	Seq int64 `json:"seq,omitempty"`
 }

@@ -43,9 +43,8 @@ type NodeService interface {
 	LabelNode(ctx context.Context, nodeID string, c LabelChange) (Node, error)
 	// LabelNodes labels all the nodes or none, and judges the Impact of the whole change.
 	LabelNodes(ctx context.Context, c BulkLabelChange) ([]Node, error)
-	// SetReservoir withholds part of a node's capacity from all placements. The zero value
-	// releases it.
-	SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (Node, error)
+	// SetReservoir withholds part of a node's capacity from all placements.
+	SetReservoir(ctx context.Context, nodeID string, c ReservoirChange) (Node, error)
 	// RenameNode sets a node's name, which holds until its machine reports a different hostname
 	// than before. It returns CodeConflict if the name belongs to another machine.
 	RenameNode(ctx context.Context, nodeID string, r RenameRequest) (Node, error)
@@ -113,8 +112,8 @@ var (
 		ID: "label-nodes", Summary: "Set and remove labels of several nodes atomically",
 	}
 	OpSetReservoir = &Operation{
-		Route: "PUT /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "set-reservoir", Summary: "Withhold capacity of a node from all placements; an empty value releases it",
+		Route: "PATCH /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange}, DryRun: true,
+		ID: "set-reservoir", Summary: "Withhold capacity of a node from all placements; 0 releases an amount",
 	}
 	OpRenameNode = &Operation{
 		Route: "PUT /v1/nodes/{id}/hostname", Actions: []Action{ActNodeChange}, DryRun: true,
@@ -242,6 +241,27 @@ func (n Node) Ref() string {
 		return n.ID
 	}
 	return n.Hostname
+}
+
+// A ReservoirChange sets the amounts of a node's reservoir that are not nil.
+type ReservoirChange struct {
+	CPUMillis *int64 `json:"cpu_millis,omitempty"`
+	MemoryMiB *int64 `json:"memory_mib,omitempty"`
+	DiskMiB   *int64 `json:"disk_mib,omitempty"` // of the node's pool
+}
+
+// Apply returns r with c applied.
+func (c ReservoirChange) Apply(r module.Capacity) module.Capacity {
+	if c.CPUMillis != nil {
+		r.CPUMillis = *c.CPUMillis
+	}
+	if c.MemoryMiB != nil {
+		r.MemoryMiB = *c.MemoryMiB
+	}
+	if c.DiskMiB != nil {
+		r.DiskMiB = *c.DiskMiB
+	}
+	return r
 }
 
 // A NodeDetail is a node with its disks, placements and other attached objects.

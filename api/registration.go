@@ -25,8 +25,9 @@ type RegistrationService interface {
 	// TransitionRegistration applies an operator event that takes no input: disable,
 	// factory_reset, cancel_setup or readmit.
 	TransitionRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
-	// DeleteRegistration deletes a registration. Deleting an unknown one succeeds.
-	DeleteRegistration(ctx context.Context, serverUUID string) error
+	// DeleteRegistration deletes a registration. Deleting an unknown one succeeds. If the machine still
+	// has a node, which is then decommissioned, confirm must be its serial number or UUID.
+	DeleteRegistration(ctx context.Context, serverUUID, confirm string) error
 }
 
 // The operations of RegistrationService.
@@ -73,6 +74,7 @@ var (
 	OpDeleteRegistration = &Operation{
 		Route: "DELETE /v1/registrations/{uuid}", Actions: []Action{ActRegistrationChange}, DryRun: true,
 		ID: "delete-registration", Summary: "Delete a registration; succeeds if it does not exist",
+		Params: Params{"confirm": `query:"confirm" maxLength:"512" doc:"The machine's serial number or UUID; required if it still has a node"`},
 	}
 )
 

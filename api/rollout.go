@@ -113,6 +113,9 @@ type Rollout struct {
 	Image           ImageRef      `json:"image,omitzero"`
 	DeadlineSeconds int           `json:"deadline_seconds,omitempty"`
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
+	// KeepsImages is set if whoever started a reboot rollout may not choose images. It then assigns none,
+	// not even the previous one to a node that fails.
+	KeepsImages bool `json:"keeps_images,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 	// Undone is the newest version that the module has returned from, or nil. Each rollout of the

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/api/resource"
 )
 
@@ -864,8 +863,8 @@ func (c *Client) LabelNodes(ctx context.Context, arg api.BulkLabelChange) ([]api
 }
 
 // SetReservoir implements [api.NodeService].
-func (c *Client) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
-	k := newCall(api.OpSetReservoir).withPath("id", nodeID).withBody(r)
+func (c *Client) SetReservoir(ctx context.Context, nodeID string, arg api.ReservoirChange) (api.Node, error) {
+	k := newCall(api.OpSetReservoir).withPath("id", nodeID).withBody(arg)
 	return fetch[api.Node](ctx, c, k)
 }
 
@@ -1134,8 +1133,8 @@ func (c *Client) ApproveMachine(ctx context.Context, serverUUID string, code str
 }
 
 // DeleteRegistration implements [api.RegistrationService].
-func (c *Client) DeleteRegistration(ctx context.Context, serverUUID string) error {
-	k := newCall(api.OpDeleteRegistration).withPath("uuid", serverUUID)
+func (c *Client) DeleteRegistration(ctx context.Context, serverUUID string, confirm string) error {
+	k := newCall(api.OpDeleteRegistration).withPath("uuid", serverUUID).withQuery("confirm", confirm)
 	return c.do(ctx, k)
 }
 

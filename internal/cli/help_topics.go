@@ -109,7 +109,8 @@ const scriptingHelp = `These flags mean the same on every command that has them.
 --confirm DIGEST
     machine approve takes the digest that its dry run printed, with --yes. It then
     approves exactly those plans, also with --selector, and needs --serial only for
-    the machines with data. Separate their serial numbers with commas.
+    the machines with data. Separate their serial numbers with commas. Without the
+    digest, it approves only one machine, and only if the disks to be erased are empty.
 
 --abandon-data MODULE
     A change to modules or labels asks first if it would leave a module matching no

@@ -28,6 +28,9 @@ func TestSimulatedFleetTutorial(t *testing.T) {
 			files = files[1:]
 		}
 		step.Input, step.Varying = "SIM00001\n", []string{`cache-\d`} // the demo's nodes join in any order
+		if strings.HasPrefix(step.Command, "machine approve SIM00003") {
+			step.Input = "SIM00003\n"
+		}
 		if strings.Contains(step.Command, " ls") || strings.HasPrefix(step.Command, "module placements") || step.Command == "status" {
 			f.Await(step)
 		} else {

@@ -137,9 +137,11 @@ func (f *apiFuzzer) addFleet() {
 	plan := waiting.ReadyForApproval()
 	installing.StartSetup()
 	csr := encodeBody(agent.CSR(p))
+	policy := MustCall(p, p.Admin.BootPolicy)
+	policy.Seq = 0 // so that it can be set more than once
 	f.variables = map[string]string{
 		"blobs": image.DigestOf([]byte("the content of kernel")), "csr": csr[1 : len(csr)-1], "agent_uuid": agent.UUID, "agent_node": agent.Node, "spare_node": spare.Node, "spare_uuid": spare.UUID,
-		"boot_policy": encodeBody(MustCall(p, p.Admin.BootPolicy)), "announcement": encodeBody(waiting.Announcement()), "plan": plan.Digest,
+		"boot_policy": encodeBody(policy), "announcement": encodeBody(waiting.Announcement()), "plan": plan.Digest,
 		"waiting_uuid": waiting.UUID, "waiting_session": waiting.Session, "waiting_serial": waiting.Serial,
 		"setup_uuid": installing.UUID, "setup_session": installing.Session, "setup_mac": installing.MAC, "setup_address": installing.Addr,
 	}

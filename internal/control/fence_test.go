@@ -98,7 +98,7 @@ func TestFenceByOperator(t *testing.T) {
 	f.waitFor("w1 is decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
 	_, err = p.Admin.TransitionRegistration(t.Context(), lost.uuid, lifecycle.Readmit)
 	f.ok(err)
-	f.ok(p.Admin.DeleteRegistration(t.Context(), lost.uuid))
+	f.ok(p.Admin.DeleteRegistration(t.Context(), lost.uuid, lost.uuid))
 	f.waitForFence(lost)
 
 	lost.fence()

@@ -71,7 +71,7 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 	}{
 		{"become an existing node", func(c *client.Client) error { return ErrorOf(c.ApproveCode(ctx, takeover.ApprovalCode)) }},
 		{"become a new node", func(c *client.Client) error { return ErrorOf(c.ApproveMachine(ctx, CodeUUID, madeUp.ApprovalCode)) }},
-		{"expunge by deletion", func(c *client.Client) error { return c.DeleteRegistration(ctx, deleted.UUID) }},
+		{"expunge by deletion", func(c *client.Client) error { return c.DeleteRegistration(ctx, deleted.UUID, deleted.UUID) }},
 		{"expunge by factory reset", func(c *client.Client) error {
 			return ErrorOf(c.TransitionRegistration(ctx, reset.UUID, lifecycle.FactoryReset))
 		}},

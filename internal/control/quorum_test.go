@@ -438,7 +438,7 @@ func TestQuorumRefusesResetBelowThreshold(t *testing.T) {
 		r.wantText(p.WantProblem(transition(m[1], lifecycle.FactoryReset), api.CodeConflict).Error(), want)
 		r.settle(2)
 		p.OK(transition(m[1], lifecycle.Disable))
-		r.wantText(p.WantProblem(p.Admin.DeleteRegistration(ctx, m[1].UUID), api.CodeConflict).Error(), want)
+		r.wantText(p.WantProblem(p.Admin.DeleteRegistration(ctx, m[1].UUID, m[1].UUID), api.CodeConflict).Error(), want)
 		p.OK(transition(m[0], lifecycle.FactoryReset)) // n2 has no disk to lose
 	})
 }

@@ -177,7 +177,7 @@ func TestReenroll(t *testing.T) {
 	if _, err := p.Admin.TransitionRegistration(t.Context(), machine, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.Admin.DeleteRegistration(t.Context(), machine); err != nil { // the agent is not notified
+	if err := p.Admin.DeleteRegistration(t.Context(), machine, machine); err != nil { // the agent is not notified
 		t.Fatal(err)
 	}
 	r.waitUntil(t, "it is decommissioned", func() bool { return p.activeNode() == "" })

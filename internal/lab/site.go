@@ -341,7 +341,13 @@ func (s *Site) Approve(ctx context.Context, m *Machine, r api.SetupRequest) (api
 
 // CLI runs the muster command as the first operator and returns its standard output.
 func (s *Site) CLI(ctx context.Context, args ...string) (string, error) {
+	return s.CLIWithInput(ctx, "", args...)
+}
+
+// CLIWithInput is like CLI, for a command that asks questions.
+func (s *Site) CLIWithInput(ctx context.Context, input string, args ...string) (string, error) {
 	c := exec.CommandContext(ctx, s.programPath("muster"), args...)
+	c.Stdin = strings.NewReader(input)
 	c.Env = append(os.Environ(), "MUSTER_URL="+s.URL, "MUSTER_KEY="+s.Token, "MUSTER_CA="+s.CA)
 	var stderr strings.Builder
 	c.Stderr = &stderr

@@ -47,19 +47,18 @@ func parseNewNetwork(s string) (api.AdminNetwork, error) {
 
 // addNetwork adds n to the boot policy unless it is there. It changes no existing network.
 func addNetwork(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.AdminNetwork) error {
-	p, err := f.BootPolicy(ctx)
-	if err != nil {
-		return err
-	}
-	if i := slices.IndexFunc(p.Networks, func(other api.AdminNetwork) bool { return other.Prefix == n.Prefix }); i >= 0 {
-		if reflect.DeepEqual(p.Networks[i], n) {
-			return nil
+	var isNew bool
+	_, err := EditPolicy(ctx, f, func(p *api.BootPolicy) (bool, error) {
+		i := slices.IndexFunc(p.Networks, func(other api.AdminNetwork) bool { return other.Prefix == n.Prefix })
+		if isNew = i < 0; isNew {
+			p.Networks = append(p.Networks, n)
+		} else if !reflect.DeepEqual(p.Networks[i], n) {
+			return false, cmdutil.WithHint(api.Problemf(api.CodeConflict, "the boot policy has %s already, with other settings", n.Prefix),
+				"leave out --network, or change the network with muster boot policy set --network")
 		}
-		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "the boot policy has %s already, with other settings", n.Prefix),
-			"leave out --network, or change the network with muster boot policy set --network")
-	}
-	p.Networks = append(p.Networks, n)
-	if _, err := f.SetBootPolicy(ctx, p); err != nil {
+		return isNew, nil
+	})
+	if err != nil || !isNew {
 		return err
 	}
 	fmt.Fprintf(a.Stderr, "added network %s to the boot policy; its machines get %s to %s\n", n.Name, n.Start, n.End)

@@ -122,6 +122,7 @@ func policySet(a *cmdutil.App) *cobra.Command {
 		Short: "Change the boot policy",
 		Long: `Change the boot policy. Flags change individual settings. --file replaces the whole
 policy with a JSON or YAML document in the format of "boot policy show --output json".
+If the document has that output's seq, it is refused once the policy has changed again.
 
 --network requires name=, prefix= (CIDR) and range=FIRST-LAST. It also accepts
 gateway=, resolver= (repeatable), interface= (where its requests arrive), giaddr= (its
@@ -152,11 +153,8 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
   muster boot policy set --quirk name=plain-offer,mac=00:25:90,client=pxe,drop-option=60,drop-option=43
   muster boot policy set --file policy.yaml`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			p, err := o.buildPolicy(a, c, f)
+			p, err := o.setPolicy(a, c, f)
 			if err != nil {
-				return err
-			}
-			if p, err = f.SetBootPolicy(c.Context(), p); err != nil {
 				return err
 			}
 			o.quirks.warnIfUnrestricted(a)
@@ -185,29 +183,58 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	return a.Complete(c, completeSSHKeys, "--rm-ssh-key")
 }
 
-// buildPolicy returns the policy from --file, or the current policy with the flags
-// applied.
-func (o *policyFlags) buildPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet) (api.BootPolicy, error) {
-	if o.file != "" {
-		if err := o.validateFileOnly(c); err != nil {
-			return api.BootPolicy{}, err
+// EditPolicy applies edit to the current boot policy, and stores the result if edit reports a change.
+// If another change came between, it calls edit again with the newer policy.
+func EditPolicy(ctx context.Context, f cmdutil.Fleet, edit func(*api.BootPolicy) (changed bool, err error)) (api.BootPolicy, error) {
+	var p api.BootPolicy
+	err := api.RetryIfStale(func() (err error) {
+		if p, err = f.BootPolicy(ctx); err != nil {
+			return err
 		}
-		return readPolicy(a, o.file)
-	}
-	p, err := f.BootPolicy(c.Context())
-	if err != nil {
-		return p, err
-	}
-	if err := o.apply(c, &p); err != nil {
-		return p, err
-	}
-	p.SSHKeys, err = o.editSSHKeys(a, p.SSHKeys)
+		read := p.Seq
+		if changed, err := edit(&p); err != nil || !changed {
+			return err
+		}
+		p.Seq = api.ExpectSeq(read)
+		p, err = f.SetBootPolicy(ctx, p)
+		return err
+	})
 	return p, err
 }
 
-// editSSHKeys applies --rm-ssh-key and then --ssh-key. Adding a key again updates its
+// setPolicy stores the policy from --file, or the current policy with the flags applied.
+func (o *policyFlags) setPolicy(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet) (p api.BootPolicy, err error) {
+	if o.file != "" {
+		if err := o.validateFileOnly(c); err != nil {
+			return p, err
+		}
+		if p, err = readPolicy(a, o.file); err != nil {
+			return p, err
+		}
+		if p, err = f.SetBootPolicy(c.Context(), p); api.IsStale(err) {
+			err = cmdutil.WithHint(err, "to replace the policy whatever has changed, remove seq from the file")
+		}
+		return p, err
+	}
+	var added []string
+	for _, path := range o.sshKeys { // standard input can be read only once
+		keys, err := a.ReadSSHKeys(path)
+		if err != nil {
+			return p, err
+		}
+		added = append(added, keys...)
+	}
+	return EditPolicy(c.Context(), f, func(p *api.BootPolicy) (_ bool, err error) {
+		if err = o.apply(c, p); err == nil {
+			p.SSHKeys, err = o.editSSHKeys(p.SSHKeys, added)
+		}
+		return true, err
+	})
+}
+
+// editSSHKeys applies --rm-ssh-key, and then adds keys. Adding a key again updates its
 // comment.
-func (o *policyFlags) editSSHKeys(a *cmdutil.App, keys []string) ([]string, error) {
+func (o *policyFlags) editSSHKeys(keys, added []string) ([]string, error) {
 	remove := func(name string) (found bool) {
 		count := len(keys)
 		keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
@@ -221,16 +248,10 @@ func (o *policyFlags) editSSHKeys(a *cmdutil.App, keys []string) ([]string, erro
 			return nil, api.Problemf(api.CodeNotFound, "the policy has no SSH key with the fingerprint or comment %q; muster boot policy show lists them", name)
 		}
 	}
-	for _, path := range o.sshKeys {
-		added, err := a.ReadSSHKeys(path)
-		if err != nil {
-			return nil, err
-		}
-		for _, key := range added {
-			fingerprint, _ := api.DescribeSSHKey(key)
-			remove(fingerprint)
-			keys = append(keys, key)
-		}
+	for _, key := range added {
+		fingerprint, _ := api.DescribeSSHKey(key)
+		remove(fingerprint)
+		keys = append(keys, key)
 	}
 	return keys, nil
 }

@@ -49,13 +49,18 @@ of its machine.`)
 
 func bootLs(a *cmdutil.App) *cobra.Command {
 	var state api.BootState
+	var selector string
 	c := &cobra.Command{
 		Use:   "ls",
 		Short: "List boot records",
 		Example: `  muster boot ls
-  muster boot ls --state discovered`,
+  muster boot ls --state discovered
+  muster boot ls -l rack=r1`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state})
+			if err == nil && selector != "" {
+				rs, err = selectBootRecords(c.Context(), f, rs, selector)
+			}
 			if err != nil {
 				return err
 			}
@@ -72,7 +77,18 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 		}),
 	}
 	cmdutil.ChoiceVar(c, &state, "state", "", "filter by state", api.BootStates...)
+	cmdutil.SelectorVar(c, &selector, "filter")
 	return c
+}
+
+// selectBootRecords returns those of rs that "boot set" would change for selector.
+func selectBootRecords(ctx context.Context, f cmdutil.Fleet, rs []api.BootRecord, selector string) ([]api.BootRecord, error) {
+	targets, err := bootRecordTargets(ctx, f, selector)
+	selected := map[string]bool{}
+	for _, t := range targets {
+		selected[t.ID] = true
+	}
+	return slices.DeleteFunc(rs, func(r api.BootRecord) bool { return !selected[r.MAC] }), err
 }
 
 // BootMode returns a boot record's mode, with the time that is left of a rescue.
@@ -160,16 +176,18 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 			if err != nil {
 				return err
 			}
-			was, err := f.BootRecord(c.Context(), mac)
-			if err != nil {
+			var r api.BootRecord
+			if err := api.RetryIfStale(func() error {
+				was, err := f.BootRecord(c.Context(), mac)
+				if err != nil {
+					return err
+				}
+				change, err := o.buildChange(c, was)
+				if err == nil {
+					r, err = f.SetBootRecord(c.Context(), mac, change)
+				}
 				return err
-			}
-			change, err := o.buildChange(c, was)
-			if err != nil {
-				return err
-			}
-			r, err := f.SetBootRecord(c.Context(), mac, change)
-			if err != nil {
+			}); err != nil {
 				return err
 			}
 			if o.image != "" && r.State == api.Enrolled && !a.Structured() {
@@ -230,7 +248,7 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 		if set("hostname") {
 			n.Hostname = o.hostname
 		}
-		b.Networking = &n
+		b.Networking, b.Seq = &n, api.ExpectSeq(was.Seq)
 	}
 	if set("uuid") {
 		b.AssignedUUID = &o.uuid

@@ -163,7 +163,7 @@ func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 	f.T.Helper()
 	approve := "machine approve " + serial + " " + strings.Join(flags, " ")
 	f.Eventually(approve+" --dry-run", "dry run")
-	f.Succeed(approve + " --hostname " + hostname + " --yes --serial " + serial + Wait)
+	f.Expect(cmdutil.ExitOK, serial+"\n", approve+" --hostname "+hostname+Wait)
 	f.Eventually("machine ls", hostname+` +`+serial+` +in_service .* connected`)
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/internal/cli/bootcmd"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/imagecmd"
 	"muster.internal/internal/control"
@@ -209,14 +210,7 @@ func (s *setup) editPolicy(ctx context.Context, edit func(cmdutil.Fleet, *api.Bo
 	if err != nil {
 		return err
 	}
-	policy, err := f.BootPolicy(ctx)
-	if err != nil {
-		return err
-	}
-	if changed, err := edit(f, &policy); err != nil || !changed {
-		return err
-	}
-	return cmdutil.ErrorOf(f.SetBootPolicy(ctx, policy))
+	return cmdutil.ErrorOf(bootcmd.EditPolicy(ctx, f, func(p *api.BootPolicy) (bool, error) { return edit(f, p) }))
 }
 
 func (s *setup) setNetwork(ctx context.Context) error {

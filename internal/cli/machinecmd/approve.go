@@ -39,6 +39,8 @@ number in lower case. In --hostname, {serial} stands for that serial number, and
 counts from 01, passing over names that are taken. Machines are numbered in the order
 of the arguments or, with --selector, of their serial numbers.
 
+Without --confirm, --yes --serial erases only disks that are empty.
+
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
 image to one disk, and leaves the others untouched. cloud-init gets the hostname, the
 network, the user data, and the SSH keys of --ssh-key and of the boot policy.
@@ -255,6 +257,12 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	}
 	if err != nil {
 		return err
+	}
+	// Nobody has seen this plan. Its digest covers the disks' contents, so the control plane refuses it if they change.
+	if o.Flags.Yes && o.confirm == "" && disklayout.DestroysData(p) {
+		return cmdutil.WithHint(
+			cmdutil.Usagef("nothing was changed: this would destroy data, so --yes requires --confirm as well as --serial"),
+			"review the plan with --dry-run, which prints the digest for --confirm")
 	}
 	g, err := f.ApproveSetup(ctx, r.ServerUUID, a)
 	if err != nil {

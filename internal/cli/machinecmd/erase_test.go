@@ -16,7 +16,7 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 	f := clitest.Start(t, 4)
 	for _, n := range []string{"1", "2", "3", "4"} {
 		f.Eventually("machine approve --dry-run SIM0000"+n, "dry run")
-		f.Succeed("machine approve SIM0000" + n + " --hostname web" + n + " --yes --serial SIM0000" + n)
+		f.Expect(cmdutil.ExitOK, "SIM0000"+n+"\n", "machine approve SIM0000"+n+" --hostname web"+n)
 	}
 	f.Eventually("machine ls", `(?s)( connected.*){4}`)
 	_, address := f.Dev.BMC(2)

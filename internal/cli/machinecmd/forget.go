@@ -101,13 +101,15 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 	if n != nil || a.Flags.Serial != "" {
 		change.Hardware = cmdutil.MachineIdentity(uuid, r.Serial, r.Hostname)
 	}
+	var confirm string // without it, the control plane refuses if the machine has gained a node since
 	if n != nil {
+		confirm = change.Hardware.DryRunAnswer() // the prompt checks what is typed
 		change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
 		if n.Policy != api.PolicyExpunged {
 			change.WhatIf = &api.WhatIf{Event: lifecycle.Delete, Nodes: []string{n.ID}}
 		}
 	}
-	if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid) }); err != nil {
+	if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid, confirm) }); err != nil {
 		return err
 	}
 	return a.PrintResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {

@@ -139,3 +139,33 @@ func TestSeveralMachines(t *testing.T) {
 	f.Succeed("machine forget " + both + " --yes")
 	f.Succeed("machine readmit "+both, "(?s)readmitted.*readmitted")
 }
+
+func TestForgetSparesANodeThatWasNotConfirmed(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	f.Eventually("machine approve SIM00001 --dry-run", "dry run")
+	var out strings.Builder
+	e := f.NewEnv("")
+	e.Stdout, e.Stderr, e.Stdin = &out, &out, &whenRead{strings.NewReader("y\n"), func() {
+		f.AddNode("SIM00001", "web1")
+		f.Succeed("machine disable web1 --yes")
+	}}
+	code := cli.Run(t.Context(), e, strings.Fields("machine forget SIM00001"))
+	if code != cmdutil.ExitConflict || !strings.Contains(out.String(), "would decommission its node web1") {
+		t.Errorf("exit code %d:\n%s", code, &out)
+	}
+	f.Succeed("machine ls --status disabled -o name", "web1\n")
+}
+
+func TestRepeatedRemovalMentionsItsErasure(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Succeed("module claim add web1 --holder nomad/dc1 --reason allocations") // it holds up the removal
+	f.Succeed("machine remove web1 --erase --yes --serial SIM00001")
+	f.Succeed("machine remove web1 --dry-run", "disks will still be erased")
+	f.Succeed("machine remove web1 --yes", "disks will still be erased", "muster machine uncordon web1")
+	f.Succeed("machine uncordon web1")
+	if out := f.Succeed("machine remove web1 --yes"); strings.Contains(out, "erased") {
+		t.Errorf("the erasure was canceled, but the result is:\n%s", out)
+	}
+}

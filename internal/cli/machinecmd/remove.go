@@ -71,6 +71,12 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 			return err
 		}
 	}
+	kept, err := o.keptErasure(ctx, f, was)
+	if err != nil {
+		return err
+	} else if kept != "" {
+		change.Warning += "; " + kept
+	}
 	hasOptions := o.erase || c.Flags().Changed("keep-boot-records")
 	if !hasOptions { // repeating a removal keeps its choice
 		r.KeepBootRecords = was.KeepBootRecords
@@ -100,8 +106,26 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 		printKeptBootRecords(w, n)
 		if o.erase {
 			fmt.Fprintln(w, "its machine will then be erased and powered off")
+		} else if kept != "" {
+			fmt.Fprintln(w, kept)
 		}
 	})
+}
+
+// keptErasure describes the erasure that an earlier removal of n approved and this one leaves in place, if any.
+func (o *remover) keptErasure(ctx context.Context, f cmdutil.Fleet, n api.Node) (string, error) {
+	if o.erase || n.Policy != api.PolicyGracefulRemove {
+		return "", nil
+	}
+	d, err := f.Node(ctx, n.ID)
+	if err != nil || !d.Erasure.IsOpen() {
+		return "", err
+	}
+	text := "its disks will still be erased, as approved earlier"
+	if n.State != api.NodeDecommissioned {
+		text += "; to cancel that and the removal, run muster machine uncordon " + n.Ref()
+	}
+	return text, nil
 }
 
 // describe returns the removal of n, without its erasure.

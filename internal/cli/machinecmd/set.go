@@ -188,17 +188,19 @@ func noteSetting(f cmdutil.Fleet, m api.MachineDetail, note string) setting {
 }
 
 func (o *settingFlags) reserveSetting(c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) setting {
-	r, given := m.Node.Reservoir, c.Flags().Changed
+	var r api.ReservoirChange
+	given := c.Flags().Changed
 	if given("reserve-cpu-millis") {
-		r.CPUMillis = o.reserve.CPUMillis
+		r.CPUMillis = &o.reserve.CPUMillis
 	}
 	if given("reserve-memory-mib") {
-		r.MemoryMiB = o.reserve.MemoryMiB
+		r.MemoryMiB = &o.reserve.MemoryMiB
 	}
 	if given("reserve-disk-mib") {
-		r.DiskMiB = o.reserve.DiskMiB
+		r.DiskMiB = &o.reserve.DiskMiB
 	}
-	return setting{"change the reserved capacity of machine " + m.Name, "reserved capacity: " + cmp.Or(formatCapacity(r), "none"),
+	result := "reserved capacity: " + cmp.Or(formatCapacity(r.Apply(m.Node.Reservoir)), "none")
+	return setting{"change the reserved capacity of machine " + m.Name, result,
 		func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetReservoir(ctx, m.NodeID, r)) }}
 }
 

@@ -84,6 +84,8 @@ func TestModuleInit(t *testing.T) {
 func TestShownModulesCanBeAdded(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
+	f.Succeed("module ls --shipped -o name", `(?m)^chrony\n[a-z]`)
+	f.Succeed("module ls --shipped -o csv", `^NAME,DESCRIPTION\n`, `\nchrony,`)
 	for _, s := range shipped.All() {
 		want, err := s.Parse()
 		if err != nil {

@@ -44,6 +44,12 @@ func printShipped(a *cmdutil.App, name string) error {
 
 func showShipped(a *cmdutil.App) error {
 	all := shipped.All()
+	if a.Output == "name" || a.Output == "csv" { // the descriptions are too long for a table
+		return cmdutil.List[shipped.Module]{
+			Columns: []string{"NAME", "DESCRIPTION"},
+			Row:     func(m shipped.Module) []any { return []any{m.Name, m.What} },
+		}.Print(a, all)
+	}
 	return a.PrintResult(all, func(w io.Writer) {
 		for _, m := range all {
 			fmt.Fprintf(w, "%s\n  %s\n", m.Name, m.What)

@@ -83,11 +83,12 @@ func printOmitted(w io.Writer, n int) {
 	}
 }
 
-// formatStateCounts returns text such as "3 (1 pending, 2 in_service)".
+// formatStateCounts returns text such as "3 (1 drained, 2 in_service)", in the words of "machine ls".
 func formatStateCounts(counts map[string]int) string {
 	var parts []string
 	for _, state := range slices.Sorted(maps.Keys(counts)) {
-		parts = append(parts, fmt.Sprintf("%d %s", counts[state], display.Clean(state)))
+		word := strings.ReplaceAll(display.MachineStatus(state).Text, " ", "_") // it leaves other objects' states as they are
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], display.Clean(word)))
 	}
 	total := display.Total(counts)
 	if total == 0 {

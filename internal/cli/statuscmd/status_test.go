@@ -91,6 +91,9 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Succeed("module add --yes " + f.ModuleFile("big", "replicas: 1, where: {rack: none}"))
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
 	f.Succeed("boot enable 02:00:00:00:00:77")
+	f.Succeed("machine cordon web1")
+	f.Succeed("status", `machines .*1 cordoned`)
+	f.Succeed("machine uncordon web1")
 
 	admin := f.Vars["MUSTER_KEY"]
 	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("auth key create --scope read_only"))

@@ -56,6 +56,9 @@ func TestMaintainerOnlyMaintains(t *testing.T) {
 	must(c.UndoRollout(ctx, reboot.ID, api.RolloutRequest{}))
 
 	upgrade := must(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}, Image: "linux-1"}))
+	if !reboot.KeepsImages || upgrade.KeepsImages {
+		t.Errorf("only the admin's rollout may assign images: %+v, %+v", reboot, upgrade)
+	}
 	refused(c.PauseRollout(ctx, upgrade.ID, api.RolloutRequest{}))
 	refused(c.UndoRollout(ctx, upgrade.ID, api.RolloutRequest{}))
 
@@ -264,7 +267,7 @@ func TestTakeoverBringsNoHistory(t *testing.T) {
 		c := newOperator(p, "lim", api.Viewer, "team=a")
 		r := p.TokenRequest(2, "spare", SampleSysinfo(2))
 		must(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: r.ServerUUID, Sysinfo: r.Sysinfo}))
-		p.OK(p.Admin.DeleteRegistration(ctx, r.ServerUUID))
+		p.OK(p.Admin.DeleteRegistration(ctx, r.ServerUUID, r.ServerUUID))
 		token := must(enrolltoken.Decode(must(p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: h.Node})).Token))
 		r.TokenID, r.Secret = token.ID, base64.RawURLEncoding.EncodeToString(token.Secret)
 		must(p.Anonymous.Enroll(ctx, r))

@@ -136,6 +136,7 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 		// The API replaces the whole policy, which must not undo a change made meanwhile.
 		d.Revision, d.Done = strconv.FormatInt(was.Seq, 10), "Changed the boot policy"
 		p := was
+		p.Seq = api.ExpectSeq(was.Seq)
 		d.Command = command("boot", "policy", "set", "FLAGS")
 		if flags := edit(r, d, &p); strings.Join(flags, "") != "" {
 			d.Command = command(append([]string{"boot", "policy", "set"}, flags...)...)

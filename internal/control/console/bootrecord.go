@@ -181,7 +181,11 @@ var bootRecordActions = []*action{
 			Resolvers: d.words(field{Name: "networking.resolvers", Label: "DNS servers", Value: strings.Join(was.Resolvers, " ")}),
 			Hostname:  d.text(field{Name: "networking.hostname", Label: "Hostname", Value: was.Hostname}),
 		}
-		setBootChange(s, "Changed the networking of", api.BootChange{Networking: &n},
+		c := api.BootChange{Networking: &n}
+		if len(s.items) == 1 {
+			c.Seq = api.ExpectSeq(s.items[0].Seq)
+		}
+		setBootChange(s, "Changed the networking of", c,
 			option("address", n.Address), "--gateway="+n.Gateway, "--resolver="+strings.Join(n.Resolvers, ","), "--hostname="+n.Hostname)
 	}),
 	bootAction(action{ID: "boot-uuid", Label: "Assign a UUID"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {

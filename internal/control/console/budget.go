@@ -83,7 +83,8 @@ var budgetActions = []*action{{
 		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")))
 		d.Done = "Changed the disruption budget"
 		d.Run = func(ctx context.Context) error {
-			return errorOf(r.api.SetBudget(ctx, api.BudgetChange{MaxUnavailable: &limit, Domain: &domain, MinHealthySeconds: &seconds}))
+			return errorOf(r.api.SetBudget(ctx, api.BudgetChange{MaxUnavailable: ifChanged(b.MaxUnavailable, limit),
+				Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}))
 		}
 		if domain == "" {
 			return nil

@@ -86,7 +86,7 @@ func TestErasureDialogs(t *testing.T) {
 		t.Errorf("the download has the headers %v and the body\n%s", r.Header, r.body)
 	}
 
-	check(t, f.admin.DeleteRegistration(ctx, erasures("")[0].ServerUUID))
+	check(t, f.admin.DeleteRegistration(ctx, erasures("")[0].ServerUUID, erasures("")[0].ServerUUID))
 	for _, ref := range []string{disks[0].NodeID, "SIM00001"} {
 		if text := textOf(v.get("/machines/" + ref + "/timeline").root); strings.Count(text, "Expunged by alice: returned") != 1 {
 			t.Errorf("the timeline of the deleted machine %s:\n%s", ref, text)

@@ -80,6 +80,15 @@ func (d *dialog) addField(kind string, f field) *field {
 // reject marks the field that was added last as invalid.
 func (d *dialog) reject(message string) { d.Fields[len(d.Fields)-1].invalid = message }
 
+// ifChanged returns the field of a partial update for a value that a form has read. Sending back one that
+// the operator left alone would undo a change made since.
+func ifChanged[T comparable](was, is T) *T {
+	if is == was {
+		return nil
+	}
+	return &is
+}
+
 func (d *dialog) text(f field) string { return strings.TrimSpace(d.addField("text", f).Value) }
 
 // words adds a field for a list that is separated by spaces or commas.

@@ -129,6 +129,15 @@ func confirmErasures(s machineSelection) (map[string]*api.EraseMachineRequest, e
 	return requests, nil
 }
 
+// deleteRegistration confirms the end of a node only if m has one. The dialog must then ask for its serial number.
+func deleteRegistration(ctx context.Context, r *request, m api.MachineView) error {
+	var confirm string
+	if isLiveNode(m) {
+		confirm = m.ServerUUID
+	}
+	return r.api.DeleteRegistration(ctx, m.ServerUUID, confirm)
+}
+
 // buildBatchForget deletes several registrations. One that still has a node needs its serial number.
 func buildBatchForget(r *request, d *dialog, s machineSelection) error {
 	d.Title, d.Submit = "Delete the registrations of", "Delete "+api.Count(len(s.items), "registration")
@@ -147,7 +156,7 @@ func buildBatchForget(r *request, d *dialog, s machineSelection) error {
 	confirmMachines(s)
 	d.Command = command(args...)
 	s.setRun("Deleted the registrations of", func(ctx context.Context, m api.MachineDetail) error {
-		return r.api.DeleteRegistration(ctx, m.ServerUUID)
+		return deleteRegistration(ctx, r, m.MachineView)
 	})
 	d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, s.items...)
 	return nil

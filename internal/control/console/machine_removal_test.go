@@ -56,7 +56,7 @@ func TestRemoveAndForgetSeveral(t *testing.T) {
 	shown := v.get(forget)
 	refused(forget, shown.form("confirm", "5"), "not the number of machines")
 	check(t, errorOf(f.admin.TransitionRegistration(ctx, disabled.ServerUUID, lifecycle.Disable)))
-	check(t, f.admin.DeleteRegistration(ctx, five.ServerUUID))
+	check(t, f.admin.DeleteRegistration(ctx, five.ServerUUID, five.ServerUUID))
 	serial := "confirm-" + disabled.ID
 	refused(forget, shown.form("confirm", "2", serial, disabled.Serial), "no longer those that you saw")
 

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
@@ -105,13 +104,14 @@ var nodeActions = []machineAction{
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
 			args := []string{"machine", "set", m.NodeID}
-			amount := func(name, label string, current int64) int64 {
+			amount := func(name, label string, current int64) *int64 {
 				n := d.number(field{Name: name, Label: label, Value: strconv.FormatInt(current, 10)})
 				args = append(args, option("reserve-"+strings.ReplaceAll(name, "_", "-"), strconv.Itoa(n)))
-				return int64(n)
+				return ifChanged(current, int64(n))
 			}
 			was := orZero(m.Node).Reservoir
-			c := module.Capacity{CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis), MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB), DiskMiB: amount("disk_mib", "Pool space, in MiB", was.DiskMiB)}
+			c := api.ReservoirChange{CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis),
+				MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB), DiskMiB: amount("disk_mib", "Pool space, in MiB", was.DiskMiB)}
 			d.Command = command(args...)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SetReservoir(ctx, m.NodeID, c)) }
 			return nil

@@ -70,7 +70,14 @@ var operatorActions = []*action{{
 		}
 		d.Done, d.Command = "Changed operator "+d.Subject, command("auth", "operator", "set", d.Subject, option("role", c.Role),
 			option("selector", *c.Selector), toggle("no-selector", *c.Selector == "" && operators[i].Selector != ""), toggle("password", c.Password != ""))
-		d.Run = func(ctx context.Context) error { return errorOf(r.api.ChangeOperator(ctx, d.Subject, c)) }
+		c.Role, c.Selector = orZero(ifChanged(operators[i].Role, c.Role)), ifChanged(operators[i].Selector, *c.Selector)
+		d.Run = func(ctx context.Context) error {
+			if c == (api.OperatorChange{}) {
+				d.Done = "Nothing was changed"
+				return nil
+			}
+			return errorOf(r.api.ChangeOperator(ctx, d.Subject, c))
+		}
 		return nil
 	},
 }, {

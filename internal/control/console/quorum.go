@@ -93,7 +93,11 @@ var quorumActions = []*action{
 				d.Command = command("disk", "encryption", "enable", option("recovery-key", p.RecoveryKey), "--label="+p.Label, fmt.Sprintf("--allow-standalone=%t", p.AllowStandalone))
 			}
 			d.Run = func(ctx context.Context) error {
-				return errorOf(r.api.SetQuorumPolicy(ctx, api.QuorumPolicyChange{Enabled: &p.Enabled, RecoveryKey: &p.RecoveryKey, Label: &p.Label, AllowStandalone: &p.AllowStandalone}))
+				was := s.Policy
+				return errorOf(r.api.SetQuorumPolicy(ctx, api.QuorumPolicyChange{
+					Enabled: ifChanged(was.Enabled, p.Enabled), RecoveryKey: ifChanged(was.RecoveryKey, p.RecoveryKey),
+					Label: ifChanged(was.Label, p.Label), AllowStandalone: ifChanged(was.AllowStandalone, p.AllowStandalone),
+				}))
 			}
 			return nil
 		},

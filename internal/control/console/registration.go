@@ -54,7 +54,7 @@ var registrationActions = []machineAction{
 			}
 			d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, m)
 			d.Command, d.Done, d.Location = command("machine", "forget", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"
-			d.Run = func(ctx context.Context) error { return r.api.DeleteRegistration(ctx, m.ServerUUID) }
+			d.Run = func(ctx context.Context) error { return deleteRegistration(ctx, r, m.MachineView) }
 			return nil
 		},
 	}, {

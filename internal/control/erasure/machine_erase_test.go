@@ -266,7 +266,7 @@ func TestMachineErasureIsWithdrawn(t *testing.T) {
 			return ErrorOf(g.Fixture.At(g.Now, Ada).TransitionRegistration(g.T.Context(), g.UUID, lifecycle.Readmit))
 		},
 		"deleted": func(g *machineErasureFixture) error {
-			return g.Fixture.At(g.Now, Ada).DeleteRegistration(g.T.Context(), g.UUID)
+			return g.Fixture.At(g.Now, Ada).DeleteRegistration(g.T.Context(), g.UUID, g.UUID)
 		},
 		"canceled by": func(g *machineErasureFixture) error {
 			id := g.state().ErasureIDs[0]

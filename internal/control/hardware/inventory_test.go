@@ -56,7 +56,7 @@ func TestInventoryOfReenrolledMachine(t *testing.T) {
 				t.Errorf("unadopted: %q, want X1 among them", got)
 			}
 			Must[api.Registration](t)(s.At(g.Now, Ada).TransitionRegistration(t.Context(), b.UUID, lifecycle.Disable))
-			if err := s.At(g.Now, Ada).DeleteRegistration(t.Context(), b.UUID); err != nil { // this decommissions its node
+			if err := s.At(g.Now, Ada).DeleteRegistration(t.Context(), b.UUID, b.UUID); err != nil { // this decommissions its node
 				t.Fatal(err)
 			}
 		}
@@ -167,7 +167,7 @@ func TestCollectionsOfUnapprovedMachines(t *testing.T) {
 		if count("disk_locations") == 0 {
 			t.Error("no disk locations were recorded")
 		}
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, MachineNo(1).UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, MachineNo(1).UUID, MachineNo(1).UUID); err != nil {
 			t.Fatal(err)
 		}
 		if n, m := count("collections"), count("disk_locations"); n+m != 0 {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/api/resource"
 )
 
@@ -1568,7 +1567,7 @@ func bindLabelNodes(a *API, o *api.Operation) {
 func bindSetReservoir(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
-		Body   module.Capacity
+		Body   api.ReservoirChange
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
 		return s.SetReservoir(ctx, in.NodeID, in.Body)
@@ -1980,9 +1979,10 @@ func bindApproveMachine(a *API, o *api.Operation) {
 func bindDeleteRegistration(a *API, o *api.Operation) {
 	type input struct {
 		ServerUUID string `path:"uuid" maxLength:"64"`
+		Confirm    string `query:"confirm" maxLength:"512" doc:"The machine's serial number or UUID; required if it still has a node"`
 	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
-		return s.DeleteRegistration(ctx, in.ServerUUID)
+		return s.DeleteRegistration(ctx, in.ServerUUID, in.Confirm)
 	})
 }
 

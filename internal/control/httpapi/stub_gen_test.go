@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/api/resource"
 )
 
@@ -672,8 +671,8 @@ func (stub stub) LabelNodes(ctx context.Context, arg api.BulkLabelChange) ([]api
 	return fakeResult[[]api.Node](stub.fake, "LabelNodes", arg)
 }
 
-func (stub stub) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
-	return fakeResult[api.Node](stub.fake, "SetReservoir", nodeID, r)
+func (stub stub) SetReservoir(ctx context.Context, nodeID string, arg api.ReservoirChange) (api.Node, error) {
+	return fakeResult[api.Node](stub.fake, "SetReservoir", nodeID, arg)
 }
 
 func (stub stub) RenameNode(ctx context.Context, nodeID string, r api.RenameRequest) (api.Node, error) {
@@ -856,8 +855,8 @@ func (stub stub) TransitionRegistration(ctx context.Context, serverUUID string, 
 	return fakeResult[api.Registration](stub.fake, "TransitionRegistration", serverUUID, e)
 }
 
-func (stub stub) DeleteRegistration(ctx context.Context, serverUUID string) error {
-	return stub.fake.recordCall("DeleteRegistration", serverUUID)
+func (stub stub) DeleteRegistration(ctx context.Context, serverUUID string, confirm string) error {
+	return stub.fake.recordCall("DeleteRegistration", serverUUID, confirm)
 }
 
 func (stub stub) Replicas(ctx context.Context) ([]api.Replica, error) {

@@ -87,7 +87,7 @@ func TestExplainTombstone(t *testing.T) {
 			}
 		}
 		expunged("registered", true)
-		p.OK(p.Admin.DeleteRegistration(ctx, m.UUID))
+		p.OK(p.Admin.DeleteRegistration(ctx, m.UUID, m.UUID))
 		expunged("forgotten", true)
 		_, err = p.Admin.TransitionRegistration(ctx, m.UUID, lifecycle.Readmit)
 		p.OK(err)

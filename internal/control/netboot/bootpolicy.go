@@ -35,7 +35,16 @@ func (op Operations) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.B
 		return api.BootPolicy{}, err
 	}
 	var set api.BootPolicy
+	expected := p.Seq
+	p.Seq = 0 // the audit entry has the policy, not the condition
 	err := op.Write(ctx, "setting the boot policy", op.Now(), op.by, func(t *store.Tx) (err error) {
+		current, err := store.FindBootPolicy(t)
+		if err != nil {
+			return err
+		}
+		if err := api.CheckSeq("the boot policy", expected, current.Seq); err != nil {
+			return err
+		}
 		if set, err = resolvePolicyImages(t, p); err != nil {
 			return err
 		}

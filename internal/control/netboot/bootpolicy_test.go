@@ -370,3 +370,26 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 		}
 	})
 }
+
+func TestStaleChangesAreRefused(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		for _, arg := range []string{"quiet", "console=ttyS0"} { // the first time, neither has ever been stored
+			policy := MustCall(p, p.Admin.BootPolicy)
+			policy.Seq, policy.AnswerOnlyPXE = api.ExpectSeq(policy.Seq), !policy.AnswerOnlyPXE
+			p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
+			if _, err := p.Admin.SetBootPolicy(ctx, policy); !api.IsStale(err) || !api.IsCode(err, api.CodeConflict) {
+				p.Errorf("a policy based on %d: %v", policy.Seq, err)
+			}
+
+			const mac = "52:54:00:77:00:42"
+			r, err := p.Admin.BootRecord(ctx, mac)
+			p.OK(err)
+			change := api.BootChange{KernelArgs: &[]string{arg}, Seq: api.ExpectSeq(r.Seq)}
+			p.OK(ErrorOf(p.Admin.SetBootRecord(ctx, mac, change)))
+			if _, err := p.Admin.SetBootRecord(ctx, mac, change); !api.IsStale(err) {
+				p.Errorf("a change of a record based on %d: %v", change.Seq, err)
+			}
+		}
+	})
+}

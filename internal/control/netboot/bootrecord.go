@@ -126,9 +126,14 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 	if err := checkChange(c); err != nil {
 		return b, err
 	}
+	expected := c.Seq
+	c.Seq = 0 // the audit entry has the change, not the condition
 	err = op.Write(ctx, "setting a boot record", op.Now(), op.by, func(t *store.Tx) error {
 		m, i, err := LoadMachineByMAC(t, mac)
 		if err != nil {
+			return err
+		}
+		if err := api.CheckSeq("boot record "+mac, expected, m.BootRecords[i].Seq); err != nil {
 			return err
 		}
 		if err := changeRecord(t, op.by, m, i, c); err != nil {

@@ -103,7 +103,7 @@ func TestExpunge(t *testing.T) {
 		s.MustExpire(t, StartTime)
 		WantLifecycleState(t, s, at, b.UUID, NoBlockers, lifecycle.DecommissionNode)
 		refused("decommissioned", true)
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 			t.Fatal(err)
 		}
 		refused("deleted", false)

@@ -73,15 +73,13 @@ func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() er
 }
 
 // SetReservoir sets the node capacity that is withheld from the planner.
-func (op Operations) SetReservoir(ctx context.Context, nodeID string, r module.Capacity) (api.Node, error) {
+func (op Operations) SetReservoir(ctx context.Context, nodeID string, c api.ReservoirChange) (api.Node, error) {
 	const most = 1 << 50
-	if r.DurableMiB != 0 || r.TransientMiB != 0 {
-		return api.Node{}, api.Invalid("reservoir", "a reservoir accepts only cpu_millis, memory_mib and disk_mib (of the node's pool)")
-	}
-	if min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0 || max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most {
+	if r := c.Apply(module.Capacity{}); min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0 || max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most {
 		return api.Node{}, api.Invalid("reservoir", "values must be between 0 and %d", int64(most))
 	}
 	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
+		r := c.Apply(n.Reservoir)
 		if n.Reservoir == r {
 			return nil
 		}

@@ -52,7 +52,9 @@ func TestLabels(t *testing.T) {
 			return err
 		})
 		held := module.Capacity{CPUMillis: 1500, MemoryMiB: 8192, DiskMiB: 1}
-		twice("a reservoir", func() error { _, err := s.At(StartTime, Ada).SetReservoir(ctx, node, held); return err })
+		for _, c := range []api.ReservoirChange{{CPUMillis: &held.CPUMillis}, {MemoryMiB: &held.MemoryMiB, DiskMiB: &held.DiskMiB}} {
+			twice("a part of a reservoir", func() error { return ErrorOf(s.At(StartTime, Ada).SetReservoir(ctx, node, c)) })
+		}
 		twice("a note", func() error {
 			_, err := s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: " fan 3\nwas changed "})
 			return err
@@ -72,7 +74,7 @@ func TestLabels(t *testing.T) {
 		if m := Must[api.Machine](t)(s.Registration.Machine(ctx, machines[0].ID)); m.Note != "lent" {
 			t.Errorf("%+v", m)
 		}
-		Must[api.Node](t)(s.At(StartTime, Ada).SetReservoir(ctx, node, module.Capacity{}))
+		Must[api.Node](t)(s.At(StartTime, Ada).SetReservoir(ctx, node, api.ReservoirChange{CPUMillis: new(int64), MemoryMiB: new(int64), DiskMiB: new(int64)}))
 		if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); n.Reservoir != (module.Capacity{}) {
 			t.Errorf("the reservoir was not cleared: %+v", n.Reservoir)
 		}
@@ -80,8 +82,7 @@ func TestLabels(t *testing.T) {
 
 		for name, err := range map[string]error{
 			"invalid label":                ErrorOf(s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
-			"a reservoir of disks":         ErrorOf(s.At(StartTime, Ada).SetReservoir(ctx, node, module.Capacity{DurableMiB: 1})),
-			"negative reservoir":           ErrorOf(s.At(StartTime, Ada).SetReservoir(ctx, node, module.Capacity{MemoryMiB: -1})),
+			"negative reservoir":           ErrorOf(s.At(StartTime, Ada).SetReservoir(ctx, node, api.ReservoirChange{MemoryMiB: new(int64(-1))})),
 			"a long note":                  ErrorOf(s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
 			"note with an escape sequence": ErrorOf(s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: "\x1b[31m"})),
 			"note with a bidi override":    ErrorOf(s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: "a\u202eb"})),

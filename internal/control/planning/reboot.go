@@ -93,6 +93,7 @@ func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
 		r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
+		r.KeepsImages = !by.May(api.ActBootContent)
 		var image api.Image
 		if req.Image != "" {
 			if image, err = findBootableImage(t, req.Image); err != nil {

@@ -34,7 +34,7 @@ func TestPowerControlEndsWithMembership(t *testing.T) {
 		Must[int](t)(s.Nodes.AdvanceNodes(ctx, StartTime))
 		deleted, _ := poweredNode(t, s, 2)
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, deleted, lifecycle.Disable))
-		MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, deleted))
+		MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, deleted, deleted))
 		shared, _ := poweredNode(t, s, 3)
 		Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(ctx, shared, api.OwnershipRequest{Ownership: api.SharedMachine}))
 		expunged, node := poweredNode(t, s, 4)

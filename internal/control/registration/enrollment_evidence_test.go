@@ -154,7 +154,7 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 				}
 				switch when {
 				case "decommissioned":
-					Must[struct{}](t)(struct{}{}, s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID))
+					Must[struct{}](t)(struct{}{}, s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID))
 				}
 			}
 			s.MustExpire(t, StartTime)

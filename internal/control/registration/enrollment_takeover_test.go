@@ -131,7 +131,7 @@ func TestTakeoverByFormerNode(t *testing.T) {
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
 		_, err = enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})
 		WantCode(t, err, api.CodeConflict) // disabled, but its node still exists
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 			t.Fatal(err)
 		}
 		if r := Must[api.EnrollReply](t)(enroll(time.Minute, b, api.IssueEnrollmentTokenRequest{AsNode: node})); r.NodeID != node {

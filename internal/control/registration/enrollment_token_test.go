@@ -232,7 +232,7 @@ func TestReenrollment(t *testing.T) {
 				t.Errorf("%s: disabled: predicted %+v, got %+v, %v", name, predicted, second, err)
 			}
 			Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
-			if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil { // this decommissions its node
+			if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil { // this decommissions its node
 				t.Fatal(err)
 			}
 			third, err := method(t, s, b)
@@ -250,7 +250,7 @@ func TestReenrollment(t *testing.T) {
 			t.Errorf("a live machine redeeming another node's token: %v", err)
 		}
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(t.Context(), a.UUID, lifecycle.Disable))
-		if err := s.At(StartTime, Ada).DeleteRegistration(t.Context(), a.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(t.Context(), a.UUID, a.UUID); err != nil {
 			t.Fatal(err)
 		}
 		_, err = s.Registration.RedeemToken(t.Context(), now(), Anonymous, a.EnrollRequest(tok, secret, 1))

@@ -207,7 +207,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 			Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
 		}
 		register(prev) // pending again, but still marked as once disabled
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, gone.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, gone.UUID, gone.UUID); err != nil {
 			t.Fatal(err)
 		}
 		openWindow(t, s, api.AutoApproveWindow, slots(2))

@@ -48,7 +48,7 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 		if r := Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, swapped(b).UUID, lifecycle.Disable)); r.ServerUUID != b.UUID || r.State != api.Disabled {
 			t.Errorf("disabled: %+v", r)
 		}
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, swapped(asks).UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, swapped(asks).UUID, asks.UUID); err != nil {
 			t.Error(err)
 		}
 		rs := Must[[]api.Registration](t)(api.All(ctx, s.Registrations, api.RegistrationFilter{}))

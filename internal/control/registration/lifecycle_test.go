@@ -53,7 +53,7 @@ func TestMachineLifecycle(t *testing.T) {
 		_, err := s.CallerOf(ctx, StartTime, k.APIKey, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		for range 2 {
-			if err := s.At(StartTime.Add(time.Hour), Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+			if err := s.At(StartTime.Add(time.Hour), Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -57,7 +57,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 
 		// Deleting the machine unbinds the row, and a new node gets the labels again.
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, claims.UUID, lifecycle.Disable))
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, claims.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, claims.UUID, claims.UUID); err != nil {
 			t.Fatal(err)
 		}
 		if x := ExpectedByHostname(t, s, "web3"); x.ServerUUID != "" || x.MatchedAt != nil {

@@ -47,7 +47,7 @@ func TestUnapprovedStorageIsBounded(t *testing.T) {
 		if err := register(6, "192.0.2.1", 1_000_000); err != nil {
 			t.Errorf("another source: %v", err)
 		}
-		if err := s.At(StartTime, Ada).DeleteRegistration(t.Context(), MachineNo(0).UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(t.Context(), MachineNo(0).UUID, MachineNo(0).UUID); err != nil {
 			t.Fatal(err)
 		}
 		if err := register(4, "2001:db8::9", 1_000_000); err != nil {

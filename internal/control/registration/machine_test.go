@@ -57,7 +57,7 @@ func TestExplainMachine(t *testing.T) {
 	wantContains(m.UUID, "(disable, by operator:", "is held", "auth token issue --as "+node)
 	did(p.Admin.ExpungeNode(ctx, node, api.ExpungeRequest{Confirm: m.Serial, Reason: "stolen"}))
 	wantContains(m.UUID, "stolen", "readmit", "!token issue")
-	p.OK(p.Admin.DeleteRegistration(ctx, m.UUID))
+	p.OK(p.Admin.DeleteRegistration(ctx, m.UUID, m.UUID))
 	wantContains(m.UUID, "is deleted", "stolen", "readmit", "!machine forget")
 
 	r := p.MustRegister()

@@ -129,7 +129,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 }
 
 // DeleteRegistration deletes a machine's registration. It succeeds if there is none.
-func (op Operations) DeleteRegistration(ctx context.Context, serverUUID string) error {
+func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm string) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return err
@@ -148,6 +148,9 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID string) 
 		next, changed, err := m.Transition(lifecycle.Delete, f)
 		if err != nil || !changed {
 			return h.Annotate(err)
+		}
+		if err := checkDeletionConfirmed(m, confirm); err != nil {
+			return err
 		}
 		if err := endPlacements(t, m, "delete the registration of"); err != nil {
 			return err
@@ -168,6 +171,19 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID string) 
 		}
 		return endMachine(t, m, next, seq, "delete")
 	})
+}
+
+// checkDeletionConfirmed keeps a deletion that was meant for a machine without a node from decommissioning
+// one that it has gained since.
+func checkDeletionConfirmed(m *store.Machine, confirm string) error {
+	switch {
+	case !m.HasLiveNode():
+		return nil
+	case confirm == "":
+		return api.Problemf(api.CodeConflict, "cannot delete machine %s: that would decommission its node %s, which was not confirmed; "+
+			"to confirm it with the serial number, run muster machine forget %[1]s", m.UUID, m.Node.Title())
+	}
+	return m.CheckConfirmation(confirm)
 }
 
 // endMachine saves a deletion or a factory reset, unless the node's quorum cannot spare it.

@@ -20,7 +20,7 @@ func TestHistoryOutlivesTheRegistration(t *testing.T) {
 		b := s.MustSetTarget(t, ChildBlueprint(a, "b", nodes, []string{"p1 moving", "p3 moving"}, []string{"p2 reserved p1", "p4 reserved p3"}))
 		s.MustSetTarget(t, ChildBlueprint(b, "c", nodes, []string{"p1 removed", "p3 placed"}, []string{"p2 placed", "p4 removed"}))
 		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime.Add(time.Hour), Ada, n.ID, api.ExpungeRequest{Confirm: n.Serial, Reason: "burnt"}))
-		if err := s.At(StartTime.Add(3*time.Hour), Ada).DeleteRegistration(ctx, n.ServerUUID); err != nil {
+		if err := s.At(StartTime.Add(3*time.Hour), Ada).DeleteRegistration(ctx, n.ServerUUID, n.ServerUUID); err != nil {
 			t.Fatal(err)
 		}
 		const first, second = "web-p1 done;", "web-p3 cancelled;"

@@ -167,12 +167,12 @@ func TestDeleteRegistration(t *testing.T) {
 		ctx := t.Context()
 		SetUpSite(t, s)
 		b := MachineNo(1)
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 			t.Errorf("deleting an unknown registration: %v", err)
 		}
 		k := SetUpNode(t, s, b, StartTime)
 		_, m := LoadMachine(t, s, b.UUID)
-		err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID)
+		err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID)
 		WantCode(t, err, api.CodeConflict)
 		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
 			t.Errorf("rejection: %+v", p)
@@ -183,15 +183,17 @@ func TestDeleteRegistration(t *testing.T) {
 		ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.UUID+"', 'vm', 'theirs', 1, NULL, '')")
 		ExecSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p1', '"+m.Node.ID+"', 'n2', 'failed', 1, 2)")
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
-		err = s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID)
+		err = s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID)
 		WantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "web (p1)") || !strings.Contains(err.Error(), "expunge the node") {
 			t.Errorf("got %v", err)
 		}
 		ExecSQL(t, s, "DELETE FROM placements WHERE placement_id = 'p1'")
+		WantCode(t, s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, ""), api.CodeConflict) // it has a node
+		WantCode(t, s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, "ANOTHER"), api.CodeInvalid)
 		before, _ := LoadMachine(t, s, b.UUID)
 		for range 2 {
-			if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+			if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, m.Registration.Serial); err != nil {
 				t.Fatal(err)
 			}
 		}

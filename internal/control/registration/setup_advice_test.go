@@ -17,7 +17,7 @@ func TestSetupWarnsOfDecommissionedNIC(t *testing.T) {
 		ctx, b := t.Context(), MachineNo(1)
 		SetUpSite(t, s)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 			t.Fatal(err)
 		}
 		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s1")))

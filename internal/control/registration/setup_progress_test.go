@@ -75,7 +75,7 @@ func TestInstallLog(t *testing.T) {
 			t.Errorf("%+v", l)
 		}
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
-		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID); err != nil {
+		if err := s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID); err != nil {
 			t.Fatal(err)
 		}
 		if l := Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, Attempt: 1})); l.OperationID != g.OperationID {

@@ -54,7 +54,7 @@ func TestOnlySmartOSGoesUnsealed(t *testing.T) {
 
 	kept := p.NewBareMachine(2)
 	kept.ReadyForApproval()
-	p.OK(p.Admin.DeleteRegistration(ctx, kept.UUID))
+	p.OK(p.Admin.DeleteRegistration(ctx, kept.UUID, kept.UUID))
 	if _, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: kept.UUID, Hostname: "kept", Sysinfo: kept.Sysinfo()}); err != nil {
 		t.Errorf("registering by code after removing the registration, as the refusal advises: %v", err)
 	}

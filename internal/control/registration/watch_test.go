@@ -63,7 +63,7 @@ func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 		woken(err, `0: "approved", unknown false`)
 		_, err = operator.TransitionRegistration(ctx, machines[1].ServerUUID, "disable")
 		woken(err, `1: "disabled", unknown false`)
-		woken(operator.DeleteRegistration(ctx, machines[2].ServerUUID), `2: "", unknown true`)
+		woken(operator.DeleteRegistration(ctx, machines[2].ServerUUID, machines[2].ServerUUID), `2: "", unknown true`)
 		register(3)
 		woken(nil, `3: "", unknown true`)
 		for range waiting - 4 { // the rest time out after a minute

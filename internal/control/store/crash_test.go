@@ -148,7 +148,7 @@ func crashSteps() []crashStep {
 		}},
 		operator(b, lifecycle.Disable),
 		{"delete", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			return s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID)
+			return s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID)
 		}},
 		register, register.withoutCrash(), approve, deliver, operator(c, lifecycle.Disable),
 		register, clock("expire_code", 2*time.Hour), register.withoutCrash(), approve, clock("expire_key", 2*time.Hour),

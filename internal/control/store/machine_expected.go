@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 var (
@@ -122,6 +123,13 @@ func (t *Tx) applyInitialLabels(m *Machine) error {
 	}
 	if plan := m.Registration.DiskLayout; plan != nil && m.StoredState == api.SettingUp {
 		maps.Copy(labels, plan.Labels)
+		if len(plan.Labels) > 0 { // the caller is the machine, which did not choose them
+			cause, err := db.FindCause(t, RegistrationSubject(m.UUID), string(lifecycle.ApproveSetup), "")
+			if err != nil {
+				return err
+			}
+			defer t.ActFor(cause)()
+		}
 	}
 	if len(labels) == 0 {
 		return nil

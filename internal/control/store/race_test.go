@@ -48,7 +48,7 @@ func TestConcurrentTransitions(t *testing.T) {
 				_, err := s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable)
 				return err
 			}, true},
-			{lifecycle.Delete, store.RegistrationSubject(b.UUID), func(int) error { return s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID) }, true},
+			{lifecycle.Delete, store.RegistrationSubject(b.UUID), func(int) error { return s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID) }, true},
 			{lifecycle.Approve, store.RegistrationSubject(c.UUID), func(int) error {
 				_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode)
 				return err

@@ -259,7 +259,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 		_, err := s.At(now, Ada).TransitionRegistration(ctx, b.UUID, e)
 		return string(e), err
 	case 13:
-		return "delete", s.At(now, Ada).DeleteRegistration(ctx, b.UUID)
+		return "delete", s.At(now, Ada).DeleteRegistration(ctx, b.UUID, b.UUID)
 	case 14:
 		reply, err := s.Registration.SaveRegistration(ctx, now, Anonymous, b.RegisterRequest())
 		if err == nil {

@@ -268,7 +268,7 @@ func TestRefusalsAreAudited(t *testing.T) {
 				return ErrorOf(full.ApproveSetup(ctx, live.UUID, api.SetupApproval{}))
 			}},
 			{"a key in the path", "revoke-key", "key:" + key.ID, "", "requires key_manage", func() error { return full.RevokeKey(ctx, key.Secret) }},
-			{"deleting a live machine", "delete-registration", "operator:admin", "", "", func() error { return p.Admin.DeleteRegistration(ctx, live.UUID) }},
+			{"deleting a live machine", "delete-registration", "operator:admin", "", "", func() error { return p.Admin.DeleteRegistration(ctx, live.UUID, live.UUID) }},
 			{"expunging with another serial number", "expunge-node", "operator:admin", "", "not the serial number", func() error {
 				return ErrorOf(p.Admin.ExpungeNode(ctx, live.Node, api.ExpungeRequest{Confirm: "SN-0002", Reason: "stolen"}))
 			}},

@@ -168,7 +168,7 @@ func TestCounterPassesOverAFleetInOneRequest(t *testing.T) {
 func TestRequestsThatCannotBeShared(t *testing.T) {
 	r := newRack(2)
 	for _, q := range []api.SetupRequest{
-		{Hostname: "web1"}, {Hostname: "n{rack}"}, {Hostname: "n{1}-{1}"}, {Hostname: "n{1}.example.com"},
+		{Hostname: "web1"}, {Hostname: "n{rack}"}, {Hostname: "{01}"}, {Hostname: "n{1}-{1}"}, {Hostname: "n{1}.example.com"},
 		{Network: "version: 2\nethernets: {eth0: {addresses: [10.0.0.5/24]}}"},
 	} {
 		if _, err := approval.Plan(r.machines, q, r.planner()); !api.IsCode(err, api.CodeInvalid) {

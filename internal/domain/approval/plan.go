@@ -111,6 +111,9 @@ func newNamer(pattern string) (*namer, error) {
 		return nil, api.Invalid("hostname", "%.80q does not give a single DNS label; "+
 			"a pattern may have {serial} and one counter, as in r1-n{01}", pattern)
 	}
+	if n.counter != "" && strings.Trim(n.expand("s"), "0123456789") == "" {
+		return nil, api.Invalid("hostname", "%.80q gives names of only digits, which resolvers take for addresses; add a prefix, as in n{01}", pattern)
+	}
 	return n, nil
 }
 

@@ -34,6 +34,11 @@ func HoldsOwnPool(d api.Disk, serverUUID string) bool {
 
 func isOwn(c api.Content, serverUUID string) bool { return c.Stamp != "" && c.Stamp == serverUUID }
 
+// DestroysData reports whether approving p erases a disk that holds data or could not be read.
+func DestroysData(p api.SetupPlan) bool {
+	return slices.ContainsFunc(DisksWithData(p), func(d api.Disk) bool { return FateOf(p, d) != Untouched })
+}
+
 // DisksWithData returns the disks of a plan's machine that hold data or could not be read, whether
 // the plan uses them or not. Removable ones that it leaves untouched do not count, because the empty
 // virtual drives of a BMC cannot be read.

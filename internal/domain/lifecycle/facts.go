@@ -133,7 +133,7 @@ var (
 	otherKey           = callerFact("other key", "the other connection announced a different public key", "the other connection announced the same public key", func(f *Facts) *bool { return &f.OtherKey })
 	proof              = callerFact("proof", "the proof is valid", "the proof does not match this setup's credential bundle", func(f *Facts) *bool { return &f.Proof })
 	surveyed           = callerFact("surveyed", "its disks have been surveyed", "its disks have not been surveyed yet", func(f *Facts) *bool { return &f.Surveyed })
-	planSeen           = callerFact("plan seen", "the disks match the reviewed plan", "the disks have changed since the plan was reviewed; plan again", func(f *Facts) *bool { return &f.PlanSeen })
+	planSeen           = callerFact("plan seen", "the disks match the reviewed plan", "the machine has rebooted or its disks have changed since the plan was reviewed; plan again", func(f *Facts) *bool { return &f.PlanSeen })
 	layout             = fieldFact("layout", "layout", "the layout can be built from its disks", "the layout cannot be built from its disks", func(f *Facts) *bool { return &f.Layout })
 	confirmed          = fieldFact("confirm", "confirmed", "the operator confirmed its serial number", "does not match the machine's serial number", func(f *Facts) *bool { return &f.Confirmed })
 	hasEnrollmentImage = callerFact("enrollment image", "the boot policy has an enrollment image", "the boot policy has no enrollment image", func(f *Facts) *bool { return &f.EnrollmentImage })

@@ -34,7 +34,7 @@ func TestRefusals(t *testing.T) {
 			409, "cannot approve-setup M: the registration is setting_up", "setting_up", "cancel-setup"},
 		{"the machine disconnected and its disks changed",
 			State{Registration: api.AwaitingSetup}, ApproveSetup, -1, without(func(f *Facts) { f.SessionAlive, f.PlanSeen = false, false }),
-			409, "cannot approve-setup M: the machine is no longer connected to the boot bus; the disks have changed since the plan was reviewed; plan again", "awaiting_setup", "delete"},
+			409, "cannot approve-setup M: the machine is no longer connected to the boot bus; the machine has rebooted or its disks have changed since the plan was reviewed; plan again", "awaiting_setup", "delete"},
 		{"a machine that holds placements is deleted",
 			State{Registration: api.Disabled, NodePolicy: api.PolicyInService, NodeState: api.NodeInService}, Delete, -1, without(func(f *Facts) { f.NothingPlaced = false }),
 			409, "cannot delete M: " + nothingPlaced.Else, "disabled", ""},

@@ -402,7 +402,7 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 
 func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	boot := &n.in.Boot
-	if entry.Image.Digest == "" && boot.Running.Digest != "" && boot.Assigned.Digest != boot.Running.Digest {
+	if entry.Image.Digest == "" && !b.r.KeepsImages && boot.Running.Digest != "" && boot.Assigned.Digest != boot.Running.Digest {
 		entry.Image = boot.Assigned // assigned with "muster boot set"; it needs the same protection
 	}
 	if entry.Image.Digest != "" && b.r.RollbackOf == "" {

@@ -120,6 +120,22 @@ func TestRebootFailureHalts(t *testing.T) {
 	}
 }
 
+// Whoever starts a reboot can make it fail, for example with a short deadline.
+func TestFailedRebootRestoresTheImageOnlyIfItMay(t *testing.T) {
+	for _, keeps := range []bool{false, true} {
+		u := newUpgrade(t, 3, eachNode)
+		r := &u.target.Rollouts[len(u.target.Rollouts)-1]
+		r.Image, r.KeepsImages, r.DeadlineSeconds = api.ImageRef{}, keeps, 1
+		for i := range r.Nodes {
+			r.Nodes[i].Image, u.node(r.Nodes[i].ID).Boot.Assigned = api.ImageRef{}, newImage
+		}
+		u.expect(api.RolloutHalted, "failed pending pending")
+		if n := u.rollout().Nodes[0]; n.ChangedImage() == keeps || (n.Image == api.ImageRef{}) != keeps {
+			t.Errorf("with KeepsImages %v: %+v", keeps, n)
+		}
+	}
+}
+
 func TestRebootResumeAndUndo(t *testing.T) {
 	u := newUpgrade(t, 4, eachNode)
 	u.budget.MaxUnavailable = "2"

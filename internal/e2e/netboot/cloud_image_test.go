@@ -188,9 +188,11 @@ func (l *cloudLab) run(args ...string) {
 	l.Logf("$ muster %s\n%s", strings.Join(args, " "), must[string](l.T)(l.CLI(l.ctx, args...)))
 }
 
+// approve types the serial number, because a reinstallation destroys data.
 func (l *cloudLab) approve(hostname string, flags ...string) {
-	l.run(append([]string{"machine", "approve", l.m.Serial, "--image", "debian", "--hostname", hostname,
-		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data"), "--yes", "--serial", l.m.Serial}, flags...)...)
+	args := append([]string{"machine", "approve", l.m.Serial, "--image", "debian", "--hostname", hostname,
+		"--ssh-key", l.file("key.pub"), "--user-data", l.file("user-data")}, flags...)
+	l.Logf("$ muster %s\n%s", strings.Join(args, " "), must[string](l.T)(l.CLIWithInput(l.ctx, l.m.Serial+"\n", args...)))
 }
 
 // install approves the setup, and checks and returns the node that results.

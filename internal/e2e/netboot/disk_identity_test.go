@@ -92,7 +92,7 @@ func TestLabAmbiguousDisks(t *testing.T) {
 	start := time.Now()
 	for line := range strings.Lines(string(must[[]byte](t)(os.ReadFile("../../../docs/how-to/choose-disks.md")))) {
 		if args, ok := strings.CutPrefix(line, "muster "); ok {
-			t.Log(line, must[string](t)(s.CLI(ctx, strings.Fields(args)...)))
+			t.Log(line, must[string](t)(s.CLIWithInput(ctx, m.Serial+"\n", strings.Fields(args)...)))
 		}
 	}
 	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has authenticated with its agent key", refreshedAfter(start)))

@@ -258,7 +258,7 @@ func approveByCLI(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine
 	if _, err := s.CLI(ctx, "machine", "approve", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", "WRONG"); err == nil {
 		t.Error("a wrong serial number was accepted")
 	}
-	must[string](t)(s.CLI(ctx, "machine", "approve", m.Serial, "--layout", "mirror", "--pool", string(m.Pool()), "--yes", "--serial", m.Serial))
+	must[string](t)(s.CLIWithInput(ctx, m.Serial+"\n", "machine", "approve", m.Serial, "--layout", "mirror", "--pool", string(m.Pool())))
 	if listed := must[string](t)(s.CLI(ctx, "machine", "ls")); !strings.Contains(listed, m.Serial) {
 		t.Errorf("machine ls:\n%s", listed)
 	}

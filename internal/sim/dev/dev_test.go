@@ -368,7 +368,7 @@ func TestDeletedMachineAnnouncesAgain(t *testing.T) {
 	if _, err := f.TransitionRegistration(ctx, uuid, lifecycle.Disable); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.DeleteRegistration(ctx, uuid); err != nil {
+	if err := f.DeleteRegistration(ctx, uuid, uuid); err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range []api.Event{lifecycle.Reactivate, lifecycle.Enroll} {
