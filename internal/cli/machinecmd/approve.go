@@ -40,6 +40,8 @@ number in lower case. In --hostname, {serial} stands for that serial number, and
 counts from 01, passing over names that are taken. Machines are numbered in the order
 of the arguments or, with --selector, of their serial numbers.
 
+Without --confirm, --yes --serial erases only disks that are empty.
+
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
 image to one disk, and leaves the others untouched. cloud-init gets the hostname, the
 network, the user data, and the SSH keys of --ssh-key and of the boot policy.
@@ -165,7 +167,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		if r.State != api.Pending {
 			return cmdutil.WithHint(
 				api.Problemf(api.CodeConflict, "machine %s has no approval code: its state is %s", cmdutil.MachineRef(r), r.State),
-				"muster machine explain "+cmdutil.MachineRef(r))
+				"muster machine explain "+find.Argument(ctx, f, r))
 		}
 		whom = "machine " + cmdutil.MachineRef(r)
 		approve = func(ctx context.Context, code string) (api.Registration, error) {
@@ -261,6 +263,12 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	if err != nil {
 		return err
 	}
+	// Nobody has seen this plan. Its digest covers the disks' contents, so the control plane refuses it if they change.
+	if o.Flags.Yes && o.confirm == "" && disklayout.DestroysData(p) {
+		return cmdutil.WithHint(
+			cmdutil.Usagef("nothing was changed: this would destroy data, so --yes requires --confirm as well as --serial"),
+			"review the plan with --dry-run, which prints the digest for --confirm")
+	}
 	g, err := f.ApproveSetup(ctx, r.ServerUUID, a)
 	if err != nil {
 		return err
@@ -268,7 +276,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	if !o.Flags.Wait {
 		return o.PrintResult(g, func(w io.Writer) {
 			printSetupGrant(o.App, w, g)
-			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", cmdutil.MachineRef(g.Registration))
+			fmt.Fprintf(o.Stderr, "follow progress: muster machine logs --setup --follow %s\n", find.Argument(ctx, f, g.Registration))
 		})
 	}
 	printSetupGrant(o.App, o.Stderr, g)
