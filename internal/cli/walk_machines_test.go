@@ -1,13 +1,9 @@
 package cli_test
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -136,15 +132,12 @@ func (w *walk) runDirective(what string) {
 	case what == "hold bundles", what == "release bundles":
 		w.holdBundles(words[0] == "hold")
 	case what == "muster-host register":
-		w.register()
-	case what == "muster-host exits":
-		select {
-		case <-w.ended:
-		case <-time.After(testbed.Patience):
-			w.t.Fatal("muster-host register did not exit")
-		}
-	case what == "delete credential":
-		os.Remove(filepath.Join(w.fleet.Dir, "state", "credential"))
+		m := sim.Hardware(90)
+		m.UUID, m.Name, m.Serial = ownOSMachine, "db1", ""
+		w.registerMachine(m)
+	case what == "fetch key":
+		_, err := w.fleet.ClientWith("").RegisterStatus(w.t.Context(), w.pollToken, 0)
+		w.ok(err)
 	case what == "plug in":
 		w.stage.mu.Lock()
 		w.stage.loose = nil
@@ -184,41 +177,8 @@ func (w *walk) waitForGeneration(generation int64) {
 	w.t.Fatalf("the first node never reached generation %d", generation)
 }
 
-const claimant = "c1a1ab1e-0009-4000-8000-000000000009"
-
-// register starts a real muster-host and waits for its approval code.
-func (w *walk) register() {
-	cmd := exec.Command(w.host, "register", "--url", w.fleet.Vars["MUSTER_URL"], "--ca", w.fleet.Vars["MUSTER_CA"], "--state", filepath.Join(w.fleet.Dir, "state"), "--uuid", claimant)
-	out, err := cmd.StdoutPipe()
-	w.ok(err)
-	w.ok(cmd.Start())
-	w.ended = make(chan error, 1)
-	code := make(chan string, 1)
-	ended := w.ended
-	go func() {
-		for lines := bufio.NewScanner(out); lines.Scan(); {
-			if _, c, ok := strings.Cut(lines.Text(), "Approval code:  "); ok {
-				code <- c
-			}
-		}
-		ended <- cmd.Wait()
-	}()
-	w.t.Cleanup(func() { cmd.Process.Kill() })
-	select {
-	case w.ids["CODE"] = <-code:
-	case <-ended:
-		w.t.Fatal("muster-host register exited without an approval code")
-	case <-time.After(testbed.Patience):
-		w.t.Fatal("timed out waiting for an approval code")
-	}
-	w.names[w.ids["CODE"]] = "4K7-9PQ"
-	w.writeMachineOutput("muster-host register", "\n    Approval code:  4K7-9PQ\n\n")
-}
-
-// writeMachineOutput adds a command run on a machine, and its output, to the page.
-func (w *walk) writeMachineOutput(command, want string) {
-	fmt.Fprintf(&w.page, "\n```console\nmachine# %s\n%s```\n\n", command, w.normalize(want))
-}
+// ownOSMachine is the UUID of a machine without a serial number, which muster did not install.
+const ownOSMachine = "c1a1ab1e-0009-4000-8000-000000000009"
 
 // registerMachine registers a simulated machine that has its own operating system, and
 // fetches its key if it is approved.
@@ -233,7 +193,7 @@ func (w *walk) registerMachine(m *sim.Machine) {
 	case err != nil:
 		w.t.Fatal(err)
 	case r.State != api.Approved:
-		w.ids["CODE"], w.names[r.ApprovalCode] = r.ApprovalCode, "4K7-9PQ"
+		w.ids["CODE"], w.names[r.ApprovalCode], w.pollToken = r.ApprovalCode, "4K7-9PQ", r.PollToken
 		w.writeMachineOutput("muster-host register", "\n    Approval code:  4K7-9PQ\n\n")
 		return
 	}
@@ -259,4 +219,8 @@ func (w *walk) advanceClock(d time.Duration) {
 	t, err := w.fleet.ClientWith("").Login(w.t.Context(), api.Login{Name: "admin", Password: strings.TrimSpace(w.fleet.AdminPassword())})
 	w.ok(err)
 	w.fleet.Vars["MUSTER_KEY"] = t.Token
+}
+
+func (w *walk) writeMachineOutput(command, want string) {
+	fmt.Fprintf(&w.page, "\n```console\nmachine# %s\n%s```\n\n", command, w.normalize(want))
 }

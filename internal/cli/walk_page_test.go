@@ -38,7 +38,7 @@ func (w *walk) normalize(out string) string {
 	}
 	out = strings.NewReplacer(append(pairs, w.fleet.Dir, "/tmp/walk")...).Replace(out) // one pass, because two addresses may swap
 	out = anyUUID.ReplaceAllStringFunc(out, func(id string) string {
-		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, fixedIDPrefix) || id == claimant {
+		if strings.HasPrefix(id, "5ca1ab1e") || strings.HasPrefix(id, fixedIDPrefix) || id == ownOSMachine {
 			return id
 		}
 		if w.names[id] == "" {

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -57,36 +55,25 @@ func firstDifference(got, want string) string {
 // A walk is one run of the walkthrough script.
 type walk struct {
 	*stage
-	t        *testing.T
-	fleet    *clitest.Fleet
-	host     string // path of the muster-host binary
-	page     strings.Builder
-	names    map[string]string // maps values that vary between runs to fixed ones
-	numbered int               // number of IDs replaced so far
-	tokens   int               // number of tokens issued
-	ids      map[string]string // values of the script's placeholders
-	ended    chan error        // receives the exit status of the running muster-host
-	walked   map[string]bool   // operator transitions made, as "EVENT on 'STATE'"
-	happened map[api.Event]bool
-	seq      int64         // last audit sequence number read
-	states   stateSnapshot // after the previous step
+	t         *testing.T
+	fleet     *clitest.Fleet
+	page      strings.Builder
+	names     map[string]string // maps values that vary between runs to fixed ones
+	numbered  int               // number of IDs replaced so far
+	tokens    int               // number of tokens issued
+	ids       map[string]string // values of the script's placeholders
+	pollToken string            // of the last registration that waited for approval
+	walked    map[string]bool   // operator transitions made, as "EVENT on 'STATE'"
+	happened  map[api.Event]bool
+	seq       int64         // last audit sequence number read
+	states    stateSnapshot // after the previous step
 }
 
 func newWalk(t *testing.T) *walk {
 	t.Helper()
-	if _, err := exec.LookPath("go"); err != nil {
-		t.Skip("the go command is required to build muster-host")
-	}
-	w := &walk{t: t, stage: newStage(), host: filepath.Join(t.TempDir(), "muster-host"),
-		names: map[string]string{}, ids: map[string]string{}, walked: map[string]bool{}, happened: map[api.Event]bool{}}
-	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", w.host, "../../cmd/muster-host").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	w := &walk{t: t, stage: newStage(), names: map[string]string{}, ids: map[string]string{},
+		walked: map[string]bool{}, happened: map[api.Event]bool{}}
 	w.fleet = clitest.Start(t, 4, func(cfg *dev.Config) { cfg.Now, cfg.Hardware, cfg.Intercept = w.now, w.hardware, w.gate })
-	if name, err := os.Hostname(); err == nil {
-		w.names["("+name+")"] = "(db1)"
-		w.names[claimant[:8]+"  "+name+" "] = claimant[:8] + "  db1 "
-	}
 	w.states = w.snapshot()
 	return w
 }
@@ -146,6 +133,9 @@ func (w *walk) runStep(s step) {
 			w.t.Fatalf("%s: exit code %d, want %d\n%s", s.command, code, s.code, out)
 		}
 		if s.until == nil || code == s.code && s.until.MatchString(out) {
+			if strings.HasPrefix(s.command, "muster machine show") { // it reads in several steps, and may have seen half of a change
+				_, out = w.muster(s)
+			}
 			w.recordEvents()
 			w.writeStep(s, out)
 			return
