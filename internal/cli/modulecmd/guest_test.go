@@ -34,7 +34,8 @@ func TestVirtualMachinesHowTo(t *testing.T) {
 	}
 	for _, step := range clitest.ConsoleSteps(page) {
 		step.Varying = []string{`is copying \(.*`, `52(:[0-9a-f]{2}){5}`}
-		if step.Command == "status" || strings.HasPrefix(step.Command, "module ") && step.Output != "" {
+		// A dry run also shows what the planner has yet to do for earlier steps.
+		if step.Command == "status" || strings.HasSuffix(step.Command, "--dry-run") || strings.HasPrefix(step.Command, "module ") && step.Output != "" {
 			f.Await(step)
 		} else {
 			f.Type(step)
