@@ -83,17 +83,15 @@ func TestEveryNameFindsEveryRecord(t *testing.T) {
 }
 
 func TestUnapprovedMachineDoesNotShadowNode(t *testing.T) {
-	for _, ref := range []string{webUUID, webID, webNode} {
+	for _, ref := range []string{"web1", webUUID, webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, webID, webNode, api.ShortID(webNode)} {
 		f := newFleet().register(ref, "")
 		f.expect(t, Nodes, ref, webNode)
 		f.expect(t, Registrations, ref, webUUID)
 	}
-	// A command that was meant for the other machine must not reach the node, although only that has the record.
-	for _, ref := range []string{"web1", "SN1", webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, api.ShortID(webNode)} {
-		f := newFleet().register(ref, "")
-		f.expect(t, Nodes, ref, "matches 2 machines")
-		f.expect(t, Registrations, ref, "matches 2 machines")
-	}
+	// Real machines share serial numbers, and a command for one must not reach the node.
+	f := newFleet().register("SN1", "")
+	f.expect(t, Nodes, "SN1", "matches 2 machines")
+	f.expect(t, Registrations, "SN1", "matches 2 machines")
 	newFleet().register("SN1", api.NodeDecommissioned).expect(t, Nodes, "SN1", "matches 2 machines")
 }
 

@@ -118,10 +118,14 @@ func (r reference) lookUp(all []*entry) []*entry {
 		return found
 	}
 	found := filter(all, func(e *entry) bool { return r.isIdentifier(e) || r.isName(e) })
-	switch {
-	case slices.ContainsFunc(found, func(e *entry) bool { return r.is(e.ServerUUID) }):
+	if slices.ContainsFunc(found, func(e *entry) bool { return r.is(e.ServerUUID) }) {
 		return filter(found, func(e *entry) bool { return r.is(e.ServerUUID) || e.MachineState == api.MachineConflict })
-	case slices.ContainsFunc(found, func(e *entry) bool { return e.isNode() && r.isName(e) }):
+	}
+	// Anyone can register, so a pending machine takes no name from a node. Real machines do share serial numbers.
+	if slices.ContainsFunc(found, func(e *entry) bool { return e.isNode() && !r.isSerial(&e.MachineView) }) {
+		found = filter(found, func(e *entry) bool { return e.isNode() || e.Registration != api.Pending })
+	}
+	if slices.ContainsFunc(found, func(e *entry) bool { return e.isNode() && r.isName(e) }) {
 		return filter(found, func(e *entry) bool { return !e.hasLeft() || r.isIdentifier(e) })
 	}
 	return found

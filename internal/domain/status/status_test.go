@@ -529,6 +529,9 @@ func TestNameOfTwoMachines(t *testing.T) {
 		{uuidOf(2), "m001-id", func(r *Records) { r.Nodes[0].ID, r.Registrations[1].Serial = uuidOf(2), "" }},
 		{"web02", "m001-id", func(r *Records) { rename(r, "web02"); r.Nodes[1].State = api.NodeDecommissioned }},
 		{"web02", "m001-id", func(r *Records) { rename(r, "web02"); r.Nodes, r.Registrations[1].State = r.Nodes[:1], api.Disabled }},
+		{"web01", "m001-id", func(r *Records) {
+			r.Nodes, r.Registrations[1].State, r.Registrations[1].Hostname = r.Nodes[:1], api.Pending, "web01"
+		}},
 		{"SN98", "m001-id", func(r *Records) {
 			r.Machines = append(r.Machines, api.Machine{ID: "new", State: api.MachineConflict, Serial: "SN98"})
 		}},
@@ -543,7 +546,9 @@ func TestNameOfTwoMachines(t *testing.T) {
 		for _, e := range s.entries() {
 			printed := []string{e.ID, Argument(&e.MachineView, e.Name), Argument(&e.MachineView, e.Serial)}
 			for _, item := range e.items {
-				printed = append(printed, item.Command[strings.LastIndex(item.Command, " ")+1:])
+				if !strings.HasSuffix(item.Command, "--code CODE") {
+					printed = append(printed, item.Command[strings.LastIndex(item.Command, " ")+1:])
+				}
 			}
 			for _, ref := range printed {
 				if got := listNames(t, s, api.MachineViewFilter{Name: ref}); len(got) != 1 {
