@@ -104,7 +104,7 @@ func explainFields(a *cmdutil.App, x api.BootExplanation) []string {
 		add("rule", v.Rule)
 		add("quirk", explain.DescribeQuirks(*v))
 		if v.Image != nil {
-			add("image", strings.TrimSpace(v.Image.Name+" "+v.Image.Digest[:min(19, len(v.Image.Digest))]))
+			add("image", strings.TrimSpace(v.Image.Name+" "+display.ShortDigest(v.Image.Digest)))
 		}
 	}
 	if m := x.Machine; m != nil {

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"muster.internal/internal/cli/trait"
 )
 
 // App holds the environment and global flags of one invocation.
@@ -60,6 +62,7 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 	root.SetArgs(args)
 	started := false
 	root.PersistentPreRunE = func(c *cobra.Command, positional []string) error {
+		c.SetContext(WithTraits(c.Context(), trait.Of(c)))
 		a.lastCommand, a.flagChanged = c.CommandPath(), c.Flags().Changed
 		if err := ValidateNonEmpty(c, positional); err != nil {
 			return err

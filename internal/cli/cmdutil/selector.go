@@ -354,3 +354,16 @@ func mergeChanges(all []Change) (whole Change) {
 	}
 	return whole
 }
+
+type traitsKey struct{}
+
+// WithTraits returns the context of a command that has the traits t.
+func WithTraits(ctx context.Context, t trait.Traits) context.Context {
+	return context.WithValue(ctx, traitsKey{}, t)
+}
+
+// IsDestructive reports whether ctx is that of a command with trait.Destructive.
+func IsDestructive(ctx context.Context) bool {
+	t, _ := ctx.Value(traitsKey{}).(trait.Traits)
+	return t.Has(trait.Destructive)
+}

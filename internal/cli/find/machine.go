@@ -102,6 +102,15 @@ func (r Record) machine(ctx context.Context, f api.Fleet, ref string) (v api.Mac
 	if err != nil {
 		return v, err
 	}
+	// A destructive command does not guess, because the operator may mean a machine that is not approved yet.
+	narrow := func() {
+		if !cmdutil.IsDestructive(ctx) {
+			found = status.MostTrusted(ref, found)
+		}
+	}
+	if status.IsAmbiguous(ref, found) {
+		narrow()
+	}
 	if status.IsAmbiguous(ref, found) { // even if only one of them has the record
 		return v, ambiguous(ref, found)
 	}
@@ -110,13 +119,13 @@ func (r Record) machine(ctx context.Context, f api.Fleet, ref string) (v api.Mac
 			return v, err
 		}
 	}
-	// A machine in conflict stays a candidate: a command that was meant for it must not reach the known machine.
+	// A machine in conflict stays a candidate: a destructive command for it must not reach the known machine.
 	found = prefer(found, func(v api.MachineView) bool { return r.isOf(v) || v.MachineState == api.MachineConflict })
 	found = prefer(found, func(v api.MachineView) bool { return r.isOf(v) && strings.EqualFold(v.ServerUUID, ref) })
 	if r.usual != nil {
 		found = prefer(found, r.usual)
 	}
-	if len(found) > 1 {
+	if narrow(); len(found) > 1 {
 		return v, ambiguous(ref, found)
 	}
 	return found[0], nil

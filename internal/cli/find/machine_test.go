@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/status"
 )
 
@@ -21,6 +22,7 @@ const (
 type fleet struct {
 	api.Fleet
 	records status.Records
+	traits  trait.Traits // of the command that asks
 }
 
 // newFleet returns a fleet with the node web1, whose serial number is SN1.
@@ -59,7 +61,7 @@ func (f *fleet) Nodes(_ context.Context, filter api.NodeFilter) (page api.Page[a
 // expect checks that ref resolves to the ID want, or fails with an error that contains it.
 func (f *fleet) expect(t *testing.T, r Record, ref, want string) {
 	t.Helper()
-	id, err := r.ID(t.Context(), f, ref)
+	id, err := r.ID(cmdutil.WithTraits(t.Context(), f.traits), f, ref)
 	if _, isText := api.ParseUUID(want); err == nil && id != want || err != nil && (isText == nil || !strings.Contains(err.Error(), want)) {
 		t.Errorf("%q: got %q, %v; want %s", ref, id, err, want)
 	}
@@ -83,13 +85,22 @@ func TestEveryNameFindsEveryRecord(t *testing.T) {
 }
 
 func TestUnapprovedMachineDoesNotShadowNode(t *testing.T) {
-	for _, ref := range []string{"web1", webUUID, webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, webID, webNode, api.ShortID(webNode)} {
+	for _, ref := range []string{"web1", "SN1", webUUID, webUUID[:8], api.SwapUUID(webUUID)[:8], webMAC, webID, webNode, api.ShortID(webNode)} {
 		f := newFleet().register(ref, "")
 		f.expect(t, Nodes, ref, webNode)
 		f.expect(t, Registrations, ref, webUUID)
+		f.expect(t, Registrations, otherUUID, otherUUID)
 	}
-	// Real machines share serial numbers, and a command for one must not reach the node.
-	f := newFleet().register("SN1", "")
+	f := newFleet().register("web1", "")
+	f.traits, f.records.Registrations[1].Serial = trait.Destructive, "SN2"
+	f.expect(t, Nodes, "web1", webNode)
+
+	// Real machines share serial numbers, and a destructive command for one must not reach the node.
+	f.records.Registrations[1].Serial = "WEB1"
+	f.expect(t, Nodes, "WEB1", "matches 2 machines")
+	f.records.Registrations[1].Serial = "SN1"
+	f.expect(t, Registrations, otherUUID, otherUUID)
+	f.expect(t, Registrations, webUUID, webUUID)
 	f.expect(t, Nodes, "SN1", "matches 2 machines")
 	f.expect(t, Registrations, "SN1", "matches 2 machines")
 	newFleet().register("SN1", api.NodeDecommissioned).expect(t, Nodes, "SN1", "matches 2 machines")
@@ -131,6 +142,8 @@ func TestConflictAndKnownMachine(t *testing.T) {
 		f.expect(t, Nodes, ref, webNode)
 		f.expect(t, History, ref, webUUID)
 	}
+	f.expect(t, Registrations, "SN1", webUUID)
+	f.traits = trait.Destructive
 	f.expect(t, Registrations, "SN1", "matches 2 machines")
 	f.expect(t, Registrations, webUUID, webUUID)
 	f.expect(t, Registrations, otherID, "has no registration")

@@ -257,7 +257,7 @@ func startSetups(ctx context.Context, f api.Fleet, review approval.Review, confi
 			r.Outcome, r.Reason = outcomeLeftOut, "its serial number was not typed"
 		} else if g, err := f.ApproveSetup(ctx, r.ServerUUID, review.Approval(e, serial)); err == nil {
 			r.Outcome, r.OperationID, r.arrival = outcomeStarted, g.OperationID, newArrival(g)
-		} else if r.Outcome, r.Reason = outcomeRefused, describeRefusal(err, r.ServerUUID); !errors.As(err, new(*api.Problem)) {
+		} else if r.Outcome, r.Reason = outcomeRefused, err.Error(); !errors.As(err, new(*api.Problem)) {
 			r.Outcome = outcomeFailed // the request may have arrived
 			r.Reason += "; to see whether it was approved: muster machine show " + status.CommandArgument(r.Serial, r.ServerUUID)
 		}
@@ -270,20 +270,6 @@ func startSetups(ctx context.Context, f api.Fleet, review approval.Review, confi
 		results = append(results, batchResult{ServerUUID: r.ServerUUID, Serial: r.Serial, Outcome: outcomeRefused, Reason: r.Reason})
 	}
 	return results
-}
-
-// describeRefusal leaves out what the machine's row says already, and the API's verbs.
-func describeRefusal(err error, uuid string) string {
-	p, ok := errors.AsType[*api.Problem](err)
-	if !ok {
-		return err.Error()
-	}
-	brief := *p
-	brief.Allowed = nil
-	if _, cause, found := strings.Cut(brief.Detail, uuid+": "); found {
-		brief.Detail = cause
-	}
-	return brief.Error()
 }
 
 func (r batchResult) failed() bool { return r.Outcome == outcomeRefused || r.Outcome == outcomeFailed }

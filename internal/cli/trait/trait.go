@@ -43,7 +43,7 @@ const (
 	// Disruptive commands can stop, move or remove workloads. They print their impact, for the
 	// whole selection, before they ask.
 	Disruptive = Previewable | showsImpact
-	// Destructive commands ask before they change anything.
+	// Destructive commands ask before they change anything, and refuse a name that an unapproved machine has too.
 	Destructive = Previewable | Prompting
 	// DestroysData commands ask for the serial number of the machine or disk.
 	DestroysData = Destructive | SerialRequired

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/image"
 )
@@ -87,7 +88,7 @@ func (s *Service) checkImages(ctx context.Context) (api.DoctorCheck, error) {
 		delete(needed, i.Digest)
 	}
 	for _, digest := range slices.Sorted(maps.Keys(needed)) {
-		findings = append(findings, failedCheck("add it with muster image add, or assign another image", "image %.19s is in use but unknown", digest))
+		findings = append(findings, failedCheck("add it with muster image add, or assign another image", "image %s is in use but unknown", display.ShortDigest(digest)))
 	}
 	return summarize(findings, okCheck("%d stored, %d in use, no file missing", len(manifests), inUse)), nil
 }

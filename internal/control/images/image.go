@@ -290,7 +290,7 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 				if i.Kind == api.CloudImage {
 					next = "reinstall or remove those machines first"
 				}
-				return api.Problemf(api.CodeConflict, "image %s (%.19s…) is used by %s; %s", i.Name, i.Digest, strings.Join(users, ", "), next)
+				return api.Problemf(api.CodeConflict, "image %s (%s) is used by %s; %s", i.Name, display.ShortDigest(i.Digest), strings.Join(users, ", "), next)
 			}
 			if _, err := t.Exec(dropImageQuery, i.Digest); err != nil {
 				return err

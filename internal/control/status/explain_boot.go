@@ -3,7 +3,6 @@ package status
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/explain"
@@ -32,8 +31,11 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 		return api.BootExplanation{}, err
 	}
 	if e.Machine != nil {
-		view, _ := s.MachineView(ctx, e.Machine.ServerUUID) // only for the wording of suggested commands
-		e.SerialIsShared = slices.Contains(view.SharedNames, e.Machine.Serial)
+		snapshot, err := s.cache.Get(ctx)
+		if err != nil {
+			return api.BootExplanation{}, err
+		}
+		e.SerialIsShared = !snapshot.Selects(e.Machine.Serial, e.Machine.ServerUUID)
 	}
 	if e.Machine != nil && e.Machine.NodeID != "" {
 		d, err := s.nodes.LoadNode(ctx, e.Machine.NodeID)

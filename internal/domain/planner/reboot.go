@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -212,7 +213,8 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	case boot.Running.Digest == "":
 		b.fail(entry, "it returned without reporting its image, so %s is not confirmed; see muster boot explain", want.Name)
 	default:
-		b.fail(entry, "it returned with image %s (%.19s) instead of %s (%.19s); see muster boot explain", boot.Running.Name, boot.Running.Digest, want.Name, want.Digest)
+		b.fail(entry, "it returned with image %s (%s) instead of %s (%s); see muster boot explain",
+			boot.Running.Name, display.ShortDigest(boot.Running.Digest), want.Name, display.ShortDigest(want.Digest))
 	}
 }
 

@@ -28,13 +28,19 @@ func (e *entry) keys() Keys {
 func (s *Snapshot) Find(ref string) (Keys, error) {
 	r := parseReference(ref)
 	found := r.lookUp(s.entries())
-	views := make([]api.MachineView, len(found))
-	for i, e := range found {
-		views[i] = e.MachineView
+	isAmbiguous := func() bool {
+		views := make([]api.MachineView, len(found))
+		for i, e := range found {
+			views[i] = e.MachineView
+		}
+		return IsAmbiguous(ref, views)
 	}
-	if !IsAmbiguous(ref, views) {
+	if isAmbiguous() {
+		found = r.mostTrusted(found)
+	}
+	if !isAmbiguous() {
 		for _, isPreferred := range []func(e *entry) bool{
-			(*entry).isNode,
+			func(e *entry) bool { return isNode(&e.MachineView) },
 			func(e *entry) bool {
 				return r.is(e.ServerUUID) || slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == r.mac })
 			},
@@ -99,9 +105,8 @@ func (r reference) isUUID(v *api.MachineView) bool {
 }
 
 // isIdentifier reports whether r matches something that a server keeps when it leaves the fleet.
-func (r reference) isIdentifier(e *entry) bool {
-	v := &e.MachineView
-	return r.isSerial(v) || r.isMAC(v) || r.isUUID(v) || api.MatchesID(e.MachineID, r.text) || api.MatchesID(e.NodeID, r.text)
+func (r reference) isIdentifier(v *api.MachineView) bool {
+	return r.isSerial(v) || r.isMAC(v) || r.isUUID(v) || api.MatchesID(v.MachineID, r.text) || api.MatchesID(v.NodeID, r.text)
 }
 
 // isName reports whether r matches a hostname or an address, which can pass to another server.
@@ -110,37 +115,82 @@ func (r reference) isName(e *entry) bool {
 	return r.isReported(e.Name) || r.isReported(e.Address) || e.NodeID == "" && r.isReported(e.expectedHostname)
 }
 
-// lookUp holds the rules for naming a machine. It returns every server that an operator can have meant.
-// No kind of name outranks another, because machines choose most of theirs. Only a full ID does, so that
-// every server can be named. newNameIndex must know everything that is matched here.
+// A trust ranks the claim of a server to a name that it matches.
+type trust int
+
+const (
+	unverified trust = iota // reported by a machine that no admin has admitted, or given up by one that has left
+	accepted                // of a machine that an admin has approved or imported
+	ownUUID                 // registrations have distinct UUIDs, but a machine chooses its own
+	ownID                   // assigned by muster, so that every server can be named
+)
+
+func (r reference) trustIn(v *api.MachineView) trust {
+	switch {
+	case hasID(v, r.text):
+		return ownID
+	case r.is(v.ServerUUID):
+		return ownUUID
+	case isNode(v), v.Registration == api.Approved && v.NodeID == "", v.Registration == api.SettingUp,
+		v.ExpectedID != "" && v.ServerUUID == "",
+		v.NodeID != "" && r.isIdentifier(v): // a former node's hostname and address may have passed to another
+		return accepted
+	}
+	return unverified
+}
+
+// highest returns the trust of the best claim.
+func (r reference) highest(found []*entry) (best trust) {
+	for _, e := range found {
+		best = max(best, r.trustIn(&e.MachineView))
+	}
+	return best
+}
+
+func (r reference) mostTrusted(found []*entry) []*entry {
+	best := r.highest(found)
+	return filter(found, func(e *entry) bool { return r.trustIn(&e.MachineView) == best })
+}
+
+// MostTrusted returns those servers that have the best claim to ref. found is what a list with that name
+// returned. A command that destroys something must not use it, because one of the others may have been meant.
+func MostTrusted(ref string, found []api.MachineView) (best []api.MachineView) {
+	entries := make([]*entry, len(found))
+	for i := range found {
+		entries[i] = &entry{MachineView: found[i]}
+	}
+	for _, e := range parseReference(ref).mostTrusted(entries) {
+		best = append(best, e.MachineView)
+	}
+	return best
+}
+
+// lookUp returns every server that an operator can have meant: those with the most trusted claim to the
+// name, and their rivals. A rival has the name as a hardware identifier, which the operator may have read
+// off its chassis. An ID has no rivals, and a UUID only its conflicts.
+// newNameIndex must know everything that is matched here.
 func (r reference) lookUp(all []*entry) []*entry {
-	if found := filter(all, func(e *entry) bool { return e.hasID(r.text) }); len(found) > 0 {
-		return found
-	}
-	found := filter(all, func(e *entry) bool { return r.isIdentifier(e) || r.isName(e) })
-	if slices.ContainsFunc(found, func(e *entry) bool { return r.is(e.ServerUUID) }) {
-		return filter(found, func(e *entry) bool { return r.is(e.ServerUUID) || e.MachineState == api.MachineConflict })
-	}
-	// Anyone can register, so a pending machine takes no name from a node. Real machines do share serial numbers.
-	if slices.ContainsFunc(found, func(e *entry) bool { return e.isNode() && !r.isSerial(&e.MachineView) }) {
-		found = filter(found, func(e *entry) bool { return e.isNode() || e.Registration != api.Pending })
-	}
-	if slices.ContainsFunc(found, func(e *entry) bool { return e.isNode() && r.isName(e) }) {
-		return filter(found, func(e *entry) bool { return !e.hasLeft() || r.isIdentifier(e) })
-	}
-	return found
+	found := filter(all, func(e *entry) bool {
+		return hasID(&e.MachineView, r.text) || r.isIdentifier(&e.MachineView) || r.isName(e)
+	})
+	best := r.highest(found)
+	return filter(found, func(e *entry) bool {
+		mayRival := best == accepted || best == ownUUID && e.MachineState == api.MachineConflict
+		return r.trustIn(&e.MachineView) == best || mayRival && r.isIdentifier(&e.MachineView)
+	})
 }
 
-func (e *entry) hasID(id string) bool {
-	return id != "" && (e.ID == id || e.NodeID == id || e.ExpectedID == id)
+// Selects reports whether name stands for the registered machine, and for no other server.
+func (s *Snapshot) Selects(name, serverUUID string) bool {
+	found := parseReference(name).lookUp(s.entries())
+	return len(found) == 1 && found[0].ServerUUID == serverUUID
 }
 
-func (e *entry) isNode() bool { return e.NodeID != "" && e.NodeState != api.NodeDecommissioned }
-
-// hasLeft reports whether the server has given up its hostname, which a node may then take.
-func (e *entry) hasLeft() bool {
-	return !e.isNode() && e.Registration != api.SettingUp && (e.NodeID != "" || e.Registration == api.Disabled)
+func hasID(v *api.MachineView, id string) bool {
+	return id != "" && (v.ID == id || v.NodeID == id || v.ExpectedID == id)
 }
+
+func isNode(v *api.MachineView) bool { return v.NodeID != "" && v.NodeState != api.NodeDecommissioned }
 
 // A nameIndex narrows the servers that lookUp must consider, so that it can run for every server of a fleet.
 type nameIndex map[string][]*entry
@@ -172,7 +222,7 @@ func (x nameIndex) sharedNames(e *entry) (shared []string) {
 			shared = append(shared, name)
 		}
 	}
-	if slices.ContainsFunc(x[e.ServerUUID], func(o *entry) bool { return o.ID != e.ID && o.hasID(e.ServerUUID) }) {
+	if slices.ContainsFunc(x[e.ServerUUID], func(o *entry) bool { return o.ID != e.ID && hasID(&o.MachineView, e.ServerUUID) }) {
 		shared = append(shared, e.ServerUUID) // a machine chooses its UUID too
 	}
 	return shared
