@@ -19,6 +19,7 @@ FROM api_keys WHERE id = $1`)
 		Select: `SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash FROM api_keys`})
 
 	dropKeyQuery        = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
+	joinKeysQuery       = db.Define("keys/join", `SELECT id FROM api_keys WHERE scope <> 'agent' AND scope = 'join' AND created_by = $1 ORDER BY created_at, id`)
 	releaseBootersQuery = db.Define("booter-keys/release", `DELETE FROM booter_keys WHERE key_id = $1`)
 	nodeOfKeyQuery      = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
 	rotateKeyQuery      = db.Define("keys/rotate", `
@@ -91,6 +92,23 @@ func SpendKey(t *store.Tx) error {
 	}
 	_, err = t.Audit("revoke_key", "key/"+t.Caller.KeyID, db.Detail{"scope": t.Caller.Scope})
 	return err
+}
+
+// revokeBooterTokens revokes the unused booter tokens of an operator who may no longer issue them.
+func revokeBooterTokens(t *store.Tx, operator string) error {
+	ids, err := db.Column[string](t, joinKeysQuery, []any{api.Caller{Operator: operator}.String()})
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if _, err := t.Exec(dropKeyQuery, id); err != nil {
+			return err
+		}
+		if _, err := t.Audit("revoke_key", "key/"+id, db.Detail{"scope": api.ScopeJoin}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Keys returns one page of keys, without secrets.

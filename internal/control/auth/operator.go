@@ -145,6 +145,11 @@ func changeOperator(t *store.Tx, prev, next api.Operator, newPassword bool) erro
 		if err := t.UpdateOne(setOperatorQuery, prev.Name, string(next.Role), next.Selector); err != nil {
 			return err
 		}
+		if !(api.Caller{Operator: prev.Name, Role: next.Role}).May(api.ActKeyManage) {
+			if err := revokeBooterTokens(t, prev.Name); err != nil {
+				return err
+			}
+		}
 		d["from"], d["to"] = prev.Role, next.Role
 		d = withSelector(d, next.Selector)
 	} else if !newPassword {
@@ -427,6 +432,9 @@ func (op Operations) RemoveOperator(ctx context.Context, name string) error {
 
 func deleteOperator(t *store.Tx, name string, detail db.Detail) error {
 	if _, err := t.Exec(dropOperatorTokensQuery, name); err != nil {
+		return err
+	}
+	if err := revokeBooterTokens(t, name); err != nil {
 		return err
 	}
 	if err := t.UpdateOne(dropOperatorQuery, name); err != nil {

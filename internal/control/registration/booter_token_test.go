@@ -56,3 +56,22 @@ func TestBooterToken(t *testing.T) {
 		p.WantProblem(ErrorOf(expired.JoinBooter(ctx, request)), api.CodeUnauthenticated)
 	})
 }
+
+func TestBooterTokenEndsWithItsIssuersPermission(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, joiners := p.Context(), map[string]*client.Client{}
+		for _, name := range []string{"demoted", "removed", "kept"} {
+			p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: "an admin's password"})))
+			issuer := p.Control.As(api.Caller{Operator: name, Role: api.Admin})
+			token, err := enrolltoken.Decode(MustCall(p, issuer.IssueBooterToken).Token)
+			p.OK(err)
+			joiners[name] = p.Anonymous.WithToken(token.APIKey())
+		}
+		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "demoted", api.OperatorChange{Role: api.Maintainer})))
+		p.OK(p.Admin.RemoveOperator(ctx, "removed"))
+		request := api.JoinRequest{Booter: "b2"}
+		p.WantProblem(ErrorOf(joiners["demoted"].JoinBooter(ctx, request)), api.CodeUnauthenticated)
+		p.WantProblem(ErrorOf(joiners["removed"].JoinBooter(ctx, request)), api.CodeUnauthenticated)
+		p.OK(ErrorOf(joiners["kept"].JoinBooter(ctx, request)))
+	})
+}
