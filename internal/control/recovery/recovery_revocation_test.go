@@ -1,6 +1,7 @@
 package recovery_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -138,6 +139,22 @@ func TestRestoreRevivesNothingShortLived(t *testing.T) {
 			p.Errorf("the boot record is in mode %s: %v", r.Mode, err)
 		}
 		p.MustRegister() // the machine that did not fetch its key can start again
+	})
+}
+
+func TestRestoreEndsEverySession(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		for name, notice := range map[string]func(){"with a journal": func() {}, "without": func() { p.ForgetHistory(); p.EnterRecovery() }} {
+			p.Log(name)
+			token := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) }).Token
+			var restore func()
+			p.WhileStopped(func() { restore = p.CopyDatabase() })
+			p.OK(tryKey(p, token))
+			createKey(p)
+			p.WhileStopped(func() { restore(); notice() })
+			p.WantProblem(tryKey(p, token), api.CodeUnauthenticated)
+			p.OK(p.Admin.ResumeFromRecovery(p.Context()))
+		}
 	})
 }
 
