@@ -72,11 +72,12 @@ const (
 	// The remaining values give the kind of object that the path names. Unless that belongs to one of the
 	// caller's nodes, it is not found. So is any other node in a node parameter or a node_ids field.
 	// LimitedToMachine is also filtered, because a machine may have been another team's node before.
-	LimitedToNode      Limited = "node"
-	LimitedToMachine   Limited = "machine" // by machine ID, server UUID or node ID
-	LimitedToPlacement Limited = "placement"
-	LimitedToRollout   Limited = "rollout"  // see Rollout.OnlyOn
-	LimitedToNamedKind Limited = "any kind" // the path has the kind too, as {kind}
+	LimitedToNode       Limited = "node"
+	LimitedToMachine    Limited = "machine" // by machine ID, server UUID or node ID
+	LimitedToPlacement  Limited = "placement"
+	LimitedToBootRecord Limited = "boot-record" // also filtered, because the boot network is shared
+	LimitedToRollout    Limited = "rollout"     // see Rollout.OnlyOn
+	LimitedToNamedKind  Limited = "any kind"    // the path has the kind too, as {kind}
 )
 
 // HiddenNode replaces the name or ID of a node that is outside the caller's limit.

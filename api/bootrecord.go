@@ -26,6 +26,7 @@ var (
 	OpBootRecords = &Operation{
 		Route: "GET /v1/boot-records", Actions: []Action{ActBootRead},
 		ID: "list-boot-records", Summary: "List boot records",
+		Limited: LimitedFiltered,
 	}
 	OpBootRecord = &Operation{
 		Route: "GET /v1/boot-records/{mac}", Actions: []Action{ActBootRead},
@@ -48,6 +49,7 @@ var (
 	OpExplainBoot = &Operation{
 		Route: "GET /v1/boot-records/{mac}/explain", Actions: []Action{ActBootRead},
 		ID: "explain-boot", Summary: "Explain why a NIC boots or does not, and suggest remedies",
+		Limited: LimitedToBootRecord,
 	}
 )
 

@@ -222,11 +222,8 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		if change.Details != nil {
 			change.Details(w)
 		}
-		if plan := result.Plan; plan != nil {
-			a.PrintPlanReport(w, api.PlanReport{Done: plan.Report.Done, Notes: plan.Report.Notes})
-			for _, step := range plan.LaterSteps {
-				a.PrintPlanReport(w, api.PlanReport{Done: step.Report.Done})
-			}
+		if result.Plan != nil {
+			a.printCausedSteps(c.Context(), w, result.Plan)
 		}
 		if result.Impact != nil {
 			a.PrintImpact(w, *result.Impact)

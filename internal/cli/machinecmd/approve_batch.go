@@ -76,43 +76,51 @@ func (o *approver) approveBatch(ctx context.Context, f api.Fleet, args []string,
 
 // findBatch returns the named machines in the given order, or the matches that await setup.
 func (o *approver) findBatch(ctx context.Context, f api.Fleet, args []string) (machines []api.MachineDetail, err error) {
-	var uuids []string
+	if o.selector != "" {
+		return o.selectBatch(ctx, f)
+	}
 	for _, ref := range args {
-		r, err := find.Registration(ctx, f, ref)
+		uuid, err := find.Registrations.ID(ctx, f, ref)
 		if err != nil {
 			return nil, err
 		}
-		if slices.Contains(uuids, r.ServerUUID) {
-			return nil, cmdutil.Usagef("machine %s is named twice", cmdutil.MachineRef(r))
-		}
-		uuids = append(uuids, r.ServerUUID)
-	}
-	if o.selector != "" {
-		matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
+		m, err := f.MachineView(ctx, uuid)
 		if err != nil {
 			return nil, err
 		}
-		for _, m := range matches {
-			if m.Registration == api.AwaitingSetup {
-				uuids = append(uuids, m.ServerUUID)
-			}
+		if slices.ContainsFunc(machines, func(other api.MachineDetail) bool { return other.ID == m.ID }) {
+			return nil, cmdutil.Usagef("machine %s is named twice", status.Argument(&m.MachineView, m.Serial))
 		}
-		if len(uuids) == 0 {
-			return nil, api.Problemf(api.CodeNotFound, "no machine that awaits setup matches %s", o.selector)
-		}
-		if others := len(matches) - len(uuids); others > 0 {
-			fmt.Fprintf(o.Stderr, "ignoring %s not awaiting setup\n", api.Count(others, "match that is", "matches that are"))
-		}
+		machines = append(machines, m)
 	}
-	machines = make([]api.MachineDetail, len(uuids))
-	for i, uuid := range uuids {
-		if machines[i], err = f.MachineView(ctx, uuid); err != nil {
+	return machines, nil
+}
+
+// selectBatch reads two lists, because a request for one machine's view can rebuild the fleet's status.
+func (o *approver) selectBatch(ctx context.Context, f api.Fleet) (machines []api.MachineDetail, err error) {
+	matches, err := find.MachineViews(ctx, f, api.MachineViewFilter{Selector: o.selector, Current: true})
+	if err != nil {
+		return nil, err
+	}
+	waiting := map[string]*api.Registration{}
+	for r, err := range api.Each(ctx, f.Registrations, api.RegistrationFilter{State: api.AwaitingSetup}) {
+		if err != nil {
 			return nil, err
 		}
+		waiting[r.ServerUUID] = &r
 	}
-	if o.selector != "" {
-		approval.Sort(machines)
+	for _, m := range matches {
+		if r := waiting[m.ServerUUID]; r != nil {
+			machines = append(machines, api.MachineDetail{MachineView: m, MachineRecords: api.MachineRecords{RegistrationRecord: r}})
+		}
 	}
+	if len(machines) == 0 {
+		return nil, api.Problemf(api.CodeNotFound, "no machine that awaits setup matches %s", o.selector)
+	}
+	if others := len(matches) - len(machines); others > 0 {
+		fmt.Fprintf(o.Stderr, "ignoring %s not awaiting setup\n", api.Count(others, "match that is", "matches that are"))
+	}
+	approval.Sort(machines)
 	return machines, nil
 }
 

@@ -17,6 +17,20 @@ import (
 	"muster.internal/internal/testbed"
 )
 
+// listsOnly refuses to read machines one by one, which is slow for a large batch.
+type listsOnly struct{ cmdutil.Fleet }
+
+func (listsOnly) MachineView(context.Context, string) (api.MachineDetail, error) {
+	return api.MachineDetail{}, api.Problemf(api.CodeInvalid, "read a single machine")
+}
+
+func TestReviewOfASelectorReadsLists(t *testing.T) {
+	t.Parallel()
+	f := startRack(t, 1, 5)
+	f.WrapClient(func(c cmdutil.Fleet) cmdutil.Fleet { return listsOnly{c} })
+	f.Succeed("machine approve --selector rack=r1 --dry-run", "2 machines")
+}
+
 // startRack starts the simulated machines with these numbers, imports them into rack r1, and waits
 // for their disk surveys. Machines 1, 5, 9 and so on are identical.
 func startRack(t *testing.T, numbers ...int) *clitest.Fleet {

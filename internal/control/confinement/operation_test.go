@@ -98,7 +98,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	w.foreign = append(w.foreign, "their_secret", "earlier-life", earlier.NodeID, earlierDisk, "removed-one", removed.NodeID, removed.ServerUUID)
 	// A drain would move the caller's replica, so the rollout stays in its first step.
 	f.Succeed("admin blueprint disable --reason test")
-	w.own = []string{must(admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{w.mine.NodeID}})).ID}
+	w.own = []string{must(admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{w.mine.NodeID}})).ID, w.mine.MAC}
 	for ids, m := range map[*[]string]api.MachineDetail{&w.own: w.mine, &w.foreign: w.theirs} {
 		n := must(admin.Node(ctx, m.NodeID))
 		*ids = append(*ids, m.NodeID, m.ServerUUID, m.MachineID, n.Disks[0].ID)

@@ -54,7 +54,7 @@ func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation
 	if err := r.admit(); err != nil {
 		return nil, nil, err
 	}
-	if o.Limited == api.LimitedFiltered || o.Limited == api.LimitedToMachine {
+	if o.Limited == api.LimitedFiltered || o.Limited == api.LimitedToMachine || o.Limited == api.LimitedToBootRecord {
 		ctx = db.WithLimit(ctx, r.limit)
 	}
 	return ctx, r.filter, nil
@@ -112,7 +112,7 @@ func (a *arguments) collect(v reflect.Value) {
 			a.refused = cmp.Or(f.Tag.Get("query"), jsonName(f))
 		case path == "kind":
 			a.kind = value.String()
-		case path == "id" || path == "uuid" || path == "ref":
+		case path == "id" || path == "uuid" || path == "ref" || path == "mac":
 			a.object = value.String()
 		case f.Tag.Get("query") == "node" && value.String() != "":
 			a.nodes = append(a.nodes, value.String())

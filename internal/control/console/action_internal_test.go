@@ -34,7 +34,7 @@ func TestOperationsDecideWhatIsOffered(t *testing.T) {
 		{limited, "node-drain", ""},
 		{limited, "node-remove", "signed in as a maintainer"},
 		{limited, "audit-verify", "limited to team=a"},
-		{limited, "boot-explain", "limited to team=a"},
+		{limited, "boot-explain", ""},
 	} {
 		if got := c.r.deniedReason(c.r.console.actions[c.action]); !strings.Contains(got, c.denial) || c.denial == "" && got != "" {
 			t.Errorf("%s for %+v: got %q, want %q", c.action, c.r.operator, got, c.denial)

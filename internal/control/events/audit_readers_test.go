@@ -61,6 +61,14 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 			return []any{history, entries, ErrorOf(s.ExpungeNode(ctx, gone.Node, api.ExpungeRequest{Confirm: gone.UUID, Reason: "lost"})).Error()}
 		}
 		before := read()
+		isMarked := func() bool {
+			page, err := s.RegistrationHistory(ctx, live.UUID, api.HistoryFilter{})
+			p.OK(err)
+			return slices.ContainsFunc(page.Items, func(e api.HistoryEntry) bool { return strings.Contains(e.Text, "were archived") })
+		}
+		if isMarked() {
+			p.Error("the history mentions an archive before there is one")
+		}
 
 		p.Advance(events.DefaultAuditRetention + 48*time.Hour)
 		var replicas sync.WaitGroup
@@ -79,6 +87,9 @@ func TestReadersOfArchivedEntries(t *testing.T) {
 		v := MustCall(p, s.VerifyAudit)
 		if !v.OK || v.ArchivedTo == 0 {
 			p.Fatalf("%+v", v)
+		}
+		if !isMarked() {
+			p.Error("the history does not say that entries were archived")
 		}
 		if diff := cmp.Diff(before, read()); diff != "" {
 			p.Errorf("(-before +after):\n%s", diff)

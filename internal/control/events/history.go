@@ -70,15 +70,38 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 	if err != nil {
 		return page, err
 	}
+	var archived []api.AuditEntry
 	if found.Next == "" { // the changes of state are kept when their entries are archived
 		archive, err := op.NewestArchive(ctx)
 		if err != nil {
 			return page, err
 		}
-		found.Items = append(found.Items, stateEntries(uuid, periods, archive.Last)...)
+		archived = stateEntries(uuid, periods, archive.Last)
 	}
-	err = op.addNames(ctx, found.Items)
-	return api.Page[api.HistoryEntry]{Items: audit.History(found.Items, periods, f.All), Next: found.Next}, err
+	entries := slices.Concat(found.Items, archived)
+	if err := op.addNames(ctx, entries); err != nil {
+		return page, err
+	}
+	page = api.Page[api.HistoryEntry]{Items: audit.History(entries, periods, f.All), Next: found.Next}
+	if len(archived) > 0 {
+		page.Items, err = op.markArchived(ctx, page.Items, archived[0].Seq)
+	}
+	return page, err
+}
+
+// markArchived adds a row to a history, newest first, that says where its archived part ends. seq is the
+// newest row of that part.
+func (op Operations) markArchived(ctx context.Context, history []api.HistoryEntry, seq int64) ([]api.HistoryEntry, error) {
+	oldest, err := op.SearchAudit(ctx, audit.Query{}, api.Paging{Limit: 1}, false)
+	mark := api.HistoryEntry{Seq: seq, At: op.Now().UTC(), Action: "archived", Text: "earlier entries were archived; only the changes of state are shown"}
+	if len(oldest.Items) > 0 {
+		mark.At = oldest.Items[0].At
+	}
+	at := 0
+	for at < len(history) && history[at].Seq > seq {
+		at++
+	}
+	return slices.Insert(history, at, mark), err
 }
 
 // stateEntries restores the audit entries up to last that began the periods, newest first.

@@ -284,6 +284,7 @@ var (
 	recordsAfterQuery = db.Define("boot-records/feed", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE seq > $1 ORDER BY seq`)
 
 	recordList = db.DefineList(&db.List{Name: "boot-records/list", Key: []db.Key{db.TextKey("mac")},
+		Within: "server_uuid IN (SELECT server_uuid FROM nodes WHERE state <> 'decommissioned' AND node_id IN " + db.LimitedNodes + ")",
 		Select: `SELECT ` + store.BootRecordColumns + ` FROM boot_records`})
 	touchRecordQuery = db.Define("boot-records/seen", `
 UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)

@@ -3,8 +3,10 @@ package status
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -63,8 +65,24 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 		lost = errors.Join(lost, err)
 		return x
 	}
+	if db.LimitOf(ctx) != nil {
+		hideOtherMachines(&e)
+	}
 	x := explain.Boot(e)
 	return x, lost
+}
+
+// hideOtherMachines removes the evidence that can describe machines outside an operator's limit.
+func hideOtherMachines(e *explain.Evidence) {
+	e.Waiting, e.Traces, e.Booters = nil, slices.Clone(e.Traces), slices.Clone(e.Booters)
+	for i := range e.Traces {
+		e.Traces[i].Others = nil
+	}
+	for i := range e.Booters {
+		if b := &e.Booters[i]; len(b.Errors) > 0 {
+			b.Errors = []string{"an error that only operators without a selector can see"}
+		}
+	}
 }
 
 // registrationForRecord returns the registration that a boot record is bound to, else
