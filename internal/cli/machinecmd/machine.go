@@ -42,7 +42,7 @@ func Machine(a *cmdutil.App) *cobra.Command {
 
 const machineLong = `A machine is one server, from its first request to boot until its removal. Once it is
 approved and set up, it is a node of the fleet. Name it by its hostname, serial number, MAC
-address, IP address, UUID or ID. A name that fits two machines is refused; a full ID never is.
+address, IP address, UUID or ID. A name that fits two nodes is refused; a full ID never is.
 
 Most commands that change a machine accept several, or a selector such as -l rack=r1; see
 "muster help selectors". They show the impact on all of them together. With a selector, they

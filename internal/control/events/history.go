@@ -92,7 +92,7 @@ func (op Operations) RegistrationHistory(ctx context.Context, ref string, f api.
 // markArchived adds a row to a history, newest first, that says where its archived part ends. seq is the
 // newest row of that part.
 func (op Operations) markArchived(ctx context.Context, history []api.HistoryEntry, seq int64) ([]api.HistoryEntry, error) {
-	oldest, err := op.SearchAudit(ctx, audit.Query{}, api.Paging{Limit: 1}, false)
+	oldest, err := op.SearchAudit(db.WithLimit(ctx, nil), audit.Query{}, api.Paging{Limit: 1}, false) // only for its time
 	mark := api.HistoryEntry{Seq: seq, At: op.Now().UTC(), Action: "archived", Text: "earlier entries were archived; only the changes of state are shown"}
 	if len(oldest.Items) > 0 {
 		mark.At = oldest.Items[0].At
