@@ -123,11 +123,23 @@ type Effect struct {
 	Minimum   int `json:"minimum"`
 	// HeldBack is set if a reboot has to wait until more placements are available, to keep the minimum.
 	HeldBack bool `json:"held_back,omitempty"`
+	// Estimate is set if a rollout restarts or replaces placements.
+	Estimate *Estimate `json:"estimate,omitempty"`
 
 	// LastCopy is set if placements with data end, and no other is known to have it.
 	// CopiesUnchecked is set instead if others remain, but the module cannot show that they have it.
 	LastCopy        bool `json:"last_copy,omitempty"`
 	CopiesUnchecked bool `json:"copies_unchecked,omitempty"`
+}
+
+// An Estimate is how long a module's rollout would take if nothing fails. It lacks the time that
+// the placements need to start, which adds to every batch.
+type Estimate struct {
+	Seconds   int64 `json:"seconds"`
+	Batches   int   `json:"batches"`    // the canary is one of them
+	BatchSize int   `json:"batch_size"` // of the largest
+	// Reason says why a module's defaults allow only one placement at a time, as in "it holds data".
+	Reason string `json:"reason,omitempty"`
 }
 
 // An ImpactMove names the two nodes of a move. To is empty if the planner chooses it later.

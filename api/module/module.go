@@ -73,7 +73,7 @@ type Rule struct {
 	// Replicas are always spread across nodes.
 	Spread string `json:"spread,omitempty"`
 	// Minimum is the number of placements that must stay available when muster stops
-	// one. The default is Replicas - 1.
+	// one. For replicas, the default leaves room for one batch of the default size.
 	Minimum *int `json:"minimum,omitempty"`
 	// ControlPlane marks replicas of musterd. They run only on the nodes that an admin has
 	// allowed to receive the master key.
@@ -241,17 +241,6 @@ func (m *Module) Surges() bool {
 // Movable reports whether placements are stateless replicas, which can leave a quiesced
 // node.
 func (m *Module) Movable() bool { return m.Place.Replicas > 0 && !m.HoldsData() && m.Guest() == nil }
-
-// Minimum returns the number of placements that must stay available.
-func (m *Module) Minimum() int {
-	switch {
-	case m.Place.Minimum != nil:
-		return *m.Place.Minimum
-	case m.Place.Replicas > 0:
-		return m.Place.Replicas - 1
-	}
-	return 0
-}
 
 // Selects reports whether labels contains every pair in want.
 func Selects(want, labels map[string]string) bool {

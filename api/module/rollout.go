@@ -1,7 +1,6 @@
 package module
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"strconv"
@@ -16,7 +15,7 @@ type Rollout struct {
 	// changed. The default is 1.
 	Canary *int `json:"canary,omitempty"`
 	// Batch is how many placements may be changed and not yet verified. The default is
-	// DefaultBatch.
+	// 10%, or 1 for a stateful module.
 	Batch Amount `json:"batch,omitempty"`
 	// MinHealthy is how long a changed placement must stay healthy to be verified, such
 	// as "30s". The default is set for the fleet.
@@ -29,11 +28,8 @@ type Rollout struct {
 	AutoRollback *bool `json:"auto_rollback,omitempty"`
 }
 
-// Defaults for the fields of Rollout.
-const (
-	DefaultBatch    Amount = "10%"
-	DefaultDeadline        = 10 * time.Minute
-)
+// DefaultDeadline is the default of Rollout.Deadline.
+const DefaultDeadline = 10 * time.Minute
 
 // CanarySize returns the number of placements that are changed first.
 func (r Rollout) CanarySize() int {
@@ -42,9 +38,6 @@ func (r Rollout) CanarySize() int {
 	}
 	return *r.Canary
 }
-
-// BatchSize returns how many of total placements may be changed at once.
-func (r Rollout) BatchSize(total int) int { return cmp.Or(r.Batch, DefaultBatch).Of(total) }
 
 // MinHealthyTime returns MinHealthy as a duration, or fallback if it is not set.
 func (r Rollout) MinHealthyTime(fallback time.Duration) time.Duration {

@@ -70,7 +70,7 @@ func TestImpactPreview(t *testing.T) {
 		f.Succeed("module add " + f.WriteFile("reader.yaml", `{module: reader, place: {replicas: 1}, resources: [
 			{file: {path: /etc/reader, secret: true, template: "{{ secret_token }} {{ node.hostname }}"}},
 			{service: {name: reader, restart_on: ["file:/etc/reader"]}}]}`) + wait)
-		f.Expect(cmdutil.ExitOK, "two\n", "secret set token", `(?s)RESTARTS ON.*reader +web`, "set to version 2")
+		f.Expect(cmdutil.ExitOK, "two\n", "secret set token", `(?s)RESTARTS ON.*reader +web.*duration: about \d+ s for reader`, "set to version 2")
 		f.Succeed("module rm reader --yes" + wait)
 		f.Succeed("machine set web1 --name web9 --dry-run", "would rename node web1", "impact:")
 	})

@@ -27,7 +27,7 @@ func TestSimulatedFleetTutorial(t *testing.T) {
 			f.WriteFile(name, files[0])
 			files = files[1:]
 		}
-		step.Input, step.Varying = "SIM00001\n", []string{`cache-\d`} // the demo's nodes join in any order
+		step.Input, step.Varying = "SIM00001\n", []string{`cache-\d`, `about \d+ s`} // the demo's nodes join in any order
 		if strings.HasPrefix(step.Command, "machine approve SIM00003") {
 			step.Input = "SIM00003\n"
 		}

@@ -44,7 +44,7 @@ func TestRollOutHowTo(t *testing.T) {
 		// The test's times are so short that a rollout may advance between commands, or fail before the first probe.
 		step.Varying = []string{`not up within .*`}
 		if len(edits) == 1 {
-			step.Varying = []string{`\d/3( updated,)? +\d`}
+			step.Varying = []string{`\d/3( updated,)? +\d`, `about \d+ \w+`}
 		}
 		f.Type(step)
 	}

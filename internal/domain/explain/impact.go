@@ -5,9 +5,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
 )
 
 // An ImpactText is an impact preview in words, which the CLI and the console lay out.
@@ -51,6 +53,11 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 	if t.addTable(counted); !changesPlacements && !changesResources {
 		t.Notes = append(t.Notes, "muster found no placement that would stop, move or end")
 	}
+	for _, i := range counted {
+		if e := i.Effect.Estimate; e != nil {
+			t.Notes = append(t.Notes, describeEstimate(i.Module, e))
+		}
+	}
 	t.addNodes(p.Nodes)
 	for _, reason := range p.Blocked[:min(len(p.Blocked), maxBlockers)] {
 		t.Warnings = append(t.Warnings, "blocked: "+reason)
@@ -62,6 +69,23 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 		t.Notes = append(t.Notes, "unchecked: "+what)
 	}
 	return t
+}
+
+func describeEstimate(module string, e *api.Estimate) string {
+	batches := fmt.Sprintf("%d batches of up to %d", e.Batches, e.BatchSize)
+	switch {
+	case e.Batches == 1:
+		batches = "one batch"
+	case e.Reason != "":
+		batches = "one at a time because " + e.Reason
+	case e.BatchSize == 1:
+		batches = "one at a time"
+	}
+	d := time.Duration(e.Seconds) * time.Second
+	if d > time.Minute {
+		d = d.Round(time.Minute)
+	}
+	return fmt.Sprintf("duration: about %s for %s (%s), plus start-up time", display.Duration(d), module, batches)
 }
 
 var impactColumns = []struct {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 )
 
 // This file is the disruption budget: how many placements of a module, and how many nodes, may be
@@ -22,14 +23,27 @@ type evidence struct {
 	answering int          // doubtful, but staying, and with a fresh probe that passed
 	silent    []*node      // nodes that must confirm such a probe, and have not been asked
 	disrupted map[int]bool // nodes on which muster has taken a placement down for now
+	returning int          // restarted or withdrawn by muster, and expected back
+	awaited   bool         // a stop lacks only fresh health
 	probed    bool         // fresh health has been requested
 	stale     []*node      // once probed: the nodes with reliable placements but no fresh health
 }
 
+// pace returns the pace of the desired version, which is too costly to work out for each placement.
+func (k *moduleState) pace() module.Pace {
+	if k.paceOf != k.desired {
+		k.paceOf, k.cachedPace = k.desired, k.desired.Pace()
+	}
+	return k.cachedPace
+}
+
+// batchSize returns how many placements may be changed and not yet verified.
+func (k *moduleState) batchSize() int { return k.pace().Batch.Of(k.progress.total) }
+
 // discount takes a placement of module k out of the evidence e.
 func (p *plan) discount(e *evidence, k *moduleState, n *node, at int) {
 	if p.isReliable(k, n, at) {
-		if e.reliable--; n.isFresh() {
+		if e.reliable, e.returning = e.reliable-1, e.returning+1; n.isFresh() {
 			e.confirmed--
 		}
 	}
@@ -56,7 +70,10 @@ func (p *plan) isReliable(k *moduleState, n *node, at int) bool {
 		return false
 	}
 	seen, period := n.in.Seen.findPlacement(n.now.Placements[at].ID, at), p.minHealthy(k.desired)
-	return !seen.Failing && (seen.Since.IsZero() || seen.HealthyFor >= period || p.in.assumeVerified || p.hasPassed(n.in.Seen.HealthAt.Add(period)))
+	// A report about a flapping neighbor does not start the time again.
+	before := max(n.in.Seen.HealthClock.Sub(seen.Since), 0)
+	return !seen.Failing && (seen.Since.IsZero() || seen.HealthyFor >= period || p.in.assumeVerified ||
+		p.hasPassed(n.in.Seen.HealthAt.Add(period-before)))
 }
 
 // isServing reports whether a placement is available, or was when it was last seen.
@@ -83,6 +100,9 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 			} else {
 				e.silent = append(e.silent, n)
 			}
+		}
+		if n.isReachable() && (p.isWithdrawn(pl, api.WithdrawForRestart) || pl.Declared() && k.isUpdated(pl) && p.isRestarting(k, n, r.at)) {
+			e.returning++
 		}
 		switch {
 		case p.isReliable(k, n, r.at):
@@ -130,7 +150,7 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, c stopCause, at ...int
 	reason, asked := p.stopCheckBlocker(k, n, at, c.effect == remove)
 	if reason == "" && slices.ContainsFunc(at, n.needsBudget) {
 		asDeclared := func(at int) bool { return n.isServing(at) && !n.servesAsBefore(at) }
-		reason = p.availabilityBlocker(k, n, at, !c.wholeNode && !slices.ContainsFunc(at, asDeclared))
+		reason = p.availabilityBlocker(k, n, c, at, !c.wholeNode && !slices.ContainsFunc(at, asDeclared))
 	}
 	if reason == "" && asked {
 		return p.confirmAnswers(n)
@@ -140,16 +160,16 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, c stopCause, at ...int
 
 // availabilityBlocker returns why too few placements of a module would remain available without
 // the given ones, or "". repair means that they are doubtful or reverted, and are restarted or replaced.
-func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int, repair bool) string {
+func (p *plan) availabilityBlocker(k *moduleState, n *node, c stopCause, at []int, repair bool) string {
 	if reason := p.agentRestartBlocker(k, n); reason != "" {
 		return reason
 	}
-	if least := k.desired.Minimum(); least > 0 {
+	if least := k.pace().Minimum; least > 0 {
 		need := least
 		if repair {
 			need -= p.countAnswering(k, n, at)
 		}
-		switch have, reason := p.countOthers(k, n, at, need); {
+		switch have, reason := p.countOthers(k, n, c, at, need); {
 		case reason != "":
 			return reason
 		case have < need:
@@ -160,7 +180,7 @@ func (p *plan) availabilityBlocker(k *moduleState, n *node, at []int, repair boo
 		return ""
 	}
 	// Without a minimum, failures do not count, so that one bad node blocks nothing.
-	limit := max(k.desired.Rollout.BatchSize(len(k.all)), p.maxUnavailable())
+	limit := max(k.pace().Batch.Of(len(k.all)), p.maxUnavailable())
 	if e := p.evidenceOf(k); !e.disrupted[n.index] && len(e.disrupted) >= limit {
 		return fmt.Sprintf("%s is already restarting on %s", k.name, api.Count(len(e.disrupted), "node"))
 	}
@@ -185,8 +205,8 @@ func (p *plan) countAnswering(k *moduleState, n *node, at []int) int {
 
 // countOthers returns how many placements of a module are up besides the given ones.
 // If at least need are, but not enough of them can be relied on yet, it also returns the
-// reason, and requests any missing evidence.
-func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int, reason string) {
+// reason.
+func (p *plan) countOthers(k *moduleState, n *node, c stopCause, at []int, need int) (up int, reason string) {
 	e := p.evidenceOf(k)
 	up, others := k.available, *e
 	for _, i := range at {
@@ -201,17 +221,7 @@ func (p *plan) countOthers(k *moduleState, n *node, at []int, need int) (up int,
 	case others.reliable < need:
 		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", k.name, need, others.reliable)
 	}
-	for i := 0; !e.probed && i < len(k.all); i++ {
-		// Ask the fresh nodes too, so that all the answers are fresh together.
-		if other, _ := p.at(k.all[i]); p.isReliable(k, other, k.all[i].at) {
-			p.requestProbe(other)
-			if last := len(e.stale) - 1; !other.isFresh() && (last < 0 || e.stale[last] != other) {
-				e.stale = append(e.stale, other)
-			}
-		}
-	}
-	e.probed = true
-	return up, fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), k.name)
+	return up, p.awaitEvidence(k, n, c, at)
 }
 
 // describeStale names the first nodes without fresh health. It prefers those other than n.
@@ -329,8 +339,8 @@ func (p *plan) takeNode(i int) {
 // noteBelowMinimum reports each module that has been up and is now below its minimum.
 func (p *plan) noteBelowMinimum() {
 	for _, k := range p.order {
-		if k.desired != nil && k.available < k.desired.Minimum() && slices.ContainsFunc(k.all, func(r ref) bool { _, pl := p.at(r); return pl.State == api.PlacementPlaced }) {
-			p.reportNote(subject{module: k.name}, "%s is below its minimum: %d available, %d required", k.name, k.available, k.desired.Minimum())
+		if k.desired != nil && k.available < k.pace().Minimum && slices.ContainsFunc(k.all, func(r ref) bool { _, pl := p.at(r); return pl.State == api.PlacementPlaced }) {
+			p.reportNote(subject{module: k.name}, "%s is below its minimum: %d available, %d required", k.name, k.available, k.pace().Minimum)
 		}
 	}
 }

@@ -96,12 +96,12 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 // mayLackSpare reports whether a module's outdated placements all serve, and may not be allowed
 // to restart until it has more. A new placement must then be the canary.
 func (k *moduleState) mayLackSpare() bool {
-	least := k.desired.Minimum()
+	least := k.pace().Minimum
 	return k.progress.serving >= k.progress.outdated && (least > 0 && k.available <= least || k.desired.Commands().OKToStop != nil)
 }
 
 // awaitsSoundCanary reports whether failing nodes must leave the canary to the others. The others
-// are offered it first, and one that is being probed may yet take it.
+// are offered it first, and one that waits only for probes may yet take it.
 func (k *moduleState) awaitsSoundCanary() bool {
-	return !k.canaryPassed() && (k.probes > 0 || k.progress.expected > 0)
+	return !k.canaryPassed() && (k.probes > 0 || k.evidence != nil && k.evidence.awaited || k.progress.expected > 0)
 }

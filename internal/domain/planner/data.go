@@ -66,7 +66,7 @@ func (p *plan) copyBlocker(k *moduleState, n *node, pl *api.BlueprintPlacement, 
 		other, o := p.at(r)
 		return (other != n || !slices.Contains(leaving, r.at)) && p.isReliable(k, other, r.at) && p.versionOf(o).ChecksCatchUp()
 	}
-	switch others, reason := p.countOthers(k, n, leaving, 1); {
+	switch others, reason := p.countOthers(k, n, forDeparture, leaving, 1); {
 	case others > 0 && reason == "" && !slices.ContainsFunc(k.all, isChecked):
 		return "it holds data and no other placement has a version with the caught_up check yet"
 	case others > 0:

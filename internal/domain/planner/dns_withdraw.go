@@ -55,7 +55,7 @@ func (p *plan) isDrainingDNS(n *node) bool {
 // dnsBlocker withdraws the given placements of node n from DNS. It returns why they may not be
 // stopped yet, or "".
 func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first string) {
-	if z := p.zone; z == nil || !z.desired || len(z.servers) == 0 || n.isForced() || p.in.assumeVerified || !n.isFrozen() && n.in.Held {
+	if !p.waitsForDNS(n) {
 		return ""
 	}
 	for _, i := range at {
@@ -67,6 +67,12 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first 
 		p.markUnavailable(n)
 	}
 	return first
+}
+
+// waitsForDNS reports whether the placements of node n leave DNS before they stop.
+func (p *plan) waitsForDNS(n *node) bool {
+	z := p.zone
+	return z != nil && z.desired && len(z.servers) > 0 && !n.isForced() && !p.in.assumeVerified && (n.isFrozen() || !n.in.Held)
 }
 
 func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {

@@ -128,12 +128,14 @@ type Seen struct {
 	// Age is the time since the agent last confirmed the health of its placements.
 	Age time.Duration
 	// HealthAt is when the control plane received the latest change to that health.
-	HealthAt   time.Time
-	Profile    inventory.Profile
-	Capacity   module.Capacity
-	Disks      []SeenDisk // attached disks
-	Placements []SeenPlacement
-	Tasks      map[string][]api.TaskResult // by placement ID
+	HealthAt time.Time
+	// HealthClock is the latest time in that health, by the node's clock.
+	HealthClock time.Time
+	Profile     inventory.Profile
+	Capacity    module.Capacity
+	Disks       []SeenDisk // attached disks
+	Placements  []SeenPlacement
+	Tasks       map[string][]api.TaskResult // by placement ID
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// reason.
 	Pooled map[string]string

@@ -24,7 +24,7 @@ func (p *plan) networkRemovalWait(k *moduleState, n *node, pl *api.BlueprintPlac
 	switch p.countRemovals(k); {
 	case !n.isReachable():
 		return "its node is unreachable"
-	case k.removing >= p.versionOf(pl).Rollout.BatchSize(len(k.all)):
+	case k.removing >= p.versionOf(pl).Pace().Batch.Of(len(k.all)):
 		return "waiting for other nodes to connect without the module's network"
 	}
 	return ""

@@ -78,6 +78,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 			s.Tasks[h.Health[i].ID] = results
 		}
 	}
+	s.HealthClock = o.clock
 	var mounted []string // disk IDs; a Ref has only the path
 	for i := range h.Owned {
 		own := &h.Owned[i]

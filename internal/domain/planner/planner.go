@@ -10,8 +10,9 @@
 // planOnce lists the steps in order. The inventory may be stale, so each step compares
 // its generation with the blueprint's before trusting it.
 //
-// stop.go is the gate for stopping a placement, and verify.go decides when it counts as
-// serving again. rollout.go and reboot.go run the rollouts. start.go is the gate for
+// stop.go is the gate for stopping a placement, evidence.go asks for the probes that this needs,
+// and verify.go decides when it counts as serving again.
+// rollout.go and reboot.go run the rollouts. start.go is the gate for
 // starting a placement that must not run twice, and data.go the one for giving up data.
 // phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
 // guest.go and migration.go place and move virtual machines. dns.go keeps the DNS records, and
@@ -180,6 +181,9 @@ type moduleState struct {
 	// hasAbandoned means that an operator has given up data of one of the placements.
 	hasAbandoned bool
 
+	cachedPace module.Pace // of paceOf; see pace
+	paceOf     *module.Module
+
 	byGuest        map[string][]ref // see placementsOfGuest
 	indexedByGuest int              // how much of all it covers
 
@@ -196,6 +200,7 @@ type moduleState struct {
 	removing      int      // placements that are being removed, or -1 until counted
 	deferred      []string // disconnected or drained nodes that get the module later
 	probes        int      // nodes that were asked to confirm that they are alive
+	mostRoom      int      // see probeLimit
 }
 
 // moved is the index of the one node on which a module's set of placements changed, or

@@ -167,8 +167,10 @@ func (c *change) simulate() api.PlanPreview {
 	c.assumeAbandoned()
 	var final *api.Blueprint
 	c.replacedBy = map[string]string{}
+	batches := newBatchCounter(c.before.Parent)
 	d := simulate(c.after, func(b *api.Blueprint) {
 		final = b
+		batches.add(b)
 		for i := range b.Nodes {
 			for at := range b.Nodes[i].Placements {
 				if pl := &b.Nodes[i].Placements[at]; pl.Replaces != "" && !pl.HasEnded() {
@@ -191,6 +193,9 @@ func (c *change) simulate() api.PlanPreview {
 		if m := module.Find(c.after.Modules, i.Module); m != nil {
 			i.Effect.Minimum = m.Minimum()
 		}
+	}
+	if c.Event == "" {
+		batches.addEstimates(c.after, impacts, d.Final == nil)
 	}
 	if c.isLoss() {
 		impacts = append(impacts, quorumImpacts(&c.before, c.nodes, (*membership.Quorum).ExpungeImpacts)...)

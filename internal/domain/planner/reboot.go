@@ -354,8 +354,9 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 	n.forcedReboot = b.r.Forced
 	// Guests, and replicas that move off the node first, are checked when they move.
 	stopping := n.selectPlacements(func(pl *api.BlueprintPlacement) bool {
-		m := b.moduleState(pl.Module).desired
-		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && m.Minimum() == m.Place.Replicas)
+		k := b.moduleState(pl.Module)
+		m := k.desired
+		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && k.pace().Minimum == m.Place.Replicas)
 	})
 	return b.requestStop(stop{cause: forReboot, n: n, at: stopping, ready: func() string { return b.aliveWait(n) }}).reason
 }

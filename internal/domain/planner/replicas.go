@@ -270,7 +270,7 @@ func (s *service) addMissing() {
 // than moved. Only an operator rebalances replicas, so a move to a more crowded rack would last.
 func (s *service) waitsOutReboot(l *departingReplica) bool {
 	n, m := &s.p.nodes[l.node], s.k.desired
-	return n.rebooting && l.reason == nodeQuiesced && m.Minimum() < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
+	return n.rebooting && l.reason == nodeQuiesced && s.k.pace().Minimum < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
 }
 
 // nodeChooser returns the chooser for new replicas, creating it on first use.

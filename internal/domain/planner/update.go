@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -62,7 +61,7 @@ func (k *moduleState) room() int {
 	case !k.canaryPassed():
 		return k.desired.Rollout.CanarySize() - (c.updated - c.expected) - c.stopping
 	}
-	return k.desired.Rollout.BatchSize(c.total) - (c.inFlight - c.down)
+	return k.batchSize() - (c.inFlight - c.down)
 }
 
 // paceReason explains why a module has no room for another change.
@@ -75,8 +74,10 @@ func (k *moduleState) paceReason() string {
 	case !k.canaryPassed():
 		return "waiting for the canary to be verified"
 	}
-	return "waiting for updated placements to be verified"
+	return waitingForBatch
 }
+
+const waitingForBatch = "waiting for updated placements to be verified"
 
 // countChange records that one more placement has the desired revision.
 func (k *moduleState) countChange() {
@@ -94,7 +95,7 @@ func (k *moduleState) maxAnswerAge() time.Duration {
 	if !k.canaryPassed() {
 		return MaxEvidenceAge
 	}
-	return min(max(MaxEvidenceAge, perNode*time.Duration(k.desired.Rollout.BatchSize(k.progress.total))), maxLivenessAge)
+	return min(max(MaxEvidenceAge, perNode*time.Duration(k.batchSize())), maxLivenessAge)
 }
 
 // confirmAlive reports whether a node has just answered, and asks it otherwise. A node
@@ -103,10 +104,17 @@ func (p *plan) confirmAlive(k *moduleState, n *node) bool {
 	if n.in.Seen != nil && n.in.Seen.Age <= k.maxAnswerAge() {
 		return true
 	}
-	if k.probes++; k.probes <= max(k.room(), 0)+spareProbes {
+	if k.probes++; k.probes <= k.probeLimit() {
 		p.requestProbe(n)
 	}
 	return false
+}
+
+// probeLimit returns how many nodes may be asked whether they are alive. It does not shrink as
+// a plan uses up the room, or a batch that has left DNS would be asked in several rounds.
+func (k *moduleState) probeLimit() int {
+	k.mostRoom = max(k.mostRoom, k.room())
+	return k.mostRoom + spareProbes
 }
 
 // updatePlacements updates the remaining placements to their desired revisions. It runs
@@ -128,9 +136,13 @@ func (p *plan) updatePlacements() {
 			continue
 		}
 		k.progress = p.measureProgress(k)
-		slices.SortStableFunc(old, func(a, b ref) int { return cmp.Compare(p.updateRank(k, a), p.updateRank(k, b)) })
-		var replace []ref
+		var byRank [rankDown + 1][]ref
 		for _, r := range old {
+			rank := p.updateRank(k, r)
+			byRank[rank] = append(byRank[rank], r)
+		}
+		var replace []ref
+		for _, r := range slices.Concat(byRank[:]...) {
 			if _, pl := p.at(r); p.updatesBySurge(k, pl) {
 				replace = append(replace, r)
 			} else {
@@ -201,7 +213,7 @@ func (p *plan) updateRank(k *moduleState, r ref) int {
 func (p *plan) updatesBySurge(k *moduleState, pl *api.BlueprintPlacement) bool {
 	m := k.desired
 	return m.Surges() && !k.isForced() && !k.isUpdated(pl) && !p.lacksEvidence(k, pl) &&
-		(pl.Version != m.Version || m.Minimum() >= m.Place.Replicas)
+		(pl.Version != m.Version || k.pace().Minimum >= m.Place.Replicas)
 }
 
 // updateInPlace updates a placement to the desired revision on its current node.
@@ -226,8 +238,13 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 		return
 	}
 	s := stop{cause: cause, n: n, at: []int{r.at}}
-	if cause == forUpdate && !k.isForced() && !p.confirmAlive(k, n) {
-		s.ready = func() string { return "waiting for its agent to respond" }
+	if cause == forUpdate && !k.isForced() && !p.isWithdrawalRunning(n, r.at, 0) {
+		s.ready = func() string { // asked last, so that a blocked rollout probes nobody
+			if !p.confirmAlive(k, n) {
+				return "waiting for its agent to respond"
+			}
+			return ""
+		}
 	}
 	hadFailed := k.isStable(pl) && pl.Unverified != nil && !n.needsBudget(r.at) && p.verificationFailure(k.desired, n, r.at) != ""
 	// The node's own labels or values are then the likelier cause of another revert or failed apply.
@@ -339,7 +356,7 @@ func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
 	case k.isForced():
 	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
 		return k.holdReason()
-	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.desired.Rollout.BatchSize(k.progress.total):
+	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.batchSize():
 		return "waiting for other placements to be removed"
 	}
 	return p.stopPlacement(forUnselect, r, why)

@@ -190,7 +190,7 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 		cause = forRepair
 	case !n.isReachable():
 		w.reason = "its node is unreachable"
-	case !k.isForced() && counts && *restarting >= k.desired.Rollout.BatchSize(k.progress.total):
+	case !k.isForced() && counts && *restarting >= k.batchSize():
 		w.reason = "waiting for restarted placements to be verified"
 	}
 	if w.reason == "" {

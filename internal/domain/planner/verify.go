@@ -52,10 +52,11 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
 	restarted := n.needsBudget(at) || pl.Suspended && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
+	// While it is still withdrawn, or the budget would give it up a second time.
+	p.markDown(n, at)
 	if p.isWithdrawn(pl, api.WithdrawForRestart) { // also if it was not serving
 		p.recordOf(pl).Withdrawal = nil
 	}
-	p.markDown(n, at)
 	pl = n.editPlacement(at)
 	pl.Since, pl.Unverified, pl.Flaps = n.bumpGeneration(), p.newVerification(n, restarted), nil
 	return pl

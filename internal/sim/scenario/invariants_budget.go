@@ -204,7 +204,7 @@ func (b *invariants) checkRestarts(p *process) {
 			restarting[other.m] = true
 		}
 	}
-	if limit := max(def.Rollout.BatchSize(len(all)), b.maxUnavailable(w)); len(restarting) > limit && !w.recovering {
+	if limit := max(def.Pace().Batch.Of(len(all)), b.maxUnavailable(w)); len(restarting) > limit && !w.recovering {
 		w.fail("%s is restarting on %d nodes at once, want at most %d", p.module, len(restarting), limit)
 	}
 }
