@@ -31,6 +31,8 @@ type replicaMetrics struct {
 	auditEntries    prometheus.Counter
 	commitDuration  prometheus.Histogram
 	commitFailures  prometheus.Counter
+	commitRetries   prometheus.Counter
+	lockWait        prometheus.Counter
 }
 
 func newReplicaMetrics(c *Control) *replicaMetrics {
@@ -51,6 +53,10 @@ func newReplicaMetrics(c *Control) *replicaMetrics {
 			Help: "Time to run and commit one batch of write transactions."}),
 		commitFailures: add.NewCounter(prometheus.CounterOpts{Name: "muster_database_commit_failures_total",
 			Help: "Write transactions that failed because of the database."}),
+		commitRetries: add.NewCounter(prometheus.CounterOpts{Name: "muster_database_commit_retries_total",
+			Help: "Batches of write transactions that were run again after a conflict with another process."}),
+		lockWait: add.NewCounter(prometheus.CounterOpts{Name: "muster_database_lock_wait_seconds_total",
+			Help: "Time that this replica's writer waited for its turn to write."}),
 	}
 	m.addTransitions()
 	return m
@@ -96,6 +102,8 @@ func (m *replicaMetrics) observeRequest(r httpapi.RequestStats) {
 
 func (m *replicaMetrics) observeCommit(s db.CommitStats) {
 	m.commitDuration.Observe(s.Took.Seconds())
+	m.commitRetries.Add(float64(s.Retries))
+	m.lockWait.Add(s.Waited.Seconds())
 	if s.Failed {
 		m.commitFailures.Inc()
 	}

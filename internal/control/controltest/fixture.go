@@ -200,17 +200,14 @@ func MustSucceed(t testing.TB, err error) {
 	}
 }
 
-// RunConcurrently runs f in n goroutines and returns their errors. At most 24 run at once: their writes
-// share a commit and its time limit, which more of them can exceed on a busy machine.
+// RunConcurrently runs f in n goroutines and returns their errors.
 func RunConcurrently(n int, f func(i int) error) []error {
 	errs := make([]error, n)
-	gate, running := make(chan struct{}), make(chan struct{}, 24)
+	gate := make(chan struct{})
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() {
 			<-gate
-			running <- struct{}{}
-			defer func() { <-running }()
 			errs[i] = f(i)
 		})
 	}

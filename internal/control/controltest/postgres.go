@@ -91,7 +91,7 @@ func (c *Cluster) rawDB(name string) *sql.DB {
 // EmptyDatabase resets a used database to its freshly migrated state.
 func EmptyDatabase(db *sql.DB) error {
 	text := "BEGIN; SET LOCAL lock_timeout = '30s'; SET LOCAL session_replication_role = replica;"
-	for _, table := range append([]string{"master_key", "installation_keys"}, Tables...) {
+	for _, table := range append([]string{"master_key", "installation_keys", "last_pass", "recent_writes"}, Tables...) {
 		text += "DELETE FROM " + table + ";"
 	}
 	_, err := db.Exec(text + "INSERT INTO audit_head (id, seq, hash) VALUES (1, 0, '');" +

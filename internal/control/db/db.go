@@ -36,6 +36,7 @@ type DB struct {
 	feed, commits   *notifier         // see Changed and Committed
 	changes         atomic.Uint64     // see ChangeCount
 	onCommit        func(CommitStats) // see OnCommit
+	jobTimeout      time.Duration     // tests shorten it
 
 	history history
 
@@ -96,7 +97,7 @@ func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err er
 		return nil, err
 	}
 	d = &DB{engine: &sqlite{}, readers: make(chan struct{}, sqliteReaders), log: log, feed: newNotifier(), commits: newNotifier()}
-	d.history.lost = make(chan struct{})
+	d.history.lost, d.jobTimeout = make(chan struct{}), jobTimeout
 	if at.postgres != nil {
 		d.engine = &postgres{log: log}
 	}

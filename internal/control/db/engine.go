@@ -209,8 +209,7 @@ func (*sqlite) classifyError(err error) errorClass {
 	return internalError
 }
 
-// postgres is the engine for multiple replicas. SERIALIZABLE isolation keeps their
-// writes consistent.
+// postgres is the engine for multiple replicas. Their writers take turns; see beginPostgresWrite.
 type postgres struct {
 	log     *slog.Logger
 	monitor *monitor
@@ -254,6 +253,7 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 		// PostgreSQL would JIT-compile it, which takes a hundred times longer than
 		// running it.
 		"SET jit = off",
+		fmt.Sprintf("SET lock_timeout = %d", lockTimeout.Milliseconds()),
 	} {
 		if err := c.execSimple(ctx, set); err != nil {
 			c.close()

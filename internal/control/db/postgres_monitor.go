@@ -250,11 +250,11 @@ func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// beginPostgresWrite starts a transaction that shares the migration lock, so that no write overlaps
-// a migration. The session takes the lock first: a transaction that waited for it would have a
-// snapshot from before the migration, and miss the new schema version.
-var beginPostgresWrite = fmt.Sprintf(`BEGIN; SELECT pg_advisory_lock_shared(%d); COMMIT;
-BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT pg_advisory_xact_lock_shared(%[1]d), pg_advisory_unlock_shared(%[1]d)`, lock.DefaultLockID)
+// beginPostgresWrite starts a transaction that holds the write lock, which migrations take too. Writers
+// extend one audit chain, so of two that overlapped, one would lose and run its batch again. The session
+// takes the lock first: a transaction that waited for it would have a snapshot from before its turn.
+var beginPostgresWrite = fmt.Sprintf(`BEGIN; SELECT pg_advisory_lock(%d); COMMIT;
+BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT pg_advisory_xact_lock(%[1]d), pg_advisory_unlock(%[1]d)`, lock.DefaultLockID)
 
 // migrationLock is goose's session lock, except that it waits inside the server instead of
 // polling. The monitor can then see a replica that is frozen while holding it.

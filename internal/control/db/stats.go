@@ -8,8 +8,10 @@ import (
 
 // CommitStats describes one group commit.
 type CommitStats struct {
-	Took   time.Duration // including retries
-	Failed bool          // the database failed; a transaction that was merely refused does not count
+	Took    time.Duration // including Waited and retries
+	Waited  time.Duration // for the write lock
+	Retries int           // attempts that were repeated after a conflict with another process
+	Failed  bool          // the database failed; a transaction that was merely refused does not count
 	// Audited lists the audit entries that were committed. It is valid only during the
 	// call.
 	Audited []api.AuditEntry

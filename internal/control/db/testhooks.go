@@ -40,6 +40,12 @@ func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classifyError(e
 // Queries returns every statement defined by the linked packages. It is for tests.
 func Queries() []*Query { return slices.Clone(queries) }
 
+// WritesUnknownRows reports whether q makes the caches of the fleet read every node. It is for tests.
+func WritesUnknownRows(q *Query) bool {
+	e := findEffect(q.Text)
+	return e.table != "" && e.column == ""
+}
+
 // UseMigrations replaces Migrations until restore is called. It is for tests, and no database
 // may be in use meanwhile.
 func UseMigrations(files fs.FS) (restore func()) {

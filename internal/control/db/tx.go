@@ -19,6 +19,9 @@ type writeConn struct {
 	conn     *conn
 	seen     Position // the newest that this process had seen when the transaction began
 	firstErr error    // first database error; once set, the transaction is lost
+
+	written RowKeys                // what the transaction has written to watchedTables
+	effects map[*Query]writeEffect // caches findEffect
 }
 
 // recordError records the first database error and returns err.
@@ -65,6 +68,9 @@ func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, err
 		return 0, err
 	}
 	n, err := c.conn.exec(ctx, q, args)
+	if n > 0 {
+		c.noteWrite(q, args)
+	}
 	return n, c.recordError(err)
 }
 
@@ -75,6 +81,7 @@ func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.R
 	if err := c.faultPoint(q.Name); err != nil {
 		return nil, err
 	}
+	c.noteWrite(q, args) // it may have a RETURNING clause
 	r, err := c.conn.queryRows(ctx, q, args)
 	return r, c.recordError(err)
 }
@@ -172,7 +179,11 @@ func scanAll(ctx context.Context, rows *sql.Rows, f func(scan func(...any) error
 type ReadTx struct {
 	ctx  context.Context
 	rows func(*Query, []any) (*sql.Rows, error)
+	read int
 }
+
+// RowsRead returns the number of rows that r has returned so far.
+func (r *ReadTx) RowsRead() int { return r.read }
 
 // Get scans the first row of q into dest and reports whether there was one.
 func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
@@ -186,7 +197,11 @@ func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return scanOne(rows, dest)
+	found, err := scanOne(rows, dest)
+	if found {
+		r.read++
+	}
+	return found, err
 }
 
 // Each calls f for every row of q. f must not run another statement.
@@ -201,7 +216,10 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 	if err != nil {
 		return err
 	}
-	return scanAll(r.ctx, rows, f)
+	return scanAll(r.ctx, rows, func(scan func(...any) error) error {
+		r.read++
+		return f(scan)
+	})
 }
 
 // readTimeout is how long a read waits for a connected but unresponsive database.
@@ -229,6 +247,24 @@ func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) er
 		return st.Query(args...)
 	}}
 	return d.publicReadError(caller, name, d.retryRead(ctx, func() error { return f(r) }))
+}
+
+// WriteHint runs one statement on a shared database at once, without queueing for the writer or
+// the write lock, and reports whether it changed a row. It is for a table that only spares replicas
+// duplicate work: nothing audits it or wakes for it, and no transaction may use it.
+func (d *DB) WriteHint(caller context.Context, name string, q *Query, args ...any) (changed bool, err error) {
+	ctx, cancel := context.WithTimeout(caller, readTimeout)
+	defer cancel()
+	err = d.retryRead(ctx, func() error {
+		result, err := d.writePool.ExecContext(ctx, q.Text, args...)
+		if err != nil {
+			return err
+		}
+		n, err := result.RowsAffected()
+		changed = n > 0
+		return err
+	})
+	return changed, d.publicReadError(caller, name, err)
 }
 
 // sqliteReaders is the number of connections that read from SQLite.

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,9 +18,17 @@ import (
 )
 
 const (
-	maxBatchJobs      = 64               // maximum transactions per commit
-	maxCommitAttempts = 12               // maximum attempts after conflicts with another process
-	batchTimeout      = 30 * time.Second // time limit for one attempt
+	maxBatchJobs      = 64 // maximum transactions per commit
+	maxCommitAttempts = 12 // maximum attempts after conflicts with another process
+
+	// maxBatchTime is how long a batch starts further jobs. The rest form the next batch, so that
+	// slow jobs neither use up the time of later ones nor keep the write lock from other replicas.
+	maxBatchTime = 2 * time.Second
+	// jobTimeout is the time that each job is allowed, and so are the start and the end of a batch.
+	jobTimeout = 30 * time.Second
+	// lockTimeout limits each wait for a lock on PostgreSQL. A frozen replica loses its locks much
+	// sooner; see stalledAfter.
+	lockTimeout = 20 * time.Second
 )
 
 // groupWriter performs all of a process's database writes, using group commit. The
@@ -35,6 +44,7 @@ type groupWriter struct {
 	conn    *writeConn       // nil before first use and after an error
 	pending atomic.Int64     // see PendingWrites
 	audited []api.AuditEntry // audit entries of the current attempt to commit
+	stats   CommitStats      // of the current batch
 }
 
 // job is one caller's transaction.
@@ -46,6 +56,8 @@ type job struct {
 	run  func(*Tx) error
 	err  error
 	done chan struct{}
+
+	timedOut bool // it exceeded jobTimeout, and its batch is run again without it
 }
 
 func newGroupWriter(d *DB) *groupWriter {
@@ -131,24 +143,33 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 	return batch
 }
 
-// runBatch commits a batch and completes each of its jobs.
+// runBatch commits a batch, in several parts if it is slow, and completes each of its jobs.
 func (l *groupWriter) runBatch(batch []*job) {
-	began := time.Now()
-	err := l.commitWithRetry(batch)
-	if err != nil && len(batch) > 1 && l.mayBeOneJob(err) {
-		// One job may have caused the failure, so run each on its own.
-		for _, j := range batch {
-			l.runBatch([]*job{j})
+	for len(batch) > 0 {
+		began := time.Now()
+		l.stats = CommitStats{}
+		part, err := l.commitWithRetry(batch)
+		if batch = batch[len(part):]; err != nil && len(part) > 1 && l.mayBeOneJob(err) {
+			// One job may have caused the failure, so run each on its own.
+			for _, j := range part {
+				l.runBatch([]*job{j})
+			}
+			continue
 		}
-		return
+		l.stats.Took = time.Since(began)
+		l.complete(part, err)
 	}
-	l.db.lastWriteFailed.Store(err != nil)
+}
+
+// complete reports the result of a commit to its jobs and to the observers.
+func (l *groupWriter) complete(batch []*job, err error) {
+	l.stats.Failed = err != nil || slices.ContainsFunc(batch, func(j *job) bool { return j.timedOut })
+	l.db.lastWriteFailed.Store(l.stats.Failed)
 	if l.db.onCommit != nil {
-		stats := CommitStats{Took: time.Since(began), Failed: err != nil}
 		if err == nil {
-			stats.Audited = l.audited
+			l.stats.Audited = l.audited
 		}
-		l.db.onCommit(stats)
+		l.db.onCommit(l.stats)
 	}
 	// Wake watchers first, so that a revoked key is no longer cached when the
 	// revocation returns.
@@ -160,40 +181,43 @@ func (l *groupWriter) runBatch(batch []*job) {
 	}
 	for _, j := range batch {
 		if err != nil {
-			j.err = l.db.problemFor(j.name, err) // a deadline is batchTimeout here, never the caller's
+			j.err = l.db.problemFor(j.name, err) // a deadline is jobTimeout here, never the caller's
 		}
 		close(j.done)
 	}
 }
 
 // mayBeOneJob reports whether a batch that failed with err should be run again job by job. After
-// a commit with an unknown outcome, that could make each change twice. During an outage, each job
-// would wait for its own timeout.
+// a commit with an unknown outcome, that could make each change twice. During an outage or behind
+// a lock, each job would wait for its own timeout.
 func (l *groupWriter) mayBeOneJob(err error) bool {
 	if errors.Is(err, ErrInjectedCrash) || errors.Is(err, errCommitUnknown) {
 		return false
 	}
-	return !l.db.engine.isShared() || l.db.engine.classifyError(err) != unavailable
+	class := l.db.engine.classifyError(err)
+	return !l.db.engine.isShared() || class != unavailable && class != busy
 }
 
-// commitWithRetry commits a batch, retrying on serialization conflicts. It also reconnects once
-// if the connection fails before the commit.
-func (l *groupWriter) commitWithRetry(batch []*job) error {
+// commitWithRetry commits the first jobs of a batch, usually all, and returns those that the result
+// applies to. It retries on conflicts, and reconnects once if the connection fails before the commit.
+func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 	reconnected := false
 	for try := 1; ; try++ {
-		outcomeUnknown, err := l.tryCommit(batch, false)
+		part, outcomeUnknown, err := l.tryCommit(batch, false)
 		if err == nil {
-			return nil
+			return part, nil
 		}
 		switch f := l.db.engine.classifyError(err); {
+		case err == errSlowJob: // the next attempt leaves it out
 		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
+			l.stats.Retries++
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
 		case f == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:
-			return fmt.Errorf("%w: %w", errCommitUnknown, err)
+			return part, fmt.Errorf("%w: %w", errCommitUnknown, err)
 		default:
-			return err
+			return part, err
 		}
 	}
 }
@@ -202,41 +226,35 @@ var (
 	errCommitUnknown = errors.New("the connection broke during a commit")
 	ErrInjectedCrash = errors.New("crash injected by a test")
 	errPartialJob    = errors.New("a job in the batch failed after writing")
+	errSlowJob       = errors.New("a job in the batch exceeded its time limit")
 )
 
-// tryCommit runs a batch in one database transaction, optionally with a savepoint per
-// job. After an error nothing was committed, unless the first result reports that the
-// outcome is unknown.
-func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown bool, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), batchTimeout)
-	defer cancel()
+// tryCommit runs the first jobs of a batch in one database transaction, optionally with a savepoint
+// per job, and returns those that the result applies to. After an error nothing was committed,
+// unless the outcome is unknown.
+func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, outcomeUnknown bool, err error) {
 	defer func() {
-		if err != nil && !l.rollBackConflict(ctx, err) {
+		if err != nil && !l.rollBackConflict(err) {
 			l.discardConn() // rolls back; a suspect connection is never reused
 		}
 	}()
-	if err = l.db.checkUsable(); err != nil {
-		return false, err
+	l.audited = l.audited[:0]
+	if err = l.begin(); err != nil {
+		return batch, false, err
 	}
-	if l.conn == nil {
-		c, err := l.db.engine.connect(ctx)
-		if err != nil {
-			return false, err
-		}
-		l.conn = &writeConn{db: l.db, conn: c}
-	}
-	c := l.conn
-	c.seen = l.db.history.position()
-	if err = c.execSimple(ctx, l.db.engine.beginWriteSQL()); err != nil {
-		return false, err
-	}
-	if err = l.db.checkSchema(&Tx{ctx: ctx, conn: c}); err != nil {
-		return false, err
-	}
+	c, began := l.conn, time.Now()
+	ctx, cancel := context.WithTimeout(context.Background(), maxBatchTime+l.db.jobTimeout)
+	defer cancel()
 	var chain auditHead
 	wrote, changed := false, false
-	l.audited = l.audited[:0]
-	for _, j := range batch {
+	for i, j := range batch {
+		if i > 0 && time.Since(began) > maxBatchTime {
+			batch = batch[:i]
+			break
+		}
+		if j.timedOut {
+			continue
+		}
 		if j.err = j.ctx.Err(); j.err != nil {
 			continue
 		}
@@ -247,18 +265,57 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (outcomeUnknown b
 				return l.tryCommit(batch, true)
 			}
 		}
+		if err != nil && ctx.Err() != nil && l.db.engine.isShared() { // SQLite's statements have no time limit
+			j.timedOut, j.err, err = true, l.db.problemFor(j.name, ctx.Err()), errSlowJob
+		}
 		if err != nil {
-			return false, err
+			return batch, false, err
 		}
 		if j.err == nil {
 			chain, wrote, changed = t.auditHead, wrote || t.wrote, changed || t.wrote && !t.LastSeenOnly
 			l.audited = append(l.audited, t.audited...)
 		}
 	}
+	outcomeUnknown, err = l.end(chain, wrote, changed)
+	return batch, outcomeUnknown, err
+}
+
+// begin connects if necessary, and starts a transaction once it has the write lock.
+func (l *groupWriter) begin() error {
+	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
+	defer cancel()
+	if err := l.db.checkUsable(); err != nil {
+		return err
+	}
+	if l.conn == nil {
+		c, err := l.db.engine.connect(ctx)
+		if err != nil {
+			return err
+		}
+		l.conn = &writeConn{db: l.db, conn: c, effects: map[*Query]writeEffect{}}
+	}
+	c, asked := l.conn, time.Now()
+	c.seen, c.written = l.db.history.position(), nil
+	err := c.execSimple(ctx, l.db.engine.beginWriteSQL())
+	if l.stats.Waited += time.Since(asked); err != nil {
+		return err
+	}
+	return l.db.checkSchema(&Tx{ctx: ctx, conn: c})
+}
+
+// end commits the transaction, or rolls it back if no job wrote.
+func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown bool, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
+	defer cancel()
+	c := l.conn
 	if !wrote {
 		return false, c.execSimple(ctx, "ROLLBACK")
 	}
 	if err = chain.save(ctx, c); err != nil {
+		return false, err
+	}
+	audited := slices.ContainsFunc(l.audited, func(e api.AuditEntry) bool { return !api.IsRefusalSubject(e.Subject) })
+	if err = saveRecentWrite(&Tx{ctx: ctx, conn: c}, c.written, changed || audited); err != nil {
 		return false, err
 	}
 	if err = l.db.checkUsable(); err != nil {
@@ -316,12 +373,14 @@ func runRecovering(t *Tx, run func(*Tx) error) (err error) {
 	return run(t)
 }
 
-// rollBackConflict rolls back after a conflict with another replica, and reports whether it
-// did. Conflicts are routine, and a new connection would have to prepare every statement again.
-func (l *groupWriter) rollBackConflict(ctx context.Context, cause error) bool {
+// rollBackConflict rolls back after a conflict with another process, and reports whether it
+// did. A new connection would have to prepare every statement again.
+func (l *groupWriter) rollBackConflict(cause error) bool {
 	if l.conn == nil || !l.db.engine.isShared() || l.db.engine.classifyError(cause) != retryable {
 		return false
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
+	defer cancel()
 	l.conn.firstErr = nil
 	return l.conn.conn.execSimple(ctx, "ROLLBACK") == nil
 }

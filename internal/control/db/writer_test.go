@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,4 +24,60 @@ func TestBatchTimeoutBlamesTheDatabase(t *testing.T) {
 		}
 		check(t, auditOnce(t, d))
 	})
+}
+
+func TestReplicasQueueForTheAuditChain(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	const replicas, callers, writes = 3, 4, 10
+	var retries atomic.Int64
+	var all []*DB
+	for range replicas {
+		d := openDB(t, pg.URL(name))
+		d.OnCommit(func(s CommitStats) { retries.Add(int64(s.Retries)) })
+		all = append(all, d)
+	}
+	var running sync.WaitGroup
+	for i := range replicas * callers {
+		running.Go(func() {
+			for range writes {
+				if err := auditOnce(t, all[i%replicas]); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	running.Wait()
+	v, err := all[0].VerifyAudit(t.Context())
+	if err != nil || !v.OK || v.VerifiedTo != replicas*callers*writes || retries.Load() > 0 {
+		t.Errorf("%d retries; audit log: %+v, %v", retries.Load(), v, err)
+	}
+}
+
+// Together, the jobs take longer than the limit of one, and one of them alone does.
+func TestSlowJobsDoNotFailOthers(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	d := openDB(t, pg.URL(name))
+	d.jobTimeout = 3 * time.Second
+	sleep := &Query{"sleep", "SELECT 1 FROM pg_sleep($1)"}
+	var batch []*job
+	for _, seconds := range []float64{0, 3600, 2.1, 2.1, 2.1, 0} {
+		batch = append(batch, &job{ctx: t.Context(), now: time.Now(), by: api.SystemCaller, done: make(chan struct{}), run: func(x *Tx) error {
+			if _, err := x.Get(sleep, []any{seconds}, new(int)); err != nil {
+				return err
+			}
+			_, err := x.Audit("test", "group/test", Detail{})
+			return err
+		}})
+	}
+	d.writer.runBatch(batch) // the writer's own goroutine has nothing to do
+	for i, j := range batch {
+		if slow := i == 1; slow != api.IsCode(j.err, api.CodeUnavailable) || !slow && j.err != nil {
+			t.Errorf("job %d: %v", i, j.err)
+		}
+	}
+	if head, err := d.Head(t.Context()); err != nil || head != int64(len(batch)-1) {
+		t.Errorf("%d entries, %v", head, err)
+	}
 }

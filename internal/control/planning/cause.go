@@ -1,9 +1,7 @@
 package planning
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
@@ -50,10 +48,10 @@ func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
 // maxModuleChanges limits the changes that are audited with one declaration.
 const maxModuleChanges = 20
 
-// findModuleChanges compares a node's declaration with the JSON of the previous one. It omits modules
-// that only move to or from the node.
-func findModuleChanges(t *store.Tx, previous []byte, next resource.Declaration) (changes []audit.ModuleChange, _ error) {
-	from, to := moduleVersions(decodeParts(previous)), moduleVersions(next.Parts)
+// findModuleChanges compares a node's declaration with the module versions of the previous one. It omits
+// modules that only move to or from the node.
+func findModuleChanges(t *store.Tx, from map[string]int64, next resource.Declaration) (changes []audit.ModuleChange, _ error) {
+	to := store.ModuleVersions(next.Parts)
 	names := slices.AppendSeq(slices.Collect(maps.Keys(from)), maps.Keys(to))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -89,29 +87,4 @@ func findModuleCause(t *store.Tx, c audit.ModuleChange) (api.Cause, error) {
 		}
 	}
 	return api.Cause{}, nil
-}
-
-// moduleVersions returns the newest version of each module among parts.
-func moduleVersions(parts []resource.Part) map[string]int64 {
-	versions := map[string]int64{}
-	for _, p := range parts {
-		if p.Module != "" {
-			versions[p.Module] = max(versions[p.Module], p.Version)
-		}
-	}
-	return versions
-}
-
-// decodeParts returns the parts of an encoded declaration, without decoding the resources that follow.
-func decodeParts(declaration []byte) (parts []resource.Part) {
-	d := json.NewDecoder(bytes.NewReader(declaration))
-	for _, err := d.Token(); err == nil; err = d.Decode(new(json.RawMessage)) {
-		if name, _ := d.Token(); name == "parts" || name == "resources" {
-			if name == "parts" {
-				d.Decode(&parts) // musterd encoded them
-			}
-			break
-		}
-	}
-	return parts
 }

@@ -3,7 +3,6 @@ package planning
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync"
@@ -42,8 +41,8 @@ func pauseAfter(took time.Duration, moved bool) time.Duration {
 	return min(max(minPlanPause, share*took), maxPlanPause)
 }
 
-// A planLoop runs planning on this replica. All replicas plan from the same database,
-// and the first to set the target blueprint wins.
+// A planLoop runs planning on this replica. Any replica may plan at any time, and the first to set
+// the target blueprint wins. They usually leave a pass to the one that ran the last; see lastPass.
 type planLoop struct {
 	service *Service
 
@@ -55,16 +54,21 @@ type planLoop struct {
 	links         []linkState   // agents' connection states in the last pass
 	took          time.Duration // time the last pass spent reading and planning
 	targetChanged bool          // whether the last pass changed the target
-	readVersion   int64         // fleet state version that the last pass read
 	idleVersion   int64         // fleet state version that needs no work while connection states are unchanged; 0 if none
 
-	// changed and head are the state of the change feed before the last pass. Only wait uses them.
-	changed <-chan struct{}
-	head    int64
+	replan       bool          // the next pass must not be skipped
+	readTo       int64         // position of the database's writes that the last pass read
+	sharedReport *sharedReport // what this replica last stored in last_pass, or nil if another may have replaced it
+
+	// Only the scheduler's goroutine uses these.
+	head  int64 // position of the database's writes before the last pass
+	other otherPass
 
 	pause atomic.Int64 // pause after the last pass; read without holding pass
 
-	reports atomic.Uint64 // number of reports so far
+	interrupted atomic.Bool   // another replica has run a pass since this one's last
+	reports     atomic.Uint64 // number of reports so far
+	progress    atomic.Uint64 // number of attempts to publish so far
 
 	mu     sync.Mutex
 	Report api.PlanReport
@@ -74,7 +78,7 @@ type planLoop struct {
 }
 
 func newPlanLoop(s *Service) *planLoop {
-	return &planLoop{service: s, reader: s.NewFleetReader(), changed: s.Changed()}
+	return &planLoop{service: s, reader: s.NewFleetReader()}
 }
 
 // cachedRenderer returns a renderer for b, reusing it while the target is unchanged.
@@ -96,7 +100,13 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 	p := s.loop
 	p.Pass.Lock()
 	defer p.Pass.Unlock()
-	began := time.Now()
+	_, err := p.runAfter(ctx, anyPass)
+	return err
+}
+
+// runPass runs one planning pass. The caller holds p.Pass.
+func (p *planLoop) runPass(ctx context.Context) error {
+	s, began := p.service, time.Now()
 	probing := false
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
@@ -130,7 +140,8 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 	}
 	p.targetChanged = previous != state.Blueprint
 	busy, err := p.executeTarget(ctx, state)
-	probing = s.RequestProbes()
+	report, _ := s.LastPlan()
+	probing = s.RequestProbes() || s.Shared() && len(report.Probes) > 0 // other replicas ask their agents
 	if _, due := s.NextPlan(); err == nil && !busy && !p.targetChanged && !due {
 		p.idleVersion = state.Version
 	}
@@ -140,30 +151,19 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 // readFleet returns the fleet state with current connection states, and reports whether
 // those are unchanged since the last pass.
 func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks bool, err error) {
-	if _, due := p.service.NextPlan(); due {
+	if _, due := p.service.NextPlan(); due || p.replan {
 		p.reader.Refresh()
 	}
-	if state, err = p.reader.Read(ctx, p.service.Now()); err != nil || !state.Planned {
+	state, err = p.reader.Read(ctx, p.service.Now())
+	if p.replan, p.readTo = false, p.reader.mark.Position; err != nil || !state.Planned {
 		return state, false, err
 	}
-	cached := state.Version == p.readVersion
-	if p.readVersion = state.Version; p.refreshLinks(&state) {
-		return state, true, nil
-	}
-	// A node that seems to have disconnected may have moved to another replica since
-	// the state was cached.
-	if cached {
-		p.reader.Refresh()
-		if state, err = p.reader.Read(ctx, p.service.Now()); err == nil {
-			p.readVersion = state.Version
-			p.refreshLinks(&state)
-		}
-	}
-	return state, false, err
+	sameLinks = p.refreshLinks(&state)
+	return state, sameLinks, nil
 }
 
 // RequestProbes asks this replica's agents for the probes that the last plan needs, and
-// reports whether it asked any. Every replica plans, so each asks its own agents.
+// reports whether it asked any. Every replica has the plan's report, so each asks its own agents.
 func (s *Service) RequestProbes() (asked bool) {
 	report, _ := s.LastPlan()
 	for _, node := range report.Probes {
@@ -251,7 +251,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 		p.setReport(report)
 		return nil
 	}
-	if violations := blueprint.LintChild(&b, state.Blueprint); len(violations) > 0 {
+	if violations := blueprint.LintPlanned(&b); len(violations) > 0 {
 		for _, text := range violations {
 			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
 		}
@@ -292,7 +292,7 @@ func (p *planLoop) setSeed(seed uint64) {
 	p.seed = seed
 }
 
-// LastRun returns this replica's most recent planning run, or nil if there is none.
+// LastRun returns the most recent planning run, or nil if there is none.
 func (s *Service) LastRun() *api.PlanRun {
 	p := s.loop
 	p.mu.Lock()
@@ -310,7 +310,7 @@ func (p *planLoop) touchReport() {
 	p.at = p.service.Now()
 }
 
-// LastPlan returns the report and time of this replica's most recent plan. The report
+// LastPlan returns the report and time of the most recent plan. The report
 // lists what was done and what the plan is waiting for. The time is zero before the
 // first plan.
 func (s *Service) LastPlan() (api.PlanReport, time.Time) {
@@ -319,39 +319,49 @@ func (s *Service) LastPlan() (api.PlanReport, time.Time) {
 	return s.loop.Report, s.loop.at
 }
 
-// PlanCount returns a number that increases with each of this replica's plans.
+// PlanCount returns a number that increases with each plan.
 func (s *Service) PlanCount() uint64 { return s.loop.reports.Load() }
 
-// wait returns when the next pass is due: after a pause, and then a change. Agents' reports to other
-// replicas do not count as one, so it also returns after planInterval.
+// wait returns when the next pass is due: after a pause, and then a change. While another replica
+// plans, it returns when it is time to look at that one's pass again.
 func (p *planLoop) wait(ctx context.Context) {
-	pause := max(minPlanPause, time.Duration(p.pause.Load())) // zero before the first pass
-	ctxtime.Sleep(ctx, pause+rand.N(pause/2))                 // jitter keeps replicas from planning in lockstep
-	p.waitForChange(ctx)
-	p.changed = p.service.Changed()
-	p.head, _ = p.service.ChangeHead(ctx) // a failure at worst causes another pass
-}
-
-// waitForChange waits for a local commit, a change feed entry from another replica, the
-// time at which the plan is due, or planInterval.
-func (p *planLoop) waitForChange(ctx context.Context) {
-	limit := planInterval
-	if wait, due := p.service.NextPlan(); due {
-		limit = min(limit, wait)
-	}
-	late := time.NewTimer(limit)
-	defer late.Stop()
-	for {
+	if p.other.followed {
 		select {
 		case <-p.service.PollTimer():
-			if head, err := p.service.ChangeHead(ctx); err != nil || head == p.head {
-				continue
-			}
-		case <-p.changed:
-		case <-late.C:
 		case <-ctx.Done():
 		}
 		return
+	}
+	pause := max(minPlanPause, time.Duration(p.pause.Load())) // zero before the first pass
+	ctxtime.Sleep(ctx, pause)
+	p.waitForChange(ctx)
+}
+
+// dueIn returns how long the next pass may wait for a change.
+func (p *planLoop) dueIn() time.Duration {
+	if wait, due := p.service.NextPlan(); due {
+		return min(planInterval, wait)
+	}
+	return planInterval
+}
+
+// waitForChange waits for a write by any replica, or until the next pass is due without one.
+func (p *planLoop) waitForChange(ctx context.Context) {
+	late := time.NewTimer(p.dueIn())
+	defer late.Stop()
+	for {
+		changed := p.service.Changed()
+		if head, err := p.service.WritePosition(ctx); err == nil && head != p.head {
+			return
+		}
+		select {
+		case <-p.service.PollTimer():
+		case <-changed:
+		case <-late.C:
+			return
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 
@@ -362,18 +372,24 @@ type waitTimes map[api.PlanLine]time.Time
 // stamp sets Since in the lines of r, and returns their times.
 func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
 	times := make(waitTimes, len(r.Waits)+len(r.Notes))
-	set := func(l *api.PlanLine, text string) {
-		key := api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Text: text}
+	eachTimedLine(r, func(l *api.PlanLine, key api.PlanLine) {
 		if l.Since = before[key]; l.Since.IsZero() {
 			l.Since = now
 		}
 		times[key] = l.Since
+	})
+	return times
+}
+
+// eachTimedLine calls f for the waits and then the notes of r, with their keys in waitTimes.
+func eachTimedLine(r *api.PlanReport, f func(l *api.PlanLine, key api.PlanLine)) {
+	visit := func(l *api.PlanLine, text string) {
+		f(l, api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Text: text})
 	}
 	for i := range r.Waits {
-		set(&r.Waits[i], "") // a wait goes on although its reason changes
+		visit(&r.Waits[i], "") // a wait goes on although its reason changes
 	}
 	for i := range r.Notes {
-		set(&r.Notes[i], r.Notes[i].Text)
+		visit(&r.Notes[i], r.Notes[i].Text)
 	}
-	return times
 }

@@ -50,31 +50,9 @@ func findDeliveryFailures(from db.Querier) ([]api.DeliveryFailure, error) {
 // same generation with different content. It is idempotent.
 func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
 	generation := d.Generation
-	var prevText []byte
-	loadCurrent := func(from db.Querier) (prev store.DeclarationRow, all store.ComposedDeclaration, same bool, err error) {
-		if prev, prevText, err = s.FindEncodedDeclaration(from, nodeID); err != nil && !errors.Is(err, store.ErrUndecryptable) {
-			return prev, all, false, err
-		}
-		all, err = s.ComposeDeclaration(from, nodeID, d)
-		sum := sha256.Sum256(all.Text)
-		return prev, all, prev.Generation == generation && store.ConstantTimeEqual(prev.Digest, sum[:]), err
-	}
-	latest, published := int64(0), false
-	if err := s.Read(ctx, "reading a node's generation", func(r *db.ReadTx) (err error) {
-		latest, err = store.FindLatestGeneration(r, nodeID)
-		return err
-	}); err != nil {
-		return err
-	}
-	if latest == generation { // another replica was probably faster
-		if err := s.Snapshot(ctx, "reading a declaration", func(r *db.ReadTx) (err error) {
-			_, _, published, err = loadCurrent(r)
-			return err
-		}); err != nil || published {
-			return err
-		}
-	}
-	return s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
+	stored := false
+	err := s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
+		stored = false
 		if target, err := store.FindTarget(t); err != nil {
 			return err
 		} else if target.ID != blueprintID {
@@ -84,9 +62,18 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if err != nil {
 			return err
 		}
-		prev, all, published, err := loadCurrent(t)
-		if err != nil || published {
+		prev, err := store.FindDeclarationSummary(t, nodeID)
+		if err != nil {
 			return err
+		}
+		all, err := s.ComposeDeclaration(t, nodeID, d)
+		if err != nil {
+			return err
+		}
+		if prev.Generation == generation {
+			if sum := sha256.Sum256(all.Text); store.ConstantTimeEqual(prev.Digest, sum[:]) {
+				return nil
+			}
 		}
 		next, err := t.NextGeneration(nodeID, prev.Generation)
 		if err != nil {
@@ -98,16 +85,23 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(dropDeliveryFailureQuery, nodeID); err != nil {
 			return err
 		}
-		changes, err := findModuleChanges(t, prevText, d)
+		changes, err := findModuleChanges(t, prev.Modules, d)
 		if err != nil {
 			return err
 		}
 		_, err = t.PutDeclaration(nodeID, generation-1, all, store.Origin{Planned: generation}, changes...)
+		stored = true
 		return err
 	})
+	if err == nil && stored {
+		s.publications.WithLabelValues(publicationStored).Inc()
+	} else if err == nil || api.IsCode(err, api.CodeConflict) {
+		s.publications.WithLabelValues(publicationDiscarded).Inc()
+	}
+	return err
 }
 
-func declarationAuthor(d store.DeclarationRow) string {
+func declarationAuthor(d store.DeclarationSummary) string {
 	if d.DeclaredBy == "" {
 		return "its own report"
 	}
@@ -305,6 +299,7 @@ func (p *planLoop) needsDelivery(n *FleetNode, share *api.BlueprintNode) bool {
 // deliver publishes a node's declaration. A conflict is not an error: another replica
 // published it, or the target blueprint changed.
 func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDelivery) error {
+	defer p.progress.Add(1)
 	d, err := t.d, t.err
 	if err == nil {
 		generation := d.Generation

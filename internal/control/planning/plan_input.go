@@ -22,19 +22,23 @@ import (
 )
 
 var (
-	fleetNodesQuery = db.Define("fleet/nodes", `
-SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
-	fleetRegistrationsQuery = db.Define("fleet/registrations", `
-SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> ''`)
-	fleetAddressesQuery   = db.Define("fleet/addresses", `SELECT server_uuid, address FROM boot_records WHERE server_uuid <> '' AND address <> '' ORDER BY mac`)
-	fleetDisksQuery       = db.Define("fleet/disks", `SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by, encrypted AND NOT member FROM disks WHERE state <> 'decommissioned' ORDER BY node_id, disk_id`)
-	fleetReportsQuery     = db.Define("fleet/reports", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest'`)
-	fleetMirrorsQuery     = db.Define("fleet/mirrors", `SELECT node_id, kind, digest FROM node_mirrors`)
-	fleetGenerationsQuery = db.Define("fleet/generations", `SELECT node_id, max(generation) FROM declarations GROUP BY node_id`)
-	fleetHoldsQuery       = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
-	anyLeavingDiskQuery   = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
-	firstAuditEntryQuery  = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
-	liveClaimsQuery       = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
+	fleetNodesQuery = defineNodeQuery("fleet/nodes", "node_id", `
+SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND %s`)
+	fleetRegistrationsQuery = defineNodeQuery("fleet/registrations", "server_uuid", `
+SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> '' AND %s`)
+	fleetAddressesQuery = defineNodeQuery("fleet/addresses", "server_uuid", `
+SELECT mac, server_uuid, address FROM boot_records WHERE server_uuid <> '' AND %s ORDER BY mac`)
+	fleetDisksQuery = defineNodeQuery("fleet/disks", "node_id", `
+SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by, encrypted AND NOT member FROM disks
+WHERE state <> 'decommissioned' AND %s ORDER BY node_id, disk_id`)
+	fleetReportsQuery     = defineNodeQuery("fleet/reports", "node_id", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest' AND %s`)
+	fleetMirrorsQuery     = defineNodeQuery("fleet/mirrors", "node_id", `SELECT node_id, kind, digest FROM node_mirrors WHERE %s`)
+	fleetGenerationsQuery = defineNodeQuery("fleet/generations", "node_id", `
+SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
+	fleetHoldsQuery      = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
+	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
+	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
+	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
 )
 
 // FleetState is a consistent snapshot of the planner's inputs. The data it points to is
@@ -54,7 +58,7 @@ type FleetState struct {
 	NextBlueprintID string                         // ID for a blueprint planned from this state
 	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
 	Lost            map[string]blueprint.LostState // see planner.Input
-	Version         int64                          // unchanged for as long as the state is unchanged
+	Version         int64                          // unchanged while only last-seen times and similar bookkeeping change
 }
 
 // FleetNode is a node together with its agent's latest reports.
@@ -83,25 +87,24 @@ type FleetNode struct {
 	InitrdOnlyImage string // as in api.NodeDetail
 }
 
-// FleetReader reads the fleet state incrementally. If nothing has changed, it reads
-// only the audit log's last sequence number. Otherwise it lists the rows and decodes
-// only the agent reports that changed. It is not safe for concurrent use.
+// FleetReader reads the fleet state incrementally: the small tables after any change, and of the
+// others only the rows of nodes that were written to. It decodes only the agent reports that
+// changed. It is not safe for concurrent use.
 type FleetReader struct {
 	s     *Service
 	cache map[string]*nodeCache // keyed by node ID
 	disks map[string]api.NodeDisk
 	seed  uint64
+	nodes nodeRows
 
 	last    FleetState
-	at      time.Time
-	head    int64  // last audit sequence number at the previous read
-	changes uint64 // this process's commit count at the last read
+	mark    db.WriteMark // the last write that last includes
+	fullAt  time.Time    // when every node was last read
+	refresh bool
 }
 
-// SharedRefreshInterval is how long a cached fleet state is reused on a shared database
-// while the audit log has no new entries. Agent reports to other replicas do not add
-// entries.
-const SharedRefreshInterval = 10 * time.Second
+// FullReadInterval is how often a reader reads every node, in case the database was edited by hand.
+const FullReadInterval = 10 * time.Minute
 
 // nodeCache caches a node's decoded reports, with the revision and digests that they came
 // from.
@@ -125,11 +128,12 @@ func (s *Service) NewFleetReader() *FleetReader {
 
 func (f *FleetReader) resetCache() {
 	f.cache, f.disks, f.last = map[string]*nodeCache{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
+	f.nodes = nodeRows{}
 }
 
-// Refresh makes the next read see everything that other replicas have written, instead
-// of waiting for SharedRefreshInterval.
-func (f *FleetReader) Refresh() { f.at = time.Time{} }
+// Refresh makes the next read return a new version, with the bookkeeping that does not count as a
+// change, such as the booters' positions.
+func (f *FleetReader) Refresh() { f.refresh = true }
 
 // Read returns the current fleet state. If there has never been anything to plan, it
 // omits the nodes.
@@ -147,29 +151,34 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 	if err != nil {
 		return state, err
 	}
-	changes := f.s.ChangeCount() // load before reading anything
 	err = f.s.Snapshot(ctx, "reading the fleet", func(r *db.ReadTx) error {
-		var head int64
-		if _, err := r.Get(db.ChangeHeadQuery, nil, &head); err != nil {
+		defer func() { f.s.rowsRead.Add(float64(r.RowsRead())) }()
+		writes, err := db.FindWritesAfter(r, f.mark)
+		if err != nil {
 			return err
 		}
-		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.Shared() || now.Sub(f.at).Abs() < SharedRefreshInterval) {
+		writes.Unknown = writes.Unknown || now.Sub(f.fullAt).Abs() >= FullReadInterval
+		state = FleetState{NextBlueprintID: nextID, Version: f.last.Version}
+		if !f.last.Planned || f.refresh || writes.Changed || writes.Unknown {
+			state.Version++
+		} else if writes.Mark == f.mark {
 			state = f.last
 			state.NextBlueprintID = nextID
 			return nil
 		}
-		state = FleetState{NextBlueprintID: nextID, Version: f.last.Version + 1}
-		if err := f.loadState(r, &state, includeNodes); err != nil {
+		if err := f.loadState(r, &state, includeNodes, writes); err != nil {
 			f.resetCache() // the cache may be partly updated
 			return err
 		}
-		f.last, f.at, f.head, f.changes = state, now, head, changes
+		if f.last, f.mark, f.refresh = state, writes.Mark, false; writes.Unknown {
+			f.fullAt = now
+		}
 		return nil
 	})
 	return state, err
 }
 
-func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bool) (err error) {
+func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bool, writes db.Writes) (err error) {
 	if state.Seed, err = f.readSeed(r); err != nil {
 		return err
 	}
@@ -194,6 +203,7 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		state.Planned, err = r.Get(store.AnyDrainingMemberQuery, nil, new(int))
 	}
 	if err != nil || !state.Planned && !includeNodes {
+		f.nodes = nodeRows{} // they miss these writes
 		return err
 	}
 	if err := f.loadQuorums(r, state); err != nil {
@@ -210,8 +220,11 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 			return err
 		}
 	}
-	state.Nodes, err = f.loadNodes(r, state.Blueprint)
-	return err
+	if err := f.updateNodes(r, state.Blueprint, writes); err != nil {
+		return err
+	}
+	state.Nodes = f.nodes.clone()
+	return loadExceptions(r, state.Nodes, f.nodes.at)
 }
 
 // readSeed derives the planner's seed from the first audit entry, which is unique to a
@@ -229,9 +242,15 @@ func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
 	return f.seed, nil
 }
 
-func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, error) {
-	at := make(map[string]int, len(f.last.Nodes)) // index by node ID
-	all := slices.Grow([]FleetNode(nil), len(f.last.Nodes))
+// loadNodes reads the nodes in r's scope that are in the fleet or in b. Whatever it reads must be in
+// a table whose writes db.FindWritesAfter reports; loadExceptions is for the others.
+func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, error) {
+	size := len(r.ids)
+	if r.whole {
+		size = len(f.nodes.all)
+	}
+	at := make(map[string]int, size) // index by node ID
+	all := slices.Grow([]FleetNode(nil), size)
 	add := func(scan func(...any) error) error {
 		n, err := store.ScanNode(scan)
 		at[n.ID] = len(all)
@@ -241,10 +260,10 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 	if err := r.Each(fleetNodesQuery, nil, add); err != nil {
 		return nil, err
 	}
-	live := len(all)
+	r.setMachines(all)
 	if b != nil {
 		for i := range b.Nodes {
-			if _, exists := at[b.Nodes[i].ID]; exists {
+			if _, exists := at[b.Nodes[i].ID]; exists || !r.includes(b.Nodes[i].ID) {
 				continue
 			}
 			if err := r.Each(store.NodeByIDQuery, []any{b.Nodes[i].ID}, add); err != nil {
@@ -255,39 +274,19 @@ func (f *FleetReader) loadNodes(r *db.ReadTx, b *api.Blueprint) ([]FleetNode, er
 	if err := f.loadRegistrations(r, all); err != nil {
 		return nil, err
 	}
-	for _, read := range []func(*db.ReadTx, []FleetNode, map[string]int) error{f.loadLinks, f.loadDeclarations, f.loadReports} {
+	for _, read := range []func(*nodeScope, []FleetNode, map[string]int) error{loadLinks, f.loadDeclarations, f.loadReports} {
 		if err := read(r, all, at); err != nil {
 			return nil, err
-		}
-	}
-	holders, err := store.FindKeyHolders(r)
-	if err != nil {
-		return nil, err
-	}
-	for _, h := range holders {
-		if i, exists := at[h.NodeID]; exists {
-			all[i].KeyHolder = h.State == api.HolderAllowed
 		}
 	}
 	if err := loadReboots(r, all, at, b); err != nil {
 		return nil, err
 	}
-	if err := f.loadDisks(r, all, at, b); err != nil {
-		return nil, err
-	}
-	for id := range f.cache {
-		if _, exists := at[id]; !exists {
-			delete(f.cache, id)
-		}
-	}
-	if live < len(all) {
-		sortNodes(all)
-	}
-	return all, nil
+	return all, f.loadDisks(r, all, at, b)
 }
 
 // loadRegistrations fills in each node's registration state, addresses and capacity.
-func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
+func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 	indexByUUID := make(map[string]int, len(all)) // index of each machine's live node
 	for i := range all {
 		if all[i].State != api.NodeDecommissioned {
@@ -295,11 +294,15 @@ func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 		}
 	}
 	if err := r.Each(fleetAddressesQuery, nil, func(scan func(...any) error) error {
-		var uuid, address string
-		err := scan(&uuid, &address)
-		if i, exists := indexByUUID[uuid]; exists && all[i].ReservedAddress == "" {
+		var mac, uuid, address string
+		err := scan(&mac, &uuid, &address)
+		i, exists := indexByUUID[uuid]
+		if !exists {
+			return err
+		}
+		if f.nodes.byMAC[mac] = all[i].ID; all[i].ReservedAddress == "" {
 			all[i].ReservedAddress = address
-		} else if exists {
+		} else if address != "" {
 			all[i].OtherReserved = append(all[i].OtherReserved, address)
 		}
 		return err
@@ -346,8 +349,10 @@ func (f *FleetReader) loadRegistrations(r *db.ReadTx, all []FleetNode) error {
 	}
 	for _, i := range outdated {
 		document := ""
-		if found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document); err != nil || !found {
+		if found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document); err != nil {
 			return err
+		} else if !found {
+			continue
 		}
 		m := f.cacheFor(all[i].ID).reported.Capacity
 		facts, err := inventory.Parse([]byte(document))
@@ -369,15 +374,33 @@ func (f *FleetReader) cacheFor(node string) *nodeCache {
 	return k
 }
 
-// loadLinks fills in each node's connection status, hold, workload claims and delivery
-// failure.
-func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int) error {
-	linked, err := store.FindLinks(r)
+// loadLinks fills in the stored connection status of the nodes in r's scope.
+func loadLinks(r *nodeScope, all []FleetNode, at map[string]int) (err error) {
+	var linked map[string]*api.NodeLink
+	if r.whole {
+		linked, err = store.FindLinks(r)
+	} else {
+		linked, err = store.FindLinksOf(r.ReadTx, r.keys)
+	}
+	for id, i := range at {
+		if r.includes(id) {
+			all[i].Link = linked[id]
+		}
+	}
+	return err
+}
+
+// loadExceptions fills in what few nodes have, and every read can list: holds, workload claims,
+// delivery failures and the right to the master key.
+func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+	holders, err := store.FindKeyHolders(r)
 	if err != nil {
 		return err
 	}
-	for id, i := range at {
-		all[i].Link = linked[id]
+	for _, h := range holders {
+		if i, exists := at[h.NodeID]; exists {
+			all[i].KeyHolder = h.State == api.HolderAllowed
+		}
 	}
 	if err := r.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
 		var id string
@@ -409,7 +432,7 @@ func (f *FleetReader) loadLinks(r *db.ReadTx, all []FleetNode, at map[string]int
 }
 
 // loadDisks fills in the disks that are in service or still named by the blueprint.
-func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int, b *api.Blueprint) error {
 	failing, err := store.FindFailingDisks(r)
 	if err != nil {
 		return err
@@ -447,15 +470,15 @@ func (f *FleetReader) loadDisks(r *db.ReadTx, all []FleetNode, at map[string]int
 	}); err != nil {
 		return err
 	}
-	for id := range f.disks {
-		if !seen[id] {
+	for id, d := range f.disks {
+		if r.includes(d.NodeID) && !seen[id] {
 			delete(f.disks, id)
 		}
 	}
 	if b != nil {
 		for i := range b.Nodes {
 			for _, d := range b.Nodes[i].Disks {
-				if !seen[d.ID] {
+				if r.includes(b.Nodes[i].ID) && !seen[d.ID] {
 					toLoad = append(toLoad, d.ID)
 				}
 			}

@@ -11,14 +11,14 @@ import (
 var (
 	plannedGenerationQuery = db.Define("fleet/planned", `SELECT COALESCE(max(planned), 0) FROM declarations WHERE node_id = $1`)
 	fleetLaggingQuery      = db.Define("fleet/lagging", `SELECT node_id, generation, planned FROM declarations WHERE lagging`)
-	fleetOwnQuery          = db.Define("fleet/own-declarations", `SELECT node_id, state, digest FROM own_declarations`)
+	fleetOwnQuery          = defineNodeQuery("fleet/own-declarations", "node_id", `SELECT node_id, state, digest FROM own_declarations WHERE %s`)
 	// openQuorumsQuery lists the name and the revision of each quorum that is not closed.
 	openQuorumsQuery = db.Define("quorums/open", `SELECT name, rev FROM quorums WHERE NOT closed ORDER BY name`)
 )
 
 // loadDeclarations fills in the generations published for each node, and its own
 // declaration. It decrypts only those that have changed.
-func (f *FleetReader) loadDeclarations(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[string]int) error {
 	if err := f.loadGenerations(r, all, at); err != nil {
 		return err
 	}
@@ -58,6 +58,7 @@ func (f *FleetReader) loadDeclarations(r *db.ReadTx, all []FleetNode, at map[str
 		k := f.cacheFor(id)
 		if k.own, err = f.s.OpenOwnInEffect(row); errors.Is(err, store.ErrUndecryptable) {
 			k.ownRevision = "" // its delivery fails with the reason, and other nodes are still planned
+			f.nodes.retry = append(f.nodes.retry, id)
 		} else if err != nil {
 			return err
 		}
@@ -70,7 +71,7 @@ func (f *FleetReader) loadDeclarations(r *db.ReadTx, all []FleetNode, at map[str
 
 // loadGenerations fills in each node's latest generations. It lists them from the index, and
 // reads the rows, which are large, only for nodes that have a new one.
-func (f *FleetReader) loadGenerations(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+func (f *FleetReader) loadGenerations(r *nodeScope, all []FleetNode, at map[string]int) error {
 	var id string
 	var generation int64
 	if err := r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {

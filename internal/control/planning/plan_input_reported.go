@@ -53,7 +53,7 @@ func capacityFromLayout(layout *string) (*Capacity, error) {
 }
 
 // loadReports reloads the agent reports whose digests have changed.
-func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]int) error {
 	type reportKey struct{ node, kind string }
 	var outdated []reportKey
 	changed := func(kind string, prev *[]byte, id string, digest []byte) {
@@ -99,7 +99,7 @@ func (f *FleetReader) loadReports(r *db.ReadTx, all []FleetNode, at map[string]i
 }
 
 // loadReport loads and decodes one kind of report for a node.
-func (f *FleetReader) loadReport(r *db.ReadTx, node, kind string) error {
+func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
 	reported := &f.cacheFor(node).reported
 	if kind == NewestReportSlot {
 		stored, err := FindReportOutline(r, node)

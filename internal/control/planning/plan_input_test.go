@@ -97,30 +97,57 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 	})
 }
 
-// TestFleetReaderSeesOtherReplicas checks that another process's write is seen immediately if it is
-// audited, and after a delay otherwise.
-func TestFleetReaderSeesOtherReplicas(t *testing.T) {
-	t.Parallel()
-	s := NewFixture(t, PostgresURL(t))
-	n := TwoNodes(t, s)
-	host := api.Caller{NodeID: n[0]}
-	s.MustSetTarget(t, ChildBlueprint(nil, "b1", n, []string{"p1 placed"}, nil))
-	other := NewFixture(t, s.DataSource())
-	f := s.Planning.NewFleetReader()
-	read := func(now time.Time) int64 { return Must[planning.FleetState](t)(f.ReadAll(t.Context(), now)).Version }
-	prev := read(StartTime)
-	if err := other.Delivery.SaveReport(t.Context(), StartTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK}); err != nil {
-		t.Fatal(err)
-	}
-	if read(StartTime.Add(time.Second)) != prev {
-		t.Error("the fleet was reread although the feed did not advance")
-	}
-	CheckFleetCache(t, s, f, StartTime.Add(planning.SharedRefreshInterval))
-	prev = read(StartTime.Add(planning.SharedRefreshInterval))
-	Must[api.Node](t)(other.At(StartTime, Ada).LabelNode(t.Context(), n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}}))
-	if read(StartTime.Add(planning.SharedRefreshInterval)) == prev {
-		t.Error("an audited change was not seen")
-	}
+// A read costs what has changed, whichever replica changed it.
+func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		const size = 12
+		ctx, other, n := t.Context(), secondProcess(t, s), setUpNodes(t, s, size)
+		s.MustSetTarget(t, ChildBlueprint(nil, "b1", n, []string{"p1 placed"}))
+		f := s.Planning.NewFleetReader()
+		rows := func(now time.Time) int {
+			t.Helper()
+			before := s.Planning.Counts().Rows
+			Must[planning.FleetState](t)(f.Read(ctx, now))
+			read := s.Planning.Counts().Rows - before
+			CheckFleetCache(t, s, f, now)
+			return read
+		}
+		rows(StartTime)
+		if got := rows(StartTime); got != 1 {
+			t.Errorf("without a change: %d rows", got)
+		}
+		poll := api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}
+		for name, change := range map[string]func() error{
+			"a report": func() error {
+				return other.Delivery.SaveReport(ctx, StartTime, api.Caller{NodeID: n[0]}, SampleReport(0, resource.OutcomeOK))
+			},
+			"a connection": func() error {
+				return other.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: n[1], At: StartTime, Poll: poll}})
+			},
+			"a declaration": func() error {
+				return other.Planning.PublishDeclaration(ctx, StartTime, api.SystemCaller, n[2], "b1", motdDeclaration(t, 1, "x"))
+			},
+			"a label": func() error {
+				return ErrorOf(other.At(StartTime, Ada).LabelNode(ctx, n[3], api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+			},
+		} {
+			if err := change(); err != nil {
+				t.Fatalf("%s: %v", name, err)
+			}
+			if got := rows(StartTime); got > 2*size { // a full read takes at least four for each node
+				t.Errorf("after %s: %d rows", name, got)
+			}
+		}
+		SetUpNode(t, other, MachineNo(size+1), StartTime)
+		if got := rows(StartTime); got > 3*size {
+			t.Errorf("after a node joined: %d rows", got)
+		}
+
+		ExecSQL(t, s, "UPDATE nodes SET note = 'by hand'")
+		if got := rows(StartTime.Add(planning.FullReadInterval)); got < 4*size {
+			t.Errorf("the periodic full read: %d rows", got)
+		}
+	})
 }
 
 // Reading the fleet for a preview does not start planning.

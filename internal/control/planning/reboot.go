@@ -15,14 +15,14 @@ import (
 )
 
 var (
-	fleetRebootsQuery = db.Define("fleet/reboots", `
+	fleetRebootsQuery = defineNodeQuery("fleet/reboots", "n.node_id", `
 SELECT n.node_id, n.reboots, o.requested_at, o.delivered_at FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
-WHERE n.state <> 'decommissioned'`)
-	fleetAssignedImagesQuery = db.Define("fleet/assigned-images", `
+WHERE n.state <> 'decommissioned' AND %s`)
+	fleetAssignedImagesQuery = defineNodeQuery("fleet/assigned-images", "b.server_uuid", `
 SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
-WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` ORDER BY b.mac`)
+WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` AND %s ORDER BY b.mac`)
 	setupImagesOfMachineQuery = db.Define("images/set-up-with", store.SelectSetupImages+` AND b.server_uuid = $1`)
-	fleetImagesQuery          = db.Define("fleet/images", store.SelectSetupImages+` ORDER BY b.mac`)
+	fleetImagesQuery          = defineNodeQuery("fleet/images", "b.server_uuid", store.SelectSetupImages+` AND %s ORDER BY b.mac`)
 )
 
 // RebootState is a node's input to reboot rollouts. It is read only while there is one.
@@ -39,7 +39,7 @@ func hasReboots(b *api.Blueprint) bool {
 }
 
 // loadReboots fills in each node's RebootState.
-func loadReboots(r *db.ReadTx, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Blueprint) error {
 	if !hasReboots(b) {
 		return nil
 	}

@@ -20,6 +20,9 @@ type Service struct {
 	loop         *planLoop
 	planDuration prometheus.Histogram
 	planFailures *prometheus.CounterVec
+	publications *prometheus.CounterVec
+	rowsRead     prometheus.Counter
+	takeovers    prometheus.Counter
 }
 
 // New returns the service, and adds its tasks to c.
@@ -35,9 +38,23 @@ func New(c *core.Core, netboot *netboot.Service) *Service {
 		Help: "Planning passes that ended with an error, or whose plan violated an invariant and was discarded.",
 	}, []string{"reason"})
 	s.planFailures.WithLabelValues(planFailedInvalid)
+	s.publications = promauto.With(c.Metrics).NewCounterVec(prometheus.CounterOpts{
+		Name: "muster_planner_publications_total",
+		Help: "Declarations that this replica rendered for publishing: stored, or discarded because another replica or a newer plan was first.",
+	}, []string{"result"})
+	s.publications.WithLabelValues(publicationStored)
+	s.publications.WithLabelValues(publicationDiscarded)
+	s.rowsRead = promauto.With(c.Metrics).NewCounter(prometheus.CounterOpts{
+		Name: "muster_planner_rows_read_total",
+		Help: "Database rows that this replica read as the planner's input, also for previews and the fleet status.",
+	})
+	s.takeovers = promauto.With(c.Metrics).NewCounter(prometheus.CounterOpts{
+		Name: "muster_planner_takeovers_total",
+		Help: "Planning passes that this replica ran because the one that planned last did not go on.",
+	})
 
 	s.Tasks.Add(task.Task{
-		Name: "planner", Run: s.RunPlanner, Wait: s.loop.wait, AtStart: true,
+		Name: "planner", Run: s.loop.run, Wait: s.loop.wait, AtStart: true,
 		OnFailure: s.planFailures.WithLabelValues(planFailedError).Inc,
 		Failure:   "planning failed; will retry",
 	})
@@ -57,4 +74,10 @@ func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
 const (
 	planFailedError   = "error"
 	planFailedInvalid = "invalid_plan"
+)
+
+// Values of the label "result" of muster_planner_publications_total.
+const (
+	publicationStored    = "stored"
+	publicationDiscarded = "discarded"
 )

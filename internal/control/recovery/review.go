@@ -48,7 +48,7 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 	}
 	in.Accepting, in.Reason = nodeIDs, "accepted the guests of held nodes"
 	b, report := planner.Plan(in)
-	violations := blueprint.LintChild(&b, in.Parent)
+	violations := blueprint.LintPlanned(&b)
 	for _, c := range claims {
 		if !slices.ContainsFunc(b.Guests, func(g api.Guest) bool { return g.Name == c.Guest && g.Node == c.Node }) || len(violations) > 0 {
 			return api.Problemf(api.CodeConflict, "cannot accept node %s yet, because it could not keep its guest %s: %s",

@@ -33,7 +33,8 @@ func TestClaimedBootIDDoesNotHideTheLastReplica(t *testing.T) {
 		restartOn(p, "here")
 		p.AddBootImage()
 		own, liar := newAgentOn(p, 1, "here"), newAgentOn(p, 2, "here")
-		p.ExecBehindItsBack(`UPDATE registrations SET source = CASE server_uuid WHEN '` + own.UUID + `' THEN '127.0.0.1' ELSE '203.0.113.9' END`)
+		p.ExecBehindItsBack(`UPDATE registrations SET source = CASE server_uuid WHEN '` + own.UUID + `' THEN '127.0.0.1' ELSE '203.0.113.9' END;
+DELETE FROM recent_writes`) // so that the planner reads every node again
 		p.WantErrorText(expungeAgent(p, own, true), "it runs the last replica")
 		p.OK(expungeAgent(p, liar, false))
 	})

@@ -16,10 +16,13 @@ import (
 var (
 	newestDeclarationQuery = db.Define("declarations/newest", `
 SELECT generation, declared_at, declared_by, digest, sealed, share, planned, lagging FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
+	declarationSummaryQuery = db.Define("declarations/summary", `
+SELECT generation, declared_by, digest, modules FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	latestGenerationQuery = db.Define("declarations/generation", `
 SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC LIMIT 1`)
 	addDeclarationQuery = db.Define("declarations/add", `
-INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed, share, planned, lagging) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
+INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed, share, planned, lagging, modules)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
 	pruneDeclarationsQuery  = db.Define("declarations/prune", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
 	getDeliveryFailureQuery = db.Define("delivery-failures/get", `SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures WHERE node_id = $1`)
 )
@@ -43,6 +46,35 @@ type DeclarationRow struct {
 func FindLatestGeneration(from db.Querier, nodeID string) (generation int64, err error) {
 	_, err = from.Get(latestGenerationQuery, []any{nodeID}, &generation)
 	return generation, err
+}
+
+// A DeclarationSummary is what is known of a declaration without decrypting it.
+type DeclarationSummary struct {
+	Generation int64
+	DeclaredBy string
+	Digest     []byte
+	Modules    map[string]int64 // see ModuleVersions
+}
+
+// FindDeclarationSummary describes a node's latest declaration. The generation is 0 if there is none.
+func FindDeclarationSummary(from db.Querier, nodeID string) (d DeclarationSummary, err error) {
+	modules := "{}"
+	if _, err := from.Get(declarationSummaryQuery, []any{nodeID}, &d.Generation, &d.DeclaredBy, &d.Digest, &modules); err != nil {
+		return d, err
+	}
+	err = json.Unmarshal([]byte(modules), &d.Modules)
+	return d, err
+}
+
+// ModuleVersions returns the newest version of each module among a declaration's parts.
+func ModuleVersions(parts []resource.Part) map[string]int64 {
+	versions := map[string]int64{}
+	for _, p := range parts {
+		if p.Module != "" {
+			versions[p.Module] = max(versions[p.Module], p.Version)
+		}
+	}
+	return versions
 }
 
 // An Origin identifies the share of the blueprint that a declaration contains.
@@ -148,10 +180,14 @@ func (t *Tx) PutDeclaration(
 			return out, err
 		}
 	}
+	modules, err := json.Marshal(ModuleVersions(d.Parts))
+	if err != nil {
+		return out, err
+	}
 	sum := sha256.Sum256(text)
 	out = api.NodeDeclaration{NodeID: nodeID, Generation: next, DeclaredAt: t.Now, DeclaredBy: t.Caller.String(), Declaration: d}
 	out.Declaration.Generation = next
-	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], sealed, share, o.Planned, o.Lagging); err != nil {
+	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], sealed, share, o.Planned, o.Lagging, string(modules)); err != nil {
 		return out, err
 	}
 	if _, err := t.Exec(pruneDeclarationsQuery, nodeID, next-MaxDeclarations); err != nil {

@@ -61,6 +61,17 @@ func TestQueriesUseIndexes(t *testing.T) {
 	})
 }
 
+// After a statement whose rows the writer cannot identify, the planner reads the whole fleet.
+func TestWritesNameTheirNodes(t *testing.T) {
+	rare := strings.Fields(`images/add images/drop images/retire disk-health/expire
+recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens`)
+	for _, q := range db.Queries() {
+		if unknown := db.WritesUnknownRows(q); unknown != slices.Contains(rare, q.Name) {
+			t.Errorf("%s writes unknown rows: %v; begin its condition with a key, or list it here if it is rare:\n%.500s", q.Name, unknown, q.Text)
+		}
+	}
+}
+
 // inlineRowsPattern matches SQLite's plan steps for rows that the statement itself supplies.
 var inlineRowsPattern = regexp.MustCompile(`^SCAN (\d+-ROW VALUES|(\d+ )?CONSTANT ROW|given$)`)
 

@@ -148,7 +148,7 @@ func TestReusedDatabaseIsEmpty(t *testing.T) {
 	if have := DumpDB(t, db); have != want {
 		t.Errorf("left behind:\n%s\nwant\n%s", have, want)
 	}
-	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key', 'installation_keys')`)
+	rows, err := db.Query(`SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT IN ('goose_db_version', 'master_key', 'installation_keys', 'last_pass', 'recent_writes')`)
 	if err != nil {
 		t.Fatal(err)
 	}

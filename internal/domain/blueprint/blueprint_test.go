@@ -240,14 +240,13 @@ func TestDiff(t *testing.T) {
 	}
 }
 
-func TestLintChildRendersOnlyNewGenerations(t *testing.T) {
-	parent, b := smallBlueprint(t), smallBlueprint(t)
+func TestLintPlannedRendersNothing(t *testing.T) {
+	b := smallBlueprint(t)
 	b.Modules[3].Resources = parse(t, `{module: x, version: 1, place: {each_node: true}, resources: [{file: {path: /etc/hosts.fleet, content: mine}}]}`).Resources
-	if found := blueprint.LintChild(b, parent); len(found) > 0 {
-		t.Errorf("unchanged generations were rendered: %q", found)
+	if found := blueprint.LintPlanned(b); len(found) > 0 {
+		t.Errorf("declarations were rendered: %q", found)
 	}
-	b.Nodes[0].Generation++
-	if found := blueprint.LintChild(b, parent); len(found) != 1 || !strings.Contains(found[0], "node n1: time-n1 and names-n1 have conflicting") {
-		t.Errorf("findings for a new generation of n1: %q", found)
+	if found := blueprint.Lint(b); len(found) == 0 || !strings.Contains(found[0], "node n1: time-n1 and names-n1 have conflicting") {
+		t.Errorf("findings with rendering: %q", found)
 	}
 }

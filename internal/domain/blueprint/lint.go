@@ -3,7 +3,6 @@ package blueprint
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -11,11 +10,13 @@ import (
 
 // Lint returns the blueprint's internal inconsistencies, sorted. The planner's tests
 // run it on every plan.
-func Lint(b *api.Blueprint) []string { return LintChild(b, nil) }
+func Lint(b *api.Blueprint) []string { return lint(b, true) }
 
-// LintChild is like Lint, but does not render the declarations that have the same generation
-// in parent, which may be nil. Rendering is most of the cost, and those are not delivered again.
-func LintChild(b, parent *api.Blueprint) []string {
+// LintPlanned is like Lint, but renders no declaration. That is most of the cost, and the planner
+// has rendered and validated each one that it changed.
+func LintPlanned(b *api.Blueprint) []string { return lint(b, false) }
+
+func lint(b *api.Blueprint, render bool) []string {
 	l := &linter{b: b, r: NewRenderer(b), ids: map[string]*api.BlueprintPlacement{}, names: map[string]string{}, firsts: map[string]string{}, used: usedVersions(b), twice: map[key]bool{}}
 	l.checkModules()
 	addresses := map[string]string{}
@@ -30,7 +31,7 @@ func LintChild(b, parent *api.Blueprint) []string {
 			addresses[n.Address] = n.ID
 		}
 		l.checkNode(n)
-		if n.State != api.NodeDecommissioned && !hasGeneration(parent, n) {
+		if render && n.State != api.NodeDecommissioned {
 			if _, err := l.r.render(n, nil); err != nil {
 				l.addFinding("%v", err)
 			}
@@ -129,15 +130,6 @@ func (l *linter) checkNode(n *api.BlueprintNode) {
 			}
 		}
 	}
-}
-
-// hasGeneration reports whether b, which may be nil, has node n with the same generation.
-func hasGeneration(b *api.Blueprint, n *api.BlueprintNode) bool {
-	if b == nil {
-		return false
-	}
-	i, found := slices.BinarySearchFunc(b.Nodes, n.ID, func(o api.BlueprintNode, id string) int { return strings.Compare(o.ID, id) })
-	return found && b.Nodes[i].Generation == n.Generation
 }
 
 // checkPlacement checks a single placement.

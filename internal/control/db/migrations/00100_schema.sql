@@ -28,6 +28,13 @@ CREATE TABLE audit (
 CREATE INDEX audit_by_subject ON audit (subject, seq);
 CREATE INDEX audit_by_actor ON audit (actor, seq);
 CREATE INDEX audit_by_requester ON audit (requested_by, seq) WHERE requested_by <> '';
+
+-- Which rows the latest commits wrote, so that a cache of the fleet reads only those again.
+CREATE TABLE recent_writes (
+    number   bigint PRIMARY KEY, -- the previous row's, plus the number of keys, and at least plus 1
+    changed  boolean NOT NULL,   -- more than last-seen times and similar bookkeeping
+    row_keys text NOT NULL       -- JSON
+);
 CREATE INDEX audit_of_people ON audit (seq) WHERE substr(actor, 1, 9) = 'operator:';
 CREATE INDEX audit_former_names ON audit (seq) WHERE action IN ('rename', 'delete');
 
@@ -786,6 +793,7 @@ CREATE TABLE declarations (
     share       bytea,                          -- the modules' part, sealed; NULL if there is no other part
     planned     bigint NOT NULL DEFAULT 0,      -- the node's generation in the blueprint that the share came from, or 0
     lagging     boolean NOT NULL DEFAULT false, -- published although a newer share of the blueprint was not
+    modules     text NOT NULL DEFAULT '{}',     -- JSON; the newest version of each module that it contains
     PRIMARY KEY (node_id, generation)
 );
 CREATE INDEX declarations_lagging ON declarations (node_id) WHERE lagging;
@@ -1007,6 +1015,19 @@ CREATE TABLE blueprint_target (
 );
 INSERT INTO blueprint_target (id, number, blueprint_id, planning, set_by, reason, seq)
     VALUES (1, 0, '', true, '', '', 0);
+
+-- The latest planning pass of replicas that share the database. It only spares them duplicate work.
+CREATE TABLE last_pass (
+    id             bigint PRIMARY KEY CHECK (id = 1),
+    version        bigint NOT NULL, -- increases with every write
+    replica_id     text NOT NULL,   -- the replica that ran it; empty if it failed
+    read_to        bigint NOT NULL, -- the last row of recent_writes that it saw
+    pause          bigint NOT NULL, -- microseconds before which the next pass does not start; 0 while this one runs
+    due_in         bigint NOT NULL, -- microseconds after the pause at which it starts even without a change
+    planned_at     bigint NOT NULL, -- 0 until there is a report
+    report_version bigint NOT NULL, -- the version that last changed the report
+    report         bytea            -- gzipped JSON
+);
 
 -- One replica of a module on a node.
 CREATE TABLE placements (
