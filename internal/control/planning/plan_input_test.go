@@ -138,7 +138,8 @@ func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
 				t.Errorf("after %s: %d rows", name, got)
 			}
 		}
-		SetUpNode(t, other, MachineNo(size+1), StartTime)
+		AnnounceAndSurvey(t, other, MachineNo(size+1), StartTime)
+		CompleteSetup(t, other, MachineNo(size+1), StartTime)
 		if got := rows(StartTime); got > 3*size {
 			t.Errorf("after a node joined: %d rows", got)
 		}

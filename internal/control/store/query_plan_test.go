@@ -23,7 +23,7 @@ booters/followed booters/list replicas/list key-holders/list firmware/list image
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list fences/bmcs revoked-keys/replaced
 images/users images/assigned providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
-fleet/nodes fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
+fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list fleet/secrets fleet/own-declarations own-declarations/active secret-versions/unpinned rollouts/list impact/nodes
 erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
@@ -66,7 +66,8 @@ func TestWritesNameTheirNodes(t *testing.T) {
 	rare := strings.Fields(`images/add images/drop images/retire disk-health/expire
 recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens`)
 	for _, q := range db.Queries() {
-		if unknown := db.WritesUnknownRows(q); unknown != slices.Contains(rare, q.Name) {
+		rotation := strings.HasPrefix(q.Name, "sealed/") // of the master key
+		if unknown := db.WritesUnknownRows(q); unknown != slices.Contains(rare, q.Name) && !rotation {
 			t.Errorf("%s writes unknown rows: %v; begin its condition with a key, or list it here if it is rare:\n%.500s", q.Name, unknown, q.Text)
 		}
 	}
