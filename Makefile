@@ -100,7 +100,7 @@ bench: ## compare the booter with Kea, coredhcp, dnsmasq, atftpd and nginx; need
 bench-host: ## compare the agent's apply with CFEngine and Puppet; needs root (BENCH='-rounds 3 -puppet 1')
 	scripts/bench-host $(BENCH)
 
-bench-control: ## load one musterd with 5,000 simulated agents (BENCH='-hosts 10000')
+bench-control: ## load one musterd with a working fleet of 1,000 simulated agents (BENCH='-hosts 10000')
 	scripts/bench-control $(BENCH)
 
 bench-storm: ## power on 1,000 simulated machines within 5 seconds (BENCH='-machines 2000')

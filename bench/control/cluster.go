@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 
 	"muster.internal/bench/plane"
 	"muster.internal/internal/testbed/pgtest"
@@ -39,13 +38,6 @@ func startCluster(ctx context.Context, program string, replicas int) (_ *cluster
 	return nil, err
 }
 
-func (c *cluster) String() string {
-	if c.postgres == nil {
-		return "one musterd, embedded store"
-	}
-	return fmt.Sprintf("%d replicas, PostgreSQL", len(c.replicas))
-}
-
 func (c *cluster) close() {
 	for _, m := range c.replicas {
 		m.Close()
@@ -75,17 +67,23 @@ func (c *cluster) serve(ctx context.Context) error {
 	return nil
 }
 
+// readUsage adds up the replicas' usage, and starts measuring their peak memory anew.
 func (c *cluster) readUsage() (sum usage, err error) {
 	for _, m := range c.replicas {
-		u, err := readUsage(m)
+		u, err := readProcessUsage(m.Pid())
+		if err == nil {
+			err = resetPeakMemory(m.Pid())
+		}
 		if err != nil {
 			return sum, err
 		}
-		sum = usage{cpu: sum.cpu + u.cpu, resident: sum.resident + u.resident, peak: sum.peak + u.peak, databases: sum.databases + u.databases}
+		sum.cpu, sum.peak = sum.cpu+u.cpu, sum.peak+u.peak
 	}
-	if c.postgres != nil {
-		sum.postgresCPU = readFamilyCPU(c.postgres.Pid())
-		err = c.postgres.Admin.QueryRow("SELECT pg_database_size(current_database())").Scan(&sum.databases)
+	if c.postgres == nil {
+		sum.database, err = readSQLiteSize(c.replicas[0].Dir)
+		return sum, err
 	}
+	sum.postgresCPU = readFamilyCPU(c.postgres.Pid())
+	err = c.postgres.Admin.QueryRow("SELECT pg_database_size(current_database())").Scan(&sum.database)
 	return sum, err
 }

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
-	"muster.internal/api/resource"
 	"muster.internal/bench/plane"
 	"muster.internal/client"
 	"muster.internal/internal/host/agent"
@@ -24,6 +22,7 @@ const (
 	// this machine's CPUs, so a higher limit would measure their own timeouts. Polls
 	// are not limited, so hosts still reconnect all at once.
 	maxHostCalls = 256
+	maxWait      = 2 * time.Hour // a starved rollout in a large fleet takes long
 )
 
 // A fleet holds the simulated hosts and the benchmark's measurements.
@@ -37,9 +36,11 @@ type fleet struct {
 	hosts     []*simulatedHost
 	callSlots chan struct{} // semaphore for maxHostCalls
 	running   sync.WaitGroup
+	power     context.Context
 	powerOff  context.CancelFunc // powers off all hosts
 
-	result result
+	result  result
+	failing *simulatedHost // the host whose replica fails
 
 	failedPolls atomic.Int64 // failed polls
 	failed      atomic.Int64 // failed calls in this phase, excluding polls
@@ -49,15 +50,28 @@ type fleet struct {
 func newFleet(ctx context.Context, c *cluster, n int) *fleet {
 	f := &fleet{cluster: c, m: c.replicas[0], callSlots: make(chan struct{}, maxHostCalls)}
 	f.ctx, f.stop = context.WithCancel(ctx)
-	for i := range n {
-		f.hosts = append(f.hosts, &simulatedHost{f: f, n: i, replica: c.replicas[i%len(c.replicas)]})
+	f.result = result{Hosts: n, Phases: map[string]cost{}}
+	if c.postgres != nil {
+		f.result.Replicas = len(c.replicas)
+	}
+	for range n {
+		f.addHost()
 	}
 	return f
+}
+
+func (f *fleet) addHost() *simulatedHost {
+	n := len(f.hosts)
+	h := &simulatedHost{f: f, n: n, replica: f.cluster.replicas[n%len(f.cluster.replicas)]}
+	h.health.updates = make(chan struct{}, 1)
+	f.hosts = append(f.hosts, h)
+	return h
 }
 
 func (f *fleet) close() {
 	f.stop()
 	f.running.Wait()
+	f.resetHosts()
 	if f.operator != nil {
 		f.operator.close()
 	}
@@ -78,58 +92,6 @@ func timeCall[T any](f *fleet, call func() (T, error)) (T, error) {
 func storeMax(to *atomic.Int64, d time.Duration) {
 	for old := to.Load(); int64(d) > old && !to.CompareAndSwap(old, int64(d)); old = to.Load() {
 	}
-}
-
-type phase struct {
-	name string
-	do   func() error
-}
-
-func (f *fleet) runPhases(all []phase) error {
-	for _, p := range all {
-		if err := f.runPhase(p.name, p.do); err != nil {
-			return fmt.Errorf("%s: %w", p.name, err)
-		}
-	}
-	return nil
-}
-
-// runPhase runs one phase and prints its cost.
-func (f *fleet) runPhase(name string, do func() error) error {
-	f.slowest.Store(0)
-	f.failed.Store(0)
-	before, err := f.cluster.readUsage()
-	if err != nil {
-		return err
-	}
-	pid := f.m.Pid()
-	start := time.Now()
-	err = do()
-	took := time.Since(start)
-	if err != nil {
-		return err
-	}
-	worst, operatorFailures, err := f.operator.collectStats()
-	if err != nil {
-		return err
-	}
-	after, err := f.cluster.readUsage()
-	if err != nil {
-		return err
-	}
-	cpu := after.cpu
-	if f.m.Pid() == pid {
-		cpu -= before.cpu
-	}
-	line := fmt.Sprintf("%-22s %7.1f s  CPU %6.2f s (%5.1f %%)  memory %4.0f MB, peak %4.0f  store %5.1f MB  max latency: operator %v, host %v; failed: %d operator calls, %d host calls",
-		name, took.Seconds(), cpu.Seconds(), 100*cpu.Seconds()/took.Seconds(), float64(after.resident)/1e6, float64(after.peak)/1e6,
-		float64(after.databases)/1e6, worst.Round(time.Millisecond), time.Duration(f.slowest.Load()).Round(time.Millisecond), operatorFailures, f.failed.Load())
-	if f.cluster.postgres != nil {
-		line += fmt.Sprintf("; PostgreSQL used %.2f s", (after.postgresCPU - before.postgresCPU).Seconds())
-	}
-	fmt.Println(line)
-	f.result.phases = append(f.result.phases, phaseCost{name, cpu.Seconds(), float64(after.peak) / 1e6})
-	return nil
 }
 
 // forEach calls do for each host, with limited concurrency.
@@ -175,15 +137,25 @@ func (f *fleet) enrollAll() (err error) {
 
 // powerOn starts the agent loop of every host.
 func (f *fleet) powerOn() {
-	var power context.Context
-	power, f.powerOff = context.WithCancel(f.ctx)
+	f.power, f.powerOff = context.WithCancel(f.ctx)
 	for _, h := range f.hosts {
-		h.power = power
-		f.running.Go(func() {
-			if err := agent.Run(h); power.Err() == nil {
-				fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.n, err)
-			}
-		})
+		f.start(h)
+	}
+}
+
+func (f *fleet) start(h *simulatedHost) {
+	h.power = h.traffic.watch(f.power)
+	f.running.Go(func() {
+		if err := agent.Run(h); h.power.Err() == nil {
+			fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.n, err)
+		}
+	})
+}
+
+// resetHosts closes the connections and ends the probes of hosts that are powered off.
+func (f *fleet) resetHosts() {
+	for _, h := range f.hosts {
+		h.boot()
 	}
 }
 
@@ -196,67 +168,52 @@ func (f *fleet) wait(d time.Duration) error {
 	}
 }
 
-// waitForAll waits up to 30 minutes for the number of pending hosts to reach zero.
-func (f *fleet) waitForAll(pending func() int) error {
-	missing := 0
-	for range 18_000 {
-		if missing = pending(); missing == 0 {
-			return nil
+// waitUntil waits for a condition, which it checks at the given interval.
+func (f *fleet) waitUntil(what string, interval time.Duration, done func() bool) error {
+	for start := time.Now(); !done(); {
+		if time.Since(start) > maxWait {
+			return fmt.Errorf("waited %v in vain until %s", maxWait, what)
 		}
-		if err := f.wait(100 * time.Millisecond); err != nil {
-			return err
+		if err := f.wait(interval); err != nil {
+			return fmt.Errorf("waiting until %s: %w", what, err)
 		}
 	}
-	return fmt.Errorf("%d of %d hosts are still pending after 30 minutes", missing, len(f.hosts))
+	return nil
 }
 
-func (f *fleet) countHosts(lacks func(h *simulatedHost) bool) (n int) {
+// waitForHosts waits until a condition holds for every host. That costs musterd nothing.
+func (f *fleet) waitForHosts(what string, done func(h *simulatedHost) bool) error {
+	return f.waitUntil("every host "+what, 100*time.Millisecond, func() bool { return f.countHosts(done) == len(f.hosts) })
+}
+
+func (f *fleet) countHosts(match func(h *simulatedHost) bool) (n int) {
 	for _, h := range f.hosts {
-		if lacks(h) {
+		if match(h) {
 			n++
 		}
 	}
 	return n
 }
 
-// notPolledSince counts the hosts that have not sent a poll since t. It does not count
-// open polls, because in a large fleet some hosts are always between polls.
-func (f *fleet) notPolledSince(t time.Time) int {
-	return f.countHosts(func(h *simulatedHost) bool { return h.lastPoll.Load() < t.UnixNano() })
+// waitForPolls waits until every host has sent a poll since t. It does not count open polls,
+// because in a large fleet some hosts are always between polls.
+func (f *fleet) waitForPolls(t time.Time) error {
+	return f.waitForHosts("has polled", func(h *simulatedHost) bool { return h.lastPoll.Load() > t.UnixNano() })
+}
+
+// waitForDelivery waits until every host has had news since t, has processed it and polls again.
+func (f *fleet) waitForDelivery(t time.Time) error {
+	return f.waitForHosts("has the change", func(h *simulatedHost) bool {
+		news := h.lastNews.Load()
+		return news > t.UnixNano() && h.lastPoll.Load() > news
+	})
 }
 
 // connectAll powers on all hosts and waits until each has sent a poll.
 func (f *fleet) connectAll() error {
 	now := time.Now()
 	f.powerOn()
-	return f.waitForAll(func() int { return f.notPolledSince(now) })
-}
-
-// deployVersion has the planner place a module version on every node, and waits until
-// all nodes report it.
-func (f *fleet) deployVersion(version int64) error {
-	if err := f.addVersion(version); err != nil {
-		return err
-	}
-	return f.waitForAll(func() int { return f.countHosts(func(h *simulatedHost) bool { return h.reported.Load() < version }) })
-}
-
-// addVersion adds a version of a module that runs on every node.
-func (f *fleet) addVersion(version int64) error {
-	// Measure the control plane, not the pace at which a rollout may disrupt placements.
-	if _, err := f.m.Admin.SetBudget(f.ctx, api.BudgetChange{MaxUnavailable: new(module.Amount("100%")), MinHealthySeconds: new(0)}); err != nil {
-		return err
-	}
-	m := module.Module{Name: "service", Version: version, Base: true, Place: module.Rule{EachNode: true}}
-	if version > 1 { // a first version goes everywhere at once, unless it asks for batches
-		m.Rollout = module.Rollout{Canary: new(0), Batch: "100%"}
-	}
-	for i := range 10 {
-		m.Resources = append(m.Resources, resource.Resource{File: &resource.File{
-			Path: fmt.Sprintf("/etc/service/%d.conf", i), Template: fmt.Sprintf("# of {{ node.hostname }}\nversion = %d\n%0200d\n", version, i)}})
-	}
-	_, err := f.m.Admin.AddModule(f.ctx, api.AddModuleRequest{Module: m, Confirm: []string{m.Name}})
-	return err
+	return f.waitForPolls(now)
 }
 
 // crashAndRestart kills every replica, calls duringOutage, restarts them, and waits until
@@ -274,7 +231,6 @@ func (f *fleet) crashAndRestart(duringOutage func() error) error {
 	if err := f.wait(2 * time.Second); err != nil { // long enough for every host to notice
 		return err
 	}
-	failed := f.failedPolls.Load()
 	up := time.Now() // no poll can reach musterd before this time
 	if err := f.cluster.serve(f.ctx); err != nil {
 		return err
@@ -282,30 +238,24 @@ func (f *fleet) crashAndRestart(duringOutage func() error) error {
 	if err := f.operator.send(msgUp); err != nil {
 		return err
 	}
-	if err := f.waitForAll(func() int { return f.notPolledSince(up) }); err != nil {
-		return err
-	}
-	fmt.Printf("%d polls failed before musterd restarted; all %d hosts reconnected within %.1f s of the restart\n", failed, len(f.hosts), time.Since(up).Seconds())
-	return nil
+	return f.waitForPolls(up)
 }
 
 // powerLoss restarts all hosts at once. They keep their persistent state.
 func (f *fleet) powerLoss() error {
 	f.powerOff()
 	f.running.Wait()
-	for _, h := range f.hosts {
-		h.boot()
-	}
+	f.resetHosts()
 	f.powerOn()
 	return nil
 }
 
-// verifyFleet checks with musterd that all nodes are connected and in service with one
-// placement each, and that the audit chain is intact. It retries, because musterd
-// records a connection shortly after the poll.
+// verifyFleet checks with musterd that all nodes are connected and in service with their
+// placements, and that the audit chain is intact. It retries, because musterd records a
+// connection shortly after the poll.
 func (f *fleet) verifyFleet() error {
 	var summary string
-	err := f.waitForAll(func() int {
+	err := f.waitUntil("all nodes are connected and in service", time.Second, func() bool {
 		nodes, err := api.All(f.ctx, f.m.Admin.Nodes, api.NodeFilter{})
 		linked, serving := 0, 0
 		for _, n := range nodes {
@@ -320,7 +270,7 @@ func (f *fleet) verifyFleet() error {
 		if err != nil {
 			summary = err.Error()
 		}
-		return len(f.hosts) - min(linked, serving)
+		return min(linked, serving) == len(f.hosts)
 	})
 	fmt.Println(summary)
 	if err != nil {
@@ -331,7 +281,7 @@ func (f *fleet) verifyFleet() error {
 		if err != nil {
 			return err
 		}
-		if p.Version == 2 {
+		if p.Module != serviceModule || p.Version == 2 {
 			placed++
 		}
 	}
@@ -343,25 +293,9 @@ func (f *fleet) verifyFleet() error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%d placements of version 2, blueprint %d, audit chain of %d entries intact: %v\n", placed, target.Number, audit.VerifiedTo, audit.OK)
-	if placed != len(f.hosts) || !audit.OK {
-		return fmt.Errorf("want %d placements and an intact audit chain", len(f.hosts))
+	fmt.Printf("%d current placements, blueprint %d, audit chain of %d entries intact: %v\n", placed, target.Number, audit.VerifiedTo, audit.OK)
+	if want := baseModules*len(f.hosts) + f.serviceReplicas(); placed != want || !audit.OK {
+		return fmt.Errorf("want %d placements and an intact audit chain", want)
 	}
 	return nil
-}
-
-// printFirstStatus prints the cost of the first request for the fleet's status, which builds the
-// status cache.
-func (f *fleet) printFirstStatus() error {
-	before, err := readUsage(f.m)
-	if err != nil {
-		return err
-	}
-	began := time.Now()
-	if _, err := f.m.Admin.FleetStatus(f.ctx, api.StatusFilter{}); err != nil {
-		return err
-	}
-	after, err := readUsage(f.m)
-	fmt.Printf("the first status took %.1f s, and %.2f s of CPU time\n", time.Since(began).Seconds(), (after.cpu - before.cpu).Seconds())
-	return err
 }

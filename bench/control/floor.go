@@ -10,61 +10,151 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
-	"sync"
+	"sync/atomic"
 	"time"
+
+	"muster.internal/bench/measure"
 )
 
-// floorEnv makes this program run as the bare server. Its value is the CA of the clients.
-const floorEnv = "MUSTER_BENCH_FLOOR"
+const (
+	// floorEnv makes this program run as the bare server. Its value is the CA of the clients.
+	floorEnv = "MUSTER_BENCH_FLOOR"
 
-// measureFloor prints the cost of the hosts to a server that does nothing but verify each
-// certificate and keep one request open. It returns that server's CPU time.
-func (f *fleet) measureFloor() (time.Duration, error) {
+	floorRounds     = 5
+	floorAnswerSize = 500 // bytes; about that of a response with a checkpoint and a small change
+)
+
+// floors holds what the hosts cost a server that does nothing else.
+type floors struct {
+	// TLS is the CPU time to verify each host's certificate and keep one request open.
+	// PeakMemory is the memory for that, in bytes.
+	TLS        time.Duration
+	PeakMemory int64
+	// Answer is the CPU time to answer the open requests and accept the next ones, on the same connections.
+	Answer time.Duration
+}
+
+// A bareServer is the subprocess that gives the floors.
+type bareServer struct {
+	pid  int
+	to   io.Writer
+	from *bufio.Reader
+}
+
+// measure calls do, and returns the server's usage until it holds a request from every host.
+func (s bareServer) measure(do func() error) (usage, error) {
+	before, err := readProcessUsage(s.pid)
+	if err != nil {
+		return usage{}, err
+	}
+	if err := do(); err != nil {
+		return usage{}, err
+	}
+	if _, err := s.from.ReadString('\n'); err != nil {
+		return usage{}, fmt.Errorf("cannot read from the bare server: %w", err)
+	}
+	after, err := readProcessUsage(s.pid)
+	after.cpu -= before.cpu
+	return after, err
+}
+
+// A bareClient is one host's connection to the bare server.
+type bareClient struct {
+	conn    net.Conn
+	from    *bufio.Reader
+	pending *http.Response // of the first request, whose header is sent at once
+}
+
+func (c *bareClient) connect(address string, pair *tls.Certificate) error {
+	conn, err := tls.Dial("tcp", address, &tls.Config{Certificates: []tls.Certificate{*pair}, InsecureSkipVerify: true})
+	if err != nil {
+		return err
+	}
+	c.conn, c.from = conn, bufio.NewReader(conn)
+	if _, err := fmt.Fprint(conn, "GET /first HTTP/1.1\r\nHost: floor\r\n\r\n"); err != nil {
+		return err
+	}
+	c.pending, err = http.ReadResponse(c.from, nil)
+	return err
+}
+
+// renew reads the answer and sends the next request.
+func (c *bareClient) renew() (err error) {
+	resp := c.pending
+	if c.pending = nil; resp == nil {
+		if resp, err = http.ReadResponse(c.from, nil); err != nil {
+			return err
+		}
+	}
+	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+		return err
+	}
+	_, err = fmt.Fprint(c.conn, "GET / HTTP/1.1\r\nHost: floor\r\n\r\n")
+	return err
+}
+
+// measureFloors connects the hosts, which must be powered off, to a bare server.
+func (f *fleet) measureFloors() (all floors, err error) {
 	cmd, err := subprocess(floorEnv + "=" + string(f.m.CA))
 	if err != nil {
-		return 0, err
+		return all, err
+	}
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return all, err
 	}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
-		return 0, err
+		return all, err
 	}
 	if err := cmd.Start(); err != nil {
-		return 0, err
+		return all, err
 	}
 	defer stopSubprocess(cmd)
-	var address string
-	if _, err := fmt.Fscanln(out, &address); err != nil {
-		return 0, fmt.Errorf("cannot start the bare server: %w", err)
+	s, address := bareServer{cmd.Process.Pid, in, bufio.NewReader(out)}, ""
+	fmt.Fprintln(s.to, len(f.hosts))
+	if _, err := fmt.Fscanln(s.from, &address); err != nil {
+		return all, fmt.Errorf("cannot start the bare server: %w", err)
 	}
-	before, err := readProcessUsage(cmd.Process.Pid)
-	if err != nil {
-		return 0, err
-	}
-	var open sync.Map
-	defer open.Range(func(c, _ any) bool { c.(net.Conn).Close(); return true })
-	if err := f.forEach(f.hosts, func(h *simulatedHost) error {
-		c, err := tls.Dial("tcp", address, &tls.Config{Certificates: []tls.Certificate{*h.identity.TLS()}, InsecureSkipVerify: true})
-		if err != nil {
-			return err
+	clients := make([]bareClient, len(f.hosts))
+	defer func() {
+		for _, c := range clients {
+			if c.conn != nil {
+				c.conn.Close()
+			}
 		}
-		open.Store(c, nil)
-		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: floor\r\n\r\n")
-		_, err = http.ReadResponse(bufio.NewReader(c), nil)
-		return err
-	}); err != nil {
-		return 0, err
+	}()
+	connected, err := s.measure(func() error {
+		return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.n].connect(address, h.identity.TLS()) })
+	})
+	if err != nil {
+		return all, err
 	}
-	after, err := readProcessUsage(cmd.Process.Pid)
-	cpu := after.cpu - before.cpu
-	fmt.Printf("floor: bare mutual TLS connections with one open request each take %.2f s of CPU time and %.0f MB\n", cpu.Seconds(), float64(after.peak)/1e6)
-	return cpu, err
+	var rounds []float64
+	for range floorRounds {
+		u, err := s.measure(func() error {
+			fmt.Fprintln(s.to)
+			return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.n].renew() })
+		})
+		if err != nil {
+			return all, err
+		}
+		rounds = append(rounds, float64(u.cpu))
+	}
+	return floors{TLS: connected.cpu, PeakMemory: connected.peak, Answer: time.Duration(measure.Median(rounds))}, nil
 }
 
-// runFloor is the main function of the bare server.
+// runFloor is the main function of the bare server. It reads the number of hosts, and prints a line
+// whenever it holds that many requests. Each further line of input makes it answer them.
 func runFloor() error {
+	in, hosts := bufio.NewReader(os.Stdin), int64(0)
+	if _, err := fmt.Fscanln(in, &hosts); err != nil {
+		return err
+	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
@@ -83,8 +173,27 @@ func runFloor() error {
 		return err
 	}
 	fmt.Println(l.Addr())
+	var requests atomic.Int64
+	var round atomic.Pointer[chan struct{}] // closed to answer
+	round.Store(new(make(chan struct{})))
+	go func() {
+		for lines := bufio.NewScanner(in); lines.Scan(); {
+			close(*round.Swap(new(make(chan struct{}))))
+		}
+	}()
+	answer := make([]byte, floorAnswerSize)
 	return http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.(http.Flusher).Flush()
-		<-r.Context().Done()
+		due := *round.Load()
+		if r.URL.Path == "/first" {
+			w.(http.Flusher).Flush()
+		}
+		if requests.Add(1)%hosts == 0 {
+			fmt.Println()
+		}
+		select {
+		case <-due:
+			w.Write(answer)
+		case <-r.Context().Done():
+		}
 	}))
 }

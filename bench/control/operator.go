@@ -11,9 +11,12 @@ import (
 	"math"
 	"os"
 	"os/exec"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"muster.internal/bench/measure"
 	"muster.internal/bench/plane"
 	"muster.internal/client"
 )
@@ -57,11 +60,11 @@ func newOperator(m *plane.Musterd, node string) (_ *operator, err error) {
 }
 
 // Later messages to the operator subprocess: musterd is down, musterd is up, and a
-// request for the maximum latency and failure count since the previous request.
+// request for the latencies and the failure count since the previous request.
 const (
 	msgDown  = "down"
 	msgUp    = "up"
-	msgStats = "worst"
+	msgStats = "stats"
 )
 
 func (o *operator) send(what string) error {
@@ -69,14 +72,20 @@ func (o *operator) send(what string) error {
 	return err
 }
 
-func (o *operator) collectStats() (wait time.Duration, failed int64, err error) {
+// operatorStats describes the operator's requests in one phase.
+type operatorStats struct {
+	Median, Slowest time.Duration
+	Failed          int64
+}
+
+func (o *operator) collectStats() (s operatorStats, err error) {
 	if err := o.send(msgStats); err != nil {
-		return 0, 0, err
+		return s, err
 	}
-	if _, err := fmt.Fscanln(o.from, &wait, &failed); err != nil {
-		return 0, 0, fmt.Errorf("cannot read from the operator process: %w", err)
+	if _, err := fmt.Fscanln(o.from, &s.Median, &s.Slowest, &s.Failed); err != nil {
+		return s, fmt.Errorf("cannot read from the operator process: %w", err)
 	}
-	return wait, failed, nil
+	return s, nil
 }
 
 func (o *operator) close() { stopSubprocess(o.cmd) }
@@ -85,17 +94,31 @@ func (o *operator) close() { stopSubprocess(o.cmd) }
 type latencyTracker struct {
 	since atomic.Int64 // start of the current request; 0 if none
 	up    atomic.Int64 // when musterd last came up
-	worst atomic.Int64
 
 	failed atomic.Int64
+
+	mu    sync.Mutex
+	waits []float64 // in nanoseconds
 }
 
 // recordWait records the duration of the current request, excluding time when musterd
 // was down.
 func (l *latencyTracker) recordWait() {
-	if since := l.since.Load(); since != 0 {
-		storeMax(&l.worst, time.Duration(time.Now().UnixNano()-max(since, l.up.Load())))
+	since := l.since.Load()
+	if wait := time.Now().UnixNano() - max(since, l.up.Load()); since != 0 && wait > 0 {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.waits = append(l.waits, float64(wait))
 	}
+}
+
+// takeWaits returns the median and the longest wait since the last call.
+func (l *latencyTracker) takeWaits() (median, slowest int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := l.waits
+	l.waits = nil
+	return int64(measure.Median(all)), int64(slices.Max(append(all, 0)))
 }
 
 // runOperator is the main function of the operator subprocess.
@@ -131,7 +154,8 @@ func runOperator() error {
 			l.up.Store(time.Now().UnixNano())
 		case msgStats:
 			l.recordWait()
-			fmt.Println(l.worst.Swap(0), l.failed.Swap(0))
+			median, slowest := l.takeWaits()
+			fmt.Println(median, slowest, l.failed.Swap(0))
 		}
 	}
 	return in.Err()

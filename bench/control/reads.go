@@ -60,17 +60,30 @@ func compareReads(ctx context.Context, s settings) error {
 		both[i] = newReader(f)
 		defer both[i].http.CloseIdleConnections()
 	}
-	return both[1].f.runPhase("read", func() error { return both.printComparison(s.samples) })
+	return both[1].f.runPhase(phase{name: "read", do: func() error { return both.printComparison(s.samples) }})
 }
 
 // prepareReads enrolls the hosts and places a module on each.
 func (f *fleet) prepareReads(s settings) error {
-	fmt.Printf("%d hosts on %s\n", len(f.hosts), f.cluster)
-	connect, deploy := phase{"connect all", f.connectAll}, func() error { return f.deployVersion(1) }
+	fmt.Println(f.result.setup())
+	connect, deploy := f.connectAll, f.deployConfig
 	if s.offline {
-		connect, deploy = phase{"describe all", f.describeAll}, f.placeModule
+		connect, deploy = f.describeAll, f.placeConfig
 	}
-	return f.runPhases([]phase{{"enroll", f.enrollAll}, connect, {"deploy module", deploy}, {"settle", func() error { return f.waitForQuiet(s.rest) }}})
+	return f.runPhases([]phase{
+		{name: "enroll", do: f.enrollAll},
+		{name: "connect", do: connect},
+		{name: "deploy", do: deploy},
+		{name: "settle", do: func() error { return f.waitForQuiet(s.rest) }},
+	})
+}
+
+// deployConfig places one module on every node, and waits until all report it.
+func (f *fleet) deployConfig() error {
+	if err := f.placeConfig(); err != nil {
+		return err
+	}
+	return f.waitForHosts("has its files", func(h *simulatedHost) bool { return h.contents().baseModules > 0 })
 }
 
 // describeAll sends each host's sysinfo, which the planner needs, without starting its agent.
@@ -81,27 +94,25 @@ func (f *fleet) describeAll() error {
 	})
 }
 
-// placeModule adds the module and waits until the planner has placed it.
-func (f *fleet) placeModule() error {
-	if err := f.addVersion(1); err != nil {
+// placeConfig adds that module and waits until the planner has placed it.
+func (f *fleet) placeConfig() error {
+	if err := f.addModule(configModule()); err != nil {
 		return err
 	}
-	return f.waitForAll(func() int {
-		if page, _ := f.m.Admin.Placements(f.ctx, api.PlacementFilter{}); len(page.Items) == 0 { // an error is retried
-			return len(f.hosts)
-		}
-		return 0
+	return f.waitUntil("the module is placed", 100*time.Millisecond, func() bool {
+		page, _ := f.m.Admin.Placements(f.ctx, api.PlacementFilter{}) // an error is retried
+		return len(page.Items) > 0
 	})
 }
 
 // waitForQuiet waits until the audit log has not grown for d.
 func (f *fleet) waitForQuiet(d time.Duration) error {
 	for head := int64(-1); ; {
-		page, err := f.m.Admin.Audit(f.ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
-		if err != nil || page.Items[0].Seq == head {
+		next, err := f.readAuditHead()
+		if err != nil || next == head {
 			return err
 		}
-		head = page.Items[0].Seq
+		head = next
 		if err := f.wait(d); err != nil {
 			return err
 		}

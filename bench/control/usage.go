@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"database/sql"
 	"errors"
 	"fmt"
 	"os"
@@ -12,15 +13,15 @@ import (
 	"strings"
 	"time"
 
-	"muster.internal/bench/plane"
+	"golang.org/x/sys/unix"
+	_ "modernc.org/sqlite"
 )
 
 // A usage is the resource consumption of one musterd, or the sum for several.
 type usage struct {
-	cpu       time.Duration
-	resident  int64 // current resident memory, in bytes
-	peak      int64 // peak resident memory, in bytes
-	databases int64 // size of the database files, in bytes
+	cpu      time.Duration
+	peak     int64 // peak resident memory, in bytes
+	database int64 // size in bytes
 
 	postgresCPU time.Duration
 }
@@ -56,40 +57,41 @@ func readFamilyCPU(root int) (sum time.Duration) {
 	return sum
 }
 
-func readProcessUsage(pid int) (c usage, err error) {
-	if c.cpu, _, err = readCPU(pid); err != nil {
-		return c, err
-	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return c, err
-	}
-	for line := range strings.Lines(string(status)) {
-		name, value, _ := strings.Cut(line, ":")
-		n, _ := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(value), " kB"), 10, 64)
-		switch name {
-		case "VmRSS":
-			c.resident = n << 10
-		case "VmHWM":
-			c.peak = n << 10
-		}
-	}
-	if c.resident == 0 {
-		return c, errors.New("the server has exited")
-	}
-	return c, nil
+// readCPUClock returns the CPU time of a process more exactly than readCPU, without its children.
+func readCPUClock(pid int) (time.Duration, error) {
+	var t unix.Timespec
+	err := unix.ClockGettime(int32(^pid<<3|2), &t) // the ID that clock_getcpuclockid(3) returns
+	return time.Duration(t.Nano()), err
 }
 
-func readUsage(m *plane.Musterd) (usage, error) {
-	c, err := readProcessUsage(m.Pid())
+func readProcessUsage(pid int) (u usage, err error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		return c, err
+		return u, err
 	}
-	files, err := filepath.Glob(filepath.Join(m.Dir, "*.db*"))
-	for _, f := range files {
-		if i, err := os.Stat(f); err == nil {
-			c.databases += i.Size()
-		}
+	_, peak, _ := strings.Cut(string(status), "VmHWM:")
+	if _, err := fmt.Sscan(peak, &u.peak); err != nil {
+		return u, errors.New("the server has exited")
 	}
-	return c, err
+	u.peak <<= 10
+	u.cpu, err = readCPUClock(pid)
+	return u, err
+}
+
+// resetPeakMemory lowers the peak to the present resident memory; see proc_pid_clear_refs(5).
+func resetPeakMemory(pid int) error {
+	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
+}
+
+// readSQLiteSize returns the size of the pages in use. The size of the files would hide a small
+// change, because SQLite reuses free pages and its log.
+func readSQLiteSize(dir string) (size int64, err error) {
+	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "muster.db")+"?mode=ro&_pragma=busy_timeout(60000)")
+	if err != nil {
+		return 0, err
+	}
+	defer db.Close()
+	err = db.QueryRow(`SELECT (page_count - freelist_count) * page_size
+		FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&size)
+	return size, err
 }

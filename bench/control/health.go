@@ -1,0 +1,130 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"reflect"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+)
+
+// A healthMonitor probes a simulated host's placements on the agent's schedule, and leaves the
+// verdicts to the agent's tracker.
+type healthMonitor struct {
+	updates chan struct{}         // signals new health to report
+	sent    []api.PlacementHealth // nil if the control plane may lack it; only the main loop uses it
+
+	mu      sync.Mutex
+	tracker agent.HealthTracker
+	timer   *time.Timer // of the next probe; nil while the host is off
+	failing bool        // health checks fail, which only the service has
+}
+
+// reset forgets the verdicts, as a reboot does.
+func (m *healthMonitor) reset() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.stopTimer()
+	m.tracker, m.sent = agent.HealthTracker{}, nil
+}
+
+func (m *healthMonitor) stopTimer() {
+	if m.timer != nil {
+		m.timer.Stop()
+		m.timer = nil
+	}
+}
+
+// interruptible returns a context that ends when there is new health to report, as a real agent's
+// poll does. The caller must call interrupted, which releases the context.
+func (m *healthMonitor) interruptible(parent context.Context) (_ context.Context, interrupted func() bool) {
+	ctx, cancel := context.WithCancel(parent)
+	result := make(chan bool, 1)
+	go func() {
+		select {
+		case <-m.updates:
+			cancel()
+			result <- true
+		case <-ctx.Done():
+			result <- false
+		}
+	}()
+	return ctx, func() bool { cancel(); return <-result }
+}
+
+// monitor starts probing the placements of d, which was applied with the result r.
+func (h *simulatedHost) monitor(d *resource.Declaration, r resource.Report) {
+	h.health.mu.Lock()
+	defer h.health.mu.Unlock()
+	h.health.tracker.Applied(d, r, h.Moment())
+	h.scheduleProbe()
+}
+
+// scheduleProbe needs h.health.mu.
+func (h *simulatedHost) scheduleProbe() {
+	m := &h.health
+	m.stopTimer()
+	if delay, ok := m.tracker.NextProbe(h.Moment(), h.Rand()); ok {
+		m.timer = time.AfterFunc(delay, h.Probe)
+	}
+}
+
+// setFailing makes the service's health check fail or succeed, starting with a probe now.
+func (h *simulatedHost) setFailing(failing bool) {
+	h.health.mu.Lock()
+	h.health.failing = failing
+	h.health.mu.Unlock()
+	h.Probe()
+}
+
+func (h *simulatedHost) Probe() {
+	m := &h.health
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.timer == nil {
+		return
+	}
+	results := make([]agent.Probe, len(m.tracker.Checks()))
+	for i, t := range m.tracker.Checks() {
+		checked := agent.Probe{Healthy: true, CaughtUp: true}
+		if m.failing {
+			checked = agent.Probe{Reason: "connection refused"}
+		}
+		results[i] = t.Judge(checked, nil)
+	}
+	if m.tracker.Record(results, time.Now()) {
+		select {
+		case m.updates <- struct{}{}:
+		default:
+		}
+	}
+	h.scheduleProbe()
+}
+
+func (m *healthMonitor) verdicts() (all []api.PlacementHealth, complete bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.tracker.Health()
+}
+
+// Health sends the verdicts if they have changed.
+func (h *simulatedHost) Health() error {
+	all, complete := h.health.verdicts()
+	if !complete {
+		h.Probe()
+		all, _ = h.health.verdicts()
+	}
+	if reflect.DeepEqual(all, h.health.sent) {
+		return nil
+	}
+	_, err := timeCall(h.f, func() (struct{}, error) { return struct{}{}, h.certClient.SetLinkHealth(h.power, all) })
+	if err == nil {
+		h.health.sent = all
+	}
+	return err
+}

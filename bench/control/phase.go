@@ -1,0 +1,144 @@
+//go:build linux
+
+package main
+
+import (
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A phase is one measured step of the benchmark.
+type phase struct {
+	name string
+	do   func() error
+	// concerns selects the hosts that the phase is about, once it has ended. Declarations, applies
+	// and bytes are counted on the others. If it is nil, they are counted on all.
+	concerns func(h *simulatedHost) bool
+}
+
+// A cost is what one phase took. Sizes are in bytes.
+type cost struct {
+	Time, CPU, PostgresCPU time.Duration
+	PeakMemory             int64
+	Declarations, Applies  int64
+	MeanBytes, MostBytes   int64 // received by one host
+	AuditEntries           int64
+	Growth                 int64 // of the database
+	Operator               operatorStats
+}
+
+// A snapshot holds the counters from which a cost is calculated.
+type snapshot struct {
+	usage
+	pid       int
+	auditHead int64
+	hosts     []hostCounters
+}
+
+type hostCounters struct{ declarations, applies, bytes int64 }
+
+func (f *fleet) takeSnapshot() (s snapshot, err error) {
+	for _, h := range f.hosts {
+		s.hosts = append(s.hosts, hostCounters{h.declarations.Load(), h.applies.Load(), h.traffic.received()})
+	}
+	if s.usage, err = f.cluster.readUsage(); err != nil {
+		return s, err
+	}
+	s.pid = f.m.Pid()
+	s.auditHead, err = f.readAuditHead()
+	return s, err
+}
+
+func (f *fleet) readAuditHead() (int64, error) {
+	page, err := f.m.Admin.Audit(f.ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
+	if err != nil {
+		return 0, err
+	}
+	return page.Items[0].Seq, nil
+}
+
+func (f *fleet) runPhases(all []phase) error {
+	fmt.Printf("%-18s %8s %8s %9s %8s %8s %9s %7s %9s   %s\n",
+		"phase", "time s", "CPU s", "peak", "declared", "applied", "per node", "audit", "growth", "operator: median, slowest")
+	for _, p := range all {
+		if err := f.runPhase(p); err != nil {
+			return fmt.Errorf("%s: %w", p.name, err)
+		}
+	}
+	return nil
+}
+
+// runPhase runs one phase, and records and prints its cost.
+func (f *fleet) runPhase(p phase) error {
+	f.slowest.Store(0)
+	f.failed.Store(0)
+	before, err := f.takeSnapshot()
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	if err := p.do(); err != nil {
+		return err
+	}
+	took := time.Since(start)
+	after, err := f.takeSnapshot()
+	if err != nil {
+		return err
+	}
+	c := f.costBetween(before, after, p.concerns)
+	c.Time = took
+	if c.Operator, err = f.operator.collectStats(); err != nil {
+		return err
+	}
+	f.result.Phases[p.name] = c
+	f.printCost(p.name, c)
+	return nil
+}
+
+func (f *fleet) costBetween(before, after snapshot, excluded func(h *simulatedHost) bool) cost {
+	c := cost{
+		CPU: after.cpu, PostgresCPU: after.postgresCPU - before.postgresCPU, PeakMemory: after.peak,
+		AuditEntries: after.auditHead - before.auditHead, Growth: after.database - before.database,
+	}
+	if after.pid == before.pid { // otherwise musterd has restarted
+		c.CPU -= before.cpu
+	}
+	var hosts, bytes int64
+	for i, was := range before.hosts { // not a host that has joined
+		if excluded != nil && excluded(f.hosts[i]) {
+			continue
+		}
+		is := after.hosts[i]
+		c.Declarations += is.declarations - was.declarations
+		c.Applies += is.applies - was.applies
+		c.MostBytes = max(c.MostBytes, is.bytes-was.bytes)
+		hosts, bytes = hosts+1, bytes+is.bytes-was.bytes
+	}
+	c.MeanBytes = bytes / max(hosts, 1)
+	return c
+}
+
+func (f *fleet) printCost(name string, c cost) {
+	fmt.Printf("%-18s %8.1f %8.2f %9s %8d %8d %9s %7d %9s   %v, %v", name, c.Time.Seconds(), c.CPU.Seconds(), formatBytes(c.PeakMemory),
+		c.Declarations, c.Applies, formatBytes(c.MeanBytes), c.AuditEntries, formatBytes(c.Growth),
+		c.Operator.Median.Round(time.Millisecond), c.Operator.Slowest.Round(time.Millisecond))
+	if f.cluster.postgres != nil {
+		fmt.Printf("; PostgreSQL used %.2f s", c.PostgresCPU.Seconds())
+	}
+	if slowest := time.Duration(f.slowest.Load()); slowest > time.Second {
+		fmt.Printf("; slowest host call %v", slowest.Round(time.Millisecond))
+	}
+	if hosts := f.failed.Load(); hosts+c.Operator.Failed > 0 {
+		fmt.Printf("; failed: %d operator calls, %d host calls", c.Operator.Failed, hosts)
+	}
+	fmt.Println()
+}
+
+func formatBytes(n int64) string {
+	if max(n, -n) < 1e6 {
+		return fmt.Sprintf("%.1f kB", float64(n)/1e3)
+	}
+	return fmt.Sprintf("%.1f MB", float64(n)/1e6)
+}
