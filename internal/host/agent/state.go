@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"time"
 
 	"muster.internal/api"
@@ -159,6 +160,9 @@ func (h PersistedState) Retired() PersistedState {
 
 // Equal reports whether h and o are identical, in which case a save can be skipped.
 func (h PersistedState) Equal(o PersistedState) bool {
+	if reflect.DeepEqual(h, o) { // usual after a poll, and cheap because the declarations are shared
+		return true
+	}
 	a, errA := json.Marshal(h)
 	b, errB := json.Marshal(o)
 	return errA == nil && errB == nil && bytes.Equal(a, b)
