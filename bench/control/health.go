@@ -106,9 +106,14 @@ func (h *simulatedHost) Probe() {
 	h.scheduleProbe()
 }
 
+// verdicts also clears the signal, which would otherwise interrupt the next poll.
 func (m *healthMonitor) verdicts() (all []api.PlacementHealth, complete bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	select {
+	case <-m.updates:
+	default:
+	}
 	return m.tracker.Health()
 }
 

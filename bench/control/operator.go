@@ -135,7 +135,7 @@ func runOperator() error {
 	}
 	var l latencyTracker
 	go func() {
-		for ; ; time.Sleep(200 * time.Millisecond) {
+		for ; ; time.Sleep(time.Second) { // more requests would outweigh a small change
 			began := time.Now().UnixNano()
 			l.since.Store(began)
 			_, err := c.Node(context.Background(), s.Node)
