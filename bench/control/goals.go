@@ -34,8 +34,7 @@ func (r result) setup() string {
 // baseline is commit 9a89d200, which put the zone and the peers into every declaration. Its CPU
 // times are comparable only on the machine that docs/reference/benchmarks.md describes.
 var baseline = result{Hosts: 1000, Phases: map[string]cost{
-	failPhase: {CPU: 1 * time.Second, Growth: 1},
-	joinPhase: {CPU: 1 * time.Second, Growth: 1},
+	failPhase: {CPU: 41560 * time.Millisecond, Growth: 186_003_456},
 }}
 
 // loadResults returns no results if file is "" or does not exist.
@@ -106,7 +105,9 @@ func (t goalTable) addSmallChange(name string, small, large result) {
 	t.add(name, small, "declarations on other nodes", float64(c.Declarations), 0)
 	t.add(name, small, "applies on other nodes", float64(c.Applies), 0)
 	t.add(name, small, "most kB to another node", float64(c.MostBytes)/1e3, 2)
-	if before := baseline.Phases[name]; small.Hosts == baseline.Hosts {
+	if before, found := baseline.Phases[name]; !found || small.Hosts != baseline.Hosts {
+		t.skip(name+", against 9a89d200", "a baseline with as many nodes")
+	} else {
 		t.add(name, small, "CPU time / that of 9a89d200", ratio(c.CPU, before.CPU), 0.1)
 		t.add(name, small, "database growth / that of 9a89d200", ratio(c.Growth, before.Growth), 0.01)
 	}

@@ -96,6 +96,9 @@ func (f *fleet) describeAll() error {
 
 // placeConfig adds that module and waits until the planner has placed it.
 func (f *fleet) placeConfig() error {
+	if err := f.setBudget(fastBudget); err != nil { // otherwise the rollout defers disconnected nodes
+		return err
+	}
 	if err := f.addModule(configModule()); err != nil {
 		return err
 	}
