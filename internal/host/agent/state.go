@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"reflect"
 	"time"
 
 	"muster.internal/api"
@@ -160,8 +159,8 @@ func (h PersistedState) Retired() PersistedState {
 
 // Equal reports whether h and o are identical, in which case a save can be skipped.
 func (h PersistedState) Equal(o PersistedState) bool {
-	if reflect.DeepEqual(h, o) { // usual after a poll, and cheap because the declarations are shared
-		return true
+	if h.Declaration == o.Declaration { // as after every poll; it is by far the largest part
+		h.Declaration, o.Declaration = nil, nil
 	}
 	a, errA := json.Marshal(h)
 	b, errB := json.Marshal(o)
