@@ -159,6 +159,9 @@ func (h PersistedState) Retired() PersistedState {
 
 // Equal reports whether h and o are identical, in which case a save can be skipped.
 func (h PersistedState) Equal(o PersistedState) bool {
+	if h.Declaration == o.Declaration { // as after every poll; it is by far the largest part
+		h.Declaration, o.Declaration = nil, nil
+	}
 	a, errA := json.Marshal(h)
 	b, errB := json.Marshal(o)
 	return errA == nil && errB == nil && bytes.Equal(a, b)
