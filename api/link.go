@@ -18,6 +18,9 @@ type LinkService interface {
 	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
 	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
+	// LinkStored returns the digests of the documents that the control plane has for the node, so
+	// that the agent uploads only the others.
+	LinkStored(ctx context.Context, q StoredQuery) (StoredDocuments, error)
 	// LinkReport submits the result of applying a declaration. A late or duplicate
 	// report is not an error.
 	LinkReport(ctx context.Context, r resource.Report) error
@@ -63,6 +66,11 @@ var (
 		Route: "POST /v1/link/next", Actions: []Action{ActLink},
 		ID: "link-next", Summary: "Wait for a new declaration or command",
 		LongPoll: true, Lenient: true, Custom: true, Limits: Limits{Body: SmallBodyLimit, Stores: storesNewest},
+	}
+	OpLinkStored = &Operation{
+		Route: "POST /v1/link/stored", Actions: []Action{ActLink},
+		ID: "link-stored", Summary: "Get the digests of the node's stored documents",
+		Lenient: true, Limits: Limits{Body: SmallBodyLimit, Queue: NodeQueue, Stores: storesNothing},
 	}
 	// OpLinkReport limits objects so that an agent's report reaches the limit on values first.
 	OpLinkReport = &Operation{

@@ -125,6 +125,7 @@ func Operations() []*Operation {
 		OpRevokeKey,
 		OpLinkCertificate,
 		OpLinkNext,
+		OpLinkStored,
 		OpLinkReport,
 		OpLinkProfile,
 		OpLinkHardware,

@@ -111,7 +111,7 @@ type Registration struct {
 	RegisteredAt time.Time  `json:"registered_at"`
 	LastSeen     time.Time  `json:"last_seen"`
 	ApprovedAt   *time.Time `json:"approved_at,omitempty"`
-	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // last authenticated refresh by the agent
+	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // last authenticated refresh; an agent may omit one that changes nothing
 
 	ApprovalCodeExpires *time.Time `json:"approval_code_expires_at,omitempty"`
 	BoundKeyID          string     `json:"bound_api_key_id,omitempty"`

@@ -634,6 +634,12 @@ func (c *Client) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	return fetch[api.Certificate](ctx, c, k)
 }
 
+// LinkStored implements [api.LinkService].
+func (c *Client) LinkStored(ctx context.Context, q api.StoredQuery) (api.StoredDocuments, error) {
+	k := newCall(api.OpLinkStored).withBody(q)
+	return fetch[api.StoredDocuments](ctx, c, k)
+}
+
 // LinkReport implements [api.LinkService].
 func (c *Client) LinkReport(ctx context.Context, r resource.Report) error {
 	k := newCall(api.OpLinkReport).withBody(r)

@@ -132,6 +132,8 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(p.certificate(decodeBody[api.CertificateRequest](r)))
 	case "POST /v1/link/next":
 		json.NewEncoder(w).Encode(p.next(decodeBody[api.LinkPoll](r)))
+	case "POST /v1/link/stored":
+		json.NewEncoder(w).Encode(p.stored())
 	case "POST /v1/link/report":
 		p.reports = append(p.reports, decodeBody[resource.Report](r))
 	case "POST /v1/link/key":
@@ -156,6 +158,22 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 	default:
 		p.t.Errorf("asked for %s %s", r.Method, r.URL.Path)
 	}
+}
+
+// stored returns the digests of the newest documents, except for reports, which the tests await.
+func (p *linkPlane) stored() api.StoredDocuments {
+	documents, digests := []any{p.profile}, map[api.Document]string{}
+	if p.owned != nil {
+		documents = append(documents, p.owned)
+	}
+	if len(p.health) > 0 {
+		documents = append(documents, p.health[len(p.health)-1])
+	}
+	for _, d := range documents {
+		kind, digest := api.DocumentDigest(d)
+		digests[kind] = digest
+	}
+	return api.StoredDocuments{Digests: digests}
 }
 
 type ownedList struct {

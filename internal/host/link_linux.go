@@ -410,7 +410,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		return api.LinkResponse{NextSeconds: 1}, nil
 	}
 	if l.monitor.tasks.polled(a, err); err != nil {
-		l.reporting.sentHealth = digest{} // the next control plane replica to respond may not have the health report
+		l.reporting.uploads.Forget()
 		l.handleRecovery(err)
 	}
 	return a, err

@@ -3,12 +3,14 @@ package host
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"slices"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/host/vm"
@@ -17,11 +19,12 @@ import (
 
 // reporting records what the node has sent to the control plane, so that it sends only changes.
 type reporting struct {
+	uploads agent.Uploads
+
 	owned         digest // of the ledger of owned resources when it was last read
 	ledgerWritten time.Time
-	mirrored      digest // of the ledger copy last sent to the control plane
 
-	described   digest        // of the profile
+	described   digest        // of the profile at the last refresh
 	describedAt time.Duration // when the inventory was last sent; 0 makes it due
 	// These are as they were at describedAt. A change is reported immediately.
 	describedDisks      string // which declared disks were present
@@ -35,17 +38,16 @@ type reporting struct {
 	hardwareSentAt time.Duration
 
 	lastHealth []api.PlacementHealth
-	sentHealth digest // of lastHealth, or zero if the control plane may not have that
 
 	resentFor   string            // the checkpoint at the last recovery of the control plane
 	sentDigests map[string]string // of the declaration, while the node is held
 }
 
-// resendAfterRecovery makes the ledger and the inventory due, once for each checkpoint that the
-// control plane has lost. Its database has older copies of them.
+// resendAfterRecovery makes the inventory due, once for each checkpoint that the
+// control plane has lost. Its database has an older copy.
 func (r *reporting) resendAfterRecovery(lost string) {
 	if r.resentFor != lost {
-		r.resentFor, r.mirrored, r.described, r.hardware, r.describedAt = lost, digest{}, digest{}, digest{}, 0
+		r.resentFor, r.described, r.hardware, r.describedAt = lost, digest{}, digest{}, 0
 	}
 }
 
@@ -61,6 +63,12 @@ func digestOf(v any) digest {
 	return sha256.Sum256(text)
 }
 
+// upload calls send unless the control plane has document.
+func (l *link) upload(ctx context.Context, document any, send func() error) error {
+	ask := func(q api.StoredQuery) (api.StoredDocuments, error) { return l.certClient.LinkStored(ctx, q) }
+	return l.reporting.uploads.Send(document, ask, send)
+}
+
 func (l *link) Mirror() error {
 	// The ledger changed, possibly through a local muster-host command.
 	if at := state.LedgerWritten(l.dir); !at.Equal(l.reporting.ledgerWritten) {
@@ -69,7 +77,7 @@ func (l *link) Mirror() error {
 			l.reporting.owned, l.reporting.ledgerWritten = digest{}, at
 		}
 	}
-	if l.reporting.owned == l.reporting.mirrored && l.reporting.owned != (digest{}) {
+	if l.reporting.uploads.Has(api.OwnedDocument, hex.EncodeToString(l.reporting.owned[:])) {
 		return nil
 	}
 	all := []resource.Owned{}
@@ -79,14 +87,8 @@ func (l *link) Mirror() error {
 	}); err != nil {
 		return err
 	}
-	if l.reporting.owned = digestOf(all); l.reporting.owned == l.reporting.mirrored {
-		return nil
-	}
-	if err := l.certClient.SetLinkOwned(l.ctx, all); err != nil {
-		return err
-	}
-	l.reporting.mirrored = l.reporting.owned
-	return nil
+	l.reporting.owned = digestOf(all)
+	return l.upload(l.ctx, all, func() error { return l.certClient.SetLinkOwned(l.ctx, all) })
 }
 
 func (l *link) describeIfDue() error {
@@ -124,15 +126,16 @@ func (l *link) describeIfDue() error {
 		return err
 	}
 	p := api.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
-	if d := digestOf(p); d != l.reporting.described {
+	d := digestOf(p)
+	if d != l.reporting.described {
 		if err := l.refresh(); err != nil {
 			return err
 		}
-		if err := l.certClient.LinkProfile(l.ctx, p); err != nil {
-			return err
-		}
-		l.reporting.described = d
 	}
+	if err := l.upload(l.ctx, p, func() error { return l.certClient.LinkProfile(l.ctx, p) }); err != nil {
+		return err
+	}
+	l.reporting.described = d
 	l.updateEFIPartitions(is)
 	if err := l.describeHardware(); err != nil {
 		return err
@@ -144,8 +147,16 @@ func (l *link) describeIfDue() error {
 // refresh sends the inventory on the link's connection. A second connection would double the
 // handshakes when a whole site starts at once.
 func (l *link) refresh() error {
-	h := heartbeatClient{ctx: l.ctx, e: l.e, remote: l.certClient, attempt: l.credential.Attempt}
-	return h.Refresh()
+	r, _, err := newRefreshRequest(l.e, l.credential.Attempt)
+	if err != nil {
+		return err
+	}
+	err = l.upload(l.ctx, r, func() error {
+		_, err := l.certClient.Refresh(l.ctx, r)
+		return err
+	})
+	l.e.noteAnswer(err)
+	return err
 }
 
 func (l *link) Probe() {
@@ -165,13 +176,12 @@ func (l *link) Health() error {
 	}
 	l.monitor.addGuests(all)
 	all = l.monitor.tasks.annotate(all)
-	d := digestOf(all)
-	if !complete || d == l.reporting.sentHealth {
+	if !complete {
 		return nil
 	}
-	err := l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all))
+	err := l.upload(l.ctx, all, func() error { return l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all)) })
 	if err == nil {
-		l.reporting.sentHealth, l.reporting.lastHealth = d, all
+		l.reporting.lastHealth = all
 	} else {
 		l.monitor.tasks.polled(api.LinkResponse{}, err) // no poll follows
 	}
@@ -195,15 +205,10 @@ func (l *link) sendVerdicts(every time.Duration) (done func()) {
 		defer close(ended)
 		for ctxtime.Sleep(ctx, every) == nil {
 			all := l.monitor.withCurrentVerdicts(l.reporting.lastHealth)
-			d := digestOf(all)
-			if d == l.reporting.sentHealth {
-				continue
-			}
 			// done waits for the request. A canceled one could arrive after the apply's own results.
 			request, release := context.WithTimeout(l.ctx, busyHealthTimeout)
-			l.reporting.sentHealth = digest{}
-			if line.SetLinkHealth(request, l.logs.AnnotateHealth(all)) == nil {
-				l.reporting.sentHealth, l.reporting.lastHealth = d, all
+			if l.upload(request, all, func() error { return line.SetLinkHealth(request, l.logs.AnnotateHealth(all)) }) == nil {
+				l.reporting.lastHealth = all
 			}
 			release()
 		}
@@ -282,5 +287,5 @@ func (l *link) Report(r resource.Report) error {
 		l.reporting.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
 		notify(l.disks.requests)
 	}
-	return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r))
+	return l.upload(l.ctx, r, func() error { return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r)) })
 }

@@ -258,4 +258,5 @@ func (l *link) clearEFIPartitions() {
 	l.efiUpdater.status.Store(nil)
 	// The control plane must accept a profile first.
 	l.efiUpdater.pool, l.reporting.described, l.reporting.describedAt = digest{}, digest{}, 0
+	l.reporting.uploads.Forget()
 }

@@ -151,21 +151,28 @@ type heartbeatClient struct {
 // describeInterval is how often a node checks whether its inventory has changed.
 const describeInterval = 10 * time.Minute
 
-func (l *heartbeatClient) Refresh() error {
-	f, err := collectFacts(l.e)
+// newRefreshRequest describes the machine. It also returns the unmanaged workloads in that description.
+func newRefreshRequest(e *env, attempt int64) (r api.RefreshRequest, foreign []api.ForeignName, err error) {
+	f, err := collectFacts(e)
 	if err != nil {
-		return err
+		return r, nil, err
 	}
-	f.Foreign = l.e.machine.Foreign()
-	r := api.RefreshRequest{Attempt: l.attempt, Disks: f.Disks, Version: api.Build}
+	f.Foreign = e.machine.Foreign()
+	r = api.RefreshRequest{Attempt: attempt, Disks: f.Disks, Version: api.Build}
 	if h, err := os.Hostname(); err == nil && h != "localhost" && api.ValidHostname(h) {
 		r.Hostname = h // otherwise the node keeps its assigned hostname
 	}
-	if r.Sysinfo, err = l.e.machine.Describe(f); err != nil {
+	r.Sysinfo, err = e.machine.Describe(f)
+	return r, f.Foreign, err
+}
+
+func (l *heartbeatClient) Refresh() error {
+	r, foreign, err := newRefreshRequest(l.e, l.attempt)
+	if err != nil {
 		return err
 	}
 	if _, err = l.remote.Refresh(l.ctx, r); err == nil {
-		l.foreign, l.checkedAt = f.Foreign, time.Now()
+		l.foreign, l.checkedAt = foreign, time.Now()
 	}
 	l.e.noteAnswer(err)
 	return err

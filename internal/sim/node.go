@@ -23,6 +23,7 @@ const (
 	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's ledger, as []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
 	CallReport   = "report"   // resource.Report
+	CallStored   = "stored"   // api.StoredQuery; returns api.StoredDocuments
 	CallDigests  = "digests"  // api.DeclarationDigests
 	CallNext     = "next"     // api.LinkPoll; returns api.LinkResponse
 )
@@ -99,7 +100,8 @@ type Session struct {
 
 	sentDigests map[string]string
 	transport   Transport
-	sent        map[string][]byte // last request that the control plane accepted, by call
+	uploads     agent.Uploads
+	sent        map[string][]byte // the last refresh and hardware inventory, by call
 	refused     bool              // the node is held, or the control plane is in recovery mode
 	answered    bool              // whether the last poll got a response
 }
@@ -154,7 +156,7 @@ func (l *Session) Health() error {
 		}
 	}
 	l.RunTasks()
-	return l.sendIfChanged(CallHealth, l.Tasks.Annotate(all, l.Moment().Up))
+	return l.upload(CallHealth, append([]api.PlacementHealth{}, l.Tasks.Annotate(all, l.Moment().Up)...))
 }
 
 // Load implements agent.Link.
@@ -254,14 +256,22 @@ func (l *Session) Recover() ([]resource.Line, error) {
 	return left, err
 }
 
-// sendIfChanged makes a call unless the control plane has already accepted an identical
-// request.
+// upload makes a call unless the control plane has the document.
+func (l *Session) upload(name string, document any) error {
+	ask := func(q api.StoredQuery) (stored api.StoredDocuments, err error) {
+		err = l.transport.Call(CallStored, q, &stored)
+		return stored, err
+	}
+	return l.uploads.Send(document, ask, func() error { return l.transport.Call(name, document, nil) })
+}
+
+// sendIfChanged is like upload, but does nothing if the machine has not changed since it last succeeded.
 func (l *Session) sendIfChanged(name string, in any) error {
 	text, err := json.Marshal(in)
 	if err != nil || bytes.Equal(text, l.sent[name]) {
 		return err
 	}
-	if err := l.transport.Call(name, in, nil); err != nil {
+	if err := l.upload(name, in); err != nil {
 		return err
 	}
 	l.sent[name] = text
@@ -278,24 +288,26 @@ func (l *Session) Describe() error {
 	if err != nil {
 		return err
 	}
-	if err := l.sendIfChanged(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil || l.node.Hardware == nil {
+	if err := l.upload(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil || l.node.Hardware == nil {
 		return err
 	}
 	return l.sendIfChanged(CallHardware, l.node.Hardware())
 }
 
 // Mirror implements agent.Link.
-func (l *Session) Mirror() error { return l.sendIfChanged(CallOwned, l.node.Resources.All()) }
+func (l *Session) Mirror() error {
+	return l.upload(CallOwned, append([]resource.Owned{}, l.node.Resources.All()...))
+}
 
 // Report implements agent.Link.
-func (l *Session) Report(r resource.Report) error { return l.transport.Call(CallReport, r, nil) }
+func (l *Session) Report(r resource.Report) error { return l.upload(CallReport, r) }
 
 // Next implements agent.Link.
 func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err error) {
 	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed}
 	err = l.transport.Call(CallNext, poll, &a)
 	if l.answered = err == nil; err != nil {
-		delete(l.sent, CallHealth) // as the real agent does, since the next replica or a restored database may lack it
+		l.uploads.Forget()
 	}
 	l.Tasks.Polled(a, err)
 	if p := new(api.Problem); errors.As(err, &p) && (p.Type == api.TypeRecovery || p.Type == api.TypeHeld) {
@@ -306,8 +318,8 @@ func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err e
 	return a, err
 }
 
-// handleRecovery does what the real agent does for a database that went back in time: it sends
-// everything again, and describes its declaration.
+// handleRecovery does what the real agent does for a database that went back in time: it offers
+// its inventory again, and describes its declaration.
 func (l *Session) handleRecovery(p *api.Problem) {
 	if !l.refused {
 		l.refused = true

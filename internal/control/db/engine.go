@@ -103,8 +103,12 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 		return nil, nil, err
 	}
 	e.uri = SQLiteURI(path)
-	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", writerCache)
+	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
 }
+
+// walLimit shrinks the write-ahead log to 64 MiB after a long read or a large transaction has made
+// it grow. SQLite would otherwise keep its greatest size until the next restart.
+const walLimit = "journal_size_limit(67108864)"
 
 // The writer's page cache takes twice its nominal size, because the allocator rounds each page
 // up. A statement that stores a huge value would fill it with pages that nobody reads again, so

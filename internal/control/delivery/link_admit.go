@@ -32,6 +32,9 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 	case *api.Hardware, *api.DeclarationDigests, *api.QuorumReport:
 		// They describe only the node itself.
 		return op.LimitReports(op.by)
+	case *api.StoredQuery:
+		// It takes the place of reports.
+		return op.LimitReports(op.by)
 	case *api.ErasureReport:
 		// It is compared with the approval in the transaction that changes that.
 		return op.LimitReports(op.by)

@@ -46,6 +46,8 @@ type retentionRule struct {
 
 var days = store.FormatDays
 
+var ofFormerNodeRule = "A decommissioned node's are deleted " + days(HistoryRetention) + " after it last connected."
+
 // RetentionRules says how long the rows of each table are kept. Its reference page is generated from it.
 var RetentionRules = []retentionRule{
 	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
@@ -73,17 +75,19 @@ var RetentionRules = []retentionRule{
 	{"revoked_keys", "One per revoked agent key, until its registration is deleted. An expunged machine's are kept, to refuse it."},
 
 	{"nodes disks", "One per node or disk that was ever admitted. Decommissioned ones are kept as the record of their removal."},
-	{"node_links node_mirrors node_reports node_commands node_holds quorum_members own_declarations delivery_failures log_excerpts secret_uses secret_pins", "Per node; new rows replace the old ones."},
+	{"node_links node_commands node_holds quorum_members delivery_failures secret_uses secret_pins", "Per node; new rows replace the old ones."},
+	{"node_mirrors node_reports own_declarations log_excerpts", "Per node; new rows replace the old ones. " + ofFormerNodeRule},
 	{"quorums", "One per trust quorum that ever formed. A closed one is kept, because its certificate can recover disks."},
 	{"machine_erasures", "One per node whose machine's erasure was approved. A new approval replaces it."},
 	{"disk_health", "One per disk that is attached to a node or in service on it. The last ones are kept with the node."},
 	{"erasures", "One per approved erasure. Kept, because certificates of erasure are made from them."},
-	{"declarations", fmt.Sprintf("The last %d of each node.", store.MaxDeclarations)},
+	{"declarations", fmt.Sprintf("The last %d of each node, compressed. %s", store.MaxDeclarations, ofFormerNodeRule)},
 	{"serial_sessions", "Only open sessions. One that a crashed musterd replica left is deleted when the next is opened."},
 	{"log_streams", "Only open streams."},
 	{"grants", "Until " + days(HistoryRetention) + " after their revocation."},
 
-	{"blueprints", "The last 1,000 to 1,100."},
+	{"blueprints", fmt.Sprintf("The last %d, or as many as fit in %d MiB, but at least %d. They are deleted %[3]d at a time. Most are stored as the changes to their parent.",
+		planning.MaxBlueprints, planning.MaxBlueprintBytes>>20, planning.BlueprintBatch)},
 	{"rollouts", fmt.Sprintf("The last %d of each module, and of reboots. Also those that are active or can be undone.", planning.MaxRolloutHistory)},
 	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
 	{"moves", "Until " + days(HistoryRetention) + " after they end."},
@@ -118,6 +122,9 @@ func newPruner(name, key string, batch int, age time.Duration, where string) pru
 
 const logOfDeletedMachine = `ended_at <= $1 AND NOT EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = install_logs.server_uuid)`
 
+const ofFormerNode = `node_id IN (SELECT n.node_id FROM nodes n LEFT JOIN node_links l ON l.node_id = n.node_id
+ WHERE n.state = 'decommissioned' AND COALESCE(l.linked_at, n.created_at) <= $1)`
+
 // pruners covers the tables whose rows no other operation deletes.
 var pruners = []pruner{
 	newPruner("api_keys", "id", 100, HistoryRetention, `expires_at <= $1 AND scope <> 'agent'`),
@@ -126,13 +133,18 @@ var pruners = []pruner{
  AND NOT EXISTS (SELECT 1 FROM audit a WHERE a.subject = audit_excerpts.subject)`),
 	newPruner("audit_excerpts/backups", "subject", 1, 0, `at <= $1 AND subject = 'store' AND action = 'backup' AND seq > 1
  AND EXISTS (SELECT 1 FROM audit_excerpts x WHERE x.subject = 'store' AND x.action = 'backup' AND x.seq > audit_excerpts.seq)`),
+	newPruner("declarations", "node_id", 10, HistoryRetention, ofFormerNode),
 	newPruner("disk_locations", "identity", 100, HistoryRetention, `until <= $1`),
 	newPruner("grants", "name", 100, HistoryRetention, `state = 'revoked' AND changed_at <= $1`),
 	newPruner("install_lines", "operation_id", 5, HistoryRetention,
 		`EXISTS (SELECT 1 FROM install_logs WHERE install_logs.operation_id = install_lines.operation_id AND `+logOfDeletedMachine+`)`),
 	newPruner("install_logs", "operation_id", 100, HistoryRetention,
 		logOfDeletedMachine+` AND NOT EXISTS (SELECT 1 FROM install_lines l WHERE l.operation_id = install_logs.operation_id)`),
+	newPruner("log_excerpts", "node_id", 100, HistoryRetention, ofFormerNode),
 	newPruner("moves", "move_id", 100, HistoryRetention, `ended_at <= $1`),
+	newPruner("node_mirrors", "node_id", 10, HistoryRetention, ofFormerNode),
+	newPruner("node_reports", "node_id", 10, HistoryRetention, ofFormerNode),
+	newPruner("own_declarations", "node_id", 10, HistoryRetention, ofFormerNode),
 	newPruner("placements", "placement_id", 100, HistoryRetention, `state = 'removed' AND changed_at <= $1`),
 	newPruner("tokens", "id", 100, 0, `expires_at <= $1`),
 }

@@ -46,6 +46,10 @@ before they are archived.
 
 Some tables grow with what operators add, and are kept on purpose. Their rules say "kept".
 
+The database reuses the space of deleted rows, but does not return it to the file system. On PostgreSQL,
+that needs autovacuum, which is on by default. SQLite's write-ahead log returns to 64 MiB after a long read.
+[The sizing page](sizing.md#growth-of-the-database) says how fast the audit log grows.
+
 | Tables | Rule |
 |---|---|
 `
@@ -98,6 +102,22 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 			{"placements", "placement_id, node_id, disk_id, module, kind, state, created_at, seq, changed_at",
 				"('drop', 'NODE', '', 'm', 'service', 'removed', 1, 1, OLD), ('keep1', 'NODE', '', 'm', 'service', 'removed', 1, 1, RECENT), ('keep2', 'NODE', '', 'm', 'service', 'placed', 1, 1, 1)"},
 			{"tokens", "id, operator, secret_hash, created_at, expires_at", "('drop', 'ada', 'a', 1, RECENT), ('keep1', 'ada', 'b', 1, FUTURE), ('keep2', 'ada', 'c', 1, FUTURE)"},
+		}
+		// Only the first of these nodes is both decommissioned and long gone.
+		ExecSQL(t, s, values.Replace(`INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, seq) VALUES
+('drop', 'a', 'a', 'expunged', 'decommissioned', 1, 1), ('keep1', 'b', 'b', 'expunged', 'decommissioned', 1, 1),
+('keep2', 'c', 'c', 'in_service', 'in_service', 1, 1)`))
+		ExecSQL(t, s, values.Replace(`INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id) VALUES
+('drop', OLD, 1, '', 1, ''), ('keep1', RECENT, 1, '', 1, ''), ('keep2', OLD, 1, '', 1, '')`))
+		for _, r := range []struct{ table, columns, values string }{
+			{"declarations", "generation, declared_at, declared_by, digest, sealed", "1, 1, '', '', ''"},
+			{"log_excerpts", "kind, sealed", "'report', ''"},
+			{"node_mirrors", "kind, reported_at, digest, document", "'owned', 1, '', '[]'"},
+			{"node_reports", "slot, generation, finished_at, reported_at, digest, document", "'newest', 1, 1, 1, '', '{}'"},
+			{"own_declarations", "generation, state, declared_at, declared_by, digest, sealed", "1, 'applied', 1, '', '', ''"},
+		} {
+			r.columns, r.values = "node_id, "+r.columns, fmt.Sprintf("('drop', %s), ('keep1', %[1]s), ('keep2', %[1]s)", r.values)
+			rows = append(rows, r)
 		}
 		for _, r := range rows {
 			ExecSQL(t, s, "INSERT INTO "+r.table+" ("+r.columns+") VALUES "+values.Replace(r.values))

@@ -132,6 +132,7 @@ func bindOperations(a *API) {
 	bindRevokeKey(a, api.OpRevokeKey)
 	bindLinkCertificate(a, api.OpLinkCertificate)
 	bindLinkNext(a, api.OpLinkNext)
+	bindLinkStored(a, api.OpLinkStored)
 	bindLinkReport(a, api.OpLinkReport)
 	bindLinkProfile(a, api.OpLinkProfile)
 	bindLinkHardware(a, api.OpLinkHardware)
@@ -1213,6 +1214,15 @@ func bindLinkCertificate(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Certificate, error) {
 		return s.LinkCertificate(ctx, in.Body)
+	})
+}
+
+func bindLinkStored(a *API, o *api.Operation) {
+	type input struct {
+		Body api.StoredQuery
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.StoredDocuments, error) {
+		return s.LinkStored(ctx, in.Body)
 	})
 }
 

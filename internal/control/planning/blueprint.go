@@ -108,13 +108,6 @@ func (s *Service) setRevocationTarget(ctx context.Context, now time.Time, by api
 // setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
 func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *Override, revokes bool) (e api.BlueprintEntry, err error) {
 	manual := override != nil
-	encoded, err := encodeBlueprint(b, report)
-	if err != nil {
-		return e, err
-	}
-	if manual {
-		encoded.Abandons = override.abandons()
-	}
 	parent := s.CachedTarget.Load()
 	if parent != nil && parent.ID != b.Parent {
 		parent = nil
@@ -127,6 +120,15 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 			return e, err
 		}
 		parent = &d.Blueprint
+	}
+	encoded, err := db.Load(ctx, s.Read, "encoding a blueprint", func(r *db.ReadTx) (encodedBlueprint, error) {
+		return encodeBlueprint(r, parent, b, report)
+	})
+	if err != nil {
+		return e, err
+	}
+	if manual {
+		encoded.Abandons = override.abandons()
 	}
 	err = s.Write(ctx, "setting the target", now, by, func(t *store.Tx) error {
 		prev, err := store.FindTarget(t)
@@ -396,7 +398,7 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 		if err != nil {
 			return err
 		}
-		if pruned.Deleted, err = t.Exec(pruneBlueprintsQuery, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
+		if pruned.Deleted, err = pruneBlueprints(t, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
 			return err
 		}
 		_, err = t.Audit(actionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": pruned.Deleted, "ancestors": p.Keep})

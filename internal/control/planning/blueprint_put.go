@@ -1,11 +1,6 @@
 package planning
 
 import (
-	"bytes"
-	"compress/gzip"
-	"encoding/json"
-	"sync"
-
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control/db"
@@ -15,18 +10,14 @@ import (
 
 var (
 	addBlueprintQuery = db.Define("blueprints/add", `
-INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, document, report) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)`)
-	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
+INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, whole, document, report)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
 	// Compare-and-swap: the parent blueprint must still be the target.
 	setTargetQuery = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
 )
 
 // ActionSetTarget is the audit action for a new target blueprint.
 const ActionSetTarget = "set_target"
-
-// maxBlueprints is the number of the target's ancestors that automatic pruning
-// retains. Pruning runs once per 100 blueprints.
-const maxBlueprints = 1000
 
 // An encodedBlueprint is a blueprint and its report, ready to be stored. Encoding is
 // slow for a large fleet, so the planner does it outside the transaction.
@@ -35,16 +26,17 @@ type encodedBlueprint struct {
 	// Abandons names the modules whose data an operator has agreed to give up with this blueprint.
 	Abandons         []string
 	changes          int64
+	whole            bool
 	document, report []byte
 }
 
-// encodeBlueprint encodes b and its report.
-func encodeBlueprint(b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
+// encodeBlueprint encodes b and its report. parent is the target, or nil.
+func encodeBlueprint(from db.Querier, parent, b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
 	e = encodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
-	if e.document, err = encodeCompressed(b); err != nil {
+	if e.document, e.whole, err = encodeDocument(from, parent, b); err != nil {
 		return e, err
 	}
-	e.report, err = encodeCompressed(report)
+	e.report, err = store.EncodeCompressed(report)
 	return e, err
 }
 
@@ -59,7 +51,7 @@ func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b e
 		return e, 0, err
 	}
 	e = api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}
-	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, b.document, b.report); err != nil {
+	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, b.whole, b.document, b.report); err != nil {
 		return e, 0, err
 	}
 	seq, err = t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
@@ -69,37 +61,8 @@ func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b e
 	if err := t.UpdateOne(setTargetQuery, e.Number, e.ID, seq, prev.Number, prev.ID); err != nil {
 		return e, 0, err
 	}
-	if e.Number%100 == 0 {
-		if _, err := t.Exec(pruneBlueprintsQuery, e.Number-maxBlueprints); err != nil {
-			return e, 0, err
-		}
-	}
-	return e, seq, nil
+	return e, seq, limitHistory(t, e.Number)
 }
-
-// encodeCompressed encodes v as gzipped JSON. A blueprint with 10,000 placements shrinks to a tenth
-// of its size.
-func encodeCompressed(v any) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	var out bytes.Buffer
-	w := gzipWriters.Get().(*gzip.Writer)
-	defer gzipWriters.Put(w)
-	w.Reset(&out)
-	if _, err := w.Write(text); err != nil {
-		return nil, err
-	}
-	err = w.Close()
-	return out.Bytes(), err
-}
-
-// gzipWriters reuses compressors, each of which allocates about a megabyte.
-var gzipWriters = sync.Pool{New: func() any {
-	w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
-	return w
-}}
 
 // checkStarts returns an error if b, a child of parent, starts an exclusive placement while
 // another copy may be running.

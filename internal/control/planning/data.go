@@ -56,7 +56,7 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	if len(report.Done) < len(all) {
 		return api.Problemf(api.CodeConflict, "nothing was changed: the placements changed while their data was being given up; try again")
 	}
-	encoded, err := encodeBlueprint(&b, report)
+	encoded, err := encodeBlueprint(t, &parent.Blueprint, &b, report)
 	if err != nil {
 		return err
 	}

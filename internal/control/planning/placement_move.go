@@ -52,7 +52,7 @@ func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller,
 			b.Reason = by.String() + " canceled the move of " + p.Name
 		}
 		done := api.PlanLine{Node: node, Module: p.Module, Placement: p.ID, Text: b.Reason}
-		encoded, err := encodeBlueprint(b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{done}})
+		encoded, err := encodeBlueprint(t, parent, b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{done}})
 		if err != nil {
 			return err
 		}

@@ -49,7 +49,7 @@ func (s *Service) editRollouts(t *store.Tx, id string, confirm []string, edit fu
 	if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
 		return err
 	}
-	encoded, err := encodeBlueprint(&b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+	encoded, err := encodeBlueprint(t, parent, &b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
 	if err != nil {
 		return err
 	}

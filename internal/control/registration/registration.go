@@ -23,7 +23,9 @@ var (
 	registrationByPollQuery     = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
 	setSysinfoQuery             = db.Define("sysinfos/set", `
 INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
-ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document`)
+ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document, refresh_digest = NULL, refresh_seq = NULL`)
+	setRefreshDigestQuery = db.Define("sysinfos/set-refresh", `
+UPDATE sysinfos SET refresh_digest = $2, refresh_seq = (SELECT seq FROM registrations WHERE server_uuid = $1) WHERE server_uuid = $1`)
 
 	setTicketQuery = db.Define("tickets/add", `INSERT INTO ticket_keys (server_uuid, purpose, sealed) VALUES ($1, $2, $3)`)
 )

@@ -2,6 +2,7 @@ package registration
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"slices"
 	"strings"
@@ -283,6 +284,7 @@ func (op Operations) Refresh(ctx context.Context, q api.RefreshRequest) (api.Reg
 }
 
 func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info store.Sysinfo) error {
+	reportedNICs := len(info.Facts.MACs)
 	if err := recordAnomalies(t, m, &info); err != nil {
 		return err
 	}
@@ -334,7 +336,24 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if err := hardware.SaveForeignWorkloads(t, m, inventory.HardwareOf(info.Facts)); err != nil {
 		return err
 	}
-	return confirmNode(t, m, len(info.Redacted) > 0)
+	if err := confirmNode(t, m, len(info.Redacted) > 0); err != nil {
+		return err
+	}
+	withheld := len(info.Facts.MACs) < reportedNICs || r.Pending(api.SourceHostname) != "" || r.Pending(api.SourceSerial) != ""
+	if len(info.Redacted) == 0 || withheld { // the same request may have another effect later
+		return nil
+	}
+	return saveRefreshDigest(t, m.UUID, q)
+}
+
+// saveRefreshDigest lets the agent omit q until the registration changes; see api.LinkService.LinkStored.
+func saveRefreshDigest(t *store.Tx, serverUUID string, q api.RefreshRequest) error {
+	_, text := api.DocumentDigest(q)
+	digest, err := hex.DecodeString(text)
+	if err == nil {
+		_, err = t.Exec(setRefreshDigestQuery, serverUUID, digest)
+	}
+	return err
 }
 
 // confirmNode puts an initializing node into service once its inventory has arrived,

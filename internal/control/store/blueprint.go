@@ -1,22 +1,26 @@
 package store
 
 import (
-	"bytes"
-	"compress/gzip"
-	"encoding/json"
+	"cmp"
 	"fmt"
 	"strconv"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
 )
 
 const SelectBlueprints = `SELECT number, blueprint_id, parent_id, created_at, created_by, reason, changes`
 
 var (
 	getTargetQuery         = db.Define("blueprints/target", `SELECT number, blueprint_id, planning, set_at, set_by, reason FROM blueprint_target WHERE id = 1`)
-	blueprintByIDQuery     = db.Define("blueprints/by-id", SelectBlueprints+`, document, report FROM blueprints WHERE blueprint_id = $1`)
-	blueprintByNumberQuery = db.Define("blueprints/by-number", SelectBlueprints+`, document, report FROM blueprints WHERE number = $1`)
+	blueprintByIDQuery     = db.Define("blueprints/by-id", SelectBlueprints+`, report FROM blueprints WHERE blueprint_id = $1`)
+	blueprintByNumberQuery = db.Define("blueprints/by-number", SelectBlueprints+`, report FROM blueprints WHERE number = $1`)
+	// The documents up to number $1, from the last whole one or the child of blueprint $2.
+	blueprintChainQuery = db.Define("blueprints/chain", `
+SELECT whole, document FROM blueprints WHERE number <= $1
+ AND number >= (SELECT number FROM blueprints WHERE number <= $1 AND (whole OR parent_id = $2) ORDER BY number DESC LIMIT 1)
+ORDER BY number`)
 )
 
 // targetRef is the blueprint reference that selects the current target.
@@ -41,14 +45,43 @@ func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b
 	if target, err = FindTarget(r); err != nil || target.ID == "" {
 		return target, nil, err
 	}
-	if b = s.CachedTarget.Load(); b != nil && b.ID == target.ID {
-		return target, b, nil
+	cached := s.CachedTarget.Load()
+	if b, err = findDocument(r, target.Number, target.ID, cached); err == nil && b != cached {
+		s.CachedTarget.Store(b)
 	}
-	d, err := s.FindBlueprint(r, target.ID)
-	if err == nil {
-		s.CachedTarget.Store(&d.Blueprint)
+	return target, b, err
+}
+
+// findDocument returns the blueprint with this number and ID. If known is an ancestor, only the
+// changes since then are read.
+func findDocument(r db.Querier, number int64, id string, known *api.Blueprint) (*api.Blueprint, error) {
+	b := cmp.Or(known, new(api.Blueprint))
+	if b.ID == id {
+		return b, nil
 	}
-	return target, &d.Blueprint, err
+	err := r.Each(blueprintChainQuery, []any{number, b.ID}, func(scan func(...any) error) (err error) {
+		var whole bool
+		var document []byte
+		if err := scan(&whole, &document); err != nil {
+			return err
+		}
+		if whole {
+			b = new(api.Blueprint)
+			return DecodeCompressed(document, b)
+		}
+		var delta blueprint.Delta
+		if err = DecodeCompressed(document, &delta); err == nil {
+			b, err = delta.Apply(b)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("blueprint %s: %w", id, err)
+	}
+	if b.ID != id { // outside a snapshot, it may just have been pruned
+		return nil, api.Problemf(api.CodeNotFound, "blueprint %s is no longer stored", id)
+	}
+	return b, nil
 }
 
 // FindBlueprint returns the blueprint with the given ID or number, or the current one
@@ -67,14 +100,9 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	found := false
 	err = r.Each(q, []any{arg}, func(scan func(...any) error) error {
 		found = true
-		var document, report []byte
-		if d.BlueprintEntry, err = ScanBlueprint(scan, &document, &report); err != nil {
+		var report []byte
+		if d.BlueprintEntry, err = ScanBlueprint(scan, &report); err != nil {
 			return err
-		}
-		if t := s.CachedTarget.Load(); t != nil && t.ID == d.ID {
-			d.Blueprint = *t
-		} else if err := DecodeCompressed(document, &d.Blueprint); err != nil {
-			return fmt.Errorf("blueprint %s: %w", d.ID, err)
 		}
 		return DecodeCompressed(report, &d.Report)
 	})
@@ -83,6 +111,13 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
 		}
 		err = api.Problemf(api.CodeNotFound, "there is no blueprint %.64q; use a number, an ID or \"target\" (old blueprints are pruned)", ref)
+	}
+	if err != nil {
+		return d, err
+	}
+	b, err := findDocument(r, d.Number, d.ID, s.CachedTarget.Load())
+	if err == nil {
+		d.Blueprint = *b
 	}
 	return d, err
 }
@@ -93,15 +128,6 @@ func ScanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, 
 	err = scan(append([]any{&e.Number, &e.ID, &e.Parent, &at, &e.CreatedBy, &e.Reason, &e.Changes}, more...)...)
 	e.CreatedAt = db.FromMicros(at)
 	return e, err
-}
-
-// DecodeCompressed decodes gzip-compressed JSON into v.
-func DecodeCompressed(b []byte, v any) error {
-	r, err := gzip.NewReader(bytes.NewReader(b))
-	if err != nil {
-		return err
-	}
-	return json.NewDecoder(r).Decode(v)
 }
 
 // ActionPlacement returns the audit action for a placement entering state s.

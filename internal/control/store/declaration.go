@@ -2,7 +2,6 @@ package store
 
 import (
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -126,6 +125,10 @@ func (s *Store) FindEncodedDeclaration(from db.Querier, nodeID string) (d Declar
 		d.Digest = nil // never compares equal to a new declaration
 		return d, nil, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
 	}
+	text, err = decompress(text)
+	if err != nil {
+		return d, nil, fmt.Errorf("declaration %d of node %s: %w", d.Generation, nodeID, err)
+	}
 	return d, text, nil
 }
 
@@ -138,13 +141,17 @@ func (t *Tx) PutDeclaration(
 	if err != nil {
 		return out, err
 	}
-	sealed, err := t.Seal(text, declarationOwner(nodeID, next))
+	sealed, err := t.Seal(compress(text), declarationOwner(nodeID, next))
 	if err != nil {
 		return out, err
 	}
 	var share any
 	if c.share != nil {
-		if share, err = t.SealJSON(c.share, shareOwner(nodeID, next)); err != nil {
+		compressed, err := EncodeCompressed(c.share)
+		if err != nil {
+			return out, err
+		}
+		if share, err = t.Seal(compressed, shareOwner(nodeID, next)); err != nil {
 			return out, err
 		}
 	}
@@ -270,7 +277,7 @@ func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err err
 	}
 	text, err := s.Vault.Open(d.sealedShare, shareOwner(d.NodeID, d.Generation))
 	if err == nil {
-		err = json.Unmarshal(text, &share)
+		err = DecodeCompressed(text, &share)
 	}
 	return share, err
 }

@@ -134,13 +134,15 @@ func TestLabTwoBooters(t *testing.T) {
 		t.Errorf("the booters sent the setup %v times", n)
 	}
 
-	killed = time.Now()
 	alive, _ = killLastBooter(t, m, both)
 	mark := alive.Mark()
 	if err := m.Reset(); err != nil {
 		t.Fatal(err)
 	}
-	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has reconnected through the other booter", refreshedAfter(killed)))
+	reset := time.Now()
+	must[api.Registration](t)(s.WaitRegistration(ctx, m, "has reconnected through the other booter", func(r api.Registration) bool {
+		return r.State == api.Approved && r.LastSeen.After(reset) // an unchanged machine may send no refresh
+	}))
 	if countLines(alive, mark, bootLogPattern(m)) == 0 {
 		t.Errorf("the machine did not boot through %s%s", alive.Name, alive.Tail())
 	}

@@ -83,8 +83,8 @@ type Link interface {
 	// ConfirmStopped reports, with the revoked credential, that the workloads have stopped.
 	ConfirmStopped() (api.StopReceipt, error)
 	// Describe sends the machine's OS profile to the control plane, and Mirror sends a
-	// copy of the ledger of owned resources. Both do nothing if the data was already
-	// sent.
+	// copy of the ledger of owned resources. Like Health and Report, they send only
+	// what the control plane lacks; see Uploads.
 	Describe() error
 	Mirror() error
 	// Health sends the control plane any changes in the results of the placements'
@@ -523,16 +523,24 @@ func (n *node) dropForeignState() {
 // of a report, so that the agent still receives declarations. It returns all other
 // errors.
 func (n *node) ignoreRejection(err error) error {
+	if !isRejection(err) {
+		return err
+	}
+	n.link.Log("the control plane rejected a report from this machine: " + err.Error())
+	return nil
+}
+
+// isRejection reports whether the control plane has rejected the content of a request.
+func isRejection(err error) bool {
 	var p *api.Problem
 	if !errors.As(err, &p) || isCredentialRejected(p) {
-		return err
+		return false
 	}
 	switch p.Code {
 	case api.CodeInvalid, api.CodeNotFound, api.CodeNotAllowed, api.CodeConflict, api.CodeTooLarge:
-		n.link.Log("the control plane rejected a report from this machine: " + p.Error())
-		return nil
+		return true
 	}
-	return err
+	return false
 }
 
 // markConnected records that the control plane was reached. It confirms a declaration

@@ -68,7 +68,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	}
 	m.mu.Lock()
 	m.node.Facts.UUID, m.node.Facts.Hostname, m.node.Address = m.hw.EffectiveUUID(), m.hw.Hostname, m.address
-	m.node.Image = m.image
+	m.node.Image, m.hardwareSentAt = m.image, time.Time{}
 	m.mu.Unlock()
 	m.boots++
 	n := &nodeTransport{transport: &transport{ctx, m, l.api, l.attempt, nil}, cancel: cancelBoot, cred: cred, bootedAt: time.Now()}
@@ -181,6 +181,8 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		return err
 	}
 	switch v := in.(type) {
+	case api.StoredQuery:
+		*out.(*api.StoredDocuments), err = n.certClient.LinkStored(n.ctx, v)
 	case api.RefreshRequest:
 	case api.Profile:
 		if err = n.certClient.LinkProfile(n.ctx, v); err == nil {

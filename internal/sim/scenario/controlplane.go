@@ -303,6 +303,8 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 	switch a.call {
 	case callCertificate:
 		return decodeAndCall(ctx, s, a, func(q api.CertificateRequest) (any, error) { return s.LinkCertificate(ctx, q) })
+	case sim.CallStored:
+		return decodeAndCall(ctx, s, a, func(q api.StoredQuery) (any, error) { return s.LinkStored(ctx, q) })
 	case sim.CallRefresh:
 		return decodeAndCall(ctx, s, a, func(q api.RefreshRequest) (any, error) { return s.Refresh(ctx, q) })
 	case sim.CallProfile:

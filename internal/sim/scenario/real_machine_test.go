@@ -132,6 +132,8 @@ func (e *liveMachine) Call(name string, in, out any) (err error) {
 		return err
 	}
 	switch v := in.(type) {
+	case api.StoredQuery:
+		*out.(*api.StoredDocuments), err = e.byCert.LinkStored(e.ctx, v)
 	case api.RefreshRequest:
 		_, err = e.byKey.Refresh(e.ctx, v)
 	case api.Profile:

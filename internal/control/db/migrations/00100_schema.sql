@@ -346,8 +346,10 @@ CREATE INDEX registrations_unadopted ON registrations (server_uuid) WHERE state 
 
 -- A machine's description of itself. It is large and seldom read, so it has its own row.
 CREATE TABLE sysinfos (
-    server_uuid text PRIMARY KEY REFERENCES registrations (server_uuid),
-    document    text NOT NULL
+    server_uuid    text PRIMARY KEY REFERENCES registrations (server_uuid),
+    refresh_digest bytea,  -- of the refresh that brought it, if all of that was accepted
+    refresh_seq    bigint, -- the registration's seq after that refresh
+    document       text NOT NULL
 );
 
 -- The keys with which tickets for a machine are signed, one for each purpose.
@@ -782,7 +784,7 @@ CREATE TABLE declarations (
     declared_at bigint NOT NULL,
     declared_by text NOT NULL,
     digest      bytea NOT NULL,                 -- of its content, without the generation
-    sealed      bytea NOT NULL,
+    sealed      bytea NOT NULL,                 -- JSON, compressed and then sealed
     share       bytea,                          -- the modules' part, sealed; NULL if there is no other part
     planned     bigint NOT NULL DEFAULT 0,      -- the node's generation in the blueprint that the share came from, or 0
     lagging     boolean NOT NULL DEFAULT false, -- published although a newer share of the blueprint was not
@@ -989,6 +991,7 @@ CREATE TABLE blueprints (
     created_by   text NOT NULL,
     reason       text NOT NULL,
     changes      bigint NOT NULL, -- the number in its report
+    whole        boolean NOT NULL, -- otherwise, document has only the changes to the parent
     document     bytea NOT NULL,  -- JSON, compressed
     report       bytea NOT NULL
 );

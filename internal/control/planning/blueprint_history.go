@@ -1,0 +1,99 @@
+package planning
+
+import (
+	"strconv"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+)
+
+var (
+	newestChainQuery = db.Define("blueprints/newest-chain", `
+SELECT number, length(document) FROM blueprints
+WHERE number >= (SELECT number FROM blueprints WHERE number > 0 AND whole ORDER BY number DESC LIMIT 1) ORDER BY number`)
+	blueprintSizesQuery = db.Define("blueprints/sizes", `
+SELECT number, length(document) + length(report) FROM blueprints WHERE number > 0 ORDER BY number DESC`)
+	oldestKeptQuery      = db.Define("blueprints/oldest-kept", `SELECT number, whole FROM blueprints WHERE number >= $1 ORDER BY number LIMIT 1`)
+	makeWholeQuery       = db.Define("blueprints/make-whole", `UPDATE blueprints SET whole = TRUE, document = $2 WHERE number = $1`)
+	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
+)
+
+// The limits of the blueprint history.
+const (
+	// BlueprintBatch is how many blueprints are pruned at once, and how many are always kept. The
+	// first of each batch is stored whole, so that it needs none of the pruned ones.
+	BlueprintBatch    = 100
+	MaxBlueprints     = 1000
+	MaxBlueprintBytes = 256 << 20
+)
+
+// encodeDocument encodes b, a child of the target parent, as a delta or whole. It is whole once the
+// deltas since the last whole one have outgrown that, which bounds the work of loading any blueprint.
+func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte, whole bool, err error) {
+	var newest, allowance int64
+	if err := from.Each(newestChainQuery, nil, func(scan func(...any) error) error {
+		var size int64
+		isWhole := newest == 0
+		err := scan(&newest, &size)
+		if isWhole {
+			allowance = size
+		} else {
+			allowance -= size
+		}
+		return err
+	}); err != nil {
+		return nil, false, err
+	}
+	if parent == nil || allowance <= 0 || (newest+1)%BlueprintBatch == 0 {
+		document, err = store.EncodeCompressed(b)
+		return document, true, err
+	}
+	document, err = store.EncodeCompressed(blueprint.NewDelta(parent, b))
+	return document, false, err
+}
+
+// limitHistory prunes the batches of blueprints that exceed the limits. target is the number of the new target.
+func limitHistory(t *store.Tx, target int64) error {
+	if target%BlueprintBatch != 0 {
+		return nil
+	}
+	keepFrom, total := target-MaxBlueprints, int64(0)
+	if err := t.Each(blueprintSizesQuery, nil, func(scan func(...any) error) error {
+		var number, size int64
+		err := scan(&number, &size)
+		if total += size; total > MaxBlueprintBytes && number < target-BlueprintBatch {
+			keepFrom = max(keepFrom, number-number%BlueprintBatch+BlueprintBatch) // its whole batch goes
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	_, err := pruneBlueprints(t, keepFrom)
+	return err
+}
+
+// pruneBlueprints deletes the blueprints whose number is below keepFrom, and returns how many.
+func pruneBlueprints(t *store.Tx, keepFrom int64) (int64, error) {
+	var oldest int64
+	var whole bool
+	found, err := t.Get(oldestKeptQuery, []any{keepFrom}, &oldest, &whole)
+	if err != nil || !found {
+		return 0, err
+	}
+	if !whole {
+		d, err := t.Store.FindBlueprint(t, strconv.FormatInt(oldest, 10))
+		if err != nil {
+			return 0, err
+		}
+		document, err := store.EncodeCompressed(&d.Blueprint)
+		if err != nil {
+			return 0, err
+		}
+		if err := t.UpdateOne(makeWholeQuery, oldest, document); err != nil {
+			return 0, err
+		}
+	}
+	return t.Exec(pruneBlueprintsQuery, keepFrom)
+}
