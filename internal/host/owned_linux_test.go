@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -146,4 +147,45 @@ func (p *realPlane) awaitGeneration(r *process, id string, generation int64) {
 		d, err := p.Admin.Node(p.Context(), id)
 		return err == nil && d.Link != nil && d.Link.CurrentGeneration == generation
 	})
+}
+
+// A restarted agent sends no document that the control plane has, and those that it lacks.
+func TestRestartedAgentUploadsOnlyWhatIsLacking(t *testing.T) {
+	t.Parallel()
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	p.declare(b, p.enrollNode(b), oneFile)
+	// start acts as a new process, and returns the documents that the control plane lacked.
+	start := func() (lacking []string) {
+		l, _ := b.newLink()
+		request, _, err := newRefreshRequest(l.e, l.credential.Attempt)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var owned []resource.Owned
+		if err := l.withStore(func(s *store) error { owned = s.ledger.All(); return nil }); err != nil {
+			t.Fatal(err)
+		}
+		stored, err := l.certClient.LinkStored(t.Context(), api.StoredQuery{})
+		for _, d := range []any{request, owned} {
+			if kind, digest := api.DocumentDigest(d); stored.Digests[kind] != digest {
+				lacking = append(lacking, string(kind))
+			}
+		}
+		if err := errors.Join(err, l.Mirror(), l.refresh()); err != nil {
+			t.Fatal(err)
+		}
+		return lacking
+	}
+	b.run(oneFile, "apply", "-")
+	if lacking := start(); len(lacking) != 2 {
+		t.Errorf("at first, the control plane lacks only %q", lacking)
+	}
+	if lacking := start(); len(lacking) != 0 {
+		t.Errorf("after a restart, the control plane lacks %q", lacking)
+	}
+	entries, err := api.All(t.Context(), p.Admin.Audit, api.AuditFilter{})
+	entries = slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "refresh" })
+	if err != nil || len(entries) != 1 {
+		t.Errorf("want one refresh, got %v, %v", entries, err)
+	}
 }

@@ -29,24 +29,22 @@ const (
 	MaxBlueprintBytes = 256 << 20
 )
 
+// A storedSize is the size of a blueprint in the database.
+type storedSize struct{ number, bytes int64 }
+
+func scanStoredSize(scan func(...any) error) (s storedSize, err error) {
+	err = scan(&s.number, &s.bytes)
+	return s, err
+}
+
 // encodeDocument encodes b, a child of the target parent, as a delta or whole. It is whole once the
 // deltas since the last whole one have outgrown that, which bounds the work of loading any blueprint.
 func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte, whole bool, err error) {
-	var newest, allowance int64
-	if err := from.Each(newestChainQuery, nil, func(scan func(...any) error) error {
-		var size int64
-		isWhole := newest == 0
-		err := scan(&newest, &size)
-		if isWhole {
-			allowance = size
-		} else {
-			allowance -= size
-		}
-		return err
-	}); err != nil {
+	chain, err := db.Collect(from, newestChainQuery, nil, scanStoredSize)
+	if err != nil {
 		return nil, false, err
 	}
-	if parent == nil || allowance <= 0 || (newest+1)%BlueprintBatch == 0 {
+	if parent == nil || len(chain) == 0 || isChainFull(chain) {
 		document, err = store.EncodeCompressed(b)
 		return document, true, err
 	}
@@ -54,24 +52,36 @@ func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte,
 	return document, false, err
 }
 
+// isChainFull reports whether a whole blueprint must follow chain, which is a whole one and its deltas.
+func isChainFull(chain []storedSize) bool {
+	room := chain[0].bytes
+	for _, delta := range chain[1:] {
+		room -= delta.bytes
+	}
+	return room <= 0 || (chain[len(chain)-1].number+1)%BlueprintBatch == 0
+}
+
 // limitHistory prunes the batches of blueprints that exceed the limits. target is the number of the new target.
 func limitHistory(t *store.Tx, target int64) error {
 	if target%BlueprintBatch != 0 {
 		return nil
 	}
-	keepFrom, total := target-MaxBlueprints, int64(0)
-	if err := t.Each(blueprintSizesQuery, nil, func(scan func(...any) error) error {
-		var number, size int64
-		err := scan(&number, &size)
-		if total += size; total > MaxBlueprintBytes && number < target-BlueprintBatch {
-			keepFrom = max(keepFrom, number-number%BlueprintBatch+BlueprintBatch) // its whole batch goes
-		}
-		return err
-	}); err != nil {
-		return err
+	all, err := db.Collect(t, blueprintSizesQuery, nil, scanStoredSize)
+	if err == nil {
+		_, err = pruneBlueprints(t, firstKept(all))
 	}
-	_, err := pruneBlueprints(t, keepFrom)
 	return err
+}
+
+// firstKept returns the number of the oldest blueprint to keep. all begins with the target.
+func firstKept(all []storedSize) int64 {
+	target, total := all[0].number, int64(0)
+	for _, b := range all {
+		if total += b.bytes; total > MaxBlueprintBytes && b.number < target-BlueprintBatch {
+			return max(target-MaxBlueprints, b.number-b.number%BlueprintBatch+BlueprintBatch) // its whole batch goes
+		}
+	}
+	return target - MaxBlueprints
 }
 
 // pruneBlueprints deletes the blueprints whose number is below keepFrom, and returns how many.

@@ -1,7 +1,9 @@
 package scenario
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -151,6 +153,7 @@ func (b *invariants) checkTarget(w *simulation) {
 	if target == nil {
 		return
 	}
+	w.checkStoredTarget(target)
 	b.trackRollouts(w, target)
 	w.checkData(target)
 	for i := range target.Nodes {
@@ -162,6 +165,22 @@ func (b *invariants) checkTarget(w *simulation) {
 	}
 	for _, line := range blueprint.Lint(target) {
 		w.fail("invalid target blueprint: %s", line)
+	}
+}
+
+// checkStoredTarget compares the target in the database with the one that was planned. They would
+// differ if the planner had modified a parent, because only the changes to that are stored.
+func (w *simulation) checkStoredTarget(stored *api.Blueprint) {
+	if w.plane.c == nil {
+		return
+	}
+	if planned := w.plane.c.Core.CachedTarget.Load(); planned != nil && planned.ID == stored.ID {
+		want, err := json.Marshal(planned)
+		w.must(err)
+		got, err := json.Marshal(stored)
+		if w.must(err); !bytes.Equal(got, want) {
+			w.fail("the stored target differs from the planned one:\n%s\n%s", got, want)
+		}
 	}
 }
 
