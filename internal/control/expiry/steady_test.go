@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -72,6 +73,7 @@ func TestDatabaseReachesSteadySize(t *testing.T) {
 		ctx, nodes := t.Context(), TwoNodes(t, s)
 		machine := MachineNo(1)
 		node := Must[api.Registration](t)(s.Registration.Registration(ctx, machine.UUID)).NodeID
+		nodes = slices.DeleteFunc(nodes, func(id string) bool { return id == node }) // the other one gets the placements
 		var target *api.Blueprint
 		var half map[string]tableSize
 		for day := range days {
