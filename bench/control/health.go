@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"reflect"
 	"sync"
 	"time"
 
@@ -16,8 +15,7 @@ import (
 // A healthMonitor probes a simulated host's placements on the agent's schedule, and leaves the
 // verdicts to the agent's tracker.
 type healthMonitor struct {
-	updates chan struct{}         // signals new health to report
-	sent    []api.PlacementHealth // nil if the control plane may lack it; only the main loop uses it
+	updates chan struct{} // signals new health to report
 
 	mu      sync.Mutex
 	tracker agent.HealthTracker
@@ -30,7 +28,7 @@ func (m *healthMonitor) reset() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.stopTimer()
-	m.tracker, m.sent = agent.HealthTracker{}, nil
+	m.tracker = agent.HealthTracker{}
 }
 
 func (m *healthMonitor) stopTimer() {
@@ -124,12 +122,5 @@ func (h *simulatedHost) Health() error {
 		h.Probe()
 		all, _ = h.health.verdicts()
 	}
-	if reflect.DeepEqual(all, h.health.sent) {
-		return nil
-	}
-	_, err := timeCall(h.f, func() (struct{}, error) { return struct{}{}, h.certClient.SetLinkHealth(h.power, all) })
-	if err == nil {
-		h.health.sent = all
-	}
-	return err
+	return h.upload(all, func() error { return h.certClient.SetLinkHealth(h.power, all) })
 }

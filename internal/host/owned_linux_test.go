@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -146,4 +147,29 @@ func (p *realPlane) awaitGeneration(r *process, id string, generation int64) {
 		d, err := p.Admin.Node(p.Context(), id)
 		return err == nil && d.Link != nil && d.Link.CurrentGeneration == generation
 	})
+}
+
+// A refresh is audited, so the log shows whether a restarted agent has sent one.
+func TestRestartedAgentSendsNoRefresh(t *testing.T) {
+	t.Parallel()
+	p, b := newRealPlane(t, nil), newTestHost(t)
+	id := p.enrollNode(b)
+	// The agent describes the real machine, on which other tests may start a container in between.
+	for start := 1; start <= 5; start++ {
+		p.declare(b, id, strings.ReplaceAll(oneFile, "GENERATION", fmt.Sprint(start)))
+		r := b.start(nil)
+		p.awaitGeneration(r, id, int64(start))
+		r.stop()
+		entries, err := api.All(t.Context(), p.Admin.Audit, api.AuditFilter{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		refreshes := len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "refresh" }))
+		if refreshes == 0 {
+			t.Fatal("the first start sent no refresh")
+		} else if refreshes < start {
+			return
+		}
+	}
+	t.Error("every start sent a refresh")
 }
