@@ -195,7 +195,7 @@ func (p *planLoop) updatePass(ctx context.Context, next lastPass) (err error) {
 		report.Since = append(report.Since, l.Since)
 	}
 	if !reflect.DeepEqual(report, p.sharedReport) {
-		if next.report, err = encodeCompressed(report); err != nil {
+		if next.report, err = store.EncodeCompressed(report); err != nil {
 			return err
 		}
 	}
