@@ -103,6 +103,7 @@ var extraImports = map[string][]string{
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
 	"internal/domain/quorum":    {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
 	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
+	"internal/domain/shared":    {"crypto/sha256"},                                                                                                       // digests the sets
 	"internal/domain/approval":  {"crypto/sha256"},                                                                                                       // binds a confirmation to its plans
 	"internal/domain/draft":     {"text/template"},                                                                                                       // fills a module's text in memory
 	"internal/proto/yamlfmt":    {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in

@@ -89,6 +89,9 @@ type Blueprint struct {
 	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
 	Groups map[string][]GroupMember `json:"groups,omitempty"`
 	DNS    *DNSZone                 `json:"dns,omitempty"`
+	// Shared has the version of each shared set that was ever used, by name. Their entries follow from
+	// DNS and from the nodes' Overlay.
+	Shared map[string]SharedVersion `json:"shared,omitempty"`
 	// LastOverlayAddress is the overlay address that was assigned most recently.
 	LastOverlayAddress string `json:"last_overlay_address,omitempty"`
 }

@@ -148,8 +148,8 @@ type PlacementHealth struct {
 	CaughtUp bool      `json:"caught_up"`        // also true if there is nothing to catch up with
 	Reason   string    `json:"reason,omitempty"` // why it is unhealthy or not caught up
 	Since    time.Time `json:"since"`            // when this status began, by the node's clock
-	// Generation identifies the declaration that had been applied when the placement
-	// was probed. It is 0 between an apply and the next probe.
+	// Generation identifies the declaration that had been applied at the first probe after the
+	// placement last changed. It is 0 between an apply that changes it and that probe.
 	Generation int64 `json:"generation,omitempty"`
 	// Failing is set while the latest probe failed, but too few have failed in a row to
 	// change the verdict.

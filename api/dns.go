@@ -34,6 +34,8 @@ type DNSRecord struct {
 type Withdrawal struct {
 	Cause WithdrawalCause `json:"cause"`
 	At    time.Time       `json:"at"`
+	// Version is the first version of the zone that lacks the record.
+	Version int64 `json:"version,omitempty"`
 	// ConfirmedAt is when the DNS servers had loaded the change. The TTL counts from then.
 	ConfirmedAt time.Time `json:"confirmed_at,omitzero"`
 	// IdleAt is when the stop was canceled or blocked. If that lasts, the placement is published again.

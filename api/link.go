@@ -202,6 +202,9 @@ type LinkPoll struct {
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
 	// submitted a QuorumReport since it started.
 	Quorum string `json:"quorum,omitempty"`
+	// Shared describes the agent's copies of the shared sets, and acknowledges the versions that it
+	// has loaded. A Busy poll leaves it out.
+	Shared SharedCopies `json:"shared,omitzero"`
 	// Load is nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
 	// Time is the reading of the machine's clock.
@@ -222,6 +225,8 @@ type LinkResponse struct {
 	Generation int64 `json:"generation"` // newest generation; 0 if there is no declaration
 	// Declaration is set if it is newer than the agent's.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
+	// Shared has an update for each shared set that the declaration names, if the agent's copy is behind.
+	Shared []SharedUpdate `json:"shared,omitempty"`
 	// Commands lists the commands that are pending for the node.
 	Commands []CommandKind `json:"verbs,omitempty"`
 	// Probe asks the agent to probe its placements now, report any change, and poll again
@@ -263,6 +268,8 @@ type NodeLink struct {
 	// ClockSkewSeconds is how far the node's clock was ahead of the control plane's at its last
 	// poll. It is 0 if that is less than MinClockSkew.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
+	// Shared may be a minute old on a replica that the agent does not poll.
+	Shared SharedStatus `json:"shared,omitzero"`
 
 	// The remaining fields are known only inside the control plane. PolledAt is when the
 	// agent's latest poll began, and Broken is set if its connection was closed before

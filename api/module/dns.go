@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"muster.internal/api/resource"
 )
 
 // DNS marks a module as a server of the fleet's DNS records.
@@ -18,7 +20,7 @@ type DNS struct {
 // Template variables of a module with DNS.
 const (
 	DNSDomainVariable = "dns.domain"
-	DNSZoneVariable   = "dns.zone" // a zone file (RFC 1035, section 5)
+	DNSZoneVariable   = resource.SharedZone // a zone file (RFC 1035, section 5)
 )
 
 const (

@@ -3,6 +3,8 @@ package module
 import (
 	"fmt"
 	"net/netip"
+
+	"muster.internal/api/resource"
 )
 
 // Overlay marks a module as the one that joins its nodes to the fleet's WireGuard network.
@@ -17,7 +19,7 @@ const (
 	OverlayAddressVariable = "overlay.address"
 	OverlayNetworkVariable = "overlay.network"
 	OverlayPortVariable    = "overlay.port"
-	OverlayPeersVariable   = "overlay.peers" // [Peer] sections, as in wg(8)
+	OverlayPeersVariable   = resource.SharedPeers // [Peer] sections, as in wg(8)
 )
 
 // Prefix returns the network of a valid module.

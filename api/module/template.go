@@ -119,7 +119,8 @@ func FillRef(r *resource.Resource, value Value) (resource.Ref, error) {
 }
 
 // fillText substitutes the variables that contain a dot. In a file template, it leaves the
-// others for the agent.
+// others for the agent. The value of a shared set is only a header, after which the agent fills in the
+// entries. An empty one leaves the set out.
 func fillText(text string, value Value, template bool) (string, error) {
 	if !strings.Contains(text, "{{") {
 		return text, nil
@@ -151,6 +152,11 @@ func fillText(text string, value Value, template bool) (string, error) {
 				v = strings.ReplaceAll(v, "{", `{{ "{" }}`)
 			}
 			out.WriteString(v)
+			if resource.IsSharedSet(name) && !template {
+				return "", fmt.Errorf("{{ %s }} can be used only in a file's template", name)
+			} else if resource.IsSharedSet(name) && v != "" {
+				out.WriteString("{{ " + name + " }}")
+			}
 		}
 		text = rest
 	}
@@ -183,6 +189,14 @@ func (m *Module) Names() []string {
 	}
 	m.commandArgs().Fill(note)
 	return slices.Sorted(maps.Keys(names))
+}
+
+// SharedSets returns the shared sets that the module's files contain.
+func (m *Module) SharedSets() []string {
+	if m.DNS == nil && m.Overlay == nil {
+		return nil
+	}
+	return slices.DeleteFunc(m.Names(), func(name string) bool { return !resource.IsSharedSet(name) })
 }
 
 // SplitListName splits a group variable, such as "peers.addresses", into the group and the

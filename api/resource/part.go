@@ -22,8 +22,6 @@ type Part struct {
 	Confirm string `json:"confirm,omitempty"` // if set, a failure of the part's resources reverts it
 	// Resources is empty for OwnPart, which has all that no other part lists.
 	Resources []Ref `json:"resources,omitempty"`
-	// AccessLists are those of Resources that list the overlay's peers. They are never reverted.
-	AccessLists []Ref `json:"access_lists,omitempty"`
 	// Resumable means that the placement may leave the declaration and return with the same ID.
 	Resumable bool `json:"resumable,omitempty"`
 }
@@ -80,9 +78,6 @@ func (c *Contents) Digest(values map[string]string) string {
 	var digests []string
 	for i := 0; c != nil && i < len(c.All); i++ {
 		r := *c.All[i]
-		if slices.Contains(c.AccessLists, r.Ref()) {
-			continue
-		}
 		var filled []string
 		if r.File != nil && r.File.Template != "" { // a revert may have renamed its variables
 			_ = eachTag(r.File.Template, func(text string) { filled = append(filled, text) }, func(name string) error {
@@ -104,8 +99,7 @@ func (c *Contents) Digest(values map[string]string) string {
 }
 
 // Reverting returns d with the parts of the given IDs as they are in before, which may be nil. The
-// rest stays as it is in d, and so do access lists, grants, tasks, and resources that another part
-// also declares.
+// rest stays as it is in d, and so do grants, tasks, and resources that another part also declares.
 func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration {
 	if before == nil {
 		before = &Declaration{}
@@ -125,10 +119,7 @@ func (d *Declaration) Reverting(before *Declaration, ids []string) *Declaration 
 	}
 	for _, id := range ids {
 		for i := 0; was[id] != nil && i < len(was[id].All); i++ {
-			ref := was[id].All[i].Ref()
-			if returning[ref] = true; slices.Contains(was[id].AccessLists, ref) {
-				kept[ref] = true
-			}
+			returning[was[id].All[i].Ref()] = true
 		}
 	}
 	out.Parts = revertEntries(d.Parts, before.Parts, ids, func(p Part) string { return p.ID })
@@ -187,7 +178,7 @@ func (d *Declaration) addToPart(p Part, ref Ref) {
 	}
 	at := slices.IndexFunc(d.Parts, func(o Part) bool { return o.ID == p.ID })
 	if at < 0 {
-		p.Resources, p.AccessLists = nil, nil
+		p.Resources = nil
 		at, d.Parts = len(d.Parts), append(d.Parts, p)
 	}
 	d.Parts[at].Resources = append(slices.Clip(d.Parts[at].Resources), ref)

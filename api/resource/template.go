@@ -43,7 +43,7 @@ func checkTemplate(template string, values map[string]string) error {
 	}
 	known := append(slices.Sorted(maps.Keys(values)), factNames...)
 	return eachTag(template, func(string) {}, func(name string) error {
-		if !slices.Contains(known, name) && !isGrantValue(name) && !isSecretValue(name) {
+		if !slices.Contains(known, name) && !isGrantValue(name) && !isSecretValue(name) && !IsSharedSet(name) {
 			return unknownName(name, known)
 		}
 		return nil

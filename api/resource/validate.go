@@ -36,6 +36,8 @@ func (d *Declaration) validate() (errs []FieldError) {
 	for name := range d.Values {
 		if !valueName.matches(name) || slices.Contains(factNames, name) {
 			report("values."+name, "invalid name %q: use lowercase letters, digits, dots and underscores, and not the name of a fact", name)
+		} else if IsSharedSet(name) {
+			report("values."+name, "%s is the name of a shared set; choose another", name)
 		}
 	}
 	if len(d.Resources) > MaxResources {

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,8 +11,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/domain/shipped"
 )
 
@@ -44,13 +47,12 @@ func measureDNS(nodes, count int) error {
 		seen.Placements[i].Healthy = false
 	}
 	failed := measureCPU(func() { b, _ = planner.Plan(in) })
-	d, err := blueprint.NewRenderer(&b).Declaration(in.Nodes[0].ID)
-	size := 0
-	for _, r := range d.Resources {
-		if r.File != nil {
-			size += len(r.File.Content) + len(r.File.Template)
-		}
+	var log shared.Log
+	for _, version := range []*api.Blueprint{in.Parent, &b} {
+		log = log.Append(shared.New(version.Shared[resource.SharedZone].Version, blueprint.SharedEntries(version, resource.SharedZone)))
 	}
-	fmt.Printf("with DNS on %d nodes and %d replicas: nothing changed %.1f ms, one replica unhealthy %.1f ms and %d KiB for each node\n", nodes, count, none*1e3, failed*1e3, size>>10)
+	update, _ := log.Update(resource.SharedZone, in.Parent.Shared[resource.SharedZone])
+	sent, err := json.Marshal(update)
+	fmt.Printf("with DNS on %d nodes and %d replicas: nothing changed %.1f ms, one replica unhealthy %.1f ms and %d bytes for each node\n", nodes, count, none*1e3, failed*1e3, len(sent))
 	return err
 }

@@ -223,7 +223,15 @@ func (w *worker) TakeTrigger() string { return "" }
 
 func (w *worker) Report(r resource.Report) error { return w.failOver(w.link.LinkReport(w.ctx, r)) }
 
-func (w *worker) Next(generation int64, probed bool) (api.LinkResponse, error) {
+func (w *worker) SharedCopy(string) api.SharedVersion { return api.SharedVersion{} }
+
+func (w *worker) UpdateShared(api.SharedUpdate) error {
+	return errors.New("test workers use no shared sets")
+}
+
+func (w *worker) ApplyShared(*resource.Declaration, string) error { return nil }
+
+func (w *worker) Next(generation int64, probed bool, _ api.SharedCopies) (api.LinkResponse, error) {
 	a, err := w.link.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: "b", Probed: probed})
 	if err == nil && (a.Declaration != nil || len(a.Commands) > 0) {
 		w.updates.Add(1)

@@ -111,7 +111,8 @@ type link struct {
 	restart  func() error // reboots the machine
 	powerOff func() error
 
-	ledgerWasIntact bool // the ledger of owned resources was intact after the last apply
+	ledgerWasIntact bool                         // the ledger of owned resources was intact after the last apply
+	shared          map[string]api.SharedVersion // of the copies on disk; set by Load
 	checkpoint      *credential.Checkpoint
 	answered        bool   // the last poll succeeded
 	refusedAs       string // the type of the recovery refusal that was logged last
@@ -191,7 +192,9 @@ func (l *link) withLock(do func(*state.Dir) error) error {
 
 func (l *link) Load() (h agent.PersistedState, err error) {
 	err = l.withStore(func(s *store) (err error) {
-		h, err = s.loadState()
+		if err = l.rememberShared(s.dir); err == nil {
+			h, err = s.loadState()
+		}
 		return err
 	})
 	if errors.Is(err, state.ErrDamaged) {
@@ -205,7 +208,15 @@ func (l *link) Load() (h agent.PersistedState, err error) {
 }
 
 func (l *link) Save(h agent.PersistedState) error {
-	return l.withStore(func(s *store) error { return s.dir.Save(stateRecord, h) })
+	return l.withStore(func(s *store) error {
+		if h.Declaration == nil { // the machine is a new node, or another one
+			clear(l.shared)
+			if err := dropShared(s.dir); err != nil {
+				return err
+			}
+		}
+		return s.dir.Save(stateRecord, h)
+	})
 }
 
 // LedgerLost reports whether the ledger of owned resources must be recovered from the
@@ -371,7 +382,7 @@ func (l *link) checkLedger(s *store) error {
 
 // Next long-polls the control plane, and returns early on a local event. It checks for
 // a new credential only after the response, so that an idle agent stays asleep.
-func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
+func (l *link) Next(holds int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	interrupted := false
@@ -386,7 +397,7 @@ func (l *link) Next(holds int64, probed bool) (api.LinkResponse, error) {
 		}
 	}()
 	q := l.newPollRequest(holds, false)
-	q.Missed, q.Probed, q.Erasing = !l.answered, probed, l.erasures.Erasing()
+	q.Missed, q.Probed, q.Erasing, q.Shared = !l.answered, probed, l.erasures.Erasing(), copies
 	if l.image != "" {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
@@ -423,7 +434,7 @@ const checkpointSaveInterval = time.Hour
 // response, so that a control plane that has lost the response is recognized after a restart too.
 func (l *link) keepCheckpoint(a api.LinkResponse) {
 	maxAge := checkpointSaveInterval
-	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
+	if a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
 		maxAge = 0
 	}
 	if err := l.checkpoint.Set(a.Checkpoint, maxAge); err != nil {

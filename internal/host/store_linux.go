@@ -93,6 +93,9 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		return resource.Report{}, err
 	}
 	defer drivers.Close()
+	if err := s.addShared(w); err != nil {
+		return resource.Report{}, err
+	}
 	if err := loadFile(filepath.Join(s.path, rolledBackFile), &w.RolledBack); err != nil {
 		e.logf("%v", err) // continue as if the file were missing
 	}
@@ -178,7 +181,7 @@ func deleteNodeState(dir string, d *state.Dir) error {
 	if err := credential.Drop(addressFile(dir)); err != nil {
 		return err
 	}
-	if err := d.Drop(stateRecord); err != nil {
+	if err := errors.Join(dropShared(d), d.Drop(stateRecord)); err != nil {
 		return err
 	}
 	return credential.Drop(identityFile(dir))

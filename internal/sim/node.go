@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/host/agent"
 )
 
@@ -65,6 +66,8 @@ type Node struct {
 	Resources *FakeResources
 	// SavedState is the agent.PersistedState, as JSON.
 	SavedState []byte
+	// Shared holds the agent's copies of the shared sets, by name.
+	Shared map[string]shared.Set
 	// Hardware, if set, returns the inventory that the agent reports.
 	Hardware func() api.Hardware
 	// OnSave, if set, is called with the old and new state before each save.
@@ -174,6 +177,9 @@ func (l *Session) Save(h agent.PersistedState) error {
 	if l.node.OnSave != nil {
 		l.node.OnSave(was, h)
 	}
+	if h.Declaration == nil { // the machine is a new node, or another one
+		l.node.Shared = nil
+	}
 	l.node.SavedState, err = json.Marshal(h)
 	return err
 }
@@ -210,6 +216,11 @@ func (l *Session) templateValues(d *resource.Declaration) map[string]string {
 	names := map[string]string{"address": l.node.Address, "arch": p.Arch, "firmware": p.Firmware, "hostname": l.node.Facts.Hostname, "kernel": p.Kernel,
 		"node_id": l.transport.Node(), "os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion, "server_uuid": l.node.Facts.UUID}
 	maps.Copy(names, d.Values)
+	for name, set := range l.node.Shared {
+		if set.Version > 0 {
+			names[name] = set.Text(l.transport.Node())
+		}
+	}
 	return names
 }
 
@@ -291,8 +302,8 @@ func (l *Session) Mirror() error { return l.sendIfChanged(CallOwned, l.node.Reso
 func (l *Session) Report(r resource.Report) error { return l.transport.Call(CallReport, r, nil) }
 
 // Next implements agent.Link.
-func (l *Session) Next(generation int64, probed bool) (a api.LinkResponse, err error) {
-	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed}
+func (l *Session) Next(generation int64, probed bool, copies api.SharedCopies) (a api.LinkResponse, err error) {
+	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed, Shared: copies}
 	err = l.transport.Call(CallNext, poll, &a)
 	if l.answered = err == nil; err != nil {
 		delete(l.sent, CallHealth) // as the real agent does, since the next replica or a restored database may lack it

@@ -20,6 +20,11 @@ func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Decl
 	if len(d.Parts)+len(d.Revocations) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("parts", "only the control plane sets parts and revocations; remove these fields")
 	}
+	for _, name := range resource.SharedSets {
+		if d.NamesSharedSet(name) {
+			return api.NodeDeclaration{}, api.Invalid("resources", "only the module that provides {{ %s }} can use it; remove it from the template", name)
+		}
+	}
 	if len(d.SecretVersions) > 0 {
 		return api.NodeDeclaration{}, api.Invalid("secret_versions", "only the planner selects versions of secrets; remove the field")
 	}
@@ -202,25 +207,28 @@ type PendingUpdates struct {
 	LogsRequested bool
 	// QuorumVersion is the version of the node's api.QuorumAssignment.
 	QuorumVersion string
+	// Target is the ID of the target blueprint, which has the shared sets. It is no older than Declaration.
+	Target string
 }
 
 var pendingSummaryQuery = db.Define("polls/summary", `
 SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
  EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
- EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL), `+quorums.QuorumVersionSQL)
+ EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL),
+ (SELECT blueprint_id FROM blueprint_target WHERE id = 1), `+quorums.QuorumVersionSQL)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
 	hasCommands, hasErasures := false, false
 	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
-		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &n.QuorumVersion)
+		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &n.Target, &n.QuorumVersion)
 		return err
 	}); err != nil || !hasCommands && !hasErasures && n.Generation <= agentGeneration { // as for most polls
 		return n, err
 	}
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
-		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion}
+		n = PendingUpdates{LogsRequested: n.LogsRequested, QuorumVersion: n.QuorumVersion, Target: n.Target}
 		if hasErasures {
 			if n.Erasures, err = findDueErasures(r, nodeID); err != nil {
 				return err
@@ -238,8 +246,12 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
 			return err
 		}
+		target, err := store.FindTarget(r)
+		if err != nil {
+			return err
+		}
 		d, err := s.findDeliverable(r, nodeID)
-		n.Generation, n.Declaration = d.Generation, &d
+		n.Generation, n.Declaration, n.Target = d.Generation, &d, target.ID
 		return err
 	})
 	return n, err

@@ -17,10 +17,12 @@ var (
 	})
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
-INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds) VALUES ` + db.ValuesList(n, 12) + `
+INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds,
+ zone_version, peers_version, shared_error) VALUES ` + db.ValuesList(n, 15) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_generation = excluded.current_generation, version = excluded.version,
  capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
- load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds`
+ load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds,
+ zone_version = excluded.zone_version, peers_version = excluded.peers_version, shared_error = excluded.shared_error`
 	})
 	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
 	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
@@ -84,9 +86,10 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 			if n.Load != nil {
 				load, _ = json.Marshal(n.Load) // it was decoded from JSON
 			}
-			rows = append(rows, n.NodeID, at, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second))
+			rows = append(rows, n.NodeID, at, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second),
+				n.Shared.Zone, n.Shared.Peers, n.Shared.Error)
 		}
-		_, err := t.ExecBatch(putLinksQuery, 12, rows)
+		_, err := t.ExecBatch(putLinksQuery, 15, rows)
 		return err
 	})
 }

@@ -71,7 +71,7 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 
 // checkpointFor returns a checkpoint that covers a response.
 func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
-	if a.Declaration != nil || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
+	if a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
 		return s.History.Checkpoint(ctx)
 	}
 	return s.History.RecentCheckpoint(ctx)
@@ -91,7 +91,11 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		return api.LinkResponse{}, err
 	}
 	defer leave()
-	timeout := time.NewTimer(linkWait + rand.N(10*time.Second))
+	wait := linkWait + rand.N(10*time.Second)
+	if q.request.Shared.Error != "" {
+		wait = sharedRetryWait
+	}
+	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	addressAdded := q.service.replicas.AddressAdded()
 	for ended := false; ; {
@@ -103,14 +107,25 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		if q.rebootWaits {
 			recheck = time.After(waitingRebootInterval)
 		}
-		select {
-		case <-updates:
-		case <-recheck:
-		case <-timeout.C:
-			ended = true
-		case <-addressAdded: // the response tells the agent of the new replica
-			ended = true
-		case <-ctx.Done():
+		for waiting := true; waiting; {
+			waiting = false
+			select {
+			case <-q.sharedOutdated:
+				if len(a.Commands) > 0 { // they may be done by now
+					break
+				}
+				if a.Shared = q.sharedUpdates(); len(a.Shared) > 0 {
+					return a, nil // the agent polls again at once for anything else
+				}
+				waiting = true
+			case <-updates:
+			case <-recheck:
+			case <-timeout.C:
+				ended = true
+			case <-addressAdded: // the response tells the agent of the new replica
+				ended = true
+			case <-ctx.Done():
+			}
 		}
 	}
 }
@@ -123,12 +138,13 @@ type Poll struct {
 	request api.LinkPoll
 	handle  *presence.Poll
 
-	rebootWaits bool // the last Check withheld a drained reboot
+	rebootWaits    bool            // the last Check withheld a drained reboot
+	sharedOutdated <-chan struct{} // closed once a shared set has changed since the last Check
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
 // simulation with its own clock calls BeginPoll, then calls Check whenever NodeToWake
-// returns the node or the last plan lists it in Probes.
+// returns the node, the last plan lists it in Probes, or a shared set has a new version.
 func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) (*Poll, error) {
 	if err := p.CheckCapability(); err != nil { // the node does not count as connected, so nothing relies on it
 		return nil, err
@@ -184,6 +200,11 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 		}
 	}
 	a = api.LinkResponse{Generation: n.Generation, Declaration: n.Declaration, NextSeconds: nextPollSeconds()}
+	if err := q.service.loadShared(ctx, n.Target); err != nil {
+		return a, false, err
+	}
+	q.shareAcknowledgement()
+	a.Shared = q.sharedUpdates()
 	a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
 	a.Quorum = n.QuorumVersion != q.request.Quorum
 	if n.LogsRequested {
@@ -224,7 +245,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if a.Probe = q.handle.TakeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || a.Probe || len(a.Logs) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil, err
+	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || len(a.Shared) > 0 || a.Probe || len(a.Logs) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil, err
 }
 
 // changedSSHKeys returns the boot policy's SSH keys if the node uses them and has others,

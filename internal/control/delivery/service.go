@@ -37,6 +37,7 @@ type Service struct {
 	flaps           *flapTracker // limits health events per node
 	uptime          uptimeTracker
 	generations     generationCache
+	shared          *sharedCache
 }
 
 // New returns the service, and adds its tasks to c. A node that is silent for disconnectAfter, or
@@ -52,7 +53,9 @@ func New(
 	}
 	s.disconnectAfter, s.flaps = cmp.Or(disconnectAfter, DefaultDisconnectAfter), newFlapTracker()
 	s.History.OnChange(s.generations.clear)
+	s.shared = newSharedCache(c.Metrics)
 	s.Watcher.Observe(s.wakePolls)
+	s.Watcher.Observe(s.followTarget)
 	s.Tasks.Add(task.Task{
 		Name: "contacts", Interval: flushInterval, Run: s.flushContacts,
 		DuringRecovery: true, // the review shows which nodes are connected

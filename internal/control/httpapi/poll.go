@@ -78,5 +78,9 @@ func (a *API) respondToPoll(hc huma.Context, out any, wait func(context.Context)
 	}
 	hc.SetHeader("Content-Type", "application/json")
 	hc.SetStatus(http.StatusOK)
+	if r, is := out.(*api.LinkResponse); is && len(r.Shared) > 0 {
+		_ = writeLinkResponse(hc.BodyWriter(), *r) // the client may have disconnected
+		return
+	}
 	_ = a.huma.Marshal(hc.BodyWriter(), "application/json", out) // the client may have disconnected
 }

@@ -31,6 +31,11 @@ const (
 	actionPruneBlueprints = "prune_blueprints"
 )
 
+// NewTarget returns the ID of the blueprint that an audit entry made the target, if any.
+func NewTarget(e api.AuditEntry) (id string, is bool) {
+	return strings.TrimPrefix(e.Subject, "blueprint/"), e.Action == ActionSetTarget
+}
+
 // newBlueprintID returns an ID for a new blueprint.
 func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
 

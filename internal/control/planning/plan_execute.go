@@ -394,7 +394,7 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 // revokeOverlayPeers takes disabled and expunged nodes out of the overlay in a pass that does not
 // plan, because a stolen machine must not keep its access until planning resumes.
 func (p *planLoop) revokeOverlayPeers(ctx context.Context, state *FleetState) error {
-	if state.Blueprint == nil || state.Blueprint.LastOverlayAddress == "" {
+	if state.Blueprint == nil || state.Blueprint.LastOverlayAddress == "" && len(state.Blueprint.Shared) == 0 {
 		return nil
 	}
 	b, report := planner.RevokeOverlayPeers(p.buildInput(*state))

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/history"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
@@ -54,6 +55,7 @@ type FleetState struct {
 	NextBlueprintID string                         // ID for a blueprint planned from this state
 	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
 	Lost            map[string]blueprint.LostState // see planner.Input
+	Incarnation     int64                          // likewise
 	Version         int64                          // unchanged for as long as the state is unchanged
 }
 
@@ -203,6 +205,10 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	if state.Lost, err = f.s.FindLostStates(r); err != nil {
+		return err
+	}
+	recovery, err := history.FindState(r, f.s.Signer)
+	if state.Incarnation = recovery.Incarnation; err != nil {
 		return err
 	}
 	if hasReboots(state.Blueprint) {

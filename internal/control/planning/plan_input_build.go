@@ -18,7 +18,7 @@ import (
 // states. r renders the target blueprint and is nil if there is none.
 func BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
 	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules, Budget: state.Budget,
-		Nodes: make([]planner.Node, len(state.Nodes)), Secrets: state.Secrets, Cleaned: map[string]bool{}, Lost: state.Lost}
+		Nodes: make([]planner.Node, len(state.Nodes)), Secrets: state.Secrets, Cleaned: map[string]bool{}, Lost: state.Lost, Incarnation: state.Incarnation}
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
@@ -44,6 +44,9 @@ func BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.
 		addClaims(n, from.Claims)
 		if from.HasInventory {
 			n.Seen = planner.Observe(r, from.ID, observedState(from, now))
+			if from.Link != nil {
+				n.Seen.ZoneVersion = from.Link.Shared.Zone
+			}
 			if planned, lagging := from.Lagging[n.Seen.Reconciled]; lagging {
 				n.Seen.Reconciled = planned // the agent does not have the blueprint's later changes
 			}

@@ -54,6 +54,9 @@ type nodePresence struct {
 	skew          time.Duration // of the node's clock
 	load          *api.Load     // saved only along with other state, so it causes no writes
 
+	shared    api.SharedStatus // likewise, unless it has a new error or SaveZoneSoon is called
+	savedZone int64
+
 	latest   int       // number of the latest poll
 	polledAt time.Time // when it began
 	broken   bool      // its connection was closed before the response
@@ -129,6 +132,10 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	stored := reported
 	stored.Busy, stored.Missed, stored.Probed, stored.Time = false, false, false, time.Time{} // transient fields
 	stored.Erasing, stored.Load, n.load = "", nil, cmp.Or(reported.Load, n.load)
+	if stored.Shared = (api.SharedCopies{}); !reported.Busy {
+		n.changed = n.changed || n.shared.Error != reported.Shared.Error
+		n.shared = reported.Shared.Status()
+	}
 	// After a missed response, any replica may have recorded the previous poll as broken.
 	n.changed = n.changed || n.request != stored || n.broken || reported.Missed || n.skew != skew
 	n.skew = skew
@@ -176,6 +183,13 @@ func (h *Poll) MarkBroken() (invalidated bool) {
 	return invalidated
 }
 
+// SaveZoneSoon has the next batch save the version of the DNS zone that the node has loaded, if it is new.
+func (h *Poll) SaveZoneSoon() {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	h.n.changed = h.n.changed || h.n.shared.Zone != h.n.savedZone
+}
+
 // TakeProbeRequest reports whether the poll's response must ask for a probe.
 func (h *Poll) TakeProbeRequest() bool {
 	h.p.mu.Lock()
@@ -195,7 +209,7 @@ func (h *Poll) Seen(node string) NodeSeen {
 }
 
 func (n *nodePresence) seen(node string) NodeSeen {
-	return NodeSeen{NodeID: node, At: n.last, Poll: n.request, Load: n.load, ClockSkew: n.skew, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
+	return NodeSeen{NodeID: node, At: n.last, Poll: n.request, Load: n.load, Shared: n.shared, ClockSkew: n.skew, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
 }
 
 // isPolling reports whether the agent is waiting for a response from this replica.
@@ -238,6 +252,7 @@ func (p *Tracker) MarkSaved(now time.Time, seen []NodeSeen) {
 		if n == nil {
 			continue // disconnected, and dropped with an earlier batch
 		}
+		n.savedZone = s.Shared.Zone
 		n.savedAt, n.changed = s.At, n.request != s.Poll || n.broken != s.Broken || n.changed && !n.polledAt.Equal(s.PolledAt)
 	}
 	for id, n := range p.nodes {
@@ -282,7 +297,7 @@ func (p *Tracker) NewerLoad(node string, stored *api.Load) *api.Load {
 func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeLink {
 	l := &api.NodeLink{LastLinked: n.last, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
 		BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken, ClockSkewSeconds: int64(n.skew / time.Second)}
-	if n.isPolling() {
+	if l.Shared = n.shared; n.isPolling() {
 		l.LastLinked = now
 	}
 	switch {
@@ -314,6 +329,7 @@ type NodeSeen struct {
 	At     time.Time
 	Poll   api.LinkPoll
 	Load   *api.Load // may be nil
+	Shared api.SharedStatus
 	// ClockSkew is how far the node's clock is ahead.
 	ClockSkew time.Duration
 	// PolledAt, ProbedAt and Broken are as in api.NodeLink.

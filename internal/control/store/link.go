@@ -7,10 +7,14 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-const selectLinks = `SELECT node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links`
+const (
+	linkColumns = `linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds,
+ zone_version, peers_version, shared_error`
+	selectLinks = `SELECT node_id, ` + linkColumns + ` FROM node_links`
+)
 
 var (
-	getLinkQuery  = db.Define("links/get", `SELECT linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds FROM node_links WHERE node_id = $1`)
+	getLinkQuery  = db.Define("links/get", `SELECT `+linkColumns+` FROM node_links WHERE node_id = $1`)
 	allLinksQuery = db.Define("links/list", selectLinks)
 	linksQuery    = db.DefineLookup("links/of-nodes", selectLinks+` WHERE node_id IN %s`)
 	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
@@ -35,7 +39,8 @@ func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at, polled, broken, probed int64
 	var image string
-	err := scan(append(dest, &at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed, &l.ClockSkewSeconds)...)
+	err := scan(append(dest, &at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed, &l.ClockSkewSeconds,
+		&l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error)...)
 	l.LastLinked, l.Image, l.Broken = db.FromMicros(at), api.ParseImageRef(image), broken == at
 	if polled != 0 {
 		l.PolledAt = db.FromMicros(polled)

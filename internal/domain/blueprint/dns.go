@@ -3,7 +3,6 @@ package blueprint
 import (
 	"fmt"
 	"net/netip"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -17,30 +16,24 @@ func (r *Renderer) dnsVariable(p *api.BlueprintPlacement, name string) (string, 
 		return "", false
 	case name == module.DNSDomainVariable:
 		return d.Domain, true
-	case p.Paused: // so that its node needs no new declaration for each change
-		return formatZone(d, nil), true
 	}
-	id := "zone " + d.Domain + " " + d.TTL
-	if _, cached := r.lists[id]; !cached {
-		r.lists[id] = formatZone(d, r.b.DNS)
-	}
-	return r.lists[id], true
+	// The serial number is constant because the zone is never transferred, and a missing name is cached
+	// for one second only.
+	const header = "$ORIGIN %s.\n$TTL %d\n@ SOA localhost. nobody.invalid. 1 3600 600 86400 1\n@ NS localhost.\n"
+	return fmt.Sprintf(header, d.Domain, int(d.TTLTime().Seconds())), true
 }
 
-// formatZone returns the zone file for z, which may be nil. It writes only checked labels and parsed
-// addresses, so that no text from a node can add a record. The serial number is constant because
-// the zone is never transferred, and a missing name is cached for one second only.
-func formatZone(d *module.DNS, z *api.DNSZone) string {
-	t := new(strings.Builder)
-	fmt.Fprintf(t, "$ORIGIN %s.\n$TTL %d\n@ SOA localhost. nobody.invalid. 1 3600 600 86400 1\n@ NS localhost.\n", d.Domain, int(d.TTLTime().Seconds()))
+// zoneEntries returns the lines of the zone file for z, which may be nil, by name and address. It writes
+// only checked labels and parsed addresses, so that no text from a node can add a record.
+func zoneEntries(z *api.DNSZone) map[string]string {
 	if z == nil {
-		return t.String()
+		return nil
 	}
 	modules := map[string]bool{}
 	for i := range z.Records {
 		modules[z.Records[i].Module] = true
 	}
-	written := map[[2]string]bool{} // by module and address
+	entries := make(map[string]string, 2*len(z.Records))
 	for i := range z.Records {
 		r := &z.Records[i]
 		address, err := netip.ParseAddr(r.Address)
@@ -54,15 +47,13 @@ func formatZone(d *module.DNS, z *api.DNSZone) string {
 		if modules[own] { // placement 1 of web must not join a module named web-1
 			own += "." + r.Module
 		}
-		fmt.Fprintf(t, "%s %s %s\n", own, kind, address)
-		if !r.Published {
-			continue
+		at := " " + address.String()
+		text := own + " " + kind + at + "\n"
+		if r.Published {
+			entries[r.Module+at] = r.Module + " " + kind + at + "\n"
+			text += fmt.Sprintf("%s SRV 0 1 %d %s\n_%[1]s._tcp SRV 0 1 %[2]d %[3]s\n", r.Module, r.Port, own)
 		}
-		if pair := [2]string{r.Module, r.Address}; !written[pair] {
-			written[pair] = true
-			fmt.Fprintf(t, "%s %s %s\n", r.Module, kind, address)
-		}
-		fmt.Fprintf(t, "%s SRV 0 1 %d %s\n_%[1]s._tcp SRV 0 1 %[2]d %[3]s\n", r.Module, r.Port, own)
+		entries[own+at] += text
 	}
-	return t.String()
+	return entries
 }

@@ -4,11 +4,11 @@ import (
 	"testing"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
+	"muster.internal/internal/domain/shared"
 )
 
-func TestFormatZone(t *testing.T) {
-	got := formatZone(&module.DNS{Domain: "fleet.internal", TTL: "1m"}, &api.DNSZone{Records: []api.DNSRecord{
+func TestZoneEntries(t *testing.T) {
+	got := shared.New(1, zoneEntries(&api.DNSZone{Records: []api.DNSRecord{
 		{Module: "web", Name: "web-1", Address: "192.0.2.1", Port: 80, Published: true},
 		{Module: "web", Name: "web-2", Address: "192.0.2.1", Port: 81, Published: true},
 		{Module: "web", Name: "web-3", Address: "2001:db8::3", Port: 80, Published: true},
@@ -17,24 +17,20 @@ func TestFormatZone(t *testing.T) {
 		{Module: "web", Name: "web-6", Address: "fe80::1%\n* A 203.0.113.1", Port: 80, Published: true},
 		{Module: "web", Name: "*", Address: "192.0.2.7", Port: 80, Published: true},
 		{Module: "web-1", Name: "web-1-1", Address: "192.0.2.8"},
-	}})
-	const want = `$ORIGIN fleet.internal.
-$TTL 60
-@ SOA localhost. nobody.invalid. 1 3600 600 86400 1
-@ NS localhost.
+	}})).Text("")
+	const want = `web A 192.0.2.1
+web AAAA 2001:db8::3
+web-1-1 A 192.0.2.8
 web-1.web A 192.0.2.1
-web A 192.0.2.1
 web SRV 0 1 80 web-1.web
 _web._tcp SRV 0 1 80 web-1.web
 web-2 A 192.0.2.1
 web SRV 0 1 81 web-2
 _web._tcp SRV 0 1 81 web-2
 web-3 AAAA 2001:db8::3
-web AAAA 2001:db8::3
 web SRV 0 1 80 web-3
 _web._tcp SRV 0 1 80 web-3
 web-4 A 192.0.2.4
-web-1-1 A 192.0.2.8
 `
 	if got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)

@@ -2,9 +2,7 @@ package blueprint
 
 import (
 	"cmp"
-	"fmt"
 	"strconv"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -22,30 +20,46 @@ func (r *Renderer) overlayVariable(n *api.BlueprintNode, p *api.BlueprintPlaceme
 		return o.Prefix().String(), true
 	case name == module.OverlayPortVariable:
 		return strconv.Itoa(o.Port), true
-	case self.PublicKey == "":
+	case !isPeer(self):
 		return "", true
 	}
-	id := "overlay peers " + strconv.Itoa(o.Port)
-	if _, cached := r.lists[id]; !cached {
-		all := new(strings.Builder)
-		for i := range r.b.Nodes {
-			all.WriteString(formatPeer(r.b.Nodes[i].Overlay, o.Port))
-		}
-		r.lists[id] = all.String()
-	}
-	// The first line makes a node load its own new key.
-	return "# This node is " + self.PublicKey + "\n" + strings.Replace(r.lists[id], formatPeer(self, o.Port), "", 1), true
+	return "# This node is " + self.PublicKey + "\n", true // makes a node load its own new key
 }
 
-// formatPeer returns the section for m, or "" if it is not a peer. An address without a prefix
-// length stands for itself alone, so a peer cannot send from another's.
-func formatPeer(m *api.OverlayMember, port int) string {
-	if m == nil || m.PublicKey == "" {
-		return ""
+func isPeer(m *api.OverlayMember) bool { return m != nil && m.PublicKey != "" }
+
+// placedOverlay returns the overlay that b's nodes run, or nil. A placement that has ended may have
+// another.
+func placedOverlay(b *api.Blueprint) *module.Overlay {
+	for i := range b.Nodes {
+		for k := 0; isPeer(b.Nodes[i].Overlay) && k < len(b.Nodes[i].Placements); k++ {
+			p := &b.Nodes[i].Placements[k]
+			if m := versionIn(b, p); m != nil && m.Overlay != nil && !p.HasEnded() {
+				return m.Overlay
+			}
+		}
 	}
-	text := fmt.Sprintf("[Peer]\nPublicKey = %s\nAllowedIPs = %s\n", m.PublicKey, m.Address)
-	if m.Endpoint != "" {
-		text += "Endpoint = " + endpoint(m.Endpoint, port) + "\n"
+	return nil
+}
+
+// peerEntries returns the section of each peer, by node ID. An address without a prefix length stands
+// for itself alone, so a peer cannot send from another's.
+func peerEntries(b *api.Blueprint) map[string]string {
+	o := placedOverlay(b)
+	if o == nil {
+		return nil
 	}
-	return text
+	entries := make(map[string]string, len(b.Nodes))
+	for i := range b.Nodes {
+		m := b.Nodes[i].Overlay
+		if !isPeer(m) {
+			continue
+		}
+		text := "[Peer]\nPublicKey = " + m.PublicKey + "\nAllowedIPs = " + m.Address + "\n"
+		if m.Endpoint != "" {
+			text += "Endpoint = " + endpoint(m.Endpoint, o.Port) + "\n"
+		}
+		entries[b.Nodes[i].ID] = text
+	}
+	return entries
 }

@@ -18,13 +18,6 @@ func (r *Renderer) part(p *api.BlueprintPlacement, m *module.Module, filled []re
 	for i := range filled {
 		part.Resources[i] = filled[i].Ref()
 	}
-	if m.Overlay != nil {
-		for i, template := range currentResources(m, p) {
-			if f := template.File; f != nil && strings.Contains(f.Template+f.Content, module.OverlayPeersVariable) {
-				part.AccessLists = append(part.AccessLists, part.Resources[i])
-			}
-		}
-	}
 	return part
 }
 

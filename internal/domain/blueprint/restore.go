@@ -67,6 +67,7 @@ func restore(old, target *api.Blueprint, id string, at time.Time, reason string,
 	r.outdateAnswers(&b)
 	b.Modules, b.Groups = UsedModules(&b, old.Modules, target.Modules), UsedGroups(b.Nodes, old.Groups, target.Groups)
 	r.keepKeysRevoked(&b)
+	VersionShared(target, &b, nil)
 	return b, r.report
 }
 

@@ -16,9 +16,9 @@ const (
 	// reconnectGrace is how long agents get to reconnect after the control plane was cut off from
 	// all of them, before their absence counts.
 	reconnectGrace = time.Minute
-	// Every change of the answers is a new declaration for every server, so a large fleet collects
-	// changes for changeCostPerServer times their number.
-	changeCostPerServer = 10 * time.Millisecond
+	// Every change of the answers ends a poll of every server, so a large fleet collects changes for
+	// changeCostPerServer times their number.
+	changeCostPerServer = time.Millisecond
 	minChangeInterval   = time.Second // a shorter interval is not worth a wait
 	maxChangeInterval   = 30 * time.Second
 )
@@ -49,7 +49,7 @@ type condition int
 
 const (
 	conditionHealthy   condition = iota
-	conditionUnchanged           // healthy when last probed; every new declaration causes this briefly
+	conditionUnchanged           // healthy when last probed; an apply that changes it causes this briefly
 	conditionRestarting
 	conditionDisconnected
 	conditionDown
@@ -268,8 +268,7 @@ func (z *zone) changeInterval() time.Duration {
 	return 0
 }
 
-// finishZone returns the zone of the new blueprint, and whether it differs from the parent's. If the
-// answers have changed, it gives every server a new declaration.
+// finishZone returns the zone of the new blueprint, and whether it differs from the parent's.
 func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 	z := p.zone
 	if z == nil {
@@ -296,9 +295,6 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 		z.now.Records = z.was.Records
 	default:
 		z.now.ChangedAt = p.in.CreatedAt
-		for _, r := range z.servers {
-			p.nodes[r.node].bumpGeneration()
-		}
 		for _, r := range z.records {
 			if r.failed && !r.Published {
 				p.countFlap(&p.nodes[r.node], r.at)

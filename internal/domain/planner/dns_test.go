@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -13,7 +14,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/testbed"
 )
 
@@ -28,6 +32,12 @@ const (
 // it is the only one and restarts in place.
 func verifyDNS(t tester, in planner.Input, parent, b *api.Blueprint) {
 	t.Helper()
+	for name, was := range parent.Shared {
+		is, same := b.Shared[name], maps.Equal(blueprint.SharedEntries(parent, name), blueprint.SharedEntries(b, name))
+		if is.Version < was.Version || is.Version == was.Version && !same {
+			t.Errorf("%s went from version %d to %d; same entries: %v", name, was.Version, is.Version, same)
+		}
+	}
 	if parent.DNS == nil || b.DNS == nil || findModule(&api.Blueprint{Modules: in.Modules}, "dns", 1) == nil {
 		return
 	}
@@ -199,6 +209,46 @@ func TestTTLStartsWhenServersConfirm(t *testing.T) {
 	f.expectPublished("n1 n2 n3")
 }
 
+func (f *fleet) zoneVersion() int64 { return f.target.Shared[resource.SharedZone].Version }
+
+func TestWithdrawalWaitsForItsOwnVersion(t *testing.T) {
+	f := dnsFleet(t, 5, "old", `"place":{"replicas":4,"minimum":1}`+hasPort)
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.advance(0)
+	withdrawn, generation := f.zoneVersion(), f.targetNode("n3").Generation
+	f.hosts["n4"].dead = true
+	f.breakApp("n2")
+	f.advance(time.Second)
+	if f.zoneVersion() != withdrawn+1 || f.targetNode("n3").Generation != generation {
+		t.Fatalf("want a new version of the zone, and no declaration for n3:\n%s", f.lastReport())
+	}
+	for _, loaded := range []int64{withdrawn - 1, withdrawn + 100} { // the second was never issued
+		f.node("n4").Seen.ZoneVersion = loaded
+		f.advance(time.Second)
+		f.expectReport("waiting for n4 to drop app-1 from DNS")
+	}
+	f.node("n4").Seen.ZoneVersion = withdrawn
+	f.advance(time.Second)
+	f.expectReport("app-1 on n1 is out of DNS")
+}
+
+func TestZoneAfterRestore(t *testing.T) {
+	f := dnsFleet(t, 3, "x", threeReplicas+hasPort)
+	const incarnation = 1_800_000_000
+	restored := f.zoneVersion()
+	for _, held := range []bool{true, false} {
+		f.node("n1").Held = held
+		in := f.input()
+		in.Incarnation = incarnation
+		stopped, _ := planner.RevokeOverlayPeers(in)
+		f.planOn(in)
+		want := map[bool]int64{true: restored, false: shared.FirstVersion(incarnation)}[held]
+		if f.zoneVersion() != want || !held && stopped.Shared[resource.SharedZone].Version != want {
+			t.Errorf("held %v: version %d, and %+v while planning is stopped; want %d", held, f.zoneVersion(), stopped.Shared, want)
+		}
+	}
+}
+
 func TestCanceledStopReturnsToDNS(t *testing.T) {
 	f := dnsFleet(t, 3, "x", threeReplicas+holdsData)
 	f.node("n1").Policy = api.PolicyQuiesce
@@ -233,7 +283,7 @@ func TestModuleReturnsWhileLeavingDNS(t *testing.T) {
 	}
 }
 
-// An agent's verdicts are outdated for a moment after every new declaration, and so after every change to DNS.
+// A verdict is outdated for a moment after every apply that changes one of the placement's files.
 func TestOutdatedHealthChangesNoRecord(t *testing.T) {
 	f := dnsFleet(t, 3, "old", threeReplicas+hasPort)
 	f.want(appModule(2, "new", threeReplicas+hasPort))
@@ -320,7 +370,7 @@ func TestPartitionKeepsRecords(t *testing.T) {
 
 func TestLargeFleetCollectsDNSChanges(t *testing.T) {
 	f := newFleet(t)
-	for i := range 100 {
+	for i := range 1000 {
 		f.add(fmt.Sprintf("n%03d", i), 0, "")
 	}
 	f.want(dnsModule)

@@ -17,6 +17,8 @@ import (
 const (
 	// confirmTimeout is how long a DNS server that fails or hangs can delay a withdrawal.
 	confirmTimeout = 30 * time.Second
+	// confirmInterval is how often the planner looks for the servers' acknowledgements, which do not wake it.
+	confirmInterval = time.Second
 	// idleTimeout is how long a withdrawal outlasts its stop. The budget blocks a stop for a moment
 	// whenever its evidence is renewed, and that must not start the TTL again.
 	idleTimeout = 2 * MaxEvidenceAge
@@ -102,7 +104,9 @@ func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {
 	r.needed = true
 	switch w := r.Withdrawal; {
 	case w.ConfirmedAt.IsZero():
-		p.retryAt(p.confirmDeadline(w))
+		if p.retryAt(p.confirmDeadline(w)); !p.zone.now.Isolated {
+			p.retryAt(p.in.CreatedAt.Add(confirmInterval))
+		}
 		return fmt.Sprintf("waiting for %s to drop %s from DNS", p.describeUnconfirmed(w), r.Name)
 	case !p.hasPassed(w.ConfirmedAt.Add(p.zone.ttl)):
 		return fmt.Sprintf("%s has left DNS, and clients may have it cached for %v", r.Name, p.zone.ttl)
@@ -141,9 +145,9 @@ func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 	return from.Add(confirmTimeout + 2*p.zone.changeInterval())
 }
 
-// unconfirmedServers returns the nodes that may still answer with older records than those of the
-// parent blueprint, and can be expected to load them.
-func (p *plan) unconfirmedServers(limit int) (all []*node) {
+// unconfirmedServers returns the nodes that may still answer with the record that w withdraws, and can
+// be expected to load a newer zone.
+func (p *plan) unconfirmedServers(w *api.Withdrawal, limit int) (all []*node) {
 	z := p.zone
 	reconnecting := z.now.Isolated || p.in.CreatedAt.Before(z.now.ReconnectedAt.Add(reconnectGrace))
 	for i := 0; i < len(z.servers) && len(all) < limit; i++ {
@@ -151,9 +155,11 @@ func (p *plan) unconfirmedServers(limit int) (all []*node) {
 		if n.isFrozen() || n.isGone() || !n.isReachable() && !reconnecting {
 			continue
 		}
-		if s := n.in.Seen; s == nil || s.Reconciled < n.now.Generation {
+		if s := n.in.Seen; s == nil {
 			all = append(all, n)
-		} else if seen := s.findPlacement(pl.ID, z.servers[i].at); seen != nil && seen.Failed && pl.State != api.PlacementReserved { // one that was never up answers nobody
+		} else if p.hasLoaded(n, w) {
+			continue
+		} else if seen := s.findPlacement(pl.ID, z.servers[i].at); seen == nil || !seen.Failed || pl.State != api.PlacementReserved { // one that was never up answers nobody
 			all = append(all, n)
 		}
 	}
@@ -162,7 +168,7 @@ func (p *plan) unconfirmedServers(limit int) (all []*node) {
 
 func (p *plan) describeUnconfirmed(w *api.Withdrawal) string {
 	const maxNames = 3
-	nodes := p.unconfirmedServers(maxNames + 1)
+	nodes := p.unconfirmedServers(w, maxNames+1)
 	if len(nodes) == 0 || len(nodes) > maxNames || w.At.Equal(p.in.CreatedAt) {
 		return "the DNS servers"
 	}
@@ -185,7 +191,7 @@ func (p *plan) confirmWithdrawals() {
 		if w.At.Equal(p.in.CreatedAt) { // with no server to wait for, planning twice would differ
 			continue
 		}
-		if len(p.unconfirmedServers(1)) > 0 {
+		if len(p.unconfirmedServers(&w, 1)) > 0 {
 			if !p.hasPassed(p.confirmDeadline(&w)) {
 				continue
 			}

@@ -15,7 +15,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	p.updateOverlayPeers()
 	p.bumpDependents()
 	p.bumpSuperseded()
-	changed := p.dropped || p.rolloutsChanged || zoneChanged || p.guestsChanged
+	changed := p.reissuesShared() || p.dropped || p.rolloutsChanged || zoneChanged || p.guestsChanged
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.newGeneration > 0 {
@@ -44,6 +44,7 @@ func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 		parentGroups = p.in.Parent.Groups
 	}
 	b.Modules, b.Groups = blueprint.UsedModules(&b, known), blueprint.UsedGroups(b.Nodes, parentGroups, p.groups)
+	p.versionShared(&b)
 	p.report.Blueprint = b.ID
 	return b, p.report
 }

@@ -189,6 +189,7 @@ func (f *fleet) collectInventory(id string) {
 	}
 	var disks []string
 	if f.target != nil {
+		s.ZoneVersion = f.target.Shared[resource.SharedZone].Version
 		for _, b := range f.target.Nodes {
 			for _, p := range b.Placements {
 				if _, runs := h.runs[p.ID]; runs && b.ID == id {

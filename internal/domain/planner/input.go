@@ -35,6 +35,8 @@ type Input struct {
 	Cleaned map[string]bool
 	// Lost says, by node ID, what nodes may be running since the database went back in time.
 	Lost map[string]blueprint.LostState
+	// Incarnation increases each time that an admin accepts that. See checkpoint.Checkpoint.
+	Incarnation int64
 	// Accepting lists the held nodes that an admin is accepting now, with their GuestClaims.
 	Accepting []string
 
@@ -122,6 +124,7 @@ type Disk struct {
 type Seen struct {
 	CurrentGeneration int64 // the declaration generation that the agent has received
 	Reconciled        int64 // the declaration generation that the agent has applied and verified
+	ZoneVersion       int64 // the version of the DNS zone that the node has loaded
 	// Reverts lists the parts of that declaration which are not in effect.
 	Reverts   []resource.Revert
 	OwnFailed bool // one of the node's own resources could not be applied

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/proto/overlaykey"
 )
 
@@ -143,9 +144,9 @@ func (n *node) mayPeer() bool {
 	return !n.isFrozen() && !n.isGone() && n.now.State != api.NodeDecommissioned
 }
 
-// updateOverlayPeers records each node's key and endpoint, and gives a new declaration to the
-// nodes whose list of peers changes. A node is a peer before its placement is created, so that a
-// rollout does not change every list with each batch.
+// updateOverlayPeers records each node's key and endpoint, from which the list of peers follows.
+// A node is a peer before its placement is created, so that a rollout does not change the list with
+// each batch.
 func (p *plan) updateOverlayPeers() {
 	desired := p.desiredOverlay()
 	holders := map[string]*node{}
@@ -188,7 +189,7 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 	case reported == was.PublicKey || !overlaykey.IsPublicKey(reported):
 	case holders[reported] != nil:
 		p.reportRefusal(subject{node: n.now.ID}, "the overlay key of %s is rejected: it belongs to %s; enroll the node again to replace it", n.title(), holders[reported].title())
-	case due.Sub(p.in.CreatedAt) <= interval && !p.hasPassed(due): // each change is a declaration for every peer
+	case due.Sub(p.in.CreatedAt) <= interval && !p.hasPassed(due): // each change is sent to every peer
 		p.reportNote(subject{node: n.now.ID}, "node %s keeps its overlay key for now: it last changed less than %v ago", n.title(), interval)
 	default:
 		return true
@@ -198,9 +199,6 @@ func (p *plan) acceptsOverlayKey(n *node, holders map[string]*node) bool {
 
 // setOverlayMembers calls next for each node that has an address, and applies the results.
 func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
-	var changed []*node
-	var left []bool
-	rekeyed := false
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if n.now.Overlay == nil {
@@ -221,14 +219,7 @@ func (p *plan) setOverlayMembers(next func(*node) api.OverlayMember) {
 			p.reportDone(at, "the overlay reaches %s at %s", n.title(), cmp.Or(is.Endpoint, "no address"))
 		}
 		n.now.Overlay, n.changed = &is, true
-		changed, left, rekeyed = append(changed, n), append(left, is.PublicKey == ""), rekeyed || was.PublicKey != is.PublicKey
-	}
-	for i := 0; len(changed) > 0 && i < len(p.nodes); i++ {
-		n := &p.nodes[i]
-		if !p.declaresOverlay(n) {
-			continue
-		}
-		if at := slices.Index(changed, n); at >= 0 && left[at] || n.now.Overlay.PublicKey != "" && (rekeyed || len(changed) > 1 || at < 0) {
+		if was.PublicKey != is.PublicKey && p.declaresOverlay(n) { // its own declaration has its key
 			n.bumpGeneration()
 		}
 	}
@@ -242,8 +233,9 @@ func (p *plan) declaresOverlay(n *node) bool {
 }
 
 // RevokeOverlayPeers returns a child of in.Parent, which must exist, in which disabled and expunged
-// nodes have left the overlay. It changes nothing else, so it is safe while planning is stopped. The report's
-// Blueprint is empty if there is no such node.
+// nodes have left the overlay, and the shared sets have versions above those that a restore has lost. It
+// changes nothing else, so it is safe while planning is stopped. The report's Blueprint is empty if there
+// is nothing to do.
 func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 	b, inputs := *in.Parent, make(map[string]*Node, len(in.Nodes))
 	p := &plan{in: &in, defs: map[key]*module.Module{}, nodes: make([]node, len(b.Nodes))}
@@ -262,14 +254,18 @@ func RevokeOverlayPeers(in Input) (api.Blueprint, api.PlanReport) {
 		}
 		return api.OverlayMember{Address: n.now.Overlay.Address}
 	})
-	if len(p.report.Done) == 0 {
+	reason := "overlay peers revoked"
+	if p.reissuesShared() {
+		reason = "the database was restored"
+	} else if len(p.report.Done) == 0 {
 		return api.Blueprint{}, api.PlanReport{}
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		n.now.Generation = cmp.Or(n.newGeneration, n.now.Generation)
 	}
-	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Nodes = in.ID, b.ID, in.CreatedAt, "overlay peers revoked", p.blueprintNodes()
+	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Nodes = in.ID, b.ID, in.CreatedAt, reason, p.blueprintNodes()
+	blueprint.VersionShared(in.Parent, &b, p.sharedFloors())
 	p.report.Parent, p.report.Blueprint = b.Parent, b.ID
 	return b, p.report
 }

@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/proto/overlaykey"
 )
 
@@ -38,7 +40,15 @@ func (f *fleet) overlayFile(id string) string {
 	if err != nil || len(d.Resources) == 0 {
 		return ""
 	}
-	return d.Resources[0].File.Template
+	names := map[string]string{}
+	if blueprint.NewSharedReaders(f.target).Includes(id, resource.SharedPeers) {
+		names[resource.SharedPeers] = shared.New(1, blueprint.SharedEntries(f.target, resource.SharedPeers)).Text(id)
+	}
+	text, err := d.Resources[0].File.Text(names)
+	if err != nil {
+		f.t.Fatalf("%v", err)
+	}
+	return text
 }
 
 // expectOverlay checks a node's own address, followed by those of its peers.
@@ -86,8 +96,14 @@ func TestOverlayDropsAnUntrustedNodeInOnePlan(t *testing.T) {
 				if f.on("wg", "n1").Since != since {
 					t.Error("the placement on n1 was restarted")
 				}
+				revoked := f.target.Shared[resource.SharedPeers]
+				if revoked.Version <= before.Shared[resource.SharedPeers].Version || f.targetNode("n1").Generation != before.Nodes[0].Generation {
+					t.Errorf("want a new version of the peers, and no declaration for n1; got %+v", revoked)
+				}
 				restored, _ := blueprint.Restore(before, f.target, "restored", f.now, "test", nil)
-				f.target = &restored
+				if f.target = &restored; restored.Shared[resource.SharedPeers] != revoked {
+					t.Errorf("the older blueprint brought back version %+v", restored.Shared)
+				}
 				f.expectOverlay("n1", "10.213.0.1 10.213.0.2")
 			})
 		}

@@ -15,7 +15,7 @@
 // starting a placement that must not run twice, and data.go the one for giving up data.
 // phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
 // guest.go and migration.go place and move virtual machines. dns.go keeps the DNS records, and
-// overlay.go the WireGuard peers.
+// overlay.go the WireGuard peers; shared.go gives both their versions.
 package planner
 
 import (

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -100,6 +101,7 @@ func (n *Node) simulateApply(b *api.Blueprint, share *api.BlueprintNode) {
 	n.Floor = max(n.Floor, share.Generation)
 	seen := *n.Seen
 	seen.CurrentGeneration, seen.Reconciled, seen.Placements, seen.Age = share.Generation, share.Generation, nil, 0
+	seen.ZoneVersion = b.Shared[resource.SharedZone].Version
 	seen.Tasks = nil // pollTask assumes that every command succeeds
 	used := map[string]bool{}
 	for i := range share.Placements {

@@ -227,15 +227,3 @@ func TestCanaryThatKeepsFailingItsCheckFails(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 }
-
-func TestOverlayPeersAreMarkedAsAccessList(t *testing.T) {
-	f := appFleet(t, 1, "a", eachNode)
-	f.node("n1").OverlayKey = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="
-	f.want(`{"module":"mesh","version":1,"base":true,"place":{"each_node":true},"overlay":{"network":"10.213.0.0/16","port":51820},
-		"resources":[{"file":{"path":"/address","template":"{{ overlay.address }}"}},{"file":{"path":"/peers","template":"{{ overlay.peers }}"}}]}`)
-	f.converge()
-	d, _ := blueprint.NewRenderer(f.target).Declaration("n1")
-	if got := d.Split()[f.on("mesh", "n1").ID].AccessLists; !slices.Equal(got, []resource.Ref{"file:/peers"}) {
-		t.Errorf("access lists: %v", got)
-	}
-}

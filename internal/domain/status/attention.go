@@ -181,6 +181,9 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 			"declare a new version, with or without that access", status.Withheld)
 		l.add(api.AttentionAccessWithheld, node, message, "machine config report "+name)
 	}
+	if n.Link != nil && n.Link.Shared.Error != "" {
+		l.add(api.AttentionApplyFailed, node, n.Link.Shared.Error, "machine show "+name)
+	}
 	if b := status.AgentRollback; b != nil {
 		l.add(api.AttentionAgentRolledBack, node, b.String(), "machine show "+name)
 	}

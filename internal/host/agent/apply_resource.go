@@ -43,6 +43,9 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 	if ref == agentService {
 		return failedLine("the agent cannot manage its own service: its package enables it, and it restarts by itself when its binary changes; remove it from the declaration"), nil
 	}
+	if name := a.missingSharedSet(r); name != "" {
+		return unknownLine("waiting for the control plane to send %s", name), nil
+	}
 	want, err := r.DesiredState(a.Names)
 	if err != nil {
 		return failedLine("%v", err), nil
@@ -277,7 +280,7 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 		}
 	}
 	a.moveToRoot(&o)
-	o.Pending, o.Halted, o.Local, o.Applied = false, false, o.Local && a.Local, want
+	o.Pending, o.Halted, o.Local, o.Applied = false, false, o.Local && a.Local, recordedState(r, want)
 	if r.IsWorkload() {
 		var err error
 		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
@@ -371,7 +374,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		return line, a.ledger.Forget(o.Ref)
 	}
 	o.Local = a.Local && (o.Local || o.Pending || current == nil || r.Disk != nil)
-	o.Pending, o.Halted, o.Conflict, o.Applied, o.Generation = false, false, false, want, a.Declaration.Generation
+	o.Pending, o.Halted, o.Conflict, o.Applied, o.Generation = false, false, false, recordedState(r, want), a.Declaration.Generation
 	if r.IsWorkload() {
 		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
 			return line, err

@@ -129,11 +129,13 @@ type HealthTracker struct {
 	generation int64         // generation of the declaration applied last
 	appliedAt  time.Duration // time since boot
 	verdicts   map[string]*verdict
+	revisions  map[string]string // by placement; see revisionOf
+	probeSoon  bool              // an apply has changed something since the last probes
 }
 
 type verdict struct {
 	Probe
-	generation int64 // declaration generation in effect at the probe; 0 if a later apply made the result stale
+	generation int64 // see api.PlacementHealth.Generation
 	since      time.Time
 	misses     int       // consecutive probes that disagree with the current health verdict
 	missedAt   time.Time // when misses last increased
@@ -141,23 +143,35 @@ type verdict struct {
 	failing    bool // the latest probe was worse than the healthy verdict
 }
 
-// Applied records that declaration d was applied with the result r. A new generation,
-// or an apply that may have restarted something, makes every health verdict stale,
-// because the probed processes may no longer run.
+// Applied records that declaration d was applied with the result r. That makes a placement's
+// verdict stale if it has another revision or the apply may have restarted it, because the probed
+// processes may no longer run. The other placements keep theirs.
 func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
-	outcomes := r.CountOutcomes()
-	outdated := d.Generation != t.generation || outcomes[resource.OutcomeChanged]+outcomes[resource.OutcomeFailed] > 0
+	touched := map[resource.Ref]bool{}
+	for _, l := range r.Lines {
+		if l.Outcome == resource.OutcomeChanged || l.Outcome == resource.OutcomeFailed {
+			touched[l.Ref] = true
+		}
+	}
+	t.probeSoon = t.probeSoon || d.Generation != t.generation || len(touched) > 0
 	t.checks, t.generation, t.appliedAt = probeTargets(d), d.Generation, now.Up
-	kept := map[string]*verdict{}
+	parts, kept, revisions := d.Split(), map[string]*verdict{}, map[string]string{}
 	for _, c := range t.checks {
+		part := cmp.Or(parts[c.ID], parts[resource.OwnPart]) // the node's own checks have IDs that its operator chose
+		revisions[c.ID] = revisionOf(c, part, d.Values)
 		if v := t.verdicts[c.ID]; v != nil {
-			if outdated {
+			if revisions[c.ID] != t.revisions[c.ID] || part.Has(func(r *resource.Resource) bool { return touched[r.Ref()] }) {
 				v.generation = 0
 			}
 			kept[c.ID] = v
 		}
 	}
-	t.verdicts = kept
+	t.verdicts, t.revisions = kept, revisions
+}
+
+// revisionOf identifies what a verdict is about: a placement's latest start, its resources and its checks.
+func revisionOf(c Target, part *resource.Contents, values map[string]string) string {
+	return fmt.Sprintf("%d %s %v %v %t %q", part.Since, part.Digest(values), c.Check, c.Running, c.Clock, c.Command)
 }
 
 // Generation returns the generation of the declaration applied last.
@@ -173,6 +187,9 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 		return 0, false
 	}
 	interval := probeInterval
+	if t.probeSoon { // or applies in quick succession would put the probes off for ever
+		interval = startupProbeInterval
+	}
 	for _, c := range t.checks {
 		v := t.verdicts[c.ID]
 		if (v == nil || v.generation == 0 || !v.Healthy || !v.CaughtUp) && now.Up-t.appliedAt < startupPeriod {
@@ -186,6 +203,7 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 // whether any placement's health changed. An improvement takes effect at once, and so
 // does the first result after an apply made the previous one stale.
 func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
+	t.probeSoon = false
 	for i, c := range t.checks[:min(len(t.checks), len(results))] {
 		p, v := results[i], t.verdicts[c.ID]
 		if v == nil {
@@ -193,7 +211,7 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			t.verdicts[c.ID] = v
 		}
 		changed = v.record(p, now) || changed
-		v.generation, v.ranCommand = t.generation, c.Command != nil
+		v.generation, v.ranCommand = cmp.Or(v.generation, t.generation), c.Command != nil
 	}
 	return changed
 }

@@ -124,35 +124,61 @@ func withChecks(generation int64, ids ...string) *resource.Declaration {
 	return d
 }
 
-// A verdict from before an apply says nothing about the processes that the apply started.
-func TestApplyOutdatesHealth(t *testing.T) {
+// A verdict from before an apply says nothing about the processes that the apply started. It stands
+// for a placement that the apply has left alone, and then takes three failures to change.
+func TestApplyOutdatesOnlyWhatItChanges(t *testing.T) {
+	declaration := func(generation int64) *resource.Declaration {
+		d := withChecks(generation, "p")
+		for _, id := range []string{"p", "other"} {
+			r := resource.Resource{File: &resource.File{Path: "/" + id, Template: "{{ " + id + " }}"}}
+			d.Resources, d.Parts = append(d.Resources, r), append(d.Parts, resource.Part{ID: id, Since: 1, Resources: []resource.Ref{r.Ref()}})
+		}
+		d.Values = map[string]string{"p": "a", "other": "a"}
+		return d
+	}
+	unchanged := func(*resource.Declaration) {}
 	for _, c := range []struct {
 		name       string
 		generation int64
-		outcome    resource.Outcome
+		change     func(*resource.Declaration)
+		line       resource.Line
 		outdated   bool
 	}{
-		{"new generation", 2, resource.OutcomeOK, true},
-		{"retry that restarts a service", 1, resource.OutcomeChanged, true},
-		{"failed apply", 1, resource.OutcomeFailed, true},
-		{"periodic apply without changes", 1, resource.OutcomeOK, false},
+		{"new start", 2, func(d *resource.Declaration) { d.Parts[0].Since = 2 }, resource.Line{}, true},
+		{"new value", 2, func(d *resource.Declaration) { d.Values["p"] = "b" }, resource.Line{}, true},
+		{"new check", 2, func(d *resource.Declaration) { d.Checks[0].Port = 81 }, resource.Line{}, true},
+		{"retry that changes it", 1, unchanged, resource.Line{Ref: "file:/p", Outcome: resource.OutcomeChanged}, true},
+		{"failed apply", 1, unchanged, resource.Line{Ref: "file:/p", Outcome: resource.OutcomeFailed}, true},
+		{"periodic apply without changes", 1, unchanged, resource.Line{Ref: "file:/p", Outcome: resource.OutcomeOK}, false},
+		{"another placement fails", 1, unchanged, resource.Line{Ref: "file:/other", Outcome: resource.OutcomeFailed}, false},
+		{"another placement changes", 2, func(d *resource.Declaration) { d.Values["other"], d.Parts[1].Since = "b", 2 },
+			resource.Line{Ref: "file:/other", Outcome: resource.OutcomeChanged}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var tracker HealthTracker
-			expect := func(healthy bool, generation int64) {
+			expect := func(healthy bool, generation, since int64) {
 				t.Helper()
-				if all, _ := tracker.Health(); all[0].Healthy != healthy || all[0].Generation != generation {
-					t.Errorf("got %+v, want healthy=%v at generation %d", all[0], healthy, generation)
+				if all, _ := tracker.Health(); all[0].Healthy != healthy || all[0].Generation != generation || all[0].Since.Unix() != since {
+					t.Errorf("got %+v, want healthy=%v at generation %d since %d", all[0], healthy, generation, since)
 				}
 			}
-			tracker.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
+			fail := func(at int64) { tracker.Record([]Probe{{Reason: "refused"}}, time.Unix(at, 0)) }
+			tracker.Applied(declaration(1), resource.Report{}, Moment{})
 			tracker.Record([]Probe{{Healthy: true, CaughtUp: true}}, time.Unix(1, 0))
-			tracker.Applied(withChecks(c.generation, "p"), resource.Report{Lines: []resource.Line{{Outcome: c.outcome}}}, Moment{})
+			d := declaration(c.generation)
+			c.change(d)
+			tracker.Applied(d, resource.Report{Lines: []resource.Line{c.line}}, Moment{})
 			if c.outdated {
-				expect(true, 0)
+				expect(true, 0, 1)
+				fail(2)
+				expect(false, c.generation, 2)
+				return
 			}
-			tracker.Record([]Probe{{Reason: "refused"}}, time.Unix(2, 0))
-			expect(!c.outdated, c.generation)
+			fail(2)
+			fail(3)
+			expect(true, 1, 1)
+			fail(4)
+			expect(false, 1, 4)
 		})
 	}
 }

@@ -53,6 +53,12 @@ type Link interface {
 	LedgerLost() (bool, error)
 	// Apply makes the machine match d.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
+	// SharedCopy returns the version of the node's copy of a shared set, or zero if it has none.
+	// UpdateShared changes the copy as shared.Set.Apply does, durably. Apply fills the copies into
+	// the files, and so does ApplyShared, for one set and as the function of that name does.
+	SharedCopy(name string) api.SharedVersion
+	UpdateShared(u api.SharedUpdate) error
+	ApplyShared(d *resource.Declaration, name string) error
 	// Updated reports whether another agent version has been installed and a supervisor
 	// will start it when this process exits.
 	Updated() bool
@@ -93,9 +99,9 @@ type Link interface {
 	// Probe probes every placement once, so that the next Health is current.
 	Probe()
 	Report(r resource.Report) error
-	// Next long-polls for a newer declaration or for commands. probed tells the control
+	// Next long-polls for a newer declaration, shared data or commands. probed tells the control
 	// plane that the health it has was confirmed just now.
-	Next(generation int64, probed bool) (api.LinkResponse, error)
+	Next(generation int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error)
 }
 
 // ErrRetired means that the node has released all its resources and deleted its
@@ -122,7 +128,10 @@ var ErrUpdated = errors.New("another version of muster-host was installed; exiti
 // tombstone) stops its workloads. Run returns when the program is asked to stop, or
 // with ErrRetired, ErrReplaced or ErrUpdated.
 func Run(l Link) error {
-	n := &node{link: l}
+	n := &node{link: l, shared: map[string]*sharedProgress{}}
+	for _, name := range resource.SharedSets {
+		n.shared[name] = new(sharedProgress)
+	}
 	n.loadState()
 	n.askIfExpunged()
 	for {
@@ -158,7 +167,8 @@ type node struct {
 	proven             bool
 	probeWanted        bool // the control plane asked for a probe
 	stop               stopProgress
-	credentialAccepted bool // by the control plane, since this process started
+	credentialAccepted bool                       // by the control plane, since this process started
+	shared             map[string]*sharedProgress // by name
 }
 
 // loadState reads the saved state and checks the ledger of owned resources. Until that
@@ -216,6 +226,7 @@ func (n *node) runOnce() error {
 		n.confirmStop()
 	}
 	if n.link.Moment().Up >= n.pollAt {
+		n.loadShared()
 		if err := n.poll(); err != nil {
 			return err
 		}
@@ -420,6 +431,9 @@ func (n *node) poll() error {
 		n.pollAt = n.link.Moment().Up + maxBackoff
 		return nil
 	}
+	for _, u := range a.Shared {
+		n.receiveShared(u)
+	}
 	if a.Probe {
 		n.probeWanted, n.pollAt = true, n.link.Moment().Up
 	}
@@ -447,6 +461,7 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 		}
 		n.ledgerLost, n.trigger = false, triggerStart
 		n.reconcile() // do not wait for the next long poll to return
+		n.loadShared()
 	}
 	n.startExclusive()
 	// Send health first: the control plane must learn that the earlier health results
@@ -484,7 +499,7 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	if err != nil {
 		return a, err
 	}
-	if a, err = n.link.Next(n.state.currentGeneration(), probed); err != nil {
+	if a, err = n.link.Next(n.state.currentGeneration(), probed, n.sharedCopies()); err != nil {
 		return a, err
 	}
 	n.markConnected()

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/shared"
 )
 
 var (
@@ -58,6 +59,10 @@ type fakeLink struct {
 	unrecovered   []resource.Line                 // returned by Recover
 	credentialErr error                           // returned by CheckCredential
 	confirm       func() (api.StopReceipt, error) // answers ConfirmStopped
+
+	zone      shared.Set
+	reloadErr error            // returned by ApplyShared
+	polled    api.SharedCopies // as in the last call of Next
 }
 
 func newFakeLink(plane func(l *fakeLink, call string, generation int64) (api.LinkResponse, error)) *fakeLink {
@@ -174,7 +179,22 @@ func (l *fakeLink) Report(r resource.Report) error {
 	return err
 }
 func (l *fakeLink) Probe() { l.logEvent("probe") }
-func (l *fakeLink) Next(generation int64, probed bool) (api.LinkResponse, error) {
+func (l *fakeLink) SharedCopy(name string) (v api.SharedVersion) {
+	if name == resource.SharedZone {
+		v = l.zone.SharedVersion
+	}
+	return v
+}
+func (l *fakeLink) UpdateShared(u api.SharedUpdate) (err error) {
+	l.zone, err = l.zone.Apply(u)
+	return err
+}
+func (l *fakeLink) ApplyShared(*resource.Declaration, string) error {
+	l.logEvent("load %d", l.zone.Version)
+	return l.reloadErr
+}
+func (l *fakeLink) Next(generation int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error) {
+	l.polled = copies
 	if probed {
 		l.logEvent("probed")
 	}

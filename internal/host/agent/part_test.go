@@ -173,17 +173,17 @@ func TestRevertUndoesNoStop(t *testing.T) {
 	}
 }
 
-func TestRevertKeepsValuesApartAndReturnsNoPeerOrGrant(t *testing.T) {
-	version := func(generation int64, content, peers string, values map[string]string) *resource.Declaration {
+func TestRevertKeepsValuesApartAndReturnsNoGrant(t *testing.T) {
+	version := func(generation int64, content string, values map[string]string) *resource.Declaration {
 		d := declare(t, generation, placement{"app", 1, `{file: {path: /app, secret: true, template: "{{ secret_s }}"}}`},
-			placement{"net", generation, `{file: {path: /net, content: ` + content + `}}, {file: {path: /peers, content: ` + peers + `}},
+			placement{"net", generation, `{file: {path: /net, content: ` + content + `}},
 				{file: {path: /s, secret: true, template: "{{ secret_s }}"}}, {file: {path: /g, secret: true, template: "{{ grant_db_password }}"}}`})
-		d.Values, d.Parts[2].AccessLists = values, []resource.Ref{"file:/peers"}
+		d.Values = values
 		return d
 	}
-	deliver(t, version(1, "n1", "a+b", map[string]string{"secret_s": "old", "grant_db_password": "granted"}),
-		version(2, "typo", "a", map[string]string{"secret_s": "new"}),
-	).expect(t, "new typo a new (none), new n1 a old (none)", "net")
+	deliver(t, version(1, "n1", map[string]string{"secret_s": "old", "grant_db_password": "granted"}),
+		version(2, "typo", map[string]string{"secret_s": "new"}),
+	).expect(t, "new typo new (none), new n1 old (none)", "net")
 }
 
 func TestRevokedAccessDoesNotReturn(t *testing.T) {

@@ -29,6 +29,8 @@ type catalogEntry struct {
 // every other node.
 var catalog = map[string]catalogEntry{
 	"time":   {fields: `"base":true,"place":{"each_node":true}`},
+	"dns":    {fields: `"base":true,"place":{"each_node":true},"dns":{"domain":"fleet.internal","ttl":"5s"}`},
+	"mesh":   {fields: `"base":true,"place":{"each_node":true},"overlay":{"network":"10.213.0.0/16","port":51820}`},
 	"agent":  {fields: `"place":{"each_node":true},"on_drain":"stop","after":["time"]`},
 	"proxy":  {`"place":{"each_node":true,"minimum":2}`, secretValue, true},
 	"db":     {fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
@@ -86,6 +88,9 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 	}
 	if name == "access" {
 		first = fmt.Sprintf(`{"user":{"name":"ops","ssh_keys":[%q]}},`, sshKey(version))
+	}
+	if set := sharedSets[name]; set != "" {
+		first = sharedResources(set)
 	}
 	if e.restarts {
 		restartOn = `,"restart_on":["file:/etc/{{ placement.name }}.conf"]`

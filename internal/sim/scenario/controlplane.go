@@ -37,7 +37,8 @@ type controlPlane struct {
 	anchor       *control.Features
 	feed         int64 // last audit sequence number processed
 	parked       map[string][]*parkedPoll
-	auditPending bool // whether the audit log may have new entries
+	auditPending bool                         // whether the audit log may have new entries
+	shared       map[string]api.SharedVersion // the versions for which the polls were woken
 
 	killOnCommit time.Duration  // if nonzero, crash for this long after the next commit that would wake a node
 	tick         time.Duration  // interval of the background loops; longer when idle
@@ -373,7 +374,7 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	m.poll = q
 	defer m.onPollParked()
 	switch {
-	case len(answer.Commands) > 0:
+	case len(answer.Commands) > 0, pollRequest.Shared.Error != "":
 		p.scheduleExpiry(q)
 	case !m.isConverged():
 		p.w.scheduleAfter(p.w.randomDuration(10*time.Minute, 12*time.Minute), func() { p.timeOutPoll(q) })
@@ -389,6 +390,7 @@ func (p *controlPlane) answerPoll(q *parkedPoll, a api.LinkResponse, err error) 
 		}
 		p.markBusy()
 	}
+	p.w.sendShared(q.m, &a)
 	a.NextSeconds = 1 + p.w.rng.IntN(3) // replace the control plane's own jitter with a seeded one
 	p.w.sendReply(q.m, q.turn, q.request, a, err)
 }
@@ -479,5 +481,6 @@ func (p *controlPlane) processAudit() {
 				p.recheckPoll(q, false)
 			}
 		}
+		p.wakeForShared()
 	}
 }

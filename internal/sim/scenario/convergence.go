@@ -80,6 +80,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 			h, err := m.session.Load()
 			w.must(err)
 			w.checkGeneration(m, h, target.Nodes[i].Generation)
+			w.checkSharedConverged(m, target, &target.Nodes[i])
 		}
 	}
 	w.checkCommandsDone(m)

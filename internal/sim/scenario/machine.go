@@ -6,6 +6,7 @@ import (
 	"iter"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/credential"
@@ -61,6 +62,7 @@ type machine struct {
 	stepping       bool // a step of its hypervisor is scheduled
 	healthChanged  bool // a verdict has changed since the agent last sent its health
 
+	shared       sharedHistory
 	sshKeys      int                 // the newest version of the module access whose keys it has had
 	generation   int64               // the node's generation in the target
 	decisions    map[string]decision // by placement ID
@@ -106,6 +108,7 @@ func (w *simulation) addMachine(name string) *machine {
 func (m *machine) wipe() {
 	m.node.SavedState, m.node.Resources = nil, sim.NewFakeResources()
 	m.processes, m.decisions, m.generation, m.drain, m.removal = map[string]*process{}, map[string]decision{}, 0, nil, nil
+	m.node.Shared, m.shared = nil, sharedHistory{issued: map[api.SharedVersion]map[string]string{}, loaded: map[string]string{}}
 	m.node.OnSave = func(was, is agent.PersistedState) {
 		if is.Newest < was.Newest {
 			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)
@@ -116,6 +119,7 @@ func (m *machine) wipe() {
 	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) {
 		m.w.invariants.onChange(m, was, is)
 		m.checkChange(was, is)
+		m.noteReload(ref)
 	}
 	for _, d := range m.installedDrives() {
 		d.filesystemID = ""
@@ -132,6 +136,7 @@ func (m *machine) powerOn() {
 	m.on, m.lostPower, m.exitErr, m.since = true, false, nil, m.w.now
 	m.w.invariants.onPower(m)
 	m.w.checkExclusive()
+	m.setOverlayKey()
 	m.node.Probe, m.node.Hypervisor = m.probeHealth, m.hypervisor()
 	m.session = m.node.PowerOn(transport{m})
 	m.next, m.stop = iter.Pull(func(yield func(request) bool) {

@@ -287,5 +287,5 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 // out shard, because the invariants do not expect a removal to wait for an application, and pinned,
 // which has its own step.
 func moduleNames() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool { return name == "shard" || name == "pinned" })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool { return name == "shard" || name == "pinned" || sharedSets[name] != "" })
 }

@@ -824,7 +824,10 @@ CREATE TABLE node_links (
     broken_at          bigint NOT NULL DEFAULT 0, -- when that poll's connection broke
     probed_at          bigint NOT NULL DEFAULT 0, -- when the agent last confirmed the health of its placements
     load_summary       text NOT NULL DEFAULT '',  -- JSON; empty if the latest poll had none
-    clock_skew_seconds bigint NOT NULL DEFAULT 0
+    clock_skew_seconds bigint NOT NULL DEFAULT 0,
+    zone_version       bigint NOT NULL DEFAULT 0, -- the versions of the shared sets that the node has loaded
+    peers_version      bigint NOT NULL DEFAULT 0,
+    shared_error       text NOT NULL DEFAULT ''   -- why it cannot load a newer one
 );
 CREATE INDEX node_links_by_time ON node_links (linked_at);
 CREATE INDEX node_links_boot_id ON node_links (boot_id);
