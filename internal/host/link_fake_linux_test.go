@@ -25,6 +25,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/testbed"
 )
@@ -42,6 +43,7 @@ type linkPlane struct {
 	certTTL time.Duration // lifetime of issued certificates
 
 	declaration   *resource.Declaration
+	peers         shared.Log
 	orders        []api.CommandKind
 	refusal       *api.Problem
 	last          int64 // the agent is cut off once this generation is delivered
@@ -202,6 +204,9 @@ func (p *linkPlane) next(q api.LinkPoll) api.LinkResponse {
 	p.polls = append(p.polls, q)
 	a := api.LinkResponse{NextSeconds: 1, Commands: p.orders, Quorum: q.Quorum != p.quorumVersion}
 	p.orders = nil
+	if u, needed := p.peers.Update(resource.SharedPeers, q.Shared.Peers.SharedVersion); needed {
+		a.Shared = append(a.Shared, u)
+	}
 	if d := p.declaration; d != nil && d.Generation > q.CurrentGeneration {
 		a.Generation, a.Declaration = d.Generation, d
 		if d.Generation == p.last {

@@ -212,7 +212,7 @@ func TestTTLStartsWhenServersConfirm(t *testing.T) {
 func (f *fleet) zoneVersion() int64 { return f.target.Shared[resource.SharedZone].Version }
 
 func TestWithdrawalWaitsForItsOwnVersion(t *testing.T) {
-	f := dnsFleet(t, 5, "old", `"place":{"replicas":4,"minimum":1}`+hasPort)
+	f := dnsFleet(t, 5, "old", `"place":{"each_node":true,"minimum":1}`+hasPort)
 	f.node("n1").Policy = api.PolicyQuiesce
 	f.advance(0)
 	withdrawn, generation := f.zoneVersion(), f.targetNode("n3").Generation
@@ -225,11 +225,11 @@ func TestWithdrawalWaitsForItsOwnVersion(t *testing.T) {
 	for _, loaded := range []int64{withdrawn - 1, withdrawn + 100} { // the second was never issued
 		f.node("n4").Seen.ZoneVersion = loaded
 		f.advance(time.Second)
-		f.expectReport("waiting for n4 to drop app-1 from DNS")
+		f.expectReport("waiting for n4 to drop")
 	}
 	f.node("n4").Seen.ZoneVersion = withdrawn
 	f.advance(time.Second)
-	f.expectReport("app-1 on n1 is out of DNS")
+	f.expectReport("on n1 is out of DNS")
 }
 
 func TestZoneAfterRestore(t *testing.T) {

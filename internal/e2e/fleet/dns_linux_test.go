@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/testbed"
@@ -83,6 +85,32 @@ func watchByName(t *testing.T, clients ...*realMachine) (stop func() (int, []str
 		cancel()
 		all.Wait()
 		return requests, failures
+	}
+}
+
+// watchUntouched returns a function that fails the test if a machine in service, other than except,
+// has meanwhile received a declaration or applied one. Periodic applies, and those after a reconnection, do not count.
+func (f *realFleet) watchUntouched(except *realMachine) (check func()) {
+	lastApply := func(m *realMachine) (r resource.Report) {
+		_, text, _ := strings.Cut(m.mustExec("cat", "/var/lib/muster-host/report.a"), " ") // after the checksum
+		if err := json.Unmarshal([]byte(text), &r); err != nil {
+			f.Fatal(err)
+		}
+		return r
+	}
+	before := map[*realMachine]resource.Report{}
+	for _, m := range f.machines {
+		if m != except && m.state() == api.NodeInService {
+			before[m] = lastApply(m)
+		}
+	}
+	return func() {
+		f.Helper()
+		for m, was := range before {
+			if is := lastApply(m); is.Generation != was.Generation || !is.Started.Equal(was.Started) && is.Trigger == "declaration" {
+				f.Errorf("%s applied generation %d (%s) after generation %d", m.name, is.Generation, is.Trigger, was.Generation)
+			}
+		}
 	}
 }
 
@@ -215,12 +243,33 @@ func TestPlacedDNS(t *testing.T) {
 	})
 
 	sick := host()
+	untouched := f.watchUntouched(sick)
 	watch("a replica hangs until it has left DNS", true, func() { // shows that the clients notice failures
 		sick.mustExec("systemctl", "kill", "--signal=STOP", "web")
 		f.waitUntil("the unhealthy replica has left DNS", func() bool { return len(plain.resolve(webName)) == 2 })
 	})
 	sick.mustExec("systemctl", "kill", "--signal=CONT", "web")
 	f.waitUntil("it has returned", func() bool { return settled("b") })
+	untouched()
+
+	// A node misses a change while its agent is stopped.
+	late := plain
+	if sick == late {
+		late = resolved
+	}
+	late.mustExec("systemctl", "stop", "muster-host")
+	sick.mustExec("systemctl", "kill", "--signal=STOP", "web")
+	f.waitUntil("the unhealthy replica has left DNS again", func() bool { return !slices.Contains(sick.resolve(webName), sick.address) })
+	if !slices.Contains(late.resolve(webName), sick.address) {
+		t.Errorf("%s does not answer from its last copy", late.name)
+	}
+	late.mustExec("systemctl", "start", "muster-host")
+	f.waitUntil(late.name+" has caught up", func() bool {
+		addresses := late.resolve(webName)
+		return len(addresses) > 0 && !slices.Contains(addresses, sick.address)
+	})
+	sick.mustExec("systemctl", "kill", "--signal=CONT", "web")
+	f.waitUntil("it has returned again", func() bool { return settled("b") })
 
 	// A DHCP client replaces the file.
 	plain.mustExec("sh", "-c", "echo nameserver "+leased+" >/etc/resolv.new && mv /etc/resolv.new /etc/resolv.conf")

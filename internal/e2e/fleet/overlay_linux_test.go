@@ -61,6 +61,7 @@ func TestPlacedWireGuard(t *testing.T) {
 		t.Helper()
 		key := c.detail().Overlay.PublicKey
 		c.mustExec("systemctl", "stop", "muster-host") // a stolen machine does not cooperate
+		defer f.watchUntouched(c)()
 		began := time.Now()
 		change()
 		f.waitUntil("no peer has the key of the "+how+" node", func() bool {
