@@ -412,6 +412,9 @@ func (l *link) Next(holds int64, probed bool, copies api.SharedCopies) (api.Link
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
 	l.keepCheckpoint(a)
+	if a.Declaration != nil { // a restored database drops health that it has issued no declaration for
+		l.reporting.sentHealth = digest{}
+	}
 	l.logs.Start(a, l.credential, l.certClient)
 	l.erasures.Start(a.Erasures, l.certClient)
 	if a.SSHKeys != nil {

@@ -305,7 +305,7 @@ func (l *Session) Report(r resource.Report) error { return l.transport.Call(Call
 func (l *Session) Next(generation int64, probed bool, copies api.SharedCopies) (a api.LinkResponse, err error) {
 	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed, Shared: copies}
 	err = l.transport.Call(CallNext, poll, &a)
-	if l.answered = err == nil; err != nil {
+	if l.answered = err == nil; err != nil || a.Declaration != nil {
 		delete(l.sent, CallHealth) // as the real agent does, since the next replica or a restored database may lack it
 	}
 	l.Tasks.Polled(a, err)

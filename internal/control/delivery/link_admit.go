@@ -63,7 +63,7 @@ func (op Operations) admitReport(ctx context.Context, r *resource.Report) error 
 }
 
 // admitHealth never refuses results, because the agent polls only after they are accepted. If
-// the database went back in time, it sends them again once its polls succeed.
+// the database went back in time, it sends them again with its next declaration.
 func (op Operations) admitHealth(ctx context.Context, all *[]api.PlacementHealth) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
