@@ -153,6 +153,8 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 		p.profile = decodeBody[api.Profile](r)
 	case "PUT /v1/link/hardware":
 		p.hardware = decodeBody[api.Hardware](r)
+	case "POST /v1/agent/heartbeat": // a restarted agent checks its credential
+		w.Write([]byte("{}"))
 	case "POST /v1/agent/refresh":
 		json.NewEncoder(w).Encode(api.Registration{})
 	default:
