@@ -63,6 +63,16 @@ func (u *Uploads) Has(kind api.Document, digest string) bool {
 	return u.stored != nil && u.stored[kind] == digest
 }
 
-// Forget makes the next Send ask again. Call it after a failed poll: the next answer may come from
-// a database that was restored.
+// Polled notes the result of a poll. After a failure, the next answer may come from a database that
+// was restored. Such a database drops health that it has issued no declaration for, so a
+// declaration asks for the health again.
+func (u *Uploads) Polled(a api.LinkResponse, err error) {
+	if err != nil {
+		u.Forget()
+	} else if a.Declaration != nil {
+		delete(u.stored, api.HealthDocument)
+	}
+}
+
+// Forget makes the next Send ask again.
 func (u *Uploads) Forget() { u.stored = nil }

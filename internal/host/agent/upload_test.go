@@ -52,7 +52,9 @@ func TestUploads(t *testing.T) {
 	send("nothing has changed", "", owned, api.Profile{}, []api.PlacementHealth{})
 	u = agent.Uploads{}
 	send("after a restart", "start", all...)
-	u.Forget()
+	u.Polled(api.LinkResponse{Declaration: &resource.Declaration{}}, nil)
+	send("after a declaration", "health", []api.PlacementHealth{}, owned)
+	u.Polled(api.LinkResponse{}, errors.New("refused"))
 	send("after a failed poll", "ask", all...)
 
 	report.Trigger = "timer"
