@@ -74,3 +74,7 @@ const (
 // TypeNotStarted is the Problem.Type of a CodeUnavailable error that occurred before the
 // operation began. Any request can be repeated after it.
 const TypeNotStarted = "urn:muster:problem:not-started"
+
+// TypeBusy is the Problem.Type of a CodeUnavailable error from a limit on concurrent requests. It shows
+// that the control plane is reachable, and has accepted the caller's credentials.
+const TypeBusy = "urn:muster:problem:busy"

@@ -12,7 +12,8 @@ import (
 //
 // In a fleet of up to 1,000 machines, a result reflects every completed request. In a larger
 // one it reflects operators' changes to individual machines that it already lists, and may
-// lag other changes by up to a minute.
+// lag other changes by up to a minute. An overloaded control plane treats every fleet as a large
+// one, and may lag by more.
 type StatusService interface {
 	// FleetStatus returns the fleet's counts, its capacity and what needs attention.
 	FleetStatus(ctx context.Context, f StatusFilter) (FleetStatus, error)
@@ -207,6 +208,7 @@ const (
 	AttentionAccessWithheld     AttentionKind = "access_withheld"
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
+	AttentionBehind             AttentionKind = "control_plane_behind"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
 	AttentionClockSkew          AttentionKind = "clock_skew"
 	AttentionWebhookFailing     AttentionKind = "webhook_failing"
@@ -222,6 +224,7 @@ const (
 var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
+	AttentionBehind,
 	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lag"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sys/metrics"
 )
@@ -114,6 +115,7 @@ var (
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
 	openConnections     = metrics.Gauge("muster_connections", "Open connections, by state: connecting (before the TLS handshake), anonymous or authenticated.", "state")
 	evictedConnections  = metrics.Counter("muster_connections_evicted_total", "Connections that were closed because a budget was exceeded, by state.", "state")
+	lagGauge            = metrics.Gauge("muster_lag_seconds", "How far this replica is behind, or 0, by cause: stalled (it or its database did not respond), queue (agents wait for their turn) or planning (a pass is slow).", "cause")
 	archivedEntries     = metrics.Gauge("muster_audit_archived_entries", "Audit entries that have moved from the database to archives.")
 	clockOffsetGauge    = metrics.Gauge("muster_clock_offset_seconds", "How far the system clock has been set ahead of this replica's own time since it started. It is negative after a step back.")
 	lastBackupGauge     = metrics.Gauge("muster_last_backup_timestamp_seconds", "When `musterd backup` last succeeded, as Unix time, or 0 if the audit log records no backup.")
@@ -121,6 +123,13 @@ var (
 )
 
 func (c *Control) collectReplica(ctx context.Context, s metrics.Scrape) {
+	now, delays := c.Core.Now(), map[lag.Cause]float64{}
+	for _, p := range c.Core.Presence.Lag.Periods(now).Current(now) {
+		delays[p.Cause] = p.Delay.Seconds()
+	}
+	for _, cause := range lag.Causes {
+		s.Add(lagGauge, delays[cause], string(cause))
+	}
 	s.Add(databasePending, float64(c.Core.Store.PendingWrites()))
 	s.Add(databaseConnections, float64(c.Core.Store.ConnectionsInUse()))
 	s.AddBool(databaseUp, c.databaseReady(ctx) == nil)

@@ -56,7 +56,11 @@ func (c *Control) Start() error {
 		Version: api.Build, Log: c.cfg.Log, Metrics: c.metrics.handler,
 		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
 		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
-		Confine: c.Confinement.Confine,
+		Confine: c.Confinement.Confine, FleetQueue: c.Core.FleetQueue,
+	})
+	c.Core.Tasks.Add(task.Task{
+		Name: "lag", Interval: task.Tick, DuringRecovery: true, // agents connect then too
+		Run: func(context.Context) error { c.measureQueues(a); return nil },
 	})
 	pages := console.Options{
 		Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import"),
@@ -103,6 +107,13 @@ func (c *Control) addTasks() {
 			DuringRecovery: true, // admins need the console
 			Failure:        "the site certificate's files are not usable; still serving the certificate that was last loaded",
 		})
+	}
+}
+
+// measureQueues records how long agents wait for a handshake, or for a request to be handled.
+func (c *Control) measureQueues(a *httpapi.API) {
+	if wait := max(c.conns.LongestWait(), c.Core.FleetQueue.LongestWait(), a.LongestWait()); !c.Core.Clock.Simulated() {
+		c.Core.Presence.Lag.Queued(c.Core.Now(), wait)
 	}
 }
 

@@ -60,6 +60,15 @@ groups:
           summary: Planning keeps failing on {{ $labels.instance }} ({{ $labels.reason }}).
           description: Rollouts, drains and replacements make no progress. Run "muster rollout plan" and check the musterd log.
 
+      - alert: MusterdBehind
+        expr: max without (cause) (muster_lag_seconds) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: musterd on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
+          description: Changes take longer, and dead nodes are noticed later. Run "muster status", and check the CPU and disk of musterd and its database.
+
       - alert: MusterCertificateExpiring
         expr: muster_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

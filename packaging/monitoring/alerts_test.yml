@@ -23,6 +23,9 @@ tests:
       - {series: 'muster_api_requests_total{instance="good",route="b",code="500"}', values: 0+1x70}
       - {series: 'muster_planner_failures_total{instance="bad",reason="error"}', values: 0+1x70}
       - {series: 'muster_planner_failures_total{instance="once",reason="error"}', values: 0x67 1x2}
+      - {series: 'muster_lag_seconds{instance="bad",cause="queue"}', values: 12x70}
+      - {series: 'muster_lag_seconds{instance="bad",cause="planning"}', values: 0x70}
+      - {series: 'muster_lag_seconds{instance="once",cause="planning"}', values: 0x66 20x3}
       - {series: 'muster_certificate_expiry_timestamp_seconds{instance="bad",certificate="server"}', values: 1123200x70} # 13 days
       - {series: 'muster_certificate_expiry_timestamp_seconds{instance="bad",certificate="ca"}', values: 1296000x70} # 15 days
       - {series: 'muster_doctor_status{instance="bad",check="images"}', values: 2x70}
@@ -38,6 +41,7 @@ tests:
           - {value: 1, labels: '{alertname="MusterDatabaseWritesFailing",severity="warning",instance="bad"}'}
           - {value: 1, labels: '{alertname="MusterAPIErrors",severity="warning",instance="bad"}'}
           - {value: 1, labels: '{alertname="MusterPlannerFailing",severity="warning",instance="bad",reason="error"}'}
+          - {value: 1, labels: '{alertname="MusterdBehind",severity="warning",instance="bad"}'}
           - {value: 1, labels: '{alertname="MusterCertificateExpiring",severity="warning",instance="bad",certificate="server"}'}
           - {value: 1, labels: '{alertname="MusterDoctorCheckFailing",severity="warning",instance="bad",check="images"}'}
     alert_rule_test:

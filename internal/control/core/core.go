@@ -36,6 +36,9 @@ type Core struct {
 	Tasks    *task.Scheduler
 	Watcher  *feed.Watcher
 
+	// FleetQueue is where the reports and polls of nodes take turns. Operators do not wait in it.
+	FleetQueue *ratelimit.Queue
+
 	SecretLimiter *ratelimit.FailureLimiter // limits invalid API keys and operator tokens
 	reportLimiter *ratelimit.ReportLimiter
 
@@ -64,10 +67,11 @@ type Views interface {
 func New(s *store.Store, dir string, clock *Clock, log *slog.Logger) *Core {
 	c := &Core{
 		Store: s, Dir: dir, Clock: clock, Log: log,
-		Metrics:  metrics.NewRegistry("muster", api.Build),
-		History:  history.New(s, clock.Now),
-		Presence: presence.NewTracker(),
-		Watcher:  feed.NewWatcher(s.DB, log),
+		Metrics:    metrics.NewRegistry("muster", api.Build),
+		History:    history.New(s, clock.Now),
+		Presence:   presence.NewTracker(),
+		Watcher:    feed.NewWatcher(s.DB, log),
+		FleetQueue: ratelimit.NewQueue(ratelimit.FleetSlots, 1),
 		SecretLimiter: ratelimit.NewFailureLimiter("invalid keys and tokens",
 			ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}, ratelimit.Rate{Interval: time.Second / 20, Burst: 200}),
 		reportLimiter: ratelimit.NewReportLimiter(),

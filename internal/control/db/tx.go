@@ -218,6 +218,9 @@ func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) er
 		return d.publicReadError(caller, name, err)
 	}
 	defer release()
+	if !d.engine.isShared() { // SQLite runs in this process: a slow read is making progress, and must finish
+		ctx = caller
+	}
 	r := &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
 		if d.engine.isShared() { // see preparedRead
 			return d.readPool.QueryContext(ctx, q.Text, args...)

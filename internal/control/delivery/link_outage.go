@@ -2,7 +2,6 @@ package delivery
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"muster.internal/api"
@@ -39,13 +38,13 @@ type outageChange struct {
 func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time.Duration) (begun int, err error) {
 	var changes []outageChange
 	if err := s.Read(ctx, "finding disconnected nodes", func(r *db.ReadTx) (err error) {
-		changes, err = findOutageChanges(r, now, threshold)
+		changes, err = s.findOutageChanges(r, now, threshold)
 		return err
 	}); err != nil || len(changes) == 0 {
 		return 0, err
 	}
 	err = s.Write(ctx, "recording disconnected nodes", now, api.SystemCaller, func(t *store.Tx) error {
-		changes, err := findOutageChanges(t, now, threshold) // another replica may have been first
+		changes, err := s.findOutageChanges(t, now, threshold) // another replica may have been first
 		if begun = 0; err != nil {
 			return err
 		}
@@ -68,7 +67,8 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 	return begun, err
 }
 
-func findOutageChanges(from db.Querier, now time.Time, threshold time.Duration) (all []outageChange, err error) {
+func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold time.Duration) (all []outageChange, err error) {
+	behind := s.Presence.Lag.Periods(now)
 	var silentSince int64
 	if threshold > 0 {
 		silentSince = db.Micros(now.Add(-threshold))
@@ -78,7 +78,10 @@ func findOutageChanges(from db.Querier, now time.Time, threshold time.Duration) 
 		var contact int64
 		var since *int64
 		err := scan(&node, &contact, &since)
-		all = append(all, outageChange{node, db.FromMicros(contact), db.FromNullableMicros(since)})
+		c := outageChange{node, db.FromMicros(contact), db.FromNullableMicros(since)}
+		if c.since != nil || c.contact.After(now) || !now.Before(behind.SilenceDeadline(c.contact, threshold)) {
+			all = append(all, c)
+		}
 		return err
 	})
 	return all, err
@@ -103,40 +106,11 @@ func resetFutureContact(t *store.Tx, node string) error {
 }
 
 const (
-	// flushInterval is how often last-seen times and agents' connection states are saved.
-	flushInterval = 5 * time.Second
 	// DefaultDisconnectAfter is the default of Config.DisconnectAfter.
 	DefaultDisconnectAfter = 5 * time.Minute
 	// MinDisconnectAfter is its minimum. A replica learns of the others' agents a minute late.
 	MinDisconnectAfter = presence.Grace
-
-	// maxFlushGap is the time between two successful flushes that counts as an outage of this
-	// replica or its database.
-	maxFlushGap = 6 * flushInterval
 )
-
-// An uptimeTracker notices when this replica could not record its contact with nodes, because
-// it was frozen or its database was down. Nodes are not to blame for that silence.
-type uptimeTracker struct {
-	mu                 sync.Mutex
-	lastFlush, resumed time.Time
-}
-
-// flushed records that the database has just answered.
-func (u *uptimeTracker) flushed(now time.Time) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if !u.lastFlush.IsZero() && now.Sub(u.lastFlush) > maxFlushGap {
-		u.resumed = now
-	}
-	u.lastFlush = now
-}
-
-func (u *uptimeTracker) resumedAt() time.Time {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.resumed
-}
 
 // flushContacts saves when machines were last seen and which nodes are connected.
 func (s *Service) flushContacts(ctx context.Context) error {
@@ -146,16 +120,18 @@ func (s *Service) flushContacts(ctx context.Context) error {
 	if _, err := s.ChangeHead(ctx); err != nil { // there may have been nothing to save
 		return err
 	}
-	s.uptime.flushed(s.Now())
+	if !s.Clock.Simulated() {
+		s.Presence.Lag.Flushed(s.Now())
+	}
 	return s.SaveLinks(ctx)
 }
 
-// emitOutages emits the events for nodes that have disconnected or returned. After an outage of
+// emitOutages emits the events for nodes that have disconnected or returned. After a start of
 // the control plane, agents get presence.Grace to reconnect, which is longer than their backoff.
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		threshold := s.disconnectAfter
-		if now.Sub(s.History.ServingSince()) < presence.Grace || now.Sub(s.uptime.resumedAt()) < presence.Grace {
+		if now.Sub(s.History.ServingSince()) < presence.Grace {
 			threshold = 0
 		}
 		_, err := s.EmitOutages(ctx, now, threshold)

@@ -91,16 +91,19 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 		return api.LinkResponse{}, err
 	}
 	defer leave()
-	timeout := time.NewTimer(linkWait + rand.N(10*time.Second))
+	ends := time.Now().Add(linkWait + rand.N(10*time.Second))
+	timeout := time.NewTimer(time.Until(ends))
 	defer timeout.Stop()
 	addressAdded := q.service.replicas.AddressAdded()
 	for ended := false; ; {
-		a, hasUpdate, err := q.Check(ctx)
+		a, hasUpdate, err := q.checkInTurn(ctx, ends)
 		if err != nil || hasUpdate || ended || ctx.Err() != nil {
 			return a, err
 		}
 		var recheck <-chan time.Time
-		if q.rebootWaits {
+		if q.missedTurn {
+			recheck = time.After(missedTurnPause)
+		} else if q.rebootWaits {
 			recheck = time.After(waitingRebootInterval)
 		}
 		select {
@@ -124,6 +127,7 @@ type Poll struct {
 	handle  *presence.Poll
 
 	rebootWaits bool // the last Check withheld a drained reboot
+	missedTurn  bool // the last checkInTurn checked nothing
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A
@@ -163,11 +167,8 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 // not, the poll may keep waiting. The response repeats commands that were already
 // delivered, in case the agent missed them.
 func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, err error) {
-	if q.handle.AnswersProbe {
-		q.handle.AnswersProbe = false
-		if err := q.saveEvidence(ctx); err != nil {
-			return a, false, err
-		}
+	if err := q.saveAnswer(ctx); err != nil {
+		return a, false, err
 	}
 	n, err := q.service.PendingUpdates(ctx, q.by.NodeID, q.request.CurrentGeneration)
 	if err != nil {

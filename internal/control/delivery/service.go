@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/replicas"
 	"muster.internal/internal/control/secrets"
@@ -35,7 +36,6 @@ type Service struct {
 
 	disconnectAfter time.Duration
 	flaps           *flapTracker // limits health events per node
-	uptime          uptimeTracker
 	generations     generationCache
 }
 
@@ -54,7 +54,7 @@ func New(
 	s.History.OnChange(s.generations.clear)
 	s.Watcher.Observe(s.wakePolls)
 	s.Tasks.Add(task.Task{
-		Name: "contacts", Interval: flushInterval, Run: s.flushContacts,
+		Name: "contacts", Interval: presence.FlushInterval, Run: s.flushContacts,
 		DuringRecovery: true, // the review shows which nodes are connected
 		Failure:        "cannot save last-seen times and agents' connection states; will retry",
 	})

@@ -29,7 +29,8 @@ func (s *Service) Tick(ctx context.Context) error {
 			"erasures", done.Erasures, "nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
-	if err == nil && now.Sub(s.History.ServingSince()) >= netboot.BooterSilence { // booters have had time to report
+	excused := s.Presence.Lag.Periods(now).SilenceDeadline(now.Add(-netboot.BooterSilence), netboot.BooterSilence).After(now)
+	if err == nil && !excused && now.Sub(s.History.ServingSince()) >= netboot.BooterSilence { // booters have had time to report
 		lost := 0
 		if lost, err = s.registration.EndSilentSessions(ctx, now); lost > 0 {
 			s.Log.Warn("marked machines as disconnected from the boot bus because their booters stopped reporting", "machines", lost)

@@ -88,6 +88,8 @@ type Options struct {
 	Gate RecoveryGate
 	// Confine enforces operators' limits. If it is nil, limited operators are refused.
 	Confine ConfineFunc
+	// FleetQueue is where the reports of nodes take turns with their polls. If it is nil, they do not wait.
+	FleetQueue *ratelimit.Queue
 }
 
 // An API is the HTTP handler. Create it with New.
@@ -125,6 +127,7 @@ func New(svc Service, o Options) *API {
 	}
 	a.metrics, a.onRequest = o.Metrics, o.OnRequest
 	a.deduplicator, a.gate, a.confine = o.Deduplicator, o.Gate, o.Confine
+	a.admission.fleet = o.FleetQueue
 	a.routes, a.onRefusal = map[string]*route{}, o.OnRefusal
 	a.addresses, a.caDigest = o.Addresses, o.CADigest
 	a.drain, a.stop = context.WithCancel(context.Background())

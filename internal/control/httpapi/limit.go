@@ -45,7 +45,9 @@ const (
 	largeDecodeSlots     = 3 // large bodies of nodes and booters
 	hugeDecodeSlots      = 1 // their huge bodies, and api.LargeReadQueue
 	expensiveSlots       = 3 // api.ExpensiveQueue; one caller may hold all but one
-	queueTimeout         = 20 * time.Second
+	queueTimeout         = ratelimit.TurnTimeout
+	// queueRetrySeconds is how long a node stays away after it got no turn.
+	queueRetrySeconds = 10
 )
 
 // Limits on log lines for the failed requests of anonymous clients, nodes and booters.

@@ -28,6 +28,7 @@ type admission struct {
 	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 
 	anonymousDecodes, largeDecodes, hugeDecodes, nodes, expensive *ratelimit.Queue
+	fleet                                                         *ratelimit.Queue // may be nil
 
 	failureLog *ratelimit.FailureLimiter
 }
@@ -58,7 +59,7 @@ type queueTicket struct {
 
 func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
 	if q.Acquire(ctx, t.key, queueTimeout) != nil {
-		return busyProblem("too many expensive requests are in progress (the limit is %s; a request waits up to %s)",
+		return busyProblem("too many such requests are in progress (the limit is %s; a request waits up to %s)",
 			q.Describe(), queueTimeout)
 	}
 	t.queues[t.held] = q
@@ -143,8 +144,13 @@ func (r *route) tooLarge() *api.Problem {
 
 // busyProblem refuses a request because of a limit on concurrency, which the message must name.
 func busyProblem(format string, args ...any) *api.Problem {
-	return (*api.Problem)(unavailableProblem(fmt.Sprintf(format, args...) + "; retry shortly"))
+	p := (*api.Problem)(unavailableProblem(fmt.Sprintf(format, args...) + "; retry shortly"))
+	p.Type = api.TypeBusy
+	return p
 }
+
+// LongestWait is ratelimit.Queue.LongestWait for the queue of nodes' large bodies.
+func (a *API) LongestWait() time.Duration { return a.admission.largeDecodes.LongestWait() }
 
 // joinQueues waits in the route's queue, and then in the one for bodies of this shape.
 func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller, kind api.Queue, body jsonShape) *api.Problem {
@@ -159,6 +165,9 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 	}
 	switch {
 	case body.bytes <= largeBody && body.values <= largeValues:
+		if kind == api.NodeQueue { // the queues of larger bodies are narrower
+			decode = a.admission.fleet
+		}
 	case isAnonymous(caller):
 		decode = a.admission.anonymousDecodes
 	case !caller.IsMachine():
@@ -172,6 +181,9 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 			continue
 		}
 		if p := t.acquire(ctx, q); p != nil {
+			if kind == api.NodeQueue {
+				p.RetryAfter = queueRetrySeconds
+			}
 			return p
 		}
 	}

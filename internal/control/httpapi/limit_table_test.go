@@ -145,6 +145,7 @@ func TestLimitsReference(t *testing.T) {
 		row{"Bodies above " + formatBytes(largeBody) + " from nodes and booters", formatBytes(largeBodyBudget) + ", and " + formatBytes(largeBodyShare) + " each"},
 		row{"Their bodies above " + formatBytes(hugeBody), formatBytes(hugeBodyBudget) + ", and " + formatBytes(hugeBodyShare) + " each"},
 		row{"Such bodies being decoded", fmt.Sprintf("%d and %d", largeDecodeSlots, hugeDecodeSlots)},
+		row{"Smaller reports and polls of nodes being handled", ratelimit.FleetSlots},
 		row{"Responses above " + formatBytes(hugeBody) + " that nodes are reading", fmt.Sprintf("%d, and 1 each", hugeResponses)},
 		row{"One entry in a node's list of owned resources", formatBytes(ownedEntryLimit)},
 		row{"Anonymous bodies above " + formatBytes(largeBody) + " being decoded", anonymousDecodeSlots},

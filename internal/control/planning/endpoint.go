@@ -16,8 +16,8 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 		return nil, err
 	}
 	p := s.loop
-	p.Pass.Lock()
-	defer p.Pass.Unlock()
+	p.reading.Lock()
+	defer p.reading.Unlock()
 	state, err := p.reader.ReadAll(ctx, s.Now())
 	if err != nil {
 		return nil, err

@@ -47,7 +47,10 @@ func pauseAfter(took time.Duration, moved bool) time.Duration {
 type planLoop struct {
 	service *Service
 
-	Pass          sync.Mutex // serializes planning passes
+	Pass sync.Mutex // serializes planning passes
+	// reading guards reader, links and idleVersion. A pass holds it too, except while it publishes, so that an
+	// operator's preview does not wait for that.
+	reading       sync.Mutex
 	reader        *FleetReader
 	planner       planner.Planner
 	renderer      *blueprint.Renderer // renderer for rendererFor
@@ -62,7 +65,8 @@ type planLoop struct {
 	changed <-chan struct{}
 	head    int64
 
-	pause atomic.Int64 // pause after the last pass; read without holding pass
+	probing atomic.Bool  // the last pass asked for probes
+	pause   atomic.Int64 // pause after the last pass; read without holding pass
 
 	reports atomic.Uint64 // number of reports so far
 
@@ -96,12 +100,17 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 	p := s.loop
 	p.Pass.Lock()
 	defer p.Pass.Unlock()
+	p.reading.Lock()
+	defer p.reading.Unlock()
+	if !s.Clock.Simulated() {
+		defer s.Presence.Lag.TimePass(s.Now)()
+	}
 	began := time.Now()
 	probing := false
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
 		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
-		if probing { // the answers expire within seconds
+		if p.probing.Store(probing); probing { // the answers expire within seconds
 			p.pause.Store(int64(min(pauseAfter(p.took, true), maxProbePause)))
 		}
 	}()
@@ -122,19 +131,27 @@ func (s *Service) RunPlanner(ctx context.Context) error {
 		if err := p.revokeOverlayPeers(ctx, &state); err != nil {
 			return err
 		}
-		_, err := p.executeTarget(ctx, state)
+		_, err := p.publish(ctx, state)
 		return err
 	}
 	if err := p.planNext(ctx, &state, began); err != nil {
 		return err
 	}
 	p.targetChanged = previous != state.Blueprint
-	busy, err := p.executeTarget(ctx, state)
+	p.idleVersion = state.Version // before a preview can reset it
+	busy, err := p.publish(ctx, state)
 	probing = s.RequestProbes()
-	if _, due := s.NextPlan(); err == nil && !busy && !p.targetChanged && !due {
-		p.idleVersion = state.Version
+	if _, due := s.NextPlan(); err != nil || busy || p.targetChanged || due {
+		p.idleVersion = 0
 	}
 	return err
+}
+
+// publish executes the target, and lets previews read the fleet meanwhile.
+func (p *planLoop) publish(ctx context.Context, state FleetState) (busy bool, err error) {
+	p.reading.Unlock()
+	defer p.reading.Lock()
+	return p.executeTarget(ctx, state)
 }
 
 // readFleet returns the fleet state with current connection states, and reports whether
@@ -168,6 +185,7 @@ func (s *Service) RequestProbes() (asked bool) {
 	report, _ := s.LastPlan()
 	for _, node := range report.Probes {
 		if s.Presence.RequestProbe(s.Now(), node) {
+			s.FleetQueue.Prefer(node)
 			s.Watcher.Wake(node)
 			asked = true
 		}
@@ -197,7 +215,7 @@ type linkState struct {
 // refreshLinks fills in the agents' current connection states and reports whether they
 // are unchanged since the last planning pass.
 func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
-	now, previous := p.service.Now(), p.links
+	now, previous := p.timeOf(state), p.links
 	p.links = make([]linkState, len(state.Nodes))
 	for i := range state.Nodes {
 		n := &state.Nodes[i].Node
@@ -275,7 +293,13 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 }
 
 func (p *planLoop) buildInput(state FleetState) planner.Input {
-	return BuildInput(state, p.cachedRenderer(state.Blueprint), p.service.Now())
+	return p.buildInputWith(state, p.cachedRenderer(state.Blueprint))
+}
+
+func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
+	in := BuildInput(state, r, p.timeOf(&state))
+	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
+	return in
 }
 
 func (p *planLoop) setReport(r api.PlanReport) {
@@ -326,7 +350,13 @@ func (s *Service) PlanCount() uint64 { return s.loop.reports.Load() }
 // replicas do not count as one, so it also returns after planInterval.
 func (p *planLoop) wait(ctx context.Context) {
 	pause := max(minPlanPause, time.Duration(p.pause.Load())) // zero before the first pass
-	ctxtime.Sleep(ctx, pause+rand.N(pause/2))                 // jitter keeps replicas from planning in lockstep
+	pause += rand.N(pause / 2)                                // jitter keeps replicas from planning in lockstep
+	if p.probing.Load() {
+		report, _ := p.service.LastPlan()
+		awaitAnswers(ctx, pause, func() int { return p.service.Presence.CountUnanswered(report.Probes) })
+	} else {
+		ctxtime.Sleep(ctx, pause)
+	}
 	p.waitForChange(ctx)
 	p.changed = p.service.Changed()
 	p.head, _ = p.service.ChangeHead(ctx) // a failure at worst causes another pass

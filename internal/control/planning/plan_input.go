@@ -55,6 +55,7 @@ type FleetState struct {
 	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
 	Lost            map[string]blueprint.LostState // see planner.Input
 	Version         int64                          // unchanged for as long as the state is unchanged
+	ReadAt          time.Time                      // just after the snapshot was opened
 }
 
 // FleetNode is a node together with its agent's latest reports.
@@ -153,6 +154,7 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 		if _, err := r.Get(db.ChangeHeadQuery, nil, &head); err != nil {
 			return err
 		}
+		defer func(at time.Time) { state.ReadAt = at }(f.s.Now())
 		if f.last.Planned && f.head == head && f.changes == changes && (!f.s.Shared() || now.Sub(f.at).Abs() < SharedRefreshInterval) {
 			state = f.last
 			state.NextBlueprintID = nextID

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
@@ -72,8 +73,8 @@ func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []str
 // used, it has nodes only if allNodes is set.
 func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
 	p := s.loop
-	p.Pass.Lock()
-	defer p.Pass.Unlock()
+	p.reading.Lock()
+	defer p.reading.Unlock()
 	read := p.reader.Read
 	if allNodes {
 		read = p.reader.ReadAll
@@ -90,5 +91,9 @@ func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Inpu
 	if !p.refreshLinks(&state) {
 		p.idleVersion = 0 // the next planning pass has not seen these connection states
 	}
-	return p.buildInput(state), undelivered, nil
+	var renderer *blueprint.Renderer // the loop's own may be publishing
+	if state.Blueprint != nil {
+		renderer = blueprint.NewRenderer(state.Blueprint)
+	}
+	return p.buildInputWith(state, renderer), undelivered, nil
 }

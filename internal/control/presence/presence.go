@@ -40,6 +40,7 @@ type Tracker struct {
 	nodes map[string]*nodePresence
 
 	Changes atomic.Uint64 // increases when a node connects or its connection state changes
+	Lag     Lag
 }
 
 // NewTracker returns a tracker that knows no node.
@@ -90,6 +91,7 @@ const (
 	probeNone probeState = iota
 	probeWanted
 	probeSent
+	probeAnswered // but not saved yet
 )
 
 // A Poll identifies a poll to the Tracker.
@@ -144,7 +146,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 // recordEvidence updates probedAt for a poll that has just begun.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) {
 	if p.Probed {
-		n.probedAt, n.probeState = n.polledAt, probeNone
+		n.probedAt, n.probeState = n.polledAt, probeAnswered
 		n.probeAskedAt = n.polledAt // a plan that was begun before the answer must not ask again
 	} else if p.Missed {
 		n.probedAt = time.Time{}
@@ -174,6 +176,34 @@ func (h *Poll) MarkBroken() (invalidated bool) {
 	n.broken, n.changed, n.probedAt = true, true, time.Time{}
 	h.p.Changes.Add(1)
 	return invalidated
+}
+
+// EndAnswer records that the poll's answer to a probe has been saved, or cannot be.
+func (h *Poll) EndAnswer() {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	if h.AnswersProbe = false; h.n.probeState == probeAnswered {
+		h.n.probeState = probeNone
+	}
+}
+
+// IsProbeWanted reports whether TakeProbeRequest would return true.
+func (h *Poll) IsProbeWanted() bool {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	return h.n.probeState == probeWanted
+}
+
+// CountUnanswered returns how many of the nodes were asked for a probe, and have no saved answer.
+func (p *Tracker) CountUnanswered(nodes []string) (count int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, id := range nodes {
+		if n := p.nodes[id]; n != nil && n.probeState != probeNone {
+			count++
+		}
+	}
+	return count
 }
 
 // TakeProbeRequest reports whether the poll's response must ask for a probe.
@@ -258,8 +288,7 @@ func (p *Tracker) FillLink(now time.Time, node *api.Node) {
 	if node.Link != nil {
 		// A timestamp far in the future came from a clock that was ahead and proves
 		// nothing.
-		silence := now.Sub(node.Link.LastLinked)
-		node.Link.Linked = silence > -Grace && silence < allowedSilence(node.Link) && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
+		node.Link.Linked = now.Sub(node.Link.LastLinked) > -Grace && !p.isSilent(now, node.Link) && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
 		if at := node.Link.LastLinked; node.LastSeen == nil || node.LastSeen.Before(at) {
 			node.LastSeen = &at
 		}
@@ -297,6 +326,12 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 		l.ProbedAt = stored.ProbedAt
 	}
 	return l
+}
+
+// isSilent reports whether a node has been silent for too long, by its own fault.
+func (p *Tracker) isSilent(now time.Time, l *api.NodeLink) bool {
+	limit := allowedSilence(l)
+	return now.Sub(l.LastLinked) >= limit && !now.Before(p.Lag.Periods(now).SilenceDeadline(l.LastLinked, limit))
 }
 
 // allowedSilence returns how long after its last poll a node counts as connected.

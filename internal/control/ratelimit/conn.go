@@ -32,9 +32,10 @@ type ConnLimiter struct {
 	// handshakes limits how many TLS handshakes compute at once. Without it, when a whole
 	// fleet reconnects, the handshakes share the CPUs and all finish after their clients
 	// have timed out. A slot is held from the ClientHello until the response is written.
-	handshakes       *Queue
-	handshakeTimeout time.Duration
-	fileLimit        func() int
+	// Agents use HTTP/1.1, so clients that offer HTTP/2 have a queue without them.
+	handshakes, http2Handshakes *Queue
+	handshakeTimeout            time.Duration
+	fileLimit                   func() int
 
 	mu sync.Mutex
 	// Connections that wait for their handshake have their own pool, so that a burst of
@@ -68,7 +69,8 @@ const (
 func NewConnLimiter(proxies []netip.Prefix, log *slog.Logger) *ConnLimiter {
 	slots := 2 * runtime.GOMAXPROCS(0) // one running and one ready to run
 	return &ConnLimiter{
-		proxies: proxies, log: log, handshakes: NewQueue(slots, slots), handshakeTimeout: HandshakeQueueTimeout, fileLimit: fileLimit,
+		proxies: proxies, log: log, handshakeTimeout: HandshakeQueueTimeout, fileLimit: fileLimit,
+		handshakes: NewQueue(slots, slots), http2Handshakes: NewQueue(slots, slots),
 		connecting:    connPool{budget: ConnectingBudget, perAbsentNode: ConnectingReserve, owners: map[string]*connOwner{}},
 		anonymous:     connPool{budget: AnonymousBudget, perAbsentNode: AnonymousReserve, owners: map[string]*connOwner{}},
 		authenticated: connPool{budget: math.MaxInt64, maxCount: math.MaxInt, owners: map[string]*connOwner{}},
@@ -130,12 +132,12 @@ func (p *connPool) heaviest(clock int64) (heaviest *connOwner) {
 // A conn is a connection that a ConnLimiter tracks.
 type conn struct {
 	net.Conn
-	limiter   *ConnLimiter
-	proxy     *proxyHeader // nil unless the peer is a load balancer
-	holdsSlot atomic.Bool
-	answered  atomic.Bool // something has been written
-	http2     atomic.Bool
-	requests  atomic.Int32 // in progress
+	limiter  *ConnLimiter
+	proxy    *proxyHeader          // nil unless the peer is a load balancer
+	slot     atomic.Pointer[Queue] // the queue of which it holds a slot, or nil
+	answered atomic.Bool           // something has been written
+	http2    atomic.Bool
+	requests atomic.Int32 // in progress
 
 	// Guarded by limiter.mu.
 	source          string
@@ -260,10 +262,14 @@ func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config,
 	if !open {
 		return nil, net.ErrClosed
 	}
-	if err := lim.handshakes.Acquire(ctx, c.source, lim.handshakeTimeout); err != nil {
+	queue := lim.handshakes
+	if c.http2.Load() {
+		queue = lim.http2Handshakes
+	}
+	if err := queue.Acquire(ctx, c.source, lim.handshakeTimeout); err != nil {
 		return nil, fmt.Errorf("too many pending TLS handshakes: %w", err)
 	}
-	c.holdsSlot.Store(true)
+	c.slot.Store(queue)
 	// Leave the pool of waiting connections now. It evicts the oldest, which are the ones whose
 	// turn has come, so under overload no handshake would finish.
 	c.update(func() {
@@ -274,10 +280,13 @@ func (lim *ConnLimiter) AwaitHandshake(hello *tls.ClientHelloInfo) (*tls.Config,
 }
 
 func (c *conn) releaseSlot() {
-	if c.holdsSlot.CompareAndSwap(true, false) {
-		c.limiter.handshakes.Release(c.source)
+	if queue := c.slot.Swap(nil); queue != nil {
+		queue.Release(c.source)
 	}
 }
+
+// LongestWait is Queue.LongestWait for the handshakes of agents.
+func (lim *ConnLimiter) LongestWait() time.Duration { return lim.handshakes.LongestWait() }
 
 func (c *conn) Read(b []byte) (n int, err error) {
 	if c.proxy != nil {

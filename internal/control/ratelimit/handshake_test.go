@@ -138,6 +138,15 @@ func TestHandshakeLimiterTimeout(t *testing.T) {
 	}
 }
 
+func TestOperatorsHandshakeBesideTheFleet(t *testing.T) {
+	lim := newTestLimiter()
+	lim.handshakes, lim.handshakeTimeout = NewQueue(1, 1), time.Millisecond
+	address, trust := startLimitedServer(t, lim, func(string) {})
+	check(t, lim.handshakes.Acquire(t.Context(), "", 0))
+	trust.NextProtos = []string{"h2", "http/1.1"}
+	check(t, dialAndRead(address, trust))
+}
+
 // When a whole fleet connects, the connection whose turn has come is the oldest of those that
 // waited. New arrivals must not evict it, or no handshake would finish.
 func TestHandshakeInProgressSurvivesOverload(t *testing.T) {

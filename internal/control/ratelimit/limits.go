@@ -9,10 +9,14 @@ const (
 	WriteTimeout  = 30 * time.Second // for each WriteChunk bytes of a response
 	WriteChunk    = 256 << 10
 	IdleTimeout   = 2 * time.Minute
-	// HandshakeQueueTimeout is half of our clients' handshake timeout. A client that has
-	// waited longer is likely to give up before the handshake completes.
-	HandshakeQueueTimeout = 5 * time.Second
+	// HandshakeQueueTimeout is below the five seconds after which our clients try another replica.
+	// Under overload, most handshakes wait this long, and their clients must still be there.
+	HandshakeQueueTimeout = 4 * time.Second
 )
+
+// FleetSlots is how many reports and polls of nodes are handled at once. That is enough for them to share
+// commits, and few enough that operators and the planner never wait long for the CPU or the database.
+const FleetSlots = 32
 
 // Limits on one connection.
 const (

@@ -19,12 +19,15 @@ type Queue struct {
 	free  int
 	keys  map[string]*queueKey
 	ready list.List // of *queueKey: keys that have a waiter and may take another slot
+
+	longestWait time.Duration // of the turns that have left ready since LongestWait
 }
 
 type queueKey struct {
 	running int
 	waiters list.List     // of chan struct{}
 	turn    *list.Element // in Queue.ready, or nil
+	readyAt time.Time     // when it got that turn
 }
 
 // NewQueue returns a queue with the given number of slots, of which one key may hold perKey.
@@ -97,8 +100,8 @@ func (q *Queue) Release(key string) {
 	if q.ready.Len() == 0 {
 		return
 	}
-	next := q.ready.Remove(q.ready.Front()).(*queueKey)
-	next.turn = nil
+	next := q.ready.Front().Value.(*queueKey)
+	q.endTurn(next)
 	q.free--
 	next.running++
 	close(next.waiters.Remove(next.waiters.Front()).(chan struct{}))
@@ -109,11 +112,35 @@ func (q *Queue) Release(key string) {
 func (q *Queue) schedule(k *queueKey) {
 	switch ready := k.waiters.Len() > 0 && k.running < q.perKey; {
 	case ready && k.turn == nil:
-		k.turn = q.ready.PushBack(k)
+		k.turn, k.readyAt = q.ready.PushBack(k), time.Now()
 	case !ready && k.turn != nil:
-		q.ready.Remove(k.turn)
-		k.turn = nil
+		q.endTurn(k)
 	}
+}
+
+func (q *Queue) endTurn(k *queueKey) {
+	q.ready.Remove(k.turn)
+	k.turn, q.longestWait = nil, max(q.longestWait, time.Since(k.readyAt))
+}
+
+// Prefer gives the next free slot to key, if it is waiting.
+func (q *Queue) Prefer(key string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if k := q.keys[key]; k != nil && k.turn != nil {
+		q.ready.MoveToFront(k.turn)
+	}
+}
+
+// LongestWait returns the longest wait for a turn since the previous call, including one that goes on. It
+// omits the time that a key waits behind its own requests, so one busy caller cannot raise it.
+func (q *Queue) LongestWait() (wait time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if wait, q.longestWait = q.longestWait, 0; q.ready.Len() > 0 {
+		wait = max(wait, time.Since(q.ready.Front().Value.(*queueKey).readyAt))
+	}
+	return wait
 }
 
 func (q *Queue) dropIfUnused(key string, k *queueKey) {

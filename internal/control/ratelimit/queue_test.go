@@ -43,3 +43,28 @@ func TestQueueLimitsEachKey(t *testing.T) {
 	}
 	check(t, q.Acquire(t.Context(), "b", 0))
 }
+
+func TestQueuePrefers(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		q, served := NewQueue(1, 1), make(chan string, 2)
+		check(t, q.Acquire(t.Context(), "holder", 0))
+		for _, key := range []string{"first", "preferred"} {
+			go func() {
+				if q.Acquire(t.Context(), key, time.Hour) == nil {
+					served <- key
+					q.Release(key)
+				}
+			}()
+			synctest.Wait()
+		}
+		time.Sleep(time.Minute)
+		if wait := q.LongestWait(); wait != time.Minute {
+			t.Errorf("the longest wait is %v", wait)
+		}
+		q.Prefer("preferred")
+		q.Release("holder")
+		if got := <-served + " " + <-served; got != "preferred first" {
+			t.Errorf("served %s", got)
+		}
+	})
+}

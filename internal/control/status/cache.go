@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/sys/ctxtime"
@@ -66,7 +67,20 @@ type cachedSnapshot struct {
 	version   statusVersion // as of just before the snapshot was read
 	patchedTo int64         // change feed position up to which operators' changes are applied
 	took      time.Duration
+	slow      bool // the build took too long for requests to wait for the next
 }
+
+// maxAge returns up to which age the snapshot is served. A slow one is old when its build ends, and its
+// successor takes as long.
+func (k *cachedSnapshot) maxAge() time.Duration {
+	if k.slow {
+		return MaxStatusAge + 2*k.took
+	}
+	return MaxStatusAge
+}
+
+// isBackground reports whether requests are served from the snapshot while the next is built.
+func (s *statusCache) isBackground(k *cachedSnapshot) bool { return k.Len() > s.SmallFleet || k.slow }
 
 // A statusVersion holds counters of which at least one increases with every change that this
 // replica can notice cheaply.
@@ -105,7 +119,7 @@ func (s *statusCache) readVersion(ctx context.Context) (v statusVersion, err err
 // Get returns a snapshot that is as recent as api.StatusService promises.
 func (s *statusCache) Get(ctx context.Context) (*status.Snapshot, error) {
 	cached := s.latest.Load()
-	if cached == nil || cached.Len() <= s.SmallFleet || s.service.Now().Sub(cached.AsOf()).Abs() > MaxStatusAge {
+	if cached == nil || !s.isBackground(cached) || s.service.Now().Sub(cached.AsOf()).Abs() > cached.maxAge() {
 		return s.GetCurrent(ctx)
 	}
 	s.keepWarm()
@@ -140,7 +154,7 @@ func (s *statusCache) GetCurrent(ctx context.Context) (*status.Snapshot, error) 
 	if err != nil {
 		return nil, err
 	}
-	if cached.Len() > s.SmallFleet {
+	if s.isBackground(cached) {
 		s.keepWarm()
 	}
 	return cached.Snapshot, nil
@@ -190,6 +204,7 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 		return nil, err
 	}
 	next.patchedTo, next.took = next.version.head, time.Since(began)
+	next.slow = next.took >= presence.MinDelay && !s.service.Clock.Simulated()
 	s.latest.Store(next)
 	return next, nil
 }

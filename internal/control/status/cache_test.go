@@ -52,6 +52,18 @@ func TestPartsOfASnapshotAreKept(t *testing.T) {
 	}
 }
 
+func TestSlowStatusIsServedFromTheCache(t *testing.T) {
+	f := NewReplicaPair(t)
+	cache, read := f.A.Status.Cache(), f.Now()
+	cache.Refreshing = true // keeps the background refresh from starting
+	f.Status()
+	cache.MarkSlow(time.Minute)
+	f.Advance(2 * status.MaxStatusAge)
+	if s := f.Status(); !s.AsOf.Equal(read) {
+		t.Error("the request waited for another build")
+	}
+}
+
 func TestStatusOfLargeFleet(t *testing.T) {
 	f := NewReplicaPair(t)
 	cache, admin, ctx := f.A.Status.Cache(), f.A.As(Root), t.Context()

@@ -105,7 +105,7 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if err != nil {
 		return nil, err
 	}
-	f.Recovering = history.Active
+	f.Recovering, f.Behind = history.Active, c.Presence.Lag.Periods(c.Now()).Current(f.AsOf)
 	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
 		return nil, err
 	}

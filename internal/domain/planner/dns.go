@@ -169,7 +169,7 @@ func (p *plan) refreshRecord(at ref) *record {
 		r.condition = conditionDisconnected
 	case n.in.Held:
 		r.condition = conditionUnchanged
-	case r.Restarting && pl.Unverified != nil && !p.hasPassed(pl.Unverified.StartedAt.Add(startupGrace)):
+	case r.Restarting && pl.Unverified != nil && !p.hasMissed(pl.Unverified.StartedAt, startupGrace):
 		r.condition = conditionRestarting
 	case n.isServing(at.at) && !r.Restarting:
 		r.condition = conditionUnchanged

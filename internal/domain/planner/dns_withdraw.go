@@ -138,7 +138,7 @@ func (p *plan) confirmDeadline(w *api.Withdrawal) time.Time {
 	} else if z.ReconnectedAt.After(from) {
 		from = z.ReconnectedAt
 	}
-	return from.Add(confirmTimeout + 2*p.zone.changeInterval())
+	return p.in.Behind.Deadline(from, confirmTimeout+2*p.zone.changeInterval())
 }
 
 // unconfirmedServers returns the nodes that may still answer with older records than those of the
@@ -219,7 +219,7 @@ func (p *plan) expireWithdrawals() {
 // hasExpired reports whether an idle withdrawal is over, and counts the interruption once.
 func (p *plan) hasExpired(r *record) bool {
 	due := r.Withdrawal.IdleAt.Add(idleTimeout)
-	if !p.hasPassed(due) {
+	if !p.hasMissed(r.Withdrawal.IdleAt, idleTimeout) {
 		return false
 	}
 	n, pl := p.at(r.ref)

@@ -109,7 +109,7 @@ func (p *plan) updateForget(k *moduleState, r ref) {
 	turn := backoff.Delay(firstForgetTurn, maxForgetTurn, f.Attempts-1)
 	switch {
 	case len(survivors) == 0:
-	case current < 0 || len(survivors) > 1 && p.hasPassed(f.AskedAt.Add(turn)):
+	case current < 0 || len(survivors) > 1 && p.hasMissed(f.AskedAt, turn):
 		at, next := p.at(p.nextSurvivor(survivors, current, f.Attempts))
 		f.Survivor, f.Request, f.AskedAt, f.Attempts = next.ID, at.bumpGeneration(), p.in.CreatedAt, f.Attempts+1
 		p.setForget(k, r, &f, "is to be forgotten by "+next.Name+" on "+at.title())

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lag"
 	"muster.internal/internal/domain/membership"
 )
 
@@ -37,6 +38,8 @@ type Input struct {
 	Lost map[string]blueprint.LostState
 	// Accepting lists the held nodes that an admin is accepting now, with their GuestClaims.
 	Accepting []string
+	// Behind says when the control plane was behind, which postpones deadlines; see hasMissed.
+	Behind lag.Periods
 
 	assumeVerified  bool   // a preview does not wait for the minimum healthy time
 	assumeRebooting string // the node whose turn in a reboot rollout a preview assumes

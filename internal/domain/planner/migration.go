@@ -260,7 +260,7 @@ func (a *attempt) runsAtSource() bool {
 
 func (a *attempt) isOverdue() bool {
 	m := a.g.Migration
-	return a.hasPassed(m.ProgressAt.Add(lifecycle.MigrationTimeout(m.State)))
+	return a.hasMissed(m.ProgressAt, lifecycle.MigrationTimeout(m.State))
 }
 
 // failure returns the error of an attempt that has failed at the source. It is empty after a

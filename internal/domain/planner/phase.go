@@ -89,7 +89,7 @@ func (p *plan) timePhase(n *node, at int, phase api.PlacementPhase) (missed time
 	if m != nil && n.up[at] { // it or its replacement may have come up just in time
 		deadline += p.minHealthy(m) + p.maxDNSWait() + startupGrace
 	}
-	if pl.Progress.Overdue == "" && !p.hasPassed(pl.Progress.BeganAt.Add(deadline)) {
+	if pl.Progress.Overdue == "" && !p.hasMissed(pl.Progress.BeganAt, deadline) {
 		return 0
 	}
 	return deadline

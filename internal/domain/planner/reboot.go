@@ -164,7 +164,7 @@ func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 
 // isOverdue reports whether a node has been at its step for longer than the deadline.
 func (b *reboot) isOverdue(entry *api.RolloutNode) bool {
-	return b.hasPassed(entry.StepAt.Add(b.r.Deadline())) && b.hasPassed(b.r.ResumedAt.Add(b.r.Deadline()))
+	return b.hasMissed(entry.StepAt, b.r.Deadline()) && b.hasMissed(b.r.ResumedAt, b.r.Deadline())
 }
 
 // followNode moves a node whose turn has begun through its steps. n may be nil.
@@ -329,7 +329,7 @@ func (b *reboot) startNodes() {
 // deferReason returns why a node is left out of the rollout for now, or "".
 func (b *reboot) deferReason(n *node) string {
 	switch {
-	case n.in.Boot.Delivered && b.r.RollbackOf != "" && !b.hasPassed(b.r.StartedAt.Add(b.r.Deadline())):
+	case n.in.Boot.Delivered && b.r.RollbackOf != "" && !b.hasMissed(b.r.StartedAt, b.r.Deadline()):
 		return "" // it may still return with the image that is being rolled back
 	case n.isFrozen():
 		return "its registration is not approved"
@@ -446,7 +446,7 @@ func (b *reboot) recordProgress() {
 	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
-	case r.State == api.RolloutProgressing && !hasDeadline && b.hasPassed(r.ProgressAt.Add(timeout)):
+	case r.State == api.RolloutProgressing && !hasDeadline && b.hasMissed(r.ProgressAt, timeout):
 		b.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, b.obstacle))
 	case r.State == api.RolloutHalted:
 		var about subject

@@ -457,7 +457,7 @@ func (p *plan) finishRollouts() {
 			r.ProgressAt = p.in.CreatedAt
 			p.transition(r, lifecycle.AdvanceRollout, "")
 			p.retryAt(r.ProgressAt.Add(timeout))
-		case r.State == api.RolloutProgressing && p.hasPassed(r.ProgressAt.Add(timeout)):
+		case r.State == api.RolloutProgressing && p.hasMissed(r.ProgressAt, timeout):
 			p.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, p.firstObstacle(k)))
 		}
 		if r.State == api.RolloutHalted {

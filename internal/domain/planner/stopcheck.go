@@ -53,7 +53,7 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int, leaving
 		return k.name + " cannot be asked whether it may stop: " + obstacle, true
 	}
 	was := n.now.Placements[group[0]].StopCheck
-	stalled := was != nil && !k.tasks.disrupted && p.hasPassed(was.AskedAt.Add(api.StallTime))
+	stalled := was != nil && !k.tasks.disrupted && p.hasMissed(was.AskedAt, api.StallTime)
 	if !k.tasks.wantStopCheck(n, group, api.StopCheck{Together: ids, Leaving: leaving}, stalled) {
 		return "other placements of " + k.name + " are asked first whether they may stop", true
 	}
@@ -121,7 +121,7 @@ func (p *plan) updateStopCheck(k *moduleState, r ref) {
 	was, ids, leaving := pl.StopCheck, k.tasks.stopping[r].Together, k.tasks.stopping[r].Leaving
 	valid := was != nil && !k.tasks.disrupted && was.Request >= pl.Since
 	// A placement that evacuates is asked throughout, or each change of its evacuation's result would be a blueprint.
-	if ids == nil && valid && (isEvacuating(pl) || !p.hasPassed(was.AskedAt.Add(stopCheckLinger))) {
+	if ids == nil && valid && (isEvacuating(pl) || !p.hasMissed(was.AskedAt, stopCheckLinger)) {
 		ids, leaving = was.Together, was.Leaving
 	}
 	if ids != nil && (k.desired == nil || !pl.Declared() || pl.Since == n.newGeneration || p.disruptionInProgress(k, n, ids) != "") {

@@ -146,7 +146,7 @@ func (n *node) currentState(at int) *SeenPlacement {
 // isRestarting reports whether muster has restarted a placement, and it may yet return by its deadline.
 func (p *plan) isRestarting(k *moduleState, n *node, at int) bool {
 	v := n.now.Placements[at].Unverified
-	return v != nil && v.Restarted && !n.answers(at) && !p.hasPassed(v.StartedAt.Add(k.desired.Rollout.DeadlineTime()))
+	return v != nil && v.Restarted && !n.answers(at) && !p.hasMissed(v.StartedAt, k.desired.Rollout.DeadlineTime())
 }
 
 // isUnhealthy reports whether a placement's current revision is known to be unhealthy. It may still
@@ -182,11 +182,11 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 	case v.StartedAt.IsZero() || n.isFrozen():
 		return ""
 	case n.in.Disconnected && revert > 0:
-		if p.hasPassed(v.StartedAt.Add(revert)) && p.hasPassed(n.in.LastContact.Add(revert)) {
+		if p.hasMissed(v.StartedAt, revert) && p.hasMissed(n.in.LastContact, revert) {
 			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; check its screen", revert)
 		}
 	case n.in.Disconnected:
-		if limit := min(deadline, disconnectTimeout); p.hasPassed(v.StartedAt.Add(limit)) && p.hasPassed(n.in.LastContact.Add(limit)) {
+		if limit := min(deadline, disconnectTimeout); p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
 			return "its node disconnected after the change"
 		}
 	case seen != nil && seen.Failed:
@@ -196,9 +196,9 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		return "it became unhealthy" + reasonSuffix(seen.Reason)
 	case v.Interruptions >= maxInterruptions:
 		return fmt.Sprintf("it restarted or failed its check %d times", v.Interruptions)
-	case seen != nil && seen.Failing && p.hasPassed(v.StartedAt.Add(deadline+p.minHealthy(m))):
+	case seen != nil && seen.Failing && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):
 		return fmt.Sprintf("its health check was still failing at times after %v", deadline)
-	case !n.up[at] && (seen != nil || v.HealthyAt.IsZero()) && p.hasPassed(v.StartedAt.Add(deadline)):
+	case !n.up[at] && (seen != nil || v.HealthyAt.IsZero()) && p.hasMissed(v.StartedAt, deadline):
 		return fmt.Sprintf("it was not up within %v: %s", deadline, n.unavailableReason(pl, at))
 	}
 	return ""
@@ -211,6 +211,12 @@ func (p *plan) hasPassed(t time.Time) bool {
 		return false
 	}
 	return true
+}
+
+// hasMissed is hasPassed for the end of a time limit that a node must meet. Time in which the control plane
+// was behind does not count, because the node may have been waiting for it.
+func (p *plan) hasMissed(start time.Time, limit time.Duration) bool {
+	return p.hasPassed(p.in.Behind.Deadline(start, limit))
 }
 
 // retryAt asks for another plan at t.

@@ -268,6 +268,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	if len(f.KeyExposedTo) > 0 {
 		l.add(api.AttentionMasterKeyExposed, controlPlane, "its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts", "admin master-key rotate")
 	}
+	f.checkLag(&l, controlPlane)
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/lag"
 )
 
 // Fleet holds everything that a Snapshot needs besides the servers' Records.
@@ -26,6 +27,8 @@ type Fleet struct {
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
+	// Behind holds the ways in which the replica is behind now.
+	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
 	// accept a rollback.
 	Recovering bool

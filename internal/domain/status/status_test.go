@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/lag"
 )
 
 var now = time.Date(2026, 5, 4, 10, 0, 0, 0, time.UTC)
@@ -208,6 +209,12 @@ func TestAttention(t *testing.T) {
 			f.Health.Nodes["n1"] = api.NodeStatus{AgentRollback: &resource.AgentRollback{Version: "2.0", Reason: "it crashed", At: time.Unix(0, 0)}}
 		},
 			"agent_rolled_back|node n1|m001-id|node web01: muster-host 2.0 was rolled back on 1970-01-01 00:00:00 UTC: it crashed; install or declare another version|muster machine show web01"},
+		{func(f *Fleet, _ *Records) {
+			f.Behind = lag.Periods{{Cause: lag.Queue, From: time.Unix(0, 0), Until: time.Unix(60, 0), Delay: 12 * time.Second},
+				{Cause: lag.Planning, From: time.Unix(40, 0), Until: time.Unix(60, 0), Delay: 20 * time.Second}}
+		},
+			"control_plane_behind|control_plane ||control plane: is 12s behind: agents wait for their turn (since 1970-01-01 00:00:00 UTC); " +
+				"changes take longer, and nodes get more time to respond; check the CPU and disk of musterd and its database|muster doctor"},
 		{func(f *Fleet, _ *Records) { f.ClockStep = 2 * time.Hour },
 			"clock_stepped|control_plane ||control plane: its system clock was set and is now 2 hours ahead of the time that musterd keeps; correct the system clock, or restart musterd if it is right|muster status"},
 		{func(f *Fleet, _ *Records) {

@@ -573,8 +573,12 @@ func (n *node) handleFailure(err error, took time.Duration) error {
 		return n.finishRetirement()
 	}
 	p := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())
-	if problem == nil || problem.Code != api.CodeTooMany { // a rate limit shows that the control plane is reachable
+	busy := problem != nil && problem.Type == api.TypeBusy
+	if !busy && (problem == nil || problem.Code != api.CodeTooMany) { // a limit shows that the control plane is reachable
 		n.failures++
+	}
+	if busy && n.state.PendingConfirm != nil { // the declaration has not cut the node off
+		n.saveBestEffort(n.state.Confirmed())
 	}
 	refused = refused && !cutOff // a new certificate would not help
 	if refused && !n.recertify {

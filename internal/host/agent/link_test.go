@@ -127,6 +127,9 @@ func TestRun(t *testing.T) {
 				return serving(newDeclaration(5, "2m"))(l, call, generation)
 			},
 			want: "0s apply 4 start; 0s report 4 start changed; 0s apply 5 declaration; 2m0s apply 4 revert; 2m0s report 5 revert changed; 2m20s apply 4 reconnect; 4m0s report 5 reconnect changed"},
+		{name: "confirmed by a busy control plane", setUp: func(l *fakeLink) { l.saved = pending }, ends: 9 * time.Minute,
+			plane: switchAt(3*time.Minute, failingWith(&api.Problem{Code: api.CodeUnavailable, Type: api.TypeBusy, RetryAfter: 10}), serving(pending.Declaration)),
+			want:  "0s apply 5 start; 3m0s report 5 start changed"},
 		{name: "the first one is not confirmed", ends: 3 * time.Minute,
 			plane: func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
 				if l.state == "5" {

@@ -1,0 +1,3 @@
+package delivery
+
+var CheckInTurn = (*Poll).checkInTurn

@@ -1,0 +1,85 @@
+package presence
+
+import (
+	"sync"
+	"time"
+
+	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/domain/lag"
+)
+
+const (
+	// FlushInterval is how often last-seen times and agents' connection states are saved.
+	FlushInterval = 5 * time.Second
+	// maxFlushGap is the time between two successful flushes that counts as a stall of this replica or its
+	// database. It must not exceed BrokenLinkGrace, or a node would be blamed first.
+	maxFlushGap = 3 * FlushInterval
+	// MinDelay is the shortest wait for a turn, or planning pass, that counts as being behind.
+	MinDelay = ratelimit.HandshakeQueueTimeout
+)
+
+// A Lag notices when this replica is behind. Nodes are not to blame for what they miss in that time.
+// A simulated clock jumps, so nothing should be recorded by one.
+type Lag struct {
+	mu                   sync.Mutex
+	periods              lag.Periods
+	lastFlush, passBegan time.Time // zero if there is none
+}
+
+// Flushed records that the database has just answered.
+func (l *Lag) Flushed(now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.update(now)
+	l.lastFlush = now
+}
+
+// Queued records how long agents currently wait for their turn.
+func (l *Lag) Queued(now time.Time, wait time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if wait >= MinDelay {
+		l.periods = l.periods.With(lag.Queue, now, wait)
+	}
+}
+
+// TimePass times a planning pass, until end is called.
+func (l *Lag) TimePass(now func() time.Time) (end func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.passBegan = now()
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.update(now())
+		l.passBegan = time.Time{}
+	}
+}
+
+// Periods returns when this replica was behind. It includes a stall that no flush has ended yet, because
+// any task may be the first to run after one.
+func (l *Lag) Periods(now time.Time) lag.Periods {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.update(now)
+	return l.periods
+}
+
+func (l *Lag) update(now time.Time) {
+	l.record(lag.Stalled, l.lastFlush, now, maxFlushGap)
+	l.record(lag.Planning, l.passBegan, now, MinDelay)
+}
+
+// record notes a delay that has lasted from since, unless it is shorter than least. It does so once a
+// second, because Periods is called for many nodes in a row.
+func (l *Lag) record(cause lag.Cause, since, now time.Time, least time.Duration) {
+	if since.IsZero() || now.Sub(since) < least {
+		return
+	}
+	for _, p := range l.periods {
+		if p.Cause == cause && now.Sub(p.Until) < time.Second {
+			return
+		}
+	}
+	l.periods = l.periods.With(cause, now, now.Sub(since))
+}

@@ -1,0 +1,48 @@
+package presence
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestLagDisconnectsNoNode(t *testing.T) {
+	start := time.Unix(1e9, 0)
+	after := func(d time.Duration) time.Time { return start.Add(d) }
+	pass := func(l *Lag) { l.TimePass(func() time.Time { return start }) }
+	for _, c := range []struct {
+		name   string
+		record func(*Lag)
+		now    time.Duration
+		linked bool
+	}{
+		{"one late flush", func(l *Lag) { l.Flushed(after(Grace - 2*FlushInterval)); l.Flushed(after(Grace)) }, Grace, false},
+		{"a stall that no flush has ended", func(l *Lag) { l.Flushed(start) }, time.Hour, true},
+		{"after a stall", func(l *Lag) { l.Flushed(start); l.Flushed(after(time.Hour)) }, time.Hour + FlushInterval, true},
+		{"a short queue", func(l *Lag) { l.Queued(after(Grace), time.Second) }, Grace, false},
+		{"a long queue", func(l *Lag) { l.Queued(after(Grace), 20*time.Second) }, Grace, true},
+		{"once it has had time to return", func(l *Lag) { l.Queued(after(Grace), 20*time.Second) }, Grace + time.Minute, false},
+		{"slow planning", pass, Grace, false},
+	} {
+		p, n := NewTracker(), api.Node{Link: &api.NodeLink{LastLinked: start}}
+		c.record(&p.Lag)
+		if p.FillLink(after(c.now), &n); n.Link.Linked != c.linked {
+			t.Errorf("%s: linked is %v", c.name, n.Link.Linked)
+		}
+	}
+}
+
+func TestSlowPassIsLagBeforeItEnds(t *testing.T) {
+	var l Lag
+	now := time.Unix(1e9, 0)
+	end := l.TimePass(func() time.Time { return now })
+	now = now.Add(time.Minute)
+	if got := l.Periods(now); len(got) != 1 || got[0].Delay != time.Minute {
+		t.Errorf("during the pass: %v", got)
+	}
+	end()
+	if now = now.Add(time.Minute); len(l.Periods(now).Current(now)) != 0 {
+		t.Error("still behind a minute after the pass")
+	}
+}

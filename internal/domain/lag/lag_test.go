@@ -1,0 +1,53 @@
+package lag
+
+import (
+	"testing"
+	"time"
+)
+
+func TestDeadline(t *testing.T) {
+	const s, m = time.Second, time.Minute
+	at := time.Unix(1e9, 0).Add
+	behind := func(cause Cause, from, until time.Duration) Periods {
+		return Periods{}.With(cause, at(until), until-from)
+	}
+	for _, c := range []struct {
+		name               string
+		periods            Periods
+		start, limit, want time.Duration
+	}{
+		{"never behind", nil, 0, m, m},
+		{"missed before", behind(Queue, 2*m, 3*m), 0, m, m},
+		{"begun after", behind(Queue, 0, 3*m), 3*m + 10*s, 15 * s, 3*m + 25*s},
+		{"the lost time is added", behind(Queue, m, 4*m), 0, 10 * m, 13 * m},
+		{"agents have time to return", behind(Stalled, 0, 20*s), 10 * s, 15 * s, m},
+		{"a connection that the stall broke", behind(Stalled, 0, 20*s), 21 * s, 15 * s, m},
+		{"always behind", behind(Queue, 0, time.Hour), 0, 2 * m, 2*m + MaxPostponement},
+		{"a long stall", behind(Stalled, 0, time.Hour), 0, 2 * m, time.Hour + 2*m},
+		{"two periods", behind(Queue, 0, m).With(Queue, at(4*m), 2*m), 0, 2 * m, 6 * m},
+		{"a stall revives no dead node", behind(Queue, 0, 20*m).With(Stalled, at(21*m), m), 0, 2 * m, 12 * m},
+	} {
+		if got := c.periods.Deadline(at(c.start), c.limit).Sub(at(0)); got != c.want {
+			t.Errorf("%s: the deadline is at %v, want %v", c.name, got, c.want)
+		}
+	}
+	slow := behind(Planning, 0, 5*m)
+	if !slow.Deadline(at(0), m).After(at(5*m)) || !slow.SilenceDeadline(at(0), m).Equal(at(m)) {
+		t.Error("slow planning must postpone a step, and excuse no silence")
+	}
+}
+
+func TestPeriodsAreMergedAndForgotten(t *testing.T) {
+	start := time.Unix(1e9, 0)
+	var all Periods
+	for i := range 100 {
+		all = all.With(Queue, start.Add(time.Duration(i)*time.Second), 5*time.Second)
+	}
+	end := start.Add(99 * time.Second)
+	if len(all) != 1 || !all[0].From.Equal(start.Add(-5*time.Second)) || len(all.Current(end)) != 1 {
+		t.Errorf("got %v, want one current period", all)
+	}
+	if later := end.Add(memory); len(all.Current(later)) != 0 || len(all.With(Queue, later, time.Second)) != 1 {
+		t.Error("an old period was kept")
+	}
+}

@@ -1,0 +1,34 @@
+package status
+
+import (
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lag"
+)
+
+// minShownLag is how long the control plane must have been behind before a person needs to know.
+const minShownLag = 30 * time.Second
+
+var lagSymptoms = map[lag.Cause]string{
+	lag.Stalled:  "it or its database has not responded",
+	lag.Queue:    "agents wait for their turn",
+	lag.Planning: "planning is slow",
+}
+
+// checkLag reports the longest delay of a control plane that is behind.
+func (f *Fleet) checkLag(l *itemList, controlPlane subject) {
+	var worst lag.Period
+	for _, p := range f.Behind {
+		if p.Until.Sub(p.From) >= minShownLag && p.Delay > worst.Delay {
+			worst = p
+		}
+	}
+	if worst.Delay > 0 {
+		message := fmt.Sprintf("is %v behind: %s (since %s UTC); changes take longer, and nodes get more time to respond; "+
+			"check the CPU and disk of musterd and its database",
+			worst.Delay.Round(time.Second), lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
+		l.add(api.AttentionBehind, controlPlane, message, "doctor")
+	}
+}
