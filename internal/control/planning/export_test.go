@@ -31,3 +31,5 @@ func (s *Service) Counts() Counts {
 		value(s.rowsRead), value(s.takeovers),
 	}
 }
+
+var LoopInput = (*planLoop).buildInput

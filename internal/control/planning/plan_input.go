@@ -61,6 +61,7 @@ type FleetState struct {
 	Lost            map[string]blueprint.LostState // see planner.Input
 	Incarnation     int64                          // likewise
 	Version         int64                          // unchanged while only last-seen times and similar bookkeeping change
+	ReadAt          time.Time                      // just after the snapshot was opened
 }
 
 // FleetNode is a node together with its agent's latest reports.
@@ -159,6 +160,7 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 		if err != nil {
 			return err
 		}
+		defer func(at time.Time) { state.ReadAt = at }(f.s.Now())
 		writes.Unknown = writes.Unknown || now.Sub(f.fullAt).Abs() >= FullReadInterval
 		state = FleetState{NextBlueprintID: nextID, Version: f.last.Version}
 		if !f.last.Planned || f.refresh || writes.Changed || writes.Unknown {
