@@ -20,8 +20,10 @@ import (
 )
 
 // isMetered reports whether a JSON body is read through a meteredBody. A smaller one cannot
-// decode into much.
-func (r *route) isMetered() bool { return r.limits.Body > api.SmallBodyLimit }
+// decode into much, and needs that only to join a queue.
+func (r *route) isMetered() bool {
+	return r.limits.Body > api.SmallBodyLimit || r.limits.Body > 0 && r.limits.Queue != api.NoQueue
+}
 
 // admission holds the state of the limits in limit.go.
 type admission struct {

@@ -57,8 +57,6 @@ func TestEveryExposedRouteHasLimits(t *testing.T) {
 			t.Errorf("%s: no budget covers a body of %d bytes", o.ID, l.Body)
 		case l.Body > api.SmallBodyLimit && o.LongPoll:
 			t.Errorf("%s: a long poll would hold a decoding slot", o.ID)
-		case l.Queue != api.NoQueue && l.Body > 0 && l.Body <= api.SmallBodyLimit:
-			t.Errorf("%s: a body this small joins no queue", o.ID)
 		}
 	}
 }

@@ -100,6 +100,9 @@ func (f *timedFleet) runAgent(i int) (news bool) {
 		a.asked, a.probedAt, news = false, f.now, true
 	}
 	s.Age = f.now.Sub(a.probedAt)
+	if f.target != nil {
+		s.ZoneVersion = f.target.Shared[resource.SharedZone].Version
+	}
 	if f.target == nil || f.target.Nodes[i].Generation == s.Reconciled {
 		return news
 	}

@@ -152,7 +152,7 @@ func (r *clusterRun) addFleet() {
 	r.mustSucceed(r.Admin.SetBudget(r.Context(), api.BudgetChange{MinHealthySeconds: &seconds}))
 	r.mustSucceed(r.Admin.SetSecret(r.Context(), "web", api.SecretValue{Value: "1"}))
 	r.waitUntil("the CLI knows all replicas", func() bool {
-		out, err := r.cli("admin replicas")
+		out, err := r.cli("admin", "replicas")
 		return err == nil && strings.Count(out, " running") == len(r.replicas)
 	})
 	for range 4 {
