@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/planner"
 )
