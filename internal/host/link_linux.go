@@ -364,7 +364,7 @@ func (l *link) Recover() (left []resource.Line, err error) {
 		for _, x := range left {
 			l.e.logf("%s is no longer managed: %s", x.Ref, x.Reason)
 		}
-		l.reporting.owned, l.ledgerWasIntact = digestOf(s.ledger.All()), false
+		l.reporting.owned, l.ledgerWasIntact = ledgerDigest(s.ledger.All()), false
 		return s.ledger.Recovered()
 	})
 	return left, err

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"slices"
 	"time"
@@ -21,7 +20,7 @@ import (
 type reporting struct {
 	uploads agent.Uploads
 
-	owned         digest // of the ledger of owned resources when it was last read
+	owned         string // the ledgerDigest when the ledger was last read; empty if it may have changed
 	ledgerWritten time.Time
 
 	described   digest        // of the profile at the last refresh
@@ -63,6 +62,12 @@ func digestOf(v any) digest {
 	return sha256.Sum256(text)
 }
 
+// ledgerDigest returns the digest by which the control plane knows a copy of the ledger.
+func ledgerDigest(all []resource.Owned) string {
+	_, sum := api.DocumentDigest(all)
+	return sum
+}
+
 // upload calls send unless the control plane has document.
 func (l *link) upload(ctx context.Context, document any, send func() error) error {
 	ask := func(q api.StoredQuery) (api.StoredDocuments, error) { return l.certClient.LinkStored(ctx, q) }
@@ -74,10 +79,10 @@ func (l *link) Mirror() error {
 	if at := state.LedgerWritten(l.dir); !at.Equal(l.reporting.ledgerWritten) {
 		if d, err := state.Open(l.dir, 0); err == nil { // do not wait for that command to finish
 			d.Close()
-			l.reporting.owned, l.reporting.ledgerWritten = digest{}, at
+			l.reporting.owned, l.reporting.ledgerWritten = "", at
 		}
 	}
-	if l.reporting.uploads.Has(api.OwnedDocument, hex.EncodeToString(l.reporting.owned[:])) {
+	if l.reporting.owned != "" && l.reporting.uploads.Has(api.OwnedDocument, l.reporting.owned) {
 		return nil
 	}
 	all := []resource.Owned{}
@@ -87,7 +92,7 @@ func (l *link) Mirror() error {
 	}); err != nil {
 		return err
 	}
-	l.reporting.owned = digestOf(all)
+	l.reporting.owned = ledgerDigest(all)
 	return l.upload(l.ctx, all, func() error { return l.certClient.SetLinkOwned(l.ctx, all) })
 }
 

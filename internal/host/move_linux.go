@@ -16,7 +16,7 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 	stateDisk := ""
 	once := func(s *store) (err error) {
 		r, err = apply(s)
-		l.reporting.owned, stateDisk = digestOf(s.ledger.All()), s.stateDisk
+		l.reporting.owned, stateDisk = ledgerDigest(s.ledger.All()), s.stateDisk
 		return err
 	}
 	disk, cause := m.EraseOldState(l.dir)

@@ -34,6 +34,9 @@ type zone struct {
 	desired  bool          // one of those modules is desired
 }
 
+// isServed reports whether a desired module serves the zone on some node. z may be nil.
+func (z *zone) isServed() bool { return z != nil && z.desired && len(z.servers) > 0 }
+
 // A record is the working state of one placement's record.
 type record struct {
 	api.DNSRecord

@@ -73,8 +73,7 @@ func (p *plan) dnsBlocker(n *node, cause api.WithdrawalCause, at ...int) (first 
 
 // waitsForDNS reports whether the placements of node n leave DNS before they stop.
 func (p *plan) waitsForDNS(n *node) bool {
-	z := p.zone
-	return z != nil && z.desired && len(z.servers) > 0 && !n.isForced() && !p.in.assumeVerified && (n.isFrozen() || !n.in.Held)
+	return p.zone.isServed() && !n.isForced() && !p.in.assumeVerified && (n.isFrozen() || !n.in.Held)
 }
 
 func (p *plan) withdraw(r *record, cause api.WithdrawalCause) string {

@@ -77,7 +77,7 @@ func (c *batchCounter) addEstimates(in Input, impacts []api.Impact, unfinished b
 // batchTime returns how long one batch of m takes if its placements start at once.
 func (p *plan) batchTime(m *module.Module) time.Duration {
 	d, z := p.minHealthy(m)+batchOverhead, p.zone
-	if z == nil || !z.desired || len(z.servers) == 0 {
+	if !z.isServed() {
 		return d
 	}
 	published := 0

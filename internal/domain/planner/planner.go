@@ -11,9 +11,8 @@
 // its generation with the blueprint's before trusting it.
 //
 // stop.go is the gate for stopping a placement, evidence.go asks for the probes that this needs,
-// and verify.go decides when it counts as serving again.
-// rollout.go and reboot.go run the rollouts. start.go is the gate for
-// starting a placement that must not run twice, and data.go the one for giving up data.
+// and verify.go decides when it counts as serving again. rollout.go and reboot.go run the rollouts.
+// start.go is the gate for starting a placement that must not run twice, and data.go the one for giving up data.
 // phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
 // guest.go and migration.go place and move virtual machines. dns.go keeps the DNS records, and
 // overlay.go the WireGuard peers; shared.go gives both their versions.

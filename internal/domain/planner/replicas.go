@@ -257,7 +257,7 @@ func (s *service) addMissing() {
 	for ; missing > 0; missing-- {
 		if s.addReplica(nil, "") == nil {
 			has, below := k.desired.Place.Replicas-missing, ""
-			if least := k.desired.Minimum(); has < least {
+			if least := k.pace().Minimum; has < least {
 				below = fmt.Sprintf(", below its minimum of %d", least)
 			}
 			p.reportRefusal(subject{module: k.name}, "%s has %d/%d replicas%s; %s", k.name, has, k.desired.Place.Replicas, below, s.chooser.explainShortage())

@@ -1032,7 +1032,7 @@ CREATE TABLE last_pass (
     due_in         bigint NOT NULL, -- microseconds after the pause at which it starts even without a change
     planned_at     bigint NOT NULL, -- 0 until there is a report
     report_version bigint NOT NULL, -- the version that last changed the report
-    report         bytea            -- gzipped JSON
+    report         bytea            -- JSON, compressed with Zstandard
 );
 
 -- One replica of a module on a node.
