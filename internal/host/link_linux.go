@@ -464,7 +464,7 @@ func (l *link) sendDigests(refusal *api.Problem) error {
 	if err != nil {
 		return err
 	}
-	digests := h.DigestsToSend(refusal, l.reporting.sentDigests, l.monitor.readGuest)
+	digests := h.DigestsToSend(refusal, l.reporting.sentDigests, l.SharedCopy(resource.SharedPeers), l.monitor.readGuest)
 	if digests == nil {
 		return nil
 	}

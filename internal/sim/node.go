@@ -339,7 +339,7 @@ func (l *Session) handleRecovery(p *api.Problem) {
 	if err != nil {
 		return
 	}
-	digests := h.DigestsToSend(p, l.sentDigests, l.readGuest)
+	digests := h.DigestsToSend(p, l.sentDigests, l.SharedCopy(resource.SharedPeers), l.readGuest)
 	if digests != nil && l.transport.Call(CallDigests, api.DeclarationDigests{Digests: digests}, nil) == nil { // or the next poll tries again
 		l.sentDigests = digests
 	}

@@ -89,20 +89,28 @@ type Hold struct {
 	Compared bool  // the agent has sent its declaration's digests
 	Baseline int64 // the newest generation that the agent and the database agree on
 	Issued   int64 // the database's newest generation
+	// Unchecked is set if the node's next poll may still show that it must be held.
+	Unchecked bool
 }
 
 // CheckHold compares the generation that a node's agent reports with the database. An agent that
 // is ahead has a declaration that the database lost, or reports a false generation; either way its
-// node is held, and no later report ends that. With mayRelease, a node that was held by a recovery is
-// released once its declaration equals the database's.
-func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, reported int64, mayRelease bool) (Hold, error) {
+// node is held, and no later report ends that. So is one that has lost overlay peers. With mayRelease, a
+// node that was held by a recovery is released once its declaration and its peers equal the database's.
+func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, p api.LinkPoll, mayRelease bool) (Hold, error) {
 	var h hold
-	unchanged := false
-	if err := s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) (err error) {
-		if h, err = findHold(r, by.NodeID); err != nil {
+	reported, unchanged, checked := p.CurrentGeneration, false, false
+	find := func(from db.Querier) (err error) {
+		if h, err = findHold(from, by.NodeID); err == nil {
+			checked, err = s.checkPeers(from, &h, p)
+		}
+		return err
+	}
+	if err := s.Snapshot(ctx, "checking a node's generation", func(r *db.ReadTx) error {
+		if err := find(r); err != nil {
 			return err
 		}
-		unchanged = h.isIdle() && reported <= h.issued
+		unchanged = !checked || h.isIdle() && reported <= h.issued
 		if h.isHeld() && (reported == h.generation || h.isKnown(reported)) {
 			same, err := s.hasNoDifferences(r, h)
 			unchanged = !same || !mayRelease
@@ -117,7 +125,7 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, r
 	}
 	if !unchanged {
 		if err := s.Write(ctx, "updating a node's hold", now, by, func(t *store.Tx) (err error) {
-			if h, err = findHold(t, by.NodeID); err == nil {
+			if err = find(t); err == nil && checked {
 				h, err = s.updateHold(t, h, reported, mayRelease)
 			}
 			return err
@@ -128,7 +136,7 @@ func (s *Service) CheckHold(ctx context.Context, now time.Time, by api.Caller, r
 	if h.accepted && h.generation >= 0 { // the planner must number its next declaration above the agent's
 		h.baseline = h.generation
 	}
-	return Hold{Held: h.generation >= 0, Compared: h.digests != nil, Baseline: h.baseline, Issued: h.issued}, nil
+	return Hold{Held: h.generation >= 0, Compared: h.digests != nil, Baseline: h.baseline, Issued: h.issued, Unchecked: !checked}, nil
 }
 
 // isKnown reports whether an agent with the given generation has a declaration of this database.
@@ -271,8 +279,17 @@ func (s *Service) describeHold(from db.Querier, h hold) (api.HeldNode, error) {
 	if errors.Is(err, store.ErrUndecryptable) {
 		return n, nil
 	}
+	if err != nil {
+		return n, err
+	}
+	hasPeers := has[resource.SharedPeers]
+	delete(has, resource.SharedPeers)
 	n.Compared = true
 	n.Remove, n.Change, n.Add = resource.CompareDigests(has, d.Digests())
+	peers, err := s.findPeersDigest(from, h.nodeID)
+	if hasPeers != "" && peers != "" && hasPeers != peers {
+		n.Change = slices.Insert(n.Change, 0, peersDifference) // first, in case the list is shortened
+	}
 	return n, err
 }
 

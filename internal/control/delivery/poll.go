@@ -157,7 +157,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		load.ObservedAt, p.Load = s.Now().UTC(), &load
 	}
 	skew := api.ClockSkew(p.Time, s.Now()) // before any wait for the database
-	generation, refusal, err := s.checkPollGeneration(ctx, by, p.CurrentGeneration)
+	generation, refusal, err := s.checkPollGeneration(ctx, by, p)
 	if err != nil {
 		return nil, err
 	}

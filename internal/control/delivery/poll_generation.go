@@ -52,9 +52,10 @@ func (g *generationCache) clear() {
 	g.issued = nil
 }
 
-// checkPollGeneration returns the generation to record for a node whose agent reports one, and
+// checkPollGeneration returns the generation to record for a node whose agent polls, and
 // a refusal if the node must not receive anything now.
-func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, reported int64) (generation int64, refusal, err error) {
+func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, poll api.LinkPoll) (generation int64, refusal, err error) {
+	reported := poll.CurrentGeneration
 	v, err := s.History.Recent(ctx)
 	if err != nil {
 		return 0, nil, err
@@ -65,12 +66,14 @@ func (s *Service) checkPollGeneration(ctx context.Context, by api.Caller, report
 	if s.generations.covers(by.NodeID, reported) {
 		return reported, refusal, nil
 	}
-	h, err := s.CheckHold(ctx, s.Now(), by, reported, !v.Active)
+	h, err := s.CheckHold(ctx, s.Now(), by, poll, !v.Active)
 	if err != nil {
 		return 0, nil, err
 	}
 	if !h.Held {
-		s.generations.set(by.NodeID, h.Issued)
+		if !h.Unchecked {
+			s.generations.set(by.NodeID, h.Issued)
+		}
 		return reported, refusal, nil
 	}
 	s.generations.remove(by.NodeID)

@@ -16,17 +16,20 @@ const (
 )
 
 // checkInTurn is Check in the fleet's queue, so that the polls that one change wakes do not crowd out
-// operators and the planner. A poll that gets no turn has no update, and its node stays connected.
+// operators and the planner. A poll that gets no turn receives only the shared sets, which need no query,
+// and its node stays connected.
 // Probes skip the queue, because their answers expire within seconds.
 func (q *Poll) checkInTurn(ctx context.Context, ends time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
 	if err := q.saveAnswer(ctx); err != nil {
 		return a, false, err
 	}
+	q.shareAcknowledgement() // a withdrawal must not wait for the turn
 	if q.missedTurn = false; !q.handle.IsProbeWanted() {
 		queue, node := q.service.FleetQueue, q.by.NodeID
 		if queue.Acquire(ctx, node, min(ratelimit.TurnTimeout, time.Until(ends)+maxTurnOvertime)) != nil {
 			q.missedTurn = true
-			return api.LinkResponse{NextSeconds: nextPollSeconds()}, false, nil
+			a = api.LinkResponse{Shared: q.sharedUpdates(), NextSeconds: nextPollSeconds()}
+			return a, len(a.Shared) > 0, nil
 		}
 		defer queue.Release(node)
 	}

@@ -57,7 +57,7 @@ func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
 		}
 		Must[bool](t)(s.Recovery.EnterRecovery(ctx, StartTime, Ada, recovery.Evidence{Cause: "a test"}))
 		isHeld := func(i int) bool {
-			return Must[delivery.Hold](t)(s.Delivery.CheckHold(ctx, StartTime, api.Caller{NodeID: nodes[i]}, 7, true)).Held
+			return Must[delivery.Hold](t)(s.Delivery.CheckHold(ctx, StartTime, api.Caller{NodeID: nodes[i]}, api.LinkPoll{CurrentGeneration: 7}, true)).Held
 		}
 		for i, has := range []resource.Declaration{{}, {Resources: b.Modules[0].Resources}} {
 			isHeld(i)

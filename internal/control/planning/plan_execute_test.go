@@ -55,7 +55,7 @@ func TestPublishDeclaration(t *testing.T) {
 			t.Fatal(err)
 		}
 		// The generation that the agent reports counts once an admin has accepted its loss.
-		Must[delivery.Hold](t)(s.Delivery.CheckHold(ctx, StartTime, api.Caller{NodeID: n}, 7, true))
+		Must[delivery.Hold](t)(s.Delivery.CheckHold(ctx, StartTime, api.Caller{NodeID: n}, api.LinkPoll{CurrentGeneration: 7}, true))
 		if err := s.Delivery.AcceptHolds(ctx, StartTime, Ada, []string{n}); err != nil {
 			t.Fatal(err)
 		}

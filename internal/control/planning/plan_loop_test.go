@@ -103,7 +103,7 @@ func TestRefusedOrDryRunAcceptChangesNothing(t *testing.T) {
 	if err := accept(t.Context(), f.Node.NodeID); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("accepting a node that is not held: %v, want a conflict", err)
 	}
-	_, err = f.A.Delivery.CheckHold(t.Context(), f.Now(), f.Node, 7, true)
+	_, err = f.A.Delivery.CheckHold(t.Context(), f.Now(), f.Node, api.LinkPoll{CurrentGeneration: 7}, true)
 	f.OK(err)
 	if err := accept(t.Context(), f.Node.NodeID, "00000000-0000-4000-8000-000000000000"); !api.IsCode(err, api.CodeNotFound) {
 		t.Errorf("accepting a held node and an unknown one: %v, want not found", err)

@@ -335,6 +335,9 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 	case stored.PolledAt.After(n.polledAt) && !n.isPolling():
 		return stored
 	}
+	if stored.PolledAt.After(n.polledAt) { // the agent has abandoned its poll here
+		l.Shared = stored.Shared
+	}
 	// Evidence must come from the same database snapshot as the health that it confirms,
 	// so this replica's view can only withdraw it.
 	if !n.probedAt.IsZero() || stored.PolledAt.After(n.polledAt) {

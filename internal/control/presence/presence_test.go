@@ -62,3 +62,17 @@ func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 		}
 	}
 }
+
+// A poll that the agent has abandoned can stay open for a minute, which must not delay a withdrawal from DNS.
+func TestAbandonedPollHidesNoAcknowledgement(t *testing.T) {
+	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	p := NewTracker()
+	if _, err := p.BeginPoll(func() time.Time { return now }, "n", api.LinkPoll{}, 0); err != nil {
+		t.Fatal(err)
+	}
+	now = now.Add(time.Second)
+	n := api.Node{ID: "n", Link: &api.NodeLink{LastLinked: now, PolledAt: now, Shared: api.SharedStatus{Zone: 2}}}
+	if p.FillLink(now, &n); n.Link.Shared.Zone != 2 {
+		t.Errorf("the node has loaded %+v, want the version that another replica saved", n.Link.Shared)
+	}
+}

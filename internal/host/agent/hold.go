@@ -18,7 +18,7 @@ type GuestReader func(name, placement string) *resource.GuestStatus
 // The two agents carry on with a migration that the database has lost, so the declaration alone does not
 // say which has the guest. One that is elsewhere is described as stopped, and a source describes nothing
 // while it is sending.
-func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, guest GuestReader) map[string]string {
+func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, peers api.SharedVersion, guest GuestReader) map[string]string {
 	if p.Type != api.TypeHeld {
 		return nil
 	}
@@ -37,7 +37,11 @@ func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, gu
 			r.Stopped = r.Stopped || isElsewhere(r.VM.Migration, s)
 		}
 	}
-	if digests := d.Digests(); p.State == api.HeldUncompared || !maps.Equal(digests, sent) {
+	digests := d.Digests()
+	if peers.Digest != "" {
+		digests[resource.SharedPeers] = peers.Digest
+	}
+	if p.State == api.HeldUncompared || !maps.Equal(digests, sent) {
 		return digests
 	}
 	return nil

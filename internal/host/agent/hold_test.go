@@ -43,7 +43,7 @@ func TestHeldNodeSaysWhereMigratingGuestIs(t *testing.T) {
 		{destination, resource.MigrationRecover, resource.MigrationFailed, running, "here"},
 	} {
 		h, got := migratingState(c.role, c.action), "elsewhere"
-		if digests := h.DigestsToSend(asked, nil, guestAt(c.step, c.state)); digests == nil {
+		if digests := h.DigestsToSend(asked, nil, api.SharedVersion{}, guestAt(c.step, c.state)); digests == nil {
 			got = "unknown"
 		} else if len(resource.RunningWorkloads(digests)) == 1 {
 			got = "here"
@@ -57,13 +57,20 @@ func TestHeldNodeSaysWhereMigratingGuestIs(t *testing.T) {
 func TestHeldNodeCorrectsItsDigests(t *testing.T) {
 	h, held := migratingState(resource.MigrationDestination, resource.MigrationStart), &api.Problem{Type: api.TypeHeld}
 	waiting, arrived := guestAt(resource.MigrationPrepared, resource.GuestStopped), guestAt(resource.MigrationDone, resource.GuestRunning)
-	sent := h.DigestsToSend(&api.Problem{Type: api.TypeHeld, State: api.HeldUncompared}, nil, waiting)
-	if again := h.DigestsToSend(held, sent, waiting); again != nil {
+	sent := h.DigestsToSend(&api.Problem{Type: api.TypeHeld, State: api.HeldUncompared}, nil, api.SharedVersion{}, waiting)
+	if again := h.DigestsToSend(held, sent, api.SharedVersion{}, waiting); again != nil {
 		t.Errorf("sends %v again", again)
 	}
 	for _, remembered := range []map[string]string{sent, nil} { // a restarted agent remembers nothing
-		if now := h.DigestsToSend(held, remembered, arrived); len(resource.RunningWorkloads(now)) != 1 {
+		if now := h.DigestsToSend(held, remembered, api.SharedVersion{}, arrived); len(resource.RunningWorkloads(now)) != 1 {
 			t.Errorf("sends %v after the guest has arrived", now)
 		}
+	}
+}
+
+func TestDigestsIncludeThePeers(t *testing.T) {
+	digests := PersistedState{}.DigestsToSend(&api.Problem{Type: api.TypeHeld}, nil, api.SharedVersion{Version: 2, Digest: "d"}, nil)
+	if digests[resource.SharedPeers] != "d" || len(resource.RunningWorkloads(digests)) > 0 {
+		t.Errorf("the digests are %v", digests)
 	}
 }
