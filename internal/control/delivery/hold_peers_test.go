@@ -12,7 +12,8 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/proto/overlaykey"
@@ -57,30 +58,34 @@ func TestRevokedPeerStaysOutAfterRestoreWithoutJournal(t *testing.T) {
 		var agents []*Agent
 		for i := range 4 {
 			h := &overlayPeer{Agent: p.NewAgent(i + 1)}
-			key := overlaykey.Derive(overlaykey.Seed{byte(i + 1)}, h.Node)
-			profile := ToJSON(p, inventory.Profile{OS: "debian", OverlayKey: key.Public, OverlayProof: key.Proof})
-			p.OK(h.Client.LinkProfile(ctx, api.Profile{Profile: []byte(profile)}))
-			p.OK(h.poll(p, false))
 			all, agents = append(all, h), append(agents, h.Agent)
 		}
 		accepted, released, away, stolen := all[0], all[1], all[2], all[3]
-		m, err := module.Parse("test", []byte(`{"module":"mesh","version":1,"place":{"each_node":true},
+		m, err := module.Parse("test", []byte(`{"module":"web","version":1,"place":{"each_node":true},
 			"overlay":{"network":"10.213.0.0/16","port":51820},"resources":[{"file":{"path":"/peers","template":"{{ overlay.peers }}"}}]}`))
 		p.OK(err)
-		p.OK(ErrorOf(p.Admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
+		p.OK(ErrorOf(p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "revocations need no planning"})))
+		var ids []string
+		var placements [][]string
+		for i, h := range all {
+			ids, placements = append(ids, h.Node), append(placements, []string{fmt.Sprintf("p%d placed", i)})
+		}
+		slices.Sort(ids)
+		b := ChildBlueprint(nil, "b1", ids, placements...)
+		b.Modules = []module.Module{m}
+		for i := range b.Nodes {
+			key := overlaykey.Derive(overlaykey.Seed{byte(i + 1)}, b.Nodes[i].ID)
+			b.Nodes[i].Overlay = &api.OverlayMember{Address: fmt.Sprint("10.213.0.", i+1), PublicKey: key.Public}
+		}
+		blueprint.VersionShared(nil, b, nil)
+		p.OK(ErrorOf(p.Control.Planning.SetTargetManually(ctx, p.Clock(), AdminCaller, b, api.PlanReport{}, planning.Override{})))
 		plan := func() { p.OK(p.Control.Planning.RunPlanner(ctx)) }
-		p.PollUntil("all nodes are peers", func() bool {
-			plan()
-			for _, h := range all {
-				p.OK(h.poll(p, false))
-				if g := h.declaration.Generation; g > 0 {
-					p.OK(h.Client.LinkReport(ctx, resource.Report{Generation: g, Outcome: resource.OutcomeOK}))
-				}
-			}
-			return !slices.ContainsFunc(all, func(h *overlayPeer) bool { return len(h.peers.Entries) < len(all) })
-		})
-		for _, h := range all {
+		plan()
+		for _, h := range slices.Concat(all, all) { // the second poll acknowledges
 			p.OK(h.poll(p, false))
+			if len(h.peers.Entries) != len(all) {
+				p.Fatalf("the peers are %v", h.peers)
+			}
 		}
 		p.Advance(time.Minute)
 		p.OK(away.poll(p, false))
