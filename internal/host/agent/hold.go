@@ -13,7 +13,8 @@ import (
 type GuestReader func(name, placement string) *resource.GuestStatus
 
 // DigestsToSend returns what a held node must tell the control plane about its declaration after the
-// refusal p, or nil. sent is what this process has sent during the hold, if anything.
+// refusal p, or nil. sent is what this process has sent during the hold, if anything. peers is
+// the version of the node's copy of the overlay's peers.
 //
 // The two agents carry on with a migration that the database has lost, so the declaration alone does not
 // say which has the guest. One that is elsewhere is described as stopped, and a source describes nothing
