@@ -297,8 +297,10 @@ func (p *planLoop) buildInput(state FleetState) planner.Input {
 }
 
 func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
+	now := p.service.Now()
 	in := BuildInput(state, r, p.timeOf(&state))
-	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
+	ageEvidence(&in, now)
+	in.Behind = p.service.Presence.Lag.Periods(now)
 	return in
 }
 

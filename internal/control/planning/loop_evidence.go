@@ -10,21 +10,32 @@ import (
 
 const (
 	// maxAnswerWait is how long the planner waits for more answers to probes after the first. The rest of
-	// planner.MaxEvidenceAge is for opening the snapshot.
+	// planner.MaxEvidenceAge is for reading the fleet.
 	maxAnswerWait      = planner.MaxEvidenceAge - 1500*time.Millisecond
 	answerPollInterval = 100 * time.Millisecond
 
-	// maxReadTime is how much of a slow read does not count toward the age of its evidence.
+	// maxReadTime is how much of a slow read does not count toward deadlines.
 	maxReadTime = 30 * time.Second
 )
 
 // timeOf returns the time for which a state is planned: that of its snapshot. By the time at which a slow
-// read ends, all evidence would have expired, and deadlines would have passed that nodes have met meanwhile.
+// read ends, deadlines would have passed that nodes have met meanwhile.
 func (p *planLoop) timeOf(state *FleetState) time.Time {
 	if limit := p.service.Now().Add(-maxReadTime); state.ReadAt.Before(limit) {
 		return limit
 	}
 	return state.ReadAt
+}
+
+// ageEvidence counts the time from the snapshot until now toward the age of evidence. A node may have
+// died during a slow read, so that time must not permit a stop.
+func ageEvidence(in *planner.Input, now time.Time) {
+	elapsed := now.Sub(in.CreatedAt).Truncate(time.Microsecond) // the precision of CreatedAt
+	for i := 0; i < len(in.Nodes) && elapsed > 0; i++ {
+		if seen := in.Nodes[i].Seen; seen != nil {
+			seen.Age += elapsed
+		}
+	}
 }
 
 // awaitAnswers pauses after probes were requested, and for longer while their answers keep arriving. A slow

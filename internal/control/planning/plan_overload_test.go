@@ -11,16 +11,20 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-func TestSlowReadKeepsItsEvidence(t *testing.T) {
+func TestSlowReadAgesEvidenceButNotDeadlines(t *testing.T) {
 	f := NewReplicaPair(t)
 	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true})
 	state, err := f.A.Planning.NewFleetReader().ReadAll(t.Context(), f.Now())
 	f.OK(err)
-	for _, fresh := range []bool{true, false} { // a read that takes 20 and 40 seconds
-		f.Advance(20 * time.Second)
+	state.Nodes[0].HasInventory = true
+	for _, fresh := range []bool{true, false} { // a read that takes 3 and 6 seconds
+		f.Advance(3 * time.Second)
 		in := planning.LoopInput(f.A.Planning.Loop(), state)
-		if age := planning.EvidenceAge(state.Nodes[0].Link, in.CreatedAt); (age <= planner.MaxEvidenceAge) != fresh {
+		if age := in.Nodes[0].Seen.Age; (age <= planner.MaxEvidenceAge) != fresh {
 			t.Errorf("the evidence is %v old; want fresh = %v", age, fresh)
+		}
+		if in.CreatedAt.After(state.ReadAt) {
+			t.Errorf("a snapshot of %v is planned for %v", state.ReadAt, in.CreatedAt)
 		}
 	}
 }
