@@ -506,6 +506,10 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	return a, nil
 }
 
+// maxProbeDelay is how long the upload of a probe's results may take. In the queue of a busy control
+// plane they grow older than the poll would claim.
+const maxProbeDelay = time.Second
+
 // answerProbe probes the placements if the control plane asked for it, and reports
 // whether it has accepted the results. It must come directly before the poll, whose
 // arrival dates the results.
@@ -514,9 +518,14 @@ func (n *node) answerProbe() (probed bool, err error) {
 		return false, nil
 	}
 	n.probeWanted = false
-	n.link.Probe()
-	err = n.link.Health()
-	return err == nil, n.ignoreRejection(err)
+	for range 2 { // the second results rarely differ, and then need no upload
+		n.link.Probe()
+		probedAt := n.link.Moment().Up
+		if err = n.link.Health(); err != nil || n.link.Moment().Up-probedAt <= maxProbeDelay {
+			return err == nil, n.ignoreRejection(err)
+		}
+	}
+	return false, nil
 }
 
 // dropForeignState discards state that was sent to another node. This happens when the
