@@ -20,8 +20,10 @@ import (
 )
 
 // isMetered reports whether a JSON body is read through a meteredBody. A smaller one cannot
-// decode into much.
-func (r *route) isMetered() bool { return r.limits.Body > api.SmallBodyLimit }
+// decode into much, but it is the meteredBody that joins the route's queue.
+func (r *route) isMetered() bool {
+	return r.limits.Body > api.SmallBodyLimit || r.limits.Queue != api.NoQueue
+}
 
 // admission holds the state of the limits in limit.go.
 type admission struct {

@@ -28,6 +28,10 @@ func TestOnlyNodesWaitInTheFleetQueue(t *testing.T) {
 		if first, second := queue.LongestWait(), queue.LongestWait(); first != ratelimit.TurnTimeout || second != 0 {
 			t.Errorf("the longest wait is %v, and then %v", first, second)
 		}
+		// A query that overtook an upload would describe a document that is about to be replaced.
+		if w := send(a, "POST", "/v1/link/stored", "node", `{}`); w.Code != 503 {
+			t.Errorf("a small request without a turn: %d %s", w.Code, w.Body)
+		}
 		queue.Release("another node")
 		for range 2 { // the first must release its slot
 			if w := send(a, "PUT", "/v1/link/health", "node", `{"health":[]}`); w.Code != 204 {
