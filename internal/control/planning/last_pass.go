@@ -21,6 +21,9 @@ import (
 const (
 	// TakeoverDelay is how long a pass may be overdue, or show no sign of life.
 	TakeoverDelay = 4 * time.Second
+	// maxTakeoverDelay replaces it in a replica that is behind. The other is then probably just as slow,
+	// and a takeover would add a read of the whole fleet to their load.
+	maxTakeoverDelay = 30 * time.Second
 	// signInterval is how often a running pass gives a sign of life.
 	signInterval = time.Second
 	// maxSignsWithoutProgress ends the signs of a pass that hangs in a replica that otherwise works.
@@ -62,9 +65,8 @@ type otherPass struct {
 	pausedUntil, dueAt     time.Time
 }
 
-// isOverdue notes the current row and the position of the database's writes, and reports whether
-// another replica should run the next pass.
-func (o *otherPass) isOverdue(last lastPass, position int64, now time.Time) bool {
+// note records the current row and the position of the database's writes, which had been read by now.
+func (o *otherPass) note(last lastPass, position int64, now time.Time) {
 	if last.version != o.version {
 		o.version, o.pausedUntil, o.dueAt = last.version, now.Add(last.pause), now.Add(last.pause+last.dueIn)
 	}
@@ -73,7 +75,18 @@ func (o *otherPass) isOverdue(last lastPass, position int64, now time.Time) bool
 			o.dueAt = o.pausedUntil
 		}
 	}
-	return now.Sub(o.dueAt) >= TakeoverDelay
+}
+
+// isOverdue reports whether another replica should run the next pass.
+func (o *otherPass) isOverdue(now time.Time, delay time.Duration) bool {
+	return now.Sub(o.dueAt) >= delay
+}
+
+func (p *planLoop) takeoverDelay() time.Duration {
+	if now := p.service.Now(); len(p.service.Presence.Lag.Periods(now).Current(now)) > 0 {
+		return maxTakeoverDelay
+	}
+	return TakeoverDelay
 }
 
 // run is the scheduler's task.
@@ -81,7 +94,7 @@ func (p *planLoop) run(ctx context.Context) error { return p.runOrFollow(ctx, ti
 
 // runOrFollow runs a pass, unless that is left to another replica.
 func (p *planLoop) runOrFollow(ctx context.Context, now time.Time) (err error) {
-	s := p.service
+	s, began := p.service, time.Now()
 	p.other.followed = false
 	if p.head, err = s.WritePosition(ctx); err != nil {
 		return err
@@ -98,7 +111,8 @@ func (p *planLoop) runOrFollow(ctx context.Context, now time.Time) (err error) {
 		if err := p.copyReport(last); err != nil { // a pass replaces it
 			s.Log.Warn("cannot read the report of another replica's plan", "replica", last.replica, "error", err)
 		}
-		if p.other.followed = !p.other.isOverdue(last, p.head, now); p.other.followed {
+		p.other.note(last, p.head, now.Add(time.Since(began))) // a slow read here is not the other's delay
+		if p.other.followed = !p.other.isOverdue(now, p.takeoverDelay()); p.other.followed {
 			return nil
 		}
 	}

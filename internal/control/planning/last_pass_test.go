@@ -120,7 +120,7 @@ func TestFrozenPublisherIsTakenOver(t *testing.T) {
 	go func() { resumed <- frozen.Planning.Step(t.Context(), time.Now()) }()
 	<-paused
 	// Its signs of life go on, but by these clocks they are too rare.
-	for now := time.Now(); all[1].Planning.Counts().Takeovers == 0 && !t.Failed(); now = now.Add(planning.TakeoverDelay) {
+	for now := time.Now(); all[1].Planning.Counts().Takeovers == 0 && !t.Failed(); now = now.Add(2 * planning.TakeoverDelay) {
 		if err := all[1].Planning.Step(t.Context(), now); err != nil {
 			t.Error(err)
 		}
@@ -154,4 +154,21 @@ func TestFailedPassIsTakenOverAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantDeclaredOnce(t, all[1], nodes)
+}
+
+func TestSlowReplicaIsSlowToTakeOver(t *testing.T) {
+	all, _ := threeReplicas(t)
+	slow, start := all[1], time.Now()
+	step := func(s *Fixture, after time.Duration) (takeovers int) {
+		if err := s.Planning.Step(t.Context(), start.Add(after)); err != nil {
+			t.Fatal(err)
+		}
+		return s.Planning.Counts().Takeovers
+	}
+	step(all[0], 0) // its own writes make the next pass due after the pause
+	slow.Core.Presence.Lag.Queued(slow.Core.Now(), time.Minute)
+	step(slow, 0)
+	if step(slow, 25*time.Second) != 0 || step(slow, 2*time.Minute) != 1 {
+		t.Errorf("a replica that is behind must take over, but late: %+v", slow.Planning.Counts())
+	}
 }

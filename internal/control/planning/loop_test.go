@@ -26,11 +26,13 @@ func TestPassIsOverdue(t *testing.T) {
 			if after >= c.changeAt {
 				position++
 			}
-			if got := other.isOverdue(c.last, position, start.Add(after)); got != (after >= c.due+TakeoverDelay) {
+			other.note(c.last, position, start.Add(after))
+			if got := other.isOverdue(start.Add(after), TakeoverDelay); got != (after >= c.due+TakeoverDelay) {
 				t.Fatalf("%s: overdue after %v = %v", name, after, got)
 			}
 		}
-		if c.last.version++; other.isOverdue(c.last, 99, start.Add(time.Hour)) {
+		other.note(c.last, 99, start.Add(time.Hour))
+		if c.last.version++; other.isOverdue(start.Add(time.Hour), TakeoverDelay) {
 			t.Errorf("%s: overdue right after a sign of life", name)
 		}
 	}
