@@ -36,7 +36,8 @@ func NewTarget(e api.AuditEntry) (id string, is bool) {
 	return strings.TrimPrefix(e.Subject, "blueprint/"), e.Action == ActionSetTarget
 }
 
-// newBlueprintID returns an ID for a new blueprint.
+// newBlueprintID returns an ID for a new blueprint. A transaction that builds one must call it in each attempt.
+// The blueprint of an attempt that was rolled back may be cached, and later deltas would be made from it.
 func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
 
 // AdvanceTarget makes b, a child of the current target, the new target, and updates

@@ -306,11 +306,11 @@ func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (in
 // SetDesiredVersion makes an existing version the desired version of its module, and acknowledges
 // a rollback.
 func (op Operations) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
-	id, err := op.newBlueprintID(op.Now())
-	if err != nil {
-		return v, err
-	}
 	err = op.Write(ctx, "selecting a module version", op.Now(), op.by, func(t *store.Tx) error {
+		id, err := op.newBlueprintID(t.Now)
+		if err != nil {
+			return err
+		}
 		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
 			return err

@@ -26,11 +26,11 @@ func (op Operations) MovePlacement(ctx context.Context, id string, r api.MoveReq
 // RequestMove records in a new target blueprint that a replica is to leave its node, or no longer
 // is. The planner does the rest. It is idempotent.
 func (s *Service) RequestMove(ctx context.Context, now time.Time, by api.Caller, id string, r api.MoveRequest) error {
-	blueprintID, err := s.newBlueprintID(now)
-	if err != nil {
-		return err
-	}
 	return s.Write(ctx, "requesting a move", now, by, func(t *store.Tx) error {
+		blueprintID, err := s.newBlueprintID(now)
+		if err != nil {
+			return err
+		}
 		prev, parent, err := s.FindTargetBlueprint(t)
 		if err != nil {
 			return err

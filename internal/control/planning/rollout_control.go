@@ -25,11 +25,11 @@ import (
 // A rollback changes a module's desired version, so it is refused if that has an impact on a
 // module that is not in confirm.
 func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
-	id, err := s.newBlueprintID(now)
-	if err != nil {
-		return err
-	}
 	return s.Write(ctx, "changing a rollout", now, by, func(t *store.Tx) error {
+		id, err := s.newBlueprintID(now)
+		if err != nil {
+			return err
+		}
 		return s.editRollouts(t, id, confirm, edit)
 	})
 }
