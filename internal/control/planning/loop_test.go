@@ -31,8 +31,9 @@ func TestPassIsOverdue(t *testing.T) {
 				t.Fatalf("%s: overdue after %v = %v", name, after, got)
 			}
 		}
+		c.last.version++
 		other.note(c.last, 99, start.Add(time.Hour))
-		if c.last.version++; other.isOverdue(start.Add(time.Hour), TakeoverDelay) {
+		if other.isOverdue(start.Add(time.Hour), TakeoverDelay) {
 			t.Errorf("%s: overdue right after a sign of life", name)
 		}
 	}
