@@ -40,6 +40,17 @@ type Period struct {
 	Delay       time.Duration // as last measured
 }
 
+// recovery returns the time that agents get to return after p.
+func (p Period) recovery() time.Duration {
+	return min(max(minRecovery, 2*p.Until.Sub(p.From)), maxRecovery)
+}
+
+// isOpen reports whether a delay that begins at t continues p. Anyone who can connect can cause a queue, so
+// its periods stay open while they postpone deadlines. Bursts then add up to one that the status shows.
+func (p Period) isOpen(t time.Time) bool {
+	return t.Sub(p.Until) < minRecovery || p.Cause == Queue && t.Sub(p.Until) < p.recovery()
+}
+
 // Periods is sorted by From. Its methods never modify it.
 type Periods []Period
 
@@ -48,7 +59,7 @@ func (all Periods) With(cause Cause, now time.Time, delay time.Duration) Periods
 	next, kept := Period{cause, now.Add(-delay), now, delay}, make(Periods, 0, len(all)+1)
 	for _, p := range all {
 		switch {
-		case p.Cause == cause && next.From.Sub(p.Until) < minRecovery:
+		case p.Cause == cause && p.isOpen(next.From):
 			if p.From.Before(next.From) {
 				next.From = p.From
 			}
@@ -82,8 +93,7 @@ func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause)
 			latest = later(latest, p.Until.Add(maxRecovery))
 		}
 		lost := max(0, p.Until.Sub(later(start, p.From)))
-		recovery := min(max(minRecovery, 2*p.Until.Sub(p.From)), maxRecovery)
-		if due = later(due.Add(lost), p.Until.Add(recovery)); due.After(latest) {
+		if due = later(due.Add(lost), p.Until.Add(p.recovery())); due.After(latest) {
 			due = latest
 		}
 	}
@@ -92,7 +102,7 @@ func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause)
 
 // Current returns the periods that have not ended, or could still be continued.
 func (all Periods) Current(now time.Time) Periods {
-	return slices.DeleteFunc(slices.Clone(all), func(p Period) bool { return now.Sub(p.Until) >= minRecovery })
+	return slices.DeleteFunc(slices.Clone(all), func(p Period) bool { return !p.isOpen(now) })
 }
 
 func later(a, b time.Time) time.Time {

@@ -51,3 +51,15 @@ func TestPeriodsAreMergedAndForgotten(t *testing.T) {
 		t.Error("an old period was kept")
 	}
 }
+
+func TestBurstsThatPostponeADeadlineAddUp(t *testing.T) {
+	at := time.Unix(1e9, 0).Add
+	var all Periods
+	for end := 25 * time.Second; end < 5*time.Minute; end += time.Minute {
+		all = all.With(Queue, at(end), 25*time.Second)
+	}
+	now := at(5 * time.Minute)
+	if postponed := all.SilenceDeadline(at(0), time.Minute).After(now); !postponed || len(all) != 1 || len(all.Current(now)) != 1 {
+		t.Errorf("postponed = %v by %v, want one current period", postponed, all)
+	}
+}
