@@ -20,9 +20,9 @@ import (
 )
 
 // isMetered reports whether a JSON body is read through a meteredBody. A smaller one cannot
-// decode into much, and needs that only to join a queue.
+// decode into much, but it is the meteredBody that joins the route's queue.
 func (r *route) isMetered() bool {
-	return r.limits.Body > api.SmallBodyLimit || r.limits.Body > 0 && r.limits.Queue != api.NoQueue
+	return r.limits.Body > api.SmallBodyLimit || r.limits.Queue != api.NoQueue
 }
 
 // admission holds the state of the limits in limit.go.
