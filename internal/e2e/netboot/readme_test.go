@@ -167,7 +167,12 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 		Name: "machine", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
 		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, CPU: cpu,
 	}))
-	t.Cleanup(r.machine.Cut)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(r.machine.Tail())
+		}
+		r.machine.Cut()
+	})
 	return r
 }
 
