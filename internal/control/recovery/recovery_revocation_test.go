@@ -143,19 +143,22 @@ func TestRestoreRevivesNothingShortLived(t *testing.T) {
 }
 
 func TestRestoreEndsEverySession(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
-		for name, notice := range map[string]func(){"with a journal": func() {}, "without": func() { p.ForgetHistory(); p.EnterRecovery() }} {
-			p.Log(name)
-			token := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) }).Token
-			var restore func()
-			p.WhileStopped(func() { restore = p.CopyDatabase() })
-			p.OK(tryKey(p, token))
-			createKey(p)
-			p.WhileStopped(func() { restore(); notice() })
-			p.WantProblem(tryKey(p, token), api.CodeUnauthenticated)
-			p.OK(p.Admin.ResumeFromRecovery(p.Context()))
-		}
-	})
+	for name, notice := range map[string]func(*Server){
+		"with a journal": func(*Server) {},
+		"without":        func(p *Server) { p.ForgetHistory(); p.EnterRecovery() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			ForEachServer(t, func(p *Server) {
+				token := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) }).Token
+				var restore func()
+				p.WhileStopped(func() { restore = p.CopyDatabase() })
+				p.OK(tryKey(p, token))
+				createKey(p)
+				p.WhileStopped(func() { restore(); notice(p) })
+				p.WantProblem(tryKey(p, token), api.CodeUnauthenticated)
+			})
+		})
+	}
 }
 
 func TestRestoreRevivesNoAccount(t *testing.T) {

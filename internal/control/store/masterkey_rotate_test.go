@@ -26,7 +26,7 @@ api_keys.secret_hash api_keys.old_hash tokens.secret_hash revoked_keys.secret_ha
 enrollment_tokens.secret_hash enrollment_tokens.nonce_hash
 registrations.code_hash registrations.code_used registrations.poll_hash root_passwords.last_nonce
 declarations.digest own_declarations.digest node_reports.digest node_mirrors.digest sysinfos.refresh_digest collections.digest node_commands.key_hash
-blueprints.document blueprints.report idempotency_keys.key_hash idempotency_keys.fingerprint
+blueprints.document blueprints.report last_pass.report idempotency_keys.key_hash idempotency_keys.fingerprint
 `)
 
 // A keyFile stands in for a replica's master key file.
