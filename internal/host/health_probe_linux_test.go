@@ -209,8 +209,8 @@ func TestFailedExclusiveContainerTriggersAnApply(t *testing.T) {
 		}
 		l.Close()
 		for _, want := range []string{c.want, ""} { // further attempts are left to the backoff
-			d.Generation++ // so that a single probe changes the verdict
-			m.setDeclaration(d, resource.Report{})
+			// After a restart, a single probe changes the verdict.
+			m.setDeclaration(d, resource.Report{Lines: []resource.Line{{Ref: "container:job", Outcome: resource.OutcomeChanged}}})
 			m.probeOnce(t.Context())
 			if got := m.takeTrigger(); got != want {
 				t.Errorf("%+v: trigger %q, want %q", c, got, want)
