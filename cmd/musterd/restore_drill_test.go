@@ -42,7 +42,6 @@ type drill struct {
 	stop              func()
 	admin             *client.Client
 	env               []string
-	logIn             func() // gives admin and env a new session
 }
 
 func (d *drill) path(name string) string { return filepath.Join(d.root, name) }
@@ -83,8 +82,6 @@ func (d *drill) follow(heading string, n int) (out string) {
 			d.startMusterd()
 		case part == "systemctl stop musterd":
 			d.stop()
-		case part == "muster auth login":
-			d.logIn()
 		case strings.HasPrefix(part, "export "):
 			prelude += "\n" + part
 		default:
@@ -131,14 +128,11 @@ func newDrill(t *testing.T) *drill {
 	anonymous, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
 	check(t, err)
 	t.Cleanup(anonymous.Close)
+	token, err := anonymous.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
+	check(t, err)
+	d.admin = anonymous.WithToken(token.Token)
 	check(t, os.WriteFile(d.path("ca.pem"), []byte(first.CA), 0o600))
-	d.logIn = func() {
-		token, err := anonymous.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
-		check(t, err)
-		d.admin = anonymous.WithToken(token.Token)
-		d.env = []string{"PATH=" + d.bin + ":" + os.Getenv("PATH"), "HOME=" + d.root, "MUSTER_URL=" + first.URL, "MUSTER_KEY=" + token.Token, "MUSTER_CA=" + d.path("ca.pem")}
-	}
-	d.logIn()
+	d.env = []string{"PATH=" + d.bin + ":" + os.Getenv("PATH"), "HOME=" + d.root, "MUSTER_URL=" + first.URL, "MUSTER_KEY=" + token.Token, "MUSTER_CA=" + d.path("ca.pem")}
 	return d
 }
 
@@ -242,7 +236,6 @@ func TestRestoreDrill(t *testing.T) {
 	check(t, err)
 	check(t, errors.Join(os.Rename(archives[0], d.path("muster.age")), os.RemoveAll(d.path("var/lib")), os.WriteFile(d.path("etc/muster/musterd.env"), nil, 0o600)))
 	d.follow("Restore", 0)
-	d.logIn()
 	d.checkContents()
 	if got, err := d.admin.Diagnose(t.Context()); !slices.ContainsFunc(got.Checks, func(c api.DoctorCheck) bool { return c.Name == "backup" && c.Status == api.CheckOK }) {
 		t.Errorf("doctor does not know the restored backup: %+v, %v", got.Checks, err)

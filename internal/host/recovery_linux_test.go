@@ -40,10 +40,7 @@ func TestAgentRevealsRestoredControlPlane(t *testing.T) {
 	r = b.start(nil)
 	var state api.Recovery
 	r.waitUntil(t, "the node is held and compared", func() bool {
-		var err error
-		if state, err = p.Admin.Recovery(t.Context()); err != nil { // recovery mode ends every session
-			p.LogIn()
-		}
+		state, _ = p.Admin.Recovery(t.Context())
 		return len(state.Held) == 1 && state.Held[0].Compared
 	})
 	if n := state.Held[0]; !state.Active || len(n.Change) != 1 || len(slices.Concat(n.Add, n.Remove)) != 0 || b.motd() == old {

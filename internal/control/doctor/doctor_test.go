@@ -140,7 +140,6 @@ func TestDoctorFindsRecoveryMode(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		_, err := p.OpenStore().Recovery.EnterRecovery(p.Context(), p.Clock(), api.SystemCaller, recovery.Evidence{Cause: "the database was restored"})
 		p.OK(err)
-		p.Login()
 		p.WantCheck("recovery", `^failed: in recovery mode`)
 		MustCall(p, p.Admin.Diagnose) // the API serves it in that mode
 	})

@@ -149,6 +149,11 @@ func distrustState(t *store.Tx, st history.State, e Evidence) error {
 	if _, err := t.Exec(distrustGrantsQuery); err != nil {
 		return err
 	}
+	if !e.HasJournal { // their operators may have been removed, and only a login asks the identity provider
+		if _, err := t.Exec(dropSSOSessionsQuery); err != nil {
+			return err
+		}
+	}
 	return withdrawSingleUse(t)
 }
 

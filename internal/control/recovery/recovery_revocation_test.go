@@ -1,7 +1,6 @@
 package recovery_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -140,25 +139,6 @@ func TestRestoreRevivesNothingShortLived(t *testing.T) {
 		}
 		p.MustRegister() // the machine that did not fetch its key can start again
 	})
-}
-
-func TestRestoreEndsEverySession(t *testing.T) {
-	for name, notice := range map[string]func(*Server){
-		"with a journal": func(*Server) {},
-		"without":        func(p *Server) { p.ForgetHistory(); p.EnterRecovery() },
-	} {
-		t.Run(name, func(t *testing.T) {
-			ForEachServer(t, func(p *Server) {
-				token := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) }).Token
-				var restore func()
-				p.WhileStopped(func() { restore = p.CopyDatabase() })
-				p.OK(tryKey(p, token))
-				createKey(p)
-				p.WhileStopped(func() { restore(); notice(p) })
-				p.WantProblem(tryKey(p, token), api.CodeUnauthenticated)
-			})
-		})
-	}
 }
 
 func TestRestoreRevivesNoAccount(t *testing.T) {

@@ -181,7 +181,6 @@ func TestNodesKeepWhatTheDatabaseLost(t *testing.T) {
 		describe(rolledBack)
 		describe(repeated)
 		wantUnavailable(p, poll(unchanged), api.TypeRecovery)
-		p.Login() // entering recovery mode ended the session
 		p.Full = p.Admin
 		r := p.Recovery()
 		if !r.Active || r.HeldTotal != 2 || r.Unchecked != 1 || !slices.Equal(r.Held[0].Effects(), []string{"change file:/etc/motd"}) {

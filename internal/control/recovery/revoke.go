@@ -33,11 +33,13 @@ UPDATE enrollment_tokens SET revoked_at = $1, revoked_by = $2 WHERE used_at IS N
 	dropPollTokensQuery = db.Define("recovery/drop-poll-tokens", `
 UPDATE registrations SET poll_hash = NULL, approved_at = NULL WHERE state = 'approved' AND credential = 'undelivered'`)
 	dropJoinKeysQuery    = db.Define("recovery/drop-join-keys", `DELETE FROM api_keys WHERE scope <> 'agent' AND scope = 'join'`)
-	dropAllSessionsQuery = db.Define("recovery/drop-all-sessions", `DELETE FROM tokens WHERE id > ''`)
+	dropSSOSessionsQuery = db.Define("recovery/drop-sso-sessions", `
+DELETE FROM tokens WHERE operator IN (SELECT name FROM operators WHERE issuer <> '')`)
 	unstartedSetupsQuery = db.Define("recovery/unstarted-setups", `SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND bundle <> 'taken' ORDER BY server_uuid`)
 
 	dropKeyQuery        = db.Define("recovery/drop-key", `DELETE FROM api_keys WHERE id = $1 AND server_uuid = ''`)
 	machineOfKeyQuery   = db.Define("recovery/machine-of-key", `SELECT server_uuid FROM api_keys WHERE id = $1 AND server_uuid <> ''`)
+	dropSessionQuery    = db.Define("recovery/drop-session", `DELETE FROM tokens WHERE id = $1`)
 	dropSessionsQuery   = db.Define("recovery/drop-sessions", `DELETE FROM tokens WHERE operator = $1`)
 	lockOperatorQuery   = db.Define("recovery/lock-operator", `UPDATE operators SET password_hash = '!' WHERE name = $1 AND issuer = ''`)
 	operatorAccessQuery = db.Define("recovery/operator-access", `SELECT role, selector FROM operators WHERE name = $1`)
@@ -45,8 +47,8 @@ UPDATE registrations SET poll_hash = NULL, approved_at = NULL WHERE state = 'app
 )
 
 // withdrawSingleUse withdraws the permissions that work once or for a short time, because the database no
-// longer knows whether they were used or ended: sessions, the tokens of machines and booters, enrollment
-// windows, approval codes, rescue mode, power actions, and approvals to wipe disks.
+// longer knows whether they were used or ended: the tokens of machines and booters, enrollment windows,
+// approval codes, rescue mode, power actions, and approvals to wipe disks.
 func withdrawSingleUse(t *store.Tx) error {
 	if _, err := t.Exec(revokeUnusedTokensQuery, db.Micros(t.Now), t.Caller.String()); err != nil {
 		return err
@@ -56,7 +58,7 @@ func withdrawSingleUse(t *store.Tx) error {
 			return err
 		}
 	}
-	for _, q := range []*db.Query{dropPollTokensQuery, dropJoinKeysQuery, dropAllSessionsQuery} {
+	for _, q := range []*db.Query{dropPollTokensQuery, dropJoinKeysQuery} {
 		if _, err := t.Exec(q); err != nil {
 			return err
 		}
@@ -97,8 +99,10 @@ func revokeKey(c lostChange) (outcome, error) {
 	return repeated(n > 0, "the key is revoked"), err
 }
 
-// endSession has nothing to do, because withdrawSingleUse has ended every session.
-func endSession(lostChange) (outcome, error) { return repeated(true, "the session has ended"), nil }
+func endSession(c lostChange) (outcome, error) {
+	n, err := c.Exec(dropSessionQuery, detailOf[struct{ Token string }](c).Token)
+	return repeated(n > 0, "the session has ended"), err
+}
 
 // restrictOperator locks a removed operator instead of deleting it, so that musterd
 // reset-password still has an account to work on if the database lost the only other admin.

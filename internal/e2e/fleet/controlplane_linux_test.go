@@ -34,7 +34,6 @@ type selfHostedSite struct {
 	first siteHost // also the operator's computer, after it has left the fleet
 	nodes map[string]siteHost
 	ca    []byte
-	login api.Login
 	// lost and third name the original nodes that are expunged, and removed last.
 	lost, third string
 }
@@ -112,8 +111,11 @@ func (s *selfHostedSite) startFirstNode() {
 		echo MUSTERD_FLAGS=--listen ` + s.first.address + `:8443 >/etc/muster/musterd.env; systemctl enable --now musterd`)
 	login, err := control.ReadFirstLogin(filepath.Join(s.first.root, "var/lib/musterd"))
 	s.mustSucceed(nil, err)
-	s.ca, s.login = []byte(login.CA), api.Login{Name: login.Operator, Password: login.Password}
-	s.logIn()
+	s.ca = []byte(login.CA)
+	anonymous := s.newClient("")
+	token, err := anonymous.Login(s.Context(), api.Login{Name: login.Operator, Password: login.Password})
+	s.mustSucceed(nil, err)
+	s.Admin, s.Token = anonymous.WithToken(token.Token), token.Token
 	s.first.sh(fmt.Sprintf("muster auth login --url https://%s:8443 --fingerprint $(musterd ca | tail -n 1) --name admin <<<%s", s.first.address, login.Password))
 	s.first.sh("muster rollout budget set --min-healthy 5s")
 	s.first.enroll(nil)
@@ -124,13 +126,6 @@ func (s *selfHostedSite) startFirstNode() {
 	for _, name := range []string{"cp1", "cp2", "cp3"} {
 		s.enrollNode(name)
 	}
-}
-
-func (s *selfHostedSite) logIn() {
-	anonymous := s.newClient("")
-	token, err := anonymous.Login(s.Context(), s.login)
-	s.mustSucceed(nil, err)
-	s.Admin, s.Token = anonymous.WithToken(token.Token), token.Token
 }
 
 // newClient returns a client that is told only the first node's address.
@@ -167,8 +162,7 @@ func (s *selfHostedSite) moveDatabase() {
 	s.first.follow("printf disabled")
 	s.first.await("test -e ended && grep -E 'terminating connection|closed' hidden")
 	s.first.follow("MUSTER_BLOBS=", "https://s3.example.net", s.bucket, "=KEY_ID", "="+blobtest.AccessKey, "=SECRET_KEY", "="+blobtest.SecretKey)
-	s.first.follow("musterd restore", "muster auth login", "muster auth login <<<"+s.login.Password)
-	s.logIn()
+	s.first.follow("musterd restore")
 	s.first.await("PGPASSWORD=$(cat password) psql -h " + s.nodes["cp1"].address + " -U admin -c '' postgres 2>&1 | grep 'pg_hba.conf rejects'")
 }
 

@@ -426,10 +426,7 @@ func (f *realFleet) backUp() (restore func()) {
 		f.Resume()
 	}
 	copyDatabase(f.Config.Dir, backup)
-	return func() {
-		copyDatabase(backup, f.Config.Dir)
-		f.LogIn()
-	}
+	return func() { copyDatabase(backup, f.Config.Dir) }
 }
 
 // restore returns the database to before a new version and a drain. The singletons have moved to n2
@@ -443,7 +440,6 @@ func (f *operationFleet) restore() {
 		return f.n2.observe("created") == "v2" && f.n2.observe("adopted") == "v2" && f.n1.observe("database") == "v2"
 	})
 	restore()
-	f.env = append(f.env, "MUSTER_KEY="+f.Token) // the last value counts
 	f.waitUntil("both nodes are held", func() bool {
 		state, _ := f.Admin.Recovery(f.Context())
 		return len(state.Held) == 2 && state.Held[0].Compared && state.Held[1].Compared

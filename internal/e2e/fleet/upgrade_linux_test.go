@@ -357,7 +357,6 @@ func (u *upgradeRun) goBack() {
 	hosttest.Run(u.T, exec.Command("sh", "-ec", script))
 	m.start()
 	u.waitUntil(m.name+" is ready", m.isReady)
-	u.logIn()
 	state, err := m.direct.Recovery(u.Context())
 	if u.mustSucceed(nil, err); !state.Active || u.schema(m) != u.oldSchema {
 		u.Fatalf("schema %d, and the recovery state is %+v", u.schema(m), state)

@@ -35,26 +35,20 @@ func Start(t *testing.T, config control.Config) *Plane {
 	p := &Plane{T: t, Config: config}
 	p.Resume()
 	t.Cleanup(func() { p.Close() })
-	p.LogIn()
-	return p
-}
-
-// LogIn gives Admin and Token a new session, such as after a restore.
-func (p *Plane) LogIn() {
-	p.Helper()
 	anyone, err := client.New(p.URL(), "", client.Trust{Fingerprint: p.Fingerprint(), AnyTime: true})
 	if err != nil {
-		p.Fatal(err)
+		t.Fatal(err)
 	}
-	first, err := control.ReadFirstLogin(p.Config.Dir)
+	first, err := control.ReadFirstLogin(dir)
 	if err != nil {
-		p.Fatal(err)
+		t.Fatal(err)
 	}
-	tok, err := anyone.Login(p.Context(), api.Login{Name: first.Operator, Password: first.Password})
+	tok, err := anyone.Login(t.Context(), api.Login{Name: first.Operator, Password: first.Password})
 	if err != nil {
-		p.Fatal(err)
+		t.Fatal(err)
 	}
 	p.Admin, p.Token = anyone.WithToken(tok.Token), tok.Token
+	return p
 }
 
 // StartReplica starts another control plane on the same PostgreSQL database.
