@@ -38,7 +38,7 @@ func measureTables(t *testing.T, s *Fixture) map[string]tableSize {
 	if !s.Shared() {
 		var z tableSize
 		MustSucceed(t, s.ReadPool().QueryRow(`SELECT page_count * page_size FROM pragma_page_count(), pragma_page_size()`).Scan(&z.bytes))
-		sizes["the file"] = tableSize{bytes: z.bytes - sizes["audit"].bytes}
+		sizes["the file"] = tableSize{bytes: z.bytes - sizes["audit"].bytes - sizes["recent_writes"].bytes}
 	}
 	return sizes
 }
@@ -64,6 +64,7 @@ func churnNode(t *testing.T, s *Fixture, now time.Time, id string, machine Machi
 
 // TestDatabaseReachesSteadySize spreads busy days over four years, so that every limit is reached
 // in the first half. In the second, only the audit log may grow; events tests its archiving.
+// Too little is written here to fill recent_writes, whose limit db tests.
 func TestDatabaseReachesSteadySize(t *testing.T) {
 	const days, blueprintsPerDay, pause = 2 * (hardware.MaxCollections + 5), 20, 14 * 24 * time.Hour
 	if days/2*blueprintsPerDay != planning.MaxBlueprints+planning.BlueprintBatch {
@@ -102,7 +103,7 @@ func TestDatabaseReachesSteadySize(t *testing.T) {
 			if s.Shared() { // other tests' transactions delay the reuse of space
 				limit += was.bytes / 2
 			}
-			if table != "audit" && (is.rows > was.rows || is.bytes > limit) {
+			if table != "audit" && table != "recent_writes" && (is.rows > was.rows || is.bytes > limit) {
 				t.Errorf("%s keeps growing", table)
 			}
 		}
