@@ -91,6 +91,7 @@ var pureImports = []string{
 // extraImports lists further allowed imports per package, with the reason.
 var extraImports = map[string][]string{
 	"internal/domain/admission": {"reflect"},                                                                                                             // bounds every field of a message
+	"internal/domain/blueprint": {"reflect"},                                                                                                             // compares every field of a node
 	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
 	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
 	"internal/domain/erasure":   {"crypto", "crypto/ecdsa", "crypto/sha256", "crypto/x509"},                                                              // signs deterministically

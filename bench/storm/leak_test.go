@@ -78,7 +78,7 @@ func logProblems(t *testing.T, m *plane.Musterd) {
 }
 
 // growingTables may gain a row with each operation. docs/reference/retention.md gives their limits.
-var growingTables = []string{"audit", "idempotency_keys", "webhook_deliveries"}
+var growingTables = []string{"audit", "idempotency_keys", "recent_writes", "webhook_deliveries"}
 
 // measureState adds musterd's files, and the rows of each table.
 func measureState(t *testing.T, p *leak.Program, m *plane.Musterd) {
