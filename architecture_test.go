@@ -91,7 +91,6 @@ var pureImports = []string{
 // extraImports lists further allowed imports per package, with the reason.
 var extraImports = map[string][]string{
 	"internal/domain/admission": {"reflect"},                                                                                                             // bounds every field of a message
-	"internal/domain/blueprint": {"reflect"},                                                                                                             // compares every field of a node
 	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
 	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
 	"internal/domain/erasure":   {"crypto", "crypto/ecdsa", "crypto/sha256", "crypto/x509"},                                                              // signs deterministically
@@ -103,7 +102,7 @@ var extraImports = map[string][]string{
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
 	"internal/domain/quorum":    {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
-	"internal/domain/blueprint": {"crypto/sha256"},                                                                                                       // names member lists by digest
+	"internal/domain/blueprint": {"crypto/sha256", "reflect"},                                                                                            // names member lists by digest; compares every field of a node
 	"internal/domain/shared":    {"crypto/sha256"},                                                                                                       // digests the sets
 	"internal/domain/approval":  {"crypto/sha256"},                                                                                                       // binds a confirmation to its plans
 	"internal/domain/draft":     {"text/template"},                                                                                                       // fills a module's text in memory
