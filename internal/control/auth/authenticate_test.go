@@ -1,9 +1,11 @@
 package auth_test
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ import (
 	"muster.internal/internal/control/history"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // The request after a revocation fails, even if the key was cached or another process
@@ -53,6 +56,29 @@ func TestRevocationIsImmediate(t *testing.T) {
 			t.Errorf("revoked %s: %v", name, err)
 		}
 	}
+}
+
+// Neither a new machine nor the revocation of one node's key makes the other nodes authenticate again.
+func TestRevocationKeepsOtherNodesCached(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		kept, revoked := p.NewAgent(1), p.NewAgent(2)
+		authenticate := func(h *Agent) error {
+			cert, err := x509.ParseCertificate(h.Pair.Certificate[0])
+			p.OK(err)
+			_, err = p.Control.Authenticate(p.Context(), httpapi.Credentials{Certificate: cert}, "192.0.2.1")
+			return err
+		}
+		p.OK(authenticate(kept))
+		p.OK(authenticate(revoked))
+		p.EnrollByToken(3, "third", SampleSysinfo(3))
+		p.OK(ErrorOf(p.Admin.TransitionRegistration(p.Context(), revoked.UUID, lifecycle.Disable)))
+		if err := authenticate(revoked); !api.IsCode(err, api.CodeUnauthenticated) {
+			p.Errorf("the revoked node: %v", err)
+		}
+		if got := p.Control.Auth.Cache().CachedNodes(); !slices.Equal(got, []string{kept.Node}) {
+			p.Errorf("cached nodes: %v, want %s", got, kept.Node)
+		}
+	})
 }
 
 // An expired key is rejected within the documented bound.

@@ -3,6 +3,8 @@ package auth
 import (
 	"context"
 	"crypto/sha256"
+	"maps"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -164,7 +166,7 @@ func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
 		for _, e := range es {
 			a.seq = e.Seq
 			if mayEndCredential(e.Action) {
-				a.flush()
+				a.flushFor(e.Subject)
 			}
 		}
 		if len(es) < feed.PageSize {
@@ -182,8 +184,28 @@ func (a *authCache) invalidate() {
 	a.flush()
 }
 
+// flushFor is flush for a change to one subject. It keeps the certificates of the nodes that the subject does not
+// concern, or each logout and each new machine would cost a signature check and two queries for every node.
+func (a *authCache) flushFor(subject string) {
+	switch kind, id, _ := strings.Cut(subject, "/"); kind {
+	case "registration", "node", "key", "operator":
+		maps.DeleteFunc(a.Entries, func(_ [32]byte, e cacheEntry) bool {
+			c := &e.caller
+			return c.NodeID == "" || c.NodeID == id || c.ServerUUID == id || c.KeyID == id
+		})
+		a.notifyFlush()
+	default:
+		a.flush()
+	}
+}
+
 func (a *authCache) flush() {
 	clear(a.Entries)
+	a.notifyFlush()
+}
+
+// notifyFlush has every open request check its credentials again.
+func (a *authCache) notifyFlush() {
 	a.flushes++
 	a.cancel()
 	a.current, a.cancel = context.WithCancel(context.Background())

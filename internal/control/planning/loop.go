@@ -298,7 +298,7 @@ func (p *planLoop) buildInput(state FleetState) planner.Input {
 
 func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
 	now := p.service.Now()
-	in := BuildInput(state, r, p.timeOf(&state))
+	in := p.reader.BuildInput(state, r, p.timeOf(&state))
 	ageEvidence(&in, now)
 	in.Behind = p.service.Presence.Lag.Periods(now)
 	return in

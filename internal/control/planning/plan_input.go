@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -115,6 +116,7 @@ type nodeCache struct {
 	registrationRev                int64
 	report, owned, profile, health []byte // digests
 	reported                       ReportedState
+	observed                       planner.ObserveCache
 
 	declared, planned int64 // as DeclaredGeneration and PlannedGeneration
 

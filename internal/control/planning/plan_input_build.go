@@ -16,7 +16,7 @@ import (
 
 // BuildInput builds the planner input from a database snapshot with current connection
 // states. r renders the target blueprint and is nil if there is none.
-func BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
+func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
 	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules, Budget: state.Budget,
 		Nodes: make([]planner.Node, len(state.Nodes)), Secrets: state.Secrets, Cleaned: map[string]bool{}, Lost: state.Lost, Incarnation: state.Incarnation}
 	if r == nil {
@@ -43,7 +43,7 @@ func BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.
 		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
 		addClaims(n, from.Claims)
 		if from.HasInventory {
-			n.Seen = planner.Observe(r, from.ID, observedState(from, now))
+			n.Seen = f.cacheFor(from.ID).observed.Observe(r, from.ID, observedState(from, now))
 			if from.Link != nil {
 				n.Seen.ZoneVersion = from.Link.Shared.Zone
 			}

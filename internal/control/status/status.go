@@ -167,7 +167,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	if state.Blueprint != nil {
 		renderer = blueprint.NewRenderer(state.Blueprint)
 	}
-	in := planning.BuildInput(state, renderer, now)
+	in := s.fleet.BuildInput(state, renderer, now)
 	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
 	loads, err := c.delivery.NodeLoads(ctx)
 	if err != nil {

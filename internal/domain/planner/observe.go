@@ -3,6 +3,7 @@ package planner
 import (
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -64,9 +65,45 @@ func (k *RefKey) UnmarshalText(ref []byte) error {
 	return nil
 }
 
-// Observe returns the observed state of a node's part of a blueprint.
-func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
-	s := &Seen{CurrentGeneration: h.CurrentGeneration, Age: h.Age, HealthAt: h.HealthAt, Profile: h.Profile, Capacity: h.Capacity}
+// An ObserveCache remembers the comparison of one node's resources with its reports, which would
+// otherwise be most of the cost of every plan. The zero value is empty.
+type ObserveCache struct {
+	share api.BlueprintNode
+	from  Observed
+	seen  *Seen
+}
+
+// Observe returns the observed state of a node's part of a blueprint. It recognizes unchanged input by
+// its address, so neither blueprints nor reports may be modified. The lists and maps in the result are shared.
+func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
+	var share api.BlueprintNode
+	if n := r.Node(nodeID); n != nil {
+		share = *n
+	}
+	if !c.isValid(&share, &h) {
+		*c = ObserveCache{share, h, compareReports(r, nodeID, h)}
+	}
+	s := *c.seen
+	s.CurrentGeneration = max(s.CurrentGeneration, h.CurrentGeneration)
+	s.Age, s.HealthAt, s.Profile, s.Capacity = h.Age, h.HealthAt, h.Profile, h.Capacity
+	return &s
+}
+
+// isValid reports whether all that compareReports reads is unchanged. The generation stands for
+// whatever the placements' resources are rendered from.
+func (c *ObserveCache) isValid(share *api.BlueprintNode, h *Observed) bool {
+	was := &c.from
+	return c.seen != nil && c.share.Generation == share.Generation && isSameSlice(c.share.Placements, share.Placements) &&
+		was.Report == h.Report && isSameSlice(was.Owned, h.Owned) && isSameSlice(was.Own, h.Own) &&
+		isSameSlice(was.Health, h.Health) && slices.Equal(was.Disks, h.Disks) &&
+		maps.EqualFunc(was.Pooled, h.Pooled, slices.Equal)
+}
+
+func isSameSlice[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
+
+// compareReports returns the fields of Seen that Observe does not copy from h.
+func compareReports(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
+	s := new(Seen)
 	o := observer{owned: make(map[RefKey]*Owned, len(h.Owned)), lines: make(map[resource.Ref]*resource.Line, len(h.Owned)), health: map[string]*api.PlacementHealth{}}
 	for i := range h.Health {
 		o.health[h.Health[i].ID] = &h.Health[i]
@@ -92,7 +129,7 @@ func Observe(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 		for i := range h.Report.Lines {
 			o.lines[h.Report.Lines[i].Ref] = &h.Report.Lines[i]
 		}
-		s.CurrentGeneration = max(s.CurrentGeneration, h.Report.Generation)
+		s.CurrentGeneration = h.Report.Generation
 		s.Reconciled, s.Reverts = o.reconciledGeneration(h.Report), h.Report.Reverts
 		for i := range h.Own {
 			l := o.lines[h.Own[i].Ref()]

@@ -3,9 +3,11 @@ package planner_test
 import (
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -121,7 +123,7 @@ func TestObserve(t *testing.T) {
 				}
 				h.Owned = append(h.Owned, decodeOwned(t, o))
 			}
-			s := planner.Observe(observedFixture(t), "n", h)
+			s := new(planner.ObserveCache).Observe(observedFixture(t), "n", h)
 			if s.CurrentGeneration != c.wantHolds || s.Reconciled != c.reconciled {
 				t.Errorf("received %d, reconciled %d, want %d and %d", s.CurrentGeneration, s.Reconciled, c.wantHolds, c.reconciled)
 			}
@@ -155,12 +157,12 @@ func TestObserveDisks(t *testing.T) {
 		}
 		return decodeOwned(t, resource.Owned{Ref: r.Ref(), Applied: is})
 	}
-	s := planner.Observe(observedFixture(t), "n", planner.Observed{Disks: []string{"d1", "d2"}, Owned: []planner.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
+	s := new(planner.ObserveCache).Observe(observedFixture(t), "n", planner.Observed{Disks: []string{"d1", "d2"}, Owned: []planner.Owned{mounted("d2", "/srv/a"), mounted("d3", "/srv/b")}})
 	want := []planner.SeenDisk{{ID: "d1"}, {ID: "d2", InUse: true}}
 	if !slices.Equal(s.Disks, want) {
 		t.Errorf("got %v, want %v", s.Disks, want)
 	}
-	if s := planner.Observe(observedFixture(t), "unknown", planner.Observed{CurrentGeneration: 3}); s.CurrentGeneration != 3 || s.Placements != nil {
+	if s := new(planner.ObserveCache).Observe(observedFixture(t), "unknown", planner.Observed{CurrentGeneration: 3}); s.CurrentGeneration != 3 || s.Placements != nil {
 		t.Errorf("node not in the blueprint: %+v", s)
 	}
 }
@@ -186,7 +188,7 @@ func TestObserveHealth(t *testing.T) {
 		{"failed, and not probed since", "failed", []api.PlacementHealth{{ID: "1", Healthy: true, CaughtUp: true}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true, Doubtful: true}},
 		{"failed and down", "failed", []api.PlacementHealth{{ID: "1", Generation: 1}}, planner.SeenPlacement{ID: "1", Reason: "file:/etc/web is failed", Failed: true}},
 	} {
-		s := planner.Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
+		s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{Report: parseReport(t, "1 timer: "+c.line+" file:/etc/web"), Health: c.health})
 		if len(s.Placements) != 1 || s.Placements[0] != c.want {
 			t.Errorf("%s: %+v", c.name, s.Placements)
 		}
@@ -212,7 +214,7 @@ hand_over:
 	p.Module, p.Name = "vm", "vm-1"
 	b := &api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 4, Placements: []api.BlueprintPlacement{p}}}}
 	for owned, want := range map[resource.Ref]int{"file:/vm/vm-1": 1, "file:/vm/vm-1.out": 1, "file:/vm/vm-1.in": 1, "file:/vm/vm-2": 0} {
-		s := planner.Observe(blueprint.NewRenderer(b), "n", planner.Observed{Report: &resource.Report{Generation: 4}, Owned: []planner.Owned{decodeOwned(t, resource.Owned{Ref: owned})}})
+		s := new(planner.ObserveCache).Observe(blueprint.NewRenderer(b), "n", planner.Observed{Report: &resource.Report{Generation: 4}, Owned: []planner.Owned{decodeOwned(t, resource.Owned{Ref: owned})}})
 		if len(s.Placements) != want {
 			t.Errorf("%s: %+v", owned, s.Placements)
 		}
@@ -226,7 +228,7 @@ func TestObservePool(t *testing.T) {
 		{Ref: "former_member:wwn 1", Outcome: resource.OutcomeFailed, Reason: "it stays in the pool"},
 		{Ref: "pool_member:wwn 4", Outcome: resource.OutcomeFailed, Reason: "it is not plugged in"},
 		{Ref: "former_member:wwn 3", Outcome: resource.OutcomeUnknown, Reason: "not tried"}}}}
-	s := planner.Observe(blueprint.NewRenderer(&api.Blueprint{}), "n", h)
+	s := new(planner.ObserveCache).Observe(blueprint.NewRenderer(&api.Blueprint{}), "n", h)
 	if len(s.Pooled) != 3 || s.Pooled["d3"] != "it is not plugged in" || s.Pooled["d1"] != "it stays in the pool" || !strings.Contains(s.Pooled["d2"], "has not confirmed") {
 		t.Errorf("%+v", s.Pooled)
 	}
@@ -262,8 +264,39 @@ func TestObserveAgentUpgrade(t *testing.T) {
 	} {
 		report := parseReport(t, "1 timer: changed package:muster-host")
 		report.Restarting = restarting
-		if s := planner.Observe(r, "n", planner.Observed{Report: report}); len(s.Placements) != 1 || s.Placements[0] != want {
+		if s := new(planner.ObserveCache).Observe(r, "n", planner.Observed{Report: report}); len(s.Placements) != 1 || s.Placements[0] != want {
 			t.Errorf("restarting = %v: %+v", restarting, s.Placements)
 		}
+	}
+}
+
+// A cache gives the same result as a new one after any change, and compares nothing again without one.
+func TestObserveCache(t *testing.T) {
+	r := observedFixture(t)
+	h := planner.Observed{Report: parseReport(t, "7 timer:"), Owned: []planner.Owned{{Ref: "package:nginx"}}}
+	var cache planner.ObserveCache
+	last := cache.Observe(r, "n", h)
+	if again := cache.Observe(r, "n", h); &again.Placements[0] != &last.Placements[0] {
+		t.Error("unchanged input was compared again")
+	}
+	for i, change := range []func(){
+		func() { h.Age = time.Second },
+		func() { h.CurrentGeneration = 8 },
+		func() {
+			h.Owned = []planner.Owned{{Ref: "package:nginx"}, {Ref: "file:/etc/web-1"}, {Ref: "file:/etc/web-3"}}
+		},
+		func() { h.Own = []resource.Resource{{File: &resource.File{Path: "/etc/web-3"}}} },
+		func() { h.Health = []api.PlacementHealth{{ID: "1", Reason: "down"}} },
+		func() { h.Report = parseReport(t, "8 timer: failed file:/etc/web-2") },
+		func() { h.Disks = []string{"d1"} },
+		func() { h.Pooled = map[string][]resource.Ref{"d1": nil} },
+		func() { n := r.Node("n"); n.Placements = slices.Clone(n.Placements[1:]) },
+	} {
+		change()
+		got, want := cache.Observe(r, "n", h), new(planner.ObserveCache).Observe(r, "n", h)
+		if !reflect.DeepEqual(got, want) || reflect.DeepEqual(got, last) {
+			t.Errorf("change %d: got %+v, want %+v; before it was %+v", i, got, want, last)
+		}
+		last = got
 	}
 }
