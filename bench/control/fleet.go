@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/bench/plane"
 	"muster.internal/client"
+	"muster.internal/internal/domain/shared"
 	"muster.internal/internal/host/agent"
 )
 
@@ -41,6 +42,8 @@ type fleet struct {
 
 	result  result
 	failing *simulatedHost // the host whose replica fails
+
+	lentSets atomic.Pointer[map[string]shared.Set] // see lendSets
 
 	failedPolls atomic.Int64 // failed polls
 	failed      atomic.Int64 // failed calls in this phase, excluding polls
