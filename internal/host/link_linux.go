@@ -167,7 +167,7 @@ func (l *link) withStore(do func(*store) error) error {
 		if err != nil {
 			return err
 		}
-		return errors.Join(do(&store{path: l.dir, dir: d, ledger: ledger}), ledger.Close())
+		return errors.Join(do(&store{path: l.dir, dir: d, ledger: ledger, shared: l.shared}), ledger.Close())
 	})
 }
 

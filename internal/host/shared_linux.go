@@ -40,6 +40,9 @@ func (s *store) addShared(w agent.Work) error {
 		if err != nil {
 			return err
 		}
+		if s.shared != nil { // a copy that was lost or damaged is then sent again
+			s.shared[name] = set.SharedVersion
+		}
 		if set.Version > 0 {
 			w.Names[name] = set.Text(w.Names["node_id"])
 		}
@@ -82,13 +85,13 @@ func (l *link) UpdateShared(u api.SharedUpdate) error {
 
 func (l *link) ApplyShared(d *resource.Declaration, name string) error {
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)() // a reload may hang
+	defer l.sendVerdicts(busyHealthInterval)()
 	return l.withStore(func(s *store) error {
 		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d)}
 		if err := errors.Join(l.checkLedger(s), s.addShared(w)); err != nil {
 			return err
 		}
 		if _, has := w.Names[name]; !has {
-			delete(l.shared, name) // asks for a snapshot
 			return errors.New("the saved copy is lost")
 		}
 		drivers, err := l.e.linuxMachine().Resources(s.dir.Originals())

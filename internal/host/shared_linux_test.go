@@ -31,7 +31,8 @@ func TestSharedSetNeedsNoReportAndOutlivesTheAgent(t *testing.T) {
 		return requests
 	}
 	publish(1)
-	p.declare(b, 1, strings.ReplaceAll(strings.ReplaceAll(oneFile, `GENERATION\n`, "with {{ overlay.peers }}"), "content", "template"))
+	withPeers := strings.NewReplacer(`GENERATION\n`, "with {{ overlay.peers }}", "content", "template").Replace(oneFile)
+	p.declare(b, 1, withPeers)
 	r := b.start(p)
 	p.awaitReport(1, "declaration", resource.OutcomeChanged)
 	before := len(awaitLoaded(1))
@@ -39,6 +40,14 @@ func TestSharedSetNeedsNoReportAndOutlivesTheAgent(t *testing.T) {
 	if sent := awaitLoaded(2)[before:]; slices.ContainsFunc(sent, func(path string) bool { return !strings.HasPrefix(path, "link/next") }) {
 		t.Errorf("a new version caused these requests: %q", sent)
 	}
+	// An apply finds the saved copy gone, and no new version comes.
+	copies, _ := filepath.Glob(filepath.Join(b.state, sharedRecord(resource.SharedPeers)+".*"))
+	for _, file := range append(copies, filepath.Join(b.dir, "motd")) {
+		os.Remove(file)
+	}
+	p.declare(b, 2, withPeers)
+	p.awaitReport(2, "declaration", resource.OutcomeChanged)
+	awaitLoaded(2)
 	r.stop()
 	for missed := range int64(1000) {
 		publish(3 + missed)

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
@@ -56,6 +57,8 @@ type store struct {
 	// stateDisk is the mount point of a disk that can be removed once the state is
 	// moved off it.
 	stateDisk string
+	// shared, unless nil, receives the version of each shared set that is read.
+	shared map[string]api.SharedVersion
 }
 
 func openStore(path string) (*store, error) {

@@ -60,9 +60,10 @@ type fakeLink struct {
 	credentialErr error                           // returned by CheckCredential
 	confirm       func() (api.StopReceipt, error) // answers ConfirmStopped
 
-	zone      shared.Set
-	reloadErr error            // returned by ApplyShared
-	polled    api.SharedCopies // as in the last call of Next
+	zone, peers shared.Set
+	reloadErr   error            // returned by ApplyShared for the zone
+	reloadTime  time.Duration    // how long that takes
+	polled      api.SharedCopies // as in the last call of Next
 }
 
 func newFakeLink(plane func(l *fakeLink, call string, generation int64) (api.LinkResponse, error)) *fakeLink {
@@ -179,18 +180,21 @@ func (l *fakeLink) Report(r resource.Report) error {
 	return err
 }
 func (l *fakeLink) Probe() { l.logEvent("probe") }
-func (l *fakeLink) SharedCopy(name string) (v api.SharedVersion) {
-	if name == resource.SharedZone {
-		v = l.zone.SharedVersion
-	}
-	return v
+func (l *fakeLink) set(name string) *shared.Set {
+	return map[string]*shared.Set{resource.SharedZone: &l.zone, resource.SharedPeers: &l.peers}[name]
 }
+func (l *fakeLink) SharedCopy(name string) api.SharedVersion { return l.set(name).SharedVersion }
 func (l *fakeLink) UpdateShared(u api.SharedUpdate) (err error) {
-	l.zone, err = l.zone.Apply(u)
+	*l.set(u.Name), err = l.set(u.Name).Apply(u)
 	return err
 }
-func (l *fakeLink) ApplyShared(*resource.Declaration, string) error {
+func (l *fakeLink) ApplyShared(_ *resource.Declaration, name string) error {
+	if name == resource.SharedPeers {
+		l.logEvent("load peers %d", l.peers.Version)
+		return nil
+	}
 	l.logEvent("load %d", l.zone.Version)
+	l.advance(l.reloadTime)
 	return l.reloadErr
 }
 func (l *fakeLink) Next(generation int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error) {

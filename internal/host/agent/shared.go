@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"muster.internal/api"
@@ -17,9 +18,14 @@ import (
 // sharedRetryDelay keeps a node that cannot save a set from fetching it without a pause.
 const sharedRetryDelay = 10 * time.Second
 
+// slowFailurePause is how long the agent leaves a set alone after it failed to load, in multiples of
+// the time that took. Otherwise a reload that hangs would keep the agent from all its other work.
+const slowFailurePause = 2
+
 // sharedProgress is what the agent knows about one set, apart from the copy itself.
 type sharedProgress struct {
 	loaded               int64
+	loadAt               time.Duration // no attempt before this time since boot
 	needsSnapshot        bool
 	saveError, loadError string
 }
@@ -40,6 +46,9 @@ func (n *node) receiveShared(u api.SharedUpdate) {
 		n.pollAt = n.link.Moment().Up + sharedRetryDelay
 		return
 	}
+	if u.Name == resource.SharedPeers { // it may revoke one
+		p.loadAt = 0
+	}
 	if n.pollAt = 0; first && n.state.Declaration.NamesSharedSet(u.Name) { // the last apply left out what needs it
 		n.trigger = cmp.Or(n.trigger, triggerDeclaration)
 	}
@@ -51,17 +60,20 @@ func (n *node) loadShared() {
 	if n.state.CutOff != "" || n.ledgerLost || n.loadError != "" {
 		return
 	}
-	for _, name := range resource.SharedSets {
+	for _, name := range slices.Backward(resource.SharedSets) { // the peers first, since one may be revoked
 		p, version := n.shared[name], n.link.SharedCopy(name).Version
-		switch {
+		switch began := n.link.Moment().Up; {
 		case !n.state.Declaration.NamesSharedSet(name):
 			p.loaded, p.loadError, p.saveError = 0, "", ""
 		case version == 0:
 			p.loaded, p.loadError = 0, ""
-		case version != p.loaded:
+		case version != p.loaded && began >= p.loadAt:
 			err := n.link.ApplyShared(n.state.Declaration, name)
 			if n.noteError(&p.loadError, err, "cannot load version %d of %s", version, name); err == nil {
 				p.loaded = version
+			} else {
+				now := n.link.Moment().Up
+				p.loadAt = now + min(slowFailurePause*(now-began), reconcileInterval)
 			}
 		}
 	}

@@ -72,7 +72,7 @@ resources:
       RuntimeDirectory=muster-dns
       ExecStart=/usr/sbin/knotd --config /etc/muster-dns/knot.conf
       ExecStartPost=+/etc/muster-dns/resolver.sh add {{ dns.domain }}
-      ExecReload=/usr/sbin/knotc --socket /run/muster-dns/knot.sock --blocking zone-reload {{ dns.domain }}
+      ExecReload=/usr/sbin/knotc --socket /run/muster-dns/knot.sock --blocking --timeout 10 zone-reload {{ dns.domain }}
       ExecStopPost=+/etc/muster-dns/resolver.sh remove
       Restart=always
       [Install]
