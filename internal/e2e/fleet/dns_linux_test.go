@@ -252,24 +252,37 @@ func TestPlacedDNS(t *testing.T) {
 	f.waitUntil("it has returned", func() bool { return settled("b") })
 	untouched()
 
-	// A node misses a change while its agent is stopped.
-	late := plain
-	if sick == late {
-		late = resolved
+	// Each change adds a name. One node follows them, and one misses them all.
+	extraName := func(i int) string { return fmt.Sprintf("extra-%d.fleet.internal", i) }
+	countExtra := func(m *realMachine) int {
+		args := []string{"getent", "hosts"}
+		for i := range missedChanges {
+			args = append(args, extraName(i))
+		}
+		out, _ := m.exec(args...)
+		return strings.Count(out, ".fleet.internal")
 	}
-	late.mustExec("systemctl", "stop", "muster-host")
-	sick.mustExec("systemctl", "kill", "--signal=STOP", "web")
-	f.waitUntil("the unhealthy replica has left DNS again", func() bool { return !slices.Contains(sick.resolve(webName), sick.address) })
-	if !slices.Contains(late.resolve(webName), sick.address) {
-		t.Errorf("%s does not answer from its last copy", late.name)
-	}
-	late.mustExec("systemctl", "start", "muster-host")
-	f.waitUntil(late.name+" has caught up", func() bool {
-		addresses := late.resolve(webName)
-		return len(addresses) > 0 && !slices.Contains(addresses, sick.address)
+	untouched = f.watchUntouched(nil)
+	var undo func()
+	watch("many changes", false, func() {
+		undo = plain.missChanges(func(b *api.Blueprint, i int) {
+			zone, name := *b.DNS, fmt.Sprint("extra-", i)
+			zone.Records = append(slices.Clip(zone.Records), api.DNSRecord{Placement: name, Module: "extra", Name: name, Address: upstream})
+			b.DNS = &zone
+		})
+		f.waitUntil(resolved.name+" has the last name", func() bool { return len(resolved.resolve(extraName(missedChanges-1))) > 0 })
+		if len(plain.resolve(extraName(0))) > 0 {
+			t.Errorf("%s has a new name without its agent", plain.name)
+		}
+		plain.mustExec("systemctl", "start", "muster-host")
+		f.waitUntil(plain.name+" has caught up", func() bool { return len(plain.resolve(extraName(missedChanges-1))) > 0 })
 	})
-	sick.mustExec("systemctl", "kill", "--signal=CONT", "web")
-	f.waitUntil("it has returned again", func() bool { return settled("b") })
+	if got := countExtra(plain); got != missedChanges {
+		t.Errorf("%s resolves %d of the %d names that it missed", plain.name, got, missedChanges)
+	}
+	undo()
+	f.waitUntil("the names are gone", func() bool { return len(plain.resolve(extraName(0))) == 0 && settled("b") })
+	untouched()
 
 	// A DHCP client replaces the file.
 	plain.mustExec("sh", "-c", "echo nameserver "+leased+" >/etc/resolv.new && mv /etc/resolv.new /etc/resolv.conf")

@@ -418,15 +418,19 @@ func (f *operationFleet) revert() {
 }
 
 // backUp copies the database of a single control plane, and returns a function that puts the copy back.
-func (f *realFleet) backUp() (restore func()) {
+// That also deletes the named parts of the state directory.
+func (f *realFleet) backUp() (restore func(lost ...string)) {
 	backup := f.TempDir()
-	copyDatabase := func(from, to string) {
+	copyDatabase := func(from, to string, lost ...string) {
 		f.Close()
+		for _, name := range lost {
+			f.mustSucceed(nil, os.RemoveAll(filepath.Join(to, name)))
+		}
 		hosttest.Run(f.T, exec.Command("sh", "-c", `rm -f "$1"/muster.db* && cp -a "$0"/muster.db* "$1"`, from, to))
 		f.Resume()
 	}
 	copyDatabase(f.Config.Dir, backup)
-	return func() { copyDatabase(backup, f.Config.Dir) }
+	return func(lost ...string) { copyDatabase(backup, f.Config.Dir, lost...) }
 }
 
 // restore returns the database to before a new version and a drain. The singletons have moved to n2

@@ -1,15 +1,21 @@
 package fleet
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/shared"
+	"muster.internal/internal/proto/overlaykey"
 	"muster.internal/internal/testbed"
 )
 
@@ -56,6 +62,30 @@ func TestPlacedWireGuard(t *testing.T) {
 	b.powerOn()
 	f.waitUntil("b is back after a power cut", func() bool { return b.pings(toA) && b.pings(toC) })
 
+	hasPeer := func(m *realMachine, key string) bool {
+		return strings.Contains(m.mustExec("wg", "show", "muster-wg", "peers"), key)
+	}
+	var lastKey string
+	undo := b.missChanges(func(next *api.Blueprint, i int) {
+		next.Nodes = slices.Clone(next.Nodes)
+		n := blueprint.FindNode(next, c.node)
+		lastKey = overlaykey.Derive(sha256.Sum256(fmt.Append(nil, i)), c.node).Public
+		n.Overlay = &api.OverlayMember{Address: toC, Endpoint: c.address, PublicKey: lastKey}
+	})
+	f.waitUntil("a has the last of c's keys", func() bool { return hasPeer(a, lastKey) })
+	if !b.pings(toA) || hasPeer(b, lastKey) {
+		t.Error("b does not keep its peers while its agent is stopped")
+	}
+	b.mustExec("systemctl", "start", "muster-host")
+	f.waitUntil("b has caught up", func() bool { return hasPeer(b, lastKey) })
+	if peers := strings.Fields(b.mustExec("wg", "show", "muster-wg", "peers")); len(peers) != 2 {
+		t.Errorf("b has the peers %q, want a and c", peers)
+	}
+	undo()
+	f.waitUntil("c has its own key again", func() bool {
+		return connected() && c.detail().Overlay.PublicKey == c.mustExec("wg", "show", "muster-wg", "public-key")
+	})
+
 	a.mustExec("systemd-run", "--unit=watch", "--property=StandardOutput=file:/root/ping", "ping", "-q", "-i", "0.1", toB)
 	shutOut := func(how string, change func()) {
 		t.Helper()
@@ -64,9 +94,7 @@ func TestPlacedWireGuard(t *testing.T) {
 		defer f.watchUntouched(c)()
 		began := time.Now()
 		change()
-		f.waitUntil("no peer has the key of the "+how+" node", func() bool {
-			return !strings.Contains(a.mustExec("wg", "show", "muster-wg", "peers")+b.mustExec("wg", "show", "muster-wg", "peers"), key)
-		})
+		f.waitUntil("no peer has the key of the "+how+" node", func() bool { return !hasPeer(a, key) && !hasPeer(b, key) })
 		t.Logf("the %s node left every peer after %v", how, time.Since(began).Round(10*time.Millisecond))
 		c.mustExec("systemctl", "is-active", "muster-wireguard")
 		if c.pings(toA) || c.pings(toB) || a.pings(toC) || b.pings(toC) {
@@ -104,6 +132,7 @@ func TestPlacedWireGuard(t *testing.T) {
 	accepted := keyDigest()
 	f.mustSucceed(f.Admin.SendCommand(t.Context(), a.node, api.CommandRekey))
 	f.waitUntil("a has a key that its peers do not get yet", func() bool { return keyDigest() != accepted })
+	restore, expungedKey := f.backUp(), c.detail().Overlay.PublicKey
 	shutOut("expunged", c.expunge)
 	a.mustExec("systemctl", "kill", "--signal=INT", "watch")
 	var summary string
@@ -117,6 +146,49 @@ func TestPlacedWireGuard(t *testing.T) {
 	if fmt.Sscanf(counts, "%d packets transmitted, %d received", &sent, &answered); sent == 0 || sent-answered > 1 { // one may be in flight
 		t.Error("the tunnel between a and b was interrupted")
 	}
+
+	// The backup has c as a peer. Without the journal, only the nodes know that it was expunged.
+	f.invariants["c stays out"] = func() string {
+		for _, m := range []*realMachine{a, b} {
+			if peers, _ := m.exec("wg", "show", "muster-wg", "peers"); strings.Contains(peers, expungedKey) { // b may be booting
+				return "the expunged node is a peer of " + m.name + " again"
+			}
+		}
+		return ""
+	}
+	for _, journal := range []bool{true, false} {
+		if journal {
+			restore()
+		} else {
+			restore("history")
+		}
+		f.waitUntil("a and b are held", func() bool {
+			state, _ := f.Admin.Recovery(t.Context())
+			return state.Active && len(state.Held) == 2 && state.Held[0].Compared && state.Held[1].Compared
+		})
+		f.mustSucceed(nil, f.Admin.ResumeFromRecovery(t.Context()))
+		version := func() int64 {
+			_, target, err := f.Planning.LoadTarget(t.Context())
+			f.mustSucceed(nil, err)
+			return target.Shared[resource.SharedPeers].Version
+		}
+		f.waitUntil("the peers have a version above the lost ones", func() bool { return version() >= shared.FirstVersion(1) })
+		if !journal {
+			b.powerOff()
+			b.powerOn()
+			f.waitUntil("b is back, and still held", func() bool {
+				return b.pings(toA) && strings.Contains(b.mustExec("journalctl", "-b", "-u", "muster-host"), "receiving no declarations")
+			})
+			f.mustSucceed(f.Admin.TransitionRegistration(t.Context(), c.uuid, lifecycle.Disable))
+		}
+		f.waitUntil("a and b are released, and have the database's peers", func() bool {
+			return a.detail().Link.Shared.Peers == version() && b.detail().Link.Shared.Peers == version()
+		})
+		if c.pings(toA) || c.pings(toB) || !a.pings(toB) {
+			t.Errorf("after a restore (journal: %v), want only a and b in the overlay", journal)
+		}
+	}
+	clear(f.invariants)
 
 	f.mustSucceed(f.Admin.SetPlanning(t.Context(), api.PlanningChange{Planning: true}))
 	a.mustExec("nft", "flush", "ruleset")
