@@ -262,6 +262,13 @@ type LinkResponse struct {
 	NextSeconds int `json:"next_seconds"`
 }
 
+// HasNews reports whether the response tells the node to change something. Checkpoint then covers that
+// change, and the agent saves it before it acts. Requests for a probe or for logs change nothing.
+func (a LinkResponse) HasNews() bool {
+	return a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 ||
+		a.Quorum || a.SSHKeys != nil
+}
+
 // A NodeLink is the connection status of a node's agent.
 type NodeLink struct {
 	Linked            bool      `json:"linked"`

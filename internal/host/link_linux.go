@@ -434,7 +434,7 @@ const checkpointSaveInterval = time.Hour
 // response, so that a control plane that has lost the response is recognized after a restart too.
 func (l *link) keepCheckpoint(a api.LinkResponse) {
 	maxAge := checkpointSaveInterval
-	if a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
+	if a.HasNews() {
 		maxAge = 0
 	}
 	if err := l.checkpoint.Set(a.Checkpoint, maxAge); err != nil {

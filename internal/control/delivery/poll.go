@@ -71,7 +71,7 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 
 // checkpointFor returns a checkpoint that covers a response.
 func (s *Service) checkpointFor(ctx context.Context, a api.LinkResponse) (string, error) {
-	if a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil {
+	if a.HasNews() {
 		return s.History.Checkpoint(ctx)
 	}
 	return s.History.RecentCheckpoint(ctx)
@@ -241,11 +241,14 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if len(undelivered) > 0 {
 		err = q.service.MarkCommandsDelivered(ctx, q.service.Now(), q.by, q.request.BootID, undelivered)
 	}
-	redeliver := q.request.Missed && len(a.Commands) > 0
+	unseen := a
+	if len(undelivered) == 0 && !q.request.Missed {
+		unseen.Commands = nil
+	}
 	if a.Probe = q.handle.TakeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
 	}
-	return a, len(undelivered) > 0 || redeliver || n.Declaration != nil || len(a.Shared) > 0 || a.Probe || len(a.Logs) > 0 || len(a.Erasures) > 0 || a.Quorum || a.SSHKeys != nil, err
+	return a, unseen.HasNews() || a.Probe || len(a.Logs) > 0, err
 }
 
 // changedSSHKeys returns the boot policy's SSH keys if the node uses them and has others,
