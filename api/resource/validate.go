@@ -61,9 +61,9 @@ func (d *Declaration) validate() (errs []FieldError) {
 		} else if first := paths[r.Path()]; r.Path() != "" && first != i {
 			report(r.Kind().keyField(), "resources[%d] already uses this path", first)
 		}
-		d.checkRefs("after", r.After, i, earlier, report)
-		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), i, earlier, report)
-		d.checkRefs(string(r.Kind())+".reload_on", r.ReloadOn(), i, earlier, report)
+		d.checkRefs("after", r.After, earlier, report)
+		d.checkRefs(string(r.Kind())+".restart_on", r.RestartOn(), earlier, report)
+		d.checkRefs(string(r.Kind())+".reload_on", r.ReloadOn(), earlier, report)
 		d.checkParents(i, paths, report)
 		earlier[ref] = i
 	}
@@ -85,7 +85,7 @@ func declarableKinds() string {
 }
 
 // checkRefs verifies that each referenced resource is declared earlier.
-func (d *Declaration) checkRefs(field string, refs []Ref, i int, earlier map[Ref]int, report reportFunc) {
+func (d *Declaration) checkRefs(field string, refs []Ref, earlier map[Ref]int, report reportFunc) {
 	for k, ref := range refs {
 		if ref.Kind() == KindService {
 			ref = NewRef(KindService, UnitName(ref.Key()))

@@ -307,10 +307,6 @@ func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (in
 // a rollback.
 func (op Operations) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
 	err = op.Write(ctx, "selecting a module version", op.Now(), op.by, func(t *store.Tx) error {
-		id, err := op.newBlueprintID(t.Now)
-		if err != nil {
-			return err
-		}
 		all, err := store.FindModules(t, modulesByNameQuery, name)
 		if err != nil {
 			return err
@@ -331,7 +327,7 @@ func (op Operations) SetDesiredVersion(ctx context.Context, name string, version
 			return err
 		}
 		// No rollout follows that could record the choice.
-		return op.editRollouts(t, id, confirm, func(_ *store.Tx, b *api.Blueprint) error {
+		return op.editRollouts(t, confirm, func(_ *store.Tx, b *api.Blueprint) error {
 			acknowledgeRollback(b, v, op.by)
 			return nil
 		})

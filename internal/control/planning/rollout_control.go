@@ -26,16 +26,16 @@ import (
 // module that is not in confirm.
 func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
 	return s.Write(ctx, "changing a rollout", now, by, func(t *store.Tx) error {
-		id, err := s.newBlueprintID(now)
-		if err != nil {
-			return err
-		}
-		return s.editRollouts(t, id, confirm, edit)
+		return s.editRollouts(t, confirm, edit)
 	})
 }
 
-// editRollouts is ChangeRollouts within a transaction. id is for the new blueprint.
-func (s *Service) editRollouts(t *store.Tx, id string, confirm []string, edit func(*store.Tx, *api.Blueprint) error) error {
+// editRollouts is ChangeRollouts within a transaction.
+func (s *Service) editRollouts(t *store.Tx, confirm []string, edit func(*store.Tx, *api.Blueprint) error) error {
+	id, err := s.newBlueprintID(t.Now)
+	if err != nil {
+		return err
+	}
 	prev, parent, err := s.FindTargetBlueprint(t)
 	if err != nil {
 		return err
