@@ -118,7 +118,7 @@ func newPruner(name, key string, batch int, age time.Duration, where string) pru
 	table, _, _ := strings.Cut(name, "/")
 	return pruner{table, age, batch,
 		db.Define("retention/find-"+name, `SELECT DISTINCT `+key+` FROM `+table+` WHERE `+where+` LIMIT $2`),
-		db.Define("retention/drop-"+name, `DELETE FROM `+table+` WHERE `+where+` AND `+key+` = $2`)}
+		db.Define("retention/drop-"+name, `DELETE FROM `+table+` WHERE `+key+` = $2 AND `+where)}
 }
 
 const logOfDeletedMachine = `ended_at <= $1 AND NOT EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = install_logs.server_uuid)`

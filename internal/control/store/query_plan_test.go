@@ -64,8 +64,7 @@ func TestQueriesUseIndexes(t *testing.T) {
 // After a statement whose rows the writer cannot identify, the planner reads the whole fleet.
 func TestWritesNameTheirNodes(t *testing.T) {
 	rare := strings.Fields(`images/add images/drop images/retire disk-health/expire
-recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens
-retention/drop-declarations retention/drop-own_declarations retention/drop-node_mirrors retention/drop-node_reports`)
+recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens`)
 	for _, q := range db.Queries() {
 		rotation := strings.HasPrefix(q.Name, "sealed/") // of the master key
 		if unknown := db.WritesUnknownRows(q); unknown != slices.Contains(rare, q.Name) && !rotation {
