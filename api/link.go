@@ -205,6 +205,8 @@ type LinkPoll struct {
 	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
 	// asked, and the control plane has accepted the results.
 	Probed bool `json:"probed,omitempty"`
+	// ProbeAgeMillis is how long before this poll those probes ended. Their upload may have had to wait.
+	ProbeAgeMillis int32 `json:"probe_age_ms,omitempty"`
 	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
 	Erasing string `json:"erasing,omitempty"`
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has

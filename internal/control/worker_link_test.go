@@ -231,8 +231,9 @@ func (w *worker) UpdateShared(api.SharedUpdate) error {
 
 func (w *worker) ApplyShared(*resource.Declaration, string) error { return nil }
 
-func (w *worker) Next(generation int64, probed bool, _ api.SharedCopies) (api.LinkResponse, error) {
-	a, err := w.link.LinkNext(w.ctx, api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: "b", Probed: probed})
+func (w *worker) Next(p api.LinkPoll) (api.LinkResponse, error) {
+	p.Version, p.Capability, p.BootID = api.Build, api.Capability, "b"
+	a, err := w.link.LinkNext(w.ctx, p)
 	if err == nil && (a.Declaration != nil || len(a.Commands) > 0) {
 		w.updates.Add(1)
 	}

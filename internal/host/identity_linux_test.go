@@ -67,7 +67,7 @@ func TestReenrollStopsOldLink(t *testing.T) {
 	}
 	was := readFiles(t, b.state)
 	for what, do := range map[string]func() error{
-		"hear":   func() error { _, err := l.Next(0, false, api.SharedCopies{}); return err },
+		"hear":   func() error { _, err := l.Next(api.LinkPoll{}); return err },
 		"hold":   func() error { return l.Save(agent.PersistedState{Newest: 1}) },
 		"renew":  l.renewCertificate,
 		"rekey":  l.rotateKey,
@@ -91,7 +91,7 @@ func TestRekeyStoreFailureKeepsLink(t *testing.T) {
 	if err := l.Certify(false, true); err != nil || !strings.Contains(output.String(), "stays in use") {
 		t.Fatalf("%v: %s", err, output)
 	}
-	if _, err := l.Next(0, false, api.SharedCopies{}); err != nil {
+	if _, err := l.Next(api.LinkPoll{}); err != nil {
 		t.Error(err)
 	}
 }

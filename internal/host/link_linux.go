@@ -293,7 +293,7 @@ func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
 	go func() {
 		defer close(ended)
 		for wait := min(every, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = every {
-			a, _ := l.poll(ctx, line, node, l.newPollRequest(holds, true)) // the next keepalive retries
+			a, _ := l.poll(ctx, line, node, l.completePoll(api.LinkPoll{CurrentGeneration: holds, Busy: true})) // the next keepalive retries
 			l.logs.Start(a, cred, line)
 		}
 	}()
@@ -382,7 +382,7 @@ func (l *link) checkLedger(s *store) error {
 
 // Next long-polls the control plane, and returns early on a local event. It checks for
 // a new credential only after the response, so that an idle agent stays asleep.
-func (l *link) Next(holds int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error) {
+func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	interrupted := false
@@ -396,8 +396,8 @@ func (l *link) Next(holds int64, probed bool, copies api.SharedCopies) (api.Link
 		case <-ctx.Done():
 		}
 	}()
-	q := l.newPollRequest(holds, false)
-	q.Missed, q.Probed, q.Erasing, q.Shared = !l.answered, probed, l.erasures.Erasing(), copies
+	q := l.completePoll(p)
+	q.Missed, q.Erasing = !l.answered, l.erasures.Erasing()
 	if l.image != "" {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
@@ -485,6 +485,9 @@ func (l *link) setSSHKeys(keys []string) {
 	l.Log("the boot policy now has " + api.Count(len(keys), "SSH key"))
 }
 
-func (l *link) newPollRequest(holds int64, busy bool) api.LinkPoll {
-	return api.LinkPoll{CurrentGeneration: holds, Version: api.Build, Capability: api.Capability, BootID: l.boot, Image: l.image, Busy: busy, Load: l.meter.Measure(), Time: time.Now().UTC()}
+// completePoll adds what every poll says about the machine.
+func (l *link) completePoll(p api.LinkPoll) api.LinkPoll {
+	p.Version, p.Capability, p.BootID, p.Image = api.Build, api.Capability, l.boot, l.image
+	p.Load, p.Time = l.meter.Measure(), time.Now().UTC()
+	return p
 }

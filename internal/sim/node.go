@@ -314,8 +314,9 @@ func (l *Session) Mirror() error {
 func (l *Session) Report(r resource.Report) error { return l.upload(CallReport, r) }
 
 // Next implements agent.Link.
-func (l *Session) Next(generation int64, probed bool, copies api.SharedCopies) (a api.LinkResponse, err error) {
-	poll := api.LinkPoll{CurrentGeneration: generation, Version: api.Build, Capability: api.Capability, BootID: l.Moment().Boot, Image: l.node.Image, Missed: !l.answered, Probed: probed, Shared: copies}
+func (l *Session) Next(poll api.LinkPoll) (a api.LinkResponse, err error) {
+	poll.Version, poll.Capability, poll.BootID = api.Build, api.Capability, l.Moment().Boot
+	poll.Image, poll.Missed = l.node.Image, !l.answered
 	err = l.transport.Call(CallNext, poll, &a)
 	l.answered = err == nil
 	l.uploads.Polled(a, err)

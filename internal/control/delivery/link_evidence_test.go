@@ -30,6 +30,15 @@ func TestBrokenPollDisconnects(t *testing.T) {
 	f.Expect("during a long apply", true, planning.NoEvidence)
 }
 
+func TestEvidenceIsAsOldAsItsProbe(t *testing.T) {
+	f := NewReplicaPair(t)
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true, ProbeAgeMillis: 6000}).End()
+	f.Expect("after a slow upload", true, 6*time.Second)
+	f.Advance(time.Second)
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true, ProbeAgeMillis: -6000}).End()
+	f.Expect("after a negative age", true, 0)
+}
+
 // A replica may notice late that a poll broke, when the agent is already polling another.
 func TestAbandonedPollDoesNotDisconnect(t *testing.T) {
 	f := NewReplicaPair(t)

@@ -133,7 +133,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	n.polls++
 	stored := reported
 	stored.Busy, stored.Missed, stored.Probed, stored.Time = false, false, false, time.Time{} // transient fields
-	stored.Erasing, stored.Load, n.load = "", nil, cmp.Or(reported.Load, n.load)
+	stored.ProbeAgeMillis, stored.Erasing, stored.Load, n.load = 0, "", nil, cmp.Or(reported.Load, n.load)
 	if stored.Shared = (api.SharedCopies{}); !reported.Busy {
 		n.changed = n.changed || n.shared.Error != reported.Shared.Error
 		n.shared = reported.Shared.Status()
@@ -153,7 +153,8 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 // recordEvidence updates probedAt for a poll that has just begun.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) {
 	if p.Probed {
-		n.probedAt, n.probeState = n.polledAt, probeAnswered
+		age := time.Duration(max(p.ProbeAgeMillis, 0)) * time.Millisecond
+		n.probedAt, n.probeState = n.polledAt.Add(-age), probeAnswered
 		n.probeAskedAt = n.polledAt // a plan that was begun before the answer must not ask again
 	} else if p.Missed {
 		n.probedAt = time.Time{}

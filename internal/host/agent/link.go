@@ -99,9 +99,9 @@ type Link interface {
 	// Probe probes every placement once, so that the next Health is current.
 	Probe()
 	Report(r resource.Report) error
-	// Next long-polls for a newer declaration, shared data or commands. probed tells the control
-	// plane that the health it has was confirmed just now.
-	Next(generation int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error)
+	// Next long-polls for a newer declaration, shared data or commands. p has the generation, the
+	// shared sets and the answer to a probe; the link adds the other fields.
+	Next(p api.LinkPoll) (api.LinkResponse, error)
 }
 
 // ErrRetired means that the node has released all its resources and deleted its
@@ -495,37 +495,31 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 	if n.state.nextRetry() >= 0 && reported { // do not wait for a long poll to return
 		return a, nil
 	}
-	probed, err := n.answerProbe()
-	if err != nil {
+	p := api.LinkPoll{CurrentGeneration: n.state.currentGeneration(), Shared: n.sharedCopies()}
+	if err := n.answerProbe(&p); err != nil {
 		return a, err
 	}
-	if a, err = n.link.Next(n.state.currentGeneration(), probed, n.sharedCopies()); err != nil {
+	if a, err = n.link.Next(p); err != nil {
 		return a, err
 	}
 	n.markConnected()
 	return a, nil
 }
 
-// maxProbeDelay is how long the upload of a probe's results may take. In the queue of a busy control
-// plane they grow older than the poll would claim.
-const maxProbeDelay = time.Second
-
-// answerProbe probes the placements if the control plane asked for it, and reports
-// whether it has accepted the results. It must come directly before the poll, whose
-// arrival dates the results.
-func (n *node) answerProbe() (probed bool, err error) {
+// answerProbe probes the placements if the control plane asked for it, and says so in p once that has
+// accepted the results. p must be sent directly afterwards, because their age counts back from its arrival.
+func (n *node) answerProbe(p *api.LinkPoll) error {
 	if !n.probeWanted {
-		return false, nil
+		return nil
 	}
 	n.probeWanted = false
-	for range 2 { // the second results rarely differ, and then need no upload
-		n.link.Probe()
-		probedAt := n.link.Moment().Up
-		if err = n.link.Health(); err != nil || n.link.Moment().Up-probedAt <= maxProbeDelay {
-			return err == nil, n.ignoreRejection(err)
-		}
+	n.link.Probe()
+	probedAt := n.link.Moment().Up
+	if err := n.link.Health(); err != nil {
+		return n.ignoreRejection(err)
 	}
-	return false, nil
+	p.Probed, p.ProbeAgeMillis = true, int32((n.link.Moment().Up - probedAt).Milliseconds())
+	return nil
 }
 
 // dropForeignState discards state that was sent to another node. This happens when the

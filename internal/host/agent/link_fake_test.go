@@ -193,13 +193,13 @@ func (l *fakeLink) ApplyShared(*resource.Declaration, string) error {
 	l.logEvent("load %d", l.zone.Version)
 	return l.reloadErr
 }
-func (l *fakeLink) Next(generation int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error) {
-	l.polled = copies
-	if probed {
+func (l *fakeLink) Next(p api.LinkPoll) (api.LinkResponse, error) {
+	l.polled = p.Shared
+	if p.Probed {
 		l.logEvent("probed")
 	}
 	l.calls = append(l.calls, l.now.Up)
-	return l.plane(l, "next", generation)
+	return l.plane(l, "next", p.CurrentGeneration)
 }
 
 // serving returns a control plane that serves d and sends the commands once.

@@ -162,9 +162,9 @@ func (p savedPool) Reattach(identity string) error {
 const taskPollLimit = 4500 * time.Millisecond
 
 // Next implements agent.Link.
-func (l *linkedNode) Next(generation int64, probed bool, copies api.SharedCopies) (api.LinkResponse, error) {
+func (l *linkedNode) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	l.transport.hasTasks = !l.Tasks.Idle()
-	return l.Session.Next(generation, probed, copies)
+	return l.Session.Next(p)
 }
 
 // Health implements agent.Link.
