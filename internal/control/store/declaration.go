@@ -134,35 +134,25 @@ var ErrUndecryptable = errors.New("cannot decrypt the declaration")
 // FindDeclaration returns a node's latest declaration. The generation is 0 if there is
 // none.
 func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRow, err error) {
-	d, text, err := s.FindEncodedDeclaration(from, nodeID)
-	if text != nil {
-		err = d.Declaration.UnmarshalJSON(text) // json.Unmarshal would scan the text twice more
-		d.Declaration.Generation = d.Generation
-	}
-	return d, err
-}
-
-// FindEncodedDeclaration is like FindDeclaration, but returns the content as JSON instead of
-// decoding it into d.
-func (s *Store) FindEncodedDeclaration(from db.Querier, nodeID string) (d DeclarationRow, text []byte, err error) {
 	var at int64
 	var sealed []byte
 	d.NodeID = nodeID
 	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
 	if err != nil || !found {
-		return d, nil, err
+		return d, err
 	}
 	d.DeclaredAt = db.FromMicros(at)
-	text, err = s.Vault.Open(sealed, declarationOwner(nodeID, d.Generation))
+	text, err := s.Vault.Open(sealed, declarationOwner(nodeID, d.Generation))
 	if err != nil {
 		d.Digest = nil // never compares equal to a new declaration
-		return d, nil, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
+		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
 	}
-	text, err = decompress(text)
-	if err != nil {
-		return d, nil, fmt.Errorf("declaration %d of node %s: %w", d.Generation, nodeID, err)
+	if text, err = decompress(text); err != nil {
+		return d, fmt.Errorf("declaration %d of node %s: %w", d.Generation, nodeID, err)
 	}
-	return d, text, nil
+	err = d.Declaration.UnmarshalJSON(text) // json.Unmarshal would scan the text twice more
+	d.Declaration.Generation = d.Generation
+	return d, err
 }
 
 // PutDeclaration stores c as the generation after last, and audits it with the changes that it brings.
