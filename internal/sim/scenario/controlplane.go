@@ -440,6 +440,12 @@ func (p *controlPlane) dropPoll(q *parkedPoll) {
 func (p *controlPlane) dropAbandonedPoll(q *parkedPoll) {
 	p.dropPoll(q)
 	p.watchSilence()
+	p.w.scheduleAfter(delivery.DefaultDisconnectAfter, func() { // by then, the ticks are too rare to report the outage
+		if p.c != nil {
+			p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
+			p.auditPending = true
+		}
+	})
 }
 
 // resetPolls ends a node's long polls, as revoking its credentials does.
