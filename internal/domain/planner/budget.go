@@ -24,9 +24,10 @@ type evidence struct {
 	silent    []*node      // nodes that must confirm such a probe, and have not been asked
 	disrupted map[int]bool // nodes on which muster has taken a placement down for now
 	returning int          // restarted or withdrawn by muster, and expected back
-	awaited   bool         // a stop lacks only fresh health
+	waiting   int          // stops that lack only fresh health
+	postponed bool         // the removal of a replaced replica waits for the rest of its batch
 	probed    bool         // fresh health has been requested
-	stale     []*node      // once probed: the nodes with reliable placements but no fresh health
+	stale     []*node      // once probed: the asked nodes with reliable placements but no fresh health
 }
 
 // pace returns the pace of the desired version, which is too costly to work out for each placement.

@@ -103,5 +103,5 @@ func (k *moduleState) mayLackSpare() bool {
 // awaitsSoundCanary reports whether failing nodes must leave the canary to the others. The others
 // are offered it first, and one that waits only for probes may yet take it.
 func (k *moduleState) awaitsSoundCanary() bool {
-	return !k.canaryPassed() && (k.probes > 0 || k.evidence != nil && k.evidence.awaited || k.progress.expected > 0)
+	return !k.canaryPassed() && (k.probes > 0 || k.evidence != nil && k.evidence.waiting > 0 || k.progress.expected > 0)
 }

@@ -19,7 +19,7 @@ const stragglerShare = 5
 // health. It asks for that if the stop could follow at once.
 func (p *plan) awaitEvidence(k *moduleState, n *node, c stopCause, at []int) string {
 	e := p.evidenceOf(k)
-	e.awaited = true
+	e.waiting++
 	for _, i := range at {
 		if r := p.recordOf(&n.now.Placements[i]); p.isWithdrawalRunning(n, i, idleTimeout) {
 			if reason := p.withdraw(r, r.Withdrawal.Cause); reason != "" {
@@ -27,35 +27,54 @@ func (p *plan) awaitEvidence(k *moduleState, n *node, c stopCause, at []int) str
 			}
 		}
 	}
-	if c.inRollout && c.effect == restart && p.isReliable(k, n, at[0]) && k.isBatchUnderWay(e) {
+	reliable := p.isReliable(k, n, at[0])
+	if c.batched && reliable && k.isBatchUnderWay(c, e) {
+		e.postponed = e.postponed || c.effect == remove
 		return waitingForBatch
 	}
 	p.probeModule(k, e)
+	if reliable && e.waiting <= k.batchSize() { // it must show that it is alive, and should need no second round
+		p.requestProbe(n)
+	}
 	return fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), k.name)
 }
 
-// isBatchUnderWay reports whether too many placements have yet to return for a new batch to be worth a round.
-func (k *moduleState) isBatchUnderWay(e *evidence) bool {
-	next := min(e.reliable-k.pace().Minimum, k.batchSize()-e.returning)
-	return e.returning*stragglerShare > next+e.returning
+// isBatchUnderWay reports whether too many placements have yet to be verified for a round to be worth its cost.
+func (k *moduleState) isBatchUnderWay(c stopCause, e *evidence) bool {
+	missing, next := e.returning, min(e.reliable-k.pace().Minimum, k.batchSize()-e.returning)
+	if c.effect == remove { // replacements beyond one batch belong to the next
+		missing, next = min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced), k.replaced
+	}
+	return missing*stragglerShare > next+missing
 }
 
 // probeModule asks for the health of a module's placements, once in a plan. It asks the fresh nodes
 // too, so that all the answers are fresh together, and those that are about to stop.
+//
+// Of the others, it asks twice the minimum and a few more, because some may be silent or stop themselves.
+// Those take turns, so that silent nodes cannot hold up a stop that the rest would permit.
 func (p *plan) probeModule(k *moduleState, e *evidence) {
 	if e.probed {
 		return
 	}
 	e.probed = true
-	for _, r := range k.all {
+	first, limit := 0, 2*k.pace().Minimum+spareProbes
+	if limit < len(k.all) {
+		turn := uint64(p.in.CreatedAt.Unix()) / uint64(MaxEvidenceAge/time.Second)
+		first = int(turn * uint64(limit) % uint64(len(k.all)))
+	}
+	for i := range k.all {
+		r := k.all[(first+i)%len(k.all)]
 		switch n, pl := p.at(r); {
-		case p.isReliable(k, n, r.at):
-			p.requestProbe(n)
-			if last := len(e.stale) - 1; !n.isFresh() && (last < 0 || e.stale[last] != n) {
-				e.stale = append(e.stale, n)
+		case !p.isReliable(k, n, r.at):
+			if p.isWithdrawn(pl, api.WithdrawForRestart) && n.isReachable() {
+				p.requestProbe(n)
 			}
-		case p.isWithdrawn(pl, api.WithdrawForRestart) && n.isReachable():
+		case n.isFresh():
 			p.requestProbe(n)
+		case len(e.stale) < limit && (len(e.stale) == 0 || e.stale[len(e.stale)-1] != n):
+			p.requestProbe(n)
+			e.stale = append(e.stale, n)
 		}
 	}
 }

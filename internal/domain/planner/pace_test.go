@@ -19,8 +19,8 @@ type timedFleet struct {
 	*fleet
 	agents   []timedAgent // in the order of nodes
 	startLag int          // placements take up to this many seconds longer than one to start
-	steps    int          // plans that restarted placements of app
-	largest  int          // the most that one of them restarted
+	steps    int          // plans that restarted or removed placements of app
+	largest  int          // the most that one of them stopped
 	probes   int
 }
 
@@ -152,8 +152,8 @@ func (f *timedFleet) flap(name string, i int) {
 	f.noteHealth(i)
 }
 
-// checkStops counts the app's restarts in b. It fails unless a minimum of the other replicas was
-// known to be healthy at each restart, and at each withdrawal from DNS.
+// checkStops counts the app's restarts and removals in b. It fails unless a minimum of the other replicas was
+// known to be healthy at each of them, and at each withdrawal from DNS.
 func (f *timedFleet) checkStops(b *api.Blueprint) {
 	f.t.Helper()
 	if f.target == nil {
@@ -171,8 +171,8 @@ func (f *timedFleet) checkStops(b *api.Blueprint) {
 	for i := range b.Nodes {
 		for at, was := range f.target.Nodes[i].Placements {
 			switch is := &b.Nodes[i].Placements[at]; {
-			case was.Module != "app" || f.agents[i].started[was.ID] != was.Since || !f.seen(i, was.ID).Healthy:
-			case is.Since != was.Since:
+			case was.Module != "app" || !was.Declared() || f.agents[i].started[was.ID] != was.Since || !f.seen(i, was.ID).Healthy:
+			case is.Since != was.Since || !is.Declared():
 				restarted++
 			case isOut[is.ID] && !wasOut[is.ID]:
 				left++
@@ -219,6 +219,47 @@ func TestRolloutCostFollowsItsReplicas(t *testing.T) {
 				t.Errorf("%d steps of up to %d replicas took %d probes, want %+v", f.steps, f.largest, f.probes, c)
 			}
 		})
+	}
+}
+
+func TestSurgeProbesOncePerBatch(t *testing.T) {
+	for dns, probesPerReplica := range map[bool]int{false: 16, true: 36} {
+		fields := replicas(100) + `,"moves":"surge"`
+		f := newTimedFleet(t, 120, fields, dns)
+		f.startLag = 30
+		f.want(appModule(2, "b", fields))
+		took := f.rollOut()
+		t.Logf("DNS %v: %d steps, %d probes, %v", dns, f.steps, f.probes, took)
+		if f.steps == 0 || f.probes > 100*probesPerReplica {
+			t.Errorf("DNS %v: %d steps took %d probes, want at most %d per replica", dns, f.steps, f.probes, probesPerReplica)
+		}
+	}
+}
+
+func TestProbesFollowTheMinimum(t *testing.T) {
+	const size = 60
+	for minimum, perStep := range map[int]int{2: 14, 10: 30, size - 1: size} {
+		fields := fmt.Sprintf(`"place":{"replicas":%d,"minimum":%d}`, size, minimum) + holdsData
+		f := newTimedFleet(t, size, fields, false)
+		f.want(appModule(2, "b", fields))
+		took := f.rollOut()
+		t.Logf("minimum %d: %d steps, %d probes, %v", minimum, f.steps, f.probes, took)
+		if f.steps != size || f.probes > size*perStep {
+			t.Errorf("minimum %d: %d steps took %d probes, want at most %d each", minimum, f.steps, f.probes, perStep)
+		}
+	}
+}
+
+func TestProbesFindTheNodesThatAnswer(t *testing.T) {
+	fields := `"place":{"replicas":60,"minimum":2}` + holdsData
+	f := newTimedFleet(t, 60, fields, false)
+	for i, n := range f.nodes {
+		f.hosts[n.ID].dead = i != 0 && i != 25 && i != 50
+	}
+	f.want(appModule(2, "b", fields))
+	f.tick(true)
+	if f.run(40*time.Second, nil); f.steps == 0 {
+		t.Errorf("three nodes answer, but none was updated:\n%s", f.lastReport())
 	}
 }
 

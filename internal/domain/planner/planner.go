@@ -200,6 +200,7 @@ type moduleState struct {
 	deferred      []string // disconnected or drained nodes that get the module later
 	probes        int      // nodes that were asked to confirm that they are alive
 	mostRoom      int      // see probeLimit
+	replaced      int      // old replicas whose replacement is verified, and that have not begun to leave
 }
 
 // moved is the index of the one node on which a module's set of placements changed, or

@@ -318,6 +318,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 // that move by restarting, reserved.
 func (s *service) finishMoves() {
 	p := s.p
+	s.k.replaced = s.countReplaced()
 	for _, l := range s.departing {
 		n, pl := p.at(l.ref)
 		r, has := s.replacements[pl.ID]
@@ -342,6 +343,18 @@ func (s *service) finishMoves() {
 	}
 }
 
+// countReplaced returns how many replicas of an old version could begin to leave now.
+func (s *service) countReplaced() (count int) {
+	for _, l := range s.departing {
+		_, pl := s.p.at(l.ref)
+		r, has := s.replacements[pl.ID]
+		if has && l.reason == oldVersion && !s.p.isLeavingDNS(pl) && s.replacementWait(l, r) == "" {
+			count++
+		}
+	}
+	return count
+}
+
 // replacementWait returns why replacement r cannot take over from a departing replica
 // yet, or "".
 func (s *service) replacementWait(l departingReplica, r ref) string {
@@ -361,7 +374,11 @@ func (s *service) replacementWait(l departingReplica, r ref) string {
 
 // removeDeparting removes a departing replica, or returns why not yet. detail says why it is not needed.
 func (s *service) removeDeparting(l departingReplica, detail string) string {
-	return s.p.stopPlacement(forDeparture, l.ref, l.reason+", and "+detail)
+	cause := forDeparture
+	if l.reason == oldVersion {
+		cause = forSurge
+	}
+	return s.p.stopPlacement(cause, l.ref, l.reason+", and "+detail)
 }
 
 // removeUnreplaced removes a departing replica that needs no replacement because enough
@@ -477,7 +494,7 @@ func (s *service) surgeUpdate(old []ref) {
 			p.updateInPlace(k, r)
 		case s.isActiveReplacement(pl):
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until the replica it replaces is removed", pl.Name, n.title(), pl.Version)
-		case k.room() <= 0:
+		case k.room() <= 0, k.evidence != nil && k.evidence.postponed: // the old replicas still take up capacity
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: %s", pl.Name, n.title(), pl.Version, k.paceReason())
 		default:
 			k.countChange()

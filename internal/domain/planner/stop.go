@@ -32,6 +32,8 @@ type stopCause struct {
 	wholeNode bool
 	// inRollout means that forcing the module's rollout overrides the budget, as forcing the node does.
 	inRollout bool
+	// batched means that fresh health is asked for once per batch of a rollout; see awaitEvidence.
+	batched bool
 	// skipBudget is for stops that cannot lower a desired module's availability.
 	skipBudget bool
 	// skipData is for removals whose data was dealt with before.
@@ -42,7 +44,7 @@ type stopCause struct {
 
 var (
 	// A new version, secret or pinned variable.
-	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true}
+	forUpdate = stopCause{effect: restart, dns: api.WithdrawForRestart, inRollout: true, batched: true}
 	// The same for a placement that is down, or whose node gets no declarations for now.
 	forRepair = stopCause{effect: restart, dns: api.WithdrawForRestart, skipBudget: true}
 	// Another attempt at an unverified placement. It may still serve, with the version that its node reverted to.
@@ -58,6 +60,8 @@ var (
 
 	// A move, a scale-down, or the removal of its disk.
 	forDeparture = stopCause{effect: remove, dns: api.WithdrawForRemoval}
+	// A replica with the new version has replaced it.
+	forSurge = stopCause{effect: remove, dns: api.WithdrawForRemoval, batched: true}
 	// Its module's labels or pins no longer select its node or disk.
 	forUnselect = stopCause{effect: remove, dns: api.WithdrawForRemoval, inRollout: true}
 	// The placements with an evacuate command go first when their node is removed, and then all the rest.
