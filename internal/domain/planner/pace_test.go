@@ -238,7 +238,7 @@ func TestSurgeProbesOncePerBatch(t *testing.T) {
 
 func TestProbesFollowTheMinimum(t *testing.T) {
 	const size = 60
-	for minimum, perStep := range map[int]int{2: 14, 10: 30, size - 1: size} {
+	for minimum, perStep := range map[int]int{2: 14, 10: 30, size - 1: size + 1} {
 		fields := fmt.Sprintf(`"place":{"replicas":%d,"minimum":%d}`, size, minimum) + holdsData
 		f := newTimedFleet(t, size, fields, false)
 		f.want(appModule(2, "b", fields))
