@@ -205,6 +205,8 @@ type LinkPoll struct {
 	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
 	// asked, and the control plane has accepted the results.
 	Probed bool `json:"probed,omitempty"`
+	// ProbeAgeMillis is how long before this poll those probes ended. Their upload may have had to wait.
+	ProbeAgeMillis int32 `json:"probe_age_ms,omitempty"`
 	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
 	Erasing string `json:"erasing,omitempty"`
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
@@ -260,6 +262,13 @@ type LinkResponse struct {
 	// NextSeconds is the delay before the next poll. After a non-empty response, the
 	// agent polls again as soon as it has processed it.
 	NextSeconds int `json:"next_seconds"`
+}
+
+// HasNews reports whether the response tells the node to change something. Checkpoint then covers that
+// change, and the agent saves it before it acts. Requests for a probe or for logs change nothing.
+func (a LinkResponse) HasNews() bool {
+	return a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 ||
+		a.Quorum || a.SSHKeys != nil
 }
 
 // A NodeLink is the connection status of a node's agent.
