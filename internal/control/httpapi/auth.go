@@ -20,23 +20,32 @@ func sessionOf(ctx context.Context) Session { return ctx.Value(sessionKey{}).(Se
 // authorize is the only place where access is decided. It runs before the body is read.
 // Routes that allow anonymous callers ignore credentials.
 func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
+	session, release, p := a.openSession(ctx)
+	if p != nil {
+		a.rejectRequest(ctx, p)
+		return
+	}
+	defer release()
+	next(session)
+}
+
+// openSession returns the context in which an authorized request runs. It is apart from authorize
+// so that its large stack frame is gone while a poll waits; see poll.go.
+func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *api.Problem) {
 	o := routeOf(ctx).Operation
 	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
 	if err := a.observeCheckpoint(ctx, caller.Source); err != nil {
-		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
-		return
+		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
 	if !o.Permits(caller) {
 		credentials, ok := credentialsOf(ctx)
 		if !ok {
-			a.rejectRequest(ctx, api.Problemf(api.CodeUnauthenticated,
-				"authentication required: send an operator's token or an API key (Authorization: Bearer …), or a node certificate"))
-			return
+			return nil, nil, api.Problemf(api.CodeUnauthenticated,
+				"authentication required: send an operator's token or an API key (Authorization: Bearer …), or a node certificate")
 		}
 		c, err := a.svc.Authenticate(ctx.Context(), credentials, caller.Source)
 		if err != nil {
-			a.rejectRequest(ctx, notStarted(a.toProblem(ctx.Context(), err)))
-			return
+			return nil, nil, notStarted(a.toProblem(ctx.Context(), err))
 		}
 		c.Source = caller.Source
 		caller = c
@@ -47,20 +56,16 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 		q.caller = caller
 	}
 	if !o.Permits(caller) {
-		a.rejectRequest(ctx, forbidden(caller, o))
-		return
+		return nil, nil, forbidden(caller, o)
 	}
 	if err := a.admit(ctx, caller, o.Actions); err != nil {
-		a.rejectRequest(ctx, (*api.Problem)(a.toProblem(ctx.Context(), err)))
-		return
+		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
 	release, p := a.enforceLimits(ctx, caller)
 	if p != nil {
-		a.rejectRequest(ctx, p)
-		return
+		return nil, nil, p
 	}
-	defer release()
-	next(huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)))
+	return huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)), release, nil
 }
 
 func forbidden(c api.Caller, o *api.Operation) *api.Problem {

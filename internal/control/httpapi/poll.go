@@ -12,6 +12,7 @@ import (
 // Every agent keeps a poll waiting, so the stacks of those requests are a large part of the
 // control plane's memory. Waiting inside huma's handler takes a stack of 32 KiB. A poll is
 // therefore only decoded there, and waits in runPoll after huma has returned, in 16 KiB.
+// The runtime shrinks a stack to that size only if less than about 7 KiB of it is in use.
 
 // A decodedPoll is the huma.Context of a poll while huma decodes it.
 type decodedPoll struct {
