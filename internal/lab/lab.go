@@ -73,7 +73,7 @@ func Run(ctx context.Context, c Config) error {
 const labHelp = `
 The control plane is at %s. In another terminal:
   . %s
-  %s registration ls
+  %s machine ls
   %s machine approve LAB00001
 Serial console logs: %s
 Open a shell on the lab network: ip netns exec %s sh

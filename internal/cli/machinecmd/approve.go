@@ -32,15 +32,13 @@ An approval is bound to the disks that were planned. If one has changed by the t
 setup starts, the machine refuses to install. In a script, pass the digest of a dry
 run to --yes --confirm, and list the machines with data in --serial, separated by
 commas. Nothing is approved if a machine, disk or option differs from the dry run.
-For one machine, --yes --serial is enough. Approval requires an operator's login, not
-an API key.
+For one machine, --yes --serial is enough if the disks that it erases are empty. Approval
+requires an operator's login, not an API key.
 
 The default hostname is the imported one, the machine's earlier one, or its serial
 number in lower case. In --hostname, {serial} stands for that serial number, and {01}
 counts from 01, passing over names that are taken. Machines are numbered in the order
 of the arguments or, with --selector, of their serial numbers.
-
-Without --confirm, --yes --serial erases only disks that are empty.
 
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
 image to one disk, and leaves the others untouched. cloud-init gets the hostname, the

@@ -59,8 +59,8 @@ func TestSSHAndRescueInVM(t *testing.T) {
 	l.runBlock(ssh[0]) // adds ada's key
 	provisionMachine(t, ctx, s, m, new(lab.Stages))
 	id := awaitLinked(t, ctx, s, m, time.Time{})
+	// ssh[1] needs a route to the machine, which only TestLabREADME has.
 	l.awaitLogin("ada", true)
-	l.runBlock(ssh[1])
 	l.checkBootNIC()
 	l.checkBond(id)
 	l.checkRevocation(ssh[2])
