@@ -296,6 +296,9 @@ type NodeDetail struct {
 	Quorum *QuorumMember `json:"quorum,omitempty"`
 	// Overlay is set if the node has an address in the WireGuard overlay.
 	Overlay *OverlayMember `json:"overlay,omitempty"`
+	// SharedVersions has the current version of each shared set that the node receives, by name.
+	// Link has the versions that it has loaded.
+	SharedVersions map[string]int64 `json:"shared_versions,omitempty"`
 	// ExpungeSteps is the progress of the node's expunge.
 	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
 	// Erasure is the newest erasure of the node's whole machine, or nil.

@@ -118,6 +118,7 @@ func (m *replicaMetrics) observeCommit(s db.CommitStats) {
 
 var (
 	databaseUp          = metrics.Gauge("muster_database_up", "1 if the database responds and accepts writes, and the state directory has free space. /readyz also checks the image storage.")
+	databaseSize        = metrics.Gauge("muster_database_size_bytes", "Size of the database, including the space of deleted rows, which it reuses.")
 	databasePending     = metrics.Gauge("muster_database_pending_writes", "Write transactions that are queued or running.")
 	databaseConnections = metrics.Gauge("muster_database_connections_in_use", "Connections of the read pool that are in use.")
 	agentConnections    = metrics.Gauge("muster_agent_connections", "Agents that have a long poll open on this replica.")
@@ -141,6 +142,9 @@ func (c *Control) collectReplica(ctx context.Context, s metrics.Scrape) {
 	s.Add(databasePending, float64(c.Core.Store.PendingWrites()))
 	s.Add(databaseConnections, float64(c.Core.Store.ConnectionsInUse()))
 	s.AddBool(databaseUp, c.databaseReady(ctx) == nil)
+	if size, err := c.Core.Store.Size(ctx); err == nil {
+		s.Add(databaseSize, float64(size))
+	}
 	s.Add(agentConnections, float64(c.Core.Presence.CountPolling()))
 	for _, p := range c.conns.Stats() {
 		s.Add(openConnections, float64(p.Open), p.State)

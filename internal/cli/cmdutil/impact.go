@@ -73,33 +73,30 @@ func (change *Change) PreviewMachines(ctx context.Context, f Fleet, w api.WhatIf
 
 // printCausedSteps prints the steps and notes of a preview, without those that the planner has anyway.
 func (a *App) printCausedSteps(ctx context.Context, w io.Writer, plan *api.PlanPreview) {
-	reports := stepsOf(plan)
-	if !slices.ContainsFunc(reports, func(r api.PlanReport) bool { return len(r.Done)+len(r.Notes) > 0 }) {
+	report := stepsOf(plan)
+	if len(report.Done)+len(report.Notes) == 0 {
 		return
 	}
 	anyway := map[string]bool{} // by text, because each preview gives new placements other IDs
 	if unchanged, err := a.Client.Plan(ctx, api.WhatIf{}); err != nil {
 		a.Warn(w, "cannot tell which of these steps the change causes: %v", err)
 	} else {
-		for _, r := range stepsOf(&unchanged) {
-			for _, l := range slices.Concat(r.Done, r.Notes) {
-				anyway[l.Text] = true
-			}
+		r := stepsOf(&unchanged)
+		for _, l := range slices.Concat(r.Done, r.Notes) {
+			anyway[l.Text] = true
 		}
 	}
 	isCaused := func(l api.PlanLine) bool { return !anyway[l.Text] }
-	for _, r := range reports {
-		a.PrintPlanReport(w, api.PlanReport{Done: explain.Lines(r.Done, isCaused), Notes: explain.Lines(r.Notes, isCaused)})
-	}
+	a.PrintPlanReport(w, api.PlanReport{Done: explain.Lines(report.Done, isCaused), Notes: explain.Lines(report.Notes, isCaused)})
 }
 
 // stepsOf returns the parts of a preview that a dry run shows.
-func stepsOf(plan *api.PlanPreview) []api.PlanReport {
-	reports := []api.PlanReport{{Done: plan.Report.Done, Notes: plan.Report.Notes}}
+func stepsOf(plan *api.PlanPreview) api.PlanReport {
+	report := api.PlanReport{Done: slices.Clone(plan.Report.Done), Notes: plan.Report.Notes}
 	for _, step := range plan.LaterSteps {
-		reports = append(reports, api.PlanReport{Done: step.Report.Done})
+		report.Done = append(report.Done, step.Report.Done...)
 	}
-	return reports
+	return report
 }
 
 func previewFailure(err error) []string { return []string{"the effect on placements: " + err.Error()} }

@@ -13,16 +13,28 @@ import (
 // PrintPlanReport prints a plan that has not been applied yet.
 func (a *App) PrintPlanReport(w io.Writer, r api.PlanReport) { a.PrintPlanLines(w, r, "planned") }
 
-// PrintPlanLines prints the planner's report, blockers first. steps is the label for
-// its changes.
+// MaxRows limits the lines of one kind that describe a plan or a rollout without -o wide.
+const MaxRows = 20
+
+// PrintPlanLines prints the planner's report, blockers first. steps is the label for its changes.
+// Of a long report, it leaves out only lines that need no operator.
 func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, steps string) {
 	for _, part := range []struct {
 		title string
 		style Style
 		lines []api.PlanLine
 	}{{"refused", Red, r.Refused}, {"waiting", Yellow, r.Waits}, {steps, Green, r.Done}, {"note", Dim, r.Notes}} {
-		for _, l := range part.lines {
-			fmt.Fprintf(w, "%s%s  %s\n", a.Colorize(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)), display.Clean(l.Text))
+		title := fmt.Sprintf("%s%s", a.Colorize(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)))
+		hidden := 0
+		for i, l := range part.lines {
+			if i >= MaxRows && a.Output != "wide" && part.title != "refused" && l.Attention == "" {
+				hidden++
+				continue
+			}
+			fmt.Fprintf(w, "%s  %s\n", title, display.Clean(l.Text))
+		}
+		if hidden > 0 {
+			fmt.Fprintf(w, "%s  and %d more; use -o wide to list them all\n", title, hidden)
 		}
 	}
 }

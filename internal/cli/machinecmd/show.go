@@ -140,7 +140,7 @@ func nodeFields(a *cmdutil.App, d api.NodeDetail) []any {
 		fields = append(fields, "agent", "never connected")
 	default:
 		fields = append(fields, "agent", formatLink(a, d.Node), "generation", d.Link.CurrentGeneration, "version", d.Link.Version,
-			"shared data", d.Link.Shared.String())
+			"shared data", d.SharedData())
 	}
 	return append(fields, "boots from", d.BootSources(), "overlay", d.Overlay.String(), "labels", cmdutil.FormatLabels(d.Labels),
 		"reserved", formatCapacity(d.Reservoir))

@@ -21,6 +21,10 @@ func TestDiscoverServicesHowTo(t *testing.T) {
 		case step.Command == "rollout plan" || strings.HasPrefix(step.Command, "module placements"):
 			f.Await(step)
 			continue
+		case strings.HasPrefix(step.Command, "machine show"):
+			step.Varying = []string{`version \d+`}
+			f.Await(step)
+			continue
 		case strings.HasPrefix(step.Command, "module add web.yaml"):
 			f.WriteFile("web.yaml", text)
 			text = strings.Replace(text, "1.26", "1.27", 1)

@@ -73,7 +73,7 @@ changes, followed by a diff of the next blueprint.
 
 Plans proceed in steps; for example, a replica is removed only after its replacement
 is healthy. Later steps are shown too, assuming that the agents apply each one and
-nothing else changes.
+nothing else changes. A long plan is shortened; -o wide prints all of it.
 
 --what-if previews a hypothetical change. It prints the impact and the steps; add -o wide
 for the waits and the diff of each step.
@@ -151,11 +151,18 @@ func printWhatIf(a *cmdutil.App, w io.Writer, d api.PlanPreview, assumed string)
 	}
 }
 
-// printSteps prints each step of a preview with its changes to the blueprint.
+// maxLaterSteps limits the steps that "rollout plan" prints after the first without -o wide.
+const maxLaterSteps = 4
+
+// printSteps prints the steps of a preview with their changes to the blueprint.
 func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 	a.PrintPlanReport(w, d.Report)
 	a.PrintBlueprintDiff(w, d.Diff)
 	for i, step := range d.LaterSteps {
+		if i == maxLaterSteps && a.Output != "wide" {
+			fmt.Fprintf(w, "\nand %s; use -o wide to list them all\n", api.Count(len(d.LaterSteps)-i, "more step"))
+			break
+		}
 		fmt.Fprintf(w, "\nStep %d, after the previous step is applied:\n", i+2)
 		a.PrintPlanReport(w, api.PlanReport{Done: step.Report.Done, Refused: step.Report.Refused})
 		a.PrintBlueprintDiff(w, step.Diff)

@@ -19,9 +19,6 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// maxRolloutRows limits the rows that "rollout status" prints without -o wide.
-const maxRolloutRows = 20
-
 // Rollout returns the command "muster rollout".
 func Rollout(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("rollout", "Follow, pause and undo changes as they spread through the fleet",
@@ -158,16 +155,9 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 		"started", audit.Attribute(a.RelativeTime(&d.StartedAt), d.StartedBy), "last change", d.ProgressAt)
 	printRolloutPlacements(a, w, d.Placements)
 	printRebootNodes(a, w, d.Nodes)
-	report, hidden := api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused}, 0
-	if a.Output != "wide" && len(report.Waits) > maxRolloutRows {
-		report.Waits, hidden = report.Waits[:maxRolloutRows], len(report.Waits)-maxRolloutRows
-	}
 	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
 		fmt.Fprintln(w)
-		a.PrintPlanReport(w, report)
-	}
-	if hidden > 0 {
-		fmt.Fprintf(w, "and %d more waiting; use -o wide to list them all\n", hidden)
+		a.PrintPlanReport(w, api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused})
 	}
 	if d.Stopped != "" && !d.State.Ended() {
 		a.Warn(w, "the rollout cannot advance because planning was paused by %s", d.Stopped)
@@ -187,7 +177,7 @@ func printRolloutPlacements(a *cmdutil.App, w io.Writer, all []api.RolloutPlacem
 func printRolloutTable(a *cmdutil.App, w io.Writer, header []string, rows [][]any) {
 	shown := len(rows)
 	if a.Output != "wide" {
-		shown = min(shown, maxRolloutRows)
+		shown = min(shown, cmdutil.MaxRows)
 	}
 	a.PrintSection(w, header, rows[:shown])
 	if hidden := len(rows) - shown; hidden > 0 {

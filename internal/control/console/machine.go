@@ -209,7 +209,7 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Running image", imageNameLink(m.RunningImage)},
 		{"Boots from", text(node.BootSources())},
 		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
-		{"Shared data", text(node.Link.Shared.String())},
+		{"Shared data", text(node.SharedData())},
 		{"Overlay", text(node.Overlay.String())},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},
 	}.withoutEmpty()

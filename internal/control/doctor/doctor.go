@@ -23,6 +23,7 @@ var doctorChecks = []struct {
 	{"database-module", (*Service).checkDatabaseModule},
 	{"schema", (*Service).checkSchema},
 	{"disk-space", (*Service).checkDiskSpace},
+	{"lag", (*Service).checkLag},
 	{"audit-log", (*Service).checkAuditLog},
 	{"recovery", (*Service).checkRecovery},
 	{"backup", (*Service).checkBackup},

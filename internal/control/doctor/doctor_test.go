@@ -124,6 +124,13 @@ func TestDoctorFindsAClockThatWasSet(t *testing.T) {
 	p.WantCheck("server-clocks", `^warning: .* 2 hours ahead of`)
 }
 
+func TestDoctorFindsLag(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	p.Control.Core.Presence.Lag.Queued(p.Clock(), 40*time.Second)
+	p.WantCheck("lag", `^warning: this replica is 40s behind: agents wait for their turn`)
+}
+
 func TestDoctorFindsProblemsOfOtherReplicas(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, NewPostgresURL(t))

@@ -6,7 +6,16 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/status"
 )
+
+func (s *Service) checkLag(context.Context) (api.DoctorCheck, error) {
+	now := s.Now()
+	if delay := status.DescribeLag(s.Presence.Lag.Periods(now).Current(now)); delay != "" {
+		return warningCheck("give musterd and its database more CPU time or a faster disk", "this replica is %s", delay), nil
+	}
+	return okCheck("this replica keeps up with its agents and with planning"), nil
+}
 
 func (s *Service) checkCertificates(context.Context) (api.DoctorCheck, error) {
 	now := s.Clock.Latest()

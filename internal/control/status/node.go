@@ -55,6 +55,7 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 	}
 	planned := blueprint.FindNode(target, nodeID)
 	d.LeftBehind, d.Stopped, d.PlacementNames = blueprint.LeftOn(target, nodeID), stoppedPlacements(planned), placementNames(planned)
+	d.SharedVersions = sharedVersions(target, nodeID)
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
 		return d, err
 	}
@@ -80,6 +81,20 @@ func placementNames(n *api.BlueprintNode) map[string]string {
 		names[n.Placements[i].ID] = n.Placements[i].Name
 	}
 	return names
+}
+
+// sharedVersions returns api.NodeDetail.SharedVersions for a target, which may be nil.
+func sharedVersions(target *api.Blueprint, nodeID string) map[string]int64 {
+	if target == nil {
+		return nil
+	}
+	versions, readers := map[string]int64{}, blueprint.NewSharedReaders(target)
+	for name, v := range target.Shared {
+		if readers.Includes(nodeID, name) {
+			versions[name] = v.Version
+		}
+	}
+	return versions
 }
 
 // overlayMember returns the node's place in the overlay according to the target blueprint, or nil.

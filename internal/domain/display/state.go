@@ -141,7 +141,10 @@ func RolloutProgress(r api.Rollout) string {
 
 // RolloutPlacements returns a copy of all in which those that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
-	return sortedByStage(all, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
+	byName := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web-2 before web-10
+		return cmp.Or(len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
+	})
+	return sortedByStage(byName, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
 		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified)
 }
 

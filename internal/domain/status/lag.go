@@ -17,18 +17,27 @@ var lagSymptoms = map[lag.Cause]string{
 	lag.Planning: "planning is slow",
 }
 
-// checkLag reports the longest delay of a control plane that is behind.
-func (f *Fleet) checkLag(l *itemList, controlPlane subject) {
+// DescribeLag describes the longest delay among the current periods, as in "12s behind: planning is slow".
+// It returns "" if none has lasted long enough to need a person.
+func DescribeLag(current lag.Periods) string {
 	var worst lag.Period
-	for _, p := range f.Behind {
+	for _, p := range current {
 		if p.Until.Sub(p.From) >= minShownLag && p.Delay > worst.Delay {
 			worst = p
 		}
 	}
-	if worst.Delay > 0 {
-		message := fmt.Sprintf("is %v behind: %s (since %s UTC); changes take longer, and nodes get more time to respond; "+
-			"check the CPU and disk of musterd and its database",
-			worst.Delay.Round(time.Second), lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
+	if worst.Delay == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%v behind: %s (since %s UTC)",
+		worst.Delay.Round(time.Second), lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
+}
+
+// checkLag reports a control plane that is behind.
+func (f *Fleet) checkLag(l *itemList, controlPlane subject) {
+	if delay := DescribeLag(f.Behind); delay != "" {
+		message := "is " + delay + "; changes take longer, and nodes get more time to respond; " +
+			"check the CPU and disk of musterd and its database"
 		l.add(api.AttentionBehind, controlPlane, message, "doctor")
 	}
 }

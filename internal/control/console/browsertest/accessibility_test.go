@@ -121,6 +121,7 @@ func TestAccessibility(t *testing.T) {
 	a.subtest("removal", a.auditRemoval)
 	a.subtest("upload", a.auditUpload)
 	a.subtest("history", a.auditHistory)
+	a.subtest("modules", func(t *testing.T) { a.auditModules(t, f) })
 	a.subtest("limited operator", func(t *testing.T) { a.auditLimitedOperator(t, f) })
 }
 
@@ -237,6 +238,39 @@ func (a auditor) auditHistory(*testing.T) {
 	a.open("/audit?subject=r1-n03&since=1d&people=true")
 	a.waitForText("tbody", "replace a fan")
 	a.audit("a filtered audit log")
+}
+
+func (a auditor) auditModules(t *testing.T, f *fleet) {
+	a.open("/modules")
+	a.click(control("Add module"))
+	a.waitUntil("%s", field("start_from"))
+	a.audit("a new module")
+	a.choose(field("start_from"), "vm")
+	a.waitUntil("%s", field("sha256"))
+	a.audit("a new virtual machine")
+	a.choose(field("start_from"), "container")
+	a.waitUntil("%s", field("container"))
+	a.fill(field("name"), "shop")
+	a.fill(field("container"), "docker.io/library/nginx:1.27")
+	a.waitForText("#dialog-form", "image: docker.io/library/nginx:1.27")
+	a.audit("a new container")
+
+	const shop = "module: shop\nplace: {replicas: 2}\nhealth: {port: 81, path: %s}\nrollout: {min_healthy: 0s, deadline: %s}\n" +
+		"resources:\n- file: {path: /etc/shop, content: x}\n"
+	f.addModule(t, fmt.Sprintf(shop, "/", "10m"))
+	waitFor(t, "the first version", func() bool { return f.latestRollout(t, "shop").State == api.RolloutCompleted })
+	f.addModule(t, fmt.Sprintf(shop, "/missing", "2s"))
+	waitFor(t, "the rollback", func() bool {
+		r := f.latestRollout(t, "shop")
+		return r.RollbackOf != "" && r.State == api.RolloutCompleted
+	})
+	a.open("/modules/shop")
+	a.audit("a module that was rolled back")
+	a.click(control("Keep version 1"))
+	a.waitUntil("%s", css("#dialog-form"))
+	a.audit("keeping a version")
+	a.open("/rollouts/" + f.latestRollout(t, "shop").RollbackOf)
+	a.audit("a rollout that was rolled back")
 }
 
 func (a auditor) auditLimitedOperator(t *testing.T, f *fleet) {
