@@ -132,7 +132,7 @@ var (
 
 func (c *Control) collectReplica(ctx context.Context, s metrics.Scrape) {
 	now, delays := c.Core.Now(), map[lag.Cause]float64{}
-	for _, p := range c.Core.Presence.Lag.Periods(now).Current(now) {
+	for _, p := range c.Core.Presence.Lag.Own(now) {
 		delays[p.Cause] = p.Delay.Seconds()
 	}
 	for _, cause := range lag.Causes {

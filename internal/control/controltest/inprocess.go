@@ -113,6 +113,19 @@ func (f *ReplicaPair) Poll(c *control.Features, p api.LinkPoll) *delivery.Poll {
 	return q
 }
 
+// Probe has c ask the agent for a probe, and returns the poll that brings the answer after the given time.
+func (f *ReplicaPair) Probe(c *control.Features, answerAfter time.Duration) *delivery.Poll {
+	f.Helper()
+	q := f.Poll(c, api.LinkPoll{Capability: api.Capability})
+	f.Advance(2 * time.Second) // between two requests
+	if !c.Core.Presence.RequestProbe(f.Now(), f.Node.NodeID) || !f.AsksForProbe(q) {
+		f.Fatal("the agent was not asked for a probe")
+	}
+	q.End()
+	f.Advance(answerAfter - time.Second)
+	return f.Poll(c, api.LinkPoll{Capability: api.Capability, Probed: true})
+}
+
 // AsksForProbe reports whether the answer to q asks the agent for a probe.
 func (f *ReplicaPair) AsksForProbe(q *delivery.Poll) bool {
 	f.Helper()

@@ -32,7 +32,8 @@ type engine interface {
 	dialect() goose.Dialect
 	// rewritePlaceholders converts $1 placeholders to the engine's syntax.
 	rewritePlaceholders(text string) string
-	beginWriteSQL() string // statement that starts a write transaction
+	// beginWriteSQL returns the statement that starts a write transaction. slow asks other processes for patience.
+	beginWriteSQL(slow bool) string
 	classifyError(err error) errorClass
 	// checkPresent returns an error if the open database was removed or replaced, or is known
 	// to be unreachable.
@@ -182,9 +183,9 @@ func (e *sqlite) close() error {
 	return e.anchor.Close()
 }
 
-func (*sqlite) dialect() goose.Dialect { return goose.DialectSQLite3 }
-func (*sqlite) beginWriteSQL() string  { return "BEGIN IMMEDIATE" }
-func (*sqlite) isShared() bool         { return false }
+func (*sqlite) dialect() goose.Dialect    { return goose.DialectSQLite3 }
+func (*sqlite) beginWriteSQL(bool) string { return "BEGIN IMMEDIATE" }
+func (*sqlite) isShared() bool            { return false }
 
 // rewritePlaceholders converts $n to ?n, which binds by number like PostgreSQL's $n. SQLite's own
 // $n binds in order of first appearance.
@@ -276,8 +277,14 @@ func (p *postgres) close() error {
 func (p *postgres) checkPresent() error                  { return p.monitor.check() }
 func (*postgres) dialect() goose.Dialect                 { return goose.DialectPostgres }
 func (*postgres) rewritePlaceholders(text string) string { return text }
-func (*postgres) beginWriteSQL() string                  { return beginPostgresWrite }
 func (*postgres) isShared() bool                         { return true }
+
+func (*postgres) beginWriteSQL(slow bool) string {
+	if slow {
+		return beginPostgresWrite + "; SET LOCAL application_name = '" + slowApplication + "'"
+	}
+	return beginPostgresWrite
+}
 
 func (*postgres) classifyError(err error) errorClass {
 	var e *pgconn.PgError

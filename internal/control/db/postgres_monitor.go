@@ -29,6 +29,11 @@ const (
 	monitorInterval = time.Second
 	// stalledAfter is how long a replica may leave its session waiting while it blocks another.
 	stalledAfter = 4 * time.Second
+	// slowStalledAfter replaces it for the transactions of a replica that has come back from that, and so is slow
+	// rather than frozen. It might otherwise never finish one. It must be less than lockTimeout.
+	slowStalledAfter = 15 * time.Second
+	// slowApplication is the application_name of those transactions.
+	slowApplication = "muster (slow)"
 	// serverSilence is how long the server may take to answer the monitor.
 	serverSilence = 8 * time.Second
 	// timelineMemory is how long a former primary is refused after its successor was last seen.
@@ -41,10 +46,10 @@ const (
 // of lock and every point in the protocol, and spares slow sessions that block nobody.
 const evictStalledSQL = `
 SELECT coalesce(host(client_addr), 'local'), pg_terminate_backend(pid) FROM pg_stat_activity
-WHERE application_name = 'muster' AND (usename = session_user OR pg_has_role('pg_signal_backend', 'USAGE') AND usename LIKE 'muster%') AND wait_event IN ('ClientRead', 'ClientWrite')
-AND state_change < clock_timestamp() - make_interval(secs => $1)
+WHERE application_name IN ('muster', $2) AND (usename = session_user OR pg_has_role('pg_signal_backend', 'USAGE') AND usename LIKE 'muster%') AND wait_event IN ('ClientRead', 'ClientWrite')
+AND state_change < clock_timestamp() - make_interval(secs => CASE WHEN application_name = $2 THEN $3::float8 ELSE $1::float8 END)
 AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
- WHERE application_name = 'muster' AND datname = current_database() AND wait_event_type = 'Lock')`
+ WHERE application_name IN ('muster', $2) AND datname = current_database() AND wait_event_type = 'Lock')`
 
 // A monitor watches the PostgreSQL server through a connection of its own, and can close every
 // other connection of this process.
@@ -201,7 +206,8 @@ func (m *monitor) watch(ctx context.Context) {
 }
 
 func (m *monitor) evictStalled(ctx context.Context, c *pgx.Conn) error {
-	rows, _ := c.Query(ctx, evictStalledSQL, stalledAfter.Seconds()) // ForEachRow returns the error
+	// ForEachRow returns the error.
+	rows, _ := c.Query(ctx, evictStalledSQL, stalledAfter.Seconds(), slowApplication, slowStalledAfter.Seconds())
 	var address string
 	var ended bool
 	_, err := pgx.ForEachRow(rows, []any{&address, &ended}, func() error {

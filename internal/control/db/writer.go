@@ -45,6 +45,7 @@ type groupWriter struct {
 	pending atomic.Int64     // see PendingWrites
 	audited []api.AuditEntry // audit entries of the current attempt to commit
 	stats   CommitStats      // of the current batch
+	slow    bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
 }
 
 // job is one caller's transaction.
@@ -239,10 +240,13 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 		}
 	}()
 	l.audited = l.audited[:0]
+	began := time.Now() // the session can be ended before begin returns
+	defer func() { l.slow = time.Since(began) >= stalledAfter }()
 	if err = l.begin(); err != nil {
 		return batch, false, err
 	}
-	c, began := l.conn, time.Now()
+	c := l.conn
+	began = time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), maxBatchTime+l.db.jobTimeout)
 	defer cancel()
 	var chain auditHead
@@ -296,7 +300,7 @@ func (l *groupWriter) begin() error {
 	}
 	c, asked := l.conn, time.Now()
 	c.seen, c.written = l.db.history.position(), nil
-	err := c.execSimple(ctx, l.db.engine.beginWriteSQL())
+	err := c.execSimple(ctx, l.db.engine.beginWriteSQL(l.slow))
 	if l.stats.Waited += time.Since(asked); err != nil {
 		return err
 	}

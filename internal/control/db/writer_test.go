@@ -54,6 +54,36 @@ func TestReplicasQueueForTheAuditChain(t *testing.T) {
 	}
 }
 
+func TestSlowReplicaGetsToWrite(t *testing.T) {
+	t.Parallel()
+	pg, name := newPostgresDatabase(t)
+	slow, other, raw := openDB(t, pg.URL(name)), openDB(t, pg.URL(name)), openRaw(t, "pgx", pg.URL(name))
+	var others sync.WaitGroup
+	defer others.Wait()
+	attempts := 0
+	check(t, slow.Write(t.Context(), "slow", time.Now(), api.SystemCaller, func(x *Tx) error {
+		others.Go(func() {
+			if err := auditOnce(t, other); err != nil {
+				t.Error(err)
+			}
+		})
+		if attempts++; attempts == 1 {
+			others.Wait() // until the other has ended this session
+		} else {
+			time.Sleep(stalledAfter + 3*monitorInterval) // as if it lacked CPU time
+		}
+		_, err := x.Audit("slow", "group/test", Detail{})
+		return err
+	}))
+	if n := count(t, raw, "audit WHERE action = 'slow'"); n != 1 || attempts != 2 {
+		t.Errorf("written %d times in %d attempts, want once in two", n, attempts)
+	}
+	others.Wait()
+	if check(t, auditOnce(t, slow)); slow.writer.slow {
+		t.Error("the replica still asks for patience after a quick transaction")
+	}
+}
+
 // Together, the jobs take longer than the limit of one, and one of them alone does.
 func TestSlowJobsDoNotFailOthers(t *testing.T) {
 	t.Parallel()

@@ -13,7 +13,7 @@ import (
 
 func TestBrokenPollDisconnects(t *testing.T) {
 	f := NewReplicaPair(t)
-	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
+	f.Probe(f.A, time.Second).End()
 	closed, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	// The watcher starts, and so the connection closes, once the poll waits.
@@ -28,6 +28,16 @@ func TestBrokenPollDisconnects(t *testing.T) {
 	f.OK(f.B.Delivery.SaveLinks(t.Context()))
 	f.Advance(api.LinkBusyInterval)
 	f.Expect("during a long apply", true, planning.NoEvidence)
+}
+
+func TestEvidenceIsDatedByItsRequest(t *testing.T) {
+	f := NewReplicaPair(t)
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
+	f.Expect("after an answer that this replica has not asked for", true, planning.NoEvidence)
+	f.Probe(f.A, 20*time.Second).End()
+	f.Expect("after an answer that waited for a handshake", true, 20*time.Second)
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
+	f.Expect("after the same answer again", true, 21*time.Second)
 }
 
 // A replica may notice late that a poll broke, when the agent is already polling another.

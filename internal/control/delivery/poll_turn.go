@@ -41,6 +41,6 @@ func (q *Poll) saveAnswer(ctx context.Context) error {
 	if !q.handle.AnswersProbe {
 		return nil
 	}
-	defer q.handle.EndAnswer()
+	q.handle.AnswersProbe = false
 	return q.saveEvidence(ctx)
 }

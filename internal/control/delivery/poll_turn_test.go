@@ -13,7 +13,7 @@ import (
 
 func TestPollsTakeTurnsAndProbesDoNot(t *testing.T) {
 	f := NewReplicaPair(t)
-	queue, tracker, node := f.A.Core.FleetQueue, f.A.Core.Presence, []string{f.Node.NodeID}
+	queue, tracker := f.A.Core.FleetQueue, f.A.Core.Presence
 	for i := range ratelimit.FleetSlots {
 		f.OK(queue.Acquire(t.Context(), fmt.Sprint(i), 0))
 	}
@@ -30,13 +30,11 @@ func TestPollsTakeTurnsAndProbesDoNot(t *testing.T) {
 		t.Error("a poll was checked without a turn")
 	}
 	tracker.RequestProbe(f.Now(), f.Node.NodeID)
-	if a, _ := poll(api.LinkPoll{}); !a.Probe || tracker.CountUnanswered(node) != 1 {
-		t.Error("the request for a probe waited for a turn, or counts as answered")
+	if a, _ := poll(api.LinkPoll{}); !a.Probe {
+		t.Error("the request for a probe waited for a turn")
 	}
 	poll(api.LinkPoll{Probed: true})
-	if f.Expect("after an answer without a turn", true, 0); tracker.CountUnanswered(node) != 0 {
-		t.Error("the probe counts as unanswered")
-	}
+	f.Expect("after an answer without a turn", true, 0)
 	queue.Release("0")
 	if _, hasUpdate := poll(api.LinkPoll{Quorum: "outdated"}); !hasUpdate {
 		t.Error("a poll with a turn got no update")

@@ -48,8 +48,16 @@ func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUU
 // decommissioned. The caller should then plan again. b must not be modified
 // afterwards.
 func (s *Service) AdvanceTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
+	return s.advanceTarget(ctx, now, by, b, report, time.Time{})
+}
+
+// advanceTarget is AdvanceTarget for a plan that may rely on evidence. It also returns a conflict if that
+// expires before the commit. expires is zero if there is no evidence.
+func (s *Service) advanceTarget(
+	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, expires time.Time,
+) (e api.BlueprintEntry, err error) {
 	for {
-		e, err = s.setTarget(ctx, now, by, b, report, nil, false)
+		e, err = s.setTarget(ctx, now, by, b, report, targetTerms{expires: expires})
 		if !haltRefusedRollback(b, err) {
 			return e, err
 		}
@@ -102,18 +110,24 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 // SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
 // it to restore an older blueprint.
 func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o Override) (e api.BlueprintEntry, err error) {
-	return s.setTarget(ctx, now, by, b, report, &o, false)
+	return s.setTarget(ctx, now, by, b, report, targetTerms{override: &o})
 }
 
 // setRevocationTarget is like SetTarget, for a blueprint that only revokes access. It works
 // while planning is stopped.
 func (s *Service) setRevocationTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (api.BlueprintEntry, error) {
-	return s.setTarget(ctx, now, by, b, report, nil, true)
+	return s.setTarget(ctx, now, by, b, report, targetTerms{revokes: true})
 }
 
-// setTarget stores a planned blueprint if override is nil, and otherwise an operator's.
-func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, override *Override, revokes bool) (e api.BlueprintEntry, err error) {
-	manual := override != nil
+// targetTerms say on which terms a blueprint becomes the target.
+type targetTerms struct {
+	override *Override // set for an operator's blueprint, and nil for a planned one
+	revokes  bool      // it only revokes access
+	expires  time.Time // when its evidence does, or zero
+}
+
+func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, terms targetTerms) (e api.BlueprintEntry, err error) {
+	override, manual := terms.override, terms.override != nil
 	parent := s.CachedTarget.Load()
 	if parent != nil && parent.ID != b.Parent {
 		parent = nil
@@ -149,7 +163,7 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 				return err
 			}
 		}
-		if err := checkPlanningMode(prev, manual); err != nil && !revokes {
+		if err := checkPlanningMode(prev, manual); err != nil && !terms.revokes {
 			return err
 		}
 		if manual {
@@ -167,6 +181,11 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 			return err
 		}
 		e, err = replaceTarget(t, prev, parent, encoded)
+		if err == nil && !terms.expires.IsZero() && s.Now().After(terms.expires) { // last, so that all the work counts
+			p := api.Problemf(api.CodeConflict, "the evidence for blueprint %s expired before it was stored; nothing was changed", b.ID)
+			p.State = prev.ID
+			return p
+		}
 		return err
 	})
 	if err == nil {

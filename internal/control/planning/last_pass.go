@@ -83,7 +83,7 @@ func (o *otherPass) isOverdue(now time.Time, delay time.Duration) bool {
 }
 
 func (p *planLoop) takeoverDelay() time.Duration {
-	if now := p.service.Now(); len(p.service.Presence.Lag.Periods(now).Current(now)) > 0 {
+	if now := p.service.Now(); len(p.service.Presence.Lag.Own(now)) > 0 {
 		return maxTakeoverDelay
 	}
 	return TakeoverDelay
@@ -155,7 +155,7 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 		return false, err
 	}
 	if p.interrupted.Swap(false) || version == anyPass { // the report, here or in the database, may be another replica's
-		p.replan, p.sharedReport = true, nil
+		p.replan, p.sharedReport, p.evidence = true, nil, evidenceTimer{}
 	}
 	running, finish := context.WithCancel(ctx)
 	var signs sync.WaitGroup

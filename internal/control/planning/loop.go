@@ -59,6 +59,8 @@ type planLoop struct {
 	targetChanged bool          // whether the last pass changed the target
 	idleVersion   int64         // fleet state version that needs no work while connection states are unchanged; 0 if none
 
+	evidence evidenceTimer
+
 	replan       bool          // the next pass must not be skipped
 	readTo       int64         // position of the database's writes that the last pass read
 	sharedReport *sharedReport // what this replica last stored in last_pass, or nil if another may have replaced it
@@ -67,8 +69,7 @@ type planLoop struct {
 	head  int64 // position of the database's writes before the last pass
 	other otherPass
 
-	probing atomic.Bool  // the last pass asked for probes
-	pause   atomic.Int64 // pause after the last pass; read without holding pass
+	pause atomic.Int64 // pause after the last pass; read without holding pass
 
 	interrupted atomic.Bool   // another replica has run a pass since this one's last
 	reports     atomic.Uint64 // number of reports so far
@@ -116,11 +117,10 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	if !s.Clock.Simulated() {
 		defer s.Presence.Lag.TimePass(s.Now)()
 	}
-	probing := false
 	defer func() {
 		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
 		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
-		if p.probing.Store(probing); probing { // the answers expire within seconds
+		if !p.evidence.askingSince.IsZero() { // the answers expire within seconds
 			p.pause.Store(int64(min(pauseAfter(p.took, true), maxProbePause)))
 		}
 	}()
@@ -151,7 +151,8 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	p.idleVersion = state.Version // before a preview can reset it
 	busy, err := p.publish(ctx, state)
 	report, _ := s.LastPlan()
-	probing = s.RequestProbes() || s.Shared() && len(report.Probes) > 0 // other replicas ask their agents
+	p.evidence.setAsking(len(report.Probes) > 0, s.Now())
+	s.RequestProbes()
 	if _, due := s.NextPlan(); err != nil || busy || p.targetChanged || due {
 		p.idleVersion = 0
 	}
@@ -179,18 +180,16 @@ func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks b
 	return state, sameLinks, nil
 }
 
-// RequestProbes asks this replica's agents for the probes that the last plan needs, and
-// reports whether it asked any. Every replica has the plan's report, so each asks its own agents.
-func (s *Service) RequestProbes() (asked bool) {
+// RequestProbes asks this replica's agents for the probes that the last plan needs.
+// Every replica has the plan's report, so each asks its own agents.
+func (s *Service) RequestProbes() {
 	report, _ := s.LastPlan()
 	for _, node := range report.Probes {
 		if s.Presence.RequestProbe(s.Now(), node) {
 			s.FleetQueue.Prefer(node)
 			s.Watcher.Wake(node)
-			asked = true
 		}
 	}
-	return asked
 }
 
 // NextPlan returns how soon the fleet must be planned again even if nothing changes. due
@@ -256,8 +255,12 @@ const PlanningStopped = "planning is stopped: "
 // planNext plans the next blueprint and, if there is one, makes it the target. It
 // records the time spent since began.
 func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.Time) error {
-	in := p.buildInput(*state)
+	in, now := p.buildInput(*state), p.service.Now()
+	expires, late := p.evidence.setLeeways(&in, state.Nodes, now)
 	b, report := p.planner.Plan(in)
+	if len(report.Probes) > 0 { // the plan may ask other nodes now, but only a second answer shows that the delay lasts
+		report.Probes = append(report.Probes, late...)
+	}
 	p.took = time.Since(began)
 	p.service.planDuration.Observe(p.took.Seconds())
 	if !state.Target.Planning {
@@ -279,7 +282,8 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
-	_, err := p.service.AdvanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report)
+	_, err := p.service.advanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report, expires)
+	p.evidence.commit.record(now, p.service.Now())
 	if api.IsCode(err, api.CodeConflict) {
 		p.service.Log.Debug("discarded a plan", "reason", err)
 		state.Blueprint = nil // the current target is now unknown
@@ -297,10 +301,8 @@ func (p *planLoop) buildInput(state FleetState) planner.Input {
 }
 
 func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
-	now := p.service.Now()
 	in := BuildInput(state, r, p.timeOf(&state))
-	ageEvidence(&in, now)
-	in.Behind = p.service.Presence.Lag.Periods(now)
+	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
 	return in
 }
 
@@ -358,13 +360,7 @@ func (p *planLoop) wait(ctx context.Context) {
 		}
 		return
 	}
-	pause := max(minPlanPause, time.Duration(p.pause.Load())) // zero before the first pass
-	if p.probing.Load() {
-		report, _ := p.service.LastPlan()
-		awaitAnswers(ctx, pause, func() int { return p.service.Presence.CountUnanswered(report.Probes) })
-	} else {
-		ctxtime.Sleep(ctx, pause)
-	}
+	ctxtime.Sleep(ctx, max(minPlanPause, time.Duration(p.pause.Load()))) // pause is zero before the first pass
 	p.waitForChange(ctx)
 }
 

@@ -1,30 +1,45 @@
 package planning_test
 
 import (
+	"database/sql"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
-	"muster.internal/internal/domain/planner"
 )
 
-func TestSlowReadAgesEvidenceButNotDeadlines(t *testing.T) {
+func TestSlowReadDoesNotCountTowardDeadlines(t *testing.T) {
 	f := NewReplicaPair(t)
-	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true})
 	state, err := f.A.Planning.NewFleetReader().ReadAll(t.Context(), f.Now())
 	f.OK(err)
-	state.Nodes[0].HasInventory = true
-	for _, fresh := range []bool{true, false} { // a read that takes 3 and 6 seconds
-		f.Advance(3 * time.Second)
-		in := planning.LoopInput(f.A.Planning.Loop(), state)
-		if age := in.Nodes[0].Seen.Age; (age <= planner.MaxEvidenceAge) != fresh {
-			t.Errorf("the evidence is %v old; want fresh = %v", age, fresh)
-		}
-		if in.CreatedAt.After(state.ReadAt) {
-			t.Errorf("a snapshot of %v is planned for %v", state.ReadAt, in.CreatedAt)
+	f.Advance(6 * time.Second)
+	if in := planning.LoopInput(f.A.Planning.Loop(), state); in.CreatedAt.After(state.ReadAt) {
+		t.Errorf("a snapshot of %v is planned for %v", state.ReadAt, in.CreatedAt)
+	}
+}
+
+func TestPlanIsDiscardedIfItsEvidenceExpiresBeforeTheCommit(t *testing.T) {
+	f := NewReplicaPair(t)
+	sysinfo := []byte(`{"UUID":"6d757374-6572-4000-8000-000000000001"}`) // a node without inventory has no evidence
+	f.OK(ErrorOf(f.A.As(f.Node).Refresh(t.Context(), api.RefreshRequest{Sysinfo: sysinfo})))
+	f.OK(ErrorOf(f.A.As(Root).AddModule(t.Context(), api.AddModuleRequest{Module: MotdModule("x")})))
+	// The first two commits are too slow. After them, the delay is known to last.
+	for i, wantStored := range []bool{false, false, true} {
+		f.Probe(f.A, time.Second).End()
+		before, _, err := f.A.Planning.LoadTarget(t.Context())
+		f.OK(err)
+		wait := sync.OnceFunc(func() { f.Advance(6 * time.Second) })
+		f.A.Core.Store.InjectFault(func(*sql.Conn, string) error { wait(); return nil })
+		f.OK(f.A.Planning.RunPlanner(t.Context()))
+		f.A.Core.Store.InjectFault(nil)
+		after, _, err := f.A.Planning.LoadTarget(t.Context())
+		if f.OK(err); (after.ID != before.ID) != wantStored {
+			t.Fatalf("pass %d: want stored = %v", i, wantStored)
 		}
 	}
 }
@@ -44,4 +59,44 @@ func TestOperatorsSeeTheLagDuringAPass(t *testing.T) {
 	if items := f.Status().Attention; len(items) == 0 || !strings.HasPrefix(items[0].Message, "is 1m0s behind: planning is slow") {
 		t.Errorf("the status has %+v", items)
 	}
+}
+
+func TestLagOfAnotherReplicaBlamesNoNode(t *testing.T) {
+	f := NewReplicaPair(t)
+	f.Poll(f.B, api.LinkPoll{Capability: api.Capability}).End()
+	f.OK(f.B.Delivery.SaveLinks(t.Context()))
+	pass := func(d time.Duration, each func()) {
+		for range d / (10 * time.Second) {
+			f.Advance(10 * time.Second)
+			each()
+			f.OK(f.A.Replicas.LoadLag(t.Context()))
+		}
+	}
+	wantBehind := func(when string, want bool) {
+		t.Helper()
+		n, err := f.A.Nodes.LoadNode(t.Context(), f.Node.NodeID)
+		f.OK(err)
+		f.A.Core.Presence.FillLink(f.Now(), &n.Node)
+		items := f.Status().Attention
+		shown := slices.ContainsFunc(items, func(a api.AttentionItem) bool {
+			return strings.HasPrefix(a.Message, "is 9s behind in the replica on cp2: agents wait")
+		})
+		if n.Link.Linked != want || shown != want {
+			t.Errorf("%s: linked is %v, and the status has %+v", when, n.Link.Linked, items)
+		}
+	}
+	report := func() {
+		f.OK(f.B.Replicas.SaveReplica(t.Context(), api.Replica{ID: "b", Host: "cp2", LastSeen: f.Now()}))
+	}
+	pass(3*time.Minute, func() { f.B.Core.Presence.Lag.Queued(f.Now(), 9*time.Second); report() })
+	wantBehind("while the other is behind", true)
+	if own := f.A.Core.Presence.Lag.Own(f.Now()); len(own) > 0 {
+		t.Errorf("the healthy replica would report %v as its own", own)
+	}
+	pass(7*time.Minute, func() {})
+	wantBehind("after the other has died", false)
+
+	f.B.Core.Presence.Lag.Flushed(f.Now().Add(-10 * time.Minute))
+	pass(10*time.Second, report)
+	wantBehind("after the other has returned from a freeze", false)
 }

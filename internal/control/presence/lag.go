@@ -18,12 +18,14 @@ const (
 	MinDelay = ratelimit.HandshakeQueueTimeout
 )
 
-// A Lag notices when this replica is behind. Nodes are not to blame for what they miss in that time.
+// A Lag notices when this replica is behind, and learns when others are. Nodes are not to blame for what they
+// miss in that time.
 // A simulated clock jumps, so nothing should be recorded by one.
 type Lag struct {
 	mu                   sync.Mutex
-	periods              lag.Periods
-	lastFlush, passBegan time.Time // zero if there is none
+	own, all             lag.Periods // of this replica, and of any
+	reported             lag.Periods // what the others currently report
+	lastFlush, passBegan time.Time   // zero if there is none
 }
 
 // Flushed records that the database has just answered.
@@ -39,7 +41,7 @@ func (l *Lag) Queued(now time.Time, wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if wait >= MinDelay {
-		l.periods = l.periods.With(lag.Queue, now, wait)
+		l.add(lag.Queue, now, wait)
 	}
 }
 
@@ -56,13 +58,55 @@ func (l *Lag) TimePass(now func() time.Time) (end func()) {
 	}
 }
 
-// Periods returns when this replica was behind. It includes a stall that no flush has ended yet, because
+// SetReported records the periods that the other replicas currently report.
+// Those that lasted until about the time of their report postpone deadlines from now on. They do not reach
+// back: a replica that returns after an hour would revive the nodes that have died meanwhile.
+func (l *Lag) SetReported(now time.Time, reports []Report) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.reported = nil
+	for _, r := range reports {
+		l.reported = append(l.reported, r.Periods...)
+		for _, p := range r.Periods {
+			cause := p.Cause
+			if cause == lag.Stalled { // this replica has heard its own agents, so lag.MaxPostponement applies
+				cause = lag.Queue
+			}
+			if r.At.Sub(p.Until) <= 2*FlushInterval {
+				l.all = l.all.With(cause, now, 0)
+			}
+		}
+	}
+}
+
+// A Report is how another replica was behind at some time.
+type Report struct {
+	At      time.Time
+	Periods lag.Periods
+}
+
+// Own returns the ways in which this replica is behind now.
+func (l *Lag) Own(now time.Time) lag.Periods {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.update(now)
+	return l.own.Current(now)
+}
+
+// Reported returns the ways in which the other replicas are behind now.
+func (l *Lag) Reported() lag.Periods {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.reported
+}
+
+// Periods returns when any replica was behind. It includes a stall that no flush has ended yet, because
 // any task may be the first to run after one.
 func (l *Lag) Periods(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.update(now)
-	return l.periods
+	return l.all
 }
 
 func (l *Lag) update(now time.Time) {
@@ -76,10 +120,14 @@ func (l *Lag) record(cause lag.Cause, since, now time.Time, least time.Duration)
 	if since.IsZero() || now.Sub(since) < least {
 		return
 	}
-	for _, p := range l.periods {
+	for _, p := range l.own {
 		if p.Cause == cause && now.Sub(p.Until) < time.Second {
 			return
 		}
 	}
-	l.periods = l.periods.With(cause, now, now.Sub(since))
+	l.add(cause, now, now.Sub(since))
+}
+
+func (l *Lag) add(cause lag.Cause, now time.Time, delay time.Duration) {
+	l.own, l.all = l.own.With(cause, now, delay), l.all.With(cause, now, delay)
 }

@@ -22,7 +22,7 @@ const linkSaveInterval = time.Minute // resolution of the stored last-connected 
 
 const probeRequestInterval = 2 * time.Second // per node; stays within pollRate
 
-const evidenceLifetime = 45 * time.Second // well beyond the age at which the planner ignores a probe
+const evidenceLifetime = Grace // well beyond the age at which the planner ignores a probe
 
 const maxConcurrentPolls = 8 // per node: one live poll plus some broken ones
 
@@ -62,9 +62,12 @@ type nodePresence struct {
 	polledAt time.Time // when it began
 	broken   bool      // its connection was closed before the response
 
-	probedAt     time.Time // when the agent last confirmed its placements' health; zero if that no longer holds
+	// probedAt is when the agent was sent the request with which it last confirmed its placements' health. It
+	// is zero if that no longer holds.
+	probedAt     time.Time
 	probeAskedAt time.Time
-	probeState   probeState
+	probeWanted  bool      // the next response must ask for a probe
+	probeSentAt  time.Time // when the first response since the agent's last poll did, or zero
 }
 
 // CountPolling returns the number of agents that are waiting for a response from this
@@ -86,16 +89,6 @@ func (p *Tracker) IsTracked(node string) bool {
 	defer p.mu.Unlock()
 	return p.nodes[node] != nil
 }
-
-// A probeState is the progress of the planner's request for a probe.
-type probeState int
-
-const (
-	probeNone probeState = iota
-	probeWanted
-	probeSent
-	probeAnswered // but not saved yet
-)
 
 // A Poll identifies a poll to the Tracker.
 type Poll struct {
@@ -150,13 +143,17 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed}, nil
 }
 
-// recordEvidence updates probedAt for a poll that has just begun.
+// recordEvidence updates probedAt for a poll that has just begun. The arrival of an answer cannot date it: it may
+// have waited for a handshake, or in the socket of a frozen process. So an answer to another replica is no evidence.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) {
-	if p.Probed {
-		n.probedAt, n.probeState = n.polledAt, probeAnswered
+	if p.Probed && !n.probeSentAt.IsZero() {
+		n.probedAt, n.probeWanted = n.probeSentAt, false
 		n.probeAskedAt = n.polledAt // a plan that was begun before the answer must not ask again
 	} else if p.Missed {
 		n.probedAt = time.Time{}
+	}
+	if !p.Busy {
+		n.probeSentAt = time.Time{}
 	}
 }
 
@@ -192,42 +189,23 @@ func (h *Poll) SaveZoneSoon() {
 	h.n.changed = h.n.changed || h.n.shared.Zone != h.n.savedZone
 }
 
-// EndAnswer records that the poll's answer to a probe has been saved, or cannot be.
-func (h *Poll) EndAnswer() {
-	h.p.mu.Lock()
-	defer h.p.mu.Unlock()
-	if h.AnswersProbe = false; h.n.probeState == probeAnswered {
-		h.n.probeState = probeNone
-	}
-}
-
 // IsProbeWanted reports whether TakeProbeRequest would return true.
 func (h *Poll) IsProbeWanted() bool {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	return h.n.probeState == probeWanted
-}
-
-// CountUnanswered returns how many of the nodes were asked for a probe, and have no saved answer.
-func (p *Tracker) CountUnanswered(nodes []string) (count int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, id := range nodes {
-		if n := p.nodes[id]; n != nil && n.probeState != probeNone {
-			count++
-		}
-	}
-	return count
+	return h.n.probeWanted
 }
 
 // TakeProbeRequest reports whether the poll's response must ask for a probe.
 func (h *Poll) TakeProbeRequest() bool {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	if h.n.probeState != probeWanted {
+	if !h.n.probeWanted {
 		return false
 	}
-	h.n.probeState = probeSent
+	if h.n.probeWanted = false; h.n.probeSentAt.IsZero() {
+		h.n.probeSentAt = h.now()
+	}
 	return true
 }
 
@@ -254,7 +232,7 @@ func (p *Tracker) RequestProbe(now time.Time, node string) bool {
 	if n == nil || now.Sub(n.probeAskedAt).Abs() < probeRequestInterval {
 		return false
 	}
-	n.probeAskedAt, n.probeState = now, probeWanted
+	n.probeAskedAt, n.probeWanted = now, true
 	return true
 }
 

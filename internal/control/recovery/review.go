@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 )
@@ -47,6 +48,9 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 		return err
 	}
 	in.Accepting, in.Reason = nodeIDs, "accepted the guests of held nodes"
+	for i := range in.Nodes { // stops are left to the planning loop, which checks their evidence at the commit
+		in.Nodes[i].EvidenceLeeway = -planning.NoEvidence
+	}
 	b, report := planner.Plan(in)
 	violations := blueprint.LintPlanned(&b)
 	for _, c := range claims {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"slices"
@@ -115,6 +116,9 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := s.LoadLag(ctx); err != nil {
+		return err
+	}
 	live, expired, err := s.LoadReplicas(ctx)
 	if err != nil {
 		return err
@@ -210,15 +214,20 @@ var (
 	allReplicasQuery = db.Define("replicas/list", `
 SELECT replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id FROM replicas ORDER BY replica_id`)
 	saveReplicaQuery = db.Define("replicas/save", `
-INSERT INTO replicas (replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
-ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, last_seen = $6, clock_offset_ms = $7, stopped = $8, node_id = $9`)
+INSERT INTO replicas (replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id, lag)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
+ON CONFLICT (replica_id) DO UPDATE SET url = $3, version = $4, started_at = $5, last_seen = $6, clock_offset_ms = $7, stopped = $8, node_id = $9, lag = $10`)
 	dropReplicaQuery = db.Define("replicas/drop", `DELETE FROM replicas WHERE replica_id = $1 AND last_seen = $2`)
 )
 
-// SaveReplica records a replica's report. Its times must be by the database server's clock.
+// SaveReplica records a replica's report, with this one's lag. Its times must be by the database server's clock.
 func (s *Service) SaveReplica(ctx context.Context, r api.Replica) error {
+	var behind []byte
+	if periods := s.Presence.Lag.Own(s.Now()); len(periods) > 0 {
+		behind, _ = json.Marshal(periods) // it has only times and strings
+	}
 	return s.WriteBookkeeping(ctx, "saving a replica's report", saveReplicaQuery,
-		r.ID, r.Host, r.URL, r.Version, db.Micros(r.StartedAt), db.Micros(r.LastSeen), r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID)
+		r.ID, r.Host, r.URL, r.Version, db.Micros(r.StartedAt), db.Micros(r.LastSeen), r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID, string(behind))
 }
 
 // deleteReplica deletes a replica, unless it has reported since r was read.

@@ -105,7 +105,7 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if err != nil {
 		return nil, err
 	}
-	f.Recovering, f.Behind = history.Active, c.Presence.Lag.Periods(c.Now()).Current(f.AsOf)
+	f.Recovering, f.Behind = history.Active, slices.Concat(c.Presence.Lag.Own(c.Now()), c.Presence.Lag.Reported())
 	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
 		return nil, err
 	}

@@ -38,6 +38,7 @@ type Period struct {
 	Cause       Cause
 	From, Until time.Time
 	Delay       time.Duration // as last measured
+	Replica     string        // the host of another replica that reported it, or ""
 }
 
 // recovery returns the time that agents get to return after p.
@@ -56,7 +57,7 @@ type Periods []Period
 
 // With returns the periods after a delay that has lasted until now.
 func (all Periods) With(cause Cause, now time.Time, delay time.Duration) Periods {
-	next, kept := Period{cause, now.Add(-delay), now, delay}, make(Periods, 0, len(all)+1)
+	next, kept := Period{Cause: cause, From: now.Add(-delay), Until: now, Delay: delay}, make(Periods, 0, len(all)+1)
 	for _, p := range all {
 		switch {
 		case p.Cause == cause && p.isOpen(next.From):

@@ -13,7 +13,7 @@ import (
 // out of service at once. requestStop asks it.
 
 // MaxEvidenceAge is how recently an agent must have confirmed a placement's health for
-// the planner to stop another placement on the strength of it.
+// the planner to stop another placement on the strength of it. See also Node.EvidenceLeeway.
 const MaxEvidenceAge = 5 * time.Second
 
 // evidence summarizes which placements of a module the planner can rely on.
@@ -60,7 +60,7 @@ func (p *plan) isLeaving(n *node, at int) bool {
 func (p *plan) keepsAnswering(n *node, at int) bool { return n.answers(at) && !p.isLeaving(n, at) }
 
 // isFresh reports whether the agent has just confirmed the health of its placements.
-func (n *node) isFresh() bool { return n.in.Seen != nil && n.in.Seen.Age <= MaxEvidenceAge }
+func (n *node) isFresh() bool { return n.in.HasAnswered(MaxEvidenceAge) }
 
 // isReliable reports whether a placement of a desired module can count toward its
 // minimum. After an interruption that muster did not cause, such as a power cut, it must

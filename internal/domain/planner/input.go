@@ -69,6 +69,9 @@ type Node struct {
 	Own          []resource.Resource // the node's own resources, which no module may conflict with
 	Seen         *Seen               // nil if the agent has never reported
 
+	// EvidenceLeeway is added to the age that evidence may have. It is negative to leave time for storing
+	// the plan, and positive if the node's answers cannot arrive in time.
+	EvidenceLeeway time.Duration
 	// LastContact is when a disconnected agent last polled or reported. On a slow network,
 	// reports still arrive while the agent counts as disconnected between two polls.
 	LastContact time.Time
@@ -103,6 +106,11 @@ type Node struct {
 	InitrdOnlyImage string
 	// Illumos means that the node runs SmartOS. It takes no placements, and needs no base modules.
 	Illumos bool
+}
+
+// HasAnswered reports whether the agent's latest probe is at most maxAge old, apart from its leeway.
+func (n *Node) HasAnswered(maxAge time.Duration) bool {
+	return n.Seen != nil && n.Seen.Age <= maxAge+n.EvidenceLeeway
 }
 
 // A Disk is an adopted disk.

@@ -101,7 +101,7 @@ func (k *moduleState) maxAnswerAge() time.Duration {
 // confirmAlive reports whether a node has just answered, and asks it otherwise. A node
 // that has died unnoticed must not be blamed on the next change.
 func (p *plan) confirmAlive(k *moduleState, n *node) bool {
-	if n.in.Seen != nil && n.in.Seen.Age <= k.maxAnswerAge() {
+	if n.in.HasAnswered(k.maxAnswerAge()) {
 		return true
 	}
 	if k.probes++; k.probes <= k.probeLimit() {

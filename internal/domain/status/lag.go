@@ -26,9 +26,13 @@ func (f *Fleet) checkLag(l *itemList, controlPlane subject) {
 		}
 	}
 	if worst.Delay > 0 {
-		message := fmt.Sprintf("is %v behind: %s (since %s UTC); changes take longer, and nodes get more time to respond; "+
+		where := ""
+		if worst.Replica != "" {
+			where = " in the replica on " + worst.Replica
+		}
+		message := fmt.Sprintf("is %v behind%s: %s (since %s UTC); changes take longer, and nodes get more time to respond; "+
 			"check the CPU and disk of musterd and its database",
-			worst.Delay.Round(time.Second), lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
+			worst.Delay.Round(time.Second), where, lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
 		l.add(api.AttentionBehind, controlPlane, message, "doctor")
 	}
 }

@@ -27,7 +27,7 @@ type Fleet struct {
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
-	// Behind holds the ways in which the replica is behind now.
+	// Behind holds the ways in which this replica and the others are behind now.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
 	// accept a rollback.

@@ -67,9 +67,10 @@ type fault struct {
 }
 
 func (m *machine) recordFault(p *process) {
-	// The control plane dates a probe by the third message after it.
-	transit := 3 * (max(baseLatency, m.w.network.delay) + m.slow)
-	m.w.invariants.faults[p.placement] = fault{p.module, m.w.now.Add(detectionTime + transit)}
+	latency := max(baseLatency, m.w.network.delay) + m.slow
+	// Evidence that keeps arriving late lasts three times as long as its four messages took, up to a minute.
+	slowEvidence := min(3*(4*latency+planSoon), time.Minute)
+	m.w.invariants.faults[p.placement] = fault{p.module, m.w.now.Add(max(detectionTime+3*latency, slowEvidence))}
 	p.reported = false
 }
 

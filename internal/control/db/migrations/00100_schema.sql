@@ -1192,6 +1192,7 @@ CREATE TABLE replicas (
     clock_offset_ms bigint NOT NULL,
     stopped         boolean NOT NULL,
     node_id         text NOT NULL DEFAULT '', -- set if it runs on a node of the fleet
+    lag             text NOT NULL DEFAULT '', -- JSON: how it was behind at last_seen, if it was
     recipient       text NOT NULL DEFAULT '', -- a public key whose private half the replica has only in memory
     offered_key     text NOT NULL DEFAULT ''  -- during a rotation, the new master key, encrypted for recipient
 );
