@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
 )
 
@@ -23,10 +24,12 @@ func TestSlowReadDoesNotCountTowardDeadlines(t *testing.T) {
 	}
 }
 
+// The planner ignores the evidence of a node without an inventory.
+var giveInventoryQuery = db.Define("test/inventory", `UPDATE registrations SET refreshed_at = $1`)
+
 func TestPlanIsDiscardedIfItsEvidenceExpiresBeforeTheCommit(t *testing.T) {
 	f := NewReplicaPair(t)
-	sysinfo := []byte(`{"UUID":"6d757374-6572-4000-8000-000000000001"}`) // a node without inventory has no evidence
-	f.OK(ErrorOf(f.A.As(f.Node).Refresh(t.Context(), api.RefreshRequest{Sysinfo: sysinfo})))
+	f.OK(f.A.Core.Store.WriteBookkeeping(t.Context(), "test", giveInventoryQuery, db.Micros(f.Now())))
 	f.OK(ErrorOf(f.A.As(Root).AddModule(t.Context(), api.AddModuleRequest{Module: MotdModule("x")})))
 	// The first two commits are too slow. After them, the delay is known to last.
 	for i, wantStored := range []bool{false, false, true} {
