@@ -301,7 +301,7 @@ func (p *planLoop) buildInput(state FleetState) planner.Input {
 }
 
 func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
-	in := BuildInput(state, r, p.timeOf(&state))
+	in := BuildInput(state, r, p.timeOf(&state).Truncate(time.Microsecond)) // as CreatedAt is, from which ages count
 	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
 	return in
 }
