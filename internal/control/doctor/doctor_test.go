@@ -128,7 +128,7 @@ func TestDoctorFindsLag(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, "")
 	p.Control.Core.Presence.Lag.Queued(p.Clock(), 40*time.Second)
-	p.WantCheck("lag", `^warning: this replica is 40s behind: agents wait for their turn`)
+	p.WantCheck("lag", `^warning: the control plane is 40s behind: agents wait for their turn`)
 }
 
 func TestDoctorFindsProblemsOfOtherReplicas(t *testing.T) {

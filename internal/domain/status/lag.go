@@ -29,8 +29,12 @@ func DescribeLag(current lag.Periods) string {
 	if worst.Delay == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%v behind: %s (since %s UTC)",
-		worst.Delay.Round(time.Second), lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
+	where := ""
+	if worst.Replica != "" {
+		where = " in the replica on " + worst.Replica
+	}
+	return fmt.Sprintf("%v behind%s: %s (since %s UTC)",
+		worst.Delay.Round(time.Second), where, lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
 }
 
 // checkLag reports a control plane that is behind.

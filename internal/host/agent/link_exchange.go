@@ -107,18 +107,17 @@ func (n *node) exchange() (a api.LinkResponse, err error) {
 }
 
 // answerProbe probes the placements if the control plane asked for it, and says so in p once that has
-// accepted the results. p must be sent directly afterwards, because their age counts back from its arrival.
+// accepted the results.
 func (n *node) answerProbe(p *api.LinkPoll) error {
 	if !n.probeWanted {
 		return nil
 	}
 	n.probeWanted = false
 	n.link.Probe()
-	probedAt := n.link.Moment().Up
 	if err := n.link.Health(); err != nil {
 		return n.ignoreRejection(err)
 	}
-	p.Probed, p.ProbeAgeMillis = true, int32((n.link.Moment().Up - probedAt).Milliseconds())
+	p.Probed = true
 	return nil
 }
 
