@@ -28,6 +28,8 @@ type evidence struct {
 	postponed bool         // the removal of a replaced replica waits for the rest of its batch
 	probed    bool         // fresh health has been requested
 	stale     []*node      // once probed: the asked nodes with reliable placements but no fresh health
+
+	batchBegun bool // this plan has found enough free places for a batch of restarts
 }
 
 // pace returns the pace of the desired version, which is too costly to work out for each placement.
@@ -217,6 +219,8 @@ func (p *plan) countOthers(k *moduleState, n *node, c stopCause, at []int, need 
 		p.discount(&others, k, n, i)
 	}
 	switch {
+	case others.confirmed >= need && p.awaitsNextBatch(k, n, c, at[0]):
+		return up, waitingForBatch
 	case others.confirmed >= need || up < need:
 		return up, ""
 	case others.reliable < need:

@@ -41,11 +41,28 @@ func (p *plan) awaitEvidence(k *moduleState, n *node, c stopCause, at []int) str
 
 // isBatchUnderWay reports whether too many placements have yet to be verified for a round to be worth its cost.
 func (k *moduleState) isBatchUnderWay(c stopCause, e *evidence) bool {
-	missing, next := e.returning, min(e.reliable-k.pace().Minimum, k.batchSize()-e.returning)
+	missing, next := e.returning, k.freePlaces(e)
 	if c.effect == remove { // replacements beyond one batch belong to the next
 		missing, next = min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced), k.replaced
 	}
 	return missing*stragglerShare > next+missing
+}
+
+// freePlaces returns how many more placements of a module could restart now.
+func (k *moduleState) freePlaces(e *evidence) int {
+	return min(e.reliable-k.pace().Minimum, k.batchSize()-e.returning)
+}
+
+// awaitsNextBatch reports whether a restart that has its evidence waits all the same, because only a few places are
+// free. Those would form a batch of their own until the end of the rollout, and change the zone twice as often.
+func (p *plan) awaitsNextBatch(k *moduleState, n *node, c stopCause, at int) bool {
+	e := p.evidenceOf(k)
+	if e.batchBegun || !c.batched || c.effect != restart || !p.isReliable(k, n, at) {
+		return false
+	}
+	free := k.freePlaces(e)
+	e.batchBegun = free*stragglerShare >= free+e.returning
+	return !e.batchBegun
 }
 
 // probeModule asks for the health of a module's placements, once in a plan. It asks the fresh nodes

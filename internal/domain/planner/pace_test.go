@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/planner"
 )
@@ -400,5 +401,19 @@ func TestUnrelatedChangeKeepsVerificationTime(t *testing.T) {
 	}
 	if calm, took := rollOut(false), rollOut(true); took > calm {
 		t.Errorf("the rollout took %v, but only %v without the changes to another module", took, calm)
+	}
+}
+
+// The place of one late replica joins the next batch, although the batch before it has made the evidence fresh.
+func TestLateReplicaStartsNoBatchOfItsOwn(t *testing.T) {
+	f := newTimedFleet(t, 200, replicas(200), true)
+	f.want(appModule(2, "b", replicas(200)))
+	for f.tick(true); f.steps < 2; {
+		f.tick(false)
+	}
+	late := slices.IndexFunc(f.nodes, func(n planner.Node) bool { return blueprint.FindNode(f.target, n.ID).Generation > n.Seen.Reconciled })
+	f.agents[late].applyAt = f.now.Add(15 * time.Second)
+	if f.rollOut(); f.steps > 11 {
+		t.Errorf("%d steps for a canary and 10 batches", f.steps)
 	}
 }
