@@ -252,7 +252,7 @@ func (a auditor) auditModules(t *testing.T, f *fleet) {
 	a.waitUntil("%s", field("container"))
 	a.fill(field("name"), "shop")
 	a.fill(field("container"), "docker.io/library/nginx:1.27")
-	a.waitForText("#dialog-form", "image: docker.io/library/nginx:1.27")
+	a.waitForText("#dialog-form", `image: "docker.io/library/nginx:1.27"`)
 	a.audit("a new container")
 
 	const shop = "module: shop\nplace: {replicas: 2}\nhealth: {port: 81, path: %s}\nrollout: {min_healthy: 0s, deadline: %s}\n" +
