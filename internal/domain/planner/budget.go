@@ -29,6 +29,7 @@ type evidence struct {
 	probed    bool         // fresh health has been requested
 	stale     []*node      // once probed: the asked nodes with reliable placements but no fresh health
 
+	lastBatch  int  // returning before this plan's stops, which also count removals
 	batchBegun bool // this plan has found enough free places for a batch of restarts
 }
 
@@ -122,7 +123,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 			e.disrupted[r.node] = true
 		}
 	}
-	k.evidence = e
+	k.evidence, e.lastBatch = e, e.returning
 	return e
 }
 

@@ -41,16 +41,16 @@ func (p *plan) awaitEvidence(k *moduleState, n *node, c stopCause, at []int) str
 
 // isBatchUnderWay reports whether too many placements have yet to be verified for a round to be worth its cost.
 func (k *moduleState) isBatchUnderWay(c stopCause, e *evidence) bool {
-	missing, next := e.returning, k.freePlaces(e)
+	missing, next := e.returning, k.freePlaces(e, e.returning)
 	if c.effect == remove { // replacements beyond one batch belong to the next
 		missing, next = min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced), k.replaced
 	}
 	return missing*stragglerShare > next+missing
 }
 
-// freePlaces returns how many more placements of a module could restart now.
-func (k *moduleState) freePlaces(e *evidence) int {
-	return min(e.reliable-k.pace().Minimum, k.batchSize()-e.returning)
+// freePlaces returns how many more placements of a module could restart while some have yet to return.
+func (k *moduleState) freePlaces(e *evidence, returning int) int {
+	return min(e.reliable-k.pace().Minimum, k.batchSize()-returning)
 }
 
 // awaitsNextBatch reports whether a restart that has its evidence waits all the same, because only a few places are
@@ -60,8 +60,8 @@ func (p *plan) awaitsNextBatch(k *moduleState, n *node, c stopCause, at int) boo
 	if e.batchBegun || !c.batched || c.effect != restart || !p.isReliable(k, n, at) {
 		return false
 	}
-	free := k.freePlaces(e)
-	e.batchBegun = free*stragglerShare >= free+e.returning
+	free := k.freePlaces(e, e.lastBatch)
+	e.batchBegun = free <= 0 || free*stragglerShare >= free+e.lastBatch // without a free place, the pace decides
 	return !e.batchBegun
 }
 
