@@ -230,9 +230,15 @@ func (h *Host) transfer(name string, g *guest) {
 	r := &g.record
 	var other *guest
 	if peer := h.network.hosts[r.Migration.Peer]; peer != nil && !peer.off && !peer.cutOff && !h.cutOff {
-		if o := peer.guests[name]; o != nil && o.record.Migration.Attempt == r.Migration.Attempt && o.record.Step != resource.MigrationFailed {
+		if o := peer.guests[name]; o != nil && o.record.Migration.Attempt == r.Migration.Attempt {
 			other = o
 		}
+	}
+	if other != nil && other.record.Step == resource.MigrationFailed {
+		if r.Step == resource.MigrationCopying { // an agent tells the other end why it has failed
+			r.Fail(other.record.Error)
+		}
+		return
 	}
 	const broken = "the connection between the nodes broke"
 	switch {
