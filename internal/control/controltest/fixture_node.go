@@ -55,7 +55,7 @@ func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]st
 // MustSetTarget makes b the target blueprint, and returns it.
 func (s *Fixture) MustSetTarget(t testing.TB, b *api.Blueprint) *api.Blueprint {
 	t.Helper()
-	Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), StartTime, Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}))
+	Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(t.Context(), StartTime, Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}, time.Time{}))
 	return b
 }
 

@@ -127,7 +127,7 @@ func TestDeclareDuringPlanning(t *testing.T) {
 		stale := n.next(2, "v2")
 		for _, content := range []string{"a", "b"} {
 			n.declare(content)
-			_, err := n.s.Planning.AdvanceTarget(n.Context(), StartTime, Ada, stale, api.PlanReport{})
+			_, err := n.s.Planning.AdvanceTarget(n.Context(), StartTime, Ada, stale, api.PlanReport{}, time.Time{})
 			WantCode(n.T, err, api.CodeConflict)
 		}
 		n.plan(4, "v2")

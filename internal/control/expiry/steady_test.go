@@ -83,7 +83,7 @@ func TestDatabaseReachesSteadySize(t *testing.T) {
 			for i := range blueprintsPerDay { // a placement comes and goes
 				state := cmp.Or(map[int]string{0: " reserved", blueprintsPerDay - 1: " removed"}[i], " placed")
 				target = ChildBlueprint(target, fmt.Sprintf("b%03d-%02d", day, i), nodes, []string{fmt.Sprintf("p%03d", day) + state})
-				Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(ctx, now, Ada, target, api.PlanReport{}))
+				Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(ctx, now, Ada, target, api.PlanReport{}, time.Time{}))
 			}
 			Must[map[string]int64](t)(s.Expiry.Prune(ctx, now))
 			if s.Shared() && day%5 == 4 {

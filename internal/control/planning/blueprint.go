@@ -44,16 +44,10 @@ func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUU
 // placements, moves and rollouts to match in the same transaction. If a rollback in b
 // is impossible, it changes that rollout in b to halted. It returns a conflict, with
 // the current target's ID as its state, if the parent is no longer the target, if
-// planning is stopped, or if a node that gains a placement has since been expunged or
-// decommissioned. The caller should then plan again. b must not be modified
-// afterwards.
-func (s *Service) AdvanceTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (e api.BlueprintEntry, err error) {
-	return s.advanceTarget(ctx, now, by, b, report, time.Time{})
-}
-
-// advanceTarget is AdvanceTarget for a plan that may rely on evidence. It also returns a conflict if that
-// expires before the commit. expires is zero if there is no evidence.
-func (s *Service) advanceTarget(
+// planning is stopped, if a node that gains a placement has since been expunged or
+// decommissioned, or if the plan's evidence expires before the commit. The caller should
+// then plan again. expires is zero without evidence. b must not be modified afterwards.
+func (s *Service) AdvanceTarget(
 	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, expires time.Time,
 ) (e api.BlueprintEntry, err error) {
 	for {

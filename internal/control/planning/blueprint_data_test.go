@@ -2,6 +2,7 @@ package planning_test
 
 import (
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
@@ -17,7 +18,7 @@ func TestTargetKeepsData(t *testing.T) {
 		s.MustSetTarget(t, first)
 		next := ChildBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 placed"})
 		next.Modules = first.Modules
-		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, next, api.PlanReport{})), "gives up the data of web-p1")
+		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, next, api.PlanReport{}, time.Time{})), "gives up the data of web-p1")
 
 		Must[api.BlueprintTarget](t)(s.At(StartTime, Ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "manual change"}))
 		o := planning.Override{Impacts: []api.Impact{{Module: "web", Ended: 1}}, Confirm: []string{"web"}}
@@ -39,6 +40,6 @@ func TestTargetCountsOnNoExpungedCopy(t *testing.T) {
 
 		expunge := api.ExpungeRequest{Confirm: Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, nodes[1])).ServerUUID, Reason: "stolen"}
 		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, nodes[1], expunge))
-		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, next, api.PlanReport{})), "which has been expunged")
+		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, next, api.PlanReport{}, time.Time{})), "which has been expunged")
 	})
 }

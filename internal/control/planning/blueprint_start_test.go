@@ -2,6 +2,7 @@ package planning_test
 
 import (
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -19,7 +20,7 @@ func TestTargetStartsNoSecondCopy(t *testing.T) {
 		s.MustSetTarget(t, first)
 		moved := ChildBlueprint(first, "b2", nodes, []string{"p1 removed"}, []string{"p2 reserved"})
 		moved.Modules = first.Modules
-		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, moved, api.PlanReport{})), "starts web-p2, which must not run twice")
+		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, moved, api.PlanReport{}, time.Time{})), "starts web-p2, which must not run twice")
 
 		moved.Nodes[0].Placements[0].Ready = true
 		s.MustSetTarget(t, moved)
@@ -33,7 +34,7 @@ func TestTargetStartsNothingThatUncheckedNodesMayRun(t *testing.T) {
 		b := ChildBlueprint(nil, "b1", nodes, []string{"p1 reserved"})
 		b.Modules[0].Place.Replicas = 1
 		b.Modules[0].Resources = []resource.Resource{{Service: &resource.Service{Name: "web"}}}
-		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{})), "since the database was restored")
+		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{}, time.Time{})), "since the database was restored")
 	})
 }
 

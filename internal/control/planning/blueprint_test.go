@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -125,7 +126,7 @@ func TestTargetRace(t *testing.T) {
 			var won atomic.Pointer[api.Blueprint]
 			errs := RunConcurrently(2, func(i int) error {
 				b := ChildBlueprint(target, fmt.Sprintf("%d-%d", round, i), nodes, []string{fmt.Sprintf("p-%d-%d reserved", round, i)})
-				_, err := []*Fixture{s, other}[i].Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{})
+				_, err := []*Fixture{s, other}[i].Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{}, time.Time{})
 				if err == nil && !won.CompareAndSwap(nil, b) {
 					err = errors.New("both blueprints became the target")
 				}
@@ -159,7 +160,7 @@ func TestSetTargetRejectsStalePlans(t *testing.T) {
 		nodes := TwoNodes(t, s)
 		refused := func(b *api.Blueprint, state, reason string) {
 			t.Helper()
-			_, err := s.Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{})
+			_, err := s.Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{}, time.Time{})
 			var p *api.Problem
 			if !errors.As(err, &p) || p.Code != api.CodeConflict || p.State != state || !strings.Contains(p.Detail, reason) {
 				t.Errorf("%v, want state %q and %q", err, state, reason)
@@ -315,7 +316,7 @@ func TestLastChange(t *testing.T) {
 		var parent *api.Blueprint
 		for i, l := range []api.PlanLine{{Node: nodes[0], Placement: "p1", Text: "one"}, {Node: nodes[0], Disk: "d1", Text: "two"}, {Node: nodes[1], Text: "three"}} {
 			b := ChildBlueprint(parent, fmt.Sprint("b", i), nodes)
-			Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}))
+			Must[api.BlueprintEntry](t)(s.Planning.AdvanceTarget(ctx, StartTime, Ada, b, api.PlanReport{Done: []api.PlanLine{{Text: "unrelated line"}, l}}, time.Time{}))
 			parent = b
 		}
 		for _, c := range []struct {

@@ -282,7 +282,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
-	_, err := p.service.advanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report, expires)
+	_, err := p.service.AdvanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report, expires)
 	p.evidence.commit.record(now, p.service.Now())
 	if api.IsCode(err, api.CodeConflict) {
 		p.service.Log.Debug("discarded a plan", "reason", err)

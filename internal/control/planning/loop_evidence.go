@@ -81,7 +81,7 @@ func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now tim
 		took, isNew := e.timeAnswer(n.ID, askedAt, now)
 		limit := min(max(planner.MaxEvidenceAge, delayFactor*(took+e.commit.repeated)), maxSlowEvidenceAge)
 		n.EvidenceLeeway = limit - planner.MaxEvidenceAge - untilCommit
-		switch end, fresh := askedAt.Add(limit), n.HasAnswered(planner.MaxEvidenceAge); {
+		switch end, fresh := askedAt.Add(limit), n.HasAnswered(); {
 		case fresh && (expires.IsZero() || end.Before(expires)):
 			expires = end
 		case !fresh && isNew:

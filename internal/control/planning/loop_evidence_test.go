@@ -18,7 +18,7 @@ func readAnswers(e *evidenceTimer, now time.Time, readTime time.Duration, askedA
 	}
 	expires, late = e.setLeeways(&in, nodes, now)
 	for _, n := range in.Nodes {
-		if n.HasAnswered(planner.MaxEvidenceAge) {
+		if n.HasAnswered() {
 			fresh += n.ID
 		}
 	}

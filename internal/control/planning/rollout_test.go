@@ -152,7 +152,7 @@ func TestPauseAndResumeRollout(t *testing.T) {
 		if target, b, err := s.Planning.LoadTarget(ctx); err != nil || target.Number != 2 || b.Rollouts[0].State != api.RolloutPaused || len(b.Modules) != 1 {
 			t.Fatalf("after two pauses: %+v %+v %v", target, b, err)
 		}
-		_, err := s.Planning.AdvanceTarget(ctx, StartTime, api.SystemCaller, stale, api.PlanReport{})
+		_, err := s.Planning.AdvanceTarget(ctx, StartTime, api.SystemCaller, stale, api.PlanReport{}, time.Time{})
 		WantCode(t, err, api.CodeConflict) // a plan from before the pause must not undo it
 
 		Must[api.BlueprintTarget](t)(s.At(StartTime, Ada).SetPlanning(ctx, api.PlanningChange{Planning: false, Reason: "an incident"}))

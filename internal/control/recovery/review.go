@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/planning"
@@ -59,7 +60,7 @@ func (op Operations) acceptGuestClaims(ctx context.Context, nodeIDs []string) er
 				api.ShortID(c.Node), c.Guest, cmp.Or(c.Doubt, strings.Join(violations, "; "), "see muster rollout plan"))
 		}
 	}
-	_, err = op.planning.AdvanceTarget(ctx, op.Now(), op.by, &b, report)
+	_, err = op.planning.AdvanceTarget(ctx, op.Now(), op.by, &b, report, time.Time{})
 	return err
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -36,7 +37,7 @@ func TestSecretUpdateDuringPendingPlan(t *testing.T) {
 		b2 := ChildBlueprint(b1, "b2", nodes)
 		b2.Nodes[0].Generation = 2
 		set("one")
-		_, err := s.Planning.AdvanceTarget(ctx, StartTime, Ada, b2, api.PlanReport{})
+		_, err := s.Planning.AdvanceTarget(ctx, StartTime, Ada, b2, api.PlanReport{}, time.Time{})
 		WantCode(t, err, api.CodeConflict)
 
 		b2.Nodes[0].Generation = 3

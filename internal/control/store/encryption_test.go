@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -214,7 +215,7 @@ func TestSecretVersions(t *testing.T) {
 
 		set("one")
 		set("two")
-		_, err := s.Planning.AdvanceTarget(ctx, StartTime, Ada, pinning(nil, "stale", 1, 1), api.PlanReport{})
+		_, err := s.Planning.AdvanceTarget(ctx, StartTime, Ada, pinning(nil, "stale", 1, 1), api.PlanReport{}, time.Time{})
 		WantCode(t, err, api.CodeConflict)
 		b1 := s.MustSetTarget(t, pinning(nil, "b1", 1, 2))
 		WantCode(t, s.At(StartTime, Ada).RemoveSecret(ctx, "key"), api.CodeConflict)

@@ -23,14 +23,11 @@ type evidence struct {
 	answering int          // doubtful, but staying, and with a fresh probe that passed
 	silent    []*node      // nodes that must confirm such a probe, and have not been asked
 	disrupted map[int]bool // nodes on which muster has taken a placement down for now
-	returning int          // restarted or withdrawn by muster, and expected back
+	underWay  bool         // before this plan's stops, too much of the last batch of restarts had yet to return
 	waiting   int          // stops that lack only fresh health
 	postponed bool         // the removal of a replaced replica waits for the rest of its batch
 	probed    bool         // fresh health has been requested
 	stale     []*node      // once probed: the asked nodes with reliable placements but no fresh health
-
-	lastBatch  int  // returning before this plan's stops, which also count removals
-	batchBegun bool // this plan has found enough free places for a batch of restarts
 }
 
 // pace returns the pace of the desired version, which is too costly to work out for each placement.
@@ -47,7 +44,7 @@ func (k *moduleState) batchSize() int { return k.pace().Batch.Of(k.progress.tota
 // discount takes a placement of module k out of the evidence e.
 func (p *plan) discount(e *evidence, k *moduleState, n *node, at int) {
 	if p.isReliable(k, n, at) {
-		if e.reliable, e.returning = e.reliable-1, e.returning+1; n.isFresh() {
+		if e.reliable--; n.isFresh() {
 			e.confirmed--
 		}
 	}
@@ -64,7 +61,7 @@ func (p *plan) isLeaving(n *node, at int) bool {
 func (p *plan) keepsAnswering(n *node, at int) bool { return n.answers(at) && !p.isLeaving(n, at) }
 
 // isFresh reports whether the agent has just confirmed the health of its placements.
-func (n *node) isFresh() bool { return n.in.HasAnswered(MaxEvidenceAge) }
+func (n *node) isFresh() bool { return n.in.HasAnswered() }
 
 // isReliable reports whether a placement of a desired module can count toward its
 // minimum. After an interruption that muster did not cause, such as a power cut, it must
@@ -95,7 +92,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 	if k.evidence != nil {
 		return k.evidence
 	}
-	e := &evidence{disrupted: map[int]bool{}}
+	e, returning := &evidence{disrupted: map[int]bool{}}, 0
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if p.keepsAnswering(n, r.at) {
@@ -106,7 +103,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 			}
 		}
 		if n.isReachable() && (p.isWithdrawn(pl, api.WithdrawForRestart) || pl.Declared() && k.isUpdated(pl) && p.isRestarting(k, n, r.at)) {
-			e.returning++
+			returning++
 		}
 		switch {
 		case p.isReliable(k, n, r.at):
@@ -123,7 +120,8 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 			e.disrupted[r.node] = true
 		}
 	}
-	k.evidence, e.lastBatch = e, e.returning
+	e.underWay = isUnderWay(returning, min(e.reliable-k.pace().Minimum, k.batchSize()-returning))
+	k.evidence = e
 	return e
 }
 
@@ -220,14 +218,16 @@ func (p *plan) countOthers(k *moduleState, n *node, c stopCause, at []int, need 
 		p.discount(&others, k, n, i)
 	}
 	switch {
-	case others.confirmed >= need && p.awaitsNextBatch(k, n, c, at[0]):
-		return up, waitingForBatch
-	case others.confirmed >= need || up < need:
+	case up < need:
 		return up, ""
 	case others.reliable < need:
 		return up, fmt.Sprintf("%s needs %d other verified placements and has %d", k.name, need, others.reliable)
+	case p.awaitsBatch(k, n, c, at[0]):
+		return up, waitingForBatch
+	case others.confirmed >= need:
+		return up, ""
 	}
-	return up, p.awaitEvidence(k, n, c, at)
+	return up, p.awaitEvidence(k, n, at)
 }
 
 // describeStale names the first nodes without fresh health. It prefers those other than n.

@@ -17,7 +17,7 @@ const stragglerShare = 5
 
 // awaitEvidence returns what the given placements of node n wait for, whose stop lacks only fresh
 // health. It asks for that if the stop could follow at once.
-func (p *plan) awaitEvidence(k *moduleState, n *node, c stopCause, at []int) string {
+func (p *plan) awaitEvidence(k *moduleState, n *node, at []int) string {
 	e := p.evidenceOf(k)
 	e.waiting++
 	for _, i := range at {
@@ -27,43 +27,31 @@ func (p *plan) awaitEvidence(k *moduleState, n *node, c stopCause, at []int) str
 			}
 		}
 	}
-	reliable := p.isReliable(k, n, at[0])
-	if c.batched && reliable && k.isBatchUnderWay(c, e) {
-		e.postponed = e.postponed || c.effect == remove
-		return waitingForBatch
-	}
 	p.probeModule(k, e)
-	if reliable && e.waiting <= k.batchSize() { // it must show that it is alive, and should need no second round
+	if p.isReliable(k, n, at[0]) && e.waiting <= k.batchSize() { // it must show that it is alive, and should need no second round
 		p.requestProbe(n)
 	}
 	return fmt.Sprintf("waiting for %s to confirm the health of %s", e.describeStale(n), k.name)
 }
 
-// isBatchUnderWay reports whether too many placements have yet to be verified for a round to be worth its cost.
-func (k *moduleState) isBatchUnderWay(c stopCause, e *evidence) bool {
-	missing, next := e.returning, k.freePlaces(e, e.returning)
-	if c.effect == remove { // replacements beyond one batch belong to the next
-		missing, next = min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced), k.replaced
-	}
-	return missing*stragglerShare > next+missing
-}
-
-// freePlaces returns how many more placements of a module could restart while some have yet to return.
-func (k *moduleState) freePlaces(e *evidence, returning int) int {
-	return min(e.reliable-k.pace().Minimum, k.batchSize()-returning)
-}
-
-// awaitsNextBatch reports whether a restart that has its evidence waits all the same, because only a few places are
-// free. Those would form a batch of their own until the end of the rollout, and change the zone twice as often.
-func (p *plan) awaitsNextBatch(k *moduleState, n *node, c stopCause, at int) bool {
+// awaitsBatch reports whether a stop waits for the placements of the last batch to be verified. Otherwise the first
+// to return would form a batch of their own, with its own probes and changes of the zone, until the end of the rollout.
+func (p *plan) awaitsBatch(k *moduleState, n *node, c stopCause, at int) bool {
 	e := p.evidenceOf(k)
-	if e.batchBegun || !c.batched || c.effect != restart || !p.isReliable(k, n, at) {
+	if !c.batched || !p.isReliable(k, n, at) {
 		return false
 	}
-	free := k.freePlaces(e, e.lastBatch)
-	e.batchBegun = free <= 0 || free*stragglerShare >= free+e.lastBatch // without a free place, the pace decides
-	return !e.batchBegun
+	if c.effect == restart {
+		return e.underWay
+	}
+	// Replacements beyond one batch belong to the next.
+	waits := isUnderWay(min(k.progress.inFlight-k.progress.down, k.batchSize()-k.replaced), k.replaced)
+	e.postponed = e.postponed || waits
+	return waits
 }
+
+// isUnderWay reports whether a batch has too many unverified placements, beside those that could go next.
+func isUnderWay(unverified, next int) bool { return unverified*stragglerShare > unverified+next }
 
 // probeModule asks for the health of a module's placements, once in a plan. It asks the fresh nodes
 // too, so that all the answers are fresh together, and those that are about to stop.

@@ -108,9 +108,9 @@ type Node struct {
 	Illumos bool
 }
 
-// HasAnswered reports whether the agent's latest probe is at most maxAge old, apart from its leeway.
-func (n *Node) HasAnswered(maxAge time.Duration) bool {
-	return n.Seen != nil && n.Seen.Age <= maxAge+n.EvidenceLeeway
+// HasAnswered reports whether the agent's latest probe is at most MaxEvidenceAge old, apart from its leeway.
+func (n *Node) HasAnswered() bool {
+	return n.Seen != nil && n.Seen.Age <= MaxEvidenceAge+n.EvidenceLeeway
 }
 
 // A Disk is an adopted disk.

@@ -32,7 +32,7 @@ type stopCause struct {
 	wholeNode bool
 	// inRollout means that forcing the module's rollout overrides the budget, as forcing the node does.
 	inRollout bool
-	// batched means that fresh health is asked for once per batch of a rollout; see awaitEvidence.
+	// batched means that fresh health is asked for once per batch of a rollout; see awaitsBatch.
 	batched bool
 	// skipBudget is for stops that cannot lower a desired module's availability.
 	skipBudget bool

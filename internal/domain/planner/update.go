@@ -3,7 +3,6 @@ package planner
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -84,24 +83,10 @@ func (k *moduleState) countChange() {
 	k.progress.updated, k.progress.inFlight = k.progress.updated+1, k.progress.inFlight+1
 }
 
-// maxLivenessAge is the upper limit of maxAnswerAge.
-const maxLivenessAge = 30 * time.Second
-
-// maxAnswerAge returns how old an answer may be to show that a node is alive. Thousands of nodes
-// cannot all answer within MaxEvidenceAge, so they would be asked again and again; delivering
-// to them takes longer than that too. The disruption budget never uses this allowance.
-func (k *moduleState) maxAnswerAge() time.Duration {
-	const perNode = 10 * time.Millisecond
-	if !k.canaryPassed() {
-		return MaxEvidenceAge
-	}
-	return min(max(MaxEvidenceAge, perNode*time.Duration(k.batchSize())), maxLivenessAge)
-}
-
 // confirmAlive reports whether a node has just answered, and asks it otherwise. A node
 // that has died unnoticed must not be blamed on the next change.
 func (p *plan) confirmAlive(k *moduleState, n *node) bool {
-	if n.in.HasAnswered(k.maxAnswerAge()) {
+	if n.isFresh() {
 		return true
 	}
 	if k.probes++; k.probes <= k.probeLimit() {
