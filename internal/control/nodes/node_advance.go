@@ -11,11 +11,12 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// DueNodesQuery runs every second, so it must not visit the nodes whose agents have yet to start.
 var DueNodesQuery = db.Define("expiry/nodes", `
 SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND
  (policy IN ('graceful_remove', 'expunged') OR policy = 'quiesce' AND state <> 'quiesced' OR state = 'quiesced' AND policy IN ('in_service', 'no_provision'))
 UNION ALL
-SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND policy IN ('in_service', 'no_provision') AND NOT `+store.AwaitsQuorumSQL+` AND EXISTS (
+SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND refreshed = TRUE AND policy IN ('in_service', 'no_provision') AND NOT `+store.AwaitsQuorumSQL+` AND EXISTS (
  SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)`)
 
 // AdvanceNodes moves each node's state toward its policy (the operator's intent) where

@@ -356,11 +356,16 @@ func saveRefreshDigest(t *store.Tx, serverUUID string, q api.RefreshRequest) err
 	return err
 }
 
-// confirmNode puts an initializing node into service once its inventory has arrived,
-// unless the target blueprint must allow that first.
+var markRefreshedQuery = db.Define("nodes/set-refreshed", `UPDATE nodes SET refreshed = TRUE WHERE node_id = $1`)
+
+// confirmNode puts an initializing node into service once its inventory has arrived. If the
+// target blueprint or a quorum must allow that first, nodes.AdvanceNodes does so later.
 func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil
+	}
+	if _, err := t.Exec(markRefreshedQuery, m.Node.ID); err != nil {
+		return err
 	}
 	if shareOf, err := t.Store.TargetShares(t); err != nil || !shareOf(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
 		return err

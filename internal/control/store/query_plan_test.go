@@ -177,7 +177,11 @@ func scansPostgres(t *testing.T, s *Fixture, q *db.Query) (scanned []string) {
 // table scan.
 func TestPeriodicQueriesUseIndexes(t *testing.T) {
 	s := NewFixture(t, SQLiteURL(t))
-	for q, index := range map[*db.Query]string{expiry.OverdueKeysQuery: "registrations_undelivered", nodes.DueNodesQuery: "nodes_by_policy"} {
+	for index, q := range map[string]*db.Query{
+		"registrations_undelivered":                    expiry.OverdueKeysQuery,
+		"nodes_by_policy":                              nodes.DueNodesQuery,
+		"nodes_initializing (state=? AND refreshed=?)": nodes.DueNodesQuery,
+	} {
 		rows, err := s.ReadPool().QueryContext(t.Context(), "EXPLAIN QUERY PLAN "+s.SQL(q), make([]any, countParameters(q))...)
 		if err != nil {
 			t.Fatal(err)

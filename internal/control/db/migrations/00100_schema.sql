@@ -581,6 +581,7 @@ CREATE TABLE nodes (
     last_seen          bigint,
     seq                bigint NOT NULL,
     joined_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry with which its machine became this node
+    refreshed          boolean NOT NULL DEFAULT false, -- its agent has sent a refresh, so it may be ready for service
     labels             text NOT NULL DEFAULT '{}',     -- JSON
     reservoir          text NOT NULL DEFAULT '{}',     -- JSON
     note               text NOT NULL DEFAULT '',
@@ -599,7 +600,7 @@ CREATE TABLE nodes (
 );
 CREATE UNIQUE INDEX nodes_live ON nodes (server_uuid) WHERE state <> 'decommissioned';
 CREATE INDEX nodes_of_machine ON nodes (server_uuid, created_at);
-CREATE INDEX nodes_initializing ON nodes (state) WHERE state = 'initializing';
+CREATE INDEX nodes_initializing ON nodes (state, refreshed) WHERE state = 'initializing';
 CREATE INDEX nodes_by_policy ON nodes (policy, state);
 CREATE INDEX nodes_in_order ON nodes (created_at, node_id);
 CREATE INDEX nodes_by_state ON nodes (state, created_at, node_id);
