@@ -184,6 +184,19 @@ func (f *fleet) waitUntil(what string, interval time.Duration, done func() bool)
 	return nil
 }
 
+// insist repeats an idempotent request that has failed, and prints each error. This process also runs
+// the hosts, so it can be too busy to notice an answer in time.
+func insist[Q, A any](f *fleet, call func(context.Context, Q) (A, error), request Q) error {
+	const attempts = 5
+	for i := 1; ; i++ {
+		_, err := call(f.ctx, request)
+		if err == nil || i == attempts || f.ctx.Err() != nil {
+			return err
+		}
+		fmt.Printf("  repeating a request: %v\n", err)
+	}
+}
+
 // waitForHosts waits until a condition holds for every host. That costs musterd nothing.
 func (f *fleet) waitForHosts(what string, done func(h *simulatedHost) bool) error {
 	return f.waitUntil("every host "+what, 100*time.Millisecond, func() bool { return f.countHosts(done) == len(f.hosts) })
