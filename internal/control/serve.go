@@ -57,6 +57,7 @@ func (c *Control) Start() error {
 		OnRequest: c.metrics.observeRequest, OnRefusal: c.Events.ObserveRefusal,
 		Deduplicator: c, CADigest: c.Core.Authority.Digest, Gate: c.Recovery, Addresses: c.Replicas.AddressesHeader,
 		Confine: c.Confinement.Confine, FleetQueue: c.Core.FleetQueue,
+		OnMissedTurn: func(nodeID string) { c.Core.Presence.RecordMissedTurn(c.Core.Now(), nodeID) },
 	})
 	c.Core.Tasks.Add(task.Task{
 		Name: "lag", Interval: task.Tick, DuringRecovery: true, // agents connect then too

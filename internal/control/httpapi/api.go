@@ -90,6 +90,8 @@ type Options struct {
 	Confine ConfineFunc
 	// FleetQueue is where the reports of nodes take turns with their polls. If it is nil, they do not wait.
 	FleetQueue *ratelimit.Queue
+	// OnMissedTurn is called with the node whose report got no turn in a queue. It may be nil, and must not block.
+	OnMissedTurn func(nodeID string)
 }
 
 // An API is the HTTP handler. Create it with New.
@@ -107,6 +109,7 @@ type API struct {
 	metrics        http.Handler
 	onRequest      func(RequestStats)
 	onRefusal      func(Refusal)
+	onMissedTurn   func(nodeID string)
 	spec           func() []byte // returns the OpenAPI document
 	admission      admission
 	hugeBodies     chan struct{} // semaphore for huge operator bodies
@@ -127,7 +130,7 @@ func New(svc Service, o Options) *API {
 	}
 	a.metrics, a.onRequest = o.Metrics, o.OnRequest
 	a.deduplicator, a.gate, a.confine = o.Deduplicator, o.Gate, o.Confine
-	a.admission.fleet = o.FleetQueue
+	a.admission.fleet, a.onMissedTurn = o.FleetQueue, o.OnMissedTurn
 	a.routes, a.onRefusal = map[string]*route{}, o.OnRefusal
 	a.addresses, a.caDigest = o.Addresses, o.CADigest
 	a.drain, a.stop = context.WithCancel(context.Background())

@@ -186,6 +186,9 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 			if kind == api.NodeQueue {
 				p.RetryAfter = queueRetrySeconds
 			}
+			if caller.NodeID != "" && a.onMissedTurn != nil {
+				a.onMissedTurn(caller.NodeID)
+			}
 			return p
 		}
 	}

@@ -14,7 +14,8 @@ import (
 func TestOnlyNodesWaitInTheFleetQueue(t *testing.T) {
 	testbed.Synctest(t, func(t *testing.T) {
 		queue := ratelimit.NewQueue(1, 1)
-		a, began := httpapi.New(new(fake), httpapi.Options{FleetQueue: queue}), time.Now()
+		missed := ""
+		a, began := httpapi.New(new(fake), httpapi.Options{FleetQueue: queue, OnMissedTurn: func(node string) { missed += node }}), time.Now()
 		if err := queue.Acquire(t.Context(), "another node", 0); err != nil {
 			t.Fatal(err)
 		}
@@ -37,6 +38,9 @@ func TestOnlyNodesWaitInTheFleetQueue(t *testing.T) {
 			if w := send(a, "PUT", "/v1/link/health", "node", `{"health":[]}`); w.Code != 204 {
 				t.Errorf("a node with a turn: %d %s", w.Code, w.Body)
 			}
+		}
+		if missed != "nn" {
+			t.Errorf("the missed turns are those of %q, want node n twice", missed)
 		}
 	})
 }

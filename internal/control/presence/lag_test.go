@@ -33,6 +33,32 @@ func TestLagDisconnectsNoNode(t *testing.T) {
 	}
 }
 
+// An agent whose reports get no turn does not poll, for however long the overload lasts.
+func TestMissedTurnsKeepNodeConnected(t *testing.T) {
+	p, now := NewTracker(), time.Unix(1e9, 0)
+	for _, node := range []string{"waiting", "dead"} {
+		poll, err := p.BeginPoll(func() time.Time { return now }, node, api.LinkPoll{}, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		poll.MarkBroken()
+		poll.End()
+	}
+	for i := range 360 {
+		now = now.Add(10 * time.Second)
+		p.Lag.Queued(now, 20*time.Second)
+		if p.MarkSaved(now, p.UnsavedNodes(now)); i%18 == 17 { // less often than Grace
+			p.RecordMissedTurn(now, "waiting")
+		}
+	}
+	for node, want := range map[string]bool{"waiting": true, "dead": false} {
+		n := api.Node{ID: node, Link: &api.NodeLink{LastLinked: now.Add(-time.Hour)}}
+		if p.FillLink(now, &n); n.Link.Linked != want || !n.Link.ProbedAt.IsZero() {
+			t.Errorf("%s: linked is %v, and probed at %v", node, n.Link.Linked, n.Link.ProbedAt)
+		}
+	}
+}
+
 func TestSlowPassIsLagBeforeItEnds(t *testing.T) {
 	var l Lag
 	now := time.Unix(1e9, 0)

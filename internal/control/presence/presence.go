@@ -143,6 +143,16 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed}, nil
 }
 
+// RecordMissedTurn records that a node's request got no turn. An agent polls only once its reports are accepted,
+// so this is its only sign of life during an overload. It is no evidence of health.
+func (p *Tracker) RecordMissedTurn(now time.Time, node string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if n := p.nodes[node]; n != nil {
+		n.last, n.changed, n.broken = now, n.changed || n.broken, false
+	}
+}
+
 // recordEvidence updates probedAt for a poll that has just begun. The arrival of an answer cannot date it: it may
 // have waited for a handshake, or in the socket of a frozen process. So an answer to another replica is no evidence.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) {
@@ -263,8 +273,9 @@ func (p *Tracker) MarkSaved(now time.Time, seen []NodeSeen) {
 		n.savedZone = s.Shared.Zone
 		n.savedAt, n.changed = s.At, n.request != s.Poll || n.broken != s.Broken || n.changed && !n.polledAt.Equal(s.PolledAt)
 	}
+	behind := p.Lag.Periods(now)
 	for id, n := range p.nodes {
-		if n.polls == 0 && !n.changed && now.Sub(n.last) > Grace {
+		if n.polls == 0 && !n.changed && now.After(behind.SilenceDeadline(n.last, Grace)) {
 			delete(p.nodes, id)
 		}
 	}

@@ -83,6 +83,16 @@ func (all Periods) SilenceDeadline(lastContact time.Time, limit time.Duration) t
 	return all.postpone(lastContact, limit, Planning)
 }
 
+// QueueEnd returns when the agents that have waited for a turn have had time to return, or zero if none has.
+func (all Periods) QueueEnd() (end time.Time) {
+	for _, p := range all {
+		if p.Cause == Queue {
+			end = later(end, p.Until.Add(p.recovery()))
+		}
+	}
+	return end
+}
+
 func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause) time.Time {
 	due := start.Add(limit)
 	latest := due.Add(MaxPostponement)

@@ -27,6 +27,11 @@ func TestLagFailsNoRollout(t *testing.T) {
 	if progress := f.on("app", "n1").Progress; progress.Overdue != "" {
 		t.Errorf("the canary is overdue: %s", progress.Overdue)
 	}
-	planBehind(21 * time.Minute)
+	planBehind(time.Hour) // beyond lag.MaxPostponement
+	f.expectRollout(api.RolloutStalled)
+
+	in := f.input()
+	in.Behind = lag.Periods{}.With(lag.Queue, f.now.Add(-2*time.Minute), 58*time.Minute)
+	f.planOn(in)
 	f.expectReport("it was not up within 10m0s")
 }
