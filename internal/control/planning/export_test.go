@@ -16,6 +16,9 @@ func (s *Service) SetReport(r api.PlanReport) { s.loop.setReport(r) }
 // Step runs the planner's task once, at a time of the monotonic clock.
 func (s *Service) Step(ctx context.Context, now time.Time) error { return s.loop.runOrFollow(ctx, now) }
 
+// IsReplaced reports whether the running pass has noticed a takeover.
+func (s *Service) IsReplaced() bool { return s.loop.replaced.Load() }
+
 // Counts holds the values of the service's counters.
 type Counts struct{ Stored, Discarded, Rows, Takeovers int }
 

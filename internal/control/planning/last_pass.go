@@ -157,6 +157,7 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 	if p.interrupted.Swap(false) || version == anyPass { // the report, here or in the database, may be another replica's
 		p.replan, p.sharedReport, p.evidence = true, nil, evidenceTimer{}
 	}
+	p.replaced.Store(false)
 	running, finish := context.WithCancel(ctx)
 	var signs sync.WaitGroup
 	signs.Go(func() { p.giveSigns(ctx, running) })
@@ -175,10 +176,10 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 	})
 }
 
-// giveSigns tells the other replicas that the pass is running, until running ends.
+// giveSigns tells the other replicas that the pass is running, until running ends or one has taken over.
 func (p *planLoop) giveSigns(ctx, running context.Context) {
 	progress := p.progress.Load()
-	for signs := 0; ctxtime.Sleep(running, signInterval) == nil; signs++ {
+	for signs := 0; !p.replaced.Load() && ctxtime.Sleep(running, signInterval) == nil; signs++ {
 		if now := p.progress.Load(); now != progress {
 			progress, signs = now, 0
 		}
@@ -217,6 +218,9 @@ func (p *planLoop) updatePass(ctx context.Context, next lastPass) (err error) {
 		next.replica, next.readTo, next.pause.Microseconds(), next.dueIn.Microseconds(), next.plannedAt, next.report, next.report != nil)
 	if p.sharedReport = nil; stored && next.replica != "" {
 		p.sharedReport = report
+	}
+	if err == nil && !stored {
+		p.replaced.Store(true)
 	}
 	return err
 }

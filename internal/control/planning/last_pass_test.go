@@ -137,6 +137,35 @@ func TestFrozenPublisherIsTakenOver(t *testing.T) {
 	}
 }
 
+// The first replica is only slow, and is about to publish.
+func TestReplacedPassPublishesNothing(t *testing.T) {
+	all, nodes := threeReplicas(t)
+	slow, paused, resume := all[0], make(chan struct{}), make(chan struct{})
+	pause := sync.OnceFunc(func() { close(paused); <-resume })
+	slow.InjectFault(func(_ *sql.Conn, point string) error {
+		if point == "committed" { // the target
+			pause()
+		}
+		return nil
+	})
+	resumed := make(chan error, 1)
+	go func() { resumed <- slow.Planning.Step(t.Context(), time.Now()) }()
+	<-paused
+	for now := time.Now(); all[1].Planning.Counts().Takeovers == 0 && !t.Failed(); now = now.Add(2 * planning.TakeoverDelay) {
+		if err := all[1].Planning.Step(t.Context(), now); err != nil {
+			t.Error(err)
+		}
+	}
+	for !slow.Planning.IsReplaced() && !t.Failed() { // its next sign of life shows that
+		time.Sleep(10 * time.Millisecond)
+	}
+	close(resume)
+	if err := <-resumed; err != nil || slow.Planning.Counts().Discarded > 0 {
+		t.Errorf("the resumed pass: %+v, %v", slow.Planning.Counts(), err)
+	}
+	wantDeclaredOnce(t, all[1], nodes)
+}
+
 func TestFailedPassIsTakenOverAtOnce(t *testing.T) {
 	all, nodes := threeReplicas(t)
 	ctx, stop := context.WithCancel(t.Context())

@@ -72,6 +72,7 @@ type planLoop struct {
 	pause atomic.Int64 // pause after the last pass; read without holding pass
 
 	interrupted atomic.Bool   // another replica has run a pass since this one's last
+	replaced    atomic.Bool   // another replica has taken over from the running pass
 	reports     atomic.Uint64 // number of reports so far
 	progress    atomic.Uint64 // number of attempts to publish so far
 

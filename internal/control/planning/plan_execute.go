@@ -230,7 +230,9 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 		if n == nil || !p.needsDelivery(n, &b.Nodes[i]) {
 			continue
 		}
-		busy = true
+		if busy = true; p.replaced.Load() { // two publishers would only take the write lock from each other
+			break
+		}
 		t := pendingDelivery{node: n}
 		t.d, t.err = p.cachedRenderer(b).Declaration(n.ID) // rendered here: a Renderer is not safe for concurrent use
 		select {
