@@ -15,6 +15,9 @@ type LinkService interface {
 	// LinkCertificate signs a new node certificate. It accepts the agent key or the
 	// current certificate, and is the only method that accepts an expired one.
 	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
+	// LinkModuleCertificate signs a certificate for one of the node's placements, with the CA of its
+	// module or of one that it lists in after.
+	LinkModuleCertificate(ctx context.Context, r ModuleCertificateRequest) (ModuleCertificate, error)
 	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
 	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
@@ -61,6 +64,11 @@ var (
 		Route: "POST /v1/link/certificate", Actions: []Action{ActLinkCertificate},
 		ID: "link-certificate", Summary: "Issue or renew a node certificate",
 		Limits: Limits{Body: SmallBodyLimit, Stores: "an audit entry, within the audit budget"},
+	}
+	OpLinkModuleCertificate = &Operation{
+		Route: "POST /v1/link/module-certificate", Actions: []Action{ActLink},
+		ID: "link-module-certificate", Summary: "Issue a certificate of a module's CA to one of the node's placements",
+		Lenient: true, Limits: Limits{Body: MirrorBodyLimit, Stores: storesNothing},
 	}
 	OpLinkNext = &Operation{
 		Route: "POST /v1/link/next", Actions: []Action{ActLink},

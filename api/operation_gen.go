@@ -124,6 +124,7 @@ func Operations() []*Operation {
 		OpRotateKey,
 		OpRevokeKey,
 		OpLinkCertificate,
+		OpLinkModuleCertificate,
 		OpLinkNext,
 		OpLinkStored,
 		OpLinkReport,

@@ -634,6 +634,12 @@ func (c *Client) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	return fetch[api.Certificate](ctx, c, k)
 }
 
+// LinkModuleCertificate implements [api.LinkService].
+func (c *Client) LinkModuleCertificate(ctx context.Context, r api.ModuleCertificateRequest) (api.ModuleCertificate, error) {
+	k := newCall(api.OpLinkModuleCertificate).withBody(r)
+	return fetch[api.ModuleCertificate](ctx, c, k)
+}
+
 // LinkStored implements [api.LinkService].
 func (c *Client) LinkStored(ctx context.Context, q api.StoredQuery) (api.StoredDocuments, error) {
 	k := newCall(api.OpLinkStored).withBody(q)

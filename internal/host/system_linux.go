@@ -24,6 +24,8 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
              a control plane from a bundle (preview with --dry-run)
   briefing   show the result of the last apply for each resource
   quorum     open encrypted disks with the trust quorum's recovery key
+  certificate
+             keep a placement's TLS certificate current (run by modules)
   fetch-replica
              get the files of a replica of musterd (run by the module musterd)
   install-service
@@ -36,7 +38,7 @@ var systemCommands = map[string]func(context.Context, *env) error{
 	"setup": setupCommand, "apply": applyFile, "owned": ownedCommand, "restore": restoreCommand,
 	"adopt": adoptCommand, "reconcile": reconcileCommand, "briefing": briefingCommand,
 	"rollback": rollbackCommand, "install-service": installServiceCommand, "quorum": quorumCommand,
-	"fetch-replica": fetchReplicaCommand,
+	"fetch-replica": fetchReplicaCommand, "certificate": certificateCommand,
 }
 
 func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }

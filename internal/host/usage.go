@@ -31,6 +31,11 @@ last declaration, whether or not the control plane is reachable. It logs each ap
 that changed something or failed. Exit status 6: another agent is already using
 this state directory.
 `},
+	"certificate": {"certificate --module NAME --placement ID DIR", `Keeps a certificate from the CA of a module in DIR, until it is stopped. The placement
+must belong to that module, or to one that lists it in "after". The files are
+identity.pem (key and certificate), ca.pem and, for the module's own placements,
+crl.pem. They stay as they are while the control plane does not answer.
+`},
 	"fetch-replica": {"fetch-replica DIR", `Writes the program musterd, the master key and a database login to DIR, for its owner.
 The shipped module musterd runs this before each start. The control plane refuses it
 unless an admin has allowed this node with "muster admin master-key allow". Without an

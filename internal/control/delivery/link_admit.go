@@ -35,6 +35,9 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 	case *api.StoredQuery:
 		// It takes the place of reports.
 		return op.LimitReports(op.by)
+	case *api.ModuleCertificateRequest:
+		// Its placement is compared with the blueprint, and its list counts only with the CA's signature.
+		return op.LimitReports(op.by)
 	case *api.ErasureReport:
 		// It is compared with the approval in the transaction that changes that.
 		return op.LimitReports(op.by)

@@ -131,6 +131,7 @@ func bindOperations(a *API) {
 	bindRotateKey(a, api.OpRotateKey)
 	bindRevokeKey(a, api.OpRevokeKey)
 	bindLinkCertificate(a, api.OpLinkCertificate)
+	bindLinkModuleCertificate(a, api.OpLinkModuleCertificate)
 	bindLinkNext(a, api.OpLinkNext)
 	bindLinkStored(a, api.OpLinkStored)
 	bindLinkReport(a, api.OpLinkReport)
@@ -1214,6 +1215,15 @@ func bindLinkCertificate(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Certificate, error) {
 		return s.LinkCertificate(ctx, in.Body)
+	})
+}
+
+func bindLinkModuleCertificate(a *API, o *api.Operation) {
+	type input struct {
+		Body api.ModuleCertificateRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ModuleCertificate, error) {
+		return s.LinkModuleCertificate(ctx, in.Body)
 	})
 }
 

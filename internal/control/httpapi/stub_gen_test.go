@@ -471,6 +471,10 @@ func (stub stub) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	return fakeResult[api.Certificate](stub.fake, "LinkCertificate", r)
 }
 
+func (stub stub) LinkModuleCertificate(ctx context.Context, r api.ModuleCertificateRequest) (api.ModuleCertificate, error) {
+	return fakeResult[api.ModuleCertificate](stub.fake, "LinkModuleCertificate", r)
+}
+
 func (stub stub) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResponse, error) {
 	return fakeResult[api.LinkResponse](stub.fake, "LinkNext", p)
 }

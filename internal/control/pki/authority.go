@@ -1,5 +1,6 @@
 // Package pki is the control plane's certificate authority. It keeps the server
 // certificate in a directory, and issues and verifies the client certificates of nodes.
+// It also derives a CA for each module.
 package pki
 
 import (

@@ -16,17 +16,9 @@ import (
 // revoking that key invalidates the certificate. Only the public key is taken from the
 // request. ca is the issuer.
 func (a *Authority) Sign(ca CA, csr, nodeID, keyID string) (*x509.Certificate, error) {
-	block, _ := pem.Decode([]byte(csr))
-	if block == nil || block.Type != "CERTIFICATE REQUEST" {
-		return nil, api.Invalid("csr", "must be a PEM-encoded PKCS #10 request")
-	}
-	req, err := x509.ParseCertificateRequest(block.Bytes)
-	if err != nil || req.CheckSignature() != nil {
-		return nil, api.Invalid("csr", "must be a PKCS #10 request signed by its own key")
-	}
-	key, ok := req.PublicKey.(*ecdsa.PublicKey)
-	if !ok || key.Curve != elliptic.P256() {
-		return nil, api.Invalid("csr", "its key must be ECDSA on P-256")
+	key, err := parseRequest(csr)
+	if err != nil {
+		return nil, err
 	}
 	serial, err := serialNumber()
 	if err != nil {
@@ -44,6 +36,23 @@ func (a *Authority) Sign(ca CA, csr, nodeID, keyID string) (*x509.Certificate, e
 		return nil, err
 	}
 	return x509.ParseCertificate(der)
+}
+
+// parseRequest returns the public key of a PEM certificate request.
+func parseRequest(csr string) (*ecdsa.PublicKey, error) {
+	block, _ := pem.Decode([]byte(csr))
+	if block == nil || block.Type != "CERTIFICATE REQUEST" {
+		return nil, api.Invalid("csr", "must be a PEM-encoded PKCS #10 request")
+	}
+	req, err := x509.ParseCertificateRequest(block.Bytes)
+	if err != nil || req.CheckSignature() != nil {
+		return nil, api.Invalid("csr", "must be a PKCS #10 request signed by its own key")
+	}
+	key, ok := req.PublicKey.(*ecdsa.PublicKey)
+	if !ok || key.Curve != elliptic.P256() {
+		return nil, api.Invalid("csr", "its key must be ECDSA on P-256")
+	}
+	return key, nil
 }
 
 // Verify checks that this CA issued c to a node, and reports whether c is outside its

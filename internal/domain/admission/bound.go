@@ -56,6 +56,9 @@ var exceptions = map[field]limit{
 	fieldOf[api.Profile]("Facts"):              {items: 64},
 	fieldOf[api.Profile]("Profile"):            {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
 
+	fieldOf[api.ModuleCertificateRequest]("CSR"): {verbatim: true},
+	fieldOf[api.ModuleCertificateRequest]("CRL"): {verbatim: true},
+
 	fieldOf[api.CertificateRequest]("CSR"):  {verbatim: true},
 	fieldOf[api.QuorumReport]("State"):      {verbatim: true},
 	fieldOf[api.RegisterRequest]("Sysinfo"): {verbatim: true},

@@ -43,17 +43,31 @@ func Admitted(name string, nodes []api.BlueprintNode, find func(name string, ver
 	for i := range nodes {
 		n := &nodes[i]
 		for at := range n.Placements {
-			p := &n.Placements[at]
-			if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
-				continue
-			}
-			if m := find(p.Module, p.Version); p.Module == name || m != nil && slices.Contains(m.After, name) {
+			if p := &n.Placements[at]; admits(name, n, p, find) {
 				all = append(all, api.GroupMember{ID: p.ID, Name: p.Name, Address: n.Address, Number: p.Number, Port: p.Port})
 			}
 		}
 	}
 	slices.SortFunc(all, compareMembers)
 	return all
+}
+
+// IsAdmitted reports whether p, a placement of n in b, is in the group module.Admitted of the named module.
+func IsAdmitted(b *api.Blueprint, name string, n *api.BlueprintNode, p *api.BlueprintPlacement) bool {
+	return admits(name, n, p, func(name string, version int64) *module.Module {
+		if i := slices.IndexFunc(b.Modules, func(m module.Module) bool { return m.Name == name && m.Version == version }); i >= 0 {
+			return &b.Modules[i]
+		}
+		return nil
+	})
+}
+
+func admits(name string, n *api.BlueprintNode, p *api.BlueprintPlacement, find func(string, int64) *module.Module) bool {
+	if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
+		return false
+	}
+	m := find(p.Module, p.Version)
+	return p.Module == name || m != nil && slices.Contains(m.After, name)
 }
 
 // GroupDigest returns the key of a member list in api.Blueprint.Groups.

@@ -1,0 +1,87 @@
+package delivery
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/pki"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+)
+
+var (
+	// fence_since is the time of an expunge.
+	departedNodesQuery = db.Define("module-certificates/departed", `
+SELECT node_id, COALESCE(last_seen, created_at), fence_since FROM nodes
+WHERE (policy = 'expunged' OR state = 'decommissioned') AND (COALESCE(last_seen, created_at) > $1 OR fence_since > $1)`)
+	disabledNodesQuery = db.Define("module-certificates/disabled", `
+SELECT nodes.node_id FROM registrations r JOIN nodes ON `+store.HeldCondition+` WHERE nodes.policy <> 'expunged'`)
+)
+
+// LinkModuleCertificate issues a certificate of a module's CA to a placement that the module admits.
+// It stores nothing: the blueprint says who may have one.
+func (op Operations) LinkModuleCertificate(ctx context.Context, r api.ModuleCertificateRequest) (none api.ModuleCertificate, err error) {
+	if err := op.History.CheckNotRecovering(ctx); err != nil { // the database may have lost an expunge
+		return none, err
+	}
+	var subject pki.ModuleSubject
+	var revoked []pki.Revocation
+	if err := op.Snapshot(ctx, "checking a request for a module's certificate", func(tx *db.ReadTx) (err error) {
+		if subject, err = op.findModuleSubject(tx, r); err == nil && subject.Serves {
+			revoked, err = op.findRevokedNodes(tx)
+		}
+		return err
+	}); err != nil {
+		return none, err
+	}
+	if err := op.keys.RefreshAuthority(ctx); err != nil { // another replica may have rotated the CA just now
+		return none, err
+	}
+	ca, err := op.Authority.ForModule(r.Module)
+	if err != nil {
+		return none, err
+	}
+	out, err := ca.Issue(r.CSR, subject)
+	if err == nil && subject.Serves {
+		out.CRL, err = ca.RevocationList(revoked, r.CRL)
+	}
+	return out, err
+}
+
+func (op Operations) findModuleSubject(from *db.ReadTx, r api.ModuleCertificateRequest) (none pki.ModuleSubject, err error) {
+	_, target, err := op.FindTargetBlueprint(from)
+	if err != nil {
+		return none, err
+	}
+	if n := blueprint.FindNode(target, op.by.NodeID); n != nil {
+		i := slices.IndexFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.ID == r.Placement })
+		if i >= 0 && blueprint.IsAdmitted(target, r.Module, n, &n.Placements[i]) {
+			of := n.Placements[i].Module
+			return pki.ModuleSubject{NodeID: n.ID, Module: of, Address: n.Address, Serves: of == r.Module}, nil
+		}
+	}
+	return none, api.Problemf(api.CodeForbidden,
+		"cannot issue a certificate of module %q: this node has no placement %q of that module, or of one that lists it in after", r.Module, r.Placement)
+}
+
+func (s *Service) findRevokedNodes(from db.Querier) (all []pki.Revocation, err error) {
+	now := s.Now()
+	if err := from.Each(departedNodesQuery, []any{db.Micros(now.Add(-pki.RevocationTTL))}, func(scan func(...any) error) error {
+		var id string
+		var seen, expunged int64
+		err := scan(&id, &seen, &expunged)
+		all = append(all, pki.Revocation{NodeID: id, At: db.FromMicros(max(seen, expunged))})
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	err = from.Each(disabledNodesQuery, nil, func(scan func(...any) error) error {
+		r := pki.Revocation{At: now, Temporary: true}
+		err := scan(&r.NodeID)
+		all = append(all, r)
+		return err
+	})
+	return all, err
+}

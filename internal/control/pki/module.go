@@ -1,0 +1,175 @@
+package pki
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"math/big"
+	"net"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Reasons for a revocation, from RFC 5280, section 5.3.1.
+const (
+	reasonCeased = 5
+	reasonHold   = 6
+)
+
+// RevocationTTL is how long a node that has left stays revoked. It allows for a certificate that
+// the node obtained long after its agent was last seen.
+const RevocationTTL = 2 * api.ModuleCertificateTTL
+
+// A ModuleAuthority is the CA of one module, in all its versions, oldest first. Each key is derived from
+// that version of the installation's CA, so nothing is stored and both rotate together. Neither
+// trusts the other.
+type ModuleAuthority struct {
+	versions []CA
+	now      time.Time
+	notAfter time.Time
+}
+
+// A ModuleSubject is the placement that a certificate is for.
+type ModuleSubject struct {
+	NodeID, Module, Address string
+	Serves                  bool // otherwise it is only a client
+}
+
+// A Revocation ends all of a node's module certificates.
+type Revocation struct {
+	NodeID    string
+	At        time.Time
+	Temporary bool
+}
+
+// ForModule returns the present state of a module's CA.
+func (a *Authority) ForModule(name string) (ModuleAuthority, error) {
+	m := ModuleAuthority{now: a.now(), notAfter: a.horizon().Add(api.ModuleCertificateTTL)}
+	for _, root := range a.cas.Load().all {
+		if root.Key == nil {
+			continue
+		}
+		ca, err := deriveCA(root, name)
+		if err != nil {
+			return m, fmt.Errorf("deriving the CA of module %s: %w", name, err)
+		}
+		m.versions = append(m.versions, ca)
+	}
+	return m, nil
+}
+
+func deriveCA(root CA, module string) (CA, error) {
+	ca := CA{Version: root.Version, Retired: root.Retired}
+	secret, err := root.Key.Bytes()
+	// One result in 2^32 is not a valid key.
+	for try := byte(0); err == nil && ca.Key == nil; try++ {
+		var raw []byte
+		raw, err = hkdf.Key(sha256.New, secret, []byte{try}, "muster module CA "+module, len(secret))
+		ca.Key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
+	}
+	if err != nil {
+		return ca, err
+	}
+	t := &x509.Certificate{
+		SerialNumber: big.NewInt(root.Version),
+		Subject:      pkix.Name{CommonName: module, Organization: []string{fmt.Sprint("muster module CA ", root.Version)}},
+		NotBefore:    validFrom, NotAfter: root.Certificate.NotAfter,
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+	}
+	// Without randomness, the signature is the same on every replica.
+	der, err := x509.CreateCertificate(nil, t, t, ca.Key.Public(), ca.Key)
+	if err == nil {
+		ca.Certificate, err = x509.ParseCertificate(der)
+	}
+	return ca, err
+}
+
+func (m ModuleAuthority) newest() CA { return m.versions[len(m.versions)-1] }
+
+// nodeSerial is the serial number of all of a node's certificates, so that one entry revokes them
+// even if the database has lost track of them.
+func nodeSerial(nodeID string) *big.Int {
+	sum := sha256.Sum256([]byte(nodeID))
+	return new(big.Int).SetBytes(sum[:16])
+}
+
+// Issue signs a certificate for the key in csr. Many programs read their trusted CAs only at their
+// start, so the chain is also valid under each earlier version of the CA.
+func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCertificate, err error) {
+	key, err := parseRequest(csr)
+	if err != nil {
+		return out, err
+	}
+	t := &x509.Certificate{
+		SerialNumber: nodeSerial(s.NodeID), Subject: pkix.Name{CommonName: s.Module, OrganizationalUnit: []string{s.NodeID}},
+		NotBefore: validFrom, NotAfter: m.notAfter,
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		BasicConstraintsValid: true,
+	}
+	if ip := net.ParseIP(s.Address); s.Serves && ip != nil {
+		t.ExtKeyUsage, t.IPAddresses = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []net.IP{ip}
+	}
+	issuer := m.newest()
+	der, err := x509.CreateCertificate(rand.Reader, t, issuer.Certificate, key, issuer.Key)
+	if err != nil {
+		return out, err
+	}
+	out.Chain = string(EncodeCertificate(der))
+	for _, ca := range m.versions {
+		if !ca.Retired {
+			out.CA += string(ca.PEM())
+		}
+		if ca.Version != issuer.Version {
+			if der, err = x509.CreateCertificate(nil, issuer.Certificate, ca.Certificate, issuer.Key.Public(), ca.Key); err != nil {
+				return out, err
+			}
+			out.Chain += string(EncodeCertificate(der))
+		}
+	}
+	return out, nil
+}
+
+// RevocationList returns a PEM list of the revoked nodes. It keeps the permanent entries of
+// earlier, if that is a list of this authority.
+func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (string, error) {
+	entries := m.lastingEntries(earlier)
+	listed := map[string]bool{}
+	for _, e := range entries {
+		listed[e.SerialNumber.String()] = true
+	}
+	for _, r := range revoked {
+		e := x509.RevocationListEntry{SerialNumber: nodeSerial(r.NodeID), RevocationTime: r.At, ReasonCode: reasonCeased}
+		if r.Temporary {
+			e.ReasonCode = reasonHold
+		}
+		if !listed[e.SerialNumber.String()] {
+			entries = append(entries, e)
+		}
+	}
+	t := &x509.RevocationList{Number: big.NewInt(m.now.Unix()), ThisUpdate: m.now.Add(-backdated), NextUpdate: m.notAfter}
+	t.RevokedCertificateEntries = entries
+	der, err := x509.CreateRevocationList(rand.Reader, t, m.newest().Certificate, m.newest().Key)
+	return string(pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})), err
+}
+
+func (m ModuleAuthority) lastingEntries(text string) []x509.RevocationListEntry {
+	block, _ := pem.Decode([]byte(text))
+	if block == nil {
+		return nil
+	}
+	list, err := x509.ParseRevocationList(block.Bytes)
+	if err != nil || !slices.ContainsFunc(m.versions, func(ca CA) bool { return !ca.Retired && list.CheckSignatureFrom(ca.Certificate) == nil }) {
+		return nil
+	}
+	return slices.DeleteFunc(list.RevokedCertificateEntries, func(e x509.RevocationListEntry) bool {
+		return e.ReasonCode == reasonHold || m.now.Sub(e.RevocationTime) > RevocationTTL
+	})
+}

@@ -1,0 +1,160 @@
+package host
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/credential"
+	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+const (
+	// Servers ask more often than clients, because they enforce the revocations.
+	serverCertificateInterval = 30 * time.Second
+	clientCertificateInterval = time.Hour
+	// caCheckInterval is short, so that a new CA is in use before the old one can be retired.
+	caCheckInterval          = 2 * time.Second
+	moduleCertificateTimeout = 20 * time.Second
+	// moduleCertificateAge is the age at which a certificate and its key are replaced.
+	moduleCertificateAge = 30 * 24 * time.Hour
+)
+
+// certificateCommand keeps a placement's certificate current until it is stopped.
+func certificateCommand(ctx context.Context, e *env) error {
+	state, group := stateDir, "root"
+	var request api.ModuleCertificateRequest
+	args, err := e.flagsAndArgs("certificate", "DIR", 1, func(f *flag.FlagSet) {
+		f.StringVar(&state, "state", stateDir, "the agent's state directory")
+		f.StringVar(&request.Module, "module", "", "the module whose CA signs the certificate")
+		f.StringVar(&request.Placement, "placement", "", "ID of the placement that uses it")
+		f.StringVar(&group, "group", group, "the group that can read the files")
+	})
+	if err != nil {
+		return err
+	}
+	if request.Module == "" || request.Placement == "" {
+		fmt.Fprintln(e.err, "muster-host certificate: --module and --placement are required")
+		return exitStatus(exitUsage)
+	}
+	dir := certificateDir(args[0])
+	if err := dir.create(group); err != nil {
+		return fmt.Errorf("cannot prepare the directory for certificates: %w", err)
+	}
+	trusted := func() string {
+		c, _ := credential.Load(credentialFile(state)) // openNodeClient reports the error
+		return c.CA
+	}
+	for failures := 0; ; {
+		ca := trusted()
+		wait, err := dir.refreshFrom(ctx, state, request)
+		if err == nil {
+			failures = 0
+		} else if ctx.Err() == nil {
+			e.log.Warn("cannot refresh the certificate; will retry", "module", request.Module, "error", err)
+			wait = backoff.Delay(caCheckInterval, serverCertificateInterval, failures)
+			failures++
+		}
+		for ; ctx.Err() == nil && wait > 0 && trusted() == ca; wait -= caCheckInterval {
+			_ = ctxtime.Sleep(ctx, caCheckInterval)
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+// A certificateDir holds the files of one module certificate. Only root can change it.
+type certificateDir string
+
+func (d certificateDir) file(name string) string { return filepath.Join(string(d), name) }
+
+// create makes new files inherit the group, so that they are readable from the moment they appear.
+func (d certificateDir) create(group string) error {
+	g, err := user.LookupGroup(group)
+	if err != nil {
+		return err
+	}
+	gid, err := strconv.Atoi(g.Gid)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(string(d), 0o755); err != nil {
+		return err
+	}
+	return errors.Join(os.Chown(string(d), os.Getuid(), gid), os.Chmod(string(d), 0o750|fs.ModeSetgid))
+}
+
+// refreshFrom returns how long to wait for the next refresh.
+func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.ModuleCertificateRequest) (time.Duration, error) {
+	remote, _, err := openNodeClient(state)
+	if err != nil {
+		return 0, err
+	}
+	defer remote.Close()
+	ctx, cancel := context.WithTimeout(ctx, moduleCertificateTimeout)
+	defer cancel()
+	id, err := credential.NewIdentity()
+	if err != nil {
+		return 0, err
+	}
+	if r.CSR, err = id.Request(); err != nil {
+		return 0, err
+	}
+	crl, _ := os.ReadFile(d.file("crl.pem")) // a client has none
+	r.CRL = string(crl)
+	issued, err := remote.LinkModuleCertificate(ctx, r)
+	if err != nil {
+		return 0, err
+	}
+	if issued.CRL == "" {
+		return clientCertificateInterval, d.save(id, issued)
+	}
+	return serverCertificateInterval, d.save(id, issued)
+}
+
+// save writes identity.pem last, so that the other files exist once it does. The key is in the same
+// file as its certificate, so that a power loss cannot separate them.
+func (d certificateDir) save(id credential.Identity, issued api.ModuleCertificate) error {
+	id, err := id.WithPEM(issued.Chain)
+	if err != nil {
+		return err
+	}
+	key, err := x509.MarshalPKCS8PrivateKey(id.Key)
+	if err != nil {
+		return err
+	}
+	for name, text := range map[string]string{"ca.pem": issued.CA, "crl.pem": issued.CRL} {
+		if old, _ := os.ReadFile(d.file(name)); text != "" && text != string(old) {
+			if err := atomicfile.Replace(d.file(name), []byte(text), 0o640); err != nil {
+				return err
+			}
+		}
+	}
+	file := d.file("identity.pem")
+	if old, err := tls.LoadX509KeyPair(file, file); err == nil && isAsGood(old.Leaf, id.Certificate) {
+		return nil
+	}
+	return atomicfile.Replace(file, append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), issued.Chain...), 0o640)
+}
+
+// isAsGood reports whether old differs from fresh only by its key and a little age.
+func isAsGood(old, fresh *x509.Certificate) bool {
+	return slices.Equal(old.RawSubject, fresh.RawSubject) && slices.Equal(old.AuthorityKeyId, fresh.AuthorityKeyId) &&
+		slices.EqualFunc(old.IPAddresses, fresh.IPAddresses, net.IP.Equal) && fresh.NotAfter.Sub(old.NotAfter) < moduleCertificateAge
+}
