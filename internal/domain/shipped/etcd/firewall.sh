@@ -1,12 +1,11 @@
 #!/bin/sh
-# etcd has no authentication, so this limits it to known addresses. The rules apply to every
-# packet, so they also end open connections.
+# Limits etcd to known addresses. Revoking a certificate ends no open connection, and only servers
+# check for it. These rules apply to every packet, and on both sides.
 #
 #   firewall server|client FILE [watch]
 #
 # A server accepts only the addresses in FILE, and a client uses only the servers in it. With
-# "watch", the rules follow changes to FILE, and return after a flush. The first line holds
-# the addresses that muster lists. Further lines hold an operator's addresses or networks.
+# "watch", the rules follow changes to FILE, and return after a flush.
 set -euf
 PATH=$PATH:/usr/sbin
 role=$1 file=$2
@@ -18,23 +17,13 @@ admit() {
   echo "add rule $table outgoing $family daddr $1 accept"
 }
 
-chains() {
+rules() {
   echo "add table $table"
   echo "add chain $table input { type filter hook input priority filter; }"
   echo "add chain $table output { type filter hook output priority filter; }"
   echo "add chain $table incoming"
   echo "add chain $table outgoing"
   echo "flush table $table"
-}
-
-# A mistyped address is skipped, because it must not keep a removed node admitted.
-is_valid() {
-  case $1 in *[!0-9a-fA-F:./]*) return 1 ;; esac
-  { chains && admit "$1"; } | nft --check -f - 2>/dev/null
-}
-
-rules() {
-  chains
   if [ "$role" = server ]; then
     echo "add rule $table input iif != lo tcp dport { 2379, 2380 } jump incoming"
     # A member also receives messages over the connections that it opens to its peers.
@@ -43,10 +32,7 @@ rules() {
     # A removed member could otherwise keep answering, with a configuration of its choice.
     echo "add rule $table output oif != lo meta skuid postgres tcp dport 2379 jump outgoing"
   fi
-  for address in $(head -n 1 "$file" | tr , ' '); do admit "$address"; done
-  for address in $(sed 1d "$file" | tr , ' '); do
-    if is_valid "$address"; then admit "$address"; else echo "$file: ignoring the invalid address $address" >&2; fi
-  done
+  for address in $(tr , ' ' <"$file"); do admit "$address"; done
   echo "add rule $table incoming meta l4proto tcp reject with tcp reset"
   echo "add rule $table outgoing meta l4proto tcp reject with tcp reset"
 }

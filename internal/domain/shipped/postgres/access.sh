@@ -92,6 +92,12 @@ replace_former_primary() {
   patronictl -c /etc/patroni/config.yml failover --force --candidate "$(sed -n 's/^name: //p' /etc/patroni/config.yml)"
 }
 
+# The signal would kill a Patroni that is not listening yet.
+reload_patroni() {
+  pid=$(systemctl show --property=MainPID --value patroni)
+  [ "$pid" != 0 ] && bash -c ': </dev/tcp/127.0.0.1/8008' 2>/dev/null && kill -HUP "$pid"
+}
+
 seen=$(sha256sum </etc/patroni/passwords) admins=$(admin_networks)
 if [ "${1:-}" != watch ]; then
   if [ ! -s "$home/muster-server.crt" ]; then
@@ -102,7 +108,7 @@ if [ "${1:-}" != watch ]; then
   exit
 fi
 
-members='' former='' checks=0 starting='' passwords=''
+members='' former='' checks=0 starting='' passwords='' config=''
 while sleep 2; do
   now=$(cat /etc/patroni/members)
   if [ "$now $admins" != "${applied:-}" ] && apply_rules 2>/dev/null; then
@@ -114,12 +120,9 @@ while sleep 2; do
     starting=$(end_sessions "$starting" 2>/dev/null) || :
     replace_former_primary || :
   fi
+  now=$(sha256sum </etc/patroni/config.yml)
+  if [ "$now" != "$config" ] && reload_patroni; then config=$now; fi
   now=$(sha256sum </etc/patroni/passwords)
-  if [ "$now" != "$seen" ]; then
-    sleep 2 # config.yml is written after it
-    pid=$(systemctl show --property=MainPID --value patroni)
-    [ "$pid" = 0 ] || kill -HUP "$pid"
-    admins=$(admin_networks) seen=$now
-  fi
+  [ "$now" = "$seen" ] || admins=$(admin_networks) seen=$now
   if [ "$now" != "$passwords" ] && apply_passwords 2>/dev/null; then passwords=$now checks=60; fi
 done

@@ -1,31 +1,30 @@
-# PostgreSQL 15 with three replicas and slot-based streaming replication. Patroni runs
-# on each replica and elects the primary through the etcd module. An acknowledged
-# write is on the primary and one other replica, and only a replica that has it can be
-# promoted: immediately after a clean shutdown, or 20 seconds after the primary is
-# lost. A primary that cannot reach an etcd quorum stops accepting writes. If a new
-# primary is lost in the few seconds before another replica becomes synchronous, there
-# is no automatic failover: run patronictl failover. A replica is up once it is
-# streaming and at most 64 KiB behind. With one replica left, writes block. Clients
-# should list all addresses and set target_session_attrs=read-write. Moving or
-# updating a replica requires one spare node. Clients on the nodes' own networks connect
-# with TLS and a password. The certificates are self-signed, so set sslmode=require and
-# channel_binding=require. To create roles and databases, set the secret
-# postgres_admin_password and log in as admin. Its first line is the password, or
-# "disabled". Further lines list the addresses or networks, besides the members, from
-# which admin may log in. Only members may log in as postgres or replicate. Only members may
-# make changes through Patroni's API, but whoever etcd admits can reconfigure the servers.
-# If a client cancels a waiting commit, the commit may exist only on the primary. A
-# removed replica's data stays on its node's disk.
+# PostgreSQL 17 with three replicas and streaming replication, on Debian 13. Patroni runs on each
+# replica and elects the primary through the etcd module. An acknowledged write is on the primary and
+# one other replica, and only a replica that has it can be promoted: immediately after a clean
+# shutdown, or 20 seconds after the primary is lost. With one replica left, writes block. Without
+# etcd, the primary continues only while it reaches every standby. A replica is up once it is at most
+# 64 KiB behind. The others keep up to postgres_slot_limit of WAL for an absent replica, for six hours.
+# Beyond that, it is copied afresh when it returns. Moving or updating a replica requires one spare
+# node. Clients should list all addresses and set target_session_attrs=read-write. Those on the nodes'
+# own networks connect with TLS and a password. The certificates are self-signed, so set
+# sslmode=require and channel_binding=require. To create roles and databases, set the secret
+# postgres_admin_password and log in as admin. Its first line is the password, or "disabled". Further
+# lines list the addresses or networks, besides the members, from which admin may log in. If a client
+# cancels a waiting commit, the commit may exist only on the primary. A removed replica's data stays
+# on its node's disk.
 module: postgres
 place: {replicas: 3, minimum: 2}
 moves: surge
-needs: {service_manager: systemd, package_manager: apt, os: debian}
+needs: {service_manager: systemd, os: debian, os_version: "13"}
 ports: {from: 8008, to: 8008}
 health:
   path: /readiness
   caught_up: "/read-only?lag=65536"
   command: [sh, /etc/patroni/firewall, client, /etc/patroni/etcd] # fails if the rules cannot be applied
+  ok_to_stop: [python3, /etc/patroni/replica.py, ok_to_stop]
+  warnings: [python3, /etc/patroni/replica.py, warnings]
 database: {port: 5432}
+values: {postgres_slot_limit: 4GB}
 after: [etcd]
 generate_secrets: [postgres_admin_password, postgres_member_password]
 resources:
@@ -34,7 +33,7 @@ resources:
 - file:
     path: /etc/postgresql-common/createcluster.d/muster.conf
     content: "create_main_cluster = false\n"
-- package: {name: postgresql-15}
+- package: {name: postgresql-17}
 - package: {name: python3-etcd}
 - package: {name: patroni}
 - package: {name: nftables}
@@ -42,15 +41,17 @@ resources:
   after: ["package:patroni"]
 - file: {path: /etc/patroni/firewall, source: ../etcd/firewall.sh}
   after: ["package:patroni"]
-- file: {path: /etc/patroni/members, template: "{{ node.address }},{{ peers.addresses }}\n"}
+- file: {path: /etc/patroni/members, template: "{{ admitted.addresses }}\n"}
   after: ["package:patroni"]
 - file:
     path: /etc/patroni/passwords
     template: "{{ secret_postgres_member_password }}\n{{ secret_postgres_admin_password }}\n"
     secret: true
     owner: postgres
-  after: ["package:postgresql-15", "package:patroni"]
+  after: ["package:postgresql-17", "package:patroni"]
 - file: {path: /etc/patroni/access, source: access.sh}
+  after: ["package:patroni"]
+- file: {path: /etc/patroni/replica.py, source: replica.py}
   after: ["package:patroni"]
 - file:
     path: /etc/patroni/config.yml
@@ -64,11 +65,13 @@ resources:
         listen: 0.0.0.0:8008
         connect_address: {{ node.address }}:8008
         authentication: {username: patroni, password: '{{ secret_postgres_member_password }}'}
-        # A removed node knows the password. It is no member once its key in etcd has expired.
-        allowlist: [127.0.0.1]
-        allowlist_include_members: true
+        allowlist: [127.0.0.1,{{ admitted.addresses }}] # a removed node knows the password
       etcd3:
         hosts: {{ module.etcd.endpoints }}
+        protocol: https
+        cacert: /var/lib/muster-certificates/postgres/ca.pem
+        cert: /var/lib/muster-certificates/postgres/identity.pem
+        key: /var/lib/muster-certificates/postgres/identity.pem
       bootstrap:
         dcs:
           ttl: 20
@@ -76,17 +79,22 @@ resources:
           retry_timeout: 5
           synchronous_mode: true
           synchronous_mode_strict: true
+          failsafe_mode: true
+          member_slots_ttl: 6h
+          max_timelines_history: 100
           postgresql:
+            parameters: {max_replication_slots: 64} # those of removed replicas also last six hours
             use_pg_rewind: true
             use_slots: true
         initdb: [data-checksums, {encoding: UTF8}]
       postgresql:
         listen: 0.0.0.0:5432
         connect_address: {{ node.address }}:5432
-        bin_dir: /usr/lib/postgresql/15/bin
+        bin_dir: /usr/lib/postgresql/17/bin
         data_dir: /var/lib/postgresql/{{ placement.id }}
         pgpass: /var/lib/postgresql/.pgpass
         use_unix_socket: true
+        remove_data_directory_on_rewind_failure: true
         basebackup: {checkpoint: fast} # otherwise a new replica waits minutes for a busy primary
         authentication:
           superuser: {username: postgres, password: '{{ secret_postgres_member_password }}'}
@@ -94,15 +102,19 @@ resources:
         parameters:
           unix_socket_directories: /var/run/postgresql
           hba_file: /var/lib/postgresql/muster-hba.conf
+          max_slot_wal_keep_size: {{ values.postgres_slot_limit }}
           ssl: "on"
           ssl_cert_file: /var/lib/postgresql/muster-server.crt
           ssl_key_file: /var/lib/postgresql/muster-server.key
-  after: ["package:postgresql-15", "package:patroni"]
+  after: ["package:postgresql-17", "package:patroni"]
 - directory: {path: /etc/systemd/system/patroni.service.d}
 - file:
     path: /etc/systemd/system/patroni.service.d/muster.conf
     content: |
       [Service]
+      # A primary writes a checkpoint before it hands over.
+      TimeoutStopSec=90
+      ExecStartPre=/usr/bin/python3 /etc/patroni/replica.py check_version
       ExecStartPre=+/bin/sh /etc/patroni/firewall client /etc/patroni/etcd
       ExecStartPre=/bin/sh /etc/patroni/access
 - file:
@@ -131,12 +143,45 @@ resources:
       RestartSec=1
       [Install]
       WantedBy=multi-user.target
+- file:
+    path: /etc/systemd/system/postgres-repair.service
+    content: |
+      [Unit]
+      Description=Copy a PostgreSQL standby afresh if it cannot catch up
+      After=patroni.service
+      StartLimitIntervalSec=0
+      [Service]
+      User=postgres
+      ExecStart=/usr/bin/python3 /etc/patroni/replica.py repair
+      Restart=always
+      RestartSec=1
+      [Install]
+      WantedBy=multi-user.target
+- file:
+    path: /etc/systemd/system/postgres-certificate.service
+    template: |
+      [Unit]
+      Description=Keep Patroni's certificate for etcd current
+      StartLimitIntervalSec=0
+      [Service]
+      ExecStart=muster-host certificate --module etcd --placement {{ placement.id }} --group postgres /var/lib/muster-certificates/postgres
+      Restart=always
+      RestartSec=1
+      [Install]
+      WantedBy=multi-user.target
+- service:
+    name: postgres-certificate
+    restart_on: ["file:/etc/systemd/system/postgres-certificate.service"]
+  after: ["package:postgresql-17"]
 - service:
     name: postgres-firewall
-  after: ["package:nftables", "package:postgresql-15", "file:/etc/patroni/firewall", "file:/etc/patroni/etcd"]
+  after: ["package:nftables", "package:postgresql-17", "file:/etc/patroni/firewall", "file:/etc/patroni/etcd"]
 - service:
     name: patroni # discovers etcd members itself, so it needs no restart when they change
-  after: ["package:postgresql-15", "package:python3-etcd", "package:patroni", "file:/etc/patroni/config.yml", "file:/etc/patroni/members", "file:/etc/patroni/access", "service:postgres-firewall"]
+  after: ["package:postgresql-17", "package:python3-etcd", "package:patroni", "file:/etc/patroni/config.yml", "file:/etc/patroni/members", "file:/etc/patroni/access", "file:/etc/patroni/replica.py", "service:postgres-firewall", "service:postgres-certificate"]
 - service:
     name: postgres-access
   after: ["service:patroni", "file:/etc/patroni/passwords"]
+- service:
+    name: postgres-repair
+  after: ["service:patroni"]

@@ -1,0 +1,154 @@
+"""Answers muster's commands about one PostgreSQL replica, and repairs it after a long absence."""
+
+import json
+import os
+import pwd
+import re
+import subprocess
+import sys
+import time
+from http.client import HTTPConnection, HTTPException
+
+import yaml
+
+CONFIG = "/etc/patroni/config.yml"
+GUIDE = "see docs/how-to/operate-etcd-and-postgresql.md"
+SEGMENT = 16 << 20  # bytes in a WAL file
+FAILURES = (OSError, ValueError, HTTPException, subprocess.SubprocessError)
+
+
+def read_config():
+    with open(CONFIG) as f:
+        return yaml.safe_load(f)
+
+
+def get(path):
+    connection = HTTPConnection("127.0.0.1", 8008, timeout=15)
+    connection.request("GET", path)
+    return json.load(connection.getresponse())
+
+
+def sql(query, host=None):
+    """Returns a word for each row, from this server or from another."""
+    env = {"PGCONNECT_TIMEOUT": "5"}
+    if host:
+        password = read_config()["postgresql"]["authentication"]["superuser"]["password"]
+        env.update(PGHOST=host, PGPASSWORD=password, PGSSLMODE="require", PGCHANNELBINDING="require")
+    command = [read_config()["postgresql"]["bin_dir"] + "/psql", "-qtAXc", query]
+    return subprocess.run(command, env=env, timeout=10, check=True, capture_output=True, text=True).stdout.split()
+
+
+def find(cluster, role):
+    return next((m for m in cluster["members"] if m["role"] == role), None)
+
+
+def wrong_version():
+    """Describes a data directory that the installed PostgreSQL cannot open."""
+    config = read_config()["postgresql"]
+    installed = config["bin_dir"].split("/")[-2]
+    try:
+        with open(config["data_dir"] + "/PG_VERSION") as f:
+            found = f.read().strip()
+    except FileNotFoundError:
+        return None
+    if found in ("", installed):
+        return None
+    return (f"{config['data_dir']} holds data of PostgreSQL {found}, and this module runs {installed};"
+            f" dump it with version {found}, and restore it into a new cluster")
+
+
+def check_version():
+    sys.exit(wrong_version())
+
+
+def ok_to_stop():
+    cluster = get("/cluster")
+    primary, standby = find(cluster, "leader"), find(cluster, "sync_standby")
+    if not primary:
+        sys.exit("there is no primary")
+    if primary["name"] == read_config()["name"] and not (standby and standby["state"] == "streaming"):
+        sys.exit("no synchronous standby can take over from this primary")
+
+
+def warnings():
+    if problem := wrong_version():
+        print("error DATA_VERSION", problem)
+        return
+    certificate = read_config()["etcd3"]["cert"]
+    if not os.path.exists(certificate) or time.time() - os.path.getmtime(certificate) > 60 * 86400:
+        print("warning CERTIFICATE_STALE the certificate for etcd is missing or was not renewed; read the log of postgres-certificate")
+    get("/patroni")
+    try:
+        cluster, settings = get("/cluster"), get("/config")
+    except FAILURES:
+        print("error NO_ETCD Patroni cannot reach etcd, so no standby can take over; repair the module etcd")
+        return
+    primary = find(cluster, "leader")
+    if not primary:
+        print("error NO_PRIMARY no server accepts writes;", GUIDE)
+        return
+    if not settings.get("synchronous_mode_strict"):
+        print("warning NOT_STRICT a write can be acknowledged with only one copy;", GUIDE)
+    elif not find(cluster, "sync_standby"):
+        print("error NO_SYNCHRONOUS_STANDBY writes wait for a standby; start one, or", GUIDE)
+    if cluster.get("pause"):
+        print("warning PAUSED failover is off; run: patronictl -c", CONFIG, "resume")
+    if stuck := [m["host"] for m in cluster["members"] if m is not primary and m["state"] != "streaming"]:
+        print("warning NOT_STREAMING the standby on", ", ".join(stuck), "does not stream; unless it is being copied, read the log of patroni there")
+    if primary["name"] != read_config()["name"]:
+        return
+    if sql("SELECT 1 FROM pg_replication_slots WHERE wal_status = 'lost'"):
+        print("warning SLOT_LOST a standby is behind by more than postgres_slot_limit; it is copied afresh when it returns")
+    if sql("SELECT 1 FROM pg_database WHERE age(datfrozenxid) > 1e9"):
+        print("warning WRAPAROUND half of the transaction IDs are used up; end old transactions, and run VACUUM")
+
+
+def drop_lost_slots(cluster):
+    """A lost slot never keeps WAL again. Patroni creates a new one."""
+    present = {re.sub(r"[-.]", "_", m["name"].lower())[:63] for m in cluster["members"]}
+    for slot in present.intersection(sql("SELECT slot_name FROM pg_replication_slots WHERE wal_status = 'lost'")):
+        sql(f"SELECT pg_terminate_backend(active_pid, 2000) FROM pg_replication_slots WHERE slot_name = '{slot}';"
+            f"SELECT pg_drop_replication_slot('{slot}')")
+
+
+def missing_wal(primary):
+    """Returns this standby's position, if the primary no longer has the WAL that follows it."""
+    position = sql("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()"
+                   " AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')")
+    if not position:
+        return None
+    oldest = sql("SELECT min(substr(name, 9) COLLATE \"C\") FROM pg_ls_waldir()"
+                 " WHERE name ~ '^[0-9A-F]{24}$' AND NOT pg_is_in_recovery()", primary["host"])
+    if oldest and int(position[0]) < (int(oldest[0][:8], 16) << 32) + int(oldest[0][8:], 16) * SEGMENT:
+        return position[0]
+    return None
+
+
+def repair():
+    """Copies this standby afresh once it has replayed its own WAL and cannot get the rest."""
+    earlier = None
+    while True:
+        time.sleep(5)
+        position = None
+        try:
+            cluster, config = get("/cluster"), read_config()
+            drop_lost_slots(cluster)
+            if (primary := find(cluster, "leader")) and not cluster.get("pause"):
+                position = missing_wal(primary)
+            if position and position == earlier:
+                print("the primary no longer has the WAL that this standby needs; copying it afresh", flush=True)
+                subprocess.run(["patronictl", "-c", CONFIG, "reinit", "--force", config["scope"], config["name"]], timeout=60)
+        except FAILURES:
+            pass  # Patroni or PostgreSQL is not up, which the health check and the warnings report
+        earlier = position
+
+
+if os.getuid() == 0:
+    user = pwd.getpwnam("postgres")
+    os.setgroups([])
+    os.setgid(user.pw_gid)
+    os.setuid(user.pw_uid)
+try:
+    {f.__name__: f for f in (check_version, ok_to_stop, warnings, repair)}[sys.argv[1]]()
+except FAILURES as e:
+    sys.exit(f"cannot query Patroni or PostgreSQL: {getattr(e, 'stderr', None) or e}")
