@@ -160,6 +160,10 @@ type PlacementHealth struct {
 	RanCommand bool `json:"ran_command,omitempty"`
 	// Tasks holds the results of the placement's other commands.
 	Tasks []TaskResult `json:"tasks,omitempty"`
+	// Warnings holds what the module's warnings command reports. WarningsPending is set until that
+	// command has answered. The control plane keeps the earlier warnings meanwhile, and while it fails.
+	Warnings        []Warning `json:"warnings,omitempty"`
+	WarningsPending bool      `json:"warnings_pending,omitempty"`
 	// Log holds the placement's last log lines from when it became unhealthy. Only
 	// NodeHealth and Placement return it, and only to callers with ActLogRead.
 	Log []string `json:"log,omitempty"`

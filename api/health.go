@@ -24,6 +24,8 @@ type FleetHealth struct {
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 	// LeftBehind lists the data that ended placements have left, until it is released.
 	LeftBehind []PlacementData `json:"left_behind,omitempty"`
+	// Warnings lists what modules report about their applications, by module.
+	Warnings []ModuleWarning `json:"warnings,omitempty"`
 }
 
 // A PlacementStatus is the health of a placement in the target blueprint.
@@ -34,6 +36,8 @@ type PlacementStatus struct {
 	DNS DNSStatus `json:"dns,omitempty"`
 	// HandOver is the Summary of its HandOverStatus, if it has one.
 	HandOver string `json:"hand_over,omitempty"`
+	// Warnings holds the codes of its current warnings.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // A ModuleStatus counts the placements of a module.

@@ -30,13 +30,13 @@ func (c Command) Fill(value Value) ([]string, error) {
 
 // Commands holds the commands of a module. Those that it lacks are nil.
 type Commands struct {
-	Health, OKToStop, Evacuate, Cancel, Forget Command
+	Health, OKToStop, Warnings, Evacuate, Cancel, Forget Command
 }
 
 // Commands returns the commands of m, which may be nil.
 func (m *Module) Commands() (c Commands) {
 	if m != nil && m.Health != nil {
-		c.Health, c.OKToStop = m.Health.Command, m.Health.OKToStop
+		c.Health, c.OKToStop, c.Warnings = m.Health.Command, m.Health.OKToStop, m.Health.Warnings
 	}
 	if m != nil && m.HandOver != nil {
 		c.Evacuate, c.Cancel, c.Forget = m.HandOver.Evacuate, m.HandOver.Cancel, m.HandOver.Forget
@@ -45,16 +45,18 @@ func (m *Module) Commands() (c Commands) {
 }
 
 // commandFields names the results of Commands.all.
-var commandFields = []string{"health.command", "health.ok_to_stop", "hand_over.evacuate", "hand_over.cancel", "hand_over.forget"}
+var commandFields = []string{
+	"health.command", "health.ok_to_stop", "health.warnings", "hand_over.evacuate", "hand_over.cancel", "hand_over.forget",
+}
 
 func (c Commands) all() []Command {
-	return []Command{c.Health, c.OKToStop, c.Evacuate, c.Cancel, c.Forget}
+	return []Command{c.Health, c.OKToStop, c.Warnings, c.Evacuate, c.Cancel, c.Forget}
 }
 
 // HasCommands reports whether m, which may be nil, has any command.
 func (m *Module) HasCommands() bool {
 	c := m.Commands()
-	return len(c.Health)+len(c.OKToStop)+len(c.Evacuate)+len(c.Cancel)+len(c.Forget) > 0
+	return len(c.Health)+len(c.OKToStop)+len(c.Warnings)+len(c.Evacuate)+len(c.Cancel)+len(c.Forget) > 0
 }
 
 // Evacuates reports whether a placement of m, which may be nil, must be evacuated before it is removed.

@@ -170,11 +170,15 @@ type Health struct {
 	Command Command `json:"command,omitempty"`
 	// OKToStop must have just succeeded before muster stops or restarts the placement by choice.
 	OKToStop Command `json:"ok_to_stop,omitempty"`
+	// Warnings prints a line "warning CODE text" or "error CODE text" for each problem of the
+	// application. It has no effect on the placement's health.
+	Warnings Command `json:"warnings,omitempty"`
 }
 
 // ProbesPort reports whether the check connects to a port. h may be nil.
 func (h *Health) ProbesPort() bool {
-	return h != nil && (h.Port != 0 || h.Path != "" || h.CaughtUp != "" || !h.Clock && h.Command == nil && h.OKToStop == nil)
+	return h != nil && (h.Port != 0 || h.Path != "" || h.CaughtUp != "" ||
+		!h.Clock && h.Command == nil && h.OKToStop == nil && h.Warnings == nil)
 }
 
 // HasCheck reports whether h, which may be nil, has a condition for being healthy.

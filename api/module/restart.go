@@ -61,7 +61,7 @@ func (m *Module) SameWorkload(o *Module) bool {
 		}
 		if m.Health.HasCheck() {
 			w.Health = new(*m.Health)
-			w.Health.OKToStop = nil
+			w.Health.OKToStop, w.Health.Warnings = nil, nil
 		}
 		return w
 	}

@@ -7,10 +7,11 @@ import (
 
 // PlacementCommands holds the module commands that the agent runs for one placement.
 type PlacementCommands struct {
-	ID     string   `json:"id"` // placement ID
-	Name   string   `json:"name"`
-	Health []string `json:"health,omitempty"` // runs with every health probe
-	Tasks  []Task   `json:"tasks,omitempty"`
+	ID       string   `json:"id"` // placement ID
+	Name     string   `json:"name"`
+	Health   []string `json:"health,omitempty"`   // runs with every health probe
+	Warnings []string `json:"warnings,omitempty"` // prints the application's warnings
+	Tasks    []Task   `json:"tasks,omitempty"`
 }
 
 // TaskKind names the module command that a Task runs.

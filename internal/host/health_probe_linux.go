@@ -36,6 +36,7 @@ type monitor struct {
 	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
 	runCommand   commandFunc
 	tasks        *taskRunner
+	warnings     *warningRunner
 	updates      chan struct{} // signals new health to report, or a reason to reconcile
 	reconfigured chan struct{} // signals a new declaration
 
@@ -56,6 +57,7 @@ type monitor struct {
 func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
 	m := &monitor{boot: boot, diskPresence: diskPresence, updates: make(chan struct{}, 1), reconfigured: make(chan struct{}, 1)}
 	m.tasks = &taskRunner{monitor: m, wake: make(chan struct{}, 1), kill: map[*agent.Task]context.CancelFunc{}}
+	m.warnings = &warningRunner{monitor: m, wake: make(chan struct{}, 1)}
 	return m
 }
 

@@ -264,6 +264,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
 	l.monitor.tasks.setDeclaration(d, trigger)
+	l.monitor.warnings.setDeclaration(d)
 	l.reportDiskKeys(d)
 	if available != l.e.linuxMachine().DataDisks.DiskAvailability(declaredDisks(d)) { // the monitor misses what changes during an apply
 		l.monitor.requestApply()

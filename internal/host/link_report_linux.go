@@ -180,7 +180,7 @@ func (l *link) Health() error {
 		all, complete = l.monitor.health()
 	}
 	l.monitor.addGuests(all)
-	all = l.monitor.tasks.annotate(all)
+	all = l.monitor.warnings.annotate(l.monitor.tasks.annotate(all))
 	if !complete {
 		return nil
 	}
@@ -234,7 +234,7 @@ func (m *monitor) withCurrentVerdicts(reported []api.PlacementHealth) []api.Plac
 		}
 		all[i].Tasks = nil
 	}
-	return m.tasks.annotate(all)
+	return m.warnings.annotate(m.tasks.annotate(all))
 }
 
 // describeHardware sends the hardware inventory. If the hardware is unreadable or the

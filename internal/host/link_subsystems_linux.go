@@ -42,7 +42,9 @@ func (l *link) startSubsystems() (stop func()) {
 	l.neighbors = m.WatchNeighbors(ctx)
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	stopWarnings := l.monitor.warnings.start(ctx, l.logs)
 	return func() {
+		stopWarnings()
 		l.stopEFIUpdater()
 		l.erasures.Close()
 		l.logs.Close()

@@ -101,6 +101,7 @@ type Session struct {
 	// Tasks schedules the commands of modules; see RunTasks.
 	Tasks agent.TaskTracker
 
+	warnings    agent.WarningTracker
 	sentDigests map[string]string
 	transport   Transport
 	uploads     agent.Uploads
@@ -159,6 +160,8 @@ func (l *Session) Health() error {
 		}
 	}
 	l.RunTasks()
+	l.runWarnings()
+	all = l.warnings.Annotate(all)
 	return l.upload(CallHealth, append([]api.PlacementHealth{}, l.Tasks.Annotate(all, l.Moment().Up)...))
 }
 
@@ -208,6 +211,7 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 	l.LastReport = r
 	l.Tracker.Applied(d, r, l.Moment())
 	l.Tasks.Applied(d, trigger, l.Moment().Up)
+	l.warnings.Applied(d)
 	return r, err
 }
 

@@ -2,6 +2,8 @@ package sim
 
 import (
 	"fmt"
+	"path"
+	"strings"
 	"time"
 
 	"muster.internal/api/resource"
@@ -23,6 +25,17 @@ func (l *Session) RunTasks() (ran bool) {
 		ran = true
 	}
 	return ran
+}
+
+// runWarnings simulates the warnings commands. Only echo prints anything.
+func (l *Session) runWarnings() {
+	for _, c := range l.warnings.Checks() {
+		var lines []string
+		if path.Base(c.Command[0]) == "echo" {
+			lines = []string{strings.Join(c.Command[1:], " ")}
+		}
+		c.Record(runCommand(c.Command), lines, l.Moment().Up)
+	}
 }
 
 // runTask simulates a module command. Only an evacuation takes time.

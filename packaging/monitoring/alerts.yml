@@ -153,6 +153,24 @@ groups:
           summary: 'A pool is degraded or a disk is missing ({{ $labels.kind }}: {{ $value }}).'
           description: Run "muster status" to see the nodes.
 
+      - alert: MusterModuleReportsError
+        expr: max without (instance, level) (muster_module_warnings{level="error"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Module {{ $labels.module }} reports an error in its application.
+          description: Run "muster status" to see the error and its remedy.
+
+      - alert: MusterModuleReportsWarning
+        expr: max without (instance, level) (muster_module_warnings{level="warning"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: Module {{ $labels.module }} reports a warning about its application, or cannot check it.
+          description: Run "muster status" to see the warning and its remedy.
+
       - alert: MusterDiskFailing
         expr: max without (instance, condition) (muster_disk_health{condition="failing"}) > 0
         for: 5m

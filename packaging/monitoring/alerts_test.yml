@@ -62,6 +62,10 @@ tests:
       - {series: 'muster_module_minimum_placements{instance="b",module="etcd"}', values: 2x40}
       - {series: 'muster_module_healthy_placements{instance="a",module="web"}', values: 2x40}
       - {series: 'muster_module_minimum_placements{instance="a",module="web"}', values: 2x40}
+      - {series: 'muster_module_warnings{instance="a",module="etcd",level="error"}', values: 1x40}
+      - {series: 'muster_module_warnings{instance="a",module="etcd",level="warning"}', values: 0x29 1x10}
+      - {series: 'muster_module_warnings{instance="a",module="web",level="error"}', values: 0x40}
+      - {series: 'muster_module_warnings{instance="a",module="web",level="warning"}', values: 2x40}
       - {series: 'muster_attention_items{instance="a",kind="disk_missing",severity="critical"}', values: 1x40}
       - {series: 'muster_attention_items{instance="b",kind="disk_missing",severity="critical"}', values: 1x40}
       - {series: 'muster_attention_items{instance="a",kind="recovery_mode",severity="critical"}', values: 0x39 1}
@@ -88,6 +92,8 @@ tests:
         eval_time: 40m
         exp_samples:
           - {value: 1, labels: '{alertname="MusterModuleBelowMinimum",severity="critical",module="etcd"}'}
+          - {value: 1, labels: '{alertname="MusterModuleReportsError",severity="critical",module="etcd"}'}
+          - {value: 1, labels: '{alertname="MusterModuleReportsWarning",severity="warning",module="web"}'}
           - {value: 1, labels: '{alertname="MusterGuestLost",severity="critical",kind="guest_lost"}'}
           - {value: 1, labels: '{alertname="MusterDatabaseWentBack",severity="critical",kind="recovery_mode"}'}
           - {value: 1, labels: '{alertname="MusterQuorumAtRisk",severity="critical",status="no_margin"}'}

@@ -228,6 +228,17 @@ With --shipped, print a built-in module, with its scripts included.`,
 			}
 			var header strings.Builder
 			printModules(a, &header, vs)
+			if vs[i].Document.Commands().Warnings != nil {
+				health, err := f.FleetHealth(c.Context())
+				if err != nil {
+					a.Warn(a.Stderr, "the module's warnings are unknown: %s", err.Error())
+				}
+				for _, w := range health.Warnings {
+					if w.Module == vs[i].Name {
+						fmt.Fprintln(&header, display.Clean(w.String()))
+					}
+				}
+			}
 			fmt.Fprintf(&header, "\nThis is version %d. An edited copy becomes the next version.\n", vs[i].Version)
 			return printDefinition(a, header.String(), *vs[i].Document)
 		}),

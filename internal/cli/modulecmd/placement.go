@@ -111,6 +111,9 @@ func printPlacements(a *cmdutil.App, all []placementEntry) error {
 			if p.HandOver != "" {
 				fmt.Fprintln(w, display.Clean(p.Name+": "+p.HandOver))
 			}
+			if len(p.Warnings) > 0 {
+				fmt.Fprintln(w, display.Clean(p.Name+" reports "+strings.Join(p.Warnings, ", ")))
+			}
 		},
 		Empty: "no placements found; new ones take a moment to be planned, and --state any includes ended ones",
 	}.Print(a, all)
@@ -189,6 +192,9 @@ func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
 	}
 	if d.Health != nil {
 		fmt.Fprintf(w, "the agent %s\n", display.Clean(explain.Health(*d.Health)))
+		for _, warning := range d.Health.Warnings {
+			fmt.Fprintln(w, display.Clean(warning.String()))
+		}
 	}
 	if d.HandOver != nil {
 		PrintHandOvers(a, w, *d.HandOver)

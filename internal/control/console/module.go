@@ -148,6 +148,11 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 		return err
 	}
 	p.add(leftBehindNotices(r, slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool { return d.Module != v.Name }))...)
+	const maxWarnings = 2 * api.MaxPlacementWarnings
+	warnings := slices.DeleteFunc(health.Warnings, func(w api.ModuleWarning) bool { return w.Module != v.Name })
+	for _, w := range warnings[:min(len(warnings), maxWarnings)] {
+		p.add(warningNotice(w.Warning, w.Name, r.now))
+	}
 	// After a rollback the module is healthy, which must not hide that its newest version failed.
 	o, err := findRolledBack(r, v.Name)
 	if err != nil {

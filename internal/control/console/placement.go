@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -51,7 +53,16 @@ func placementHealth(s api.PlacementStatus) value {
 	if s.Health == "" && s.HandOver != "" {
 		return text(s.HandOver)
 	}
-	return badge(s.Health).withDetail(cmp.Or(s.HandOver, s.Reason))
+	return badge(s.Health).withDetail(cmp.Or(s.HandOver, s.Reason, strings.Join(s.Warnings, ", ")))
+}
+
+// warningNotice shows what a module reports about its application.
+func warningNotice(w api.Warning, source string, now time.Time) notice {
+	n := notice{Tone: display.Warning, Title: fmt.Sprintf("%s, first reported by %s %s", w.Code, source, relativeTime(w.Since, now)), Text: w.Text}
+	if w.Level == api.LevelError {
+		n.Tone = display.SeverityOf(api.SeverityCritical)
+	}
+	return n
 }
 
 // handOverNotices returns a notice for each placement that is being evacuated or forgotten.
@@ -172,6 +183,9 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	if status.Reason != "" {
 		p.add(notice{Tone: display.SeverityOf(status.Health), Title: "This placement is not available", Text: status.Reason,
 			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Node configuration", href("/machines", d.NodeID, "configuration")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
+	}
+	for _, w := range orZero(d.Health).Warnings {
+		p.add(warningNotice(w, d.Name, r.now))
 	}
 	if progress := orZero(target.Progress); progress.Overdue != "" {
 		p.add(notice{Tone: display.Warning, Title: "This placement is past its deadline", Text: sentence(progress.Overdue)})

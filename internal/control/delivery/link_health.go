@@ -31,14 +31,14 @@ func (op Operations) SetLinkHealth(ctx context.Context, all []api.PlacementHealt
 }
 
 // SaveHealth stores the complete placement health report of the caller's agent, and
-// returns the number of placements whose health changed. It audits the changes unless
+// returns the number of changes to health and warnings. It audits the changes unless
 // the caller suppresses that. A placement that has never been healthy is still starting
 // and does not count as a change.
 func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, all []api.PlacementHealth, emitEvents bool) (changes int, err error) {
-	err = s.saveMirror(ctx, now, by, planning.HealthMirror, all, func(t *store.Tx, document string) error {
+	err = s.saveMirror(ctx, now, by, planning.HealthMirror, all, func(t *store.Tx, stored mirror, next *mirror) error {
 		t.AllowOverAuditBudget() // emitEvents bounds the entries
 		var prev []api.PlacementHealth
-		if err := json.Unmarshal([]byte(document), &prev); err != nil {
+		if err := json.Unmarshal([]byte(stored.document), &prev); err != nil {
 			return fmt.Errorf("health of node %s: %w", by.NodeID, err)
 		}
 		up := map[string]bool{}
@@ -54,8 +54,15 @@ func (s *Service) SaveHealth(ctx context.Context, now time.Time, by api.Caller, 
 				nowUnhealthy = append(nowUnhealthy, p)
 			}
 		}
-		if changes = len(nowHealthy) + len(nowUnhealthy); !emitEvents {
-			return nil
+		raised, cleared, err := amendWarnings(t.Now, prev, all, stored, next)
+		if changes = len(nowHealthy) + len(nowUnhealthy) + len(raised) + len(cleared); err != nil || !emitEvents {
+			return err
+		}
+		if err := s.emitWarningEvent(t, "warning_cleared", cleared); err != nil {
+			return err
+		}
+		if err := s.emitWarningEvent(t, "warning_raised", raised); err != nil {
+			return err
 		}
 		if err := emitHealthEvent(t, "placement_healthy", nowHealthy); err != nil {
 			return err
@@ -79,12 +86,23 @@ func (s *Service) EmitFlapping(ctx context.Context, now time.Time, nodeID string
 			return fmt.Errorf("health of node %s: %w", nodeID, err)
 		}
 		down := []string{}
+		var warnings []placementWarning
 		for _, p := range health {
+			for _, w := range p.Warnings {
+				warnings = append(warnings, placementWarning{Placement: p.ID, Warning: w})
+			}
 			if !p.Healthy {
 				down = append(down, p.ID)
 			}
 		}
-		_, err = t.Audit(ActionFlapping, store.NodeSubject(nodeID), db.Detail{"changes": changes, "since": since, "healthy": len(health) - len(down), "unhealthy": len(down), "unhealthy_placements": down[:min(len(down), MaxEventRefs)]})
+		d := db.Detail{"changes": changes, "since": since, "healthy": len(health) - len(down), "unhealthy": len(down),
+			"unhealthy_placements": down[:min(len(down), MaxEventRefs)]}
+		if len(warnings) > 0 {
+			if d["warnings"], err = s.describeWarnings(t, nodeID, warnings); err != nil {
+				return err
+			}
+		}
+		_, err = t.Audit(ActionFlapping, store.NodeSubject(nodeID), d)
 		return err
 	})
 }

@@ -108,3 +108,48 @@ func TestFlapping(t *testing.T) {
 		CheckStore(t, s)
 	})
 }
+
+// A warning keeps its age, and only a command that has answered clears it.
+func TestWarningEvents(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		SetUpSite(t, s)
+		SetUpNode(t, s, MachineNo(1), StartTime)
+		node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
+		full := func(level api.WarningLevel, text string) []api.Warning {
+			return []api.Warning{{Level: level, Code: "FULL", Text: text, Since: StartTime.Add(-time.Hour)}}
+		}
+		for i, c := range []struct {
+			warnings []api.Warning
+			pending  bool
+			want     string // the events, and each stored code with the minute of its start
+		}{
+			{nil, true, "placement_healthy "},
+			{full(api.LevelWarning, "80%"), false, "warning_raised FULL@1 "},
+			{full(api.LevelWarning, "90%"), false, "FULL@1 "},
+			{nil, true, "FULL@1 "},
+			{full(api.LevelError, "99%"), false, "warning_raised FULL@1 "},
+			{[]api.Warning{{Level: api.LevelWarning, Code: api.WarningUnchecked}}, false, "warning_raised FULL@1 UNCHECKED@5 "},
+			{[]api.Warning{{Level: "fatal", Code: "X"}, {Level: api.LevelError, Code: "<b>"}}, false, "warning_cleared "},
+		} {
+			last := Must[int64](t)(s.Head(ctx))
+			report := []api.PlacementHealth{{ID: "p", Healthy: true, Since: StartTime, Warnings: c.warnings, WarningsPending: c.pending}}
+			Must[int](t)(s.Delivery.SaveHealth(ctx, StartTime.Add(time.Duration(i)*time.Minute), api.Caller{NodeID: node}, report, true))
+			got := ""
+			for _, e := range Must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Paging: api.AfterSeq(last), Subject: store.NodeSubject(node)})) {
+				got += e.Action + " "
+			}
+			h := Must[api.NodeHealth](t)(s.Delivery.LoadHealth(ctx, node))
+			for _, w := range h.Placements[0].Warnings {
+				got += fmt.Sprintf("%s@%v ", w.Code, w.Since.Sub(StartTime).Minutes())
+			}
+			if got != c.want || !h.ReportedAt.Equal(StartTime) {
+				t.Errorf("report %d: got %q at %v, want %q", i, got, h.ReportedAt, c.want)
+			}
+			stored := Must[api.StoredDocuments](t)(s.Delivery.As(api.Caller{NodeID: node}).LinkStored(ctx, api.StoredQuery{}))
+			if kind, digest := api.DocumentDigest(report); stored.Digests[kind] != digest {
+				t.Errorf("report %d: the agent would send it again", i)
+			}
+		}
+	})
+}

@@ -210,10 +210,20 @@ func (s *Service) LoadReport(ctx context.Context, nodeID string) (api.NodeReport
 	return out, err
 }
 
+// A mirror is a stored document of an agent.
+type mirror struct {
+	reportedAt int64
+	document   string
+}
+
+// A mirrorHook runs before a mirror is replaced, and may amend next. The digest stays that of what
+// the agent sent, which therefore does not send it again.
+type mirrorHook func(t *store.Tx, prev mirror, next *mirror) error
+
 // saveMirror stores the control plane's copy (mirror) of a document reported by an
 // agent, if it has changed. The optional callback runs in the same transaction and
 // receives the previous document.
-func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, kind string, v any, onChange func(t *store.Tx, prev string) error) error {
+func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, kind string, v any, onChange mirrorHook) error {
 	document, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -221,7 +231,7 @@ func (s *Service) saveMirror(ctx context.Context, now time.Time, by api.Caller, 
 	return s.saveEncodedMirror(ctx, now, by, kind, string(document), onChange)
 }
 
-func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.Caller, kind, document string, onChange func(t *store.Tx, prev string) error) error {
+func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.Caller, kind, document string, onChange mirrorHook) error {
 	sum := sha256.Sum256(planning.ReadOnlyBytes(document))
 	var digest []byte
 	if err := s.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
@@ -231,16 +241,17 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 		return err
 	}
 	return s.Write(ctx, "saving an agent's reported state", now, by, func(t *store.Tx) error {
+		next := mirror{db.Micros(t.Now), document}
 		if onChange != nil {
-			prev := "null"
-			if _, err := t.Get(store.MirrorQuery, []any{by.NodeID, kind}, new(int64), new([]byte), &prev); err != nil {
+			prev := mirror{document: "null"}
+			if _, err := t.Get(store.MirrorQuery, []any{by.NodeID, kind}, &prev.reportedAt, new([]byte), &prev.document); err != nil {
 				return err
 			}
-			if err := onChange(t, prev); err != nil {
+			if err := onChange(t, prev, &next); err != nil {
 				return err
 			}
 		}
-		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, db.Micros(t.Now), sum[:], document)
+		_, err := t.Exec(putMirrorQuery, by.NodeID, kind, next.reportedAt, sum[:], next.document)
 		return err
 	})
 }
@@ -316,7 +327,7 @@ func (s *Service) LoadOwned(ctx context.Context, nodeID string) (api.NodeOwned, 
 
 // LinkProfile stores the machine profile reported by the caller's agent.
 func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
-	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ string) error {
+	return op.saveMirror(ctx, op.Now(), op.by, store.ProfileMirror, p, func(t *store.Tx, _ mirror, _ *mirror) error {
 		pool := hardware.PoolFromProfile(p)
 		if err := finishDiskReplacements(t, op.by.NodeID, pool); err != nil {
 			return err

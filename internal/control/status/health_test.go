@@ -26,7 +26,7 @@ func TestModuleSeriesAreLimited(t *testing.T) {
 	for i := range 2 * maxModuleSeries {
 		all[fmt.Sprintf("app%03d", i)] = api.ModuleStatus{Healthy: 1, Minimum: 1}
 	}
-	if names := exportedModules(all); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
+	if names := exportedModules(all, nil); len(names) != 200 || names[0] != "zookeeper" || names[199] != "app198" {
 		t.Errorf("exported %d modules: %v", len(names), names)
 	}
 }

@@ -36,10 +36,11 @@ var (
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
 	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
 
-	modulesGauge  = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those below their minimum come first.")
-	moduleHealthy = metrics.Gauge("muster_module_healthy_placements", "Healthy placements of a module.", "module")
-	moduleDesired = metrics.Gauge("muster_module_desired_placements", "Placements that a module asks for.", "module")
-	moduleMinimum = metrics.Gauge("muster_module_minimum_placements", "Healthy placements that a module needs (place.minimum).", "module")
+	modulesGauge   = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those below their minimum or with warnings come first.")
+	moduleHealthy  = metrics.Gauge("muster_module_healthy_placements", "Healthy placements of a module.", "module")
+	moduleDesired  = metrics.Gauge("muster_module_desired_placements", "Placements that a module asks for.", "module")
+	moduleMinimum  = metrics.Gauge("muster_module_minimum_placements", "Healthy placements that a module needs (place.minimum).", "module")
+	moduleWarnings = metrics.Gauge("muster_module_warnings", "Distinct codes that a module's placements report about its application, by level.", "module", "level")
 
 	quorumsGauge = metrics.Gauge("muster_quorums", "Trust quorums by whether they could lose another member and still unlock disks.", "status")
 	lockedDisks  = metrics.Gauge("muster_quorum_locked_disks", "Encrypted disks of connected nodes that wait for their quorum.")
@@ -97,7 +98,17 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 		scrape.Add(poolCapacity, float64(amount.DiskMiB)*(1<<20), use)
 	}
 	scrape.Add(modulesGauge, float64(len(fleet.Modules)))
-	for _, name := range exportedModules(fleet.Modules) {
+	warnings := map[string]map[api.WarningLevel]int{}
+	for _, w := range snapshot.Health().Warnings {
+		if warnings[w.Module] == nil {
+			warnings[w.Module] = map[api.WarningLevel]int{}
+		}
+		warnings[w.Module][w.Level]++
+	}
+	for _, name := range exportedModules(fleet.Modules, warnings) {
+		for _, level := range []api.WarningLevel{api.LevelWarning, api.LevelError} {
+			scrape.Add(moduleWarnings, float64(warnings[name][level]), name, string(level))
+		}
 		m := fleet.Modules[name]
 		scrape.Add(moduleHealthy, float64(m.Healthy), name)
 		scrape.Add(moduleDesired, float64(m.Desired), name)
@@ -130,14 +141,17 @@ func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {
 	s.Add(lockedDisks, float64(locked))
 }
 
-// exportedModules returns up to maxModuleSeries names. Modules below their minimum come
-// first, so that the limit cannot silence an alert.
-func exportedModules(all map[string]api.ModuleStatus) []string {
+// exportedModules returns up to maxModuleSeries names. Modules below their minimum or with warnings
+// come first, so that the limit cannot silence an alert.
+func exportedModules(all map[string]api.ModuleStatus, warnings map[string]map[api.WarningLevel]int) []string {
 	rank := func(name string) int {
-		if m := all[name]; m.Healthy < m.Minimum {
+		switch m := all[name]; {
+		case m.Healthy < m.Minimum || warnings[name][api.LevelError] > 0:
 			return 0
+		case warnings[name] != nil:
+			return 1
 		}
-		return 1
+		return 2
 	}
 	names := slices.SortedFunc(maps.Keys(all), func(a, b string) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a, b)) })
 	return names[:min(len(names), maxModuleSeries)]

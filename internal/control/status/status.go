@@ -160,8 +160,12 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 		return err
 	}
 	now := c.Now()
+	reported := map[string][]api.PlacementHealth{}
 	for i := range state.Nodes {
-		c.Presence.FillLink(now, &state.Nodes[i].Node)
+		n := &state.Nodes[i]
+		if c.Presence.FillLink(now, &n.Node); n.Link != nil && n.Link.Linked {
+			reported[n.ID] = n.Health
+		}
 	}
 	var renderer *blueprint.Renderer
 	if state.Blueprint != nil {
@@ -169,6 +173,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	}
 	in := s.fleet.BuildInput(state, renderer, now)
 	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
+	status.AddWarnings(&f.Health, f.Target, reported)
 	loads, err := c.delivery.NodeLoads(ctx)
 	if err != nil {
 		return err

@@ -31,6 +31,7 @@ func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 	for k := range all {
 		all[k].Tasks = slices.DeleteFunc(all[k].Tasks, func(r api.TaskResult) bool { return !i.Covers(r.Request) })
 	}
+	api.BoundWarnings(all)
 	return all
 }
 

@@ -54,7 +54,9 @@ func (r *Renderer) appendCommands(d *resource.Declaration, n *api.BlueprintNode,
 	}
 	commands, value := m.Commands(), r.templateValues(n, p)
 	out := resource.PlacementCommands{ID: p.ID, Name: p.Name}
-	out.Health, err = commands.Health.Fill(value)
+	if out.Health, err = commands.Health.Fill(value); err == nil {
+		out.Warnings, err = commands.Warnings.Fill(value)
+	}
 	add := func(id resource.TaskID, c module.Command, environment []string) {
 		if err == nil && c != nil && id.Request != 0 {
 			t := resource.Task{TaskID: id, Environment: environment}

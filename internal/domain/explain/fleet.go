@@ -116,6 +116,9 @@ func (k *FleetInput) describePlacement() (is []string) {
 	}
 	if h := p.Health; h != nil {
 		is = append(is, "the agent "+Health(*h))
+		for _, w := range h.Warnings {
+			is = append(is, "its module reports the "+w.String())
+		}
 	}
 	for _, c := range p.Hooks {
 		is = append(is, Hook(c))

@@ -261,6 +261,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		}
 	}
 	f.checkRollbacks(&l)
+	f.checkWarnings(&l)
 	controlPlane := newSubject("control plane", api.RefControlPlane, "")
 	if f.Recovering {
 		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "admin recovery show")

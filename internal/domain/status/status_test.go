@@ -157,6 +157,11 @@ func TestAttention(t *testing.T) {
 		},
 			"placement_unhealthy|placement p1|m001-id|module app: unhealthy on web01: connection refused|muster module explain app-1"},
 		{func(f *Fleet, _ *Records) {
+			AddWarnings(&f.Health, f.Target, map[string][]api.PlacementHealth{"n1": {{ID: "p1", Warnings: []api.Warning{
+				{Level: api.LevelError, Code: "FULL", Text: "add a disk", Since: now}, {Level: api.LevelWarning, Code: "SLOW", Text: "wait", Since: now}}}}})
+		}, "module_error|module app||module app: error FULL from app-1 since 2026-05-04 10:00:00 UTC: add a disk|muster module explain app-1\n" +
+			"module_warning|module app||module app: warning SLOW from app-1 since 2026-05-04 10:00:00 UTC: wait|muster module explain app-1"},
+		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: resource.OutcomeFailed, Cause: "package:chrony"}
 		},
 			"apply_failed|node n1|m001-id|node web01: last apply: failed (package:chrony)|muster machine config report web01"},
@@ -519,5 +524,26 @@ func TestReplaceEqualsRebuild(t *testing.T) {
 		if diff := cmp.Diff(everything(New(mixedFleet())), everything(before)); diff != "" {
 			t.Errorf("%s changed the original snapshot:\n%s", name, diff)
 		}
+	}
+}
+
+func TestOnlyCurrentWarningsAreMerged(t *testing.T) {
+	f, _ := healthyFleet(6)
+	full := func(level api.WarningLevel, age time.Duration) api.Warning {
+		return api.Warning{Level: level, Code: "FULL", Text: "add a disk", Since: now.Add(-age)}
+	}
+	failed := api.Warning{Level: api.LevelWarning, Code: api.WarningUnchecked, Text: "timeout", Since: now}
+	f.Target.Nodes[5].Placements[0].Paused = true
+	AddWarnings(&f.Health, f.Target, map[string][]api.PlacementHealth{
+		"n1": {{ID: "p1", Warnings: []api.Warning{full(api.LevelWarning, 3*time.Hour)}}},
+		"n2": {{ID: "p2", Warnings: []api.Warning{full(api.LevelError, 0)}}, {ID: "p3", Warnings: []api.Warning{failed}, Healthy: true}},
+		"n3": {{ID: "p3", Warnings: []api.Warning{full(api.LevelError, time.Hour)}}},
+		"n4": {{ID: "p4", Warnings: []api.Warning{full(api.LevelError, 2*time.Hour), failed}, Healthy: true}},
+		"n5": {{ID: "p5", Warnings: []api.Warning{failed}}},
+		"n6": {{ID: "p6", Warnings: []api.Warning{full(api.LevelError, 2*time.Hour)}}},
+	})
+	const want = "[error FULL from app-3 and 2 more since 2026-05-04 09:00:00 UTC: add a disk warning UNCHECKED from app-4 since 2026-05-04 10:00:00 UTC: timeout]"
+	if got := fmt.Sprint(f.Health.Warnings); got != want {
+		t.Errorf("got %s", got)
 	}
 }

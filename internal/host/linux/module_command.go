@@ -1,6 +1,7 @@
 package linux
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,13 +19,28 @@ const maxCommandOutput = 16 << 10
 // RunModuleCommand runs a command of a module, and kills its process group when ctx ends or after
 // the timeout. The outcome's output is the last line that it printed, and is not sanitized.
 func RunModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
+	out := &tool.Tail{Limit: maxCommandOutput}
+	return runModuleCommand(ctx, command, environment, timeout, out, out)
+}
+
+// ReadModuleCommand is like RunModuleCommand, but also returns the lines of the standard output. The
+// outcome's output is from the standard error, unless that is empty.
+func ReadModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) (agent.TaskOutcome, []string) {
+	stdout, stderr := &tool.Tail{Limit: 4 * maxCommandOutput}, &tool.Tail{Limit: maxCommandOutput}
+	o := runModuleCommand(ctx, command, environment, timeout, stdout, stderr)
+	if len(stdout.Bytes()) == stdout.Limit {
+		return agent.TaskOutcome{Output: fmt.Sprintf("it printed %d KiB or more", stdout.Limit>>10)}, nil
+	}
+	return o, strings.Split(stdout.String(), "\n")
+}
+
+func runModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration, stdout, stderr *tool.Tail) agent.TaskOutcome {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	out := &tool.Tail{Limit: maxCommandOutput}
 	cmd := tool.Command(ctx, command, environment)
-	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = out, out, "/", time.Second
+	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = stdout, stderr, "/", time.Second
 	err := cmd.Run()
-	line := lastLine(out)
+	line := cmp.Or(lastLine(stderr), lastLine(stdout))
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil:

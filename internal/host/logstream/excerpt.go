@@ -64,10 +64,14 @@ func (s *Server) AnnotateHealth(all []api.PlacementHealth) []api.PlacementHealth
 // maxOutputBytes keeps a command's output, with a prefix, within what the control plane accepts.
 const maxOutputBytes = 200
 
-// SanitizeOutput returns a line of a command's output without secrets and unprintable characters,
-// and shortened.
+// SanitizeLine returns a line of a command's output without secrets and unprintable characters.
+func (s *Server) SanitizeLine(line string) string {
+	return api.OneLine(s.masker.sanitize(api.LogLine{Message: line}).Message)
+}
+
+// SanitizeOutput is like SanitizeLine, and shortens the line.
 func (s *Server) SanitizeOutput(line string) string {
-	line = api.OneLine(s.masker.sanitize(api.LogLine{Message: line}).Message)
+	line = s.SanitizeLine(line)
 	if len(line) > maxOutputBytes {
 		line = strings.ToValidUTF8(line[:maxOutputBytes], "") + "…"
 	}

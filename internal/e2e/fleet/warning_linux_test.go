@@ -1,0 +1,73 @@
+package fleet
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/testbed"
+)
+
+const warningModule = `
+module: queue
+place: {each_node: true}
+health:
+  warnings: [sh, -c, "echo noise >&2; cat /shared/warnings"]
+resources:
+- file: {path: /etc/queue.key, secret: true, template: "{{ secret_queue }}"}
+`
+
+// A warning reaches the status without its secret, outlasts a restart of the agent, and ends.
+func TestWarningsForReal(t *testing.T) {
+	testbed.Part(t, "safety")
+	debianRoot(t) // while the network is still available
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	f.timeout = 3 * time.Minute
+	f.addMachineWithDisks(0)
+	m := f.machines[0]
+	file := filepath.Join(f.shared, "warnings")
+	await := func(want string) (found api.ModuleWarning) {
+		f.waitUntil("the warnings are: "+want, func() bool {
+			health, err := f.Admin.FleetHealth(t.Context())
+			var got []string
+			for _, found = range health.Warnings {
+				got = append(got, found.Code+" "+found.Text)
+			}
+			return err == nil && strings.Join(got, "; ") == want && health.Modules["queue"].Healthy == 1
+		})
+		return found
+	}
+	f.mustSucceed(f.Admin.SetSecret(t.Context(), "queue", api.SecretValue{Value: "hunter2hunter2"}))
+	f.mustSucceed(nil, os.WriteFile(file, []byte("error FULL no room for hunter2hunter2\n"), 0o644))
+	f.addModule(warningModule)
+	first := await("FULL no room for [secret]")
+
+	f.mustSucceed(nil, os.WriteFile(file, []byte("error FULL still no room\n"), 0o644))
+	m.mustExec("systemctl", "restart", "muster-host")
+	if again := await("FULL still no room"); !again.Since.Equal(first.Since) {
+		t.Errorf("a restart of the agent changed the warning's start from %v to %v", first.Since, again.Since)
+	}
+	f.mustSucceed(nil, os.Remove(file))
+	await("UNCHECKED the module's warnings command fails: cat: /shared/warnings: No such file or directory")
+	f.mustSucceed(nil, os.WriteFile(file, nil, 0o644))
+	await("")
+
+	entries, err := api.All(t.Context(), f.Admin.Audit, api.AuditFilter{})
+	f.mustSucceed(nil, err)
+	var events []string
+	for _, e := range entries {
+		if event, found := strings.CutPrefix(e.Action, "warning_"); found {
+			events = append(events, event)
+		}
+	}
+	if !slices.Equal(events, []string{"raised", "raised", "cleared"}) {
+		t.Errorf("events: %v", events)
+	}
+}

@@ -1,0 +1,89 @@
+package host
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/linux"
+	"muster.internal/internal/host/logstream"
+)
+
+// maxConcurrentWarnings is low because such a command often starts an interpreter.
+const maxConcurrentWarnings = 4
+
+// A warningRunner runs the warnings commands of modules in the background, apart from the probes,
+// which must not wait for them. It sets no timer while the declaration has none.
+type warningRunner struct {
+	monitor *monitor
+	wake    chan struct{}
+
+	mu      sync.Mutex
+	tracker agent.WarningTracker
+}
+
+// start runs the commands until stop is called. logs masks the secrets in their output.
+func (r *warningRunner) start(ctx context.Context, logs *logstream.Server) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var work sync.WaitGroup
+	work.Go(func() {
+		for ctx.Err() == nil {
+			var due <-chan time.Time
+			if r.runAll(ctx, logs) > 0 {
+				due = time.After(agent.WarningInterval)
+			}
+			select {
+			case <-due:
+			case <-r.wake:
+			case <-ctx.Done():
+			}
+		}
+	})
+	return func() { cancel(); work.Wait() }
+}
+
+// runAll runs each command once, and returns how many there are.
+func (r *warningRunner) runAll(ctx context.Context, logs *logstream.Server) int {
+	r.mu.Lock()
+	checks := r.tracker.Checks()
+	r.mu.Unlock()
+	slots := make(chan struct{}, maxConcurrentWarnings)
+	var all sync.WaitGroup
+	for _, c := range checks {
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			o, lines := linux.ReadModuleCommand(ctx, c.Command, c.Environment, agent.WarningTimeout)
+			o.Output = logs.SanitizeOutput(o.Output)
+			for i := range lines {
+				lines[i] = logs.SanitizeLine(lines[i])
+			}
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			if ctx.Err() == nil && c.Record(o, lines, momentOf(r.monitor.boot).Up) {
+				notify(r.monitor.updates)
+			}
+		})
+	}
+	all.Wait()
+	return len(checks)
+}
+
+// setDeclaration switches to the commands of d, which has just been applied.
+func (r *warningRunner) setDeclaration(d *resource.Declaration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.tracker.Applied(d) {
+		notify(r.wake)
+	}
+}
+
+// annotate adds the warnings to the health of their placements.
+func (r *warningRunner) annotate(all []api.PlacementHealth) []api.PlacementHealth {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.tracker.Annotate(all)
+}
