@@ -68,7 +68,7 @@ var (
 	OpLinkModuleCertificate = &Operation{
 		Route: "POST /v1/link/module-certificate", Actions: []Action{ActLink},
 		ID: "link-module-certificate", Summary: "Issue a certificate of a module's CA to one of the node's placements",
-		Lenient: true, Limits: Limits{Body: MirrorBodyLimit, Stores: storesNothing},
+		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Stores: storesNothing},
 	}
 	OpLinkNext = &Operation{
 		Route: "POST /v1/link/next", Actions: []Action{ActLink},

@@ -66,7 +66,7 @@ func certificateCommand(ctx context.Context, e *env) error {
 		if err == nil {
 			failures = 0
 		} else if ctx.Err() == nil {
-			e.log.Warn("cannot refresh the certificate; will retry", "module", request.Module, "error", err)
+			e.logLimited(fmt.Sprintf("cannot refresh the certificate of module %s; will retry: %v", request.Module, err))
 			wait = backoff.Delay(caCheckInterval, serverCertificateInterval, failures)
 			failures++
 		}
@@ -116,8 +116,9 @@ func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.Mod
 	if r.CSR, err = id.Request(); err != nil {
 		return 0, err
 	}
-	crl, _ := os.ReadFile(d.file("crl.pem")) // a client has none
-	r.CRL = string(crl)
+	if crl, _ := os.ReadFile(d.file("crl.pem")); len(crl) < api.DefaultBodyLimit/2 { // a larger one must not stop renewals
+		r.CRL = string(crl)
+	}
 	issued, err := remote.LinkModuleCertificate(ctx, r)
 	if err != nil {
 		return 0, err

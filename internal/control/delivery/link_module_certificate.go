@@ -16,8 +16,7 @@ var (
 	departedNodesQuery = db.Define("module-certificates/departed", `
 SELECT node_id, COALESCE(last_seen, created_at), fence_since FROM nodes
 WHERE (policy = 'expunged' OR state = 'decommissioned') AND (COALESCE(last_seen, created_at) > $1 OR fence_since > $1)`)
-	disabledNodesQuery = db.Define("module-certificates/disabled", `
-SELECT nodes.node_id FROM registrations r JOIN nodes ON `+store.HeldCondition+` WHERE nodes.policy <> 'expunged'`)
+	disabledNodesQuery = db.Define("module-certificates/disabled", `SELECT nodes.node_id FROM registrations r JOIN nodes ON `+store.HeldCondition)
 )
 
 // LinkModuleCertificate issues a certificate of a module's CA to a placement that the module admits.

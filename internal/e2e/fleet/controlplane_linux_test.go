@@ -42,10 +42,7 @@ type selfHostedSite struct {
 // expunge, while a client uses the API.
 func TestControlPlaneOnFleet(t *testing.T) {
 	testbed.Part(t, "control-plane")
-	// The packages are installed but not set up, because seven machines would take too long.
-	root := cachedDebian(t, "debian-control-plane", "systemd-sysv,dbus,postgresql-15,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq",
-		`--setup-hook=mkdir -p "$1/etc/postgresql-common/createcluster.d" && echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/test.conf"`,
-		`--customize-hook=chroot "$1" systemctl disable etcd patroni postgresql && rm -r "$1/etc/postgresql-common/createcluster.d"`)
+	root := databaseDebian(t) // installing the packages on seven machines would take too long
 	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
 	if !inNamespace(t) {
 		return
@@ -249,7 +246,7 @@ password = open("/etc/patroni/passwords", "rb").readline().strip()
 c.request("PATCH", "/config", "{\"loop_wait\": 3}", {"Authorization": b"Basic " + base64.b64encode(b"patroni:" + password)})
 print(c.getresponse().status)'`
 	lost.await(patch + " | grep -x 200")
-	lost.sh("etcdctl --endpoints=" + third.address + ":2379 put /stolen no")
+	lost.sh(". /etc/etcd/env; ETCDCTL_ENDPOINTS=https://" + third.address + ":2379 etcdctl put /stolen no")
 	awaitTakeOver := s.holdDelivery(lost)
 	expunged := time.Now()
 	s.first.sh("muster machine expunge " + s.lost + " --yes --reason stolen --serial " + lost.uuid)
@@ -267,10 +264,10 @@ print(c.getresponse().status)'`
 		lost.await("! (: </dev/tcp/" + h.address + "/2379) && ! (: </dev/tcp/" + h.address + "/2380)")
 		h.sh("(: </dev/tcp/" + lost.address + "/2379); ! runuser -u postgres -- bash -c ': </dev/tcp/" + lost.address + "/2379'")
 	}
-	lost.await("! etcdctl put /stolen yes") // through its own member
+	lost.await(". /etc/etcd/env; ! etcdctl put /stolen yes") // through its own member
 	lost.await(patch + " | grep -x 403")
 	s.Logf("etcd and Patroni refused the expunged node after at most %v", time.Since(expunged).Round(time.Second))
-	third.await(`test "$(etcdctl get --print-value-only /stolen)" = no`)
+	third.await(`. /etc/etcd/env; test "$(etcdctl get --print-value-only /stolen)" = no`)
 	s.first.await("muster machine expunge " + s.third + " --dry-run --reason test 2>&1 | grep 'database needs 2 placements'")
 	s.enrollNode("cp5")
 	s.first.sh("muster admin master-key allow cp5 --yes")

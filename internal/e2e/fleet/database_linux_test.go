@@ -3,7 +3,9 @@ package fleet
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"os"
+	"os/exec"
 	"path"
 	"slices"
 	"strings"
@@ -66,7 +68,30 @@ func (f *realFleet) countPlaced(module string, version int64) (n int) {
 // with a local repository that provides them. The machines have no other package
 // source.
 func modulesDebian(t *testing.T) string {
-	return debianWithRepository(t, "bookworm", "debian-modules", "busybox xfsprogs postgresql-15 python3-etcd patroni etcd-server etcd-client nftables")
+	return debianWithRepository(t, "trixie", "debian13-modules", "postgresql-17 python3-etcd patroni etcd-server etcd-client nftables")
+}
+
+// databaseDebian returns a root in which the packages of the modules etcd and postgres are installed, but not set up.
+func databaseDebian(t *testing.T) string {
+	return hosttest.Debian(t, "trixie", "debian13-database", "systemd-sysv,dbus,postgresql-17,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq",
+		`--setup-hook=mkdir -p "$1/etc/postgresql-common/createcluster.d" && echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/test.conf"`,
+		`--customize-hook=chroot "$1" systemctl disable etcd patroni postgresql && rm -r "$1/etc/postgresql-common/createcluster.d"`)
+}
+
+// addNodeForModules enrolls a new machine on which modules can run muster-host.
+func (f *realFleet) addNodeForModules() {
+	m := f.addMachine(0)
+	m.mustExec("ln", "-s", "/shared/muster-host", "/usr/bin/")
+	m.enroll(nil)
+}
+
+// awaitWarning waits until a module reports a warning, or no longer does.
+func (f *realFleet) awaitWarning(module, code string, want bool) {
+	f.Helper()
+	f.waitUntil(fmt.Sprintf("the warning %s of %s is %v", code, module, want), func() bool {
+		health, err := f.Admin.FleetHealth(f.Context())
+		return err == nil && want == slices.ContainsFunc(health.Warnings, func(w api.ModuleWarning) bool { return w.Module == module && w.Code == code })
+	})
 }
 
 // debianWithRepository returns a cached root whose only package source is /srv/packages.
@@ -94,7 +119,9 @@ type rowWriter struct {
 func (f *realFleet) write() *rowWriter {
 	var addresses []string
 	for _, m := range f.machines {
-		addresses = append(addresses, m.address+":5432")
+		if m.system != nil {
+			addresses = append(addresses, m.address+":5432")
+		}
 	}
 	w := &rowWriter{url: "postgres://admin:" + databasePassword + "@" + strings.Join(addresses, ",") + "/postgres?sslmode=require&channel_binding=require&target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
 	w.done.Go(func() {
@@ -181,69 +208,223 @@ func (f *realFleet) query(m *realMachine, q string) string {
 	return out
 }
 
-// Three PostgreSQL replicas run over etcd on Debian machines. A follower's node is quiesced and
-// resumed, the primary's node is removed gracefully, and the next primary's node is disconnected and
-// expunged. A client that writes throughout loses no acknowledged row.
+// A databaseFleet runs the modules etcd and postgres.
+type databaseFleet struct {
+	*realFleet
+	guide *howTo
+}
+
+// Three PostgreSQL replicas run over etcd, through drains, a removal and an expunge. A client that writes
+// throughout loses no acknowledged row. Then the guide's procedures run.
 func TestPlacedDatabase(t *testing.T) {
 	testbed.Part(t, "postgres")
 	root := modulesDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
-	f := newRealFleet(t)
-	f.debian, f.timeout = root, 15*time.Minute // each machine installs packages
+	f := &databaseFleet{newRealFleet(t), readHowTo(t, "run-postgresql.md")}
+	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
+	f.debian, f.timeout = root, 10*time.Minute // each machine installs packages
 	f.addShippedModule("etcd")
 	f.mustSucceed(f.Admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword + "\n0.0.0.0/0"}))
-	f.addShippedModule("postgres")
+	f.addShippedModule("postgres", "postgres_slot_limit: 4GB", "postgres_slot_limit: 256MB")
 	for range 3 {
-		f.addMachine(0).enroll(nil)
+		f.addNodeForModules()
 	}
-	three := func(what string) {
-		t.Helper()
-		f.waitUntil(what, func() bool { return f.countPlaced("etcd", 1) == 3 && f.countPlaced("postgres", 1) == 3 })
-	}
-	three("three replicas are up")
-	var first *realMachine
-	f.waitUntil("one takes writes", func() bool { first = f.findPrimary(); return first != nil })
-	if f.query(first, "create table written (n integer primary key); insert into written values (-1); select 1") != "1" {
+	if primary, _, _ := f.awaitRoles(); f.query(primary, "create table written (n integer primary key); select 1") != "1" {
 		t.Fatal("no table was made")
 	}
-	f.addMachine(0).enroll(nil)
-	w := f.write()
-	time.Sleep(2 * time.Second)
-	follower := f.machines[slices.IndexFunc(f.machines, func(m *realMachine) bool { return m != first })]
-	t.Logf("%s is quiesced, and comes back", follower.name)
-	follower.transition(lifecycle.Quiesce)
-	f.waitUntil(follower.name+" is quiesced", func() bool { return follower.state() == api.NodeQuiesced })
-	if on := f.placementsOn(f.machines[3]); on != "" {
-		t.Errorf("a quiesced node's data is copied to the spare one: %s", on)
+	f.addNodeForModules()
+	for _, c := range []struct {
+		name    string
+		writing bool
+		run     func()
+	}{
+		{"client certificate", false, f.testClientCertificate},
+		{"absence within the limit", true, func() { f.testAbsence(10, false) }},
+		{"absence beyond the limit", true, func() { f.testAbsence(25, true) }},
+		{"drain of the primary", true, f.testPrimaryDrain},
+		{"removal", true, f.testRemoval},
+		{"expunge", true, f.testExpunge},
+		{"secrets", false, f.testSecrets},
+		{"two replicas lost", false, f.testTwoLost},
+		{"data of another version", false, f.testDataVersion},
+	} {
+		if !t.Run(c.name, func(t *testing.T) {
+			f.forSubtest(t)
+			if !c.writing {
+				c.run()
+				return
+			}
+			primary, _, _ := f.awaitRoles()
+			f.query(primary, "truncate written")
+			w := f.write()
+			c.run()
+			f.awaitRoles()
+			w.finish(t)
+		}) {
+			return
+		}
 	}
-	follower.transition(lifecycle.Resume)
-	three("three replicas are up again")
-	t.Logf("%s is removed, where the primary is", first.name)
-	first.transition(lifecycle.GracefulRemove)
-	f.waitUntil(first.name+" is decommissioned", func() bool { return first.state() == api.NodeDecommissioned })
-	three("three replicas are up without " + first.name)
-	var second *realMachine
-	f.waitUntil("another replica is primary and has a synchronous standby", func() bool {
-		second = f.findPrimary()
-		// PostgreSQL has a synchronous standby some seconds before Patroni records
-		// which one.
-		return second != nil && second != first && slices.ContainsFunc(f.machines, func(m *realMachine) bool { return httpGet(m.address+":8008/synchronous") != "" })
+	f.guide.requireAllUsed()
+}
+
+// awaitRoles waits until both modules are complete and both standbys stream.
+func (f *databaseFleet) awaitRoles() (primary, synchronous, other *realMachine) {
+	f.Helper()
+	f.waitUntil("there is a primary, a synchronous standby and another", func() bool {
+		placed := f.verifiedPlacements("postgres")
+		if len(placed) != 3 || len(f.verifiedPlacements("etcd")) != 3 {
+			return false
+		}
+		primary, synchronous, other = nil, nil, nil
+		for m := range placed {
+			switch {
+			case httpGet(m.address+":8008/primary") != "":
+				primary = m
+			case strings.Contains(httpGet(m.address+":8008/synchronous"), "streaming"):
+				synchronous = m
+			case strings.Contains(httpGet(m.address+":8008/asynchronous"), "streaming"):
+				other = m
+			}
+		}
+		return primary != nil && synchronous != nil && other != nil
 	})
-	t.Logf("%s is cut off and expunged, where the primary is", second.name)
-	first.enroll(nil) // the hardware returns as a new node
-	second.setCable(false)
-	second.expunge()
-	f.waitUntil(second.name+" is decommissioned", func() bool { return second.state() == api.NodeDecommissioned })
-	three("three replicas are up without " + second.name)
-	if output, err := second.exec("timeout", "5", "runuser", "-u", "postgres", "--", "psql", "-c", "insert into written values (-2)"); err == nil {
-		t.Errorf("%s is cut off, and has taken a row: %s", second.name, output)
+	return primary, synchronous, other
+}
+
+// Patroni's certificate works on etcd's client port, and not on its peer port.
+func (f *databaseFleet) testClientCertificate() {
+	primary, _, _ := f.awaitRoles()
+	const request = `python3 -c 'import http.client as h, ssl; d = "/var/lib/muster-certificates/%s/"
+s = ssl.create_default_context(cafile=d + "ca.pem"); s.load_cert_chain(d + "identity.pem")
+c = h.HTTPSConnection("%s", %d, context=s); c.request("GET", "/version"); c.getresponse()'`
+	for _, c := range []struct {
+		module string
+		port   int
+		want   bool
+	}{{"postgres", 2379, true}, {"etcd", 2380, true}, {"postgres", 2380, false}} {
+		if out, err := (siteHost{primary, f.guide}).try(fmt.Sprintf(request, c.module, primary.address, c.port)); (err == nil) != c.want {
+			f.Errorf("the certificate of %s on port %d: got %v, want success to be %v: %s", c.module, c.port, err, c.want, out)
+		}
 	}
-	var third *realMachine
-	f.waitUntil("another takes writes", func() bool { third = f.findPrimary(); return third != nil && third != second })
-	w.finish(t)
-	if f.query(third, "select count(*) from written where n = -1") != "1" {
-		t.Error("the first row is missing")
+}
+
+// testAbsence drains a standby while the primary fills some WAL files of 16 MB.
+func (f *databaseFleet) testAbsence(files int, wantCopy bool) {
+	primary, absent, _ := f.awaitRoles()
+	h := siteHost{absent, f.guide}
+	const marker = "/var/lib/postgresql/*/global/marker" // a new copy lacks it
+	h.sh("touch $(dirname " + marker + ")/marker")
+	absent.drain()
+	siteHost{primary, f.guide}.await(fmt.Sprintf("! patronictl -c /etc/patroni/config.yml list | grep -F ' %s '", absent.address))
+	for range files {
+		f.query(primary, "select pg_logical_emit_message(false, 'filler', 'x'); select pg_switch_wal()")
 	}
+	f.query(primary, "checkpoint")
+	if wantCopy {
+		f.awaitWarning("postgres", "SLOT_LOST", true)
+	}
+	if on := f.placementsOn(f.machines[3]); on != "" {
+		f.Errorf("a drained node's data is copied to the spare one: %s", on)
+	}
+	absent.transition(lifecycle.Resume)
+	absent.awaitState(api.NodeInService)
+	f.awaitRoles()
+	if _, err := h.try("test -e " + marker); (err != nil) != wantCopy {
+		f.Errorf("the standby was copied afresh: %v, want %v", err != nil, wantCopy)
+	}
+	f.waitUntil("both slots keep WAL", func() bool {
+		return f.query(primary, "select count(*) from pg_replication_slots where active and wal_status = 'reserved'") == "2"
+	})
+	f.awaitWarning("postgres", "SLOT_LOST", false)
+}
+
+func (f *databaseFleet) testPrimaryDrain() {
+	primary, _, _ := f.awaitRoles()
+	primary.drain()
+	f.waitUntil("another replica takes writes", func() bool { return f.findPrimary() != nil })
+	primary.transition(lifecycle.Resume)
+	primary.awaitState(api.NodeInService)
+}
+
+func (f *databaseFleet) testRemoval() {
+	primary, _, _ := f.awaitRoles()
+	primary.transition(lifecycle.GracefulRemove)
+	primary.awaitState(api.NodeDecommissioned)
+	f.awaitRoles()
+	primary.enroll(nil) // the hardware returns as a new node
+}
+
+func (f *databaseFleet) testExpunge() {
+	primary, _, _ := f.awaitRoles()
+	primary.setCable(false)
+	primary.expunge()
+	primary.awaitState(api.NodeDecommissioned)
+	f.awaitRoles()
+	if out, err := primary.exec("timeout", "5", "runuser", "-u", "postgres", "--", "psql", "-c", "insert into written values (-2)"); err == nil {
+		f.Errorf("%s is cut off, and has taken a row: %s", primary.name, out)
+	}
+	primary.powerOff()
+}
+
+// The old passwords stop working even from a member's address, and the new ones reach every user.
+func (f *databaseFleet) testSecrets() {
+	primary, standby, _ := f.awaitRoles()
+	h := siteHost{standby, f.guide}
+	old := h.sh("head -n 1 /etc/patroni/passwords")
+	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))
+	operator := fmt.Sprintf("export PATH=$PATH:/shared MUSTER_URL=%s MUSTER_KEY=%s MUSTER_CA=/shared/ca.pem\n", f.URL(), f.Token)
+	h.sh(operator + f.guide.block("set postgres_member_password"))
+	h.sh(operator + f.guide.block("set postgres_admin_password") + "\necho $PGPASSWORD >password")
+	login := func(user, password string) string {
+		return fmt.Sprintf("PGPASSWORD=%s psql -h %s -U %s -c '' postgres", password, primary.address, user)
+	}
+	for user, password := range map[string]string{"postgres": old, "replicator": old, "admin": databasePassword} {
+		h.await(login(user, password) + " 2>&1 | grep 'password authentication failed'")
+	}
+	h.await(login("admin", "$(cat password)"))
+	h.await("patronictl -c /etc/patroni/config.yml reload --force postgres | grep -c 'request received' | grep -x 3")
+	f.query(primary, "select pg_terminate_backend(pid, 5000) from pg_stat_replication")
+	f.waitUntil("both standbys have logged in again", func() bool {
+		return f.query(primary, "select count(*) from pg_stat_replication where state = 'streaming'") == "2"
+	})
+}
+
+// Only the standby that is not synchronous survives.
+func (f *databaseFleet) testTwoLost() {
+	primary, synchronous, survivor := f.awaitRoles()
+	h := siteHost{survivor, f.guide}
+	f.query(primary, "insert into written values (-3)")
+	f.waitUntil("the survivor has the row", func() bool { return f.query(survivor, "select n from written where n = -3") == "-3" })
+	primary.powerOff()
+	synchronous.powerOff()
+	f.awaitWarning("postgres", "NO_ETCD", true)
+	siteHost{survivor, readHowTo(f.T, "run-etcd.md")}.follow("force-new-cluster")
+	f.awaitWarning("postgres", "NO_PRIMARY", true)
+	h.follow("config.yml list")
+	h.follow("--candidate", "MEMBER", h.sh("sed -n 's/^name: //p' /etc/patroni/config.yml"))
+	f.awaitWarning("postgres", "NO_SYNCHRONOUS_STANDBY", true)
+	h.follow("strict=false")
+	h.await("timeout 5 runuser -u postgres -- psql -c 'update written set n = -3 where n = -3' | grep 'UPDATE 1'")
+	for _, m := range []*realMachine{primary, synchronous} {
+		m.expunge()
+		f.addNodeForModules()
+	}
+	f.awaitRoles()
+	f.awaitWarning("postgres", "NOT_STRICT", true)
+	h.follow("strict=true")
+	f.waitUntil("no warning is left", func() bool {
+		health, err := f.Admin.FleetHealth(f.Context())
+		return err == nil && len(health.Warnings) == 0
+	})
+}
+
+func (f *databaseFleet) testDataVersion() {
+	_, _, standby := f.awaitRoles()
+	h := siteHost{standby, f.guide}
+	h.sh("systemctl stop patroni; echo 15 | tee /var/lib/postgresql/*/PG_VERSION")
+	h.sh("! systemctl start patroni")
+	h.await("journalctl -u patroni | grep 'holds data of PostgreSQL 15, and this module runs 17'")
+	f.awaitWarning("postgres", "DATA_VERSION", true)
 }

@@ -2,11 +2,14 @@ package fleet
 
 import (
 	"bytes"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -23,14 +26,14 @@ import (
 // write is lost.
 func TestPlacedEtcd(t *testing.T) {
 	testbed.Part(t, "etcd")
-	root := modulesDebian(t) // while the network is still available
+	root := databaseDebian(t) // while the network is still available
 	if !inNamespace(t) {
 		return
 	}
-	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3}
-	f.debian, f.timeout = root, 4*time.Minute // each machine installs packages
+	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3, guide: readHowTo(t, "run-etcd.md")}
+	f.debian, f.timeout = root, 4*time.Minute
 	for range 4 {
-		f.addMachine(0).enroll(nil)
+		f.addNodeForModules()
 	}
 	f.version = f.addEtcd()
 	f.awaitCluster()
@@ -40,8 +43,11 @@ func TestPlacedEtcd(t *testing.T) {
 		run     func()
 	}{
 		{"firewall", 2, f.testFirewall},
+		{"certificates", 2, f.testCertificates},
+		{"quota", 2, f.testQuota},
+		{"drain and power cut", 1, f.testDrainAndPowerCut},
 		{"module removal", 0, f.testModuleRemoval},
-		{"scale down and up", 1, f.testScale}, // soon after all members have announced a stop
+		{"scale down and up", 1, f.testScale},
 		{"version", 2, f.testVersion},
 		{"node removal", 2, f.testNodeRemoval},
 		{"removal of a drained node", 2, f.testDrainedNodeRemoval},
@@ -51,7 +57,7 @@ func TestPlacedEtcd(t *testing.T) {
 	} {
 		passed := t.Run(c.name, func(t *testing.T) {
 			f.forSubtest(t)
-			defer f.requireMinimum("2379/version", c.minimum)()
+			defer f.requireMinimum("2381/livez", c.minimum)()
 			stop := f.startWriter()
 			defer stop()
 			f.awaitWrite()
@@ -65,11 +71,17 @@ func TestPlacedEtcd(t *testing.T) {
 			return
 		}
 	}
+	t.Run("lost quorum", func(t *testing.T) {
+		f.forSubtest(t)
+		f.testLostQuorum()
+	})
+	f.guide.requireAllUsed()
 }
 
 // An etcdFleet is four machines that run the etcd module, and the keys written to it.
 type etcdFleet struct {
 	*realFleet
+	guide    *howTo
 	version  int64
 	replicas int
 	attempts int
@@ -77,9 +89,10 @@ type etcdFleet struct {
 	writes   atomic.Int64 // length of acked
 }
 
-// addEtcd adds a version of the module that admits the test, next to a mistyped address.
+// addEtcd adds a version of the module that admits the test's address, with a short history and a small quota.
 func (f *etcdFleet) addEtcd(change ...string) int64 {
-	return f.addShippedModule("etcd", append(change, `etcd_clients: ""`, `etcd_clients: "10.99.0.300 `+segment+`1"`)...)
+	return f.addShippedModule("etcd", append(change, "{{ admitted.addresses }}", "{{ admitted.addresses }},"+segment+"1",
+		"retention=1h", "retention=20s", "quota=2147483648", "quota=20000000")...)
 }
 
 // canConnect reports whether a user of one machine can connect to a port of another.
@@ -124,14 +137,35 @@ func listEtcdMembers(m *realMachine) (names []string) {
 	return names
 }
 
-// callEtcd calls etcd's JSON API on one machine.
+// etcdTLS returns the TLS settings of a module's placement on a machine.
+func etcdTLS(m *realMachine, module string) *tls.Config {
+	dir := filepath.Join(m.root, "var/lib/muster-certificates", module)
+	c := &tls.Config{RootCAs: x509.NewCertPool()}
+	ca, _ := os.ReadFile(dir + "/ca.pem") // without the files, connections fail
+	c.RootCAs.AppendCertsFromPEM(ca)
+	if pair, err := tls.LoadX509KeyPair(dir+"/identity.pem", dir+"/identity.pem"); err == nil {
+		c.Certificates = []tls.Certificate{pair}
+	}
+	return c
+}
+
+// callEtcd calls etcd's JSON API on one machine, with that machine's own certificate.
 func callEtcd(m *realMachine, method string, request, response any) error {
+	return callEtcdAs(etcdTLS(m, "etcd"), m, method, request, response)
+}
+
+// etcdAccepts reports whether a member answers a client.
+func etcdAccepts(m *realMachine, as *tls.Config) bool {
+	return callEtcdAs(as, m, "cluster/member/list", struct{}{}, &struct{}{}) == nil
+}
+
+func callEtcdAs(as *tls.Config, m *realMachine, method string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
-	client := http.Client{Timeout: pollTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	r, err := client.Post("http://"+m.address+":2379/v3/"+method, "application/json", bytes.NewReader(body))
+	client := http.Client{Timeout: pollTimeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: as}}
+	r, err := client.Post("https://"+m.address+":2379/v3/"+method, "application/json", bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
@@ -227,12 +261,14 @@ func (f *etcdFleet) testExpunge() {
 	lost, other := members[0], members[1]
 	lost.mustExec("sh", "-c", "systemctl stop muster-host etcd-firewall && nft flush ruleset")
 	watched := "/shared/" + lost.name + "/watched"
-	lost.mustExec("sh", "-c", "setsid -f etcdctl --endpoints="+other.address+":2379 watch /key >"+watched+" 2>&1 </dev/null")
+	lost.mustExec("sh", "-c", ". /etc/etcd/env; ETCDCTL_ENDPOINTS=https://"+other.address+":2379 setsid -f etcdctl watch /key >"+watched+" 2>&1 </dev/null")
 	sees := func(value string) bool {
 		err := callEtcd(other, "kv/put", map[string][]byte{"key": []byte("/key"), "value": []byte(value)}, &struct{}{})
 		return err == nil && strings.Contains(lost.mustExec("cat", watched), value)
 	}
 	f.waitUntil("its watch works", func() bool { return sees("before") })
+	stolen := etcdTLS(lost, "etcd")
+	f.waitUntil("its certificate works from another address", func() bool { return etcdAccepts(other, stolen) })
 	began := time.Now()
 	lost.expunge()
 	for _, m := range members[1:] {
@@ -242,13 +278,15 @@ func (f *etcdFleet) testExpunge() {
 	}
 	f.Logf("shut out after %v", time.Since(began).Round(100*time.Millisecond))
 	f.awaitWrite()
-	if out, err := lost.exec("etcdctl", "put", "/key", "stolen"); err == nil {
+	if out, err := lost.exec("sh", "-c", ". /etc/etcd/env; etcdctl put /key stolen"); err == nil {
 		f.Errorf("the expunged member can still write: %s", out)
 	}
 	f.waitUntil("the key changes", func() bool {
 		return callEtcd(other, "kv/put", map[string][]byte{"key": []byte("/key"), "value": []byte("after")}, &struct{}{}) == nil
 	})
-	f.awaitCluster()
+	for _, m := range f.awaitCluster() {
+		f.waitUntil(m.name+" refuses its certificate", func() bool { return !etcdAccepts(m, stolen) && etcdAccepts(m, etcdTLS(other, "etcd")) })
+	}
 	if sees("after") {
 		f.Error("the expunged node's open watch still works")
 	}
@@ -261,6 +299,69 @@ func (f *etcdFleet) testDrain() {
 		f.awaitWrite()
 		m.transition(lifecycle.Resume)
 	}
+}
+
+// A drained member stays a member, so its return makes up for another's failure.
+func (f *etcdFleet) testDrainAndPowerCut() {
+	members := f.awaitCluster()
+	drained, failed := members[1], members[2]
+	drained.drain()
+	f.awaitStopped(drained)
+	failed.powerOff()
+	f.awaitWarning("etcd", "NO_LEADER", true)
+	siteHost{drained, f.guide}.follow("systemctl start etcd")
+	drained.transition(lifecycle.Resume)
+	f.awaitWrite()
+	f.awaitWarning("etcd", "NO_LEADER", false)
+	failed.powerOn()
+}
+
+// A client needs a certificate. The cluster works throughout a rotation of the CA.
+func (f *etcdFleet) testCertificates() {
+	members := f.awaitCluster()
+	old, anonymous := etcdTLS(members[0], "etcd"), etcdTLS(members[0], "etcd")
+	if anonymous.Certificates = nil; etcdAccepts(members[0], anonymous) {
+		f.Error("a client without a certificate was accepted")
+	}
+	f.mustSucceed(f.Admin.RotateCA(f.Context()))
+	f.waitUntil("the old CA is retired", func() bool { _, err := f.Admin.RetireCA(f.Context(), api.RetireCARequest{}); return err == nil })
+	f.awaitWarning("etcd", "RETIRED_CA", true)
+	for _, m := range members {
+		f.waitUntil(m.name+" has dropped the old CA", func() bool { return !etcdTLS(m, "etcd").RootCAs.Equal(old.RootCAs) })
+		f.waitUntil(m.name+" accepts new certificates before it restarts", func() bool { return etcdAccepts(m, etcdTLS(members[0], "etcd")) })
+		m.mustExec("systemctl", "restart", "etcd")
+		siteHost{m, f.guide}.await("sh /etc/etcd/member health")
+		f.awaitWrite()
+		if etcdAccepts(m, old) {
+			f.Errorf("%s accepts a certificate of the retired CA", m.name)
+		}
+	}
+	f.awaitWarning("etcd", "RETIRED_CA", false)
+}
+
+// History is dropped by itself. An alarm is reported, and the guide clears it.
+func (f *etcdFleet) testQuota() {
+	h := siteHost{f.awaitCluster()[0], f.guide}
+	h.follow("--write-out=table")
+	h.await(". /etc/etcd/env; etcdctl get / --rev=2 2>&1 | grep 'has been compacted'")
+	h.await(". /etc/etcd/env; head -c 1000000 /dev/zero | etcdctl put filler/$RANDOM 2>&1 | grep 'space exceeded'")
+	f.awaitWarning("etcd", "NOSPACE", true)
+	h.sh(". /etc/etcd/env; etcdctl del --prefix filler/")
+	h.follow("alarm disarm")
+	f.awaitWarning("etcd", "NOSPACE", false)
+}
+
+func (f *etcdFleet) testLostQuorum() {
+	members := f.awaitCluster()
+	for _, m := range members[1:] {
+		m.powerOff()
+	}
+	siteHost{members[0], f.guide}.follow("force-new-cluster")
+	for _, m := range members[1:] {
+		m.expunge()
+		f.addNodeForModules()
+	}
+	f.checkWrites()
 }
 
 func (f *etcdFleet) testVersion() {
@@ -283,8 +384,7 @@ func (f *etcdFleet) testScale() {
 	f.replicas, f.version = 3, f.addEtcd()
 }
 
-// The member must leave by itself. Until the leader evicted it, one more failure would cost
-// the quorum.
+// A member that stayed on the list would count toward the size of the quorum.
 func (f *etcdFleet) testNodeRemoval() {
 	members := f.awaitCluster()
 	f.replaceNode(members[0])

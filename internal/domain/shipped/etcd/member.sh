@@ -11,7 +11,7 @@ name=$PLACEMENT_NAME-$PLACEMENT_ID url=https://$NODE_ADDRESS:2380
 data=/var/lib/etcd/$PLACEMENT_ID
 force=/var/lib/etcd/force-new-cluster
 quota=2147483648
-guide="see docs/how-to/operate-etcd-and-postgresql.md"
+guide="see docs/how-to/run-etcd.md"
 
 fail() {
   echo "$*" >&2
@@ -19,11 +19,11 @@ fail() {
 }
 
 # at runs etcdctl on another member.
-at() (
-  ETCDCTL_ENDPOINTS=$1
+at() {
+  endpoint=$1
   shift
-  etcdctl "$@"
-)
+  ETCDCTL_ENDPOINTS=$endpoint etcdctl "$@"
+}
 
 # serves succeeds if a member can read through a quorum. A learner cannot.
 serves() { at "$1" get / >/dev/null 2>&1; }

@@ -12,7 +12,7 @@ from http.client import HTTPConnection, HTTPException
 import yaml
 
 CONFIG = "/etc/patroni/config.yml"
-GUIDE = "see docs/how-to/operate-etcd-and-postgresql.md"
+GUIDE = "see docs/how-to/run-postgresql.md"
 SEGMENT = 16 << 20  # bytes in a WAL file
 FAILURES = (OSError, ValueError, HTTPException, subprocess.SubprocessError)
 
