@@ -322,8 +322,8 @@ func (f *databaseFleet) testAbsence(files int, wantCopy bool) {
 		f.query(primary, "select pg_logical_emit_message(false, 'filler', 'x'); select pg_switch_wal()")
 	}
 	f.query(primary, "checkpoint")
-	if wantCopy {
-		f.awaitWarning("postgres", "SLOT_LOST", true)
+	if !wantCopy {
+		f.awaitWarning("postgres", "SLOT_BEHIND", true)
 	}
 	if on := f.placementsOn(f.machines[3]); on != "" {
 		f.Errorf("a drained node's data is copied to the spare one: %s", on)
@@ -337,7 +337,7 @@ func (f *databaseFleet) testAbsence(files int, wantCopy bool) {
 	f.waitUntil("both slots keep WAL", func() bool {
 		return f.query(primary, "select count(*) from pg_replication_slots where active and wal_status = 'reserved'") == "2"
 	})
-	f.awaitWarning("postgres", "SLOT_LOST", false)
+	f.awaitWarning("postgres", "SLOT_BEHIND", false)
 }
 
 func (f *databaseFleet) testPrimaryDrain() {

@@ -4,10 +4,11 @@ import json
 import os
 import pwd
 import re
+import ssl
 import subprocess
 import sys
 import time
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
 import yaml
 
@@ -36,6 +37,22 @@ def sql(query, host=None):
         env.update(PGHOST=host, PGPASSWORD=password, PGSSLMODE="require", PGCHANNELBINDING="require")
     command = [read_config()["postgresql"]["bin_dir"] + "/psql", "-qtAXc", query]
     return subprocess.run(command, env=env, timeout=10, check=True, capture_output=True, text=True).stdout.split()
+
+
+def reaches_etcd():
+    """Reads through a quorum. Patroni would answer from its cache."""
+    etcd = read_config()["etcd3"]
+    for host in (etcd["hosts"] or "").split(","):
+        try:
+            context = ssl.create_default_context(cafile=etcd["cacert"])
+            context.load_cert_chain(etcd["cert"])
+            connection = HTTPSConnection(host, timeout=5, context=context)
+            connection.request("POST", "/v3/kv/range", '{"key": "Lw=="}')
+            if connection.getresponse().status == 200:
+                return True
+        except FAILURES:
+            pass
+    return False
 
 
 def find(cluster, role):
@@ -77,12 +94,10 @@ def warnings():
     certificate = read_config()["etcd3"]["cert"]
     if not os.path.exists(certificate) or time.time() - os.path.getmtime(certificate) > 60 * 86400:
         print("warning CERTIFICATE_STALE the certificate for etcd is missing or was not renewed; read the log of postgres-certificate")
-    get("/patroni")
-    try:
-        cluster, settings = get("/cluster"), get("/config")
-    except FAILURES:
+    if not reaches_etcd():
         print("error NO_ETCD Patroni cannot reach etcd, so no standby can take over; repair the module etcd")
         return
+    cluster, settings = get("/cluster"), get("/config")
     primary = find(cluster, "leader")
     if not primary:
         print("error NO_PRIMARY no server accepts writes;", GUIDE)
@@ -97,14 +112,15 @@ def warnings():
         print("warning NOT_STREAMING the standby on", ", ".join(stuck), "does not stream; unless it is being copied, read the log of patroni there")
     if primary["name"] != read_config()["name"]:
         return
-    if sql("SELECT 1 FROM pg_replication_slots WHERE wal_status = 'lost'"):
-        print("warning SLOT_LOST a standby is behind by more than postgres_slot_limit; it is copied afresh when it returns")
+    if sql("SELECT 1 FROM pg_replication_slots WHERE wal_status = 'lost'"
+           " OR safe_wal_size < pg_size_bytes(current_setting('max_slot_wal_keep_size')) / 2"):
+        print("warning SLOT_BEHIND a standby is behind by over half of postgres_slot_limit; beyond the limit, it must be copied afresh")
     if sql("SELECT 1 FROM pg_database WHERE age(datfrozenxid) > 1e9"):
         print("warning WRAPAROUND half of the transaction IDs are used up; end old transactions, and run VACUUM")
 
 
 def drop_lost_slots(cluster):
-    """A lost slot never keeps WAL again. Patroni creates a new one."""
+    """A lost slot never keeps WAL again. Patroni replaces it by itself only while its member is absent."""
     present = {re.sub(r"[-.]", "_", m["name"].lower())[:63] for m in cluster["members"]}
     for slot in present.intersection(sql("SELECT slot_name FROM pg_replication_slots WHERE wal_status = 'lost'")):
         sql(f"SELECT pg_terminate_backend(active_pid, 2000) FROM pg_replication_slots WHERE slot_name = '{slot}';"
