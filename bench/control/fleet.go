@@ -45,9 +45,9 @@ type fleet struct {
 
 	lentSets atomic.Pointer[map[string]shared.Set] // see lendSets
 
-	failedPolls atomic.Int64 // failed polls
-	failed      atomic.Int64 // failed calls in this phase, excluding polls
-	slowest     atomic.Int64 // slowest call in this phase, excluding polls
+	lostLinks causes       // why agents lost the control plane in this phase
+	failed    atomic.Int64 // failed calls in this phase, excluding polls
+	slowest   atomic.Int64 // slowest call in this phase, excluding polls
 }
 
 func newFleet(ctx context.Context, c *cluster, n int) *fleet {
@@ -282,7 +282,7 @@ func (f *fleet) verifyFleet() error {
 				serving++
 			}
 		}
-		summary = fmt.Sprintf("musterd reports %d nodes, %d connected, %d in service; %d polls failed in total", len(nodes), linked, serving, f.failedPolls.Load())
+		summary = fmt.Sprintf("musterd reports %d nodes, %d connected, %d in service", len(nodes), linked, serving)
 		if err != nil {
 			summary = err.Error()
 		}

@@ -4,6 +4,8 @@ package main
 
 import (
 	"fmt"
+	"regexp"
+	"sync"
 	"time"
 
 	"muster.internal/api"
@@ -134,6 +136,34 @@ func (f *fleet) printCost(name string, c cost) {
 		fmt.Printf("; failed: %d operator calls, %d host calls", c.Operator.Failed, hosts)
 	}
 	fmt.Println()
+	for cause, n := range f.lostLinks.take() {
+		fmt.Printf("    %d lost links: %s\n", n, cause)
+	}
+}
+
+// causes counts errors that differ by more than their numbers.
+type causes struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+var numbers = regexp.MustCompile(`[0-9][0-9a-f-]*`)
+
+func (c *causes) add(text string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.counts == nil {
+		c.counts = map[string]int{}
+	}
+	c.counts[numbers.ReplaceAllString(text, "N")]++
+}
+
+// take returns the counts, and starts again.
+func (c *causes) take() (counts map[string]int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	counts, c.counts = c.counts, nil
+	return counts
 }
 
 func formatBytes(n int64) string {
