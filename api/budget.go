@@ -39,6 +39,9 @@ type Budget struct {
 	// MinHealthySeconds is how long a placement must stay healthy after a start or
 	// restart before muster relies on it, unless its module sets rollout.min_healthy.
 	MinHealthySeconds int `json:"min_healthy_seconds"`
+	// Windows, if there are any, are the only times at which a node begins its turn in a rollout
+	// of reboots or patches. They do not delay a rollback, or another attempt on a node that failed.
+	Windows MaintenanceWindows `json:"windows,omitempty"`
 }
 
 // DefaultBudget is the budget of a new fleet.
@@ -58,6 +61,14 @@ func (b Budget) Validate() error {
 	if limit := int(MaxMinHealthy.Seconds()); b.MinHealthySeconds < 0 || b.MinHealthySeconds > limit {
 		return Invalid("min_healthy_seconds", "must be from 0 to %d; a module that needs longer can set rollout.min_healthy", limit)
 	}
+	if len(b.Windows) > MaxMaintenanceWindows {
+		return Invalid("windows", "there can be at most %d; one window can have several days", MaxMaintenanceWindows)
+	}
+	for _, w := range b.Windows {
+		if err := w.Validate(); err != nil {
+			return Invalid("windows", "%v", err)
+		}
+	}
 	return nil
 }
 
@@ -66,6 +77,8 @@ type BudgetChange struct {
 	MaxUnavailable    *module.Amount `json:"max_unavailable,omitempty"`
 	Domain            *string        `json:"domain,omitempty"`
 	MinHealthySeconds *int           `json:"min_healthy_seconds,omitempty"`
+	// Windows replaces all maintenance windows. An empty list allows any time.
+	Windows *MaintenanceWindows `json:"windows,omitempty"`
 }
 
 // Apply returns b with c applied.
@@ -79,6 +92,9 @@ func (c BudgetChange) Apply(b Budget) Budget {
 	if c.MinHealthySeconds != nil {
 		b.MinHealthySeconds = *c.MinHealthySeconds
 	}
+	if c.Windows != nil {
+		b.Windows = append(MaintenanceWindows(nil), *c.Windows...)
+	}
 	return b
 }
 
@@ -87,6 +103,8 @@ type BudgetStatus struct {
 	Budget
 	// Limit is MaxUnavailable as a number of nodes, or 0 if there is no limit.
 	Limit int `json:"limit"`
+	// Window says whether a maintenance window is open.
+	Window WindowStatus `json:"window,omitzero"`
 	// Unavailable lists the nodes that count against Limit.
 	Unavailable []UnavailableNode    `json:"unavailable,omitempty"`
 	Modules     []ModuleAvailability `json:"modules,omitempty"`

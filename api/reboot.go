@@ -67,6 +67,8 @@ type RolloutNode struct {
 	StepAt time.Time  `json:"step_at,omitzero"`
 	// Reason is why the node failed, was skipped or is deferred.
 	Reason string `json:"reason,omitempty"`
+	// Repair is set once the node has failed. Its next turn needs no maintenance window.
+	Repair bool `json:"repair,omitempty"`
 	// Image is the image to boot, or zero if it does not change. Previous is assigned
 	// again if the node fails or the rollout is undone. It is zero in a rollback.
 	Image    ImageRef `json:"image,omitzero"`
@@ -91,6 +93,11 @@ func (n RolloutNode) ChangedImage() bool {
 
 // ChangedImages reports whether undoing a reboot rollout has anything to roll back.
 func (r Rollout) ChangedImages() bool { return slices.ContainsFunc(r.Nodes, RolloutNode.ChangedImage) }
+
+// FollowsWindows reports whether the rollout's nodes wait for a maintenance window.
+func (r Rollout) FollowsWindows() bool {
+	return r.Kind != RolloutModule && r.RollbackOf == "" && !r.Forced && !r.IgnoresWindows
+}
 
 // Deadline returns the deadline of each step of a reboot rollout.
 func (r Rollout) Deadline() time.Duration {

@@ -132,6 +132,8 @@ type Rollout struct {
 	// Forced is an operator's emergency override: the rollout ignores the disruption
 	// budget, its batch size and failures.
 	Forced bool `json:"forced,omitempty"`
+	// IgnoresWindows is an operator's override of the maintenance windows alone.
+	IgnoresWindows bool `json:"ignores_windows,omitempty"`
 
 	// Total is the number of placements or nodes to change. Updated of them have been
 	// changed, and Verified of those have stayed healthy for the minimum time.
@@ -205,11 +207,12 @@ type RolloutRequest struct {
 	Confirm []string `json:"confirm,omitempty"`
 }
 
-// A ResumeRolloutRequest resumes a rollout. Force sets Rollout.Forced and requires a
-// reason.
+// A ResumeRolloutRequest resumes a rollout. Force sets Rollout.Forced, and IgnoreWindows
+// sets Rollout.IgnoresWindows. Each requires a reason.
 type ResumeRolloutRequest struct {
-	Force  bool   `json:"force,omitempty"`
-	Reason string `json:"reason,omitempty"`
+	Force         bool   `json:"force,omitempty"`
+	IgnoreWindows bool   `json:"ignore_windows,omitempty"`
+	Reason        string `json:"reason,omitempty"`
 	// Confirm names the modules whose Impact is accepted. Only Force has an impact.
 	Confirm []string `json:"confirm,omitempty"`
 }

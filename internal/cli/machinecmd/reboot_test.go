@@ -216,3 +216,23 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.Succeed("machine remove web1 --force --reason theft --yes" + wait)
 	f.Succeed("audit ls -o json", "storm", "fire", "flood", "theft", bothDown)
 }
+
+// TestMaintenanceWindowsHowTo types the page's commands, with a window that is closed today.
+func TestMaintenanceWindowsHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	day := strings.ToLower(time.Now().AddDate(0, 0, 3).Format("Mon"))
+	blocks := clitest.ReadPage(t, "how-to/set-maintenance-windows.md").Blocks("sh")
+	run := func(block int, id string, want ...string) {
+		t.Helper()
+		f.Succeed(strings.NewReplacer("muster ", "", "sat,sun", day, "$ID", id, " --wait", clitest.Wait).Replace(strings.TrimSpace(blocks[block])), want...)
+	}
+	run(0, "", "windows +"+day+" 02:00 4h Europe/Berlin")
+	run(1, "", "window +closed until")
+	f.Succeed("machine reboot web1 web2", "the maintenance window is closed until")
+	id := f.LatestRollout().ID
+	f.Eventually("rollout status "+id, "cannot reboot yet: the maintenance window is closed until")
+	f.Expect(cmdutil.ExitUsage, "", "rollout resume "+id+" --ignore-windows", "requires --reason")
+	run(2, id, "completed")
+	f.Succeed("audit ls", "override_budget")
+}

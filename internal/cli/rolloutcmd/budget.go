@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -19,7 +20,8 @@ func budgetCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("budget", "Limit how much of the fleet muster disrupts at once",
 		`The disruption budget limits how many nodes are drained, rebooting or being emptied for
 removal at once. A change that would exceed it waits. Each module has its own limits as
-well: place.minimum and rollout.batch.`,
+well: place.minimum and rollout.batch. Maintenance windows limit when reboots and
+patching begin on a node.`,
 		budgetShow(a), budgetSet(a))
 }
 
@@ -36,11 +38,15 @@ available placements next to its minimum.`,
 
 // budgetFields returns the settings of b as arguments for PrintFields.
 func budgetFields(b api.Budget) []any {
-	return []any{
+	fields := []any{
 		"max unavailable", cmp.Or(string(b.MaxUnavailable), "no limit"),
 		"domain", cmp.Or(b.Domain, "none"),
 		"min healthy", (time.Duration(b.MinHealthySeconds) * time.Second).String(),
 	}
+	if len(b.Windows) > 0 {
+		fields = append(fields, "windows", b.Windows.String())
+	}
+	return fields
 }
 
 func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
@@ -48,7 +54,11 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 	if s.Limit > 0 {
 		use = fmt.Sprintf("%d of %s allowed", len(s.Unavailable), api.Count(s.Limit, "node"))
 	}
-	a.PrintFields(w, append(budgetFields(s.Budget), "unavailable", use)...)
+	fields := budgetFields(s.Budget)
+	if len(s.Windows) > 0 {
+		fields = append(fields, "window", s.Window.String())
+	}
+	a.PrintFields(w, append(fields, "unavailable", use)...)
 	var rows [][]any
 	for _, n := range s.Unavailable {
 		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
@@ -67,6 +77,7 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 
 func budgetSet(a *cmdutil.App) *cobra.Command {
 	var maxUnavailable, domain, minHealthy string
+	var windows []string
 	var change api.BudgetChange
 	c := &cobra.Command{
 		Use:   "set",
@@ -75,11 +86,17 @@ func budgetSet(a *cmdutil.App) *cobra.Command {
 interrupt changes that have started.
 
 A percentage is rounded down, but always allows one node. With --domain, all unavailable
-nodes must have the same value of that label, so muster works on one rack at a time.`,
+nodes must have the same value of that label, so muster works on one rack at a time.
+
+With --window, a node begins its turn in a rollout of reboots or patches only while a
+window is open. A turn that has begun goes on. Rollbacks, retries on a failed node, drains
+and modules' rollouts do not wait. The windows that you name replace all others.`,
 		Example: `  muster rollout budget set --max-unavailable 2
   muster rollout budget set --max-unavailable 25% --domain rack
   muster rollout budget set --domain ""   # any nodes together
-  muster rollout budget set --min-healthy 1m`,
+  muster rollout budget set --min-healthy 1m
+  muster rollout budget set --window "sat,sun 02:00 4h Europe/Berlin"
+  muster rollout budget set --window ""   # any time`,
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))
@@ -97,8 +114,15 @@ nodes must have the same value of that label, so muster works on one rack at a t
 				}
 				change.MinHealthySeconds = new(int(d / time.Second))
 			}
+			if c.Flags().Changed("window") {
+				parsed, err := api.ParseMaintenanceWindows(strings.Join(windows, ";"))
+				if err != nil {
+					return cmdutil.Usagef("--window: %v", err)
+				}
+				change.Windows = &parsed
+			}
 			if change == (api.BudgetChange{}) {
-				return cmdutil.Usagef("nothing to change: use --max-unavailable, --domain or --min-healthy")
+				return cmdutil.Usagef("nothing to change: use --max-unavailable, --domain, --min-healthy or --window")
 			}
 			return nil
 		},
@@ -116,7 +140,8 @@ nodes must have the same value of that label, so muster works on one rack at a t
 	c.Flags().StringVar(&maxUnavailable, "max-unavailable", "", "nodes that may be unavailable at once: a count, or a percentage such as 10%")
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
-	cmdutil.AllowEmpty(c, "domain")
+	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
+	cmdutil.AllowEmpty(c, "domain", "window")
 	return c
 }
 

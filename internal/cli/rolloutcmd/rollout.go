@@ -224,16 +224,21 @@ func rolloutResume(a *cmdutil.App) *cobra.Command {
 again if the failure persists. For a completed rollout, try again on the nodes that
 got its version later and reverted it.
 
+--ignore-windows lets a rollout of reboots or patches go on outside the maintenance
+windows, within the rest of the budget. It needs --reason.
+
 --force is for emergencies. The rollout then ignores the disruption budget, its batch
 size and failures, so it can take the whole module down. It needs --reason, shows its
-impact and asks first. To end the override, pause the rollout and resume it without
---force.`,
+impact and asks first. To end either override, pause the rollout and resume it.`,
 		Example: `  muster rollout resume web --wait
   muster rollout resume web --force --reason "every replica is already down"`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
 		PreRunE: func(*cobra.Command, []string) error {
 			if req.Force && req.Reason == "" {
 				return cmdutil.Usagef("--force requires --reason; it is recorded in the audit log")
+			}
+			if req.IgnoreWindows && req.Reason == "" {
+				return cmdutil.Usagef("--ignore-windows requires --reason; it is recorded in the audit log")
 			}
 			return nil
 		},
@@ -266,7 +271,8 @@ impact and asks first. To end the override, pause the rollout and resume it with
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
-	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with --force)")
+	c.Flags().BoolVar(&req.IgnoreWindows, "ignore-windows", false, "do not wait for a maintenance window")
+	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with an override)")
 	return c
 }
 

@@ -28,6 +28,13 @@ func budgetPage(r *request) (*page, error) {
 	if b.Domain != "" {
 		domain.Figure, domain.Detail = b.Domain, "One value of this label at a time"
 	}
+	window := tile{Label: "Maintenance window", Figure: "Any time", Detail: "When reboots and patching may begin"}
+	if len(b.Windows) > 0 {
+		window.Figure, window.Detail = "Open", b.Windows.String()
+	}
+	if b.Window.Closed {
+		window.Figure, window.Detail = "Closed", sentenceCase(b.Window.String())
+	}
 	nodes := newTable(empty{Title: "No node counts against the budget"}, "Node", "Reason", "Domain")
 	for _, n := range pageOf(r, nodes, b.Unavailable) {
 		nodes.add(n.ID, nodeLink(n.ID, n.Node), text(sentenceCase(n.Reason)), text(n.Domain))
@@ -44,7 +51,7 @@ func budgetPage(r *request) (*page, error) {
 		modules.add(m.Module, moduleLink(m.Module), number(m.Available), number(m.Minimum), spare)
 	}
 	return p.add(tiles{use,
-		{Label: "Maximum unavailable", Figure: cmp.Or(string(b.MaxUnavailable), "No limit"), Detail: "Nodes that muster takes out at once"}, domain,
+		{Label: "Maximum unavailable", Figure: cmp.Or(string(b.MaxUnavailable), "No limit"), Detail: "Nodes that muster takes out at once"}, domain, window,
 		{Label: "Minimum healthy time", Figure: cmp.Or(formatSeconds(b.MinHealthySeconds), "0s"), Detail: "Before a placement counts as available"},
 	}, columns{newCard("Nodes out of service", nodes), newCard("Module availability", modules)}), nil
 }
@@ -80,12 +87,19 @@ var budgetActions = []*action{{
 		domain := d.text(field{Name: "domain", Label: "Failure domain", Value: b.Domain, Help: "A label, such as rack. All unavailable nodes must have the same value of it."})
 		seconds := d.duration(field{Name: "min_healthy_seconds", Label: "Minimum healthy time", Value: cmp.Or(formatSeconds(b.MinHealthySeconds), "0s"), Required: true,
 			Help: "How long a placement must stay healthy after a start before muster relies on it."})
-		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")))
-		d.Done = "Changed the disruption budget"
-		d.Run = func(ctx context.Context) error {
-			return errorOf(r.api.SetBudget(ctx, api.BudgetChange{MaxUnavailable: ifChanged(b.MaxUnavailable, limit),
-				Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}))
+		windows, err := api.ParseMaintenanceWindows(d.text(field{Name: "windows", Label: "Maintenance windows", Value: b.Windows.String(), Placeholder: "sat,sun 02:00 4h Europe/Berlin",
+			Help: "When reboots and patching may begin on a node: days, start, length and time zone. Separate windows with a semicolon. Empty means any time."}))
+		if err != nil {
+			d.reject(sentenceCase(err.Error()))
 		}
+		change := api.BudgetChange{MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
+		windowOption := ""
+		if windows.String() != b.Windows.String() {
+			change.Windows, windowOption = &windows, "--window="+windows.String()
+		}
+		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption)
+		d.Done = "Changed the disruption budget"
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }
 		if domain == "" {
 			return nil
 		}

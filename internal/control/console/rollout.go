@@ -116,6 +116,9 @@ func rolloutPage(r *request) (*page, error) {
 			p.Buttons[1] = p.Buttons[1].primary()
 		}
 		p.Menu = []button{r.button("rollout-force", "id", o.ID).disabledIf(o.ID == "", "The rollout has not started.")}
+		if o.FollowsWindows() {
+			p.Menu = append(p.Menu, r.button("rollout-ignore-windows", "id", o.ID))
+		}
 		if err := addPlanningNotice(r, p); err != nil {
 			return p, err
 		}
@@ -174,6 +177,9 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 	if o.Forced && !o.State.Ended() {
 		notices = append(notices, notice{Tone: display.Danger, Title: "This rollout is forced", Text: "It ignores the disruption budget, its batch size and failures. To end that, pause and resume it."})
 	}
+	if o.IgnoresWindows && !o.State.Ended() {
+		notices = append(notices, notice{Tone: display.Warning, Title: "This rollout ignores the maintenance windows", Text: "To end that, pause and resume it."})
+	}
 	return notices
 }
 
@@ -220,22 +226,29 @@ func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
 }
 
 // buildRolloutResume builds the dialog that resumes a rollout, optionally with an override.
-func buildRolloutResume(r *request, d *dialog, force bool) error {
+func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) error {
 	o, err := d.rolloutSubject(lifecycle.ResumeRollout)
 	if err != nil {
 		return err
 	}
 	d.Text, d.Done = "The rollout continues, and its deadlines restart. It halts again if a failure persists.", "Resumed the "+o.Title()
-	if force {
+	if req.IgnoreWindows {
+		d.Text, d.Done = "The rollout continues outside the maintenance windows, within the rest of the disruption budget.", "The "+o.Title()+" ignores the maintenance windows"
+		if o.State == api.RolloutProgressing && o.FollowsWindows() {
+			d.Blocked = ""
+		}
+	}
+	if req.Force {
 		d.Text, d.Done = "For emergencies. The rollout ignores the disruption budget, its batch size and failures, so it can cause an outage.", "Forced the "+o.Title()
 		if o.State == api.RolloutProgressing && !o.Forced {
 			d.Blocked = ""
 		}
 	}
-	reason := d.auditReason(force)
-	d.Command = command("rollout", "resume", o.ID, toggle("force", force), reason.option())
+	reason := d.auditReason(req.Force || req.IgnoreWindows)
+	d.Command = command("rollout", "resume", o.ID, toggle("force", req.Force), toggle("ignore-windows", req.IgnoreWindows), reason.option())
 	d.Run = func(ctx context.Context) error {
-		return errorOf(r.api.ResumeRollout(ctx, o.ID, api.ResumeRolloutRequest{Force: force, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
+		req.Reason, req.Confirm = reason.value(ctx), d.confirmedModules(ctx)
+		return errorOf(r.api.ResumeRollout(ctx, o.ID, req))
 	}
 	return nil
 }
@@ -257,10 +270,17 @@ var rolloutActions = []*action{{
 	},
 }, {
 	ID: "rollout-resume", Label: "Resume", Operation: api.OpResumeRollout, DryRun: true,
-	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, false) },
+	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, api.ResumeRolloutRequest{}) },
 }, {
 	ID: "rollout-force", Label: "Force", Operation: api.OpResumeRollout, AlsoNeeds: api.ActPlanChange, Destructive: true, DryRun: true,
-	Build: func(r *request, d *dialog) error { return buildRolloutResume(r, d, true) },
+	Build: func(r *request, d *dialog) error {
+		return buildRolloutResume(r, d, api.ResumeRolloutRequest{Force: true})
+	},
+}, {
+	ID: "rollout-ignore-windows", Label: "Ignore maintenance windows", Operation: api.OpResumeRollout, AlsoNeeds: api.ActPlanChange, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		return buildRolloutResume(r, d, api.ResumeRolloutRequest{IgnoreWindows: true})
+	},
 }, {
 	ID: "rollout-undo", Label: "Undo", Operation: api.OpUndoRollout, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {

@@ -2,6 +2,10 @@ package planning
 
 import (
 	"context"
+	"encoding/json"
+	"reflect"
+	"time"
+	_ "time/tzdata" // musterd may run where the system has no time zones
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -10,20 +14,19 @@ import (
 )
 
 var (
-	getBudgetQuery = db.Define("budget/get", `SELECT max_unavailable, domain_label, min_healthy_seconds FROM budget WHERE id = 1`)
-	// The update applies only if the row still has the values that were read.
-	setBudgetQuery = db.Define("budget/set", `
-INSERT INTO budget (id, max_unavailable, domain_label, min_healthy_seconds) VALUES (1, $1, $2, $3)
-ON CONFLICT (id) DO UPDATE SET max_unavailable = $1, domain_label = $2, min_healthy_seconds = $3
-WHERE budget.max_unavailable = $4 AND budget.domain_label = $5 AND budget.min_healthy_seconds = $6`)
+	getBudgetQuery = db.Define("budget/get", `SELECT document FROM budget WHERE id = 1`)
+	setBudgetQuery = db.Define("budget/set", `INSERT INTO budget (id, document) VALUES (1, $1) ON CONFLICT (id) DO UPDATE SET document = $1`)
 )
 
 // ActionSetBudget is the audit action for a change of the disruption budget.
 const ActionSetBudget = "set_budget"
 
-func (s *Service) findBudget(from db.Querier) (api.Budget, error) {
-	b := s.InitialBudget
-	_, err := from.Get(getBudgetQuery, nil, &b.MaxUnavailable, &b.Domain, &b.MinHealthySeconds)
+func (s *Service) findBudget(from db.Querier) (b api.Budget, err error) {
+	var document string
+	if found, err := from.Get(getBudgetQuery, nil, &document); err != nil || !found {
+		return s.InitialBudget, err
+	}
+	err = json.Unmarshal([]byte(document), &b)
 	return b, err
 }
 
@@ -36,10 +39,19 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 			return err
 		}
 		b = c.Apply(prev)
-		if err := b.Validate(); err != nil || b == prev {
+		if err := b.Validate(); err != nil || reflect.DeepEqual(b, prev) {
 			return err
 		}
-		if err := t.UpdateOne(setBudgetQuery, string(b.MaxUnavailable), b.Domain, int64(b.MinHealthySeconds), string(prev.MaxUnavailable), prev.Domain, int64(prev.MinHealthySeconds)); err != nil {
+		for _, w := range b.Windows {
+			if _, err := time.LoadLocation(w.TimeZone); err != nil {
+				return api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
+			}
+		}
+		document, err := json.Marshal(b)
+		if err != nil {
+			return err
+		}
+		if _, err := t.Exec(setBudgetQuery, string(document)); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
@@ -54,4 +66,24 @@ func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
 		return api.BudgetStatus{}, err
 	}
 	return planner.DescribeBudget(in), nil
+}
+
+// windowStatus returns the state of maintenance windows at now.
+func windowStatus(windows []api.MaintenanceWindow, now time.Time) (s api.WindowStatus) {
+	s.Closed = len(windows) > 0
+	for _, w := range windows {
+		zone, err := time.LoadLocation(w.TimeZone)
+		if err != nil { // another replica knows a newer zone; the window stays closed here
+			continue
+		}
+		last, next := w.Openings(zone, now)
+		s.Closed = s.Closed && now.Sub(last) >= w.Length()
+		if last.After(s.OpenedAt) {
+			s.OpenedAt = last
+		}
+		if s.OpensAt.IsZero() || next.Before(s.OpensAt) {
+			s.OpensAt = next
+		}
+	}
+	return s
 }

@@ -2,7 +2,9 @@ package planning_test
 
 import (
 	"errors"
+	"reflect"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -19,7 +21,7 @@ func TestSetBudget(t *testing.T) {
 		reader := s.Planning.NewFleetReader()
 		wantBudget := func(want api.Budget) {
 			t.Helper()
-			if got := Must[planning.FleetState](t)(reader.Read(ctx, StartTime)).Budget; got != want {
+			if got := Must[planning.FleetState](t)(reader.Read(ctx, StartTime)).Budget; !reflect.DeepEqual(got, want) {
 				t.Errorf("the planner's budget is %+v, want %+v", got, want)
 			}
 		}
@@ -43,6 +45,33 @@ func TestSetBudget(t *testing.T) {
 			wantBudget(want)
 			if n := CountAuditEntries(t, s, "budget/fleet", planning.ActionSetBudget); n != len(changes) {
 				t.Errorf("%d audit entries, want %d", n, len(changes))
+			}
+		}
+	})
+}
+
+func TestMaintenanceWindowStatus(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		set := func(text string) error {
+			windows := Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows(text))
+			_, err := s.At(StartTime, Ada).SetBudget(t.Context(), api.BudgetChange{Windows: &windows})
+			return err
+		}
+		WantCode(t, set("sat 02:00 1h Europe/Atlantis"), api.CodeInvalid)
+		if err := set("fri 23:00 3h Europe/Berlin; sat 00:30 1h UTC"); err != nil {
+			t.Fatal(err)
+		}
+		reader := s.Planning.NewFleetReader()
+		state := Must[planning.FleetState](t)(reader.Read(t.Context(), StartTime))
+		saturday := time.Date(2027, 1, 2, 0, 0, 0, 0, time.UTC)
+		for after, want := range map[time.Duration]string{
+			-3 * time.Hour:   "closed until Fri 2027-01-01 23:00 +01:00",
+			0:                "open", // past midnight
+			70 * time.Minute: "open", // only the second
+			90 * time.Minute: "closed until Fri 2027-01-08 23:00 +01:00",
+		} {
+			if got := reader.BuildInput(state, nil, saturday.Add(after)).Window.String(); got != want {
+				t.Errorf("%v after midnight: %s, want %s", after, got, want)
 			}
 		}
 	})

@@ -19,6 +19,7 @@ import (
 func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
 	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules, Budget: state.Budget,
 		Nodes: make([]planner.Node, len(state.Nodes)), Secrets: state.Secrets, Cleaned: map[string]bool{}, Lost: state.Lost, Incarnation: state.Incarnation}
+	in.Window = windowStatus(in.Budget.Windows, now)
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}

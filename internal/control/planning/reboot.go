@@ -199,7 +199,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 		case r.Image.Digest != "" && (old.State != api.RolloutProgressing || old.RollbackOf != ""):
 			for _, n := range old.Nodes { // a failed node may be running the bad image
 				if i, ok := at[n.ID]; ok && !n.Step.Finished() {
-					r.Nodes[i].Previous = n.Previous
+					r.Nodes[i].Previous, r.Nodes[i].Repair = n.Previous, n.Repair || old.RollbackOf != ""
 				}
 			}
 			continue

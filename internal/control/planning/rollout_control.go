@@ -109,7 +109,10 @@ func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.Resume
 // SaveResume continues a rollout and restarts its deadlines. An earlier override ends
 // unless req repeats it. impacts are those of the override, which req must confirm.
 func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
-	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force}
+	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force, ignoreWindows: req.IgnoreWindows}
+	if req.IgnoreWindows {
+		c.past = "exempted from the maintenance windows"
+	}
 	if req.Force {
 		c.past, c.override = "forced", Override{Impacts: impacts, Confirm: req.Confirm}
 	}
@@ -131,17 +134,18 @@ func (s *Service) SaveUndo(ctx context.Context, now time.Time, by api.Caller, re
 
 // A rolloutTransition is an operator's request to change a rollout's state.
 type rolloutTransition struct {
-	event      api.Event
-	verb, past string // for messages
-	reason     string
-	confirm    []string // modules whose impact from an undo is accepted
-	force      bool
-	override   Override // the impact of force
+	event         api.Event
+	verb, past    string // for messages
+	reason        string
+	confirm       []string // modules whose impact from an undo is accepted
+	force         bool
+	override      Override // the impact of force
+	ignoreWindows bool
 }
 
 func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition) (r api.Rollout, err error) {
 	summary := c.past + " by " + by.String()
-	if c.force || c.reason != "" {
+	if c.force || c.ignoreWindows || c.reason != "" {
 		if err := store.ValidateReason(c.reason); err != nil {
 			return r, err
 		}
@@ -157,13 +161,15 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		}
 		// A rollback has no image of its own, but each of its nodes does.
 		changesImage := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" })
-		if r.Kind != api.RolloutReboot || changesImage || c.force || r.Forced {
-			if err := by.Require(api.ActPlanChange, c.verb+" a rollout that is forced or does more than reboot"); err != nil {
+		if r.Kind != api.RolloutReboot || changesImage || c.force || r.Forced || c.ignoreWindows {
+			if err := by.Require(api.ActPlanChange, c.verb+" a rollout that overrides the budget or does more than reboot"); err != nil {
 				return err
 			}
 		}
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
 		switch {
+		case c.ignoreWindows && r.Kind == api.RolloutModule:
+			return api.Invalid("ignore_windows", "the %s does not wait for maintenance windows; see what it waits for with muster rollout status", r.Title())
 		case c.event == lifecycle.ResumeRollout && !c.force && i >= 0 && r.State == api.RolloutCompleted && hasUnverified(b, r.Module):
 			// The planner retries what was reverted. The rollout stays completed, so that one node cannot
 			// roll the others back.
@@ -174,7 +180,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			return c.refuse(r, "it has already halted; continue it with muster rollout resume, or roll it back with muster rollout undo")
 		case !allowed:
 			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
-		case next == r.State && (!c.force || r.Forced):
+		case next == r.State && (!c.force || r.Forced) && (!c.ignoreWindows || r.IgnoresWindows):
 			return nil
 		case i < 0 && r.Kind == api.RolloutReboot:
 			return c.refuse(r, "a later reboot has started since; select an image with muster machine reboot --image")
@@ -193,7 +199,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		}
 		r.State, r.Reason, r.ProgressAt = next, summary, t.Now
 		if c.event == lifecycle.ResumeRollout {
-			r.Reason, r.ResumedAt, r.Forced = "", t.Now, c.force
+			r.Reason, r.ResumedAt, r.Forced, r.IgnoresWindows = "", t.Now, c.force, c.ignoreWindows
 		}
 		b.Rollouts[i], b.Reason = r, "the "+r.Title()+" was "+summary
 		return RecordOverride(t, c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})

@@ -45,6 +45,7 @@ var (
 	lockedDisks  = metrics.Gauge("muster_quorum_locked_disks", "Encrypted disks of connected nodes that wait for their quorum.")
 
 	budgetLimit       = metrics.Gauge("muster_budget_limit_nodes", "Nodes that the disruption budget allows to be unavailable at once, or 0 if there is no limit.")
+	windowOpen        = metrics.Gauge("muster_budget_window_open", "1 if a maintenance window is open, or if there are none.")
 	budgetUnavailable = metrics.Gauge("muster_budget_unavailable_nodes", "Nodes that count against the disruption budget.")
 	plannerEnabled    = metrics.Gauge("muster_planner_enabled", "0 if an operator has stopped planning, and otherwise 1.")
 	fleetReadable     = metrics.Gauge("muster_fleet_status_up", "1 if the fleet's status could be read. If it is 0, the gauges that describe the fleet are absent.")
@@ -106,6 +107,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	addQuorumCounts(scrape, snapshot.Quorums())
 	scrape.Add(budgetLimit, float64(budget.Limit))
 	scrape.Add(budgetUnavailable, float64(len(budget.Unavailable)))
+	scrape.AddBool(windowOpen, !budget.Window.Closed)
 	scrape.AddBool(plannerEnabled, fleet.AttentionTotals[string(api.AttentionPlanningStopped)] == 0)
 }
 

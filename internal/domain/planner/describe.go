@@ -119,7 +119,7 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 // DescribeBudget returns the disruption budget and its current use.
 func DescribeBudget(in Input) api.BudgetStatus {
 	p := loadPlan(&in, newInvalidDeclarations())
-	s := api.BudgetStatus{Budget: in.Budget}
+	s := api.BudgetStatus{Budget: in.Budget, Window: in.Window}
 	if in.Budget.MaxUnavailable != "" {
 		s.Limit = p.maxUnavailable()
 	}

@@ -33,6 +33,7 @@ type fleet struct {
 
 	versions []module.Module // every version that has been desired
 	budget   api.Budget
+	window   api.WindowStatus
 	booters  []planner.Booter
 	secrets  map[string]int64
 	app      application
@@ -133,7 +134,7 @@ func (f *fleet) unwant(name string) {
 
 // input returns the current planner input.
 func (f *fleet) input() planner.Input {
-	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), CreatedAt: f.now, Budget: f.budget, Secrets: f.secrets, Reason: "test", Seed: 7, Modules: slices.Clone(f.modules),
+	in := planner.Input{Parent: f.target, ID: fmt.Sprintf("b%d", f.made+1), CreatedAt: f.now, Budget: f.budget, Window: f.window, Secrets: f.secrets, Reason: "test", Seed: 7, Modules: slices.Clone(f.modules),
 		Nodes: slices.Clone(f.nodes), Booters: f.booters, Cleaned: map[string]bool{}, Lost: f.lost, Accepting: f.accepting}
 	for id := range f.cleaned {
 		in.Cleaned[id] = true

@@ -29,6 +29,8 @@ type Input struct {
 	Nodes   []Node
 	Booters []Booter
 	Budget  api.Budget
+	// Window is the state of the budget's maintenance windows at CreatedAt.
+	Window api.WindowStatus
 	// Secrets holds the newest version of each secret.
 	Secrets map[string]int64
 	// Cleaned holds the IDs of placements that are gone and cleaned up. They are

@@ -216,6 +216,9 @@ func (c *change) simulate() api.PlanPreview {
 	} else {
 		d.Impact.Blocked = c.blockers(d.Final, d.Impact.Modules)
 	}
+	if window := c.before.Window; c.Event == api.WhatIfReboot && window.Closed {
+		d.Impact.Blocked = append(d.Impact.Blocked, fmt.Sprintf("the maintenance window is %v; only a rollback or a repair goes on before then", window))
+	}
 	if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
 		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
 		return api.PlanPreview{Impact: d.Impact} // the steps of one turn would mislead

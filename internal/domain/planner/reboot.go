@@ -153,6 +153,7 @@ func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
 
 func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
+	entry.Repair = true
 	if b.r.Forced {
 		return
 	}
@@ -360,7 +361,11 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 		m := k.desired
 		return pl.Declared() && m != nil && pl.Guest == "" && !(m.Movable() && k.pace().Minimum == m.Place.Replicas)
 	})
-	return b.requestStop(stop{cause: forReboot, n: n, at: stopping, ready: func() string { return b.aliveWait(n) }}).reason
+	cause := forReboot
+	if entry.Repair || !b.r.FollowsWindows() {
+		cause = forUrgentReboot
+	}
+	return b.requestStop(stop{cause: cause, n: n, at: stopping, ready: func() string { return b.aliveWait(n) }}).reason
 }
 
 // aliveWait returns "" if a node has just answered, and otherwise asks it to.
@@ -449,8 +454,8 @@ func (b *reboot) recordProgress() {
 	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
-	case r.State == api.RolloutProgressing && !hasDeadline && b.hasMissed(r.ProgressAt, timeout):
-		b.transition(r, lifecycle.StallRollout, fmt.Sprintf("no progress for %v: %s", timeout, b.obstacle))
+	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
+		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
 	case r.State == api.RolloutHalted:
 		var about subject
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
@@ -458,6 +463,26 @@ func (b *reboot) recordProgress() {
 		}
 		b.reportRefusal(about, "%s is halted: %s; reboot into a corrected image, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, r.ID)
 	}
+}
+
+// stallReason returns how long the rollout has been without progress, or "" if that is not yet too
+// long. Waiting for a maintenance window does not count, but letting a whole one pass does.
+func (b *reboot) stallReason(timeout time.Duration) string {
+	since, window := b.r.ProgressAt, b.in.Window
+	if b.r.FollowsWindows() && b.count(api.RebootStep.InFlight) == 0 {
+		switch missed := since.Before(window.OpenedAt); {
+		case window.Closed && missed:
+			return "no progress in the last maintenance window"
+		case window.Closed:
+			return ""
+		case missed:
+			since = window.OpenedAt
+		}
+	}
+	if !b.hasMissed(since, timeout) {
+		return ""
+	}
+	return fmt.Sprintf("no progress for %v", timeout)
 }
 
 // rebootWaits returns what the next plan waits for on the unfinished nodes of a rollout.

@@ -254,3 +254,64 @@ func TestRebootKeepsSpread(t *testing.T) {
 	u.expect(api.RolloutCompleted, "done done done done done")
 	u.expectVersions("1-1-1")
 }
+
+func (u upgrade) openWindow() {
+	u.window = api.WindowStatus{OpenedAt: u.now, OpensAt: u.now.Add(24 * time.Hour)}
+}
+
+func TestWindowGatesOnlyTheStartOfATurn(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.window = api.WindowStatus{Closed: true, OpenedAt: u.now.Add(-14 * time.Hour), OpensAt: u.now.Add(10 * time.Hour)}
+	u.settle(9 * time.Hour)
+	u.expect(api.RolloutProgressing, "pending pending")
+	if _, report := planner.Plan(u.input()); !report.RetryAt.Equal(u.window.OpensAt) {
+		t.Errorf("the next plan is at %v, want it when the window opens", report.RetryAt)
+	}
+	u.openWindow()
+	u.expect(api.RolloutProgressing, "rebooting pending")
+	u.window.Closed = true
+	u.boot("n1", newImage)
+	u.settle(9 * time.Hour)
+	u.expect(api.RolloutProgressing, "done pending")
+
+	u.raise(lifecycle.UndoRollout)
+	u.expect(api.RolloutProgressing, "rebooting")
+}
+
+func TestRepairNeedsNoWindow(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.openWindow()
+	u.expect(api.RolloutProgressing, "rebooting pending")
+	u.window.Closed = true
+	u.boot("n1", oldImage)
+	u.expect(api.RolloutHalted, "failed pending")
+	u.raise(lifecycle.ResumeRollout)
+	u.expect(api.RolloutProgressing, "rebooting pending")
+	u.boot("n1", newImage)
+	u.expect(api.RolloutProgressing, "done pending")
+}
+
+func TestPausedTurnWaitsForNextWindow(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.openWindow()
+	u.advance(time.Second)
+	u.advance(time.Second)
+	if step := u.rollout().Nodes[0].Step; step != api.RebootDraining {
+		t.Fatalf("the first node is %s", step)
+	}
+	u.raise(lifecycle.PauseRollout)
+	u.expect(api.RolloutPaused, "pending pending")
+	u.window.Closed = true
+	u.raise(lifecycle.ResumeRollout)
+	u.expect(api.RolloutProgressing, "pending pending")
+}
+
+func TestRolloutStallsWhenAWindowPassesUnused(t *testing.T) {
+	u := newUpgrade(t, 2, `"place":{"each_node":true,"minimum":2}`)
+	u.window = api.WindowStatus{Closed: true, OpenedAt: u.now.Add(-time.Hour), OpensAt: u.now.Add(10 * time.Hour)}
+	u.settle(9 * time.Hour)
+	u.openWindow()
+	u.expect(api.RolloutProgressing, "pending pending")
+	u.window.Closed = true
+	u.expect(api.RolloutStalled, "pending pending")
+}

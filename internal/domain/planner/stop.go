@@ -36,6 +36,8 @@ type stopCause struct {
 	batched bool
 	// skipBudget is for stops that cannot lower a desired module's availability.
 	skipBudget bool
+	// skipWindow lets a node begin its turn outside the maintenance windows.
+	skipWindow bool
 	// skipData is for removals whose data was dealt with before.
 	skipData bool
 	// ifServing, if set, takes the place of this cause for a placement that may have clients.
@@ -57,6 +59,8 @@ var (
 	forDrain = stopCause{effect: pause, dns: api.WithdrawForDrain, wholeNode: true}
 	// The turn of a node in a reboot rollout. Its drain follows.
 	forReboot = stopCause{effect: reserve, wholeNode: true}
+	// The same in a rollback, on a node that has failed, or when an operator overrides the windows.
+	forUrgentReboot = stopCause{effect: reserve, wholeNode: true, skipWindow: true}
 
 	// A move, a scale-down, or the removal of its disk.
 	forDeparture = stopCause{effect: remove, dns: api.WithdrawForRemoval}
@@ -153,6 +157,10 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 
 // nodeBlocker returns why the fleet cannot spare the node of a stop now, or "".
 func (p *plan) nodeBlocker(s stop) string {
+	if s.cause.effect == reserve && !s.cause.skipWindow && p.in.Window.Closed {
+		p.retryAt(p.in.Window.OpensAt)
+		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume --ignore-windows"
+	}
 	reason := p.fleetBudgetBlocker(s.n)
 	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its quorum later
 		reason = p.quorumBlocker(s.n, nil)

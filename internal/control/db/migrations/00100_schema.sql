@@ -1092,10 +1092,8 @@ CREATE INDEX rollouts_active ON rollouts (seq) WHERE active;
 
 -- The disruption budget. Empty until an operator sets it.
 CREATE TABLE budget (
-    id                  bigint PRIMARY KEY CHECK (id = 1),
-    max_unavailable     text NOT NULL,
-    domain_label        text NOT NULL,
-    min_healthy_seconds bigint NOT NULL
+    id       bigint PRIMARY KEY CHECK (id = 1),
+    document text NOT NULL -- api.Budget as JSON
 );
 
 --
