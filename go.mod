@@ -23,6 +23,8 @@ require (
 	github.com/jedib0t/go-pretty/v6 v6.8.3 // terminal tables
 	github.com/kdomanski/iso9660 v0.4.0 // cloud-init seeds
 	github.com/klauspost/compress v1.20.4 // zstd, for initrds
+	github.com/knqyf263/go-deb-version v0.0.0-20241115132648-6f4aee6ccd23 // ordering Debian's package versions
+	github.com/knqyf263/go-rpm-version v0.0.0-20260811110310-1815e1f1b790 // ordering RPM's
 	github.com/lima-vm/go-qcow2reader v0.8.0 // qcow2, for importing cloud images
 	github.com/minio/minio-go/v7 v7.4.1 // S3-compatible storage
 	github.com/moby/moby/api v1.57.0 // types of the Docker API
