@@ -39,7 +39,7 @@ var controlOrder = strings.Fields(`
 	task feed presence history core
 
 	replicas auth keys selfhost secrets webhooks
-	images netboot quorums planning
+	images netboot quorums software planning
 	hardware grants registration power erasure nodes
 	delivery recovery
 	apply events expiry status doctor confinement

@@ -89,9 +89,32 @@ type Image struct {
 	Variants []ImageVariant `json:"variants"`
 	Comment  string         `json:"comment,omitempty"`
 	AddedAt  *time.Time     `json:"added_at,omitempty"`
+	// Build is nil unless "muster image build" made the image.
+	Build *ImageBuild `json:"build,omitempty"`
 	// Replaced is set if the name has passed to another image. Only its digest selects this one.
 	Replaced bool `json:"replaced,omitempty"`
 }
+
+// An ImageBuild holds the options of "muster image build", so that an image can be built again from
+// current packages. The architectures are those of the variants.
+type ImageBuild struct {
+	Release        string   `json:"release"`    // such as trixie
+	OSVersion      string   `json:"os_version"` // the number of Release, such as 13
+	Kernel         string   `json:"kernel"`
+	ZFS            string   `json:"zfs"`
+	Compress       string   `json:"compress"`
+	InitrdOnly     bool     `json:"initrd_only,omitempty"`
+	Mirror         string   `json:"mirror,omitempty"`
+	SecurityMirror string   `json:"security_mirror,omitempty"`
+	Modules        []string `json:"modules,omitempty"`
+	Firmware       []string `json:"firmware,omitempty"`       // packages
+	LocalFirmware  []string `json:"local_firmware,omitempty"` // names of files, without their directories
+	RootPackages   []string `json:"root_packages,omitempty"`
+	Args           []string `json:"args,omitempty"`
+}
+
+// KernelPackage stands for the kernel in ImageVariant.Packages, because Debian's name for it changes with its version.
+const KernelPackage = "linux"
 
 // ImageKind selects how an image is presented to the boot loader.
 type ImageKind string
@@ -114,6 +137,8 @@ type ImageVariant struct {
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// LocalBoot is set if the image can open a pool whose disks have EFI partitions.
 	LocalBoot bool `json:"local_boot,omitempty"`
+	// Packages holds the versions of the Debian packages in the initrd and the root, by name.
+	Packages map[string]string `json:"packages,omitempty"`
 	// Disk is set only for a cloud image.
 	Disk *DiskImage `json:"disk,omitempty"`
 }

@@ -29,6 +29,9 @@ type LinkService interface {
 	// LinkHardware submits the machine's hardware inventory. The agent calls it when the hardware
 	// changes.
 	LinkHardware(ctx context.Context, h Hardware) error
+	// LinkSoftware submits the machine's software. The agent leaves out the PackageList, unless the
+	// receipt has asked for it.
+	LinkSoftware(ctx context.Context, s Software) (SoftwareReceipt, error)
 	// SetLinkOwned replaces the control plane's copy of the resources that the agent manages.
 	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
 	// LinkOwned returns the control plane's copy of the managed resources to an agent
@@ -94,6 +97,15 @@ var (
 		Limits: Limits{
 			Body: DefaultBodyLimit, Values: hardwareValues, Queue: NodeQueue,
 			Stores: "50 inventories, 1,024 former disks and 4,096 foreign workloads",
+		},
+	}
+	OpLinkSoftware = &Operation{
+		Route: "PUT /v1/link/software", Actions: []Action{ActLink},
+		ID: "link-software", Summary: "Report the machine's packages, pending updates and need for a reboot",
+		Lenient: true,
+		Limits: Limits{
+			Body: MirrorBodyLimit, Values: mirrorValues, Objects: 2*MaxPackages + 1, Queue: NodeQueue,
+			Stores: storesNewest,
 		},
 	}
 	OpSetLinkOwned = &Operation{

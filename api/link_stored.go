@@ -15,11 +15,12 @@ type Document string
 
 // The documents, with their types.
 const (
-	ReportDocument  Document = "report"  // resource.Report
-	HealthDocument  Document = "health"  // []PlacementHealth
-	OwnedDocument   Document = "owned"   // []resource.Owned
-	ProfileDocument Document = "profile" // Profile
-	RefreshDocument Document = "refresh" // RefreshRequest
+	ReportDocument   Document = "report"   // resource.Report
+	HealthDocument   Document = "health"   // []PlacementHealth
+	OwnedDocument    Document = "owned"    // []resource.Owned
+	ProfileDocument  Document = "profile"  // Profile
+	RefreshDocument  Document = "refresh"  // RefreshRequest
+	SoftwareDocument Document = "software" // SoftwareSummary
 )
 
 // A StoredQuery asks which documents the control plane has.
@@ -50,6 +51,8 @@ func DocumentDigest(v any) (kind Document, digest string) {
 		kind, v = OwnedDocument, nonNil(d)
 	case Profile:
 		kind = ProfileDocument
+	case SoftwareSummary:
+		kind = SoftwareDocument
 	case RefreshRequest:
 		d.Disks = nil // the control plane normalizes them, and Sysinfo has them too
 		kind, v = RefreshDocument, d

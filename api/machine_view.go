@@ -58,7 +58,12 @@ type MachineView struct {
 	LastSeen     time.Time `json:"last_seen,omitzero"`
 
 	// OS is the ID and version from the node's os-release, such as "debian 13".
-	OS   string `json:"os,omitempty"`
+	OS string `json:"os,omitempty"`
+	// Kernel, SecurityUpdates and NeedsReboot are from the node's SoftwareSummary. SecurityUpdates is nil if it is unknown.
+	Kernel          string `json:"kernel,omitempty"`
+	SecurityUpdates *int   `json:"security_update_count,omitempty"`
+	NeedsReboot     bool   `json:"needs_reboot,omitempty"`
+
 	Note string `json:"note,omitempty"` // the node's, or else the machine's
 	// BMC is the address of the confirmed BMC, and Power is as in MachinePower.State. Both are
 	// empty without one.

@@ -115,9 +115,14 @@ type SelectorKeys struct {
 	States map[string][]string // properties with their possible values
 }
 
-// NodeSelectorKeys are the properties of nodes. image is the image that a node runs.
-var NodeSelectorKeys = SelectorKeys{Noun: "node", Texts: []string{"image", "model", "vendor"}, Names: []string{"host", "serial"},
-	States: map[string][]string{"policy": Strings(NodePolicies), "state": Strings(NodeStates), "registration": Strings(RegistrationStates)}}
+// NodeSelectorKeys are the properties of nodes. image is the image that a node runs. See also SoftwareSummary.Property.
+var NodeSelectorKeys = SelectorKeys{
+	Noun: "node", Texts: []string{"image", "model", "vendor", "os", "os_version", "kernel"}, Names: []string{"host", "serial"},
+	States: map[string][]string{
+		"policy": Strings(NodePolicies), "state": Strings(NodeStates), "registration": Strings(RegistrationStates),
+		"security_updates": {"yes", "no", "unknown"}, "reboot_needed": {"yes", "no", "unknown"},
+	},
+}
 
 // Strings converts named strings to plain ones.
 func Strings[S ~string](of []S) []string {

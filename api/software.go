@@ -1,11 +1,78 @@
 package api
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"time"
+
+	"muster.internal/api/resource"
 )
+
+// SoftwareService reports the operating systems and packages of nodes.
+type SoftwareService interface {
+	// FleetSoftware returns one page of the nodes in the fleet, ordered by ID. The items list only
+	// the packages and updates that SoftwareFilter.Package selects.
+	FleetSoftware(ctx context.Context, f SoftwareFilter) (Page[NodeSoftware], error)
+	// NodeSoftware returns a node's software with all its packages and updates.
+	NodeSoftware(ctx context.Context, nodeID string) (NodeSoftware, error)
+	// ImageUpdates compares an image's packages with the versions that nodes have or are offered.
+	// It is as recent as the results of StatusService.
+	ImageUpdates(ctx context.Context, ref string) (ImageUpdates, error)
+}
+
+// The operations of SoftwareService.
+var (
+	OpFleetSoftware = &Operation{
+		Route: "GET /v1/software", Actions: []Action{ActNodeRead},
+		ID: "list-software", Summary: "List the software of nodes, or find the nodes that have a package",
+		Limited: LimitedFiltered,
+	}
+	OpNodeSoftware = &Operation{
+		Route: "GET /v1/nodes/{id}/software", Actions: []Action{ActNodeRead},
+		ID: "get-software", Summary: "Get a node's packages and pending updates",
+		Limited: LimitedToNode,
+	}
+	OpImageUpdates = &Operation{
+		Route: "GET /v1/images/{ref}/updates", Actions: []Action{ActImageRead},
+		ID: "get-image-updates", Summary: "Get the outdated packages of an image",
+		Params: Params{"ref": `path:"ref" maxLength:"128"`},
+	}
+)
+
+// A SoftwareFilter selects nodes by their software.
+type SoftwareFilter struct {
+	Paging
+	Selector string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as os=debian,security_updates=yes"`
+	// Package also selects the nodes whose packages are unknown, which have no Packages.
+	Package string `query:"package" maxLength:"128" doc:"Return only nodes that have this package or one built from this source package, and those whose packages are unknown"`
+	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions; epochs are ignored unless it has one"`
+}
+
+// NodeSoftware is the last report of a node on its software.
+type NodeSoftware struct {
+	NodeID     string    `json:"node_id"`
+	Hostname   string    `json:"hostname"`
+	ReportedAt time.Time `json:"reported_at,omitzero"` // when it last changed; zero if the node has sent none
+	Software
+}
+
+// ImageUpdates lists the packages of an image for which a newer version is known.
+type ImageUpdates struct {
+	Updates []PackageUpdate `json:"updates,omitempty"`
+	// Unchecked says why the image could not be compared with anything.
+	Unchecked string `json:"unchecked,omitempty"`
+}
+
+// A SoftwareReceipt answers a node's report on its software.
+type SoftwareReceipt struct {
+	// WantsList means that nothing was stored, and the report must be repeated with its PackageList.
+	WantsList bool `json:"wants_list,omitempty"`
+}
+
+// MaxListAge is the age from which a node's package lists count as stale. Agents refresh them daily.
+const MaxListAge = 3 * 24 * time.Hour
 
 // MaxPackages is the most installed packages, and the most updates, that a node may report.
 const MaxPackages = 20_000
@@ -43,6 +110,10 @@ type SoftwareSummary struct {
 	RefreshedAt  time.Time `json:"refreshed_at,omitzero"`
 	RefreshError string    `json:"refresh_error,omitempty"`
 
+	// NewestKernel is the version of Debian's current kernel package. It is set only if no package
+	// provides the node's kernel, as in muster's images.
+	NewestKernel string `json:"newest_kernel,omitempty"`
+
 	// RebootReasons says why the node needs a reboot. It is empty if it needs none.
 	RebootReasons []string `json:"reboot_reasons,omitempty"`
 	// Unchecked names what the agent could not find out, each with the cause.
@@ -51,6 +122,35 @@ type SoftwareSummary struct {
 
 // NeedsReboot reports whether installed software takes effect only after a reboot.
 func (s SoftwareSummary) NeedsReboot() bool { return len(s.RebootReasons) > 0 }
+
+// IsStale reports whether the package lists are too old to find updates in. Lists that the agent has
+// yet to try to refresh are not.
+func (s SoftwareSummary) IsStale(now time.Time) bool {
+	return now.Sub(s.RefreshedAt).Abs() > MaxListAge && (!s.RefreshedAt.IsZero() || s.RefreshError != "")
+}
+
+// Property returns the value of one of the NodeSelectorKeys that describe software, or "" for another key.
+func (s SoftwareSummary) Property(key string) string {
+	answer := func(yes, known bool) string {
+		if !yes && !known {
+			return "unknown"
+		}
+		return resource.YesNo(yes)
+	}
+	switch key {
+	case "os":
+		return s.OS
+	case "os_version":
+		return s.OSVersion
+	case "kernel":
+		return s.Kernel
+	case "security_updates":
+		return answer(s.SecurityUpdates > 0, s.UpdatesChecked && s.SecuritySource && s.RefreshError == "")
+	case "reboot_needed":
+		return answer(s.NeedsReboot(), s.ListDigest != "")
+	}
+	return ""
+}
 
 // A PackageList holds a node's packages and their updates, each sorted by name and architecture.
 // Many nodes have the same one.

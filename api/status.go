@@ -151,6 +151,8 @@ const (
 	RefBootRecord   RefKind = "boot_record"   // by MAC address
 	RefBootPolicy   RefKind = "boot_policy"   // has no ID
 	RefControlPlane RefKind = "control_plane" // the answering replica; has no ID
+	RefImage        RefKind = "image"         // by digest
+	RefSoftware     RefKind = "software"      // of the nodes that its ID, a selector, matches
 	RefPlanner      RefKind = "planner"       // has no ID
 )
 
@@ -206,6 +208,11 @@ const (
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionModuleRolledBack   AttentionKind = "module_rolled_back"
 	AttentionAccessWithheld     AttentionKind = "access_withheld"
+	AttentionSecurityUpdates    AttentionKind = "security_updates"
+	AttentionUpdatesUnknown     AttentionKind = "updates_unknown"
+	AttentionNoSecuritySource   AttentionKind = "no_security_source"
+	AttentionImageOutdated      AttentionKind = "image_outdated"
+	AttentionRebootNeeded       AttentionKind = "reboot_needed"
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
@@ -232,6 +239,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
+	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }
 

@@ -1,6 +1,9 @@
 package resource
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // KindPackage is the kind of a Package.
 const KindPackage Kind = "package"
@@ -10,13 +13,20 @@ const AgentPackage Ref = Ref(KindPackage) + ":muster-host"
 
 // A Package is installed by the machine's own package manager.
 type Package struct {
-	Name    string `json:"name"`
-	Version string `json:"version,omitempty"` // default: any version
+	Name string `json:"name"`
+	// Version is exact, or a minimum such as ">=1.0-2", which never causes a downgrade. The default is any version.
+	Version string `json:"version,omitempty"`
 	// Replaces names the packages that may be removed if they conflict with this
 	// one. No other package is ever removed. Only apt supports it.
 	Replaces []string `json:"replaces,omitempty"`
 	// SkipRecommended leaves out the packages that this one only recommends.
 	SkipRecommended bool `json:"skip_recommended,omitempty"`
+}
+
+// IsPinned reports whether the package must have one exact version.
+func (p *Package) IsPinned() bool {
+	_, isMinimum := CutMinimum(p.Version)
+	return p.Version != "" && !isMinimum
 }
 
 func (*Package) traits() traits {
@@ -35,8 +45,12 @@ func (p *Package) cloneInto(r *Resource) {
 
 func (p *Package) validate(_ scope, report reportFunc) {
 	checkName(p.Name, packageName, "name", "a package", report)
-	if p.Version != "" && !versionText.matches(p.Version) {
-		report("version", "invalid version %q", p.Version)
+	switch version, isMinimum := CutMinimum(p.Version); {
+	case p.Version == "":
+	case !versionText.matches(version) || !strings.ContainsAny(version, digits): // such as "latest"
+		report("version", `invalid version %q; write an exact one such as 1.0-2, a minimum such as ">=1.0-2", or none`, p.Version)
+	case isMinimum && p.Name == AgentPackage.Key():
+		report("version", "the agent's package needs an exact version, or none")
 	}
 	for _, name := range p.Replaces {
 		checkName(name, packageName, "replaces", "a package", report)

@@ -29,3 +29,17 @@ func IsBelow(manager, version, bound string) bool {
 	}
 	return CompareVersions(manager, version, bound) < 0
 }
+
+// CutMinimum returns a Package.Version without the operator of a minimum, and whether it had that.
+func CutMinimum(declared string) (version string, isMinimum bool) {
+	if version, isMinimum = strings.CutPrefix(declared, ">="); isMinimum {
+		version = strings.TrimLeft(version, " ")
+	}
+	return version, isMinimum
+}
+
+// MeetsVersion reports whether an installed version satisfies a Package.Version.
+func MeetsVersion(manager, installed, declared string) bool {
+	minimum, isMinimum := CutMinimum(declared)
+	return declared == "" || installed == declared || isMinimum && installed != "" && !IsBelow(manager, installed, minimum)
+}

@@ -21,6 +21,7 @@ const (
 	FieldOwnerID     = "owner_id" // used in place of FieldOwner if the owner was declared numerically
 	FieldGroupID     = "group_id"
 	FieldVersion     = "version"
+	FieldManager     = "manager" // of an installed package; it decides how versions are ordered
 	FieldEnabled     = "enabled"
 	FieldRunning     = "running"
 	FieldInstance    = "instance" // identifies one run of a service or container
@@ -102,11 +103,15 @@ type Difference struct {
 func Differences(is, want State) []Difference {
 	var all []Difference
 	for _, f := range slices.Sorted(maps.Keys(want)) {
-		if is[f] != want[f] {
+		if !is.meets(f, want[f]) {
 			all = append(all, Difference{f, is[f], want[f]})
 		}
 	}
 	return all
+}
+
+func (is State) meets(field, want string) bool {
+	return is[field] == want || field == FieldVersion && MeetsVersion(is[FieldManager], is[field], want)
 }
 
 // Satisfies reports whether the state matches every field of want.
@@ -115,7 +120,7 @@ func (is State) Satisfies(want State) bool {
 		return len(want) == 0 || want[FieldType] == TypeAbsent
 	}
 	for f, v := range want {
-		if is[f] != v {
+		if !is.meets(f, v) {
 			return false
 		}
 	}

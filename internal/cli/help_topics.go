@@ -37,7 +37,8 @@ rack                any value
 A key is a label or one of these properties:
 
 machine  host, serial, vendor, model, method (of enrollment), expunged (yes or no), the
-           states registration and boot, and its node's policy, state and running image
+           states registration and boot, and its node's policy, state and running image,
+           os, os_version, kernel, security_updates and reboot_needed (yes, no or unknown)
 boot     the record's state, mode, network and assigned image, and its machine's host,
            serial, vendor, model, method and expunged
 disk     node, vendor, model, policy, pool

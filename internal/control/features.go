@@ -26,6 +26,7 @@ import (
 	"muster.internal/internal/control/replicas"
 	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/selfhost"
+	"muster.internal/internal/control/software"
 	"muster.internal/internal/control/status"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/webhooks"
@@ -44,6 +45,7 @@ type Features struct {
 	Images       *images.Service
 	Netboot      *netboot.Service
 	Quorums      *quorums.Service
+	Software     *software.Service
 	Planning     *planning.Service
 	Hardware     *hardware.Service
 	Grants       *grants.Service
@@ -79,6 +81,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Images = images.New(c)
 	f.Netboot = netboot.New(c, f.Images)
 	f.Quorums = quorums.New(c)
+	f.Software = software.New(c)
 	f.Planning = planning.New(c, f.Netboot)
 	f.Hardware = hardware.New(c, f.Planning)
 	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
@@ -92,7 +95,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Apply = apply.New(c)
 	f.Events = events.New(c, cfg.AuditRetention, f.Auth, f.Planning, f.Registration, f.Hardware, f.Nodes, f.Recovery)
 	f.Expiry = expiry.New(c, f.Netboot, f.Registration, f.Nodes, f.Delivery, f.Events)
-	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Planning,
+	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Software, f.Planning,
 		f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.Nodes, f.Delivery)
 	f.Doctor = doctor.New(c, doctorConfig, f.Replicas, f.Selfhost, f.Images, f.Netboot, f.Delivery, f.Recovery, f.Status)
 	f.Confinement = confinement.New(c, f.Planning)
@@ -111,6 +114,7 @@ type (
 	imagesOperations       = images.Operations
 	netbootOperations      = netboot.Operations
 	quorumsOperations      = quorums.Operations
+	softwareOperations     = *software.Service
 	planningOperations     = planning.Operations
 	hardwareOperations     = hardware.Operations
 	grantsOperations       = grants.Operations
@@ -137,6 +141,7 @@ type operations struct {
 	imagesOperations
 	netbootOperations
 	quorumsOperations
+	softwareOperations
 	planningOperations
 	hardwareOperations
 	grantsOperations
@@ -165,6 +170,7 @@ func (f *Features) As(by api.Caller) httpapi.Session {
 		f.Images.As(by),
 		f.Netboot.As(by),
 		f.Quorums.As(by),
+		f.Software,
 		f.Planning.As(by),
 		f.Hardware.As(by),
 		f.Grants.As(by),

@@ -110,7 +110,7 @@ func TestApplyAdoptRestore(t *testing.T) {
 	}
 	file := "resources: [{file: {path: DIR/theirs, content: \"ours\\n\", mode: \"0600\", OWNED}ADOPT}]"
 	code, text := b.run(strings.Replace(file, "ADOPT", "", 1), "apply", "-")
-	if code != exitIncomplete || !strings.Contains(text, `kept     file:DIR/theirs: this file already existed and is not managed by the agent; set "adopt": true to manage it`) || !strings.Contains(text, "-theirs\n    +ours") {
+	if code != exitIncomplete || !strings.Contains(text, `kept     file:DIR/theirs: this file already existed and is not managed by the agent; set "adopt": true and "resolve": "take" to change it`) || !strings.Contains(text, "-theirs\n    +ours") {
 		t.Errorf("%d %s", code, text)
 	}
 	adopting := strings.Replace(file, "ADOPT", ", adopt: true", 1)

@@ -53,5 +53,8 @@ func (l *link) Describe() error {
 		defer close(<-l.inventoryRequests)
 		l.reporting.describedAt = 0
 	}
-	return l.describeIfDue()
+	if err := l.describeIfDue(); err != nil {
+		return err
+	}
+	return l.sendSoftware()
 }

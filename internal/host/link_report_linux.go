@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
+	"runtime/debug"
 	"slices"
 	"time"
 
@@ -35,6 +37,8 @@ type reporting struct {
 	contents       hardware.ContentCache
 	hardware       digest
 	hardwareSentAt time.Duration
+
+	software api.Software // its list is kept only until the control plane has it
 
 	lastHealth []api.PlacementHealth
 
@@ -287,10 +291,35 @@ func (l *link) sendHardware() error {
 	return nil
 }
 
+// sendSoftware sends the newest report on the machine's software, unless the control plane has it.
+func (l *link) sendSoftware() error {
+	s := &l.reporting.software
+	if l.packages.Poll(); l.packages.Take(s) {
+		defer debug.FreeOSMemory() // the next list is hours away
+	}
+	if s.ListDigest == "" {
+		return nil
+	}
+	err := l.upload(l.ctx, s.SoftwareSummary, func() error {
+		return agent.SendSoftware(*s, func(s api.Software) (api.SoftwareReceipt, error) { return l.certClient.LinkSoftware(l.ctx, s) })
+	})
+	switch {
+	case err == nil:
+		s.PackageList = api.PackageList{}
+	case errors.Is(err, agent.ErrListNeeded):
+		*s, err = api.Software{}, nil
+		l.packages.Request(false)
+	case api.IsCode(err, api.CodeInvalid), api.IsCode(err, api.CodeTooLarge): // it would be refused again
+		*s = api.Software{}
+	}
+	return err
+}
+
 func (l *link) Report(r resource.Report) error {
 	if r.Trigger == resource.TriggerRequested {
 		l.reporting.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
 		notify(l.disks.requests)
+		l.packages.Request(true)
 	}
 	return l.upload(l.ctx, r, func() error { return l.certClient.LinkReport(l.ctx, l.logs.AnnotateReport(r)) })
 }

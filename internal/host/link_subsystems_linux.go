@@ -3,6 +3,7 @@ package host
 import (
 	"muster.internal/api"
 	"muster.internal/internal/host/driver"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
@@ -17,6 +18,7 @@ type subsystems struct {
 	meter      hardware.LoadMeter
 	logs       *logstream.Server
 	efiUpdater efiUpdater
+	packages   packages.Watcher
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -40,6 +42,7 @@ func (l *link) startSubsystems() (stop func()) {
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	l.neighbors = m.WatchNeighbors(ctx)
+	l.packages.Start(ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
 	return func() {

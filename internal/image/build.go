@@ -109,14 +109,15 @@ func defaultName(version string) string { return "linux-" + strings.ReplaceAll(v
 
 // variantInputs holds the inputs for building an image's variant for one architecture.
 type variantInputs struct {
-	Options // with the variant's architecture and pool tools
-	host    string
-	debs    []deb
-	root    string // directory of the unpacked packages
-	version string // kernel version
-	drivers drivers
-	loaders tree   // the root's files for booting from disk; empty if there are none
-	rootfs  string // root file system archive; empty if there is none
+	Options  // with the variant's architecture and pool tools
+	host     string
+	debs     []deb
+	root     string // directory of the unpacked packages
+	version  string // kernel version
+	drivers  drivers
+	loaders  tree   // the root's files for booting from disk; empty if there are none
+	rootDebs []deb  // the packages in rootfs; they have only names and versions
+	rootfs   string // root file system archive; empty if there is none
 }
 
 // fetchInputs downloads or builds the inputs of an image's variant for one
@@ -292,7 +293,7 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 	if err != nil {
 		return err
 	}
-	i := api.Image{Name: o.Name, Kind: api.LinuxImage, Comment: packageSummary(all)}
+	i := api.Image{Name: o.Name, Kind: api.LinuxImage, Comment: packageSummary(all), Build: o.record()}
 	for _, v := range all {
 		v.Name = o.Name
 		made, err := v.write(blobs, filepath.Join(o.Out, blobsName, partial+"initrd"), logf)
@@ -317,7 +318,8 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 // write stores the files of an image's variant for one architecture in blobs. tmp is a
 // temporary path for the initrd.
 func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any)) (api.ImageVariant, error) {
-	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...), ZFS: g.zfsImplementation(), LocalBoot: true}
+	v := api.ImageVariant{Arch: g.arch, Args: append(defaultArgs(g.arch), g.Args...), ZFS: g.zfsImplementation(), LocalBoot: true,
+		Packages: g.packageVersions()}
 	t, err := buildInitrd(g.Options, g.root, g.version, g.host)
 	if err != nil {
 		return v, err

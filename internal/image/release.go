@@ -14,6 +14,9 @@ import (
 // Releases lists the Debian releases that an image can be built from, oldest first.
 var Releases = []string{"bookworm", "trixie"}
 
+// osVersions holds the VERSION_ID of each release.
+var osVersions = map[string]string{"bookworm": "12", "trixie": "13"}
+
 // defaultRelease returns the release named by the text of os-release(5), or the newest
 // one if images cannot be built from that.
 func defaultRelease(osRelease string) string {

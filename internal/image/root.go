@@ -73,6 +73,7 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 	if err != nil {
 		return "", err
 	}
+	g.rootDebs = parseInstallSet(versions)
 	id := sha256.Sum256([]byte(strings.Join(slices.Concat(args, mountPoints, unreproducible, []string{versions, epoch.UTC().String()}), "\n")))
 	base := filepath.Join(g.Cache, "base-"+hex.EncodeToString(id[:])[:16]+".tar.zst")
 	if _, err := os.Stat(base); err != nil {

@@ -20,6 +20,7 @@ const (
 	CallRefresh  = "refresh"  // api.RefreshRequest
 	CallProfile  = "profile"  // api.Profile
 	CallHardware = "hardware" // api.Hardware
+	CallSoftware = "software" // api.Software; returns api.SoftwareReceipt
 	CallOwned    = "owned"    // []resource.Owned
 	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's ledger, as []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
@@ -65,6 +66,8 @@ type Node struct {
 	Address   string
 	Image     string // the booted image, as in api.LinkPoll
 	Resources *FakeResources
+	// Packages, if set, is the software that the agent reports.
+	Packages *Packages
 	// SavedState is the agent.PersistedState, as JSON.
 	SavedState []byte
 	// Shared holds the agent's copies of the shared sets, by name.
@@ -114,6 +117,9 @@ var _ agent.Link = (*Session)(nil)
 // PowerOn starts a new session on the node.
 func (n *Node) PowerOn(l Transport) *Session {
 	n.Resources.Clock = func() time.Time { return l.Moment().Wall }
+	if n.Packages != nil {
+		n.Packages.needsReboot = false
+	}
 	return &Session{node: n, transport: l, sent: map[string][]byte{}}
 }
 
@@ -269,11 +275,12 @@ func (l *Session) Recover() ([]resource.Line, error) {
 
 // upload makes a call unless the control plane has the document.
 func (l *Session) upload(name string, document any) error {
-	ask := func(q api.StoredQuery) (stored api.StoredDocuments, err error) {
-		err = l.transport.Call(CallStored, q, &stored)
-		return stored, err
-	}
-	return l.uploads.Send(document, ask, func() error { return l.transport.Call(name, document, nil) })
+	return l.uploads.Send(document, l.askStored, func() error { return l.transport.Call(name, document, nil) })
+}
+
+func (l *Session) askStored(q api.StoredQuery) (stored api.StoredDocuments, err error) {
+	err = l.transport.Call(CallStored, q, &stored)
+	return stored, err
 }
 
 // sendIfChanged is like upload, but does nothing if the machine has not changed since it last succeeded.
@@ -289,8 +296,8 @@ func (l *Session) sendIfChanged(name string, in any) error {
 	return nil
 }
 
-// Describe implements agent.Link. It sends the sysinfo, the profile and the hardware
-// inventory, in that order.
+// Describe implements agent.Link. It sends the sysinfo, the profile, the software and the
+// hardware inventory, in that order.
 func (l *Session) Describe() error {
 	if err := l.sendIfChanged(CallRefresh, api.RefreshRequest{Hostname: l.node.Facts.Hostname, Sysinfo: l.node.Facts.Sysinfo(), Disks: l.node.Facts.Disks, Version: api.Build}); err != nil {
 		return err
@@ -299,7 +306,10 @@ func (l *Session) Describe() error {
 	if err != nil {
 		return err
 	}
-	if err := l.upload(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil || l.node.Hardware == nil {
+	if err := l.upload(CallProfile, api.Profile{Profile: system, Facts: map[string]string{"address": l.node.Address}}); err != nil {
+		return err
+	}
+	if err := l.sendSoftware(); err != nil || l.node.Hardware == nil {
 		return err
 	}
 	return l.sendIfChanged(CallHardware, l.node.Hardware())

@@ -24,7 +24,7 @@ func Image(a *cmdutil.App) *cobra.Command {
 		`An image is a manifest and a set of files, all addressed by digest. Build one into a
 directory, then add it to the control plane. Booters download the images that the boot
 policy and boot records refer to.`,
-		imageBuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
+		imageBuild(a), imageRebuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
 }
 
 func imageBuild(a *cmdutil.App) *cobra.Command {
@@ -72,11 +72,7 @@ architecture requires the package qemu-user-static.`,
 			if len(args) > 0 {
 				o.Out = a.Abs(args[0])
 			}
-			for n, source := range o.Firmware {
-				if strings.Contains(source, "/") {
-					o.Firmware[n] = a.Abs(source)
-				}
-			}
+			o.Firmware = absFirmware(a, o.Firmware)
 			o.Progress = a.Stderr
 			dir, err := image.Build(c.Context(), o)
 			if err != nil {
@@ -201,7 +197,14 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(i, func(w io.Writer) {
+			var outdated api.ImageUpdates
+			if i.Build != nil {
+				if outdated, err = f.ImageUpdates(c.Context(), i.Digest); err != nil {
+					return err
+				}
+			}
+			return a.PrintResult(shownImage{i, outdated}, func(w io.Writer) {
+				defer printOutdated(a, w, i, outdated)
 				a.PrintFields(w, "name", display.ImageName(i), "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)

@@ -22,7 +22,8 @@ import (
 // A wholeMachine is a machine with the complete records of its registration and node.
 type wholeMachine struct {
 	api.MachineDetail
-	Node *api.NodeDetail `json:"node,omitempty"`
+	Node     *api.NodeDetail     `json:"node,omitempty"`
+	Software api.SoftwareSummary `json:"software,omitzero"`
 }
 
 func machineShow(a *cmdutil.App) *cobra.Command {
@@ -52,6 +53,11 @@ func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMach
 	if err == nil && m.NodeID != "" {
 		m.Node = new(api.NodeDetail)
 		*m.Node, err = f.Node(ctx, m.NodeID)
+	}
+	if err == nil && m.Kernel != "" {
+		var s api.NodeSoftware
+		s, err = f.NodeSoftware(ctx, m.NodeID)
+		m.Software = s.SoftwareSummary
 	}
 	return m, err
 }
@@ -89,6 +95,9 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	}
 	if v.Node != nil {
 		fields = append(fields, nodeFields(a, n)...)
+	}
+	if v.Software.ListDigest != "" {
+		fields = append(fields, softwareFields(v.Software)...)
 	}
 	if m.State == api.MachineConflict {
 		fields = append(fields, "conflicts with", m.Incumbent, "source", strings.TrimSpace(m.BootMAC+" "+m.Source),

@@ -66,11 +66,7 @@ func imageButtons(r *request, i api.Image, p api.BootPolicy) (buttons []button) 
 		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
 			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network."))
 	}
-	ref := i.Name
-	if i.Replaced {
-		ref = display.ShortDigest(i.Digest)
-	}
-	return append(buttons, r.button("image-rm", "name", ref).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
+	return append(buttons, r.button("image-rm", "name", display.ImageArgument(i)).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
 }
 
 func imagePage(r *request) (*page, error) {
@@ -107,6 +103,13 @@ func imagePage(r *request) (*page, error) {
 		for _, f := range v.Files {
 			files.add("", text(f.Role), text(v.Arch), text(display.Size(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))
 		}
+	}
+	if i.Build != nil {
+		outdated, err := r.api.ImageUpdates(r.ctx, i.Digest)
+		if err != nil {
+			return nil, err
+		}
+		p.add(outdatedImageCard(i, outdated))
 	}
 	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, users, newCard("Files", files)), nil
 }

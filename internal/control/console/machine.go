@@ -30,7 +30,7 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 			tabs = append(tabs, "Setup", base+"/setup")
 		}
 		if m.NodeID != "" {
-			tabs = append(tabs, "Configuration", base+"/configuration", "Logs", base+"/logs")
+			tabs = append(tabs, "Configuration", base+"/configuration", "Software", base+"/software", "Logs", base+"/logs")
 		}
 		p.Tabs = r.tabs(append(tabs, "Lifecycles", base+"/lifecycles", "Timeline", base+"/timeline")...)
 		return p, build(r, p, m)

@@ -49,6 +49,14 @@ var machineColumns = []machineColumn{
 	{key: "image", title: "Image", cell: machineImageCell, headers: []string{"running_image", "assigned_image"},
 		fields: func(m *api.MachineView) []string { return []string{m.RunningImage, m.Image} }},
 	{key: "os", title: "OS", cell: func(m *api.MachineView) value { return text(m.OS) }},
+	{key: "kernel", title: "Kernel", cell: func(m *api.MachineView) value { return text(m.Kernel) }},
+	{key: "security_updates", title: "Security updates", cell: func(m *api.MachineView) value {
+		if m.SecurityUpdates == nil {
+			return value{}
+		}
+		return number(*m.SecurityUpdates)
+	}},
+	{key: "reboot_needed", title: "Reboot", cell: func(m *api.MachineView) value { return rebootBadge(m.NeedsReboot) }},
 	{key: "load", title: "Load", cell: machineLoadCell, headers: []string{"cpu_percent", "memory_percent", "load1"},
 		fields: func(m *api.MachineView) []string {
 			if l := m.Load; l != nil {

@@ -141,6 +141,10 @@ func objectHref(o api.ObjectRef) string {
 		return href("/boot/records", o.ID)
 	case api.RefBootPolicy:
 		return "/boot/policy"
+	case api.RefImage:
+		return href("/images", o.ID)
+	case api.RefSoftware:
+		return withQuery("/software", "selector", o.ID)
 	case api.RefPlanner:
 		return "/plans"
 	}

@@ -28,12 +28,14 @@ func allPages() map[string]route {
 		"/machines/{ref}/power":          {machineTab(machinePowerTab), api.OpMachinePower},
 		"/machines/{ref}/setup":          {machineTab(machineSetupTab), api.OpInstallLog},
 		"/machines/{ref}/configuration":  {machineTab(machineConfigurationTab), api.OpDeclaration},
+		"/machines/{ref}/software":       {machineTab(machineSoftwareTab), api.OpNodeSoftware},
 		"/machines/{ref}/logs":           {machineTab(machineLogsTab), api.OpNodeLogs},
 		"/machines/{ref}/serial-console": {machineTab(machineConsoleTab), api.OpOpenSerialConsole},
 		"/machines/{ref}/lifecycles":     {machineTab(machineLifecyclesTab), api.OpMachineView},
 		"/machines/{ref}/timeline":       {machineTimelinePage, api.OpRegistrationHistory},
 
-		"/power": {powerPage, api.OpPowerStates},
+		"/software": {softwarePage, api.OpFleetSoftware},
+		"/power":    {powerPage, api.OpPowerStates},
 
 		"/disks":                    {disksPage, api.OpDisks},
 		"/disks/unadopted":          {unadoptedDisksPage, api.OpUnadoptedDisks},
@@ -137,7 +139,7 @@ func navigationFor(path string) []navigationGroup {
 	}
 	return []navigationGroup{
 		{"", []navigationItem{entry("Overview", "/", "overview")}},
-		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
+		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Software", "/software", "module"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
 		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),

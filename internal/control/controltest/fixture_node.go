@@ -93,6 +93,7 @@ func ExerciseLink(t testing.TB, s *Fixture, node string) {
 		s.Delivery.SaveReport(ctx, StartTime, by, SampleReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
 		s.Delivery.SaveOwnedJSON(ctx, StartTime, by, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1})),
 		s.At(StartTime, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": "debian"}}),
+		ErrorOf(s.At(StartTime, by).LinkSoftware(ctx, api.Software{})),
 		ErrorOf(s.Delivery.SaveHealth(ctx, StartTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: StartTime}}, true)),
 		s.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: node, At: StartTime, Poll: api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}}}),
 	} {

@@ -113,10 +113,10 @@ const FullReadInterval = 10 * time.Minute
 // nodeCache caches a node's decoded reports, with the revision and digests that they came
 // from.
 type nodeCache struct {
-	registrationRev                int64
-	report, owned, profile, health []byte // digests
-	reported                       ReportedState
-	observed                       planner.ObserveCache
+	registrationRev                          int64
+	report, owned, profile, software, health []byte // digests
+	reported                                 ReportedState
+	observed                                 planner.ObserveCache
 
 	declared, planned int64 // as DeclaredGeneration and PlannedGeneration
 

@@ -18,9 +18,10 @@ import (
 type ReportedState struct {
 	Report   *resource.Report // nil if there is no report
 	Owned    []planner.Owned
-	Profile  *api.Profile      // nil if the agent has never connected
-	System   inventory.Profile // decoded from Profile
-	Illumos  bool              // as in inventory.Facts
+	Profile  *api.Profile         // nil if the agent has never connected
+	System   inventory.Profile    // decoded from Profile
+	Software *api.SoftwareSummary // nil if the agent has sent none; software.FindList has the rest
+	Illumos  bool                 // as in inventory.Facts
 	Health   []api.PlacementHealth
 	HealthAt time.Time // when Health was received
 	Capacity *Capacity // nil if the sysinfo is missing or unreadable
@@ -79,7 +80,9 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]i
 		err := scan(&id, &kind, &digest)
 		if _, exists := at[id]; exists {
 			k := f.cacheFor(id)
-			if prev := map[string]*[]byte{store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, HealthMirror: &k.health}[kind]; prev != nil {
+			if prev := map[string]*[]byte{
+				store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, store.SoftwareMirror: &k.software, HealthMirror: &k.health,
+			}[kind]; prev != nil {
 				changed(kind, prev, id, digest)
 			}
 		}
@@ -121,6 +124,9 @@ func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
 			reported.Owned = slices.Clone(owned)
 		}
 		return err
+	case store.SoftwareMirror:
+		reported.Software = new(api.SoftwareSummary)
+		return json.Unmarshal([]byte(document), reported.Software)
 	case HealthMirror:
 		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
 		return json.Unmarshal([]byte(document), &reported.Health)

@@ -32,6 +32,10 @@ var (
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
 
+	securityGauge   = metrics.Gauge("muster_node_security_updates", "Nodes by whether they have pending security updates.", "pending")
+	rebootGauge     = metrics.Gauge("muster_node_reboot_needed", "Nodes by whether installed software waits for a reboot.", "needed")
+	staleListsGauge = metrics.Gauge("muster_nodes_with_stale_package_lists", "Nodes whose package lists have not been refreshed for three days.")
+
 	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
 	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
@@ -69,6 +73,10 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	metrics.AddCounts(scrape, nodePoliciesGauge, states.NodePolicies, api.NodePolicies...)
 	metrics.AddCounts(scrape, nodeLinksGauge, fleet.Nodes, "connected", "disconnected")
 	metrics.AddCounts(scrape, bootSourcesGauge, states.BootSources, status.BootSources...)
+	software := snapshot.CountSoftware()
+	metrics.AddCounts(scrape, securityGauge, software.SecurityUpdates, "yes", "no", "unknown")
+	metrics.AddCounts(scrape, rebootGauge, software.RebootNeeded, "yes", "no", "unknown")
+	scrape.Add(staleListsGauge, float64(software.Stale))
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells

@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/registration"
+	"muster.internal/internal/control/software"
 	"muster.internal/internal/control/webhooks"
 )
 
@@ -29,6 +30,7 @@ type Service struct {
 	images       *images.Service
 	netboot      *netboot.Service
 	quorums      *quorums.Service
+	software     *software.Service
 	planning     *planning.Service
 	registration *registration.Service
 	grants       *grants.Service
@@ -44,13 +46,13 @@ type Service struct {
 // New returns the service.
 func New(
 	c *core.Core, keys *keys.Service, webhooks *webhooks.Service, images *images.Service,
-	netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,
+	netboot *netboot.Service, quorums *quorums.Service, software *software.Service, planning *planning.Service,
 	registration *registration.Service, grants *grants.Service, hardware *hardware.Service, power *power.Service,
 	erasure *erasure.Service, nodes *nodes.Service, delivery *delivery.Service,
 ) *Service {
 	s := &Service{
 		Core: c, keys: keys, webhooks: webhooks, images: images, netboot: netboot,
-		quorums: quorums, planning: planning, registration: registration, grants: grants, hardware: hardware,
+		quorums: quorums, software: software, planning: planning, registration: registration, grants: grants, hardware: hardware,
 		power: power, erasure: erasure, nodes: nodes, delivery: delivery,
 	}
 	s.cache = newStatusCache(s)

@@ -126,7 +126,28 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.HookReceivers, err = c.webhooks.HookReceivers(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
+	var witnesses []*api.SoftwareSummary
+	for _, n := range f.Nodes {
+		if n.BootSource != "" && n.Software != nil {
+			witnesses = append(witnesses, n.Software)
+		}
+	}
+	if f.ImageUpdates, err = c.software.CompareImages(ctx, f.Images, witnesses); err != nil {
+		return nil, err
+	}
 	return status.New(f, records), nil
+}
+
+func (s *Service) ImageUpdates(ctx context.Context, ref string) (api.ImageUpdates, error) {
+	image, err := s.images.Image(ctx, ref)
+	if err != nil {
+		return api.ImageUpdates{}, err
+	}
+	snapshot, err := s.cache.Get(ctx)
+	if err != nil {
+		return api.ImageUpdates{}, err
+	}
+	return snapshot.ImageUpdates(image.Digest), nil
 }
 
 // readStorage fills in the disks of the few nodes whose storage has a fault.
@@ -179,7 +200,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n)
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
-				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion)}
+				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software}
 			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
 				facts.Load = new(*load)
 				facts.Load.Filesystems = nil

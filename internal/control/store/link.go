@@ -85,6 +85,7 @@ func FindLink(from db.Querier, nodeID string) (l *api.NodeLink, err error) {
 // Keys of the stored apply reports (slots) and of the other documents that agents
 // report (mirrors).
 const (
-	OwnedMirror   = "owned"
-	ProfileMirror = "profile"
+	OwnedMirror    = "owned"
+	ProfileMirror  = "profile"
+	SoftwareMirror = "software" // api.SoftwareSummary
 )

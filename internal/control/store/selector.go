@@ -3,6 +3,8 @@ package store
 import (
 	"encoding/json"
 	"maps"
+	"slices"
+	"sync"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -11,8 +13,10 @@ import (
 var (
 	nodeAttributesQuery = db.Define("nodes/attributes", `
 SELECT n.node_id, n.node_id, n.labels, n.hostname, n.policy, n.state,
- COALESCE(r.state, ''), COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(l.image, '')
-FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_links l ON l.node_id = n.node_id ORDER BY n.node_id`)
+ COALESCE(r.state, ''), COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(l.image, ''),
+ COALESCE(m.document, '{}')
+FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_links l ON l.node_id = n.node_id
+ LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'software' ORDER BY n.node_id`)
 	diskAttributesQuery = db.Define("disks/attributes", `SELECT disk_id, node_id, labels FROM disks ORDER BY disk_id`)
 )
 
@@ -29,10 +33,13 @@ var (
 		List:   db.Define("modules/names", `SELECT DISTINCT name FROM modules ORDER BY name LIMIT 100`)}
 )
 
+// softwareColumn names the column that holds an api.SoftwareSummary. No selector can have it as a key.
+const softwareColumn = "(software)"
+
 // SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
 func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
 	return selectRows(from, nodeAttributesQuery, api.NodeSelectorKeys, selector,
-		"host", "policy", "state", "registration", "vendor", "model", "serial", "image")
+		"host", "policy", "state", "registration", "vendor", "model", "serial", "image", softwareColumn)
 }
 
 // SelectDisks is like SelectNodes for the labels of disks.
@@ -63,9 +70,18 @@ func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector st
 		if i, has := column["image"]; has {
 			values[i] = api.ParseImageRef(values[i]).Name
 		}
+		software := sync.OnceValue(func() (s api.SoftwareSummary) { // most selectors do not need it
+			if i, has := column[softwareColumn]; has {
+				_ = json.Unmarshal([]byte(values[i]), &s) // if it is unreadable, the properties are unknown
+			}
+			return s
+		})
 		a := api.Attributes{Property: func(key string) string {
 			if i, has := column[key]; has {
 				return values[i]
+			}
+			if keys.States[key] != nil || slices.Contains(keys.Texts, key) {
+				return software().Property(key)
 			}
 			return ""
 		}}

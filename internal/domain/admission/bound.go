@@ -49,12 +49,16 @@ var exceptions = map[field]limit{
 	fieldOf[resource.Revert]("Reason"): {text: maxReason},
 	fieldOf[resource.Line]("Reason"):   {text: maxReason},
 
-	fieldOf[api.DeclarationDigests]("Digests"): {text: maxRef, items: 2 * resource.MaxResources, name: true},
-	fieldOf[api.ErasureFailure]("Message"):     {text: maxReason},
-	fieldOf[api.LinkPoll]("Erasing"):           {text: 4096},
-	fieldOf[api.LogBatch]("Lines"):             {items: 4096},
-	fieldOf[api.Profile]("Facts"):              {items: 64},
-	fieldOf[api.Profile]("Profile"):            {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
+	fieldOf[api.DeclarationDigests]("Digests"):    {text: maxRef, items: 2 * resource.MaxResources, name: true},
+	fieldOf[api.ErasureFailure]("Message"):        {text: maxReason},
+	fieldOf[api.LinkPoll]("Erasing"):              {text: 4096},
+	fieldOf[api.LogBatch]("Lines"):                {items: 4096},
+	fieldOf[api.PackageList]("Packages"):          {items: api.MaxPackages},
+	fieldOf[api.PackageList]("Updates"):           {items: api.MaxPackages},
+	fieldOf[api.SoftwareSummary]("RebootReasons"): {items: 8},
+	fieldOf[api.SoftwareSummary]("Unchecked"):     {items: 8},
+	fieldOf[api.Profile]("Facts"):                 {items: 64},
+	fieldOf[api.Profile]("Profile"):               {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
 
 	fieldOf[api.CertificateRequest]("CSR"):  {verbatim: true},
 	fieldOf[api.QuorumReport]("State"):      {verbatim: true},

@@ -66,6 +66,14 @@ func ImageName(i api.Image) string {
 	return i.Name
 }
 
+// ImageArgument returns what selects an image in a command.
+func ImageArgument(i api.Image) string {
+	if i.Replaced {
+		return ShortDigest(i.Digest)
+	}
+	return i.Name
+}
+
 // ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. They also confirm a review, so
 // there must be too many for a machine to forge.
 func ShortDigest(digest string) string {

@@ -190,7 +190,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		if limit := min(deadline, disconnectTimeout); p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
 			return "its node disconnected after the change"
 		}
-	case seen != nil && seen.Failed:
+	case seen != nil && (seen.Failed || seen.Kept):
 		return "it could not be applied" + reasonSuffix(seen.Reason)
 	case n.isLocked(at):
 	case seen != nil && !seen.Healthy && !v.HealthyAt.IsZero():

@@ -157,6 +157,9 @@ func (e *entry) property(key string) string {
 	case "image":
 		return e.RunningImage
 	}
+	if e.software != nil {
+		return e.software.Property(key)
+	}
 	return ""
 }
 

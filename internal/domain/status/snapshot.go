@@ -40,8 +40,9 @@ type Fleet struct {
 	BooterSilence time.Duration // how long a running booter can go without reporting
 	Policy        api.BootPolicy
 	Images        []api.Image
-	Installs      []api.InstallLog // the running ones
-	Rollouts      []api.Rollout    // those that have not ended, newest first
+	ImageUpdates  map[string]api.ImageUpdates // by digest
+	Installs      []api.InstallLog            // the running ones
+	Rollouts      []api.Rollout               // those that have not ended, newest first
 	Webhooks      []api.Webhook
 	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
 	Revocations   []Revocation  // the unfinished ones
@@ -72,6 +73,7 @@ type NodeFacts struct {
 	BootSource string
 	LocalBoot  *api.LocalBoot
 	OS         string
+	Software   *api.SoftwareSummary // nil if the agent has sent none
 	Load       *api.Load
 	// OwnGuests names the virtual machines in the node's own declaration.
 	OwnGuests []string
@@ -153,7 +155,8 @@ type entry struct {
 	// expectedHostname and expectedNote come from the server's imported row.
 	expectedHostname, expectedNote string
 	searchText                     string
-	imageDigests                   [2]string // the running and the assigned image of a node in the fleet
+	software                       *api.SoftwareSummary // nil unless the server is a node in the fleet
+	imageDigests                   [2]string            // the running and the assigned image of a node in the fleet
 }
 
 func (f *fleetFacts) newEntry(r *api.MachineRecords) *entry {
@@ -178,6 +181,7 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 		h := f.Health.Nodes[e.NodeID]
 		e.Placements, e.HealthyPlacements = h.Placements, h.Healthy
 		e.imageDigests = [2]string{valueOrZero(s.node.Link).Image.Digest, valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest}
+		e.setSoftware(f.Nodes[e.NodeID].Software)
 		if e.OS = f.Nodes[e.NodeID].OS; e.Connected {
 			e.Load = f.Nodes[e.NodeID].Load
 		}
@@ -324,6 +328,8 @@ func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals m
 		loops.addBootLoop(mac)
 	}
 	add(loops)
+	add(s.checkSoftware())
+	add(s.checkImages())
 	items = []api.AttentionItem{}
 	for _, kind := range api.AttentionKinds {
 		items = append(items, byKind[kind]...)

@@ -38,6 +38,7 @@ func (f *fleetFacts) within(nodes map[string]bool) *fleetFacts {
 	}
 	part := *f
 	part.Booters, part.Installs, part.loops, part.Health.Modules = nil, nil, nil, map[string]api.ModuleStatus{}
+	part.ImageUpdates = nil
 	part.Rollouts = slices.DeleteFunc(slices.Clone(f.Rollouts), func(r api.Rollout) bool {
 		return !own[api.ObjectRef{Kind: api.RefRollout, ID: r.ID}]
 	})

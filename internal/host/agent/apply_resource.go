@@ -164,7 +164,7 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 		return unknownLine("it disappeared during the apply; the next apply will check again")
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Differences: resource.Differences(current, want)}
-	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; set \"adopt\": true to manage it", r.Kind())
+	line.Reason = fmt.Sprintf("this %s already existed and is not managed by the agent; %s", r.Kind(), adoptionRemedy(line))
 	if r.VM != nil {
 		return failedLine("libvirt has a domain of this name that muster did not create, and will not change; rename one of them")
 	}
@@ -172,6 +172,14 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 		line.Reason = fmt.Sprintf("the agent did not create this %s; set \"adopt\": true and \"resolve\": \"take\" to delete it", r.Kind())
 	}
 	return line
+}
+
+// adoptionRemedy returns what lets the agent apply a resource that it does not own. Adoption alone changes nothing.
+func adoptionRemedy(line resource.Line) string {
+	if len(line.Differences) == 0 {
+		return `set "adopt": true to manage it`
+	}
+	return `set "adopt": true and "resolve": "take" to change it`
 }
 
 // withUnmanagedCrash turns the line of an unmanaged workload into a failure if it has crashed.
@@ -191,7 +199,7 @@ func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, wa
 		if o.Resolved == resource.ResolveKeep {
 			line.Reason = reasonKeptByOperator
 		} else if o.Found.Satisfies(o.Applied) {
-			line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; set \"adopt\": true to manage it", r.Kind())
+			line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; %s", r.Kind(), adoptionRemedy(line))
 		}
 		return withUnmanagedCrash(line, current, want), nil
 	}
@@ -231,7 +239,7 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 		return line, a.record(o)
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(current, want)}
-	line.Reason = "adopted, but differs from the declaration; the existing state stays until you choose take or keep with `muster-host adopt resolve` or `muster machine config resolve`"
+	line.Reason = "adopted, but differs from the declaration; set \"resolve\": \"take\" to change it, or choose take or keep with `muster-host adopt resolve` or `muster machine config resolve`"
 	return line, nil
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"maps"
 
 	"muster.internal/api"
@@ -76,3 +77,20 @@ func (u *Uploads) Polled(a api.LinkResponse, err error) {
 
 // Forget makes the next Send ask again.
 func (u *Uploads) Forget() { u.stored = nil }
+
+// ErrListNeeded means that the control plane lacks a package list which the agent no longer holds.
+var ErrListNeeded = errors.New("the control plane asked for the package list")
+
+// SendSoftware sends the summary of s, and its package list only if the control plane has it from no node.
+// send calls LinkSoftware.
+func SendSoftware(s api.Software, send func(api.Software) (api.SoftwareReceipt, error)) error {
+	receipt, err := send(api.Software{SoftwareSummary: s.SoftwareSummary})
+	if err != nil || !receipt.WantsList {
+		return err
+	}
+	if len(s.Packages) == 0 {
+		return ErrListNeeded
+	}
+	_, err = send(s)
+	return err
+}

@@ -2,6 +2,7 @@
 package tool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,12 @@ func Run(command []string, timeout time.Duration, environment []string) (string,
 
 // RunTo is like Run but writes the output to out.
 func RunTo(out *Tail, command []string, timeout time.Duration, environment []string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	return RunContext(context.Background(), out, command, timeout, environment)
+}
+
+// RunContext is like RunTo, and also kills the command when ctx ends.
+func RunContext(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	cmd := Command(ctx, command, environment)
 	cmd.Stdout, cmd.Stderr = out, out
@@ -30,10 +36,10 @@ func RunTo(out *Tail, command []string, timeout time.Duration, environment []str
 	if errors.Is(err, exec.ErrWaitDelay) { // the command succeeded but left a child running, such as a daemon
 		err = nil
 	}
-	if ctx.Err() != nil {
-		err = fmt.Errorf("%s did not finish within %v and was killed", command[0], timeout)
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("%s did not finish within %v and was killed", command[0], timeout)
 	}
-	return err
+	return cmp.Or(ctx.Err(), err)
 }
 
 // Command returns a command whose whole process group is killed when ctx ends.

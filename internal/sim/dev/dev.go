@@ -38,6 +38,9 @@ type Config struct {
 	// rolls out modules and creates one problem; see WaitForDemo. Demo implies Linked, and
 	// replaces Machines and Hardware.
 	Demo bool
+	// SecurityUpdates makes the simulated mirror offer security updates for the image that nodes start
+	// with. Otherwise it has only an update of tzdata.
+	SecurityUpdates bool
 	// SecureBoot turns Secure Boot on in the UEFI machines, and gives the booter signed loaders.
 	SecureBoot bool
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
@@ -173,6 +176,7 @@ func (d *Dev) open(ctx context.Context) error {
 		name := m.hw.Name
 		m.hw.SecureBoot = d.cfg.SecureBoot && m.hw.Firmware == sim.UEFI
 		m.netbootDown = filepath.Join(d.cfg.Dir, netbootDownFile)
+		m.securityUpdates = d.cfg.SecurityUpdates
 		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {
@@ -350,7 +354,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 // PreparePolicy fills in the enrollment image and the admin network if the boot policy has
 // none. It preserves an operator's later changes.
 func PreparePolicy(ctx context.Context, f api.Fleet, network netip.Prefix) error {
-	ref, err := addDevImages(ctx, f)
+	ref, err := addDevImages(ctx, f, d.cfg.SecurityUpdates)
 	if err != nil {
 		return err
 	}

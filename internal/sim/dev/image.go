@@ -19,6 +19,12 @@ import (
 // cannot boot real hardware.
 const devImage = "simulated-1"
 
+// updatedImage has all updates that the simulated mirror offers.
+const updatedImage = "simulated-2"
+
+// The release of Debian that simulated nodes run.
+const simulatedOSVersion, simulatedCodename = "12", "bookworm"
+
 // placeholder replaces the iPXE binaries if they are not installed. Only simulated
 // firmware accepts it.
 const placeholder = "muster: a placeholder for iPXE, for simulated firmware only\n"
@@ -32,11 +38,11 @@ const panicArg = "simulate_panic"
 // addDevImages uploads the image for simulated machines and returns its reference. It
 // adds two more for trying upgrades: one that works and one that does not boot. A fourth
 // stands for SmartOS, and a fifth for a cloud image.
-func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
-	if _, err := addSimulatedImage(ctx, f, "simulated-2"); err != nil {
+func addDevImages(ctx context.Context, f api.Fleet, securityUpdates bool) (*api.ImageRef, error) {
+	if _, err := addSimulatedImage(ctx, f, updatedImage, securityUpdates); err != nil {
 		return nil, err
 	}
-	if _, err := addSimulatedImage(ctx, f, "simulated-broken", panicArg); err != nil {
+	if _, err := addSimulatedImage(ctx, f, "simulated-broken", false, panicArg); err != nil {
 		return nil, err
 	}
 	if err := addSmartOSImage(ctx, f); err != nil {
@@ -45,12 +51,30 @@ func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
 	if err := addCloudImage(ctx, f); err != nil {
 		return nil, err
 	}
-	return addSimulatedImage(ctx, f, devImage)
+	return addSimulatedImage(ctx, f, devImage, securityUpdates)
 }
 
-func addSimulatedImage(ctx context.Context, f api.Fleet, name string, args ...string) (*api.ImageRef, error) {
+func addSimulatedImage(ctx context.Context, f api.Fleet, name string, listPackages bool, args ...string) (*api.ImageRef, error) {
 	i := api.Image{Name: name, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", ZFS: &sim.ZFS, LocalBoot: true, Args: append([]string{"quiet"}, args...)}}}
+	if listPackages {
+		i.Build = &api.ImageBuild{Release: simulatedCodename, OSVersion: simulatedOSVersion, Kernel: "cloud", ZFS: "none", Compress: "zstd"}
+		i.Variants[0].Packages = map[string]string{}
+		for _, p := range simulatedPackages(name, true).Packages {
+			i.Variants[0].Packages[p.Name] = p.Version
+		}
+	}
 	return uploadImage(ctx, f, i, "kernel", "initrd", "rootfs")
+}
+
+// simulatedPackages returns the packages of a node that has just installed an image.
+func simulatedPackages(image string, securityUpdates bool) *sim.Packages {
+	p := sim.NewPackages(securityUpdates)
+	if image == updatedImage {
+		for _, u := range p.Updates {
+			_ = p.Update(u.Name, u.Version) // it is offered, and not held
+		}
+	}
+	return p
 }
 
 // uploadImage uploads an image with a file for each role, unless it exists, and returns

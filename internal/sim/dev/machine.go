@@ -63,9 +63,10 @@ type machine struct {
 	log  *slog.Logger
 	emit func(Event)
 
-	netbootDown string          // the path of netbootDownFile; empty in a Hall
-	romTimeouts []time.Duration // see sim.Firmware
-	progress    *progress       // nil outside a Hall
+	securityUpdates bool            // see Config
+	netbootDown     string          // the path of netbootDownFile; empty in a Hall
+	romTimeouts     []time.Duration // see sim.Firmware
+	progress        *progress       // nil outside a Hall
 
 	power     powerSupply // unused in a Hall, like the BMC
 	bmc       *redfish.Server

@@ -55,7 +55,7 @@ var _ sim.Transport = (*nodeTransport)(nil)
 // again.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
-		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: "12", OSCodename: "bookworm", Kernel: "6.1.0",
+		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: simulatedOSVersion, OSCodename: simulatedCodename, Kernel: "6.1.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile()}}
 		// Like a real system, it has a file that the agent did not create.
 		existing := resource.Resource{File: &resource.File{Path: "/etc/debian_version", Content: "12.0\n"}}
@@ -68,6 +68,9 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	}
 	m.mu.Lock()
 	m.node.Facts.UUID, m.node.Facts.Hostname, m.node.Address = m.hw.EffectiveUUID(), m.hw.Hostname, m.address
+	if m.node.Packages == nil || m.node.Image != m.image { // each image has a root of its own
+		m.node.Packages = simulatedPackages(api.ParseImageRef(m.image).Name, m.securityUpdates)
+	}
 	m.node.Image, m.hardwareSentAt = m.image, time.Time{}
 	m.mu.Unlock()
 	m.boots++
@@ -188,6 +191,8 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		if err = n.certClient.LinkProfile(n.ctx, v); err == nil {
 			err = n.reportHardware(n.certClient)
 		}
+	case api.Software:
+		*out.(*api.SoftwareReceipt), err = n.certClient.LinkSoftware(n.ctx, v)
 	case []resource.Owned:
 		err = n.certClient.SetLinkOwned(n.ctx, v)
 	case api.DeclarationDigests:

@@ -871,16 +871,31 @@ CREATE TABLE node_reports (
     PRIMARY KEY (node_id, slot)
 );
 
--- Each agent's latest report of its owned resources, system profile and placement health.
+-- Each agent's latest report of its owned resources, system profile, software and placement health.
 CREATE TABLE node_mirrors (
     node_id     text NOT NULL REFERENCES nodes (node_id),
-    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'health')),
+    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health')),
     reported_at bigint NOT NULL,
     digest      bytea NOT NULL,
     document    text NOT NULL,
     PRIMARY KEY (node_id, kind)
 );
 CREATE INDEX node_mirrors_kind ON node_mirrors (kind, node_id);
+
+-- The package lists that nodes have. Equal ones are stored once.
+CREATE TABLE package_lists (
+    list_digest text PRIMARY KEY,
+    added_at    bigint NOT NULL,
+    updates     text NOT NULL, -- JSON
+    packages    text NOT NULL  -- a line for each: name, architecture, version and source, separated by tabs
+);
+
+CREATE TABLE node_packages (
+    node_id     text PRIMARY KEY REFERENCES nodes (node_id),
+    list_digest text NOT NULL REFERENCES package_lists (list_digest),
+    changed_at  bigint NOT NULL
+);
+CREATE INDEX node_packages_list ON node_packages (list_digest);
 
 -- Open log streams. A row passes one batch at a time from the replica that the agent reaches to the one that
 -- serves the reader.

@@ -238,7 +238,7 @@ func (s *aptSolver) check(plan aptPlan) error {
 		case r.absent:
 			return fmt.Errorf("it needs %s, which is declared absent", r.name)
 		default:
-			return fmt.Errorf("it needs %s %s, but that package is declared or kept at %s", r.name, version, r.version)
+			return fmt.Errorf("it needs %s %s, but that package is declared or kept at %s", r.name, version, r.version+r.minimum)
 		}
 	}
 	isNew := func(r packageRule) bool { return !r.absent && s.installed[r.name] == "" }

@@ -2,13 +2,16 @@ package packages
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 )
 
 // sourcesStamp holds the digest of the package sources at the last complete refresh of
@@ -53,20 +56,58 @@ func (p *Driver) refreshIfSourcesChanged(m *manager) {
 func (p *Driver) refreshIndex(m *manager) {
 	p.refreshed, p.triedSources = true, p.sourcesDigest(m)
 	out, err := p.run(m, m.refresh)
-	if errors.Is(err, errLocked) {
+	if isBusy(err) {
 		p.refreshed, p.triedSources, p.refreshErr = false, "", err
 		return
 	}
+	record := p.lastRefresh()
+	if p.refreshErr = explainRefresh(m, out, err); p.refreshErr != nil {
+		record.Error = p.refreshErr.Error()
+	} else {
+		record = refreshRecord{At: time.Now().UTC().Truncate(time.Second)}
+		_ = os.WriteFile(filepath.Join(p.root, sourcesStamp), []byte(p.triedSources), 0o644) // without it, the next install refreshes again
+	}
+	text, _ := json.Marshal(record)                                   // a time and a string always encode
+	_ = os.WriteFile(filepath.Join(p.root, refreshFile), text, 0o644) // without it, the lists look older than they are
+}
+
+// isBusy reports whether a command could not run, or had to give way to another.
+func isBusy(err error) bool { return errors.Is(err, errLocked) || errors.Is(err, context.Canceled) }
+
+// explainRefresh returns why a refresh with this result did not read every repository, or nil.
+func explainRefresh(m *manager, out string, err error) error {
 	for line := range strings.Lines(out) {
 		if m.fetchFailed.matches(line) && !strings.Contains(line, "signature") {
-			p.refreshErr = fmt.Errorf("refreshing the package index failed; check the node's gateway, resolver and mirror: %s", summarize(line))
-			return
+			return fmt.Errorf("refreshing the package index failed; check the node's gateway, resolver and mirror: %s", summarize(line))
 		}
 	}
 	if err != nil || m.fetchFailed.matches(out) {
-		p.refreshErr = fmt.Errorf("refreshing the package index failed; check the package sources and their signing keys: %s", summarize(cmp.Or(out, fmt.Sprint(err))))
-		return
+		return fmt.Errorf("refreshing the package index failed; check the package sources and their signing keys: %s", summarize(cmp.Or(out, fmt.Sprint(err))))
 	}
-	p.refreshErr = nil
-	_ = os.WriteFile(filepath.Join(p.root, sourcesStamp), []byte(p.triedSources), 0o644) // without it, the next install refreshes again
+	return nil
+}
+
+// Refresh downloads the package lists now. It fails if any repository could not be read.
+func (p *Driver) Refresh() error {
+	m, err := p.findManager()
+	if err != nil {
+		return err
+	}
+	p.refreshIndex(m)
+	return p.refreshErr
+}
+
+// refreshFile holds a refreshRecord. The lists' own times are those of the mirror's files.
+const refreshFile = "var/cache/muster-host-package-lists"
+
+// A refreshRecord has the time of the last complete refresh, and the error of a later attempt.
+type refreshRecord struct {
+	At    time.Time `json:"at"`
+	Error string    `json:"error,omitempty"`
+}
+
+func (p *Driver) lastRefresh() (r refreshRecord) {
+	text, _ := os.ReadFile(filepath.Join(p.root, refreshFile))
+	_ = json.Unmarshal(text, &r) // without a readable record, there was no refresh
+	return r
 }

@@ -21,12 +21,18 @@ import (
 type manager struct {
 	// list returns the installed versions, keyed by name and by name:architecture.
 	list func(root string) (map[string]string, error)
+	// collect, if set, fills in the packages and their updates.
+	collect func(*Driver, *manager, *api.Software) error
+	// state holds the paths that change with the installed packages or the package lists.
+	state []string
 	// refresh updates the package lists, and sources are the paths that configure it.
 	refresh, sources []string
 	// install and remove are commands without their packages, and argument formats a
 	// package for install. An empty version means any. apt has no remove: see aptSolver.
 	install, remove []string
 	argument        func(name, version string) string
+	// upgrade, if set, replaces install for a package that is installed and too old.
+	upgrade []string
 	// providers, if set, returns a command that prints the packages which a name selects,
 	// each on a line that begins with providerMark.
 	providers func(name string) []string
@@ -85,6 +91,8 @@ var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 var managers = map[string]*manager{
 	"apt": {
 		list:         readDpkg,
+		collect:      (*Driver).collectApt,
+		state:        []string{"var/lib/dpkg/status", "var/lib/apt/lists", "etc/apt/preferences.d"},
 		format:       api.DebPackage,
 		describeFile: []string{"dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}\n"},
 		installFile:  []string{"dpkg", "--force-confdef", "--force-confold", "--install"},
@@ -106,12 +114,15 @@ var managers = map[string]*manager{
 	},
 	"dnf": {
 		list:         readRPM,
+		collect:      (*Driver).collectDnf,
+		state:        []string{"var/lib/rpm/rpmdb.sqlite", "var/lib/rpm/Packages", "usr/lib/sysimage/rpm/rpmdb.sqlite", "var/cache/dnf/*.solv"},
 		format:       api.RPMPackage,
 		describeFile: []string{"rpm", "--query", "--queryformat=%{NAME} %{VERSION}-%{RELEASE} %{ARCH}\n", "--package"},
 		installFile:  []string{"rpm", "--upgrade", "--oldpackage"},
 		refresh:      slices.Concat(dnf, []string{"makecache", "--refresh"}),
 		sources:      []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
 		install:      slices.Concat(dnf, []string{"install"}),
+		upgrade:      slices.Concat(dnf, []string{"upgrade"}),
 
 		skipRecommended: []string{"--setopt=install_weak_deps=False"},
 
@@ -134,6 +145,7 @@ var managers = map[string]*manager{
 	},
 	"pacman": {
 		list:         readPacman,
+		state:        []string{"var/lib/pacman/local"},
 		format:       api.PacmanPackage,
 		describeFile: []string{"pacman", "--query", "--file"}, // omits the architecture, which --upgrade checks
 		installFile:  []string{"pacman", "--upgrade", "--noconfirm", "--noprogressbar"},
@@ -152,9 +164,11 @@ var managers = map[string]*manager{
 	},
 	"apk": {
 		list:        readApk,
+		state:       []string{"lib/apk/db/installed"},
 		refresh:     []string{"apk", "--no-interactive", "--no-progress", "update"},
 		sources:     []string{"etc/apk/repositories", "etc/apk/repositories.d", "etc/apk/keys"},
 		install:     []string{"apk", "--no-interactive", "--no-progress", "add"},
+		upgrade:     []string{"apk", "--no-interactive", "--no-progress", "add", "--upgrade"},
 		remove:      []string{"apk", "--no-interactive", "--no-progress", "del"},
 		argument:    equalsArgument,
 		kept:        `not removed due to`,
@@ -201,19 +215,16 @@ func readDpkg(root string) (map[string]string, error) {
 	return parseDpkg(f)
 }
 
-func parseDpkg(from io.Reader) (map[string]string, error) {
-	all := map[string]string{}
-	native := ""
-	var name, arch, version string
-	installed := false
+// A dpkgRecord is one package in dpkg's status file.
+type dpkgRecord struct{ name, arch, version, source, status string }
+
+func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
+	var r dpkgRecord
 	flush := func() {
-		if installed && name != "" {
-			all[name+":"+arch] = version
-			if name == "dpkg" {
-				native = arch
-			}
+		if r.name != "" {
+			use(r)
 		}
-		name, arch, version, installed = "", "", "", false
+		r = dpkgRecord{}
 	}
 	in := bufio.NewReaderSize(from, 64<<10)
 	for whole := true; ; {
@@ -224,25 +235,41 @@ func parseDpkg(from io.Reader) (map[string]string, error) {
 			} else if field, value, ok := bytes.Cut(line, []byte(":")); ok {
 				switch value = bytes.TrimSpace(value); string(field) {
 				case "Package":
-					name = string(value)
+					r.name = string(value)
 				case "Architecture":
-					arch = string(value)
+					r.arch = string(value)
 				case "Version":
-					version = string(value)
+					r.version = string(value)
+				case "Source":
+					r.source = string(value)
 				case "Status":
-					installed = bytes.HasSuffix(value, []byte(" ok installed"))
+					r.status = string(value)
 				}
 			}
 		}
 		whole = err == nil // the remainder of an overlong line is not a new line
 		if err == io.EOF {
-			break
+			flush()
+			return nil
 		}
 		if err != nil && err != bufio.ErrBufferFull {
-			return nil, err
+			return err
 		}
 	}
-	flush()
+}
+
+func parseDpkg(from io.Reader) (map[string]string, error) {
+	all := map[string]string{}
+	native := ""
+	if err := scanDpkg(from, func(r dpkgRecord) {
+		if strings.HasSuffix(r.status, " ok installed") {
+			if all[r.name+":"+r.arch] = r.version; r.name == "dpkg" {
+				native = r.arch
+			}
+		}
+	}); err != nil {
+		return nil, err
+	}
 	for qualified, version := range all {
 		if name, arch, _ := strings.Cut(qualified, ":"); arch == "all" || arch == native {
 			all[name] = version

@@ -1,8 +1,10 @@
-// Package packages installs and removes packages with apt, dnf, pacman or apk.
+// Package packages installs and removes packages with apt, dnf, pacman or apk, and reports what is
+// installed and what could be updated.
 package packages
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -40,6 +42,7 @@ type Driver struct {
 	environment []string
 	wait        time.Duration
 	installed   map[string]string
+	background  context.Context // nil unless the driver belongs to a Watcher
 
 	// declared and mayChange come from agent.DeclarationReader.
 	declared  []resource.Resource
@@ -53,6 +56,8 @@ type Driver struct {
 // A packageRule is what the declaration requires of one package.
 type packageRule struct {
 	name, version string
+	minimum       string // as declared, with its operator; version is then empty
+	manager       string // orders the versions
 	replaces      []string
 	minimal       bool // without recommended packages
 	absent        bool
@@ -66,7 +71,15 @@ func (r packageRule) isMet(versions map[string]string) bool {
 	if r.absent || !installed {
 		return r.absent && !installed
 	}
-	return r.version == "" || r.version == version
+	return resource.MeetsVersion(r.manager, version, r.version+r.minimum)
+}
+
+func (p *Driver) newRule(want *resource.Package, absent bool) packageRule {
+	r := packageRule{name: want.Name, minimum: want.Version, manager: p.name, replaces: want.Replaces, minimal: want.SkipRecommended, absent: absent}
+	if want.IsPinned() {
+		r.version, r.minimum = want.Version, ""
+	}
+	return r
 }
 
 func findRule(rules []packageRule, name string) (packageRule, bool) {
@@ -124,12 +137,15 @@ func (p *Driver) Read(name string) (resource.State, error) {
 	if !ok {
 		return nil, nil
 	}
-	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil
+	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version, resource.FieldManager: p.name}, nil
 }
 
 // Install installs, upgrades or downgrades a package.
 func (p *Driver) Install(want *resource.Package) error {
-	if err := p.change(packageRule{name: want.Name, version: want.Version, replaces: want.Replaces, minimal: want.SkipRecommended}); err != nil {
+	if _, err := p.findManager(); err != nil {
+		return fmt.Errorf("cannot install %s: %w", want.Name, err)
+	}
+	if err := p.change(p.newRule(want, false)); err != nil {
 		return fmt.Errorf("cannot install %s: %w", joinVersion(want.Name, " ", want.Version), err)
 	}
 	return nil
@@ -208,10 +224,10 @@ func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
 		if d.Package == nil || d.Package.Name == except {
 			continue
 		}
-		r := packageRule{name: d.Package.Name, version: d.Package.Version, replaces: d.Package.Replaces, minimal: d.Package.SkipRecommended, absent: d.Absent}
+		r := p.newRule(d.Package, d.Absent)
 		if !r.isMet(p.installed) && !p.mayChange(d) {
 			if version := p.installed[r.name]; version != "" && !r.absent {
-				r.version = version // it must stay as it is
+				r.version, r.minimum = version, "" // it must stay as it is
 			} else {
 				r.blocked = true
 			}
@@ -230,7 +246,15 @@ func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (
 	if m.remove == nil {
 		return p.changeWithApt(m, target, others)
 	}
-	return p.changeWithoutPlan(m, target, others)
+	out, err := p.changeWithoutPlan(m, target, others)
+	if err != nil || target.minimum == "" {
+		return out, err
+	}
+	p.installed = nil
+	if _, err = p.Read(target.name); err == nil && !target.isMet(p.installed) {
+		err = notOfferedError(target, nil)
+	}
+	return out, err
 }
 
 // changeWithoutPlan drives the package managers that refuse a conflict instead of removing
@@ -243,6 +267,9 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 			return out, err
 		}
 		command = append(m.installCommand(target), m.argument(target.name, target.version))
+		if target.minimum != "" && installed[target.name] != "" && m.upgrade != nil {
+			command = slices.Concat(m.upgrade, command[len(m.install):])
+		}
 		for _, r := range others {
 			if m.protect != nil && r.isMet(installed) && (r.absent || r.version != "") {
 				command = append(command, m.protect(r))
@@ -308,7 +335,7 @@ func notOfferedError(r packageRule, providers []string) error {
 	switch {
 	case len(providers) > 0:
 		return fmt.Errorf("it is a virtual package or a group; declare a real package instead: %s", listNames(providers))
-	case r.version != "":
+	case r.version != "" || r.minimum != "":
 		return fmt.Errorf("%w and version; check both, and the package sources", errNotInIndex)
 	}
 	return fmt.Errorf("%w; check the name and the package sources", errNotInIndex)
@@ -324,10 +351,14 @@ func (p *Driver) run(m *manager, command []string) (string, error) {
 	for {
 		// Keep the whole output: a removal that was cut off a simulation would go unchecked.
 		buffer := &tool.Tail{Limit: 16 << 20}
-		err := tool.RunTo(buffer, command, installTimeout, slices.Concat(p.environment, m.environment, via.Environment()))
+		err := tool.RunContext(cmp.Or(p.background, context.Background()), buffer, command, installTimeout,
+			slices.Concat(p.environment, m.environment, via.Environment()))
 		out := via.Redact(buffer.String())
 		if err == nil || !m.locked.matches(out) {
 			return out, err
+		}
+		if cancel := cancelBackground.Load(); cancel != nil && p.background == nil {
+			(*cancel)()
 		}
 		if time.Now().After(until) {
 			return out, fmt.Errorf("%w by %s; gave up after %v", errLocked, lockHolder(p.root, m.locks), p.wait)

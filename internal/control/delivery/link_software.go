@@ -1,0 +1,31 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/software"
+	"muster.internal/internal/control/store"
+)
+
+// LinkSoftware stores the software reported by the caller's agent.
+func (op Operations) LinkSoftware(ctx context.Context, s api.Software) (api.SoftwareReceipt, error) {
+	hasList := len(s.Packages) > 0 || s.PackageCount <= 0
+	if hasList {
+		s.Summarize() // other nodes will rely on the digest
+	}
+	s.RefreshedAt = s.RefreshedAt.UTC()
+	err := op.saveMirror(ctx, op.Now(), op.by, store.SoftwareMirror, s.SoftwareSummary, func(t *store.Tx, _ string) error {
+		if hasList {
+			if err := software.AddList(t, s); err != nil {
+				return err
+			}
+		}
+		return software.UseList(t, op.by.NodeID, s.ListDigest)
+	})
+	if errors.Is(err, software.ErrNoList) {
+		return api.SoftwareReceipt{WantsList: true}, nil
+	}
+	return api.SoftwareReceipt{}, err
+}

@@ -1,0 +1,104 @@
+package software
+
+import (
+	"encoding/json"
+	"errors"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	addListQuery = db.Define("package-lists/add", `
+INSERT INTO package_lists (list_digest, added_at, updates, packages) VALUES ($1, $2, $3, $4) ON CONFLICT (list_digest) DO NOTHING`)
+	hasListQuery  = db.Define("package-lists/has", `SELECT 1 FROM package_lists WHERE list_digest = $1`)
+	getListQuery  = db.Define("package-lists/get", `SELECT updates, packages FROM package_lists WHERE list_digest = $1`)
+	dropListQuery = db.Define("package-lists/drop", `
+DELETE FROM package_lists WHERE list_digest = $1 AND NOT EXISTS (SELECT 1 FROM node_packages p WHERE p.list_digest = $1)`)
+	usedListQuery = db.Define("node-packages/get", `SELECT list_digest FROM node_packages WHERE node_id = $1`)
+	useListQuery  = db.Define("node-packages/put", `
+INSERT INTO node_packages (node_id, list_digest, changed_at) VALUES ($1, $2, $3)
+ON CONFLICT (node_id) DO UPDATE SET list_digest = excluded.list_digest, changed_at = excluded.changed_at`)
+)
+
+// ErrNoList means that no node has sent the list with a digest.
+var ErrNoList = errors.New("the package list is not stored")
+
+// AddList stores the list of s under its digest, which must have been computed here. Follow it with UseList.
+func AddList(t *store.Tx, s api.Software) error {
+	updates, err := json.Marshal(s.Updates)
+	if err != nil {
+		return err
+	}
+	var packages strings.Builder
+	for _, p := range s.Packages { // admission has replaced tabs and line breaks
+		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.Source + "\n")
+	}
+	_, err = t.Exec(addListQuery, s.ListDigest, db.Micros(t.Now), string(updates), packages.String())
+	return err
+}
+
+// UseList records that a node has a stored list, and deletes its previous one unless another node has that.
+func UseList(t *store.Tx, nodeID, digest string) error {
+	var previous string
+	if found, err := t.Get(usedListQuery, []any{nodeID}, &previous); err != nil || found && previous == digest {
+		return err
+	}
+	if found, err := t.Get(hasListQuery, []any{digest}, new(int64)); err != nil {
+		return err
+	} else if !found {
+		return ErrNoList
+	}
+	if _, err := t.Exec(useListQuery, nodeID, digest, db.Micros(t.Now)); err != nil {
+		return err
+	}
+	_, err := t.Exec(dropListQuery, previous)
+	return err
+}
+
+// FindList returns the list with an api.SoftwareSummary.ListDigest. It is empty if no node has it any longer.
+func FindList(from db.Querier, digest string) (api.PackageList, error) {
+	return findInList(from, digest, "")
+}
+
+// findInList is like FindList. With a name, it returns only that package, those built from that source,
+// and their updates. It decodes nothing else, because a query may search thousands of lists.
+func findInList(from db.Querier, digest, name string) (l api.PackageList, err error) {
+	var updates, packages string
+	if found, err := from.Get(getListQuery, []any{digest}, &updates, &packages); err != nil || !found {
+		return l, err
+	}
+	asName, asSource := name+"\t", "\t"+name+"\n"
+	hasUpdates := name == ""
+	for line := range strings.Lines(packages) {
+		if name != "" && !strings.HasPrefix(line, asName) && !strings.HasSuffix(line, asSource) {
+			continue
+		}
+		if f := strings.Split(strings.Clone(strings.TrimSuffix(line, "\n")), "\t"); len(f) == 4 {
+			l.Packages = append(l.Packages, api.InstalledPackage{Name: f[0], Arch: f[1], Version: f[2], Source: f[3]})
+			hasUpdates = hasUpdates || strings.Contains(updates, `"`+f[0]+`"`)
+		}
+	}
+	if hasUpdates {
+		err = json.Unmarshal([]byte(updates), &l.Updates)
+	}
+	if name != "" {
+		l.Updates = updatesOf(l.Packages, l.Updates)
+	}
+	return l, err
+}
+
+func updatesOf(packages []api.InstalledPackage, all []api.PackageUpdate) (updates []api.PackageUpdate) {
+	names := map[string]bool{}
+	for _, p := range packages {
+		names[p.Name] = true
+	}
+	for _, u := range all {
+		if names[u.Name] {
+			updates = append(updates, u)
+		}
+	}
+	return updates
+}

@@ -1,0 +1,143 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
+
+// noSoftware stands for the report of a node that has sent none.
+var noSoftware = new(api.SoftwareSummary)
+
+func (e *entry) setSoftware(s *api.SoftwareSummary) {
+	e.software = cmp.Or(s, noSoftware)
+	e.Kernel, e.NeedsReboot = e.software.Kernel, e.software.NeedsReboot()
+	if e.software.Property("security_updates") != "unknown" {
+		e.SecurityUpdates = &e.software.SecurityUpdates
+	}
+}
+
+// checkSoftware returns at most one item of each kind, because an advisory or a dead mirror concerns many nodes at once.
+func (s *Snapshot) checkSoftware() (l itemList) {
+	var pending, unknown, unmarked, reboots []*entry
+	for _, e := range s.entries() {
+		w := e.software
+		if w == nil {
+			continue
+		}
+		if w.SecurityUpdates > 0 {
+			pending = append(pending, e)
+		}
+		if w.NeedsReboot() {
+			reboots = append(reboots, e)
+		}
+		switch {
+		case !e.Connected: // it has an item of its own
+		case w.IsStale(s.AsOf()), !w.UpdatesChecked && !w.RefreshedAt.IsZero():
+			unknown = append(unknown, e)
+		case w.UpdatesChecked && !w.SecuritySource && w.RefreshError == "":
+			unmarked = append(unmarked, e)
+		}
+	}
+	add := func(kind api.AttentionKind, nodes []*entry, selector, message string) {
+		if len(nodes) == 0 {
+			return
+		}
+		title := api.Count(len(nodes), "node")
+		if len(nodes) == 1 {
+			title = "node " + argumentOr(&nodes[0].MachineView, nodes[0].Name, nodes[0].NodeID)
+		}
+		command := "machine software"
+		if selector != "" {
+			command += " -l " + selector
+		}
+		l.add(kind, newSubject(title, api.RefSoftware, selector), message, command)
+	}
+	add(api.AttentionSecurityUpdates, pending, "security_updates=yes", "security updates are pending")
+	if len(unknown) > 0 {
+		w := unknown[0].software
+		cause := cmp.Or(w.RefreshError, strings.Join(w.Unchecked, "; "), "the package lists are stale; check the node's clock and free space")
+		add(api.AttentionUpdatesUnknown, unknown, "", "new updates are not found; on "+unknown[0].Name+": "+cause)
+	}
+	add(api.AttentionNoSecuritySource, unmarked, "security_updates=unknown", "no package source marks security updates; add the distribution's security archive")
+	add(api.AttentionRebootNeeded, reboots, "reboot_needed=yes", "installed updates take effect only after a reboot")
+	return l
+}
+
+// checkImages returns an item for each outdated image that machines boot.
+func (s *Snapshot) checkImages() (l itemList) {
+	f := s.facts
+	for _, image := range f.Images {
+		updates := f.ImageUpdates[image.Digest].Updates
+		if len(updates) == 0 {
+			continue
+		}
+		var uses []string
+		if valueOrZero(f.Policy.EnrollmentImage).Digest == image.Digest {
+			uses = append(uses, "enrollment")
+		}
+		if valueOrZero(f.Policy.RescueImage).Digest == image.Digest {
+			uses = append(uses, "rescue")
+		}
+		nodes := 0
+		for _, e := range s.entries() {
+			if slices.Contains(e.imageDigests[:], image.Digest) {
+				nodes++
+			}
+		}
+		if nodes > 0 {
+			uses = append(uses, api.Count(nodes, "node"))
+		}
+		if len(uses) == 0 {
+			continue
+		}
+		l.add(api.AttentionImageOutdated, newSubject("image "+display.ImageName(image), api.RefImage, image.Digest),
+			fmt.Sprintf("has %s, and is used for %s; %s", api.Count(len(updates), "outdated package"), strings.Join(uses, " and "), f.imageRemedy(image)),
+			"image show "+display.ImageArgument(image))
+	}
+	return l
+}
+
+// imageRemedy names a current image that was built in the same way as an outdated one, or else the rebuild.
+func (f *Fleet) imageRemedy(outdated api.Image) string {
+	for _, image := range f.Images {
+		u := f.ImageUpdates[image.Digest]
+		if !image.Replaced && len(u.Updates) == 0 && u.Unchecked == "" && fmt.Sprint(image.Build) == fmt.Sprint(outdated.Build) {
+			return "change to its rebuilt version, " + image.Name
+		}
+	}
+	return "rebuild it"
+}
+
+// ImageUpdates returns the outdated packages of the image with a digest.
+func (s *Snapshot) ImageUpdates(digest string) api.ImageUpdates {
+	if u, found := s.facts.ImageUpdates[digest]; found {
+		return u
+	}
+	return api.ImageUpdates{Unchecked: "it has just been added"}
+}
+
+// SoftwareCounts counts the nodes in the fleet. The maps are by the values of their selector's keys.
+type SoftwareCounts struct {
+	SecurityUpdates, RebootNeeded map[string]int
+	Stale                         int
+}
+
+// CountSoftware returns the counts for metrics.
+func (s *Snapshot) CountSoftware() SoftwareCounts {
+	c := SoftwareCounts{SecurityUpdates: map[string]int{}, RebootNeeded: map[string]int{}}
+	for _, e := range s.entries() {
+		if w := e.software; w != nil {
+			c.SecurityUpdates[w.Property("security_updates")]++
+			c.RebootNeeded[w.Property("reboot_needed")]++
+			if w.IsStale(s.AsOf()) {
+				c.Stale++
+			}
+		}
+	}
+	return c
+}

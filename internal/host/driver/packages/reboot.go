@@ -1,0 +1,97 @@
+package packages
+
+import (
+	"bufio"
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"muster.internal/api/resource"
+)
+
+// rebootReasons returns why installed software is not in effect. kernel is the running one.
+func (p *Driver) rebootReasons(kernel string) (reasons []string) {
+	if newer := p.newerKernel(kernel); newer != "" {
+		reasons = append(reasons, "kernel "+newer+" is installed")
+	}
+	if _, err := os.Stat(filepath.Join(p.root, "run/reboot-required")); err == nil {
+		by, _ := os.ReadFile(filepath.Join(p.root, "run/reboot-required.pkgs"))
+		names := slices.Compact(slices.Sorted(strings.FieldsSeq(string(by))))
+		reasons = append(reasons, strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": "))
+	}
+	if names := p.outdatedProcesses(); len(names) > 0 {
+		reasons = append(reasons, "replaced programs or libraries are still in use by "+listNames(names))
+	}
+	return reasons
+}
+
+// newerKernel returns the newest installed kernel, if it is newer than the running one and of the
+// same flavor. A reboot changes nothing if the running kernel is not from this file system, as in
+// a container or in muster's images.
+func (p *Driver) newerKernel(running string) (newer string) {
+	var installed []string
+	for _, path := range p.glob("boot/vmlinuz-*") {
+		installed = append(installed, strings.TrimPrefix(filepath.Base(path), "vmlinuz-"))
+	}
+	if !slices.Contains(installed, running) {
+		return ""
+	}
+	newest := running
+	for _, release := range installed {
+		if kernelFlavor(release) == kernelFlavor(running) && resource.CompareVersions("", release, newest) > 0 {
+			newest, newer = release, release
+		}
+	}
+	return newer
+}
+
+// kernelFlavor returns the words of a kernel's release that have no digits, such as cloud, rt or debug.
+func kernelFlavor(release string) string {
+	words := strings.FieldsFunc(release, func(r rune) bool { return strings.ContainsRune("-+.", r) })
+	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return strings.ContainsAny(w, "0123456789") }), " ")
+}
+
+// outdatedProcesses returns the names of the processes that run code from a deleted file of the system.
+// It leaves out containers, which have files of their own, and the agent, which restarts by itself.
+func (p *Driver) outdatedProcesses() (names []string) {
+	root, _ := os.Stat("/")
+	processes, _ := os.ReadDir("/proc")
+	buffer := make([]byte, 8<<10)
+	for _, process := range processes {
+		dir := "/proc/" + process.Name()
+		if c := process.Name()[0]; c < '0' || c > '9' {
+			continue
+		}
+		if its, err := os.Stat(dir + "/root"); err != nil || !os.SameFile(its, root) || !p.mapsDeletedCode(dir, buffer) {
+			continue
+		}
+		if name, err := os.ReadFile(dir + "/comm"); err == nil && string(name) != "muster-host\n" {
+			names = append(names, strings.TrimSpace(string(name)))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+func (p *Driver) mapsDeletedCode(process string, buffer []byte) bool {
+	f, err := os.Open(process + "/maps")
+	if err != nil {
+		return false // it has ended
+	}
+	defer f.Close()
+	lines := bufio.NewScanner(f)
+	for lines.Buffer(buffer, len(buffer)); lines.Scan(); {
+		// "ADDRESSES PERMISSIONS OFFSET DEVICE INODE PATH (deleted)"
+		if !bytes.HasSuffix(lines.Bytes(), []byte(" (deleted)")) {
+			continue
+		}
+		fields := strings.Fields(lines.Text())
+		if len(fields) > 6 && strings.Contains(fields[1], "x") && slices.ContainsFunc([]string{"usr", "lib", "lib64", "bin", "sbin"},
+			func(dir string) bool { return strings.HasPrefix(fields[5], filepath.Join(p.root, dir)+"/") }) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,85 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/host/agent"
+)
+
+// Packages simulates a node's installed packages, and what its mirror offers. Both lists are sorted by name.
+type Packages struct {
+	api.PackageList
+	needsReboot bool
+}
+
+// NewPackages returns a small Debian system. Its mirror has an update of tzdata and, if asked for, security
+// updates of OpenSSL and sudo.
+func NewPackages(securityUpdates bool) *Packages {
+	p := new(Packages)
+	for _, k := range []struct{ name, source, version, update string }{
+		{name: "apt", version: "3.0.3"},
+		{name: "bash", version: "5.2.37-2"},
+		{name: "libc6", source: "glibc", version: "2.41-12"},
+		{name: "libssl3t64", source: "openssl", version: "3.5.1-1", update: "3.5.1-1+deb13u1"},
+		{name: "openssh-server", source: "openssh", version: "1:10.0p1-7"},
+		{name: "openssl", version: "3.5.1-1", update: "3.5.1-1+deb13u1"},
+		{name: "sudo", version: "1.9.16p2-2", update: "1.9.16p2-3"},
+		{name: "systemd", version: "257.8-1~deb13u2"},
+		{name: "tzdata", version: "2025b-4", update: "2025b-4+deb13u1"},
+	} {
+		p.Packages = append(p.Packages, api.InstalledPackage{Name: k.name, Arch: "amd64", Version: k.version, Source: k.source})
+		if security := k.name != "tzdata"; k.update != "" && (securityUpdates || !security) {
+			p.Updates = append(p.Updates, api.PackageUpdate{Name: k.name, Arch: "amd64", Installed: k.version, Version: k.update, Security: security})
+		}
+	}
+	return p
+}
+
+// Update installs an update that the mirror offers. After that of a library, the node needs a reboot.
+func (p *Packages) Update(name, version string) error {
+	i := slices.IndexFunc(p.Updates, func(u api.PackageUpdate) bool { return u.Name == name && u.Version == version })
+	if i < 0 {
+		return fmt.Errorf("the mirror does not offer %s %s", name, version)
+	}
+	if p.Updates[i].Held {
+		return fmt.Errorf("%s is held", name)
+	}
+	p.Updates = slices.Concat(p.Updates[:i], p.Updates[i+1:])
+	p.Packages = slices.Clone(p.Packages)
+	p.Packages[slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == name })].Version = version
+	if strings.HasPrefix(name, "lib") {
+		p.needsReboot = true
+	}
+	return nil
+}
+
+// Collect returns what the agent of a system reports at a moment.
+func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Software {
+	s := api.Software{PackageList: p.PackageList, SoftwareSummary: api.SoftwareSummary{
+		OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch, Kernel: system.Kernel, Manager: system.PackageManager,
+		BootID: at.Boot, UpdatesChecked: true, SecuritySource: true, RefreshedAt: at.Wall.UTC().Truncate(time.Hour),
+	}}
+	if p.needsReboot {
+		s.RebootReasons = []string{"replaced programs or libraries are still in use by sshd, systemd"}
+	}
+	s.Summarize()
+	return s
+}
+
+func (l *Session) sendSoftware() error {
+	if l.node.Packages == nil {
+		return nil
+	}
+	s := l.node.Packages.Collect(l.node.Profile, l.Moment())
+	return l.uploads.Send(s.SoftwareSummary, l.askStored, func() error {
+		return agent.SendSoftware(s, func(s api.Software) (receipt api.SoftwareReceipt, err error) {
+			err = l.transport.Call(CallSoftware, s, &receipt)
+			return receipt, err
+		})
+	})
+}
