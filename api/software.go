@@ -71,8 +71,12 @@ type SoftwareReceipt struct {
 	WantsList bool `json:"wants_list,omitempty"`
 }
 
-// MaxListAge is the age from which a node's package lists count as stale. Agents refresh them daily.
-const MaxListAge = 3 * 24 * time.Hour
+// A node's package lists are stale at this age, or once refreshing them has failed for this long.
+// Agents refresh them daily, and retry about hourly.
+const (
+	maxListAge        = 3 * 24 * time.Hour
+	maxRefreshFailure = 6 * time.Hour
+)
 
 // MaxPackages is the most installed packages, and the most updates, that a node may report.
 const MaxPackages = 20_000
@@ -106,9 +110,10 @@ type SoftwareSummary struct {
 	// update counts as such.
 	SecuritySource bool `json:"security_source"`
 	// RefreshedAt is when the agent last downloaded all package lists, or zero if it never has.
-	// RefreshError is why the latest attempt failed.
+	// RefreshError is why the latest attempt failed, and FailingSince when the first of those was made.
 	RefreshedAt  time.Time `json:"refreshed_at,omitzero"`
 	RefreshError string    `json:"refresh_error,omitempty"`
+	FailingSince time.Time `json:"failing_since,omitzero"`
 
 	// NewestKernel is the version of Debian's current kernel package. It is set only if no package
 	// provides the node's kernel, as in muster's images.
@@ -126,7 +131,8 @@ func (s SoftwareSummary) NeedsReboot() bool { return len(s.RebootReasons) > 0 }
 // IsStale reports whether the package lists are too old to find updates in. Lists that the agent has
 // yet to try to refresh are not.
 func (s SoftwareSummary) IsStale(now time.Time) bool {
-	return now.Sub(s.RefreshedAt).Abs() > MaxListAge && (!s.RefreshedAt.IsZero() || s.RefreshError != "")
+	return !s.RefreshedAt.IsZero() && now.Sub(s.RefreshedAt).Abs() > maxListAge ||
+		!s.FailingSince.IsZero() && now.Sub(s.FailingSince).Abs() > maxRefreshFailure
 }
 
 // Property returns the value of one of the NodeSelectorKeys that describe software, or "" for another key.

@@ -39,6 +39,9 @@ func TestSmallFleet(t *testing.T) {
 	if err := compareReads(t.Context(), settings{hosts: 2, program: program, samples: 1, offline: true}); err != nil {
 		t.Fatal(err)
 	}
+	if err := measurePackages(t.Context(), settings{hosts: 3, program: program, samples: 1}, 2); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func TestGoalsCompareRuns(t *testing.T) {

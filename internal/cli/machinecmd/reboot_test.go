@@ -16,15 +16,6 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
-func TestSecurityUpdatesHowTo(t *testing.T) {
-	t.Parallel()
-	page, f := clitest.ReadPage(t, "how-to/apply-security-updates.md"), clitest.StartNodes(t, 2)
-	f.WriteFile("fix-openssl.yaml", page.Blocks("yaml")[0]+"rollout: {min_healthy: 0s}\n")
-	for _, step := range clitest.ConsoleSteps(page) {
-		f.Type(step)
-	}
-}
-
 // TestUpgradeImagesHowTo runs the page's commands, with a shorter deadline.
 func TestUpgradeImagesHowTo(t *testing.T) {
 	t.Parallel()

@@ -141,6 +141,9 @@ func TestWaitEndsWhenResourceIsKept(t *testing.T) {
 	example := regexp.MustCompile(`(?s)  module: motd.*?\n\n`).FindString(clitest.Command(t, "module add").Long)
 	example = strings.Replace(example, "/etc/motd", "/etc/debian_version", 1) + "  rollout: {min_healthy: 0s, deadline: 1h}\n"
 	f.Expect(cmdutil.ExitFailed, regexp.MustCompile(`.*(adopt|resolve):.*`).ReplaceAllString(example, ""), "module add -"+clitest.Wait,
-		`on web1.*: file:/etc/debian_version is kept: this file already existed .* set "adopt": true`)
+		`on web1.*: file:/etc/debian_version is kept: this file already existed .* set "adopt": true and "resolve": "take"`)
+	if r := f.LatestRollout(); r.State != api.RolloutHalted {
+		t.Errorf("the rollout is %s, and would wait for its deadline", r.State)
+	}
 	f.Expect(cmdutil.ExitOK, example, "module add -"+clitest.Wait)
 }

@@ -15,7 +15,6 @@ func (op Operations) LinkSoftware(ctx context.Context, s api.Software) (api.Soft
 	if hasList {
 		s.Summarize() // other nodes will rely on the digest
 	}
-	s.RefreshedAt = s.RefreshedAt.UTC()
 	err := op.saveMirror(ctx, op.Now(), op.by, store.SoftwareMirror, s.SoftwareSummary, func(t *store.Tx, _ string) error {
 		if hasList {
 			if err := software.AddList(t, s); err != nil {

@@ -119,6 +119,11 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 			r.columns, r.values = "node_id, "+r.columns, fmt.Sprintf("('drop', %s), ('keep1', %[1]s), ('keep2', %[1]s)", r.values)
 			rows = append(rows, r)
 		}
+		rows = append(rows,
+			struct{ table, columns, values string }{"package_lists", "list_digest, added_at, updates, packages",
+				"('drop', 1, '', ''), ('keep1', 1, '', ''), ('keep2', FUTURE, '', '')"},
+			struct{ table, columns, values string }{"node_packages", "node_id, list_digest, changed_at",
+				"('drop', 'drop', 1), ('keep1', 'keep1', FUTURE), ('keep2', 'keep1', 1)"})
 		for _, r := range rows {
 			ExecSQL(t, s, "INSERT INTO "+r.table+" ("+r.columns+") VALUES "+values.Replace(r.values))
 		}

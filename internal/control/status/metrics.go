@@ -34,7 +34,7 @@ var (
 
 	securityGauge   = metrics.Gauge("muster_node_security_updates", "Nodes by whether they have pending security updates.", "pending")
 	rebootGauge     = metrics.Gauge("muster_node_reboot_needed", "Nodes by whether installed software waits for a reboot.", "needed")
-	staleListsGauge = metrics.Gauge("muster_nodes_with_stale_package_lists", "Nodes whose package lists have not been refreshed for three days.")
+	staleListsGauge = metrics.Gauge("muster_nodes_with_stale_package_lists", "Nodes whose package lists are three days old, or have failed to refresh for six hours.")
 
 	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")

@@ -60,14 +60,14 @@ func (p *Driver) refreshIndex(m *manager) {
 		p.refreshed, p.triedSources, p.refreshErr = false, "", err
 		return
 	}
-	record := p.lastRefresh()
+	record, now := p.lastRefresh(), time.Now().UTC().Truncate(time.Second)
 	if p.refreshErr = explainRefresh(m, out, err); p.refreshErr != nil {
-		record.Error = p.refreshErr.Error()
+		record.Error, record.FailingSince = p.refreshErr.Error(), cmp.Or(record.FailingSince, now)
 	} else {
-		record = refreshRecord{At: time.Now().UTC().Truncate(time.Second)}
+		record = refreshRecord{At: now}
 		_ = os.WriteFile(filepath.Join(p.root, sourcesStamp), []byte(p.triedSources), 0o644) // without it, the next install refreshes again
 	}
-	text, _ := json.Marshal(record)                                   // a time and a string always encode
+	text, _ := json.Marshal(record)                                   // times and strings always encode
 	_ = os.WriteFile(filepath.Join(p.root, refreshFile), text, 0o644) // without it, the lists look older than they are
 }
 
@@ -102,8 +102,9 @@ const refreshFile = "var/cache/muster-host-package-lists"
 
 // A refreshRecord has the time of the last complete refresh, and the error of a later attempt.
 type refreshRecord struct {
-	At    time.Time `json:"at"`
-	Error string    `json:"error,omitempty"`
+	At           time.Time `json:"at"`
+	Error        string    `json:"error,omitempty"`
+	FailingSince time.Time `json:"failing_since,omitzero"`
 }
 
 func (p *Driver) lastRefresh() (r refreshRecord) {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"muster.internal/api/resource"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/testbed"
 )
@@ -55,7 +56,12 @@ func TestOtherManagersInside(t *testing.T) {
 			mustInstall(t, p, "muster-test", "2.0-1")
 			if name == "dnf" {
 				mustInstall(t, p, "muster-test", "1.0-1") // the repository still has this version
+				testDnfSoftware(t, p)
 			}
+			if err := p.Install(&resource.Package{Name: "muster-test", Version: ">=1.5"}); err != nil {
+				t.Error(err)
+			}
+			expectInstallError(t, p, "muster-test", ">=2.1", "no package of exactly that name and version")
 			expectInstallError(t, p, "no-such", "", "no-such")
 			expectInstallError(t, p, "muster-test", "3.0-1", "3.0-1")
 		})

@@ -44,7 +44,7 @@ func (p *Driver) collectPackages(s *api.Software) error {
 		return err
 	}
 	last := p.lastRefresh()
-	s.Manager, s.RefreshedAt, s.RefreshError = p.name, last.At, last.Error
+	s.Manager, s.RefreshedAt, s.RefreshError, s.FailingSince = p.name, last.At, last.Error, last.FailingSince
 	if m.collect != nil {
 		return m.collect(p, m, s)
 	}

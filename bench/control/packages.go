@@ -1,0 +1,125 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"sync/atomic"
+	"text/tabwriter"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/agent"
+)
+
+const packagesPerHost = 600 // a Debian server with a few services
+
+// sampleSoftware returns the report of a host with the nth list. In all of them, openssl is outdated.
+func sampleSoftware(n int, refreshed time.Time) api.Software {
+	s := api.Software{SoftwareSummary: api.SoftwareSummary{OS: "debian", OSVersion: "13", Arch: "amd64", Kernel: "6.12.48+deb13-amd64",
+		Manager: "apt", UpdatesChecked: true, SecuritySource: true, RefreshedAt: refreshed}}
+	for i := range packagesPerHost {
+		p := api.InstalledPackage{Name: fmt.Sprintf("libsample%03d", i), Arch: "amd64", Version: fmt.Sprintf("1.%d-%d+deb13u1", i, n)}
+		if i == packagesPerHost-1 {
+			p.Name, p.Version = "openssl", "3.5.1-1"
+		}
+		if s.Packages = append(s.Packages, p); i%30 == 29 {
+			s.Updates = append(s.Updates, api.PackageUpdate{Name: p.Name, Arch: p.Arch, Installed: p.Version, Version: p.Version + "+1", Security: true})
+		}
+	}
+	s.Summarize()
+	return s
+}
+
+// measurePackages prints what unchanged package lists cost, and compares a query that every node
+// matches with the list of machines.
+func measurePackages(ctx context.Context, s settings, lists int) error {
+	if err := raiseFileLimit(3 * uint64(s.hosts) / 2); err != nil {
+		return err
+	}
+	c, err := startCluster(ctx, s.program, s.replicas)
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	f := newFleet(ctx, c, s.hosts)
+	defer f.close()
+	fmt.Println(f.result.setup())
+	var first, restarted, refreshed uploadCount
+	var listing, query time.Duration
+	today := time.Now().UTC()
+	if err := f.runPhases([]phase{
+		{name: "enroll", do: f.enrollAll},
+		{name: "report", do: func() error { return f.reportSoftware(lists, today.Add(-24*time.Hour), &first) }},
+		{name: "restart", do: func() error { return f.reportSoftware(lists, today.Add(-24*time.Hour), &restarted) }},
+		{name: "refresh", do: func() error { return f.reportSoftware(lists, today, &refreshed) }},
+		{name: "query", do: func() (err error) {
+			listing, query, err = f.timePackageQuery(s.samples)
+			return err
+		}},
+	}); err != nil {
+		return err
+	}
+	fmt.Printf("%d lists were uploaded; listing the machines takes %v, and the query %v\n", first.lists.Load(), listing, query)
+	t := goalTable{tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)}
+	fmt.Fprint(t, "\nwork\tfigure\tmeasured\tat most\t\n")
+	t.add("restart", f.result, "uploads", float64(restarted.requests.Load()), 0)
+	t.add("daily refresh", f.result, "uploads of an unchanged list", float64(refreshed.lists.Load()), 0)
+	t.add("package query", f.result, "time / that of listing the machines", ratio(query, listing), maxReadRatio)
+	return t.Flush()
+}
+
+type uploadCount struct{ requests, lists atomic.Int64 }
+
+// reportSoftware restarts each host's agent as far as its report on software.
+func (f *fleet) reportSoftware(lists int, refreshed time.Time, count *uploadCount) error {
+	return f.forEach(f.hosts, func(h *simulatedHost) error {
+		h.power = f.ctx
+		h.boot()
+		if err := h.Certify(false, false); err != nil {
+			return err
+		}
+		defer h.boot() // closes the connection
+		s := sampleSoftware(h.n%lists, refreshed)
+		return h.upload(s.SoftwareSummary, func() error {
+			return agent.SendSoftware(s, func(s api.Software) (api.SoftwareReceipt, error) {
+				if count.requests.Add(1); len(s.Packages) > 0 {
+					count.lists.Add(1)
+				}
+				return h.certClient.LinkSoftware(h.power, s)
+			})
+		})
+	})
+}
+
+// timePackageQuery returns the median times for all pages of the list of machines, and of the query.
+func (f *fleet) timePackageQuery(samples int) (listing, query time.Duration, err error) {
+	var listings, queries []time.Duration
+	for range samples {
+		start := time.Now()
+		for filter := (api.MachineViewFilter{Limit: api.MaxPageSize}); ; {
+			page, err := f.m.Admin.MachineViews(f.ctx, filter)
+			if err != nil {
+				return 0, 0, err
+			}
+			if filter.After = page.Next; page.Next == "" {
+				break
+			}
+		}
+		listings, start = append(listings, time.Since(start)), time.Now()
+		found, err := api.All(f.ctx, f.m.Admin.FleetSoftware, api.SoftwareFilter{Package: "openssl", Below: "3.5.1-1+deb13u1"})
+		if err != nil {
+			return 0, 0, err
+		}
+		queries = append(queries, time.Since(start))
+		if found = slices.DeleteFunc(found, func(n api.NodeSoftware) bool { return len(n.Packages) != 1 }); len(found) != len(f.hosts) {
+			return 0, 0, fmt.Errorf("the query found the package on %d of %d nodes", len(found), len(f.hosts))
+		}
+	}
+	slices.Sort(listings)
+	slices.Sort(queries)
+	return listings[samples/2], queries[samples/2], nil
+}

@@ -1,0 +1,64 @@
+package fleet
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/testbed"
+)
+
+// publishDemo replaces the node's package sources with a security archive that has libdemo $1, whose program is a copy of sleep.
+const publishDemo = `set -e; mkdir -p /srv/fixes /tmp/demo/DEBIAN /tmp/demo/usr/bin; cd /srv/fixes
+printf 'Package: libdemo\nSource: demo\nVersion: %s\nArchitecture: all\nMaintainer: nobody\nDescription: a test\n' "$1" >/tmp/demo/DEBIAN/control
+cp /usr/bin/sleep /tmp/demo/usr/bin/demo; dpkg-deb -Znone -b /tmp/demo demo.deb
+{ cat /tmp/demo/DEBIAN/control; printf 'Filename: ./demo.deb\nSize: %s\nSHA256: %s\n' $(wc -c <demo.deb) $(sha256sum <demo.deb | cut -c-64); } >Packages
+printf 'Label: Debian-Security\nDate: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" $(sha256sum <Packages | cut -c-64) $(wc -c <Packages) >Release
+rm -f /etc/apt/sources.list.d/*; echo 'deb [trusted=yes] file:/srv/fixes ./' >/etc/apt/sources.list`
+
+// A real agent finds a security update, a module with a minimum version installs it, and a reboot completes it.
+func TestSoftwareForReal(t *testing.T) {
+	testbed.Part(t, "packaging")
+	debianRoot(t)
+	if !inNamespace(t) {
+		return
+	}
+	f := newRealFleet(t)
+	m := f.addMachine(0)
+	f.mustSucceed(nil, os.WriteFile(filepath.Join(f.shared, "publish"), []byte(publishDemo), 0o644))
+	m.mustExec("sh", "-c", "sh /shared/publish 1.0-1 && dpkg -i /srv/fixes/demo.deb && systemd-run demo infinity && sh /shared/publish 1.0-3")
+	m.enroll(nil)
+	await := func(what string, done func(api.NodeSoftware) bool) {
+		t.Helper()
+		f.waitUntil(what, func() bool {
+			m.finishReboot()
+			s, err := f.Admin.NodeSoftware(f.Context(), m.node)
+			return err == nil && done(s)
+		})
+	}
+	affected := func() int {
+		page, err := f.Admin.FleetSoftware(f.Context(), api.SoftwareFilter{Package: "demo", Below: "1.0-2"})
+		f.mustSucceed(page, err)
+		return len(page.Items)
+	}
+	await("the node has reported its packages", func(s api.NodeSoftware) bool { return s.PackageCount > 50 && !s.NeedsReboot() })
+	f.mustSucceed(f.Admin.CommandNode(f.Context(), m.node, api.CommandRequest{Kind: api.CommandReconcile}))
+	await("the security update is pending", func(s api.NodeSoftware) bool { return s.SecurityUpdates == 1 })
+	if n := affected(); n != 1 {
+		t.Errorf("%d nodes are affected", n)
+	}
+
+	f.addModule("module: fix\nplace: {each_node: true}\nresources:\n- {package: {name: libdemo, version: '>=1.0-2'}, adopt: true, resolve: take}\n")
+	await("the update needs a reboot", func(s api.NodeSoftware) bool {
+		return s.UpdateCount == 0 && strings.HasSuffix(strings.Join(s.RebootReasons, ""), "in use by demo")
+	})
+	if n := affected(); n != 0 {
+		t.Errorf("%d nodes are still affected", n)
+	}
+	t.Log(m.mustExec("sh", "-c", "grep -E 'VmHWM|VmRSS' /proc/$(systemctl show -P MainPID muster-host)/status"))
+	m.powerOff()
+	m.powerOn()
+	await("no reboot is needed", func(s api.NodeSoftware) bool { return !s.NeedsReboot() && !s.RefreshedAt.IsZero() })
+}

@@ -1,0 +1,201 @@
+package packages
+
+import (
+	"context"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/internal/host/hosttest"
+)
+
+func writeBelow(t *testing.T, root string, files map[string]string) {
+	t.Helper()
+	for name, text := range files {
+		path := filepath.Join(root, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func mustRefresh(t *testing.T, p *Driver) {
+	t.Helper()
+	if err := p.Refresh(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestCollectWithApt(t *testing.T) {
+	t.Parallel()
+	p, root := newAptFixture(t)
+	if s := p.Collect(); s.UpdatesChecked || !strings.Contains(strings.Join(s.Unchecked, ""), "have not been downloaded") {
+		t.Errorf("without lists: %+v", s)
+	}
+	const library = "Package: libdemo\nSource: demo\nVersion: "
+	offerPackages(t, root, library+"1:1.0-1", "Package: held\nVersion: 1", "Package: meta\nVersion: 1", "Package: mapper\nSource: lvm (2.03)\nVersion: 1.02")
+	for _, name := range []string{"libdemo", "held", "meta", "mapper"} {
+		mustInstall(t, p, name, "")
+	}
+	hosttest.Sh(t, "echo held hold | dpkg --root="+root+" --set-selections")
+	if s := p.Collect(); !s.UpdatesChecked || s.SecuritySource || s.RefreshedAt.IsZero() || len(s.Updates) > 0 {
+		t.Errorf("without a security archive: %+v", s)
+	}
+
+	// The release supersedes the fix of libdemo, and meta's installed version is itself a fix.
+	offerPackages(t, root, library+"1:1.0-2", "Package: meta\nVersion: 1", "Package: held\nVersion: 2")
+	hosttest.Sh(t, "cd "+root+" && cp -r repo fixes && cd fixes && "+
+		`printf 'Label: Debian-Security\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n %s %s Packages\n' $(sha256sum <Packages | cut -c-64) $(wc -c <Packages) >Release`)
+	offerPackages(t, root, library+"1:1.0-3", "Package: meta\nVersion: 2\nDepends: new", "Package: new\nVersion: 5", "Package: linux-image-amd64\nVersion: 6.1.9-1",
+		"Package: linux-image-arm64\nVersion: 6.1.9-1")
+	writeBelow(t, root, map[string]string{"etc/apt/sources.list.d/fixes.list": "deb [trusted=yes] file:" + root + "/fixes ./\n"})
+	mustRefresh(t, p)
+	s := p.Collect()
+	want := api.PackageList{
+		Packages: []api.InstalledPackage{{Name: "dpkg", Arch: "amd64", Version: "1"}, {Name: "held", Arch: "all", Version: "1"},
+			{Name: "libdemo", Arch: "all", Version: "1:1.0-1", Source: "demo"}, {Name: "mapper", Arch: "all", Version: "1.02"}, {Name: "meta", Arch: "all", Version: "1"}},
+		Updates: []api.PackageUpdate{{Name: "held", Arch: "all", Installed: "1", Version: "2", Security: true, Held: true},
+			{Name: "libdemo", Arch: "all", Installed: "1:1.0-1", Version: "1:1.0-3", Security: true},
+			{Name: "meta", Arch: "all", Installed: "1", Version: "2"}, {Name: "new", Arch: "all", Version: "5"}},
+	}
+	if d := cmp.Diff(want, s.PackageList); d != "" || !s.SecuritySource || s.UpdateCount != 3 || s.SecurityUpdates != 2 || s.NewestKernel != "6.1.9-1" {
+		t.Errorf("%+v\n%s", s.SoftwareSummary, d)
+	}
+
+	if err := os.RemoveAll(filepath.Join(root, "fixes")); err != nil {
+		t.Fatal(err)
+	}
+	err := p.Refresh()
+	if after := p.Collect(); err == nil || after.RefreshError != err.Error() || after.RefreshedAt != s.RefreshedAt || after.FailingSince.IsZero() {
+		t.Errorf("after the error %v: %+v", err, after.SoftwareSummary)
+	}
+}
+
+// testDnfSoftware expects muster-test 1.0, and 2.0 in the repository.
+func testDnfSoftware(t *testing.T, p *Driver) {
+	update := api.PackageUpdate{Name: "muster-test", Arch: "noarch", Installed: "1.0-1", Version: "2.0-1"}
+	expect := func(when string, securitySource bool) {
+		t.Helper()
+		mustRefresh(t, p)
+		s := p.Collect()
+		want := api.PackageList{Packages: []api.InstalledPackage{{Name: "muster-test", Arch: "noarch", Version: "1.0-1"}}, Updates: []api.PackageUpdate{update}}
+		if d := cmp.Diff(want, s.PackageList); d != "" || s.SecuritySource != securitySource {
+			t.Errorf("%s: %+v\n%s", when, s.SoftwareSummary, d)
+		}
+	}
+	expect("without advisories", false)
+
+	writeBelow(t, "/opt", map[string]string{"updateinfo.xml": `<updates><update type="security" status="stable" from="test" version="1"><id>SA-1</id>
+<pkglist><collection><package name="muster-test" version="2.0" release="1" arch="noarch"/></collection></pkglist></update></updates>`})
+	hosttest.Sh(t, "modifyrepo_c /opt/updateinfo.xml /opt/repo/repodata && echo excludepkgs=muster-test >>/etc/yum.repos.d/test.repo")
+	update.Security, update.Held = true, true
+	expect("with an advisory for an excluded package", true)
+
+	hosttest.Sh(t, "sed -i s/^excludepkgs.*/skip_if_unavailable=True/ /etc/yum.repos.d/test.repo && mv /opt/repo /opt/gone")
+	if err := p.Refresh(); err == nil {
+		t.Error("a refresh without the repository succeeded")
+	}
+	hosttest.Sh(t, "mv /opt/gone /opt/repo")
+}
+
+func TestAptMinimumVersion(t *testing.T) {
+	h := newAptHost(t, "Package: libdemo\nVersion: 1.0-1", "Package: libdemo\nVersion: 1.0-2", "Package: libdemo\nVersion: 1.0-3")
+	mustInstall(t, h.packages, "libdemo", "1.0-1")
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-2"}}`, `"adopt": true and "resolve": "take"`)
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-2"}, adopt: true, resolve: take}`, "changed")
+	h.expectPackages("libdemo=1.0-3")
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-1"}, adopt: true, resolve: take}`, "ok")
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-4"}, adopt: true, resolve: take}`, "no package of exactly that name and version")
+	h.expectPackages("libdemo=1.0-3")
+}
+
+func TestRebootReasons(t *testing.T) {
+	p := &Driver{root: t.TempDir()}
+	writeBelow(t, p.root, map[string]string{"boot/vmlinuz-6.1.0-9-amd64": "", "boot/vmlinuz-6.1.0-10-amd64": "", "boot/vmlinuz-6.1.0-11-rt-amd64": ""})
+	hosttest.Sh(t, "mkdir "+p.root+"/usr && cp /bin/cat "+p.root+"/usr/cat")
+	process := exec.Command(p.root + "/usr/cat")
+	in, _ := process.StdinPipe()
+	out, _ := process.StdoutPipe()
+	if err := process.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer process.Wait()
+	defer in.Close()
+	in.Write([]byte("x"))
+	out.Read(make([]byte, 1)) // it has been loaded
+	for _, running := range []string{"6.1.0-10-amd64", "6.1.0-8-amd64"} {
+		if got := p.rebootReasons(running); got != nil {
+			t.Errorf("with kernel %s, which is the newest or not from this system: %q", running, got)
+		}
+	}
+	hosttest.Sh(t, "cp /bin/cat "+p.root+"/usr/new && mv "+p.root+"/usr/new "+p.root+"/usr/cat")
+	writeBelow(t, p.root, map[string]string{"run/reboot-required": "", "run/reboot-required.pkgs": "dbus\ndbus\n"})
+	want := []string{"kernel 6.1.0-10-amd64 is installed", "/run/reboot-required exists: dbus", "replaced programs or libraries are still in use by cat"}
+	if got := p.rebootReasons("6.1.0-9-amd64"); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
+	t.Parallel()
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1")
+	mustInstall(t, p, "tool", "")
+	w, now := &Watcher{driver: *p}, time.Now()
+	var s api.Software
+	expect := func(when string, after time.Duration, news bool, updates int) {
+		t.Helper()
+		if w.check(t.Context(), now.Add(after)); w.Take(&s) != news || s.UpdateCount != updates {
+			t.Fatalf("%s: %+v", when, s)
+		}
+	}
+	expect("at first", 0, true, 0)
+	offerPackages(t, root, "Package: tool\nVersion: 2")
+	expect("within the day", 23*time.Hour, false, 0)
+	expect("the next day", 25*time.Hour, true, 1)
+	mustInstall(t, p, "tool", "2")
+	expect("after an update", 25*time.Hour, true, 0)
+	offerPackages(t, root, "Package: tool\nVersion: 3")
+	w.Request(true)
+	expect("on request", 25*time.Hour, true, 1)
+}
+
+// It is not parallel, because a process has one cancelBackground.
+func TestSilentMirrorDelaysNoChange(t *testing.T) {
+	p, root := newAptFixture(t)
+	offerPackages(t, root, "Package: tool\nVersion: 1")
+	mirror, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mirror.Close()
+	writeBelow(t, root, map[string]string{
+		"etc/apt/apt.conf.d/direct":          "Acquire::http::Proxy \"DIRECT\";\nAcquire::http::Timeout \"3600\";\n",
+		"etc/apt/sources.list.d/silent.list": "deb [trusted=yes] http://" + mirror.Addr().String() + "/ ./\n",
+	})
+	ctx, cancel := context.WithCancel(t.Context())
+	w, done := &Watcher{driver: *p}, make(chan struct{})
+	go func() { defer close(done); w.refreshIfDue(ctx, time.Now()) }()
+	defer func() { cancel(); <-done }()
+	request, err := mirror.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer request.Close()
+	if err := os.Remove(filepath.Join(root, "etc/apt/sources.list.d/silent.list")); err != nil {
+		t.Fatal(err)
+	}
+	p.wait = time.Minute
+	mustInstall(t, p, "tool", "")
+}
