@@ -658,6 +658,12 @@ func (c *Client) LinkHardware(ctx context.Context, h api.Hardware) error {
 	return c.do(ctx, k)
 }
 
+// LinkSoftware implements [api.LinkService].
+func (c *Client) LinkSoftware(ctx context.Context, s api.Software) (api.SoftwareReceipt, error) {
+	k := newCall(api.OpLinkSoftware).withBody(s)
+	return fetch[api.SoftwareReceipt](ctx, c, k)
+}
+
 // SetLinkDigests implements [api.LinkService].
 func (c *Client) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {
 	k := newCall(api.OpSetLinkDigests).withBody(d)
@@ -1226,6 +1232,24 @@ func (c *Client) PlanSetup(ctx context.Context, serverUUID string, r api.SetupRe
 func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
 	k := newCall(api.OpApproveSetup).withPath("uuid", serverUUID).withBody(a)
 	return fetch[api.SetupGrant](ctx, c, k)
+}
+
+// FleetSoftware implements [api.SoftwareService].
+func (c *Client) FleetSoftware(ctx context.Context, f api.SoftwareFilter) (api.Page[api.NodeSoftware], error) {
+	k := newCall(api.OpFleetSoftware).withFilter(f)
+	return fetch[api.Page[api.NodeSoftware]](ctx, c, k)
+}
+
+// NodeSoftware implements [api.SoftwareService].
+func (c *Client) NodeSoftware(ctx context.Context, nodeID string) (api.NodeSoftware, error) {
+	k := newCall(api.OpNodeSoftware).withPath("id", nodeID)
+	return fetch[api.NodeSoftware](ctx, c, k)
+}
+
+// ImageUpdates implements [api.SoftwareService].
+func (c *Client) ImageUpdates(ctx context.Context, ref string) (api.ImageUpdates, error) {
+	k := newCall(api.OpImageUpdates).withPath("ref", ref)
+	return fetch[api.ImageUpdates](ctx, c, k)
 }
 
 // LoginMethods implements [api.SSOService].

@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"

@@ -136,6 +136,7 @@ func bindOperations(a *API) {
 	bindLinkReport(a, api.OpLinkReport)
 	bindLinkProfile(a, api.OpLinkProfile)
 	bindLinkHardware(a, api.OpLinkHardware)
+	bindLinkSoftware(a, api.OpLinkSoftware)
 	bindSetLinkOwned(a, api.OpSetLinkOwned)
 	bindLinkOwned(a, api.OpLinkOwned)
 	bindSetLinkHealth(a, api.OpSetLinkHealth)
@@ -248,6 +249,9 @@ func bindOperations(a *API) {
 	bindApproveSetup(a, api.OpApproveSetup)
 	bindInstallLog(a, api.OpInstallLog)
 	bindInstallLogByOperation(a, api.OpInstallLogByOperation)
+	bindFleetSoftware(a, api.OpFleetSoftware)
+	bindNodeSoftware(a, api.OpNodeSoftware)
+	bindImageUpdates(a, api.OpImageUpdates)
 	bindLoginMethods(a, api.OpLoginMethods)
 	bindStartSSOLogin(a, api.OpStartSSOLogin)
 	bindFinishSSOLogin(a, api.OpFinishSSOLogin)
@@ -1253,6 +1257,15 @@ func bindLinkHardware(a *API, o *api.Operation) {
 	})
 }
 
+func bindLinkSoftware(a *API, o *api.Operation) {
+	type input struct {
+		Body api.Software
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.SoftwareReceipt, error) {
+		return s.LinkSoftware(ctx, in.Body)
+	})
+}
+
 func bindSetLinkDigests(a *API, o *api.Operation) {
 	type input struct {
 		Body api.DeclarationDigests
@@ -2126,6 +2139,33 @@ func bindApproveSetup(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.SetupGrant, error) {
 		return s.ApproveSetup(ctx, in.ServerUUID, in.Body)
+	})
+}
+
+func bindFleetSoftware(a *API, o *api.Operation) {
+	type input struct {
+		api.SoftwareFilter
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Page[api.NodeSoftware], error) {
+		return newPage(s.FleetSoftware(ctx, in.SoftwareFilter))
+	})
+}
+
+func bindNodeSoftware(a *API, o *api.Operation) {
+	type input struct {
+		NodeID string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeSoftware, error) {
+		return s.NodeSoftware(ctx, in.NodeID)
+	})
+}
+
+func bindImageUpdates(a *API, o *api.Operation) {
+	type input struct {
+		Ref string `path:"ref" maxLength:"128"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ImageUpdates, error) {
+		return s.ImageUpdates(ctx, in.Ref)
 	})
 }
 

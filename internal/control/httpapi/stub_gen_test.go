@@ -491,6 +491,10 @@ func (stub stub) LinkHardware(ctx context.Context, h api.Hardware) error {
 	return stub.fake.recordCall("LinkHardware", h)
 }
 
+func (stub stub) LinkSoftware(ctx context.Context, s api.Software) (api.SoftwareReceipt, error) {
+	return fakeResult[api.SoftwareReceipt](stub.fake, "LinkSoftware", s)
+}
+
 func (stub stub) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
 	return stub.fake.recordCall("SetLinkOwned", owned)
 }
@@ -925,6 +929,18 @@ func (stub stub) ApproveSetup(ctx context.Context, serverUUID string, a api.Setu
 
 func (stub stub) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
 	return fakeResult[api.InstallLog](stub.fake, "InstallLog", q)
+}
+
+func (stub stub) FleetSoftware(ctx context.Context, f api.SoftwareFilter) (api.Page[api.NodeSoftware], error) {
+	return fakeResult[api.Page[api.NodeSoftware]](stub.fake, "FleetSoftware", f)
+}
+
+func (stub stub) NodeSoftware(ctx context.Context, nodeID string) (api.NodeSoftware, error) {
+	return fakeResult[api.NodeSoftware](stub.fake, "NodeSoftware", nodeID)
+}
+
+func (stub stub) ImageUpdates(ctx context.Context, ref string) (api.ImageUpdates, error) {
+	return fakeResult[api.ImageUpdates](stub.fake, "ImageUpdates", ref)
 }
 
 func (stub stub) LoginMethods(ctx context.Context) (api.LoginMethods, error) {

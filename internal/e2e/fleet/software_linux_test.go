@@ -44,7 +44,7 @@ func TestSoftwareForReal(t *testing.T) {
 		return len(page.Items)
 	}
 	await("the node has reported its packages", func(s api.NodeSoftware) bool { return s.PackageCount > 50 && !s.NeedsReboot() })
-	f.mustSucceed(f.Admin.CommandNode(f.Context(), m.node, api.CommandRequest{Kind: api.CommandReconcile}))
+	f.mustSucceed(f.Admin.SendCommand(f.Context(), m.node, api.CommandReportNow))
 	await("the security update is pending", func(s api.NodeSoftware) bool { return s.SecurityUpdates == 1 })
 	if n := affected(); n != 1 {
 		t.Errorf("%d nodes are affected", n)

@@ -163,6 +163,13 @@ func (d *Dev) open(ctx context.Context) error {
 	if err := d.openBooter(ctx); err != nil {
 		return fmt.Errorf("booter: %w", err)
 	}
+	if d.cfg.SecurityUpdates { // PreparePolicy would add these images without their packages
+		for _, name := range []string{devImage, updatedImage} {
+			if _, err := addSimulatedImage(ctx, d.adminSession(), name, true); err != nil {
+				return err
+			}
+		}
+	}
 	if err := PreparePolicy(ctx, d.adminSession(), d.cfg.Net); err != nil {
 		return fmt.Errorf("boot policy: %w", err)
 	}
@@ -354,7 +361,7 @@ func (d *Dev) openBooter(ctx context.Context) error {
 // PreparePolicy fills in the enrollment image and the admin network if the boot policy has
 // none. It preserves an operator's later changes.
 func PreparePolicy(ctx context.Context, f api.Fleet, network netip.Prefix) error {
-	ref, err := addDevImages(ctx, f, d.cfg.SecurityUpdates)
+	ref, err := addDevImages(ctx, f)
 	if err != nil {
 		return err
 	}

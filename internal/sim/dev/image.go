@@ -38,8 +38,8 @@ const panicArg = "simulate_panic"
 // addDevImages uploads the image for simulated machines and returns its reference. It
 // adds two more for trying upgrades: one that works and one that does not boot. A fourth
 // stands for SmartOS, and a fifth for a cloud image.
-func addDevImages(ctx context.Context, f api.Fleet, securityUpdates bool) (*api.ImageRef, error) {
-	if _, err := addSimulatedImage(ctx, f, updatedImage, securityUpdates); err != nil {
+func addDevImages(ctx context.Context, f api.Fleet) (*api.ImageRef, error) {
+	if _, err := addSimulatedImage(ctx, f, updatedImage, false); err != nil {
 		return nil, err
 	}
 	if _, err := addSimulatedImage(ctx, f, "simulated-broken", false, panicArg); err != nil {
@@ -51,7 +51,7 @@ func addDevImages(ctx context.Context, f api.Fleet, securityUpdates bool) (*api.
 	if err := addCloudImage(ctx, f); err != nil {
 		return nil, err
 	}
-	return addSimulatedImage(ctx, f, devImage, securityUpdates)
+	return addSimulatedImage(ctx, f, devImage, false)
 }
 
 func addSimulatedImage(ctx context.Context, f api.Fleet, name string, listPackages bool, args ...string) (*api.ImageRef, error) {
