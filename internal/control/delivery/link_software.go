@@ -15,7 +15,7 @@ func (op Operations) LinkSoftware(ctx context.Context, s api.Software) (api.Soft
 	if hasList {
 		s.Summarize() // other nodes will rely on the digest
 	}
-	err := op.saveMirror(ctx, op.Now(), op.by, store.SoftwareMirror, s.SoftwareSummary, func(t *store.Tx, _ string) error {
+	err := op.saveMirror(ctx, op.Now(), op.by, store.SoftwareMirror, s.SoftwareSummary, func(t *store.Tx, _ mirror, _ *mirror) error {
 		if hasList {
 			if err := software.AddList(t, s); err != nil {
 				return err
