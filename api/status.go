@@ -151,6 +151,8 @@ const (
 	RefBootRecord   RefKind = "boot_record"   // by MAC address
 	RefBootPolicy   RefKind = "boot_policy"   // has no ID
 	RefControlPlane RefKind = "control_plane" // the answering replica; has no ID
+	RefImage        RefKind = "image"         // by digest
+	RefSoftware     RefKind = "software"      // of the nodes that its ID, a selector, matches
 	RefPlanner      RefKind = "planner"       // has no ID
 )
 
@@ -172,6 +174,8 @@ const (
 	AttentionFenceWaiting       AttentionKind = "fence_waiting"
 	AttentionMasterKeyExposed   AttentionKind = "master_key_exposed"
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
+	AttentionModuleError        AttentionKind = "module_error"
+	AttentionModuleWarning      AttentionKind = "module_warning"
 	AttentionGuestLost          AttentionKind = "guest_lost"
 	AttentionGuestStuck         AttentionKind = "guest_stuck"
 	AttentionPoolUnhealthy      AttentionKind = "pool_unhealthy"
@@ -206,6 +210,11 @@ const (
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionModuleRolledBack   AttentionKind = "module_rolled_back"
 	AttentionAccessWithheld     AttentionKind = "access_withheld"
+	AttentionSecurityUpdates    AttentionKind = "security_updates"
+	AttentionUpdatesUnknown     AttentionKind = "updates_unknown"
+	AttentionNoSecuritySource   AttentionKind = "no_security_source"
+	AttentionImageOutdated      AttentionKind = "image_outdated"
+	AttentionRebootNeeded       AttentionKind = "reboot_needed"
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
@@ -222,16 +231,17 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
-	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost,
+	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionBehind,
 	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
+	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
+	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }
 
@@ -239,7 +249,7 @@ var AttentionKinds = []AttentionKind{
 func (k AttentionKind) Severity() Severity {
 	switch k {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
-		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost:
+		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind:
 		return SeverityInfo
