@@ -26,7 +26,7 @@ type Options struct {
 	Name   string   // image name; default linux-FLAVOR-KERNELVERSION
 	Out    string   // output directory; default: the image name
 	Arches []string // one variant per architecture; default amd64
-	// Release is one of Releases. The default is this system's, or else the newest.
+	// Release is one of Releases. The default is DefaultRelease, whatever this system runs.
 	Release string
 	Kernel  string // flavor: "cloud" (default; virtual machines) or "generic" (also real hardware)
 	// Modules names kernel modules to add to the initrd and to load at every boot.
@@ -168,8 +168,7 @@ func (o *Options) validateAndDefault() error {
 	setDefault(&o.Kernel, "cloud")
 	setDefault(&o.Compress, "zstd")
 	setDefault(&o.ZFS, "none")
-	osRelease, _ := os.ReadFile("/etc/os-release")
-	setDefault(&o.Release, defaultRelease(string(osRelease)))
+	setDefault(&o.Release, DefaultRelease)
 	if !slices.Contains(Releases, o.Release) {
 		return fmt.Errorf("release %q is not one of %s", o.Release, strings.Join(Releases, ", "))
 	}

@@ -17,17 +17,8 @@ var Releases = []string{"bookworm", "trixie"}
 // osVersions holds the VERSION_ID of each release.
 var osVersions = map[string]string{"bookworm": "12", "trixie": "13"}
 
-// defaultRelease returns the release named by the text of os-release(5), or the newest
-// one if images cannot be built from that.
-func defaultRelease(osRelease string) string {
-	for line := range strings.Lines(osRelease) {
-		v, ok := strings.CutPrefix(strings.TrimSpace(line), "VERSION_CODENAME=")
-		if v = strings.Trim(v, `"`); ok && slices.Contains(Releases, v) {
-			return v
-		}
-	}
-	return Releases[len(Releases)-1]
-}
+// DefaultRelease is the one on which all shipped modules run.
+const DefaultRelease = "trixie"
 
 // components returns the parts of the Debian archive that the build and the image's
 // nodes use, whichever the build machine has enabled.

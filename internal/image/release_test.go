@@ -9,19 +9,6 @@ import (
 	"muster.internal/api"
 )
 
-func TestDefaultRelease(t *testing.T) {
-	for text, want := range map[string]string{
-		"ID=debian\nVERSION_CODENAME=bookworm\n": "bookworm",
-		"VERSION_CODENAME=\"trixie\"\n":          "trixie",
-		"ID=ubuntu\nVERSION_CODENAME=noble\n":    "trixie",
-		"":                                       "trixie",
-	} {
-		if got := defaultRelease(text); got != want {
-			t.Errorf("%q: got %s, want %s", text, got, want)
-		}
-	}
-}
-
 func TestSourcesFollowTheImageRelease(t *testing.T) {
 	list := filepath.Join(t.TempDir(), "debian.list")
 	if err := os.WriteFile(list, []byte("# nearest first\nhttps://near.example/debian\tpriority:1\nhttps://far.example/debian\n"), 0o644); err != nil {

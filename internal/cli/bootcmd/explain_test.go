@@ -88,7 +88,7 @@ func bootFailures() []bootFailure {
 		{title: "No image is set", pcap: uefiCapture, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
 		{title: "The booter has not staged the image", pcap: uefiCapture, record: admitted, change: func(s *explain.Site) { s.Image = nil },
 			after: func(e *explain.Evidence) {
-				e.Booters[0].Staged, e.Booters[0].Errors = nil, []string{"staging debian-12-3: no space left on device"}
+				e.Booters[0].Staged, e.Booters[0].Errors = nil, []string{"staging debian-13-3: no space left on device"}
 			}},
 		{title: "The image does not support the machine's architecture", pcap: "gold-d-aavmf-pxe-ipxe2025.pcap", record: admitted},
 		{title: "The record has forbidden kernel arguments", pcap: biosCapture, record: with(func(r *api.BootRecord) { r.KernelArgs = []string{"quiet", "destroy_zpools=true"} })},
@@ -159,7 +159,7 @@ func (c bootFailure) explainBoot(t *testing.T) api.BootExplanation {
 	}
 	raw := p.Append(nil)
 	m, _ := p.MAC()
-	image := api.Image{Name: "debian-12-3", Digest: "sha256:0123456789abcdef", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
+	image := api.Image{Name: "debian-13-3", Digest: "sha256:0123456789abcdef", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
 	pol := api.DefaultBootPolicy()
 	pol.EnrollmentImage = &api.ImageRef{Name: image.Name, Digest: image.Digest}
 	pol.Networks = []api.AdminNetwork{{Name: "rack1", Prefix: "10.77.0.0/24", Start: "10.77.0.101", End: "10.77.0.200"}}

@@ -144,7 +144,7 @@ that run it. Try a quirk first with "boot replay --quirk".
 SmartOS machines receive a node.config file, which their services evaluate at every
 boot. --node-config adds fleet-wide values such as datacenter_name, dns_domain and
 ntp_hosts. Values that would be altered by that evaluation are rejected.`,
-		Example: `  muster boot policy set --enrollment-image debian-12-3
+		Example: `  muster boot policy set --enrollment-image debian-13-3
   muster boot policy set --network name=rack1,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.1,interface=eno1
   muster boot policy set --allow tag:8CX2P53 --allow mac:52:54:00
   muster boot policy set --allow-all --auto-enroll=false

@@ -167,7 +167,7 @@ expires after 4 hours by default and after 24 hours at most.
 
 If a machine boots from several NICs, the mode, image and kernel arguments change for all.`,
 		Example: `  muster boot set 52:54:00:77:00:01 --mode rescue --for 2h
-  muster boot set 52:54:00:77:00:01 --image debian-12-3
+  muster boot set 52:54:00:77:00:01 --image debian-13-3
   muster boot set 52:54:00:77:00:01 --kernel-arg console=ttyS0 --kernel-arg quiet
   muster boot set 52:54:00:77:00:01 --address 10.77.0.140/24 --gateway 10.77.0.1`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {

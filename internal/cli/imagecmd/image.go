@@ -62,7 +62,7 @@ The same packages produce the same bytes; pin them with --mirror and a dated
 archive from snapshot.debian.org. Building a root file system for another
 architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
-  muster image build ./serving --release trixie --root-package tcpdump --root-package rsync
+  muster image build ./serving --root-package tcpdump --root-package rsync
   muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
   muster image build ./small --initrd-only --arch amd64,arm64 --zfs none
   muster image build ./metal --zfs none
@@ -90,7 +90,7 @@ architecture requires the package qemu-user-static.`,
 	f.StringVar(&o.Name, "name", "", "image name (default linux-FLAVOR-KERNELVERSION)")
 	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures to include in the image: amd64, arm64")
 	cmdutil.ChoiceVar(c, &o.Kernel, "kernel", "generic", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
-	cmdutil.ChoiceVar(c, &o.Release, "release", "", "Debian release (default: this host's, or else the newest)", image.Releases...)
+	cmdutil.ChoiceVar(c, &o.Release, "release", image.DefaultRelease, "Debian release", image.Releases...)
 	f.StringSliceVar(&o.Modules, "module", nil, "kernel module to add to the initrd and load at boot (repeatable)")
 	f.StringArrayVar(&o.Firmware, "firmware", nil, "firmware to add: a Debian package, or the path (with a slash) of a file or directory (repeatable)")
 	cmdutil.ChoiceVar(c, &o.ZFS, "zfs", "openzfs", "ZFS implementation (none supports only btrfs pools; fuse is for tests)", "openzfs", "none", "fuse")
@@ -191,7 +191,7 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "show IMAGE",
 		Short:   "Show an image by name or digest",
-		Example: `  muster image show debian-12-3`,
+		Example: `  muster image show debian-13-3`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			i, err := f.Image(c.Context(), args[0])
 			if err != nil {
@@ -233,7 +233,7 @@ func imageRm(a *cmdutil.App) *cobra.Command {
 deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 
 A name stands for its image and for those that it replaced. A digest stands for one image.`,
-		Example:     `  muster image rm debian-12-2`,
+		Example:     `  muster image rm debian-13-2`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveImage(ctx, args[0]) }

@@ -47,7 +47,7 @@ if that is of the same kind. Machines and the boot policy keep the old image unt
 the new one. It stays in "muster image ls", and its digest selects it.
 
 With --out, a cloud image or a platform is written to an image directory, and not uploaded.`,
-		Example: `  muster image add ./debian-12-3
+		Example: `  muster image add ./debian-13-3
   muster image add noble-server-cloudimg-amd64.img --name ubuntu-24.04
   muster image add https://images.example.net/rocky-9.qcow2 --checksum "$SHA256"
   muster image add platform-20260115T001122Z.tgz --name smartos-lab --arg console=ttyb`,

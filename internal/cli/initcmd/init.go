@@ -89,7 +89,7 @@ boot policy has the interface's network.`,
 		`file of public keys that may log in to nodes as root, or "none" (repeatable; default: ~/.ssh/id_*.pub and authorized_keys)`)
 	cmdutil.ChoiceVar(c, &o.database, "database", "", "the control plane's database; PostgreSQL is installed with apt (default: sqlite)",
 		sqlite, postgreSQL)
-	f.StringVar(&o.image, "image", "", `directory from "muster image build" (default: build an image of this Debian release, without ZFS)`)
+	f.StringVar(&o.image, "image", "", `directory from "muster image build" (default: build a Debian 13 image, without ZFS)`)
 	f.StringVar(&o.loaders, "loaders", "", `directory from "muster-booter loaders", to copy to `+loadersDir+" (default: download them)")
 	f.StringVar(&o.tokenFile, "join", "", `file with a token from "muster boot booter token", or - for standard input`)
 	cmdutil.FlagExcludes(c, "join", "address", "database", "range", "gateway", "resolver", "ssh-key", "image")

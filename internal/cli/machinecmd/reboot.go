@@ -40,7 +40,7 @@ link. The command refuses a node that needs the network and that no booter would
 them, and is recorded in the audit log. If this interrupts placements, it asks
 first. A disconnected agent reboots when it reconnects.`,
 		Example: `  muster machine reboot 8CX2P53 --reason "kernel update" --wait
-  muster machine reboot --selector rack=r1 --image debian-12-3 --wait
+  muster machine reboot --selector rack=r1 --image debian-13-3 --wait
   muster machine reboot 8CX2P53 --now --reason "kernel is stuck"`,
 		Annotations: trait.Set(trait.Async | trait.Disruptive),
 		Args: func(_ *cobra.Command, args []string) error {

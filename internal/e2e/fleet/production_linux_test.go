@@ -158,7 +158,7 @@ func (s *productionSite) joinBooter(nic, octets string) {
 
 // writeImage stands in for muster image build.
 func (s *productionSite) writeImage() {
-	blobs, err := image.OpenBlobs(filepath.Join(s.cp1.root, "root/debian-12/blobs"))
+	blobs, err := image.OpenBlobs(filepath.Join(s.cp1.root, "root/debian-13/blobs"))
 	s.mustSucceed(nil, err)
 	variant := api.ImageVariant{Arch: "amd64"}
 	for _, role := range []string{"kernel", "initrd"} {
@@ -166,9 +166,9 @@ func (s *productionSite) writeImage() {
 		s.mustSucceed(nil, blobs.Put(f.Digest, f.Size, strings.NewReader(role)))
 		variant.Files = append(variant.Files, f)
 	}
-	manifest, err := json.Marshal(api.Image{Name: "debian-12", Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}})
+	manifest, err := json.Marshal(api.Image{Name: "debian-13", Kind: api.LinuxImage, Variants: []api.ImageVariant{variant}})
 	s.mustSucceed(nil, err)
-	s.cp1.write("/root/debian-12/manifest.json", string(manifest))
+	s.cp1.write("/root/debian-13/manifest.json", string(manifest))
 }
 
 // checkBootPorts uses each of the booter's protocols through its firewall.

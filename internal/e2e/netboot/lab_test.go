@@ -43,7 +43,7 @@ var builtArtifacts = sync.OnceValues(func() (b struct{ programs, image string },
 		return
 	}
 	b.image = filepath.Join(builtDir, "image")
-	_, err = image.Build(context.Background(), image.Options{Name: "lab", ZFS: "fuse", InitrdOnly: true, Arches: lab.Architectures(lab.Firmwares), Out: b.image, Cache: labCache(),
+	_, err = image.Build(context.Background(), image.Options{Name: "lab", Release: "bookworm", ZFS: "fuse", InitrdOnly: true, Arches: lab.Architectures(lab.Firmwares), Out: b.image, Cache: labCache(),
 		Host: filepath.Join(b.programs, "muster-host"), Progress: os.Stderr})
 	return
 })

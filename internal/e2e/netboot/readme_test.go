@@ -187,7 +187,7 @@ func (r *readmeRun) follow(command string) {
 		r.logf("# done by the test: %s", command)
 	case is("muster init "):
 		if r.quick {
-			must[string](t)(image.Build(ctx, image.Options{Release: "bookworm", Out: filepath.Join(r.root, "root/image"), Cache: labCache(),
+			must[string](t)(image.Build(ctx, image.Options{Out: filepath.Join(r.root, "root/image"), Cache: labCache(),
 				Host: filepath.Join(s.Programs, "muster-host"), Args: quickKernelArgs}))
 			command += " --image image"
 		}

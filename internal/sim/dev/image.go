@@ -23,7 +23,7 @@ const devImage = "simulated-1"
 const updatedImage = "simulated-2"
 
 // The release of Debian that simulated nodes run.
-const simulatedOSVersion, simulatedCodename = "12", "bookworm"
+const simulatedOSVersion, simulatedCodename = "13", "trixie"
 
 // placeholder replaces the iPXE binaries if they are not installed. Only simulated
 // firmware accepts it.

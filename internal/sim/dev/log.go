@@ -46,7 +46,7 @@ type journalEntry struct {
 
 func newJournal(hostname string) *journal {
 	j := &journal{createdTo: time.Now()}
-	j.add(j.createdTo, "", "kernel", "notice", "Linux version 6.1.0 (simulated)")
+	j.add(j.createdTo, "", "kernel", "notice", "Linux version 6.12.0 (simulated)")
 	j.add(j.createdTo, "", "systemd", "info", "Hostname set to <"+hostname+">.")
 	j.add(j.createdTo, agentUnit, "systemd", "info", "Started muster-host.service.")
 	return j

@@ -55,10 +55,10 @@ var _ sim.Transport = (*nodeTransport)(nil)
 // again.
 func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFunc, l *transport, cred setup.Credential) {
 	if m.node == nil {
-		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: simulatedOSVersion, OSCodename: simulatedCodename, Kernel: "6.1.0",
+		m.node = &sim.Node{Resources: sim.NewFakeResources(), Probe: m.probe, Profile: inventory.Profile{Arch: "amd64", OS: "debian", OSVersion: simulatedOSVersion, OSCodename: simulatedCodename, Kernel: "6.12.0",
 			Firmware: "bios", ServiceManager: "systemd", PackageManager: "apt", ContainerRuntime: "podman", Hypervisor: hypervisor.Profile()}}
 		// Like a real system, it has a file that the agent did not create.
-		existing := resource.Resource{File: &resource.File{Path: "/etc/debian_version", Content: "12.0\n"}}
+		existing := resource.Resource{File: &resource.File{Path: "/etc/debian_version", Content: "13.0\n"}}
 		state, _ := existing.DesiredState(nil) // only a template can fail
 		m.node.Resources.Entries[existing.Ref()] = sim.Entry{State: state, From: &existing}
 		m.node.Resources.Start, m.node.Resources.Pool = m.startContainer, savedPool{m}
