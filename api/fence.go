@@ -67,6 +67,7 @@ const (
 	StepPowerOff           ExpungeStepName = "power_off"
 	StepFenced             ExpungeStepName = "fenced"
 	StepPlacementsReplaced ExpungeStepName = "placements_replaced"
+	StepSecretsChanged     ExpungeStepName = "secrets_changed" // only while the node knows a secret that is in use
 )
 
 // StepState is the progress of an ExpungeStep.

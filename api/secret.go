@@ -57,6 +57,24 @@ type Secret struct {
 	Unreached []string `json:"unreached,omitempty"`
 	// MoreNodes is set in lists if Nodes and Unreached cover only the first MaxListedNodes.
 	MoreNodes bool `json:"more_nodes,omitempty"`
+	// Exposed is set in lists while a machine that is no longer trusted knows a value that is in use.
+	Exposed *SecretExposure `json:"exposed,omitempty"`
+}
+
+// A SecretExposure names the nodes that were expunged or taken over, and know a value of a secret.
+type SecretExposure struct {
+	Nodes []string `json:"nodes"`
+	// Changed is set if they lack the newest value, but some placement still has an earlier one.
+	Changed bool `json:"changed,omitempty"`
+}
+
+// String describes the exposure, as a phrase that follows the secret's name.
+func (e SecretExposure) String() string {
+	who := JoinNames(e.Nodes) + ", which muster no longer trusts"
+	if e.Changed {
+		return "was changed, but placements still use a value that is known to " + who + "; complete their rollout"
+	}
+	return "is known to " + who + "; change it as its module's guide describes, and wherever else it is accepted"
 }
 
 // MaxListedNodes is the most nodes that a secret names in a list. See SecretFilter.Name.

@@ -147,6 +147,7 @@ const (
 	RefRollout      RefKind = "rollout"
 	RefBooter       RefKind = "booter"        // by name
 	RefWebhook      RefKind = "webhook"       // by name
+	RefSecret       RefKind = "secret"        // by name
 	RefQuorum       RefKind = "quorum"        // by name
 	RefBootRecord   RefKind = "boot_record"   // by MAC address
 	RefBootPolicy   RefKind = "boot_policy"   // has no ID
@@ -173,6 +174,7 @@ const (
 	AttentionNodesHeld          AttentionKind = "nodes_held"
 	AttentionFenceWaiting       AttentionKind = "fence_waiting"
 	AttentionMasterKeyExposed   AttentionKind = "master_key_exposed"
+	AttentionSecretExposed      AttentionKind = "secret_exposed"
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionModuleError        AttentionKind = "module_error"
 	AttentionModuleWarning      AttentionKind = "module_warning"
@@ -234,7 +236,8 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionBehind,
-	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
+	AttentionMasterKeyExposed, AttentionSecretExposed,
+	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,

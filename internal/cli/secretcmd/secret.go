@@ -94,6 +94,11 @@ func secretLs(a *cmdutil.App) *cobra.Command {
 			Row: func(s api.Secret) []any {
 				return []any{s.Name, s.Version, len(s.Nodes), cmdutil.Plain(strings.Join(s.Modules, ",")), s.SetAt, s.SetBy}
 			},
+			Notes: func(w io.Writer, s api.Secret) {
+				if s.Exposed != nil {
+					fmt.Fprintln(w, display.Clean(s.Name+" "+s.Exposed.String()))
+				}
+			},
 		}.Run(a),
 	}
 }

@@ -99,6 +99,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
 	case a.Kind == api.AttentionMasterKeyExposed:
 		i.Buttons = []button{r.button("master-key-rotate")}
+	case a.Kind == api.AttentionSecretExposed:
+		i.Buttons = []button{r.button("secret-set", "name", a.Object.ID).labeled("Change value")}
 	case a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionFenceWaiting:
@@ -133,6 +135,8 @@ func objectHref(o api.ObjectRef) string {
 		return href("/rollouts", o.ID)
 	case api.RefWebhook:
 		return href("/webhooks", o.ID)
+	case api.RefSecret:
+		return "/access/secrets?search=" + url.QueryEscape(o.ID)
 	case api.RefQuorum:
 		return quorumLink(o.ID)
 	case api.RefBooter:

@@ -29,7 +29,11 @@ func secretsPage(r *request) (*page, error) {
 		if len(s.Unreached) > 0 {
 			nodes.Warning = fmt.Sprint(len(s.Unreached), " cannot receive a new value")
 		}
-		t.add(s.Name, mono(s.Name), number(s.Version), modules, nodes, changedBy(s.SetAt, s.SetBy)).withMenu(
+		version := number(s.Version)
+		if s.Exposed != nil {
+			version.Warning = "Exposed to " + api.JoinNames(s.Exposed.Nodes)
+		}
+		t.add(s.Name, mono(s.Name), version, modules, nodes, changedBy(s.SetAt, s.SetBy)).withMenu(
 			r.button("secret-set", "name", s.Name).labeled("Change value"),
 			r.button("secret-rm", "name", s.Name).disabledIf(len(s.Nodes)+len(s.Modules) > 0, "A node or module uses this secret."))
 	}

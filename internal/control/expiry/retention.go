@@ -94,6 +94,7 @@ var RetentionRules = []retentionRule{
 	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
 	{"moves", "Until " + days(HistoryRetention) + " after they end."},
 	{"modules", "One per version that an operator or key added. Kept, because a version number must never get another meaning."},
+	{"secret_holders", "One or two per secret and node that was given it, until the secret is removed."},
 	{"secret_versions", "Only versions that a node still uses."},
 
 	{"api_keys", "Until revoked, or " + days(HistoryRetention) + " after they expire."},

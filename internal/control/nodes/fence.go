@@ -60,6 +60,9 @@ func (s *Service) ExpungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Ex
 	if err != nil {
 		return nil, err
 	}
+	if in.Secrets, err = s.KnownSecrets(ctx, d.ID, true); err != nil {
+		return nil, err
+	}
 	if d.Expunged != nil {
 		if in.Power, err = s.power.MachinePower(ctx, d.ServerUUID); err != nil {
 			return nil, err

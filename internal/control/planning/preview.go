@@ -43,6 +43,11 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 			return d, err
 		}
 	}
+	if w.Event == lifecycle.Expunge {
+		if err := op.addExposures(ctx, d.Impact.Nodes); err != nil {
+			return d, err
+		}
+	}
 	d.Last, d.DeliveryFailures = op.LastRun(), undelivered
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
@@ -54,6 +59,28 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 		return api.PlanPreview{Impact: d.Impact, Stopped: d.Stopped}, nil
 	}
 	return d, nil
+}
+
+// addExposures adds what must be changed after the expunge of each node.
+func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) error {
+	holders, err := s.KeyHolders(ctx)
+	if err != nil {
+		return err
+	}
+	for i := range nodes {
+		n := &nodes[i]
+		if slices.ContainsFunc(holders, func(h store.KeyHolder) bool { return h.NodeID == n.ID && h.Holds() }) {
+			n.Other = append(n.Other, "may know the master key, which you must rotate afterwards")
+		}
+		known, err := s.KnownSecrets(ctx, n.ID, false)
+		if err != nil {
+			return err
+		}
+		if len(known) > 0 {
+			n.Other = append(n.Other, "knows secrets that you must change afterwards: "+api.JoinList(known))
+		}
+	}
+	return nil
 }
 
 // isMaintenance reports whether w is a change that a maintainer can make, and names nothing but nodes.

@@ -197,3 +197,37 @@ func TestDemotionEndsOpenStreams(t *testing.T) {
 		p.WantProblem(<-r.Result, api.CodeForbidden)
 	})
 }
+
+// The node no longer has the secret at its expunge, and the restore loses both the expunge and the new value.
+func TestRestoreKeepsSecretsExposed(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		h := p.NewAgent(1)
+		set := func(value string) { p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: value}))) }
+		expect := func(when string, want int) {
+			status, err := p.Admin.FleetStatus(ctx, api.StatusFilter{})
+			if got := status.AttentionTotals[string(api.AttentionSecretExposed)]; err != nil || got != want {
+				p.Errorf("%s: %d exposed secrets, want %d (%v)", when, got, want, err)
+			}
+		}
+		set("the first token")
+		for _, d := range []resource.Declaration{DeclarationWithSecret("token"), {Resources: []resource.Resource{}}} {
+			p.OK(ErrorOf(p.Admin.SetOwnDeclaration(ctx, h.Node, d)))
+		}
+		var restore func()
+		p.WhileStopped(func() { restore = p.CopyDatabase() })
+		expect("before the expunge", 0)
+		p.OK(ErrorOf(p.Admin.ExpungeNode(ctx, h.Node, api.ExpungeRequest{Confirm: h.UUID, Reason: "stolen"})))
+		expect("after the expunge", 1)
+		set("the second token")
+		expect("after the change", 0)
+		for range 2 { // the second restore loses what the first one repeated
+			p.WhileStopped(restore)
+			expect("after a restore", 1)
+			p.OK(p.Admin.ResumeFromRecovery(ctx))
+		}
+		set("the third token")
+		expect("after another change", 0)
+	})
+}

@@ -37,7 +37,8 @@ var repeaters = map[string]repeater{
 	store.ActionRevokeAccounts: revokeAccounts,
 	store.ActionRemoveBMC:      removeBMC, power.ActionSetOwnership: markShared,
 	selfhost.ActionDenyReplica: denyMasterKey, selfhost.ActionMasterKeyExposed: denyMasterKey,
-	"revoke_grant": revokeGrant, "set_provider_roles": removeProviderRoles,
+	store.ActionSecretExposed: exposeSecret,
+	"revoke_grant":            revokeGrant, "set_provider_roles": removeProviderRoles,
 	"remove": removeWebhook, "retire_ca": retireCA,
 
 	// The database has lost the new key or value of these, so only an admin can replace the old one.

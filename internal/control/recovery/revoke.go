@@ -288,6 +288,25 @@ func replaceSecret(c lostChange) (outcome, error) {
 	return notRepeated("the secret has its earlier value; run muster secret set %s", c.name), err
 }
 
+// exposeSecret assumes that a node which knew a lost value also knew the one that the database has.
+func exposeSecret(c lostChange) (outcome, error) {
+	d := detailOf[struct {
+		NodeID  string `json:"node_id"`
+		Version int64
+	}](c)
+	x, _, err := store.FindSecret(c.Tx, c.name)
+	if err != nil || x.Version == 0 {
+		return repeated(false, ""), err
+	}
+	if _, err := store.FindNodeByID(c, d.NodeID); api.IsCode(err, api.CodeNotFound) {
+		return notRepeated("the database lost the expunged node that knows the secret; run muster secret set %s", c.name), nil
+	} else if err != nil {
+		return outcome{}, err
+	}
+	err = c.ExposeSecret(d.NodeID, resource.SecretVersion{Name: c.name, Version: min(d.Version, x.Version)})
+	return repeated(true, "the status lists the secret until it is changed"), err
+}
+
 // revokeOwnAccess takes access out of a node's own declaration, and reports whether it gave any.
 func revokeOwnAccess(t *store.Tx, nodeID string, revoked []resource.Access) (changed bool, err error) {
 	own, err := store.FindOwnDeclaration(t, nodeID)

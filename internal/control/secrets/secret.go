@@ -141,6 +141,9 @@ func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Pag
 		found := make([]*api.Secret, len(page.Items))
 		for i := range found {
 			found[i] = &page.Items[i]
+			if found[i].Exposed, err = store.FindSecretExposure(r, found[i].Name); err != nil {
+				return err
+			}
 		}
 		return findSecretUses(r, maxNodes, found...)
 	})
@@ -175,8 +178,10 @@ func (op Operations) RemoveSecret(ctx context.Context, name string) error {
 		if err := checkSecretNotPlaced(t, name); err != nil {
 			return err
 		}
-		if _, err := t.Exec(dropSecretVersionsQuery, name); err != nil {
-			return err
+		for _, q := range []*db.Query{dropSecretVersionsQuery, store.DropSecretHoldersQuery} {
+			if _, err := t.Exec(q, name); err != nil {
+				return err
+			}
 		}
 		if err := t.UpdateOne(dropSecretQuery, name); err != nil {
 			return err

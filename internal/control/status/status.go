@@ -114,6 +114,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 		return nil, err
 	}
 	f.KeyExposedTo = key.Exposed()
+	if f.ExposedSecrets, err = c.SecretExposures(ctx); err != nil {
+		return nil, err
+	}
 	if f.FailedErasures, err = c.erasure.FailedErasures(ctx, f.AsOf); err != nil {
 		return nil, err
 	}

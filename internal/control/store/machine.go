@@ -153,6 +153,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		if err := t.Caller.Require(api.ActExpunge, "expunge node "+m.Node.Title()+" together with its registration"); err != nil {
 			return err
 		}
+		if err := t.ExposeSecrets(m.Node.ID); err != nil {
+			return err
+		}
 	}
 	if err := t.Store.ControlPlane.GuardMachine(t, m, next); err != nil {
 		return err

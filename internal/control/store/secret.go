@@ -131,6 +131,9 @@ func (t *Tx) saveSecretUses(nodeID string, d *resource.Declaration) error {
 			return err
 		}
 	}
+	if err := t.noteSecretsHeld(nodeID, d); err != nil {
+		return err
+	}
 	released, err := FindSecretVersions(t, nodeSecretPinsQuery, nodeID)
 	if err != nil {
 		return err

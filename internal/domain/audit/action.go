@@ -38,7 +38,7 @@ var declarations = map[Effect]string{
 
 	RevokesAccess: `
 		revoke_token close_window set_policy set_root_password clear_root_password
-		remove_bmc set_ownership revoke_grant set_provider_roles set_secret revoke_accounts
+		remove_bmc set_ownership revoke_grant set_provider_roles set_secret secret_exposed revoke_accounts
 		deny_replica master_key_exposed rotate_master_key revoke_member remove label`,
 
 	KeepsAccess: `

@@ -17,6 +17,7 @@ type ExpungeInput struct {
 	Power   api.MachinePower   // zero once the machine has no tombstone
 	// Placements holds all placements, including ended ones, of each service that the node lost.
 	Placements map[string][]api.PlacementRecord
+	Secrets    []string // those that the node knows and that are still in use
 }
 
 // ExpungeSteps returns the steps of a node's expunge. Once the machine has no tombstone,
@@ -26,13 +27,18 @@ func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
 	if in.Node.Expunged == nil && len(awaited) == 0 {
 		return nil
 	}
-	return []api.ExpungeStep{
+	steps := []api.ExpungeStep{
 		{Name: api.StepPolicySet, State: api.StepDone},
 		{Name: api.StepCredentialRevoked, State: api.StepDone},
 		in.powerStep(),
 		in.fenceStep(awaited),
 		in.replacementStep(awaited),
 	}
+	if len(in.Secrets) > 0 { // only an operator can change them, so nothing waits
+		steps = append(steps, api.ExpungeStep{Name: api.StepSecretsChanged, State: api.StepSkipped,
+			Detail: "it still knows " + api.JoinList(in.Secrets), Command: "muster status"})
+	}
+	return steps
 }
 
 // remainingServices returns the names of the service placements that the target blueprint

@@ -272,6 +272,13 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	if len(f.KeyExposedTo) > 0 {
 		l.add(api.AttentionMasterKeyExposed, controlPlane, "its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts", "admin master-key rotate")
 	}
+	for _, name := range slices.Sorted(maps.Keys(f.ExposedSecrets)) {
+		e, command := f.ExposedSecrets[name], "secret set "+name
+		if e.Changed {
+			command = "rollout ls"
+		}
+		l.add(api.AttentionSecretExposed, newSubject("secret "+name, api.RefSecret, name), e.String(), command)
+	}
 	f.checkLag(&l, controlPlane)
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+

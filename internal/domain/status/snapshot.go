@@ -34,7 +34,8 @@ type Fleet struct {
 	Recovering bool
 	HeldNodes  int
 	// KeyExposedTo names the nodes that have left with the master key.
-	KeyExposedTo []string
+	KeyExposedTo   []string
+	ExposedSecrets map[string]api.SecretExposure // by name
 
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting

@@ -157,6 +157,10 @@ func TestAttention(t *testing.T) {
 		},
 			"placement_unhealthy|placement p1|m001-id|module app: unhealthy on web01: connection refused|muster module explain app-1"},
 		{func(f *Fleet, _ *Records) {
+			f.ExposedSecrets = map[string]api.SecretExposure{"key": {Nodes: []string{"web2"}, Changed: true}}
+		}, "secret_exposed|secret key||secret key: was changed, but placements still use a value that is known to web2, " +
+			"which muster no longer trusts; complete their rollout|muster rollout ls"},
+		{func(f *Fleet, _ *Records) {
 			AddWarnings(&f.Health, f.Target, map[string][]api.PlacementHealth{"n1": {{ID: "p1", Warnings: []api.Warning{
 				{Level: api.LevelError, Code: "FULL", Text: "add a disk", Since: now}, {Level: api.LevelWarning, Code: "SLOW", Text: "wait", Since: now}}}}})
 		}, "module_error|module app||module app: error FULL from app-1 since 2026-05-04 10:00:00 UTC: add a disk|muster module explain app-1\n" +

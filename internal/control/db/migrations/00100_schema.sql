@@ -956,6 +956,17 @@ CREATE TABLE secret_pins (
 );
 CREATE INDEX secret_pins_by_version ON secret_pins (name, version);
 
+-- The newest version of each secret that a node was ever given. A copy of the row, with exposed set,
+-- records what the machine knew when the fleet stopped trusting it.
+CREATE TABLE secret_holders (
+    node_id text NOT NULL REFERENCES nodes (node_id),
+    name    text NOT NULL,
+    exposed boolean NOT NULL,
+    version bigint NOT NULL,
+    PRIMARY KEY (node_id, name, exposed)
+);
+CREATE INDEX secret_holders_by_name ON secret_holders (name, exposed, version);
+
 -- Servers at which nodes get accounts of their own.
 CREATE TABLE providers (
     name     text PRIMARY KEY,

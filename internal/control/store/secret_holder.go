@@ -1,0 +1,150 @@
+package store
+
+import (
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+)
+
+// A machine may keep whatever it was given. Like the master key, a secret therefore counts as exposed
+// from the moment that such a machine loses the fleet's trust, until its value is out of use.
+
+// ActionSecretExposed is the audit action for a secret that an untrusted machine knows.
+const ActionSecretExposed = "secret_exposed"
+
+const orNewerSecretHolder = `
+ON CONFLICT (node_id, name, exposed) DO UPDATE SET version = excluded.version WHERE secret_holders.version < excluded.version`
+
+var (
+	holdSecretQuery = db.Define("secret-holders/hold", `
+INSERT INTO secret_holders (node_id, name, exposed, version) SELECT $1, name, FALSE, version FROM secrets WHERE name = $2`+orNewerSecretHolder)
+	exposeSecretQuery = db.Define("secret-holders/expose", `
+INSERT INTO secret_holders (node_id, name, exposed, version) VALUES ($1, $2, TRUE, $3)`+orNewerSecretHolder)
+	nodeSecretsQuery = db.Define("secret-holders/node", `SELECT name, version FROM secret_holders WHERE node_id = $1 AND exposed = $2 ORDER BY name`)
+	exposedToQuery   = db.Define("secret-holders/exposed-to", `
+SELECT h.node_id, `+NodeNameOf("h.node_id")+` FROM secret_holders h WHERE h.name = $1 AND h.exposed = TRUE AND h.version >= $2 ORDER BY 2, 1`)
+	everExposedQuery = db.Define("secret-holders/secrets", `
+SELECT s.name FROM secrets s WHERE EXISTS (SELECT 1 FROM secret_holders h WHERE h.name = s.name AND h.exposed = TRUE) ORDER BY s.name`)
+	oldestPinQuery = db.Define("secret-pins/oldest", `
+SELECT p.version FROM secret_pins p JOIN nodes n ON n.node_id = p.node_id
+WHERE p.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'
+ AND EXISTS (SELECT 1 FROM secret_versions v WHERE v.name = p.name AND v.version = p.version) ORDER BY p.version LIMIT 1`)
+	// DropSecretHoldersQuery forgets the holders of a deleted secret, whose versions start again at 1.
+	DropSecretHoldersQuery = db.Define("secret-holders/drop", `DELETE FROM secret_holders WHERE name = $1`)
+)
+
+// noteSecretsHeld records that a node is given the secrets of d. It assumes their newest
+// versions, which take the place of a pinned one that is gone.
+func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
+	for _, name := range d.Secrets() {
+		if _, err := t.Exec(holdSecretQuery, nodeID, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// oldestVersionInUse returns the oldest version of a secret that is its newest, or that a node still gets.
+func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err error) {
+	x, _, err := FindSecret(from, name)
+	if oldest = x.Version; err == nil {
+		_, err = from.Get(oldestPinQuery, []any{name}, &oldest)
+	}
+	return oldest, x.Version, err
+}
+
+// FindKnownSecrets returns the secrets of which a node was given a value that is still in use. If exposed
+// is set, it counts only what the node had when it lost the fleet's trust.
+func FindKnownSecrets(from db.Querier, nodeID string, exposed bool) (known []string, err error) {
+	held, err := findHeldSecrets(from, nodeID, exposed)
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range held {
+		oldest, _, err := oldestVersionInUse(from, v.Name)
+		if err != nil {
+			return nil, err
+		}
+		if oldest <= v.Version {
+			known = append(known, v.Name)
+		}
+	}
+	return known, nil
+}
+
+func findHeldSecrets(from db.Querier, nodeID string, exposed bool) ([]resource.SecretVersion, error) {
+	return db.Collect(from, nodeSecretsQuery, []any{nodeID, exposed}, func(scan func(...any) error) (v resource.SecretVersion, err error) {
+		err = scan(&v.Name, &v.Version)
+		return v, err
+	})
+}
+
+// ExposeSecrets records that the machine which was given a node's secrets is no longer trusted.
+// That includes earlier values, to which an undone rollout could return.
+func (t *Tx) ExposeSecrets(nodeID string) error {
+	held, err := findHeldSecrets(t, nodeID, false)
+	if err != nil {
+		return err
+	}
+	for _, v := range held {
+		if err := t.ExposeSecret(nodeID, v); err != nil {
+			return err
+		}
+		if _, err := t.Audit(ActionSecretExposed, "secret/"+v.Name, db.Detail{"node_id": nodeID, "version": v.Version}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ExposeSecret records that an untrusted machine knows the versions of a secret up to v.
+func (t *Tx) ExposeSecret(nodeID string, v resource.SecretVersion) error {
+	_, err := t.Exec(exposeSecretQuery, nodeID, v.Name, v.Version)
+	return err
+}
+
+// FindSecretExposure returns the untrusted nodes that know a value of a secret that is still in use, or nil.
+func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, error) {
+	oldest, newest, err := oldestVersionInUse(from, name)
+	if err != nil {
+		return nil, err
+	}
+	since := func(version int64) ([]string, error) {
+		return db.Collect(from, exposedToQuery, []any{name, version}, func(scan func(...any) error) (string, error) {
+			var id, hostname string
+			err := scan(&id, &hostname)
+			return api.NodeTitle(id, hostname, ""), err
+		})
+	}
+	for _, version := range slices.Compact([]int64{newest, oldest}) {
+		if nodes, err := since(version); err != nil || len(nodes) > 0 {
+			return &api.SecretExposure{Nodes: nodes, Changed: version < newest}, err
+		}
+	}
+	return nil, nil
+}
+
+// SecretExposures returns the exposed secrets, by name.
+func (s *Store) SecretExposures(ctx context.Context) (map[string]api.SecretExposure, error) {
+	return db.Load(ctx, s.Snapshot, "listing the exposed secrets", func(r *db.ReadTx) (map[string]api.SecretExposure, error) {
+		names, err := db.Column[string](r, everExposedQuery, nil)
+		all := map[string]api.SecretExposure{}
+		for i := 0; err == nil && i < len(names); i++ {
+			var e *api.SecretExposure
+			if e, err = FindSecretExposure(r, names[i]); e != nil {
+				all[names[i]] = *e
+			}
+		}
+		return all, err
+	})
+}
+
+// KnownSecrets is FindKnownSecrets in a transaction of its own.
+func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) ([]string, error) {
+	return db.Load(ctx, s.Snapshot, "listing the secrets that a node knows", func(r *db.ReadTx) ([]string, error) {
+		return FindKnownSecrets(r, nodeID, exposed)
+	})
+}
