@@ -21,6 +21,9 @@ import (
 type Module struct {
 	Name    string `json:"module"`
 	Version int64  `json:"version,omitempty"`
+	// Shipped names the built-in module that provides the fields which this one omits. Only a file
+	// can have it: the CLI merges the two.
+	Shipped string `json:"shipped,omitempty"`
 	// Base modules are placed first, while a node is initializing. The node enters
 	// service only once they are healthy.
 	Base     bool     `json:"base,omitempty"`
@@ -46,8 +49,11 @@ type Module struct {
 	GenerateSecrets []string `json:"generate_secrets,omitempty"`
 	// Ports is a range from which each placement gets a port that is unique on its
 	// node.
-	Ports     *PortRange `json:"ports,omitempty"`
-	OnExpunge []Hook     `json:"on_expunge,omitempty"`
+	Ports *PortRange `json:"ports,omitempty"`
+	// Listens lists the other ports that a placement opens on its node, such as "5432/tcp". Of a range,
+	// such as "6800-7568/tcp", it takes any that are free.
+	Listens   []string `json:"listens,omitempty"`
+	OnExpunge []Hook   `json:"on_expunge,omitempty"`
 	// DNS makes the module a server of the fleet's DNS records.
 	DNS *DNS `json:"dns,omitempty"`
 	// Overlay makes the module join its nodes to the fleet's WireGuard network.

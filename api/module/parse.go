@@ -38,11 +38,16 @@ func ParseDraft(source string, text []byte) (Module, error) { return ParseDirect
 // ParseDirectory is like ParseDraft for the text of a DirectoryFile. Unless read is nil, the result
 // contains the files that the text refers to.
 func ParseDirectory(source string, text []byte, read SourceReader) (Module, error) {
+	return ParseWith(source, text, func(converted []byte) (Module, []resource.FieldError) { return Decode(converted, read) })
+}
+
+// ParseWith is like ParseDraft, with a function that takes the place of Decode.
+func ParseWith(source string, text []byte, decode func([]byte) (Module, []resource.FieldError)) (Module, error) {
 	converted, err := toJSON(text)
 	if err != nil {
 		return Module{}, resource.Locate(source, text, []resource.FieldError{resource.ReadError(err)})
 	}
-	m, errs := Decode(converted, read)
+	m, errs := decode(converted)
 	if len(errs) > 0 {
 		return Module{}, resource.Locate(source, text, errs)
 	}
@@ -86,6 +91,9 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 	} else if m.Version > maxVersion {
 		report("version", "must be at most %d", int64(maxVersion))
 	}
+	if m.Shipped != "" {
+		report("shipped", "works only in a file for muster module add or muster apply")
+	}
 	m.checkPlace(report)
 	m.checkOnDrain(report)
 	m.checkMoves(report)
@@ -108,6 +116,7 @@ func (m *Module) Validate() (errs []resource.FieldError) {
 		}
 	}
 	m.checkPorts(report)
+	m.checkListens(report)
 	m.checkDNS(report)
 	m.checkOverlay(report)
 	m.checkDatabase(report)
@@ -483,9 +492,7 @@ func pathOccupancy(at string, kind resource.Kind) (all []Occupancy) {
 
 // sampleOccupancy returns the occupancies of a sample placement, without its assigned port.
 func (m *Module) sampleOccupancy(name, number string) (all []Occupancy) {
-	if m.Health != nil && m.Health.Port != 0 {
-		all = append(all, portOccupancy(m.Health.Port, "tcp", ""))
-	}
+	all = m.portOccupancies()
 	for _, list := range m.ResourceLists() {
 		filled, _ := Fill(list, m.sampleValues(name, number)) // validated by Parse
 		for i := range filled {

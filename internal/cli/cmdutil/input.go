@@ -175,7 +175,9 @@ func (a *App) ReadModule(file string) (m module.Module, d Document, err error) {
 	if err != nil {
 		return m, d, err
 	}
-	m, err = module.ParseDirectory(d.Name, text, a.SourceReader(file, nil))
+	m, err = module.ParseWith(d.Name, text, func(converted []byte) (module.Module, []resource.FieldError) {
+		return shipped.Decode(converted, a.SourceReader(file, nil))
+	})
 	return m, d, d.Locate(err)
 }
 

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
+	"muster.internal/internal/domain/shipped"
 )
 
 // A Set is the configuration in a group of files. The zero value is empty.
@@ -121,7 +122,7 @@ type ExpectedMachineDocument struct {
 }
 
 func (s *Set) addModule(at source, text []byte) {
-	m, errs := module.Decode(text, at.read)
+	m, errs := shipped.Decode(text, at.read)
 	if s.report(at, errs...); s.define(at, "module "+m.Name) {
 		s.sources[fmt.Sprintf("modules[%d]", len(s.Modules))] = at
 		s.Modules = append(s.Modules, m)

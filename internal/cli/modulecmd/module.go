@@ -72,7 +72,11 @@ A module cannot contain actions or literal secrets. Grant the node a credential 
 "muster machine credential grant" and refer to it in the template of a "secret" file.
 
 With --shipped, FILE is the name of a built-in module ("muster module ls --shipped").
-To customize one, add an edited copy.
+To change some of its fields, add a file with only those:
+
+  module: postgres
+  shipped: postgres
+  asks: {memory_mib: 512}
 
 The command asks first if the version would match no node, end most of the module's
 placements, remove host configuration, or abandon data. To add several modules at once,

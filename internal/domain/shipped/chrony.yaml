@@ -2,6 +2,8 @@
 # this file as the next version. A new node enters service only once its clock is
 # synchronized.
 module: chrony
+asks: {cpu_millis: 10, memory_mib: 16}
+listens: [323/udp]
 base: true
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}

@@ -1,6 +1,7 @@
 # Installs libvirt and QEMU on Debian 13 nodes with the label hypervisor=true, so that
 # they can run virtual machines. It creates no bridge.
 module: libvirt
+asks: {cpu_millis: 50, memory_mib: 256}
 base: true
 place: {each_node: true, where: {hypervisor: "true"}}
 needs: {arch: amd64, os: debian, os_version: "13", service_manager: systemd}

@@ -6,6 +6,7 @@
 # form of /etc/muster/musterd.env. To upgrade, upload the package muster and change
 # musterd_version in a copy. Moving a replica requires one spare allowed node.
 module: musterd
+asks: {cpu_millis: 250, memory_mib: 1024, disk_mib: 1024}
 place: {replicas: 3, minimum: 2, control_plane: true}
 needs: {service_manager: systemd}
 ports: {from: 8443, to: 8443}

@@ -34,6 +34,8 @@ func (f *realFleet) addShippedModule(name string, change ...string) int64 {
 	if err != nil {
 		f.Fatal(err)
 	}
+	m.Requests.CPUMillis /= 10 // all nodes share one small machine
+	m.Requests.MemoryMiB /= 10
 	text, err := json.Marshal(m)
 	if err != nil {
 		f.Fatal(err)

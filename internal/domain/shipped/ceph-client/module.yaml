@@ -1,6 +1,7 @@
 # Lets each node use block devices in the Ceph pool rbd. It installs the rbd command,
 # /etc/ceph/ceph.conf, and the key of the user client.rbd, which can use nothing else.
 module: ceph-client
+asks: {cpu_millis: 10, memory_mib: 64}
 place: {each_node: true}
 after: [ceph-mon]
 needs: {service_manager: systemd, package_manager: apt}

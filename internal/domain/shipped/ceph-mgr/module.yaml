@@ -1,6 +1,8 @@
 # Two Ceph managers, of which one is active. Without one, no OSD can be evacuated or
 # stopped.
 module: ceph-mgr
+asks: {cpu_millis: 100, memory_mib: 1024}
+listens: [6800-7568/tcp]
 place: {replicas: 2, minimum: 1}
 after: [ceph-mon]
 needs: {service_manager: systemd, package_manager: apt}

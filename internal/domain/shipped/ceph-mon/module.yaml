@@ -3,6 +3,8 @@
 # joined, and an expunged one is removed from it. The ceph command works as root on the
 # monitors' nodes.
 module: ceph-mon
+asks: {cpu_millis: 250, memory_mib: 2048, disk_mib: 5120}
+listens: [3300/tcp, 6789/tcp]
 place: {replicas: 3, minimum: 2}
 needs: {service_manager: systemd, package_manager: apt}
 generate_secrets: [ceph_admin_key, ceph_mgr_key, ceph_osd_key, ceph_rbd_key]

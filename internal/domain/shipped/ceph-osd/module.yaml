@@ -3,6 +3,8 @@
 # is removed only after Ceph has rebuilt its data elsewhere, and a node reboots only while
 # all data has all its copies. An expunged disk is rebuilt at once.
 module: ceph-osd
+asks: {cpu_millis: 500, memory_mib: 4096}
+listens: [6800-7568/tcp]
 place: {each_disk: true}
 after: [ceph-mon, ceph-mgr]
 needs: {service_manager: systemd, package_manager: apt}

@@ -1,6 +1,8 @@
 # Runs Knot DNS on each node and adds it to the node's resolver, so that
 # MODULE.fleet.internal resolves to the healthy placements of a module.
 module: dns
+asks: {cpu_millis: 20, memory_mib: 64}
+listens: [53/tcp, 53/udp]
 base: true
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}

@@ -10,6 +10,8 @@
 # the nodes that run this module or one that lists it in after, and the addresses or
 # networks in the value etcd_clients. A member without these rules does not start.
 module: etcd
+asks: {cpu_millis: 250, memory_mib: 1024, disk_mib: 5120}
+listens: [2380/tcp]
 place: {replicas: 3, minimum: 2}
 moves: surge
 needs: {service_manager: systemd, package_manager: apt}

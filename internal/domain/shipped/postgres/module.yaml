@@ -17,6 +17,7 @@
 # If a client cancels a waiting commit, the commit may exist only on the primary. A
 # removed replica's data stays on its node's disk.
 module: postgres
+asks: {cpu_millis: 500, memory_mib: 1024, disk_mib: 10240}
 place: {replicas: 3, minimum: 2}
 moves: surge
 needs: {service_manager: systemd, package_manager: apt, os: debian}

@@ -2,6 +2,7 @@
 # Private keys stay on the nodes. A disabled or expunged node is removed from every
 # peer at once. It uses the kernel's driver, or else wireguard-go.
 module: wireguard
+asks: {cpu_millis: 20, memory_mib: 32}
 base: true
 place: {each_node: true}
 needs: {service_manager: systemd, package_manager: apt}
