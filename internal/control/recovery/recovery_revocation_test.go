@@ -213,7 +213,7 @@ func TestRestoreKeepsSecretsExposed(t *testing.T) {
 		}
 		set("the first token")
 		for _, d := range []resource.Declaration{DeclarationWithSecret("token"), {Resources: []resource.Resource{}}} {
-			p.OK(ErrorOf(p.Admin.SetOwnDeclaration(ctx, h.Node, d)))
+			p.OK(ErrorOf(p.Admin.Declare(ctx, h.Node, d)))
 		}
 		var restore func()
 		p.WhileStopped(func() { restore = p.CopyDatabase() })
