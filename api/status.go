@@ -147,10 +147,13 @@ const (
 	RefRollout      RefKind = "rollout"
 	RefBooter       RefKind = "booter"        // by name
 	RefWebhook      RefKind = "webhook"       // by name
+	RefSecret       RefKind = "secret"        // by name
 	RefQuorum       RefKind = "quorum"        // by name
 	RefBootRecord   RefKind = "boot_record"   // by MAC address
 	RefBootPolicy   RefKind = "boot_policy"   // has no ID
 	RefControlPlane RefKind = "control_plane" // the answering replica; has no ID
+	RefImage        RefKind = "image"         // by digest
+	RefSoftware     RefKind = "software"      // of the nodes that its ID, a selector, matches
 	RefPlanner      RefKind = "planner"       // has no ID
 )
 
@@ -171,6 +174,7 @@ const (
 	AttentionNodesHeld          AttentionKind = "nodes_held"
 	AttentionFenceWaiting       AttentionKind = "fence_waiting"
 	AttentionMasterKeyExposed   AttentionKind = "master_key_exposed"
+	AttentionSecretExposed      AttentionKind = "secret_exposed"
 	AttentionBelowMinimum       AttentionKind = "below_minimum"
 	AttentionModuleError        AttentionKind = "module_error"
 	AttentionModuleWarning      AttentionKind = "module_warning"
@@ -208,6 +212,11 @@ const (
 	AttentionPlanRefused        AttentionKind = "plan_refused"
 	AttentionModuleRolledBack   AttentionKind = "module_rolled_back"
 	AttentionAccessWithheld     AttentionKind = "access_withheld"
+	AttentionSecurityUpdates    AttentionKind = "security_updates"
+	AttentionUpdatesUnknown     AttentionKind = "updates_unknown"
+	AttentionNoSecuritySource   AttentionKind = "no_security_source"
+	AttentionImageOutdated      AttentionKind = "image_outdated"
+	AttentionRebootNeeded       AttentionKind = "reboot_needed"
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
@@ -227,13 +236,15 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionBehind,
-	AttentionMasterKeyExposed, AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
+	AttentionMasterKeyExposed, AttentionSecretExposed,
+	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
+	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 }
 

@@ -24,7 +24,7 @@ func Image(a *cmdutil.App) *cobra.Command {
 		`An image is a manifest and a set of files, all addressed by digest. Build one into a
 directory, then add it to the control plane. Booters download the images that the boot
 policy and boot records refer to.`,
-		imageBuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
+		imageBuild(a), imageRebuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
 }
 
 func imageBuild(a *cmdutil.App) *cobra.Command {
@@ -62,7 +62,7 @@ The same packages produce the same bytes; pin them with --mirror and a dated
 archive from snapshot.debian.org. Building a root file system for another
 architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
-  muster image build ./serving --release trixie --root-package tcpdump --root-package rsync
+  muster image build ./serving --root-package tcpdump --root-package rsync
   muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
   muster image build ./small --initrd-only --arch amd64,arm64 --zfs none
   muster image build ./metal --zfs none
@@ -72,11 +72,7 @@ architecture requires the package qemu-user-static.`,
 			if len(args) > 0 {
 				o.Out = a.Abs(args[0])
 			}
-			for n, source := range o.Firmware {
-				if strings.Contains(source, "/") {
-					o.Firmware[n] = a.Abs(source)
-				}
-			}
+			o.Firmware = absFirmware(a, o.Firmware)
 			o.Progress = a.Stderr
 			dir, err := image.Build(c.Context(), o)
 			if err != nil {
@@ -94,7 +90,7 @@ architecture requires the package qemu-user-static.`,
 	f.StringVar(&o.Name, "name", "", "image name (default linux-FLAVOR-KERNELVERSION)")
 	f.StringSliceVar(&o.Arches, "arch", []string{"amd64"}, "architectures to include in the image: amd64, arm64")
 	cmdutil.ChoiceVar(c, &o.Kernel, "kernel", "generic", "kernel flavor (cloud supports only virtual machines; generic also supports real hardware)", "cloud", "generic")
-	cmdutil.ChoiceVar(c, &o.Release, "release", "", "Debian release (default: this host's, or else the newest)", image.Releases...)
+	cmdutil.ChoiceVar(c, &o.Release, "release", image.DefaultRelease, "Debian release", image.Releases...)
 	f.StringSliceVar(&o.Modules, "module", nil, "kernel module to add to the initrd and load at boot (repeatable)")
 	f.StringArrayVar(&o.Firmware, "firmware", nil, "firmware to add: a Debian package, or the path (with a slash) of a file or directory (repeatable)")
 	cmdutil.ChoiceVar(c, &o.ZFS, "zfs", "openzfs", "ZFS implementation (none supports only btrfs pools; fuse is for tests)", "openzfs", "none", "fuse")
@@ -195,13 +191,20 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "show IMAGE",
 		Short:   "Show an image by name or digest",
-		Example: `  muster image show debian-12-3`,
+		Example: `  muster image show debian-13-3`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			i, err := f.Image(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(i, func(w io.Writer) {
+			var outdated api.ImageUpdates
+			if i.Build != nil {
+				if outdated, err = f.ImageUpdates(c.Context(), i.Digest); err != nil {
+					return err
+				}
+			}
+			return a.PrintResult(shownImage{i, outdated}, func(w io.Writer) {
+				defer printOutdated(a, w, i, outdated)
 				a.PrintFields(w, "name", display.ImageName(i), "kind", i.Kind, "digest", i.Digest, "added", i.AddedAt, "comment", i.Comment)
 				for _, v := range i.Variants {
 					fmt.Fprintln(w)
@@ -230,7 +233,7 @@ func imageRm(a *cmdutil.App) *cobra.Command {
 deleted too. Files uploaded in the last 24 hours are kept until a later removal.
 
 A name stands for its image and for those that it replaced. A digest stands for one image.`,
-		Example:     `  muster image rm debian-12-2`,
+		Example:     `  muster image rm debian-13-2`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			remove := func(ctx context.Context) error { return f.RemoveImage(ctx, args[0]) }

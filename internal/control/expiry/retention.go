@@ -78,6 +78,7 @@ var RetentionRules = []retentionRule{
 	{"nodes disks", "One per node or disk that was ever admitted. Decommissioned ones are kept as the record of their removal."},
 	{"node_links node_commands node_holds quorum_members delivery_failures secret_uses secret_pins", "Per node; new rows replace the old ones."},
 	{"node_mirrors node_reports own_declarations log_excerpts", "Per node; new rows replace the old ones. " + ofFormerNodeRule},
+	{"node_packages package_lists", "One per node until it is decommissioned, and one per distinct list that a node has."},
 	{"quorums", "One per trust quorum that ever formed. A closed one is kept, because its certificate can recover disks."},
 	{"machine_erasures", "One per node whose machine's erasure was approved. A new approval replaces it."},
 	{"disk_health", "One per disk that is attached to a node or in service on it. The last ones are kept with the node."},
@@ -93,6 +94,7 @@ var RetentionRules = []retentionRule{
 	{"placements", "Until " + days(HistoryRetention) + " after their removal. Those lost with an expunged node or disk are kept with it."},
 	{"moves", "Until " + days(HistoryRetention) + " after they end."},
 	{"modules", "One per version that an operator or key added. Kept, because a version number must never get another meaning."},
+	{"secret_holders", "One or two per secret and node that was given it, until the secret is removed."},
 	{"secret_versions", "Only versions that a node still uses."},
 
 	{"api_keys", "Until revoked, or " + days(HistoryRetention) + " after they expire."},
@@ -144,8 +146,12 @@ var pruners = []pruner{
 	newPruner("log_excerpts", "node_id", 100, HistoryRetention, ofFormerNode),
 	newPruner("moves", "move_id", 100, HistoryRetention, `ended_at <= $1`),
 	newPruner("node_mirrors", "node_id", 10, HistoryRetention, ofFormerNode),
+	newPruner("node_packages", "node_id", 100, 0,
+		`changed_at <= $1 AND node_id IN (SELECT n.node_id FROM nodes n WHERE n.state = 'decommissioned')`),
 	newPruner("node_reports", "node_id", 10, HistoryRetention, ofFormerNode),
 	newPruner("own_declarations", "node_id", 10, HistoryRetention, ofFormerNode),
+	newPruner("package_lists", "list_digest", 10, 0,
+		`added_at <= $1 AND NOT EXISTS (SELECT 1 FROM node_packages p WHERE p.list_digest = package_lists.list_digest)`),
 	newPruner("placements", "placement_id", 100, HistoryRetention, `state = 'removed' AND changed_at <= $1`),
 	newPruner("tokens", "id", 100, 0, `expires_at <= $1`),
 }

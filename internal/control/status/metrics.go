@@ -32,6 +32,10 @@ var (
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
 
+	securityGauge   = metrics.Gauge("muster_node_security_updates", "Nodes by whether they have pending security updates.", "pending")
+	rebootGauge     = metrics.Gauge("muster_node_reboot_needed", "Nodes by whether installed software waits for a reboot.", "needed")
+	staleListsGauge = metrics.Gauge("muster_nodes_with_stale_package_lists", "Nodes whose package lists are three days old, or have failed to refresh for six hours.")
+
 	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
 	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
@@ -46,6 +50,7 @@ var (
 	lockedDisks  = metrics.Gauge("muster_quorum_locked_disks", "Encrypted disks of connected nodes that wait for their quorum.")
 
 	budgetLimit       = metrics.Gauge("muster_budget_limit_nodes", "Nodes that the disruption budget allows to be unavailable at once, or 0 if there is no limit.")
+	windowOpen        = metrics.Gauge("muster_budget_window_open", "1 if a maintenance window is open, or if there are none.")
 	budgetUnavailable = metrics.Gauge("muster_budget_unavailable_nodes", "Nodes that count against the disruption budget.")
 	plannerEnabled    = metrics.Gauge("muster_planner_enabled", "0 if an operator has stopped planning, and otherwise 1.")
 	fleetReadable     = metrics.Gauge("muster_fleet_status_up", "1 if the fleet's status could be read. If it is 0, the gauges that describe the fleet are absent.")
@@ -70,6 +75,10 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	metrics.AddCounts(scrape, nodePoliciesGauge, states.NodePolicies, api.NodePolicies...)
 	metrics.AddCounts(scrape, nodeLinksGauge, fleet.Nodes, "connected", "disconnected")
 	metrics.AddCounts(scrape, bootSourcesGauge, states.BootSources, status.BootSources...)
+	software := snapshot.CountSoftware()
+	metrics.AddCounts(scrape, securityGauge, software.SecurityUpdates, "yes", "no", "unknown")
+	metrics.AddCounts(scrape, rebootGauge, software.RebootNeeded, "yes", "no", "unknown")
+	scrape.Add(staleListsGauge, float64(software.Stale))
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells
@@ -117,6 +126,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	addQuorumCounts(scrape, snapshot.Quorums())
 	scrape.Add(budgetLimit, float64(budget.Limit))
 	scrape.Add(budgetUnavailable, float64(len(budget.Unavailable)))
+	scrape.AddBool(windowOpen, !budget.Window.Closed)
 	scrape.AddBool(plannerEnabled, fleet.AttentionTotals[string(api.AttentionPlanningStopped)] == 0)
 }
 

@@ -38,6 +38,9 @@ type Config struct {
 	// rolls out modules and creates one problem; see WaitForDemo. Demo implies Linked, and
 	// replaces Machines and Hardware.
 	Demo bool
+	// SecurityUpdates makes the simulated mirror offer security updates for the image that nodes start
+	// with. Otherwise it has only an update of tzdata.
+	SecurityUpdates bool
 	// SecureBoot turns Secure Boot on in the UEFI machines, and gives the booter signed loaders.
 	SecureBoot bool
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
@@ -160,6 +163,13 @@ func (d *Dev) open(ctx context.Context) error {
 	if err := d.openBooter(ctx); err != nil {
 		return fmt.Errorf("booter: %w", err)
 	}
+	if d.cfg.SecurityUpdates { // PreparePolicy would add these images without their packages
+		for _, name := range []string{devImage, updatedImage} {
+			if _, err := addSimulatedImage(ctx, d.adminSession(), name, true); err != nil {
+				return err
+			}
+		}
+	}
 	if err := PreparePolicy(ctx, d.adminSession(), d.cfg.Net); err != nil {
 		return fmt.Errorf("boot policy: %w", err)
 	}
@@ -173,6 +183,7 @@ func (d *Dev) open(ctx context.Context) error {
 		name := m.hw.Name
 		m.hw.SecureBoot = d.cfg.SecureBoot && m.hw.Firmware == sim.UEFI
 		m.netbootDown = filepath.Join(d.cfg.Dir, netbootDownFile)
+		m.securityUpdates = d.cfg.SecurityUpdates
 		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {

@@ -871,16 +871,31 @@ CREATE TABLE node_reports (
     PRIMARY KEY (node_id, slot)
 );
 
--- Each agent's latest report of its owned resources, system profile and placement health.
+-- Each agent's latest report of its owned resources, system profile, software and placement health.
 CREATE TABLE node_mirrors (
     node_id     text NOT NULL REFERENCES nodes (node_id),
-    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'health')),
+    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health')),
     reported_at bigint NOT NULL,
     digest      bytea NOT NULL,
     document    text NOT NULL,
     PRIMARY KEY (node_id, kind)
 );
 CREATE INDEX node_mirrors_kind ON node_mirrors (kind, node_id);
+
+-- The package lists that nodes have. Equal ones are stored once.
+CREATE TABLE package_lists (
+    list_digest text PRIMARY KEY,
+    added_at    bigint NOT NULL,
+    updates     text NOT NULL, -- JSON
+    packages    text NOT NULL  -- a line for each: name, architecture, version and source, separated by tabs
+);
+
+CREATE TABLE node_packages (
+    node_id     text PRIMARY KEY REFERENCES nodes (node_id),
+    list_digest text NOT NULL REFERENCES package_lists (list_digest),
+    changed_at  bigint NOT NULL
+);
+CREATE INDEX node_packages_list ON node_packages (list_digest);
 
 -- Open log streams. A row passes one batch at a time from the replica that the agent reaches to the one that
 -- serves the reader.
@@ -940,6 +955,17 @@ CREATE TABLE secret_pins (
     PRIMARY KEY (node_id, name, version)
 );
 CREATE INDEX secret_pins_by_version ON secret_pins (name, version);
+
+-- The newest version of each secret that a node was ever given. A copy of the row, with exposed set,
+-- records what the machine knew when the fleet stopped trusting it.
+CREATE TABLE secret_holders (
+    node_id text NOT NULL REFERENCES nodes (node_id),
+    name    text NOT NULL,
+    exposed boolean NOT NULL,
+    version bigint NOT NULL,
+    PRIMARY KEY (node_id, name, exposed)
+);
+CREATE INDEX secret_holders_by_name ON secret_holders (name, exposed, version);
 
 -- Servers at which nodes get accounts of their own.
 CREATE TABLE providers (
@@ -1092,10 +1118,8 @@ CREATE INDEX rollouts_active ON rollouts (seq) WHERE active;
 
 -- The disruption budget. Empty until an operator sets it.
 CREATE TABLE budget (
-    id                  bigint PRIMARY KEY CHECK (id = 1),
-    max_unavailable     text NOT NULL,
-    domain_label        text NOT NULL,
-    min_healthy_seconds bigint NOT NULL
+    id       bigint PRIMARY KEY CHECK (id = 1),
+    document text NOT NULL -- api.Budget as JSON
 );
 
 --

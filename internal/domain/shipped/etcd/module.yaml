@@ -7,6 +7,8 @@
 # joined, the cluster does not start: remove the module and add it again. If all members are lost at
 # once, the cluster restarts empty.
 module: etcd
+asks: {cpu_millis: 250, memory_mib: 1024, disk_mib: 5120}
+listens: [2380/tcp, 2381/tcp]
 place: {replicas: 3, minimum: 2}
 moves: surge
 needs: {service_manager: systemd, os: debian, os_version: "13"}
