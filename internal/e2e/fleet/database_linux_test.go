@@ -374,6 +374,13 @@ func (f *databaseFleet) testExpunge() {
 func (f *databaseFleet) testSecrets() {
 	primary, standby, _ := f.awaitRoles()
 	h := siteHost{standby, f.guide}
+	awaitExposed := func(want int) {
+		f.waitUntil(fmt.Sprint(want, " secrets are listed as exposed"), func() bool {
+			all, err := api.All(f.Context(), f.Admin.Secrets, api.SecretFilter{})
+			return err == nil && len(slices.DeleteFunc(all, func(s api.Secret) bool { return s.Exposed == nil })) == want
+		})
+	}
+	awaitExposed(2)
 	old := h.sh("head -n 1 /etc/patroni/passwords")
 	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))
 	operator := fmt.Sprintf("export PATH=$PATH:/shared MUSTER_URL=%s MUSTER_KEY=%s MUSTER_CA=/shared/ca.pem\n", f.URL(), f.Token)
@@ -386,6 +393,7 @@ func (f *databaseFleet) testSecrets() {
 		h.await(login(user, password) + " 2>&1 | grep 'password authentication failed'")
 	}
 	h.await(login("admin", "$(cat password)"))
+	awaitExposed(0)
 	h.await("patronictl -c /etc/patroni/config.yml reload --force postgres | grep -c 'request received' | grep -x 3")
 	f.query(primary, "select pg_terminate_backend(pid, 5000) from pg_stat_replication")
 	f.waitUntil("both standbys have logged in again", func() bool {
