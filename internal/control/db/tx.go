@@ -17,8 +17,9 @@ import (
 type writeConn struct {
 	db       *DB
 	conn     *conn
-	seen     Position // the newest that this process had seen when the transaction began
-	firstErr error    // first database error; once set, the transaction is lost
+	seen     Position    // the newest that this process had seen when the transaction began
+	firstErr error       // first database error; once set, the transaction is lost
+	timeout  *time.Timer // cancels the transaction's jobs; nil before they begin
 
 	written RowKeys                // what the transaction has written to watchedTables
 	effects map[*Query]writeEffect // caches findEffect
@@ -32,8 +33,11 @@ func (c *writeConn) recordError(err error) error {
 	return err
 }
 
-// faultPoint is a fault injection point, where a test may simulate a crash.
-func (c *writeConn) faultPoint(name string) error {
+// beginStatement restarts the time limit. It is also where a test may simulate a crash.
+func (c *writeConn) beginStatement(name string) error {
+	if c.timeout != nil {
+		c.timeout.Reset(c.db.jobTimeout)
+	}
 	if c.db.fault != nil && c.db.fault(c.conn.sql, name) != nil {
 		return c.recordError(ErrInjectedCrash)
 	}
@@ -41,7 +45,7 @@ func (c *writeConn) faultPoint(name string) error {
 }
 
 func (c *writeConn) execSimple(ctx context.Context, text string) error {
-	if err := c.faultPoint(text); err != nil {
+	if err := c.beginStatement(text); err != nil {
 		return err
 	}
 	return c.recordError(c.conn.execSimple(ctx, text))
@@ -64,7 +68,7 @@ func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, err
 	if err := checkText(args); err != nil {
 		return 0, err
 	}
-	if err := c.faultPoint(q.Name); err != nil {
+	if err := c.beginStatement(q.Name); err != nil {
 		return 0, err
 	}
 	n, err := c.conn.exec(ctx, q, args)
@@ -78,7 +82,7 @@ func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.R
 	if err := checkText(args); err != nil {
 		return nil, err
 	}
-	if err := c.faultPoint(q.Name); err != nil {
+	if err := c.beginStatement(q.Name); err != nil {
 		return nil, err
 	}
 	c.noteWrite(q, args) // it may have a RETURNING clause

@@ -24,7 +24,8 @@ const (
 	// maxBatchTime is how long a batch starts further jobs. The rest form the next batch, so that
 	// slow jobs neither use up the time of later ones nor keep the write lock from other replicas.
 	maxBatchTime = 2 * time.Second
-	// jobTimeout is the time that each job is allowed, and so are the start and the end of a batch.
+	// jobTimeout is the time that each statement of a job is allowed, and so are the start and the end of a
+	// batch. A job as a whole has no limit, or a large plan would never commit on a slow machine.
 	jobTimeout = 30 * time.Second
 	// lockTimeout limits each wait for a lock on PostgreSQL. A frozen replica loses its locks much
 	// sooner; see stalledAfter.
@@ -247,8 +248,10 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 	}
 	c := l.conn
 	began = time.Now()
-	ctx, cancel := context.WithTimeout(context.Background(), maxBatchTime+l.db.jobTimeout)
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+	c.timeout = time.AfterFunc(l.db.jobTimeout, cancel)
+	defer c.timeout.Stop()
 	var chain auditHead
 	wrote, changed := false, false
 	for i, j := range batch {
@@ -270,7 +273,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 			}
 		}
 		if err != nil && ctx.Err() != nil && l.db.engine.isShared() { // SQLite's statements have no time limit
-			j.timedOut, j.err, err = true, l.db.problemFor(j.name, ctx.Err()), errSlowJob
+			j.timedOut, j.err, err = true, l.db.problemFor(j.name, context.DeadlineExceeded), errSlowJob
 		}
 		if err != nil {
 			return batch, false, err
@@ -299,7 +302,7 @@ func (l *groupWriter) begin() error {
 		l.conn = &writeConn{db: l.db, conn: c, effects: map[*Query]writeEffect{}}
 	}
 	c, asked := l.conn, time.Now()
-	c.seen, c.written = l.db.history.position(), nil
+	c.seen, c.written, c.timeout = l.db.history.position(), nil, nil
 	err := c.execSimple(ctx, l.db.engine.beginWriteSQL(l.slow))
 	if l.stats.Waited += time.Since(asked); err != nil {
 		return err

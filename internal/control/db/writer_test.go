@@ -84,7 +84,7 @@ func TestSlowReplicaGetsToWrite(t *testing.T) {
 	}
 }
 
-// Together, the jobs take longer than the limit of one, and one of them alone does.
+// One statement exceeds the time limit. The statements of another job do so only together.
 func TestSlowJobsDoNotFailOthers(t *testing.T) {
 	t.Parallel()
 	pg, name := newPostgresDatabase(t)
@@ -92,10 +92,12 @@ func TestSlowJobsDoNotFailOthers(t *testing.T) {
 	d.jobTimeout = 3 * time.Second
 	sleep := &Query{"sleep", "SELECT 1 FROM pg_sleep($1)"}
 	var batch []*job
-	for _, seconds := range []float64{0, 3600, 2.1, 2.1, 2.1, 0} {
+	for _, seconds := range [][]float64{{0}, {3600}, {2.1}, {1, 1, 1, 1, 1, 1}, {0}} {
 		batch = append(batch, &job{ctx: t.Context(), now: time.Now(), by: api.SystemCaller, done: make(chan struct{}), run: func(x *Tx) error {
-			if _, err := x.Get(sleep, []any{seconds}, new(int)); err != nil {
-				return err
+			for _, s := range seconds {
+				if _, err := x.Get(sleep, []any{s}, new(int)); err != nil {
+					return err
+				}
 			}
 			_, err := x.Audit("test", "group/test", Detail{})
 			return err

@@ -54,6 +54,8 @@ FROM (VALUES ` + db.ValuesList(n, 6, "text", "text", "text", "text", "text", "bi
 UPDATE moves SET outcome = given.column2, ended_at = given.column3 FROM (VALUES ` + db.ValuesList(n, 3, "text", "text", "bigint") + `) AS given
 WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
+	latestGenerationsQuery = db.DefineLookup("declarations/generations", `
+SELECT node_id, (SELECT COALESCE(MAX(generation), 0) FROM declarations d WHERE d.node_id = nodes.node_id) FROM nodes WHERE node_id IN %s`)
 	heldNodesQuery = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+store.HeldCondition)
 )
 
@@ -83,6 +85,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 		prev = &api.Blueprint{}
 	}
 	f := &placementSync{Tx: t, prev: prev, next: next, seq: seq, target: target}
+	var redeclared []any
 	for i := range next.Nodes {
 		n := &next.Nodes[i]
 		prevNode := blueprint.FindNode(prev, n.ID)
@@ -90,9 +93,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 			prevNode = &api.BlueprintNode{}
 		}
 		if n.Generation > prevNode.Generation {
-			if err := f.checkGenerationUnused(n); err != nil {
-				return err
-			}
+			redeclared = append(redeclared, n.ID)
 		}
 		f.diffNode(n.ID, prevNode.Placements, n.Placements)
 	}
@@ -100,6 +101,9 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 		if n := &prev.Nodes[i]; len(n.Placements) > 0 && blueprint.FindNode(next, n.ID) == nil {
 			f.diffNode(n.ID, n.Placements, nil)
 		}
+	}
+	if err := f.checkGenerationsUnused(redeclared); err != nil {
+		return err
 	}
 	for part := range slices.Chunk(f.changes, db.MaxBatchRows) {
 		if err := f.applyBatch(part); err != nil {
@@ -109,15 +113,25 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 	return f.auditOverdue()
 }
 
-// checkGenerationUnused rejects a plan if the generation number that it gives a node's
+// checkGenerationsUnused rejects a plan if the generation number that it gives a node's
 // declaration was taken during planning, for example by a secret update. The planned
 // declaration would otherwise look delivered and never be sent.
-func (f *placementSync) checkGenerationUnused(n *api.BlueprintNode) error {
-	newest, err := store.FindLatestGeneration(f.Tx, n.ID)
-	if err != nil || newest < n.Generation {
+func (f *placementSync) checkGenerationsUnused(nodeIDs []any) error {
+	var taken string
+	var newest int64
+	err := f.EachBatch(latestGenerationsQuery, nodeIDs, func(scan func(...any) error) error {
+		var id string
+		var generation int64
+		err := scan(&id, &generation)
+		if err == nil && generation >= blueprint.FindNode(f.next, id).Generation {
+			taken, newest = id, generation
+		}
+		return err
+	})
+	if err != nil || taken == "" {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, n.ID), newest, f.next.ID)
+	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, taken), newest, f.next.ID)
 	p.State = f.target.ID
 	return p
 }
