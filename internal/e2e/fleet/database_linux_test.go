@@ -317,7 +317,7 @@ func (f *databaseFleet) testAbsence(files int, wantCopy bool) {
 	primary, absent, _ := f.awaitRoles()
 	h := siteHost{absent, f.guide}
 	const marker = "/var/lib/postgresql/*/global/marker" // a new copy lacks it
-	h.sh("touch $(dirname " + marker + ")/marker")
+	h.sh("cd /var/lib/postgresql/*/global; touch marker")
 	absent.drain()
 	siteHost{primary, f.guide}.await(fmt.Sprintf("! patronictl -c /etc/patroni/config.yml list | grep -F ' %s '", absent.address))
 	for range files {
@@ -387,7 +387,8 @@ func (f *databaseFleet) testSecrets() {
 	h.sh(operator + f.guide.block("set postgres_member_password"))
 	h.sh(operator + f.guide.block("set postgres_admin_password") + "\necho $PGPASSWORD >password")
 	login := func(user, password string) string {
-		return fmt.Sprintf("PGPASSWORD=%s psql -h %s -U %s -c '' postgres", password, primary.address, user)
+		const format = "PGPASSWORD=%s psql -h %s -U %s -c '' 'dbname=postgres replication=%v'"
+		return fmt.Sprintf(format, password, primary.address, user, user == "replicator")
 	}
 	for user, password := range map[string]string{"postgres": old, "replicator": old, "admin": databasePassword} {
 		h.await(login(user, password) + " 2>&1 | grep 'password authentication failed'")
