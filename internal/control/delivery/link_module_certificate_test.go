@@ -15,6 +15,10 @@ func TestModuleCertificates(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		p.AddBootImage()
 		ctx, server, expunged, disabled := p.Context(), p.NewAgent(1), p.NewAgent(2), p.NewAgent(3)
+		for i, h := range []*Agent{server, expunged, disabled} { // the planner needs an inventory
+			machine := p.NewBareMachine(i + 1)
+			p.OK(ErrorOf(h.Client.Refresh(ctx, api.RefreshRequest{Sysinfo: machine.Sysinfo(), Disks: machine.Disks})))
+		}
 		m := MotdModule("x")
 		m.Base = true // the nodes are not in service yet
 		p.OK(ErrorOf(p.Admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
