@@ -19,12 +19,14 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/auth"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/testbed"
 )
 
 func TestMain(m *testing.M) {
 	systemCommands["declared"] = applyAsDeclared
+	startPackageWatcher = func(*packages.Watcher, context.Context, func()) {}
 	if as := os.Getenv(asHost); as != "" {
 		if as == "traced" {
 			if err := stopAtCalls(); err != nil {

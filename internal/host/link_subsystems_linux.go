@@ -27,6 +27,9 @@ type subsystems struct {
 	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
 }
 
+// startPackageWatcher is replaced in tests, which must not refresh the package lists of the machine that runs them.
+var startPackageWatcher = (*packages.Watcher).Start
+
 // startSubsystems starts the subsystems. stop ends them and closes the link's clients.
 func (l *link) startSubsystems() (stop func()) {
 	ctx, m := l.ctx, l.e.linuxMachine()
@@ -42,7 +45,7 @@ func (l *link) startSubsystems() (stop func()) {
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	l.neighbors = m.WatchNeighbors(ctx)
-	l.packages.Start(ctx, func() { notify(l.monitor.updates) })
+	startPackageWatcher(&l.packages, ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
 	stopWarnings := l.monitor.warnings.start(ctx, l.logs)

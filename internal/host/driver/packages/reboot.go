@@ -38,6 +38,7 @@ func (p *Driver) newerKernel(running string) (newer string) {
 	if !slices.Contains(installed, running) {
 		return ""
 	}
+	newer = p.rebuiltKernel(running)
 	newest := running
 	for _, release := range installed {
 		if kernelFlavor(release) == kernelFlavor(running) && resource.CompareVersions("", release, newest) > 0 {
@@ -45,6 +46,21 @@ func (p *Driver) newerKernel(running string) (newer string) {
 		}
 	}
 	return newer
+}
+
+// rebuiltKernel returns the version of Debian's package of the running kernel, if that is newer than what
+// was booted. Some updates keep the kernel's release.
+func (p *Driver) rebuiltKernel(running string) string {
+	build, _ := os.ReadFile(filepath.Join(p.root, "proc/sys/kernel/version")) // "#1 SMP Debian 6.1.27-1 (2023-05-08)"
+	_, booted, isDebian := strings.Cut(string(build), " Debian ")
+	if booted, _, _ = strings.Cut(booted, " "); !isDebian {
+		return ""
+	}
+	versions, _ := readDpkg(p.root) // Collect reports that error
+	if v := versions["linux-image-"+running]; v != "" && resource.CompareVersions("apt", v, booted) > 0 {
+		return v
+	}
+	return ""
 }
 
 // kernelFlavor returns the words of a kernel's release that have no digits, such as cloud, rt or debug.

@@ -145,6 +145,13 @@ func TestRebootReasons(t *testing.T) {
 	if got := p.rebootReasons("6.1.0-9-amd64"); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	for booted, want := range map[string]string{"6.1.37-1": "6.1.37-2", "6.1.37-2": ""} {
+		writeBelow(t, p.root, map[string]string{"proc/sys/kernel/version": "#1 SMP Debian " + booted + " (2023-07-03)\n",
+			"var/lib/dpkg/status": "Package: linux-image-6.1.0-10-amd64\nStatus: install ok installed\nArchitecture: all\nVersion: 6.1.37-2\n"})
+		if got := p.newerKernel("6.1.0-10-amd64"); got != want {
+			t.Errorf("after booting %s: got %q, want %q", booted, got, want)
+		}
+	}
 }
 
 func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
