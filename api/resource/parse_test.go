@@ -145,7 +145,7 @@ func TestParseErrors(t *testing.T) {
 		{`{"resources":[{"package":{"name":"a b"}}]}`, `d: resources[0] (package:a b): package.name: "a b" is not a valid name for a package`},
 		{`{"resources":[{"package":{"name":"-y"}}]}`, `d: resources[0] (package:-y): package.name: "-y" is not a valid name for a package`},
 		{`{"resources":[{"package":{"name":"a","replaces":["a"]}}]}`, `d: resources[0] (package:a): package.replaces: a package cannot replace itself`},
-		{`{"resources":[{"package":{"name":"a","version":"--force"}}]}`, `d: resources[0] (package:a): package.version: invalid version "--force"`},
+		{`{"resources":[{"package":{"name":"a","version":"--force"}}]}`, `d: resources[0] (package:a): package.version: invalid version "--force"; write an exact one such as 1.0-2, a minimum such as ">=1.0-2", or none`},
 		{`{"resources":[{"service":{"name":"a/b"}}]}`, `d: resources[0] (service:a/b.service): service.name: "a/b.service" is not a valid name for a unit`},
 		{`{"resources":[{"service":{"name":"a","running":"yes"}}]}`, `d: resources[0] (service:a): service.running: must be true or false, not a string`},
 		{`{"resources":[{"service":{"name":"a","restart_on":["file:/a"]}}]}`, `d: resources[0] (service:a.service): service.restart_on: file:/a is not in this declaration`},
