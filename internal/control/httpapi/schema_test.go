@@ -36,6 +36,8 @@ func editorSchemas(t *testing.T) map[string]schema {
 	// The CLI fills in these fields.
 	types["BootPolicy"]["required"] = []string{"auto_enroll", "answer_only_pxe"}
 	types["Port"]["required"] = []string{"container"}
+	types["Module"]["if"], types["Module"]["else"] = schema{"required": []string{"shipped"}}, schema{"required": types["Module"]["required"]}
+	types["Module"]["required"] = []string{"module"}
 	delete(types["ExpectedRow"]["properties"].(schema), "line")
 
 	ref := func(name string) schema { return schema{"$ref": "#/$defs/" + name} }
@@ -117,6 +119,7 @@ func TestEditorSchemasJudgeDocuments(t *testing.T) {
 	valid := map[string]string{ // document to a key in it
 		"{node: web1, labels: {rack: r1}}":                         "labels",
 		"boot_policy: {auto_enroll: false, answer_only_pxe: true}": "boot_policy",
+		"{module: etcd, shipped: etcd, asks: {memory_mib: 256}}":   "shipped",
 		"expected_machine: {serial: A, rack: r1}":                  "serial",
 		"{module: m, place: {replicas: 2}, rollout: {batch: 2}, needs: {zfs: true}, resources: [{file: {path: /a, content: b}}]}": "content",
 	}
