@@ -19,8 +19,8 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/auth"
-	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/testbed"
 )
 
