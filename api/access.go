@@ -7,8 +7,8 @@ type Role string
 
 const (
 	Admin Role = "admin"
-	// Maintainer may do what Viewer may, read logs, and cordon, drain and reboot nodes within the
-	// disruption budget.
+	// Maintainer may do what Viewer may, read logs, and within the disruption budget cordon, drain and
+	// reboot nodes and operate placements.
 	Maintainer Role = "maintainer"
 	Viewer     Role = "viewer"
 )
@@ -123,7 +123,7 @@ const (
 	ActRootPassword        Action = "root_password"  // set root's credentials: a machine's password, or the boot policy's SSH keys
 	ActPower               Action = "power"          // switch machines through their BMCs
 	ActBMCManage           Action = "bmc_manage"     // confirm and remove BMCs, and mark machines as fleet-owned or shared
-	ActSerialConsole       Action = "serial_console" // use a machine's firmware, boot loader and login prompt
+	ActSerialConsole       Action = "serial_console" // use a machine's firmware, boot loader and login prompt, or a guest's
 	ActTicketIssue         Action = "ticket_issue"
 	ActEnrollmentRead      Action = "enrollment_read" // read enrollment windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"
@@ -153,9 +153,10 @@ const (
 	ActClaim               Action = "claim"           // create, renew and release the caller's own workload claims
 	ActClaimBreak          Action = "claim_break"     // end another caller's workload claim
 	ActProviderManage      Action = "provider_manage"
-	ActPlanRead            Action = "plan_read"   // modules, blueprints, placements, rollouts, the budget
-	ActPlanChange          Action = "plan_change" // modules, rollouts, the budget, the target, starting and stopping planning
-	ActLink                Action = "link"        // an agent's calls for its own node; see LinkService
+	ActPlanRead            Action = "plan_read"         // modules, blueprints, placements, rollouts, the budget
+	ActPlanChange          Action = "plan_change"       // modules, rollouts, the budget, the target, starting and stopping planning
+	ActPlacementOperate    Action = "placement_operate" // restart and move placements, and stop and start guests, within the disruption budget
+	ActLink                Action = "link"              // an agent's calls for its own node; see LinkService
 	ActLinkCertificate     Action = "link_certificate"
 )
 
@@ -231,6 +232,7 @@ var accessTable = map[Action]struct {
 	ActProviderManage:      {roles: []Role{Admin}},
 	ActPlanRead:            {roles: []Role{Admin, Viewer}, scopes: []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly}},
 	ActPlanChange:          {roles: []Role{Admin}, scopes: []Scope{ScopeFull, ScopeDeploy}},
+	ActPlacementOperate:    {roles: []Role{Admin, Maintainer}, scopes: []Scope{ScopeFull, ScopeDeploy}},
 	ActLink:                {node: true},
 	ActLinkCertificate:     {scopes: []Scope{ScopeAgent}, node: true, expired: true},
 }

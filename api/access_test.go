@@ -90,7 +90,7 @@ func TestAccessInvariants(t *testing.T) {
 				t.Errorf("%s may %s, which requires an admin operator", c.name, a)
 			case c.Role == api.Viewer && !read && a != api.ActPasswordChange && a != api.ActSession:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)
-			case c.Role == api.Maintainer && !read && a != api.ActPasswordChange && a != api.ActSession && a != api.ActNodeMaintain:
+			case c.Role == api.Maintainer && !read && a != api.ActPasswordChange && a != api.ActSession && a != api.ActNodeMaintain && a != api.ActPlacementOperate:
 				t.Errorf("%s may %s, which is more than maintenance", c.name, a)
 			case c.KeyID != "" && c.Operator == "" && c.Scope == api.ScopeReadOnly && !read:
 				t.Errorf("%s may %s, which is not read-only", c.name, a)

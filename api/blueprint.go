@@ -177,6 +177,10 @@ type BlueprintPlacement struct {
 	Flaps    *Flaps         `json:"flaps,omitempty"`
 	// MoveRequested is set on a replica that an operator has asked to leave its node.
 	MoveRequested bool `json:"move_requested,omitempty"`
+	// RestartRequested is set while an operator's restart waits for the budget. RestartedIn is the
+	// generation that last ordered one; see resource.Workload.
+	RestartRequested bool  `json:"restart_requested,omitempty"`
+	RestartedIn      int64 `json:"restarted_in,omitempty"`
 	// Retained is set on a placement that held data when its module was removed. If the module is
 	// desired again, the placement returns with the same identity. Until then, or until an operator
 	// releases the data, its node and disk cannot be removed gracefully.

@@ -9,7 +9,7 @@ const (
 	Healthy        HealthStatus = "healthy"  // available
 	HealthPending  HealthStatus = "pending"  // reserved, and never started
 	HealthStarting HealthStatus = "starting" // started or changed recently, and not yet available
-	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node
+	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node or by an operator
 	HealthFlapping HealthStatus = "flapping" // interrupted repeatedly, so each recovery counts only after a delay
 	Unhealthy      HealthStatus = "unhealthy"
 	HealthUnknown  HealthStatus = "unknown" // its node is disconnected, or its verdict is outdated
@@ -38,7 +38,7 @@ type PlacementStatus struct {
 
 // A ModuleStatus counts the placements of a module.
 type ModuleStatus struct {
-	Desired int `json:"desired"` // placements that its rule asks for
+	Desired int `json:"desired"` // placements that its rule asks for, less the guests that operators have stopped
 	Updated int `json:"updated"` // placements whose agents have applied the desired version
 	Healthy int `json:"healthy"` // healthy placements of any version
 	Minimum int `json:"minimum"`

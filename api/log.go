@@ -21,7 +21,7 @@ type LogService interface {
 	// NodeLogs reads a node's journal, or the log of one of its units or containers.
 	NodeLogs(ctx context.Context, nodeID string, q LogQuery, f func(LogBatch) error) error
 	// PlacementLogs reads the logs of the services and containers that a placement keeps
-	// running. q must name no unit or container.
+	// running, or the serial log of its guest. q must name no unit or container.
 	PlacementLogs(ctx context.Context, placementID string, q LogQuery, f func(LogBatch) error) error
 }
 
@@ -35,7 +35,7 @@ var (
 	}
 	OpPlacementLogs = &Operation{
 		Route: "GET /v1/placements/{id}/logs", Actions: []Action{ActLogRead},
-		ID: "placement-logs", Summary: "Stream the logs of a placement's services and containers" + logFormat,
+		ID: "placement-logs", Summary: "Stream the logs of a placement's services, containers or guest" + logFormat,
 		Custom: true, Produces: SSEMediaType,
 		Limited: LimitedToPlacement,
 	}
@@ -52,10 +52,11 @@ const (
 
 // Limits and timing of log streams.
 const (
-	MaxLogMessage = 4096     // bytes per line
-	MaxLogUpload  = 64 << 10 // bytes of JSON per LogUpload
-	MaxLogSources = 32       // services and containers per stream
-	LogKeepalive  = 5 * time.Second
+	MaxLogMessage    = 4096     // bytes per line
+	MaxLogUpload     = 64 << 10 // bytes of JSON per LogUpload
+	MaxConsoleOutput = 32 << 10 // bytes of LogUpload.Output
+	MaxLogSources    = 32       // services and containers per stream
+	LogKeepalive     = 5 * time.Second
 	// LogSilence is how long each end of a stream waits for the other before it gives up.
 	LogSilence = 3 * LogKeepalive
 )
@@ -142,6 +143,9 @@ type LogRequest struct {
 	Since   time.Time      `json:"since,omitzero"`
 	Tail    int            `json:"tail"` // 0 means no past lines
 	Follow  bool           `json:"follow,omitempty"`
+	// Console asks for the serial console of the guest with this name, instead of a log. Ticket is then a
+	// console ticket.
+	Console string `json:"console,omitempty"`
 }
 
 // A LogUpload is a batch that an agent sends in answer to a LogRequest.
@@ -151,6 +155,10 @@ type LogUpload struct {
 	LogBatch
 	End   bool   `json:"end,omitempty"`
 	Error string `json:"error,omitempty"` // with End: why the stream failed
+	// Output is what the guest of a console has written, and Typed how much input it has been given in all.
+	// Typed is nil for a log. It also counts in a repeated upload, which is how the agent asks for input.
+	Output []byte `json:"output,omitempty"`
+	Typed  *int64 `json:"typed,omitempty"`
 }
 
 // A LogReceipt answers a LogUpload.
@@ -158,6 +166,8 @@ type LogReceipt struct {
 	// Accepted is false while the reader has not taken the previous batch. The agent
 	// repeats the upload.
 	Accepted bool `json:"accepted"`
+	// Input is the input of a console that follows LogUpload.Typed.
+	Input []byte `json:"input,omitempty"`
 }
 
 // LogBlocker returns the reason why the agent cannot serve logs now, or "" if it can. l

@@ -20,6 +20,9 @@ type Guest struct {
 	Node      string `json:"node_id"` // of Placement
 	// Booted is set once the guest has been seen running. Its disks are never created again.
 	Booted bool `json:"booted,omitempty"`
+	// Stopped is set from an operator's request to stop the guest until one to start it. The planner
+	// never changes it.
+	Stopped bool `json:"stopped,omitempty"`
 	// Lost says how the guest lost its local disks. It is not replaced.
 	Lost string `json:"lost,omitempty"`
 	// Retired is set once the guest is no longer desired. It is dropped when it has stopped.

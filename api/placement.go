@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// PlacementQueryService reports placements, their moves and their hook calls, and requests moves.
+// PlacementQueryService reports placements, their moves and their hook calls, and takes operators'
+// requests about them. The planner carries those out. Each is idempotent.
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
 	Placements(ctx context.Context, f PlacementFilter) (Page[PlacementRecord], error)
@@ -14,6 +15,14 @@ type PlacementQueryService interface {
 	// MovePlacement asks the planner to replace a replica with one on another node, within the
 	// disruption budget.
 	MovePlacement(ctx context.Context, id string, r MoveRequest) (PlacementDetail, error)
+	// RestartPlacement asks the planner to restart a placement's services, containers or guest on its
+	// node, within the disruption budget.
+	RestartPlacement(ctx context.Context, id string, r RestartRequest) (PlacementDetail, error)
+	// StopGuest asks the planner to shut a placement's guest down, within the disruption budget. It stays
+	// stopped until StartGuest, and keeps its disks and its capacity.
+	StopGuest(ctx context.Context, id string) (PlacementDetail, error)
+	// StartGuest undoes StopGuest, also before the guest has stopped.
+	StartGuest(ctx context.Context, id string) (PlacementDetail, error)
 	// FleetHealth returns the health of every placement, with totals for each module and
 	// node. It is as recent as the results of StatusService.
 	FleetHealth(ctx context.Context) (FleetHealth, error)
@@ -37,8 +46,24 @@ var (
 		Limited: LimitedToPlacement,
 	}
 	OpMovePlacement = &Operation{
-		Route: "POST /v1/placements/{id}/move", Actions: []Action{ActPlanChange},
+		Route: "POST /v1/placements/{id}/move", Actions: []Action{ActPlacementOperate}, DryRun: true,
 		ID: "move-placement", Summary: "Ask for a replica to move to another node, or cancel that",
+		Limited: LimitedToPlacement,
+	}
+	OpRestartPlacement = &Operation{
+		Route: "POST /v1/placements/{id}/restart", Actions: []Action{ActPlacementOperate}, DryRun: true,
+		ID: "restart-placement", Summary: "Ask for a placement to restart, or cancel that",
+		Limited: LimitedToPlacement,
+	}
+	OpStopGuest = &Operation{
+		Route: "POST /v1/placements/{id}/stop", Actions: []Action{ActPlacementOperate}, DryRun: true,
+		ID: "stop-guest", Summary: "Shut a guest down until it is started",
+		Limited: LimitedToPlacement,
+	}
+	OpStartGuest = &Operation{
+		Route: "POST /v1/placements/{id}/start", Actions: []Action{ActPlacementOperate}, DryRun: true,
+		ID: "start-guest", Summary: "Start a guest that an operator has stopped",
+		Limited: LimitedToPlacement,
 	}
 	OpFleetHealth = &Operation{
 		Route: "GET /v1/fleet/health", Actions: []Action{ActPlanRead},
@@ -134,14 +159,36 @@ type PlacementDetail struct {
 	// Health is the agent's last check result, or nil if it has reported none.
 	Health *PlacementHealth `json:"health,omitempty"`
 	DNS    DNSStatus        `json:"dns,omitempty"` // as in PlacementStatus
-	// GuestMAC is the MAC address of its virtual machine, if that has a network.
-	GuestMAC string `json:"guest_mac,omitempty"`
+	// Guest is set if the placement runs a virtual machine, and is in the target blueprint.
+	Guest *GuestDetail `json:"guest,omitempty"`
 	// HandOver is set while the placement is being evacuated or forgotten.
 	HandOver *HandOverStatus `json:"hand_over,omitempty"`
 	// Hooks lists the hook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
 	// Target is the placement's entry in the target blueprint, or nil once it has none.
 	Target *BlueprintPlacement `json:"target,omitempty"`
+}
+
+// A GuestDetail describes the virtual machine of a placement, by the placement's version of its module.
+type GuestDetail struct {
+	CPUs      int         `json:"cpus"`
+	MemoryMiB int64       `json:"memory_mib"`
+	Disks     []GuestDisk `json:"disks"`
+	MAC       string      `json:"mac,omitempty"` // empty if it has no network
+	// Addresses are as in resource.GuestStatus.
+	Addresses []string `json:"addresses,omitempty"`
+	// Stopped is set from an operator's request to stop it until one to start it.
+	Stopped bool `json:"stopped,omitempty"`
+	// Placement is the ID of the placement that has the guest now. A move changes it.
+	Placement string `json:"placement_id,omitempty"`
+}
+
+// A GuestDisk is a disk of a guest.
+type GuestDisk struct {
+	Name    string `json:"name"`
+	SizeMiB int64  `json:"size_mib"`
+	// CephImage is POOL/IMAGE, or empty for a file on the guest's node.
+	CephImage string `json:"ceph_image,omitempty"`
 }
 
 // A PlacementFilter selects placements.
@@ -159,6 +206,23 @@ type PlacementFilter struct {
 type MoveRequest struct {
 	Cancel bool `json:"cancel,omitempty"`
 }
+
+// A RestartRequest asks for the restart of a placement, or withdraws that request.
+type RestartRequest struct {
+	Cancel bool `json:"cancel,omitempty"`
+}
+
+// A PlacementRequest is what an operator can ask for one placement.
+type PlacementRequest string
+
+const (
+	RequestMove          PlacementRequest = "move"
+	RequestCancelMove    PlacementRequest = "cancel_move"
+	RequestRestart       PlacementRequest = "restart"
+	RequestCancelRestart PlacementRequest = "cancel_restart"
+	RequestStop          PlacementRequest = "stop"
+	RequestStart         PlacementRequest = "start"
+)
 
 // A Move relocates a placement from one node to another.
 type Move struct {

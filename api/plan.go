@@ -99,6 +99,9 @@ type WhatIf struct {
 	Hostname      string                 `json:"hostname,omitempty"`             // the new name of the one node, instead of Event
 	Secret        string                 `json:"secret,omitempty"`               // the name of a secret that gets a new value
 	Release       string                 `json:"release_placement_id,omitempty"` // a placement whose data is given up
+	// Request is made for Placement, which must be on the only one of Nodes. It takes the place of Event.
+	Request   PlacementRequest `json:"request,omitempty"`
+	Placement string           `json:"placement_id,omitempty"`
 	// AbandonData names the modules whose data on the nodes or disks is given up.
 	AbandonData []string `json:"abandon_data,omitempty"`
 }
@@ -113,7 +116,7 @@ const (
 
 // IsZero reports whether w assumes no change.
 func (w WhatIf) IsZero() bool {
-	return w.Event == "" && w.Hostname+w.Secret+w.Release == "" && len(w.Labels)+len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
+	return w.Event == "" && w.Hostname+w.Secret+w.Release+w.Placement == "" && len(w.Labels)+len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
 }
 
 // A PlanPreview compares the blueprint that the planner would create next with the

@@ -248,6 +248,7 @@ type PlacementProgress string
 const (
 	ProgressPending   PlacementProgress = "pending"   // not changed yet
 	ProgressDeferred  PlacementProgress = "deferred"  // its node is disconnected or drained
+	ProgressStopped   PlacementProgress = "stopped"   // an operator has stopped its guest
 	ProgressStarting  PlacementProgress = "starting"  // changed, and not healthy yet
 	ProgressVerifying PlacementProgress = "verifying" // healthy, but not yet for the minimum time
 	ProgressVerified  PlacementProgress = "verified"

@@ -5,13 +5,16 @@ import (
 	"time"
 )
 
-// SerialConsoleService relays a machine's serial console from its BMC. A machine has one
-// session at a time. Opening and closing are audited; keys and output are not recorded.
+// SerialConsoleService relays a machine's serial console from its BMC, and a guest's from its
+// node. Each has one session at a time. Opening and closing are audited; keys and output are not recorded.
 type SerialConsoleService interface {
 	// OpenSerialConsole starts a session and calls f with its output until ctx ends, f
 	// fails, or the caller's credential is revoked. The first call of f has no data, nor
 	// have those that keep the connection alive. A machine is named as in PowerService.
 	OpenSerialConsole(ctx context.Context, machine string, r SerialConsoleRequest, f func(SerialOutput) error) error
+	// OpenGuestConsole is OpenSerialConsole for the guest of a placement. The session also ends when the
+	// guest stops or moves.
+	OpenGuestConsole(ctx context.Context, placementID string, r SerialConsoleRequest, f func(SerialOutput) error) error
 	// SendSerialInput types into a session. It needs the credential that opened it.
 	SendSerialInput(ctx context.Context, sessionID string, in SerialInput) error
 }
@@ -22,6 +25,12 @@ var (
 		Route: "POST /v1/power/{id}/serial-console", Actions: []Action{ActSerialConsole},
 		ID:      "open-serial-console",
 		Summary: `Open a machine's serial console, and stream it as server-sent events: "output", then "end" with a problem`,
+		Custom:  true, Produces: SSEMediaType,
+	}
+	OpOpenGuestConsole = &Operation{
+		Route: "POST /v1/placements/{id}/serial-console", Actions: []Action{ActSerialConsole},
+		ID:      "open-guest-console",
+		Summary: `Open a guest's serial console, and stream it as server-sent events: "output", then "end" with a problem`,
 		Custom:  true, Produces: SSEMediaType,
 	}
 	// OpSendSerialInput can be repeated, because the offset identifies the input.

@@ -217,6 +217,7 @@ const (
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
 	AttentionDataWaiting        AttentionKind = "data_waiting"
 	AttentionDataLeftBehind     AttentionKind = "data_left_behind"
+	AttentionGuestStopped       AttentionKind = "guest_stopped"
 	AttentionForgetPending      AttentionKind = "forget_pending"
 )
 
@@ -232,7 +233,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionDataWaiting,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
-	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
+	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind, AttentionGuestStopped,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -241,7 +242,8 @@ func (k AttentionKind) Severity() Severity {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost:
 		return SeverityCritical
-	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind:
+	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
+		AttentionGuestStopped:
 		return SeverityInfo
 	}
 	return SeverityWarning

@@ -25,9 +25,12 @@ const (
 	TicketLog      TicketKind = "log"
 	TicketMetadata TicketKind = "metadata"
 	TicketMove     TicketKind = "move"
+	// TicketConsole opens a guest's serial console. It is signed with the log key, and is never issued to a
+	// caller: it only travels to the agent with a LogRequest.
+	TicketConsole TicketKind = "console"
 )
 
-// TicketKinds lists every kind.
+// TicketKinds lists the kinds that a caller can request.
 var TicketKinds = []TicketKind{TicketLog, TicketMetadata, TicketMove}
 
 // A TicketRequest requests a ticket for one machine.

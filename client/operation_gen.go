@@ -982,6 +982,24 @@ func (c *Client) MovePlacement(ctx context.Context, id string, r api.MoveRequest
 	return fetch[api.PlacementDetail](ctx, c, k)
 }
 
+// RestartPlacement implements [api.PlacementQueryService].
+func (c *Client) RestartPlacement(ctx context.Context, id string, r api.RestartRequest) (api.PlacementDetail, error) {
+	k := newCall(api.OpRestartPlacement).withPath("id", id).withBody(r)
+	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
+// StopGuest implements [api.PlacementQueryService].
+func (c *Client) StopGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	k := newCall(api.OpStopGuest).withPath("id", id)
+	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
+// StartGuest implements [api.PlacementQueryService].
+func (c *Client) StartGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	k := newCall(api.OpStartGuest).withPath("id", id)
+	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
 // FleetHealth implements [api.PlacementQueryService].
 func (c *Client) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 	k := newCall(api.OpFleetHealth)

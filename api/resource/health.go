@@ -21,6 +21,20 @@ type Check struct {
 type Workload struct {
 	ID        string `json:"id"` // placement ID
 	Resources []Ref  `json:"resources"`
+	// Restart is the generation in which an operator's restart was last ordered. The agent restarts each
+	// resource once for it, except those that another placement needs too.
+	Restart int64 `json:"restart,omitempty"`
+}
+
+// IsShared reports whether several placements keep ref running.
+func (d *Declaration) IsShared(ref Ref) bool {
+	count := 0
+	for _, w := range d.Workloads {
+		if slices.Contains(w.Resources, ref) {
+			count++
+		}
+	}
+	return count > 1
 }
 
 // WorkloadOf returns the services and containers that a placement keeps running.

@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// HasLog reports whether r is a service or container with a valid name. Such a name is
-// neither a pattern nor a path.
+// HasLog reports whether r is a service, container or virtual machine with a valid name. Such a
+// name is neither a pattern nor a path.
 func (r Ref) HasLog() bool {
-	return r.Kind() == KindService && unitName.matches(r.Key()) || r.Kind() == KindContainer && containerName.matches(r.Key())
+	return r.Kind() == KindService && unitName.matches(r.Key()) || r.Kind() == KindContainer && containerName.matches(r.Key()) ||
+		r.Kind() == KindVM && vmName.matches(r.Key())
 }
 
 // SecretTexts returns the texts in a delivered declaration that must not be shown: the

@@ -76,6 +76,8 @@ type Owned struct {
 	// service or container last loaded them.
 	RestartDigest string `json:"triggers,omitempty"`
 	ReloadDigest  string `json:"reload_digest,omitempty"`
+	// Restarted is the newest Workload.Restart that has been dealt with.
+	Restarted int64 `json:"restarted,omitempty"`
 	// OutdatedInstance identifies the run of an unmanaged service or container that has not
 	// loaded its changed configuration.
 	OutdatedInstance string `json:"outdated_instance,omitempty"`

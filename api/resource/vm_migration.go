@@ -80,6 +80,9 @@ const (
 // A GuestStatus is the agent's report on a placement's virtual machine.
 type GuestStatus struct {
 	State GuestState `json:"state"`
+	// Addresses are the IPv4 addresses that the guest has most recently claimed in ARP broadcasts. Anyone on
+	// its network can forge those, so they are only displayed.
+	Addresses []string `json:"addresses,omitempty"`
 	// The other fields describe the placement's latest attempt, even if it is no longer declared.
 	Attempt string        `json:"attempt,omitempty"`
 	Role    MigrationRole `json:"role,omitempty"`

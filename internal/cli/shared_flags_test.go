@@ -81,6 +81,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	}
 	f.Succeed("admin ca rotate")
 	f.Succeed("image agent add " + f.WriteFile("muster-host_1.0.0_amd64.deb", "!<arch>\n"))
+	motd := regexp.MustCompile(`motd-\w+`).FindString(f.Succeed("module placements --module motd"))
 	arguments := map[string]string{
 		"admin ca retire":            "--force",
 		"apply":                      "-f " + f.ModuleFile("issue", "each_node: true"),
@@ -102,6 +103,10 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"admin master-key allow":     "web1",
 		"admin master-key rotate":    "",
 		"module add":                 f.ModuleFile("issue", "each_node: true"),
+		"module move":                motd,
+		"module restart":             motd,
+		"module stop":                motd,
+		"module start":               motd,
 		"module rm":                  "motd",
 		"module use":                 "motd 1",
 		"machine label":              "web1 rack=r1",
@@ -139,6 +144,10 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 	refusals := map[string]string{
 		"admin blueprint set":       "does not differ",
 		"boot booter rm":            "booter",
+		"module move":               "only replicas move",
+		"module restart":            "runs no service",
+		"module stop":               "only guests",
+		"module start":              "only guests",
 		"disk encryption abort":     "there is no quorum",
 		"disk replace":              "/dev/sdz",
 		"admin firmware minimum rm": "Acme",

@@ -7,6 +7,7 @@ import (
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/vm"
 )
 
 // subsystems holds the parts of a node that work beside the agent's main loop.
@@ -42,6 +43,7 @@ func (l *link) startSubsystems() (stop func()) {
 	l.neighbors = m.WatchNeighbors(ctx)
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	l.logs.Console = vm.Console
 	return func() {
 		l.stopEFIUpdater()
 		l.erasures.Close()

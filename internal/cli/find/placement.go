@@ -38,6 +38,14 @@ func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 // ID starts with ref.
 func matchPlacements(ps []api.PlacementRecord, ref string) []api.PlacementRecord {
 	named := slices.DeleteFunc(slices.Clone(ps), func(p api.PlacementRecord) bool { return p.Name != ref })
+	if len(named) == 2 && named[0].Module == named[1].Module { // a guest has a placement at each end of its migration
+		if at := slices.IndexFunc(named, func(p api.PlacementRecord) bool { return p.State == api.PlacementMoving }); at >= 0 {
+			if named[1-at].State == api.PlacementPlaced { // it has arrived
+				at = 1 - at
+			}
+			return named[at : at+1]
+		}
+	}
 	if len(named) > 0 || len(ref) < api.MinIDPrefix {
 		return named
 	}

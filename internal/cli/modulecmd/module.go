@@ -34,8 +34,9 @@ available. All versions are stored, so you can return to any of them. See
 docs/reference/modules.md for examples.`)
 	cmdutil.AddSections(c,
 		cmdutil.NewSection("Basic", moduleInit(a), moduleAdd(a), moduleLs(a), moduleShow(a), moduleUse(a), moduleRm(a)),
-		cmdutil.NewSection("Placement", placementLs(a), placementExplain(a), placementLogs(a), placementMove(a), placementMoves(a),
-			placementRelease(a), placementHooks(a), claimCmd(a)))
+		cmdutil.NewSection("Placement", placementLs(a), placementExplain(a), placementLogs(a), placementRestart(a), placementMove(a), placementMoves(a),
+			placementRelease(a), placementHooks(a), claimCmd(a)),
+		cmdutil.NewSection("Virtual machine", guestStop(a), guestStart(a), guestConsole(a)))
 	a.Complete(c, completeVersions, "VERSION", "--version")
 	return a.Complete(c, cmdutil.CompleteModules, "NAME")
 }

@@ -37,6 +37,7 @@ and a health:
   healthy    available
   starting   started or changed recently, and not yet available
   flapping   interrupted repeatedly, so each recovery counts only after a delay
+  stopped    its node is drained, or an operator has stopped its guest
   unhealthy  its probe fails, or its resources could not be applied
   unknown    its node is disconnected, or it has not been probed since the last apply
 
@@ -181,9 +182,18 @@ func formatRetryTime(at *time.Time) string {
 }
 
 func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
-	a.PrintFields(w, "placement", d.ID, "name", d.Name, "module", fmt.Sprintf("%s version %d", d.Module, d.Version), "kind", d.Kind,
-		"state", a.Cell(display.State(d.State))+", "+a.Cell(d.ChangedAt), "node", strings.TrimSpace(d.NodeID+" "+d.Hostname),
-		"guest mac", d.GuestMAC, "dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt)
+	kind, guest := string(d.Kind), []any(nil)
+	if g := d.Guest; g != nil {
+		kind = "virtual machine"
+		guest = []any{"size", display.GuestSize(*g), "guest disks", strings.Join(display.GuestDisks(*g), ", "), "guest mac", g.MAC, "addresses", display.GuestAddresses(*g)}
+	}
+	state := a.Cell(display.State(d.State)) + ", " + a.Cell(d.ChangedAt)
+	a.PrintFields(w, slices.Concat([]any{"placement", d.ID, "name", d.Name, "module", fmt.Sprintf("%s version %d", d.Module, d.Version), "kind", kind,
+		"state", state, "node", strings.TrimSpace(d.NodeID + " " + d.Hostname)}, guest,
+		[]any{"dns", d.DNS, "disk", d.Disk, "transient disk", d.Transient, "created", d.CreatedAt})...)
+	if request := explain.Request(d); request != "" {
+		fmt.Fprintln(w, display.Clean(request))
+	}
 	if d.NodeHeld != "" {
 		a.Warn(w, "the node is %s", explain.Held(d.NodeHeld))
 	}
@@ -209,8 +219,8 @@ func placementLogs(a *cmdutil.App) *cobra.Command {
 	var o cmdutil.LogOptions
 	c := &cobra.Command{
 		Use:   "logs PLACEMENT",
-		Short: "Show or follow the logs of a placement's services and containers",
-		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time.\n\n" + cmdutil.LogHelp,
+		Short: "Show or follow the logs of a placement's services, containers or guest",
+		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time. The log of a guest is what it has written to its serial port on its current node.\n\n" + cmdutil.LogHelp,
 		Example: `  muster module logs db-2
   muster module logs db-2 --tail 0 --follow`,
 		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, p api.PlacementDetail) error {

@@ -152,10 +152,12 @@ func blockingNeed(d api.RolloutDetail) string {
 // checkCompletedRollout checks that the placements of a completed rollout are healthy
 // now.
 func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err error) {
-	var deferred []api.RolloutPlacement
+	var deferred, stopped []api.RolloutPlacement
 	for _, p := range d.Placements {
 		switch p.Progress {
 		case api.ProgressVerified:
+		case api.ProgressStopped:
+			stopped = append(stopped, p)
 		case api.ProgressDeferred:
 			deferred = append(deferred, p)
 		case api.ProgressUnhealthy:
@@ -170,7 +172,7 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 	if len(deferred) > 0 && len(deferred) == len(d.Placements) {
 		return "", unhealthyPlacementError(d, deferred[0])
 	}
-	for _, p := range deferred {
+	for _, p := range append(deferred, stopped...) {
 		a.Warn(a.Stderr, "%s on %s was not verified: %s", p.Name, p.Node, p.Reason)
 	}
 	return "", nil

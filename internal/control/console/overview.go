@@ -105,6 +105,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("node-fence", "id", a.Object.ID)}
 	case a.Kind == api.AttentionSpreadLost && a.Object.Kind == api.RefPlacement:
 		i.Buttons = []button{r.button("placement-move", "id", a.Object.ID)}
+	case a.Kind == api.AttentionGuestStopped && a.Object.Kind == api.RefPlacement:
+		i.Buttons = []button{r.button("guest-start", "id", a.Object.ID)}
 	case a.Kind == api.AttentionDrainWaiting:
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionUnusedDiskFailing:

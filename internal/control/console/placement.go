@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -150,26 +151,31 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		p := &page{
 			Parent: link("Placements", "/placements"), Title: self.Text, Status: []value{placementState(d.PlacementRecord).withDetail("")},
 			Subtitle: fmt.Sprintf("Version %d of %s on %s", d.Version, d.Module, nodeLink(d.NodeID, d.NodeName).Text),
-			Tabs:     r.tabs("Overview", self.Href, "Logs", self.Href+"/logs", "Explanation", self.Href+"/explanation"),
 		}
+		tabs := []string{"Overview", self.Href, "Logs", self.Href + "/logs"}
+		if d.Guest != nil {
+			tabs = append(tabs, "Serial console", self.Href+"/serial-console")
+		}
+		p.Tabs = r.tabs(append(tabs, "Explanation", self.Href+"/explanation")...)
 		if health := orZero(d.Status).Health; health != "" {
 			p.Status = []value{badge(health)}
 		}
 		if d.Target != nil && (!d.Target.HasEnded() || d.Target.LeftData()) {
 			p.Menu = []button{r.button("placement-release", "id", d.ID)}
 		}
-		if target := orZero(d.Target); target.MoveRequested && target.Declared() {
-			p.Buttons = []button{r.button("placement-move-cancel", "id", d.ID)}
-		} else if (target.Number > 0 || target.Guest != "") && target.Declared() {
-			p.Buttons = []button{r.button("placement-move", "id", d.ID)}
-		}
+		p.Buttons = placementButtons(r, d)
 		return p, build(r, p, d)
 	}
 }
 
 func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
-	if status.Reason != "" {
+	request := explain.Request(d)
+	if request != "" {
+		request, _, _ = strings.Cut(request, ";") // the page has a button instead of the command
+		p.add(notice{Tone: display.Busy, Text: sentence(request)})
+	}
+	if status.Reason != "" && (request == "" || status.Health != api.HealthStopped) {
 		p.add(notice{Tone: display.SeverityOf(status.Health), Title: "This placement is not available", Text: status.Reason,
 			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Node configuration", href("/machines", d.NodeID, "configuration")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
 	}
@@ -195,7 +201,10 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	if target.Unverified != nil && target.Declared() {
 		verification = text("It has not yet stayed healthy for the minimum time.")
 	}
-	disks := href("/machines", d.NodeID, "disks")
+	disks, kind := href("/machines", d.NodeID, "disks"), stateLabel(d.Kind)
+	if d.Guest != nil {
+		kind = "Virtual machine"
+	}
 	p.add(columns{
 		newCard("Status", properties{
 			{"Health", badge(status.Health)}, {"Health check", healthCheck(d.Health)}, {"Verification", verification}, {"DNS", dnsStatus(d.DNS)},
@@ -203,12 +212,18 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 		}.withoutEmpty()),
 		newCard("Details", properties{
 			{"Module", moduleLink(d.Module)}, {"Version", versionLink(d.Module, d.Version)}, {"Node", nodeLink(d.NodeID, d.NodeName)},
-			{"Kind", text(stateLabel(d.Kind))}, {"Port", port}, {"Guest's MAC address", mono(d.GuestMAC)},
+			{"Kind", text(kind)}, {"Port", port},
 			{"Durable disk", mono(cmp.Or(target.DiskIdentity, d.Disk)).linkedTo(disks)},
 			{"Transient disk", mono(cmp.Or(target.TransientIdentity, d.Transient)).linkedTo(disks)},
 			{"Replaces", replaces}, {"Created", at(d.CreatedAt)}, {"ID", mono(d.ID)},
 		}.withoutEmpty()),
 	})
+	if g := d.Guest; g != nil {
+		p.add(newCard("Virtual machine", properties{
+			{"Size", text(display.GuestSize(*g))}, {"Disks", text(strings.Join(display.GuestDisks(*g), ", "))},
+			{"MAC address", mono(g.MAC)}, {"IP addresses", mono(display.GuestAddresses(*g))},
+		}.withoutEmpty()))
+	}
 	if len(d.Hooks) > 0 {
 		t := hookCallTable(d.Hooks, empty{})
 		t.removeColumn("Placement")

@@ -29,27 +29,85 @@ var placementActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "placement-move", Label: "Move", Operation: api.OpMovePlacement,
-	Build: func(r *request, d *dialog) error { return buildPlacementMove(r, d, api.MoveRequest{}) },
+	ID: "placement-move", Label: "Move", Operation: api.OpMovePlacement, Reason: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "The planner replaces this replica with one on the node that is best for its module's spread, within the disruption budget. A guest is migrated live."
+		return buildPlacementRequest(r, d, api.RequestMove, false, func(ctx context.Context, id string) (api.PlacementDetail, error) {
+			return r.api.MovePlacement(ctx, id, api.MoveRequest{})
+		})
+	},
 }, {
 	ID: "placement-move-cancel", Label: "Cancel move", Operation: api.OpMovePlacement,
-	Build: func(r *request, d *dialog) error { return buildPlacementMove(r, d, api.MoveRequest{Cancel: true}) },
+	Build: func(r *request, d *dialog) error {
+		d.Text = "The replica stays on its node, unless it has already left."
+		return buildPlacementRequest(r, d, api.RequestMove, true, func(ctx context.Context, id string) (api.PlacementDetail, error) {
+			return r.api.MovePlacement(ctx, id, api.MoveRequest{Cancel: true})
+		})
+	},
+}, {
+	ID: "placement-restart", Label: "Restart", Operation: api.OpRestartPlacement, Reason: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "Its services, containers or guest restart on their node, once the disruption budget allows it."
+		return buildPlacementRequest(r, d, api.RequestRestart, false, func(ctx context.Context, id string) (api.PlacementDetail, error) {
+			return r.api.RestartPlacement(ctx, id, api.RestartRequest{})
+		})
+	},
+}, {
+	ID: "placement-restart-cancel", Label: "Cancel restart", Operation: api.OpRestartPlacement,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "The placement keeps running, unless its restart has begun."
+		return buildPlacementRequest(r, d, api.RequestRestart, true, func(ctx context.Context, id string) (api.PlacementDetail, error) {
+			return r.api.RestartPlacement(ctx, id, api.RestartRequest{Cancel: true})
+		})
+	},
+}, {
+	ID: "guest-stop", Label: "Stop", Operation: api.OpStopGuest, Reason: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "The guest is shut down once the disruption budget allows it, and stays stopped until it is started. It keeps its disks and its capacity."
+		return buildPlacementRequest(r, d, api.RequestStop, false, r.api.StopGuest)
+	},
+}, {
+	ID: "guest-start", Label: "Start", Operation: api.OpStartGuest,
+	Build: func(r *request, d *dialog) error {
+		d.Text = "The guest boots on its node, unless that is drained."
+		return buildPlacementRequest(r, d, api.RequestStart, false, r.api.StartGuest)
+	},
 }}
 
-func buildPlacementMove(r *request, d *dialog, req api.MoveRequest) error {
+// buildPlacementRequest completes the dialog of a request for a placement, or of its cancellation.
+func buildPlacementRequest(
+	r *request, d *dialog, what api.PlacementRequest, cancel bool, send func(context.Context, string) (api.PlacementDetail, error),
+) error {
 	p, err := r.api.Placement(r.ctx, r.query("id"))
 	if err != nil {
 		return err
 	}
-	d.Subject = p.Name
-	d.Text = "The planner replaces this replica with one on the node that is best for its module's spread, within the disruption budget."
-	d.Command, d.Done = command("module", "move", p.ID), "Requested the move of "+p.Name
-	if req.Cancel {
-		d.Text = "The replica stays on its node, unless it has already left."
-		d.Command, d.Done = command("module", "move", p.ID, "--cancel"), "Canceled the move of "+p.Name
+	d.Subject, d.Command, d.Done = p.Name, command("module", string(what), p.ID), "Requested the "+string(what)+" of "+p.Name
+	if cancel {
+		d.Command, d.Done = command("module", string(what), p.ID, "--cancel"), "Canceled the "+string(what)+" of "+p.Name
+	} else if what != api.RequestStart {
+		d.previewImpact(api.WhatIf{Request: what, Placement: p.ID, Nodes: []string{p.NodeID}})
 	}
-	d.Run = func(ctx context.Context) error { return errorOf(r.api.MovePlacement(ctx, p.ID, req)) }
+	d.Run = func(ctx context.Context) error { return errorOf(send(ctx, p.ID)) }
 	return nil
+}
+
+// placementButtons returns the buttons for the requests that fit a placement's state.
+func placementButtons(r *request, d api.PlacementDetail) (all []button) {
+	add := func(offered bool, action string) {
+		if offered {
+			all = append(all, r.button(action, "id", d.ID))
+		}
+	}
+	p, stopped := orZero(d.Target), orZero(d.Guest).Stopped
+	runs, isGuest := p.Declared() && !stopped, d.Guest != nil && !p.HasEnded()
+	add(isGuest && stopped, "guest-start")
+	add(isGuest && !stopped, "guest-stop")
+	add(runs && !p.RestartRequested, "placement-restart")
+	add(runs && p.RestartRequested, "placement-restart-cancel")
+	add(runs && !p.MoveRequested && (p.Number > 0 || isGuest), "placement-move")
+	add(runs && p.MoveRequested, "placement-move-cancel")
+	return all
 }
 
 // leftBehindNotices returns a notice for each of the first placements that have left data behind.

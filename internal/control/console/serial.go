@@ -10,7 +10,7 @@ import (
 
 // A terminalView is filled by terminal.js. Only its buttons open a session, so loading the
 // page changes nothing.
-type terminalView struct{ Machine, CSRF string }
+type terminalView struct{ Machine, Placement, CSRF string }
 
 func (terminalView) template() string { return "terminal" }
 
@@ -30,9 +30,25 @@ func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 		p.add(newCard("", empty{Title: "No serial console", Text: "It comes from the machine's BMC. Confirm a BMC first."}))
 		return nil
 	}
-	p.InlineStyles = true
-	p.add(card{Title: "Serial console", Note: "connecting is recorded in the audit log; Ctrl-] disconnects", Body: []component{terminalView{power.ID, r.csrf}}})
+	p.addTerminal(terminalView{Machine: power.ID, CSRF: r.csrf})
 	return nil
+}
+
+func guestConsoleTab(r *request, p *page, d api.PlacementDetail) error {
+	switch {
+	case d.Guest == nil:
+		p.add(newCard("", empty{Title: "No serial console", Text: "Only a virtual machine has one."}))
+	case !r.may(api.ActSerialConsole):
+		p.add(newCard("", empty{Title: "Your role cannot use the serial console", Text: "It controls the guest's boot loader, so it requires the admin role."}))
+	default:
+		p.addTerminal(terminalView{Placement: d.ID, CSRF: r.csrf})
+	}
+	return nil
+}
+
+func (p *page) addTerminal(v terminalView) {
+	p.InlineStyles = true
+	p.add(card{Title: "Serial console", Note: "connecting is recorded in the audit log; Ctrl-] disconnects", Body: []component{v}})
 }
 
 // A terminalEvent is one line of the response of serveSerialStream. The last one has End set.
@@ -52,7 +68,13 @@ func serveSerialStream(r *request) {
 		return ctl.Flush()
 	}
 	request := api.SerialConsoleRequest{TakeOver: r.PostForm.Get("take_over") == "true"}
-	err := r.api.OpenSerialConsole(r.ctx, r.PostForm.Get("machine"), request, func(out api.SerialOutput) error { return send(terminalEvent{SerialOutput: out}) })
+	output := func(out api.SerialOutput) error { return send(terminalEvent{SerialOutput: out}) }
+	var err error
+	if id := r.PostForm.Get("placement"); id != "" {
+		err = r.api.OpenGuestConsole(r.ctx, id, request, output)
+	} else {
+		err = r.api.OpenSerialConsole(r.ctx, r.PostForm.Get("machine"), request, output)
+	}
 	if err != nil && r.ctx.Err() == nil {
 		send(terminalEvent{End: clean(sentence(r.console.toProblem(err).Error()))})
 	}

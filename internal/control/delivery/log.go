@@ -47,21 +47,7 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 		return "", err
 	}
 	return r.ID, s.Write(ctx, "opening a log stream", now, by, func(t *store.Tx) error {
-		if err := checkLogStreamLimits(t, n); err != nil {
-			return err
-		}
-		key, err := s.findLogKey(t, n.ServerUUID)
-		if err != nil {
-			return err
-		}
-		if r.Ticket, err = ticket.Mint(key, api.TicketLog, n.ServerUUID, by.String(), t.Now, ticket.MaxTTL[api.TicketLog]); err != nil {
-			return err
-		}
-		sealed, err := t.SealJSON(r, logRequestOwner(r.ID))
-		if err != nil {
-			return err
-		}
-		if _, err := t.Exec(addLogStreamQuery, r.ID, n.ID, db.Micros(t.Now.Add(LogStreamLease)), sealed); err != nil {
+		if err := s.addLogStream(t, n, api.TicketLog, r); err != nil {
 			return err
 		}
 		d := db.Detail{"tail": r.Tail, "follow": r.Follow}
@@ -79,6 +65,26 @@ func (s *Service) OpenLogStream(ctx context.Context, now time.Time, by api.Calle
 	})
 }
 
+// addLogStream queues r for the agent of node n, with a ticket of the given kind.
+func (s *Service) addLogStream(t *store.Tx, n api.Node, kind api.TicketKind, r api.LogRequest) error {
+	if err := checkLogStreamLimits(t, n); err != nil {
+		return err
+	}
+	key, err := s.findLogKey(t, n.ServerUUID)
+	if err != nil {
+		return err
+	}
+	if r.Ticket, err = ticket.Mint(key, kind, n.ServerUUID, t.Caller.String(), t.Now, ticket.MaxTTL[kind]); err != nil {
+		return err
+	}
+	sealed, err := t.SealJSON(r, logRequestOwner(r.ID))
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(addLogStreamQuery, r.ID, n.ID, db.Micros(t.Now.Add(LogStreamLease)), sealed)
+	return err
+}
+
 // checkLogStreamLimits deletes abandoned streams, and returns a problem if there is no
 // room for another one to node n.
 func checkLogStreamLimits(t *store.Tx, n api.Node) error {
@@ -92,7 +98,7 @@ func checkLogStreamLimits(t *store.Tx, n api.Node) error {
 	if ofNode < MaxLogStreamsPerNode && all < maxLogStreams {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "cannot read the logs of node %s: too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry", n.Title(), ofNode, MaxLogStreamsPerNode, all, maxLogStreams)
+	p := api.Problemf(api.CodeTooMany, "cannot open a log or console on node %s: too many log streams are open (%d of %d for the node, %d of %d in total); close one and retry", n.Title(), ofNode, MaxLogStreamsPerNode, all, maxLogStreams)
 	p.RetryAfter = 5
 	return p
 }
@@ -166,12 +172,15 @@ func (s *Service) takeLogBatch(ctx context.Context, now time.Time, id string) (*
 	})
 }
 
-// closeLogStream deletes a stream. The agent stops at its next upload.
-func (s *Service) closeLogStream(ctx context.Context, now time.Time, id string) error {
-	return s.writeWithoutPlanning(ctx, "closing a log stream", now, func(t *store.Tx) error {
+// closeLogStream deletes a stream, even if ctx has ended. The agent stops at its next upload.
+func (s *Service) closeLogStream(ctx context.Context, n api.Node, id string) {
+	err := s.writeWithoutPlanning(context.WithoutCancel(ctx), "closing a log stream", s.Now(), func(t *store.Tx) error {
 		_, err := t.Exec(dropLogStreamQuery, id)
 		return err
 	})
+	if err != nil {
+		s.Log.Warn("cannot close a log stream; it will expire", "node", n.ID, "error", err)
+	}
 }
 
 // writeWithoutPlanning runs a transaction that does not wake the planner.

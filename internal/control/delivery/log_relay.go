@@ -57,6 +57,9 @@ func (op Operations) PlacementLogs(ctx context.Context, placementID string, q ap
 		return err
 	}
 	sources := d.Declaration.WorkloadOf(p.ID)
+	if guest := guestOf(&d.Declaration, p.ID); len(sources) == 0 && guest != nil { // its last words may say why it was stopped
+		sources = []resource.Ref{guest.Ref()}
+	}
 	reason := ""
 	switch {
 	case len(sources) == 0:
@@ -79,16 +82,11 @@ func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string,
 	}
 	request := api.LogRequest{Sources: sources, Since: q.Since, Tail: max(0, cmp.Or(q.Tail, api.DefaultLogTail)), Follow: q.Follow}
 	// If the client left during the commit, nobody would close the stream.
-	detached := context.WithoutCancel(ctx)
-	id, err := op.OpenLogStream(detached, op.Now(), op.by, n.Node, placementID, request)
+	id, err := op.OpenLogStream(context.WithoutCancel(ctx), op.Now(), op.by, n.Node, placementID, request)
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err := op.closeLogStream(detached, op.Now(), id); err != nil {
-			op.Log.Warn("cannot close a log stream; it will expire", "node", n.ID, "error", err)
-		}
-	}()
+	defer op.closeLogStream(ctx, n.Node, id)
 	if q.Follow {
 		return op.relayLogs(ctx, n.Node, id, followLimits, f)
 	}
@@ -174,6 +172,9 @@ func (op Operations) LinkLogs(ctx context.Context, u api.LogUpload) (r api.LogRe
 	u.Dropped = max(u.Dropped, 0)
 	if r.Accepted, err = op.PutLogBatch(ctx, op.Now(), op.by, u); r.Accepted {
 		op.Watcher.Wake(logSubject(u.ID))
+	}
+	if err == nil && u.Typed != nil && !u.End { // PutLogBatch has checked that the stream is the caller's
+		r.Input, err = op.power.SerialInputAfter(ctx, u.ID, *u.Typed)
 	}
 	return r, err
 }

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"math/rand/v2"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
@@ -312,6 +314,13 @@ func (q *Poll) End() { q.handle.End() }
 
 // NodeToWake returns the node whose poll an audit entry should wake, if any.
 func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
+	if e.Action == power.ActionOpenSerialConsole && strings.HasPrefix(e.Subject, "placement/") {
+		var guest struct {
+			Node string `json:"node_id"`
+		}
+		err := json.Unmarshal([]byte(e.Detail), &guest)
+		return guest.Node, err == nil
+	}
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
 	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)

@@ -1,5 +1,5 @@
 // Package delivery manages what passes between the control plane and agents: polls, declarations,
-// reports, commands and logs.
+// reports, commands, logs and guests' serial consoles.
 package delivery
 
 import (
@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/replicas"
@@ -32,6 +33,7 @@ type Service struct {
 	quorums  *quorums.Service
 	planning *planning.Service
 	grants   *grants.Service
+	power    *power.Service
 	nodes    *nodes.Service
 
 	disconnectAfter time.Duration
@@ -45,11 +47,11 @@ type Service struct {
 func New(
 	c *core.Core, disconnectAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
 	keys *keys.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,
-	grants *grants.Service, nodes *nodes.Service,
+	grants *grants.Service, power *power.Service, nodes *nodes.Service,
 ) *Service {
 	s := &Service{
 		Core: c, secrets: secrets, replicas: replicas, auth: auth, keys: keys, netboot: netboot,
-		quorums: quorums, planning: planning, grants: grants, nodes: nodes,
+		quorums: quorums, planning: planning, grants: grants, power: power, nodes: nodes,
 	}
 	s.disconnectAfter, s.flaps = cmp.Or(disconnectAfter, DefaultDisconnectAfter), newFlapTracker()
 	s.History.OnChange(s.generations.clear)

@@ -236,7 +236,15 @@ func (s session) sendLogs(method, id string, q api.LogQuery, f func(api.LogBatch
 }
 
 func (s session) OpenSerialConsole(_ ctx, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
-	out, err := fakeResult[api.SerialOutput](s.fake, "OpenSerialConsole", machine, r)
+	return s.sendOutput("OpenSerialConsole", machine, r, f)
+}
+
+func (s session) OpenGuestConsole(_ ctx, id string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
+	return s.sendOutput("OpenGuestConsole", id, r, f)
+}
+
+func (s session) sendOutput(method, id string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
+	out, err := fakeResult[api.SerialOutput](s.fake, method, id, r)
 	if err != nil {
 		return err
 	}

@@ -202,6 +202,9 @@ func bindOperations(a *API) {
 	bindPlacements(a, api.OpPlacements)
 	bindPlacement(a, api.OpPlacement)
 	bindMovePlacement(a, api.OpMovePlacement)
+	bindRestartPlacement(a, api.OpRestartPlacement)
+	bindStopGuest(a, api.OpStopGuest)
+	bindStartGuest(a, api.OpStartGuest)
 	bindFleetHealth(a, api.OpFleetHealth)
 	bindMoves(a, api.OpMoves)
 	bindHookCalls(a, api.OpHookCalls)
@@ -243,6 +246,7 @@ func bindOperations(a *API) {
 	bindSecrets(a, api.OpSecrets)
 	bindRemoveSecret(a, api.OpRemoveSecret)
 	bindOpenSerialConsole(a, api.OpOpenSerialConsole)
+	bindOpenGuestConsole(a, api.OpOpenGuestConsole)
 	bindSendSerialInput(a, api.OpSendSerialInput)
 	bindPlanSetup(a, api.OpPlanSetup)
 	bindApproveSetup(a, api.OpApproveSetup)
@@ -1745,6 +1749,34 @@ func bindMovePlacement(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
 		return s.MovePlacement(ctx, in.Id, in.Body)
+	})
+}
+
+func bindRestartPlacement(a *API, o *api.Operation) {
+	type input struct {
+		Id   string `path:"id" maxLength:"64"`
+		Body api.RestartRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
+		return s.RestartPlacement(ctx, in.Id, in.Body)
+	})
+}
+
+func bindStopGuest(a *API, o *api.Operation) {
+	type input struct {
+		Id string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
+		return s.StopGuest(ctx, in.Id)
+	})
+}
+
+func bindStartGuest(a *API, o *api.Operation) {
+	type input struct {
+		Id string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
+		return s.StartGuest(ctx, in.Id)
 	})
 }
 

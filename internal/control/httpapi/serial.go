@@ -14,11 +14,15 @@ type openSerialRequest struct {
 	TakeOver bool   `query:"take_over" doc:"End another operator's session instead of failing"`
 }
 
-func bindOpenSerialConsole(a *API, o *api.Operation) {
+func bindOpenSerialConsole(a *API, o *api.Operation) { bindConsole(a, o, Session.OpenSerialConsole) }
+
+func bindOpenGuestConsole(a *API, o *api.Operation) { bindConsole(a, o, Session.OpenGuestConsole) }
+
+func bindConsole(a *API, o *api.Operation, open func(Session, context.Context, string, api.SerialConsoleRequest, func(api.SerialOutput) error) error) {
 	handleStream(a, o, func(_ context.Context, s Session, in *openSerialRequest) (func(huma.Context), error) {
 		return func(hc huma.Context) {
 			a.serveSSE(hc, "open the serial console again", func(ctx context.Context, o *sseWriter) error {
-				return s.OpenSerialConsole(ctx, in.ID, api.SerialConsoleRequest{TakeOver: in.TakeOver}, func(out api.SerialOutput) error {
+				return open(s, ctx, in.ID, api.SerialConsoleRequest{TakeOver: in.TakeOver}, func(out api.SerialOutput) error {
 					data, _ := json.Marshal(out) // plain data
 					return o.write("event: output\ndata: %s\n\n", data)
 				})

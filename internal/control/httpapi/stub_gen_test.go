@@ -751,6 +751,18 @@ func (stub stub) MovePlacement(ctx context.Context, id string, r api.MoveRequest
 	return fakeResult[api.PlacementDetail](stub.fake, "MovePlacement", id, r)
 }
 
+func (stub stub) RestartPlacement(ctx context.Context, id string, r api.RestartRequest) (api.PlacementDetail, error) {
+	return fakeResult[api.PlacementDetail](stub.fake, "RestartPlacement", id, r)
+}
+
+func (stub stub) StopGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	return fakeResult[api.PlacementDetail](stub.fake, "StopGuest", id)
+}
+
+func (stub stub) StartGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	return fakeResult[api.PlacementDetail](stub.fake, "StartGuest", id)
+}
+
 func (stub stub) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 	return fakeResult[api.FleetHealth](stub.fake, "FleetHealth")
 }
@@ -909,6 +921,10 @@ func (stub stub) RemoveSecret(ctx context.Context, name string) error {
 
 func (stub stub) OpenSerialConsole(ctx context.Context, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
 	return stub.fake.recordCall("OpenSerialConsole", machine, r, f)
+}
+
+func (stub stub) OpenGuestConsole(ctx context.Context, placementID string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) error {
+	return stub.fake.recordCall("OpenGuestConsole", placementID, r, f)
 }
 
 func (stub stub) SendSerialInput(ctx context.Context, sessionID string, in api.SerialInput) error {

@@ -25,7 +25,7 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 	limited := op.by.Selector != ""
 	if limited && !isMaintenance(w) {
 		return d, api.Problemf(api.CodeForbidden, "cannot preview this change: "+
-			"an operator with a selector can preview only a cordon, drain, uncordon or reboot")
+			"an operator with a selector can preview only a cordon, drain, uncordon or reboot, or a request for a placement")
 	}
 	in, undelivered, err := op.ReadInput(ctx, !w.IsZero())
 	if err != nil {
@@ -56,8 +56,12 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 	return d, nil
 }
 
-// isMaintenance reports whether w is a change that a maintainer can make, and names nothing but nodes.
+// isMaintenance reports whether w is a change that a maintainer can make, and names nothing but nodes or a
+// placement on one.
 func isMaintenance(w api.WhatIf) bool {
+	if w.Placement != "" {
+		return reflect.DeepEqual(w, api.WhatIf{Placement: w.Placement, Request: w.Request, Nodes: w.Nodes})
+	}
 	events := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, api.WhatIfReboot}
 	return slices.Contains(events, w.Event) && reflect.DeepEqual(w, api.WhatIf{Event: w.Event, Nodes: w.Nodes})
 }

@@ -3,6 +3,7 @@ package power
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"muster.internal/api"
@@ -11,14 +12,15 @@ import (
 )
 
 var (
-	addSerialQuery    = db.Define("serial/add", `INSERT INTO serial_sessions (session_id, bmc_id, opened_by, token_id, expires_at, received) VALUES ($1, $2, $3, $4, $5, 0)`)
-	getSerialQuery    = db.Define("serial/get", `SELECT bmc_id, opened_by, token_id, received, input FROM serial_sessions WHERE session_id = $1`)
-	serialOfBMCQuery  = db.Define("serial/of-bmc", `SELECT session_id, opened_by FROM serial_sessions WHERE bmc_id = $1`)
-	countSerialQuery  = db.Define("serial/count", `SELECT count(*) FROM serial_sessions`)
-	putSerialQuery    = db.Define("serial/put-input", `UPDATE serial_sessions SET received = $2, input = $3 WHERE session_id = $1`)
-	renewSerialQuery  = db.Define("serial/renew", `UPDATE serial_sessions SET input = NULL, expires_at = $2 WHERE session_id = $1`)
-	dropSerialQuery   = db.Define("serial/drop", `DELETE FROM serial_sessions WHERE session_id = $1`)
-	expireSerialQuery = db.Define("serial/expire", `DELETE FROM serial_sessions WHERE expires_at <= $1 OR expires_at > $2`)
+	addSerialQuery      = db.Define("serial/add", `INSERT INTO serial_sessions (session_id, target_id, opened_by, token_id, expires_at, received) VALUES ($1, $2, $3, $4, $5, 0)`)
+	getSerialQuery      = db.Define("serial/get", `SELECT target_id, opened_by, token_id, received, input FROM serial_sessions WHERE session_id = $1`)
+	serialOfTargetQuery = db.Define("serial/of-target", `SELECT session_id, opened_by FROM serial_sessions WHERE target_id = $1`)
+	countSerialQuery    = db.Define("serial/count", `SELECT count(*) FROM serial_sessions`)
+	putSerialQuery      = db.Define("serial/put-input", `UPDATE serial_sessions SET received = $2, input = $3 WHERE session_id = $1`)
+	renewSerialQuery    = db.Define("serial/renew", `UPDATE serial_sessions SET input = NULL, expires_at = $2 WHERE session_id = $1`)
+	extendSerialQuery   = db.Define("serial/extend", `UPDATE serial_sessions SET expires_at = $2 WHERE session_id = $1`)
+	dropSerialQuery     = db.Define("serial/drop", `DELETE FROM serial_sessions WHERE session_id = $1`)
+	expireSerialQuery   = db.Define("serial/expire", `DELETE FROM serial_sessions WHERE expires_at <= $1 OR expires_at > $2`)
 )
 
 // Audit actions of the serial console.
@@ -39,23 +41,26 @@ const (
 // A SerialSession is an open serial console.
 type SerialSession struct {
 	ID       string
-	BMC      *store.BMC
+	Target   string     // the ID of its BMC, or of its guest's placement
+	Title    string     // as in "machine web1"
+	Subject  string     // in the audit log
+	BMC      *store.BMC // nil for a guest
 	TookOver bool
 }
 
 // serialRow is a row of serial_sessions.
 type serialRow struct {
-	bmcID, openedBy, tokenID string
-	received                 int64
-	sealed                   []byte
+	targetID, openedBy, tokenID string
+	received                    int64
+	sealed                      []byte
 }
 
 func serialOwner(id string) string { return "serial input " + id }
 
 func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
-	found, err := from.Get(getSerialQuery, []any{id}, &row.bmcID, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
+	found, err := from.Get(getSerialQuery, []any{id}, &row.targetID, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
 	if err == nil && !found {
-		err = api.Problemf(api.CodeGone, "the serial console session has ended, or another operator took it over; see muster audit ls --kind power.%s", ActionOpenSerialConsole)
+		err = api.Problemf(api.CodeGone, "the serial console session has ended, or another operator took it over; see muster audit ls --search %s", ActionOpenSerialConsole)
 	}
 	return row, err
 }
@@ -68,7 +73,7 @@ func (s *Service) openSerialInput(id string, row serialRow) ([]byte, error) {
 }
 
 // OpenSerialSession reserves a machine's console and audits that. The caller must call
-// closeSerialSession.
+// CloseSerialSession.
 func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.Caller, machine string, r api.SerialConsoleRequest) (session SerialSession, err error) {
 	if session.ID, err = s.RandomHex(16); err != nil {
 		return session, err
@@ -81,49 +86,61 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 		if err := p.checkControllable(t); err != nil {
 			return err
 		}
-		if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, serialLease))); err != nil {
-			return err
-		}
-		session.BMC = p.bmc
-		detail := db.Detail{"address": p.bmc.Address}
-		var other, holder string
-		if session.TookOver, err = t.Get(serialOfBMCQuery, []any{p.bmc.ID}, &other, &holder); err != nil {
-			return err
-		}
-		if session.TookOver {
-			if !r.TakeOver {
-				return api.Problemf(api.CodeConflict, "cannot open the serial console of machine %s: %s has it open; ask them, or take it over (--take-over)", p.name, holder)
-			}
-			detail["taken_from"] = holder
-			if err := t.UpdateOne(dropSerialQuery, other); err != nil {
-				return err
-			}
-		}
-		var open int
-		if _, err := t.Get(countSerialQuery, nil, &open); err != nil {
-			return err
-		}
-		if open >= maxSerialSessions {
-			return api.Problemf(api.CodeConflict, "cannot open the serial console of machine %s: %d serial consoles are open, which is the limit; close one", p.name, open)
-		}
-		if _, err := t.Exec(addSerialQuery, session.ID, p.bmc.ID, by.String(), by.TokenID, db.Micros(t.Now.Add(serialLease))); err != nil {
-			return err
-		}
-		_, err = t.Audit(ActionOpenSerialConsole, store.PowerSubject(p.id), detail)
-		return err
+		session.BMC, session.Target, session.Title, session.Subject = p.bmc, p.bmc.ID, "machine "+p.name, store.PowerSubject(p.id)
+		return session.Reserve(t, r, db.Detail{"address": p.bmc.Address})
 	})
 	return session, err
 }
 
-// closeSerialSession frees a console and audits why.
-func (s *Service) closeSerialSession(ctx context.Context, now time.Time, by api.Caller, session SerialSession, reason string) error {
-	return s.Write(ctx, "closing a serial console", now, by, func(t *store.Tx) error {
+// Reserve stores the session for the transaction's caller, and audits that with the given detail.
+func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, detail db.Detail) (err error) {
+	if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, serialLease))); err != nil {
+		return err
+	}
+	var other, holder string
+	if session.TookOver, err = t.Get(serialOfTargetQuery, []any{session.Target}, &other, &holder); err != nil {
+		return err
+	}
+	if session.TookOver {
+		if !r.TakeOver {
+			return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %s has it open; ask them, or take it over (--take-over)", session.Title, holder)
+		}
+		detail["taken_from"] = holder
+		if err := t.UpdateOne(dropSerialQuery, other); err != nil {
+			return err
+		}
+	}
+	var open int
+	if _, err := t.Get(countSerialQuery, nil, &open); err != nil {
+		return err
+	}
+	if open >= maxSerialSessions {
+		return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %d serial consoles are open, which is the limit; close one", session.Title, open)
+	}
+	if _, err := t.Exec(addSerialQuery, session.ID, session.Target, t.Caller.String(), t.Caller.TokenID, db.Micros(t.Now.Add(serialLease))); err != nil {
+		return err
+	}
+	_, err = t.Audit(ActionOpenSerialConsole, session.Subject, detail)
+	return err
+}
+
+// CloseSerialSession frees a console and audits why: the cause of ctx, which may have ended, or else result.
+func (s *Service) CloseSerialSession(ctx context.Context, by api.Caller, session SerialSession, result error) {
+	reason := "the operator disconnected"
+	var p *api.Problem
+	if errors.As(context.Cause(ctx), &p) || errors.As(result, &p) {
+		reason = p.Error()
+	}
+	err := s.Write(context.WithoutCancel(ctx), "closing a serial console", s.Now(), by, func(t *store.Tx) error {
 		if _, err := t.Exec(dropSerialQuery, session.ID); err != nil {
 			return err
 		}
-		_, err := t.Audit(ActionCloseSerialConsole, store.PowerSubject(session.BMC.MachineID()), db.Detail{"reason": reason})
+		_, err := t.Audit(ActionCloseSerialConsole, session.Subject, db.Detail{"reason": reason})
 		return err
 	})
+	if err != nil {
+		s.Log.Warn("cannot close a serial console session; it will expire", "subject", session.Subject, "error", err)
+	}
 }
 
 // PutSerialInput queues input for the replica that serves a session.
@@ -150,7 +167,7 @@ func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Call
 		}
 		if len(waiting)+len(in.Data) > maxSerialBacklog {
 			return api.Problemf(api.CodeTooLarge, "cannot type into the serial console session: %d bytes are still waiting "+
-				"for the BMC, and the limit is %d; paste less at a time", len(waiting), maxSerialBacklog)
+				"to be typed, and the limit is %d; paste less at a time", len(waiting), maxSerialBacklog)
 		}
 		sealed, err := t.Seal(append(waiting, in.Data...), serialOwner(id))
 		if err != nil {
@@ -169,7 +186,7 @@ func (s *Service) checkSerialSession(ctx context.Context, session SerialSession)
 			return err
 		}
 		hasInput = len(row.sealed) > 0
-		bmcs, err := store.FindBMCs(r, bmcByIDQuery, row.bmcID)
+		bmcs, err := store.FindBMCs(r, bmcByIDQuery, row.targetID)
 		if err != nil || len(bmcs) == 0 || !bmcs[0].Controllable() {
 			return cmp.Or[error](err, api.Problemf(api.CodeGone, "the serial console session has ended: the BMC of machine %s was removed or replaced, or the machine is now shared", session.BMC.Name()))
 		}
@@ -192,4 +209,72 @@ func (s *Service) takeSerialInput(ctx context.Context, now time.Time, id string)
 		return t.UpdateOne(renewSerialQuery, id, db.Micros(t.Now.Add(serialLease)))
 	})
 	return input, err
+}
+
+// SerialInputAfter returns the input of a guest's session that follows the first typed bytes, and deletes
+// those. Input stays until the agent has counted it, so a lost response loses no key.
+func (s *Service) SerialInputAfter(ctx context.Context, id string, typed int64) (input []byte, err error) {
+	var done int64 // how much of the stored input has been typed
+	read := func(from db.Querier) (row serialRow, err error) {
+		if row, err = findSerialRow(from, id); err != nil {
+			return row, err
+		}
+		input, err = s.openSerialInput(id, row)
+		done = min(max(max(typed, 0)-(row.received-int64(len(input))), 0), int64(len(input)))
+		input = input[done:]
+		return row, err
+	}
+	err = s.Read(ctx, "reading serial console input", func(r *db.ReadTx) error {
+		_, err := read(r)
+		return err
+	})
+	if err == nil && done > 0 {
+		err = s.Write(ctx, "taking serial console input", s.Now(), api.SystemCaller, func(t *store.Tx) error {
+			t.LastSeenOnly = true
+			row, err := read(t)
+			if row.sealed = nil; err == nil && len(input) > 0 {
+				row.sealed, err = t.Seal(input, serialOwner(id))
+			}
+			if err != nil {
+				return err
+			}
+			return t.UpdateOne(putSerialQuery, id, row.received, row.sealed)
+		})
+	}
+	return input[:min(len(input), api.MaxSerialInput)], err
+}
+
+// KeepSerialSession returns a function for the replica that serves a guest's session to call every few seconds.
+// It renews the lease, and returns a problem once the session must end.
+func (s *Service) KeepSerialSession(id string) func(context.Context) error {
+	renewed, typed, received := s.Now(), s.Now(), int64(0)
+	return func(ctx context.Context) error {
+		var row serialRow
+		err := s.Read(ctx, "reading a serial console session", func(r *db.ReadTx) (err error) {
+			row, err = findSerialRow(r, id)
+			return err
+		})
+		now := s.Now()
+		if row.received > received {
+			typed, received = now, row.received
+		}
+		switch {
+		case err != nil:
+			return err
+		case now.Sub(typed) >= api.SerialIdleTimeout:
+			return idleProblem()
+		case now.Sub(renewed) < serialKeepalive:
+			return nil
+		}
+		renewed = now
+		return s.Write(ctx, "renewing a serial console session", now, api.SystemCaller, func(t *store.Tx) error {
+			t.LastSeenOnly = true
+			_, err := t.Exec(extendSerialQuery, id, db.Micros(now.Add(serialLease)))
+			return err
+		})
+	}
+}
+
+func idleProblem() error {
+	return api.Problemf(api.CodeGone, "the serial console session has ended after an hour without input; open it again")
 }

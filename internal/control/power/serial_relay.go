@@ -38,21 +38,11 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 		return err
 	}
 	// If the client left during the commit, nobody would close the session.
-	detached := context.WithoutCancel(ctx)
-	serial, err := op.OpenSerialSession(detached, op.Now(), op.by, machine, r)
+	serial, err := op.OpenSerialSession(context.WithoutCancel(ctx), op.Now(), op.by, machine, r)
 	if err != nil {
 		return err
 	}
-	defer func() {
-		reason := "the operator disconnected"
-		var p *api.Problem
-		if errors.As(context.Cause(ctx), &p) || errors.As(err, &p) {
-			reason = p.Error()
-		}
-		if err := op.closeSerialSession(detached, op.Now(), op.by, serial, reason); err != nil {
-			op.Log.Warn("cannot close a serial console session; it will expire", "machine", serial.BMC.MachineID(), "error", err)
-		}
-	}()
+	defer func() { op.CloseSerialSession(ctx, op.by, serial, err) }()
 	relay, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	slow := time.AfterFunc(serialOpenTimeout, func() {
@@ -155,7 +145,7 @@ func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, op
 			continue
 		}
 		if s.Now().Sub(typed) >= api.SerialIdleTimeout {
-			return api.Problemf(api.CodeGone, "the serial console session has ended after an hour without input; open it again")
+			return idleProblem()
 		}
 		select {
 		case <-updates:

@@ -69,9 +69,12 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		for k := range n.Placements {
 			if n.Placements[k].ID == id {
 				d.Target = new(n.Placements[k])
-				d.GuestMAC = blueprint.GuestMAC(target, d.Target)
+				d.Guest = blueprint.DescribeGuest(target, d.Target)
 			}
 		}
+	}
+	if d.Guest != nil && d.Health != nil && d.Health.Guest != nil {
+		d.Guest.Addresses = d.Health.Guest.Addresses
 	}
 	if d.Target != nil && !op.by.May(api.ActPlanChange) {
 		d.Target.Inputs = planning.HideValues(d.Target.Inputs)

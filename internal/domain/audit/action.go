@@ -73,7 +73,7 @@ var declarations = map[Effect]string{
 
 		add_module set_desired_version remove_module set_budget set_target planning prune_blueprints
 		hook hook_done hook_failed placement_healthy placement_unhealthy placements_flapping
-		rollout_started rollout_forced abandon_data request_move overdue
+		rollout_started rollout_forced abandon_data request_move request_restart stop_guest start_guest overdue
 
 		set_quorum_policy announce_member update_peers propose_epoch commit_epoch abort_epoch catch_up close`,
 }

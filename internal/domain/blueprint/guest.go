@@ -1,10 +1,7 @@
 package blueprint
 
 import (
-	"slices"
-
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/api/resource"
 )
 
@@ -18,19 +15,29 @@ func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resour
 	}
 }
 
-// GuestMAC returns the MAC address of the guest that placement p of b runs, or "" if there is none.
-func GuestMAC(b *api.Blueprint, p *api.BlueprintPlacement) string {
-	g := slices.IndexFunc(b.Guests, func(g api.Guest) bool { return g.ID == p.Guest })
-	m := slices.IndexFunc(b.Modules, func(m module.Module) bool { return m.Name == p.Module && m.Version == p.Version })
-	if g < 0 || m < 0 || b.Modules[m].Guest() == nil || b.Modules[m].Guest().Bridge == "" {
-		return ""
+// DescribeGuest returns the guest that placement p of b runs, without its addresses, or nil if there is none.
+func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail {
+	g, m := b.Guest(p.Guest), versionIn(b, p)
+	if g == nil || m.Guest() == nil {
+		return nil
 	}
-	v, err := b.Modules[m].GuestOf(b.Guests[g].Number)
+	v, err := m.GuestOf(g.Number)
 	if err != nil {
-		return ""
+		return nil
 	}
-	v.ID = p.Guest // as in fillGuest
-	return v.MACAddress()
+	d := &api.GuestDetail{CPUs: v.CPUs, MemoryMiB: v.MemoryMiB, Stopped: g.Stopped, Placement: g.Placement}
+	if m.Guest().Bridge != "" {
+		v.ID = g.ID // as in fillGuest
+		d.MAC = v.MACAddress()
+	}
+	for _, disk := range v.Disks {
+		described := api.GuestDisk{Name: disk.Name, SizeMiB: disk.SizeMiB}
+		if c := disk.Ceph; c != nil {
+			described.CephImage = c.Pool + "/" + c.Image
+		}
+		d.Disks = append(d.Disks, described)
+	}
+	return d
 }
 
 // Instruction returns what a placement of g must do about the guest's move, or nil.

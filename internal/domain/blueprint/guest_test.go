@@ -20,7 +20,7 @@ func TestGuestMACIsThatOfTheDeclaredMachine(t *testing.T) {
 	} {
 		vm := &resource.VM{Name: "{{ placement.name }}", Bridge: c.bridge, MAC: c.mac}
 		m := module.Module{Name: "mail", Version: 1, Moves: module.Live, Resources: []resource.Resource{{VM: vm}}}
-		if got := GuestMAC(&api.Blueprint{Guests: []api.Guest{guest}, Modules: []module.Module{m}}, p); got != c.want {
+		if got := DescribeGuest(&api.Blueprint{Guests: []api.Guest{guest}, Modules: []module.Module{m}}, p).MAC; got != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
 	}

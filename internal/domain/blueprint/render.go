@@ -171,7 +171,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)
 		}
 		if running := runningRefs(filled); len(running) > 0 {
-			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running})
+			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running, Restart: p.RestartedIn})
 			if m.AsksAtBoot() {
 				d.Exclusive = append(d.Exclusive, p.ID)
 			}

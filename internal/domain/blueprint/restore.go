@@ -132,7 +132,7 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			continue
 		}
 		p.State, p.AsOf, p.Ready, p.Replaces, p.Since = api.PlacementReserved, 0, false, "", next
-		p.Progress, p.Flaps, p.MoveRequested = nil, nil, false
+		p.Progress, p.Flaps, p.MoveRequested, p.RestartRequested, p.RestartedIn = nil, nil, false, false, 0
 		p.Unverified = &api.Verification{}  // the planner starts the clock
 		if p.Secrets != nil && now != nil { // older secret values may have been deleted
 			p.Secrets = now.Secrets

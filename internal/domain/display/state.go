@@ -145,7 +145,7 @@ func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 		return cmp.Or(len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
 	})
 	return sortedByStage(byName, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
-		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified)
+		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }
 
 // RebootNodes returns a copy of all in which those that need attention come first. A node that is

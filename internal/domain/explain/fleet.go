@@ -105,6 +105,9 @@ func (k *FleetInput) describePlacement() (is []string) {
 	name := cmp.Or(p.Name, p.ID)
 	is = append(is, fmt.Sprintf("%s has been %s since %s on node %s", name, p.State, p.ChangedAt.UTC().Format(time.RFC3339), k.Node.Title()))
 	is = append(is, Target(p.Target))
+	if request := Request(*p); request != "" {
+		is = append(is, request)
+	}
 	switch {
 	case p.State == api.PlacementRemoved || p.State == api.PlacementLost:
 	case k.DesiredVersion == 0:
@@ -121,6 +124,22 @@ func (k *FleetInput) describePlacement() (is []string) {
 		is = append(is, Hook(c))
 	}
 	return append(is, k.describeAgent()...)
+}
+
+// Request describes an operator's request for a placement that is waiting or in force, or returns "".
+func Request(d api.PlacementDetail) string {
+	switch p := d.Target; {
+	case p == nil || p.HasEnded():
+	case d.Guest != nil && d.Guest.Stopped && p.Suspended:
+		return "an operator has stopped it; to start it: muster module start " + d.Name
+	case d.Guest != nil && d.Guest.Stopped:
+		return "an operator has asked to stop it; to cancel that: muster module start " + d.Name
+	case p.RestartRequested:
+		return "an operator has asked to restart it; to cancel that: muster module restart " + d.Name + " --cancel"
+	case p.MoveRequested:
+		return "an operator has asked to move it; to cancel that: muster module move " + d.Name + " --cancel"
+	}
+	return ""
 }
 
 // Target describes a placement's status in the target blueprint. p is nil if it is not

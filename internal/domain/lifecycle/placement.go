@@ -50,7 +50,7 @@ func placementRows() *lifecycle {
 			{State: running, Doc: "it was verified; its health is reported separately"},
 			{State: moving, Doc: "it serves until its replacement has started", End: due(moving, 2, Resume)},
 			{State: stopping, Doc: "waiting for the agent to confirm that it stopped", End: due(stopping, 1, Expunge)},
-			{State: stopped, Doc: "kept stopped while its node is drained"},
+			{State: stopped, Doc: "kept stopped while its node is drained, or until an operator starts its guest"},
 			{State: removing, Doc: "waiting for the agent to confirm that it is gone", End: due(removing, 1, Expunge)},
 			{State: unfenced, Doc: "it must not run twice, and may still run on its expunged node", End: due(unfenced, 1, FenceNode)},
 			{State: gone, Doc: "it no longer runs, and returns only with its module and its retained data"},

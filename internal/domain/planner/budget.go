@@ -34,6 +34,7 @@ type evidence struct {
 func (k *moduleState) pace() module.Pace {
 	if k.paceOf != k.desired {
 		k.paceOf, k.cachedPace = k.desired, k.desired.Pace()
+		k.cachedPace.Minimum = k.stopped.minimumOf(k.desired)
 	}
 	return k.cachedPace
 }
@@ -269,7 +270,7 @@ func (p *plan) countUnavailable() {
 		unavailable := n.rebooting
 		switch n.in.Policy {
 		case api.PolicyQuiesce:
-			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Suspended && pl.Since > 0 })
+			unavailable = unavailable || n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return n.isStoppedForDrain(&pl) })
 		case api.PolicyGracefulRemove:
 			// An empty node that waits for its quorum must not hold up the removals that it waits for.
 			waits := n.in.QuorumWait != "" && !slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return !pl.Gone() })

@@ -93,7 +93,7 @@ func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 		}
 	}
 	g.Lost, g.Booted = "", true
-	s := p.assignGuest(k, g, n.index, m)
+	s := p.assignGuest(k, g, n.index, m, false) // it runs, so a stop must be confirmed
 	p.reportDone(n.subjectOf(s.placement()), "%s stays on %s, where it moved after the database's backup", g.Name, n.title())
 	return true
 }

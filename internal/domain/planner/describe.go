@@ -96,6 +96,9 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 	if !up {
 		reason = n.unavailableReason(pl, r.at)
 	}
+	if n.keepsStopped(pl) {
+		return api.ProgressStopped, stoppedByOperator
+	}
 	if deferred := p.deferReason(n, pl); deferred != "" && (!updated || !up) {
 		return api.ProgressDeferred, deferred
 	}
@@ -132,7 +135,7 @@ func DescribeBudget(in Input) api.BudgetStatus {
 	}
 	for _, name := range sortedKeys(p.moduleStates) {
 		if k := p.moduleStates[name]; k.desired != nil {
-			s.Modules = append(s.Modules, api.ModuleAvailability{Module: name, Available: k.available, Minimum: k.desired.Minimum()})
+			s.Modules = append(s.Modules, api.ModuleAvailability{Module: name, Available: k.available, Minimum: k.pace().Minimum})
 		}
 	}
 	return s

@@ -75,7 +75,9 @@ func (p *plan) stillRunning(n *node) (name string) {
 // isDrained reports whether the budget has already given up a node's placements for its drain.
 func (n *node) isDrained() bool {
 	return n.drained || n.in != nil && n.in.Policy == api.PolicyQuiesce &&
-		(n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool { return pl.Paused }))
+		(n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
+			return pl.Paused && !n.keepsStopped(&pl)
+		}))
 }
 
 // requestDrain asks to stop the matching placements of a draining node, and reports whether the budget

@@ -267,7 +267,7 @@ func (p *plan) addGuests(k *moduleState) {
 			return
 		}
 		p.guests, k.guests = append(p.guests, g), append(k.guests, g)
-		s := p.assignGuest(k, g, i, k.starts)
+		s := p.assignGuest(k, g, i, k.starts, false)
 		c.commitChoice()
 		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s: one of %s%s", g.Name, s.n.title(), api.Count(want, "guest"), s.n.encryptionNote(s.placement()))
 	}
@@ -301,15 +301,16 @@ func cephImages(m *module.Module, number int) (all []string) {
 
 // addSite creates a placement of g on node i. Agents remember its ID as that of an attempt, so it
 // comes from the blueprint's ID, which a restored database does not repeat.
-func (p *plan) addSite(k *moduleState, g *api.Guest, i int, m *module.Module, replaces string) site {
-	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Guest: g.ID, Name: g.Name, Number: g.Number, Replaces: replaces})
+func (p *plan) addSite(k *moduleState, g *api.Guest, i int, m *module.Module, template api.BlueprintPlacement) site {
+	template.Guest, template.Name, template.Number = g.ID, g.Name, g.Number
+	pl := p.createPlacement(i, k, m, template)
 	pl.ID = deriveID(p.in.Seed, 0, p.in.ID+"/"+g.ID)
 	return site{&p.nodes[i], len(p.nodes[i].now.Placements) - 1}
 }
 
-// assignGuest gives g to a new placement on node i.
-func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module) site {
-	s := p.addSite(k, g, i, m, "")
+// assignGuest gives g to a new placement on node i, which runs it unless stopped is set.
+func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module, stopped bool) site {
+	s := p.addSite(k, g, i, m, api.BlueprintPlacement{Suspended: stopped})
 	g.Node, g.Placement, g.FailedOn, p.guestsChanged = s.n.now.ID, s.placement().ID, nil, true
 	return s
 }
@@ -349,11 +350,15 @@ func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 		p.refuseGuest(g, about, "%s cannot restart on another node; %s", g.Name, c.explainShortage())
 		return
 	}
-	s := p.assignGuest(k, g, i, k.starts)
+	s := p.assignGuest(k, g, i, k.starts, g.Stopped)
+	if g.Stopped {
+		p.reportDone(s.n.subjectOf(s.placement()), "%s is scheduled on %s, and stays stopped", g.Name, s.n.title())
+		return
+	}
 	p.reportDone(s.n.subjectOf(s.placement()), "%s restarts on %s: it has stopped on its previous node, and left no data there", g.Name, s.n.title())
 }
 
-// keepOrMove starts a guest that was stopped, or moves one that must leave its node.
+// keepOrMove stops or starts a guest, or moves one that must leave its node.
 func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	n, pl := owner.n, owner.placement()
 	reason, about := p.departureReason(n, pl, k.desired), n.subjectOf(pl)
@@ -361,14 +366,19 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 		g.FailedOn, p.guestsChanged = nil, true
 		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())
 	}
-	if pl.Suspended && p.startSuspended(k, owner.ref()) {
-		pl = owner.placement()
+	if pl.Suspended {
+		p.startSuspended(k, owner.ref())
+	} else if g.Stopped {
+		p.stopGuest(owner)
 	}
+	pl = owner.placement()
 	stopped := pl.Suspended || owner.guestState() == resource.GuestStopped
 	switch {
 	case reason == "":
 	case stopped && reason == nodeQuiesced:
 		n.stoppable = append(n.stoppable, pl.ID)
+	case n.keepsStopped(pl) && g.Booted && k.desired.Guest().HasLocalDisks():
+		p.refuseGuest(g, about, "%s must leave %s (%s) but %s, and only a running guest takes its local disks along; start it with muster module start %[1]s", g.Name, n.title(), reason, stoppedByOperator)
 	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
 		p.refuseGuest(g, about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster module explain %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
 	case stopped:

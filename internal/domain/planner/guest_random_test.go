@@ -46,6 +46,9 @@ func TestRandomGuestHistories(t *testing.T) {
 		for range 3 {
 			f.now = f.now.Add(time.Hour)
 			f.resumeHalted()
+			for _, g := range f.target.Guests {
+				_ = f.tryRequest(g.Name, api.RequestStart) // it may have no placement yet
+			}
 			f.settle()
 			for _, l := range f.report.Waits { // as when a removed module returns with fewer replicas
 				if l.Attention == api.AttentionDataWaiting {
@@ -69,7 +72,7 @@ func TestRandomGuestHistories(t *testing.T) {
 func (f *guestFleet) disturb(t *rapid.T, release func(), old *api.Blueprint) {
 	n := &f.nodes[rapid.IntRange(0, len(f.nodes)-1).Draw(t, "node")]
 	h, what := f.network.Host(n.ID), rapid.SampledFrom([]string{"drain", "drain", "drain", "remove", "resume", "resume", "resume", "cut off", "cut off peers", "connect", "connect", "silence", "power cut",
-		"run ahead", "run ahead", "expunge", "remove disk", "expunge disk", "release", "unwant", "wait", "wait", "roll back"}).Draw(t, "what")
+		"run ahead", "run ahead", "expunge", "remove disk", "expunge disk", "release", "unwant", "wait", "wait", "roll back", "request", "request", "request"}).Draw(t, "what")
 	if n.Policy == api.PolicyExpunged {
 		f.fence(n.ID)
 		return
@@ -109,6 +112,9 @@ func (f *guestFleet) disturb(t *rapid.T, release func(), old *api.Blueprint) {
 		f.unwant("vm")
 	case "wait":
 		f.now = f.now.Add(rapid.SampledFrom([]time.Duration{15 * time.Second, 11 * time.Minute}).Draw(t, "wait"))
+	case "request":
+		all := []api.PlacementRequest{api.RequestStop, api.RequestStop, api.RequestStart, api.RequestRestart, api.RequestMove}
+		_ = f.tryRequest(fmt.Sprint("vm-", rapid.IntRange(1, 3).Draw(t, "guest")), rapid.SampledFrom(all).Draw(t, "request")) // it may be refused
 	case "roll back":
 		f.made++
 		b, _ := blueprint.Restore(old, f.target, fmt.Sprint("b", f.made), f.now, "test", nil)

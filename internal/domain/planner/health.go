@@ -24,20 +24,22 @@ func Health(in Input) api.FleetHealth {
 	for i := range in.Nodes {
 		nodes[in.Nodes[i].ID] = &in.Nodes[i]
 	}
-	desired := map[string]*module.Module{}
+	desired, stopped := map[string]*module.Module{}, findStoppedGuests(b)
 	for i := range in.Modules {
 		m := &in.Modules[i]
-		desired[m.Name], h.Modules[m.Name] = m, api.ModuleStatus{Minimum: m.Minimum()}
+		desired[m.Name], h.Modules[m.Name] = m, api.ModuleStatus{Minimum: stopped.minimumOf(m)}
 	}
 	for i := range b.Nodes {
-		n := &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i]}
+		n := &node{in: nodes[b.Nodes[i].ID], now: b.Nodes[i], stopped: stopped}
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
 			if pl.HasEnded() {
 				continue
 			}
 			status := n.placementStatus(pl, at, in.CreatedAt)
-			n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
+			if !n.keepsStopped(pl) {
+				n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
+			}
 			if in.CreatedAt.Before(flappingUntil(pl)) && status.Health != api.HealthUnknown {
 				status.Health, status.Reason = api.HealthFlapping, describeFlaps(pl.Flaps)+reasonSuffix(status.Reason)
 			}
@@ -56,7 +58,7 @@ func Health(in Input) api.FleetHealth {
 	for name, m := range desired {
 		s := h.Modules[name]
 		if fixed := m.Place.Replicas + len(m.Place.Pinned); fixed > 0 {
-			s.Desired = fixed
+			s.Desired = max(fixed-stopped.count(name), 0)
 		}
 		for _, r := range b.Rollouts {
 			if r.Module == name {
@@ -119,7 +121,7 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 		status.Health = api.HealthUnknown
 	case pl.Paused && o != nil && s.Reconciled >= n.now.Generation:
 		status.Reason = "it should be stopped: " + o.Reason
-	case pl.Suspended && pl.Since == 0:
+	case pl.Suspended && pl.Since == 0 && !n.keepsStopped(pl):
 		status.Health = api.HealthPending
 	case pl.Suspended:
 		status.Health = api.HealthStopped

@@ -136,7 +136,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 		wait("%s", reason)
 		return true
 	}
-	to := p.addSite(k, g, i, p.versionOf(pl), pl.ID)
+	to := p.addSite(k, g, i, p.versionOf(pl), api.BlueprintPlacement{Replaces: pl.ID, RestartRequested: pl.RestartRequested})
 	made := to.placement()
 	made.Secrets, made.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving

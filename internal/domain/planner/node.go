@@ -200,6 +200,8 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 	switch s := n.seen(); {
 	case n.in == nil:
 		return "its node is not in the database"
+	case n.keepsStopped(pl):
+		return stoppedByOperator
 	case pl.Paused && pl.Ready:
 		return "it was stopped for its node's drain"
 	case pl.Paused:

@@ -228,6 +228,9 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	if n.isFrozen() || n.keepsPlacements() || n.fallback.modules[k.name] || n.in.Policy == api.PolicyQuiesce && !p.runsWhileDrained(pl) {
 		return false
 	}
+	if n.keepsStopped(pl) {
+		return false
+	}
 	if n.in.Policy == api.PolicyGracefulRemove && (pl.Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n)) {
 		return false
 	}

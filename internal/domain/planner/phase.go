@@ -23,7 +23,7 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 		return api.PhaseRemoving
 	case pl.Suspended && pl.AsOf > 0 && !pl.Ready:
 		return api.PhaseStopping
-	case pl.Suspended && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced):
+	case pl.Suspended && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced || n.keepsStopped(pl)):
 		return api.PhaseStopped
 	case pl.Suspended:
 		return api.PhasePending

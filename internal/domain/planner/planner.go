@@ -14,7 +14,8 @@
 // and verify.go decides when it counts as serving again. rollout.go and reboot.go run the rollouts.
 // start.go is the gate for starting a placement that must not run twice, and data.go the one for giving up data.
 // phase.go gives every transitional phase of a placement a deadline, and flap.go damps interruptions.
-// guest.go and migration.go place and move virtual machines. dns.go keeps the DNS records, and
+// guest.go and migration.go place and move virtual machines, and request.go stops and restarts on request.
+// dns.go keeps the DNS records, and
 // overlay.go the WireGuard peers; shared.go gives both their versions.
 package planner
 
@@ -39,6 +40,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: versionsOf(in.Parent),
 		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
 	p.strays, p.wasExclusive, p.awaitedNodes = blueprint.FindStrays(in.Parent, in.Lost), map[string]bool{}, map[[2]string]bool{}
+	p.stopped = findStoppedGuests(in.Parent)
 	p.loadRollouts()
 	p.loadModules()
 	p.loadGuests()
@@ -85,6 +87,7 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 		p.removeDisks(i)
 	}
 	p.updatePlacements()
+	p.restartRequested()
 	p.withdrawAbandonments()
 	p.updateVariables()
 	p.refreshInputs()
@@ -117,6 +120,7 @@ type plan struct {
 	rolloutsChanged bool
 	guests          []*api.Guest
 	guestsChanged   bool
+	stopped         *stoppedGuests
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
 
@@ -150,9 +154,10 @@ type node struct {
 	in            *Node // nil if the node is not in the database
 	now           api.BlueprintNode
 	fallback      fallback
-	newGeneration int64    // the new generation, or 0 if the declaration is unchanged
-	up            []bool   // availability of each placement
-	stoppable     []string // placements of guests that a drain stops instead of migrating them
+	stopped       *stoppedGuests // of the whole fleet
+	newGeneration int64          // the new generation, or 0 if the declaration is unchanged
+	up            []bool         // availability of each placement
+	stoppable     []string       // placements of guests that a drain stops instead of migrating them
 	free          module.Capacity
 	total         int  // number of placements that use capacity
 	copied        bool // now.Placements has been copied from the parent blueprint and may be modified
@@ -179,6 +184,8 @@ type moduleState struct {
 	tasks     moduleTasks
 	// hasAbandoned means that an operator has given up data of one of the placements.
 	hasAbandoned bool
+	hasRestarts  bool           // an operator has asked to restart one of the placements
+	stopped      *stoppedGuests // of the whole fleet
 
 	cachedPace module.Pace // of paceOf; see pace
 	paceOf     *module.Module
@@ -367,7 +374,7 @@ func (p *plan) loadMissingNode(was *api.BlueprintNode) {
 		p.reportDone(subject{node: was.ID}, "node %s is decommissioned and dropped from the blueprint", api.NodeTitle(was.ID, was.Hostname, ""))
 		return
 	}
-	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *was})
+	p.nodes = append(p.nodes, node{index: len(p.nodes), now: *was, stopped: p.stopped})
 	p.reportNote(subject{node: was.ID}, "node %s is in the blueprint but not in the database; leaving it unchanged", api.NodeTitle(was.ID, was.Hostname, ""))
 }
 
@@ -382,7 +389,7 @@ func (p *plan) addNode(in *Node) *node {
 	i := len(p.nodes)
 	p.nodes = slices.Grow(p.nodes, 1)[:i+1]
 	n := &p.nodes[i]
-	n.index, n.in, n.fallback = i, in, p.invalid.nodes[in.ID]
+	n.index, n.in, n.fallback, n.stopped = i, in, p.invalid.nodes[in.ID], p.stopped
 	return n
 }
 
@@ -426,6 +433,7 @@ func (p *plan) indexPlacements(n *node) {
 		}
 		k.all = append(k.all, ref{n.index, at})
 		k.hasAbandoned = k.hasAbandoned || n.now.Placements[at].Abandoned || n.now.Placements[at].AbandonedFor != 0
+		k.hasRestarts = k.hasRestarts || n.now.Placements[at].RestartRequested
 		k.tasks.active = k.tasks.active || hasTask(&n.now.Placements[at])
 		if n.up[at] {
 			k.available++
@@ -440,7 +448,7 @@ func (p *plan) indexPlacements(n *node) {
 func (p *plan) moduleState(name string) *moduleState {
 	k := p.moduleStates[name]
 	if k == nil {
-		k = &moduleState{name: name, moved: nowhere, removing: -1}
+		k = &moduleState{name: name, moved: nowhere, removing: -1, stopped: p.stopped}
 		p.moduleStates[name] = k
 	}
 	return k

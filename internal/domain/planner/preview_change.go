@@ -17,7 +17,12 @@ import (
 // what moves, stops or ends by running the planner. It returns an *api.Problem if the change is invalid.
 func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
 	c := &change{WhatIf: w, before: before, after: before, nodes: setOf(w.Nodes), disks: setOf(w.Disks), modules: setOf(w.RemoveModules)}
-	if err := Assume(&c.after, w); err != nil {
+	if w.Placement != "" {
+		if err := c.assumeRequest(); err != nil {
+			return d, err
+		}
+	}
+	if err := Assume(&c.after, c.WhatIf); err != nil {
 		return d, err
 	}
 	for i := range w.AddModules {
@@ -126,7 +131,7 @@ func (c *change) isLoss() bool { return assumedPolicies[c.Event] == api.PolicyEx
 // concerns reports whether the change names a placement's node, disk or module. Whatever happens to
 // other placements meanwhile is not its doing.
 func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
-	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module]
+	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module] || c.Placement == pl.ID
 }
 
 // assumeAbandoned records the decisions about data that confirming the change would make.
@@ -191,10 +196,10 @@ func (c *change) simulate() api.PlanPreview {
 	for _, i := range impacts { // the change may set another minimum
 		i.Effect.Minimum = 0
 		if m := module.Find(c.after.Modules, i.Module); m != nil {
-			i.Effect.Minimum = m.Minimum()
+			i.Effect.Minimum = findStoppedGuests(c.after.Parent).minimumOf(m)
 		}
 	}
-	if c.Event == "" {
+	if c.Event == "" && c.Placement == "" {
 		batches.addEstimates(c.after, impacts, d.Final == nil)
 	}
 	if c.isLoss() {
@@ -281,6 +286,8 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateStops
 		case final.Since != pl.Since && pl.Since > 0 && !replaced:
 			e.fate = fateRestarts
+		case c.Placement == pl.ID && slices.Contains([]api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}, c.Request):
+			e.fate = fateWaits
 		case replaced, c.Event == lifecycle.GracefulRemove, c.Event == lifecycle.Quiesce && !m.RunsWhileDrained(), c.modules[pl.Module] && c.isOutdated(pl):
 			e.fate = fateWaits
 		case c.Event == lifecycle.Quiesce && c.Force && m.Minimum() > 0: // the budget would have counted it

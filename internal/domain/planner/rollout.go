@@ -331,6 +331,7 @@ type progress struct {
 	expected int      // in flight, and failed on a node that was failing before
 	reverted int      // updated, but reverted by their node
 	lost     int      // in flight on a node that has disconnected since
+	stopped  int      // guests that an operator has stopped; a rollout does not wait for them
 	stopping int      // updated, and being stopped for a drain
 	deferred []string // nodes whose placements cannot be updated now
 	mixed    bool     // some placement has another revision, reachable or not
@@ -355,6 +356,8 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		updated := k.isUpdated(pl)
 		c.mixed = c.mixed || !updated
 		switch v := pl.Unverified; {
+		case n.keepsStopped(pl):
+			c.stopped++
 		case updated && v == nil && !pl.Suspended:
 			c.updated, c.verified = c.updated+1, c.verified+1
 		case updated && !pl.Suspended && !v.StartedAt.IsZero() && !n.isFrozen():
@@ -443,7 +446,7 @@ func (p *plan) finishRollouts() {
 		advanced := c.updated > r.Updated || c.verified > r.Verified
 		// A rollout can be paused for days, in which a node may come and go any number of times.
 		deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
-		if total := c.total + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || deferredChanged {
+		if total := c.total - c.stopped + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || deferredChanged {
 			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
 			if len(p.report.Done) == 0 {
 				p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Updated, r.Total)

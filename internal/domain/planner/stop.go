@@ -18,6 +18,7 @@ const (
 	noEffect stopEffect = iota // they only leave DNS
 	restart                    // they stop and start again on the same node
 	pause                      // they stop but stay declared; host configuration keeps running
+	halt                       // they stop but stay declared, on a node that stays in service
 	withhold                   // they do not run on their node, and are declared as stopped so that they do not start
 	remove                     // they end for good
 	reserve                    // their node takes its share of the budget, for a reboot
@@ -53,6 +54,9 @@ var (
 	forCatchUp = stopCause{effect: restart, skipBudget: true}
 	// Its transient disk is being removed.
 	forDiskChange = stopCause{effect: restart, dns: api.WithdrawForRestart}
+	// An operator asked for it.
+	forRequestedRestart = stopCause{effect: restart, dns: api.WithdrawForRestart}
+	forRequestedStop    = stopCause{effect: halt, dns: api.WithdrawForRestart}
 
 	forDrain = stopCause{effect: pause, dns: api.WithdrawForDrain, wholeNode: true}
 	// The turn of a node in a reboot rollout. Its drain follows.
@@ -200,6 +204,9 @@ func (p *plan) carryOut(s stop) {
 			p.restartPlacement(s.n, at)
 		case pause:
 			p.pausePlacement(s.n, at)
+		case halt:
+			pl := p.holdPlacement(s.n, at)
+			p.reportDone(s.n.subjectOf(pl), "%s on %s is stopped: an operator asked for it; its capacity stays reserved", pl.Name, s.n.title())
 		case withhold:
 			p.holdPlacement(s.n, at)
 			pl := &s.n.now.Placements[at]

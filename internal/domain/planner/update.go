@@ -147,7 +147,8 @@ func (p *plan) updatePaused(k *moduleState, r ref) {
 	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
 		return
 	}
-	if !k.isProvenFor(n) && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != "" {
+	allStopped := k.progress.stopped == k.progress.total && k.holdReason() == "" // no guest could prove it
+	if !k.isProvenFor(n) && !allStopped && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != "" {
 		return
 	}
 	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), k.target.Version)

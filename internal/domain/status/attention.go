@@ -284,6 +284,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkHandOvers(&l)
 	f.checkLeftBehind(&l)
 	f.checkLostGuests(&l)
+	f.checkStoppedGuests(&l)
 	f.checkPlan(&l)
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)

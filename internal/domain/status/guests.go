@@ -33,6 +33,22 @@ func (f *Fleet) checkLostGuests(l *itemList) {
 	}
 }
 
+// checkStoppedGuests keeps a stop from being forgotten.
+func (f *Fleet) checkStoppedGuests(l *itemList) {
+	for _, g := range f.guests() {
+		if !g.Stopped || g.Retired || g.Lost != "" {
+			continue
+		}
+		about, message, command := newSubject("guest "+g.Name, api.RefPlacement, g.Placement), "was stopped by an operator", "module start "+g.Name
+		if g.Placement == "" {
+			about.object = api.ObjectRef{Kind: api.RefModule, ID: g.Module}
+		} else if h := f.Health.Placements[g.Placement].Health; h != "" && h != api.HealthStopped {
+			message, command = "an operator has asked to stop it, which is not confirmed", "module explain "+g.Name
+		}
+		l.add(api.AttentionGuestStopped, about, message, command)
+	}
+}
+
 func (f *Fleet) nodeTitle(id string) string {
 	hostname := ""
 	if f.Target == nil {

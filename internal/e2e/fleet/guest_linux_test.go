@@ -290,6 +290,125 @@ func TestPlacedGuest(t *testing.T) {
 	}
 }
 
+// openConsole returns a function that types a request into the guest's serial console and awaits an answer, and
+// the result of the session.
+func (f *guestFleet) openConsole(id string) (ask func(request, answer string), ended <-chan error) {
+	output, result := make(chan api.SerialOutput, 1000), make(chan error, 1)
+	go func() {
+		defer close(output)
+		result <- f.Admin.OpenGuestConsole(f.Context(), id, api.SerialConsoleRequest{TakeOver: true}, func(out api.SerialOutput) error {
+			output <- out
+			return nil
+		})
+	}()
+	session, typed := (<-output).SessionID, 0
+	if session == "" {
+		f.Fatal(<-result)
+	}
+	return func(request, answer string) {
+		f.Helper()
+		f.mustSucceed(nil, f.Admin.SendSerialInput(f.Context(), session, api.SerialInput{Offset: int64(typed), Data: []byte(request + "\r")}))
+		typed += len(request) + 1
+		began := time.Now()
+		for screen := ""; !strings.Contains(screen, answer); {
+			out, open := <-output
+			if screen += string(out.Data); !open || time.Since(began) > testbed.Patience {
+				f.Fatalf("the console shows %q, want %q", screen, answer)
+			}
+		}
+		f.Logf("the console answered in %v", time.Since(began).Round(time.Millisecond))
+	}, result
+}
+
+// An operator reads a guest's log, uses its console, and restarts, stops, starts and moves it.
+func TestOperatedGuest(t *testing.T) {
+	testbed.Part(t, "guests-operated")
+	root, err := vmtest.Root() // while the network is still available
+	if err != nil {
+		t.Fatal(err)
+	}
+	if debianRoot(t); !inNamespace(t) {
+		return
+	}
+	f := newGuestFleet(t, root)
+	first, ctx := f.addHypervisor(), f.Context()
+	f.startGuest()
+	placement := func(id string) api.PlacementDetail {
+		d, err := f.Admin.Placement(ctx, id)
+		f.mustSucceed(nil, err)
+		return d
+	}
+	page, err := f.Admin.Placements(ctx, api.PlacementFilter{Name: "vm-1"})
+	f.mustSucceed(nil, err)
+	id, boot := page.Items[0].ID, f.ask("boot")
+	wantLogged := func(text string) {
+		t.Helper()
+		log := ""
+		f.mustSucceed(nil, f.Admin.PlacementLogs(ctx, id, api.LogQuery{}, func(b api.LogBatch) error {
+			log += fmt.Sprintln(b.Lines)
+			return nil
+		}))
+		if !strings.Contains(log, text) {
+			t.Errorf("the log lacks %q: %s", text, log)
+		}
+	}
+	wantEnd := func(ended <-chan error, text string) {
+		t.Helper()
+		f.waitUntil("the session ends", func() bool { return len(ended) > 0 })
+		if err := <-ended; !strings.Contains(fmt.Sprint(err), text) {
+			t.Errorf("the session ended with %v, want %q", err, text)
+		}
+	}
+	wantBoots := func(want string) { // and clean shutdowns
+		t.Helper()
+		f.waitUntil("the guest is verified", func() bool {
+			p := placement(id).Target
+			return p.Declared() && !p.RestartRequested && p.Unverified == nil
+		})
+		if f.connect(); f.ask("boots") != want {
+			t.Errorf("the guest counts %q, want %q", f.ask("boots"), want)
+		}
+	}
+	wantBoots("1 0")
+	wantLogged("guest is up: " + boot)
+	f.waitUntil("its address is known", func() bool { return slices.Equal(placement(id).Guest.Addresses, []string{guestAddress}) })
+
+	ask, ended := f.openConsole(id)
+	ask("boot", boot)
+	ask, endedNext := f.openConsole(id)
+	wantEnd(ended, "took it over")
+	ask("boots", "1 0")
+	f.mustSucceed(f.Admin.RestartPlacement(ctx, id, api.RestartRequest{}))
+	wantEnd(endedNext, "stopped, restarted or moved")
+	wantBoots("2 1")
+
+	f.mustSucceed(f.Admin.StopGuest(ctx, id))
+	f.waitUntil("the stop is confirmed", func() bool { return placement(id).Target.Ready })
+	wantLogged("Power down")
+	first.drain()
+	first.mustExec("systemctl", "restart", "muster-host")
+	first.transition(lifecycle.Resume)
+	first.awaitState(api.NodeInService)
+	second := f.addHypervisor()
+	if len(f.runningOn()) > 0 {
+		t.Fatal("the stopped guest runs")
+	}
+	f.mustSucceed(f.Admin.StartGuest(ctx, id))
+	wantBoots("3 2")
+
+	finish := f.keepCounting("a move")
+	ask, ended = f.openConsole(id)
+	ask("boots", "3 2")
+	f.mustSucceed(f.Admin.MovePlacement(ctx, id, api.MoveRequest{}))
+	f.waitForGuestOn(second)
+	finish()
+	wantEnd(ended, "stopped, restarted or moved")
+	page, err = f.Admin.Placements(ctx, api.PlacementFilter{Name: "vm-1"})
+	f.mustSucceed(nil, err)
+	ask, _ = f.openConsole(page.Items[0].ID)
+	ask("boots", "3 2")
+}
+
 // A restore loses a migration that is still copying. The guest arrives and keeps its TCP connection,
 // although the node that it left is accepted first.
 func TestPlacedGuestAcrossRestore(t *testing.T) {

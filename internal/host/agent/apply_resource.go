@@ -301,7 +301,7 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 func sameEntry(x, y resource.Owned) bool {
 	return x.Root == y.Root && x.Pending == y.Pending && x.Halted == y.Halted && x.Local == y.Local && maps.Equal(x.Applied, y.Applied) &&
 		x.Position == y.Position && slices.Equal(x.RestartOn, y.RestartOn) && slices.Equal(x.ReloadOn, y.ReloadOn) &&
-		x.RestartDigest == y.RestartDigest && x.ReloadDigest == y.ReloadDigest && x.OutdatedInstance == y.OutdatedInstance
+		x.RestartDigest == y.RestartDigest && x.ReloadDigest == y.ReloadDigest && x.OutdatedInstance == y.OutdatedInstance && x.Restarted == y.Restarted
 }
 
 // finishWorkload completes the apply of a service or container that now matches its

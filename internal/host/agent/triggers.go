@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -98,12 +99,36 @@ func (a *applier) dueReaction(r *resource.Resource, o resource.Owned) reaction {
 			digest != a.triggerDigest(triggers) && slices.ContainsFunc(triggers, a.wasModified)
 	}
 	switch {
-	case isDue(r.RestartOn(), o.RestartDigest):
+	case isDue(r.RestartOn(), o.RestartDigest), a.isRestartRequested(o):
 		return restart
 	case isDue(r.ReloadOn(), o.ReloadDigest):
 		return reload
 	}
 	return noReaction
+}
+
+// isRestartRequested reports whether a workload has yet to restart for an operator's request. One that the
+// agent does not manage is left out, unless nothing else would restart: then the report must say so.
+func (a *applier) isRestartRequested(o resource.Owned) bool {
+	w, d := a.lastRestartOf(o.Ref), cmp.Or(a.Saved, a.Declaration)
+	isOwn := func(ref resource.Ref) bool { return ref.RunsProgram() && !d.IsShared(ref) }
+	if w.Restart <= o.Restarted || !isOwn(o.Ref) {
+		return false
+	}
+	return o.Origin != resource.OriginFound || !slices.ContainsFunc(w.Resources, func(ref resource.Ref) bool {
+		other, _ := a.ledger.Get(ref)
+		return isOwn(ref) && other.Origin != resource.OriginFound
+	})
+}
+
+// lastRestartOf returns the most recently restarted of the placements that keep ref running.
+func (a *applier) lastRestartOf(ref resource.Ref) (last resource.Workload) {
+	for _, w := range cmp.Or(a.Saved, a.Declaration).Workloads {
+		if w.Restart > last.Restart && slices.Contains(w.Resources, ref) {
+			last = w
+		}
+	}
+	return last
 }
 
 // hasChanged reports whether this apply has changed ref, or would in a dry run.
@@ -132,6 +157,7 @@ func (a *applier) triggerDigest(triggers []resource.Ref) string {
 // markLoaded records in o that r runs with its triggers as they are now.
 func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
 	o.RestartDigest, o.ReloadDigest, o.OutdatedInstance = a.triggerDigest(r.RestartOn()), a.triggerDigest(r.ReloadOn()), ""
+	o.Restarted = max(o.Restarted, a.lastRestartOf(o.Ref).Restart)
 }
 
 // loadTriggers restarts or reloads r, which has been running since before its turn, if
@@ -146,8 +172,11 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 		return resource.Line{}, nil
 	}
 	if o.Origin == resource.OriginFound {
-		o.OutdatedInstance = instance
-		reason := fmt.Sprintf("%s pending: its configuration has changed, but this %s was already running and is not managed by the agent; set \"adopt\": true, or restart it yourself", due, r.Kind())
+		cause := "its configuration has changed"
+		if o.OutdatedInstance = instance; a.isRestartRequested(*o) {
+			cause = "an operator asked for it"
+		}
+		reason := fmt.Sprintf("%s pending: %s, but this %s was already running and is not managed by the agent; set \"adopt\": true, or restart it yourself", due, cause, r.Kind())
 		return resource.Line{Outcome: resource.OutcomeKept, Reason: reason}, nil
 	}
 	if on, failed := a.firstFailed(r.Triggers()); failed {
@@ -171,7 +200,7 @@ func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 	}
 	if !a.DryRun {
 		if err := do(ref); err != nil {
-			return failedLine("cannot load its changed configuration: %v", err), nil
+			return failedLine("cannot %s it: %v", how, err), nil
 		}
 	}
 	return resource.Line{Outcome: resource.OutcomeChanged, Action: string(how) + "ed"}, nil

@@ -66,6 +66,28 @@ func TestPendingRestartOfUnmanagedServiceIsReported(t *testing.T) {
 	}
 }
 
+func TestRequestedRestart(t *testing.T) {
+	m, l := machineRunningWeb()
+	restart := func(service string, workloads ...resource.Workload) resource.Report {
+		return apply(t, m, l, "resources:\n"+service, func(w *Work) { w.Declaration.Workloads = workloads })
+	}
+	const adopted, unmanaged = "- {service: {name: web}, adopt: true}", "- {service: {name: web}}"
+	web := func(id string, generation int64) resource.Workload {
+		return resource.Workload{ID: id, Resources: []resource.Ref{"service:web.service"}, Restart: generation}
+	}
+	expect(t, restart(unmanaged, web("p", 0)), "ok", "ok service:web.service")
+	expect(t, restart(unmanaged, web("p", 2)), "kept", "kept service:web.service")
+	expect(t, restart(adopted, web("p", 2)), "changed", "changed service:web.service restarted")
+	for _, again := range [][]resource.Workload{
+		{web("p", 2)},
+		{web("p", 0)}, {web("p", 2)}, // a revert, and its retry
+		{web("p", 3), web("q", 0)}, {web("p", 3)}, // it is shared, and then no longer
+	} {
+		expect(t, restart(adopted, again...), "ok", "ok service:web.service")
+	}
+	expect(t, restart(adopted, web("p", 4)), "changed", "changed service:web.service restarted")
+}
+
 func TestAdoptionAloneRestartsNothing(t *testing.T) {
 	m, l := machineRunningWeb()
 	expect(t, apply(t, m, l, configured("theirs", restartedWeb)), "ok", "ok file:/srv/a", "ok service:web.service")

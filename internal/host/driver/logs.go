@@ -5,16 +5,20 @@ import (
 	"muster.internal/internal/host/driver/container"
 	"muster.internal/internal/host/driver/systemd"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/vm"
 )
 
-// LogSources returns the logs of the given services and containers, or the whole journal
+// LogSources returns the logs of the given services, containers and guests, or the whole journal
 // if there are none.
 func LogSources(refs []resource.Ref) (all []logstream.Source) {
 	var units []string
 	for _, ref := range refs {
-		if ref.Kind() == resource.KindContainer {
+		switch ref.Kind() {
+		case resource.KindContainer:
 			all = append(all, container.Log(ref.Key()))
-		} else {
+		case resource.KindVM:
+			all = append(all, vm.NewSerialLog(ref.Key()))
+		default:
 			units = append(units, ref.Key())
 		}
 	}

@@ -74,6 +74,7 @@ type queue struct {
 
 	mu      sync.Mutex
 	buffer  lineBuffer
+	output  []byte // of a console, instead of lines
 	older   bool
 	dropped int // lines removed from the front since the last take
 	closed  bool
@@ -113,6 +114,15 @@ func (q *queue) push(l api.LogLine) {
 	})
 }
 
+// Write adds the output of a console. Like a serial line, it drops what the reader is too slow for.
+func (q *queue) Write(b []byte) (int, error) {
+	q.update(func() {
+		q.output = append(q.output, b...)
+		q.output = q.output[max(0, len(q.output)-maxQueueBytes):]
+	})
+	return len(b), nil
+}
+
 // close ends the stream after the queued lines. err may be nil.
 func (q *queue) close(err error) { q.update(func() { q.closed, q.err = true, err }) }
 
@@ -145,6 +155,11 @@ func (q *queue) take(ctx context.Context, wait time.Duration) (u api.LogUpload) 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	u.Older, u.Dropped, q.older, q.dropped = q.older, q.dropped, false, 0
+	n := min(len(q.output), api.MaxConsoleOutput)
+	if u.Output, q.output = q.output[:n:n], q.output[n:]; len(q.output) > 0 {
+		signal(q.changed)
+		return u
+	}
 	for size := 0; len(q.buffer.lines) > 0; {
 		text, _ := json.Marshal(q.buffer.lines[0]) // sanitized lines always marshal
 		if size += len(text) + 1; size > maxBatchBytes {

@@ -1,6 +1,6 @@
-// Package logstream answers the control plane's log requests on a node. It verifies a
-// request's ticket, masks secrets, bounds memory and rate, and uploads the lines. Real
-// and simulated nodes differ only in their Sources.
+// Package logstream answers the control plane's requests for logs and guests' consoles on a node.
+// It verifies a request's ticket, masks secrets in logs, bounds memory and rate, and uploads the output.
+// Real and simulated nodes differ only in their Sources and their ConsoleFunc.
 package logstream
 
 import (
@@ -51,6 +51,9 @@ const (
 
 // A Server runs a node's log streams in the background. It is safe for concurrent use.
 type Server struct {
+	// Console connects to guests. Set it before the first call of Start, unless the node has none.
+	Console ConsoleFunc
+
 	open   func(refs []resource.Ref) []Source
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -99,9 +102,13 @@ func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
 		s.streams[r.ID] = true
 		ctx, cancel := context.WithCancel(s.ctx)
 		t := &stream{request: r, to: to, queue: newQueue()}
-		s.work.Go(func() { t.queue.close(s.read(ctx, t, c, now)) })
+		read, upload := s.read, t.upload
+		if r.Console != "" {
+			read, upload, t.input = s.readConsole, t.uploadConsole, make(chan []byte, 1)
+		}
+		s.work.Go(func() { t.queue.close(read(ctx, t, c, now)) })
 		s.work.Go(func() {
-			t.upload(ctx)
+			upload(ctx)
 			cancel()
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -146,7 +153,7 @@ func (s *Server) read(ctx context.Context, t *stream, c setup.Credential, now ti
 
 func (s *Server) openSources(refs []resource.Ref) ([]Source, error) {
 	if len(refs) > api.MaxLogSources || slices.ContainsFunc(refs, func(r resource.Ref) bool { return !r.HasLog() }) {
-		return nil, errors.New("the request names an invalid service or container, or too many")
+		return nil, errors.New("the request names an invalid service, container or guest, or too many")
 	}
 	return s.open(refs), nil
 }
@@ -193,6 +200,7 @@ type stream struct {
 	request api.LogRequest
 	to      Uploader
 	queue   *queue
+	input   chan []byte // of a console
 }
 
 // upload sends the queue's lines until the queue is closed or the reader has left.

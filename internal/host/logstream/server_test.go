@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -287,6 +288,18 @@ func TestExcerpts(t *testing.T) {
 		health[0].Reason = "another failure"
 		if h := f.server.AnnotateHealth(health); !slices.Equal(h[0].Log, []string{"app: 3"}) {
 			f.Errorf("health after a new verdict = %+v", h)
+		}
+	})
+}
+
+func TestConsoleNeedsItsOwnTicket(t *testing.T) {
+	runFixture(t, nil, func(f *fixture) {
+		f.server.Console = func(context.Context, string, io.Reader, io.Writer) error { return errors.New("opened") }
+		if u, _ := f.read(api.LogRequest{Console: "a"}); !strings.Contains(u.Error, "not a console ticket") {
+			t.Errorf("with a log ticket: %+v", u)
+		}
+		if u, _ := f.read(api.LogRequest{Console: "a", Ticket: f.mint(f.credential.Tickets.Log, api.TicketConsole, "m1", 0)}); u.Error != "opened" {
+			t.Errorf("with a console ticket: %+v", u)
 		}
 	})
 }

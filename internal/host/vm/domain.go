@@ -79,7 +79,7 @@ func (l layout) domainXML() (string, error) {
 		RNGs: []libvirtxml.DomainRNG{{Model: "virtio", Address: slot(slotRandom),
 			Backend: &libvirtxml.DomainRNGBackend{Random: &libvirtxml.DomainRNGBackendRandom{Device: "/dev/urandom"}}}},
 		Serials: []libvirtxml.DomainSerial{{Source: &libvirtxml.DomainChardevSource{Pty: &libvirtxml.DomainChardevSourcePty{}},
-			Log: &libvirtxml.DomainChardevLog{File: "/var/log/libvirt/qemu/" + v.Name + ".console", Append: "on"}}},
+			Log: &libvirtxml.DomainChardevLog{File: serialLogFile(v.Name), Append: "on"}}},
 	}
 	for i := range v.Disks {
 		devices.Disks = append(devices.Disks, l.disk(i))

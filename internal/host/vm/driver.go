@@ -89,6 +89,7 @@ func (h *Host) Put(v *resource.VM, placement string) error {
 	if err != nil {
 		return err
 	}
+	h.watchAddresses(v, &r)
 	if blocker := r.BootBlocker(v.Migration, placement); blocker != "" && v.Migration == nil {
 		return errors.New("not started: " + blocker)
 	} else if blocker != "" {
@@ -271,7 +272,7 @@ func (h *Host) start(l layout) error {
 // shutDown presses the power button, and kills the guest if it is paused or has not powered off
 // within the timeout.
 func (h *Host) shutDown(name string, timeout time.Duration) error {
-	if _, err := h.update(name, func(r *record) { r.Instance, r.BootID = "", "" }); err != nil {
+	if _, err := h.update(name, func(r *record) { r.Instance, r.BootID, r.Addresses = "", "", nil }); err != nil {
 		timeout = 0 // the guest must stop even if the state directory is full
 	}
 	err := withLibvirt(timeout+callTimeout, func(c *conn) error {
@@ -292,6 +293,10 @@ func (h *Host) shutDown(name string, timeout time.Duration) error {
 	if err != nil && err != errNoLibvirt {
 		return fmt.Errorf("cannot stop the guest: %w", err)
 	}
+	g := h.guest(name)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.addresses = nil
 	return nil
 }
 
@@ -361,6 +366,7 @@ func (h *Host) Probe(name string) (problem, instance string) {
 	if err != nil {
 		return err.Error(), ""
 	}
+	h.watchAddresses(&r.VM, &r)
 	d, err := h.inspect(name, &r, probeTimeout)
 	switch {
 	case r.HasGivenUp() && !r.Holds && r.Placement == r.DeclaredFor:
@@ -390,7 +396,7 @@ func (h *Host) Status(name, placement string) *resource.GuestStatus {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := new(r.Report(r.Instruction, placement))
-	s.State, s.Error = g.seen.state, cleanText(s.Error)
+	s.State, s.Addresses, s.Error = g.seen.state, g.addresses, cleanText(s.Error)
 	if s.Attempt == "" || s.Attempt != r.Migration.Attempt {
 		return s
 	}

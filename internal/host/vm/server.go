@@ -35,8 +35,9 @@ type Agent struct {
 type server struct {
 	*Host
 	Agent
-	ctx     context.Context
-	running sync.WaitGroup
+	ctx      context.Context
+	running  sync.WaitGroup
+	watching sync.Once // see watchAddresses
 
 	listening sync.Mutex
 	listener  net.Listener                  // nil unless a guest is expected

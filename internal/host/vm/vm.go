@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -59,6 +60,8 @@ type record struct {
 	BootID   string `json:"boot_id,omitempty"`
 	// UsedDisks names the disks of the guest's latest run on this node.
 	UsedDisks []string `json:"used_disks,omitempty"`
+	// Addresses is guest.addresses as of the last probe, for the agent's next process.
+	Addresses []string `json:"addresses,omitempty"`
 	// The source's figures for the latest attempt, once it has given the guest up.
 	CopiedMiB   int64 `json:"copied_mib,omitempty"`
 	PauseMillis int64 `json:"pause_millis,omitempty"`
@@ -80,6 +83,8 @@ type guest struct {
 	streams       context.Context // ends with that transfer
 	endTransfer   context.CancelCauseFunc
 	crashReported time.Time
+	mac           net.HardwareAddr
+	addresses     []string // of its current run, oldest first; replaced, never modified
 }
 
 func (h *Host) guest(name string) *guest {

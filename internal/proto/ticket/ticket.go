@@ -21,6 +21,7 @@ import (
 // MaxTTL is the maximum lifetime of each kind of ticket.
 var MaxTTL = map[api.TicketKind]time.Duration{
 	api.TicketLog:      time.Minute,
+	api.TicketConsole:  time.Minute,
 	api.TicketMetadata: 6 * time.Hour,
 	api.TicketMove:     10 * time.Minute,
 }

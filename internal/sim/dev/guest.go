@@ -1,7 +1,13 @@
 package dev
 
 import (
+	"bufio"
 	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -81,7 +87,34 @@ func (g *guestHost) Declare(d *resource.Declaration) {
 // Status implements sim.Hypervisor.
 func (g *guestHost) Status(placementID string) *resource.GuestStatus {
 	if h := g.host.Load(); h != nil {
-		return h.Status(placementID)
+		s := h.Status(placementID)
+		if s != nil && s.State == resource.GuestRunning {
+			s.Addresses = []string{fmt.Sprint("192.0.2.", 10+crc32.ChecksumIEEE([]byte(h.NameOf(placementID)))%240)}
+		}
+		return s
+	}
+	return nil
+}
+
+// console is a logstream.ConsoleFunc. A simulated guest has a login prompt that admits nobody.
+func (g *guestHost) console(ctx context.Context, name string, in io.Reader, out io.Writer) error {
+	runs := func() bool { return slices.Contains(g.network.Running(name), g.nodeID()) }
+	if !runs() {
+		return errors.New("the guest is not running")
+	}
+	go func() {
+		for keys := bufio.NewReader(in); ; {
+			switch key, err := keys.ReadByte(); {
+			case err != nil:
+				return
+			case key == '\r' || key == '\n':
+				fmt.Fprintf(out, "\r\nA simulated guest has no shell.\r\n%s login: ", name)
+			default:
+				out.Write([]byte{key})
+			}
+		}
+	}()
+	for runs() && ctxtime.Sleep(ctx, guestStepTime) == nil {
 	}
 	return nil
 }

@@ -53,11 +53,23 @@ func newJournal(hostname string) *journal {
 }
 
 func (j *journal) add(at time.Time, ref resource.Ref, source, priority, message string) {
-	if ref.Kind() == resource.KindContainer {
+	if !isInJournal(ref) {
 		priority = ""
 	}
 	j.seq++
 	j.entries = append(j.entries[max(0, len(j.entries)-journalSize+1):], journalEntry{api.LogLine{Time: at.UTC(), Source: source, Priority: priority, Message: message}, j.seq, ref})
+}
+
+func isInJournal(ref resource.Ref) bool {
+	return ref.Kind() != resource.KindContainer && ref.Kind() != resource.KindVM
+}
+
+// message returns what a workload logs: the second text if it is a guest, and otherwise the first.
+func message(ref resource.Ref, service, guest string) string {
+	if ref.Kind() == resource.KindVM {
+		return guest
+	}
+	return service
 }
 
 func programOf(ref resource.Ref) string { return strings.TrimSuffix(ref.Key(), ".service") }
@@ -79,6 +91,9 @@ func (j *journal) update(f func(now time.Time)) {
 }
 
 func (j *journal) addActivity(at time.Time, ref resource.Ref) {
+	if ref.Kind() == resource.KindVM { // a guest is silent once it has booted
+		return
+	}
 	if problem := j.problems[ref]; problem != "" {
 		j.add(at, ref, programOf(ref), "err", fmt.Sprintf("level=error msg=\"not ready\" error=%q", problem))
 		return
@@ -103,7 +118,7 @@ func (j *journal) recordApply(d *resource.Declaration, r resource.Report) {
 		}
 		for _, ref := range j.running {
 			if !slices.Contains(running, ref) {
-				j.add(now, ref, programOf(ref), "info", `level=info msg="shutting down" signal=SIGTERM`)
+				j.add(now, ref, programOf(ref), "info", message(ref, `level=info msg="shutting down" signal=SIGTERM`, "reboot: Power down"))
 			}
 		}
 		for _, ref := range running {
@@ -114,7 +129,7 @@ func (j *journal) recordApply(d *resource.Declaration, r resource.Report) {
 			if ref.Kind() == resource.KindService {
 				j.add(now, ref, "systemd", "info", "Started "+ref.Key()+".")
 			}
-			j.add(now, ref, programOf(ref), "info", `level=info msg="starting"`)
+			j.add(now, ref, programOf(ref), "info", message(ref, `level=info msg="starting"`, "Linux version 6.12.0 (simulated)"))
 		}
 		j.running, j.declared = running, resource.Declaration{Workloads: d.Workloads}
 	})
@@ -153,7 +168,7 @@ type journalReader struct {
 func (r *journalReader) readNew() (lines []api.LogLine) {
 	r.journal.update(func(time.Time) {
 		for _, e := range r.journal.entries {
-			if e.seq > r.after && (slices.Contains(r.refs, e.ref) || len(r.refs) == 0 && e.ref.Kind() != resource.KindContainer) {
+			if e.seq > r.after && (slices.Contains(r.refs, e.ref) || len(r.refs) == 0 && isInJournal(e.ref)) {
 				lines = append(lines, e.LogLine)
 			}
 		}

@@ -77,6 +77,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)
 	n.quorum = m.startQuorum(ctx, n.Log)
 	n.guests = m.startGuests(ctx, n.Node)
+	n.logs.Console = n.guests.console
 	m.node.Hypervisor = n.guests
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
 	n.guests.stop()

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -164,6 +165,18 @@ func (g *guest) status() resource.GuestStatus {
 	return s
 }
 
+// NameOf returns the name of a placement's guest, or "".
+func (h *Host) NameOf(placement string) string {
+	h.network.mu.Lock()
+	defer h.network.mu.Unlock()
+	for name, g := range h.guests {
+		if g.placement == placement {
+			return name
+		}
+	}
+	return ""
+}
+
 // Guest returns the declaration of the named guest, or nil.
 func (h *Host) Guest(name string) *resource.VM {
 	h.network.mu.Lock()
@@ -187,7 +200,7 @@ func (h *Host) Step() (changed bool) {
 		if g := h.guests[name]; !h.off {
 			h.transfer(name, g)
 			h.tend(g)
-			changed, g.stepped = changed || g.stepped != g.status(), g.status()
+			changed, g.stepped = changed || !reflect.DeepEqual(g.stepped, g.status()), g.status()
 		}
 	}
 	return changed

@@ -1,4 +1,4 @@
-// The serial console of a machine. console.js loads this module on the page that has one.
+// The serial console of a machine or a guest. console.js loads this module on the page that has one.
 
 const ESCAPE_KEY = "\x1d"; // Ctrl-], as in the CLI; it also frees the keyboard from the terminal
 const MAX_INPUT_CHARACTERS = 1024; // at most 4,096 bytes
@@ -54,7 +54,7 @@ export async function mountTerminal(view) {
     const s = (session = { abort: new AbortController(), keys: [], offset: 0 });
     show("Connecting…");
     try {
-      const response = await post(s, "/serial/stream", { machine: view.dataset.machine, take_over: takeOver });
+      const response = await post(s, "/serial/stream", { machine: view.dataset.machine, placement: view.dataset.placement, take_over: takeOver });
       for await (const line of readLines(response.body)) {
         const event = JSON.parse(line);
         if (event.end || !view.isConnected) return end(s, event.end);

@@ -739,10 +739,11 @@ CREATE TABLE machine_ownership (
     ownership   text NOT NULL
 );
 
--- A row reserves a BMC's serial console, and passes input to the replica that is connected to it.
+-- A row reserves a serial console, and passes input to the replica that is connected to its BMC, or to the
+-- agent that runs its guest.
 CREATE TABLE serial_sessions (
     session_id text PRIMARY KEY,
-    bmc_id     text NOT NULL UNIQUE,
+    target_id  text NOT NULL UNIQUE, -- of the BMC or the placement
     opened_by  text NOT NULL,
     token_id   text NOT NULL,
     expires_at bigint NOT NULL, -- renewed while the session is open

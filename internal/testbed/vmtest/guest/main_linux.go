@@ -51,6 +51,7 @@ func main() {
 	for _, command := range []string{"ip link set eth0 up", "ip addr add " + strings.Fields(address)[0] + " dev eth0"} {
 		check(exec.Command("/busybox", strings.Fields(command)...).Run())
 	}
+	go exec.Command("/busybox", "arping", "-U", "-c", "1", "-I", "eth0", strings.Split(strings.Fields(address)[0], "/")[0]).Run() // like a DHCP client
 	g := &guest{boot: rand.Text()}
 	g.disk, err = os.OpenFile("/dev/vda", os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
 	check(err)
@@ -64,6 +65,12 @@ func main() {
 	}
 	l, err := net.Listen("tcp", ":7000")
 	check(err)
+	fmt.Println("guest is up:", g.boot)
+	go func() { // the serial port takes the same requests
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			fmt.Println(g.answer(lines.Text()))
+		}
+	}()
 	for {
 		c, err := l.Accept()
 		check(err)

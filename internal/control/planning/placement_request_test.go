@@ -18,9 +18,9 @@ func TestMoveRequestsAndOverduePlacementsAreAudited(t *testing.T) {
 			b.Nodes[0].Placements[0].Progress = &api.PhaseProgress{Phase: api.PhaseStarting, Overdue: "it has not caught up"}
 			parent = s.MustSetTarget(t, b)
 		}
-		WantCode(t, s.Planning.RequestMove(ctx, StartTime, Ada, "p2", api.MoveRequest{}), api.CodeNotFound)
+		WantCode(t, s.Planning.RecordRequest(ctx, StartTime, Ada, "p2", api.RequestMove), api.CodeNotFound)
 		for _, cancel := range []bool{false, false, true} {
-			if err := s.Planning.RequestMove(ctx, StartTime, Ada, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
+			if _, err := s.At(StartTime, Ada).MovePlacement(ctx, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
 				t.Fatal(err)
 			}
 			if _, b, err := s.Planning.LoadTarget(ctx); err != nil || b.Nodes[0].Placements[0].MoveRequested == cancel || parent.Nodes[0].Placements[0].MoveRequested {

@@ -1,0 +1,106 @@
+package planning
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+)
+
+const actionOverdue = "overdue"
+
+// requests holds the audit action of each request, and how a blueprint describes it.
+var requests = map[api.PlacementRequest]struct {
+	action, phrase string
+	cancels        bool
+}{
+	api.RequestMove:          {"request_move", "asked to move", false},
+	api.RequestCancelMove:    {"request_move", "canceled the move of", true},
+	api.RequestRestart:       {"request_restart", "asked to restart", false},
+	api.RequestCancelRestart: {"request_restart", "canceled the restart of", true},
+	api.RequestStop:          {"stop_guest", "asked to stop", false},
+	api.RequestStart:         {"start_guest", "asked to start", false},
+}
+
+func (op Operations) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
+	if r.Cancel {
+		return op.request(ctx, id, api.RequestCancelMove)
+	}
+	return op.request(ctx, id, api.RequestMove)
+}
+
+func (op Operations) RestartPlacement(ctx context.Context, id string, r api.RestartRequest) (api.PlacementDetail, error) {
+	if r.Cancel {
+		return op.request(ctx, id, api.RequestCancelRestart)
+	}
+	return op.request(ctx, id, api.RequestRestart)
+}
+
+func (op Operations) StopGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	return op.request(ctx, id, api.RequestStop)
+}
+
+func (op Operations) StartGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	return op.request(ctx, id, api.RequestStart)
+}
+
+func (op Operations) request(ctx context.Context, id string, what api.PlacementRequest) (api.PlacementDetail, error) {
+	if err := op.RecordRequest(ctx, op.Now(), op.by, id, what); err != nil {
+		return api.PlacementDetail{}, err
+	}
+	return op.Views(op.by).Placement(ctx, id)
+}
+
+// RecordRequest records an operator's request for a placement in a new target blueprint. The planner does
+// the rest. It is idempotent.
+func (s *Service) RecordRequest(ctx context.Context, now time.Time, by api.Caller, id string, what api.PlacementRequest) error {
+	return s.Write(ctx, "recording a request for a placement", now, by, func(t *store.Tx) error {
+		blueprintID, err := s.newBlueprintID(now)
+		if err != nil {
+			return err
+		}
+		prev, parent, err := s.FindTargetBlueprint(t)
+		if err != nil {
+			return err
+		}
+		r, err := blueprint.RecordRequest(parent, id, what)
+		if err != nil || !r.Changed {
+			return err
+		}
+		b, p, kind := r.Blueprint, r.Placement, requests[what]
+		b.ID, b.Parent, b.CreatedAt, b.Reason = blueprintID, prev.ID, t.Now, by.String()+" "+kind.phrase+" "+p.Name
+		done := api.PlanLine{Node: r.Node, Module: p.Module, Placement: p.ID, Text: b.Reason}
+		encoded, err := encodeBlueprint(t, parent, b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{done}})
+		if err != nil {
+			return err
+		}
+		d := db.Detail{"module": p.Module, "name": p.Name, "node_id": r.Node}
+		if kind.cancels {
+			d["cancel"] = true
+		}
+		if _, err := t.Audit(kind.action, "placement/"+p.ID, d); err != nil {
+			return err
+		}
+		_, err = replaceTarget(t, prev, parent, encoded)
+		return err
+	})
+}
+
+// auditOverdue emits an event for each placement that a new target marks as overdue.
+func (f *placementSync) auditOverdue() error {
+	for _, c := range f.overdue {
+		p := c.next
+		d := db.Detail{"module": p.Module, "name": p.Name, "node_id": c.node, "phase": p.Progress.Phase, "since": p.Progress.BeganAt, "reason": p.Progress.Overdue}
+		if _, err := f.Audit(actionOverdue, "placement/"+p.ID, d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isOverdue(p *api.BlueprintPlacement) bool {
+	return p != nil && p.Progress != nil && p.Progress.Overdue != ""
+}

@@ -1,0 +1,104 @@
+package blueprint
+
+import (
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// A Request is a blueprint that records an operator's request, for the planner to carry out.
+type Request struct {
+	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
+	Node      string
+	Placement *api.BlueprintPlacement
+	Changed   bool // false if the request was already recorded
+}
+
+// RecordRequest records a request for the placement with the given ID. parent may be nil. The error is an *api.Problem.
+func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) (Request, error) {
+	r := withWritablePlacement(parent, id)
+	p := r.Placement
+	if p == nil || p.HasEnded() {
+		return r, api.Problemf(api.CodeNotFound, "no active placement has the ID %.64q; see muster module placements", id)
+	}
+	set := func(flag *bool, value bool) { *flag, r.Changed = value, r.Changed || *flag != value }
+	g, refusal := r.Blueprint.Guest(p.Guest), ""
+	switch what {
+	case api.RequestMove:
+		if !p.MoveRequested {
+			refusal = r.moveRefusal()
+		}
+		set(&p.MoveRequested, true)
+	case api.RequestRestart:
+		if !p.RestartRequested {
+			refusal = r.restartRefusal()
+		}
+		set(&p.RestartRequested, true)
+	case api.RequestCancelMove:
+		set(&p.MoveRequested, false)
+	case api.RequestCancelRestart:
+		set(&p.RestartRequested, false)
+	case api.RequestStop, api.RequestStart:
+		if g == nil {
+			refusal = "only guests are stopped and started one by one; restart it, drain its node, or change its module"
+		} else if set(&g.Stopped, what == api.RequestStop); g.Stopped {
+			p.MoveRequested, p.RestartRequested = false, false
+		}
+	default:
+		return r, api.Invalid("request", "%.64q is not a request for a placement", what)
+	}
+	if refusal != "" {
+		return r, api.Problemf(api.CodeConflict, "cannot %s %s: %s", what, p.Name, refusal)
+	}
+	return r, nil
+}
+
+func (r Request) moveRefusal() string {
+	if m := versionIn(r.Blueprint, r.Placement); m == nil || m.Place.Replicas == 0 {
+		return "only replicas move; change the labels or pins that select its node"
+	}
+	return r.stateRefusal()
+}
+
+func (r Request) restartRefusal() string {
+	if refusal := r.stateRefusal(); refusal != "" {
+		return refusal
+	}
+	d, err := NewRenderer(r.Blueprint).Declaration(r.Node)
+	if err != nil {
+		return "the declaration of its node is invalid; see muster rollout plan"
+	}
+	if !slices.ContainsFunc(d.WorkloadOf(r.Placement.ID), func(ref resource.Ref) bool { return ref.RunsProgram() && !d.IsShared(ref) }) {
+		return "it runs no service, container or guest of its own"
+	}
+	return ""
+}
+
+// stateRefusal returns why the placement can neither move nor restart now, or "".
+func (r Request) stateRefusal() string {
+	switch p, g := r.Placement, r.Blueprint.Guest(r.Placement.Guest); {
+	case g != nil && g.Stopped:
+		return "an operator has stopped it; to start it: muster module start " + p.Name
+	case !p.Declared():
+		return "it is not running; see muster module explain " + p.ID
+	case p.InMigration():
+		return "it is being migrated; see muster module moves"
+	}
+	return ""
+}
+
+// withWritablePlacement returns a copy of parent in which one placement and the guests may be modified.
+// The result is zero if there is no such placement.
+func withWritablePlacement(parent *api.Blueprint, id string) Request {
+	for i := 0; parent != nil && i < len(parent.Nodes); i++ {
+		if at := slices.IndexFunc(parent.Nodes[i].Placements, func(p api.BlueprintPlacement) bool { return p.ID == id }); at >= 0 {
+			b := new(*parent)
+			b.Nodes, b.Guests = slices.Clone(b.Nodes), slices.Clone(b.Guests)
+			n := &b.Nodes[i]
+			n.Placements = slices.Clone(n.Placements)
+			return Request{Blueprint: b, Node: n.ID, Placement: &n.Placements[at]}
+		}
+	}
+	return Request{}
+}

@@ -1,0 +1,76 @@
+package logstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/setup"
+	"muster.internal/internal/proto/ticket"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// A ConsoleFunc connects in and out to the serial port of the named guest. It returns nil when the guest
+// stops or leaves, and returns when ctx ends. in blocks no longer than that, and out never fails.
+type ConsoleFunc func(ctx context.Context, guest string, in io.Reader, out io.Writer) error
+
+// consoleInterval is how often a console sends output and asks for input.
+const consoleInterval = 50 * time.Millisecond
+
+// readConsole is read for a console.
+func (s *Server) readConsole(ctx context.Context, t *stream, c setup.Credential, now time.Time) error {
+	if _, _, err := ticket.Verify(logKey(c), api.TicketConsole, c.ServerUUID, t.request.Ticket, now); err != nil {
+		return fmt.Errorf("its agent rejected the console ticket at %s: %w", now.UTC().Format(time.RFC3339), err)
+	}
+	if s.Console == nil {
+		return errors.New("its node runs no virtual machines")
+	}
+	in, keys := io.Pipe()
+	defer in.Close()
+	context.AfterFunc(ctx, func() { keys.Close() })
+	s.work.Go(func() {
+		for {
+			select {
+			case data := <-t.input:
+				_, _ = keys.Write(data) // fails once the console has ended
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return s.Console(ctx, t.request.Console, in, t.queue)
+}
+
+// uploadConsole is upload for a console. While there is no output, it asks for input by repeating the last
+// sequence number, which costs the control plane no write.
+func (t *stream) uploadConsole(ctx context.Context) {
+	var typed int64
+	u, sentAt := t.queue.take(ctx, answerDelay), time.Now()
+	for seq := int64(1); ctx.Err() == nil; {
+		u.ID, u.Seq, u.Typed = t.request.ID, seq, new(typed)
+		receipt, err := t.send(ctx, u)
+		switch {
+		case ctx.Err() != nil:
+			t.reportStop(ctx, seq+1)
+			return
+		case err != nil || receipt.Accepted && u.End:
+			return
+		case len(receipt.Input) > 0:
+			select {
+			case t.input <- receipt.Input:
+				typed += int64(len(receipt.Input))
+			default: // the guest is not reading, so the control plane keeps it
+			}
+		}
+		if ctxtime.Sleep(ctx, consoleInterval) != nil {
+			t.reportStop(ctx, seq+1)
+		} else if receipt.Accepted {
+			if u = t.queue.take(ctx, consoleInterval); len(u.Output) > 0 || u.End || time.Since(sentAt) >= api.LogKeepalive {
+				seq, sentAt = seq+1, time.Now()
+			}
+		}
+	}
+}
