@@ -3,6 +3,7 @@ package host
 import (
 	"muster.internal/api"
 	"muster.internal/internal/host/driver"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
@@ -18,6 +19,7 @@ type subsystems struct {
 	meter      hardware.LoadMeter
 	logs       *logstream.Server
 	efiUpdater efiUpdater
+	packages   packages.Watcher
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -41,10 +43,13 @@ func (l *link) startSubsystems() (stop func()) {
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	l.neighbors = m.WatchNeighbors(ctx)
+	l.packages.Start(ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
 	l.logs.Console = vm.Console
+	stopWarnings := l.monitor.warnings.start(ctx, l.logs)
 	return func() {
+		stopWarnings()
 		l.stopEFIUpdater()
 		l.erasures.Close()
 		l.logs.Close()

@@ -1,0 +1,210 @@
+package api
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"time"
+
+	"muster.internal/api/resource"
+)
+
+// SoftwareService reports the operating systems and packages of nodes.
+type SoftwareService interface {
+	// FleetSoftware returns one page of the nodes in the fleet, ordered by ID. The items list only
+	// the packages and updates that SoftwareFilter.Package selects.
+	FleetSoftware(ctx context.Context, f SoftwareFilter) (Page[NodeSoftware], error)
+	// NodeSoftware returns a node's software with all its packages and updates.
+	NodeSoftware(ctx context.Context, nodeID string) (NodeSoftware, error)
+	// ImageUpdates compares an image's packages with the versions that nodes have or are offered.
+	// It is as recent as the results of StatusService.
+	ImageUpdates(ctx context.Context, ref string) (ImageUpdates, error)
+}
+
+// The operations of SoftwareService.
+var (
+	OpFleetSoftware = &Operation{
+		Route: "GET /v1/software", Actions: []Action{ActNodeRead},
+		ID: "list-software", Summary: "List the software of nodes, or find the nodes that have a package",
+		Limited: LimitedFiltered,
+	}
+	OpNodeSoftware = &Operation{
+		Route: "GET /v1/nodes/{id}/software", Actions: []Action{ActNodeRead},
+		ID: "get-software", Summary: "Get a node's packages and pending updates",
+		Limited: LimitedToNode,
+	}
+	OpImageUpdates = &Operation{
+		Route: "GET /v1/images/{ref}/updates", Actions: []Action{ActImageRead},
+		ID: "get-image-updates", Summary: "Get the outdated packages of an image",
+		Params: Params{"ref": `path:"ref" maxLength:"128"`},
+	}
+)
+
+// A SoftwareFilter selects nodes by their software.
+type SoftwareFilter struct {
+	Paging
+	Selector string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as os=debian,security_updates=yes"`
+	// Package also selects the nodes whose packages are unknown, which have no Packages.
+	Package string `query:"package" maxLength:"128" doc:"Return only nodes that have this package or one built from this source package, and those whose packages are unknown"`
+	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions; epochs are ignored unless it has one"`
+}
+
+// NodeSoftware is the last report of a node on its software.
+type NodeSoftware struct {
+	NodeID     string    `json:"node_id"`
+	Hostname   string    `json:"hostname"`
+	ReportedAt time.Time `json:"reported_at,omitzero"` // when it last changed; zero if the node has sent none
+	Software
+}
+
+// ImageUpdates lists the packages of an image for which a newer version is known.
+type ImageUpdates struct {
+	Updates []PackageUpdate `json:"updates,omitempty"`
+	// Unchecked says why the image could not be compared with anything.
+	Unchecked string `json:"unchecked,omitempty"`
+}
+
+// A SoftwareReceipt answers a node's report on its software.
+type SoftwareReceipt struct {
+	// WantsList means that nothing was stored, and the report must be repeated with its PackageList.
+	WantsList bool `json:"wants_list,omitempty"`
+}
+
+// A node's package lists are stale at this age, or once refreshing them has failed for this long.
+// Agents refresh them daily, and retry about hourly.
+const (
+	maxListAge        = 3 * 24 * time.Hour
+	maxRefreshFailure = 6 * time.Hour
+)
+
+// MaxPackages is the most installed packages, and the most updates, that a node may report.
+const MaxPackages = 20_000
+
+// Software is what a node reports about its operating system and packages. Like every report, it
+// is the node's own claim.
+type Software struct {
+	SoftwareSummary
+	PackageList
+}
+
+// A SoftwareSummary is the part of Software that is small, and particular to one node.
+type SoftwareSummary struct {
+	OS        string `json:"os"` // ID from os-release
+	OSVersion string `json:"os_version,omitempty"`
+	Arch      string `json:"arch"`             // GOARCH value
+	Kernel    string `json:"kernel,omitempty"` // the running one, as from uname -r
+	// Manager is apt, dnf, pacman or apk. Updates are checked only with the first two.
+	Manager string `json:"manager,omitempty"`
+	BootID  string `json:"boot_id,omitempty"` // the boot that Kernel and RebootReasons describe
+
+	// ListDigest identifies the PackageList, and the counts describe it. Summarize sets them.
+	ListDigest      string `json:"list_digest"`
+	PackageCount    int    `json:"package_count"`
+	UpdateCount     int    `json:"update_count"`          // installed packages that have an update
+	SecurityUpdates int    `json:"security_update_count"` // those of them with a security fix
+
+	// UpdatesChecked is false if the pending updates are unknown. Unchecked then says why.
+	UpdatesChecked bool `json:"updates_checked"`
+	// SecuritySource reports whether a package source marks security updates. Without one, no
+	// update counts as such.
+	SecuritySource bool `json:"security_source"`
+	// RefreshedAt is when the agent last downloaded all package lists, or zero if it never has.
+	// RefreshError is why the latest attempt failed, and FailingSince when the first of those was made.
+	RefreshedAt  time.Time `json:"refreshed_at,omitzero"`
+	RefreshError string    `json:"refresh_error,omitempty"`
+	FailingSince time.Time `json:"failing_since,omitzero"`
+
+	// NewestKernel is the version of Debian's current kernel package. It is set only if no package
+	// provides the node's kernel, as in muster's images.
+	NewestKernel string `json:"newest_kernel,omitempty"`
+
+	// RebootReasons says why the node needs a reboot. It is empty if it needs none.
+	RebootReasons []string `json:"reboot_reasons,omitempty"`
+	// Unchecked names what the agent could not find out, each with the cause.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+// NeedsReboot reports whether installed software takes effect only after a reboot.
+func (s SoftwareSummary) NeedsReboot() bool { return len(s.RebootReasons) > 0 }
+
+// IsStale reports whether the package lists are too old to find updates in. Lists that the agent has
+// yet to try to refresh are not.
+func (s SoftwareSummary) IsStale(now time.Time) bool {
+	return !s.RefreshedAt.IsZero() && now.Sub(s.RefreshedAt).Abs() > maxListAge ||
+		!s.FailingSince.IsZero() && now.Sub(s.FailingSince).Abs() > maxRefreshFailure
+}
+
+// Property returns the value of one of the NodeSelectorKeys that describe software, or "" for another key.
+func (s SoftwareSummary) Property(key string) string {
+	answer := func(yes, known bool) string {
+		if !yes && !known {
+			return "unknown"
+		}
+		return resource.YesNo(yes)
+	}
+	switch key {
+	case "os":
+		return s.OS
+	case "os_version":
+		return s.OSVersion
+	case "kernel":
+		return s.Kernel
+	case "security_updates":
+		return answer(s.SecurityUpdates > 0, s.UpdatesChecked && s.SecuritySource && s.RefreshError == "")
+	case "reboot_needed":
+		return answer(s.NeedsReboot(), s.ListDigest != "")
+	}
+	return ""
+}
+
+// A PackageList holds a node's packages and their updates, each sorted by name and architecture.
+// Many nodes have the same one.
+type PackageList struct {
+	Packages []InstalledPackage `json:"packages,omitempty"`
+	Updates  []PackageUpdate    `json:"updates,omitempty"`
+}
+
+// An InstalledPackage is one package of a node. With dnf, a name can have several versions.
+type InstalledPackage struct {
+	Name    string `json:"name"`           // without an architecture
+	Arch    string `json:"arch,omitempty"` // in the package manager's words, such as amd64 or noarch
+	Version string `json:"version"`        // with the epoch, if it has one
+	// Source is the source package, which advisories name, if that has another name and the same version.
+	Source string `json:"source,omitempty"`
+}
+
+// A PackageUpdate is a version that a full upgrade would install.
+type PackageUpdate struct {
+	Name string `json:"name"`
+	Arch string `json:"arch,omitempty"`
+	// Installed is empty for a new package that an update depends on, such as Debian's next kernel.
+	Installed string `json:"installed,omitempty"`
+	Version   string `json:"version"`
+	// Security is set if Version, or a version between Installed and it, is a security update.
+	Security bool `json:"security,omitempty"`
+	// Held is set if the node's own configuration forbids the update: apt-mark hold, or dnf's
+	// versionlock or excludepkgs.
+	Held bool `json:"held,omitempty"`
+}
+
+// Summarize sets the digest and the counts from the package list.
+func (s *Software) Summarize() {
+	sum := sha256.New()
+	encoder := json.NewEncoder(sum) // one item at a time, which needs little memory and cannot fail
+	for i := range s.Packages {
+		_ = encoder.Encode(&s.Packages[i])
+	}
+	sum.Write([]byte{0})
+	s.PackageCount, s.UpdateCount, s.SecurityUpdates = len(s.Packages), 0, 0
+	for i, u := range s.Updates {
+		_ = encoder.Encode(&s.Updates[i])
+		if u.Installed != "" {
+			s.UpdateCount++
+			if u.Security {
+				s.SecurityUpdates++
+			}
+		}
+	}
+	s.ListDigest = hex.EncodeToString(sum.Sum(nil))
+}
