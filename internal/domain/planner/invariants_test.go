@@ -345,8 +345,14 @@ func verifyMinimum(t tester, in planner.Input, parent, b *api.Blueprint) {
 				}
 			}
 		}
-		if after < before && after < m.Minimum() {
-			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, m.Minimum())
+		least := m.Minimum()
+		for _, g := range parent.Guests {
+			if g.Module == m.Name && g.Stopped && m.Place.Minimum == nil { // the default counts only those that should run
+				least--
+			}
+		}
+		if after < before && after < least {
+			t.Errorf("module %s: availability dropped from %d to %d, minimum %d", m.Name, before, after, least)
 		}
 	}
 }
@@ -361,7 +367,7 @@ func isInForcedReboot(b *api.Blueprint, nodeID string) bool {
 // restarts reports whether going from one state of a placement to another restarts it.
 func restarts(parent, b *api.Blueprint, was, is *api.BlueprintPlacement) bool {
 	x, y := findModule(parent, was.Module, was.Version), findModule(b, is.Module, is.Version)
-	return was.Transient != is.Transient || !maps.Equal(was.Inputs, is.Inputs) || !maps.Equal(was.Secrets, is.Secrets) ||
+	return was.RestartedIn != is.RestartedIn || was.Transient != is.Transient || !maps.Equal(was.Inputs, is.Inputs) || !maps.Equal(was.Secrets, is.Secrets) ||
 		!sameDeclaration(resource.Declaration{Resources: x.Resources}, resource.Declaration{Resources: y.Resources})
 }
 
