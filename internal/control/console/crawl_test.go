@@ -38,13 +38,13 @@ type crawl struct {
 const maxVisits = 3
 
 // crawlConsole calls inspect for each response.
-func crawlConsole(v *visitor, inspect func(path string, r response)) crawl {
+func crawlConsole(v *visitor, inspect func(path string, r response), also ...string) crawl {
 	patterns := http.NewServeMux()
 	for _, p := range append(console.PagePatterns(), "/actions/{id}") {
 		patterns.Handle(p, http.NotFoundHandler())
 	}
 	c := crawl{map[string][]string{}, map[string]string{}}
-	queue := []string{"/", "/machines/" + dev.DemoFaultyNode}
+	queue := append([]string{"/", "/machines/" + dev.DemoFaultyNode}, also...)
 	seen, visits, usable := map[string]bool{}, map[string]int{}, map[string]bool{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		path := queue[0]
@@ -285,7 +285,7 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 		largest = max(largest, len(r.body))
 		checkMarkup(t, path, r)
-	})
+	}, "/placements/build-vm-1") // a guest
 	if t.Logf("assets: %d bytes; largest page: %d bytes", assetBytes, largest); assetBytes+largest > maxFirstLoad {
 		t.Errorf("a first load takes up to %d bytes", assetBytes+largest)
 	}

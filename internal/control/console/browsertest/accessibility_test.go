@@ -133,7 +133,7 @@ func (a auditor) auditPages(t *testing.T) {
 		patterns.Handle(p, http.NotFoundHandler())
 	}
 	// These pages show more than others of their pattern.
-	queue := []string{"/machines/" + dev.DemoFaultyNode, "/modules/storefront", "/"}
+	queue := []string{"/machines/" + dev.DemoFaultyNode, "/modules/storefront", "/placements/build-vm-1", "/"}
 	for ; len(queue) > 0; queue = queue[1:] {
 		_, pattern := patterns.Handler(httptest.NewRequest(http.MethodGet, queue[0], nil))
 		i := slices.Index(remaining, pattern)
