@@ -8,6 +8,7 @@ import (
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/vm"
 )
 
 // subsystems holds the parts of a node that work beside the agent's main loop.
@@ -48,6 +49,7 @@ func (l *link) startSubsystems() (stop func()) {
 	startPackageWatcher(&l.packages, ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	l.logs.Console = vm.Console
 	stopWarnings := l.monitor.warnings.start(ctx, l.logs)
 	return func() {
 		stopWarnings()

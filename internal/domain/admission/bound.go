@@ -57,6 +57,8 @@ var exceptions = map[field]limit{
 	fieldOf[api.PackageList]("Updates"):           {items: api.MaxPackages},
 	fieldOf[api.SoftwareSummary]("RebootReasons"): {items: 8},
 	fieldOf[api.SoftwareSummary]("Unchecked"):     {items: 8},
+	fieldOf[api.LogUpload]("Output"):              {items: api.MaxConsoleOutput},
+	fieldOf[resource.GuestStatus]("Addresses"):    {text: 45, items: 16},
 	fieldOf[api.Profile]("Facts"):                 {items: 64},
 	fieldOf[api.Profile]("Profile"):               {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
 
