@@ -7,7 +7,7 @@ type Role string
 
 const (
 	Admin Role = "admin"
-	// Maintainer may do what Viewer may, read logs, and cordon, drain and reboot nodes within the
+	// Maintainer may do what Viewer may, read logs, and cordon, drain, patch and reboot nodes within the
 	// disruption budget.
 	Maintainer Role = "maintainer"
 	Viewer     Role = "viewer"
@@ -115,7 +115,7 @@ const (
 	ActIdentityChange      Action = "identity_change" // decide which hardware is which machine
 	ActNodeRead            Action = "node_read"
 	ActNodeChange          Action = "node_change"    // change the policy of nodes and disks
-	ActNodeMaintain        Action = "node_maintain"  // cordon, drain, uncordon and reboot nodes within the disruption budget
+	ActNodeMaintain        Action = "node_maintain"  // cordon, drain, uncordon, patch and reboot nodes within the disruption budget
 	ActLogRead             Action = "log_read"       // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"        // expunge a node or disk, or readmit an expunged machine
 	ActErase               Action = "erase"          // erase a disk, or cancel that

@@ -47,6 +47,8 @@ type LinkService interface {
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
 	// LinkErasure asks for permission to start an erasure, or reports its progress or result.
 	LinkErasure(ctx context.Context, r ErasureReport) (ErasureReceipt, error)
+	// LinkPatch submits the result of a PatchInstruction. A late or duplicate result is not an error.
+	LinkPatch(ctx context.Context, r PatchResult) error
 	// LinkQuorum submits the state of the node's member of the trust quorum, and returns what it must do.
 	LinkQuorum(ctx context.Context, r QuorumReport) (QuorumAssignment, error)
 	// LinkPackage returns the signed description of one of the agent's own packages.
@@ -134,6 +136,12 @@ var (
 		Lenient: true,
 		Limits:  Limits{Body: MediumBodyLimit, Stores: "the progress and the result of an approved erasure"},
 	}
+	OpLinkPatch = &Operation{
+		Route: "POST /v1/link/patch", Actions: []Action{ActLink},
+		ID: "link-patch", Summary: "Report the result of a patch instruction",
+		Lenient: true,
+		Limits:  Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: "one result of each instruction, and its versions"},
+	}
 	OpLinkQuorum = &Operation{
 		Route: "PUT /v1/link/quorum", Actions: []Action{ActLink},
 		ID: "link-quorum", Summary: "Report the state of the node's quorum member, and get its assignment",
@@ -207,6 +215,8 @@ type LinkPoll struct {
 	Probed bool `json:"probed,omitempty"`
 	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
 	Erasing string `json:"erasing,omitempty"`
+	// Patching is the ID of the PatchInstruction that the agent is working on.
+	Patching string `json:"patching,omitempty"`
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
 	// submitted a QuorumReport since it started.
 	Quorum string `json:"quorum,omitempty"`
@@ -245,6 +255,8 @@ type LinkResponse struct {
 	// Erasures lists the erasures that are due and missing from LinkPoll.Erasing. The agent must
 	// call LinkErasure before it touches a disk.
 	Erasures []ErasureRequest `json:"erasures,omitempty"`
+	// Patch is the instruction that is due, unless LinkPoll.Patching names it.
+	Patch *PatchInstruction `json:"patch,omitempty"`
 	// Quorum asks for a QuorumReport, because the node's QuorumAssignment has another version than
 	// LinkPoll.Quorum. It is also set in the response to a Busy poll.
 	Quorum bool `json:"quorum,omitempty"`
@@ -266,7 +278,7 @@ type LinkResponse struct {
 // change, and the agent saves it before it acts. Requests for a probe or for logs change nothing.
 func (a LinkResponse) HasNews() bool {
 	return a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 ||
-		a.Quorum || a.SSHKeys != nil
+		a.Patch != nil || a.Quorum || a.SSHKeys != nil
 }
 
 // A NodeLink is the connection status of a node's agent.

@@ -24,6 +24,8 @@ type NodeService interface {
 	DrainNode(ctx context.Context, nodeID string, o Override) (Node, error)
 	// RebootNodes starts a rolling reboot or image upgrade.
 	RebootNodes(ctx context.Context, r RebootRequest) (Rollout, error)
+	// PatchNodes starts a rollout that installs package updates.
+	PatchNodes(ctx context.Context, r PatchRequest) (Rollout, error)
 	// ForceReboot reboots nodes at once. It is an audited emergency override.
 	ForceReboot(ctx context.Context, r ForceRebootRequest) (RebootImpact, error)
 	// RemoveNode starts a graceful removal. Calling it again changes the options, until the node
@@ -81,6 +83,11 @@ var (
 	OpRebootNodes = &Operation{
 		Route: "POST /v1/reboots", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "reboot-nodes", Summary: "Start a rolling reboot or image upgrade",
+		Limited: LimitedToNode,
+	}
+	OpPatchNodes = &Operation{
+		Route: "POST /v1/patches", Actions: []Action{ActNodeMaintain}, DryRun: true,
+		ID: "patch-nodes", Summary: "Start a rollout that installs package updates, and reboots where needed",
 		Limited: LimitedToNode,
 	}
 	OpForceReboot = &Operation{

@@ -14,9 +14,12 @@ const (
 	// CommandRebootDrained drains the node, then delivers CommandReboot. The node
 	// returns to service afterwards.
 	CommandRebootDrained CommandKind = "reboot_drained"
+	// CommandPatch and CommandPatchDrained carry a PatchInstruction, the second once the node is drained.
+	CommandPatch        CommandKind = "patch"
+	CommandPatchDrained CommandKind = "patch_drained"
 )
 
-// CommandKinds lists every kind.
+// CommandKinds lists the kinds that an operator can send. Only a rollout sends the others.
 var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
 
 // Describe returns a verb phrase that completes "the agent was asked to".
@@ -32,6 +35,10 @@ func (k CommandKind) Describe() string {
 		return "restart the machine"
 	case CommandRebootDrained:
 		return "restart the machine once it is drained"
+	case CommandPatch:
+		return "check its package updates"
+	case CommandPatchDrained:
+		return "install its package updates once it is drained"
 	}
 	return string(k)
 }
@@ -51,10 +58,14 @@ type NodeCommand struct {
 type RebootTurn struct {
 	Rollout string `json:"rollout_id"`
 	Image   string `json:"image,omitempty"` // the name of the image that it will boot, if the rollout selects one
+	Patch   bool   `json:"patch,omitempty"` // it installs updates, and reboots only if they need it
 }
 
 // Describe returns what the node is doing.
 func (t RebootTurn) Describe() string {
+	if t.Patch {
+		return "waiting for its turn to be patched"
+	}
 	if t.Image == "" {
 		return "waiting for its turn to reboot"
 	}

@@ -39,19 +39,21 @@ type RebootImpact struct {
 type RebootStep string
 
 const (
-	RebootPending   RebootStep = "pending"
-	RebootDraining  RebootStep = "draining"
-	RebootRebooting RebootStep = "rebooting" // the agent has received the command
-	RebootVerifying RebootStep = "verifying" // the node has returned with the expected image
-	RebootDone      RebootStep = "done"
-	RebootUnchanged RebootStep = "unchanged" // the node already ran the image
-	RebootSkipped   RebootStep = "skipped"   // an operator removed the node or canceled its drain
-	RebootFailed    RebootStep = "failed"
+	RebootPending    RebootStep = "pending"
+	RebootPreparing  RebootStep = "preparing" // it selects and downloads its updates, and is then pending again
+	RebootDraining   RebootStep = "draining"
+	RebootInstalling RebootStep = "installing" // the agent has received the instruction to install them
+	RebootRebooting  RebootStep = "rebooting"  // the agent has received the command
+	RebootVerifying  RebootStep = "verifying"  // the node has returned with the expected image
+	RebootDone       RebootStep = "done"
+	RebootUnchanged  RebootStep = "unchanged" // the node already ran the image, or had the updates
+	RebootSkipped    RebootStep = "skipped"   // an operator removed the node or canceled its drain
+	RebootFailed     RebootStep = "failed"
 )
 
 // InFlight reports whether a node at this step uses the disruption budget.
 func (s RebootStep) InFlight() bool {
-	return s == RebootDraining || s == RebootRebooting || s == RebootVerifying
+	return s == RebootDraining || s == RebootInstalling || s == RebootRebooting || s == RebootVerifying
 }
 
 // Finished reports whether the rollout has nothing more to do on a node at this step.
@@ -71,6 +73,8 @@ type RolloutNode struct {
 	// again if the node fails or the rollout is undone. It is zero in a rollback.
 	Image    ImageRef `json:"image,omitzero"`
 	Previous ImageRef `json:"previous_image,omitzero"`
+	// Patch is zero unless the rollout Patches the node.
+	Patch NodePatch `json:"patch,omitzero"`
 
 	// The node's state when its turn began: the kernel's boot ID, the number of drained
 	// reboots it had completed, the placements that were already down, and whether its

@@ -70,7 +70,7 @@ type RolloutKind string
 
 const (
 	RolloutModule RolloutKind = "module" // updates the placements of one module
-	RolloutReboot RolloutKind = "reboot" // reboots nodes, optionally into another image
+	RolloutReboot RolloutKind = "reboot" // reboots nodes, optionally into another image, or patches them
 )
 
 // RolloutState is the lifecycle state of a rollout.
@@ -113,6 +113,8 @@ type Rollout struct {
 	Image           ImageRef      `json:"image,omitzero"`
 	DeadlineSeconds int           `json:"deadline_seconds,omitempty"`
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
+	// Patch is set if a reboot rollout installs package updates. It must not be modified.
+	Patch *Patch `json:"patch,omitempty"`
 	// KeepsImages is set if whoever started a reboot rollout may not choose images. It then assigns none,
 	// not even the previous one to a node that fails.
 	KeepsImages bool `json:"keeps_images,omitempty"`
@@ -173,6 +175,9 @@ func (r Rollout) Title() string {
 	if r.Kind == RolloutModule {
 		return fmt.Sprintf("rollout of %s version %d", r.Module, r.To.Version)
 	}
+	if r.Patch != nil {
+		return "patch rollout " + r.ID
+	}
 	if r.Image.Name != "" {
 		return "rollout of image " + r.Image.Name
 	}
@@ -221,6 +226,8 @@ type RolloutDetail struct {
 	// StartedBy is who asked for the change, and why. It is zero once its audit entry is archived.
 	StartedBy  Cause              `json:"started_by,omitzero"`
 	Placements []RolloutPlacement `json:"placements,omitempty"`
+	// Versions holds the package versions that a patch rollout has fixed, by NodePatch.Sources and package name.
+	Versions map[string]map[string]string `json:"versions,omitempty"`
 	// Next lists what a plan would do now, Waits the conditions that it waits for, and
 	// Refused the steps that need an operator.
 	Next    []PlanLine `json:"next,omitempty"`

@@ -682,6 +682,12 @@ func (c *Client) LinkErasure(ctx context.Context, r api.ErasureReport) (api.Eras
 	return fetch[api.ErasureReceipt](ctx, c, k)
 }
 
+// LinkPatch implements [api.LinkService].
+func (c *Client) LinkPatch(ctx context.Context, r api.PatchResult) error {
+	k := newCall(api.OpLinkPatch).withBody(r)
+	return c.do(ctx, k)
+}
+
 // LinkQuorum implements [api.LinkService].
 func (c *Client) LinkQuorum(ctx context.Context, r api.QuorumReport) (api.QuorumAssignment, error) {
 	k := newCall(api.OpLinkQuorum).withBody(r)
@@ -823,6 +829,12 @@ func (c *Client) DrainNode(ctx context.Context, nodeID string, o api.Override) (
 // RebootNodes implements [api.NodeService].
 func (c *Client) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
 	k := newCall(api.OpRebootNodes).withBody(r)
+	return fetch[api.Rollout](ctx, c, k)
+}
+
+// PatchNodes implements [api.NodeService].
+func (c *Client) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
+	k := newCall(api.OpPatchNodes).withBody(r)
 	return fetch[api.Rollout](ctx, c, k)
 }
 

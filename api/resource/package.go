@@ -53,3 +53,10 @@ func (p *Package) desiredState(map[string]string) (State, error) {
 	}
 	return s, nil
 }
+
+// IsPackageName reports whether s is valid as the name of a package. No valid name or version looks
+// like an option or a path.
+func IsPackageName(s string) bool { return packageName.matches(s) }
+
+// IsPackageVersion reports whether s is valid as the version of a package.
+func IsPackageVersion(s string) bool { return versionText.matches(s) }

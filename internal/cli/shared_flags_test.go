@@ -113,6 +113,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"machine cordon":             "web1",
 		"machine uncordon":           "web1",
 		"machine drain":              "--selector host=web1",
+		"machine patch":              "web1",
 		"machine reboot":             "web1",
 		"machine retire":             "web1",
 		"machine credential revoke":  "web1 app",

@@ -57,13 +57,7 @@ first. A disconnected agent reboots when it reconnects.`,
 			if err != nil {
 				return err
 			}
-			ids, subject := make([]string, len(nodes)), api.Count(len(nodes), "node")
-			for i, n := range nodes {
-				ids[i] = n.ID
-			}
-			if len(nodes) == 1 {
-				subject = "node " + nodes[0].Title()
-			}
+			ids, subject := describeNodes(nodes)
 			if now {
 				return forceReboot(a, c, f, nodes, subject, api.ForceRebootRequest{NodeIDs: ids})
 			}
@@ -76,6 +70,17 @@ first. A disconnected agent reboots when it reconnects.`,
 	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour, "how long a node may take to return, and then to become healthy (default: 20m)")
 	f.BoolVar(&now, "now", false, "emergency override: reboot at once, ignoring the disruption budget")
 	return c
+}
+
+// describeNodes returns the IDs of nodes, and how a message names them.
+func describeNodes(nodes []api.Node) (ids []string, subject string) {
+	for _, n := range nodes {
+		ids = append(ids, n.ID)
+	}
+	if len(nodes) == 1 {
+		return ids, "node " + nodes[0].Title()
+	}
+	return ids, api.Count(len(nodes), "node")
 }
 
 // findRebootNodes returns the named nodes, or the matches of selector.

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -24,9 +25,9 @@ func Rollout(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("rollout", "Follow, pause and undo changes as they spread through the fleet",
 		`A rollout takes one change through the fleet: first to a canary, then in batches, each
 verified before the next. A new module version starts one, and so does a changed secret
-that restarts a module, or "muster machine reboot". A failed version is rolled back, unless
-the module holds data. Any other rollout that fails halts. Adding a corrected version
-always replaces an unfinished rollout.
+that restarts a module, "muster machine reboot" or "muster machine patch". A failed version
+is rolled back, unless the module holds data. Any other rollout that fails halts. Adding a
+corrected version always replaces an unfinished rollout.
 
 ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
 		rolloutLs(a), rolloutStatus(a), rolloutPause(a), rolloutResume(a), rolloutUndo(a), rolloutPlan(a), budgetCmd(a))
@@ -154,7 +155,11 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 		"state", display.Rollout(d.Rollout), "reason", d.Reason, "progress", display.RolloutProgress(d.Rollout), "deferred", deferred,
 		"started", audit.Attribute(a.RelativeTime(&d.StartedAt), d.StartedBy), "last change", d.ProgressAt)
 	printRolloutPlacements(a, w, d.Placements)
-	printRebootNodes(a, w, d.Nodes)
+	if d.Patch != nil {
+		printPatch(a, w, d)
+	} else {
+		printRebootNodes(a, w, d.Nodes)
+	}
 	if len(d.Next)+len(d.Waits)+len(d.Refused) > 0 {
 		fmt.Fprintln(w)
 		a.PrintPlanReport(w, api.PlanReport{Done: d.Next, Waits: d.Waits, Refused: d.Refused})
@@ -285,7 +290,7 @@ To return to any other version, use "muster module use". To undo a changed
 secret, set its previous value again.
 
 Undoing an image upgrade reboots the upgraded nodes into their previous images. Undoing
-a plain reboot cancels the reboots that have not begun.`,
+a plain reboot or a patch cancels the turns that have not begun. Updates stay installed.`,
 		Example: `  muster rollout undo web --dry-run
   muster rollout undo web --wait`,
 		Annotations: trait.Set(trait.Async | trait.ImpactChecked | trait.Disruptive),
@@ -356,4 +361,19 @@ func printRebootNodes(a *cmdutil.App, w io.Writer, all []api.RolloutNode) {
 		return []any{n.Title, n.Step, n.Image.Name, n.Previous.Name, cmdutil.Plain(n.Reason)}
 	})
 	printRolloutTable(a, w, []string{"NODE", "STEP", "IMAGE", "PREVIOUS", "REASON"}, rows)
+}
+
+// printPatch prints the nodes of a patch rollout, those that need attention first, and the versions that it has fixed.
+func printPatch(a *cmdutil.App, w io.Writer, d api.RolloutDetail) {
+	rows := cmdutil.Rows(display.RebootNodes(d.Nodes), func(n api.RolloutNode) []any {
+		return []any{n.Title, n.Step, cmdutil.Plain(cmp.Or(n.Reason, explain.PatchOutcome(n)))}
+	})
+	printRolloutTable(a, w, []string{"NODE", "STEP", "DETAILS"}, rows)
+	rows = nil
+	for _, sources := range slices.Sorted(maps.Keys(d.Versions)) {
+		for _, name := range slices.Sorted(maps.Keys(d.Versions[sources])) {
+			rows = append(rows, []any{name, d.Versions[sources][name], sources})
+		}
+	}
+	printRolloutTable(a, w, []string{"PACKAGE", "VERSION", "SOURCES"}, rows)
 }

@@ -214,13 +214,20 @@ func rolloutFailure(r api.Rollout) error {
 // rolloutRef returns the shortest argument that selects r while it is active.
 func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 
-// checkCompletedReboot warns about the nodes that a completed reboot rollout left out,
+// checkCompletedReboot warns about the nodes and packages that a completed reboot rollout left out,
 // and fails if that is all of them.
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
+	skipped := map[string][]string{} // many nodes skip the same
 	for _, n := range r.Nodes {
+		if n.Patch.Skipped != "" {
+			skipped[n.Patch.Skipped] = append(skipped[n.Patch.Skipped], n.Title)
+		}
 		if n.Step != api.RebootDone && n.Step != api.RebootUnchanged {
 			a.Warn(a.Stderr, "node %s was not verified: %s", n.Title, n.Reason)
 		}
+	}
+	for _, what := range slices.Sorted(maps.Keys(skipped)) {
+		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)
 	}
 	if r.Verified == 0 {
 		return cmdutil.WithHint(fmt.Errorf("the %s verified no node", r.Title()), "muster rollout status "+r.ID)

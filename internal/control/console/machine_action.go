@@ -155,7 +155,7 @@ func machineButtons(r *request, m api.MachineView) (buttons, menu []button) {
 	}
 	var others []string
 	if isLiveNode(m) {
-		others = []string{"node-cordon", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot"}
+		others = []string{"node-cordon", "node-patch", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot"}
 	}
 	if m.ServerUUID != "" {
 		others = append(others, "machine-removal")

@@ -48,14 +48,13 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action: action{ID: "node-reboot", Label: "Reboot", Operation: api.OpRebootNodes, Reason: true, DryRun: true},
-		Blocker: func(m api.MachineView) string {
-			if m.NodePolicy == api.PolicyQuiesce {
-				return requireLiveNode(m)
-			}
-			return nodeAccepts(lifecycle.Quiesce)(m)
-		},
-		Many: buildReboot,
+		action:  action{ID: "node-reboot", Label: "Reboot", Operation: api.OpRebootNodes, Reason: true, DryRun: true},
+		Blocker: requireDrainable,
+		Many:    buildReboot,
+	}, {
+		action:  action{ID: "node-patch", Label: "Patch", Operation: api.OpPatchNodes, Reason: true, DryRun: true},
+		Blocker: requireDrainable,
+		Many:    buildPatch,
 	}, {
 		action:  action{ID: "node-force-reboot", Label: "Reboot without draining", Operation: api.OpForceReboot, Destructive: true, DryRun: true},
 		Blocker: requireLiveNode,
@@ -226,14 +225,62 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 	}
 }
 
+// requireDrainable returns why a machine cannot take a turn in a reboot or patch rollout, or "".
+func requireDrainable(m api.MachineView) string {
+	if m.NodePolicy == api.PolicyQuiesce {
+		return requireLiveNode(m)
+	}
+	return nodeAccepts(lifecycle.Quiesce)(m)
+}
+
+// bootableImages returns the images that the operator may reboot nodes into.
+func bootableImages(r *request) (names []choice, err error) {
+	if !r.may(api.ActBootContent) {
+		return nil, nil
+	}
+	images, err := api.All(r.ctx, r.api.Images, api.ImageFilter{})
+	for _, i := range images {
+		if i.RunsAgent() && !i.Replaced {
+			names = append(names, choice{i.Name, i.Name})
+		}
+	}
+	return names, err
+}
+
+func buildPatch(r *request, d *dialog, s machineSelection) error {
+	d.Text, d.Submit = "A rollout drains each node that has updates, installs them, and reboots it if they need that, within the disruption budget. "+
+		"It removes no package, and skips those with a declared version.", "Start patching"
+	request := api.PatchRequest{NodeIDs: nodeIDs(s.items)}
+	request.All = d.checkbox(field{Name: "all", Label: "Install all updates, not only security updates"}, false)
+	request.Packages = strings.Fields(d.text(field{Name: "packages", Label: "Packages", Help: "Update only these. Separate the names by spaces.", Advanced: true}))
+	images, err := bootableImages(r)
+	if err != nil {
+		return err
+	}
+	if len(images) > 0 && slices.ContainsFunc(s.items, func(m api.MachineDetail) bool { return m.RunningImage != "" }) {
+		request.Image = d.choose(field{Name: "image", Label: "Image", Options: append([]choice{{"", "Keep the image and its kernel"}}, images...),
+			Help: "Nodes that run one of muster's images reboot into this one instead."})
+	}
+	request.DeadlineSeconds = d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take for each step.", Advanced: true})
+	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
+	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All),
+		option("package", strings.Join(request.Packages, ",")), option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+	d.Run = func(ctx context.Context) error {
+		if api.IsDryRun(ctx) && len(request.NodeIDs) > maxDryRunNodes {
+			return api.ErrDryRun
+		}
+		rollout, err := r.api.PatchNodes(ctx, request)
+		d.Done, d.Location = "Started to patch "+d.Subject, href("/rollouts", rollout.ID)
+		return err
+	}
+	return nil
+}
+
 func buildReboot(r *request, d *dialog, s machineSelection) error {
 	d.Text, d.Submit = "A rollout drains each node, reboots it and checks its image and health, within the disruption budget. It halts if a node does not return.", "Start reboot"
-	var images []api.Image
-	if r.may(api.ActBootContent) {
-		var err error
-		if images, err = api.All(r.ctx, r.api.Images, api.ImageFilter{}); err != nil {
-			return err
-		}
+	images, err := bootableImages(r)
+	if err != nil {
+		return err
 	}
 	image := field{Name: "image", Label: "Image", Options: []choice{{"", "Keep the assigned image"}}}
 	// A node that runs an installed system reports no image.
@@ -241,10 +288,8 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	if installed >= 0 && len(images) > 0 && len(s.items) > 1 {
 		image.Help = s.items[installed].Name + " boots an installed system. To upgrade the others, add the term image to the list's labels."
 	}
-	for _, i := range images {
-		if installed < 0 && i.RunsAgent() && !i.Replaced {
-			image.Options = append(image.Options, choice{i.Name, i.Name})
-		}
+	if installed < 0 {
+		image.Options = append(image.Options, images...)
 	}
 	request := api.RebootRequest{
 		NodeIDs:         nodeIDs(s.items),

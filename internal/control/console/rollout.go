@@ -3,7 +3,9 @@ package console
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -28,6 +30,9 @@ func rolloutLink(o api.Rollout) value { return link(rolloutName(o), href("/rollo
 func rolloutName(o api.Rollout) string {
 	if o.Kind == api.RolloutModule {
 		return o.Module + ": " + explain.RolloutChange(o)
+	}
+	if o.Patch != nil {
+		return "Patching of " + api.Count(o.Total, "node") + ": " + explain.RolloutChange(o)
 	}
 	name := "Reboot of " + api.Count(o.Total, "node")
 	if o.Image.Name != "" || o.RollbackOf != "" {
@@ -89,7 +94,7 @@ func rolloutsPage(r *request) (*page, error) {
 		return p, err
 	}
 	t := rolloutTable(rollouts.Items, r.emptyUnlessFiltered(empty{Title: "No rollouts yet", Buttons: []button{linkButton("Go to modules", "/modules")},
-		Text: "A new module version, a changed secret or a reboot starts a rollout. It changes a canary first, and then one batch at a time."}, "active"))
+		Text: "A new module version, a changed secret, a reboot or a patch starts a rollout. It changes a canary first, and then one batch at a time."}, "active"))
 	return p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next))), nil
 }
 
@@ -127,7 +132,9 @@ func rolloutPage(r *request) (*page, error) {
 	isLatest := len(recent.Items) > 0 && recent.Items[0].ID == o.ID
 	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout).disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone."))
 	p.add(rolloutNotices(o)...)
-	if p.add(rolloutSummary(d, recent.Items)); o.Kind == api.RolloutReboot {
+	if p.add(rolloutSummary(d, recent.Items)); o.Patch != nil {
+		return p.add(newCard("Nodes", patchTable(r, o.Nodes)), newCard("Versions", versionTable(d.Versions))), nil
+	} else if o.Kind == api.RolloutReboot {
 		return p.add(newCard("Nodes", rebootTable(r, o.Nodes))), nil
 	}
 	return p.add(newCard("Placements", rolloutPlacementTable(r, d))), nil
@@ -210,6 +217,25 @@ func rebootTable(r *request, nodes []api.RolloutNode) *table {
 	return t
 }
 
+func patchTable(r *request, nodes []api.RolloutNode) *table {
+	t := newTable(empty{Title: "No nodes"}, "Node", "Step", "Since", "Details")
+	for _, n := range pageOf(r, t, display.RebootNodes(nodes)) {
+		t.add(n.ID, nodeLink(n.ID, n.Title), stageBadge(n.Step, n.Reason), at(n.StepAt), text(explain.PatchOutcome(n)))
+	}
+	return t
+}
+
+// versionTable lists the versions that a patch rollout has fixed.
+func versionTable(versions map[string]map[string]string) *table {
+	t := newTable(empty{Title: "No updates", Text: "No node has reported an update that this rollout selects."}, "Package", "Version", "Sources")
+	for _, sources := range slices.Sorted(maps.Keys(versions)) {
+		for _, name := range slices.Sorted(maps.Keys(versions[sources])) {
+			t.add(strconv.Itoa(len(t.Rows)), text(name), mono(versions[sources][name]), text(sources))
+		}
+	}
+	return t
+}
+
 // rolloutSubject loads the rollout of a dialog, and blocks the dialog unless e can change it.
 func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
 	o, err := d.request.api.Rollout(d.request.ctx, d.request.query("id"))
@@ -271,6 +297,8 @@ var rolloutActions = []*action{{
 		switch d.Text = "Reboots that have not begun are canceled."; {
 		case o.Kind == api.RolloutModule:
 			d.Text = fmt.Sprintf("Version %d becomes the desired one, and another rollout restores it within the disruption budget. Data is not restored, so check that it can read what version %d wrote.", o.From.Version, o.To.Version)
+		case o.Patch != nil && o.Image.Name == "":
+			d.Text = "Turns that have not begun are canceled. Updates stay installed."
 		case o.Image.Name != "":
 			d.Text += " Nodes that were upgraded reboot into their previous images."
 		}

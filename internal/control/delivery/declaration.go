@@ -200,6 +200,7 @@ type PendingUpdates struct {
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
+	Patch       *api.PatchInstruction // due only if Commands has its kind
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
@@ -236,6 +237,9 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		}
 		if hasCommands {
 			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
+				return err
+			}
+			if n.Patch, err = planning.FindPatchInstruction(r, nodeID); err != nil {
 				return err
 			}
 			reboots, err := findReboots(r, nodeID)

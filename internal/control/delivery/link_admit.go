@@ -35,8 +35,8 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 	case *api.StoredQuery:
 		// It takes the place of reports.
 		return op.LimitReports(op.by)
-	case *api.ErasureReport:
-		// It is compared with the approval in the transaction that changes that.
+	case *api.ErasureReport, *api.PatchResult:
+		// Each is compared with its approval or instruction in the transaction that changes that.
 		return op.LimitReports(op.by)
 	case *api.MachineErasureReport, *api.LogUpload, *api.StopConfirmation:
 		// So are these, with their erasure, log request or expunge.

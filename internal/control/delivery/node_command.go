@@ -19,12 +19,12 @@ import (
 
 // commandDueCondition is the SQL condition for a command that may be delivered to an
 // agent. Retire waits until the node has no placements, workload claims or erasures, and has
-// left its quorum; a drained reboot waits until the node is quiesced.
+// left its quorum; a drained reboot or patch waits until the node is quiesced.
 var commandDueCondition = `(o.kind <> 'retire' OR NOT EXISTS (
  SELECT 1 FROM placements p WHERE p.node_id = o.node_id AND p.kind = 'service' AND p.state <> 'removed' AND p.state IN ('reserved', 'placed', 'moving'))
  AND NOT EXISTS (SELECT 1 FROM claims c WHERE c.node_id = o.node_id AND c.state <> 'released')
  AND NOT EXISTS (SELECT 1 FROM erasures e WHERE e.node_id = o.node_id AND e.deadline IS NOT NULL
-  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `) AND (o.kind <> 'reboot_drained' OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
+  AND NOT EXISTS (SELECT 1 FROM machine_erasures x WHERE x.node_id = e.node_id AND x.active)) AND NOT ` + quorums.NeededByQuorumSQL("o.node_id") + `) AND (o.kind NOT IN ('reboot_drained', 'patch_drained') OR EXISTS (SELECT 1 FROM nodes n WHERE n.node_id = o.node_id AND n.state = 'quiesced'))`
 
 var (
 	dueCommandsQuery = db.Define("node-commands/due", `

@@ -113,7 +113,7 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 			waiting = false
 			select {
 			case <-q.sharedOutdated:
-				if len(a.Commands) > 0 { // they may be done by now
+				if len(a.Commands) > 0 || a.Patch != nil { // they may be done by now
 					break
 				}
 				if a.Shared = q.sharedUpdates(); len(a.Shared) > 0 {
@@ -221,6 +221,15 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	var undelivered []api.CommandKind
 	for _, o := range n.Commands {
 		kind := o.Kind
+		if kind == api.CommandPatch || kind == api.CommandPatchDrained {
+			if n.Patch != nil && n.Patch.ID != q.request.Patching {
+				a.Patch = n.Patch
+			}
+			if o.DeliveredAt == nil {
+				undelivered = append(undelivered, kind)
+			}
+			continue
+		}
 		if kind == api.CommandRetire && o.DeliveredAt == nil {
 			if held, err := q.mustHoldRetire(ctx); err != nil {
 				return a, false, err
@@ -243,7 +252,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	}
 	unseen := a
 	if len(undelivered) == 0 && !q.request.Missed {
-		unseen.Commands = nil
+		unseen.Commands, unseen.Patch = nil, nil
 	}
 	if a.Probe = q.handle.TakeProbeRequest(); a.Probe || len(a.Logs) > 0 {
 		a.NextSeconds = 1 // neither request may delay the next update
@@ -313,7 +322,7 @@ func (q *Poll) End() { q.handle.End() }
 // NodeToWake returns the node whose poll an audit entry should wake, if any.
 func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
-	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot may now proceed
+	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot or patch may now proceed
 	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)
 	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == actionReadLogs || quiesced)
 }

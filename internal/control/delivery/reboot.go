@@ -14,6 +14,13 @@ func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.
 	return op.planning.StartReboots(ctx, op.Now(), op.by, r)
 }
 
+func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
+	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
+		return api.Rollout{}, err
+	}
+	return op.planning.StartPatch(ctx, op.Now(), op.by, r)
+}
+
 // checkRebootImages returns a conflict if one of the nodes has no agent because of its
 // image, or would have none after booting its assigned image. image may be empty.
 func (s *Service) checkRebootImages(ctx context.Context, nodeIDs []string, image string) error {

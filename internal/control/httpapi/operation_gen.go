@@ -143,6 +143,7 @@ func bindOperations(a *API) {
 	bindLinkKey(a, api.OpLinkKey)
 	bindLinkLogs(a, api.OpLinkLogs)
 	bindLinkErasure(a, api.OpLinkErasure)
+	bindLinkPatch(a, api.OpLinkPatch)
 	bindLinkQuorum(a, api.OpLinkQuorum)
 	bindLinkPackage(a, api.OpLinkPackage)
 	bindLinkPackageFile(a, api.OpLinkPackageFile)
@@ -175,6 +176,7 @@ func bindOperations(a *API) {
 	bindTransitionNode(a, api.OpTransitionNode)
 	bindDrainNode(a, api.OpDrainNode)
 	bindRebootNodes(a, api.OpRebootNodes)
+	bindPatchNodes(a, api.OpPatchNodes)
 	bindForceReboot(a, api.OpForceReboot)
 	bindRemoveNode(a, api.OpRemoveNode)
 	bindExpungeNode(a, api.OpExpungeNode)
@@ -1287,6 +1289,15 @@ func bindLinkErasure(a *API, o *api.Operation) {
 	})
 }
 
+func bindLinkPatch(a *API, o *api.Operation) {
+	type input struct {
+		Body api.PatchResult
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.LinkPatch(ctx, in.Body)
+	})
+}
+
 func bindLinkQuorum(a *API, o *api.Operation) {
 	type input struct {
 		Body api.QuorumReport
@@ -1505,6 +1516,15 @@ func bindRebootNodes(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
 		return s.RebootNodes(ctx, in.Body)
+	})
+}
+
+func bindPatchNodes(a *API, o *api.Operation) {
+	type input struct {
+		Body api.PatchRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
+		return s.PatchNodes(ctx, in.Body)
 	})
 }
 

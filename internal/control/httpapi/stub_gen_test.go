@@ -519,6 +519,10 @@ func (stub stub) LinkErasure(ctx context.Context, r api.ErasureReport) (api.Eras
 	return fakeResult[api.ErasureReceipt](stub.fake, "LinkErasure", r)
 }
 
+func (stub stub) LinkPatch(ctx context.Context, r api.PatchResult) error {
+	return stub.fake.recordCall("LinkPatch", r)
+}
+
 func (stub stub) LinkQuorum(ctx context.Context, r api.QuorumReport) (api.QuorumAssignment, error) {
 	return fakeResult[api.QuorumAssignment](stub.fake, "LinkQuorum", r)
 }
@@ -645,6 +649,10 @@ func (stub stub) DrainNode(ctx context.Context, nodeID string, o api.Override) (
 
 func (stub stub) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
 	return fakeResult[api.Rollout](stub.fake, "RebootNodes", r)
+}
+
+func (stub stub) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
+	return fakeResult[api.Rollout](stub.fake, "PatchNodes", r)
 }
 
 func (stub stub) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (api.RebootImpact, error) {

@@ -208,14 +208,16 @@ func (s *Service) LinkedNode(ctx context.Context, nodeID string) (api.NodeDetail
 }
 
 // checkResumable rejects resuming a node whose agent has already received a retire command.
-// Otherwise it cancels undelivered retire and drained reboot commands.
+// Otherwise it cancels the undelivered commands that retire the node or wait for its drain.
 func checkResumable(t *store.Tx, n api.Node) error {
 	nodeID := n.ID
-	if drain, err := store.FindCommand(t, nodeID, api.CommandRebootDrained); err != nil {
-		return err
-	} else if drain != nil && drain.DeliveredAt == nil {
-		if _, err := t.Exec(store.DeleteCommandQuery, nodeID, string(api.CommandRebootDrained)); err != nil {
+	for _, kind := range []api.CommandKind{api.CommandRebootDrained, api.CommandPatchDrained} {
+		if drain, err := store.FindCommand(t, nodeID, kind); err != nil {
 			return err
+		} else if drain != nil && drain.DeliveredAt == nil {
+			if _, err := t.Exec(store.DeleteCommandQuery, nodeID, string(kind)); err != nil {
+				return err
+			}
 		}
 	}
 	o, err := store.FindCommand(t, nodeID, api.CommandRetire)

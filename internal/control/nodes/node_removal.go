@@ -17,7 +17,7 @@ var (
 	setForceReasonQuery     = db.Define("nodes/force", `UPDATE nodes SET force_reason = $2 WHERE node_id = $1`)
 	acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
 UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)
-	keepDrainedQuery = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind = 'reboot_drained'`)
+	keepDrainedQuery = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind IN ('reboot_drained', 'patch_drained')`)
 )
 
 // RemoveNode starts a graceful removal and stores its options in the same transaction,

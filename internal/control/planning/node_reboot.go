@@ -26,6 +26,14 @@ func QueueDrainedReboot(t *store.Tx, m *store.Machine) error {
 	return t.QueueCommand(m.Node.ID, api.CommandRebootDrained, before)
 }
 
+// queueRebootOnce is QueueDrainedReboot for a node that is already being drained, and had the policy before.
+func queueRebootOnce(t *store.Tx, nodeID string, before api.NodePolicy) error {
+	if o, err := store.FindCommand(t, nodeID, api.CommandRebootDrained); err != nil || o != nil {
+		return err
+	}
+	return t.QueueCommand(nodeID, api.CommandRebootDrained, before)
+}
+
 // cancelDrainedReboot cancels a node's drained reboot, unless its agent has received it.
 func cancelDrainedReboot(t *store.Tx, m *store.Machine) error {
 	var before api.NodePolicy

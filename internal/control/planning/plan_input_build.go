@@ -131,7 +131,7 @@ func addClaims(n *planner.Node, claims []api.Claim) {
 
 func plannedBoot(from *FleetNode) planner.Boot {
 	r := &from.Reboot
-	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed,
+	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed, Patch: r.Patch,
 		ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
 	if local := from.System.LocalBoot; local.CanBoot() {
 		b.OnDisk = local.Image

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -31,6 +32,7 @@ type RebootState struct {
 	RecordSeq         int64        // change feed position of the last change to its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
+	Patch             planner.PatchCommand
 }
 
 // hasReboots reports whether planning from b may reboot nodes. b may be nil.
@@ -55,6 +57,9 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 	}); err != nil {
 		return err
 	}
+	if err := loadPatches(r, all, at); err != nil {
+		return err
+	}
 	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
 		var id string
 		var image api.ImageRef
@@ -76,7 +81,12 @@ const maxRebootDeadline = 24 * time.Hour
 // StartReboots starts a reboot rollout. It returns a conflict if another rollout has yet
 // to finish with one of the nodes, unless req names an image and that rollout is stuck or
 // a rollback; then it supersedes that rollout.
-func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (r api.Rollout, err error) {
+func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (api.Rollout, error) {
+	return s.startNodeRollout(ctx, now, by, req, nil)
+}
+
+// startNodeRollout starts a reboot rollout, which patches its nodes unless patch is nil.
+func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest, patch *api.Patch) (r api.Rollout, err error) {
 	if len(req.NodeIDs) == 0 {
 		return r, api.Invalid("node_ids", "name at least one node")
 	}
@@ -94,7 +104,7 @@ func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
 		r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
-		r.KeepsImages = !by.May(api.ActBootContent)
+		r.KeepsImages, r.Patch = !by.May(api.ActBootContent), patch
 		var image api.Image
 		if req.Image != "" {
 			if image, err = findBootableImage(t, req.Image); err != nil {
@@ -109,11 +119,17 @@ func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller
 				continue
 			}
 			listed[nodeID] = true
-			n, err := checkRebootable(t, nodeID, image)
+			n, netbooted, err := checkRebootable(t, nodeID, image)
 			if err != nil {
 				return err
 			}
-			entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending, Image: r.Image}
+			entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
+			if netbooted {
+				entry.Image = r.Image
+			} else if image.Digest != "" && patch == nil {
+				return api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
+					"leave it out, for example by adding the term image to the selector", n.Title())
+			}
 			if n.Policy == api.PolicyQuiesce {
 				drained = append(drained, entry)
 			} else {
@@ -146,35 +162,32 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 	return image, nil
 }
 
-// checkRebootable returns the node, if it can be drained and rebooted into image. The
-// image is zero if it does not change.
-func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, err error) {
+// checkRebootable returns the node, if it can be drained and rebooted. The image is zero if it does not
+// change. Otherwise netbooted reports whether the node boots an image, and it must then be able to boot this one.
+func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, netbooted bool, err error) {
 	m, err := t.LoadMachineByNode(nodeID)
 	if err != nil {
-		return n, err
+		return n, false, err
 	}
 	if err := CheckCommandable(t, m); err != nil {
-		return n, err
+		return n, false, err
 	}
 	if _, _, err := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); err != nil || image.Digest == "" {
-		return m.Node, err
+		return m.Node, false, err
 	}
-	if netbooted, err := t.Get(setupImagesOfMachineQuery, []any{m.UUID}, new(string), new(string)); err != nil {
-		return n, err
-	} else if !netbooted {
-		return n, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
-			"leave it out, for example by adding the term image to the selector", m.Node.Title())
+	if netbooted, err := t.Get(setupImagesOfMachineQuery, []any{m.UUID}, new(string), new(string)); err != nil || !netbooted {
+		return m.Node, false, err
 	}
 	document := ""
 	if _, err := t.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
-		return n, err
+		return n, false, err
 	}
 	var reported struct{ Profile inventory.Profile }
 	if json.Unmarshal([]byte(document), &reported) == nil && reported.Profile.Arch != "" &&
 		!slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == reported.Profile.Arch }) {
-		return n, api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, m.Node.Title())
+		return n, false, api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, m.Node.Title())
 	}
-	return m.Node, m.CheckPoolImportable("image", image)
+	return m.Node, true, m.CheckPoolImportable("image", image)
 }
 
 // makeRoomForReboot returns the rollouts that stay in the blueprint when r starts.
@@ -196,7 +209,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 				continue
 			}
 		case shared < 0:
-		case r.Image.Digest != "" && (old.State != api.RolloutProgressing || old.RollbackOf != ""):
+		case r.Image.Digest != "" && r.Patch == nil && (old.State != api.RolloutProgressing || old.RollbackOf != ""):
 			for _, n := range old.Nodes { // a failed node may be running the bad image
 				if i, ok := at[n.ID]; ok && !n.Step.Finished() {
 					r.Nodes[i].Previous = n.Previous
@@ -204,7 +217,11 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 			}
 			continue
 		default:
-			p := api.Problemf(api.CodeConflict, "cannot reboot node %s: it is part of the %s, which is %s; wait for it, or see muster rollout status %s", old.Nodes[shared].Title, old.Title(), old.State, old.ID)
+			verb := "reboot"
+			if r.Patch != nil {
+				verb = "patch"
+			}
+			p := api.Problemf(api.CodeConflict, "cannot %s node %s: it is part of the %s, which is %s; wait for it, or see muster rollout status %s", verb, old.Nodes[shared].Title, old.Title(), old.State, old.ID)
 			p.State = string(old.State)
 			return nil, p
 		}
@@ -228,7 +245,7 @@ func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCo
 			return findRolloutCause(from, r.ID)
 		})
 		return &api.NodeCommand{Kind: api.CommandRebootDrained, RequestedAt: r.StartedAt, RequestedBy: cmp.Or(cause.By, "a rollout"),
-			Turn: &api.RebootTurn{Rollout: r.ID, Image: r.Nodes[i].Image.Name}}, err
+			Turn: &api.RebootTurn{Rollout: r.ID, Image: r.Nodes[i].Image.Name, Patch: r.Patches(r.Nodes[i])}}, err
 	}
 	return nil, nil
 }
@@ -271,21 +288,22 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 		if i < len(old.Nodes) {
 			was = old.Nodes[i]
 		}
+		if r.Patches(n) {
+			if err := applyPatchStep(t, old, r, was, n); err != nil {
+				return err
+			}
+			continue
+		}
 		assigned, assign := assignsImage(old, was), assignsImage(r, n)
 		drained, drain := was.Step == api.RebootDraining && !old.State.Ended(), n.Step == api.RebootDraining && !r.State.Ended()
 		if assigned == assign && drained == drain {
 			continue
 		}
-		// A node that has left since the plan is skipped by the next one. Refusing the
-		// blueprint instead could stop planning for all nodes.
-		m, err := t.LoadMachineByNode(n.ID)
-		if err == nil {
-			err = m.CheckNodeActive()
-		}
-		if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound) {
-			continue
-		} else if err != nil {
+		m, err := loadActiveMachine(t, n.ID)
+		if err != nil {
 			return err
+		} else if m == nil {
+			continue
 		}
 		if assign && !assigned {
 			err = assignExistingImage(t, m, n.Image, api.ImageRef{})
@@ -307,6 +325,22 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 		}
 	}
 	return nil
+}
+
+// loadActiveMachine returns nil for a node that has left since the plan, which the next one skips.
+// Refusing the blueprint instead could stop planning for all nodes.
+func loadActiveMachine(t *store.Tx, nodeID string) (*store.Machine, error) {
+	m, err := t.LoadMachineByNode(nodeID)
+	if err == nil {
+		err = m.CheckNodeActive()
+	}
+	switch {
+	case err == nil:
+		return m, nil
+	case api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound):
+		return nil, nil
+	}
+	return nil, err
 }
 
 // assignExistingImage is like assignImage, but does nothing if image is zero or

@@ -178,7 +178,9 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 		d["module"], d["from"], d["to"] = r.Module, r.From.Version, r.To.Version
 	}
 	if r.Kind == api.RolloutReboot {
-		d["nodes"], d["image"] = r.Total, r.Image.Name
+		if d["nodes"], d["image"] = r.Total, r.Image.Name; r.Patch != nil {
+			d["patch"] = r.Patch.Describe()
+		}
 		if len(r.Nodes) == 1 { // each node has entries of its own, so a long list is left out
 			d["node"] = r.Nodes[0].Title
 		}
@@ -313,7 +315,12 @@ func (s *Service) describeStarted(ctx context.Context, ref string) (d api.Rollou
 	if missing != nil {
 		return d, missing
 	}
-	return planner.DescribeRollout(in, r), nil
+	if d = planner.DescribeRollout(in, r); r.Patch != nil {
+		d.Versions, err = db.Load(ctx, s.Read, "reading a rollout's versions", func(from *db.ReadTx) (map[string]map[string]string, error) {
+			return findFixedVersions(from, r.ID)
+		})
+	}
+	return d, err
 }
 
 // LoadRollout returns a rollout by ID, or a module's latest rollout by the module's name.

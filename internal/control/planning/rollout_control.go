@@ -176,6 +176,8 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
 		case next == r.State && (!c.force || r.Forced):
 			return nil
+		case r.Patch != nil && r.State.Ended() && !r.ChangedImages():
+			return c.refuse(r, "it has ended, and updates are never uninstalled; to return a package to an earlier version, declare that version")
 		case i < 0 && r.Kind == api.RolloutReboot:
 			return c.refuse(r, "a later reboot has started since; select an image with muster machine reboot --image")
 		case i < 0:

@@ -53,6 +53,7 @@ var exceptions = map[field]limit{
 	fieldOf[api.ErasureFailure]("Message"):     {text: maxReason},
 	fieldOf[api.LinkPoll]("Erasing"):           {text: 4096},
 	fieldOf[api.LogBatch]("Lines"):             {items: 4096},
+	fieldOf[api.PatchResult]("Versions"):       {items: api.MaxPatchUpdates},
 	fieldOf[api.Profile]("Facts"):              {items: 64},
 	fieldOf[api.Profile]("Profile"):            {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
 

@@ -56,7 +56,7 @@ var declarations = map[Effect]string{
 		expire_code expire_registration conflict reconnected session_lost evidence hardware_changed
 		detect_conflict accept separate move_nic forget expire_conflict
 
-		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted
+		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted patched
 		distrust_labels note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
 		command command_void next_key sign_certificate disconnected agent_rolled_back
 		declare declare_failed apply_failed recurring_drift reverted remove_secret

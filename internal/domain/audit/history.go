@@ -58,6 +58,7 @@ var phrases = map[string]string{
 	"node.reconnected":  "reconnected",
 	"apply_failed":      "failed to apply {resources}",
 	"reverted":          "reverted a change of {modules}",
+	"patched":           "package updates installed ({updates})",
 	"agent_rolled_back": "agent update to {version} rolled back",
 
 	"boot-record.set":          "boot settings changed",

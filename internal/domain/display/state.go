@@ -152,7 +152,7 @@ func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 // pending for a reason gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
 	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step }, api.RebootFailed, api.RebootVerifying,
-		api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
+		api.RebootRebooting, api.RebootInstalling, api.RebootDraining, api.RebootPreparing, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
 	for i, n := range sorted {
 		if n.Step == api.RebootPending && n.Reason != "" {
 			sorted[i].Step = "deferred"

@@ -2,6 +2,7 @@ package explain
 
 import (
 	"fmt"
+	"strings"
 
 	"muster.internal/api"
 )
@@ -9,6 +10,10 @@ import (
 // RolloutChange describes what a rollout changes, such as "version 1 to 2".
 func RolloutChange(r api.Rollout) string {
 	switch {
+	case r.Patch != nil && r.Image.Name != "":
+		return r.Patch.Describe() + ", or image " + r.Image.Name
+	case r.Patch != nil:
+		return r.Patch.Describe()
 	case r.Image.Name != "":
 		return "image " + r.Image.Name
 	case r.Kind == api.RolloutReboot && r.RollbackOf != "":
@@ -23,4 +28,27 @@ func RolloutChange(r api.Rollout) string {
 		return fmt.Sprintf("secrets of version %d", r.To.Version)
 	}
 	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
+}
+
+// PatchOutcome describes what a patch rollout does or did on a node, such as "3 updates; 1 service restarted".
+// It is empty until the node is prepared.
+func PatchOutcome(n api.RolloutNode) string {
+	p := n.Patch
+	switch {
+	case n.Image.Name != "":
+		return "image " + n.Image.Name
+	case p.Sources == "":
+		return ""
+	}
+	parts := []string{api.Count(p.Updates, "update")}
+	if p.Restarted > 0 {
+		parts = append(parts, api.Count(p.Restarted, "service")+" restarted")
+	}
+	if p.Reboot != "" {
+		parts = append(parts, "reboot: "+p.Reboot)
+	}
+	if p.Skipped != "" {
+		parts = append(parts, "skipped: "+p.Skipped)
+	}
+	return strings.Join(parts, "; ")
 }

@@ -44,6 +44,12 @@ type Boot struct {
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
+	Patch             PatchCommand
+}
+
+// changesImage reports whether the node's next boot uses another image, and so another root.
+func (b *Boot) changesImage() bool {
+	return b.Running.Digest != "" && b.Assigned.Digest != "" && b.Assigned.Digest != b.Running.Digest
 }
 
 // findNode returns the node with this ID, or nil if it is not in the database.
@@ -139,6 +145,9 @@ func (b *reboot) followNodes() {
 }
 
 func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
+	if !keepsInstruction(entry.Step, step) {
+		entry.Patch.Stage = ""
+	}
 	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
 	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
 	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
@@ -177,13 +186,18 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 	boot := &n.in.Boot
 	if entry.Step == api.RebootDraining {
 		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
+		patches, patch := b.r.Patches(*entry), b.commandOf(entry, n)
 		switch {
-		case boot.Delivered || boot.Completed > entry.Reboots:
+		case patch.Delivered:
+			b.setStep(entry, api.RebootInstalling, "")
+		case !patches && (boot.Delivered || boot.Completed > entry.Reboots):
 			b.setStep(entry, api.RebootRebooting, "")
-		case !boot.Queued && b.hasPassed(entry.StepAt.Add(time.Microsecond)): // the command is queued with the plan that begins the turn
+		case !boot.Queued && patch.ID == "" && b.hasPassed(entry.StepAt.Add(time.Microsecond)): // the command is queued with the plan that begins the turn
 			b.setStep(entry, api.RebootSkipped, "its drain was canceled")
 		case !n.isReachable():
 			b.setStep(entry, api.RebootPending, "it disconnected while draining")
+		case patches:
+			b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
 		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
 			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls", b.in.Booters[stale].Name)
 		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
@@ -192,10 +206,13 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
 		}
 	}
+	if b.r.Patches(*entry) {
+		b.followPatch(entry, n)
+	}
 	if entry.Step == api.RebootRebooting {
 		b.awaitReturn(entry, n)
 	}
-	if entry.Step == api.RebootVerifying {
+	if entry.Step == api.RebootVerifying && b.isPatchVerified(entry, n) {
 		b.verifyNode(entry, n)
 	}
 }
@@ -204,10 +221,15 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	boot, want := &n.in.Boot, entry.Image
 	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
+	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node is at this step before the delivery
+		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls and muster machine explain %s", b.r.Deadline(), entry.ID)
 	case !returned && b.isOverdue(entry):
 		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
 	case !returned:
 		b.wait(entry, "has not returned from its reboot yet")
+	case b.r.Patches(*entry):
+		b.setStep(entry, api.RebootVerifying, "")
+		b.instruct(entry, api.PatchVerify)
 	case want.Digest == "" || boot.Running.Digest == want.Digest:
 		b.setStep(entry, api.RebootVerifying, "")
 	case boot.Running.Digest == "":
@@ -222,18 +244,22 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 // placements that were paused have their own verification, but its other resources do not.
 func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	problem, unverified := n.rebootProblem(entry)
+	change := "its reboot"
+	if b.r.Patches(*entry) {
+		change = "its updates"
+	}
 	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {
 		if entry.HealthyAt, b.rolloutsChanged = (time.Time{}), true; healthy {
 			entry.HealthyAt = b.in.CreatedAt
 		}
-		b.reportDone(subject{node: entry.ID}, "node %s after its reboot: %s", entry.Title, cmp.Or(problem, "healthy"))
+		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, cmp.Or(problem, "healthy"))
 	}
 	due := entry.HealthyAt.Add(time.Duration(b.in.Budget.MinHealthySeconds) * time.Second)
 	switch {
 	case problem != "" && b.isOverdue(entry):
 		b.fail(entry, "it was not healthy within %v of returning: %s", b.r.Deadline(), problem)
 	case problem != "":
-		b.wait(entry, "is not healthy after its reboot yet: %s", problem)
+		b.wait(entry, "is not healthy after %s yet: %s", change, problem)
 	case unverified != nil:
 		if m := b.versionOf(unverified); m != nil && unverified.Unverified.Interruptions >= maxInterruptions {
 			b.fail(entry, "%s keeps restarting or failing its check", unverified.Name)
@@ -241,7 +267,7 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 		}
 		b.wait(entry, "is waiting for %s to be verified", unverified.Name)
 	case !b.hasPassed(due):
-		b.wait(entry, "must stay healthy for %v after its reboot", due.Sub(entry.HealthyAt))
+		b.wait(entry, "must stay healthy for %v after %s", due.Sub(entry.HealthyAt), change)
 	case b.in.Budget.MinHealthySeconds > 0 && b.in.CreatedAt.Add(-n.in.Seen.Age).Before(due):
 		b.requestProbe(n)
 		b.wait(entry, "has to confirm its health")
@@ -297,7 +323,13 @@ func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
 // startNodes begins the turn of each pending node that the canary and the budget allow.
 func (b *reboot) startNodes() {
 	r := b.r
-	canaryPassed := r.Forced || b.count(func(s api.RebootStep) bool { return s == api.RebootDone }) > 0
+	preparing := b.prepareNodes()
+	passed := map[string]bool{} // each set of package sources has a canary of its own
+	for i := range r.Nodes {
+		if r.Nodes[i].Step == api.RebootDone {
+			passed[r.Nodes[i].Patch.Sources] = true
+		}
+	}
 	busy, blocked := b.count(api.RebootStep.InFlight) > 0, false
 	for i := 0; r.State.Running() && i < len(r.Nodes); i++ {
 		entry := &r.Nodes[i]
@@ -310,22 +342,30 @@ func (b *reboot) startNodes() {
 			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(reason, "it is reachable again"))
 		}
 		switch boot := &n.in.Boot; {
-		case entry.Reason != "":
+		case entry.Reason != "", b.isUnprepared(entry):
+		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
 		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
-		case busy && !canaryPassed:
+		case busy && !r.Forced && !passed[entry.Patch.Sources]:
 		default:
 			if reason := b.reserveNode(entry, n); reason == "" {
 				b.startNode(entry, n)
 				busy = true
 			} else if !blocked { // one line is enough for a large fleet
-				b.wait(entry, "cannot reboot yet: %s", reason)
+				b.wait(entry, "cannot %s yet: %s", b.verb(entry), reason)
 				blocked = true
 			}
 		}
 	}
+}
+
+func (b *reboot) verb(entry *api.RolloutNode) string {
+	if b.r.Patches(*entry) {
+		return "be patched"
+	}
+	return "reboot"
 }
 
 // deferReason returns why a node is left out of the rollout for now, or "".
@@ -405,7 +445,7 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 
 func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	boot := &n.in.Boot
-	if entry.Image.Digest == "" && !b.r.KeepsImages && boot.Running.Digest != "" && boot.Assigned.Digest != boot.Running.Digest {
+	if entry.Image.Digest == "" && !b.r.KeepsImages && boot.changesImage() {
 		entry.Image = boot.Assigned // assigned with "muster boot set"; it needs the same protection
 	}
 	if entry.Image.Digest != "" && b.r.RollbackOf == "" {
@@ -421,7 +461,9 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 		}
 	}
 	entry.BootID, entry.Reboots = boot.ID, boot.Completed
-	b.setStep(entry, api.RebootDraining, "")
+	if b.setStep(entry, api.RebootDraining, ""); b.r.Patches(*entry) {
+		b.instruct(entry, api.PatchInstall)
+	}
 }
 
 // recordProgress records the rollout's progress, and completes or stalls it.
@@ -435,7 +477,9 @@ func (b *reboot) recordProgress() {
 		case entry.Step == api.RebootPending && entry.Reason != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
-		case entry.Step == api.RebootPending || entry.Step == api.RebootDraining:
+		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
+			left++
+		case entry.Step == api.RebootFailed && b.isUnprepared(entry) && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
 			if r.Updated++; entry.Step != api.RebootFailed || !r.Forced {
@@ -445,7 +489,9 @@ func (b *reboot) recordProgress() {
 	}
 	// A rollback has already restored the boot images of the nodes that it cannot reach.
 	untried := r.Verified == 0 && len(r.Deferred) > 0 && r.RollbackOf == ""
-	hasDeadline := b.count(func(s api.RebootStep) bool { return s == api.RebootRebooting || s == api.RebootVerifying }) > 0
+	hasDeadline := b.count(func(s api.RebootStep) bool {
+		return s == api.RebootPreparing || s.InFlight() && s != api.RebootDraining
+	}) > 0
 	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
@@ -456,7 +502,11 @@ func (b *reboot) recordProgress() {
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
 			about.node = r.Nodes[i].ID
 		}
-		b.reportRefusal(about, "%s is halted: %s; reboot into a corrected image, or run \"muster rollout resume %s\" or \"muster rollout undo %[3]s\"", describeRollout(r), r.Reason, r.ID)
+		advice := "reboot into a corrected image, or"
+		if r.Patch != nil {
+			advice = "then"
+		}
+		b.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"", describeRollout(r), r.Reason, advice, r.ID)
 	}
 }
 

@@ -846,7 +846,7 @@ CREATE INDEX node_links_boot_id ON node_links (boot_id);
 -- Commands for an agent, until it has carried them out.
 CREATE TABLE node_commands (
     node_id      text NOT NULL REFERENCES nodes (node_id),
-    kind         text NOT NULL CHECK (kind IN ('report_now', 'retire', 'rekey', 'reboot', 'reboot_drained')),
+    kind         text NOT NULL CHECK (kind IN ('report_now', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch', 'patch_drained')),
     requested_at bigint NOT NULL,
     requested_by text NOT NULL,
     delivered_at bigint,                   -- the first time
@@ -854,7 +854,9 @@ CREATE TABLE node_commands (
     key_hash     bytea,
     replaces     text NOT NULL DEFAULT '', -- the key that the new one replaces when it is first used
     boot_id      text NOT NULL DEFAULT '', -- the boot in which it was delivered; another one completes a reboot
-    policy       text NOT NULL DEFAULT '', -- the node's policy to restore after a drained reboot
+    policy       text NOT NULL DEFAULT '', -- the node's policy to restore after a drained reboot or patch
+    instruction  text NOT NULL DEFAULT '', -- of a patch, as JSON
+    result       text NOT NULL DEFAULT '', -- the agent's answer to it
     PRIMARY KEY (node_id, kind)
 );
 CREATE UNIQUE INDEX node_commands_key ON node_commands (key_id) WHERE key_id <> '';
@@ -1085,7 +1087,8 @@ CREATE TABLE rollouts (
     node_id    text NOT NULL DEFAULT '', -- the first node of a reboot
     active     boolean NOT NULL,
     document   text NOT NULL,
-    summary    text NOT NULL           -- the document without its lists of nodes
+    summary    text NOT NULL,          -- the document without its lists of nodes
+    versions   text NOT NULL DEFAULT '{}' -- the package versions that a patch has fixed
 );
 CREATE INDEX rollouts_of_module ON rollouts (module, seq);
 CREATE INDEX rollouts_active ON rollouts (seq) WHERE active;

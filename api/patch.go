@@ -1,0 +1,183 @@
+package api
+
+import (
+	"slices"
+	"strconv"
+
+	"muster.internal/api/resource"
+)
+
+// Limits of patch rollouts.
+const (
+	MaxPatchPackages = 100  // names in a Patch
+	MaxPatchUpdates  = 5000 // updates of one node, and fixed versions of one set of package sources
+)
+
+// A Patch selects the package updates that a rollout installs. The zero value selects the security updates.
+type Patch struct {
+	// All selects every update.
+	All bool `json:"all,omitempty"`
+	// Packages selects the updates of these packages, whether or not they are security updates. The name
+	// of a source package stands for the packages that are built from it.
+	Packages []string `json:"packages,omitempty"`
+}
+
+// Validate returns a CodeInvalid problem unless p is well-formed.
+func (p Patch) Validate() error {
+	switch {
+	case p.All && len(p.Packages) > 0:
+		return Invalid("packages", "select either all updates or named packages")
+	case len(p.Packages) > MaxPatchPackages:
+		return Invalid("packages", "name at most %d packages", MaxPatchPackages)
+	}
+	if i := slices.IndexFunc(p.Packages, func(name string) bool { return !resource.IsPackageName(name) }); i >= 0 {
+		return Invalid("packages", "%.70q is not the name of a package", p.Packages[i])
+	}
+	return nil
+}
+
+// Selects reports whether p selects an update of an installed package. source may be empty.
+func (p Patch) Selects(u PackageUpdate, source string) bool {
+	if len(p.Packages) > 0 {
+		return slices.Contains(p.Packages, u.Name) || slices.Contains(p.Packages, source)
+	}
+	return p.All || u.Security
+}
+
+// Describe returns what p selects, as a noun phrase.
+func (p Patch) Describe() string {
+	switch {
+	case p.All:
+		return "all updates"
+	case len(p.Packages) > 0:
+		return "updates of " + ListSome(p.Packages)
+	}
+	return "security updates"
+}
+
+// A PatchRequest starts a rollout that installs package updates within the disruption budget, and
+// reboots the nodes that need it.
+type PatchRequest struct {
+	NodeIDs []string `json:"node_ids"`
+	Patch
+	// Image is the name of an image. If it is set, the nodes that run one of muster's images reboot into
+	// it instead, which also updates their kernels.
+	Image string `json:"image,omitempty"`
+	// DeadlineSeconds replaces DefaultRebootDeadline, which also limits the download and the installation.
+	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
+}
+
+// A PatchStage is one of the instructions that a patch rollout gives a node, in this order.
+type PatchStage string
+
+const (
+	// PatchPrepare selects the updates and downloads them. It changes no package and no service.
+	PatchPrepare PatchStage = "prepare"
+	// PatchInstall installs them on the drained node, and restarts its outdated services unless it needs a reboot.
+	PatchInstall PatchStage = "install"
+	// PatchVerify confirms after a reboot that they are in effect.
+	PatchVerify PatchStage = "verify"
+)
+
+// Command returns the kind of command that carries the instruction.
+func (s PatchStage) Command() CommandKind {
+	if s == PatchInstall {
+		return CommandPatchDrained
+	}
+	return CommandPatch
+}
+
+// A NodePatch is one node's progress in a patch rollout.
+type NodePatch struct {
+	// Stage is the instruction that the node has, if any. Instructions counts them.
+	Stage        PatchStage `json:"stage,omitempty"`
+	Instructions int        `json:"instructions,omitempty"`
+	// Sources is as in PatchResult. It is empty until the node is prepared.
+	Sources string `json:"sources,omitempty"`
+	// Updates is the number of packages to update, or that were updated.
+	Updates int `json:"updates,omitempty"`
+	// Restarted is the number of services that were restarted in place of a reboot.
+	Restarted int `json:"restarted,omitempty"`
+	// Reboot is why the node was rebooted. It is empty if it was not.
+	Reboot string `json:"reboot,omitempty"`
+	// Skipped names what was selected and is not updated, with the reasons.
+	Skipped string `json:"skipped,omitempty"`
+}
+
+// Patches reports whether r updates the packages of its node n, rather than only rebooting it.
+func (r Rollout) Patches(n RolloutNode) bool { return r.Patch != nil && n.Image.Digest == "" }
+
+// Instruction returns the instruction that r has for its node n, without the versions.
+func (r Rollout) Instruction(n RolloutNode) PatchInstruction {
+	return PatchInstruction{
+		ID: r.ID + "/" + strconv.Itoa(n.Patch.Instructions), Rollout: r.ID, Stage: n.Patch.Stage, Patch: *r.Patch,
+		Repair: !r.ResumedAt.IsZero(), Sources: n.Patch.Sources,
+	}
+}
+
+// A PatchInstruction tells an agent to carry out one stage of a patch. It names no program, option or
+// package source, and carrying it out twice has no further effect.
+type PatchInstruction struct {
+	ID      string     `json:"id"`
+	Rollout string     `json:"rollout_id"`
+	Stage   PatchStage `json:"stage"`
+	Patch
+	// Repair lets PatchPrepare pass on a node whose dpkg was interrupted, so that PatchInstall completes that run.
+	Repair bool `json:"repair,omitempty"`
+	// Versions holds, by package name, what the rollout has fixed for nodes with these Sources. It replaces the
+	// version of an update that the node has selected, and never adds one.
+	Sources  string            `json:"sources,omitempty"`
+	Versions map[string]string `json:"versions,omitempty"`
+}
+
+// Validate returns a CodeInvalid problem unless i is well-formed.
+func (i PatchInstruction) Validate() error {
+	if err := OneOf("stage", i.Stage, []PatchStage{PatchPrepare, PatchInstall, PatchVerify}); err != nil {
+		return err
+	}
+	if err := validateVersions(i.Versions); err != nil {
+		return err
+	}
+	return i.Patch.Validate()
+}
+
+// A PatchResult is an agent's answer to a PatchInstruction.
+type PatchResult struct {
+	ID string `json:"id"`
+	// Error is why the stage failed, with the remedy. Unsupported is set too if the node cannot be patched at all.
+	Error       string `json:"error,omitempty"`
+	Unsupported bool   `json:"unsupported,omitempty"`
+	// Sources identifies the node's release, architecture and package sources. Nodes that share it get the same versions.
+	Sources string `json:"sources,omitempty"`
+	// Versions holds the selected updates by package name, and Updates is their number.
+	Versions map[string]string `json:"versions,omitempty"`
+	Updates  int               `json:"updates,omitempty"`
+	// Skipped is as in NodePatch.
+	Skipped string `json:"skipped,omitempty"`
+	// NeedsTurn is set by PatchPrepare if there is anything to install, repair or restart.
+	NeedsTurn bool `json:"needs_turn,omitempty"`
+	// Restarted and Reboot are set by PatchInstall: the number of services that it restarted, or why the
+	// node needs a reboot.
+	Restarted int    `json:"restarted,omitempty"`
+	Reboot    string `json:"reboot,omitempty"`
+}
+
+// Validate returns a CodeInvalid problem unless r is well-formed.
+func (r PatchResult) Validate() error {
+	if r.Error == "" && r.Sources == "" {
+		return Invalid("sources", "must be set unless the stage failed")
+	}
+	return validateVersions(r.Versions)
+}
+
+func validateVersions(versions map[string]string) error {
+	if len(versions) > MaxPatchUpdates {
+		return Invalid("versions", "has more than %d packages", MaxPatchUpdates)
+	}
+	for name, version := range versions {
+		if !resource.IsPackageName(name) || !resource.IsPackageVersion(version) {
+			return Invalid("versions", "%.70q is not a package, or %.70q is not a version", name, version)
+		}
+	}
+	return nil
+}

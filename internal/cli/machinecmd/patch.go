@@ -1,0 +1,86 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/rolloutcmd"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func machinePatch(a *cmdutil.App) *cobra.Command {
+	var selector string
+	var deadline cmdutil.DurationFlag
+	var req api.PatchRequest
+	c := &cobra.Command{
+		Use:   "patch [MACHINE...]",
+		Short: "Install security updates, and reboot where needed, within the disruption budget",
+		Long: `Start a rollout that installs the nodes' security updates with apt or dnf. Every node first
+selects and downloads its updates, which fixes their versions. Then the nodes take turns,
+beginning with a canary: each is drained, updated, and checked. It restarts the services that
+run outdated code, or reboots if that is not enough. A node with nothing to do is left alone.
+
+No package is removed, and changed configuration files are kept. A package with a declared
+exact version is skipped and reported. A held package, a full disk, a dead mirror or an
+interrupted dpkg halts the rollout; fix the cause, then run "muster rollout resume".
+
+A node that runs one of muster's images keeps its updates until it gets another image, but
+its kernel comes from the image. With --image, such nodes reboot into that image instead.`,
+		Example: `  muster machine patch --selector state=in_service --dry-run
+  muster machine patch --selector state=in_service --image debian-13-2 --wait
+  muster machine patch 8CX2P53 --package openssl --wait`,
+		Annotations: trait.Set(trait.Async | trait.Disruptive),
+		Args: func(_ *cobra.Command, args []string) error {
+			switch {
+			case (selector == "") == (len(args) == 0):
+				return cmdutil.Usagef("specify either machines or --selector")
+			case req.All && len(req.Packages) > 0:
+				return cmdutil.Usagef("specify either --all-updates or --package")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			nodes, err := findRebootNodes(a, c, f, args, selector)
+			if err != nil {
+				return err
+			}
+			ids, subject := describeNodes(nodes)
+			req.NodeIDs, req.DeadlineSeconds = ids, int(deadline)
+			return startPatch(a, c, f, subject, req)
+		}),
+	}
+	f := c.Flags()
+	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
+	f.BoolVar(&req.All, "all-updates", false, "install all updates, not only security updates")
+	f.StringSliceVar(&req.Packages, "package", nil, "update only this package or source package (repeatable)")
+	f.StringVar(&req.Image, "image", "", "reboot the nodes that run one of muster's images into this image instead")
+	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour,
+		"how long a node may take for each of download, installation, reboot and becoming healthy (default: 20m)")
+	return c
+}
+
+func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject string, req api.PatchRequest) error {
+	action := "install " + req.Describe() + " on " + subject
+	if req.Image != "" {
+		action += ", or boot image " + req.Image
+	}
+	// The preview assumes the worst case, in which every node reboots.
+	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
+	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
+		return f.PatchNodes(ctx, req)
+	})
+	if err != nil {
+		return err
+	}
+	return a.PrintResultAndWait(c.Context(), &r, rolloutcmd.WaitForRollout(a, f, &r), func(w io.Writer) {
+		fmt.Fprintf(w, "rollout %s will %s\n", r.ID, display.Clean(action))
+		rolloutcmd.PrintRolloutHint(a, r.ID)
+	})
+}

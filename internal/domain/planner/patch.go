@@ -1,0 +1,133 @@
+package planner
+
+import (
+	"cmp"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
+
+// This file adds package updates to reboot rollouts. Every node first selects and downloads its
+// updates, which needs no budget. In its turn it is drained and installs them, and reboots only if it
+// must. The control plane queues the instruction that each node's NodePatch names.
+
+// maxPreparing limits how many nodes of a rollout download at once.
+const maxPreparing = 200
+
+// maxPatchNote bounds the texts that a node adds to the blueprint.
+const maxPatchNote = 300
+
+// A PatchCommand is the state of a node's patch instruction. It is zero if there is none.
+type PatchCommand struct {
+	ID        string
+	Delivered bool
+	Result    *api.PatchResult // without its versions; nil until the agent answers
+}
+
+// instruct gives a node its next instruction.
+func (b *reboot) instruct(entry *api.RolloutNode, stage api.PatchStage) {
+	entry.Patch.Stage = stage
+	entry.Patch.Instructions++
+}
+
+// commandOf returns the state of a node's instruction, or zero if that is not queued.
+func (b *reboot) commandOf(entry *api.RolloutNode, n *node) PatchCommand {
+	if entry.Patch.Stage == "" || n.in.Boot.Patch.ID != b.r.Instruction(*entry).ID {
+		return PatchCommand{}
+	}
+	return n.in.Boot.Patch
+}
+
+// keepsInstruction reports whether a node's instruction outlasts a change of its step. An installation
+// that fails may be half done, so it keeps the node drained until the next attempt.
+func keepsInstruction(from, to api.RebootStep) bool {
+	return to == api.RebootInstalling || from == api.RebootInstalling && to == api.RebootFailed || from == api.RebootFailed && to == api.RebootPending
+}
+
+// isUnprepared reports whether a node has yet to select its updates.
+func (b *reboot) isUnprepared(entry *api.RolloutNode) bool {
+	return b.r.Patches(*entry) && entry.Patch.Sources == ""
+}
+
+// prepareNodes lets the reachable nodes select and download their updates. It reports whether any has not finished.
+func (b *reboot) prepareNodes() (unfinished bool) {
+	preparing := b.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
+	for i := 0; b.r.State.Running() && i < len(b.r.Nodes); i++ {
+		entry := &b.r.Nodes[i]
+		if entry.Step != api.RebootPending || !b.r.Patches(*entry) {
+			continue
+		}
+		switch n := b.findNode(entry.ID); {
+		case b.deferReason(n) != "":
+		case n.in.Illumos:
+			b.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
+		case n.in.Boot.changesImage():
+			b.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+n.in.Boot.Assigned.Name+
+				", which would undo the updates; reboot it first")
+		case b.isUnprepared(entry) && preparing < maxPreparing:
+			b.setStep(entry, api.RebootPreparing, "")
+			b.instruct(entry, api.PatchPrepare)
+			preparing++
+		}
+	}
+	return preparing > 0
+}
+
+// awaitResult returns the successful result of a node's instruction, or nil. It fails the node if the
+// instruction fails or is overdue.
+func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
+	switch result := b.commandOf(entry, n).Result; {
+	case result == nil && b.isOverdue(entry):
+		b.fail(entry, "it did not finish %s within %v; see muster machine logs %s", doing, b.r.Deadline(), entry.ID)
+	case result == nil:
+		b.wait(entry, "is %s", doing)
+	case result.Unsupported:
+		b.setStep(entry, api.RebootSkipped, result.Error)
+	case result.Error != "":
+		b.fail(entry, "%s", result.Error)
+	default:
+		p := &entry.Patch
+		p.Sources, p.Updates, p.Skipped = display.Truncate(result.Sources, 64), result.Updates, display.Truncate(result.Skipped, maxPatchNote)
+		return result
+	}
+	return nil
+}
+
+// followPatch moves a node through the steps that only a patch has.
+func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
+	switch command := b.commandOf(entry, n); {
+	case entry.Step == api.RebootPreparing && command.Result == nil && !n.isReachable():
+		b.setStep(entry, api.RebootPending, cmp.Or(b.deferReason(n), "it is disconnected"))
+	case entry.Step == api.RebootPreparing:
+		if result := b.awaitResult(entry, n, "downloading its updates"); result != nil && result.NeedsTurn {
+			b.setStep(entry, api.RebootPending, "")
+		} else if result != nil {
+			b.setStep(entry, api.RebootUnchanged, "")
+		}
+	case entry.Step == api.RebootInstalling:
+		result := b.awaitResult(entry, n, "installing its updates")
+		if result == nil {
+			return
+		}
+		entry.Patch.Restarted, entry.Patch.Reboot = result.Restarted, display.Truncate(result.Reboot, maxPatchNote)
+		if result.Reboot == "" {
+			b.setStep(entry, api.RebootVerifying, "")
+			return
+		}
+		entry.BootID, entry.Reboots = n.in.Boot.ID, n.in.Boot.Completed
+		b.setStep(entry, api.RebootRebooting, "")
+	case entry.Step == api.RebootRebooting && !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots && b.hasPassed(entry.StepAt.Add(time.Microsecond)):
+		b.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
+	}
+}
+
+// isPatchVerified reports whether a node has confirmed that its updates survived its reboot, if it had one.
+// Its last instruction must also be gone, because the node stays drained until then.
+func (b *reboot) isPatchVerified(entry *api.RolloutNode, n *node) bool {
+	if entry.Patch.Stage == api.PatchVerify && b.awaitResult(entry, n, "confirming its updates") != nil {
+		entry.Patch.Stage, b.rolloutsChanged = "", true
+		b.reportDone(subject{node: entry.ID}, "node %s has confirmed its updates", entry.Title)
+	}
+	return entry.Step == api.RebootVerifying && entry.Patch.Stage == "" && n.in.Boot.Patch.ID == ""
+}

@@ -1,0 +1,134 @@
+// Package patchjob carries out patch instructions beside the agent's main loop, so that a slow
+// mirror delays neither declarations nor health checks.
+package patchjob
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// A Func carries out a valid instruction on a machine with the declaration d, which may be nil. It
+// leaves the result's ID empty.
+type Func func(i api.PatchInstruction, d *resource.Declaration) api.PatchResult
+
+// A ControlPlane receives results.
+type ControlPlane interface {
+	LinkPatch(ctx context.Context, r api.PatchResult) error
+}
+
+// A Runner carries out one instruction at a time. It saves nothing: the control plane repeats an
+// instruction until it has the result, and repeating one is harmless.
+type Runner struct {
+	ctx   context.Context
+	patch Func
+	log   func(string)
+
+	changing    sync.Mutex // held by an installation or an apply
+	mu          sync.Mutex
+	declaration *resource.Declaration
+	plane       ControlPlane
+	newest      *api.PatchInstruction // nil while idle
+}
+
+// NewRunner returns a runner that stops reporting when ctx ends. It never interrupts a package manager.
+func NewRunner(ctx context.Context, patch Func, log func(string)) *Runner {
+	return &Runner{ctx: ctx, patch: patch, log: log}
+}
+
+// BeginApply waits until no installation is running, and keeps others from starting until end is called.
+// An apply would take a package that is being replaced for a missing one.
+func (r *Runner) BeginApply(d *resource.Declaration) (end func()) {
+	r.changing.Lock()
+	r.SetDeclaration(d)
+	return r.changing.Unlock
+}
+
+// SetDeclaration sets the declaration whose packages later instructions respect.
+func (r *Runner) SetDeclaration(d *resource.Declaration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.declaration = d
+}
+
+// Patching returns the value of api.LinkPoll.Patching.
+func (r *Runner) Patching() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.newest == nil {
+		return ""
+	}
+	return r.newest.ID
+}
+
+// Start begins the instruction of a poll's response, if it has one, and sends results to plane from now on.
+func (r *Runner) Start(a api.LinkResponse, plane ControlPlane) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.plane = plane; a.Patch == nil || r.newest != nil && r.newest.ID == a.Patch.ID {
+		return
+	}
+	if a.Declaration != nil { // it may be newer than the one in effect, and declare a version
+		r.declaration = a.Declaration
+	}
+	if r.newest == nil {
+		go r.run(a.Patch)
+	}
+	r.newest = a.Patch
+}
+
+func (r *Runner) run(i *api.PatchInstruction) {
+	for i != nil && r.ctx.Err() == nil {
+		r.report(i, r.carryOut(*i))
+		r.mu.Lock()
+		if r.newest == i {
+			r.newest = nil
+		}
+		i = r.newest
+		r.mu.Unlock()
+	}
+}
+
+func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
+	if i.Stage == api.PatchInstall {
+		r.changing.Lock()
+		defer r.changing.Unlock()
+	}
+	r.mu.Lock()
+	d := r.declaration
+	r.mu.Unlock()
+	if err := i.Validate(); err != nil {
+		result.Error = "its agent refused the instruction: " + err.Error()
+	} else {
+		result = r.patch(i, d)
+	}
+	if result.ID = i.ID; result.Error != "" {
+		r.log("cannot " + string(i.Stage) + " " + i.Describe() + ": " + result.Error)
+	} else if i.Stage == api.PatchInstall {
+		r.log("installed " + api.Count(result.Updates, "package update") + " for rollout " + i.Rollout)
+	}
+	return result
+}
+
+// report sends a result until the control plane has it, or has sent another instruction.
+func (r *Runner) report(i *api.PatchInstruction, result api.PatchResult) {
+	for delay := time.Duration(0); ctxtime.Sleep(r.ctx, delay) == nil; delay = backoff.Next(delay, time.Second, 30*time.Second) {
+		r.mu.Lock()
+		plane, replaced := r.plane, r.newest != i
+		r.mu.Unlock()
+		if replaced {
+			return
+		}
+		switch err := plane.LinkPatch(r.ctx, result); {
+		case err == nil:
+			return
+		case api.IsCode(err, api.CodeInvalid) || api.IsCode(err, api.CodeTooLarge):
+			result = api.PatchResult{ID: i.ID, Error: "the control plane rejected its result: " + err.Error()}
+		}
+	}
+}
