@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/host/state"
 )
 
@@ -27,6 +28,7 @@ func (b *testHost) newLink() (*link, *strings.Builder) {
 		ctx: b.t.Context(), stop: func() {}, e: &env{out: output, err: output}, dir: b.state, checkpoint: credential.LoadCheckpoint(b.state),
 		subsystems: subsystems{monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)},
 	}
+	l.patches = patchjob.NewRunner(l.ctx, l.patch, l.Log)
 	l.erasures = erasejob.NewRunner(l.ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))

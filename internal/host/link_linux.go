@@ -203,6 +203,7 @@ func (l *link) Load() (h agent.PersistedState, err error) {
 	}
 	if err == nil { // its disks are in use even if it cannot be applied
 		l.erasures.SetDeclaration(h.Declaration)
+		l.patches.SetDeclaration(h.Declaration)
 	}
 	return h, err
 }
@@ -244,6 +245,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	l.erasures.SetDeclaration(d)
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	stopVerdicts := l.sendVerdicts(busyHealthInterval)
+	defer l.patches.BeginApply(d)()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
 	if trigger == agent.TriggerCutOff {
@@ -397,7 +399,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 		}
 	}()
 	q := l.completePoll(p)
-	q.Missed, q.Erasing = !l.answered, l.erasures.Erasing()
+	q.Missed, q.Erasing, q.Patching = !l.answered, l.erasures.Erasing(), l.patches.Patching()
 	if l.image != "" {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
@@ -414,6 +416,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	l.keepCheckpoint(a)
 	l.logs.Start(a, l.credential, l.certClient)
 	l.erasures.Start(a.Erasures, l.certClient)
+	l.patches.Start(a, l.certClient)
 	if a.SSHKeys != nil {
 		l.setSSHKeys(*a.SSHKeys)
 	}

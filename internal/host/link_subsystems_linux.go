@@ -7,6 +7,7 @@ import (
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/host/quorumpeer"
 )
 
@@ -19,6 +20,7 @@ type subsystems struct {
 	logs       *logstream.Server
 	efiUpdater efiUpdater
 	packages   packages.Watcher
+	patches    *patchjob.Runner
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -32,6 +34,7 @@ func (l *link) startSubsystems() (stop func()) {
 	ctx, m := l.ctx, l.e.linuxMachine()
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
+	l.patches = patchjob.NewRunner(ctx, l.patch, l.Log)
 	m.IsErasing = l.erasures.IsErasing
 	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)
 	stopQuorum := l.startQuorum()

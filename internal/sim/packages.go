@@ -15,7 +15,10 @@ import (
 type Packages struct {
 	api.PackageList
 	needsReboot bool
+	patch       api.PatchResult // the plan of the latest patch rollout
 }
+
+const simulatedRebootReason = "replaced programs or libraries are still in use by sshd, systemd"
 
 // NewPackages returns a small Debian system. Its mirror has an update of tzdata and, if asked for, security
 // updates of OpenSSL and sudo.
@@ -65,7 +68,7 @@ func (p *Packages) Collect(system inventory.Profile, at agent.Moment) api.Softwa
 		BootID: at.Boot, UpdatesChecked: true, SecuritySource: true, RefreshedAt: at.Wall.UTC().Truncate(time.Hour),
 	}}
 	if p.needsReboot {
-		s.RebootReasons = []string{"replaced programs or libraries are still in use by sshd, systemd"}
+		s.RebootReasons = []string{simulatedRebootReason}
 	}
 	s.Summarize()
 	return s

@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -45,6 +46,7 @@ type nodeTransport struct {
 	quorum     *diskLock
 	hasTasks   bool // the declaration has module commands to repeat
 	guests     *guestHost
+	declared   *resource.Declaration         // as last applied
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
 }
 
@@ -98,6 +100,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	l.transport.logs.SetDeclaration(d)
 	l.transport.erasures.SetDeclaration(d)
+	l.transport.declared = d
 	if trigger == agent.TriggerCutOff {
 		l.transport.m.disableLocalBoot()
 	}
@@ -211,12 +214,22 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		n.logs.Start(*a, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
 		n.erasures.Start(a.Erasures, n.certClient)
+		if a.Patch != nil {
+			err = n.patch(*a.Patch, cmp.Or(a.Declaration, n.declared))
+		}
 	case nil:
 		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
 	default:
 		err = fmt.Errorf("simulated node does not support call %q", what)
 	}
 	return err
+}
+
+// patch carries out an instruction, which takes no time, and reports the result.
+func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) error {
+	result := n.m.node.Packages.Patch(i, d, api.ParseImageRef(n.m.node.Image).Name)
+	result.ID = i.ID
+	return n.certClient.LinkPatch(n.ctx, result)
 }
 
 // Log implements sim.Transport.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/host/tool"
 )
 
@@ -291,7 +292,11 @@ func readRPM(string) (map[string]string, error) {
 	all := map[string]string{}
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 3 {
-			all[f[0]], all[f[0]+"."+f[1]] = f[2], f[2]
+			for _, key := range []string{f[0], f[0] + "." + f[1]} { // a kernel has several versions
+				if all[key] == "" || resource.CompareVersions("dnf", f[2], all[key]) > 0 {
+					all[key] = f[2]
+				}
+			}
 		}
 	}
 	return all, nil

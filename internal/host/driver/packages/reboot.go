@@ -12,7 +12,16 @@ import (
 )
 
 // rebootReasons returns why installed software is not in effect. kernel is the running one.
-func (p *Driver) rebootReasons(kernel string) (reasons []string) {
+func (p *Driver) rebootReasons(kernel string) []string {
+	reasons := p.bootReasons(kernel)
+	if names := p.outdatedProcesses(); len(names) > 0 {
+		reasons = append(reasons, "replaced programs or libraries are still in use by "+listNames(names))
+	}
+	return reasons
+}
+
+// bootReasons returns those of the reasons that no restart of a process removes.
+func (p *Driver) bootReasons(kernel string) (reasons []string) {
 	if newer := p.newerKernel(kernel); newer != "" {
 		reasons = append(reasons, "kernel "+newer+" is installed")
 	}
@@ -20,9 +29,6 @@ func (p *Driver) rebootReasons(kernel string) (reasons []string) {
 		by, _ := os.ReadFile(filepath.Join(p.root, "run/reboot-required.pkgs"))
 		names := slices.Compact(slices.Sorted(strings.FieldsSeq(string(by))))
 		reasons = append(reasons, strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": "))
-	}
-	if names := p.outdatedProcesses(); len(names) > 0 {
-		reasons = append(reasons, "replaced programs or libraries are still in use by "+listNames(names))
 	}
 	return reasons
 }
@@ -53,9 +59,20 @@ func kernelFlavor(release string) string {
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return strings.ContainsAny(w, "0123456789") }), " ")
 }
 
-// outdatedProcesses returns the names of the processes that run code from a deleted file of the system.
-// It leaves out containers, which have files of their own, and the agent, which restarts by itself.
+// outdatedProcesses returns the names of the outdatedProcessIDs.
 func (p *Driver) outdatedProcesses() (names []string) {
+	for _, pid := range p.outdatedProcessIDs() {
+		if name := readProc(pid + "/comm"); name != "" {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// outdatedProcessIDs returns the processes that run code from a deleted file of the system.
+// It leaves out containers, which have files of their own, and the agent, which restarts by itself.
+func (p *Driver) outdatedProcessIDs() (pids []string) {
 	root, _ := os.Stat("/")
 	processes, _ := os.ReadDir("/proc")
 	buffer := make([]byte, 8<<10)
@@ -67,12 +84,11 @@ func (p *Driver) outdatedProcesses() (names []string) {
 		if its, err := os.Stat(dir + "/root"); err != nil || !os.SameFile(its, root) || !p.mapsDeletedCode(dir, buffer) {
 			continue
 		}
-		if name, err := os.ReadFile(dir + "/comm"); err == nil && string(name) != "muster-host\n" {
-			names = append(names, strings.TrimSpace(string(name)))
+		if readProc(process.Name()+"/comm") != "muster-host" {
+			pids = append(pids, process.Name())
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return pids
 }
 
 func (p *Driver) mapsDeletedCode(process string, buffer []byte) bool {

@@ -1,0 +1,480 @@
+package packages
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// This file carries out patch instructions. Preparing one saves a plan, with private copies of the
+// package lists and of the packages. Nothing that happens to the mirror changes what is installed later.
+
+// patchLockWait is long enough for the distribution's own automatic updates to finish.
+const patchLockWait = 10 * time.Minute
+
+// A patchPlan is what one rollout installs on this machine.
+type patchPlan struct {
+	Rollout    string              `json:"rollout_id"`
+	Sources    string              `json:"sources"`
+	PreparedAt time.Time           `json:"prepared_at"`
+	Updates    []api.PackageUpdate `json:"updates"`
+	Skipped    []string            `json:"skipped,omitempty"`
+
+	// FinishedIn is the boot in which the installation succeeded. The other fields are as in its result.
+	FinishedIn string `json:"finished_in,omitempty"`
+	Restarted  int    `json:"restarted,omitempty"`
+	Reboot     string `json:"reboot,omitempty"`
+}
+
+// A patchRun carries out one instruction.
+type patchRun struct {
+	*Driver
+	*patcher
+	api.PatchInstruction
+	manager     *manager
+	declaration *resource.Declaration
+	image       string
+	dir         string
+	// kept holds the packages that must stay as they are, each with the reason.
+	kept map[string]string
+	plan patchPlan // zero until it is prepared
+}
+
+// An unsupportedError says why a machine cannot be patched as asked, however often that is tried.
+type unsupportedError struct{ error }
+
+// Patch carries out a valid instruction on a machine with the declaration d, which may be nil. image
+// is the name of the image that muster booted it with, or "". It adopts no package.
+func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image string) (result api.PatchResult) {
+	m, err := p.findManager()
+	if err != nil || patchers[p.name] == nil {
+		return api.PatchResult{Error: "it has neither apt nor dnf", Unsupported: true}
+	}
+	if p.wait != 0 {
+		p.wait = patchLockWait
+	}
+	d = cmp.Or(d, new(resource.Declaration))
+	r := &patchRun{Driver: p, patcher: patchers[p.name], PatchInstruction: i, manager: m, declaration: d, image: image, kept: keptPackages(d)}
+	r.dir = filepath.Join(p.root, r.patcher.dir)
+	if text, err := os.ReadFile(r.planFile()); err != nil || json.Unmarshal(text, &r.plan) != nil || r.plan.Rollout != i.Rollout {
+		r.plan = patchPlan{}
+	}
+	switch i.Stage {
+	case api.PatchPrepare:
+		result.NeedsTurn, err = r.prepare()
+	case api.PatchInstall:
+		err = r.install()
+		result.Restarted, result.Reboot = r.plan.Restarted, r.plan.Reboot
+	case api.PatchVerify:
+		err = r.verifyReboot()
+	}
+	if err != nil {
+		return api.PatchResult{Error: err.Error(), Unsupported: errors.As(err, new(unsupportedError))}
+	}
+	result.Sources, result.Updates, result.Versions = r.plan.Sources, len(r.plan.Updates), map[string]string{}
+	for _, u := range r.plan.Updates {
+		result.Versions[u.Name] = u.Version
+	}
+	skipped := r.plan.Skipped
+	if image != "" && len(i.Packages) == 0 {
+		skipped = slices.Concat([]string{"the kernel (it comes from image " + image + ")"}, skipped)
+	}
+	result.Skipped = listNames(skipped)
+	return result
+}
+
+func keptPackages(d *resource.Declaration) map[string]string {
+	const own = "muster has its own upgrade procedure"
+	kept := map[string]string{"muster": own, resource.AgentPackage.Key(): own}
+	for _, r := range d.Resources {
+		if r.Package == nil {
+			continue
+		}
+		name, _, _ := strings.Cut(r.Package.Name, ":")
+		if name, _ = cutRPMArchitecture(name); r.Absent {
+			kept[name] = "declared absent"
+		} else if r.Package.IsPinned() {
+			kept[name] = "declared at " + r.Package.Version
+		}
+	}
+	return kept
+}
+
+func (r *patchRun) planFile() string { return filepath.Join(r.dir, "plan.json") }
+
+func (r *patchRun) savePlan() error {
+	text, err := json.Marshal(r.plan)
+	if err == nil {
+		err = atomicfile.Replace(r.planFile(), text, 0o644)
+	}
+	return explainPatchFailure("save its list of updates", err, "")
+}
+
+// skip records why a selected update is left out.
+func (r *patchRun) skip(u api.PackageUpdate, reason string) {
+	if note := u.Name + " (" + reason + ")"; !slices.Contains(r.plan.Skipped, note) {
+		r.plan.Skipped = append(r.plan.Skipped, note)
+	}
+}
+
+// prepare makes sure that there is a plan, and reports whether the machine needs a turn.
+func (r *patchRun) prepare() (needsTurn bool, err error) {
+	if err := r.checkIntact(r); errors.Is(err, errInterrupted) && r.Repair {
+		// The repair runs package scripts, so it waits for the turn, and so does the plan.
+		r.plan.Sources, err = r.identifySources(r.Collect())
+		return true, err
+	} else if err != nil {
+		return false, err
+	}
+	if r.plan.Rollout == "" {
+		if err := r.makePlan(); err != nil {
+			return false, err
+		}
+	}
+	return len(r.plan.Updates) > 0 && r.plan.FinishedIn == "" || len(r.rebootReasons(runningKernel())) > 0, nil
+}
+
+// makePlan selects the updates from fresh package lists, and downloads them.
+func (r *patchRun) makePlan() (err error) {
+	defer func() {
+		if err != nil {
+			os.RemoveAll(r.dir) // the disk may be full
+		}
+	}()
+	if err := errors.Join(os.RemoveAll(r.dir), os.MkdirAll(r.dir, 0o755)); err != nil {
+		return explainPatchFailure("create a directory for its updates", err, "")
+	}
+	if err := r.Refresh(); err != nil && diskFull.matches(err.Error()) {
+		return fullDiskError("refresh its package lists")
+	} else if err != nil {
+		return err
+	}
+	if out, err := r.copyLists(r); err != nil {
+		return explainPatchFailure("copy its package lists", err, out)
+	}
+	s := r.Collect()
+	if !s.UpdatesChecked {
+		return fmt.Errorf("it cannot check its %s", s.Unchecked[len(s.Unchecked)-1])
+	}
+	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now()}
+	if r.plan.Sources, err = r.identifySources(s); err != nil {
+		return err
+	}
+	if err := r.selectUpdates(s); err != nil {
+		return err
+	}
+	if err := r.resolve(r.plan.Updates); err != nil {
+		return err
+	}
+	if len(r.plan.Updates) == 0 {
+		r.dropDownloads()
+	} else if out, err := r.run(r.manager, r.command(r.plan.Updates, r.download...)); err != nil {
+		return explainPatchFailure("download its updates", err, out)
+	}
+	return r.savePlan()
+}
+
+// identifySources returns the value of api.PatchResult.Sources. It does not depend on the mirror.
+func (r *patchRun) identifySources(s api.Software) (string, error) {
+	var sources []string
+	err := r.query(r.manager, r.listSources, " ", func(f []string) { sources = append(sources, f[0]) })
+	slices.Sort(sources)
+	sum := sha256.Sum256([]byte(strings.Join(slices.Compact(sources), "\n")))
+	return fmt.Sprintf("%.20s-%.20s-%.10s-%x", s.OS, s.OSVersion, s.Arch, sum[:4]), err
+}
+
+// selectUpdates adds the updates that the instruction selects to the plan. New packages follow as dependencies.
+func (r *patchRun) selectUpdates(s api.Software) error {
+	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
+		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
+	}
+	sourceOf := map[string]string{}
+	for _, k := range s.Packages {
+		sourceOf[k.Name] = k.Source
+	}
+	var held []string
+	for _, u := range s.Updates {
+		switch {
+		case u.Installed == "" || !r.Selects(u, sourceOf[u.Name]):
+		case r.kept[u.Name] != "":
+			r.skip(u, r.kept[u.Name])
+		case r.image != "" && (strings.HasPrefix(u.Name, "linux-image-") || strings.HasSuffix(u.Name, "-microcode")):
+			r.skip(u, "the node boots with that of its image")
+		case u.Held:
+			held = append(held, u.Name)
+		default:
+			r.plan.Updates = append(r.plan.Updates, u)
+		}
+	}
+	if len(held) > 0 {
+		return fmt.Errorf("a hold prevents the update of %s; release it with %s, or declare the package's exact version to skip it", listNames(held), r.release)
+	}
+	return nil
+}
+
+// errChangesKept means that updates need a change to a package that must stay as it is.
+var errChangesKept = errors.New("the updates would change a package with a declared version; update the declaration, or name other packages")
+
+// resolve drops from the plan those of its pending updates that would change a kept package. It returns
+// an error unless the others can be installed without removing anything.
+func (r *patchRun) resolve(pending []api.PackageUpdate) error {
+	if len(pending) == 0 {
+		return nil
+	}
+	if err := r.simulate(r, pending); !errors.Is(err, errChangesKept) {
+		return err
+	}
+	var rest []api.PackageUpdate
+	for _, u := range slices.Clone(pending) {
+		if errors.Is(r.simulate(r, []api.PackageUpdate{u}), errChangesKept) {
+			r.skip(u, "it would change a declared package")
+			r.plan.Updates = slices.DeleteFunc(r.plan.Updates, func(o api.PackageUpdate) bool { return o == u })
+		} else {
+			rest = append(rest, u)
+		}
+	}
+	if len(rest) == 0 {
+		return nil
+	}
+	return r.simulate(r, rest)
+}
+
+// command returns the command that installs updates from the private copies.
+func (r *patchRun) command(updates []api.PackageUpdate, options ...string) []string {
+	command := slices.Concat(r.upgrade(r.dir), r.manager.skipRecommended, options)
+	for name := range r.kept {
+		if r.exclude != "" {
+			command = append(command, r.exclude+name)
+		}
+	}
+	for _, u := range updates {
+		command = append(command, r.manager.argument(u.Name+r.archSeparator+u.Arch, u.Version))
+	}
+	return command
+}
+
+// pendingUpdates returns the planned updates that are not installed, and the installed packages.
+func (r *patchRun) pendingUpdates() (pending []api.PackageUpdate, installed map[string]string, err error) {
+	if installed, err = r.manager.list(r.root); err != nil {
+		return nil, nil, fmt.Errorf("it cannot list its packages: %w", err)
+	}
+	for _, u := range r.plan.Updates {
+		if version := installed[u.Name+r.archSeparator+u.Arch]; version == "" || resource.CompareVersions(r.name, version, u.Version) < 0 {
+			pending = append(pending, u)
+		}
+	}
+	return pending, installed, nil
+}
+
+// install carries out the plan, and puts it into effect unless that takes a reboot.
+func (r *patchRun) install() error {
+	if err := r.checkIntact(r); errors.Is(err, errInterrupted) {
+		// The planned updates may supply what this finds missing.
+		if out, err := r.runScripts(r.manager.repair); err != nil && r.plan.Rollout == "" {
+			return fmt.Errorf("%w; run apt-get --fix-broken install on the node", explainPatchFailure("complete an interrupted run of dpkg", err, out))
+		}
+	} else if err != nil {
+		return err
+	}
+	if r.plan.FinishedIn != "" { // a result was lost, or the node has another turn
+		return r.finish(func(runningService) bool { return false })
+	}
+	if r.plan.Rollout == "" {
+		if err := r.makePlan(); err != nil {
+			return err
+		}
+	}
+	if err := r.adjustPlan(); err != nil {
+		return err
+	}
+	pending, before, err := r.pendingUpdates()
+	if err != nil {
+		return err
+	}
+	if len(pending) > 0 {
+		out, err := r.runScripts(r.command(pending, r.perform...))
+		if err != nil && errors.Is(r.checkIntact(r), errInterrupted) && !diskFull.matches(out) {
+			return fmt.Errorf("dpkg did not finish: %w; the next attempt completes its work", explainFailure(err, out))
+		} else if err != nil {
+			return explainPatchFailure("install its updates", err, out)
+		}
+	}
+	if err := cmp.Or(r.checkIntact(r), r.verifyVersions(before)); err != nil {
+		return err
+	}
+	files, err := r.updatedFiles()
+	if err == nil {
+		err = r.restoreConfiguration(files)
+	}
+	if err != nil {
+		return err
+	}
+	return r.finish(func(s runningService) bool { return s.isAmong(files) || r.restartsOnUpdate(s) })
+}
+
+// adjustPlan follows the versions that the rollout has fixed, and those that were declared since the plan.
+func (r *patchRun) adjustPlan() error {
+	pending, _, err := r.pendingUpdates()
+	if err != nil {
+		return err
+	}
+	var updates []api.PackageUpdate
+	var older []string
+	for _, u := range r.plan.Updates {
+		fixed := cmp.Or(r.Versions[u.Name], u.Version)
+		switch order := resource.CompareVersions(r.name, fixed, u.Version); {
+		case !slices.Contains(pending, u):
+		case r.kept[u.Name] != "":
+			r.skip(u, r.kept[u.Name])
+			continue
+		case resource.CompareVersions(r.name, fixed, u.Installed) <= 0:
+			r.skip(u, "its update is newer than this rollout")
+			continue
+		case order > 0:
+			os.RemoveAll(r.dir) // so that the next attempt gets new lists
+			return fmt.Errorf("its mirror offers %s %s, but the rollout installs %s; wait until the mirror has caught up", u.Name, u.Version, fixed)
+		case order < 0:
+			u.Version, older = fixed, append(older, u.Name+" "+fixed)
+		}
+		updates = append(updates, u)
+	}
+	r.plan.Updates = updates
+	if pending, _, err = r.pendingUpdates(); err == nil {
+		err = r.resolve(pending)
+	}
+	if err != nil && len(older) > 0 {
+		return fmt.Errorf("its mirror has moved on from %s, which the rollout installs; undo this rollout and start another (%w)", listNames(older), err)
+	} else if err != nil {
+		return err
+	}
+	return r.savePlan()
+}
+
+// runScripts runs a command that runs package scripts. They cannot start, stop or restart a service,
+// because systemctl ignores such requests when it takes systemd to be offline. That also covers
+// invoke-rc.d, service, rpm's file triggers and needrestart, and unlike policy-rc.d leaves nothing behind.
+func (r *patchRun) runScripts(command []string) (string, error) {
+	defer func(environment []string) { r.environment = environment }(r.environment)
+	r.environment = slices.Concat(r.environment, []string{"SYSTEMD_OFFLINE=1", "UCF_FORCE_CONFFOLD=1"})
+	return r.run(r.manager, command)
+}
+
+// verifyVersions reads the packages back. before, which may be nil, holds the versions from before the installation.
+func (r *patchRun) verifyVersions(before map[string]string) error {
+	pending, installed, err := r.pendingUpdates()
+	if err != nil {
+		return err
+	}
+	if len(pending) > 0 {
+		u := pending[0]
+		return fmt.Errorf("it has %s %s instead of %s; see the package manager's log", u.Name, cmp.Or(installed[u.Name], "in no version"), u.Version)
+	}
+	for name := range r.kept {
+		if before != nil && before[name] != installed[name] {
+			return fmt.Errorf("%s changed %s too, although it was to stay (%s); see its log", r.name, name, r.kept[name])
+		}
+	}
+	return nil
+}
+
+// updatedFiles returns the paths that belong to the updated packages and that may be units or configuration files.
+func (r *patchRun) updatedFiles() (paths []string, err error) {
+	if len(r.plan.Updates) == 0 {
+		return nil, nil
+	}
+	for updates := range slices.Chunk(r.plan.Updates, 20) { // a few packages can have many files
+		command := slices.Clone(r.listFiles)
+		for _, u := range updates {
+			command = append(command, u.Name+r.archSeparator+u.Arch)
+		}
+		if err := r.query(r.manager, command, "\n", func(f []string) {
+			if strings.HasPrefix(f[0], "/etc/") || strings.HasSuffix(f[0], ".service") {
+				paths = append(paths, strings.Clone(f[0]))
+			}
+		}); err != nil {
+			return nil, fmt.Errorf("it cannot list the files of its updates: %w", err)
+		}
+	}
+	return paths, nil
+}
+
+// finish restarts the outdated services or finds the reason for a reboot, and saves the outcome.
+func (r *patchRun) finish(isUpdated func(runningService) bool) error {
+	boot := bootID()
+	if r.plan.FinishedIn != boot || r.plan.Reboot == "" {
+		if err := r.verifyVersions(nil); err != nil {
+			os.RemoveAll(r.dir) // so that the next attempt starts over
+			return err
+		}
+		restarted, reboot, err := r.restartOutdated(isUpdated)
+		if err != nil {
+			return err
+		}
+		r.plan.FinishedIn, r.plan.Restarted, r.plan.Reboot = boot, r.plan.Restarted+restarted, reboot
+	}
+	r.dropDownloads()
+	return r.savePlan()
+}
+
+// dropDownloads deletes all but the plan. The next rollout deletes whatever this leaves.
+func (r *patchRun) dropDownloads() {
+	os.RemoveAll(filepath.Join(r.dir, "lists"))
+	os.RemoveAll(filepath.Join(r.dir, "cache"))
+}
+
+// verifyReboot confirms that the updates have outlasted a reboot, and that it has put them into effect.
+func (r *patchRun) verifyReboot() error {
+	if r.plan.Rollout == "" {
+		return errors.New("its reboot undid its updates; it must keep its root file system and its image")
+	}
+	if reasons := r.bootReasons(runningKernel()); len(reasons) > 0 {
+		return fmt.Errorf("its reboot did not put the updates into effect (%s); check the boot loader's default entry", strings.Join(reasons, "; "))
+	}
+	return r.verifyVersions(nil)
+}
+
+func bootID() string        { return readProc("sys/kernel/random/boot_id") }
+func runningKernel() string { return readProc("sys/kernel/osrelease") }
+
+func readProc(name string) string {
+	text, _ := os.ReadFile("/proc/" + name)
+	return strings.TrimSpace(string(text))
+}
+
+const (
+	diskFull    pattern = `(?i)No space left on device|enough free space|more space needed|space on the .* filesystem|Disk quota exceeded`
+	fetchFailed pattern = `Failed to fetch|Unable to fetch|Error downloading packages|Failed to download`
+	heldChanged pattern = `Held packages were changed|held broken packages`
+)
+
+func fullDiskError(operation string) error {
+	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot", operation)
+}
+
+// explainPatchFailure returns the cause of err, with the remedy if there is a known one. It returns nil if err is.
+func explainPatchFailure(operation string, err error, out string) error {
+	if err == nil {
+		return nil
+	}
+	remedy := ""
+	switch {
+	case diskFull.matches(out + err.Error()):
+		return fullDiskError(operation)
+	case fetchFailed.matches(out):
+		remedy = "; check the node's gateway, resolver and mirror"
+	case heldChanged.matches(out):
+		remedy = "; see apt-mark showhold on the node"
+	}
+	return fmt.Errorf("it cannot %s: %w%s", operation, explainFailure(err, out), remedy)
+}

@@ -1,0 +1,55 @@
+package sim
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// Patch carries out a patch instruction like the real package driver. d may be nil, and image is the
+// name of the node's image or "".
+func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
+	if p.patch.ID != i.Rollout {
+		p.patch = p.selectUpdates(i, cmp.Or(d, new(resource.Declaration)), image)
+	}
+	result := p.patch
+	for _, u := range p.Updates {
+		switch version := result.Versions[u.Name]; {
+		case version == "":
+		case i.Stage != api.PatchInstall:
+			result.NeedsTurn = true
+		default:
+			if err := p.Update(u.Name, cmp.Or(i.Versions[u.Name], version)); err != nil {
+				return api.PatchResult{Error: err.Error()}
+			}
+		}
+	}
+	if p.needsReboot {
+		result.NeedsTurn, result.Reboot = true, simulatedRebootReason
+	}
+	return result
+}
+
+// selectUpdates returns the plan for an instruction, with its rollout as the ID.
+func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
+	plan := api.PatchResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
+	var skipped []string
+	if image != "" && len(i.Packages) == 0 {
+		skipped = append(skipped, "the kernel (it comes from image "+image+")")
+	}
+	for _, u := range p.Updates {
+		installed := p.Packages[slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == u.Name })]
+		switch declared := d.Find(resource.NewRef(resource.KindPackage, u.Name)); {
+		case !i.Selects(u, installed.Source):
+		case declared != nil && declared.Package.IsPinned():
+			skipped = append(skipped, u.Name+" (declared at "+declared.Package.Version+")")
+		default:
+			plan.Versions[u.Name] = u.Version
+		}
+	}
+	plan.Updates, plan.Skipped = len(plan.Versions), strings.Join(skipped, ", ")
+	return plan
+}
