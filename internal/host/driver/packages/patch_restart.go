@@ -73,7 +73,7 @@ func (s runningService) isAmong(paths []string) bool {
 // restartsOnUpdate reports whether a service is declared to restart on a change of an updated package.
 func (r *patchRun) restartsOnUpdate(s runningService) bool {
 	return slices.ContainsFunc(r.declaration.Resources, func(d resource.Resource) bool {
-		return d.Service != nil && (d.Service.Name == s.name || d.Service.Name+".service" == s.name) &&
+		return d.Service != nil && resource.UnitName(d.Service.Name) == s.name &&
 			slices.ContainsFunc(r.plan.Updates, func(u api.PackageUpdate) bool {
 				return slices.Contains(d.Service.RestartOn, resource.NewRef(resource.KindPackage, u.Name))
 			})

@@ -1,0 +1,153 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+// A patching is a fleet with a patch rollout. It stands in for the store, which queues the instructions.
+type patching struct{ upgrade }
+
+func newPatching(t *testing.T, nodes int, fields string) patching {
+	u := newUpgrade(t, nodes, fields)
+	r := &u.target.Rollouts[len(u.target.Rollouts)-1]
+	r.Image, r.Patch = api.ImageRef{}, &api.Patch{}
+	for i := range r.Nodes {
+		r.Nodes[i].Image = api.ImageRef{}
+	}
+	return patching{u}
+}
+
+func (p patching) settle(d time.Duration) {
+	for range 8 {
+		p.advance(d / 8)
+		for _, entry := range p.rollout().Nodes {
+			n, stage := p.node(entry.ID), entry.Patch.Stage
+			if id := p.rollout().Instruction(entry).ID; stage == "" {
+				n.Boot.Patch = planner.PatchCommand{}
+			} else if n.Boot.Patch.ID != id {
+				n.Boot.Patch = planner.PatchCommand{ID: id}
+			}
+			if entry.Step == api.RebootRebooting && n.Boot.Completed == entry.Reboots {
+				n.Boot.Queued, n.Boot.Delivered = true, true
+			}
+			if n.Policy = api.PolicyInService; stage == api.PatchInstall || n.Boot.Queued {
+				n.Policy = api.PolicyQuiesce
+			}
+			n.Boot.Patch.Delivered = stage != "" && (stage != api.PatchInstall || n.State == api.NodeQuiesced)
+		}
+	}
+}
+
+// answer gives the result to the instructions of some nodes.
+func (p patching) answer(stage api.PatchStage, result api.PatchResult, nodes ...string) {
+	p.t.Helper()
+	if result.Sources == "" {
+		result.Sources = "debian"
+	}
+	for _, entry := range p.rollout().Nodes {
+		if slices.Contains(nodes, entry.ID) {
+			if entry.Patch.Stage != stage || !p.node(entry.ID).Boot.Patch.Delivered {
+				p.t.Fatalf("%s has not received the instruction to %s: %+v", entry.ID, stage, entry)
+			}
+			p.node(entry.ID).Boot.Patch.Result = &result
+		}
+	}
+}
+
+func (p patching) expect(state api.RolloutState, steps string) {
+	p.t.Helper()
+	p.settle(2 * time.Minute)
+	var got []string
+	for _, entry := range p.rollout().Nodes {
+		got = append(got, string(entry.Step))
+	}
+	if r := p.rollout(); r.State != state || strings.Join(got, " ") != steps {
+		p.t.Fatalf("rollout is %s (%s) with %v, want %s with [%s]:\n%s", r.State, r.Reason, got, state, steps, p.lastReport())
+	}
+}
+
+var hasUpdates = api.PatchResult{NeedsTurn: true, Updates: 1}
+
+func TestPatchCanaryBudgetAndReboot(t *testing.T) {
+	p := newPatching(t, 5, eachNode)
+	p.budget.MaxUnavailable = "2"
+	p.expect(api.RolloutProgressing, "preparing preparing preparing preparing preparing")
+	p.answer(api.PatchPrepare, hasUpdates, "n1", "n2", "n3", "n4")
+	p.expect(api.RolloutProgressing, "pending pending pending pending preparing")
+	p.answer(api.PatchPrepare, api.PatchResult{}, "n5")
+	p.expect(api.RolloutProgressing, "installing pending pending pending unchanged")
+	p.answer(api.PatchInstall, api.PatchResult{Reboot: "new kernel"}, "n1")
+	p.expect(api.RolloutProgressing, "rebooting pending pending pending unchanged")
+	p.boot("n1", oldImage)
+	p.expect(api.RolloutProgressing, "verifying pending pending pending unchanged")
+	p.answer(api.PatchVerify, api.PatchResult{}, "n1")
+	p.expect(api.RolloutProgressing, "done installing installing pending unchanged")
+	p.answer(api.PatchInstall, api.PatchResult{}, "n2", "n3")
+	p.expect(api.RolloutProgressing, "done done done installing unchanged")
+	p.answer(api.PatchInstall, api.PatchResult{}, "n4")
+	p.expect(api.RolloutCompleted, "done done done done unchanged")
+}
+
+func TestPatchHasACanaryForEachSource(t *testing.T) {
+	p := newPatching(t, 4, eachNode)
+	p.budget.MaxUnavailable = "3"
+	p.settle(time.Minute)
+	p.answer(api.PatchPrepare, hasUpdates, "n1", "n4")
+	p.answer(api.PatchPrepare, api.PatchResult{NeedsTurn: true, Sources: "rocky"}, "n2", "n3")
+	p.settle(time.Minute)
+	p.answer(api.PatchInstall, api.PatchResult{}, "n1")
+	p.expect(api.RolloutProgressing, "done installing pending installing")
+}
+
+func TestPatchFailuresHaltAndResume(t *testing.T) {
+	p := newPatching(t, 2, eachNode)
+	p.settle(time.Minute)
+	p.answer(api.PatchPrepare, hasUpdates, "n1")
+	p.answer(api.PatchPrepare, api.PatchResult{Error: "a hold"}, "n2")
+	p.expect(api.RolloutHalted, "pending failed")
+	p.expectReport("node n2 failed: a hold")
+	p.raise(lifecycle.ResumeRollout)
+	p.expect(api.RolloutProgressing, "pending preparing")
+	p.answer(api.PatchPrepare, hasUpdates, "n2")
+	p.expect(api.RolloutProgressing, "installing pending")
+
+	for want, fault := range map[string]func(){
+		"a disk is full":                        func() { p.answer(api.PatchInstall, api.PatchResult{Error: "a disk is full"}, "n1") },
+		"did not finish installing its updates": func() { p.settle(30 * time.Minute) },
+	} {
+		fault()
+		p.expect(api.RolloutHalted, "failed pending")
+		if p.expectReport(want); p.node("n1").State != api.NodeQuiesced {
+			t.Fatal("a node with a failed installation returned to service")
+		}
+		p.raise(lifecycle.ResumeRollout)
+		p.expect(api.RolloutProgressing, "installing pending")
+	}
+
+	// A node that its updates broke has nothing left to install, and must not pass for that.
+	p.answer(api.PatchInstall, api.PatchResult{}, "n1")
+	p.breakApp("n1")
+	p.settle(30 * time.Minute)
+	p.expect(api.RolloutHalted, "failed pending")
+	p.raise(lifecycle.ResumeRollout)
+	p.expect(api.RolloutProgressing, "installing pending")
+}
+
+func TestPatchLeavesOutWhatItCannotPatch(t *testing.T) {
+	p := newPatching(t, 4, eachNode)
+	p.node("n1").Boot.Assigned = newImage
+	p.node("n4").Disconnected = true
+	p.expect(api.RolloutProgressing, "skipped preparing preparing pending")
+	p.answer(api.PatchPrepare, api.PatchResult{Error: "no apt", Unsupported: true}, "n2")
+	p.answer(api.PatchPrepare, hasUpdates, "n3")
+	p.expect(api.RolloutProgressing, "skipped skipped installing pending")
+	p.node("n4").Disconnected = false
+	p.expect(api.RolloutProgressing, "skipped skipped installing preparing")
+}

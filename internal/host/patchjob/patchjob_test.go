@@ -1,0 +1,48 @@
+package patchjob
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
+)
+
+type planeFunc func(api.PatchResult) error
+
+func (f planeFunc) LinkPatch(_ context.Context, r api.PatchResult) error { return f(r) }
+
+func TestRunner(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		runs, results := make(chan api.PatchInstruction, 10), make(chan api.PatchResult, 10)
+		r := NewRunner(t.Context(), func(i api.PatchInstruction, _ *resource.Declaration) api.PatchResult {
+			runs <- i
+			return api.PatchResult{}
+		}, func(string) {})
+		down := planeFunc(func(api.PatchResult) error { return errors.New("down") })
+		up := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
+
+		install := api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/1", Stage: api.PatchInstall}}
+		r.Start(install, down)
+		time.Sleep(time.Minute)
+		r.Start(install, down)
+		if synctest.Wait(); len(runs) != 1 || r.Patching() != "r/1" {
+			t.Fatalf("%d runs, working on %q", len(runs), r.Patching())
+		}
+		r.Start(api.LinkResponse{}, up)
+		if got := <-results; got.ID != "r/1" || got.Error != "" {
+			t.Errorf("%+v", got)
+		}
+
+		synctest.Wait()
+		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/2", Stage: api.PatchInstall, Versions: map[string]string{"-oDPkg::Pre-Invoke::=sh": "1"}}}, up)
+		if got := <-results; !strings.Contains(got.Error, "refused") || len(runs) != 1 {
+			t.Errorf("an option in place of a package: %+v", got)
+		}
+	})
+}
