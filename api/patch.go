@@ -36,12 +36,20 @@ func (p Patch) Validate() error {
 	return nil
 }
 
-// Selects reports whether p selects an update of an installed package. source may be empty.
-func (p Patch) Selects(u PackageUpdate, source string) bool {
-	if len(p.Packages) > 0 {
-		return slices.Contains(p.Packages, u.Name) || slices.Contains(p.Packages, source)
+// Select returns the updates that p selects. It leaves out new packages, which follow as dependencies.
+func (p Patch) Select(l PackageList) (selected []PackageUpdate) {
+	named := map[string]bool{}
+	for _, k := range l.Packages {
+		if slices.Contains(p.Packages, k.Name) || slices.Contains(p.Packages, k.Source) {
+			named[k.Name] = true
+		}
 	}
-	return p.All || u.Security
+	for _, u := range l.Updates {
+		if u.Installed != "" && (named[u.Name] || len(p.Packages) == 0 && (p.All || u.Security)) {
+			selected = append(selected, u)
+		}
+	}
+	return selected
 }
 
 // Describe returns what p selects, as a noun phrase.

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"cmp"
-	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -40,13 +39,10 @@ func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration
 	if image != "" && len(i.Packages) == 0 {
 		skipped = append(skipped, "the kernel (it comes from image "+image+")")
 	}
-	for _, u := range p.Updates {
-		installed := p.Packages[slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == u.Name })]
-		switch declared := d.Find(resource.NewRef(resource.KindPackage, u.Name)); {
-		case !i.Selects(u, installed.Source):
-		case declared != nil && declared.Package.IsPinned():
+	for _, u := range i.Select(p.PackageList) {
+		if declared := d.Find(resource.NewRef(resource.KindPackage, u.Name)); declared != nil && declared.Package.IsPinned() {
 			skipped = append(skipped, u.Name+" (declared at "+declared.Package.Version+")")
-		default:
+		} else {
 			plan.Versions[u.Name] = u.Version
 		}
 	}

@@ -1,6 +1,7 @@
 package machinecmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -73,6 +74,7 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	}
 	// The preview assumes the worst case, in which every node reboots.
 	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
+	change.Details = func(w io.Writer) { printSelectedUpdates(c.Context(), a, w, f, req) }
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
 		return f.PatchNodes(ctx, req)
 	})
@@ -83,4 +85,25 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 		fmt.Fprintf(w, "rollout %s will %s\n", r.ID, display.Clean(action))
 		rolloutcmd.PrintRolloutHint(a, r.ID)
 	})
+}
+
+// printSelectedUpdates lists what req selects on its first nodes, by their last reports. The rollout looks again.
+func printSelectedUpdates(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdutil.Fleet, req api.PatchRequest) {
+	var rows [][]any
+	for _, id := range req.NodeIDs[:min(len(req.NodeIDs), cmdutil.MaxRows)] {
+		s, err := f.NodeSoftware(ctx, id)
+		updates := "unknown"
+		if err == nil && s.UpdatesChecked {
+			var names []string
+			for _, u := range req.Select(s.PackageList) {
+				names = append(names, u.Name)
+			}
+			updates = cmp.Or(api.ListSome(names), "none")
+		}
+		rows = append(rows, []any{cmp.Or(s.Hostname, api.ShortID(id)), cmdutil.Plain(updates)})
+	}
+	a.PrintSection(w, []string{"NODE", "UPDATES, AS LAST REPORTED"}, rows)
+	if more := len(req.NodeIDs) - len(rows); more > 0 {
+		fmt.Fprintf(w, "and %d more; see muster machine software\n", more)
+	}
 }

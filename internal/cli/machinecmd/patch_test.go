@@ -22,6 +22,7 @@ func TestPatch(t *testing.T) {
 	f.WriteFile("sudo.yaml", "module: sudo\nplace: {each_node: true}\nrollout: {min_healthy: 0s}\nresources:\n- package: {name: sudo, version: 1.9.16p2-2}\n")
 	f.Succeed("module add sudo.yaml" + clitest.Wait)
 
+	f.Eventually("machine patch web1 --package openssl --dry-run", `web1 +libssl3t64.* openssl\n`)
 	patch("web1 --package tzdata", `web1 +done +1 update\n`)
 	f.Succeed("machine cordon web1")
 	id := patch("web1", `web1 +done +2 updates; reboot: .*sudo \(declared at 1.9.16p2-2\)`)

@@ -212,7 +212,7 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 	if entry.Step == api.RebootRebooting {
 		b.awaitReturn(entry, n)
 	}
-	if entry.Step == api.RebootVerifying && b.isPatchVerified(entry, n) {
+	if entry.Step == api.RebootVerifying && (!b.r.Patches(*entry) || b.isPatchVerified(entry, n)) {
 		b.verifyNode(entry, n)
 	}
 }

@@ -194,19 +194,14 @@ func (r *patchRun) identifySources(s api.Software) (string, error) {
 	return fmt.Sprintf("%.20s-%.20s-%.10s-%x", s.OS, s.OSVersion, s.Arch, sum[:4]), err
 }
 
-// selectUpdates adds the updates that the instruction selects to the plan. New packages follow as dependencies.
+// selectUpdates adds the updates that the instruction selects to the plan.
 func (r *patchRun) selectUpdates(s api.Software) error {
 	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
 	}
-	sourceOf := map[string]string{}
-	for _, k := range s.Packages {
-		sourceOf[k.Name] = k.Source
-	}
 	var held []string
-	for _, u := range s.Updates {
+	for _, u := range r.Select(s.PackageList) {
 		switch {
-		case u.Installed == "" || !r.Selects(u, sourceOf[u.Name]):
 		case r.kept[u.Name] != "":
 			r.skip(u, r.kept[u.Name])
 		case r.image != "" && (strings.HasPrefix(u.Name, "linux-image-") || strings.HasSuffix(u.Name, "-microcode")):
