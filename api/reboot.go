@@ -69,7 +69,7 @@ type RolloutNode struct {
 	StepAt time.Time  `json:"step_at,omitzero"`
 	// Reason is why the node failed, was skipped or is deferred.
 	Reason string `json:"reason,omitempty"`
-	// Repair is set once the node has failed. Its next turn needs no maintenance window.
+	// Repair is set once the node has failed in its turn. Its next turn needs no maintenance window.
 	Repair bool `json:"repair,omitempty"`
 	// Image is the image to boot, or zero if it does not change. Previous is assigned
 	// again if the node fails or the rollout is undone. It is zero in a rollback.

@@ -113,6 +113,9 @@ func TestPatchFailuresHaltAndResume(t *testing.T) {
 	p.answer(api.PatchPrepare, api.PatchResult{Error: "a hold"}, "n2")
 	p.expect(api.RolloutHalted, "pending failed")
 	p.expectReport("node n2 failed: a hold")
+	if p.rollout().Nodes[1].Repair {
+		t.Error("an undisturbed node would take its turn outside the maintenance windows")
+	}
 	p.raise(lifecycle.ResumeRollout)
 	p.expect(api.RolloutProgressing, "pending preparing")
 	p.answer(api.PatchPrepare, hasUpdates, "n2")

@@ -162,7 +162,7 @@ func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
 
 func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	entry.Repair = true
+	entry.Repair = !b.isUnprepared(entry) // a failed download has disturbed nothing
 	if b.r.Forced {
 		return
 	}
