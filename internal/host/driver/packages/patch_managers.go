@@ -44,7 +44,8 @@ var patchers = map[string]*patcher{
 		copyLists: copyAptLists,
 		upgrade: func(dir string) []string {
 			return slices.Concat(aptGet, []string{"-o", "Dir::State::lists=" + dir + "/lists", "-o", "Dir::Cache=" + dir + "/cache",
-				"-o", "Dir::Cache::archives=" + dir + "/cache/archives", "install", "--only-upgrade"})
+				"-o", "Dir::Cache::archives=" + dir + "/cache/archives", "install", "--only-upgrade",
+				"--mark-auto"}) // otherwise a dependency would count as manually installed from now on
 		},
 		download:    []string{"--no-remove", "--download-only", "-o", "Debug::NoLocking=true"}, // an apply need not wait for it
 		perform:     []string{"--no-remove"},

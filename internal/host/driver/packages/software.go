@@ -86,7 +86,8 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 	}
 
 	var names []string // as apt prints them, in the order of s.Updates
-	upgrade := slices.Concat(aptGet, []string{"--simulate", "--ignore-hold", "-o", "APT::Get::Always-Include-Phased-Updates=true", "dist-upgrade"})
+	upgrade := slices.Concat(aptGet, []string{"--simulate", "--ignore-hold", "--allow-change-held-packages",
+		"-o", "APT::Get::Always-Include-Phased-Updates=true", "dist-upgrade"})
 	if err := p.query(m, upgrade, " ", func(f []string) {
 		if u, isUpdate := parseAptInstall(f); isUpdate {
 			u.Held = held[u.Name+":"+u.Arch]
