@@ -151,7 +151,7 @@ func simulateDnf(r *patchRun, updates []api.PackageUpdate) error {
 		}
 		return out, err
 	}
-	command := r.command(updates, "--assumeno")
+	command := slices.DeleteFunc(r.command(updates, "--assumeno"), func(arg string) bool { return arg == "-q" }) // which hides the transaction
 	out, err := try(command)
 	if err != nil {
 		if _, err := try(slices.DeleteFunc(command, func(arg string) bool { return strings.HasPrefix(arg, r.exclude) })); err == nil {

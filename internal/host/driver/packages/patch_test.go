@@ -34,6 +34,7 @@ func newPatchHost(t *testing.T, p *Driver) *patchHost {
 // newAptPatchHost returns a host with these packages installed, whose only source is a security archive on a web server.
 func newAptPatchHost(t *testing.T, controls ...string) *patchHost {
 	p, root := newAptFixture(t)
+	p.environment = append(p.environment, "DPKG_FORCE=script-chrootless,unsafe-io") // for a repair, which runs without apt
 	h := newPatchHost(t, p)
 	files := http.FileServer(http.Dir(root + "/repo"))
 	mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -250,7 +251,7 @@ func TestPatchInside(t *testing.T) {
 		h.offer(deb("app", "2"))
 		for stage, dir := range map[api.PatchStage]string{api.PatchPrepare: "/var/lib/apt", api.PatchInstall: "/etc"} {
 			dir = h.packages.root + dir
-			hosttest.Sh(t, fmt.Sprintf("cp -a %s /opt/copy && mount -t tmpfs -o size=4m tmpfs %[1]s && cp -aT /opt/copy %[1]s && rm -r /opt/copy", dir))
+			hosttest.Sh(t, fmt.Sprintf("cp -a %s /opt/copy && mount -t tmpfs -o size=16m tmpfs %[1]s && cp -aT /opt/copy %[1]s && rm -r /opt/copy", dir))
 			t.Cleanup(func() { hosttest.Sh(t, "umount "+dir) })
 			hosttest.Sh(t, "! cat /dev/zero >"+dir+"/filler")
 			h.instruction.Rollout = string(stage)
