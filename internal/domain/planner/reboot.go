@@ -223,7 +223,7 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	boot, want := &n.in.Boot, entry.Image
 	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
 	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node is at this step before the delivery
-		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls and muster machine explain %s", b.r.Deadline(), entry.ID)
+		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s", b.r.Deadline(), entry.ID)
 	case !returned && b.isOverdue(entry):
 		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
 	case !returned:
