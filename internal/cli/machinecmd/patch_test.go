@@ -19,8 +19,8 @@ func TestPatch(t *testing.T) {
 		return id
 	}
 	f.Expect(cmdutil.ExitUsage, "", "machine patch web1 --package=-o", "not the name of a package")
-	f.WriteFile("sudo.yaml", "module: sudo\nplace: {each_node: true}\nrollout: {min_healthy: 0s}\nresources:\n- package: {name: sudo, version: 1.9.16p2-2}\n")
-	f.Succeed("module add sudo.yaml" + clitest.Wait)
+	module := f.WriteFile("sudo.yaml", "module: sudo\nplace: {each_node: true}\nrollout: {min_healthy: 0s}\nresources:\n- package: {name: sudo, version: 1.9.16p2-2}\n")
+	f.Succeed("module add " + module + clitest.Wait)
 
 	f.Eventually("machine patch web1 --package openssl --dry-run", `web1 +libssl3t64.* openssl\n`)
 	patch("web1 --package tzdata", `web1 +done +1 update\n`)
