@@ -47,8 +47,8 @@ func TestChangeShippedModule(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1)
 	example := strings.Replace(clitest.ReadPage(t, "reference/shipped-modules.md").Blocks("yaml")[0], `place: {where: {storage: "true"}}`, "after: null", 1)
-	f.Expect(cmdutil.ExitFailed, strings.Replace(example, "ceph_options", "options", 1), "module add -", `:2: shipped: module ceph-osd has no value "options"`)
-	f.Expect(cmdutil.ExitFailed, strings.Replace(example, "memory_mib", "memory", 1), "apply -f -", `:4: asks.memory: unknown field`)
+	f.Expect(cmdutil.ExitUsage, strings.Replace(example, "ceph_options", "options", 1), "module add -", `:2: shipped: module ceph-osd has no value "options"`)
+	f.Expect(cmdutil.ExitUsage, strings.Replace(example, "memory_mib", "memory", 1), "apply -f -", `:4: asks.memory: unknown field`)
 
 	const dns = "module: dns\nshipped: dns\nasks: {memory_mib: %d}\n"
 	f.Expect(cmdutil.ExitOK, fmt.Sprintf(dns, 1<<30), "module add -")
