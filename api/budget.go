@@ -42,6 +42,8 @@ type Budget struct {
 	// Windows, if there are any, are the only times at which a node begins its turn in a rollout
 	// of reboots or patches. They do not delay a rollback, or another attempt on a node that failed.
 	Windows MaintenanceWindows `json:"windows,omitempty"`
+	// PatchSelector, if set, selects the nodes that get their security updates in each window.
+	PatchSelector string `json:"patch_selector,omitempty"`
 }
 
 // DefaultBudget is the budget of a new fleet.
@@ -64,6 +66,9 @@ func (b Budget) Validate() error {
 	if len(b.Windows) > MaxMaintenanceWindows {
 		return Invalid("windows", "there can be at most %d; one window can have several days", MaxMaintenanceWindows)
 	}
+	if b.PatchSelector != "" && len(b.Windows) == 0 {
+		return Invalid("patch_selector", "recurring patching needs a maintenance window; set one, or clear the selector")
+	}
 	for _, w := range b.Windows {
 		if err := w.Validate(); err != nil {
 			return Invalid("windows", "%v", err)
@@ -78,7 +83,8 @@ type BudgetChange struct {
 	Domain            *string        `json:"domain,omitempty"`
 	MinHealthySeconds *int           `json:"min_healthy_seconds,omitempty"`
 	// Windows replaces all maintenance windows. An empty list allows any time.
-	Windows *MaintenanceWindows `json:"windows,omitempty"`
+	Windows       *MaintenanceWindows `json:"windows,omitempty"`
+	PatchSelector *string             `json:"patch_selector,omitempty"`
 }
 
 // Apply returns b with c applied.
@@ -91,6 +97,9 @@ func (c BudgetChange) Apply(b Budget) Budget {
 	}
 	if c.MinHealthySeconds != nil {
 		b.MinHealthySeconds = *c.MinHealthySeconds
+	}
+	if c.PatchSelector != nil {
+		b.PatchSelector = *c.PatchSelector
 	}
 	if c.Windows != nil {
 		b.Windows = append(MaintenanceWindows(nil), *c.Windows...)

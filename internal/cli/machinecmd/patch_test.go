@@ -1,7 +1,10 @@
 package machinecmd_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
@@ -31,4 +34,20 @@ func TestPatch(t *testing.T) {
 	f.Expect(cmdutil.ExitConflict, "", "rollout undo "+id+" --yes", "updates are never uninstalled")
 	patch("web1 --all-updates", `web1 +unchanged +0 updates`)
 	patch("web2 --image simulated-2", `web2 +done +image simulated-2`)
+}
+
+// TestRecurringPatchHowTo types the page's command, with a window that is open.
+func TestRecurringPatchHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2, func(c *dev.Config) { c.SecurityUpdates = true })
+	command := strings.TrimSpace(clitest.ReadPage(t, "how-to/set-maintenance-windows.md").Blocks("sh")[3])
+	command = strings.TrimPrefix(command, "muster ")
+	f.Expect(cmdutil.ExitUsage, "", command, "needs a maintenance window")
+	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 24h UTC"`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04")))
+	f.Expect(cmdutil.ExitUsage, "", "rollout budget set --patch stage=test", "stage")
+	f.Succeed("machine label web1 patch=auto")
+	f.Succeed(command)
+	f.Eventually("rollout ls --all", "completed")
+	f.Succeed("rollout status "+f.LatestRollout().ID, `web1 +done`)
+	f.Eventually("machine software -l security_updates=yes", `^[^\n]*\nweb2 [^\n]*\n$`)
 }

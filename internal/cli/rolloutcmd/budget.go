@@ -46,6 +46,9 @@ func budgetFields(b api.Budget) []any {
 	if len(b.Windows) > 0 {
 		fields = append(fields, "windows", b.Windows.String())
 	}
+	if b.PatchSelector != "" {
+		fields = append(fields, "patch in each", b.PatchSelector)
+	}
 	return fields
 }
 
@@ -76,7 +79,7 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 }
 
 func budgetSet(a *cmdutil.App) *cobra.Command {
-	var maxUnavailable, domain, minHealthy string
+	var maxUnavailable, domain, minHealthy, patch string
 	var windows []string
 	var change api.BudgetChange
 	c := &cobra.Command{
@@ -90,13 +93,15 @@ nodes must have the same value of that label, so muster works on one rack at a t
 
 With --window, a node begins its turn in a rollout of reboots or patches only while a
 window is open. A turn that has begun goes on. Rollbacks, retries on a failed node, drains
-and modules' rollouts do not wait. The windows that you name replace all others.`,
+and modules' rollouts do not wait. The windows that you name replace all others.
+With --patch, each window installs the security updates of the selected nodes.`,
 		Example: `  muster rollout budget set --max-unavailable 2
   muster rollout budget set --max-unavailable 25% --domain rack
   muster rollout budget set --domain ""   # any nodes together
   muster rollout budget set --min-healthy 1m
   muster rollout budget set --window "sat,sun 02:00 4h Europe/Berlin"
-  muster rollout budget set --window ""   # any time`,
+  muster rollout budget set --patch state=in_service
+  muster rollout budget set --window "" --patch ""   # any time, and only by hand`,
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))
@@ -121,8 +126,11 @@ and modules' rollouts do not wait. The windows that you name replace all others.
 				}
 				change.Windows = &parsed
 			}
+			if c.Flags().Changed("patch") {
+				change.PatchSelector = &patch
+			}
 			if change == (api.BudgetChange{}) {
-				return cmdutil.Usagef("nothing to change: use --max-unavailable, --domain, --min-healthy or --window")
+				return cmdutil.Usagef("nothing to change: use --max-unavailable, --domain, --min-healthy, --window or --patch")
 			}
 			return nil
 		},
@@ -141,7 +149,8 @@ and modules' rollouts do not wait. The windows that you name replace all others.
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
-	cmdutil.AllowEmpty(c, "domain", "window")
+	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" ends that`)
+	cmdutil.AllowEmpty(c, "domain", "window", "patch")
 	return c
 }
 

@@ -35,6 +35,9 @@ func budgetPage(r *request) (*page, error) {
 	if b.Window.Closed {
 		window.Figure, window.Detail = "Closed", sentenceCase(b.Window.String())
 	}
+	if b.PatchSelector != "" {
+		window.Detail += "; each patches " + b.PatchSelector
+	}
 	nodes := newTable(empty{Title: "No node counts against the budget"}, "Node", "Reason", "Domain")
 	for _, n := range pageOf(r, nodes, b.Unavailable) {
 		nodes.add(n.ID, nodeLink(n.ID, n.Node), text(sentenceCase(n.Reason)), text(n.Domain))
@@ -92,12 +95,18 @@ var budgetActions = []*action{{
 		if err != nil {
 			d.reject(sentenceCase(err.Error()))
 		}
-		change := api.BudgetChange{MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
-		windowOption := ""
+		patch := d.text(field{Name: "patch_selector", Label: "Patch in each window", Value: b.PatchSelector, Placeholder: "state=in_service",
+			Help: "A selector. These nodes get their security updates whenever a window opens."})
+		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch),
+			MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
+		windowOption, patchOption := "", ""
+		if change.PatchSelector != nil {
+			patchOption = "--patch=" + patch
+		}
 		if windows.String() != b.Windows.String() {
 			change.Windows, windowOption = &windows, "--window="+windows.String()
 		}
-		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption)
+		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption, patchOption)
 		d.Done = "Changed the disruption budget"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }
 		if domain == "" {

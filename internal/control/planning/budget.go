@@ -21,6 +21,8 @@ var (
 // ActionSetBudget is the audit action for a change of the disruption budget.
 const ActionSetBudget = "set_budget"
 
+const budgetSubject = "budget/fleet"
+
 func (s *Service) findBudget(from db.Querier) (b api.Budget, err error) {
 	var document string
 	if found, err := from.Get(getBudgetQuery, nil, &document); err != nil || !found {
@@ -47,6 +49,11 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 				return api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
 			}
 		}
+		if b.PatchSelector != prev.PatchSelector {
+			if _, err := store.SelectNodes(t, b.PatchSelector); err != nil {
+				return err
+			}
+		}
 		document, err := json.Marshal(b)
 		if err != nil {
 			return err
@@ -54,7 +61,7 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		if _, err := t.Exec(setBudgetQuery, string(document)); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
+		_, err = t.Audit(ActionSetBudget, budgetSubject, db.Detail{"from": prev, "to": b})
 		return err
 	})
 	return b, err

@@ -76,3 +76,35 @@ func TestMaintenanceWindowStatus(t *testing.T) {
 		}
 	})
 }
+
+func TestEachWindowStartsOnePatch(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
+		ExerciseLink(t, s, TwoNodes(t, s)[0]) // the other has never connected, and is left out
+		windows := Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows("mon-sun 11:00 2h UTC"))
+		change := api.BudgetChange{Windows: &windows, PatchSelector: new("policy=in_service")}
+		Must[api.Budget](t)(s.At(StartTime, Ada).SetBudget(ctx, change))
+		want := func(hours time.Duration, n int, why string) []api.Rollout {
+			t.Helper()
+			MustSucceed(t, errors.Join(RunConcurrently(2, func(i int) error {
+				return both[i].Planning.PatchInWindow(ctx, StartTime.Add(hours*time.Hour))
+			})...))
+			all := Must[api.Page[api.Rollout]](t)(s.Planning.Rollouts(ctx, api.RolloutFilter{})).Items
+			if len(all) != n || n > 0 && all[0].Total != 1 {
+				t.Fatalf("%s: got %+v, want %d rollouts of one node", why, all, n)
+			}
+			return all
+		}
+		undo := func(r api.Rollout) {
+			t.Helper()
+			Must[api.Rollout](t)(s.Planning.SaveUndo(ctx, r.StartedAt, Ada, r.ID, api.RolloutRequest{}))
+		}
+		want(0, 0, "before the window")
+		undo(want(1, 1, "in the window")[0])
+		want(2, 1, "later in the same window")
+		second := want(25, 2, "in the next window")[0]
+		want(49, 2, "while the last one is unfinished")
+		undo(second)
+		want(50, 3, "once it has ended")
+	})
+}

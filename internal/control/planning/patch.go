@@ -34,7 +34,7 @@ const actionPatched = "patched"
 const maxFixedVersions = 4 * api.MaxPatchUpdates
 
 // StartPatch starts a patch rollout. It returns a conflict if another rollout has yet to finish with
-// one of the nodes. by may be api.SystemCaller, unless req names an image.
+// one of the nodes.
 func (s *Service) StartPatch(ctx context.Context, now time.Time, by api.Caller, req api.PatchRequest) (api.Rollout, error) {
 	if err := req.Validate(); err != nil {
 		return api.Rollout{}, err

@@ -98,52 +98,58 @@ func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Ca
 			return r, err
 		}
 	}
-	id, err := s.NewUUID(now.UnixMilli())
+	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
+		r, err = s.addNodeRollout(t, b, req, patch)
+		return err
+	})
+	return r, err
+}
+
+// addNodeRollout adds the rollout of a valid request to b.
+func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRequest, patch *api.Patch) (r api.Rollout, err error) {
+	id, err := s.NewUUID(t.Now.UnixMilli())
 	if err != nil {
 		return r, err
 	}
-	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
-		r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
-		r.KeepsImages, r.Patch = !by.May(api.ActBootContent), patch
-		var image api.Image
-		if req.Image != "" {
-			if image, err = findBootableImage(t, req.Image); err != nil {
-				return err
-			}
-			r.Image = api.ImageRef{Name: image.Name, Digest: image.Digest}
+	r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
+	r.KeepsImages, r.Patch = !t.Caller.May(api.ActBootContent), patch
+	var image api.Image
+	if req.Image != "" {
+		if image, err = findBootableImage(t, req.Image); err != nil {
+			return r, err
 		}
-		var drained []api.RolloutNode // last, because a node that runs nothing is a poor canary
-		listed := map[string]bool{}
-		for _, nodeID := range req.NodeIDs {
-			if listed[nodeID] {
-				continue
-			}
-			listed[nodeID] = true
-			n, netbooted, err := checkRebootable(t, nodeID, image)
-			if err != nil {
-				return err
-			}
-			entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
-			if netbooted {
-				entry.Image = r.Image
-			} else if image.Digest != "" && patch == nil {
-				return api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
-					"leave it out, for example by adding the term image to the selector", n.Title())
-			}
-			if n.Policy == api.PolicyQuiesce {
-				drained = append(drained, entry)
-			} else {
-				r.Nodes = append(r.Nodes, entry)
-			}
+		r.Image = api.ImageRef{Name: image.Name, Digest: image.Digest}
+	}
+	var drained []api.RolloutNode // last, because a node that runs nothing is a poor canary
+	listed := map[string]bool{}
+	for _, nodeID := range req.NodeIDs {
+		if listed[nodeID] {
+			continue
 		}
-		r.Nodes, r.Total = append(r.Nodes, drained...), len(listed)
-		if b.Rollouts, err = makeRoomForReboot(b.Rollouts, &r); err != nil {
-			return err
+		listed[nodeID] = true
+		n, netbooted, err := checkRebootable(t, nodeID, image)
+		if err != nil {
+			return r, err
 		}
-		b.Rollouts, b.Reason = append(b.Rollouts, r), "the "+r.Title()+" was started by "+by.String()
-		return nil
-	})
-	return r, err
+		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
+		if netbooted {
+			entry.Image = r.Image
+		} else if image.Digest != "" && patch == nil {
+			return r, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
+				"leave it out, for example by adding the term image to the selector", n.Title())
+		}
+		if n.Policy == api.PolicyQuiesce {
+			drained = append(drained, entry)
+		} else {
+			r.Nodes = append(r.Nodes, entry)
+		}
+	}
+	r.Nodes, r.Total = append(r.Nodes, drained...), len(listed)
+	if b.Rollouts, err = makeRoomForReboot(b.Rollouts, &r); err != nil {
+		return r, err
+	}
+	b.Rollouts, b.Reason = append(b.Rollouts, r), "the "+r.Title()+" was started by "+t.Caller.String()
+	return r, nil
 }
 
 // findBootableImage returns the named image, if a node can run its agent on it.

@@ -3,6 +3,8 @@
 package planning
 
 import (
+	"context"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
@@ -57,6 +59,11 @@ func New(c *core.Core, netboot *netboot.Service) *Service {
 		Name: "planner", Run: s.loop.run, Wait: s.loop.wait, AtStart: true,
 		OnFailure: s.planFailures.WithLabelValues(planFailedError).Inc,
 		Failure:   "planning failed; will retry",
+	})
+	s.Tasks.Add(task.Task{
+		Name: "recurring_patch", Interval: recurringPatchInterval,
+		Run:     func(ctx context.Context) error { return s.PatchInWindow(ctx, s.Now()) },
+		Failure: "cannot start the patch rollout of this maintenance window; will retry",
 	})
 	return s
 }

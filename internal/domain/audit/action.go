@@ -71,7 +71,7 @@ var declarations = map[Effect]string{
 		abandon_erasure withdraw_erasure expire_erasure machine_erasure_due machine_erasure_ended
 		register_erasure_key boot_to_erase refuse_erasure_boot
 
-		add_module set_desired_version remove_module set_budget set_target planning prune_blueprints
+		add_module set_desired_version remove_module set_budget recurring_patch set_target planning prune_blueprints
 		hook hook_done hook_failed placement_healthy placement_unhealthy placements_flapping
 		warning_raised warning_cleared
 		rollout_started rollout_forced abandon_data request_move overdue
