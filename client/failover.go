@@ -26,7 +26,13 @@ var defaultFailoverTimeouts = failoverTimeouts{
 	connect: 5 * time.Second, silence: 5 * api.KeepaliveInterval / 2, slowSilence: 3 * api.SlowKeepaliveInterval / 2,
 }
 
-var errSilent = errors.New("it stopped responding")
+var errSilent error = silenceError{}
+
+// A silenceError is a timeout, in the sense of net.Error.
+type silenceError struct{}
+
+func (silenceError) Error() string { return "it stopped responding" }
+func (silenceError) Timeout() bool { return true }
 
 // send sends a request to the address in use. If it provably did not start there, send tries
 // each of the others, which is safe for every request. It returns an error status as an

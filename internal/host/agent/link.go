@@ -157,6 +157,7 @@ type node struct {
 	failing            []resource.Ref   // resources that failed in the last apply
 	retryDelay         time.Duration    // current delay before retrying failed workloads
 	failures           int              // consecutive failures to reach the control plane
+	disconnected       bool             // those failures were more than one timeout
 	tried              bool             // a connection was attempted since the unconfirmed declaration was applied
 	recertify          bool
 	rebooting          bool // a reboot is in progress

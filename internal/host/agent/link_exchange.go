@@ -24,8 +24,11 @@ func (n *node) poll() error {
 	}
 	if n.failures > 0 {
 		n.link.Log("reconnected to the control plane")
-		n.failures, n.trigger = 0, triggerReconnect
 	}
+	if n.disconnected {
+		n.trigger = triggerReconnect
+	}
+	n.failures, n.disconnected = 0, false
 	n.pollAt = n.link.Moment().Up + ScheduleHeartbeat(a.NextSeconds, nil, 0, n.link.Rand()).After
 	if n.loadError != "" {
 		n.pollAt = n.link.Moment().Up + maxBackoff
@@ -160,6 +163,11 @@ func isRejection(err error) bool {
 	return false
 }
 
+func isTimeout(err error) bool {
+	var timeout interface{ Timeout() bool }
+	return errors.As(err, &timeout) && timeout.Timeout()
+}
+
 // markConnected records that the control plane was reached. It confirms a declaration
 // that would otherwise be reverted, and clears an expunged status (CutOff) that no
 // longer applies.
@@ -200,6 +208,8 @@ func (n *node) handleFailure(err error, took time.Duration) error {
 	p := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())
 	busy := problem != nil && problem.Type == api.TypeBusy
 	if !busy && (problem == nil || problem.Code != api.CodeTooMany) { // a limit shows that the control plane is reachable
+		// One timeout may mean overload, which an apply and its report from every node would add to.
+		n.disconnected = n.failures > 0 || !isTimeout(err)
 		n.failures++
 	}
 	if busy && n.state.PendingConfirm != nil { // the declaration has not cut the node off

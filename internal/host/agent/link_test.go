@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -45,6 +46,12 @@ func TestRun(t *testing.T) {
 			want: "0s apply 1 start; 10m0s apply 1 timer; 20m0s apply 1 timer"},
 		{name: "control plane returns", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: switchAt(3*time.Minute, failingWith(errUnreachable), serving(newDeclaration(1, ""))), ends: 9 * time.Minute,
 			want: "0s apply 1 start; 3m11s report 1 start changed; 3m31s apply 1 reconnect; 5m11s report 1 reconnect changed"},
+		{name: "one request times out", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, ends: 9 * time.Minute,
+			plane: switchAt(time.Second, failingWith(context.DeadlineExceeded), serving(newDeclaration(1, ""))),
+			want:  "0s apply 1 start; 2s report 1 start changed"},
+		{name: "requests keep timing out", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, ends: 9 * time.Minute,
+			plane: switchAt(3*time.Minute, failingWith(context.DeadlineExceeded), serving(newDeclaration(1, ""))),
+			want:  "0s apply 1 start; 3m11s report 1 start changed; 3m31s apply 1 reconnect; 5m11s report 1 reconnect changed"},
 		{name: "permanently revoked", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(errRevoked), ends: 21 * time.Minute,
 			want: "0s apply 1 start; 1s certify anew=true rekey=false; 7m31s certify anew=true rekey=false; 10m0s apply 1 timer; 15m1s certify anew=true rekey=false; 20m0s apply 1 timer"},
 		{name: "cut off", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: failingWith(errExpunged), ends: 11 * time.Minute,
