@@ -294,11 +294,8 @@ func TestRepairNeedsNoWindow(t *testing.T) {
 func TestPausedTurnWaitsForNextWindow(t *testing.T) {
 	u := newUpgrade(t, 2, eachNode)
 	u.openWindow()
-	u.advance(time.Second)
-	u.advance(time.Second)
-	if step := u.rollout().Nodes[0].Step; step != api.RebootDraining {
-		t.Fatalf("the first node is %s", step)
-	}
+	u.node("n1").Claims = []string{"kubernetes"}
+	u.expect(api.RolloutProgressing, "draining pending")
 	u.raise(lifecycle.PauseRollout)
 	u.expect(api.RolloutPaused, "pending pending")
 	u.window.Closed = true
