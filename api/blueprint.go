@@ -101,6 +101,8 @@ type Blueprint struct {
 type GroupMember struct {
 	ID      string `json:"placement_id"`
 	Name    string `json:"name"`
+	Node    string `json:"node_id,omitempty"`
+	Disk    string `json:"disk_id,omitempty"`
 	Address string `json:"address,omitempty"`
 	Number  int    `json:"number,omitempty"`
 	Port    int    `json:"port,omitempty"`

@@ -27,7 +27,7 @@ func TestInvalidGuests(t *testing.T) {
 		{`placement.name`, `placement.id`, "a guest must be the same on every node"},
 		{`{{ placement.name }}`, `web`, "all guests would have the name web"},
 		{`"cpus"`, `"mac":"52:54:00:00:00:01","cpus"`, "all guests would have the MAC address"},
-		{`1024`, `1024,"ceph":{"pool":"rbd","image":"a","user":"a","key_file":"/a"}`, "all guests would have the Ceph image a"},
+		{`1024`, `1024,"ceph":{"pool":"rbd","image":"a","keyring":"/a"}`, "all guests would have the Ceph image a"},
 		{`"cpus"`, `"existing_disks":true,"cpus"`, "are set by the control plane"},
 		{`"moves"`, `"confirm":"2m","moves"`, "cannot revert a migration"},
 		{`"moves"`, `"asks":{"durable_mib":1},"moves"`, "must be at least 1024"},

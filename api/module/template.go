@@ -15,8 +15,9 @@ var placementNames = []string{"disk.id", "disk.identity", "node.address", "node.
 	"placement.number", "placement.port", "placement.version", "transient.id", "transient.identity"}
 
 // listNames lists the variables that describe a group of placements. Names, addresses
-// and endpoints (address:port) are comma-separated; hosts are lines for a hosts file.
-var listNames = []string{"addresses", "endpoints", "hosts", "names"}
+// and endpoints (address:port) are comma-separated; hosts are lines for a hosts file, and
+// placements are lines with all that identifies one.
+var listNames = []string{"addresses", "endpoints", "hosts", "names", "placements"}
 
 // Groups of placements that templates can refer to, in addition to named modules.
 const (

@@ -11,7 +11,11 @@ const KindDisk Kind = "disk"
 // StoreDisk is the Store type of a DataDisk. Its name is the ID.
 const StoreDisk = "disk"
 
-var filesystems = []string{"xfs", "ext4", "btrfs"}
+// BlueStore is the Filesystem of a disk that a Ceph OSD uses directly. The agent only labels it
+// with its ID, and provides the device as the file "block" in Path.
+const BlueStore = "bluestore"
+
+var filesystems = []string{"xfs", "ext4", "btrfs", BlueStore}
 
 // A DataDisk is a whole disk with one mounted file system whose UUID is the disk's ID.
 // The agent formats blank disks only, and never writes to a disk with other contents.

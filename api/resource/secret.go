@@ -1,6 +1,9 @@
 package resource
 
 import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,31 +14,58 @@ import (
 // secrets as ordinary values, so agents of every version can render them.
 const SecretPrefix = "secret_"
 
+// NodeSecretPrefix precedes a secret's name for a value that is derived from the secret and
+// differs on each node. The node does not receive the secret itself.
+const NodeSecretPrefix = "node_secret_"
+
+// NodeSecret returns a node's value of a secret. A server that has the secret can compute it too.
+func NodeSecret(secret, nodeID string) string {
+	mac := hmac.New(sha256.New, []byte(secret))
+	mac.Write([]byte(nodeID))
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
 // IsSecretName reports whether name is a valid secret name.
 func IsSecretName(name string) bool { return secretName.matches(name) }
 
-func isSecretValue(name string) bool {
-	rest, is := strings.CutPrefix(name, SecretPrefix)
-	return is && IsSecretName(rest)
+// secretOf returns the name of the secret that a variable refers to, or "".
+func secretOf(variable string) string {
+	for _, prefix := range []string{SecretPrefix, NodeSecretPrefix} {
+		if name, is := strings.CutPrefix(variable, prefix); is && IsSecretName(name) {
+			return name
+		}
+	}
+	return ""
 }
 
-// secretsIn returns the secrets that a template refers to, except names that values
-// defines.
-func secretsIn(template string, values map[string]string) (names []string) {
+func isSecretValue(name string) bool { return secretOf(name) != "" }
+
+// secretsIn returns the variables of a template that refer to secrets, except those that
+// values defines.
+func secretsIn(template string, values map[string]string) (variables []string) {
 	_ = eachTag(template, func(string) {}, func(name string) error { // checkTemplate reports syntax errors
 		if _, given := values[name]; !given && isSecretValue(name) {
-			names = append(names, strings.TrimPrefix(name, SecretPrefix))
+			variables = append(variables, name)
 		}
 		return nil
 	})
-	return names
+	return variables
 }
 
 // Secrets returns the sorted names of the secrets that d's secret files refer to.
-func (d *Declaration) Secrets() (names []string) {
+func (d *Declaration) Secrets() []string { return d.secretsWithPrefix("") }
+
+// SharedSecrets is Secrets without those of which the node receives only its own value.
+func (d *Declaration) SharedSecrets() []string { return d.secretsWithPrefix(SecretPrefix) }
+
+func (d *Declaration) secretsWithPrefix(prefix string) (names []string) {
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.IsSecret() {
-			names = append(names, secretsIn(r.File.Template, d.Values)...)
+			for _, variable := range secretsIn(r.File.Template, d.Values) {
+				if strings.HasPrefix(variable, prefix) {
+					names = append(names, secretOf(variable))
+				}
+			}
 		}
 	}
 	slices.Sort(names)
@@ -52,7 +82,8 @@ type SecretVersion struct {
 func (d *Declaration) SecretUses() (uses []SecretVersion) {
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.IsSecret() {
-			for _, name := range secretsIn(r.File.Template, d.Values) {
+			for _, variable := range secretsIn(r.File.Template, d.Values) {
+				name := secretOf(variable)
 				if use := (SecretVersion{name, d.SecretVersions[r.Ref()][name]}); !slices.Contains(uses, use) {
 					uses = append(uses, use)
 				}
@@ -68,11 +99,11 @@ type SecretContent struct {
 	Text    string
 }
 
-// WithSecrets returns d as an agent receives it: with the given secrets among its values
+// WithSecrets returns d as a node receives it: with the given secrets among its values
 // and without SecretVersions. If files use several versions of a secret, the highest
 // keeps the secret's name, and the other files' templates are rewritten to refer to
 // NAME.vVERSION. A use that secrets lacks is left alone.
-func (d Declaration) WithSecrets(secrets map[SecretVersion]SecretContent) Declaration {
+func (d Declaration) WithSecrets(nodeID string, secrets map[SecretVersion]SecretContent) Declaration {
 	out := d
 	out.SecretVersions = nil
 	if len(secrets) == 0 {
@@ -90,15 +121,18 @@ func (d Declaration) WithSecrets(secrets map[SecretVersion]SecretContent) Declar
 			continue
 		}
 		renamed := map[string]string{}
-		for _, name := range secretsIn(r.File.Template, d.Values) {
+		for _, variable := range secretsIn(r.File.Template, d.Values) {
+			name := secretOf(variable)
 			v, found := secrets[SecretVersion{name, d.SecretVersions[r.Ref()][name]}]
 			if !found {
 				continue
 			}
-			variable := SecretPrefix + name
+			if variable == NodeSecretPrefix+name {
+				v.Text = NodeSecret(v.Text, nodeID)
+			}
 			if v.Version != highest[name] {
-				variable = fmt.Sprintf("%s.v%d", variable, v.Version)
-				renamed[SecretPrefix+name] = variable
+				renamed[variable] = fmt.Sprintf("%s.v%d", variable, v.Version)
+				variable = renamed[variable]
 			}
 			out.Values[variable] = v.Text
 		}
@@ -117,8 +151,10 @@ func (d Declaration) WithSecrets(secrets map[SecretVersion]SecretContent) Declar
 func (d Declaration) WithoutShadowing(secrets []string) Declaration {
 	renamed := map[string]string{}
 	for _, name := range secrets {
-		if _, shadows := d.Values[SecretPrefix+name]; shadows {
-			renamed[SecretPrefix+name] = SecretPrefix + name + ".own"
+		for _, variable := range []string{SecretPrefix + name, NodeSecretPrefix + name} {
+			if _, shadows := d.Values[variable]; shadows {
+				renamed[variable] = variable + ".own"
+			}
 		}
 	}
 	if len(renamed) == 0 {

@@ -60,10 +60,10 @@ type VMDisk struct {
 
 // A CephDisk locates an RBD image in the cluster that /etc/ceph/ceph.conf names.
 type CephDisk struct {
-	Pool    string `json:"pool"`
-	Image   string `json:"image"`
-	User    string `json:"user"`     // without "client."
-	KeyFile string `json:"key_file"` // holds the user's key in base64
+	Pool  string `json:"pool"`
+	Image string `json:"image"`
+	// Keyring is a file with one Ceph user and its key. Each node may have its own user.
+	Keyring string `json:"keyring"`
 }
 
 const (
@@ -140,7 +140,7 @@ func (v *VM) eachText(visit visitFunc) {
 		visit("url", &d.URL)
 		visit("sha256", &d.SHA256)
 		if c := d.Ceph; c != nil {
-			for _, text := range []*string{&c.Pool, &c.Image, &c.User, &c.KeyFile} {
+			for _, text := range []*string{&c.Pool, &c.Image, &c.Keyring} {
 				visit("ceph", text)
 			}
 		}
@@ -315,8 +315,7 @@ func (d *VMDisk) validateFields(earlier []VMDisk, report reportFunc) {
 	}
 	checkName(c.Pool, cephName, "ceph.pool", "a pool", report)
 	checkName(c.Image, cephName, "ceph.image", "an image", report)
-	checkName(c.User, cephName, "ceph.user", "a Ceph user", report)
-	if !isCleanAbsolute(c.KeyFile) || strings.ContainsAny(c.KeyFile, `:\`) {
-		report("ceph.key_file", "must be a clean absolute path without colons or backslashes")
+	if !isCleanAbsolute(c.Keyring) || strings.ContainsAny(c.Keyring, `:\`) {
+		report("ceph.keyring", "must be a clean absolute path without colons or backslashes")
 	}
 }

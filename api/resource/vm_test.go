@@ -18,7 +18,7 @@ func parseVM(t *testing.T, replacements ...string) Declaration {
 }
 
 func TestInvalidVM(t *testing.T) {
-	const ceph = `"ceph":{"pool":"rbd","image":"a","user":"rbd","key_file":"/key"}`
+	const ceph = `"ceph":{"pool":"rbd","image":"a","keyring":"/key"}`
 	for _, c := range []struct{ old, new, want string }{
 		{`"web"`, `"../web"`, "vm.name"},
 		{`"cpus":2`, `"cpus":0`, "vm.cpus"},

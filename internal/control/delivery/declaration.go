@@ -274,7 +274,7 @@ func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Decl
 		err = s.grants.AddGrants(from, nodeID, &d.Declaration)
 	}
 	if err == nil {
-		err = s.secrets.AddSecrets(from, &d.Declaration)
+		err = s.secrets.AddSecrets(from, nodeID, &d.Declaration)
 	}
 	return d.Declaration, err
 }

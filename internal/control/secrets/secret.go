@@ -211,7 +211,7 @@ func secretInUse(format string, args ...any) error {
 
 // AddSecrets adds the secrets that a declaration references to its template values. A
 // missing secret is skipped, so only the file that uses it fails on the node.
-func (s *Service) AddSecrets(from db.Querier, d *resource.Declaration) error {
+func (s *Service) AddSecrets(from db.Querier, nodeID string, d *resource.Declaration) error {
 	secrets := map[resource.SecretVersion]resource.SecretContent{}
 	for _, use := range d.SecretUses() {
 		v, err := s.openSecret(from, use)
@@ -222,7 +222,7 @@ func (s *Service) AddSecrets(from db.Querier, d *resource.Declaration) error {
 			secrets[use] = v
 		}
 	}
-	*d = d.WithSecrets(secrets)
+	*d = d.WithSecrets(nodeID, secrets)
 	return nil
 }
 

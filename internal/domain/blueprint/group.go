@@ -20,7 +20,7 @@ func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 		n := &nodes[i]
 		for at := range n.Placements {
 			if p := &n.Placements[at]; p.Declared() {
-				m := api.GroupMember{ID: p.ID, Name: p.Name, Address: n.Address, Number: p.Number, Port: p.Port}
+				m := memberOf(n, p)
 				members[p.Module] = append(members[p.Module], m)
 				members[module.Fleet] = append(members[module.Fleet], m)
 			}
@@ -30,6 +30,10 @@ func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 		slices.SortFunc(all, compareMembers)
 	}
 	return members
+}
+
+func memberOf(n *api.BlueprintNode, p *api.BlueprintPlacement) api.GroupMember {
+	return api.GroupMember{ID: p.ID, Name: p.Name, Node: n.ID, Disk: p.Disk, Address: n.Address, Number: p.Number, Port: p.Port}
 }
 
 func compareMembers(a, b api.GroupMember) int {
@@ -48,7 +52,7 @@ func Admitted(name string, nodes []api.BlueprintNode, find func(name string, ver
 				continue
 			}
 			if m := find(p.Module, p.Version); p.Module == name || m != nil && slices.Contains(m.After, name) {
-				all = append(all, api.GroupMember{ID: p.ID, Name: p.Name, Address: n.Address, Number: p.Number, Port: p.Port})
+				all = append(all, memberOf(n, p))
 			}
 		}
 	}

@@ -60,7 +60,7 @@ func TestOwnValueDoesNotShadowSecret(t *testing.T) {
 	}
 	own := declare("/own")
 	own.Values = map[string]string{"secret_key": "the node's"}
-	d := blueprint.Merge(declare("/module"), own, 1).WithSecrets(map[resource.SecretVersion]resource.SecretContent{{Name: "key"}: {Version: 1, Text: "the fleet's"}})
+	d := blueprint.Merge(declare("/module"), own, 1).WithSecrets("node", map[resource.SecretVersion]resource.SecretContent{{Name: "key"}: {Version: 1, Text: "the fleet's"}})
 	if err := d.ValidateForDelivery(); err != nil {
 		t.Fatal(err)
 	}

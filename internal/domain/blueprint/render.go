@@ -452,11 +452,13 @@ func formatMembers(what string, all []api.GroupMember, exclude string) string {
 			}
 		case what == "addresses":
 			words = append(words, m.Address)
+		case what == "placements":
+			words = append(words, strings.TrimSpace(strings.Join([]string{m.Name, m.ID, m.Node, m.Address, m.Disk}, " ")))
 		default:
 			words = append(words, m.Address+" "+m.Name)
 		}
 	}
-	if what == "hosts" {
+	if what == "hosts" || what == "placements" {
 		return strings.Join(words, "\n")
 	}
 	return strings.Join(words, ",")

@@ -17,7 +17,7 @@ import (
 
 const (
 	localDisk = `{"name":"root","size_mib":1024}`
-	cephDisk  = `{"name":"root","size_mib":1024,"ceph":{"pool":"rbd","image":"{{ placement.name }}","user":"rbd","key_file":"/etc/key"}}`
+	cephDisk  = `{"name":"root","size_mib":1024,"ceph":{"pool":"rbd","image":"{{ placement.name }}","keyring":"/etc/key"}}`
 )
 
 // guestModule returns a module of guests. edits holds pairs of old and new text.

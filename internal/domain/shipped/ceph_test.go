@@ -70,7 +70,7 @@ func TestCephDaemonsDeclareBase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.Contains(string(text), "- package: {name: ceph-base}") || !strings.Contains(string(text), `"package:ceph-base"`) {
+		if !strings.Contains(string(text), "- package: {name: ceph-base}") || !strings.Contains(string(text), "package:ceph-base") {
 			t.Errorf("%s does not install ceph-base before its service, and its package does not depend on that in Debian 13", name)
 		}
 	}

@@ -2,7 +2,6 @@ package fleet
 
 import (
 	"encoding/json"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,7 +14,7 @@ import (
 
 // cephPackages are those that the Ceph modules declare. Installing them on each machine
 // would take minutes.
-const cephPackages = "ceph-mon,ceph-mgr,ceph-osd,xfsprogs,jq,socat"
+const cephPackages = "ceph-mon,ceph-mgr,ceph-osd,ceph-volume,iproute2,jq,socat"
 
 // cephDiskSize leaves room for data beside what an OSD reserves.
 const cephDiskSize = 2 << 30
@@ -29,12 +28,8 @@ osd_recovery_sleep_hdd = 0
 osd_max_backfills = 8
 `
 
-// cephDebian returns a root with Ceph. It is Debian 12 unless MUSTER_CEPH_RELEASE is trixie.
 func cephDebian(t *testing.T) string {
-	if os.Getenv("MUSTER_CEPH_RELEASE") == "trixie" {
-		return hosttest.Debian(t, "trixie", "debian13-ceph", "systemd-sysv,dbus,"+cephPackages)
-	}
-	return cachedDebian(t, "debian-ceph", "systemd-sysv,dbus,"+cephPackages)
+	return hosttest.Debian(t, "trixie", "debian13-ceph", "systemd-sysv,dbus,"+cephPackages)
 }
 
 // startCeph adds three machines with an OSD each, and the shipped Ceph modules. It returns

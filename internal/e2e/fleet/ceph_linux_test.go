@@ -53,7 +53,6 @@ func TestCephForReal(t *testing.T) {
 	f.upgradeOSDs(4)
 	f.removeDisk(n4, n2, n5)
 	f.verifyWrites()
-	f.changeClientKey()
 	f.guide.requireAllUsed()
 }
 
@@ -82,7 +81,7 @@ func newCephFleet(t *testing.T) *cephFleet {
 	f.waitForCleanCeph(3)
 	f.waitUntil("the client has its key", func() bool { return f.countPlaced("ceph-client", 1) == 3 })
 	f.onClient(f.guide.block("ceph status"))
-	f.onClient(f.guide.block("rbd --id rbd"))
+	f.onClient(f.guide.block("rbd --id"))
 	f.onClient("systemd-run -q -u writer -p StandardOutput=append:/shared/acknowledged python3 /shared/client.py write")
 	return f
 }
@@ -136,7 +135,7 @@ func (f *cephFleet) addDisk(m *realMachine, n int) {
 
 // osdOn returns the number of the OSD on a disk.
 func (f *cephFleet) osdOn(m *realMachine, n int) string {
-	return m.mustExec("cat", "/srv/ceph/"+m.adoptedDisk(n).ID+"/osd/whoami")
+	return m.runCephScript("ceph-volume raw list /srv/ceph/" + m.adoptedDisk(n).ID + "/block | jq -e '.[].osd_id'")
 }
 
 // crushMap returns the buckets and weights.
@@ -238,7 +237,7 @@ func (f *cephFleet) removeNode(m *realMachine) {
 	f.requireCopies("when the node's disk is released", f.machines[1:]...)
 	f.waitUntil(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	f.requireForgotten(m)
-	if _, err := os.Stat(m.root + "/etc/ceph/ceph.client.Admin.keyring"); err == nil {
+	if _, err := os.Stat(m.root + "/etc/ceph/ceph.client.admin.keyring"); err == nil {
 		f.Errorf("%s still has the admin's key", m.name)
 	}
 	m.powerOff()
@@ -278,14 +277,18 @@ func (f *cephFleet) labelRacks(racks map[*realMachine]string) {
 	f.waitForCleanCeph(4)
 }
 
-// expungeNode expunges a node with a monitor and an OSD, which are cut off but still running.
+// expungeNode expunges a node with a monitor and an OSD, which is cut off from the control plane
+// but still reaches Ceph.
 func (f *cephFleet) expungeNode(m *realMachine) {
 	f.waitForData(f.osdOn(m, 0))
-	m.setCable(false)
+	stolen := f.intrude(m)
+	m.setPartition(true)
 	began := time.Now()
 	f.follow("machine expunge", "store1", m.name+" --yes --serial "+m.uuid)
 	f.requireForgotten(m)
 	f.Logf("Ceph was clean %v after the expunge", time.Since(began).Round(time.Second))
+	f.requireLockedOut(stolen)
+	m.powerOff()
 }
 
 // acknowledged returns the name and time of each object that the writer has written so far.
@@ -311,11 +314,19 @@ func (f *cephFleet) requireCopies(when string, machines ...*realMachine) {
 	}
 	const signal = `for comm in $(grep -lsx ceph-osd /proc/[0-9]*/comm); do kill -%s $(echo $comm | tr -dc 0-9); done`
 	onAll(fmt.Sprintf(signal, "STOP"))
-	onAll("mkdir /var/tmp/images; cd /srv/ceph; cp -r --sparse=always --parents */osd /var/tmp/images")
+	for _, m := range machines {
+		for _, device := range strings.Fields(m.runCephScript(`grep -o ' tmpfs /dev/loop[0-9]*' /proc/self/mountinfo | cut -d/ -f3`)) {
+			hosttest.MustRun(f.T, "sh", "-ec", `mkdir -p $0; cp --sparse=always "$(cat /sys/block/$1/loop/backing_file)" $0/image`,
+				m.root+"/var/tmp/images/"+device, device)
+		}
+	}
 	onAll(fmt.Sprintf(signal, "CONT"))
 	copies := map[string]int{}
 	for _, m := range machines {
-		list := m.runCephScript("for osd in /var/tmp/images/*/osd; do ceph-objectstore-tool --no-mon-config --data-path $osd --op list; done; rm -r /var/tmp/images")
+		list := m.runCephScript(`for osd in /var/tmp/images/*; do
+			ceph-bluestore-tool prime-osd-dir --no-mon-config --dev $osd/image --path $osd; ln -sf image $osd/block
+			ceph-objectstore-tool --no-mon-config --data-path $osd --op list
+		done; rm -r /var/tmp/images`)
 		names := regexp.MustCompile(`object-\d+`).FindAllString(list, -1)
 		slices.Sort(names)
 		for _, name := range slices.Compact(names) {
@@ -329,10 +340,14 @@ func (f *cephFleet) requireCopies(when string, machines ...*realMachine) {
 	}
 }
 
-// verifyWrites stops the writer and reads its objects back.
-func (f *cephFleet) verifyWrites() {
+func (f *cephFleet) waitForWrites() {
 	written := len(f.acknowledged())
 	f.waitUntil("the writer still writes", func() bool { return len(f.acknowledged()) > written })
+}
+
+// verifyWrites stops the writer and reads its objects back.
+func (f *cephFleet) verifyWrites() {
+	f.waitForWrites()
 	f.onClient("systemctl stop writer; python3 /shared/client.py verify /shared/acknowledged")
 	var last, gap float64
 	for i, o := range f.acknowledged() {
@@ -347,8 +362,8 @@ func (f *cephFleet) verifyWrites() {
 
 // checkKeys checks that the client's key is limited, and that no key is in a log or a process list.
 func (f *cephFleet) checkKeys() {
-	if out, err := f.client.exec("ceph", "--id", "rbd", "osd", "pool", "create", "other"); err == nil || !strings.Contains(out, "access denied") {
-		f.Errorf("client.rbd creates a pool: %v: %s", err, out)
+	if out, err := f.client.exec("ceph", "--id", f.onClient("cat /etc/ceph/rbd.user"), "osd", "pool", "create", "other"); err == nil || !strings.Contains(out, "access denied") {
+		f.Errorf("the node's user creates a pool: %v: %s", err, out)
 	}
 	public := f.onClient("journalctl -q; cat /var/log/ceph/*.log; cat /proc/[0-9]*/cmdline 2>/dev/null || :")
 	for _, key := range strings.Fields(f.onClient("ceph auth ls -f json 2>/dev/null | jq -r .auth_dump[].key")) {
@@ -356,16 +371,6 @@ func (f *cephFleet) checkKeys() {
 			f.Errorf("the key %s is in a log or a process list", key)
 		}
 	}
-}
-
-func (f *cephFleet) changeClientKey() {
-	old := f.onClient("cat /etc/ceph/rbd.key")
-	f.shell("echo another | muster secret set ceph_rbd_key")
-	f.waitForCeph("the client uses its new key", func() bool {
-		key, err := f.client.exec("sh", "-ec", "timeout 30 rbd --id rbd ls | grep -qx scratch; cat /etc/ceph/rbd.key")
-		return err == nil && key != old
-	})
-	f.waitForCleanCeph(3)
 }
 
 // refuseSecondCluster starts an empty monitor with the settings that it would get if all others were lost.

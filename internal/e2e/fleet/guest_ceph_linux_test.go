@@ -28,7 +28,7 @@ func TestPlacedGuestOnCeph(t *testing.T) {
 	f.startCeph()
 	first := f.addHypervisor()
 	f.startGuest("moves: live", "moves: live\nafter: [ceph-client]", "place: {replicas: 1}", `place: {replicas: 1, where: {hypervisor: "true"}}`,
-		"- name: root", "- name: root\n      ceph: {pool: rbd, image: \"{{ placement.name }}\", user: rbd, key_file: /etc/ceph/rbd.key}")
+		"- name: root", "- name: root\n      ceph: {pool: rbd, image: \"{{ placement.name }}\", keyring: /etc/ceph/ceph.keyring}")
 	second := f.addHypervisor()
 
 	finish := f.keepCounting("a drain")

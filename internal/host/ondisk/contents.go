@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/gpt"
@@ -55,6 +56,9 @@ func (g *region) read(off int64, n int) []byte {
 // "unknown".
 func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 	g := &region{r: r, size: size}
+	if id, is := blueStoreID(g.read(0, 512)); is { // the rest is its clients' data, which can look like anything
+		return []api.Content{{Kind: resource.BlueStore, GUID: id}}, g.err
+	}
 	table, parts := readPartitions(g)
 	all := table
 	for _, c := range probeRegion(g) {
@@ -235,6 +239,16 @@ func splitLabel(label string) (name, stamp string) {
 	return label, ""
 }
 
+const blueStoreMagic = "bluestore block device\n"
+
+// BlueStoreLabel returns the text with which the disk of the OSD with this UUID begins.
+func BlueStoreLabel(id string) string { return blueStoreMagic + id + "\n" }
+
+func blueStoreID(start []byte) (id string, is bool) {
+	rest, is := bytes.CutPrefix(start, []byte(blueStoreMagic))
+	return inventory.Printable(rest[:min(36, len(rest))]), is
+}
+
 // ReadSuperblock returns the type and UUID of the file system on a whole disk. Both are
 // empty if it is not a type that can be declared.
 func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
@@ -245,6 +259,9 @@ func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
 	}
 	if string(start[:4]) == "XFSB" {
 		return "xfs", UUIDText(start[32:48]), nil
+	}
+	if id, is := blueStoreID(start); is {
+		return resource.BlueStore, id, nil
 	}
 	if c := extContent(start[1024:1288]); c.Kind != "" {
 		return c.Kind, UUIDText(start[1024+0x68 : 1024+0x78]), nil

@@ -136,6 +136,9 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		return nil, api.Disk{}, err
 	}
 	on := all[len(all)-1]
+	if holdsDevice(on) {
+		on.filesystem = resource.BlueStore
+	}
 	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
 	p, encrypted := m.mappingOf(on)
 	if encrypted {
@@ -156,6 +159,9 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		}
 		defer f.Close()
 		_, s[resource.FieldID], err = ondisk.ReadSuperblock(f)
+		if on.filesystem == resource.BlueStore && err == nil && !providesDevice(at, s[resource.FieldID], f) {
+			s[resource.FieldID] = resource.Gone
+		}
 		return s, d, err
 	}
 	if !strings.HasPrefix(on.source, m.Dev+"/") { // the mount was never backed by a disk
@@ -276,7 +282,13 @@ func (k *DiskDriver) wasFormatting(want *resource.DataDisk, d api.Disk) (bool, e
 
 // makeFilesystem completes the formatting by creating the file system on a device.
 func (k *DiskDriver) makeFilesystem(want *resource.DataDisk, device *os.File) error {
-	if _, err := tool.Output(k.m.Log, "mkfs."+want.Filesystem, append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), device.Name())...); err != nil {
+	var err error
+	if want.Filesystem == resource.BlueStore {
+		err = labelDevice(want.ID, device)
+	} else {
+		_, err = tool.Output(k.m.Log, "mkfs."+want.Filesystem, append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), device.Name())...)
+	}
+	if err != nil {
 		return err
 	}
 	if err := device.Sync(); err != nil {
@@ -334,7 +346,13 @@ func (k *DiskDriver) mount(want *resource.DataDisk, d api.Disk, device string) e
 		return safepath.WrapErrno("open", want.Path, err)
 	}
 	defer unix.Close(at)
-	if err := unix.Mount(device, fmt.Sprintf("/proc/self/fd/%d", at), want.Filesystem, unix.MS_NOATIME|unix.MS_NODEV|unix.MS_NOSUID, ""); err != nil {
+	target := fmt.Sprintf("/proc/self/fd/%d", at)
+	if want.Filesystem == resource.BlueStore {
+		err = mountDevice(want, device, target)
+	} else {
+		err = unix.Mount(device, target, want.Filesystem, unix.MS_NOATIME|unix.MS_NODEV|unix.MS_NOSUID, "")
+	}
+	if err != nil {
 		return fmt.Errorf("mounting %s (%s) at %s: %w", d.Path, d.Describe(), want.Path, err)
 	}
 	return nil

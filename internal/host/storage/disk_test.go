@@ -146,6 +146,47 @@ func (s *diskFixture) fingerprint(device string) string {
 	return fmt.Sprintf("%d.%09d %d %x", st.Mtim.Sec, st.Mtim.Nsec, st.Blocks, h.Sum(nil))
 }
 
+// A disk for an OSD is labeled once, and its device file never leads to another disk.
+func TestBlueStoreDisk(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
+	s := newDiskFixture(t)
+	a := s.newDisk("a")
+	s.plug(a, "a")
+	d := s.declaredDisk("a", "a", resource.BlueStore)
+	s.expect("blank", s.put(d), "mounted")
+	osd, err := os.OpenFile(filepath.Join(d.Path, "block"), os.O_RDWR|unix.O_EXCL|unix.O_SYNC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := osd.WriteAt([]byte("CD001"), 32769); err != nil { // a client's data
+		t.Fatal(err)
+	}
+	s.expect("in use", s.put(d), "ok")
+	s.expect("removed while open", fmt.Sprint(s.Remove(d.Path)), "still in use")
+	osd.Close()
+	_, _, err = openUnused(s.m.System, d.Identity, "")
+	s.expect("while the OSD is stopped", fmt.Sprint(err), "is in use")
+
+	before := s.fingerprint(a)
+	if err := s.Remove(d.Path); err != nil {
+		t.Fatal(err)
+	}
+	s.expect("another ID", s.put(s.declaredDisk("b", "a", resource.BlueStore)), "it contains bluestore (guid "+d.ID)
+	s.expect("a file system", s.put(s.declaredDisk("a", "a", "xfs")), "refusing to write")
+	s.expect("again", s.put(d), "mounted")
+	s.expect("its content", s.fingerprint(a), before)
+
+	s.pull(a)
+	hosttest.MustRun(t, "dd", "if=/dev/zero", "of="+a, "bs=1M", "count=1", "conv=fsync")
+	s.plug(a, "b")
+	s.expect("another disk has its name", s.put(d), "is missing")
+	if _, err := os.Stat(filepath.Join(d.Path, "block")); !os.IsNotExist(err) {
+		t.Errorf("the device file remains: %v", err)
+	}
+}
+
 // A blank disk is formatted, mounted, unmounted and remounted with its data, then
 // pulled and plugged in again under another name.
 func TestDataDisk(t *testing.T) {

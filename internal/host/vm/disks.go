@@ -105,17 +105,24 @@ func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
 }
 
 // A volume is a disk as qemu-img opens it.
-type volume struct{ format, name string }
+type volume struct {
+	format, name string
+	err          error // why it cannot be opened; size returns it
+}
 
 func volumeOf(directory string, d resource.VMDisk) volume {
 	if c := d.Ceph; c != nil {
-		return volume{"raw", fmt.Sprintf("rbd:%s/%s:id=%s:conf=%s:keyfile=%s", c.Pool, c.Image, c.User, cephConfig, c.KeyFile)}
+		user, _, err := readKeyring(c.Keyring)
+		return volume{"raw", fmt.Sprintf("rbd:%s/%s:id=%s:conf=%s:keyring=%s", c.Pool, c.Image, user, cephConfig, c.Keyring), err}
 	}
-	return volume{"qcow2", diskFile(directory, d)}
+	return volume{format: "qcow2", name: diskFile(directory, d)}
 }
 
 // size returns the volume's size in bytes, or 0 if it does not exist.
 func (v volume) size() (int64, error) {
+	if v.err != nil {
+		return 0, v.err
+	}
 	if _, err := os.Stat(v.name); filepath.IsAbs(v.name) && errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
@@ -193,7 +200,7 @@ func createInCeph(target, image volume, size int64, unfinished bool) error {
 }
 
 func createFile(target, image volume, size int64) error {
-	partial := volume{target.format, filepath.Join(filepath.Dir(target.name), ".partial")}
+	partial := volume{format: target.format, name: filepath.Join(filepath.Dir(target.name), ".partial")}
 	defer os.Remove(partial.name)
 	if err := partial.create(size); err != nil {
 		return err
@@ -327,21 +334,40 @@ func secretUsage(v *resource.VM, d resource.VMDisk) string { return "muster:" + 
 // cephUsage is VIR_SECRET_USAGE_TYPE_CEPH.
 const cephUsage = 2
 
-// setSecrets gives libvirt the keys of v's Ceph disks. It keeps them in memory, does not reveal
-// them, and needs them only to start QEMU.
-func (c *conn) setSecrets(v *resource.VM) error {
+// readKeyring returns the only user of a Ceph keyring, without "client.", and its key.
+func readKeyring(path string) (user string, key []byte, err error) {
+	text, err := readSmallFile(path)
+	if err != nil {
+		return "", nil, fmt.Errorf("cannot read the Ceph keyring: %w", err)
+	}
+	users := 0
+	for line := range strings.Lines(string(text)) {
+		line = strings.TrimSpace(line)
+		if name, is := strings.CutPrefix(line, "[client."); is {
+			user, users = strings.TrimSuffix(name, "]"), users+1
+		} else if name, value, _ := strings.Cut(line, "="); strings.TrimSpace(name) == "key" {
+			key, err = base64.StdEncoding.DecodeString(strings.TrimSpace(value))
+		}
+	}
+	if err != nil || users != 1 || len(key) == 0 || strings.ContainsAny(user, `:\`) {
+		return "", nil, fmt.Errorf("%s must hold one Ceph client and its key, as ceph auth get prints them", path)
+	}
+	return user, key, nil
+}
+
+// setSecrets gives libvirt the keys of v's Ceph disks, and returns their users by disk name. libvirt
+// keeps the keys in memory, does not reveal them, and needs them only to start QEMU.
+func (c *conn) setSecrets(v *resource.VM) (users map[string]string, err error) {
+	users = map[string]string{}
 	for _, d := range v.Disks {
 		if d.Ceph == nil {
 			continue
 		}
-		text, err := readSmallFile(d.Ceph.KeyFile)
+		user, key, err := readKeyring(d.Ceph.Keyring)
 		if err != nil {
-			return fmt.Errorf("cannot read the Ceph key of disk %s: %w", d.Name, err)
+			return nil, fmt.Errorf("disk %s: %w", d.Name, err)
 		}
-		key, err := base64.StdEncoding.DecodeString(string(bytes.TrimSpace(text)))
-		if err != nil {
-			return fmt.Errorf("%s must hold only a key in base64, as ceph auth get-key prints it", d.Ceph.KeyFile)
-		}
+		users[d.Name] = user
 		secret, err := c.SecretLookupByUsage(cephUsage, secretUsage(v, d))
 		if err != nil {
 			definition, _ := (&libvirtxml.Secret{Ephemeral: "yes", Private: "yes", Usage: &libvirtxml.SecretUsage{Type: "ceph", Name: secretUsage(v, d)}}).Marshal() // cannot fail
@@ -351,10 +377,10 @@ func (c *conn) setSecrets(v *resource.VM) error {
 			err = c.SecretSetValue(secret, key, 0)
 		}
 		if err != nil {
-			return fmt.Errorf("cannot give libvirt the Ceph key of disk %s: %w", d.Name, err)
+			return nil, fmt.Errorf("cannot give libvirt the Ceph key of disk %s: %w", d.Name, err)
 		}
 	}
-	return nil
+	return users, nil
 }
 
 func (c *conn) deleteSecrets(v *resource.VM) {

@@ -27,6 +27,8 @@ type layout struct {
 	Accelerator string      `json:"-"`
 	Machine     string      `json:"-"`
 	HasSeed     bool        `json:"-"`
+	// CephUsers has this node's user for each disk on Ceph, by the disk's name.
+	CephUsers map[string]string `json:"-"`
 }
 
 // PCI slots. The seed comes last, so that it does not change the guest's names for its disks.
@@ -119,7 +121,7 @@ func (l layout) disk(index int) libvirtxml.DomainDisk {
 		disk.Driver.Type, disk.Driver.Cache = "raw", "none"
 		disk.Source = &libvirtxml.DomainDiskSource{Network: &libvirtxml.DomainDiskSourceNetwork{
 			Protocol: "rbd", Name: c.Pool + "/" + c.Image, Config: &libvirtxml.DomainDiskSourceNetworkConfig{File: cephConfig},
-			Auth: &libvirtxml.DomainDiskAuth{Username: c.User, Secret: &libvirtxml.DomainDiskSecret{Type: "ceph", Usage: secretUsage(&l.VM, d)}},
+			Auth: &libvirtxml.DomainDiskAuth{Username: l.CephUsers[d.Name], Secret: &libvirtxml.DomainDiskSecret{Type: "ceph", Usage: secretUsage(&l.VM, d)}},
 		}}
 	}
 	return disk

@@ -248,13 +248,13 @@ func (h *Host) start(l layout) error {
 		return err
 	}
 	l.VM = r.VM
-	text, err := l.domainXML()
-	if err != nil {
-		return err
-	}
-	err = withLibvirt(callTimeout, func(c *conn) error {
+	err = withLibvirt(callTimeout, func(c *conn) (err error) {
 		defer c.deleteSecrets(&l.VM)
-		if err := c.setSecrets(&l.VM); err != nil {
+		if l.CephUsers, err = c.setSecrets(&l.VM); err != nil {
+			return err
+		}
+		text, err := l.domainXML()
+		if err != nil {
 			return err
 		}
 		if _, err := c.DomainCreateXML(text, libvirt.DomainNone); err != nil {

@@ -297,10 +297,12 @@ func (c *conn) acceptOffer(r *record, offer message) (string, error) {
 	if _, _, err := c.makeSocketDirectory(v.Name); err != nil {
 		return "", err
 	}
-	if err := errors.Join(writeSeed(r.Incoming, offer.Seed), atomicfile.SyncDir(r.Incoming), c.setSecrets(v)); err != nil {
+	users, err := c.setSecrets(v)
+	if err := errors.Join(err, writeSeed(r.Incoming, offer.Seed), atomicfile.SyncDir(r.Incoming)); err != nil {
 		return "", err
 	}
-	return layout{VM: *v, Directory: r.Incoming, Accelerator: offer.Hypervisor.Accelerator, Machine: offer.Hypervisor.Machine, HasSeed: offer.Seed != nil}.domainXML()
+	return layout{VM: *v, Directory: r.Incoming, CephUsers: users,
+		Accelerator: offer.Hypervisor.Accelerator, Machine: offer.Hypervisor.Machine, HasSeed: offer.Seed != nil}.domainXML()
 }
 
 // checkOffer returns an error unless the running guest has the hardware that v declares.

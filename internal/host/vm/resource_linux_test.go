@@ -120,6 +120,7 @@ ceph-osd -i 0 --mkfs --osd-uuid $fsid --no-mon-config
 systemd-run ceph-osd -f -i 0
 ceph osd pool create rbd 4
 ceph auth get-or-create-key client.rbd mon 'profile rbd' osd 'profile rbd pool=rbd' >rbd.key
+ceph auth get client.rbd >rbd.keyring
 `
 
 // A guest boots from Ceph and migrates, with a local disk beside it and without. When its host is
@@ -133,7 +134,7 @@ func TestCephDiskForReal(t *testing.T) {
 	s.run(s.from, "address="+s.from.Address+startCeph)
 	s.run(s.to, "cp /shared/ceph.conf /etc/ceph/")
 	v := s.Guest()
-	v.Disks[0].Ceph = &resource.CephDisk{Pool: "rbd", Image: "guest", User: "rbd", KeyFile: "/shared/rbd.key"}
+	v.Disks[0].Ceph = &resource.CephDisk{Pool: "rbd", Image: "guest", Keyring: "/shared/rbd.keyring"}
 	mixed := v.Clone()
 	mixed.Disks = append(mixed.Disks, resource.VMDisk{Name: "scratch", SizeMiB: 8})
 	s.run(s.from, "rbd create --size 33558016B guest") // as an interrupted creation leaves it

@@ -17,7 +17,7 @@ const guestStepTime = 10 * time.Second
 // guestDisks gives the disk of each module with a virtual machine.
 var guestDisks = map[string]string{
 	"vm":      `{"name":"root","size_mib":1024}`,
-	"ceph-vm": `{"name":"root","size_mib":1024,"ceph":{"pool":"rbd","image":"{{ placement.name }}","user":"rbd","key_file":"/etc/ceph/rbd.key"}}`,
+	"ceph-vm": `{"name":"root","size_mib":1024,"ceph":{"pool":"rbd","image":"{{ placement.name }}","keyring":"/etc/ceph/ceph.keyring"}}`,
 }
 
 // guestModule returns a version of a module with one guest. Each version has more memory.

@@ -54,7 +54,7 @@ func Root() (string, error) { return cachedRoot("debian-libvirt", packages) }
 
 // RootWithCeph is like Root, and adds the packages of the shipped Ceph modules.
 func RootWithCeph() (string, error) {
-	return cachedRoot("debian13-libvirt-ceph", packages+",ceph-mon,ceph-mgr,ceph-osd,xfsprogs,jq,socat")
+	return cachedRoot("debian13-libvirt-ceph", packages+",ceph-mon,ceph-mgr,ceph-osd,ceph-volume,jq,socat")
 }
 
 func cachedRoot(name, packages string) (string, error) {

@@ -1,24 +1,45 @@
 #!/bin/sh
-# Writes the key of the Ceph user client.rbd in the forms that clients read, or deletes it.
+# Keeps this node's Ceph user and key where clients read them.
 set -eu
 # shellcheck source=../ceph-mon/common.sh
 . "$(dirname "$0")/common.sh"
 
-keyring=/etc/ceph/ceph.client.rbd.keyring
-plain=/etc/ceph/rbd.key
+keyring=/etc/ceph/ceph.keyring
+user_file=/etc/ceph/rbd.user
+reason=/run/muster-ceph-client.reason
+
+current_user() { echo "rbd-$(setting node)-$(digest user | cut -c 1-8)"; }
+cluster() { ceph_as "client.$(current_user)" "$@"; }
+
+# install replaces the key only once the new one works.
+install() {
+	user=$(current_user)
+	key=$(key_for "client.$user")
+	cluster fsid >/dev/null || no "waiting for the monitors to accept the user client.$user from $(setting address)"
+	write_keyring $keyring "client.$user" "$key"
+	echo "$user" >$user_file
+}
+
+run() {
+	while :; do
+		secret=$(digest secret)
+		wait_for $reason install
+		wait_for_new_secret "$secret"
+	done
+}
+
+health() { [ -e $keyring ] || not_running $reason; }
+
+# stopping deletes the key when the module is removed, but not for a restart or a shutdown.
+stopping() {
+	[ "$(systemctl is-system-running)" != stopping ] || return 0
+	systemctl list-jobs --no-legend muster-ceph-client.service | grep -qw stop || return 0
+	rm -f $keyring $user_file
+}
+
+forget() { revoke "$MUSTER_GONE_NODE"; }
 
 case $1 in
-write)
-	umask 077
-	key=$(key_from "$here/rbd.secret")
-	write_keyring $keyring client.rbd "$key"
-	echo "$key" >$plain.new
-	sync $plain.new
-	mv $plain.new $plain
-	;;
-delete) # only when the module is removed, not for a restart or a shutdown
-	[ "$(systemctl is-system-running)" != stopping ] || exit 0
-	systemctl list-jobs --no-legend muster-ceph-client.service | grep -qw stop || exit 0
-	rm -f $keyring $plain
-	;;
+run | health | stopping | forget) "$1" ;;
+*) no "unknown command $1" ;;
 esac

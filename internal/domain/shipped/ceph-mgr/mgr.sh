@@ -7,19 +7,15 @@ set -eu
 name=$(daemon_name "$(setting placement_name)" "$(setting placement_id)")
 state=/var/lib/ceph/muster-$name
 
-cluster() { ceph_as client.muster-mgr "$(key_from "$here/mgr.secret")" "$@"; }
+cluster() { ceph_as "mgr.$name" "$@"; }
 
-# register gets the manager's key only once, so that an expunged manager cannot return.
-register() {
-	[ ! -e "$state/keyring" ] || return 0
-	user=$(cluster auth get-or-create "mgr.$name" mon 'allow profile mgr' osd 'allow *' mds 'allow *') || no "waiting for the monitors to issue a key"
-	key=$(echo "$user" | jq -er '.[0].key')
-	write_keyring "$state/keyring" "mgr.$name" "$key"
-}
+check_key() { cluster fsid >/dev/null || no "waiting for the monitors to accept the user mgr.$name"; }
 
 run() {
 	mkdir -p "$state"
-	wait_for "$state/reason" register
+	restart_on_new_secret "$(digest secret)"
+	wait_for "$state/reason" check_key
+	write_keyring "$state/keyring" "mgr.$name" "$(key_for "mgr.$name")"
 	chown -R ceph:ceph "$state"
 	exec ceph-mgr -f --conf "$here/ceph.conf" --id "$name" --mgr-data "$state" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
 }
@@ -38,8 +34,8 @@ ok_to_stop() {
 
 forget() {
 	gone=$(daemon_name "$MUSTER_GONE_NAME" "$MUSTER_GONE_ID")
-	cluster auth rm "mgr.$gone" || no "cannot delete the key of mgr.$gone"
 	cluster mgr fail "$gone" || no "cannot replace mgr.$gone"
+	revoke "$MUSTER_GONE_NODE"
 }
 
 case $1 in

@@ -4,7 +4,7 @@ module: ceph-mgr
 place: {replicas: 2, minimum: 1}
 after: [ceph-mon]
 needs: {service_manager: systemd, package_manager: apt}
-generate_secrets: [ceph_mgr_key]
+generate_secrets: [ceph_key]
 values: {ceph_options: ""} # more lines for the daemon's ceph.conf
 health:
   command: [sh, /etc/ceph/muster-mgr/mgr.sh, health]
@@ -20,7 +20,7 @@ resources:
   after: ["package:ceph-mgr"]
 - file: {path: /etc/ceph/muster-mgr/common.sh, source: ../ceph-mon/common.sh}
 - file: {path: /etc/ceph/muster-mgr/mgr.sh, source: mgr.sh}
-- file: {path: /etc/ceph/muster-mgr/mgr.secret, template: "{{ secret_ceph_mgr_key }}", secret: true}
+- file: {path: /etc/ceph/muster-mgr/secret, template: "{{ node_secret_ceph_key }}", secret: true}
 - file:
     path: /etc/ceph/muster-mgr/settings
     template: |
@@ -58,4 +58,4 @@ resources:
     - file:/etc/systemd/system/muster-ceph-mgr.service
     - file:/etc/ceph/muster-mgr/ceph.conf
     - package:ceph-mgr
-  after: ["package:ceph-base", "package:jq", "package:socat", "file:/etc/ceph/muster-mgr/common.sh", "file:/etc/ceph/muster-mgr/mgr.sh", "file:/etc/ceph/muster-mgr/mgr.secret", "file:/etc/ceph/muster-mgr/settings"]
+  after: ["package:ceph-base", "package:jq", "package:socat", "file:/etc/ceph/muster-mgr/common.sh", "file:/etc/ceph/muster-mgr/mgr.sh", "file:/etc/ceph/muster-mgr/secret", "file:/etc/ceph/muster-mgr/settings"]

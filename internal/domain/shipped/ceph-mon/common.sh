@@ -17,21 +17,45 @@ no() {
 	exit 1
 }
 
-# key_from prints the cephx key for a secret file: a fixed header and 128 bits of its hash.
-key_from() {
-	[ -s "$1" ] || return 1
-	printf AQAAAAAAAAAAABAA
-	sha256sum <"$1" | cut -c 1-32 | tr a-f A-F | basenc --base16 --decode | base64
+# digest prints the hash of a label and the secret. Only a monitor has the cluster's secret.
+# Other placements have their node's, which muster derives from that.
+digest() {
+	[ -s "$here/secret" ] || return 1
+	{ echo "$1" && cat "$here/secret"; } | sha256sum
 }
 
-# ceph_as runs a Ceph command. Its first arguments are a user and that user's key. The key
-# is passed in the environment, because every account can read a command line.
+# key_for prints the cephx key of a user: a fixed header and 128 bits of a hash. users.py
+# gives Ceph the same.
+key_for() {
+	printf AQAAAAAAAAAAABAA
+	digest "$1" | cut -c 1-32 | tr a-f A-F | basenc --base16 --decode | base64
+}
+
+# wait_for_new_secret returns once "digest secret" differs from $1. A new secret arrives at
+# once, without a rollout, because the monitors accept only one key for a user.
+wait_for_new_secret() { while [ "$(digest secret)" = "$1" ]; do sleep 3; done; }
+
+# restart_on_new_secret ends the daemon that replaces this shell, which systemd starts again.
+restart_on_new_secret() { ( (wait_for_new_secret "$1" && kill $$) &); }
+
+# ceph_as runs a Ceph command as the user $1, with $key_override if that is set. The key is passed
+# in the environment, because every account can read a command line.
 ceph_as() (
-	export CEPH_ARGS="--key=$2"
 	user=$1
-	shift 2
-	exec timeout 25 ceph --conf=/dev/null --keyring=/dev/null --mon-host="$(setting monitors)" --name="$user" --format=json "$@"
+	shift
+	CEPH_ARGS="--key=${key_override:-$(key_for "$user")}"
+	export CEPH_ARGS
+	exec timeout "${time_limit:-25}" ceph --conf=/dev/null --keyring=/dev/null --mon-host="$(setting monitors)" --name="$user" --format=json "$@"
 )
+
+# revoke makes the monitors lock out an expunged node or placement for good, and succeeds once
+# they have. It is for forget commands, and needs their script's function cluster.
+revoke() {
+	[ "$MUSTER_GONE_REASON" = lost ] || return 0
+	! cluster config-key exists "muster/revoked/$1" 2>/dev/null || return 0
+	cluster config-key set "muster/lost/$1" "${MUSTER_GONE_ADDRESS:-none}" || no "the Ceph monitors have no quorum, or cannot be reached"
+	no "waiting for the monitors to delete its keys and block its sessions"
+}
 
 # write_keyring replaces a keyring. Its arguments are the path, a user and a key.
 write_keyring() (

@@ -5,11 +5,12 @@
 module: ceph-mon
 place: {replicas: 3, minimum: 2}
 needs: {service_manager: systemd, package_manager: apt}
-generate_secrets: [ceph_admin_key, ceph_mgr_key, ceph_osd_key, ceph_rbd_key]
+generate_secrets: [ceph_key]
 values: {ceph_options: ""} # more lines for the daemon's ceph.conf
 health:
   command: [sh, /etc/ceph/muster-mon/mon.sh, health]
   ok_to_stop: [sh, /etc/ceph/muster-mon/mon.sh, ok_to_stop]
+  warnings: [sh, /etc/ceph/muster-mon/mon.sh, warnings]
 hand_over:
   evacuate: [sh, /etc/ceph/muster-mon/mon.sh, evacuate]
   cancel: [sh, /etc/ceph/muster-mon/mon.sh, cancel]
@@ -17,6 +18,8 @@ hand_over:
 resources:
 - package: {name: ceph-mon}
 - package: {name: ceph-base} # has monmaptool and plugins, but Debian 13's ceph-mon does not depend on it
+- package: {name: python3-rados}
+- package: {name: iproute2}
 - package: {name: jq}
 - package: {name: socat}
 - package: {name: ceph-common}
@@ -30,11 +33,10 @@ resources:
   after: ["package:ceph-mon"]
 - file: {path: /etc/ceph/muster-mon/common.sh, source: common.sh}
 - file: {path: /etc/ceph/muster-mon/mon.sh, source: mon.sh}
-- file: {path: /etc/ceph/muster-mon/admin.secret, template: "{{ secret_ceph_admin_key }}", secret: true}
-- file: {path: /etc/ceph/muster-mon/mgr.secret, template: "{{ secret_ceph_mgr_key }}", secret: true}
-- file: {path: /etc/ceph/muster-mon/osd.secret, template: "{{ secret_ceph_osd_key }}", secret: true}
-- file: {path: /etc/ceph/muster-mon/rbd.secret, template: "{{ secret_ceph_rbd_key }}", secret: true}
-- file: {path: /etc/ceph/muster-mon/placements, template: "{{ fleet.names }}\n"} # shows whether a cluster exists
+- file: {path: /etc/ceph/muster-mon/users.py, source: users.py}
+- file: {path: /etc/ceph/muster-mon/health.jq, source: health.jq}
+- file: {path: /etc/ceph/muster-mon/secret, template: "{{ secret_ceph_key }}", secret: true}
+- file: {path: /etc/ceph/muster-mon/admitted, template: "{{ admitted.placements }}\n"}
 - file:
     path: /etc/ceph/muster-mon/settings
     template: |
@@ -50,6 +52,8 @@ resources:
       [global]
       public_addr = {{ node.address }}
       auth_allow_insecure_global_id_reclaim = false
+      mgr_initial_modules = prometheus
+      mon_cluster_log_file_level = info
       {{ values.ceph_options }}
 - file:
     path: /etc/systemd/system/muster-ceph-mon.service
@@ -63,7 +67,7 @@ resources:
       Type=exec
       ExecStart=/bin/sh /etc/ceph/muster-mon/mon.sh run
       Restart=always
-      RestartSec=5
+      RestartSec=2
       LimitNOFILE=1048576
       TasksMax=infinity
       ProtectHome=true
@@ -76,9 +80,14 @@ resources:
     - file:/etc/ceph/muster-mon/ceph.conf
     - file:/etc/ceph/muster-mon/common.sh
     - file:/etc/ceph/muster-mon/mon.sh
-    - file:/etc/ceph/muster-mon/admin.secret
-    - file:/etc/ceph/muster-mon/mgr.secret
-    - file:/etc/ceph/muster-mon/osd.secret
-    - file:/etc/ceph/muster-mon/rbd.secret
+    - file:/etc/ceph/muster-mon/users.py
     - package:ceph-mon
-  after: ["package:ceph-base", "package:jq", "package:socat", "file:/etc/ceph/muster-mon/settings", "file:/etc/ceph/muster-mon/placements"]
+  after:
+  - package:ceph-base
+  - package:python3-rados
+  - package:iproute2
+  - package:jq
+  - package:socat
+  - file:/etc/ceph/muster-mon/settings
+  - file:/etc/ceph/muster-mon/secret
+  - file:/etc/ceph/muster-mon/admitted

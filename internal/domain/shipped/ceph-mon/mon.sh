@@ -9,21 +9,22 @@ state=/var/lib/ceph/muster-$name
 store=$state/store
 socket=/run/ceph/ceph-mon.$name.asok
 admin_keyring=/etc/ceph/ceph.client.admin.keyring
+user_warnings=/run/muster-$name.warnings
+recovering=/run/muster-$name.recover
 
-# cluster runs a Ceph command. A member uses the monitors' own key, which works while the
-# admin's is being changed.
-cluster() {
-	if [ -e "$store/keyring" ]; then
-		ceph_as mon. "$(sed -n 's/^[[:space:]]*key = //p' "$store/keyring" | head -n 1)" "$@"
-	else
-		ceph_as client.admin "$(key_from "$here/admin.secret")" "$@"
-	fi
+cluster() { ceph_as client.admin "$@"; }
+
+# write_monitor_keyring writes the key that monitors share. As a user it is only for users.py, on this node.
+write_monitor_keyring() {
+	write_keyring "$1" mon. "$(key_for mon.)"
+	case $(setting address) in *:*) bits=128 ;; *) bits=32 ;; esac
+	printf '\tcaps mon = "allow * network %s"\n' "$(setting address)/$bits" >>"$1"
 }
 
 # may_create_cluster succeeds only if nothing suggests that a cluster exists already.
 may_create_cluster() {
 	[ "$(setting first)" = yes ] && [ ! -e "$state/was-member" ] || return 1
-	! tr , '\n' <"$here/placements" | grep -qE '^ceph-(mgr|osd)-' || return 1
+	! grep -qE '^ceph-(mgr|osd)-' "$here/admitted" || return 1
 	for peer in $(setting peers | tr , ' '); do
 		case $peer in *:*) peer="[$peer]" ;; esac
 		! socat -u /dev/null "TCP:$peer:3300,connect-timeout=3" 2>/dev/null || return 1
@@ -42,15 +43,12 @@ create_store() {
 	if may_create_cluster; then
 		echo "creating a new cluster"
 		monmaptool --create --fsid "$(cat /proc/sys/kernel/random/uuid)" --addv "$name" "[v2:$address:3300,v1:$address:6789]" "$new/map"
-		key=$(ceph-authtool --gen-print-key)
 	else
 		cluster mon getmap -o "$new/map" || no "waiting for a quorum to join; a new cluster is created only by the first monitor, while no manager or OSD is placed"
 		members=$(monmaptool --print "$new/map")
 		! echo "$members" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
-		key=$(cluster auth get-key mon. | jq -er .key)
 	fi
-	write_keyring "$new/keyring" mon. "$key"
-	printf '\tcaps mon = "allow *"\n' >>"$new/keyring"
+	write_monitor_keyring "$new/keyring"
 	ceph-mon --mkfs --conf "$here/ceph.conf" --id "$name" --mon-data "$new/store" --monmap "$new/map" --keyring "$new/keyring"
 	chown -R ceph:ceph "$new/store"
 	sync -f "$new"
@@ -58,33 +56,8 @@ create_store() {
 	rm -rf "$new"
 }
 
-# users prints the keyring of the users that the modules need. Nodes without a monitor get
-# only the commands that their scripts run.
-users() {
-	cat <<-EOF
-		[client.admin]
-		key = $(key_from "$here/admin.secret")
-		caps mon = "allow *"
-		caps mgr = "allow *"
-		caps osd = "allow *"
-		caps mds = "allow *"
-		[client.muster-mgr]
-		key = $(key_from "$here/mgr.secret")
-		caps mon = "profile bootstrap-mgr, allow r, allow command 'mgr fail', allow command 'auth rm' with entity prefix mgr."
-		[client.muster-osd]
-		key = $(key_from "$here/osd.secret")
-		caps mon = "profile bootstrap-osd, allow r$(printf ", allow command 'osd %s'" stop set-group unset-group 'crush add-bucket' 'crush create-or-move' 'crush move' 'crush reweight' 'crush rm'), allow command 'auth rm' with entity prefix osd., allow command 'osd pool set' with var=crush_rule val=replicated_rack"
-		caps mgr = "allow r, allow command 'osd purge'"
-		[client.rbd]
-		key = $(key_from "$here/rbd.secret")
-		caps mon = "profile rbd"
-		caps mgr = "profile rbd pool=rbd"
-		caps osd = "profile rbd pool=rbd"
-	EOF
-}
-
-# configure creates or updates the users. The founder also creates the rack rule and the
-# pool, once, so that a pool that an operator deletes does not return.
+# configure lets the founder create the rack rule and the pool, once, so that a pool that an
+# operator deletes does not return.
 configure() {
 	ask_daemon "$socket" mon_status | grep -qE '"state": *"(leader|peon)"' || no "waiting for a quorum"
 	if [ "$(setting first)" = yes ] && [ ! -e "$state/configured" ]; then
@@ -92,15 +65,37 @@ configure() {
 		cluster osd pool create rbd
 		cluster osd pool application enable rbd rbd
 	fi
-	users | cluster auth import -i -
 	touch "$state/configured"
+}
+
+offline() { ceph-mon --conf "$here/ceph.conf" --id "$name" --mon-data "$store" --setuser ceph --setgroup ceph "$@"; }
+
+# drop_others makes this monitor the only one in its map. See recover.
+drop_others() {
+	rm -rf "$state/before-recovery"
+	cp -a "$store" "$state/before-recovery"
+	offline --extract-monmap "$store/map"
+	for other in $(monmaptool --print "$store/map" | sed -n 's/^[0-9]*: .* mon\.//p'); do
+		[ "$other" = "$name" ] || monmaptool --rm "$other" "$store/map"
+	done
+	offline --inject-monmap "$store/map"
+	rm "$store/map"
 }
 
 run() {
 	mkdir -p "$state"
 	wait_for "$state/reason" create_store
 	touch "$state/was-member"
-	write_keyring $admin_keyring client.admin "$(key_from "$here/admin.secret")"
+	if [ -e "$recovering" ]; then
+		rm "$recovering"
+		drop_others
+	fi
+	# Monitors with different keys cannot form a quorum, so all restart at the same time.
+	restart_on_new_secret "$(digest secret)"
+	write_monitor_keyring "$store/keyring"
+	chown ceph:ceph "$store/keyring"
+	write_keyring $admin_keyring client.admin "$(key_for client.admin)"
+	(python3 -u "$here/users.py" "$(setting address)" "$user_warnings" &)
 	(wait_for "$state/configuring" configure &)
 	exec ceph-mon -f --conf "$here/ceph.conf" --id "$name" --mon-data "$store" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
 }
@@ -108,7 +103,20 @@ run() {
 health() {
 	status=$(ask_daemon "$socket" mon_status) || not_running "$state/reason"
 	echo "$status" | grep -qE '"state": *"(leader|peon)"' || no "mon.$name is not in a quorum"
-	[ -e "$state/configured" ] || no "creating the users and the pool: $(cat "$state/configuring" 2>/dev/null)"
+	[ -e "$state/configured" ] || no "creating the pool: $(cat "$state/configuring" 2>/dev/null)"
+}
+
+warnings() {
+	[ -d "$store" ] || return 0
+	time_limit=20
+	if checks=$(cluster health detail 2>/dev/null); then
+		echo "$checks" | jq -r -f "$here/health.jq"
+	elif ! ask_daemon "$socket" mon_status | grep -qE '"state": *"(leader|peon)"'; then
+		yes "error NO_QUORUM the monitors have no quorum, or cannot be reached; bring them back, or see \"Recover Ceph\" in the documentation"
+	elif [ ! -s "$user_warnings" ]; then
+		no "Ceph has not answered"
+	fi
+	cat "$user_warnings" 2>/dev/null || :
 }
 
 read_quorum() { quorum=$(cluster quorum_status) || no "the monitors have no quorum, or cannot be reached"; }
@@ -125,7 +133,7 @@ discard_store() {
 	[ -d "$store" ] || return 0
 	systemctl stop muster-ceph-mon
 	mv "$store" "$state/old"
-	rm -rf "$state/old" $admin_keyring
+	rm -rf "$state/old" "$state/before-recovery" $admin_keyring
 	systemctl start muster-ceph-mon
 }
 
@@ -161,9 +169,30 @@ cancel() {
 forget() {
 	gone=$(daemon_name "$MUSTER_GONE_NAME" "$MUSTER_GONE_ID")
 	cluster mon rm "$gone" || no "cannot remove mon.$gone: the monitors have no quorum"
+	revoke "$MUSTER_GONE_NODE"
+}
+
+# recover is for an operator. It continues the cluster from this monitor alone, once muster has
+# given up the others, because two parts that both went on would destroy the data.
+recover() {
+	status=$(ask_daemon "$socket" mon_status) || no "mon.$name is not running; see muster module logs ceph-mon"
+	! echo "$status" | grep -qE '"state": *"(leader|peon)"' || no "mon.$name is in a quorum, so there is nothing to recover"
+	[ -e "$state/configured" ] || no "mon.$name has never been in a quorum; run this on the node of a monitor that has"
+	while read -r placement id _; do
+		other=$(daemon_name "$placement" "$id")
+		[ "$other" = "$name" ] || ! echo "$status" | jq -e --arg name "$other" 'any(.monmap.mons[]; .name == $name)' >/dev/null ||
+			no "$placement may return; bring its node back, or expunge it first"
+	done <"$here/admitted"
+	touch "$recovering"
+	systemctl restart muster-ceph-mon
+	for _ in $(seq 60); do
+		! ask_daemon "$socket" mon_status | grep -qE '"state": *"leader"' || yes "mon.$name has a quorum"
+		sleep 2
+	done
+	no "mon.$name has no quorum; see muster module logs ceph-mon"
 }
 
 case $1 in
-run | health | ok_to_stop | evacuate | cancel | forget) "$1" ;;
+run | health | warnings | ok_to_stop | evacuate | cancel | forget | recover) "$1" ;;
 *) no "unknown command $1" ;;
 esac

@@ -6,7 +6,7 @@ module: ceph-osd
 place: {each_disk: true}
 after: [ceph-mon, ceph-mgr]
 needs: {service_manager: systemd, package_manager: apt}
-generate_secrets: [ceph_osd_key]
+generate_secrets: [ceph_key]
 values: {ceph_options: ""} # more lines for the daemon's ceph.conf
 health:
   command: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", health]
@@ -19,15 +19,14 @@ resources:
 - package: {name: ceph-osd}
 - package: {name: jq}
 - package: {name: socat}
-- package: {name: xfsprogs}
-- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/ceph/{{ disk.id }}", filesystem: xfs}
-  after: ["package:xfsprogs"]
+- package: {name: ceph-volume}
+- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/ceph/{{ disk.id }}", filesystem: bluestore}
 - directory: {path: "/etc/ceph/muster-osd-{{ disk.id }}"}
   after: ["package:ceph-osd"]
 - file: {path: "/etc/ceph/muster-osd-{{ disk.id }}/common.sh", source: ../ceph-mon/common.sh}
 - file: {path: "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", source: osd.sh}
 - file: {path: "/etc/ceph/muster-osd-{{ disk.id }}/cluster.jq", source: cluster.jq}
-- file: {path: "/etc/ceph/muster-osd-{{ disk.id }}/osd.secret", template: "{{ secret_ceph_osd_key }}", secret: true}
+- file: {path: "/etc/ceph/muster-osd-{{ disk.id }}/secret", template: "{{ node_secret_ceph_key }}", secret: true}
 - file:
     path: "/etc/ceph/muster-osd-{{ disk.id }}/settings"
     template: |
@@ -61,6 +60,7 @@ resources:
       LimitNOFILE=1048576
       TasksMax=infinity
       ProtectHome=true
+      PrivateMounts=true
       [Install]
       WantedBy=multi-user.target
 - service:
@@ -72,9 +72,10 @@ resources:
     - "file:/etc/ceph/muster-osd-{{ disk.id }}/osd.sh"
     - package:ceph-osd
   after:
+  - package:ceph-volume
   - package:jq
   - package:socat
   - "disk:/srv/ceph/{{ disk.id }}"
   - "file:/etc/ceph/muster-osd-{{ disk.id }}/cluster.jq"
-  - "file:/etc/ceph/muster-osd-{{ disk.id }}/osd.secret"
+  - "file:/etc/ceph/muster-osd-{{ disk.id }}/secret"
   - "file:/etc/ceph/muster-osd-{{ disk.id }}/settings"

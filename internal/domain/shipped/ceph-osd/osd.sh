@@ -7,22 +7,22 @@ set -eu
 . "$(dirname "$0")/common.sh"
 
 disk=$(setting disk)
-mount=/srv/ceph/$disk
-data=$mount/osd
+device=/srv/ceph/$disk/block # the agent provides it once it has identified and unlocked the disk
 state=/var/lib/ceph/muster-osd-$(setting placement_id) # not on the disk, which may be dead
 socket=/run/ceph/muster-osd-$disk.asok
 
 # After an OSD goes up or down, the statistics describe the past for up to this many seconds.
 statistics_lag=15
 
-cluster() { ceph_as client.muster-osd "$(key_from "$here/osd.secret")" "$@"; }
+cluster() { ceph_as "client.muster-osd-$(setting placement_id)" "$@"; }
 
 # batch runs several commands with one start of the ceph program, and prints an array of
 # their answers. It fails if one is missing.
 batch() { printf '%s\n' "$@" | cluster | jq -cse --argjson n $# 'select(length == $n)'; }
 
 take_snapshot() {
-	snapshot=$(batch status 'osd dump' 'osd tree' 'osd crush rule dump') || no "the Ceph monitors have no quorum, or cannot be reached"
+	snapshot=$(batch status 'osd dump' 'osd tree' 'osd crush rule dump') ||
+		no "the Ceph monitors have no quorum, cannot be reached, or do not accept this node's key yet"
 }
 
 # query runs a jq program on the snapshot, with the definitions of cluster.jq.
@@ -70,8 +70,22 @@ spread_over_racks() {
 	done
 }
 
-holds_osd() { [ -e "$data/ready" ] || [ "$(head -c 22 "$data/block" 2>/dev/null | tr -d '\0')" = "bluestore block device" ]; }
+# holds_osd succeeds if the disk's label has more than the 60 bytes that the agent writes.
+holds_osd() { [ "$(head -c 4096 "$device" 2>/dev/null | tr -d '\0' | wc -c)" -gt 60 ]; }
+label() { ceph-bluestore-tool show-label --dev "$device" 2>/dev/null | jq -r --arg field "$1" '.[][$field] // empty'; }
 erase_hint="remove the disk from the fleet, erase it and adopt it again"
+
+# format does the work of "ceph-volume raw prepare", which cannot be given the OSD's UUID or key, and
+# needs a user that all nodes share.
+format() {
+	new=/run/ceph/muster-osd-$disk.new
+	rm -rf "$new"
+	install -d -m 700 -o ceph -g ceph "$new"
+	ln -s "$device" "$new/block"
+	ceph-osd --mkfs --conf "$here/ceph.conf" --no-mon-config --fsid "$(query .map.fsid)" \
+		--id "$id" --osd-data "$new" --osd-uuid "$disk" --setuser ceph --setgroup ceph
+	rm -r "$new"
+}
 
 # create registers and formats a new OSD. It continues after an interruption, and never
 # formats one that has been up.
@@ -79,43 +93,57 @@ create() {
 	exec 9>"$state/lock"
 	flock 9
 	[ ! -e "$state/evacuating" ] || no "the disk is being removed"
-	take_snapshot
-	if [ -z "$(find_osd "$disk")" ]; then
-		! holds_osd || no "the disk holds an OSD that is not in the cluster; $erase_hint"
-	elif [ ! -e "$data/ready" ] && [ "$(query 'osd_on($disk).up_from' --arg disk "$disk")" != 0 ]; then
-		no "the disk has lost the files of its OSD; $erase_hint"
-	fi
 	locate_host
-	mkdir -p "$data"
-	chmod 700 "$data"
-	if [ ! -e "$data/ready" ]; then
-		[ -e "$data/key.json" ] || {
-			ceph-authtool --gen-print-key | jq -R '{cephx_secret: .}' >"$data/key.new"
-			sync "$data/key.new"
-			mv "$data/key.new" "$data/key.json"
-			sync "$data"
-		}
-		id=$(cluster osd new "$disk" -i "$data/key.json" | jq -e .osdid)
-		write_keyring "$data/keyring" "osd.$id" "$(jq -r .cephx_secret "$data/key.json")"
-		# The file system needs some space for the other files, and for the extents of this one.
-		[ -s "$data/block" ] || fallocate -l "$(($(df -BM --output=avail "$mount" | tr -dc 0-9) * 99 / 100 - 32))MiB" "$data/block"
-		chown -R ceph:ceph "$data"
-		ceph-osd --mkfs --conf "$here/ceph.conf" --no-mon-config --fsid "$(query .map.fsid)" \
-			--id "$id" --osd-data "$data" --osd-uuid "$disk" --setuser ceph --setgroup ceph
-	fi
-	tebibytes=$(stat -c %s "$data/block" | jq '. / pow(2; 40) * 65536 | ceil / 65536')
-	cluster osd crush create-or-move "osd.$(cat "$data/whoami")" "$tebibytes" "host=$host" root=default ${rack:+"rack=$rack"}
-	rm -f "$data/key.json"
-	touch "$data/registered"
-	sync -f "$data"
+	[ -n "$id" ] || id=$(key_for "$disk" | jq -R '{cephx_secret: .}' | cluster osd new "$disk" -i - | jq -e .osdid)
+	[ "$(label ready)" = ready ] || format
+	tebibytes=$(blockdev --getsize64 "$device" | jq '. / pow(2; 40) * 65536 | ceil / 65536')
+	cluster osd crush create-or-move "osd.$id" "$tebibytes" "host=$host" root=default ${rack:+"rack=$rack"}
 }
 
 prepare() {
-	mountpoint -q "$mount" || no "the disk is not mounted"
-	[ -e "$data/registered" ] || create
-	# Only for a clear reason: a purged OSD cannot authenticate anyway.
-	map=$(cluster osd dump) || return 0
-	case $map in *"$disk"*) ;; *) no "the disk holds an OSD that is not in the cluster; $erase_hint" ;; esac
+	[ "$(head -c 59 "$device" 2>/dev/null | tail -c 36)" = "$disk" ] || no "the disk is missing, locked or unreadable"
+	chown ceph:ceph "$device"
+	take_snapshot
+	id=$(find_osd "$disk")
+	if [ -z "$id" ]; then
+		! holds_osd || no "the disk holds an OSD that is not in the cluster; $erase_hint"
+	elif [ "$(label ready)" != ready ]; then
+		[ "$(query 'osd_on($disk).up_from' --arg disk "$disk")" = 0 ] || no "the disk has lost the label of its OSD; $erase_hint"
+	elif [ "$(query 'any(.tree.nodes[]; .id == $id)' --argjson id "$id")" = true ]; then
+		return 0
+	fi
+	create
+}
+
+# activate creates the OSD's directory, on a tmpfs that only this unit sees.
+activate() {
+	ceph-volume raw activate --device "$device" --no-systemd
+	ln -sfn "$device" "$data/block" # ceph-volume links to a name in /dev, which another disk can take
+}
+
+install_key() {
+	write_keyring "$data/keyring" "osd.$id" "$(key_for "$disk")"
+	chown ceph:ceph "$data/keyring"
+}
+
+# tell_key gives the running OSD a new key. Only one that is down anyway must restart for it.
+tell_key() {
+	key_override=$(key_for "$disk")
+	ceph_as "osd.$id" fsid >/dev/null || no "waiting for the monitors to accept the new key"
+	install_key
+	if is_active; then
+		printf %s "$key_override" | ceph_as "osd.$id" tell "osd.$id" rotate-key -i -
+	else
+		kill $$
+	fi
+}
+
+follow_secret() {
+	while :; do
+		wait_for_new_secret "$secret"
+		secret=$(digest secret)
+		wait_for "$state/rekeying" tell_key
+	done
 }
 
 is_active() { ask_daemon "$socket" status | grep -q '"state": *"active"'; }
@@ -124,7 +152,7 @@ is_active() { ask_daemon "$socket" status | grep -q '"state": *"active"'; }
 allow_out() {
 	[ -e "$state/noout" ] || return 0
 	is_active || no "waiting for the OSD to come up"
-	cluster osd unset-group noout "osd.$(cat "$data/whoami")"
+	cluster osd unset-group noout "osd.$id"
 	rm "$state/noout"
 }
 
@@ -147,8 +175,14 @@ follow_label() {
 run() {
 	mkdir -p "$state"
 	wait_for "$state/reason" prepare
+	id=$(label whoami)
+	data=/var/lib/ceph/osd/ceph-$id
+	wait_for "$state/reason" activate
+	secret=$(digest secret)
+	install_key
 	(follow_label &)
-	exec ceph-osd -f --conf "$here/ceph.conf" --id "$(cat "$data/whoami")" --osd-data "$data" --admin-socket "$socket" \
+	(follow_secret &)
+	exec ceph-osd -f --conf "$here/ceph.conf" --id "$id" --osd-data "$data" --admin-socket "$socket" \
 		--mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
 }
 
@@ -156,7 +190,7 @@ run() {
 # long the reboot takes. It does nothing after a crash, or if the disk has failed.
 stopping() {
 	[ -n "${MAINPID:-}" ] && [ ! -e "$state/evacuating" ] || return 0
-	timeout 10 dd if="$data/block" of=/dev/null iflag=direct bs=4096 count=1 status=none || return 0
+	timeout 10 dd if="$device" of=/dev/null iflag=direct bs=4096 count=1 status=none || return 0
 	take_snapshot
 	id=$(find_osd "$disk")
 	[ -n "$id" ] || return 0
@@ -221,7 +255,7 @@ evacuate() {
 	touch "$state/evacuating"
 	id=$(find_osd "$disk")
 	if [ -z "$id" ]; then
-		! holds_osd || [ "$(cat "$data/ceph_fsid")" = "$(query .map.fsid)" ] || no "stalled: the disk holds an OSD of another cluster; expunge it to discard the data"
+		! holds_osd || [ "$(label ceph_fsid)" = "$(query .map.fsid)" ] || no "stalled: the disk holds an OSD of another cluster; expunge it to discard the data"
 		! holds_osd || [ "$(query '.status.mgrmap.available and count_unclean == 0')" = true ] || not_yet "the OSD was purged: "
 		yes "the cluster has no OSD on this disk"
 	fi
@@ -272,6 +306,7 @@ forget() {
 		remove_empty_rack "$(query 'host_with($suffix).rack' --arg suffix "$gone")"
 	fi
 	spread_over_racks # in case that was the last node without a rack
+	revoke "$MUSTER_GONE_ID"
 	yes "the OSD is purged"
 }
 

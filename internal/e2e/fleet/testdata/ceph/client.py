@@ -1,12 +1,20 @@
 """Ceph clients for TestCephForReal. Each keeps one connection, which the ceph program cannot."""
 
+import contextlib
 import hashlib
 import itertools
 import json
 import sys
+import threading
 import time
+import urllib.request
 
 import rados
+import rbd
+
+
+def node_client():
+    return rados.Rados(conffile="", rados_id=open("/etc/ceph/rbd.user").read().strip())
 
 
 def content(name):
@@ -15,8 +23,8 @@ def content(name):
 
 def write():
     """Writes objects until stopped, and prints the name and time of each that is acknowledged."""
-    with rados.Rados(conffile="", rados_id="rbd") as cluster, cluster.open_ioctx("rbd") as pool:
-        for n in itertools.count():
+    with node_client() as cluster, cluster.open_ioctx("rbd") as pool:
+        for n in itertools.count(time.time_ns()):
             name = f"object-{n}"
             pool.write_full(name, content(name))
             print(name, time.time(), flush=True)
@@ -25,7 +33,7 @@ def write():
 
 def verify(acknowledged):
     """Fails unless every acknowledged object has its content."""
-    with rados.Rados(conffile="", rados_id="rbd") as cluster, cluster.open_ioctx("rbd") as pool:
+    with node_client() as cluster, cluster.open_ioctx("rbd") as pool:
         for line in open(acknowledged):
             name = line.split()[0]
             if pool.read(name, 1 << 20) != content(name):
@@ -61,4 +69,40 @@ def most_down(first):
             most = max(most, sum(not osd["up"] for osd in json.loads(out)["osds"]))
 
 
-{"write": write, "verify": verify, "safe": safe, "most-down": most_down}[sys.argv[1]](*sys.argv[2:])
+def lists_keys(cluster):
+    return cluster.mon_command(json.dumps({"prefix": "auth ls"}), b"")[0] == 0
+
+
+def keep_reading(what):
+    """Reads data or keys in one session, until that fails. The keys are read as the admin."""
+    with node_client() if what == "data" else rados.Rados(conffile="", conf={"rados_mon_op_timeout": "60"}) as cluster:
+        pool = cluster.open_ioctx("rbd")
+        print("connected", flush=True)
+        while pool.stat("rbd_directory") if what == "data" else lists_keys(cluster):
+            time.sleep(1)
+
+
+def try_keys(path):
+    """Prints what each key in a JSON file allows."""
+    for user, key in json.load(open(path)).items():
+        limits = {name: "10" for name in ("client_mount_timeout", "rados_mon_op_timeout", "rados_osd_op_timeout")}
+        threading.Thread(target=try_key, args=(user, dict(limits, key=key, log_to_stderr="false", err_to_stderr="false"))).start()
+
+
+def try_key(user, conf):
+    with contextlib.suppress(rados.Error, rbd.Error), rados.Rados(conffile="", name=user, conf=conf) as cluster:
+        if lists_keys(cluster):
+            print(user + " lists keys")
+        with cluster.open_ioctx("rbd") as pool, rbd.Image(pool, "scratch", read_only=True) as image:
+            image.read(0, 512)
+            print(user + " reads an image")
+
+
+def metric(url, name):
+    """Prints the sum of a metric."""
+    lines = urllib.request.urlopen(url, timeout=20).read().decode().splitlines()
+    print(int(sum(float(line.split()[-1]) for line in lines if line.startswith(name + "{"))))
+
+
+commands = {"write": write, "verify": verify, "safe": safe, "most-down": most_down, "keep-reading": keep_reading, "try-keys": try_keys, "metric": metric}
+commands[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,176 @@
+package fleet
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/testbed"
+)
+
+// Ceph fills up, its secret is changed and two of its three monitors are lost, all under a writer.
+// The commands are those of docs/how-to/recover-ceph.md.
+func TestCephRecoveryForReal(t *testing.T) {
+	testbed.Part(t, "ceph-recovery")
+	f := newCephFleet(t)
+	if f == nil {
+		return
+	}
+	recovery := readHowTo(t, "recover-ceph.md")
+	f.fillDisks()
+	f.requireMetrics()
+	f.changeSecret(recovery)
+	f.loseQuorum(recovery, f.machines[0], f.machines[2])
+	f.verifyWrites()
+	recovery.requireAllUsed()
+}
+
+// waitForStatus waits until muster status has a text, or no longer has it.
+func (f *cephFleet) waitForStatus(text string, present bool) {
+	f.Helper()
+	var status string
+	defer func() { f.Log(status) }()
+	f.waitForCeph("the status changes: "+text, func() bool {
+		status = f.shell("muster status || :")
+		return strings.Contains(status, text) == present
+	})
+}
+
+func (f *cephFleet) fillDisks() {
+	f.onClient("ceph osd set-nearfull-ratio 0.001")
+	f.waitForStatus("OSD_NEARFULL", true)
+	f.onClient("ceph osd set-backfillfull-ratio 0.002; ceph osd set-full-ratio 0.003")
+	f.waitForStatus("3 full osd(s); add a disk or delete data", true)
+	if n := f.countPlaced("ceph-osd", 1); n != 3 {
+		f.Errorf("%d full OSDs are placed, want 3", n)
+	}
+	f.onClient("ceph osd set-full-ratio 0.95; ceph osd set-backfillfull-ratio 0.9; ceph osd set-nearfull-ratio 0.85")
+	f.waitForStatus("Nothing needs attention", true)
+}
+
+func (f *cephFleet) requireMetrics() {
+	f.waitForCeph("a manager serves metrics", func() bool {
+		var services struct{ Prometheus string }
+		return f.client.askCeph("mgr services", &services) &&
+			f.onClient("python3 /shared/client.py metric "+services.Prometheus+"metrics ceph_osd_up || :") == "3"
+	})
+}
+
+// cephKeys returns the key of each user. Every monitor's node has them all.
+func (m *realMachine) cephKeys() map[string]string {
+	m.Helper()
+	keys := map[string]string{}
+	m.mustSucceed(nil, json.Unmarshal([]byte(m.runCephScript(`ceph auth ls -f json 2>/dev/null |
+		jq --arg mon "$(sed -n 's/.*key = //p' /var/lib/ceph/muster-ceph-mon-*/store/keyring)" '[.auth_dump[] | {(.entity): .key}] | add + {"mon.": $mon}'`)), &keys))
+	return keys
+}
+
+// changeSecret replaces every key. The writer stands for a guest, which keeps its key until it moves.
+func (f *cephFleet) changeSecret(guide *howTo) {
+	old, user := f.client.cephKeys(), f.onClient("cat /etc/ceph/rbd.user")
+	const starts = "ceph osd dump -f json | jq -c '[.osds[].up_from]'"
+	before := f.onClient(starts)
+	f.shell(guide.block("muster secret set"))
+	f.waitForStatus("1 node(s) still use an earlier Ceph key", true)
+	f.waitUntil("the client has a new user", func() bool { return f.onClient("cat /etc/ceph/rbd.user") != user })
+	f.waitForCeph("the old users that nothing uses are deleted", func() bool {
+		return f.onClient("ceph auth ls 2>/dev/null | grep -c '^client.rbd-'") == "4"
+	})
+	f.waitForWrites()
+	if now := f.onClient(starts); now != before {
+		f.Errorf("the OSDs were up since the epochs %s, and now since %s", before, now)
+	}
+	f.onClient("systemctl restart writer")
+	f.waitForCeph("no old key is left", func() bool {
+		for user, key := range f.client.cephKeys() {
+			if old[user] == key {
+				return false
+			}
+		}
+		return true
+	})
+	f.waitForStatus("Nothing needs attention", true)
+}
+
+func (f *cephFleet) loseQuorum(guide *howTo, lost ...*realMachine) {
+	const identity = "ceph fsid; ceph osd pool ls"
+	before, recovery := f.onClient(identity), guide.block("mon.sh recover")
+	requireRefusal := func(want string) {
+		f.waitForCeph("the recovery is refused: "+want, func() bool {
+			out, err := f.client.exec("sh", "-c", recovery)
+			if err == nil {
+				f.Fatalf("the recovery was not refused: %s", out)
+			}
+			return strings.Contains(out, want)
+		})
+	}
+	requireRefusal("nothing to recover")
+	for _, m := range lost {
+		m.powerOff()
+	}
+	f.waitForStatus("NO_QUORUM", true)
+	requireRefusal("may return")
+	for _, m := range lost {
+		f.Log(f.shell(strings.Replace(guide.block("machine expunge"), "store1", m.name+" --yes --serial "+m.uuid, 1)))
+	}
+	f.waitUntil("the monitor knows of the expunge", func() bool {
+		admitted := f.onClient("cat /etc/ceph/muster-mon/admitted")
+		return !strings.Contains(admitted, lost[0].node) && !strings.Contains(admitted, lost[1].node)
+	})
+	f.onClient(recovery)
+	f.Log(f.onClient(guide.block("ceph status")))
+	for range lost {
+		f.addDisk(f.addNode(1), 0)
+	}
+	for _, m := range lost {
+		f.requireForgotten(m)
+	}
+	if now := f.onClient(identity); now != before {
+		f.Errorf("the cluster was\n%s\nand is\n%s", before, now)
+	}
+}
+
+// An intruder is a node with a monitor, whose owner has copied all keys and keeps sessions open.
+type intruder struct {
+	*realMachine
+	admitted string // the monitors' list of placements, as a backup would have it
+}
+
+func (f *cephFleet) intrude(m *realMachine) intruder {
+	keys, err := json.Marshal(m.cephKeys())
+	f.mustSucceed(nil, err)
+	f.mustSucceed(nil, os.WriteFile(filepath.Join(m.root, "root/keys"), keys, 0o600))
+	if out := m.runCephScript("python3 /shared/client.py try-keys /root/keys"); !strings.Contains(out, "client.admin lists keys") || !strings.Contains(out, "reads an image") {
+		f.Fatalf("before the expunge, its keys allow only: %s", out)
+	}
+	m.runCephScript("for what in data keys; do systemd-run -q -u open-$what python3 /shared/client.py keep-reading $what; done")
+	f.waitUntil("its sessions are open", func() bool {
+		return strings.Count(m.mustExec("journalctl", "-q", "-o", "cat", "-u", "open-*"), "connected") == 2
+	})
+	return intruder{m, m.mustExec("cat", "/etc/ceph/muster-mon/admitted")}
+}
+
+// requireLockedOut checks that nothing works on an expunged node that still reaches Ceph, also once
+// the monitors are given a list from before the expunge.
+func (f *cephFleet) requireLockedOut(m intruder) {
+	f.waitUntil("its sessions have ended", func() bool {
+		return m.runCephScript("systemctl is-active open-data open-keys | grep -cx active || :") == "0"
+	})
+	const list, added = "/etc/ceph/muster-mon/admitted", "ceph-mgr-0 12345678 node 192.0.2.1"
+	current := f.onClient("cat " + list)
+	var users string
+	f.waitForCeph("the monitors have applied the old list", func() bool {
+		f.mustSucceed(nil, os.WriteFile(f.client.root+list, []byte(m.admitted+"\n"+current+"\n"+added+"\n"), 0o644))
+		users = f.onClient("ceph auth ls 2>/dev/null | grep -v key:")
+		return strings.Contains(users, "mgr.ceph-mgr-0-12345678")
+	})
+	if strings.Contains(users, m.node) || strings.Contains(users, m.address) {
+		f.Errorf("the expunged node has access:\n%s", users)
+	}
+	if out := m.runCephScript("python3 /shared/client.py try-keys /root/keys"); out != "" {
+		f.Errorf("on the expunged node:\n%s", out)
+	}
+	f.mustSucceed(nil, os.WriteFile(f.client.root+list, []byte(current+"\n"), 0o644))
+}
