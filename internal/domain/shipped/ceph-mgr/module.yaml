@@ -20,6 +20,12 @@ resources:
   after: ["package:ceph-mgr"]
 - file: {path: /etc/ceph/muster-mgr/common.sh, source: ../ceph-mon/common.sh}
 - file: {path: /etc/ceph/muster-mgr/mgr.sh, source: mgr.sh}
+- directory: {path: /etc/ceph/muster-mgr/python}
+- file:
+    path: /etc/ceph/muster-mgr/python/bcrypt.py
+    content: |
+      # Every manager module imports bcrypt, but Debian 13's cannot be loaded more than once in a
+      # process. This hides it. Only the dashboard would call it.
 - file: {path: /etc/ceph/muster-mgr/secret, template: "{{ node_secret_ceph_key }}", secret: true}
 - file:
     path: /etc/ceph/muster-mgr/settings
@@ -32,6 +38,8 @@ resources:
     template: |
       [global]
       public_addr = {{ node.address }}
+      # Loading a module takes time even if it is off, and restful cannot be loaded at all.
+      mgr_disabled_modules = influx insights localpool mirroring nfs osd_perf_query osd_support restful selftest snap_schedule stats telegraf test_orchestrator zabbix
       {{ values.ceph_options }}
 - file:
     path: /etc/systemd/system/muster-ceph-mgr.service
@@ -43,6 +51,7 @@ resources:
       StartLimitIntervalSec=0
       [Service]
       Type=exec
+      Environment=PYTHONPATH=/etc/ceph/muster-mgr/python PYTHONDONTWRITEBYTECODE=1
       ExecStart=/bin/sh /etc/ceph/muster-mgr/mgr.sh run
       ExecStopPost=-/bin/sh /etc/ceph/muster-mgr/mgr.sh stopped
       Restart=always
@@ -58,4 +67,12 @@ resources:
     - file:/etc/systemd/system/muster-ceph-mgr.service
     - file:/etc/ceph/muster-mgr/ceph.conf
     - package:ceph-mgr
-  after: ["package:ceph-base", "package:jq", "package:socat", "file:/etc/ceph/muster-mgr/common.sh", "file:/etc/ceph/muster-mgr/mgr.sh", "file:/etc/ceph/muster-mgr/secret", "file:/etc/ceph/muster-mgr/settings"]
+  after:
+  - package:ceph-base
+  - package:jq
+  - package:socat
+  - file:/etc/ceph/muster-mgr/common.sh
+  - file:/etc/ceph/muster-mgr/mgr.sh
+  - file:/etc/ceph/muster-mgr/python/bcrypt.py
+  - file:/etc/ceph/muster-mgr/secret
+  - file:/etc/ceph/muster-mgr/settings
