@@ -40,6 +40,8 @@ resources:
       public_addr = {{ node.address }}
       # Loading a module takes time even if it is off, and restful cannot be loaded at all.
       mgr_disabled_modules = influx insights localpool mirroring nfs osd_perf_query osd_support restful selftest snap_schedule stats telegraf test_orchestrator zabbix
+      # At every start, Debian 13's manager would record a crash for each module without NOTIFY_TYPES.
+      crash_dir = /dev/null
       {{ values.ceph_options }}
 - file:
     path: /etc/systemd/system/muster-ceph-mgr.service

@@ -49,8 +49,9 @@ def wanted_users(secret, placements, osds):
     users = {}
 
     def add(user, source, addresses, **grants):
-        networks = [ipaddress.ip_network(a) for a in addresses]
-        caps = {service: ", ".join(f"{g} network {n}" for g in each for n in networks) for service, each in grants.items()}
+        # The manager of Ceph 18.2 would refuse every address. A client finds it only through a monitor.
+        limits = [f" network {ipaddress.ip_network(a)}" for a in addresses]
+        caps = {service: ", ".join(g + limit for g in each for limit in ([""] if service == "mgr" else limits)) for service, each in grants.items()}
         users[user] = (key_for(user, source), caps)
 
     everything = ["allow *"]
