@@ -2,6 +2,7 @@
 # /etc/ceph/ceph.conf, and the node's own Ceph user, which can use nothing else and ends
 # when the node is expunged.
 module: ceph-client
+asks: {cpu_millis: 10, memory_mib: 64}
 place: {each_node: true}
 after: [ceph-mon]
 needs: {service_manager: systemd, package_manager: apt}
