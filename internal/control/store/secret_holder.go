@@ -39,7 +39,7 @@ WHERE p.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'
 // noteSecretsHeld records that a node is given the secrets of d. It assumes their newest
 // versions, which take the place of a pinned one that is gone.
 func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
-	for _, name := range d.Secrets() {
+	for _, name := range d.SharedSecrets() {
 		if _, err := t.Exec(holdSecretQuery, nodeID, name); err != nil {
 			return err
 		}

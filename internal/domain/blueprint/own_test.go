@@ -54,6 +54,23 @@ resources:
 	}
 }
 
+// A node gets only its own value of a secret, and cannot be given another through its values.
+func TestNodeSecret(t *testing.T) {
+	share := resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/key", Secret: true, Template: "{{ node_secret_key }}"}}}}
+	if all, shared := share.Secrets(), share.SharedSecrets(); len(all) != 1 || len(shared) != 0 {
+		t.Errorf("it uses the secrets %v, and shares %v", all, shared)
+	}
+	own := resource.Declaration{Values: map[string]string{"node_secret_key": "its own"}}
+	d := blueprint.Merge(share, own, 1).WithSecrets("what do ya want for nothing?", map[resource.SecretVersion]resource.SecretContent{{Name: "key"}: {Version: 1, Text: "Jefe"}})
+	const want = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843" // RFC 4231, test case 2
+	if got, err := d.Resources[0].File.Text(d.Values); err != nil || got != want || d.ValidateForDelivery() != nil {
+		t.Errorf("the file contains %q (%v), want %q", got, err, want)
+	}
+	if _, leaked := d.Values["secret_key"]; leaked {
+		t.Error("the node receives the secret itself")
+	}
+}
+
 func TestOwnValueDoesNotShadowSecret(t *testing.T) {
 	declare := func(path string) resource.Declaration {
 		return resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: path, Secret: true, Template: "{{ secret_key }}"}}}}

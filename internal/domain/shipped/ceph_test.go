@@ -63,6 +63,19 @@ func TestCephOSDDecisions(t *testing.T) {
 	}
 }
 
+func TestCephHealthChecks(t *testing.T) {
+	cmd := exec.Command(testbed.Program(t, "jq"), "-r", "-f", "ceph-mon/health.jq")
+	cmd.Stdin = strings.NewReader(`{"checks": {
+		"OSD_FULL": {"severity": "HEALTH_ERR", "summary": {"message": "3 full osd(s)"}, "muted": false},
+		"OSD_DOWN": {"severity": "HEALTH_WARN", "summary": {"message": "1 osds down"}, "muted": true},
+		"NEW": {"severity": "HEALTH_WARN", "summary": {"message": "two\nlines"}, "muted": false}}}`)
+	const want = "error OSD_FULL 3 full osd(s); add a disk or delete data; see ceph df\n" +
+		"warning NEW two lines; run ceph health detail on a node with a monitor\n"
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != want {
+		t.Errorf("got %q, %v; want %q", out, err, want)
+	}
+}
+
 // The tests with real daemons install all of Ceph's packages, and so cannot miss this one.
 func TestCephDaemonsDeclareBase(t *testing.T) {
 	for _, name := range []string{"ceph-mon", "ceph-mgr"} {

@@ -130,6 +130,7 @@ func (f *cephFleet) loseQuorum(guide *howTo, lost ...*realMachine) {
 	if now := f.onClient(identity); now != before {
 		f.Errorf("the cluster was\n%s\nand is\n%s", before, now)
 	}
+	f.waitForStatus("ceph_key", true)
 }
 
 // An intruder is a node with a monitor, whose owner has copied all keys and keeps sessions open.
@@ -158,6 +159,7 @@ func (f *cephFleet) requireLockedOut(m intruder) {
 	f.waitUntil("its sessions have ended", func() bool {
 		return m.runCephScript("systemctl is-active open-data open-keys | grep -cx active || :") == "0"
 	})
+	f.waitForStatus("ceph_key", true)
 	const list, added = "/etc/ceph/muster-mon/admitted", "ceph-mgr-0 12345678 node 192.0.2.1"
 	current := f.onClient("cat " + list)
 	var users string

@@ -13,6 +13,19 @@ import (
 	"muster.internal/internal/testbed"
 )
 
+func TestReadKeyring(t *testing.T) {
+	const one = "[client.rbd-1]\n\tkey = a2V5cw==\n\tcaps mon = \"profile rbd pool=rbd\"\n"
+	for text, want := range map[string]string{one: "rbd-1 keys", one + one: " ", "a2V5cw==\n": " ", "[client.a:conf=/x]\nkey = a2V5cw==": " "} {
+		path := filepath.Join(t.TempDir(), "keyring")
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if user, key, err := readKeyring(path); user+" "+string(key) != want || (err != nil) != (want == " ") {
+			t.Errorf("%q: got %q, %q, %v", text, user, key, err)
+		}
+	}
+}
+
 func TestProvideDisk(t *testing.T) {
 	testbed.Program(t, "qemu-img")
 	images, directory := t.TempDir(), t.TempDir()

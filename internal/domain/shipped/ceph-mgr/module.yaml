@@ -2,7 +2,7 @@
 # stopped.
 module: ceph-mgr
 asks: {cpu_millis: 100, memory_mib: 1024}
-listens: [6800-7568/tcp]
+listens: [6800-7568/tcp, 9283/tcp]
 place: {replicas: 2, minimum: 1}
 after: [ceph-mon]
 needs: {service_manager: systemd, package_manager: apt}

@@ -93,6 +93,8 @@ def try_key(user, conf):
     with contextlib.suppress(rados.Error, rbd.Error), rados.Rados(conffile="", name=user, conf=conf) as cluster:
         if lists_keys(cluster):
             print(user + " lists keys")
+        if cluster.mgr_command(json.dumps({"prefix": "pg stat"}), b"")[0] == 0:
+            print(user + " commands the manager")
         with cluster.open_ioctx("rbd") as pool, rbd.Image(pool, "scratch", read_only=True) as image:
             image.read(0, 512)
             print(user + " reads an image")
