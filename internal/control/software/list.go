@@ -2,7 +2,6 @@ package software
 
 import (
 	"encoding/json"
-	"errors"
 	"strings"
 
 	"muster.internal/api"
@@ -23,8 +22,8 @@ INSERT INTO node_packages (node_id, list_digest, changed_at) VALUES ($1, $2, $3)
 ON CONFLICT (node_id) DO UPDATE SET list_digest = excluded.list_digest, changed_at = excluded.changed_at`)
 )
 
-// ErrNoList means that no node has sent the list with a digest.
-var ErrNoList = errors.New("the package list is not stored")
+// ErrNoList means that no node has sent the list with a digest. It is a problem, because a transaction hides other errors.
+var ErrNoList = api.Problemf(api.CodeNotFound, "the package list is not stored")
 
 // AddList stores the list of s under its digest, which must have been computed here. Follow it with UseList.
 func AddList(t *store.Tx, s api.Software) error {
