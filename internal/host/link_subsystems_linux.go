@@ -7,7 +7,9 @@ import (
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/vm"
 )
 
 // subsystems holds the parts of a node that work beside the agent's main loop.
@@ -19,6 +21,7 @@ type subsystems struct {
 	logs       *logstream.Server
 	efiUpdater efiUpdater
 	packages   packages.Watcher
+	patches    *patchjob.Runner
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -27,11 +30,15 @@ type subsystems struct {
 	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
 }
 
+// startPackageWatcher is replaced in tests, which must not refresh the package lists of the machine that runs them.
+var startPackageWatcher = (*packages.Watcher).Start
+
 // startSubsystems starts the subsystems. stop ends them and closes the link's clients.
 func (l *link) startSubsystems() (stop func()) {
 	ctx, m := l.ctx, l.e.linuxMachine()
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
+	l.patches = patchjob.NewRunner(ctx, l.patch, l.Log)
 	m.IsErasing = l.erasures.IsErasing
 	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)
 	stopQuorum := l.startQuorum()
@@ -42,9 +49,10 @@ func (l *link) startSubsystems() (stop func()) {
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	l.neighbors = m.WatchNeighbors(ctx)
-	l.packages.Start(ctx, func() { notify(l.monitor.updates) })
+	startPackageWatcher(&l.packages, ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	l.logs.Console = vm.Console
 	stopWarnings := l.monitor.warnings.start(ctx, l.logs)
 	return func() {
 		stopWarnings()

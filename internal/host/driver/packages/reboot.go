@@ -12,7 +12,16 @@ import (
 )
 
 // rebootReasons returns why installed software is not in effect. kernel is the running one.
-func (p *Driver) rebootReasons(kernel string) (reasons []string) {
+func (p *Driver) rebootReasons(kernel string) []string {
+	reasons := p.bootReasons(kernel)
+	if names := p.outdatedProcesses(); len(names) > 0 {
+		reasons = append(reasons, "replaced programs or libraries are still in use by "+listNames(names))
+	}
+	return reasons
+}
+
+// bootReasons returns those of the reasons that no restart of a process removes.
+func (p *Driver) bootReasons(kernel string) (reasons []string) {
 	if newer := p.newerKernel(kernel); newer != "" {
 		reasons = append(reasons, "kernel "+newer+" is installed")
 	}
@@ -20,9 +29,6 @@ func (p *Driver) rebootReasons(kernel string) (reasons []string) {
 		by, _ := os.ReadFile(filepath.Join(p.root, "run/reboot-required.pkgs"))
 		names := slices.Compact(slices.Sorted(strings.FieldsSeq(string(by))))
 		reasons = append(reasons, strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": "))
-	}
-	if names := p.outdatedProcesses(); len(names) > 0 {
-		reasons = append(reasons, "replaced programs or libraries are still in use by "+listNames(names))
 	}
 	return reasons
 }
@@ -38,6 +44,7 @@ func (p *Driver) newerKernel(running string) (newer string) {
 	if !slices.Contains(installed, running) {
 		return ""
 	}
+	newer = p.rebuiltKernel(running)
 	newest := running
 	for _, release := range installed {
 		if kernelFlavor(release) == kernelFlavor(running) && resource.CompareVersions("", release, newest) > 0 {
@@ -47,15 +54,41 @@ func (p *Driver) newerKernel(running string) (newer string) {
 	return newer
 }
 
+// rebuiltKernel returns the version of Debian's package of the running kernel, if that is newer than what
+// was booted. Some updates keep the kernel's release.
+func (p *Driver) rebuiltKernel(running string) string {
+	build, _ := os.ReadFile(filepath.Join(p.root, "proc/sys/kernel/version")) // "#1 SMP Debian 6.1.27-1 (2023-05-08)"
+	_, booted, isDebian := strings.Cut(string(build), " Debian ")
+	if booted, _, _ = strings.Cut(booted, " "); !isDebian {
+		return ""
+	}
+	versions, _ := readDpkg(p.root) // Collect reports that error
+	if v := versions["linux-image-"+running]; v != "" && resource.CompareVersions("apt", v, booted) > 0 {
+		return v
+	}
+	return ""
+}
+
 // kernelFlavor returns the words of a kernel's release that have no digits, such as cloud, rt or debug.
 func kernelFlavor(release string) string {
 	words := strings.FieldsFunc(release, func(r rune) bool { return strings.ContainsRune("-+.", r) })
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return strings.ContainsAny(w, "0123456789") }), " ")
 }
 
-// outdatedProcesses returns the names of the processes that run code from a deleted file of the system.
-// It leaves out containers, which have files of their own, and the agent, which restarts by itself.
+// outdatedProcesses returns the names of the outdatedProcessIDs.
 func (p *Driver) outdatedProcesses() (names []string) {
+	for _, pid := range p.outdatedProcessIDs() {
+		if name := readProc(pid + "/comm"); name != "" {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// outdatedProcessIDs returns the processes that run code from a deleted file of the system.
+// It leaves out containers, which have files of their own, and the agent, which restarts by itself.
+func (p *Driver) outdatedProcessIDs() (pids []string) {
 	root, _ := os.Stat("/")
 	processes, _ := os.ReadDir("/proc")
 	buffer := make([]byte, 8<<10)
@@ -67,12 +100,11 @@ func (p *Driver) outdatedProcesses() (names []string) {
 		if its, err := os.Stat(dir + "/root"); err != nil || !os.SameFile(its, root) || !p.mapsDeletedCode(dir, buffer) {
 			continue
 		}
-		if name, err := os.ReadFile(dir + "/comm"); err == nil && string(name) != "muster-host\n" {
-			names = append(names, strings.TrimSpace(string(name)))
+		if readProc(process.Name()+"/comm") != "muster-host" {
+			pids = append(pids, process.Name())
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return pids
 }
 
 func (p *Driver) mapsDeletedCode(process string, buffer []byte) bool {
