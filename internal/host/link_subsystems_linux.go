@@ -9,6 +9,7 @@ import (
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/vm"
 )
 
 // subsystems holds the parts of a node that work beside the agent's main loop.
@@ -29,6 +30,9 @@ type subsystems struct {
 	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
 }
 
+// startPackageWatcher is replaced in tests, which must not refresh the package lists of the machine that runs them.
+var startPackageWatcher = (*packages.Watcher).Start
+
 // startSubsystems starts the subsystems. stop ends them and closes the link's clients.
 func (l *link) startSubsystems() (stop func()) {
 	ctx, m := l.ctx, l.e.linuxMachine()
@@ -45,9 +49,10 @@ func (l *link) startSubsystems() (stop func()) {
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	l.neighbors = m.WatchNeighbors(ctx)
-	l.packages.Start(ctx, func() { notify(l.monitor.updates) })
+	startPackageWatcher(&l.packages, ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	l.logs.Console = vm.Console
 	stopWarnings := l.monitor.warnings.start(ctx, l.logs)
 	return func() {
 		stopWarnings()

@@ -223,7 +223,7 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	boot, want := &n.in.Boot, entry.Image
 	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
 	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node is at this step before the delivery
-		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls and muster machine explain %s", b.r.Deadline(), entry.ID)
+		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s", b.r.Deadline(), entry.ID)
 	case !returned && b.isOverdue(entry):
 		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
 	case !returned:
@@ -289,7 +289,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 	}
 	for at := range n.now.Placements {
 		switch pl := &n.now.Placements[at]; {
-		case !pl.Declared() && (!pl.Suspended || drained), slices.Contains(entry.AlreadyDown, pl.ID):
+		case !pl.Declared() && (!pl.Suspended || drained || n.keepsStopped(pl)), slices.Contains(entry.AlreadyDown, pl.ID):
 		case !n.up[at]:
 			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):
