@@ -55,10 +55,16 @@ var exceptions = map[field]limit{
 	fieldOf[api.LogBatch]("Lines"):                {items: 4096},
 	fieldOf[api.PackageList]("Packages"):          {items: api.MaxPackages},
 	fieldOf[api.PackageList]("Updates"):           {items: api.MaxPackages},
+	fieldOf[api.PatchResult]("Versions"):          {items: api.MaxPatchUpdates},
 	fieldOf[api.SoftwareSummary]("RebootReasons"): {items: 8},
 	fieldOf[api.SoftwareSummary]("Unchecked"):     {items: 8},
+	fieldOf[api.LogUpload]("Output"):              {items: api.MaxConsoleOutput},
+	fieldOf[resource.GuestStatus]("Addresses"):    {text: 45, items: 16},
 	fieldOf[api.Profile]("Facts"):                 {items: 64},
 	fieldOf[api.Profile]("Profile"):               {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
+
+	fieldOf[api.ModuleCertificateRequest]("CSR"): {verbatim: true},
+	fieldOf[api.ModuleCertificateRequest]("CRL"): {verbatim: true},
 
 	fieldOf[api.CertificateRequest]("CSR"):  {verbatim: true},
 	fieldOf[api.QuorumReport]("State"):      {verbatim: true},

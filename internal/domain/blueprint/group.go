@@ -20,7 +20,7 @@ func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 		n := &nodes[i]
 		for at := range n.Placements {
 			if p := &n.Placements[at]; p.Declared() {
-				m := api.GroupMember{ID: p.ID, Name: p.Name, Address: n.Address, Number: p.Number, Port: p.Port}
+				m := memberOf(n, p)
 				members[p.Module] = append(members[p.Module], m)
 				members[module.Fleet] = append(members[module.Fleet], m)
 			}
@@ -30,6 +30,10 @@ func Members(nodes []api.BlueprintNode) map[string][]api.GroupMember {
 		slices.SortFunc(all, compareMembers)
 	}
 	return members
+}
+
+func memberOf(n *api.BlueprintNode, p *api.BlueprintPlacement) api.GroupMember {
+	return api.GroupMember{ID: p.ID, Name: p.Name, Node: n.ID, Disk: p.Disk, Address: n.Address, Number: p.Number, Port: p.Port}
 }
 
 func compareMembers(a, b api.GroupMember) int {
@@ -43,17 +47,31 @@ func Admitted(name string, nodes []api.BlueprintNode, find func(name string, ver
 	for i := range nodes {
 		n := &nodes[i]
 		for at := range n.Placements {
-			p := &n.Placements[at]
-			if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
-				continue
-			}
-			if m := find(p.Module, p.Version); p.Module == name || m != nil && slices.Contains(m.After, name) {
-				all = append(all, api.GroupMember{ID: p.ID, Name: p.Name, Address: n.Address, Number: p.Number, Port: p.Port})
+			if p := &n.Placements[at]; admits(name, n, p, find) {
+				all = append(all, memberOf(n, p))
 			}
 		}
 	}
 	slices.SortFunc(all, compareMembers)
 	return all
+}
+
+// IsAdmitted reports whether p, a placement of n in b, is in the group module.Admitted of the named module.
+func IsAdmitted(b *api.Blueprint, name string, n *api.BlueprintNode, p *api.BlueprintPlacement) bool {
+	return admits(name, n, p, func(name string, version int64) *module.Module {
+		if i := slices.IndexFunc(b.Modules, func(m module.Module) bool { return m.Name == name && m.Version == version }); i >= 0 {
+			return &b.Modules[i]
+		}
+		return nil
+	})
+}
+
+func admits(name string, n *api.BlueprintNode, p *api.BlueprintPlacement, find func(string, int64) *module.Module) bool {
+	if n.State == api.NodeDecommissioned || p.State == api.PlacementLost || p.Gone() {
+		return false
+	}
+	m := find(p.Module, p.Version)
+	return p.Module == name || m != nil && slices.Contains(m.After, name)
 }
 
 // GroupDigest returns the key of a member list in api.Blueprint.Groups.

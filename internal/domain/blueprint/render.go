@@ -171,7 +171,7 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)
 		}
 		if running := runningRefs(filled); len(running) > 0 {
-			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running})
+			d.Workloads = append(d.Workloads, resource.Workload{ID: p.ID, Resources: running, Restart: p.RestartedIn})
 			if m.AsksAtBoot() {
 				d.Exclusive = append(d.Exclusive, p.ID)
 			}
@@ -452,11 +452,13 @@ func formatMembers(what string, all []api.GroupMember, exclude string) string {
 			}
 		case what == "addresses":
 			words = append(words, m.Address)
+		case what == "placements":
+			words = append(words, strings.TrimSpace(strings.Join([]string{m.Name, m.ID, m.Node, m.Address, m.Disk}, " ")))
 		default:
 			words = append(words, m.Address+" "+m.Name)
 		}
 	}
-	if what == "hosts" {
+	if what == "hosts" || what == "placements" {
 		return strings.Join(words, "\n")
 	}
 	return strings.Join(words, ",")

@@ -27,6 +27,8 @@ type layout struct {
 	Accelerator string      `json:"-"`
 	Machine     string      `json:"-"`
 	HasSeed     bool        `json:"-"`
+	// CephUsers has this node's user for each disk on Ceph, by the disk's name.
+	CephUsers map[string]string `json:"-"`
 }
 
 // PCI slots. The seed comes last, so that it does not change the guest's names for its disks.
@@ -79,7 +81,7 @@ func (l layout) domainXML() (string, error) {
 		RNGs: []libvirtxml.DomainRNG{{Model: "virtio", Address: slot(slotRandom),
 			Backend: &libvirtxml.DomainRNGBackend{Random: &libvirtxml.DomainRNGBackendRandom{Device: "/dev/urandom"}}}},
 		Serials: []libvirtxml.DomainSerial{{Source: &libvirtxml.DomainChardevSource{Pty: &libvirtxml.DomainChardevSourcePty{}},
-			Log: &libvirtxml.DomainChardevLog{File: "/var/log/libvirt/qemu/" + v.Name + ".console", Append: "on"}}},
+			Log: &libvirtxml.DomainChardevLog{File: serialLogFile(v.Name), Append: "on"}}},
 	}
 	for i := range v.Disks {
 		devices.Disks = append(devices.Disks, l.disk(i))
@@ -119,7 +121,7 @@ func (l layout) disk(index int) libvirtxml.DomainDisk {
 		disk.Driver.Type, disk.Driver.Cache = "raw", "none"
 		disk.Source = &libvirtxml.DomainDiskSource{Network: &libvirtxml.DomainDiskSourceNetwork{
 			Protocol: "rbd", Name: c.Pool + "/" + c.Image, Config: &libvirtxml.DomainDiskSourceNetworkConfig{File: cephConfig},
-			Auth: &libvirtxml.DomainDiskAuth{Username: c.User, Secret: &libvirtxml.DomainDiskSecret{Type: "ceph", Usage: secretUsage(&l.VM, d)}},
+			Auth: &libvirtxml.DomainDiskAuth{Username: l.CephUsers[d.Name], Secret: &libvirtxml.DomainDiskSecret{Type: "ceph", Usage: secretUsage(&l.VM, d)}},
 		}}
 	}
 	return disk
