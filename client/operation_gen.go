@@ -634,6 +634,12 @@ func (c *Client) LinkCertificate(ctx context.Context, r api.CertificateRequest) 
 	return fetch[api.Certificate](ctx, c, k)
 }
 
+// LinkModuleCertificate implements [api.LinkService].
+func (c *Client) LinkModuleCertificate(ctx context.Context, r api.ModuleCertificateRequest) (api.ModuleCertificate, error) {
+	k := newCall(api.OpLinkModuleCertificate).withBody(r)
+	return fetch[api.ModuleCertificate](ctx, c, k)
+}
+
 // LinkStored implements [api.LinkService].
 func (c *Client) LinkStored(ctx context.Context, q api.StoredQuery) (api.StoredDocuments, error) {
 	k := newCall(api.OpLinkStored).withBody(q)
@@ -686,6 +692,12 @@ func (c *Client) LinkLogs(ctx context.Context, u api.LogUpload) (api.LogReceipt,
 func (c *Client) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
 	k := newCall(api.OpLinkErasure).withBody(r)
 	return fetch[api.ErasureReceipt](ctx, c, k)
+}
+
+// LinkPatch implements [api.LinkService].
+func (c *Client) LinkPatch(ctx context.Context, r api.PatchResult) error {
+	k := newCall(api.OpLinkPatch).withBody(r)
+	return c.do(ctx, k)
 }
 
 // LinkQuorum implements [api.LinkService].
@@ -829,6 +841,12 @@ func (c *Client) DrainNode(ctx context.Context, nodeID string, o api.Override) (
 // RebootNodes implements [api.NodeService].
 func (c *Client) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
 	k := newCall(api.OpRebootNodes).withBody(r)
+	return fetch[api.Rollout](ctx, c, k)
+}
+
+// PatchNodes implements [api.NodeService].
+func (c *Client) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
+	k := newCall(api.OpPatchNodes).withBody(r)
 	return fetch[api.Rollout](ctx, c, k)
 }
 
@@ -985,6 +1003,24 @@ func (c *Client) Placement(ctx context.Context, id string) (api.PlacementDetail,
 // MovePlacement implements [api.PlacementQueryService].
 func (c *Client) MovePlacement(ctx context.Context, id string, r api.MoveRequest) (api.PlacementDetail, error) {
 	k := newCall(api.OpMovePlacement).withPath("id", id).withBody(r)
+	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
+// RestartPlacement implements [api.PlacementQueryService].
+func (c *Client) RestartPlacement(ctx context.Context, id string, r api.RestartRequest) (api.PlacementDetail, error) {
+	k := newCall(api.OpRestartPlacement).withPath("id", id).withBody(r)
+	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
+// StopGuest implements [api.PlacementQueryService].
+func (c *Client) StopGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	k := newCall(api.OpStopGuest).withPath("id", id)
+	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
+// StartGuest implements [api.PlacementQueryService].
+func (c *Client) StartGuest(ctx context.Context, id string) (api.PlacementDetail, error) {
+	k := newCall(api.OpStartGuest).withPath("id", id)
 	return fetch[api.PlacementDetail](ctx, c, k)
 }
 

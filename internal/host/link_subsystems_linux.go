@@ -7,7 +7,9 @@ import (
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/logstream"
+	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/vm"
 )
 
 // subsystems holds the parts of a node that work beside the agent's main loop.
@@ -19,6 +21,7 @@ type subsystems struct {
 	logs       *logstream.Server
 	efiUpdater efiUpdater
 	packages   packages.Watcher
+	patches    *patchjob.Runner
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -35,6 +38,7 @@ func (l *link) startSubsystems() (stop func()) {
 	ctx, m := l.ctx, l.e.linuxMachine()
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
+	l.patches = patchjob.NewRunner(ctx, l.patch, l.Log)
 	m.IsErasing = l.erasures.IsErasing
 	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)
 	stopQuorum := l.startQuorum()
@@ -48,6 +52,7 @@ func (l *link) startSubsystems() (stop func()) {
 	startPackageWatcher(&l.packages, ctx, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
+	l.logs.Console = vm.Console
 	stopWarnings := l.monitor.warnings.start(ctx, l.logs)
 	return func() {
 		stopWarnings()

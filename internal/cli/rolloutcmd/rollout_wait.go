@@ -152,10 +152,12 @@ func blockingNeed(d api.RolloutDetail) string {
 // checkCompletedRollout checks that the placements of a completed rollout are healthy
 // now.
 func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err error) {
-	var deferred []api.RolloutPlacement
+	var deferred, stopped []api.RolloutPlacement
 	for _, p := range d.Placements {
 		switch p.Progress {
 		case api.ProgressVerified:
+		case api.ProgressStopped:
+			stopped = append(stopped, p)
 		case api.ProgressDeferred:
 			deferred = append(deferred, p)
 		case api.ProgressUnhealthy:
@@ -170,7 +172,7 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 	if len(deferred) > 0 && len(deferred) == len(d.Placements) {
 		return "", unhealthyPlacementError(d, deferred[0])
 	}
-	for _, p := range deferred {
+	for _, p := range append(deferred, stopped...) {
 		a.Warn(a.Stderr, "%s on %s was not verified: %s", p.Name, p.Node, p.Reason)
 	}
 	return "", nil
@@ -214,13 +216,20 @@ func rolloutFailure(r api.Rollout) error {
 // rolloutRef returns the shortest argument that selects r while it is active.
 func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 
-// checkCompletedReboot warns about the nodes that a completed reboot rollout left out,
+// checkCompletedReboot warns about the nodes and packages that a completed reboot rollout left out,
 // and fails if that is all of them.
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
+	skipped := map[string][]string{} // many nodes skip the same
 	for _, n := range r.Nodes {
+		if n.Patch.Skipped != "" {
+			skipped[n.Patch.Skipped] = append(skipped[n.Patch.Skipped], n.Title)
+		}
 		if n.Step != api.RebootDone && n.Step != api.RebootUnchanged {
 			a.Warn(a.Stderr, "node %s was not verified: %s", n.Title, n.Reason)
 		}
+	}
+	for _, what := range slices.Sorted(maps.Keys(skipped)) {
+		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)
 	}
 	if r.Verified == 0 {
 		return cmdutil.WithHint(fmt.Errorf("the %s verified no node", r.Title()), "muster rollout status "+r.ID)

@@ -131,6 +131,7 @@ func bindOperations(a *API) {
 	bindRotateKey(a, api.OpRotateKey)
 	bindRevokeKey(a, api.OpRevokeKey)
 	bindLinkCertificate(a, api.OpLinkCertificate)
+	bindLinkModuleCertificate(a, api.OpLinkModuleCertificate)
 	bindLinkNext(a, api.OpLinkNext)
 	bindLinkStored(a, api.OpLinkStored)
 	bindLinkReport(a, api.OpLinkReport)
@@ -144,6 +145,7 @@ func bindOperations(a *API) {
 	bindLinkKey(a, api.OpLinkKey)
 	bindLinkLogs(a, api.OpLinkLogs)
 	bindLinkErasure(a, api.OpLinkErasure)
+	bindLinkPatch(a, api.OpLinkPatch)
 	bindLinkQuorum(a, api.OpLinkQuorum)
 	bindLinkPackage(a, api.OpLinkPackage)
 	bindLinkPackageFile(a, api.OpLinkPackageFile)
@@ -176,6 +178,7 @@ func bindOperations(a *API) {
 	bindTransitionNode(a, api.OpTransitionNode)
 	bindDrainNode(a, api.OpDrainNode)
 	bindRebootNodes(a, api.OpRebootNodes)
+	bindPatchNodes(a, api.OpPatchNodes)
 	bindForceReboot(a, api.OpForceReboot)
 	bindRemoveNode(a, api.OpRemoveNode)
 	bindExpungeNode(a, api.OpExpungeNode)
@@ -203,6 +206,9 @@ func bindOperations(a *API) {
 	bindPlacements(a, api.OpPlacements)
 	bindPlacement(a, api.OpPlacement)
 	bindMovePlacement(a, api.OpMovePlacement)
+	bindRestartPlacement(a, api.OpRestartPlacement)
+	bindStopGuest(a, api.OpStopGuest)
+	bindStartGuest(a, api.OpStartGuest)
 	bindFleetHealth(a, api.OpFleetHealth)
 	bindMoves(a, api.OpMoves)
 	bindHookCalls(a, api.OpHookCalls)
@@ -244,6 +250,7 @@ func bindOperations(a *API) {
 	bindSecrets(a, api.OpSecrets)
 	bindRemoveSecret(a, api.OpRemoveSecret)
 	bindOpenSerialConsole(a, api.OpOpenSerialConsole)
+	bindOpenGuestConsole(a, api.OpOpenGuestConsole)
 	bindSendSerialInput(a, api.OpSendSerialInput)
 	bindPlanSetup(a, api.OpPlanSetup)
 	bindApproveSetup(a, api.OpApproveSetup)
@@ -1221,6 +1228,15 @@ func bindLinkCertificate(a *API, o *api.Operation) {
 	})
 }
 
+func bindLinkModuleCertificate(a *API, o *api.Operation) {
+	type input struct {
+		Body api.ModuleCertificateRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ModuleCertificate, error) {
+		return s.LinkModuleCertificate(ctx, in.Body)
+	})
+}
+
 func bindLinkStored(a *API, o *api.Operation) {
 	type input struct {
 		Body api.StoredQuery
@@ -1297,6 +1313,15 @@ func bindLinkErasure(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ErasureReceipt, error) {
 		return s.LinkErasure(ctx, in.Body)
+	})
+}
+
+func bindLinkPatch(a *API, o *api.Operation) {
+	type input struct {
+		Body api.PatchResult
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.LinkPatch(ctx, in.Body)
 	})
 }
 
@@ -1518,6 +1543,15 @@ func bindRebootNodes(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
 		return s.RebootNodes(ctx, in.Body)
+	})
+}
+
+func bindPatchNodes(a *API, o *api.Operation) {
+	type input struct {
+		Body api.PatchRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Rollout, error) {
+		return s.PatchNodes(ctx, in.Body)
 	})
 }
 
@@ -1758,6 +1792,34 @@ func bindMovePlacement(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
 		return s.MovePlacement(ctx, in.Id, in.Body)
+	})
+}
+
+func bindRestartPlacement(a *API, o *api.Operation) {
+	type input struct {
+		Id   string `path:"id" maxLength:"64"`
+		Body api.RestartRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
+		return s.RestartPlacement(ctx, in.Id, in.Body)
+	})
+}
+
+func bindStopGuest(a *API, o *api.Operation) {
+	type input struct {
+		Id string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
+		return s.StopGuest(ctx, in.Id)
+	})
+}
+
+func bindStartGuest(a *API, o *api.Operation) {
+	type input struct {
+		Id string `path:"id" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlacementDetail, error) {
+		return s.StartGuest(ctx, in.Id)
 	})
 }
 

@@ -145,14 +145,14 @@ func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 		return cmp.Or(len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
 	})
 	return sortedByStage(byName, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
-		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressPending, api.ProgressVerified)
+		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }
 
 // RebootNodes returns a copy of all in which those that need attention come first. A node that is
 // pending for a reason gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
 	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step }, api.RebootFailed, api.RebootVerifying,
-		api.RebootRebooting, api.RebootDraining, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
+		api.RebootRebooting, api.RebootInstalling, api.RebootDraining, api.RebootPreparing, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
 	for i, n := range sorted {
 		if n.Step == api.RebootPending && n.Reason != "" {
 			sorted[i].Step = "deferred"
