@@ -200,6 +200,7 @@ type PendingUpdates struct {
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
+	Patch       *api.PatchInstruction // due only if Commands has its kind
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
@@ -238,6 +239,9 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
 				return err
 			}
+			if n.Patch, err = planning.FindPatchInstruction(r, nodeID); err != nil {
+				return err
+			}
 			reboots, err := findReboots(r, nodeID)
 			if n.Rebooting = len(reboots) > 0; err != nil {
 				return err
@@ -274,7 +278,7 @@ func (s *Service) findDeliverable(from db.Querier, nodeID string) (resource.Decl
 		err = s.grants.AddGrants(from, nodeID, &d.Declaration)
 	}
 	if err == nil {
-		err = s.secrets.AddSecrets(from, &d.Declaration)
+		err = s.secrets.AddSecrets(from, nodeID, &d.Declaration)
 	}
 	return d.Declaration, err
 }

@@ -55,6 +55,7 @@ var exceptions = map[field]limit{
 	fieldOf[api.LogBatch]("Lines"):                {items: 4096},
 	fieldOf[api.PackageList]("Packages"):          {items: api.MaxPackages},
 	fieldOf[api.PackageList]("Updates"):           {items: api.MaxPackages},
+	fieldOf[api.PatchResult]("Versions"):          {items: api.MaxPatchUpdates},
 	fieldOf[api.SoftwareSummary]("RebootReasons"): {items: 8},
 	fieldOf[api.SoftwareSummary]("Unchecked"):     {items: 8},
 	fieldOf[api.LogUpload]("Output"):              {items: api.MaxConsoleOutput},

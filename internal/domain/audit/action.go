@@ -56,7 +56,7 @@ var declarations = map[Effect]string{
 		expire_code expire_registration conflict reconnected session_lost evidence hardware_changed
 		detect_conflict accept separate move_nic forget expire_conflict
 
-		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted
+		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted patched
 		distrust_labels note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
 		command command_void next_key sign_certificate disconnected agent_rolled_back
 		declare declare_failed apply_failed recurring_drift reverted remove_secret
@@ -71,7 +71,7 @@ var declarations = map[Effect]string{
 		abandon_erasure withdraw_erasure expire_erasure machine_erasure_due machine_erasure_ended
 		register_erasure_key boot_to_erase refuse_erasure_boot
 
-		add_module set_desired_version remove_module set_budget set_target planning prune_blueprints
+		add_module set_desired_version remove_module set_budget recurring_patch set_target planning prune_blueprints
 		hook hook_done hook_failed placement_healthy placement_unhealthy placements_flapping
 		warning_raised warning_cleared
 		rollout_started rollout_forced abandon_data request_move request_restart stop_guest start_guest overdue
