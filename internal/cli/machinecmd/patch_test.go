@@ -26,14 +26,14 @@ func TestPatch(t *testing.T) {
 	f.Succeed("module add " + module + clitest.Wait)
 
 	f.Eventually("machine patch web1 --package openssl --dry-run", `web1 +libssl3t64.* openssl\n`)
-	patch("web1 --package tzdata", `web1 +done +1 update\n`)
+	patch("web1 --package tzdata", `web1 \(\w+\) +done +1 update\n`)
 	f.Succeed("machine cordon web1")
-	id := patch("web1", `web1 +done +2 updates; reboot: .*sudo \(declared at 1.9.16p2-2\)`)
+	id := patch("web1", `web1 \(\w+\) +done +2 updates; reboot: .*sudo \(declared at 1.9.16p2-2\)`)
 	f.Succeed("machine ls", `web1 .*cordoned`)
 	f.Succeed("machine history web1", `package updates installed \(2\)`, "rebooted")
 	f.Expect(cmdutil.ExitConflict, "", "rollout undo "+id+" --yes", "updates are never uninstalled")
-	patch("web1 --all-updates", `web1 +unchanged +0 updates`)
-	patch("web2 --image simulated-2", `web2 +done +image simulated-2`)
+	patch("web1 --all-updates", `web1 \(\w+\) +unchanged +0 updates`)
+	patch("web2 --image simulated-2", `web2 \(\w+\) +done +image simulated-2`)
 }
 
 // TestRecurringPatchHowTo types the page's command, with a window that is open.
