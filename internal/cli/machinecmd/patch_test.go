@@ -48,6 +48,6 @@ func TestRecurringPatchHowTo(t *testing.T) {
 	f.Succeed("machine label web1 patch=auto")
 	f.Succeed(command)
 	f.Eventually("rollout ls --all", "completed")
-	f.Succeed("rollout status "+f.LatestRollout().ID, `web1 +done`)
+	f.Succeed("rollout status "+f.LatestRollout().ID, `web1 \(\w+\) +done`)
 	f.Eventually("machine software -l security_updates=yes", `^[^\n]*\nweb2 [^\n]*\n$`)
 }

@@ -55,7 +55,7 @@ UPDATE moves SET outcome = given.column2, ended_at = given.column3 FROM (VALUES 
 WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
 	latestGenerationsQuery = db.DefineLookup("declarations/generations", `
-SELECT node_id, (SELECT COALESCE(MAX(generation), 0) FROM declarations d WHERE d.node_id = nodes.node_id) FROM nodes WHERE node_id IN %s`)
+SELECT node_id, MAX(generation) FROM declarations WHERE node_id IN %s GROUP BY node_id`)
 	heldNodesQuery = db.Define("nodes/held", `SELECT nodes.node_id, r.state FROM registrations r JOIN nodes ON `+store.HeldCondition)
 )
 
