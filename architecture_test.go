@@ -97,7 +97,7 @@ var extraImports = map[string][]string{
 	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
 	"internal/domain/inventory": {"crypto/sha256", "reflect"},                                                                                            // derives UUIDs; cleans every field of a report
 	"api":                       {"crypto/sha256"},                                                                                                       // fingerprints SSH keys
-	"api/resource":              {"crypto/sha256", "net/url", "reflect", "go.yaml.in/yaml/v3", "github.com/knqyf263/"},                                   // redacts contents as hashes; parses URLs and YAML declarations; finds the kinds; orders package versions
+	"api/resource":              {"crypto/hmac", "crypto/sha256", "net/url", "reflect", "go.yaml.in/yaml/v3", "github.com/knqyf263/"},                    // derives nodes' secrets; redacts contents as hashes; parses URLs and YAML declarations; finds the kinds; orders package versions
 	"api/strictjson":            {"encoding", "reflect", "sync", "github.com/go-json-experiment/json/jsontext"},                                          // decodes into any type; caches the fields of each
 	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
 	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds

@@ -97,7 +97,7 @@ func TestDocExamplesParse(t *testing.T) {
 				continue
 			case strings.HasPrefix(example, "network:"):
 				_, err = resource.ParseNetwork(page.Path, []byte(example))
-			case strings.HasPrefix(example, "# fleet/"):
+			case strings.HasPrefix(example, "# fleet/"), strings.Contains(example, "\nshipped: "):
 				var set manifest.Set
 				if set.Add(page.Path, []byte(example)); len(set.Errors) > 0 {
 					err = &api.Problem{Errors: set.Errors}

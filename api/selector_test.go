@@ -34,7 +34,7 @@ func TestSelectors(t *testing.T) {
 		" ": syntax, "rack=": syntax, "rack=r1,": syntax, "rack=r1 host=a": syntax, "rack===r1": syntax, "!rack=r1": syntax, "rack>1": syntax,
 		"rack in ()": syntax, "rack in (r1": syntax, "rack in r1": syntax, "rack in (r1) or (r2)": syntax, "model=a (b,rack": syntax,
 		"rack=r1,rack=r2": "conflicting values", "rack=r*": "cannot be the value", "rack=r1,r2": `has the label "r2"`,
-		"rakc!=r1": "policy, rack, registration", "!rakc": "no node has the label", "state!=up": "in_service", "host notin (a,d)": "in use: a, b, c",
+		"rakc!=r1": "policy, rack, reboot_needed", "!rakc": "no node has the label", "state!=up": "in_service", "host notin (a,d)": "in use: a, b, c",
 		strings.Repeat("rack,", MaxSelectorTerms) + "rack": "more than 16",
 	} {
 		if _, err := NodeSelectorKeys.Parse(text, slices.Values(all)); !IsCode(err, CodeInvalid) || !strings.Contains(err.Error(), want) {

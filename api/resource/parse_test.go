@@ -162,7 +162,7 @@ func TestParseErrors(t *testing.T) {
 		{disk(`"id":"x"`), `d: resources[0] (disk:/a): disk.id: "x" must be a lowercase UUID`},
 		{disk(`"identity":"/dev/sda"`), `d: resources[0] (disk:/a): disk.identity: "/dev/sda" must be "wwn …" or "serial …", as shown by muster machine inventory`},
 		{disk(`"path":"/dev/x"`), `d: resources[0] (disk:/dev/x): disk.path: paths in /dev cannot be declared`},
-		{disk(`"filesystem":"zfs"`), `d: resources[0] (disk:/a): disk.filesystem: must be one of xfs, ext4, btrfs, not "zfs"`},
+		{disk(`"filesystem":"zfs"`), `d: resources[0] (disk:/a): disk.filesystem: must be one of xfs, ext4, btrfs, bluestore, not "zfs"`},
 		{`{"resources":[{"former_member":{"identity":"sda"}}]}`, `d: resources[0] (former_member:sda): former_member.identity: "sda" must be "wwn …" or "serial …", as shown by muster machine inventory`},
 		{`{"resources":[{"pool_member":{"identity":"wwn 1"}}]}`, `d: resources[0] (pool_member:wwn 1): pool_member.instead_of: "" must be "wwn …" or "serial …", as shown by muster machine inventory`},
 		{`{"resources":[{"former_member":{"identity":"wwn 1"},"adopt":true}]}`, `d: resources[0] (former_member:wwn 1): adopt: pool members cannot be adopted; the agent already manages them`},

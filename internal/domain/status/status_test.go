@@ -63,6 +63,15 @@ func spare(serial string, size int64) api.UnadoptedDisk {
 	return api.UnadoptedDisk{Name: serial, Disk: api.HardwareDisk{Disk: api.Disk{Serial: serial, Size: size}}}
 }
 
+// withSoftware gives node n1 a report on its software.
+func withSoftware(s api.SoftwareSummary) func(*Fleet, *Records) {
+	return func(f *Fleet, _ *Records) {
+		n := f.Nodes["n1"]
+		n.Software = &s
+		f.Nodes["n1"] = n
+	}
+}
+
 func TestAttention(t *testing.T) {
 	rollout := func(state api.RolloutState) []api.Rollout {
 		return []api.Rollout{{ID: "ro", Kind: api.RolloutModule, Module: "app", To: api.Revision{Version: 2}, State: state, Reason: "reason"}}
@@ -284,6 +293,22 @@ func TestAttention(t *testing.T) {
 		}, "name_reported|node n1|m001-id|node web01: reports the hostname db1, which selects nothing yet; accept it, or rename the node to its current name|muster machine set n1 --name db1"},
 		{func(_ *Fleet, r *Records) { r.Machines[0].Case, r.Machines[0].Reason = "nic_twice", "a NIC of web02" },
 			"conflict|node n1|m001-id|node web01: identity anomaly: a NIC of web02|muster machine show m001-id"},
+		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, RefreshedAt: now, UpdateCount: 1}), ""},
+		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, SecurityUpdates: 2}),
+			"security_updates|software security_updates=yes||node web01: security updates are pending|muster machine software -l security_updates=yes"},
+		{withSoftware(api.SoftwareSummary{FailingSince: now.Add(-7 * time.Hour), RefreshError: "no mirror"}),
+			"updates_unknown|software ||node web01: new updates are not found; on web01: no mirror|muster machine software"},
+		{withSoftware(api.SoftwareSummary{UpdatesChecked: true}), "no_security_source|software security_updates=unknown||node web01: " +
+			"no package source marks security updates; add the distribution's security archive|muster machine software -l security_updates=unknown"},
+		{withSoftware(api.SoftwareSummary{RebootReasons: []string{"a newer kernel"}}),
+			"reboot_needed|software reboot_needed=yes||node web01: installed updates take effect only after a reboot|muster machine software -l reboot_needed=yes"},
+		{func(f *Fleet, _ *Records) {
+			f.Policy.EnrollmentImage.Digest, f.Images = "d1", []api.Image{{Name: "image", Digest: "d1"}, {Name: "unused", Digest: "d2"}}
+			outdated := api.ImageUpdates{Updates: []api.PackageUpdate{{Name: "openssl"}}}
+			f.ImageUpdates = map[string]api.ImageUpdates{"d1": outdated, "d2": outdated}
+		}, "image_outdated|image d1||image image: has 1 outdated package, and is used for enrollment; rebuild it|muster image show image"},
+		{func(f *Fleet, _ *Records) { f.Target.Guests = []api.Guest{{Module: "vm", Name: "vm-1", Stopped: true}} },
+			"guest_stopped|module vm||guest vm-1: was stopped by an operator|muster module start vm-1"},
 		{func(f *Fleet, _ *Records) { f.Stopped = "ada: maintenance" }, "planning_stopped|planner ||planner: stopped by ada: maintenance|muster admin blueprint enable"},
 		{func(f *Fleet, _ *Records) { f.Refused = []api.PlanLine{{Module: "app", Text: "no room"}} }, "plan_refused|module app||module app: no room|muster rollout plan"},
 		{func(f *Fleet, _ *Records) {
