@@ -224,6 +224,6 @@ func TestMaintenanceWindowsHowTo(t *testing.T) {
 	id := f.LatestRollout().ID
 	f.Eventually("rollout status "+id, "cannot reboot yet: the maintenance window is closed until")
 	f.Expect(cmdutil.ExitUsage, "", "rollout resume "+id+" --ignore-windows", "requires --reason")
-	run(2, id, "completed")
+	run(2, id)
 	f.Succeed("audit ls", "override_budget")
 }

@@ -149,7 +149,7 @@ With --patch, each window installs the security updates of the selected nodes.`,
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
-	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" ends that`)
+	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" clears it`)
 	cmdutil.AllowEmpty(c, "domain", "window", "patch")
 	return c
 }

@@ -4,11 +4,11 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/testbed"
 )
 
@@ -23,7 +23,7 @@ func placeGuest(p *Server, h *Agent) int64 {
 	b := ChildBlueprint(parent, "b", []string{h.Node}, []string{"p1 placed"})
 	b.Modules, b.Guests = []module.Module{m}, []api.Guest{{ID: h.UUID, Module: "web", Name: "web-1", Number: 1, Placement: "p1", Node: h.Node}}
 	b.Nodes[0].Generation, b.Nodes[0].Placements[0].Guest = 10, h.UUID
-	p.OK(ErrorOf(p.Control.Planning.AdvanceTarget(p.Context(), p.Clock(), Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}, time.Time{})))
+	p.OK(ErrorOf(p.Control.Planning.SetTargetManually(p.Context(), p.Clock(), Ada, b, api.PlanReport{Blueprint: b.ID, Done: []api.PlanLine{{Text: "done"}}}, planning.Override{})))
 	for {
 		a, err := h.PollLink(p, 0)
 		if p.OK(err); a.Declaration != nil && a.Declaration.Generation == 10 {

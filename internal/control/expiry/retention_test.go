@@ -123,7 +123,7 @@ func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
 			struct{ table, columns, values string }{"package_lists", "list_digest, added_at, updates, packages",
 				"('drop', 1, '', ''), ('keep1', 1, '', ''), ('keep2', FUTURE, '', '')"},
 			struct{ table, columns, values string }{"node_packages", "node_id, list_digest, changed_at",
-				"('drop', 'drop', 1), ('keep1', 'keep1', FUTURE), ('keep2', 'keep1', 1)"})
+				"('drop', 'keep1', 1), ('keep1', 'keep1', FUTURE), ('keep2', 'keep1', 1)"})
 		for _, r := range rows {
 			ExecSQL(t, s, "INSERT INTO "+r.table+" ("+r.columns+") VALUES "+values.Replace(r.values))
 		}

@@ -72,7 +72,7 @@ func deriveCA(root CA, module string) (CA, error) {
 	// One result in 2^32 is not a valid key.
 	for try := byte(0); err == nil && ca.Key == nil; try++ {
 		var raw []byte
-		raw, err = hkdf.Key(sha256.New, secret, []byte{try}, "muster module CA "+module, len(secret))
+		raw, err = hkdf.Key(sha256.New, secret, []byte{try}, "muster-module-ca "+module, len(secret))
 		ca.Key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
 	}
 	if err != nil {
@@ -80,7 +80,7 @@ func deriveCA(root CA, module string) (CA, error) {
 	}
 	t := &x509.Certificate{
 		SerialNumber: big.NewInt(root.Version),
-		Subject:      pkix.Name{CommonName: module, Organization: []string{fmt.Sprint("muster module CA ", root.Version)}},
+		Subject:      pkix.Name{CommonName: module, Organization: []string{fmt.Sprint("muster-module-ca ", root.Version)}},
 		NotBefore:    validFrom, NotAfter: root.Certificate.NotAfter,
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}

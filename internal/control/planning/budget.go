@@ -21,8 +21,6 @@ var (
 // ActionSetBudget is the audit action for a change of the disruption budget.
 const ActionSetBudget = "set_budget"
 
-const budgetSubject = "budget/fleet"
-
 func (s *Service) findBudget(from db.Querier) (b api.Budget, err error) {
 	var document string
 	if found, err := from.Get(getBudgetQuery, nil, &document); err != nil || !found {
@@ -61,7 +59,7 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		if _, err := t.Exec(setBudgetQuery, string(document)); err != nil {
 			return err
 		}
-		_, err = t.Audit(ActionSetBudget, budgetSubject, db.Detail{"from": prev, "to": b})
+		_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
 		return err
 	})
 	return b, err

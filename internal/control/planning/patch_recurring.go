@@ -39,7 +39,7 @@ func (s *Service) PatchInWindow(ctx context.Context, now time.Time) error {
 		if err != nil {
 			return err
 		}
-		if _, err := t.Audit(actionRecurringPatch, budgetSubject, db.Detail{"selector": selector, "nodes": len(ids)}); err != nil || len(ids) == 0 {
+		if _, err := t.Audit(actionRecurringPatch, "budget/fleet", db.Detail{"selector": selector, "nodes": len(ids)}); err != nil || len(ids) == 0 {
 			return err
 		}
 		_, err = s.addNodeRollout(t, b, api.RebootRequest{NodeIDs: ids}, &api.Patch{})
@@ -55,7 +55,7 @@ func (s *Service) findDueSelector(from db.Querier, now time.Time) (string, error
 		return "", err
 	}
 	var last int64
-	_, err = from.Get(db.LastAuditEntryQuery, []any{budgetSubject, actionRecurringPatch}, &last, new(string), new(string))
+	_, err = from.Get(db.LastAuditEntryQuery, []any{"budget/fleet", actionRecurringPatch}, &last, new(string), new(string))
 	if err != nil || last >= db.Micros(window.OpenedAt) {
 		return "", err
 	}

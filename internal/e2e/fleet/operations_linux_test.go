@@ -29,7 +29,7 @@ import (
 // A state that is the same as at the start must hold throughout, unless the machine restarts or
 // the module gets a new version.
 const operationTable = `
-module         start   drain     reboot  relabel  version  undo    revert  restore  expunge  partition
+name           start   drain     reboot  relabel  version  undo    revert  restore  expunge  partition
 motd           v1,v1   v1,v1     v1,v1   v1,v1    v2,v2    v1,v1   v2,v2   v1,v1    off,v1   v1,v1
 accounts       v1,v1   v1,v1     v1,v1   -,v1     v2,v2    v1,v1   v2,v2   v1,v1    off,v1   v1,v1
 filter         v1,v1   v1,v1     v1,v1   -,v1     v2,v2    v1,v1   v2,v2   v1,v1    off,v1   v1,v1

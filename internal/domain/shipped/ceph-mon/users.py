@@ -59,7 +59,7 @@ def wanted_users(secret, placements, osds):
     if monitors:
         add("client.admin", secret, monitors, mon=everything, mgr=everything, osd=everything, mds=everything)
     for p in placements:
-        own = hmac.new(secret.encode(), p.node.encode(), "sha256").hexdigest()  # the node's {{ node_secret_ceph_key }}
+        own = hmac.new(secret.encode(), p.node.encode(), "sha256").hexdigest()  # the node's node_secret_ceph_key
         if p.name.startswith("ceph-client-"):
             # A new key makes a new user, because running guests keep the old one.
             user = f"client.rbd-{p.node}-{digest('user', own).hexdigest()[:8]}"
