@@ -200,7 +200,8 @@ func TestDependencies(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dep := range strings.Fields(string(out)) {
-		if strings.HasPrefix(dep, "github.com/go-json-experiment/json/") { // the standard library's future jsontext
+		// The standard library's future jsontext, and the order of package versions, which the agent needs anyway.
+		if strings.HasPrefix(dep, "github.com/go-json-experiment/json/") || strings.HasPrefix(dep, "github.com/knqyf263/") {
 			continue
 		}
 		for _, no := range []string{"database/sql", "html/template", "text/template", "github.com/", "muster.internal/internal/"} {

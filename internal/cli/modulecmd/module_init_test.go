@@ -14,7 +14,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
@@ -143,8 +142,6 @@ func TestWaitEndsWhenResourceIsKept(t *testing.T) {
 	example = strings.Replace(example, "/etc/motd", "/etc/debian_version", 1) + "  rollout: {min_healthy: 0s, deadline: 1h}\n"
 	f.Expect(cmdutil.ExitFailed, regexp.MustCompile(`.*(adopt|resolve):.*`).ReplaceAllString(example, ""), "module add -"+clitest.Wait,
 		`on web1.*: file:/etc/debian_version is kept: this file already existed .* set "adopt": true and "resolve": "take"`)
-	if r := f.LatestRollout(); r.State != api.RolloutHalted {
-		t.Errorf("the rollout is %s, and would wait for its deadline", r.State)
-	}
+	f.Eventually("rollout ls", "motd .*halted") // long before its deadline
 	f.Expect(cmdutil.ExitOK, example, "module add -"+clitest.Wait)
 }

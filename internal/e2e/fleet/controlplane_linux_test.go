@@ -102,7 +102,8 @@ func (s *selfHostedSite) startFirstNode() {
 	hosttest.Run(s.T, exec.Command("go", "build", "-o", bin+"/", "../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-booter"), "CGO_ENABLED=0")
 	hosttest.Run(s.T, exec.Command("sh", "-ec", `cd ../../..; go tool -modfile=packaging/nfpm.mod nfpm package -f packaging/muster.yaml -p deb -t $DIST`),
 		"BIN="+bin, "DIST="+s.shared, "VERSION=1.1.0", "ARCH="+runtime.GOARCH)
-	s.startBucket()
+	blobtest.InMemory(s.whole)
+	s.publishBucket()
 	s.first = s.addNode("first")
 	s.first.sh(`cp /shared/muster_*.deb .; dpkg -i muster_*.deb; age-keygen -o backup.key; age-keygen -y backup.key >/etc/muster/backup.pub
 		echo MUSTERD_FLAGS=--listen ` + s.first.address + `:8443 >/etc/muster/musterd.env; systemctl enable --now musterd`)

@@ -73,10 +73,14 @@ func modulesDebian(t *testing.T) string {
 	return debianWithRepository(t, "trixie", "debian13-modules", "postgresql-17 python3-etcd patroni etcd-server etcd-client nftables")
 }
 
+const databasePackages = "postgresql-17,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq"
+
+// noMainCluster is an option of mmdebstrap that keeps PostgreSQL's package from creating a cluster.
+const noMainCluster = `--setup-hook=mkdir -p "$1/etc/postgresql-common/createcluster.d" && echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/test.conf"`
+
 // databaseDebian returns a root in which the packages of the modules etcd and postgres are installed, but not set up.
 func databaseDebian(t *testing.T) string {
-	return hosttest.Debian(t, "trixie", "debian13-database", "systemd-sysv,dbus,postgresql-17,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq",
-		`--setup-hook=mkdir -p "$1/etc/postgresql-common/createcluster.d" && echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/test.conf"`,
+	return hosttest.Debian(t, "trixie", "debian13-database", "systemd-sysv,dbus,"+databasePackages, noMainCluster,
 		`--customize-hook=chroot "$1" systemctl disable etcd patroni postgresql && rm -r "$1/etc/postgresql-common/createcluster.d"`)
 }
 

@@ -56,6 +56,7 @@ type realMachine struct {
 	system              *exec.Cmd // nil while powered off
 	exitCode            chan int  // receives the exit code of system
 	leader              string    // PID of its systemd
+	installed           bool      // it sets up its network and starts its agent by itself, like a real server
 }
 
 // A realDisk is a loop device that appears as a disk in the machine's /sys while
@@ -213,8 +214,11 @@ func (m *realMachine) powerOn() {
 	m.waitUntil(m.name+" has a NIC", func() bool {
 		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 		m.leader = strings.TrimSpace(string(child))
-		return m.leader != "" && m.runInNamespace("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil
+		return m.leader != "" && (m.installed || m.runInNamespace("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil)
 	})
+	if m.installed {
+		return
+	}
 	if err := m.runInNamespace("-n", "ip", "link", "set", "host0", "up"); err != nil {
 		m.Fatal(err)
 	}

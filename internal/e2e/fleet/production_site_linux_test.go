@@ -43,8 +43,10 @@ type howTo struct {
 	used map[string]bool // by block
 }
 
-func readHowTo(t *testing.T, name string) *howTo {
-	text, err := os.ReadFile("../../../docs/how-to/" + name)
+func readHowTo(t *testing.T, name string) *howTo { return readPage(t, "how-to/"+name) }
+
+func readPage(t *testing.T, name string) *howTo {
+	text, err := os.ReadFile("../../../docs/" + name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,12 +86,7 @@ func siteDebian(t *testing.T) string {
 func newProductionSite(t *testing.T) *productionSite {
 	s := &productionSite{realFleet: newRealNetwork(t), guide: readHowTo(t, "run-in-production.md")}
 	s.debian, s.planes = siteDebian(t), []*planetest.Plane{s.Plane}
-	bin := t.TempDir()
-	hosttest.Run(t, exec.Command("go", "build", "-ldflags=-s -w", "-o", bin+"/", "../../../cmd/..."), "CGO_ENABLED=0")
-	// scripts/package would also spend a minute on compressing tarballs.
-	hosttest.Run(t, exec.Command("sh", "-ec", `cd ../../..; mkdir $DIST
-		for name in muster muster-host; do go tool -modfile=packaging/nfpm.mod nfpm package -f packaging/$name.yaml -p deb -t $DIST; done
-		cd $DIST; sha256sum *.deb >SHA256SUMS`), "BIN="+bin, "DIST="+s.shared+"/dist", "VERSION=0.0.1", "ARCH="+runtime.GOARCH)
+	s.buildPackages()
 	s.balancer, s.cp1, s.cp2, s.db = s.addHost("192.0.2.100"), s.addHost("192.0.2.101"), s.addHost("192.0.2.102"), s.addHost("192.0.2.111")
 	s.booter, s.tools, s.agent = s.addHost("192.0.2.120"), s.addHost("192.0.2.130"), s.addHost("192.0.2.50")
 	for nic, address := range map[string]string{"eno2": "10.77.0.1/24", "eno3": "10.78.0.1/24"} {
@@ -97,8 +94,19 @@ func newProductionSite(t *testing.T) *productionSite {
 		s.booter.sh("ip addr add " + address + " dev " + nic + "; ip link set " + nic + " up")
 		s.agent.sh("ip link set " + nic + " up")
 	}
-	s.startBucket()
+	blobtest.InMemory(t)
+	s.publishBucket()
 	return s
+}
+
+// buildPackages puts both Debian packages in /shared/dist.
+func (f *realFleet) buildPackages() {
+	bin := f.TempDir()
+	hosttest.Run(f.T, exec.Command("go", "build", "-ldflags=-s -w", "-o", bin+"/", "../../../cmd/..."), "CGO_ENABLED=0")
+	// scripts/package would also spend a minute on compressing tarballs.
+	hosttest.Run(f.T, exec.Command("sh", "-ec", `cd ../../..; mkdir $DIST
+		for name in muster muster-host; do go tool -modfile=packaging/nfpm.mod nfpm package -f packaging/$name.yaml -p deb -t $DIST; done
+		cd $DIST; sha256sum *.deb >SHA256SUMS`), "BIN="+bin, "DIST="+f.shared+"/dist", "VERSION=0.0.1", "ARCH="+runtime.GOARCH)
 }
 
 func (s *productionSite) addHost(address string) siteHost {
@@ -113,9 +121,8 @@ func (s *productionSite) addHost(address string) siteHost {
 	return h
 }
 
-// startBucket makes an S3 server, which listens on loopback, reachable from the hosts.
-func (s *productionSite) startBucket() {
-	blobtest.InMemory(s.whole)
+// publishBucket makes the S3 server of package blobtest, which listens on loopback, reachable from the hosts.
+func (s *productionSite) publishBucket() {
 	target, err := url.Parse(os.Getenv("AWS_ENDPOINT_URL"))
 	s.mustSucceed(nil, err)
 	l, err := net.Listen("tcp", segment+"1:0")

@@ -33,11 +33,13 @@ const (
 )
 
 // Debian 12 has QEMU 7.2, which corrupts emulated guests in a migration.
+const release = "trixie"
+
+// Packages and the mmdebstrap hook UnpackKernel make a root like Root.
 const (
-	release  = "trixie"
-	packages = "systemd-sysv,dbus,iproute2,procps,busybox-static,libvirt-daemon,libvirt-daemon-driver-qemu,libvirt-daemon-driver-secret," +
+	Packages = "systemd-sysv,dbus,iproute2,procps,busybox-static,libvirt-daemon,libvirt-daemon-driver-qemu,libvirt-daemon-driver-secret," +
 		"libvirt-daemon-log,libvirt-clients,qemu-system-x86,qemu-utils,qemu-block-extra"
-	unpackKernel = `chroot $1 sh -c 'mkdir /opt/guest && cd /opt/guest &&
+	UnpackKernel = `chroot $1 sh -c 'mkdir /opt/guest && cd /opt/guest &&
 		apt-get download $(apt-cache depends linux-image-cloud-amd64 | sed -n "s/.*Depends: //p") && dpkg-deb -x *.deb . && rm *.deb'`
 )
 
@@ -50,11 +52,11 @@ func run(c *exec.Cmd) (string, error) {
 }
 
 // Root returns a cached Debian root with systemd, libvirt and QEMU. Building it needs the network.
-func Root() (string, error) { return cachedRoot("debian-libvirt", packages) }
+func Root() (string, error) { return cachedRoot("debian-libvirt", Packages) }
 
 // RootWithCeph is like Root, and adds the packages of the shipped Ceph modules.
 func RootWithCeph() (string, error) {
-	return cachedRoot("debian13-libvirt-ceph", packages+",ceph-mon,ceph-mgr,ceph-osd,ceph-volume,jq,socat")
+	return cachedRoot("debian13-libvirt-ceph", Packages+",ceph-mon,ceph-mgr,ceph-osd,ceph-volume,jq,socat")
 }
 
 func cachedRoot(name, packages string) (string, error) {
@@ -75,7 +77,7 @@ func cachedRoot(name, packages string) (string, error) {
 	}
 	made := fmt.Sprint(root, ".", os.Getpid()) // another test may be building it
 	defer os.RemoveAll(made)
-	if _, err := run(exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "--customize-hook="+unpackKernel, release, made)); err != nil {
+	if _, err := run(exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "--customize-hook="+UnpackKernel, release, made)); err != nil {
 		return "", err
 	}
 	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {

@@ -1,0 +1,224 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed/vmtest"
+)
+
+// writeInterval is how often each client writes.
+const writeInterval = 200 * time.Millisecond
+
+// A siteClient writes to one of the site's services, from outside.
+type siteClient struct {
+	name   string
+	causes *regexp.Regexp // matches what the status says when the service fails
+	verify func()         // requires that every acknowledged write is there
+
+	mu     sync.Mutex
+	acked  time.Time     // the last write
+	pause  time.Duration // the longest time between writes in this step
+	breaks []string      // interruptions in this step that planned work must not cause
+}
+
+func (c *siteClient) acknowledge() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pause, c.acked = max(c.pause, time.Since(c.acked)), time.Now()
+}
+
+func (c *siteClient) broke(format string, args ...any) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.breaks = append(c.breaks, time.Now().Format(time.TimeOnly)+": "+fmt.Sprintf(format, args...))
+}
+
+func (c *siteClient) lastWrite() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.acked
+}
+
+// endStep returns the step's figures, and resets them.
+func (c *siteClient) endStep() (pause time.Duration, breaks []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pause, breaks, c.pause, c.breaks = c.pause, c.breaks, 0, nil
+	return pause, breaks
+}
+
+// addClient calls write until the test ends. It reports whether a write was acknowledged.
+func (s *wholeSite) addClient(c *siteClient, write func(context.Context) bool) {
+	c.acked, s.clients = time.Now(), append(s.clients, c)
+	ctx := s.whole.Context()
+	go func() {
+		for ctxtime.Sleep(ctx, writeInterval) == nil {
+			if write(ctx) {
+				c.acknowledge()
+			}
+		}
+	}()
+}
+
+func (s *wholeSite) startClients() {
+	s.startDatabaseClient()
+	s.startStorageClient()
+	s.startGuestClient()
+	s.awaitWrites()
+	for _, c := range s.clients {
+		c.endStep()
+	}
+	s.invariants["the status explains a failing client"] = s.unexplainedFailure()
+}
+
+// awaitWrites waits for another write of each client.
+func (s *wholeSite) awaitWrites() {
+	s.Helper()
+	began := time.Now()
+	for _, c := range s.clients {
+		s.waitUntil("the client of the "+c.name+" writes", func() bool { return c.lastWrite().After(began) })
+	}
+}
+
+// unexplainedFailure returns an invariant. A control plane that is down itself explains that with its error.
+func (s *wholeSite) unexplainedFailure() func() string {
+	var asked time.Time
+	return func() string {
+		for _, c := range s.clients {
+			last := c.lastWrite()
+			if time.Since(last) < time.Minute || time.Since(asked) < 10*time.Second {
+				continue
+			}
+			status, err := s.admin.try(`set -o pipefail; muster status -o json | jq -r '.attention[] | .subject + ": " + .message'`)
+			asked = time.Now()
+			s.Logf("the %s has failed for %v, and the status says:\n%s", c.name, time.Since(last).Round(time.Second), status)
+			if err == nil && !c.causes.MatchString(status) && c.lastWrite().Equal(last) {
+				return "the status does not say why the " + c.name + " fails"
+			}
+		}
+		return ""
+	}
+}
+
+// startDatabaseClient counts a failed write as a break, unless another server has become the primary.
+func (s *wholeSite) startDatabaseClient() {
+	const url = "postgres://app:CHOOSE-A-PASSWORD@" + siteAddresses + "/app?sslmode=require&target_session_attrs=read-write&connect_timeout=3"
+	var (
+		c        = &siteClient{name: "database", causes: regexp.MustCompile("postgres|etcd")}
+		conn     *pgx.Conn
+		timeline string
+		failure  error
+		n        int
+		acked    []int // guarded by c.mu
+	)
+	s.admin.sh("psql '" + url + "' -c 'CREATE TABLE writes (n int PRIMARY KEY)'")
+	c.verify = func() {
+		c.mu.Lock()
+		want := slices.Clone(acked)
+		c.mu.Unlock()
+		stored := map[string]bool{}
+		for _, n := range strings.Fields(s.admin.sh("psql '" + url + "' -Atc 'SELECT n FROM writes'")) {
+			stored[n] = true
+		}
+		if lost := slices.DeleteFunc(want, func(n int) bool { return stored[strconv.Itoa(n)] }); len(lost) > 0 {
+			s.Errorf("the database has lost the writes %v", lost)
+		}
+	}
+	s.addClient(c, func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+		defer cancel()
+		var err error
+		if conn == nil || conn.IsClosed() {
+			if conn, err = pgx.Connect(ctx, url); err != nil {
+				return false
+			}
+		}
+		n++
+		var now string
+		if err := conn.QueryRow(ctx, "INSERT INTO writes VALUES ($1) RETURNING left(pg_walfile_name(pg_current_wal_lsn()), 8)", n).Scan(&now); err != nil {
+			failure = err
+			conn.Close(ctx)
+			return false
+		}
+		if failure != nil && now == timeline {
+			c.broke("a write failed without a switchover: %v", failure)
+		}
+		timeline, failure = now, nil
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		acked = append(acked, n)
+		return true
+	})
+}
+
+// startStorageClient runs a Ceph client on the operator's computer, and follows its log.
+func (s *wholeSite) startStorageClient() {
+	s.admin.write("/etc/ceph/ceph.keyring", s.nodeWith(hasMonitor).runCephScript("ceph auth get-or-create client.outside mon 'profile rbd' osd 'profile rbd pool=rbd'")+"\n")
+	s.admin.write("/etc/ceph/ceph.conf", "[global]\nmon_host = "+siteAddresses+"\n")
+	s.admin.write("/etc/ceph/rbd.user", "outside")
+	s.admin.sh("systemd-run -q -u writer -p StandardOutput=append:/shared/acknowledged python3 /shared/client.py write")
+	var size int64
+	s.addClient(&siteClient{name: "storage", causes: regexp.MustCompile("ceph"), verify: func() {
+		s.admin.sh("cp /shared/acknowledged .; python3 /shared/client.py verify acknowledged")
+	}}, func(context.Context) bool {
+		before := size
+		if log, err := os.Stat(s.shared + "/acknowledged"); err == nil {
+			size = log.Size()
+		}
+		return size > before
+	})
+}
+
+// startGuestClient has the guest count on its disk. It counts the end of its TCP connection as a break.
+func (s *wholeSite) startGuestClient() {
+	var (
+		c     = &siteClient{name: "guest", causes: regexp.MustCompile("guest|ceph")}
+		conn  *vmtest.Client
+		count int
+		lost  []string // guarded by c.mu
+	)
+	c.verify = func() {
+		other, err := vmtest.Dial(guestAddress, time.Minute)
+		s.mustSucceed(nil, err)
+		defer other.Close()
+		answer, err := other.Ask("verify")
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if !strings.HasPrefix(answer, "ok") || lost != nil {
+			s.Errorf("the guest has lost writes: %q, %v, %v", answer, err, lost)
+		}
+	}
+	s.addClient(c, func(context.Context) bool {
+		if conn == nil {
+			if conn, _ = vmtest.Dial(guestAddress, 0); conn == nil {
+				return false
+			}
+		}
+		answer, err := conn.Ask("count")
+		if err != nil {
+			c.broke("its connection ended: %v", err)
+			conn.Close()
+			conn = nil
+			return false
+		}
+		before := count
+		count, _ = strconv.Atoi(answer)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if count <= before {
+			lost = append(lost, fmt.Sprintf("it counted %q after %d", answer, before))
+		}
+		return true
+	})
+}

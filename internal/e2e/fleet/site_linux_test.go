@@ -1,0 +1,257 @@
+package fleet
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/internal/testbed"
+)
+
+// A siteStep is something that happens to a wholeSite while its clients write.
+type siteStep struct {
+	name    string
+	run     func(*wholeSite)
+	planned bool // the guest keeps its connection, and the database fails only in a switchover
+}
+
+var siteSteps = []siteStep{
+	{"idle", (*wholeSite).measureGrowth, true},
+	{"patch", (*wholeSite).patch, true},
+	{"disk", (*wholeSite).replaceDisk, true},
+	{"node", (*wholeSite).replaceNode, true},
+	{"expunge", (*wholeSite).expungeNode, false},
+	{"keys", (*wholeSite).rotateKeys, true},
+	{"restore", (*wholeSite).restoreBackup, true},
+	{"power", (*wholeSite).cutPower, false},
+}
+
+// One site goes through every step. The other tests divide the steps among themselves.
+func TestSite(t *testing.T) {
+	testbed.Part(t, "site")
+	if s := testSite(t, "idle", "patch", "disk", "node", "expunge", "keys", "restore", "power"); s != nil {
+		s.tutorial.requireAllUsed()
+	}
+}
+
+func TestSitePatching(t *testing.T) {
+	testbed.Part(t, "site-patch")
+	testSite(t, "patch")
+}
+
+func TestSiteReplacements(t *testing.T) {
+	testbed.Part(t, "site-replace")
+	testSite(t, "disk", "node")
+}
+
+func TestSiteExpunge(t *testing.T) {
+	testbed.Part(t, "site-expunge")
+	testSite(t, "expunge", "keys")
+}
+
+func TestSiteRecovery(t *testing.T) {
+	testbed.Part(t, "site-recover")
+	testSite(t, "restore", "power")
+}
+
+func testSite(t *testing.T, steps ...string) *wholeSite {
+	s := newWholeSite(t)
+	if s == nil {
+		return nil
+	}
+	defer func() {
+		if t.Failed() {
+			s.logState()
+		}
+	}()
+	s.build()
+	s.checkHosts()
+	s.startClients()
+	for _, step := range siteSteps {
+		if slices.Contains(steps, step.name) {
+			s.take(step)
+		}
+	}
+	return s
+}
+
+func (s *wholeSite) take(step siteStep) {
+	began := time.Now()
+	step.run(s)
+	s.awaitWrites()
+	report := fmt.Sprintf("%s took %v; longest pause:", step.name, time.Since(began).Round(time.Second))
+	for _, c := range s.clients {
+		c.verify()
+		pause, breaks := c.endStep()
+		if step.planned && breaks != nil {
+			s.Errorf("%s interrupted the %s: %q", step.name, c.name, breaks)
+		}
+		report += fmt.Sprintf(" %s %v", c.name, pause.Round(100*time.Millisecond))
+	}
+	s.Log(report)
+}
+
+// checkHosts uses what hosts.yaml sets up on each node.
+func (s *wholeSite) checkHosts() {
+	s.Helper()
+	for _, h := range s.nodes {
+		s.admin.sh("ssh -i alice -o StrictHostKeyChecking=no alice@" + h.address + " sudo true")
+		h.sh("chronyc tracking; getent hosts postgres.fleet.internal; systemd-run -q -u closed socat TCP-LISTEN:8000,reuseaddr,fork /dev/null")
+		h.await("busybox nc 127.0.0.1 8000 </dev/null")
+		if s.admin.reaches(h.address + ":8000") {
+			s.Errorf("the firewall of %s is open", h.name)
+		}
+		h.sh("systemctl stop closed")
+		peers := strings.Fields(h.sh(`wg show all allowed-ips | grep -o '10\.213[0-9.]*'`))
+		if len(peers) != len(s.nodes)-1 {
+			s.Errorf("%s has the overlay peers %v", h.name, peers)
+		}
+		for _, peer := range peers {
+			h.await("busybox ping -c 1 -W 2 " + peer)
+		}
+	}
+}
+
+// siteStores lists scripts that print the size of a store in bytes, or nothing on a node without it.
+var siteStores = []struct{ name, size string }{
+	{"muster's database", `runuser -u postgres -- psql -Atc "SELECT pg_database_size('muster')"`},
+	{"the client's database", `runuser -u postgres -- psql -Atc "SELECT pg_database_size('app')"`},
+	{"PostgreSQL's WAL", "du -sb /var/lib/postgresql/*/pg_wal"},
+	{"etcd's database", "du -sb /var/lib/etcd/*/member/snap"},
+	{"a Ceph monitor", "du -sb /var/lib/ceph/muster-ceph-mon-*"},
+	{"an OSD", "ceph osd df -f json | jq '.nodes[0].kb_used * 1024'"},
+	{"a replica of musterd", "du -sb /var/lib/musterd-replica"},
+	{"the agent", "du -sb /var/lib/muster-host"},
+	{"the journal's text", "journalctl -q | wc -c"},
+	{"other logs", "du -sb --exclude=journal /var/log"},
+}
+
+// measureGrowth extrapolates from a few minutes. A store that is compacted later grows more slowly than it shows.
+func (s *wholeSite) measureGrowth() {
+	largest := func(script string) (most float64) {
+		for _, h := range s.nodes {
+			if out, err := h.try("{ " + script + "; } 2>/dev/null | cut -f 1"); err == nil {
+				size, _ := strconv.ParseFloat(out, 64)
+				most = max(most, size/1e6)
+			}
+		}
+		return most
+	}
+	before, began := map[string]float64{}, time.Now()
+	for _, store := range siteStores {
+		before[store.name] = largest(store.size)
+	}
+	period := 5 * time.Minute
+	s.observeFor(period - time.Since(began))
+	for _, store := range siteStores {
+		size := largest(store.size)
+		s.Logf("%s has %.1f MB, and grows by %.1f MB a day", store.name, size, (size-before[store.name])*24/period.Hours())
+		if size == 0 {
+			s.Errorf("%s was not measured", store.name)
+		}
+	}
+}
+
+// patch installs Debian's real security updates. Nodes that they do not reboot are rebooted afterwards.
+func (s *wholeSite) patch() {
+	const pending = "apt-get -qq update; apt-get -s dist-upgrade | sed -n '/^Inst/p' | wc -l"
+	boots := map[string]string{}
+	for _, h := range s.nodes {
+		boots[h.name] = h.bootID()
+	}
+	updates := s.nodes[0].sh(pending)
+	if updates == "0" {
+		s.Fatal("Debian has no security update since its last point release")
+	}
+	s.learn("muster machine patch")
+	var remaining []string
+	for _, h := range s.nodes {
+		if left := h.sh(pending); left != "0" {
+			s.Errorf("%s still lacks %s updates", h.name, left)
+		}
+		if h.bootID() == boots[h.name] {
+			remaining = append(remaining, h.name)
+		}
+	}
+	s.Logf("each node got %s updates; not rebooted: %v", updates, remaining)
+	if remaining != nil {
+		s.operate("muster machine reboot --yes --wait " + strings.Join(remaining, " "))
+	}
+	s.awaitCalm()
+	s.checkHosts()
+}
+
+func (s *wholeSite) replaceDisk() {
+	h := s.nodes[1]
+	h.plug(1)
+	s.await("muster disk ls --unadopted -o json | grep " + h.disks[1].wwn)
+	s.learn("NEW-DISK", "NEW-DISK", h.disks[1].wwn, "OLD-DISK", h.disks[0].wwn)
+	h.pull(0)
+	s.awaitCalm()
+}
+
+func (s *wholeSite) replaceNode() {
+	old, spare := s.nodes[0], s.addServer()
+	s.nodes = append(s.nodes, spare)
+	s.enroll(spare)
+	s.learn("muster machine remove node1")
+	old.powerOff()
+	s.nodes = s.nodes[1:]
+	s.awaitCalm()
+	s.checkHosts()
+}
+
+// expungeNode loses the node of PostgreSQL's primary, and leaves the keys that it had.
+func (s *wholeSite) expungeNode() {
+	lost := s.nodeWith(isPrimary)
+	s.Logf("%s is lost with:\n%s", lost.name, s.admin.sh("muster module placements --node "+lost.name))
+	lost.powerOff()
+	s.nodes = slices.DeleteFunc(s.nodes, func(h siteHost) bool { return h == lost })
+	s.await("muster status | grep '" + lost.name + ".*disconnected'")
+	s.learn("muster machine expunge", "node3", lost.name, "SERIAL", lost.uuid)
+	s.await("muster status | grep postgres_member_password")
+}
+
+func (s *wholeSite) rotateKeys() {
+	s.learn("master-key rotate")
+	s.awaitCalm()
+	s.operate("muster admin ca rotate")
+	s.await("muster admin ca retire --yes")
+	s.await("muster status | grep RETIRED_CA")
+	s.operate("for member in $(muster module placements --module etcd -o name); do muster module restart $member --wait; done")
+	s.awaitCalm()
+}
+
+// restoreBackup takes muster back to before a label was set.
+func (s *wholeSite) restoreBackup() {
+	holder := s.nodeWith(hasReplica)
+	holder.follow("musterd backup --dir", "$RECIPIENT", s.admin.sh("cat /etc/muster/backup.pub"))
+	s.operate("muster machine label " + holder.name + " after=backup")
+	for _, h := range s.nodes {
+		h.try(s.guide.block("systemctl stop muster-host")) // one node has no replica
+	}
+	s.nodeWith(isPrimary).follow("before_restore")
+	s.admin.copyTo("/root/backup.key", holder, "/run/backup.key")
+	holder.sh("exec </run/backup.key\n" + s.guide.block("--identity /dev/stdin"))
+	for _, h := range s.nodes {
+		h.sh("systemctl start muster-host; ! systemctl is-enabled musterd-replica || systemctl start --no-block musterd-replica")
+	}
+	s.await("muster admin recovery show | grep -i label")
+	s.operate("muster admin recovery resume --yes; ! muster machine ls -o json | grep '\"after\"'")
+	s.awaitCalm()
+}
+
+func (s *wholeSite) cutPower() {
+	for _, h := range s.nodes {
+		h.powerOff()
+	}
+	for _, h := range s.nodes {
+		h.powerOn()
+	}
+	s.awaitCalm()
+	s.checkHosts()
+	s.operate("muster audit verify")
+}
