@@ -68,7 +68,7 @@ func (m *monitor) run(ctx context.Context) (stop func()) {
 	go func() {
 		defer close(ended)
 		for m.waitUntilDue(ctx) {
-			m.probeOnce(ctx)
+			m.probe(ctx, func() []agent.Target { return m.tracker.DueChecks(momentOf(m.boot)) })
 		}
 	}()
 	return func() { cancel(); <-ended }
@@ -142,11 +142,15 @@ func notify(c chan struct{}) {
 	}
 }
 
-func (m *monitor) probeOnce(ctx context.Context) {
+// probeOnce probes every placement in full.
+func (m *monitor) probeOnce(ctx context.Context) { m.probe(ctx, m.tracker.Checks) }
+
+// probe probes the targets, which it asks for with m.mu held.
+func (m *monitor) probe(ctx context.Context, targets func() []agent.Target) {
 	m.round.Lock()
 	defer m.round.Unlock()
 	m.mu.Lock()
-	checks, disks, applies := m.tracker.Checks(), m.disks, m.applies
+	checks, disks, applies := targets(), m.disks, m.applies
 	m.mu.Unlock()
 	results := probeAll(ctx, checks, m.guests)
 	m.runHealthCommands(ctx, checks, results)
@@ -281,6 +285,7 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 
 func probeOne(ctx context.Context, c resource.Check) (p agent.Probe) {
 	if p.Reason = probeEndpoint(ctx, c.Port, c.Path); p.Reason != "" {
+		p.NoAnswer = p.Reason == describeProbeError(c.Port, context.DeadlineExceeded)
 		return p
 	}
 	p.Healthy, p.CaughtUp = true, true

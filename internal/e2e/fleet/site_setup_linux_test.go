@@ -91,7 +91,7 @@ func (s *wholeSite) addServer() siteHost {
 	h.plug(0)
 	h.write("/etc/systemd/network/10-host0.network", "[Match]\nName=host0\n[Network]\nAddress="+h.address+"/24\n")
 	h.write("/etc/systemd/system/muster-host.service.d/disks.conf", "[Service]\nExecStartPre=/bin/mount --bind /shared/"+h.name+"/block /sys/block\n")
-	h.write("/etc/systemd/system/chrony.service.d/container.conf", "[Unit]\nConditionCapability=\n")
+	h.write("/etc/systemd/system/chrony.service.d/container.conf", "[Unit]\nConditionCapability=\n[Service]\nExecStart=\nExecStart=!/usr/sbin/chronyd -x\n")
 	h.sh("chmod 755 /root; rm /etc/systemd/system/muster-host.service; networkctl reload; dpkg -i /shared/dist/muster-host_*.deb")
 	return h
 }
@@ -145,8 +145,9 @@ func (s *wholeSite) operate(script string) string {
 	}()
 	s.waitUntil("this has finished: "+script, func() bool { return len(done) > 0 })
 	if err := <-done; err != nil {
-		s.Fatalf("%s: %v\n%s", script, err, out)
+		s.Fatalf("%s: %v\n%s", script, err, out[max(0, len(out)-3000):])
 	}
+	s.Logf("%s: %.60q", time.Now().Format(time.TimeOnly), script)
 	return out
 }
 
@@ -167,6 +168,7 @@ func (s *wholeSite) build() {
 	s.learn("site/hosts.yaml")
 	s.learn("site/database.yaml")
 	s.learn("CREATE ROLE app")
+	s.learn("site/ceph.yaml")
 	s.moveDatabase()
 	s.learn("muster apply -f site --wait")
 	s.learn("disable --now musterd")

@@ -34,6 +34,8 @@ type Probe struct {
 	// Instance identifies the current run of the placement's services and containers, and
 	// changes when one restarts. It is empty if unknown.
 	Instance string
+	// NoAnswer is set if the probe failed only for lack of an answer, as on a busy node.
+	NoAnswer bool
 }
 
 // A Target is what the agent probes for one placement. Port is 0 if the placement has no
@@ -57,21 +59,27 @@ const (
 type RunState struct {
 	Problem  string // why it is not running; empty if it is
 	Instance string // changes with every start; empty if unknown
+	Unknown  bool   // Problem says why the state could not be read
 }
 
 // Judge returns the target's probe result, given the state of the node's services and
 // containers and the result of the target's health check, if it has one. A check takes
-// precedence over that state.
+// precedence over that state, and a health command over a state that is unknown.
 func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
-	problem := ""
+	var stopped, unknown string
 	var instances []string
 	for _, ref := range t.Running {
-		problem, instances = cmp.Or(problem, states[ref].Problem), append(instances, states[ref].Instance)
+		s := states[ref]
+		if instances = append(instances, s.Instance); !s.Unknown {
+			stopped = cmp.Or(stopped, s.Problem)
+		} else if t.Command == nil {
+			unknown = cmp.Or(unknown, s.Problem)
+		}
 	}
-	p := checked
+	p, problem := checked, cmp.Or(stopped, unknown)
 	switch {
 	case t.Port == 0:
-		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem}
+		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem, NoAnswer: stopped == "" && unknown != ""}
 	case !p.Healthy && problem != "":
 		p.Reason += "; " + problem
 	}
@@ -139,8 +147,10 @@ type verdict struct {
 	since      time.Time
 	misses     int       // consecutive probes that disagree with the current health verdict
 	missedAt   time.Time // when misses last increased
+	unanswered int       // consecutive probes without an answer while the verdict is stale
 	ranCommand bool
-	failing    bool // the latest probe was worse than the healthy verdict
+	commandDue time.Duration // time since boot; see DueChecks
+	failing    bool          // the latest probe was worse than the healthy verdict
 }
 
 // Applied records that declaration d was applied with the result r. That makes a placement's
@@ -180,6 +190,22 @@ func (t *HealthTracker) Generation() int64 { return t.generation }
 // Checks returns what to probe for the declaration applied last.
 func (t *HealthTracker) Checks() []Target { return t.checks }
 
+// DueChecks returns Checks for a scheduled probe. While one placement is starting, probes are
+// frequent, so it leaves out the others' health commands between their usual turns. Those can be costly.
+func (t *HealthTracker) DueChecks(now Moment) []Target {
+	all := slices.Clone(t.checks)
+	for i, c := range all {
+		if v := t.verdicts[c.ID]; v.isSettled() && !v.failing && now.Up < v.commandDue {
+			all[i].Command = nil
+		} else if v != nil {
+			v.commandDue = now.Up + probeInterval*8/10 // before the earliest regular probe
+		}
+	}
+	return all
+}
+
+func (v *verdict) isSettled() bool { return v != nil && v.generation != 0 && v.Healthy && v.CaughtUp }
+
 // NextProbe returns the delay before the next probes, spread by jitter in [0, 1).
 // ok is false if there is nothing to probe.
 func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Duration, ok bool) {
@@ -191,8 +217,7 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 		interval = startupProbeInterval
 	}
 	for _, c := range t.checks {
-		v := t.verdicts[c.ID]
-		if (v == nil || v.generation == 0 || !v.Healthy || !v.CaughtUp) && now.Up-t.appliedAt < startupPeriod {
+		if !t.verdicts[c.ID].isSettled() && now.Up-t.appliedAt < startupPeriod {
 			interval = startupProbeInterval
 		}
 	}
@@ -201,7 +226,7 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 
 // Record stores one probe result per health check, in the order of Checks, and reports
 // whether any placement's health changed. An improvement takes effect at once, and so
-// does the first result after an apply made the previous one stale.
+// does the first answer after an apply made the previous one stale.
 func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 	t.probeSoon = false
 	for i, c := range t.checks[:min(len(t.checks), len(results))] {
@@ -210,10 +235,24 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			v = &verdict{Probe: p, since: now}
 			t.verdicts[c.ID] = v
 		}
+		if v.awaitsAnswer(p) {
+			continue
+		}
 		changed = v.record(p, now) || changed
 		v.generation, v.ranCommand = cmp.Or(v.generation, t.generation), c.Command != nil
 	}
 	return changed
+}
+
+// awaitsAnswer reports whether a stale verdict stays so after p. The apply that made it stale also
+// keeps the node busy, so a healthy placement gets its usual chances to answer.
+func (v *verdict) awaitsAnswer(p Probe) bool {
+	if v.generation == 0 && v.Healthy && p.NoAnswer && v.unanswered < failureThreshold-1 {
+		v.unanswered++
+		return true
+	}
+	v.unanswered = 0
+	return false
 }
 
 // record updates the verdict with one probe and reports whether it changed. since

@@ -240,11 +240,11 @@ func TestWorkloadHealth(t *testing.T) {
 		app     RunState
 		want    Probe
 	}{
-		{1, Probe{}, up, Probe{true, true, "", "1"}},
-		{1, Probe{}, down, Probe{false, false, down.Problem, "1"}},
-		{0, passed, down, Probe{true, true, "", "1"}},
+		{1, Probe{}, up, Probe{Healthy: true, CaughtUp: true, Instance: "1"}},
+		{1, Probe{}, down, Probe{Reason: down.Problem, Instance: "1"}},
+		{0, passed, down, Probe{Healthy: true, CaughtUp: true, Instance: "1"}},
 		{0, passed, RunState{Problem: "unreadable"}, passed},
-		{0, Probe{Reason: "refused"}, down, Probe{false, false, "refused; " + down.Problem, "1"}},
+		{0, Probe{Reason: "refused"}, down, Probe{Reason: "refused; " + down.Problem, Instance: "1"}},
 	} {
 		if got := targets[c.target].Judge(c.checked, map[resource.Ref]RunState{app: c.app, job: {Problem: "stopped"}}); got != c.want {
 			t.Errorf("%s with check %+v and service %+v: got %+v, want %+v", targets[c.target].ID, c.checked, c.app, got, c.want)
@@ -300,5 +300,66 @@ func TestClockCheck(t *testing.T) {
 		if p.Healthy != (c.want == "") || !strings.HasPrefix(p.Reason, c.want) {
 			t.Errorf("%+v: got %+v", c, p)
 		}
+	}
+}
+
+// An apply that rewrites a placement's file also keeps systemd busy.
+func TestStaleVerdictAwaitsAnAnswer(t *testing.T) {
+	up, silent := Probe{Healthy: true, CaughtUp: true}, Probe{Reason: "timed out", NoAnswer: true}
+	for _, c := range []struct {
+		probes     []Probe
+		healthy    bool
+		generation int64
+	}{
+		{[]Probe{silent, silent}, true, 0},
+		{[]Probe{silent, silent, up}, true, 2},
+		{[]Probe{silent, silent, silent}, false, 2},
+		{[]Probe{silent, {Reason: "refused"}}, false, 2},
+	} {
+		var tracker HealthTracker
+		tracker.Applied(withChecks(1, "p"), resource.Report{}, Moment{})
+		tracker.Record([]Probe{up}, time.Unix(1, 0))
+		d := withChecks(2, "p")
+		d.Checks[0].Port++
+		tracker.Applied(d, resource.Report{}, Moment{})
+		for i, p := range c.probes {
+			tracker.Record([]Probe{p}, time.Unix(int64(2+i), 0))
+		}
+		if all, _ := tracker.Health(); all[0].Healthy != c.healthy || all[0].Generation != c.generation || c.healthy && all[0].Since.Unix() != 1 {
+			t.Errorf("after %v: got %+v, want healthy=%v at generation %d", c.probes, all[0], c.healthy, c.generation)
+		}
+	}
+}
+
+func TestCommandDecidesIfTheStateIsUnknown(t *testing.T) {
+	states := map[resource.Ref]RunState{"service:a": {Problem: "no answer", Unknown: true}, "service:b": {Problem: "stopped"}}
+	target := Target{Running: []resource.Ref{"service:a"}}
+	if p := target.Judge(Probe{}, states); p.Healthy || !p.NoAnswer {
+		t.Errorf("without a command: %+v", p)
+	}
+	if target.Command = []string{"check"}; !target.Judge(Probe{}, states).Healthy {
+		t.Error("the command would not be asked")
+	}
+	target.Running = append(target.Running, "service:b")
+	if p := target.Judge(Probe{}, states); p != (Probe{Reason: "stopped"}) {
+		t.Errorf("with a stopped service: %+v", p)
+	}
+}
+
+func TestStartingPlacementDoesNotHastenOtherCommands(t *testing.T) {
+	var tracker HealthTracker
+	tracker.Applied(withChecks(1, "settled", "starting"), resource.Report{}, Moment{})
+	for i := range tracker.checks {
+		tracker.checks[i].Command = []string{"check"}
+	}
+	runs := map[string]int{}
+	for second := range 16 {
+		for _, c := range tracker.DueChecks(Moment{Up: time.Duration(second) * time.Second}) {
+			runs[c.ID] += len(c.Command)
+		}
+		tracker.Record([]Probe{{Healthy: true, CaughtUp: true}, {Reason: "starting"}}, time.Unix(int64(second), 0))
+	}
+	if runs["settled"] != 3 || runs["starting"] != 16 {
+		t.Errorf("the commands ran %v times", runs)
 	}
 }

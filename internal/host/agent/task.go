@@ -164,7 +164,7 @@ func (t *Task) currentResult(now time.Duration) api.TaskResult {
 // JudgeCommand returns the result p of Judge, made unhealthy if the target's health command failed.
 func (t Target) JudgeCommand(p Probe, o TaskOutcome) Probe {
 	if t.Command != nil && p.Healthy && !o.OK {
-		return Probe{Reason: "health command: " + o.Output, Instance: p.Instance}
+		return Probe{Reason: "health command: " + o.Output, Instance: p.Instance, NoAnswer: o.Broken}
 	}
 	return p
 }

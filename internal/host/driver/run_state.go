@@ -33,7 +33,7 @@ func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[re
 		states, err := read(names[kind])
 		for i, name := range names[kind] {
 			if ref := resource.NewRef(kind, name); err != nil {
-				all[ref] = agent.RunState{Problem: fmt.Sprintf("cannot get the state of %s: %.150s", ref, strings.Join(strings.Fields(err.Error()), " "))}
+				all[ref] = agent.RunState{Unknown: true, Problem: fmt.Sprintf("cannot get the state of %s: %.150s", ref, strings.Join(strings.Fields(err.Error()), " "))}
 			} else {
 				all[ref] = states[i]
 			}

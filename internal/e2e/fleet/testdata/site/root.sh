@@ -8,6 +8,7 @@ rm -r "$root/etc/postgresql-common/createcluster.d"
 chroot "$root" systemctl disable etcd patroni postgresql chrony knot nftables ssh ceph.target ceph-crash \
 	apt-daily.timer apt-daily-upgrade.timer
 chroot "$root" systemctl enable systemd-networkd
+echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/unsafe" # five machines share one disk
 
 # Copy the signed index of the security archive, and its updates for these packages, to /srv/mirror.
 list=$root/etc/apt/sources.list
