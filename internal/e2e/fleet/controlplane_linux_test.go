@@ -262,9 +262,13 @@ print(c.getresponse().status)'`
 	s.waitUntil("it is not the primary", func() bool { return s.query(lost.realMachine, "SELECT pg_is_in_recovery()") == "t" })
 	for _, h := range []siteHost{third, s.nodes["cp4"]} {
 		lost.await("! (: </dev/tcp/" + h.address + "/2379) && ! (: </dev/tcp/" + h.address + "/2380)")
-		h.sh("(: </dev/tcp/" + lost.address + "/2379); ! runuser -u postgres -- bash -c ': </dev/tcp/" + lost.address + "/2379'")
 	}
 	lost.await(". /etc/etcd/env; ! etcdctl put /stolen yes") // through its own member
+	// That member listens only until it learns of its removal.
+	lost.sh("systemctl kill -s KILL etcd || :; systemctl stop etcd; systemd-run -q python3 -m http.server 2379")
+	for _, h := range []siteHost{third, s.nodes["cp4"]} {
+		h.await("(: </dev/tcp/" + lost.address + "/2379); ! runuser -u postgres -- bash -c ': </dev/tcp/" + lost.address + "/2379'")
+	}
 	lost.await(patch + " | grep -x 403")
 	s.Logf("etcd and Patroni refused the expunged node after at most %v", time.Since(expunged).Round(time.Second))
 	third.await(`. /etc/etcd/env; test "$(etcdctl get --print-value-only /stolen)" = no`)

@@ -83,6 +83,10 @@ run() {
     alone=true
   elif [ -d "$data/member" ] && find_peer && [ -z "$me" ]; then
     touch "$data.joined" # a cluster exists, so never start another
+    # An expunge also removes a member. Such a node gets no new list, and must not add itself again.
+    until [ -e "$data.leaving" ] || [ -n "$(find "$TLS/crl.pem" -newer "$data.joined")" ]; do
+      wait_for "it has left the cluster, and joins again only once the control plane has confirmed its node"
+    done
     rm -rf "$data"
   fi
   [ -d "$data/member" ] || join
