@@ -286,6 +286,9 @@ func summarizeChanges(changes []api.ObjectChange, added, changed, removed string
 	return fmt.Sprintf("%d %s, %d %s, %d %s", count[api.ObjectAdded], added, count[api.ObjectChanged], changed, count[api.ObjectRemoved], removed)
 }
 
+// maxAddedLines limits the text that is shown for a field of a new object, such as a script of a shipped module.
+const maxAddedLines = 20
+
 func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange) {
 	line := func(color cmdutil.Style, format string, args ...any) {
 		fmt.Fprintln(w, a.Colorize(color, fmt.Sprintf(format, args...)))
@@ -305,6 +308,9 @@ func printObjectChanges(a *cmdutil.App, w io.Writer, changes []api.ObjectChange)
 			case strings.Contains(f.From+f.To, "\n"):
 				line(cmdutil.Yellow, "    ~ %s:", f.Field)
 				removed, added := changedLines(f.From, f.To)
+				if c.Change == api.ObjectAdded && len(added) > maxAddedLines {
+					added = []string{fmt.Sprintf("(%d lines; -o json shows them)", len(added))}
+				}
 				for _, text := range removed {
 					line(cmdutil.Red, "        - %s", text)
 				}

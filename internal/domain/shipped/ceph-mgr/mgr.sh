@@ -27,8 +27,8 @@ stopped() { cluster mgr fail "$name"; }
 health() { ask_daemon "/run/ceph/ceph-mgr.$name.asok" status | grep -q '^{' || not_running "$state/reason"; }
 
 ok_to_stop() {
-	map=$(cluster mgr dump) || no "the monitors have no quorum, or cannot be reached"
-	echo "$map" | jq -e --arg name "$name" '[select(.available).active_name, .standbys[].name] - [$name] | any' >/dev/null ||
+	map=$(read_as "mgr.$name" 'mgr dump') || no "the monitors have no quorum, or cannot be reached"
+	echo "$map" | jq -e --arg name "$name" '.[0] | [select(.available).active_name, .standbys[].name] - [$name] | any' >/dev/null ||
 		no "no other manager is ready to take over from mgr.$name"
 }
 

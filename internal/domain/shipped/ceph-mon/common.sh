@@ -48,6 +48,25 @@ ceph_as() (
 	exec timeout "${time_limit:-25}" ceph --conf=/dev/null --keyring=/dev/null --mon-host="$(setting monitors)" --name="$user" --format=json "$@"
 )
 
+# read_as sends read-only commands as the user $1, and prints a JSON array of their answers. A command's
+# IDs follow a colon. It is for checks that repeat, because the ceph program costs five times as much.
+read_as() {
+	CEPH_KEY=$(key_for "$1") timeout "${time_limit:-25}" python3 -c '
+import json, os, sys, rados
+monitors, user, *commands = sys.argv[1:]
+answers = []
+try:
+    with rados.Rados(name=user, conf={"mon_host": monitors, "key": os.environ["CEPH_KEY"], "keyring": "/dev/null"}) as cluster:
+        for prefix, _, ids in (c.partition(":") for c in commands):
+            status, out, message = cluster.mon_command(json.dumps({"prefix": prefix, "ids": ids.split(), "format": "json"}), b"")
+            if status != 0:
+                sys.exit(f"{prefix}: {message}")
+            answers.append(json.loads(out.strip() or "null"))
+except rados.Error as e:
+    sys.exit(e)
+print(json.dumps(answers))' "$(setting monitors)" "$@"
+}
+
 # revoke makes the monitors lock out an expunged node or placement for good, and succeeds once
 # they have. It is for forget commands, and needs their script's function cluster.
 revoke() {

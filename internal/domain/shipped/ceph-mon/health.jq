@@ -1,4 +1,4 @@
-# Turns the output of "ceph health detail" into muster's warnings. Muted checks are left out.
+# Turns the output of "ceph health" into muster's warnings. Muted checks are left out.
 
 def remedy:
   if test("FULL") then "add a disk or delete data; see ceph df"

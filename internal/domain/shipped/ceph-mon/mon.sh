@@ -109,8 +109,8 @@ health() {
 warnings() {
 	[ -d "$store" ] || return 0
 	time_limit=20
-	if checks=$(cluster health detail 2>/dev/null); then
-		echo "$checks" | jq -r -f "$here/health.jq"
+	if checks=$(read_as client.admin health 2>/dev/null); then
+		echo "$checks" | jq '.[0]' | jq -r -f "$here/health.jq"
 	elif ! ask_daemon "$socket" mon_status | grep -qE '"state": *"(leader|peon)"'; then
 		yes "error NO_QUORUM the monitors have no quorum, or cannot be reached; bring them back, or see \"Recover Ceph\" in the documentation"
 	elif [ ! -s "$user_warnings" ]; then
@@ -125,7 +125,7 @@ is_member() { echo "$quorum" | jq -e --arg name "$name" 'any(.monmap.mons[]; .na
 
 ok_to_stop() {
 	[ -d "$store" ] || yes "mon.$name is not a member"
-	cluster mon ok-to-stop "$name" || no "the monitors may have no quorum without mon.$name"
+	read_as client.admin "mon ok-to-stop: $name" >/dev/null || no "the monitors may have no quorum without mon.$name"
 }
 
 # discard_store stops a monitor that is no longer a member, and deletes its keys.

@@ -239,6 +239,7 @@ def main(address, warnings_file):
                 f.write(text)
             reported = text
 
+    failures = 0
     while True:
         try:
             # The monitors' own key works before the admin exists, and while the admin's changes.
@@ -246,9 +247,13 @@ def main(address, warnings_file):
                 while read_secret() == keeper.secret:  # otherwise mon.sh is about to restart the unit
                     keeper.step(ceph)
                     report(keeper.warning)
+                    failures = 0
                     time.sleep(4)
         except Exception as e:
-            report(f"warning USERS_NOT_UPDATED cannot update Ceph's users: {e}; see muster module logs ceph-mon\n")
+            # After an election the library may turn to another monitor, which refuses this node's mon. user.
+            failures += 1
+            if failures >= 3:
+                report(f"warning USERS_NOT_UPDATED cannot update Ceph's users: {e}; see muster module logs ceph-mon\n")
         time.sleep(2)
 
 

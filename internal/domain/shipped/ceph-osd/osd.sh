@@ -15,10 +15,7 @@ socket=/run/ceph/muster-osd-$disk.asok
 statistics_lag=15
 
 cluster() { ceph_as "client.muster-osd-$(setting placement_id)" "$@"; }
-
-# batch runs several commands with one start of the ceph program, and prints an array of
-# their answers. It fails if one is missing.
-batch() { printf '%s\n' "$@" | cluster | jq -cse --argjson n $# 'select(length == $n)'; }
+batch() { read_as "client.muster-osd-$(setting placement_id)" "$@"; }
 
 take_snapshot() {
 	snapshot=$(batch status 'osd dump' 'osd tree' 'osd crush rule dump') ||
@@ -222,7 +219,7 @@ ok_to_stop() {
 		changed=$(date +%s -d "$(query .map.last_up_change)")
 		[ $(($(date +%s) - changed)) -ge $statistics_lag ] || no "an OSD has just gone up or down; waiting for new statistics"
 	fi
-	answers=$(batch 'pg stat' "osd ok-to-stop $ids") || not_yet "Ceph does not agree to stop the OSD: "
+	answers=$(batch 'pg stat' "osd ok-to-stop: $ids") || not_yet "Ceph does not agree to stop the OSD: "
 	echo "$answers" | jq -e -L "$here" 'include "cluster"; all(.[0].pg_summary.num_pg_by_state[].name; has_all_copies)' >/dev/null ||
 		not_yet "Ceph has not finished recovering: "
 	echo "$answers" | jq -e '.[1].ok_to_stop' >/dev/null || no "some data would be unavailable without the OSD"
@@ -238,7 +235,7 @@ empty_osd() {
 		no "osd.$1: started to move its data"
 	fi
 	[ "$(query .status.mgrmap.available)" = true ] || not_yet "osd.$1: "
-	answers=$(batch "osd safe-to-destroy $1" 'pg stat') || not_yet "osd.$1: the manager cannot tell yet whether it is safe; "
+	answers=$(batch "osd safe-to-destroy: $1" 'pg stat') || not_yet "osd.$1: the manager cannot tell yet whether it is safe; "
 	echo "$answers" | jq -e -L "$here" --argjson id "$1" \
 		'include "cluster"; .[0].safe_to_destroy == [$id] and all(.[1].pg_summary.num_pg_by_state[].name; is_clean)' >/dev/null &&
 		return
