@@ -2,7 +2,7 @@
 # Keeps this node's Ceph user and key where clients read them.
 set -eu
 # shellcheck source=../ceph-mon/common.sh
-. "$(dirname "$0")/common.sh"
+. "${0%/*}/common.sh"
 
 keyring=/etc/ceph/ceph.keyring
 user_file=/etc/ceph/rbd.user

@@ -2,10 +2,14 @@
 # Functions that the Ceph modules share. Each placement has its own copy, beside its
 # script, settings and secrets, so that two versions can run on one node.
 
-here=$(dirname "$0")
+here=${0%/*}
 
 # setting prints a value from the settings file, which is never evaluated.
-setting() { sed -n "s/^$1=//p" "$here/settings"; }
+setting() {
+	while IFS= read -r line; do
+		case $line in "$1="*) printf '%s\n' "${line#*=}" ;; esac
+	done <"$here/settings"
+}
 
 # yes and no end a command. muster shows their line to the operator.
 yes() {

@@ -2,7 +2,7 @@
 # Runs a Ceph monitor, and answers muster's questions about it.
 set -eu
 # shellcheck source=common.sh
-. "$(dirname "$0")/common.sh"
+. "${0%/*}/common.sh"
 
 name=$(daemon_name "$(setting placement_name)" "$(setting placement_id)")
 state=/var/lib/ceph/muster-$name

@@ -4,7 +4,7 @@
 # shellcheck disable=SC2016 # The programs in single quotes are jq's.
 set -eu
 # shellcheck source=../ceph-mon/common.sh
-. "$(dirname "$0")/common.sh"
+. "${0%/*}/common.sh"
 
 disk=$(setting disk)
 device=/srv/ceph/$disk/block # the agent provides it once it has identified and unlocked the disk

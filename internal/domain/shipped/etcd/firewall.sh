@@ -1,4 +1,4 @@
-#!/bin/sh
+#!/bin/bash
 # Limits etcd to known addresses. Revoking a certificate ends no open connection, and only servers
 # check for it. These rules apply to every packet, and on both sides.
 #
@@ -49,10 +49,18 @@ if [ "${3:-}" != watch ]; then
   apply
   exit
 fi
-while :; do
-  now=$(cat "$file")
-  if [ "$now" != "${applied:-}" ] || ! nft "list table $table" >/dev/null 2>&1; then
+# This starts no program while nothing changes. The rare check covers an event that was missed.
+exec 3< <(nft monitor tables)
+for ((tick = 1; ; tick++)); do
+  now=$(<"$file")
+  if [ "$now" != "${applied-?}" ] || { ((tick % 60 == 5)) && ! nft "list table $table" >/dev/null 2>&1; }; then
     if apply; then applied=$now; fi
   fi
-  sleep 1
+  if read -r -t 1 -u 3 event; then
+    [[ $event != "delete table $table"* ]] || unset applied
+  elif [ $? -le 128 ]; then # the monitor has ended
+    sleep 1
+    exec 3< <(nft monitor tables)
+    unset applied
+  fi
 done

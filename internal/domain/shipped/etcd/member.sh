@@ -2,7 +2,7 @@
 # Runs one member of etcd, and answers muster's commands about it.
 set -eu
 if [ "$(id -u)" = 0 ]; then
-  [ "$1" != health ] || sh /etc/etcd/firewall server /etc/etcd/admitted
+  [ "$1" != health ] || bash /etc/etcd/firewall server /etc/etcd/admitted
   exec setpriv --reuid=etcd --regid=etcd --clear-groups sh "$0" "$@"
 fi
 # shellcheck source=/dev/null

@@ -48,7 +48,7 @@ resources:
       [Service]
       Type=exec
       RuntimeDirectory=etcd
-      ExecStartPre=+/bin/sh /etc/etcd/firewall server /etc/etcd/admitted
+      ExecStartPre=+/bin/bash /etc/etcd/firewall server /etc/etcd/admitted
       ExecStart=
       ExecStart=/bin/sh /etc/etcd/member run
       Restart=always
@@ -73,7 +73,7 @@ resources:
       Description=Keep etcd's firewall in sync with placements
       StartLimitIntervalSec=0
       [Service]
-      ExecStart=/bin/sh /etc/etcd/firewall server /etc/etcd/admitted watch
+      ExecStart=/bin/bash /etc/etcd/firewall server /etc/etcd/admitted watch
       Restart=always
       RestartSec=1
       [Install]

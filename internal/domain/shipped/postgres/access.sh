@@ -1,12 +1,15 @@
-#!/bin/sh
+#!/bin/bash
 # Creates the server's certificate and pg_hba.conf. With the argument "watch", it then keeps
 # pg_hba.conf in step with the members, and the roles with their secrets.
 set -eu
 umask 077
 home=/var/lib/postgresql
 hba=$home/muster-hba.conf
+bin=$(sed -n 's/^  bin_dir: //p' /etc/patroni/config.yml)
+data=$(sed -n 's/^  data_dir: //p' /etc/patroni/config.yml)
 
-sql() { psql -qtAX -v ON_ERROR_STOP=1 "$@"; }
+# Debian's wrapper of psql takes longer to start than the queries take to run.
+sql() { "$bin/psql" -qtAX -v ON_ERROR_STOP=1 "$@"; }
 
 # admin_networks prints the networks that follow admin's password. It skips invalid ones, because
 # PostgreSQL would then reject all rules.
@@ -64,7 +67,7 @@ SQL
 
 # A standby with an old password cannot confirm the commit, so do not wait for one.
 apply_passwords() {
-  [ "$(sql -c 'SELECT pg_is_in_recovery()')" = f ] || return 1
+  [ ! -e "$data/standby.signal" ] && [ "$(sql -c 'SELECT pg_is_in_recovery()')" = f ] || return 1
   sql >/dev/null <<'SQL'
 SET synchronous_commit = local;
 \set member `sed -n 1p /etc/patroni/passwords`
@@ -84,6 +87,7 @@ SQL
 # A primary that was expunged keeps its role for as long as it runs, so ask it to step down.
 # Only the synchronous standby asks, because only it has every acknowledged write.
 replace_former_primary() {
+  [ -e "$data/standby.signal" ] || return 0
   primary=$(sql -c 'SELECT sender_host FROM pg_stat_wal_receiver')
   case ",$members," in *",$primary,"*) return ;; esac
   case ",$former," in *",$primary,"*) ;; *) return ;; esac
@@ -95,10 +99,10 @@ replace_former_primary() {
 # The signal would kill a Patroni that is not listening yet.
 reload_patroni() {
   pid=$(systemctl show --property=MainPID --value patroni)
-  [ "$pid" != 0 ] && bash -c ': </dev/tcp/127.0.0.1/8008' 2>/dev/null && kill -HUP "$pid"
+  [ "$pid" != 0 ] && (: </dev/tcp/127.0.0.1/8008) 2>/dev/null && kill -HUP "$pid"
 }
 
-seen=$(sha256sum </etc/patroni/passwords) admins=$(admin_networks)
+seen=$(</etc/patroni/passwords) admins=$(admin_networks)
 if [ "${1:-}" != watch ]; then
   if [ ! -s "$home/muster-server.crt" ]; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=postgres \
@@ -110,7 +114,7 @@ fi
 
 members='' former='' checks=0 starting='' passwords='' config=''
 while sleep 2; do
-  now=$(cat /etc/patroni/members)
+  now=$(</etc/patroni/members)
   if [ "$now $admins" != "${applied:-}" ] && apply_rules 2>/dev/null; then
     former=$former,$members members=$now applied="$now $admins" checks=60
   fi
@@ -120,9 +124,9 @@ while sleep 2; do
     starting=$(end_sessions "$starting" 2>/dev/null) || :
     replace_former_primary || :
   fi
-  now=$(sha256sum </etc/patroni/config.yml)
+  now=$(</etc/patroni/config.yml)
   if [ "$now" != "$config" ] && reload_patroni; then config=$now; fi
-  now=$(sha256sum </etc/patroni/passwords)
+  now=$(</etc/patroni/passwords)
   [ "$now" = "$seen" ] || admins=$(admin_networks) seen=$now
   if [ "$now" != "$passwords" ] && apply_passwords 2>/dev/null; then passwords=$now checks=60; fi
 done

@@ -21,7 +21,7 @@ ports: {from: 8008, to: 8008}
 health:
   path: /readiness
   caught_up: "/read-only?lag=65536"
-  command: [sh, /etc/patroni/firewall, client, /etc/patroni/etcd] # fails if the rules cannot be applied
+  command: [bash, /etc/patroni/firewall, client, /etc/patroni/etcd] # fails if the rules cannot be applied
   ok_to_stop: [python3, /etc/patroni/replica.py, ok_to_stop]
   warnings: [python3, /etc/patroni/replica.py, warnings]
 database: {port: 5432}
@@ -116,8 +116,8 @@ resources:
       # A primary writes a checkpoint before it hands over.
       TimeoutStopSec=90
       ExecStartPre=/usr/bin/python3 /etc/patroni/replica.py check_version
-      ExecStartPre=+/bin/sh /etc/patroni/firewall client /etc/patroni/etcd
-      ExecStartPre=/bin/sh /etc/patroni/access
+      ExecStartPre=+/bin/bash /etc/patroni/firewall client /etc/patroni/etcd
+      ExecStartPre=/bin/bash /etc/patroni/access
 - file:
     path: /etc/systemd/system/postgres-firewall.service
     content: |
@@ -125,7 +125,7 @@ resources:
       Description=Keep Patroni away from former members of etcd
       StartLimitIntervalSec=0
       [Service]
-      ExecStart=/bin/sh /etc/patroni/firewall client /etc/patroni/etcd watch
+      ExecStart=/bin/bash /etc/patroni/firewall client /etc/patroni/etcd watch
       Restart=always
       RestartSec=1
       [Install]
@@ -139,7 +139,7 @@ resources:
       StartLimitIntervalSec=0
       [Service]
       User=postgres
-      ExecStart=/bin/sh /etc/patroni/access watch
+      ExecStart=/bin/bash /etc/patroni/access watch
       Restart=always
       RestartSec=1
       [Install]

@@ -20,7 +20,7 @@ FAILURES = (OSError, ValueError, HTTPException, subprocess.SubprocessError)
 
 def read_config():
     with open(CONFIG) as f:
-        return yaml.safe_load(f)
+        return yaml.load(f, yaml.CSafeLoader)
 
 
 def get(path):
@@ -144,12 +144,13 @@ def repair():
     """Copies this standby afresh once it has replayed its own WAL and cannot get the rest."""
     earlier = None
     while True:
-        time.sleep(5)
+        time.sleep(5 if earlier else 20)
         position = None
         try:
             cluster, config = get("/cluster"), read_config()
             drop_lost_slots(cluster)
-            if (primary := find(cluster, "leader")) and not cluster.get("pause"):
+            primary = find(cluster, "leader")
+            if primary and primary["name"] != config["name"] and not cluster.get("pause"):
                 position = missing_wal(primary)
             if position and position == earlier:
                 print("the primary no longer has the WAL that this standby needs; copying it afresh", flush=True)
