@@ -31,6 +31,9 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 		}
 	}
 	limit := callTimeout + k.wait
+	if k.op == api.OpRotateMasterKey { // it rewrites every secret and declaration
+		limit = time.Hour
+	}
 	for attempt, failovers := 1, 0; ; attempt++ {
 		err := c.doAttempt(ctx, k, body, limit)
 		if err == nil || ctx.Err() != nil || !c.isRetryable(k, err) {
