@@ -13,7 +13,7 @@ VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 
-.PHONY: run build test check race test-full test-parts cluster upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
+.PHONY: run build test check race test-full test-parts cluster site upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -47,6 +47,9 @@ test-parts: ## list the parts of test-full, each with its last result
 
 cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
 	MUSTER_FAULTS=$(or $(FAULTS),50) MUSTER_SEED=$(SEED) scripts/suite test TestClusterForReal
+
+site: ## run examples/site in containers, and patch, replace, restore and power off its nodes under clients; needs root and weed (PART=patch)
+	scripts/suite run site$(if $(PART),-$(PART))
 
 upgrade: ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
 	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas)'

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 )
 
-// Disk resolves a disk ID, ID prefix or serial number. If several disks match, it
+// Disk resolves a disk ID, ID prefix, serial number or WWN. If several disks match, it
 // prefers those in service.
 func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	ds, err := api.All(ctx, f.Disks, api.DiskFilter{Search: strings.TrimSpace(ref)})
@@ -21,7 +21,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 		if d.ID == low {
 			return d, nil
 		}
-		if low != "" && strings.ToLower(d.Disk.Serial) == low || api.MatchesID(d.ID, low) {
+		if low != "" && (strings.EqualFold(d.Disk.Serial, low) || strings.EqualFold(d.Disk.WWN, low)) || api.MatchesID(d.ID, low) {
 			found = append(found, d)
 		}
 	}

@@ -144,14 +144,16 @@ func findDisk(r *request, id string) (api.NodeDisk, error) {
 	return api.NodeDisk{}, api.Problemf(api.CodeNotFound, "no disk has the ID %.40q", id)
 }
 
-// findDiskByName is like findDisk, but also accepts the serial number of a disk in service.
+// findDiskByName is like findDisk, but also accepts the serial number or WWN of a disk in service.
 func findDiskByName(r *request, ref string) (api.NodeDisk, error) {
 	k, err := findDisk(r, ref)
 	if !isNotFound(err) {
 		return k, err
 	}
 	found, err := r.api.Disks(r.ctx, api.DiskFilter{Search: ref, State: api.DiskInService})
-	named := slices.DeleteFunc(found.Items, func(k api.NodeDisk) bool { return !strings.EqualFold(strings.TrimSpace(k.Disk.Serial), ref) })
+	named := slices.DeleteFunc(found.Items, func(k api.NodeDisk) bool {
+		return !strings.EqualFold(strings.TrimSpace(k.Disk.Serial), ref) && (ref == "" || !strings.EqualFold(k.Disk.WWN, ref))
+	})
 	switch {
 	case err != nil || len(named) == 0:
 		return k, cmp.Or[error](err, api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %.70q", ref))

@@ -75,10 +75,6 @@ func (s *wholeSite) startClients() {
 	s.startDatabaseClient()
 	s.startStorageClient()
 	s.startGuestClient()
-	s.awaitWrites()
-	for _, c := range s.clients {
-		c.endStep()
-	}
 	s.invariants["the status explains a failing client"] = s.unexplainedFailure()
 }
 

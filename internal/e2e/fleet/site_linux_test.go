@@ -79,13 +79,17 @@ func testSite(t *testing.T, steps ...string) *wholeSite {
 }
 
 func (s *wholeSite) take(step siteStep) {
+	s.awaitWrites()
+	for _, c := range s.clients {
+		c.endStep() // the last step's verification has paused the guest
+	}
 	began := time.Now()
 	step.run(s)
 	s.awaitWrites()
 	report := fmt.Sprintf("%s took %v; longest pause:", step.name, time.Since(began).Round(time.Second))
 	for _, c := range s.clients {
-		c.verify()
 		pause, breaks := c.endStep()
+		c.verify()
 		if step.planned && breaks != nil {
 			s.Errorf("%s interrupted the %s: %q", step.name, c.name, breaks)
 		}
@@ -216,7 +220,7 @@ func (s *wholeSite) expungeNode() {
 }
 
 func (s *wholeSite) rotateKeys() {
-	s.learn("master-key rotate")
+	s.learn("postgres_member_password")
 	s.awaitCalm()
 	s.operate("muster admin ca rotate")
 	s.await("muster admin ca retire --yes")
@@ -234,8 +238,8 @@ func (s *wholeSite) restoreBackup() {
 		h.try(s.guide.block("systemctl stop muster-host")) // one node has no replica
 	}
 	s.nodeWith(isPrimary).follow("before_restore")
-	s.admin.copyTo("/root/backup.key", holder, "/run/backup.key")
-	holder.sh("exec </run/backup.key\n" + s.guide.block("--identity /dev/stdin"))
+	s.admin.copyTo("/root/backup.key", holder, "/root/backup.key")
+	holder.sh("exec <backup.key\n" + s.guide.block("--identity /dev/stdin"))
 	for _, h := range s.nodes {
 		h.sh("systemctl start muster-host; ! systemctl is-enabled musterd-replica || systemctl start --no-block musterd-replica")
 	}

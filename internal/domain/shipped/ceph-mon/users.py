@@ -95,7 +95,8 @@ class Ceph:
     def __init__(self, address, user, secret):
         import rados  # here, so that the logic above can be tested without Ceph
 
-        conf = {"mon_host": endpoint(address), "key": key_for(user, secret), "keyring": "/dev/null",
+        # Without the override, the library would go on to any monitor that this one names.
+        conf = {"mon_host": endpoint(address), "mon_host_override": endpoint(address), "key": key_for(user, secret), "keyring": "/dev/null",
                 "client_mount_timeout": "10", "rados_mon_op_timeout": "20"}
         self.rados = rados.Rados(name=user, conf=conf)
 
