@@ -168,11 +168,7 @@ func (r *rollback) restoreProven(cause string) error {
 			return err
 		}
 	}
-	program, err := os.ReadFile(filepath.Join(r.dir, provenFile))
-	if err != nil {
-		return err
-	}
-	if err := atomicfile.Replace(r.program, program, 0o755); err != nil {
+	if err := copyProgram(filepath.Join(r.dir, provenFile), r.program, 0o755); err != nil {
 		return err
 	}
 	r.e.logf("the installed version of muster-host was rolled back: %s", cause)
@@ -263,15 +259,21 @@ func saveProven(dir string) error {
 		return err
 	}
 	if kept, err := digestFile(file); err != nil || kept != now {
-		program, err := os.ReadFile("/proc/self/exe")
-		if err != nil {
-			return err
-		}
-		if err := atomicfile.Replace(file, program, 0o700); err != nil {
+		if err := copyProgram("/proc/self/exe", file, 0o700); err != nil {
 			return err
 		}
 	}
 	return credential.Drop(filepath.Join(dir, candidateFile))
+}
+
+// copyProgram streams the file, which is as large as the rest of the agent's memory.
+func copyProgram(from, to string, mode fs.FileMode) error {
+	program, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer program.Close()
+	return atomicfile.ReplaceFrom(to, program, mode)
 }
 
 func digestFile(path string) (string, error) {

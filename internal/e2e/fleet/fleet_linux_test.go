@@ -214,12 +214,12 @@ func (m *realMachine) powerOn() {
 	m.waitUntil(m.name+" has a NIC", func() bool {
 		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 		m.leader = strings.TrimSpace(string(child))
-		return m.leader != "" && (m.installed || m.runInNamespace("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0") == nil)
+		return m.leader != "" && m.runInNamespace("-n", "ip", "link", "set", "host0", "up") == nil
 	})
 	if m.installed {
 		return
 	}
-	if err := m.runInNamespace("-n", "ip", "link", "set", "host0", "up"); err != nil {
+	if err := m.runInNamespace("-n", "ip", "addr", "add", m.address+"/24", "dev", "host0"); err != nil {
 		m.Fatal(err)
 	}
 	m.waitUntil("systemd has started "+m.name, func() bool {

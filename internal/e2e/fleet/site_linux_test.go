@@ -103,7 +103,7 @@ func (s *wholeSite) checkHosts() {
 	s.Helper()
 	for _, h := range s.nodes {
 		s.admin.sh("ssh -i alice -o StrictHostKeyChecking=no alice@" + h.address + " sudo true")
-		h.sh("chronyc tracking; getent hosts postgres.fleet.internal; systemd-run -q -u closed socat TCP-LISTEN:8000,reuseaddr,fork /dev/null")
+		h.sh("chronyc tracking; getent hosts postgres.fleet.internal; systemd-run -q --collect -u closed socat TCP-LISTEN:8000,reuseaddr,fork /dev/null")
 		h.await("busybox nc 127.0.0.1 8000 </dev/null")
 		if s.admin.reaches(h.address + ":8000") {
 			s.Errorf("the firewall of %s is open", h.name)

@@ -6,8 +6,10 @@
 package atomicfile
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -20,13 +22,18 @@ import (
 // Replace atomically creates or replaces a file. It creates missing parent directories
 // with mode 0700. On error, the old file remains and no temporary file is left.
 func Replace(path string, content []byte, mode fs.FileMode) error {
+	return ReplaceFrom(path, bytes.NewReader(content), mode)
+}
+
+// ReplaceFrom is like Replace, for content that is too large to keep in memory.
+func ReplaceFrom(path string, content io.Reader, mode fs.FileMode) error {
 	if err := replace(path, content, mode); err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
 	return nil
 }
 
-func replace(path string, content []byte, mode fs.FileMode) error {
+func replace(path string, content io.Reader, mode fs.FileMode) error {
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -36,7 +43,7 @@ func replace(path string, content []byte, mode fs.FileMode) error {
 		return stripPath(err)
 	}
 	defer os.Remove(f.Name()) // no-op after a successful rename
-	_, err = f.Write(content)
+	_, err = io.Copy(f, content)
 	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return stripPath(err)
 	}

@@ -3,7 +3,7 @@
 def remedy:
   if test("FULL") then "add a disk or delete data; see ceph df"
   elif IN("PG_DAMAGED", "OSD_SCRUB_ERRORS") then "check the disks, then run ceph pg repair"
-  elif IN("OSD_DOWN", "OSD_HOST_DOWN", "OSD_RACK_DOWN", "MON_DOWN") then "bring it back, or expunge its disk or node"
+  elif IN("OSD_DOWN", "OSD_HOST_DOWN", "OSD_RACK_DOWN", "MON_DOWN") then "unless its node is being drained or rebooted, bring it back, or expunge its disk or node"
   elif . == "MGR_DOWN" then "see muster module placements --module ceph-mgr"
   elif . == "MON_CLOCK_SKEW" then "synchronize the clocks with the chrony module"
   elif startswith("MON_DISK_") then "free space in /var/lib/ceph on that monitor's node"
