@@ -1,10 +1,12 @@
 package machinecmd_test
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
 	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -20,4 +22,17 @@ func TestPatchServersHowTo(t *testing.T) {
 			f.Type(step)
 		}
 	}
+}
+
+// Its silence must not pass for a node without updates, or without the package.
+func TestSoftwareOfSilentNodeIsUnknown(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	token := regexp.MustCompile(`musen1_\S+`).FindString(f.Succeed("auth token issue"))
+	if _, err := clitest.EnrollWithToken(t.Context(), f.ClientWith(""), sim.Hardware(20), "silent", token); err != nil {
+		t.Fatal(err)
+	}
+	f.Succeed("machine software", `silent +- +- +unknown +never +-`)
+	f.Succeed("machine software --package openssl --below 1", `silent +- +- +unknown +- +-`)
+	f.Succeed("machine software silent", "its agent has not reported its software")
 }

@@ -1,6 +1,8 @@
 package delivery_test
 
 import (
+	"database/sql"
+	"errors"
 	"fmt"
 	"testing"
 
@@ -77,5 +79,26 @@ func TestPatchInstructions(t *testing.T) {
 		expect(0, "quiesce patch_drained")
 		answer(0, r.Instruction(r.Nodes[0]).ID, "2")
 		expect(0, "in_service")
+	})
+}
+
+// All other writers wait for this transaction.
+func TestStartOfRolloutReadsNodesTogether(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		nodes := TwoNodes(t, s)
+		for _, node := range nodes {
+			ExerciseLink(t, s, node)
+		}
+		count := func(nodes []string) (statements int) {
+			s.InjectFault(func(*sql.Conn, string) error { statements++; return nil })
+			defer s.InjectFault(nil)
+			if _, err := s.Planning.StartPatch(api.WithDryRun(t.Context()), StartTime, Ada, api.PatchRequest{NodeIDs: nodes}); !errors.Is(err, api.ErrDryRun) {
+				t.Fatal(err)
+			}
+			return statements
+		}
+		if one, two := count(nodes[:1]), count(nodes); two > one+1 { // no batch has exactly two keys
+			t.Errorf("%d statements for one node, and %d for two", one, two)
+		}
 	})
 }

@@ -2,7 +2,6 @@ package planning
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -63,21 +62,12 @@ func (s *Service) findDueSelector(from db.Querier, now time.Time) (string, error
 }
 
 // selectPatchable returns the selected nodes, without those that cannot take a turn, such as the ones that are leaving.
-func selectPatchable(t *store.Tx, selector string) (ids []string, err error) {
+func selectPatchable(t *store.Tx, selector string) ([]string, error) {
 	selected, err := store.SelectNodes(t, selector)
 	if err != nil {
 		return nil, err
 	}
-	for _, id := range slices.Sorted(maps.Keys(selected)) {
-		if !selected[id] {
-			continue
-		}
-		_, _, err := checkRebootable(t, id, api.Image{})
-		if _, refused := errors.AsType[*api.Problem](err); err == nil {
-			ids = append(ids, id)
-		} else if !refused {
-			return nil, err
-		}
-	}
-	return ids, nil
+	maps.DeleteFunc(selected, func(_ string, matches bool) bool { return !matches })
+	nodes, err := findRebootable(t, slices.Collect(maps.Keys(selected)))
+	return slices.Sorted(maps.Keys(nodes)), err
 }

@@ -20,7 +20,7 @@ type ReportedState struct {
 	Owned    []planner.Owned
 	Profile  *api.Profile         // nil if the agent has never connected
 	System   inventory.Profile    // decoded from Profile
-	Software *api.SoftwareSummary // nil if the agent has sent none; software.FindList has the rest
+	Software *api.SoftwareSummary // nil if the agent has sent none
 	Illumos  bool                 // as in inventory.Facts
 	Health   []api.PlacementHealth
 	HealthAt time.Time // when Health was received

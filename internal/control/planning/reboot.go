@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"iter"
+	"maps"
 	"slices"
 	"time"
 
@@ -22,8 +24,14 @@ WHERE n.state <> 'decommissioned' AND %s`)
 	fleetAssignedImagesQuery = defineNodeQuery("fleet/assigned-images", "b.server_uuid", `
 SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` AND %s ORDER BY b.mac`)
-	setupImagesOfMachineQuery = db.Define("images/set-up-with", store.SelectSetupImages+` AND b.server_uuid = $1`)
-	fleetImagesQuery          = defineNodeQuery("fleet/images", "b.server_uuid", store.SelectSetupImages+` AND %s ORDER BY b.mac`)
+	fleetImagesQuery = defineNodeQuery("fleet/images", "b.server_uuid", store.SelectSetupImages+` AND %s ORDER BY b.mac`)
+
+	linkedNodesQuery = db.DefineLookup("reboots/nodes", `
+SELECT `+store.NodeColumns+` FROM nodes WHERE node_id IN %s AND `+store.EverLinkedCondition)
+	netbootedNodesQuery = db.DefineLookup("reboots/netbooted", `
+SELECT n.node_id, COALESCE(r.disk_layout, 'null'), COALESCE(m.document, '')
+FROM nodes n JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'profile'
+WHERE n.node_id IN %s AND EXISTS (`+store.SelectSetupImages+` AND b.server_uuid = n.server_uuid)`)
 )
 
 // RebootState is a node's input to reboot rollouts. It is read only while there is one.
@@ -120,6 +128,14 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		}
 		r.Image = api.ImageRef{Name: image.Name, Digest: image.Digest}
 	}
+	nodes, err := findRebootable(t, req.NodeIDs)
+	if err != nil {
+		return r, err
+	}
+	netbooted, err := findNetbooted(t, nodes, image)
+	if err != nil {
+		return r, err
+	}
 	var drained []api.RolloutNode // last, because a node that runs nothing is a poor canary
 	listed := map[string]bool{}
 	for _, nodeID := range req.NodeIDs {
@@ -127,12 +143,12 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 			continue
 		}
 		listed[nodeID] = true
-		n, netbooted, err := checkRebootable(t, nodeID, image)
-		if err != nil {
-			return r, err
+		n, found := nodes[nodeID]
+		if !found {
+			return r, explainNotRebootable(t, nodeID)
 		}
 		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
-		if netbooted {
+		if netbooted[nodeID] {
 			entry.Image = r.Image
 		} else if image.Digest != "" && patch == nil {
 			return r, api.Problemf(api.CodeConflict, "cannot change the image of node %s: it boots an installed system, not an image; "+
@@ -168,32 +184,67 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 	return image, nil
 }
 
-// checkRebootable returns the node, if it can be drained and rebooted. The image is zero if it does not
-// change. Otherwise netbooted reports whether the node boots an image, and it must then be able to boot this one.
-func checkRebootable(t *store.Tx, nodeID string, image api.Image) (n api.Node, netbooted bool, err error) {
+// findRebootable returns those of the nodes that can be drained and rebooted, by ID. Like findNetbooted, it
+// reads many at once, because all other writers wait meanwhile.
+func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
+	nodes := map[string]api.Node{}
+	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan func(...any) error) error {
+		n, err := store.ScanNode(scan)
+		if n.State != api.NodeDecommissioned && (n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy)) {
+			nodes[n.ID] = n
+		}
+		return err
+	})
+	return nodes, err
+}
+
+// explainNotRebootable returns the problem of a node that findRebootable has left out.
+func explainNotRebootable(t *store.Tx, nodeID string) error {
 	m, err := t.LoadMachineByNode(nodeID)
 	if err != nil {
-		return n, false, err
+		return err
 	}
-	if err := CheckCommandable(t, m); err != nil {
-		return n, false, err
+	_, _, refusal := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{})
+	return cmp.Or[error](CheckCommandable(t, m), refusal, api.Problemf(api.CodeConflict, "cannot drain node %s", m.Node.Title()))
+}
+
+// findNetbooted returns the IDs of those nodes that boot an image, or a problem if one of them cannot boot
+// this one. It returns none if image is zero.
+func findNetbooted(t *store.Tx, nodes map[string]api.Node, image api.Image) (map[string]bool, error) {
+	if image.Digest == "" {
+		return nil, nil
 	}
-	if _, _, err := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); err != nil || image.Digest == "" {
-		return m.Node, false, err
-	}
-	if netbooted, err := t.Get(setupImagesOfMachineQuery, []any{m.UUID}, new(string), new(string)); err != nil || !netbooted {
-		return m.Node, false, err
-	}
-	document := ""
-	if _, err := t.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
-		return n, false, err
-	}
+	netbooted := map[string]bool{}
+	var refusal error
+	err := t.EachBatch(netbootedNodesQuery, lookupKeys(maps.Keys(nodes)), func(scan func(...any) error) error {
+		var id, layout, profile string
+		if err := scan(&id, &layout, &profile); err != nil {
+			return err
+		}
+		n, m := nodes[id], store.Machine{Registration: new(store.Registration)}
+		m.UUID, m.Registration.Serial, netbooted[id] = n.ServerUUID, n.Serial, true
+		err := json.Unmarshal([]byte(layout), &m.Registration.DiskLayout)
+		refusal = cmp.Or(refusal, checkArchitecture(n, profile, image), m.CheckPoolImportable("image", image))
+		return err
+	})
+	return netbooted, cmp.Or(err, refusal)
+}
+
+// checkArchitecture returns a problem if a node's stored profile names an architecture that image lacks.
+func checkArchitecture(n api.Node, profile string, image api.Image) error {
 	var reported struct{ Profile inventory.Profile }
-	if json.Unmarshal([]byte(document), &reported) == nil && reported.Profile.Arch != "" &&
+	if json.Unmarshal([]byte(profile), &reported) == nil && reported.Profile.Arch != "" &&
 		!slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == reported.Profile.Arch }) {
-		return n, false, api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, m.Node.Title())
+		return api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, n.Title())
 	}
-	return m.Node, true, m.CheckPoolImportable("image", image)
+	return nil
+}
+
+func lookupKeys(ids iter.Seq[string]) (keys []any) {
+	for _, id := range slices.Sorted(ids) {
+		keys = append(keys, id)
+	}
+	return keys
 }
 
 // makeRoomForReboot returns the rollouts that stay in the blueprint when r starts.

@@ -1,7 +1,6 @@
 package power
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -13,11 +12,10 @@ import (
 
 var (
 	addSerialQuery      = db.Define("serial/add", `INSERT INTO serial_sessions (session_id, target_id, opened_by, token_id, expires_at, received) VALUES ($1, $2, $3, $4, $5, 0)`)
-	getSerialQuery      = db.Define("serial/get", `SELECT target_id, opened_by, token_id, received, input FROM serial_sessions WHERE session_id = $1`)
+	getSerialQuery      = db.Define("serial/get", `SELECT opened_by, token_id, received, input FROM serial_sessions WHERE session_id = $1`)
 	serialOfTargetQuery = db.Define("serial/of-target", `SELECT session_id, opened_by FROM serial_sessions WHERE target_id = $1`)
 	countSerialQuery    = db.Define("serial/count", `SELECT count(*) FROM serial_sessions`)
 	putSerialQuery      = db.Define("serial/put-input", `UPDATE serial_sessions SET received = $2, input = $3 WHERE session_id = $1`)
-	renewSerialQuery    = db.Define("serial/renew", `UPDATE serial_sessions SET input = NULL, expires_at = $2 WHERE session_id = $1`)
 	extendSerialQuery   = db.Define("serial/extend", `UPDATE serial_sessions SET expires_at = $2 WHERE session_id = $1`)
 	dropSerialQuery     = db.Define("serial/drop", `DELETE FROM serial_sessions WHERE session_id = $1`)
 	expireSerialQuery   = db.Define("serial/expire", `DELETE FROM serial_sessions WHERE expires_at <= $1 OR expires_at > $2`)
@@ -50,15 +48,15 @@ type SerialSession struct {
 
 // serialRow is a row of serial_sessions.
 type serialRow struct {
-	targetID, openedBy, tokenID string
-	received                    int64
-	sealed                      []byte
+	openedBy, tokenID string
+	received          int64
+	sealed            []byte
 }
 
 func serialOwner(id string) string { return "serial input " + id }
 
 func findSerialRow(from db.Querier, id string) (row serialRow, err error) {
-	found, err := from.Get(getSerialQuery, []any{id}, &row.targetID, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
+	found, err := from.Get(getSerialQuery, []any{id}, &row.openedBy, &row.tokenID, &row.received, &row.sealed)
 	if err == nil && !found {
 		err = api.Problemf(api.CodeGone, "the serial console session has ended, or another operator took it over; see muster audit ls --search %s", ActionOpenSerialConsole)
 	}
@@ -177,42 +175,20 @@ func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Call
 	})
 }
 
-// checkSerialSession reports whether input is waiting. It returns a problem if the session
-// was taken over, or its BMC may no longer be used.
-func (s *Service) checkSerialSession(ctx context.Context, session SerialSession) (hasInput bool, err error) {
-	err = s.Snapshot(ctx, "reading a serial console session", func(r *db.ReadTx) error {
-		row, err := findSerialRow(r, session.ID)
-		if err != nil {
+// checkSerialBMC returns a problem if the BMC of a session may no longer be used.
+func (s *Service) checkSerialBMC(ctx context.Context, session SerialSession) error {
+	return s.Read(ctx, "reading a serial console's BMC", func(r *db.ReadTx) error {
+		bmcs, err := store.FindBMCs(r, bmcByIDQuery, session.Target)
+		if err != nil || len(bmcs) > 0 && bmcs[0].Controllable() {
 			return err
 		}
-		hasInput = len(row.sealed) > 0
-		bmcs, err := store.FindBMCs(r, bmcByIDQuery, row.targetID)
-		if err != nil || len(bmcs) == 0 || !bmcs[0].Controllable() {
-			return cmp.Or[error](err, api.Problemf(api.CodeGone, "the serial console session has ended: the BMC of machine %s was removed or replaced, or the machine is now shared", session.BMC.Name()))
-		}
-		return nil
+		return api.Problemf(api.CodeGone, "the serial console session has ended: the BMC of %s was removed or replaced, "+
+			"or the machine is now shared", session.Title)
 	})
-	return hasInput, err
 }
 
-// takeSerialInput removes and returns a session's waiting input, and renews its lease.
-func (s *Service) takeSerialInput(ctx context.Context, now time.Time, id string) (input []byte, err error) {
-	err = s.Write(ctx, "taking serial console input", now, api.SystemCaller, func(t *store.Tx) error {
-		t.LastSeenOnly = true
-		row, err := findSerialRow(t, id)
-		if err != nil {
-			return err
-		}
-		if input, err = s.openSerialInput(id, row); err != nil {
-			return err
-		}
-		return t.UpdateOne(renewSerialQuery, id, db.Micros(t.Now.Add(serialLease)))
-	})
-	return input, err
-}
-
-// SerialInputAfter returns the input of a guest's session that follows the first typed bytes, and deletes
-// those. Input stays until the agent has counted it, so a lost response loses no key.
+// SerialInputAfter returns the input of a session that follows the first typed bytes, and deletes
+// those. Input stays until the caller has counted it, so a lost response to an agent loses no key.
 func (s *Service) SerialInputAfter(ctx context.Context, id string, typed int64) (input []byte, err error) {
 	var done int64 // how much of the stored input has been typed
 	read := func(from db.Querier) (row serialRow, err error) {
@@ -244,7 +220,7 @@ func (s *Service) SerialInputAfter(ctx context.Context, id string, typed int64) 
 	return input[:min(len(input), api.MaxSerialInput)], err
 }
 
-// KeepSerialSession returns a function for the replica that serves a guest's session to call every few seconds.
+// KeepSerialSession returns a function for the replica that serves a session to call every few seconds.
 // It renews the lease, and returns a problem once the session must end.
 func (s *Service) KeepSerialSession(id string) func(context.Context) error {
 	renewed, typed, received := s.Now(), s.Now(), int64(0)
@@ -262,7 +238,7 @@ func (s *Service) KeepSerialSession(id string) func(context.Context) error {
 		case err != nil:
 			return err
 		case now.Sub(typed) >= api.SerialIdleTimeout:
-			return idleProblem()
+			return api.Problemf(api.CodeGone, "the serial console session has ended after an hour without input; open it again")
 		case now.Sub(renewed) < serialKeepalive:
 			return nil
 		}
@@ -273,8 +249,4 @@ func (s *Service) KeepSerialSession(id string) func(context.Context) error {
 			return err
 		})
 	}
-}
-
-func idleProblem() error {
-	return api.Problemf(api.CodeGone, "the serial console session has ended after an hour without input; open it again")
 }

@@ -1,6 +1,7 @@
 package power
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -60,10 +61,10 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 		stop(serialProblem(serial, err))
 		return context.Cause(relay)
 	}
-	output, opened := make(chan []byte), op.Now()
+	output, keep := make(chan []byte), op.KeepSerialSession(serial.ID)
 	var work sync.WaitGroup
 	work.Go(func() { stop(serialProblem(serial, readSerialOutput(relay, console, output))) })
-	work.Go(func() { stop(op.relaySerialInput(relay, serial, opened, console)) })
+	work.Go(func() { stop(op.relaySerialInput(relay, serial, keep, console)) })
 	stop(sendSerialOutput(relay, serial.ID, output, f))
 	console.Close()
 	work.Wait()
@@ -116,24 +117,21 @@ func sendSerialOutput(ctx context.Context, id string, output <-chan []byte, f fu
 }
 
 // relaySerialInput types a session's input until the session must end.
-func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, opened time.Time, console io.Writer) error {
+func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, keep func(context.Context) error, console io.Writer) error {
 	updates, leave, err := s.Watcher.Subscribe(ctx, serialSubject(serial.ID))
 	if err != nil {
 		return err
 	}
 	defer leave()
 	var backlog []byte
-	for typed, renewed := opened, opened; ; {
-		hasInput, err := s.checkSerialSession(ctx, serial)
-		if err != nil {
+	for typed := int64(0); ; {
+		if err := cmp.Or(keep(ctx), s.checkSerialBMC(ctx, serial)); err != nil {
 			return err
 		}
-		if hasInput && len(backlog) == 0 || s.Now().Sub(renewed) >= serialKeepalive {
-			input, err := s.takeSerialInput(ctx, s.Now(), serial.ID)
-			if err != nil {
+		if len(backlog) == 0 {
+			if backlog, err = s.SerialInputAfter(ctx, serial.ID, typed); err != nil {
 				return err
 			}
-			backlog, renewed = append(backlog, input...), s.Now()
 		}
 		if len(backlog) > 0 {
 			// In pieces, so that a long paste does not delay the checks.
@@ -141,11 +139,8 @@ func (s *Service) relaySerialInput(ctx context.Context, serial SerialSession, op
 			if err != nil {
 				return serialProblem(serial, err)
 			}
-			backlog, typed = backlog[n:], s.Now()
+			backlog, typed = backlog[n:], typed+int64(n)
 			continue
-		}
-		if s.Now().Sub(typed) >= api.SerialIdleTimeout {
-			return idleProblem()
 		}
 		select {
 		case <-updates:

@@ -93,7 +93,7 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	if err := selfhost.EndKeyHolder(t, old.Node.ID); err != nil { // the admin chose the old machine
 		return err
 	}
-	if err := t.ExposeSecrets(old.Node.ID); err != nil {
+	if err := t.ExposeSecretsOfReplaced(old.Node.ID); err != nil {
 		return err
 	}
 	keyID, nodeID := old.Registration.BoundKeyID, old.Node.ID

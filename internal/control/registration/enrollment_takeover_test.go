@@ -109,6 +109,24 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	CheckStore(t, s)
 }
 
+// The new hardware gets the same per-node values that the old one has.
+func TestTakeoverExposesPerNodeSecrets(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, node := t.Context(), TwoNodes(t, s)[0]
+		Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "root", api.SecretValue{Value: "the source of the keys"}))
+		d := DeclarationWithSecret("root")
+		d.Resources[0].File.Template = "{{ node_secret_root }}"
+		if _, err := s.At(StartTime, Ada).Declare(ctx, node, d); err != nil {
+			t.Fatal(err)
+		}
+		tok, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: node})
+		Must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, StartTime, Anonymous, MachineNo(3).EnrollRequest(tok, secret, 1)))
+		if exposed, err := s.SecretExposures(ctx); err != nil || len(exposed["root"].Nodes) != 1 {
+			t.Errorf("got %+v, %v", exposed, err)
+		}
+	})
+}
+
 // A machine that was a node itself can take over an older node, which then counts as
 // its node.
 func TestTakeoverByFormerNode(t *testing.T) {

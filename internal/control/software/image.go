@@ -9,6 +9,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var (
+	insecurePackagesQuery = db.Define("images/insecure", `SELECT digest, insecure FROM images`)
+	markInsecureQuery     = db.Define("images/mark-insecure", `UPDATE images SET insecure = $2 WHERE digest = $1`)
 )
 
 // A comparison is of a variant of an image with a node's report. Neither ever changes.
@@ -18,6 +24,12 @@ type comparison struct{ image, arch, list, kernel string }
 // the newer versions are those that the witnesses have or are offered. These should run muster's images:
 // other systems may have sources that a build would not use.
 func (s *Service) CompareImages(ctx context.Context, images []api.Image, witnesses []*api.SoftwareSummary) (map[string]api.ImageUpdates, error) {
+	insecure, err := db.Load(ctx, s.Read, "reading the images' security updates", func(r *db.ReadTx) (map[string][]string, error) {
+		return findInsecure(r)
+	})
+	if err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	results, compared := map[string]api.ImageUpdates{}, map[comparison][]api.PackageUpdate{}
@@ -36,7 +48,7 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, witness
 				}
 				updates, known := s.compared[key]
 				if !known {
-					list, err := db.Load(ctx, s.Read, "reading a package list", func(r *db.ReadTx) (api.PackageList, error) { return FindList(r, key.list) })
+					list, err := db.Load(ctx, s.Read, "reading a package list", func(r *db.ReadTx) (api.PackageList, error) { return findList(r, key.list, "") })
 					if err != nil {
 						return nil, err
 					}
@@ -44,6 +56,7 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, witness
 				}
 				compared[key], result.Unchecked = updates, ""
 				for _, u := range updates {
+					u.Security = u.Security || slices.Contains(insecure[image.Digest], u.Name)
 					newest.add(u)
 				}
 			}
@@ -68,9 +81,60 @@ func findNewer(versions map[string]string, node api.PackageList, kernel string) 
 		consider(p.Name, p.Version, false)
 	}
 	for _, u := range node.Updates {
-		consider(u.Name, u.Version, u.Security && u.Installed == versions[u.Name])
+		consider(u.Name, u.Version, lacksFix(versions, u))
 	}
 	return newer.sorted()
+}
+
+// lacksFix reports whether a node's update has a security fix that an image with these versions lacks too.
+func lacksFix(versions map[string]string, u api.PackageUpdate) bool {
+	has := versions[u.Name]
+	return u.Security && has != "" && u.Installed != "" && resource.CompareVersions("apt", has, u.Installed) <= 0
+}
+
+// findInsecure returns the names of the packages that markInsecure has recorded, by the image's digest.
+func findInsecure(from db.Querier) (map[string][]string, error) {
+	all := map[string][]string{}
+	err := from.Each(insecurePackagesQuery, nil, func(scan func(...any) error) error {
+		var digest, names string
+		err := scan(&digest, &names)
+		all[digest] = strings.Fields(names)
+		return err
+	})
+	return all, err
+}
+
+// markInsecure records which packages of each image lack a security fix that a node is offered. Once the nodes
+// have installed it, their reports no longer tell.
+func markInsecure(t *store.Tx, s api.Software) error {
+	if s.OS != "debian" || s.SecurityUpdates == 0 {
+		return nil
+	}
+	images, err := db.Collect(t, store.StoredImagesQuery, nil, store.ScanImage)
+	if err != nil {
+		return err
+	}
+	insecure, err := findInsecure(t)
+	if err != nil {
+		return err
+	}
+	for _, image := range images {
+		if image.Build == nil || image.Build.OSVersion != s.OSVersion {
+			continue
+		}
+		names := insecure[image.Digest]
+		for _, u := range s.Updates {
+			if !slices.Contains(names, u.Name) && slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return lacksFix(v.Packages, u) }) {
+				names = append(names, u.Name)
+			}
+		}
+		if len(names) > len(insecure[image.Digest]) {
+			if _, err := t.Exec(markInsecureQuery, image.Digest, strings.Join(names, " ")); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // An updateSet holds the newest update of each package, by name.

@@ -35,8 +35,10 @@ func AddList(t *store.Tx, s api.Software) error {
 	for _, p := range s.Packages { // admission has replaced tabs and line breaks
 		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.Source + "\n")
 	}
-	_, err = t.Exec(addListQuery, s.ListDigest, db.Micros(t.Now), string(updates), packages.String())
-	return err
+	if _, err := t.Exec(addListQuery, s.ListDigest, db.Micros(t.Now), string(updates), packages.String()); err != nil {
+		return err
+	}
+	return markInsecure(t, s)
 }
 
 // UseList records that a node has a stored list, and deletes its previous one unless another node has that.
@@ -57,14 +59,10 @@ func UseList(t *store.Tx, nodeID, digest string) error {
 	return err
 }
 
-// FindList returns the list with an api.SoftwareSummary.ListDigest. It is empty if no node has it any longer.
-func FindList(from db.Querier, digest string) (api.PackageList, error) {
-	return findInList(from, digest, "")
-}
-
-// findInList is like FindList. With a name, it returns only that package, those built from that source,
-// and their updates. It decodes nothing else, because a query may search thousands of lists.
-func findInList(from db.Querier, digest, name string) (l api.PackageList, err error) {
+// findList returns the list with an api.SoftwareSummary.ListDigest. It is empty if no node has it any longer.
+// With a name, it returns only that package, those built from that source, and their updates. It then decodes
+// nothing else, because a query may search thousands of lists.
+func findList(from db.Querier, digest, name string) (l api.PackageList, err error) {
 	var updates, packages string
 	if found, err := from.Get(getListQuery, []any{digest}, &updates, &packages); err != nil || !found {
 		return l, err

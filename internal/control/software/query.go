@@ -33,23 +33,17 @@ func scanSoftware(scan func(...any) error) (s api.NodeSoftware, err error) {
 	return s, json.Unmarshal(summary, &s.SoftwareSummary)
 }
 
-// Find returns a node's summary, packages and updates. All are zero if it has reported none.
-func Find(from db.Querier, nodeID string) (api.NodeSoftware, error) {
-	found, err := db.Collect(from, nodeSoftwareQuery, []any{nodeID}, scanSoftware)
-	if err != nil || len(found) == 0 {
-		return api.NodeSoftware{}, err
-	}
-	s := found[0]
-	s.PackageList, err = FindList(from, s.ListDigest)
-	return s, err
-}
-
 func (s *Service) NodeSoftware(ctx context.Context, nodeID string) (api.NodeSoftware, error) {
 	return db.Load(ctx, s.Snapshot, "reading a node's software", func(r *db.ReadTx) (api.NodeSoftware, error) {
 		if _, err := store.FindNodeByID(r, nodeID); err != nil {
 			return api.NodeSoftware{}, err
 		}
-		return Find(r, nodeID)
+		found, err := db.Collect(r, nodeSoftwareQuery, []any{nodeID}, scanSoftware)
+		if err != nil || len(found) == 0 {
+			return api.NodeSoftware{}, err
+		}
+		found[0].PackageList, err = findList(r, found[0].ListDigest, "")
+		return found[0], err
 	})
 }
 
@@ -123,7 +117,7 @@ func (q packageQuery) search(s api.SoftwareSummary) (api.PackageList, error) {
 	if l, known := q.results[key]; known {
 		return l, nil
 	}
-	l, err := findInList(q.from, s.ListDigest, q.filter.Package)
+	l, err := findList(q.from, s.ListDigest, q.filter.Package)
 	if below := q.filter.Below; below != "" {
 		l.Packages = slices.DeleteFunc(l.Packages, func(p api.InstalledPackage) bool { return !resource.IsBelow(s.Manager, p.Version, below) })
 		l.Updates = updatesOf(l.Packages, l.Updates)

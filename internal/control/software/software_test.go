@@ -1,6 +1,7 @@
 package software_test
 
 import (
+	"encoding/json"
 	"slices"
 	"strings"
 	"testing"
@@ -112,6 +113,7 @@ func TestImageIsOutdatedAlsoAfterItsNodesWerePatched(t *testing.T) {
 		node := TwoNodes(t, s)[0]
 		image := api.Image{Digest: "d", Build: &api.ImageBuild{OSVersion: "13"}, Variants: []api.ImageVariant{
 			{Arch: "amd64", Packages: map[string]string{"bash": "5", "libssl3": "1:3.0.9", api.KernelPackage: "6.12.9-1"}}}}
+		ExecSQL(t, s, `INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ('d', 'd', true, 'linux', '`+string(Must[[]byte](t)(json.Marshal(image)))+`', 1)`)
 		compare := func(report api.Software) api.ImageUpdates {
 			Must[api.SoftwareReceipt](t)(s.At(StartTime, api.Caller{NodeID: node}).LinkSoftware(t.Context(), report))
 			return Must[map[string]api.ImageUpdates](t)(s.Software.CompareImages(t.Context(), []api.Image{image}, []*api.SoftwareSummary{&report.SoftwareSummary}))["d"]
@@ -121,7 +123,7 @@ func TestImageIsOutdatedAlsoAfterItsNodesWerePatched(t *testing.T) {
 		}
 		patched := withLibrary("1:3.0.10")
 		patched.NewestKernel = "6.12.10-1"
-		if got := compare(patched); len(got.Updates) != 2 || got.Updates[1].Version != patched.NewestKernel {
+		if got := compare(patched); len(got.Updates) != 2 || got.Updates[0] != fix || got.Updates[1].Version != patched.NewestKernel {
 			t.Errorf("after the update, with a new kernel on the mirror: %+v", got)
 		}
 		patched.OSVersion = "14"

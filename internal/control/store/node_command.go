@@ -7,12 +7,15 @@ import (
 	"muster.internal/internal/control/db"
 )
 
+// EverLinkedCondition is the SQL condition that the agent of a row of nodes has ever connected.
+const EverLinkedCondition = `EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = nodes.node_id
+ UNION ALL SELECT 1 FROM node_links l WHERE l.node_id = nodes.node_id)`
+
 var (
 	NodeCommandsQuery = db.Define("node-commands/of", `SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 ORDER BY kind`)
 	// Check the agent's stored reports too, because last-connected times are saved
 	// later than reports.
-	EverLinkedQuery = db.Define("node-commands/linked", `
-SELECT 1 FROM nodes n WHERE node_id = $1 AND (EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = n.node_id) OR EXISTS (SELECT 1 FROM node_links l WHERE l.node_id = n.node_id))`)
+	EverLinkedQuery    = db.Define("node-commands/linked", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+EverLinkedCondition)
 	addCommandQuery    = db.Define("node-commands/add", `INSERT INTO node_commands (node_id, kind, requested_at, requested_by, policy) VALUES ($1, $2, $3, $4, $5)`)
 	DeleteCommandQuery = db.Define("node-commands/drop", `DELETE FROM node_commands WHERE node_id = $1 AND kind = $2`)
 	// A pending agent key is valid only as long as the key that it replaces is valid.

@@ -21,7 +21,7 @@ import (
 var mayScan = strings.Fields(`
 fleet/patches booters/followed booters/list replicas/list replicas/lag key-holders/list firmware/list images/kept packages/blobs links/list links/loads links/count-nodes
 operators/count operators/list operators/other-admins root-passwords/machines shared/list tombstones/list fences/bmcs revoked-keys/replaced
-images/users images/assigned providers/all
+images/users images/assigned images/insecure providers/all
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list fleet/secrets secret-holders/secrets fleet/own-declarations own-declarations/active secret-versions/unpinned rollouts/list impact/nodes
@@ -63,7 +63,7 @@ func TestQueriesUseIndexes(t *testing.T) {
 
 // After a statement whose rows the writer cannot identify, the planner reads the whole fleet.
 func TestWritesNameTheirNodes(t *testing.T) {
-	rare := strings.Fields(`images/add images/drop images/retire disk-health/expire
+	rare := strings.Fields(`images/add images/drop images/retire images/mark-insecure disk-health/expire
 recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens`)
 	for _, q := range db.Queries() {
 		rotation := strings.HasPrefix(q.Name, "sealed/") // of the master key

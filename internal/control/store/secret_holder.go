@@ -21,6 +21,9 @@ ON CONFLICT (node_id, name, exposed) DO UPDATE SET version = excluded.version WH
 var (
 	holdSecretQuery = db.Define("secret-holders/hold", `
 INSERT INTO secret_holders (node_id, name, exposed, version) SELECT $1, name, FALSE, version FROM secrets WHERE name = $2`+orNewerSecretHolder)
+	holdUsedSecretsQuery = db.Define("secret-holders/hold-used", `
+INSERT INTO secret_holders (node_id, name, exposed, version)
+SELECT u.node_id, u.name, FALSE, s.version FROM secret_uses u JOIN secrets s ON s.name = u.name WHERE u.node_id = $1`+orNewerSecretHolder)
 	exposeSecretQuery = db.Define("secret-holders/expose", `
 INSERT INTO secret_holders (node_id, name, exposed, version) VALUES ($1, $2, TRUE, $3)`+orNewerSecretHolder)
 	nodeSecretsQuery = db.Define("secret-holders/node", `SELECT name, version FROM secret_holders WHERE node_id = $1 AND exposed = $2 ORDER BY name`)
@@ -56,23 +59,25 @@ func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err
 	return oldest, x.Version, err
 }
 
-// FindKnownSecrets returns the secrets of which a node was given a value that is still in use. If exposed
+// KnownSecrets returns the secrets of which a node was given a value that is still in use. If exposed
 // is set, it counts only what the node had when it lost the fleet's trust.
-func FindKnownSecrets(from db.Querier, nodeID string, exposed bool) (known []string, err error) {
-	held, err := findHeldSecrets(from, nodeID, exposed)
-	if err != nil {
-		return nil, err
-	}
-	for _, v := range held {
-		oldest, _, err := oldestVersionInUse(from, v.Name)
+func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) ([]string, error) {
+	return db.Load(ctx, s.Snapshot, "listing the secrets that a node knows", func(r *db.ReadTx) (known []string, err error) {
+		held, err := findHeldSecrets(r, nodeID, exposed)
 		if err != nil {
 			return nil, err
 		}
-		if oldest <= v.Version {
-			known = append(known, v.Name)
+		for _, v := range held {
+			oldest, _, err := oldestVersionInUse(r, v.Name)
+			if err != nil {
+				return nil, err
+			}
+			if oldest <= v.Version {
+				known = append(known, v.Name)
+			}
 		}
-	}
-	return known, nil
+		return known, nil
+	})
 }
 
 func findHeldSecrets(from db.Querier, nodeID string, exposed bool) ([]resource.SecretVersion, error) {
@@ -98,6 +103,15 @@ func (t *Tx) ExposeSecrets(nodeID string) error {
 		}
 	}
 	return nil
+}
+
+// ExposeSecretsOfReplaced is ExposeSecrets for a machine whose node lives on in other hardware. The values
+// that were derived for the node stay in use too, so it includes the secrets that they come from.
+func (t *Tx) ExposeSecretsOfReplaced(nodeID string) error {
+	if _, err := t.Exec(holdUsedSecretsQuery, nodeID); err != nil {
+		return err
+	}
+	return t.ExposeSecrets(nodeID)
 }
 
 // ExposeSecret records that an untrusted machine knows the versions of a secret up to v.
@@ -139,12 +153,5 @@ func (s *Store) SecretExposures(ctx context.Context) (map[string]api.SecretExpos
 			}
 		}
 		return all, err
-	})
-}
-
-// KnownSecrets is FindKnownSecrets in a transaction of its own.
-func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) ([]string, error) {
-	return db.Load(ctx, s.Snapshot, "listing the secrets that a node knows", func(r *db.ReadTx) ([]string, error) {
-		return FindKnownSecrets(r, nodeID, exposed)
 	})
 }

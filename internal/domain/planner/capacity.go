@@ -116,18 +116,35 @@ func (p *plan) unmetRequirement(n *node, m *module.Module) string {
 	return ""
 }
 
+// shortage returns what the node lacks for a placement whose demand grows from had to need, or "".
+// A size that its inventory omits is unknown, and nothing fits into that.
+func (n *node) shortage(had, need module.Capacity) string {
+	var total module.Capacity
+	if s := n.seen(); s != nil {
+		total = s.Capacity
+	}
+	lacks := func(total int64, what, figure string) string {
+		if total == 0 {
+			return "missing " + figure + " in the inventory"
+		}
+		return "short of " + what
+	}
+	switch left := n.free.Plus(had).Minus(need); {
+	case left.CPUMillis < 0 && need.CPUMillis > had.CPUMillis:
+		return lacks(total.CPUMillis, "CPU", "a CPU count")
+	case left.MemoryMiB < 0 && need.MemoryMiB > had.MemoryMiB:
+		return lacks(total.MemoryMiB, "memory", "a memory size")
+	case left.DiskMiB < 0 && need.DiskMiB > had.DiskMiB:
+		return lacks(total.DiskMiB, "disk space", "a file system size")
+	}
+	return ""
+}
+
 // capacityShortfall returns the resource that the node is short of or the conflict that
 // excludes m, or "" if m fits.
 func (p *plan) capacityShortfall(n *node, m *module.Module) string {
-	need := m.Demand()
-	left := n.free.Minus(need)
-	switch {
-	case left.CPUMillis < 0 && need.CPUMillis > 0:
-		return "short of CPU"
-	case left.MemoryMiB < 0 && need.MemoryMiB > 0:
-		return "short of memory"
-	case left.DiskMiB < 0 && need.DiskMiB > 0:
-		return "short of disk space"
+	if reason := n.shortage(module.Capacity{}, m.Demand()); reason != "" {
+		return reason
 	}
 	if reason := p.conflictReason(n, m); reason != "" {
 		return reason

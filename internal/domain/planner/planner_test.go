@@ -241,3 +241,24 @@ func joinLines(all []api.PlanLine) string {
 	}
 	return strings.Join(texts, "\n")
 }
+
+func TestUnknownCapacityIsNotCalledAShortage(t *testing.T) {
+	f := newFleet(t)
+	f.want(timeModule)
+	f.add("n1", 0, "")
+	f.converge()
+	m, err := module.Parse("test", []byte(`{"module":"a","version":1,"place":{"each_node":true},"asks":{"memory_mib":16},
+		"resources":[{"file":{"path":"/srv/a","content":"x"}}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	in := f.input()
+	in.Nodes[0].Seen.Capacity = module.Capacity{}
+	if err := planner.Assume(&in, api.WhatIf{AddModules: []module.Module{m}}); err != nil {
+		t.Fatal(err)
+	}
+	const want = "cannot place a on n1: node is missing a memory size in the inventory"
+	if got := joinLines(planner.Preview(in).Report.Refused); !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

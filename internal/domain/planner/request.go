@@ -66,14 +66,13 @@ func (n *node) requestObstacle(pl *api.BlueprintPlacement) string {
 		return "its node's declaration cannot be changed"
 	case n.isFrozen():
 		return "its node's registration is not approved"
-	case n.in.Held:
-		return heldReason
 	}
 	return ""
 }
 
 // stopGuest stops the guest at owner, or reports what that waits for. A disconnected node is no obstacle:
-// it then does not boot the guest when it returns.
+// it then does not boot the guest when it returns. Neither is a held one, or a stop that a restore has lost
+// could not be repeated before the guest boots.
 func (p *plan) stopGuest(owner site) {
 	n, pl := owner.n, owner.placement()
 	reason := n.requestObstacle(pl)
@@ -109,6 +108,8 @@ func (p *plan) restartOnRequest(r ref) {
 	reason := n.requestObstacle(pl)
 	switch {
 	case reason != "":
+	case n.in.Held:
+		reason = heldReason
 	case n.in.Disconnected: // the budget at the time of its return is unknown
 		reason = "its node is disconnected"
 	case pl.State == api.PlacementMoving || pl.InMigration():

@@ -78,6 +78,24 @@ func TestStoppedGuestStaysStopped(t *testing.T) {
 	}
 }
 
+func TestStopIsRepeatedAfterDatabaseRestore(t *testing.T) {
+	f := startGuest(t, 2, localDisk)
+	backup := f.target
+	f.request("vm-1", api.RequestStop)
+	f.target, f.cleaned = backup, map[string]bool{}
+	f.node("n1").Held, f.lost = true, map[string]blueprint.LostState{"n1": {}}
+	f.request("vm-1", api.RequestStop)
+	if p := f.on("vm", "n1"); !p.Suspended || p.Ready {
+		t.Fatalf("the stop must be declared, and not confirmed yet: %+v\n%s", p, f.lastReport())
+	}
+	f.node("n1").Held, f.lost = false, nil
+	f.settle()
+	f.wantRunning()
+	if boots := f.network.Boots(f.target.Guests[0].ID); boots != 1 {
+		t.Errorf("it has booted %d times", boots)
+	}
+}
+
 func TestStoppedGuestLeavesTheBudgetToOthers(t *testing.T) {
 	f := newGuestFleet(t, 3)
 	f.want(guestModule(1, 3, localDisk))

@@ -383,15 +383,8 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 		return reason
 	}
 	p.computeCapacity()
-	had, need := old.Demand(), m.Demand()
-	free := n.free.Plus(had).Minus(need)
-	switch {
-	case free.CPUMillis < 0 && need.CPUMillis > had.CPUMillis:
-		return "short of CPU"
-	case free.MemoryMiB < 0 && need.MemoryMiB > had.MemoryMiB:
-		return "short of memory"
-	case free.DiskMiB < 0 && need.DiskMiB > had.DiskMiB:
-		return "short of disk space"
+	if reason := n.shortage(old.Demand(), m.Demand()); reason != "" {
+		return reason
 	}
 	sibling := func(o api.BlueprintPlacement) bool { return o.Module == pl.Module && o.ID != pl.ID && !o.Gone() }
 	if m.Place.Replicas > 0 && slices.ContainsFunc(n.now.Placements, sibling) && !m.AllowsTwoPerNode() {

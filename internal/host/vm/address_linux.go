@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,8 +18,13 @@ import (
 // A bridged guest gets its address from a server that muster does not know, and need not run an agent. But
 // it names that address in every ARP request, and its node receives those like any other neighbor.
 
-// maxAddresses is how many addresses are remembered for a guest.
-const maxAddresses = 4
+const (
+	// maxAddresses is how many addresses are remembered for a guest.
+	maxAddresses = 4
+	// addressTurnover is how often the oldest gives way to another. Each change is a new report on the node's
+	// health, after which the planner waits before it relies on a recent start. A guest must not prolong that at will.
+	addressTurnover = time.Hour
+)
 
 // watchAddresses begins to learn the addresses of guest v, whose record is r, and saves those that are new.
 // Only the agent does.
@@ -52,14 +58,14 @@ func (h *Host) watchAddresses(v *resource.VM, r *record) {
 				if err != nil {
 					return
 				}
-				h.noteARP(packet[:n])
+				h.noteARP(packet[:n], time.Now())
 			}
 		})
 	})
 }
 
 // noteARP records the sender's address in an ARP packet (RFC 826), if the sender is a guest.
-func (h *Host) noteARP(packet []byte) {
+func (h *Host) noteARP(packet []byte, now time.Time) {
 	const ethernetAndIPv4 = "\x00\x01\x08\x00\x06\x04"
 	if len(packet) < 18 || string(packet[:6]) != ethernetAndIPv4 {
 		return
@@ -72,7 +78,9 @@ func (h *Host) noteARP(packet []byte) {
 	defer h.mu.Unlock()
 	for _, g := range h.guests {
 		g.mu.Lock()
-		if slices.Equal(g.mac, mac) && !slices.Contains(g.addresses, address.String()) {
+		hasRoom := len(g.addresses) < maxAddresses || now.Sub(g.addressAt) >= addressTurnover
+		if hasRoom && slices.Equal(g.mac, mac) && !slices.Contains(g.addresses, address.String()) {
+			g.addressAt = now
 			g.addresses = append(slices.Clone(g.addresses[max(0, len(g.addresses)+1-maxAddresses):]), address.String())
 		}
 		g.mu.Unlock()

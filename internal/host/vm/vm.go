@@ -84,7 +84,8 @@ type guest struct {
 	endTransfer   context.CancelCauseFunc
 	crashReported time.Time
 	mac           net.HardwareAddr
-	addresses     []string // of its current run, oldest first; replaced, never modified
+	addresses     []string  // of its current run, oldest first; replaced, never modified
+	addressAt     time.Time // when the last of them was added
 }
 
 func (h *Host) guest(name string) *guest {

@@ -171,7 +171,8 @@ CREATE TABLE images (
     current  boolean NOT NULL,
     kind     text NOT NULL,
     manifest text NOT NULL, -- JSON
-    added_at bigint NOT NULL
+    added_at bigint NOT NULL,
+    insecure text NOT NULL DEFAULT '' -- its packages for which a node was offered a security update, separated by spaces
 );
 CREATE UNIQUE INDEX images_current ON images (name) WHERE current;
 CREATE INDEX images_by_name ON images (name, digest);

@@ -19,9 +19,8 @@ import (
 // cannot find out is listed in Unchecked.
 func (p *Driver) Collect() api.Software {
 	system := hardware.Local(slog.New(slog.DiscardHandler)).Profile()
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	s := api.Software{SoftwareSummary: api.SoftwareSummary{OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch,
-		Kernel: system.Kernel, BootID: strings.TrimSpace(string(boot))}}
+		Kernel: system.Kernel, BootID: bootID()}}
 	if err := p.collectPackages(&s); err != nil {
 		s.Updates, s.Unchecked = nil, append(s.Unchecked, "updates: "+err.Error())
 	} else {
