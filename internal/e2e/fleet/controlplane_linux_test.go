@@ -102,7 +102,8 @@ func (s *selfHostedSite) startFirstNode() {
 	hosttest.Run(s.T, exec.Command("go", "build", "-o", bin+"/", "../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-booter"), "CGO_ENABLED=0")
 	hosttest.Run(s.T, exec.Command("sh", "-ec", `cd ../../..; go tool -modfile=packaging/nfpm.mod nfpm package -f packaging/muster.yaml -p deb -t $DIST`),
 		"BIN="+bin, "DIST="+s.shared, "VERSION=1.1.0", "ARCH="+runtime.GOARCH)
-	s.startBucket()
+	blobtest.InMemory(s.whole)
+	s.publishBucket()
 	s.first = s.addNode("first")
 	s.first.sh(`cp /shared/muster_*.deb .; dpkg -i muster_*.deb; age-keygen -o backup.key; age-keygen -y backup.key >/etc/muster/backup.pub
 		echo MUSTERD_FLAGS=--listen ` + s.first.address + `:8443 >/etc/muster/musterd.env; systemctl enable --now musterd`)
@@ -262,9 +263,13 @@ print(c.getresponse().status)'`
 	s.waitUntil("it is not the primary", func() bool { return s.query(lost.realMachine, "SELECT pg_is_in_recovery()") == "t" })
 	for _, h := range []siteHost{third, s.nodes["cp4"]} {
 		lost.await("! (: </dev/tcp/" + h.address + "/2379) && ! (: </dev/tcp/" + h.address + "/2380)")
-		h.sh("(: </dev/tcp/" + lost.address + "/2379); ! runuser -u postgres -- bash -c ': </dev/tcp/" + lost.address + "/2379'")
 	}
 	lost.await(". /etc/etcd/env; ! etcdctl put /stolen yes") // through its own member
+	// That member listens only until it learns of its removal.
+	lost.sh("systemctl kill -s KILL etcd || :; systemctl stop etcd; systemd-run -q python3 -m http.server 2379")
+	for _, h := range []siteHost{third, s.nodes["cp4"]} {
+		h.await("(: </dev/tcp/" + lost.address + "/2379); ! runuser -u postgres -- bash -c ': </dev/tcp/" + lost.address + "/2379'")
+	}
 	lost.await(patch + " | grep -x 403")
 	s.Logf("etcd and Patroni refused the expunged node after at most %v", time.Since(expunged).Round(time.Second))
 	third.await(`. /etc/etcd/env; test "$(etcdctl get --print-value-only /stolen)" = no`)

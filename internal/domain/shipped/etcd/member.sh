@@ -2,7 +2,7 @@
 # Runs one member of etcd, and answers muster's commands about it.
 set -eu
 if [ "$(id -u)" = 0 ]; then
-  [ "$1" != health ] || sh /etc/etcd/firewall server /etc/etcd/admitted
+  [ "$1" != health ] || bash /etc/etcd/firewall server /etc/etcd/admitted
   exec setpriv --reuid=etcd --regid=etcd --clear-groups sh "$0" "$@"
 fi
 # shellcheck source=/dev/null
@@ -83,6 +83,10 @@ run() {
     alone=true
   elif [ -d "$data/member" ] && find_peer && [ -z "$me" ]; then
     touch "$data.joined" # a cluster exists, so never start another
+    # An expunge also removes a member. Such a node gets no new list, and must not add itself again.
+    until [ -e "$data.leaving" ] || [ -n "$(find "$TLS/crl.pem" -newer "$data.joined")" ]; do
+      wait_for "it has left the cluster, and joins again only once the control plane has confirmed its node"
+    done
     rm -rf "$data"
   fi
   [ -d "$data/member" ] || join
