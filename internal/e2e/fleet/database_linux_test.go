@@ -358,7 +358,11 @@ func (f *databaseFleet) testRemoval() {
 	primary, _, _ := f.awaitRoles()
 	primary.transition(lifecycle.GracefulRemove)
 	primary.awaitState(api.NodeDecommissioned)
-	f.awaitRoles()
+	next, _, _ := f.awaitRoles()
+	position := f.query(next, "select pg_current_wal_flush_lsn()")
+	f.waitUntil("no slot keeps WAL for the removed replica", func() bool {
+		return f.query(next, "select count(*) from pg_replication_slots where restart_lsn < '"+position+"'") == "0"
+	})
 	primary.enroll(nil) // the hardware returns as a new node
 }
 

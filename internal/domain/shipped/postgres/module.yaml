@@ -44,6 +44,8 @@ resources:
   after: ["package:patroni"]
 - file: {path: /etc/patroni/members, template: "{{ admitted.addresses }}\n"}
   after: ["package:patroni"]
+- file: {path: /etc/patroni/placements, template: "{{ admitted.placements }}\n"}
+  after: ["package:patroni"]
 - file:
     path: /etc/patroni/passwords
     template: "{{ secret_postgres_member_password }}\n{{ secret_postgres_admin_password }}\n"

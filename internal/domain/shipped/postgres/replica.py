@@ -127,6 +127,15 @@ def drop_lost_slots(cluster):
             f"SELECT pg_drop_replication_slot('{slot}')")
 
 
+def release_former_slots():
+    """Patroni keeps a removed replica's slot as long as an absent one's, but its WAL is of no use."""
+    with open("/etc/patroni/placements") as f:
+        placed = ",".join(line.split()[1][-12:] for line in f if line.strip())
+    sql("SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn()) FROM pg_replication_slots"
+        " WHERE slot_type = 'physical' AND NOT active AND wal_status <> 'lost' AND slot_name ~ '(_[0-9a-f]{4}){3}_[0-9a-f]{12}$'"
+        f" AND right(slot_name, 12) <> ALL ('{{{placed}}}')")
+
+
 def missing_wal(primary):
     """Returns this standby's position, if the primary no longer has the WAL that follows it."""
     position = sql("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()"
@@ -150,7 +159,9 @@ def repair():
             cluster, config = get("/cluster"), read_config()
             drop_lost_slots(cluster)
             primary = find(cluster, "leader")
-            if primary and primary["name"] != config["name"] and not cluster.get("pause"):
+            if primary and primary["name"] == config["name"]:
+                release_former_slots()
+            elif primary and not cluster.get("pause"):
                 position = missing_wal(primary)
             if position and position == earlier:
                 print("the primary no longer has the WAL that this standby needs; copying it afresh", flush=True)
