@@ -217,10 +217,14 @@ func (s *wholeSite) expungeNode() {
 	s.await("muster status | grep '" + lost.name + ".*disconnected'")
 	s.learn("muster machine expunge", "node3", lost.name, "SERIAL", lost.uuid)
 	s.await("muster status | grep postgres_member_password")
+	s.await("muster status >status && ! grep ceph-mon status") // Ceph has rebuilt its data
 }
 
 func (s *wholeSite) rotateKeys() {
+	s.admin.sh("echo '# stands for new credentials' >>shared.env")
 	s.learn("postgres_member_password")
+	s.await("muster status | grep OLD_CLIENT_KEY")
+	s.learn("muster module move")
 	s.awaitCalm()
 	s.operate("muster admin ca rotate")
 	s.await("muster admin ca retire --yes")
