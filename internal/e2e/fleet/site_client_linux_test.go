@@ -50,6 +50,8 @@ func (c *siteClient) lastWrite() time.Time {
 	return c.acked
 }
 
+func (c *siteClient) isFailing() bool { return time.Since(c.lastWrite()) > time.Minute }
+
 // endStep returns the step's figures, and resets them.
 func (c *siteClient) endStep() (pause time.Duration, breaks []string) {
 	c.mu.Lock()
@@ -91,15 +93,15 @@ func (s *wholeSite) awaitWrites() {
 func (s *wholeSite) unexplainedFailure() func() string {
 	var asked time.Time
 	return func() string {
-		for _, c := range s.clients {
-			last := c.lastWrite()
-			if time.Since(last) < time.Minute || time.Since(asked) < 10*time.Second {
-				continue
-			}
-			status, err := s.admin.try(`set -o pipefail; muster status -o json | jq -r '.attention[] | .subject + ": " + .message'`)
-			asked = time.Now()
-			s.Logf("the %s has failed for %v, and the status says:\n%s", c.name, time.Since(last).Round(time.Second), status)
-			if err == nil && !c.causes.MatchString(status) && c.lastWrite().Equal(last) {
+		if time.Since(asked) < 10*time.Second || !slices.ContainsFunc(s.clients, (*siteClient).isFailing) {
+			return ""
+		}
+		failing := slices.DeleteFunc(slices.Clone(s.clients), func(c *siteClient) bool { return !c.isFailing() })
+		status, err := s.admin.try(`set -o pipefail; muster status -o json | jq -r '.attention[] | .subject + ": " + .message'`)
+		asked = time.Now()
+		s.Log("a client has failed for a minute, and the status says:\n" + status)
+		for _, c := range failing {
+			if err == nil && c.isFailing() && !c.causes.MatchString(status) {
 				return "the status does not say why the " + c.name + " fails"
 			}
 		}
@@ -201,6 +203,13 @@ func (s *wholeSite) startGuestClient() {
 				return false
 			}
 		}
+		// After a power cut, TCP would take minutes to find that the guest has restarted.
+		asked := conn
+		defer time.AfterFunc(20*time.Second, func() {
+			if s.inFailure.Load() {
+				asked.Close()
+			}
+		}).Stop()
 		answer, err := conn.Ask("count")
 		if err != nil {
 			c.broke("its connection ended: %v", err)

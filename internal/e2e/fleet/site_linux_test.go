@@ -84,6 +84,7 @@ func (s *wholeSite) take(step siteStep) {
 		c.endStep() // the last step's verification has paused the guest
 	}
 	began := time.Now()
+	s.inFailure.Store(!step.planned)
 	step.run(s)
 	s.awaitWrites()
 	report := fmt.Sprintf("%s took %v; longest pause:", step.name, time.Since(began).Round(time.Second))

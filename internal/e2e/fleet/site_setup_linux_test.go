@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ type wholeSite struct {
 	admin           siteHost   // the operator's computer, outside the fleet
 	nodes           []siteHost // those in the fleet
 	clients         []*siteClient
+	inFailure       atomic.Bool // the current step is not planned
 }
 
 // sitePlaces maps the names and addresses in the documentation to those of the test. The operator's computer is n5.

@@ -114,8 +114,13 @@ func (g *guest) answer(request string) string {
 		g.write(0, g.count)
 		return fmt.Sprint(g.count)
 	case "verify":
+		sectors, err := unix.Mmap(-1, 0, logSectors*512, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+		check(err)
+		defer unix.Munmap(sectors)
+		_, err = g.disk.ReadAt(sectors, logOffset+512) // one by one, they would take minutes on Ceph
+		check(err)
 		for n := g.count; n > 0 && n+logSectors-1 > g.count; n-- {
-			if got := g.read(1 + n%logSectors); got != n {
+			if got := binary.BigEndian.Uint64(sectors[n%logSectors*512:]); got != n {
 				return fmt.Sprintf("write %d reads back as %d", n, got)
 			}
 		}
