@@ -249,7 +249,10 @@ func (s *wholeSite) restoreBackup() {
 		h.sh("systemctl start muster-host; ! systemctl is-enabled musterd-replica || systemctl start --no-block musterd-replica")
 	}
 	s.await("muster admin recovery show | grep -i label")
-	s.operate("muster admin recovery resume --yes; ! muster machine ls -o json | grep '\"after\"'")
+	s.operate("muster admin recovery resume --yes")
+	if strings.Contains(s.admin.sh("muster machine ls -o json"), `"after"`) {
+		s.Error("the label has outlasted the restore")
+	}
 	s.awaitCalm()
 }
 
