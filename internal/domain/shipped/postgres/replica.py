@@ -133,7 +133,7 @@ def release_former_slots():
         placed = ",".join(line.split()[1][-12:] for line in f if line.strip())
     sql("SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn()) FROM pg_replication_slots"
         " WHERE slot_type = 'physical' AND NOT active AND wal_status <> 'lost' AND slot_name ~ '(_[0-9a-f]{4}){3}_[0-9a-f]{12}$'"
-        f" AND right(slot_name, 12) <> ALL ('{{{placed}}}')")
+        " AND right(slot_name, 12) <> ALL ('{" + placed + "}')")
 
 
 def missing_wal(primary):
