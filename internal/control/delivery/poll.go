@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
@@ -48,6 +49,8 @@ func (op Operations) LinkNext(ctx context.Context, p api.LinkPoll) (api.LinkResp
 		return api.LinkResponse{}, err
 	}
 	defer q.End()
+	handle := q.handle // the connection must not keep the rest alive
+	ratelimit.WatchPeer(ctx, func() { handle.MarkBroken() })
 	if p.Busy {
 		logs, err := q.logRequests(ctx)
 		version := p.Quorum

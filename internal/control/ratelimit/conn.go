@@ -137,7 +137,8 @@ type conn struct {
 	slot     atomic.Pointer[Queue] // the queue of which it holds a slot, or nil
 	answered atomic.Bool           // something has been written
 	http2    atomic.Bool
-	requests atomic.Int32 // in progress
+	requests atomic.Int32           // in progress
+	peerLost atomic.Pointer[func()] // see WatchPeer
 
 	// Guarded by limiter.mu.
 	source          string
@@ -294,6 +295,7 @@ func (c *conn) Read(b []byte) (n int, err error) {
 	} else {
 		n, err = c.Conn.Read(b)
 	}
+	c.noticeLostPeer(err) // the server reads from idle connections too
 	if n > 0 && c.requests.Load() == 0 {
 		perByte := int64(bufferedByteCost)
 		if c.answered.Load() && !c.http2.Load() {

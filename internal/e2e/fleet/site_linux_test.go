@@ -215,7 +215,9 @@ func (s *wholeSite) expungeNode() {
 	s.Logf("%s is lost with:\n%s", lost.name, s.admin.sh("muster module placements --node "+lost.name))
 	lost.powerOff()
 	s.nodes = slices.DeleteFunc(s.nodes, func(h siteHost) bool { return h == lost })
+	began := time.Now()
 	s.await("muster status | grep '" + lost.name + ".*disconnected'")
+	s.Logf("the status showed that after %v", time.Since(began).Round(time.Second))
 	s.learn("muster machine expunge", "node3", lost.name, "SERIAL", lost.uuid)
 	s.await("muster status | grep postgres_member_password")
 	s.await("muster status >status && ! grep ceph-mon status") // Ceph has rebuilt its data

@@ -1,0 +1,39 @@
+package ratelimit
+
+import (
+	"context"
+	"errors"
+	"net"
+	"syscall"
+	"time"
+)
+
+// A peer that loses power closes no connection. Its loss takes at most twice peerTimeout to
+// notice, because sending data restarts the timer.
+const peerTimeout = 20 * time.Second
+
+var peerKeepalive = net.KeepAliveConfig{Enable: true, Idle: peerTimeout / 2, Interval: peerTimeout / 10, Count: 5}
+
+// WatchPeer calls lost if the peer of a request's connection stops acknowledging TCP segments,
+// even after the request has ended. It replaces the connection's previous function. ctx is the
+// request's context. Behind a load balancer, the peer is the balancer.
+func WatchPeer(ctx context.Context, lost func()) {
+	c, ok := ctx.Value(connKey{}).(*conn)
+	if !ok || c.peerLost.Swap(&lost) != nil {
+		return
+	}
+	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+		// These fail only on a closed connection.
+		_ = tcp.SetKeepAliveConfig(peerKeepalive)
+		_ = setUserTimeout(tcp, peerTimeout)
+	}
+}
+
+// noticeLostPeer calls the function of WatchPeer if err means that TCP has given up.
+func (c *conn) noticeLostPeer(err error) {
+	if errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH) {
+		if lost := c.peerLost.Load(); lost != nil {
+			(*lost)()
+		}
+	}
+}
