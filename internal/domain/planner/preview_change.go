@@ -82,6 +82,17 @@ func (c *change) restartsReaders(m *module.Module) bool {
 	})
 }
 
+// unpacedReaders returns the modules that get the new value of the secret without a rollout. Their
+// programs may restart on it by themselves.
+func (c *change) unpacedReaders() (names []string) {
+	for i := 0; c.Secret != "" && i < len(c.before.Modules); i++ {
+		if m := &c.before.Modules[i]; slices.Contains(m.Secrets(), c.Secret) && !c.restartsReaders(m) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
 // ownReaders returns the nodes whose own resources get the new value of the secret, with those
 // resources and the ones that they restart. No budget paces that.
 func (c *change) ownReaders() (all []api.NodeImpact) {
@@ -388,6 +399,10 @@ func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
 	}
 	if len(silent) > 0 {
 		p.Unchecked = append(p.Unchecked, "the services and data that belong to no module, in the own declaration of "+api.JoinNames(silent))
+	}
+	if names := c.unpacedReaders(); len(names) > 0 {
+		p.Unchecked = append(p.Unchecked, "whether the new value interrupts "+api.JoinNames(names)+
+			": all placements get it at once, outside the disruption budget")
 	}
 	return p
 }

@@ -126,7 +126,12 @@ func TestPreviewChange(t *testing.T) {
 		{name: "module removal", w: api.WhatIf{RemoveModules: []string{"db"}}, want: []string{"db: removed from n1, n2; copies left 0 of 2; available 0; minimum 0;", "LAST COPY"}},
 		{name: "new version", w: api.WhatIf{AddModules: []module.Module{web2}}, want: []string{"web: restarts on n1;"}, omit: []string{"db:"}},
 		{name: "secret", w: api.WhatIf{Secret: "token"}, prepare: addReaders,
-			want: []string{"reader: restarts on n1, n2, n3;", "n2: changes file:/own, service:own"}, omit: []string{"db:"}},
+			want: []string{"reader: restarts on n1, n2, n3;", "n2: changes file:/own, service:own"}, omit: []string{"db:", "at once"}},
+		{name: "secret without a rollout", w: api.WhatIf{Secret: "token"}, prepare: func(f *fleet) {
+			f.want(`{module: watcher, version: 1, place: {each_node: true}, resources: [
+				{file: {path: /watcher, secret: true, template: "{{ node_secret_token }}"}}]}`)
+			addReaders(f)
+		}, want: []string{"interrupts watcher: all placements get it at once"}},
 		{name: "unused secret", w: api.WhatIf{Secret: "other"}, prepare: addReaders, want: []string{"found no placement"}},
 		{name: "rename", w: api.WhatIf{Nodes: []string{"n1"}, Hostname: "m1"}, prepare: addReaders, want: []string{"reader: restarts on n1;"}},
 		{name: "release", w: api.WhatIf{Release: "wiki"}, prepare: func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove; f.converge() },
