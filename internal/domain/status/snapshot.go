@@ -110,6 +110,7 @@ type fleetFacts struct {
 	guestNames    map[string][]string                 // by node ID
 	waits         map[string]string                   // the first wait of each node, other than for a release of data
 	awaitsRelease map[string]bool                     // by node ID; a wait for a release has an item of its own
+	turns         map[string]api.RebootStep           // see findTurns
 	long          map[string][]api.PlanLine           // see longWaits
 	loops         map[string]bool                     // MAC addresses that are in a boot loop
 	items         []api.AttentionItem                 // those that belong to no server
@@ -127,12 +128,13 @@ func newFleetFacts(in Fleet) *fleetFacts {
 	for _, g := range in.guests() {
 		f.guestNames[g.Node] = append(f.guestNames[g.Node], g.Name)
 	}
-	f.awaitsRelease = map[string]bool{}
+	f.awaitsRelease, f.turns = map[string]bool{}, in.findTurns()
+	awaitsTurn := map[string]bool{} // that does not hold up an operator's drain, so any other wait replaces it
 	for _, l := range in.Waits {
 		if l.Attention == api.AttentionDataWaiting {
 			f.awaitsRelease[l.Node] = true
-		} else {
-			f.waits[l.Node] = cmp.Or(f.waits[l.Node], l.Text)
+		} else if f.waits[l.Node] == "" || awaitsTurn[l.Node] {
+			f.waits[l.Node], awaitsTurn[l.Node] = l.Text, f.turnOf(l) == api.RebootPending
 		}
 	}
 	f.long = f.longWaits()

@@ -83,6 +83,11 @@ func TestAttention(t *testing.T) {
 		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
 	}
 	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-longWait).UTC().Format(time.DateTime) + " UTC: no room|muster machine explain n1"
+	awaitWindow := func(f *Fleet, others ...api.PlanLine) {
+		f.Target.Rollouts = []api.Rollout{{ID: "ro", Kind: api.RolloutReboot, State: api.RolloutProgressing, Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending}}}}
+		f.Rollouts = f.Target.Rollouts
+		f.Waits = append([]api.PlanLine{{Node: "n1", Text: "the window is closed", Since: now.Add(-longWait)}}, others...)
+	}
 	awaitSetup := func(r *Records) *api.Registration {
 		r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup
 		return &r.Registrations[0]
@@ -200,6 +205,14 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Notes = need(api.AttentionSpreadLost) }, "spread_lost|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait - time.Second) }, ""},
 		{func(f *Fleet, _ *Records) { f.Waits, f.Rollouts = waited(longWait), rollout(api.RolloutProgressing) }, ""},
+		{func(f *Fleet, _ *Records) { awaitWindow(f) }, ""},
+		{func(f *Fleet, _ *Records) {
+			awaitWindow(f, api.PlanLine{Node: "n1", Disk: "d1", Text: "it is in use", Since: now.Add(-longWait)})
+		}, "plan_waiting|node n1|m001-id|node n1: has been waiting since 2026-05-04 09:50:00 UTC: it is in use|muster machine explain n1"},
+		{func(f *Fleet, r *Records) {
+			r.Nodes[0].Policy = api.PolicyQuiesce
+			awaitWindow(f, api.PlanLine{Node: "n1", Text: "a claim needs it"})
+		}, "drain_waiting|node n1|m001-id|node web01: a claim needs it|muster machine explain web01"},
 		{func(f *Fleet, _ *Records) { f.Notes = waited(longWait) }, ""},
 		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait) }, longWaitItem},
 		{func(f *Fleet, _ *Records) {
