@@ -21,12 +21,14 @@ var (
 	OpApply = &Operation{
 		Route: "POST /v1/configuration", Actions: []Action{ActPlanChange},
 		ID: "apply", Summary: "Apply modules, the boot policy, node labels and expected machines atomically",
-		Limits: Limits{Body: MaxApplyBytes},
+		Limits:  Limits{Body: MaxApplyBytes},
+		Timeout: LongTimeout,
 	}
 	OpExport = &Operation{
 		Route: "GET /v1/configuration", Actions: []Action{ActPlanRead},
 		ID: "export", Summary: "Get the desired modules, the boot policy, node labels and expected machines",
-		Limits: Limits{Queue: ExpensiveQueue},
+		Limits:  Limits{Queue: ExpensiveQueue},
+		Timeout: LongTimeout,
 	}
 )
 

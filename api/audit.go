@@ -32,7 +32,8 @@ var (
 	OpVerifyAudit = &Operation{
 		Route: "GET /v1/audit/verify", Actions: []Action{ActAuditRead},
 		ID: "verify-audit", Summary: "Verify the audit log's hash chain, including its archives",
-		Limits: Limits{Queue: ExpensiveQueue},
+		Limits:  Limits{Queue: ExpensiveQueue},
+		Timeout: time.Hour, // it reads the whole log and its archives
 	}
 	OpAuditCheckpoint = &Operation{
 		Route: "GET /v1/audit/checkpoint", Actions: []Action{ActAuditRead},

@@ -57,6 +57,7 @@ var (
 	OpSetTarget = &Operation{
 		Route: "PUT /v1/target", Actions: []Action{ActPlanChange}, DryRun: true,
 		ID: "set-target", Summary: "Restore an older blueprint as the target; planning must be stopped",
+		Timeout: LongTimeout,
 	}
 	OpSetPlanning = &Operation{
 		Route: "PUT /v1/planning", Actions: []Action{ActPlanChange},

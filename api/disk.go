@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -66,6 +67,7 @@ var (
 	OpLabelDisks = &Operation{
 		Route: "PATCH /v1/disk-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,
 		ID: "label-disks", Summary: "Set and remove labels of several disks atomically",
+		Timeout: LongTimeout,
 	}
 )
 
@@ -182,6 +184,9 @@ type NodeDisk struct {
 	// HandOvers lists its placements that are being evacuated or forgotten. Only lists set it.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
+
+// Name returns the serial number of d, or else its WWN or path.
+func (d Disk) Name() string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
 
 // Title returns the disk's display name. See DiskTitle.
 func (d NodeDisk) Title() string { return DiskTitle(d.ID, d.Disk) }

@@ -62,3 +62,11 @@ func TestDiskMatches(t *testing.T) {
 		}
 	}
 }
+
+func TestDiskWithoutSerialNumberHasAName(t *testing.T) {
+	for want, d := range map[string]api.Disk{"naa.5": {Serial: " ", WWN: "naa.5", Path: "/dev/sda"}, "/dev/sda": {Path: "/dev/sda"}} {
+		if got := d.Name(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -50,13 +50,15 @@ var (
 	OpAddImage = &Operation{
 		Route: "POST /v1/images", Actions: []Action{ActImageChange},
 		ID: "add-image", Summary: "Add an image manifest; its blobs must be uploaded first",
-		Status: 201,
-		Params: Params{"replace": `query:"replace" doc:"Take the name from the image that has it"`},
+		Status:  201,
+		Params:  Params{"replace": `query:"replace" doc:"Take the name from the image that has it"`},
+		Timeout: LongTimeout,
 	}
 	OpRemoveImage = &Operation{
 		Route: "DELETE /v1/images/{ref}", Actions: []Action{ActBootContent}, DryRun: true,
 		ID: "remove-image", Summary: "Remove an image by name or digest",
-		Params: Params{"name": `path:"ref" maxLength:"128"`},
+		Params:  Params{"name": `path:"ref" maxLength:"128"`},
+		Timeout: LongTimeout,
 	}
 )
 

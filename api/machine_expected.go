@@ -29,6 +29,7 @@ var (
 		ID:      "import-machines",
 		Summary: "Import a table of expected machines atomically; a dry run reports the result of each row",
 		Limits:  Limits{Body: MaxImportBytes},
+		Timeout: LongTimeout,
 	}
 	OpRemoveExpected = &Operation{
 		Route: "DELETE /v1/expected-machines/{id}", Actions: []Action{ActMachineChange}, DryRun: true,

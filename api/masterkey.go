@@ -37,6 +37,7 @@ var (
 	OpRotateMasterKey = &Operation{
 		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey},
 		ID: "rotate-master-key", Summary: "Replace the master key on every running musterd replica",
+		Timeout: time.Hour, // it rewrites every secret and declaration
 	}
 )
 

@@ -36,6 +36,7 @@ var (
 		Route: "POST /v1/modules", Actions: []Action{ActPlanChange}, DryRun: true,
 		ID: "add-module", Summary: "Add a module version; without a number it gets the next one",
 		Status: 201, Custom: true, Limits: Limits{Body: module.MaxBytes},
+		Timeout: LongTimeout,
 	}
 	OpModules = &Operation{
 		Route: "GET /v1/modules", Actions: []Action{ActPlanRead},
@@ -50,11 +51,13 @@ var (
 		ID: "set-desired-version", Summary: "Select a stored version of a module for deployment",
 		BodySchema: "DesiredVersionRequest",
 		Params:     Params{"version": `json:"version" minimum:"1"`, "confirm": confirmParam},
+		Timeout:    LongTimeout,
 	}
 	OpRemoveModule = &Operation{
 		Route: "DELETE /v1/modules/{name}", Actions: []Action{ActPlanChange}, DryRun: true,
 		ID: "remove-module", Summary: "Stop deploying a module; its placements are removed and its versions kept",
-		Params: Params{"confirm": confirmParam},
+		Params:  Params{"confirm": confirmParam},
+		Timeout: LongTimeout,
 	}
 	OpReleaseData = &Operation{
 		Route: "POST /v1/modules/{name}/release-data", Actions: []Action{ActPlanChange}, DryRun: true,

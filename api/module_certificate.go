@@ -22,6 +22,6 @@ type ModuleCertificate struct {
 	// Chain is the certificate, followed by those that link its issuer to the CA's earlier versions.
 	Chain string `json:"chain"`
 	CA    string `json:"ca"` // the versions of the module's CA that are not retired
-	// CRL lists the nodes that are disabled or have left. Only the module's own placements get it.
+	// CRL lists the machines that are disabled, have left or were taken over. Only the module's own placements get it.
 	CRL string `json:"crl,omitempty"`
 }

@@ -84,15 +84,18 @@ var (
 		Route: "POST /v1/reboots", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "reboot-nodes", Summary: "Start a rolling reboot or image upgrade",
 		Limited: LimitedToNode,
+		Timeout: LongTimeout,
 	}
 	OpPatchNodes = &Operation{
 		Route: "POST /v1/patches", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "patch-nodes", Summary: "Start a rollout that installs package updates, and reboots where needed",
 		Limited: LimitedToNode,
+		Timeout: LongTimeout,
 	}
 	OpForceReboot = &Operation{
 		Route: "POST /v1/forced-reboots", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "force-reboot", Summary: "Reboot nodes at once, overriding the disruption budget",
+		Timeout: LongTimeout,
 	}
 	OpRemoveNode = &Operation{
 		Route: "PUT /v1/nodes/{id}/removal", Actions: []Action{ActNodeChange}, DryRun: true,
@@ -117,6 +120,7 @@ var (
 	OpLabelNodes = &Operation{
 		Route: "PATCH /v1/node-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,
 		ID: "label-nodes", Summary: "Set and remove labels of several nodes atomically",
+		Timeout: LongTimeout,
 	}
 	OpSetReservoir = &Operation{
 		Route: "PATCH /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange}, DryRun: true,

@@ -3,6 +3,7 @@ package api
 import (
 	"slices"
 	"strings"
+	"time"
 )
 
 //go:generate go run ../internal/apigen
@@ -34,6 +35,8 @@ type Operation struct {
 	Lenient  bool // the body is not validated against its schema, so that newer agents can send unknown fields
 	Retry    Retry
 	Limits   Limits
+	// Timeout replaces the 30 seconds for which a client waits for the response.
+	Timeout time.Duration
 
 	Params     Params
 	BodySchema string // names the body that Params assembles from arguments with a json tag
@@ -44,6 +47,9 @@ type Operation struct {
 	// Consumes and Produces are the media types of a request and a response that are not JSON.
 	Consumes, Produces string
 }
+
+// LongTimeout is the Timeout of operations whose work grows with the fleet, or that wait for the blob store.
+const LongTimeout = 5 * time.Minute
 
 // Params maps the names of a method's arguments to struct tags, written as in a filter. A path,
 // query or json tag says where the argument travels; the others constrain and describe it.

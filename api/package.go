@@ -29,12 +29,14 @@ var (
 	OpAddPackage = &Operation{
 		Route: "POST /v1/packages", Actions: []Action{ActPackageChange},
 		ID: "add-package", Summary: "Add a package of the agent; its blob must be uploaded first",
-		Status: 201,
+		Status:  201,
+		Timeout: LongTimeout,
 	}
 	OpRemovePackages = &Operation{
 		Route: "DELETE /v1/packages/{version}", Actions: []Action{ActPackageChange}, DryRun: true,
 		ID: "remove-packages", Summary: "Remove the agent's packages of one version",
-		Params: Params{"version": `path:"version" maxLength:"128"`},
+		Params:  Params{"version": `path:"version" maxLength:"128"`},
+		Timeout: LongTimeout,
 	}
 )
 

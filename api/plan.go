@@ -23,6 +23,7 @@ var (
 		ID: "plan", Summary: "Preview the next plan, optionally assuming one change; modifies nothing",
 		Retry: RetryNever, Limits: Limits{Body: module.MaxBytes, Queue: ExpensiveQueue},
 		Limited: LimitedToNode,
+		Timeout: LongTimeout,
 	}
 	OpExplain = &Operation{
 		Route: "GET /v1/explain/{kind}/{id}", Actions: []Action{ActPlanRead},

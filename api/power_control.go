@@ -55,7 +55,8 @@ var (
 	OpRequestPower = &Operation{
 		Route: "POST /v1/power", Actions: []Action{ActPower}, DryRun: true,
 		ID: "request-power", Summary: "Queue a power action for machines; each machine's operation shows the outcome",
-		Status: 202,
+		Status:  202,
+		Timeout: LongTimeout,
 	}
 	OpSetOwnership = &Operation{
 		Route: "PUT /v1/power/{id}/ownership", Actions: []Action{ActBMCManage}, DryRun: true,

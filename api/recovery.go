@@ -36,12 +36,14 @@ var (
 	OpResumeFromRecovery = &Operation{
 		Route: "POST /v1/recovery/resume", Actions: []Action{ActRecover}, DryRun: true,
 		ID: "resume-from-recovery", Summary: "End recovery mode",
-		Retry: RetryNever,
+		Retry:   RetryNever,
+		Timeout: LongTimeout,
 	}
 	OpAcceptRollback = &Operation{
 		Route: "POST /v1/recovery/accept", Actions: []Action{ActRecover}, DryRun: true,
 		ID: "accept-rollback", Summary: "Give held nodes the database's declarations",
-		Retry: RetryNever,
+		Retry:   RetryNever,
+		Timeout: LongTimeout,
 	}
 )
 

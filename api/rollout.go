@@ -54,12 +54,14 @@ var (
 		ID: "resume-rollout", Summary: "Continue a rollout; with force, it ignores the disruption budget and failures",
 		Params:  Params{"ref": rolloutRefParam},
 		Limited: LimitedToRollout,
+		Timeout: LongTimeout,
 	}
 	OpUndoRollout = &Operation{
 		Route: "POST /v1/rollouts/{ref}/undo", Actions: []Action{ActPlanChange, ActNodeMaintain}, DryRun: true,
 		ID: "undo-rollout", Summary: "Abandon a rollout and return to the previous version",
 		Params:  Params{"ref": rolloutRefParam},
 		Limited: LimitedToRollout,
+		Timeout: LongTimeout,
 	}
 )
 

@@ -30,7 +30,8 @@ var (
 	OpSetSecret = &Operation{
 		Route: "PUT /v1/secrets/{name}", Actions: []Action{ActDeclare},
 		ID: "set-secret", Summary: "Set a secret and deliver it to the nodes that reference it",
-		Limits: Limits{Body: 8 * MaxSecret},
+		Limits:  Limits{Body: 8 * MaxSecret},
+		Timeout: LongTimeout,
 	}
 	OpSecrets = &Operation{
 		Route: "GET /v1/secrets", Actions: []Action{ActNodeRead},
@@ -57,7 +58,7 @@ type Secret struct {
 	Unreached []string `json:"unreached,omitempty"`
 	// MoreNodes is set in lists if Nodes and Unreached cover only the first MaxListedNodes.
 	MoreNodes bool `json:"more_nodes,omitempty"`
-	// Exposed is set in lists while a machine that is no longer trusted knows a value that is in use.
+	// Exposed is set while a machine that is no longer trusted knows a value that is in use.
 	Exposed *SecretExposure `json:"exposed,omitempty"`
 }
 

@@ -4,7 +4,7 @@
 // Most are generated from the declarations there; see [api.Operation].
 //
 // An error response is returned as an [*api.Problem], and a call that got no response
-// as an [*Unreachable]. Calls time out after 30 seconds plus any long-poll wait, and
+// as an [*Unreachable]. Calls time out after 30 seconds or their operation's Timeout, plus any long-poll wait, and
 // make up to three attempts when retrying is safe. Calls that create something or start an
 // action carry an idempotency key, which makes it safe; see [api.WithIdempotencyKey].
 //

@@ -42,6 +42,19 @@ func writeProblem(w http.ResponseWriter, status int, body string) {
 
 const unavailableBody = `{"title":"unavailable","status":503,"code":"unavailable","detail":"the database is down","retry_after":3}`
 
+func TestOperationSetsTheTimeout(t *testing.T) {
+	c, _ := newTestClient(t, func(_ int, _ http.ResponseWriter, r *http.Request) {
+		select {
+		case <-r.Context().Done():
+		case <-time.After(callTimeout / 3):
+		}
+	})
+	op := &api.Operation{Route: "GET /slow", Retry: api.RetryNever, Timeout: time.Millisecond}
+	if err := c.do(t.Context(), newCall(op)); err == nil {
+		t.Error("the call outlasted its operation's timeout")
+	}
+}
+
 // TestRetries checks that only safe calls are retried.
 func TestRetries(t *testing.T) {
 	c, n := newTestClient(t, func(n int, w http.ResponseWriter, r *http.Request) {

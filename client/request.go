@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -30,10 +31,7 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 			return fmt.Errorf("cannot encode the request: %w", err)
 		}
 	}
-	limit := callTimeout + k.wait
-	if k.op == api.OpRotateMasterKey { // it rewrites every secret and declaration
-		limit = time.Hour
-	}
+	limit := cmp.Or(k.op.Timeout, callTimeout) + k.wait
 	for attempt, failovers := 1, 0; ; attempt++ {
 		err := c.doAttempt(ctx, k, body, limit)
 		if err == nil || ctx.Err() != nil || !c.isRetryable(k, err) {

@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// idempotentTimeout limits a request that continues after its client has disconnected.
+	// idempotentTimeout limits a request that continues after its client has disconnected, unless
+	// its operation has a longer Timeout.
 	idempotentTimeout = time.Minute
 	// maxSavedResponse is the size of the largest response body that can be replayed.
 	maxSavedResponse = 64 << 10
@@ -31,7 +32,7 @@ func (c *Control) ExecuteOnce(ctx context.Context, r httpapi.IdempotentRequest, 
 	}
 	if use == nil {
 		// A client that disconnects will retry, and needs the response to have been saved.
-		detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), idempotentTimeout)
+		detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(idempotentTimeout, r.Timeout))
 		defer cancel()
 		resp := execute(key.Bind(detached))
 		if resp.Status < 300 && len(resp.Body) <= maxSavedResponse {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/client"
@@ -127,6 +128,15 @@ func TestIdempotencyKeyIsRecordedWithChange(t *testing.T) {
 			p.Errorf("the original got %+v (replayed: %v, error: %v), and its duplicate %+v", original, replayed, err, duplicate)
 		}
 		wantCreatedKeys(p, 1)
+
+		long := httpapi.IdempotentRequest{Caller: admin, Key: "long", Timeout: api.OpRotateMasterKey.Timeout}
+		_, _, err = p.Control.ExecuteOnce(p.Context(), long, func(ctx context.Context) httpapi.Response {
+			if deadline, _ := ctx.Deadline(); time.Until(deadline) < 30*time.Minute {
+				p.Errorf("a rotation of the master key is canceled after %v", time.Until(deadline))
+			}
+			return httpapi.Response{Status: http.StatusConflict}
+		})
+		p.OK(err)
 
 		// The control plane stops between the commit and saving the response.
 		request.Key = "interrupted"

@@ -284,34 +284,30 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 }
 
 func probeOne(ctx context.Context, c resource.Check) (p agent.Probe) {
-	if p.Reason = probeEndpoint(ctx, c.Port, c.Path); p.Reason != "" {
-		p.NoAnswer = p.Reason == describeProbeError(c.Port, context.DeadlineExceeded)
-		return p
+	p.Reason, p.NoAnswer = probeEndpoint(ctx, c.Port, c.Path)
+	if p.Healthy = p.Reason == ""; p.Healthy && c.CaughtUp != "" {
+		p.Reason, p.NoAnswer = probeEndpoint(ctx, c.Port, c.CaughtUp)
 	}
-	p.Healthy, p.CaughtUp = true, true
-	if c.CaughtUp != "" {
-		p.Reason = probeEndpoint(ctx, c.Port, c.CaughtUp)
-		p.CaughtUp = p.Reason == ""
-	}
+	p.CaughtUp = p.Reason == ""
 	return p
 }
 
 // probeEndpoint connects to port and, if path is set, expects a 2xx response to a GET.
 // It returns the reason for a failure, or "" on success.
-func probeEndpoint(ctx context.Context, port int, path string) string {
+func probeEndpoint(ctx context.Context, port int, path string) (reason string, timedOut bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if path == "" {
 		c, err := dialLocal(ctx, port)
 		if err == nil {
 			c.Close()
-			return ""
+			return "", false
 		}
 		return describeProbeError(port, err)
 	}
 	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost:"+strconv.Itoa(port)+path, nil)
 	if err != nil {
-		return "invalid health check path: " + err.Error()
+		return "invalid health check path: " + err.Error(), false
 	}
 	q.Header.Set("User-Agent", "muster-host")
 	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dialLocal(ctx, port) }}
@@ -322,9 +318,9 @@ func probeEndpoint(ctx context.Context, port int, path string) string {
 	defer a.Body.Close()
 	io.CopyN(io.Discard, a.Body, 4<<10) // drain, so that the server does not see an aborted request
 	if a.StatusCode/100 != 2 {
-		return fmt.Sprintf("GET %s on port %d returned %d", path, port, a.StatusCode)
+		return fmt.Sprintf("GET %s on port %d returned %d", path, port, a.StatusCode), false
 	}
-	return ""
+	return "", false
 }
 
 // dialLocal connects to a port on this machine, trying loopback first and then the
@@ -343,13 +339,13 @@ func dialLocal(ctx context.Context, port int) (c net.Conn, err error) {
 
 // describeProbeError returns a stable description of err, so that a repeated failure
 // does not look like a change.
-func describeProbeError(port int, err error) string {
+func describeProbeError(port int, err error) (reason string, timedOut bool) {
 	var timeout net.Error
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return fmt.Sprintf("connection refused on port %d", port)
+		return fmt.Sprintf("connection refused on port %d", port), false
 	case errors.As(err, &timeout) && timeout.Timeout(), errors.Is(err, context.DeadlineExceeded):
-		return fmt.Sprintf("port %d timed out after %v", port, probeTimeout)
+		return fmt.Sprintf("port %d timed out after %v", port, probeTimeout), true
 	}
-	return fmt.Sprintf("port %d closed the connection or sent an invalid response", port)
+	return fmt.Sprintf("port %d closed the connection or sent an invalid response", port), false
 }

@@ -26,6 +26,8 @@ func TestProbe(t *testing.T) {
 		switch r.URL.Path {
 		case "/away":
 			http.Redirect(w, r, "/up", http.StatusFound)
+		case "/slow":
+			<-r.Context().Done()
 		case "/busy":
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
@@ -51,6 +53,7 @@ func TestProbe(t *testing.T) {
 		{resource.Check{Port: none}, fmt.Sprintf("false false connection refused on port %d", none)},
 		{resource.Check{Port: up, Path: "/up", CaughtUp: "/up"}, "true true "},
 		{resource.Check{Port: up, Path: "/up", CaughtUp: "/busy"}, fmt.Sprintf("true false GET /busy on port %d returned 503", up)},
+		{resource.Check{Port: up, Path: "/up", CaughtUp: "/slow"}, fmt.Sprintf("true false port %d timed out after 2s", up)},
 		{resource.Check{Port: up, Path: "/away"}, fmt.Sprintf("false false GET /away on port %d returned 302", up)},
 		{resource.Check{Port: silent, Path: "/up"}, fmt.Sprintf("false false port %d timed out after 2s", silent)},
 	} {
@@ -59,6 +62,9 @@ func TestProbe(t *testing.T) {
 	for i, p := range probeAll(t.Context(), checks, nil) {
 		if got := fmt.Sprint(p.Healthy, p.CaughtUp, " "+p.Reason); strings.Replace(got, "  ", " ", 1) != want[i] {
 			t.Errorf("%+v: got %s, want %s", checks[i], got, want[i])
+		}
+		if p.NoAnswer != strings.Contains(want[i], "timed out") {
+			t.Errorf("%+v: NoAnswer is %v", checks[i], p.NoAnswer)
 		}
 	}
 }

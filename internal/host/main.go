@@ -18,6 +18,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -55,8 +56,12 @@ const usage = `usage: muster-host COMMAND [flags]
 Run muster-host COMMAND -h for details.
 `
 
+// gcPercent is half the default, with which the garbage of probes alone keeps the heap at 4 MiB or more.
+const gcPercent = 50
+
 // Main runs muster-host with the arguments of the process, or as init if it is PID 1. It does not return.
 func Main() {
+	debug.SetGCPercent(gcPercent)
 	if os.Getpid() == 1 || filepath.Base(os.Args[0]) == "init" {
 		fatal(runInit())
 	}

@@ -156,6 +156,7 @@ func (d certificateDir) save(id credential.Identity, issued api.ModuleCertificat
 
 // isAsGood reports whether old differs from fresh only by its key and a little age.
 func isAsGood(old, fresh *x509.Certificate) bool {
-	return slices.Equal(old.RawSubject, fresh.RawSubject) && slices.Equal(old.AuthorityKeyId, fresh.AuthorityKeyId) &&
+	return old.SerialNumber.Cmp(fresh.SerialNumber) == 0 && // the machine may have the disks of one that it took over
+		slices.Equal(old.RawSubject, fresh.RawSubject) && slices.Equal(old.AuthorityKeyId, fresh.AuthorityKeyId) &&
 		slices.EqualFunc(old.IPAddresses, fresh.IPAddresses, net.IP.Equal) && fresh.NotAfter.Sub(old.NotAfter) < moduleCertificateAge
 }

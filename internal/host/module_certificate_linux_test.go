@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"math/big"
 	"net"
 	"testing"
 	"time"
@@ -18,19 +19,21 @@ func TestModuleCertificateIsReplacedWhenOldOrDifferent(t *testing.T) {
 	dir, start := certificateDir(t.TempDir()), time.Now()
 	for _, c := range []struct {
 		name, node, address string
-		days                int
+		days, serial        int
 		want                bool
 	}{
-		{"first", "a", "192.0.2.1", 0, true},
-		{"recent", "a", "192.0.2.1", 29, false},
-		{"old", "a", "192.0.2.1", 31, true},
-		{"new address", "a", "192.0.2.2", 31, true},
-		{"enrolled again", "b", "192.0.2.2", 31, true},
+		{"first", "a", "192.0.2.1", 0, 1, true},
+		{"recent", "a", "192.0.2.1", 29, 1, false},
+		{"old", "a", "192.0.2.1", 31, 1, true},
+		{"new address", "a", "192.0.2.2", 31, 1, true},
+		{"enrolled again", "b", "192.0.2.2", 31, 1, true},
+		{"taken over", "b", "192.0.2.2", 31, 2, true},
 	} {
 		id, _ := credential.NewIdentity()
 		fields := &x509.Certificate{
-			Subject:  pkix.Name{OrganizationalUnit: []string{c.node}},
-			NotAfter: start.AddDate(0, 0, c.days), IPAddresses: []net.IP{net.ParseIP(c.address)},
+			SerialNumber: big.NewInt(int64(c.serial)),
+			Subject:      pkix.Name{OrganizationalUnit: []string{c.node}},
+			NotAfter:     start.AddDate(0, 0, c.days), IPAddresses: []net.IP{net.ParseIP(c.address)},
 		}
 		der, err := x509.CreateCertificate(rand.Reader, fields, fields, id.Key.Public(), id.Key)
 		if err == nil {

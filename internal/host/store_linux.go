@@ -20,10 +20,8 @@ import (
 const (
 	lockWait = 30 * time.Second // time to wait for another muster-host on this machine
 
-	// Memory limits for an apply: the GC percentage, and a total in bytes. The total
-	// applies only up to a typical number of resources, because a larger declaration
-	// would keep the collector running constantly.
-	applyGCPercent       = 50
+	// The memory limit for an apply, in bytes. It applies only up to a typical number of
+	// resources, because a larger declaration would keep the collector running constantly.
 	applyMemoryLimit     = 16 << 20
 	typicalResourceCount = 1500
 )
@@ -32,15 +30,11 @@ const (
 // limit. The limit is process-wide, so tests that run many agents and control planes in
 // one process disable it.
 var limitMemory = func(d *resource.Declaration) (end func()) {
-	percent := debug.SetGCPercent(applyGCPercent)
 	limit := debug.SetMemoryLimit(-1) // a negative value only reads the limit
 	if len(d.Resources) <= typicalResourceCount {
 		debug.SetMemoryLimit(min(limit, applyMemoryLimit))
 	}
-	return func() {
-		debug.SetGCPercent(percent)
-		debug.SetMemoryLimit(limit)
-	}
+	return func() { debug.SetMemoryLimit(limit) }
 }
 
 // Names of the records in the agent's state directory.

@@ -59,7 +59,7 @@ func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason
 		if err != nil {
 			return err
 		}
-		change := cmdutil.Change{Action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.ID), Warning: cost}
+		change := cmdutil.Change{Action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost}
 		if d.State == api.DiskInService {
 			change.WhatIf = &api.WhatIf{Event: whatIf, Disks: []string{d.ID}}
 		}

@@ -30,7 +30,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	case 1:
 		return found[0], nil
 	case 0:
-		return api.NodeDisk{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %q", ref), "muster disk ls")
+		return api.NodeDisk{}, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no disk has the ID, serial number or WWN %q", ref), "muster disk ls")
 	}
 	ids := make([]string, len(found))
 	for i, d := range found {

@@ -73,6 +73,9 @@ contain lowercase letters, digits and underscores.`,
 				if len(s.Modules) > 0 && s.Version > 1 {
 					fmt.Fprintf(w, "placements that it restarts keep the previous value until their rollout reaches them (%s): muster rollout ls\n", display.Clean(strings.Join(s.Modules, ", ")))
 				}
+				if s.Exposed != nil && !s.Exposed.Changed {
+					a.Warn(w, "this value of %s %s", display.Clean(s.Name), display.Clean(s.Exposed.String()))
+				}
 				for _, node := range s.Unreached {
 					fmt.Fprintf(w, "a node still has the previous value: muster machine explain %s\n", display.Clean(node))
 				}

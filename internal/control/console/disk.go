@@ -52,9 +52,6 @@ func diskTable(r *request, f api.DiskFilter) (*table, error) {
 	return t.paginate(r, disks.Next), err
 }
 
-// diskName returns what is printed on a disk's label.
-func diskName(d api.Disk) string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
-
 func diskPaths(d api.Disk) string { return strings.Join(d.AllPaths(), ", ") }
 
 func diskModel(d api.Disk) value {
@@ -71,7 +68,7 @@ func diskKind(d api.Disk) string {
 	return strings.TrimSpace(d.Transport + " HDD")
 }
 
-func diskLink(k api.NodeDisk) value { return mono(diskName(k.Disk)).linkedTo(href("/disks", k.ID)) }
+func diskLink(k api.NodeDisk) value { return mono(k.Disk.Name()).linkedTo(href("/disks", k.ID)) }
 
 // diskStatus combines a disk's state, policy and presence into one badge.
 func diskStatus(k api.NodeDisk) value {
@@ -156,7 +153,7 @@ func findDiskByName(r *request, ref string) (api.NodeDisk, error) {
 	})
 	switch {
 	case err != nil || len(named) == 0:
-		return k, cmp.Or[error](err, api.Problemf(api.CodeNotFound, "no disk has the ID or serial number %.70q", ref))
+		return k, cmp.Or[error](err, api.Problemf(api.CodeNotFound, "no disk has the ID, serial number or WWN %.70q", ref))
 	case len(named) > 1:
 		return k, api.Problemf(api.CodeInvalid, "%.70q matches several disks; choose one from the list of disks", ref)
 	}
@@ -170,7 +167,7 @@ func diskPage(r *request) (*page, error) {
 	}
 	machine := nodeLink(k.NodeID, k.NodeName)
 	buttons := diskButtons(r, k)
-	p := &page{Parent: link("Disks", "/disks"), Title: diskName(k.Disk), Status: []value{diskStatus(k)}, Buttons: buttons[:2], Menu: buttons[2:],
+	p := &page{Parent: link("Disks", "/disks"), Title: k.Disk.Name(), Status: []value{diskStatus(k)}, Buttons: buttons[:2], Menu: buttons[2:],
 		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, display.Size(k.Disk.Size), k.Disk.Path+" in "+machine.Text)}
 	switch {
 	case k.State == api.DiskDecommissioned:
@@ -256,7 +253,7 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk) *table {
 			status.Detail = "It was in the fleet before."
 		}
 		id := unadoptedDiskID(u)
-		t.add(id, mono(diskName(u.Disk.Disk)).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(display.Size(u.Disk.Size)), text(u.Disk.Slot)).
+		t.add(id, mono(u.Disk.Disk.Name()).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(display.Size(u.Disk.Size)), text(u.Disk.Slot)).
 			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
 	}
 	return t
@@ -311,7 +308,7 @@ func surveyCard(r *request, m api.MachineDetail) card {
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
-		t.add("", mono(diskName(k)).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
+		t.add("", mono(k.Name()).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
 	}
 	c := newCard("Surveyed disks", t)
 	if registration.SurveyedAt != nil {

@@ -158,7 +158,7 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 	nodeID := old.NodeID
 	add := func(name string, k api.Disk, note string) {
 		if k.Size >= old.Disk.Size {
-			options = append(options, choice{name, joinNonEmpty(k.Path, diskName(k), display.Size(k.Size), note)})
+			options = append(options, choice{name, joinNonEmpty(k.Path, k.Name(), display.Size(k.Size), note)})
 		}
 	}
 	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
@@ -186,7 +186,7 @@ func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
 	return loadSelection(d, source[api.NodeDisk]{
 		noun: "disk", all: api.Each(r.ctx, r.api.Disks, api.DiskFilter{}),
 		id:   func(k api.NodeDisk) string { return k.ID },
-		name: func(k api.NodeDisk) string { return diskName(k.Disk) },
+		name: func(k api.NodeDisk) string { return k.Disk.Name() },
 		find: func(id string) (api.NodeDisk, error) { return findDisk(r, id) },
 	})
 }
@@ -195,7 +195,7 @@ func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
 func diskSubject(d *dialog) (api.NodeDisk, error) {
 	k, err := findDisk(d.request, d.request.query("id"))
 	if err == nil {
-		d.Subject = diskName(k.Disk)
+		d.Subject = k.Disk.Name()
 		d.Details = []component{facts{{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)}, {"Path", mono(k.Disk.Path)}, {"Model", text(diskModel(k.Disk).Text)}, {"Size", text(display.Size(k.Disk.Size))}}}
 	}
 	return k, err

@@ -43,7 +43,7 @@ func certificatesPage(r *request) (*page, error) {
 	var approvals, notes []string
 	for _, e := range signed.Erasures {
 		result := orZero(e.Result)
-		t.add("", mono(diskName(e.Disk)).withDetail(diskModel(e.Disk).Text), text(display.Size(e.Disk.Size)),
+		t.add("", mono(e.Disk.Name()).withDetail(diskModel(e.Disk).Text), text(display.Size(e.Disk.Size)),
 			text(joinNonEmpty(string(result.Method), result.Technique)).withDetail("NIST SP 800-88 "+string(result.Category)),
 			text(display.Size(result.Verification.BytesRead)).withDetail(result.Verification.Found),
 			text(orZero(e.EndedAt).UTC().Format(time.DateTime)))
@@ -55,7 +55,7 @@ func certificatesPage(r *request) (*page, error) {
 		var disks []string
 		for i, e := range signed.Erasures {
 			if approvals[i] == statement || slices.Contains(orZero(e.Result).Notes, statement) {
-				disks = append(disks, diskName(e.Disk))
+				disks = append(disks, e.Disk.Name())
 			}
 		}
 		if len(disks) == len(signed.Erasures) {

@@ -22,7 +22,7 @@ func erasuresPage(r *request) (*page, error) {
 	t := newTable(r.emptyUnlessFiltered(empty{Title: "No erasures yet", Text: "You can erase an unadopted disk, or a disk that you remove from the fleet."}, "search", "state"),
 		"Disk", "State", "Machine", "Model", "Size", "Approved")
 	for _, e := range erasures.Items {
-		t.add(e.ID, mono(diskName(e.Disk)), badge(e.State).withDetail(sentence(e.Summary())), text(nodeLink(e.NodeID, e.NodeName).Text), diskModel(e.Disk),
+		t.add(e.ID, mono(e.Disk.Name()), badge(e.State).withDetail(sentence(e.Summary())), text(nodeLink(e.NodeID, e.NodeName).Text), diskModel(e.Disk),
 			text(display.Size(e.Disk.Size)), changedBy(e.ApprovedAt, e.ApprovedBy)).withMenu(
 			linkButton("Certificates of this machine", certificatesHref(e.ServerUUID)),
 			linkButton("Download this certificate", certificatesHref(e.ID)+"/download").disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
@@ -55,7 +55,7 @@ var erasureActions = []*action{
 				return err
 			}
 			cancel := api.CancelErasureRequest{}
-			d.Subject, d.Text = diskName(e.Disk), "If the agent has not started, the disk keeps its data."
+			d.Subject, d.Text = e.Disk.Name(), "If the agent has not started, the disk keeps its data."
 			if e.WholeMachine {
 				d.Text += " The erasures of the machine's other disks end too."
 			}
@@ -81,7 +81,7 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	for _, c := range p.Disk.Contents {
 		contents = append(contents, disklayout.DescribeContent(c))
 	}
-	d.Subject = diskName(p.Disk)
+	d.Subject = p.Disk.Name()
 	if req.Removal == "" {
 		d.Details = []component{facts{{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)}, {"Path", mono(diskPaths(p.Disk))}, {"Model", text(diskModel(p.Disk).Text)}, {"Size", text(display.Size(p.Disk.Size))}}}
 	}

@@ -92,7 +92,7 @@ func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serve
 }
 
 func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
-	return poolDisk{Path: diskPaths(d), Name: diskName(d), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: display.Size(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
+	return poolDisk{Path: diskPaths(d), Name: d.Name(), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: display.Size(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
 }
 
 // findPool returns the pool that a node's agent last reported, or nil.
@@ -139,7 +139,7 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 		for _, k := range disks {
 			id := k.Disk.Identity()
 			if k.Member && k.ReplacedBy == "" && health == "degraded" && !isOnline(pool, id) && pool.ReplacementBlocker(id) == "" {
-				n.Buttons = append(n.Buttons, r.button("disk-replace", "id", k.ID).labeled("Replace "+clean(diskName(k.Disk))))
+				n.Buttons = append(n.Buttons, r.button("disk-replace", "id", k.ID).labeled("Replace "+clean(k.Disk.Name())))
 			}
 		}
 		c.Body = append(c.Body, n)

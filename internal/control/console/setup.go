@@ -89,7 +89,7 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
 	for i, name := range disklayout.UniqueNames(surveyed) {
 		disk := surveyed[i].Disk
-		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), diskName(disk), display.Size(disk.Size))})
+		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), disk.Name(), display.Size(disk.Size))})
 	}
 	if hasOwnPool(m) {
 		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace this machine's existing pool, and lose its data"}, false)

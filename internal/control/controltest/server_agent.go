@@ -32,7 +32,20 @@ func (p *Server) NewAgent(n int) *Agent {
 	m := p.NewBareMachine(n)
 	b := m.OpenBundle(m.StartSetup().Attempt)
 	p.OK(m.Complete(b))
-	h := &Agent{UUID: m.UUID, Key: b.APIKey}
+	return p.newAgentWithKey(m.UUID, b.APIKey)
+}
+
+// TakeOver enrolls sample machine n as the node of old, and returns its agent.
+func (p *Server) TakeOver(old *Agent, n int) *Agent {
+	p.Helper()
+	reply, err := p.Anonymous.Enroll(p.Context(), p.tokenRequestAs(old.Node, n, "spare", SampleSysinfo(n)))
+	p.OK(err)
+	return p.newAgentWithKey(reply.ServerUUID, reply.APIKey)
+}
+
+func (p *Server) newAgentWithKey(uuid, key string) *Agent {
+	p.Helper()
+	h := &Agent{UUID: uuid, Key: key}
 	var err error
 	h.Private, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	p.OK(err)

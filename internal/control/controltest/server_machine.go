@@ -186,7 +186,12 @@ func (m *BareMachine) Complete(b setup.Bundle, others ...string) error {
 // TokenRequest issues a token and returns a request that redeems it for machine n.
 func (p *Server) TokenRequest(n int, hostname string, sysinfo json.RawMessage) api.EnrollRequest {
 	p.Helper()
-	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{})
+	return p.tokenRequestAs("", n, hostname, sysinfo)
+}
+
+func (p *Server) tokenRequestAs(node string, n int, hostname string, sysinfo json.RawMessage) api.EnrollRequest {
+	p.Helper()
+	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: node})
 	p.OK(err)
 	tok, err := enrolltoken.Decode(issued.Token)
 	p.OK(err)

@@ -14,9 +14,14 @@ import (
 var (
 	// fence_since is the time of an expunge.
 	departedNodesQuery = db.Define("module-certificates/departed", `
-SELECT node_id, COALESCE(last_seen, created_at), fence_since FROM nodes
+SELECT node_id, takeovers, COALESCE(last_seen, created_at), fence_since FROM nodes
 WHERE (policy = 'expunged' OR state = 'decommissioned') AND (COALESCE(last_seen, created_at) > $1 OR fence_since > $1)`)
-	disabledNodesQuery = db.Define("module-certificates/disabled", `SELECT nodes.node_id FROM registrations r JOIN nodes ON `+store.HeldCondition)
+	disabledNodesQuery = db.Define("module-certificates/disabled", `
+SELECT nodes.node_id, nodes.takeovers FROM registrations r JOIN nodes ON `+store.HeldCondition)
+	takenOverNodesQuery = db.Define("module-certificates/taken-over", `
+SELECT node_id, takeovers, taken_over_at FROM nodes WHERE takeovers > 0 AND taken_over_at > $1`)
+	// A request that was authenticated just before a takeover must not get the new machine's serial number.
+	holderQuery = db.Define("module-certificates/holder", `SELECT takeovers FROM nodes WHERE node_id = $1 AND server_uuid = $2`)
 )
 
 // LinkModuleCertificate issues a certificate of a module's CA to a placement that the module admits.
@@ -29,7 +34,7 @@ func (op Operations) LinkModuleCertificate(ctx context.Context, r api.ModuleCert
 	var revoked []pki.Revocation
 	if err := op.Snapshot(ctx, "checking a request for a module's certificate", func(tx *db.ReadTx) (err error) {
 		if subject, err = op.findModuleSubject(tx, r); err == nil && subject.Serves {
-			revoked, err = op.findRevokedNodes(tx)
+			revoked, err = op.findRevocations(tx)
 		}
 		return err
 	}); err != nil {
@@ -54,31 +59,48 @@ func (op Operations) findModuleSubject(from *db.ReadTx, r api.ModuleCertificateR
 	if err != nil {
 		return none, err
 	}
-	if n := blueprint.FindNode(target, op.by.NodeID); n != nil {
+	holder := pki.Holder{NodeID: op.by.NodeID}
+	isCurrent, err := from.Get(holderQuery, []any{op.by.NodeID, op.by.ServerUUID}, &holder.Takeovers)
+	if err != nil {
+		return none, err
+	}
+	if n := blueprint.FindNode(target, op.by.NodeID); n != nil && isCurrent {
 		i := slices.IndexFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.ID == r.Placement })
 		if i >= 0 && blueprint.IsAdmitted(target, r.Module, n, &n.Placements[i]) {
 			of := n.Placements[i].Module
-			return pki.ModuleSubject{NodeID: n.ID, Module: of, Address: n.Address, Serves: of == r.Module}, nil
+			return pki.ModuleSubject{Holder: holder, Module: of, Address: n.Address, Serves: of == r.Module}, nil
 		}
 	}
 	return none, api.Problemf(api.CodeForbidden,
 		"cannot issue a certificate of module %q: this node has no placement %q of that module, or of one that lists it in after", r.Module, r.Placement)
 }
 
-func (s *Service) findRevokedNodes(from db.Querier) (all []pki.Revocation, err error) {
+func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err error) {
 	now := s.Now()
-	if err := from.Each(departedNodesQuery, []any{db.Micros(now.Add(-pki.RevocationTTL))}, func(scan func(...any) error) error {
-		var id string
+	since := []any{db.Micros(now.Add(-pki.RevocationTTL))}
+	if err := from.Each(departedNodesQuery, since, func(scan func(...any) error) error {
+		var h pki.Holder
 		var seen, expunged int64
-		err := scan(&id, &seen, &expunged)
-		all = append(all, pki.Revocation{NodeID: id, At: db.FromMicros(max(seen, expunged))})
+		err := scan(&h.NodeID, &h.Takeovers, &seen, &expunged)
+		all = append(all, pki.Revocation{Holder: h, At: db.FromMicros(max(seen, expunged))})
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	if err := from.Each(takenOverNodesQuery, since, func(scan func(...any) error) error {
+		var id string
+		var takeovers, at int64
+		err := scan(&id, &takeovers, &at)
+		for earlier := range takeovers {
+			all = append(all, pki.Revocation{Holder: pki.Holder{NodeID: id, Takeovers: earlier}, At: db.FromMicros(at)})
+		}
 		return err
 	}); err != nil {
 		return nil, err
 	}
 	err = from.Each(disabledNodesQuery, nil, func(scan func(...any) error) error {
 		r := pki.Revocation{At: now, Temporary: true}
-		err := scan(&r.NodeID)
+		err := scan(&r.NodeID, &r.Takeovers)
 		all = append(all, r)
 		return err
 	})

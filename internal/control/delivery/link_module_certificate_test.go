@@ -14,8 +14,8 @@ import (
 func TestModuleCertificates(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		p.AddBootImage()
-		ctx, server, expunged, disabled := p.Context(), p.NewAgent(1), p.NewAgent(2), p.NewAgent(3)
-		for i, h := range []*Agent{server, expunged, disabled} { // the planner needs an inventory
+		ctx, server, expunged, disabled, replaced := p.Context(), p.NewAgent(1), p.NewAgent(2), p.NewAgent(3), p.NewAgent(4)
+		for i, h := range []*Agent{server, expunged, disabled, replaced} { // the planner needs an inventory
 			machine := p.NewBareMachine(i + 1)
 			p.OK(ErrorOf(h.Client.Refresh(ctx, api.RefreshRequest{Sysinfo: machine.Sysinfo(), Disks: machine.Disks})))
 		}
@@ -31,7 +31,7 @@ func TestModuleCertificates(t *testing.T) {
 					placements[n.ID] = placed.ID
 				}
 			}
-			return len(placements) == 3
+			return len(placements) == 4
 		})
 		request := func(h *Agent, module, placement, crl string) (api.ModuleCertificate, error) {
 			return h.Client.LinkModuleCertificate(ctx, api.ModuleCertificateRequest{Module: module, Placement: placement, CSR: h.CSR(p), CRL: crl})
@@ -40,7 +40,7 @@ func TestModuleCertificates(t *testing.T) {
 		p.WantProblem(ErrorOf(request(server, "other", placements[server.Node], "")), api.CodeForbidden)
 		p.WantProblem(ErrorOf(request(server, m.Name, placements[expunged.Node], "")), api.CodeForbidden)
 		issued := map[*Agent]*x509.Certificate{}
-		for _, h := range []*Agent{server, expunged, disabled} {
+		for _, h := range []*Agent{server, expunged, disabled, replaced} {
 			c, err := request(h, m.Name, placements[h.Node], "")
 			p.OK(err)
 			issued[h], err = x509.ParseCertificate(der(c.Chain))
@@ -71,12 +71,22 @@ func TestModuleCertificates(t *testing.T) {
 		p.WhileStopped(func() { restore = p.CopyDatabase() }, server)
 		p.OK(ErrorOf(p.Admin.ExpungeNode(ctx, expunged.Node, api.ExpungeRequest{Confirm: expunged.UUID, Reason: "test"})))
 		p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, disabled.UUID, lifecycle.Disable)))
-		wantRevoked(expunged, disabled)
+		successor := p.TakeOver(replaced, 5)
+		c, err := request(successor, m.Name, placements[replaced.Node], "")
+		p.OK(err)
+		issued[successor], err = x509.ParseCertificate(der(c.Chain))
+		p.OK(err)
+		wantRevoked(expunged, disabled, replaced)
 
-		// Only the server's own list still knows of the expunge.
+		// A restore repeats the takeover's revocation, and disables the node that has lost its new machine.
+		p.WhileStopped(restore, server)
+		p.OK(p.Admin.ResumeFromRecovery(ctx))
+		wantRevoked(expunged, disabled, replaced, successor)
+
+		// Only the server's own list still knows of the expunge and the takeover.
 		p.WhileStopped(func() { restore(); p.ForgetHistory(); p.EnterRecovery() }, server)
 		p.WantProblem(ErrorOf(request(server, m.Name, placements[server.Node], crl)), api.CodeUnavailable)
 		p.OK(p.Admin.ResumeFromRecovery(ctx))
-		wantRevoked(expunged)
+		wantRevoked(expunged, replaced)
 	})
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
 )
 
@@ -24,17 +26,8 @@ func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Ro
 // checkRebootImages returns a conflict if one of the nodes has no agent because of its
 // image, or would have none after booting its assigned image. image may be empty.
 func (s *Service) checkRebootImages(ctx context.Context, nodeIDs []string, image string) error {
-	for _, id := range nodeIDs {
-		n, err := s.nodes.LinkedNode(ctx, id)
-		if err != nil {
-			return err
-		}
-		if image == "" {
-			n.Link = nil // being connected proves nothing about the next boot
-		}
-		if err := checkNodeImage(n, "reboot"); err != nil {
-			return err
-		}
+	if err := s.checkNodeImages(ctx, nodeIDs, "reboot", image == ""); err != nil {
+		return err
 	}
 	return s.netboot.CheckCanBoot(ctx, nodeIDs, image, true)
 }
@@ -43,14 +36,8 @@ func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) 
 	if len(r.NodeIDs) == 0 {
 		return impact, api.Invalid("node_ids", "name at least one node")
 	}
-	for _, id := range r.NodeIDs {
-		n, err := op.nodes.LinkedNode(ctx, id)
-		if err != nil {
-			return impact, err
-		}
-		if err := checkNodeImage(n, "send a command to"); err != nil {
-			return impact, err
-		}
+	if err := op.checkNodeImages(ctx, r.NodeIDs, "send a command to", false); err != nil {
+		return impact, err
 	}
 	if err := op.netboot.CheckCanBoot(ctx, r.NodeIDs, "", false); err != nil {
 		return impact, err
@@ -95,6 +82,46 @@ func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.Co
 		_, err = op.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{nodeID}})
 	}
 	return api.NodeCommand{Kind: kind, RequestedAt: op.Now(), RequestedBy: op.by.String()}, err
+}
+
+var setupImagesQuery = db.Define("images/of-all-machines", store.SelectSetupImages+` ORDER BY b.mac`)
+
+// checkNodeImages is checkNodeImage for many nodes, and loads only those that could fail it.
+func (s *Service) checkNodeImages(ctx context.Context, nodeIDs []string, operation string, afterBoot bool) error {
+	suspects, err := db.Load(ctx, s.Snapshot, "finding the nodes whose image has no agent", func(r *db.ReadTx) (map[string]bool, error) {
+		images, err := store.FindInitrdOnlyImages(r, setupImagesQuery)
+		ids := map[string]bool{}
+		for uuid, name := range images {
+			if name == "" {
+				continue
+			}
+			m, err := store.FindMachine(r, uuid)
+			if err != nil {
+				return nil, err
+			}
+			ids[m.Node.ID] = true
+		}
+		return ids, err
+	})
+	if err != nil {
+		return err
+	}
+	for _, id := range nodeIDs {
+		if !suspects[id] {
+			continue
+		}
+		n, err := s.nodes.LinkedNode(ctx, id)
+		if err != nil {
+			return err
+		}
+		if afterBoot {
+			n.Link = nil // being connected proves nothing about the next boot
+		}
+		if err := checkNodeImage(n, operation); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkNodeImage returns a conflict if the node's image has no agent that could

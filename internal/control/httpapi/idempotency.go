@@ -27,9 +27,10 @@ type Deduplicator interface {
 
 // An IdempotentRequest identifies an authorized request that has an idempotency key.
 type IdempotentRequest struct {
-	Caller api.Caller
-	Key    string
-	Digest []byte // of the method, URL and body
+	Caller  api.Caller
+	Key     string
+	Digest  []byte        // of the method, URL and body
+	Timeout time.Duration // of its operation
 }
 
 // A Response is a buffered HTTP response.
@@ -93,7 +94,8 @@ func (a *API) executeOnce(ctx huma.Context, header []string, next func(huma.Cont
 	fmt.Fprintf(digest, "%s %s?%s\n", r.Method, r.URL.EscapedPath(), r.URL.Query().Encode())
 	digest.Write(body)
 	info := ctx.Context().Value(requestInfoKey{}).(*requestInfo)
-	resp, replayed, err := a.deduplicator.ExecuteOnce(ctx.Context(), IdempotentRequest{info.caller, key, digest.Sum(nil)}, func(inner context.Context) Response {
+	request := IdempotentRequest{info.caller, key, digest.Sum(nil), routeOf(ctx).Timeout}
+	resp, replayed, err := a.deduplicator.ExecuteOnce(ctx.Context(), request, func(inner context.Context) Response {
 		buffered, out := r.WithContext(inner), &responseBuffer{Response{Status: http.StatusOK, Header: http.Header{}}}
 		buffered.Body = io.NopCloser(bytes.NewReader(body))
 		next(humago.NewContext(ctx.Operation(), buffered, out))

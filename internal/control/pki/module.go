@@ -37,15 +37,22 @@ type ModuleAuthority struct {
 	notAfter time.Time
 }
 
-// A ModuleSubject is the placement that a certificate is for.
-type ModuleSubject struct {
-	NodeID, Module, Address string
-	Serves                  bool // otherwise it is only a client
+// A Holder is one of the machines that a node has had.
+type Holder struct {
+	NodeID    string
+	Takeovers int64 // of the node, up to and including the one by this machine
 }
 
-// A Revocation ends all of a node's module certificates.
+// A ModuleSubject is the placement that a certificate is for.
+type ModuleSubject struct {
+	Holder
+	Module, Address string
+	Serves          bool // otherwise it is only a client
+}
+
+// A Revocation ends all of a holder's module certificates.
 type Revocation struct {
-	NodeID    string
+	Holder
 	At        time.Time
 	Temporary bool
 }
@@ -94,10 +101,10 @@ func deriveCA(root CA, module string) (CA, error) {
 
 func (m ModuleAuthority) newest() CA { return m.versions[len(m.versions)-1] }
 
-// nodeSerial is the serial number of all of a node's certificates, so that one entry revokes them
+// serial is the serial number of all of a holder's certificates, so that one entry revokes them
 // even if the database has lost track of them.
-func nodeSerial(nodeID string) *big.Int {
-	sum := sha256.Sum256([]byte(nodeID))
+func (h Holder) serial() *big.Int {
+	sum := sha256.Sum256(fmt.Append(nil, h.NodeID, " ", h.Takeovers))
 	return new(big.Int).SetBytes(sum[:16])
 }
 
@@ -109,7 +116,7 @@ func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCerti
 		return out, err
 	}
 	t := &x509.Certificate{
-		SerialNumber: nodeSerial(s.NodeID), Subject: pkix.Name{CommonName: s.Module, OrganizationalUnit: []string{s.NodeID}},
+		SerialNumber: s.serial(), Subject: pkix.Name{CommonName: s.Module, OrganizationalUnit: []string{s.NodeID}},
 		NotBefore: validFrom, NotAfter: m.notAfter,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
@@ -137,7 +144,7 @@ func (m ModuleAuthority) Issue(csr string, s ModuleSubject) (out api.ModuleCerti
 	return out, nil
 }
 
-// RevocationList returns a PEM list of the revoked nodes. It keeps the permanent entries of
+// RevocationList returns a PEM list of the revoked holders. It keeps the permanent entries of
 // earlier, if that is a list of this authority.
 func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (string, error) {
 	entries := m.lastingEntries(earlier)
@@ -146,7 +153,7 @@ func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (s
 		listed[e.SerialNumber.String()] = true
 	}
 	for _, r := range revoked {
-		e := x509.RevocationListEntry{SerialNumber: nodeSerial(r.NodeID), RevocationTime: r.At, ReasonCode: reasonCeased}
+		e := x509.RevocationListEntry{SerialNumber: r.serial(), RevocationTime: r.At, ReasonCode: reasonCeased}
 		if r.Temporary {
 			e.ReasonCode = reasonHold
 		}

@@ -35,13 +35,13 @@ func TestModuleCertificatesAreTrustedOnlyByTheirModule(t *testing.T) {
 		}
 		return a
 	}
-	server := ModuleSubject{NodeID: "n", Module: "db", Address: "192.0.2.1", Serves: true}
+	server := ModuleSubject{Holder: Holder{NodeID: "n"}, Module: "db", Address: "192.0.2.1", Serves: true}
 	a := open(first)
 	old := issueForModule(t, a, "db", server)
 	if replica := issueForModule(t, open(first), "db", server); replica.CA != old.CA {
 		t.Error("two replicas derive different CA certificates")
 	}
-	client := issueForModule(t, a, "db", ModuleSubject{NodeID: "n", Module: "app", Address: "192.0.2.1"})
+	client := issueForModule(t, a, "db", ModuleSubject{Holder: Holder{NodeID: "n"}, Module: "app", Address: "192.0.2.1"})
 	rotating := issueForModule(t, open(first, second), "db", server)
 	first.Retired = true
 	rotated := issueForModule(t, open(first, second), "db", server)
@@ -80,11 +80,13 @@ func TestEarlierRevocationsNeedTheSignatureAndExpire(t *testing.T) {
 	a := openAuthority(t, t.TempDir(), now)
 	db, _ := a.ForModule("db")
 	other, _ := a.ForModule("queue")
-	list, err := db.RevocationList([]Revocation{{"gone", now, false}, {"disabled", now, true}, {"long gone", now.Add(-RevocationTTL - time.Hour), false}}, "")
+	list, err := db.RevocationList([]Revocation{
+		{Holder{"gone", 0}, now, false}, {Holder{"disabled", 0}, now, true}, {Holder{"long gone", 0}, now.Add(-RevocationTTL - time.Hour), false},
+	}, "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if kept := db.lastingEntries(list); len(kept) != 1 || kept[0].SerialNumber.Cmp(nodeSerial("gone")) != 0 {
+	if kept := db.lastingEntries(list); len(kept) != 1 || kept[0].SerialNumber.Cmp(Holder{"gone", 0}.serial()) != 0 {
 		t.Errorf("kept %+v, want only the node that has recently gone", kept)
 	}
 	if kept := other.lastingEntries(list); len(kept) > 0 {

@@ -222,6 +222,10 @@ func TestRestoreKeepsSecretsExposed(t *testing.T) {
 		expect("after the expunge", 1)
 		set("the second token")
 		expect("after the change", 0)
+		set("the first token")
+		expect("after a return to the exposed value", 1)
+		set("the second token")
+		expect("after a return to the other value", 0)
 		for range 2 { // the second restore loses what the first one repeated
 			p.WhileStopped(restore)
 			expect("after a restore", 1)

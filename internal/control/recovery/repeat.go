@@ -27,7 +27,7 @@ var repeaters = map[string]repeater{
 	"change_password": restrictOperator, "reset_password": restrictOperator, store.ActionLabel: distrustLabels,
 
 	"disable": disableMachine, "delete": disableMachine, "factory_reset": disableMachine, "expunge": disableMachine,
-	"decommission_node": disableMachine, "supersede": disableMachine, "take_over": disableMachine, "redeem": disableMachine,
+	"decommission_node": disableMachine, "supersede": supersedeMachine, "take_over": disableMachine, "redeem": disableMachine,
 	"rekeyed": disableMachine, "readmit": disableMachine, "cancel_setup": disableMachine, "setup_failed": disableMachine,
 	"void": disableMachine, "expire": disableMachine, "expire_key": disableMachine,
 

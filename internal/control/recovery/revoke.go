@@ -209,6 +209,16 @@ func disableMachine(c lostChange) (outcome, error) {
 	return repeated(true, note), c.EndWithReason(m, e, lifecycle.Facts{}, "its key was revoked by a change that the database lost")
 }
 
+// supersedeMachine repeats the two entries of a takeover. Counting it again also keeps the node's next
+// machine from getting a serial number that modules have seen revoked.
+func supersedeMachine(c lostChange) (outcome, error) {
+	if c.kind != "node" {
+		return disableMachine(c)
+	}
+	n, err := c.Exec(store.CountTakeoverQuery, c.name, db.Micros(c.Now))
+	return repeated(n > 0, "the module certificates of the node's previous machine are revoked"), err
+}
+
 func restrictBootPolicy(c lostChange) (outcome, error) {
 	d := detailOf[struct{ Was, Policy api.BootPolicy }](c)
 	if len(missing(d.Was.SSHKeys, d.Policy.SSHKeys)) == 0 && (!d.Was.AutoEnroll || d.Policy.AutoEnroll) {

@@ -1,7 +1,9 @@
 package secrets
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,7 +18,9 @@ import (
 var (
 	secretList = db.DefineList(&db.List{Name: "secrets/list", Key: []db.Key{db.TextKey("name")},
 		Select: `SELECT name, version, set_at, set_by FROM secrets`})
-	retainSecretQuery       = db.Define("secret-versions/add", `INSERT INTO secret_versions (name, version, sealed) VALUES ($1, $2, $3)`)
+	retainSecretQuery = db.Define("secret-versions/add", `
+INSERT INTO secret_versions (name, version, sealed, first_version) SELECT name, version, sealed, first_version FROM secrets WHERE name = $1`)
+	secretDigestsQuery      = db.Define("secrets/digests", `SELECT digests FROM secrets WHERE name = $1`)
 	dropSecretVersionsQuery = db.Define("secret-versions/drop-all", `DELETE FROM secret_versions WHERE name = $1`)
 	dropSecretQuery         = db.Define("secrets/drop", `DELETE FROM secrets WHERE name = $1`)
 	secretUsersQuery        = db.Define("secret-uses/nodes", `
@@ -25,8 +29,9 @@ SELECT u.node_id, (SELECT count(*) FROM delivery_failures e WHERE e.node_id = u.
 FROM secret_uses u JOIN nodes n ON n.node_id = u.node_id
 WHERE u.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY u.node_id LIMIT $2`)
 	putSecretQuery = db.Define("secrets/put", `
-INSERT INTO secrets (name, version, sealed, set_at, set_by) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by`)
+INSERT INTO secrets (name, version, sealed, set_at, set_by, first_version, digests) VALUES ($1, $2, $3, $4, $5, $6, $7)
+ON CONFLICT (name) DO UPDATE SET version = excluded.version, sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by,
+ first_version = excluded.first_version, digests = excluded.digests`)
 
 	getSecretVersionQuery = db.Define("secret-versions/get", `
 SELECT sealed FROM secrets WHERE name = $1 AND version = $2 UNION ALL SELECT sealed FROM secret_versions WHERE name = $1 AND version = $2`)
@@ -86,9 +91,10 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 		}
 		if prev, err := op.Vault.Open(sealed, secretOwner(name)); err == nil { // a value under a lost master key is of no use
 			if store.ConstantTimeEqual(prev, []byte(v.Value)) {
-				return nil
+				x.Exposed, err = store.FindSecretExposure(t, name)
+				return err
 			}
-			if _, err := t.Exec(retainSecretQuery, name, x.Version, sealed); err != nil {
+			if _, err := t.Exec(retainSecretQuery, name); err != nil {
 				return err
 			}
 		}
@@ -99,6 +105,9 @@ func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretVal
 			if err := op.deliverSecret(t, node, x); err != nil {
 				return err
 			}
+		}
+		if x.Exposed, err = store.FindSecretExposure(t, name); err != nil {
+			return err
 		}
 		return t.PruneSecretVersions()
 	})
@@ -302,12 +311,40 @@ func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 	if err != nil {
 		return err
 	}
+	digests, first, err := addDigest(t, x, value)
+	if err != nil {
+		return err
+	}
 	x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, t.Caller.String()
-	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, db.Micros(t.Now), x.SetBy); err != nil {
+	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, db.Micros(t.Now), x.SetBy, first, digests); err != nil {
 		return err
 	}
 	_, err = t.Audit(ActionSetSecret, "secret/"+x.Name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)})
 	return err
+}
+
+// digestSize is enough to tell the values of one secret apart.
+const digestSize = 8
+
+// addDigest returns the encrypted digests of the versions of x and of its next value, and the first version
+// with that value. They show that a value which an untrusted machine knows is set again after its deletion.
+func addDigest(t *store.Tx, x *api.Secret, value string) (sealed []byte, first int64, err error) {
+	if _, err := t.Get(secretDigestsQuery, []any{x.Name}, &sealed); err != nil {
+		return nil, 0, err
+	}
+	owner, sum := "secret digests "+x.Name, sha256.Sum256([]byte(value))
+	digests, err := t.Store.Vault.Open(sealed, owner)
+	if err != nil { // the secret is new, or its master key was lost
+		digests = make([]byte, x.Version*digestSize)
+	}
+	digests = append(digests, sum[:digestSize]...)
+	for d := range slices.Chunk(digests, digestSize) {
+		if first++; bytes.Equal(d, sum[:digestSize]) {
+			break
+		}
+	}
+	sealed, err = t.Seal(digests, owner)
+	return sealed, first, err
 }
 
 // FindSecretVersion returns the encrypted value of one version of a secret, or nil if it

@@ -26,7 +26,9 @@ const HeldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pendin
 
 var (
 	nodesByMachineQuery = db.Define("nodes/machine", `SELECT `+NodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
-	addNodeQuery        = db.Define("nodes/add", `
+	// CountTakeoverQuery revokes the module certificates of a node's present machine, at the time $2.
+	CountTakeoverQuery = db.Define("nodes/count-takeover", `UPDATE nodes SET takeovers = takeovers + 1, taken_over_at = $2 WHERE node_id = $1`)
+	addNodeQuery       = db.Define("nodes/add", `
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq, joined_seq)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $8)`)
 	setNodeQuery = db.Define("nodes/set", `

@@ -29,6 +29,7 @@ var SealedColumns = []*SealedColumn{
 	sealedColumn("registrations", "user_data", userDataOwner+"%s", "server_uuid", ""),
 	sealedColumn("root_passwords", "sealed", "%s/root-password", "server_uuid", ""),
 	sealedColumn("secrets", "sealed", "secret %s", "name", ""),
+	sealedColumn("secrets", "digests", "secret digests %s", "name", ""),
 	sealedColumn("secret_versions", "sealed", "secret %[1]s", "name, version", "", int64(0)),
 	sealedColumn("serial_sessions", "input", "serial input %s", "session_id", ""),
 	sealedColumn("ticket_keys", "sealed", "%s/%s", "server_uuid, purpose", "", ""),

@@ -31,10 +31,12 @@ INSERT INTO secret_holders (node_id, name, exposed, version) VALUES ($1, $2, TRU
 SELECT h.node_id, `+NodeNameOf("h.node_id")+` FROM secret_holders h WHERE h.name = $1 AND h.exposed = TRUE AND h.version >= $2 ORDER BY 2, 1`)
 	everExposedQuery = db.Define("secret-holders/secrets", `
 SELECT s.name FROM secrets s WHERE EXISTS (SELECT 1 FROM secret_holders h WHERE h.name = s.name AND h.exposed = TRUE) ORDER BY s.name`)
-	oldestPinQuery = db.Define("secret-pins/oldest", `
-SELECT p.version FROM secret_pins p JOIN nodes n ON n.node_id = p.node_id
-WHERE p.name = $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged'
- AND EXISTS (SELECT 1 FROM secret_versions v WHERE v.name = p.name AND v.version = p.version) ORDER BY p.version LIMIT 1`)
+	firstVersionQuery = db.Define("secrets/first-version", `SELECT first_version FROM secrets WHERE name = $1`)
+	oldestPinQuery    = db.Define("secret-pins/oldest", `
+SELECT v.first_version FROM secret_versions v WHERE v.name = $1 AND EXISTS (
+ SELECT 1 FROM secret_pins p JOIN nodes n ON n.node_id = p.node_id
+ WHERE p.name = v.name AND p.version = v.version AND n.state <> 'decommissioned' AND n.policy <> 'expunged')
+ORDER BY v.first_version LIMIT 1`)
 	// DropSecretHoldersQuery forgets the holders of a deleted secret, whose versions start again at 1.
 	DropSecretHoldersQuery = db.Define("secret-holders/drop", `DELETE FROM secret_holders WHERE name = $1`)
 )
@@ -51,12 +53,13 @@ func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
 }
 
 // oldestVersionInUse returns the oldest version of a secret that is its newest, or that a node still gets.
+// A value that was set again counts as the version that first had it.
 func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err error) {
-	x, _, err := FindSecret(from, name)
-	if oldest = x.Version; err == nil {
+	_, err = from.Get(firstVersionQuery, []any{name}, &newest)
+	if oldest = newest; err == nil {
 		_, err = from.Get(oldestPinQuery, []any{name}, &oldest)
 	}
-	return oldest, x.Version, err
+	return min(oldest, newest), newest, err
 }
 
 // KnownSecrets returns the secrets of which a node was given a value that is still in use. If exposed

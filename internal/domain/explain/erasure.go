@@ -82,11 +82,11 @@ func (in *ErasureInput) eraseStep() api.ExpungeStep {
 		case e.State == api.ErasureErased:
 			erased++
 		case e.State != api.ErasureWaiting:
-			lines = append(lines, diskName(e.Disk)+": "+e.Summary())
+			lines = append(lines, e.Disk.Name()+": "+e.Summary())
 		}
 	}
 	for _, s := range x.Skipped {
-		lines = append(lines, diskName(s.Disk)+" is left out: "+s.Reason)
+		lines = append(lines, s.Disk.Name()+" is left out: "+s.Reason)
 	}
 	step := in.step(api.StepDisksErased, erased == len(x.Erasures))
 	if !x.IsOpen() && (x.UnapprovedDisk() != nil || erased+canceled < len(x.Erasures)) {
@@ -98,8 +98,6 @@ func (in *ErasureInput) eraseStep() api.ExpungeStep {
 	step.Detail = strings.Join(append([]string{fmt.Sprintf("%d of %d verified", erased, len(x.Erasures))}, lines...), "; ")
 	return step
 }
-
-func diskName(d api.Disk) string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
 
 func (in *ErasureInput) shutDownStep() api.ExpungeStep {
 	x, p := in.Erasure, &in.Power

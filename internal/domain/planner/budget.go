@@ -150,7 +150,7 @@ func (p *plan) disruptionBlocker(k *moduleState, n *node, c stopCause, at ...int
 	if k.desired == nil {
 		return ""
 	}
-	reason, asked := p.stopCheckBlocker(k, n, at, c.effect == remove)
+	reason, asked := p.stopCheckBlocker(k, n, at, c.effect)
 	if reason == "" && slices.ContainsFunc(at, n.needsBudget) {
 		asDeclared := func(at int) bool { return n.isServing(at) && !n.servesAsBefore(at) }
 		reason = p.availabilityBlocker(k, n, c, at, !c.wholeNode && !slices.ContainsFunc(at, asDeclared))

@@ -177,6 +177,18 @@ func TestRebootsAskOneAtATime(t *testing.T) {
 	u.expect(api.RolloutProgressing, "done rebooting rebooting")
 }
 
+func TestFirstNodeOfARebootIsAskedAlone(t *testing.T) {
+	u := newUpgrade(t, 3, eachNode+stopsOnDrain+`,"health":{"ok_to_stop":["ok"]}`)
+	u.refuseAll(resource.TaskOKToStop, "degraded")
+	clear(u.hosts["n2"].refuses)
+	u.plan()
+	if u.on("app", "n1").StopCheck == nil || u.on("app", "n2").StopCheck != nil {
+		t.Errorf("n1 is not asked alone:\n%s", u.lastReport())
+	}
+	u.settle(time.Minute)
+	u.expect(api.RolloutProgressing, "pending rebooting pending")
+}
+
 func TestRemovedModuleKeepsItsForgetTaskQuietly(t *testing.T) {
 	f := newStoreFleet(t, `{"each_node":true}`)
 	f.refuseAll(resource.TaskForget, "no quorum")

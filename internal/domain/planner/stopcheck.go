@@ -18,6 +18,9 @@ const (
 	// can stop, and each request is a new declaration. A group that has been asked for
 	// api.StallTime no longer counts, so that it cannot keep the others from being asked.
 	maxStopGroups = 8
+	// stopCheckHeadStart is how long only the first waiting node of a reboot rollout is asked. It usually
+	// agrees, and its reboot discards all other answers.
+	stopCheckHeadStart = 20 * time.Second
 	// stopCheckLinger is how long a request is kept although no step needs it. Its declaration
 	// briefly makes the node's health unknown, which may itself hold the step back.
 	stopCheckLinger = 30 * time.Second
@@ -35,7 +38,7 @@ func (p *plan) needsStopCheck(n *node, at int) bool {
 
 // stopCheckBlocker asks whether the given placements of a module, all on node n, may stop together.
 // It returns why not, or "". asked is false if none of them needs to be asked.
-func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int, leaving bool) (reason string, asked bool) {
+func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int, effect stopEffect) (reason string, asked bool) {
 	var group []int
 	var ids []string
 	for _, at := range selected {
@@ -52,13 +55,17 @@ func (p *plan) stopCheckBlocker(k *moduleState, n *node, selected []int, leaving
 	if obstacle := n.taskObstacle(&n.now.Placements[group[0]]); obstacle != "" {
 		return k.name + " cannot be asked whether it may stop: " + obstacle, true
 	}
-	was := n.now.Placements[group[0]].StopCheck
+	was, leaving := n.now.Placements[group[0]].StopCheck, effect == remove
 	stalled := was != nil && !k.tasks.disrupted && p.hasMissed(was.AskedAt, api.StallTime)
-	if !k.tasks.wantStopCheck(n, group, api.StopCheck{Together: ids, Leaving: leaving}, stalled) {
+	isFirst, isLater := k.tasks.stopping == nil, effect == reserve && k.tasks.headStart && was == nil
+	if isLater || !k.tasks.wantStopCheck(n, group, api.StopCheck{Together: ids, Leaving: leaving}, stalled) {
 		return "other placements of " + k.name + " are asked first whether they may stop", true
 	}
 	if reason := p.disruptionInProgress(k, n, ids); reason != "" {
 		return reason, true
+	}
+	if isFirst && effect == reserve {
+		k.tasks.headStart = was == nil || !p.hasMissed(was.AskedAt, stopCheckHeadStart)
 	}
 	for _, at := range group {
 		pl := &n.now.Placements[at]

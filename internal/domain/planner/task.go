@@ -20,6 +20,7 @@ type moduleTasks struct {
 	leaving    map[ref]bool          // placements that a step wants to remove
 	stopping   map[ref]api.StopCheck // placements that a step wants to stop, with the question to ask
 	stopGroups int                   // number of those groups that have not stalled
+	headStart  bool                  // the first group is asked alone for now; see stopCheckHeadStart
 	shrunk     bool                  // a placement has ended in this plan
 	disrupted  bool                  // one was stopped or restarted in this plan
 }

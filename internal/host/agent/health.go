@@ -34,7 +34,7 @@ type Probe struct {
 	// Instance identifies the current run of the placement's services and containers, and
 	// changes when one restarts. It is empty if unknown.
 	Instance string
-	// NoAnswer is set if the probe failed only for lack of an answer, as on a busy node.
+	// NoAnswer is set if the probe or its caught_up check failed only for lack of an answer, as on a busy node.
 	NoAnswer bool
 }
 
@@ -81,7 +81,7 @@ func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
 	case t.Port == 0:
 		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem, NoAnswer: stopped == "" && unknown != ""}
 	case !p.Healthy && problem != "":
-		p.Reason += "; " + problem
+		p.Reason, p.NoAnswer = p.Reason+"; "+problem, p.NoAnswer && stopped == ""
 	}
 	p.Reason = fmt.Sprintf("%.200s", p.Reason) // the control plane rejects long texts
 	if !slices.Contains(instances, "") {
@@ -147,7 +147,6 @@ type verdict struct {
 	since      time.Time
 	misses     int       // consecutive probes that disagree with the current health verdict
 	missedAt   time.Time // when misses last increased
-	unanswered int       // consecutive probes without an answer while the verdict is stale
 	ranCommand bool
 	commandDue time.Duration // time since boot; see DueChecks
 	failing    bool          // the latest probe was worse than the healthy verdict
@@ -235,7 +234,7 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			v = &verdict{Probe: p, since: now}
 			t.verdicts[c.ID] = v
 		}
-		if v.awaitsAnswer(p) {
+		if v.countMiss(p, now); v.awaitsAnswer(p) {
 			continue
 		}
 		changed = v.record(p, now) || changed
@@ -244,18 +243,22 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 	return changed
 }
 
+// countMiss notes whether p disagrees with the verdict.
+func (v *verdict) countMiss(p Probe, now time.Time) {
+	if p.Instance = v.Instance; v.Probe == p {
+		v.misses = 0
+	} else if v.misses == 0 || now.Sub(v.missedAt).Abs() >= minMissInterval {
+		v.misses, v.missedAt = v.misses+1, now
+	}
+}
+
 // awaitsAnswer reports whether a stale verdict stays so after p. The apply that made it stale also
 // keeps the node busy, so a healthy placement gets its usual chances to answer.
 func (v *verdict) awaitsAnswer(p Probe) bool {
-	if v.generation == 0 && v.Healthy && p.NoAnswer && v.unanswered < failureThreshold-1 {
-		v.unanswered++
-		return true
-	}
-	v.unanswered = 0
-	return false
+	return v.generation == 0 && v.Healthy && p.NoAnswer && v.misses > 0 && v.misses < failureThreshold
 }
 
-// record updates the verdict with one probe and reports whether it changed. since
+// record updates the verdict with a counted probe and reports whether it changed. since
 // restarts after every interruption, even one too short to change the verdict.
 func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 	restarted := v.Instance != "" && p.Instance != "" && v.Instance != p.Instance
@@ -263,11 +266,6 @@ func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 	v.Instance = p.Instance
 	outdated, wasFailing := v.generation == 0, v.failing
 	improved := p.Healthy && (!v.Healthy || p.CaughtUp && !v.CaughtUp)
-	if v.Probe == p {
-		v.misses = 0
-	} else if v.misses == 0 || now.Sub(v.missedAt).Abs() >= minMissInterval {
-		v.misses, v.missedAt = v.misses+1, now
-	}
 	if v.misses > 0 && (outdated || improved || v.misses == failureThreshold) {
 		v.Probe, v.since, v.misses, changed = p, now, 0, true
 	}

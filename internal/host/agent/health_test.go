@@ -313,6 +313,7 @@ func TestStaleVerdictAwaitsAnAnswer(t *testing.T) {
 	}{
 		{[]Probe{silent, silent}, true, 0},
 		{[]Probe{silent, silent, up}, true, 2},
+		{[]Probe{{Healthy: true, Reason: "timed out", NoAnswer: true}, up}, true, 2}, // its caught_up path
 		{[]Probe{silent, silent, silent}, false, 2},
 		{[]Probe{silent, {Reason: "refused"}}, false, 2},
 	} {
@@ -343,6 +344,9 @@ func TestCommandDecidesIfTheStateIsUnknown(t *testing.T) {
 	target.Running = append(target.Running, "service:b")
 	if p := target.Judge(Probe{}, states); p != (Probe{Reason: "stopped"}) {
 		t.Errorf("with a stopped service: %+v", p)
+	}
+	if target.Port = 80; target.Judge(Probe{Reason: "timed out", NoAnswer: true}, states).NoAnswer {
+		t.Error("a stopped service is no answer if its port times out")
 	}
 }
 

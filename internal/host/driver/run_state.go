@@ -54,7 +54,7 @@ func guestStates(guests *vm.Host, names []string) []agent.RunState {
 	all := make([]agent.RunState, len(names))
 	var probes sync.WaitGroup
 	for i, name := range names {
-		probes.Go(func() { all[i].Problem, all[i].Instance = guests.Probe(name) })
+		probes.Go(func() { all[i] = guests.Probe(name) })
 	}
 	probes.Wait()
 	return all

@@ -12,6 +12,7 @@ import (
 	"github.com/digitalocean/go-libvirt"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/agent"
 )
 
 const (
@@ -360,32 +361,32 @@ func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*reco
 	return err
 }
 
-// Probe returns why a guest does not count as running, or "", and what identifies its run.
-func (h *Host) Probe(name string) (problem, instance string) {
+// Probe returns whether a guest counts as running, and what identifies its run.
+func (h *Host) Probe(name string) agent.RunState {
 	r, err := h.load(name)
 	if err != nil {
-		return err.Error(), ""
+		return agent.RunState{Problem: err.Error()}
 	}
 	h.watchAddresses(&r.VM, &r)
 	d, err := h.inspect(name, &r, probeTimeout)
 	switch {
 	case r.HasGivenUp() && !r.Holds && r.Placement == r.DeclaredFor:
-		return "the guest has migrated to node " + r.Migration.Peer, ""
+		return agent.RunState{Problem: "the guest has migrated to node " + r.Migration.Peer}
 	case r.IsActive() && !r.Holds:
-		return "waiting for the guest to arrive", ""
+		return agent.RunState{Problem: "waiting for the guest to arrive"}
 	case err != nil:
-		return "cannot get the state of the guest: " + cleanText(err.Error()), ""
+		return agent.RunState{Unknown: true, Problem: "cannot get the state of the guest: " + cleanText(err.Error())}
 	case d.foreign:
-		return errForeign.Error(), ""
+		return agent.RunState{Problem: errForeign.Error()}
 	case !d.exists():
 		if h.server != nil && r.hasCrashed() {
 			h.server.reportCrash(h.guest(name))
 		}
-		return "the guest is not running", ""
+		return agent.RunState{Problem: "the guest is not running"}
 	case d.state == resource.GuestPaused && !r.MustResume:
-		return describePause(name, d), r.Instance
+		return agent.RunState{Problem: describePause(name, d), Instance: r.Instance}
 	}
-	return "", r.Instance
+	return agent.RunState{Instance: r.Instance}
 }
 
 // Status returns the guest's last observed state, and the progress of the placement's latest

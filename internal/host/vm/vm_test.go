@@ -2,6 +2,7 @@ package vm
 
 import (
 	"context"
+	"net"
 	"strings"
 	"testing"
 
@@ -21,6 +22,29 @@ func TestUsedDiskIsNotCreatedAgain(t *testing.T) {
 		if got := r.mustExist(v, i); got != want {
 			t.Errorf("disk %s must exist: %v, want %v", v.Disks[i].Name, got, want)
 		}
+	}
+}
+
+func TestGuestIsUnknownIfLibvirtDoesNotAnswer(t *testing.T) {
+	defer func(was []string) { sockets = was }(sockets)
+	sockets = []string{t.TempDir() + "/s"}
+	h := NewHost(t.TempDir(), nil)
+	if s := h.Probe("db"); s.Unknown || s.Problem == "" {
+		t.Errorf("without libvirt: %+v", s)
+	}
+	l, err := net.Listen("unix", sockets[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		if c, err := l.Accept(); err == nil {
+			_, _ = c.Read(make([]byte, 1024))
+			c.Close()
+		}
+	}()
+	if s := h.Probe("db"); !s.Unknown {
+		t.Errorf("with a libvirt that does not answer: %+v", s)
 	}
 }
 

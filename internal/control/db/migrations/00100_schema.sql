@@ -582,6 +582,8 @@ CREATE TABLE nodes (
     last_seen          bigint,
     seq                bigint NOT NULL,
     joined_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry with which its machine became this node
+    takeovers          bigint NOT NULL DEFAULT 0,      -- how often other hardware became this node
+    taken_over_at      bigint NOT NULL DEFAULT 0,      -- the time of the latest
     refreshed          boolean NOT NULL DEFAULT false, -- its agent has sent a refresh, so it may be ready for service
     labels             text NOT NULL DEFAULT '{}',     -- JSON
     reservoir          text NOT NULL DEFAULT '{}',     -- JSON
@@ -607,6 +609,7 @@ CREATE INDEX nodes_in_order ON nodes (created_at, node_id);
 CREATE INDEX nodes_by_state ON nodes (state, created_at, node_id);
 CREATE INDEX nodes_by_change ON nodes (seq);
 CREATE INDEX nodes_hostname ON nodes (lower(hostname));
+CREATE INDEX nodes_taken_over ON nodes (taken_over_at) WHERE takeovers > 0;
 CREATE INDEX nodes_unfenced ON nodes (server_uuid) WHERE fence = 'pending';
 
 -- The disks that nodes have adopted.
@@ -928,18 +931,21 @@ CREATE TABLE log_excerpts (
 
 -- The newest value of each of the operators' secrets.
 CREATE TABLE secrets (
-    name    text PRIMARY KEY,
-    version bigint NOT NULL,
-    sealed  bytea NOT NULL,
-    set_at  bigint NOT NULL,
-    set_by  text NOT NULL
+    name          text PRIMARY KEY,
+    version       bigint NOT NULL,
+    sealed        bytea NOT NULL,
+    set_at        bigint NOT NULL,
+    set_by        text NOT NULL,
+    first_version bigint NOT NULL DEFAULT 1, -- the earliest version that had this value
+    digests       bytea                      -- sealed; one for the value of each version
 );
 
 -- Earlier values of secrets, kept while the target blueprint or a node pins them.
 CREATE TABLE secret_versions (
-    name    text NOT NULL,
-    version bigint NOT NULL,
-    sealed  bytea NOT NULL,
+    name          text NOT NULL,
+    version       bigint NOT NULL,
+    sealed        bytea NOT NULL,
+    first_version bigint NOT NULL DEFAULT 1, -- as in secrets
     PRIMARY KEY (name, version)
 );
 
