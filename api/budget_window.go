@@ -117,7 +117,13 @@ func (w MaintenanceWindow) Openings(zone *time.Location, now time.Time) (last, n
 		if !slices.Contains(w.Weekdays, weekdays[time.Date(year, month, day, 0, 0, 0, 0, time.UTC).Weekday()]) {
 			continue
 		}
-		if at := time.Date(year, month, day, start.Hour(), start.Minute(), 0, 0, zone); at.After(now) {
+		at := time.Date(year, month, day, start.Hour(), start.Minute(), 0, 0, zone)
+		// West of UTC, time.Date resolves a skipped start to the hour before it.
+		_, offset := at.Zone()
+		if later := time.Date(year, month, day, start.Hour(), start.Minute(), -offset, 0, time.UTC); later.After(at) {
+			at = later.In(zone)
+		}
+		if at.After(now) {
 			next = at
 		} else {
 			last = at

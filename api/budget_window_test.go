@@ -42,6 +42,8 @@ func TestMaintenanceWindowOpenings(t *testing.T) {
 		{"just before", "sat 02:00 4h UTC", "2027-01-02 01:59", "2026-12-26 02:00", "2027-01-02 02:00"},
 		{"another day in its zone", "sat 02:00 4h Asia/Tokyo", "2027-01-01 18:00", "2027-01-01 17:00", "2027-01-08 17:00"},
 		{"a skipped start", "sun 02:30 1h Europe/Berlin", "2027-03-28 12:00", "2027-03-28 01:30", "2027-04-04 00:30"},
+		{"a skipped start west of UTC", "sun 02:00 1h America/New_York", "2027-03-14 06:30", "2027-03-07 07:00", "2027-03-14 07:00"},
+		{"a skipped midnight", "sun 00:00 1h America/Havana", "2027-03-14 04:30", "2027-03-07 05:00", "2027-03-14 05:00"},
 		{"a repeated start", "sun 02:30 1h Europe/Berlin", "2027-10-31 00:45", "2027-10-24 00:30", "2027-10-31 01:30"},
 	} {
 		windows, err := api.ParseMaintenanceWindows(c.window)
