@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) {
 	systemCommands["declared"] = applyAsDeclared
-	startPackageWatcher = func(*packages.Watcher, context.Context, func()) {}
+	startPackageWatcher = func(*packages.Watcher, context.Context, string, func()) {}
 	if as := os.Getenv(asHost); as != "" {
 		if as == "traced" {
 			if err := stopAtCalls(); err != nil {

@@ -49,7 +49,7 @@ func (l *link) startSubsystems() (stop func()) {
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	l.neighbors = m.WatchNeighbors(ctx)
-	startPackageWatcher(&l.packages, ctx, func() { notify(l.monitor.updates) })
+	startPackageWatcher(&l.packages, ctx, api.ParseImageRef(l.image).Name, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
 	l.logs = logstream.NewServer(ctx, driver.LogSources)
 	l.logs.Console = vm.Console

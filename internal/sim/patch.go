@@ -37,7 +37,7 @@ func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration
 	plan := api.PatchResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
 	var skipped []string
 	if image != "" && len(i.Packages) == 0 {
-		skipped = append(skipped, "the kernel (it comes from image "+image+")")
+		skipped = append(skipped, "the kernel (it comes from image "+image+"; rebuild that, and add --image)")
 	}
 	for _, u := range i.Select(p.PackageList) {
 		if declared := d.Find(resource.NewRef(resource.KindPackage, u.Name)); declared != nil && declared.Package.IsPinned() {

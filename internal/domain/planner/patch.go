@@ -55,11 +55,15 @@ func (b *reboot) prepareNodes() (unfinished bool) {
 	preparing := b.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
 	for i := 0; b.r.State.Running() && i < len(b.r.Nodes); i++ {
 		entry := &b.r.Nodes[i]
-		if entry.Step != api.RebootPending || !b.r.Patches(*entry) {
+		if entry.Step != api.RebootPending || b.r.Patch == nil {
 			continue
 		}
-		switch n := b.findNode(entry.ID); {
-		case b.deferReason(n) != "":
+		n := b.findNode(entry.ID)
+		if boot := &n.in.Boot; entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "" && !boot.changesImage() {
+			entry.Image, b.rolloutsChanged = api.ImageRef{}, true // the image has nothing new for it, but its mirror may
+		}
+		switch {
+		case !b.r.Patches(*entry), b.deferReason(n) != "":
 		case n.in.Illumos:
 			b.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
 		case n.in.Boot.changesImage():

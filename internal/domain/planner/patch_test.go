@@ -143,6 +143,13 @@ func TestPatchFailuresHaltAndResume(t *testing.T) {
 	p.expect(api.RolloutProgressing, "installing pending")
 }
 
+func TestPatchUpdatesNodesThatAlreadyRunItsImage(t *testing.T) {
+	p := patching{newUpgrade(t, 2, eachNode)}
+	p.target.Rollouts[len(p.target.Rollouts)-1].Patch = &api.Patch{}
+	p.node("n1").Boot.Running, p.node("n1").Boot.Assigned = newImage, newImage
+	p.expect(api.RolloutProgressing, "preparing pending")
+}
+
 func TestPatchLeavesOutWhatItCannotPatch(t *testing.T) {
 	p := newPatching(t, 4, eachNode)
 	p.node("n1").Boot.Assigned = newImage

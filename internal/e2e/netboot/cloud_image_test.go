@@ -22,8 +22,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// cloudImage returns a raw Debian cloud image. It is cached until its script changes.
-var cloudImage = sync.OnceValues(func() (string, error) {
+// cloudImage returns a raw Debian cloud image, whose kernel is current or outdated. It is cached until its script changes.
+func cloudImage(release, kernel string) (string, error) {
 	const script = "testdata/cloud-image.sh"
 	text, err := os.ReadFile(script)
 	if err != nil {
@@ -36,7 +36,7 @@ var cloudImage = sync.OnceValues(func() (string, error) {
 		}
 		cache = filepath.Join(cache, "muster")
 	}
-	dir := filepath.Join(cache, fmt.Sprintf("cloud-image-%.6x", sha256.Sum256(text)))
+	dir := filepath.Join(cache, fmt.Sprintf("cloud-image-%s-%s-%.6x", release, kernel, sha256.Sum256(text)))
 	disk := filepath.Join(dir, "disk.raw")
 	if _, err := os.Stat(disk); err == nil {
 		return disk, nil
@@ -44,11 +44,11 @@ var cloudImage = sync.OnceValues(func() (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}
-	if out, err := exec.Command("sh", script, dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("sh", script, dir, release, kernel).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%s: %w: %s", script, err, out)
 	}
 	return disk, nil
-})
+}
 
 // installerImage returns a small enrollment image for amd64.
 var installerImage = sync.OnceValues(func() (string, error) {
@@ -123,12 +123,16 @@ func TestCloudImageInVMWithSecureBoot(t *testing.T) {
 }
 
 func newCloudLab(t *testing.T, f lab.Firmware) *cloudLab {
+	return newCloudLabWith(t, f, "bookworm", "current")
+}
+
+func newCloudLabWith(t *testing.T, f lab.Firmware, release, kernel string) *cloudLab {
 	ctx, s := newLabWith(t, f, installerImage)
 	for _, program := range []string{"mmdebstrap", "sfdisk", "mkfs.vfat", "mcopy", "ssh"} {
 		testbed.Program(t, program)
 	}
 	l := &cloudLab{T: t, Site: s, ctx: ctx, m: addMachine(t, ctx, s, 1, f), data: bytes.Repeat([]byte("data"), 1<<18)}
-	t.Log(must[string](t)(s.CLI(ctx, "image", "add", must[string](t)(cloudImage()), "--name", "debian")))
+	t.Log(must[string](t)(s.CLI(ctx, "image", "add", must[string](t)(cloudImage(release, kernel)), "--name", "debian")))
 	must[[]byte](t)(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", l.file("key")).Output())
 	for _, err := range []error{
 		os.WriteFile(l.file("user-data"), []byte(cloudUserData), 0o600),

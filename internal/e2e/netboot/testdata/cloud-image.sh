@@ -2,10 +2,28 @@
 # Builds a Debian cloud image that is laid out like the vendors' images: GPT, GRUB for BIOS, signed
 # shim and GRUB for UEFI, and the root as partition 1 at the end of the disk. It contains nothing of muster.
 #
-#   cloud-image.sh DIRECTORY    writes DIRECTORY/disk.raw
+#   cloud-image.sh DIRECTORY RELEASE KERNEL    writes DIRECTORY/disk.raw; KERNEL is current or outdated
 set -eu
 cd "$1"
 uuid=7d1c5e52-3b0a-4c58-9f0e-6a2b8c4d1e07
+# The arguments after quiet save time under emulation.
+args="console=ttyS0,115200 quiet mitigations=off init_on_alloc=0 cryptomgr.notests norandmaps apparmor=0 audit=0"
+
+# Only the newest metapackage is in the archive, so the oldest kernel gets a stand-in. The single
+# source and the small initrd save time under emulation.
+# shellcheck disable=SC2016 # it runs in the new root
+outdated='
+	name=$(apt-cache pkgnames linux-image- | grep -E "^linux-image-[0-9].*-cloud-amd64$" | sort -V | head -1)
+	mkdir -p /tmp/meta/DEBIAN
+	{ echo "Package: linux-image-cloud-amd64" && apt-cache show --no-all-versions "$name" | grep -E "^(Version|Source|Architecture|Maintainer):" &&
+		echo "Depends: $name" && echo "Description: an earlier version"; } >/tmp/meta/DEBIAN/control
+	dpkg-deb -b /tmp/meta
+	printf "MODULES=list\nCOMPRESSLEVEL=1\n" >/etc/initramfs-tools/conf.d/small
+	printf "virtio_pci\nvirtio_blk\next4\n" >>/etc/initramfs-tools/modules
+	apt-get install -qqy /tmp/meta.deb
+	sed -i /security/!d /etc/apt/sources.list'
+export INSTALL_KERNEL='apt-get install -qqy linux-image-cloud-amd64'
+[ "$3" = current ] || INSTALL_KERNEL=$outdated
 
 if [ ! -d root ]; then
 	rm -rf root.part
@@ -13,9 +31,10 @@ if [ ! -d root ]; then
 	mmdebstrap --quiet --variant=minbase \
 		--dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
 		--include=systemd-sysv,udev,dbus,iproute2,cloud-init,cloud-guest-utils,netplan.io,e2fsprogs,fdisk,openssh-server,sudo,zstd \
-		--include=linux-image-cloud-amd64,grub-pc-bin,grub-efi-amd64-signed,shim-signed,efibootmgr \
+		--include=initramfs-tools,grub-pc-bin,grub-efi-amd64-signed,shim-signed,efibootmgr \
 		--customize-hook='chroot "$1" systemctl --quiet enable systemd-networkd' \
-		bookworm root.part
+		--customize-hook='chroot "$1" sh -ec "$INSTALL_KERNEL"' \
+		"$2" root.part http://deb.debian.org/debian "deb http://deb.debian.org/debian-security $2-security main"
 	mv root.part root
 fi
 
@@ -30,12 +49,14 @@ cat >root/etc/fstab <<END
 UUID=$uuid / ext4 defaults 0 1
 LABEL=UEFI /boot/efi vfat x-systemd.device-timeout=30min 0 0
 END
-# The arguments after quiet save time under emulation.
 cat >root/boot/grub/grub.cfg <<END
-linux /vmlinuz root=UUID=$uuid ro console=ttyS0,115200 quiet mitigations=off init_on_alloc=0 cryptomgr.notests norandmaps apparmor=0 audit=0
+linux /vmlinuz root=UUID=$uuid ro $args
 initrd /initrd.img
 boot
 END
+# A kernel update runs update-grub, whose configuration needs these.
+cp -r root/usr/lib/grub/i386-pc root/boot/grub/
+printf '%s\n' GRUB_TIMEOUT=0 GRUB_TERMINAL=console GRUB_DISABLE_RECOVERY=true "GRUB_CMDLINE_LINUX='$args'" >root/etc/default/grub
 cat >root/tmp/early.cfg <<END
 search --fs-uuid --set=root $uuid
 set prefix=(\$root)/boot/grub

@@ -39,6 +39,7 @@ const (
 type Driver struct {
 	name        string // package manager name; empty until first use
 	root        string
+	image       string // the name of the image that muster booted the machine with, or ""
 	environment []string
 	wait        time.Duration
 	installed   map[string]string

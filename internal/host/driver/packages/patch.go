@@ -44,7 +44,6 @@ type patchRun struct {
 	api.PatchInstruction
 	manager     *manager
 	declaration *resource.Declaration
-	image       string
 	dir         string
 	// kept holds the packages that must stay as they are, each with the reason.
 	kept map[string]string
@@ -64,8 +63,8 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 	if p.wait != 0 {
 		p.wait = patchLockWait
 	}
-	d = cmp.Or(d, new(resource.Declaration))
-	r := &patchRun{Driver: p, patcher: patchers[p.name], PatchInstruction: i, manager: m, declaration: d, image: image, kept: keptPackages(d)}
+	d, p.image = cmp.Or(d, new(resource.Declaration)), image
+	r := &patchRun{Driver: p, patcher: patchers[p.name], PatchInstruction: i, manager: m, declaration: d, kept: keptPackages(d)}
 	r.dir = filepath.Join(p.root, r.patcher.dir)
 	if text, err := os.ReadFile(r.planFile()); err != nil || json.Unmarshal(text, &r.plan) != nil || r.plan.Rollout != i.Rollout {
 		r.plan = patchPlan{}
@@ -87,8 +86,8 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 		result.Versions[u.Name] = u.Version
 	}
 	skipped := r.plan.Skipped
-	if image != "" && len(i.Packages) == 0 {
-		skipped = slices.Concat([]string{"the kernel (it comes from image " + image + ")"}, skipped)
+	if gap := p.kernelGap(runningKernel()); gap != "" && (len(i.Packages) == 0 || slices.ContainsFunc(i.Packages, namesKernel)) {
+		skipped = slices.Concat([]string{"the kernel (" + gap + ")"}, skipped)
 	}
 	result.Skipped = listNames(skipped)
 	return result
@@ -199,12 +198,15 @@ func (r *patchRun) selectUpdates(s api.Software) error {
 	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
 	}
+	if r.image != "" && len(r.Packages) > 0 && !slices.ContainsFunc(r.Packages, func(name string) bool { return !namesKernel(name) }) {
+		return unsupportedError{errors.New("a patch cannot update its kernel: " + r.kernelGap(runningKernel()))}
+	}
 	var held []string
 	for _, u := range r.Select(s.PackageList) {
 		switch {
 		case r.kept[u.Name] != "":
 			r.skip(u, r.kept[u.Name])
-		case r.image != "" && (strings.HasPrefix(u.Name, "linux-image-") || strings.HasSuffix(u.Name, "-microcode")):
+		case r.image != "" && (namesKernel(u.Name) || strings.HasSuffix(u.Name, "-microcode")):
 			r.skip(u, "the node boots with that of its image")
 		case u.Held:
 			held = append(held, u.Name)
@@ -433,8 +435,13 @@ func (r *patchRun) verifyReboot() error {
 	if r.plan.Rollout == "" {
 		return errors.New("its reboot undid its updates; it must keep its root file system and its image")
 	}
-	if reasons := r.bootReasons(runningKernel()); len(reasons) > 0 {
-		return fmt.Errorf("its reboot did not put the updates into effect (%s); check the boot loader's default entry", strings.Join(reasons, "; "))
+	kernel := runningKernel()
+	if newer := r.newerKernel(kernel); newer != "" {
+		return fmt.Errorf("it returned with kernel %s instead of %s; check the boot loader's default entry, "+
+			"that /boot is mounted, and that no hypervisor or boot server supplies the kernel", kernel, newer)
+	}
+	if reasons := r.bootReasons(kernel); len(reasons) > 0 {
+		return fmt.Errorf("its reboot did not put the updates into effect (%s); find out what asks for another", strings.Join(reasons, "; "))
 	}
 	return r.verifyVersions(nil)
 }

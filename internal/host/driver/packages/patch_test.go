@@ -128,7 +128,7 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 	h.pin("pinned", "1")
 	h.instruction.Rollout, h.image = "second", "debian-1"
 	r := h.succeed(api.PatchPrepare)
-	const skipped = "the kernel (it comes from image debian-1), muster-host (muster has its own upgrade procedure), " +
+	const skipped = "the kernel (it comes from image debian-1; rebuild that, and add --image), muster-host (muster has its own upgrade procedure), " +
 		"pinned (declared at 1), needs-pinned (it would change a declared package)"
 	if fmt.Sprint(r.Versions) != "map[lib:2 meta:2]" || r.Skipped != skipped {
 		t.Fatalf("%+v", r)
@@ -161,6 +161,22 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 	}
 	hosttest.Sh(t, "rm -r "+root+"/"+patchers["apt"].dir)
 	h.fail(api.PatchVerify, "its reboot undid its updates")
+
+	h.instruction.Packages = []string{"linux"}
+	h.fail(api.PatchPrepare, "cannot update its kernel", "--image")
+}
+
+// The machine that runs the test keeps its kernel, like a node whose boot loader ignores the new one.
+func TestAptPatchOfKernelThatIsNotBooted(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("linux-image-amd64", "1", "Source: linux-signed-amd64 (1+1)"))
+	newer := "9" + runningKernel()
+	h.offer(deb("linux-image-amd64", "2", "#!/bin/sh", "mkdir $DPKG_ROOT/boot; touch $DPKG_ROOT/boot/vmlinuz-"+newer))
+	h.instruction.Packages = []string{"linux"}
+	if r := h.complete("linux-image-amd64=2"); r.Reboot != "kernel "+newer+" is installed" {
+		t.Errorf("%+v", r)
+	}
+	h.fail(api.PatchVerify, "instead of "+newer, "boot loader")
 }
 
 func TestAptPatchFollowsFixedVersions(t *testing.T) {
@@ -286,6 +302,7 @@ func offerFixes(t *testing.T, specs ...string) {
 
 func testDnfPatch(t *testing.T) {
 	h := newPatchHost(t, &Driver{name: "dnf", root: "/"})
+	writeBelow(t, "/run", map[string]string{"systemd/container": ""}) // hides this machine's kernels
 	files := http.FileServer(http.Dir("/opt/repo"))
 	mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h.mirrorDown.Load() {

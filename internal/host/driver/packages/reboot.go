@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"muster.internal/api/resource"
 )
 
 // rebootReasons returns why installed software is not in effect. kernel is the running one.
@@ -31,48 +29,6 @@ func (p *Driver) bootReasons(kernel string) (reasons []string) {
 		reasons = append(reasons, strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": "))
 	}
 	return reasons
-}
-
-// newerKernel returns the newest installed kernel, if it is newer than the running one and of the
-// same flavor. A reboot changes nothing if the running kernel is not from this file system, as in
-// a container or in muster's images.
-func (p *Driver) newerKernel(running string) (newer string) {
-	var installed []string
-	for _, path := range p.glob("boot/vmlinuz-*") {
-		installed = append(installed, strings.TrimPrefix(filepath.Base(path), "vmlinuz-"))
-	}
-	if !slices.Contains(installed, running) {
-		return ""
-	}
-	newer = p.rebuiltKernel(running)
-	newest := running
-	for _, release := range installed {
-		if kernelFlavor(release) == kernelFlavor(running) && resource.CompareVersions("", release, newest) > 0 {
-			newest, newer = release, release
-		}
-	}
-	return newer
-}
-
-// rebuiltKernel returns the version of Debian's package of the running kernel, if that is newer than what
-// was booted. Some updates keep the kernel's release.
-func (p *Driver) rebuiltKernel(running string) string {
-	build, _ := os.ReadFile(filepath.Join(p.root, "proc/sys/kernel/version")) // "#1 SMP Debian 6.1.27-1 (2023-05-08)"
-	_, booted, isDebian := strings.Cut(string(build), " Debian ")
-	if booted, _, _ = strings.Cut(booted, " "); !isDebian {
-		return ""
-	}
-	versions, _ := readDpkg(p.root) // Collect reports that error
-	if v := versions["linux-image-"+running]; v != "" && resource.CompareVersions("apt", v, booted) > 0 {
-		return v
-	}
-	return ""
-}
-
-// kernelFlavor returns the words of a kernel's release that have no digits, such as cloud, rt or debug.
-func kernelFlavor(release string) string {
-	words := strings.FieldsFunc(release, func(r rune) bool { return strings.ContainsRune("-+.", r) })
-	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return strings.ContainsAny(w, "0123456789") }), " ")
 }
 
 // outdatedProcesses returns the names of the outdatedProcessIDs.

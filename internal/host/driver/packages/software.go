@@ -21,6 +21,9 @@ func (p *Driver) Collect() api.Software {
 	system := hardware.Local(slog.New(slog.DiscardHandler)).Profile()
 	s := api.Software{SoftwareSummary: api.SoftwareSummary{OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch,
 		Kernel: system.Kernel, BootID: bootID()}}
+	if gap := p.kernelGap(s.Kernel); gap != "" && p.image == "" { // the control plane checks images
+		s.Unchecked = append(s.Unchecked, "the kernel: "+gap)
+	}
 	if err := p.collectPackages(&s); err != nil {
 		s.Updates, s.Unchecked = nil, append(s.Unchecked, "updates: "+err.Error())
 	} else {
@@ -99,7 +102,7 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 
 	// A point release can supersede a security update, so every version up to the candidate counts.
 	kernel := "linux-image-" + s.Arch
-	hasKernel := slices.ContainsFunc(s.Packages, func(p api.InstalledPackage) bool { return strings.HasPrefix(p.Name, "linux-image-") })
+	hasKernel := p.image == "" && slices.ContainsFunc(s.Packages, func(p api.InstalledPackage) bool { return strings.HasPrefix(p.Name, "linux-image-") })
 	return p.query(m, slices.Concat([]string{"apt-cache", "madison", kernel}, names), " | ", func(f []string) {
 		if len(f) != 3 {
 			return
@@ -137,6 +140,9 @@ func (p *Driver) listDebs(s *api.Software) (held map[string]bool, err error) {
 		source, version, _ := strings.Cut(strings.TrimSuffix(r.source, ")"), " (")
 		if source == r.name || !strings.Contains(r.version, version) { // a rebuild only adds a suffix
 			source = ""
+		}
+		if isKernelMetapackage(r.name) { // advisories name this source, not the one that signs it
+			source = api.KernelPackage
 		}
 		s.Packages = append(s.Packages, api.InstalledPackage{Name: r.name, Arch: r.arch, Version: r.version, Source: source})
 	})

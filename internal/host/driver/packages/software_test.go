@@ -134,10 +134,8 @@ func TestRebootReasons(t *testing.T) {
 	defer in.Close()
 	in.Write([]byte("x"))
 	out.Read(make([]byte, 1)) // it has been loaded
-	for _, running := range []string{"6.1.0-10-amd64", "6.1.0-8-amd64"} {
-		if got := p.rebootReasons(running); got != nil {
-			t.Errorf("with kernel %s, which is the newest or not from this system: %q", running, got)
-		}
+	if got := p.rebootReasons("6.1.0-10-amd64"); got != nil {
+		t.Errorf("with the newest kernel: %q", got)
 	}
 	hosttest.Sh(t, "cp /bin/cat "+p.root+"/usr/new && mv "+p.root+"/usr/new "+p.root+"/usr/cat")
 	writeBelow(t, p.root, map[string]string{"run/reboot-required": "", "run/reboot-required.pkgs": "dbus\ndbus\n"})
@@ -150,6 +148,33 @@ func TestRebootReasons(t *testing.T) {
 			"var/lib/dpkg/status": "Package: linux-image-6.1.0-10-amd64\nStatus: install ok installed\nArchitecture: all\nVersion: 6.1.37-2\n"})
 		if got := p.newerKernel("6.1.0-10-amd64"); got != want {
 			t.Errorf("after booting %s: got %q, want %q", booted, got, want)
+		}
+	}
+}
+
+func TestKernels(t *testing.T) {
+	for name, c := range map[string]struct{ running, files, packages, image, newer, gap string }{
+		"rebuilt release": {running: "6.12.9+deb13-cloud-amd64", files: "boot/vmlinuz-6.12.9+deb13.1-cloud-amd64", newer: "6.12.9+deb13.1-cloud-amd64"},
+		"backports":       {running: "6.12.9+bpo-amd64", files: "boot/vmlinuz-6.12.43+deb12-amd64", newer: "6.12.43+deb12-amd64"},
+		"systemd-boot":    {running: "5.14.0-427.el9.x86_64", files: "usr/lib/modules/5.14.0-427.13.1.el9_4.x86_64/vmlinuz", newer: "5.14.0-427.13.1.el9_4.x86_64"},
+		"other page size": {running: "6.8.0-4-generic", files: "boot/vmlinuz-6.8.0-4-generic boot/vmlinuz-6.8.0-4-generic-64k"},
+		"Alpine":          {running: "6.6.1-0-lts", files: "boot/vmlinuz-lts"},
+		"container":       {running: "6.1.0-9-amd64", files: "boot/vmlinuz-6.1.0-10-amd64 run/systemd/container"},
+		"muster's image":  {running: "6.1.0-9-amd64", files: "boot/vmlinuz-6.1.0-9-amd64 boot/vmlinuz-6.1.0-10-amd64", image: "debian-1", gap: "it comes from image debian-1"},
+		"a host's kernel": {running: "6.1.0-host", files: "boot/vmlinuz-6.1.0-10-amd64", gap: "6.1.0-host is not among"},
+		"metapackage":     {running: "6.1.0-9-amd64", files: "boot/vmlinuz-6.1.0-9-amd64", packages: "linux-image-6.1.0-9-amd64 linux-image-amd64"},
+		"no metapackage":  {running: "6.1.0-9-amd64", files: "boot/vmlinuz-6.1.0-9-amd64", packages: "linux-image-6.1.0-9-amd64", gap: "no metapackage"},
+	} {
+		p, files := &Driver{root: t.TempDir(), image: c.image}, map[string]string{}
+		for file := range strings.FieldsSeq(c.files) {
+			files[file] = ""
+		}
+		for name := range strings.FieldsSeq(c.packages) {
+			files["var/lib/dpkg/status"] += "Package: " + name + "\nStatus: install ok installed\nArchitecture: all\nVersion: 1\n\n"
+		}
+		writeBelow(t, p.root, files)
+		if newer, gap := p.newerKernel(c.running), p.kernelGap(c.running); newer != c.newer || !strings.HasPrefix(gap, c.gap) || c.gap == "" && gap != "" {
+			t.Errorf("%s: the newer kernel is %q, and the gap is %q", name, newer, gap)
 		}
 	}
 }

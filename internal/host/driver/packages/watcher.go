@@ -43,9 +43,9 @@ type Watcher struct {
 	summary              api.SoftwareSummary
 }
 
-// Start works in the background until ctx ends, and calls wake when Take has a result.
-func (w *Watcher) Start(ctx context.Context, wake func()) {
-	w.driver, w.polls, w.spread = Driver{root: "/"}, make(chan struct{}, 1), rand.N(refreshSpread)
+// Start works in the background until ctx ends, and calls wake when Take has a result. image is as for Patch.
+func (w *Watcher) Start(ctx context.Context, image string, wake func()) {
+	w.driver, w.polls, w.spread = Driver{root: "/", image: image}, make(chan struct{}, 1), rand.N(refreshSpread)
 	w.refreshAt = time.Now().Add(w.spread)
 	go func() {
 		for ctxtime.Sleep(ctx, startDelay); ctx.Err() == nil; {
