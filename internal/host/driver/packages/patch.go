@@ -129,6 +129,9 @@ func (r *patchRun) skip(u api.PackageUpdate, reason string) {
 
 // prepare makes sure that there is a plan, and reports whether the machine needs a turn.
 func (r *patchRun) prepare() (needsTurn bool, err error) {
+	if r.image != "" && len(r.Packages) > 0 && !slices.ContainsFunc(r.Packages, func(name string) bool { return !namesKernel(name) }) {
+		return false, unsupportedError{errors.New("a patch cannot update its kernel: " + r.kernelGap(runningKernel()))}
+	}
 	if err := r.checkIntact(r); errors.Is(err, errInterrupted) && r.Repair {
 		// The repair runs package scripts, so it waits for the turn, and so does the plan.
 		r.plan.Sources, err = r.identifySources(r.Collect())
@@ -197,9 +200,6 @@ func (r *patchRun) identifySources(s api.Software) (string, error) {
 func (r *patchRun) selectUpdates(s api.Software) error {
 	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
-	}
-	if r.image != "" && len(r.Packages) > 0 && !slices.ContainsFunc(r.Packages, func(name string) bool { return !namesKernel(name) }) {
-		return unsupportedError{errors.New("a patch cannot update its kernel: " + r.kernelGap(runningKernel()))}
 	}
 	var held []string
 	for _, u := range r.Select(s.PackageList) {
