@@ -22,8 +22,14 @@ outdated='
 	printf "virtio_pci\nvirtio_blk\next4\n" >>/etc/initramfs-tools/modules
 	apt-get install -qqy /tmp/meta.deb
 	sed -i /security/!d /etc/apt/sources.list'
-export INSTALL_KERNEL='apt-get install -qqy linux-image-cloud-amd64'
-[ "$3" = current ] || INSTALL_KERNEL=$outdated
+if [ "$3" = current ]; then
+	set -- --include=linux-image-cloud-amd64 "$2" root.part
+else
+	export outdated
+	# shellcheck disable=SC2016 # mmdebstrap expands them
+	set -- --include=initramfs-tools --customize-hook='chroot "$1" sh -ec "$outdated"' "$2" root.part \
+		http://deb.debian.org/debian "deb http://deb.debian.org/debian-security $2-security main"
+fi
 
 if [ ! -d root ]; then
 	rm -rf root.part
@@ -31,10 +37,9 @@ if [ ! -d root ]; then
 	mmdebstrap --quiet --variant=minbase \
 		--dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
 		--include=systemd-sysv,udev,dbus,iproute2,cloud-init,cloud-guest-utils,netplan.io,e2fsprogs,fdisk,openssh-server,sudo,zstd \
-		--include=initramfs-tools,grub-pc-bin,grub-efi-amd64-signed,shim-signed,efibootmgr \
+		--include=grub-pc-bin,grub-efi-amd64-signed,shim-signed,efibootmgr \
 		--customize-hook='chroot "$1" systemctl --quiet enable systemd-networkd' \
-		--customize-hook='chroot "$1" sh -ec "$INSTALL_KERNEL"' \
-		"$2" root.part http://deb.debian.org/debian "deb http://deb.debian.org/debian-security $2-security main"
+		"$@"
 	mv root.part root
 fi
 
