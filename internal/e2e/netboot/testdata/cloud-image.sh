@@ -12,7 +12,7 @@ args="console=ttyS0,115200 quiet mitigations=off init_on_alloc=0 cryptomgr.notes
 # Only the newest metapackage is in the archive, so the oldest kernel gets a stand-in. The single
 # source and the small initrd save time under emulation.
 # shellcheck disable=SC2016 # it runs in the new root
-outdated='
+export outdated='
 	name=$(apt-cache pkgnames linux-image- | grep -E "^linux-image-[0-9].*-cloud-amd64$" | sort -V | head -1)
 	mkdir -p /tmp/meta/DEBIAN
 	{ echo "Package: linux-image-cloud-amd64" && apt-cache show --no-all-versions "$name" | grep -E "^(Version|Source|Architecture|Maintainer):" &&
@@ -25,7 +25,6 @@ outdated='
 if [ "$3" = current ]; then
 	set -- --include=linux-image-cloud-amd64 "$2" root.part
 else
-	export outdated
 	# shellcheck disable=SC2016 # mmdebstrap expands them
 	set -- --include=initramfs-tools --customize-hook='chroot "$1" sh -ec "$outdated"' "$2" root.part \
 		http://deb.debian.org/debian "deb http://deb.debian.org/debian-security $2-security main"
