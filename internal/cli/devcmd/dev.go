@@ -50,7 +50,7 @@ on a VLAN. To try disk adoption, keep a disk out of the pool with machine approv
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
-with EFI partitions boot from their disks.
+with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
 
 State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev

@@ -2,12 +2,16 @@ package machinecmd_test
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -34,6 +38,38 @@ func TestPatch(t *testing.T) {
 	f.Expect(cmdutil.ExitConflict, "", "rollout undo "+id+" --yes", "updates are never uninstalled")
 	patch("web1 --all-updates", `web1 \(\w+\) +unchanged +0 updates`)
 	patch("web2 --image simulated-2", `web2 \(\w+\) +done +image simulated-2`)
+}
+
+func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
+	f.WriteFile("dev/mirror-down", "")
+	f.Expect(1, "", "machine patch web1 --yes"+clitest.Wait, "has halted.*the mirror is down")
+	if err := os.Remove(filepath.Join(f.Dir, "dev/mirror-down")); err != nil {
+		t.Fatal(err)
+	}
+	id := f.LatestRollout().ID
+	f.Succeed("rollout resume " + id + clitest.Wait)
+	f.Succeed("rollout status "+id, `web1 \(\w+\) +done`)
+}
+
+func TestPatchOutsideWindow(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
+	f.Eventually("machine software --package opensl --below 4", "no node has a package named or built from opensl")
+	f.Expect(cmdutil.ExitUsage, "", "machine software --package openssl,sudo", "not the name of a package")
+
+	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 1h UTC"`, time.Now().UTC().Add(48*time.Hour).Format("Mon 15:04")))
+	f.Succeed("machine patch web1 --yes")
+	id := f.LatestRollout().ID
+	f.Eventually("rollout status "+id, "the maintenance window is closed")
+	pending, err := rolloutcmd.WaitForRollout(nil, f.Client(), &api.Rollout{ID: id})(t.Context())
+	if err != nil || !strings.Contains(pending, "the maintenance window is closed") {
+		t.Errorf("--wait reports %q, %v", pending, err)
+	}
+	f.Succeed("admin blueprint disable")
+	f.Succeed("rollout resume " + id + " --ignore-windows --reason test")
+	f.Succeed("rollout status "+id, "override +ignores the maintenance windows")
 }
 
 // TestRecurringPatchHowTo types the page's command, with a window that is open.

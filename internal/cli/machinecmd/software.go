@@ -58,6 +58,17 @@ Agents refresh their package lists daily, and on "muster machine config report -
 				return err
 			}
 			slices.SortStableFunc(nodes, func(x, y api.NodeSoftware) int { return strings.Compare(x.Hostname, y.Hostname) })
+			if len(nodes) == 0 && filter.Below != "" { // a misspelled name must not read as "all are up to date"
+				anyVersion := filter
+				anyVersion.Below, anyVersion.Limit = "", 1
+				page, err := f.FleetSoftware(c.Context(), anyVersion)
+				if err != nil {
+					return err
+				}
+				if len(page.Items) == 0 {
+					return printPackageMatches(a, nodes, anyVersion)
+				}
+			}
 			if filter.Package != "" {
 				return printPackageMatches(a, nodes, filter)
 			}

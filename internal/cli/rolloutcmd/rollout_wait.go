@@ -123,7 +123,13 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		if need := blockingNeed(d); need != "" {
 			return "", cmdutil.WithHint(errors.New(need), "the rollout continues once that is done")
 		}
-		return fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout)), nil
+		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
+		// Between turns, the counts can stay the same for days, as outside a maintenance window.
+		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() })
+		if d.Kind == api.RolloutReboot && !inTurn && len(d.Waits) > 0 {
+			pending += "; " + d.Waits[0].Text
+		}
+		return pending, nil
 	case d.Kind == api.RolloutReboot:
 		return "", checkCompletedReboot(a, d.Rollout)
 	case len(d.Next) > 0:

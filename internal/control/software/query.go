@@ -94,7 +94,7 @@ func validate(f api.SoftwareFilter) error {
 		return api.Invalid("after", "is not a cursor of this list; start again from the first page")
 	}
 	switch {
-	case strings.ContainsAny(f.Package, " <>=*?") || !api.Printable(f.Package):
+	case strings.ContainsAny(f.Package, " <>=*?,") || !api.Printable(f.Package):
 		return api.Invalid("package", "%.70q is not the name of a package; write a whole name such as openssl", f.Package)
 	case f.Below == "":
 	case f.Package == "":

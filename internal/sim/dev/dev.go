@@ -183,6 +183,7 @@ func (d *Dev) open(ctx context.Context) error {
 		name := m.hw.Name
 		m.hw.SecureBoot = d.cfg.SecureBoot && m.hw.Firmware == sim.UEFI
 		m.netbootDown = filepath.Join(d.cfg.Dir, netbootDownFile)
+		m.mirrorDown = filepath.Join(d.cfg.Dir, mirrorDownFile)
 		m.securityUpdates = d.cfg.SecurityUpdates
 		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe

@@ -65,6 +65,7 @@ type machine struct {
 
 	securityUpdates bool            // see Config
 	netbootDown     string          // the path of netbootDownFile; empty in a Hall
+	mirrorDown      string          // the same for mirrorDownFile
 	romTimeouts     []time.Duration // see sim.Firmware
 	progress        *progress       // nil outside a Hall
 

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -226,8 +227,14 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	return err
 }
 
+// mirrorDownFile makes the downloads of patches fail while it exists.
+const mirrorDownFile = "mirror-down"
+
 // patch carries out an instruction, which takes no time, and reports the result.
 func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) error {
+	if _, err := os.Stat(n.m.mirrorDown); err == nil && i.Stage == api.PatchPrepare {
+		return n.certClient.LinkPatch(n.ctx, api.PatchResult{ID: i.ID, Error: "refreshing the package lists: the mirror is down; delete " + n.m.mirrorDown})
+	}
 	result := n.m.node.Packages.Patch(i, d, api.ParseImageRef(n.m.node.Image).Name)
 	result.ID = i.ID
 	return n.certClient.LinkPatch(n.ctx, result)
