@@ -52,6 +52,17 @@ func (p Patch) Select(l PackageList) (selected []PackageUpdate) {
 	return selected
 }
 
+// Missing returns a note for each package that p names and l lacks, so that a misspelled name does not
+// pass for one that is up to date.
+func (p Patch) Missing(l PackageList) (notes []string) {
+	for _, name := range p.Packages {
+		if !slices.ContainsFunc(l.Packages, func(k InstalledPackage) bool { return k.Name == name || k.Source == name }) {
+			notes = append(notes, name+" (not installed)")
+		}
+	}
+	return notes
+}
+
 // Describe returns what p selects, as a noun phrase.
 func (p Patch) Describe() string {
 	switch {

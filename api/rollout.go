@@ -103,7 +103,7 @@ type Rollout struct {
 	ID    string       `json:"rollout_id"`
 	Kind  RolloutKind  `json:"kind"`
 	State RolloutState `json:"state"`
-	// Reason is why the rollout is stalled, paused, halted or rolled back.
+	// Reason is why the rollout is stalled, paused, halted or rolled back, or that it waits for a maintenance window.
 	Reason string `json:"reason,omitempty"`
 
 	// Module, From and To describe a module rollout. From is the last revision that was

@@ -35,7 +35,7 @@ func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image 
 // selectUpdates returns the plan for an instruction, with its rollout as the ID.
 func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration, image string) api.PatchResult {
 	plan := api.PatchResult{ID: i.Rollout, Sources: "simulated", Versions: map[string]string{}}
-	var skipped []string
+	skipped := i.Missing(p.PackageList)
 	if image != "" && len(i.Packages) == 0 {
 		skipped = append(skipped, "the kernel (it comes from image "+image+"; rebuild that, and add --image)")
 	}

@@ -94,7 +94,7 @@ func printSelectedUpdates(ctx context.Context, a *cmdutil.App, w io.Writer, f cm
 		s, err := f.NodeSoftware(ctx, id)
 		updates := "unknown"
 		if err == nil && s.UpdatesChecked {
-			var names []string
+			names := req.Missing(s.PackageList)
 			for _, u := range req.Select(s.PackageList) {
 				names = append(names, u.Name)
 			}

@@ -30,6 +30,8 @@ func TestPatch(t *testing.T) {
 	f.Succeed("module add " + module + clitest.Wait)
 
 	f.Eventually("machine patch web1 --package openssl --dry-run", `web1 +libssl3t64.* openssl\n`)
+	f.Succeed("machine patch web1 --package opensl --dry-run", `web1 +opensl \(not installed\)`)
+	patch("web1 --package opensl", `opensl \(not installed\)`)
 	patch("web1 --package tzdata", `web1 \(\w+\) +done +1 update\n`)
 	f.Succeed("machine cordon web1")
 	id := patch("web1", `web1 \(\w+\) +done +2 updates; reboot: .*sudo \(declared at 1.9.16p2-2\)`)
@@ -55,19 +57,21 @@ func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
 
 func TestPatchOutsideWindow(t *testing.T) {
 	t.Parallel()
-	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
+	f := clitest.StartNodes(t, 2, func(c *dev.Config) { c.SecurityUpdates = true })
 	f.Eventually("machine software --package opensl --below 4", "no node has a package named or built from opensl")
 	f.Expect(cmdutil.ExitUsage, "", "machine software --package openssl,sudo", "not the name of a package")
 
 	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 1h UTC"`, time.Now().UTC().Add(48*time.Hour).Format("Mon 15:04")))
-	f.Succeed("machine patch web1 --yes")
+	f.Succeed("machine patch web1 web2 --yes")
 	id := f.LatestRollout().ID
-	f.Eventually("rollout status "+id, "the maintenance window is closed")
+	f.Eventually("status", "0 verified; the maintenance window is closed until")
+	f.Succeed("machine explain web2", "waiting for its turn to be patched")
+	f.Expect(cmdutil.ExitConflict, "", "machine reboot web2 --yes", "drain it and use --now")
 	pending, err := rolloutcmd.WaitForRollout(nil, f.Client(), &api.Rollout{ID: id})(t.Context())
 	if err != nil || !strings.Contains(pending, "the maintenance window is closed") {
 		t.Errorf("--wait reports %q, %v", pending, err)
 	}
-	f.Succeed("admin blueprint disable")
+	f.Succeed("admin blueprint disable --reason test")
 	f.Succeed("rollout resume " + id + " --ignore-windows --reason test")
 	f.Succeed("rollout status "+id, "override +ignores the maintenance windows")
 }

@@ -237,6 +237,9 @@ func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	for _, what := range slices.Sorted(maps.Keys(skipped)) {
 		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)
 	}
+	if r.Patch != nil && len(r.Deferred) > 0 { // unlike a module, nothing catches up with them later
+		return cmdutil.WithHint(fmt.Errorf("the %s could not reach %s", r.Title(), api.Count(len(r.Deferred), "node")), "muster rollout status "+r.ID)
+	}
 	if r.Verified == 0 {
 		return cmdutil.WithHint(fmt.Errorf("the %s verified no node", r.Title()), "muster rollout status "+r.ID)
 	}

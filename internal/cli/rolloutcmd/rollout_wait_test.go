@@ -91,3 +91,10 @@ func TestWaitForModules(t *testing.T) {
 		}
 	}
 }
+
+func TestPatchThatMissedANodeFails(t *testing.T) {
+	r := api.Rollout{Kind: api.RolloutReboot, State: api.RolloutCompleted, Patch: new(api.Patch), Verified: 1, Deferred: []string{"n2"}}
+	if err := checkCompletedReboot(new(cmdutil.App), r); err == nil || !strings.Contains(err.Error(), "could not reach 1 node") {
+		t.Errorf("got %v", err)
+	}
+}

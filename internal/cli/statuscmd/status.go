@@ -80,7 +80,7 @@ func printInProgress(a *cmdutil.App, w io.Writer, s api.FleetStatus) {
 	}
 	for _, r := range s.Rollouts {
 		if r.State == api.RolloutProgressing {
-			fmt.Fprintf(w, "  %s: %s\n", display.Clean(r.Title()), display.RolloutProgress(r))
+			fmt.Fprintf(w, "  %s: %s\n", display.Clean(r.Title()), strings.TrimSuffix(display.RolloutProgress(r)+"; "+display.Clean(r.Reason), "; "))
 			printed++
 		}
 	}

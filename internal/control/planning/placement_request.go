@@ -55,7 +55,7 @@ func (op Operations) request(ctx context.Context, id string, what api.PlacementR
 }
 
 // RecordRequest records an operator's request for a placement in a new target blueprint. The planner does
-// the rest. It is idempotent.
+// the rest. Repeating a request changes nothing.
 func (s *Service) RecordRequest(ctx context.Context, now time.Time, by api.Caller, id string, what api.PlacementRequest) error {
 	return s.Write(ctx, "recording a request for a placement", now, by, func(t *store.Tx) error {
 		blueprintID, err := s.newBlueprintID(now)

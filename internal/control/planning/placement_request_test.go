@@ -19,6 +19,7 @@ func TestMoveRequestsAndOverduePlacementsAreAudited(t *testing.T) {
 			parent = s.MustSetTarget(t, b)
 		}
 		WantCode(t, s.Planning.RecordRequest(ctx, StartTime, Ada, "p2", api.RequestMove), api.CodeNotFound)
+		WantCode(t, s.Planning.RecordRequest(ctx, StartTime, Ada, "p1", api.RequestCancelRestart), api.CodeConflict)
 		for _, cancel := range []bool{false, false, true} {
 			if _, err := s.At(StartTime, Ada).MovePlacement(ctx, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
 				t.Fatal(err)

@@ -35,10 +35,14 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 			refusal = r.restartRefusal()
 		}
 		set(&p.RestartRequested, true)
-	case api.RequestCancelMove:
-		set(&p.MoveRequested, false)
-	case api.RequestCancelRestart:
-		set(&p.RestartRequested, false)
+	case api.RequestCancelMove, api.RequestCancelRestart:
+		flag, noun := &p.MoveRequested, api.RequestMove
+		if what == api.RequestCancelRestart {
+			flag, noun = &p.RestartRequested, api.RequestRestart
+		}
+		if set(flag, false); !r.Changed {
+			return r, api.Problemf(api.CodeConflict, "cannot cancel the %s of %s: none is waiting; see muster module explain %[2]s", noun, p.Name)
+		}
 	case api.RequestStop, api.RequestStart:
 		if g == nil {
 			refusal = "only guests are stopped and started one by one; restart it, drain its node, or change its module"

@@ -57,6 +57,11 @@ func Fleet(k FleetInput) api.Explanation {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
 			"node %s will be removed once its agent confirms that it has removed all resources (muster machine config report %s); if it never does, expunge the node", k.Node.Title(), k.Node.Ref())})
 	}
+	for _, c := range k.Node.Commands {
+		if c.Turn != nil && x.Kind == api.SubjectNode && len(x.Waits) == 0 { // a plan reports only the next node's wait
+			x.Waits = []api.PlanLine{{Node: x.ID, Text: fmt.Sprintf("node %s is %s; see muster rollout status %s", k.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)}}
+		}
+	}
 	if k.neverConnected() && k.Node.ImageProblem() == "" {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.neverConnectedAdvice()})
 	}

@@ -513,6 +513,21 @@ func (b *reboot) recordProgress() {
 		}
 		b.reportRefusal(about, "%s is halted: %s; %s run \"muster rollout resume %s\" or \"muster rollout undo %[4]s\"", describeRollout(r), r.Reason, advice, r.ID)
 	}
+	b.recordWindowWait()
+}
+
+// recordWindowWait gives a rollout a reason while it waits for a maintenance window. That may last for
+// days, during which it is listed as progressing.
+func (b *reboot) recordWindowWait() {
+	r, reason := b.r, ""
+	isBusy := func(s api.RebootStep) bool { return s == api.RebootPreparing || s.InFlight() }
+	if r.FollowsWindows() && b.in.Window.Closed && b.count(isBusy) == 0 {
+		reason = "the maintenance window is " + b.in.Window.String()
+	}
+	if r.State == api.RolloutProgressing && r.Reason != reason {
+		r.Reason, b.rolloutsChanged = reason, true
+		b.reportDone(subject{}, "%s: %s", describeRollout(r), cmp.Or(reason, "it no longer waits for a maintenance window"))
+	}
 }
 
 // stallReason returns how long the rollout has been without progress, or "" if that is not yet too

@@ -267,8 +267,14 @@ func TestWindowGatesOnlyTheStartOfATurn(t *testing.T) {
 	if _, report := planner.Plan(u.input()); !report.RetryAt.Equal(u.window.OpensAt) {
 		t.Errorf("the next plan is at %v, want it when the window opens", report.RetryAt)
 	}
+	if reason := u.rollout().Reason; !strings.Contains(reason, "window is closed until") {
+		t.Errorf("the waiting rollout has the reason %q", reason)
+	}
 	u.openWindow()
 	u.expect(api.RolloutProgressing, "rebooting pending")
+	if reason := u.rollout().Reason; reason != "" {
+		t.Errorf("the running rollout has the reason %q", reason)
+	}
 	u.window.Closed = true
 	u.boot("n1", newImage)
 	u.settle(9 * time.Hour)

@@ -201,6 +201,7 @@ func (r *patchRun) selectUpdates(s api.Software) error {
 	if !r.All && len(r.Packages) == 0 && !s.SecuritySource {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
 	}
+	r.plan.Skipped = append(r.plan.Skipped, r.Missing(s.PackageList)...)
 	var held []string
 	for _, u := range r.Select(s.PackageList) {
 		switch {
