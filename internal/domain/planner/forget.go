@@ -30,6 +30,9 @@ func (p *plan) endTasks(n *node, pl *api.BlueprintPlacement) {
 	k.tasks.shrunk = true
 	if p.versionOf(pl).Commands().Forget != nil || k.desired.Commands().Forget != nil {
 		pl.Forget, k.tasks.active = &api.Forget{EndedAt: p.in.CreatedAt, Hostname: n.now.Hostname, Address: n.now.Address}, true
+		if was := p.parentNode(n.now.ID); was != nil && n.now.Address == "" { // a decommissioned node has none
+			pl.Forget.Address = was.Address
+		}
 	}
 }
 

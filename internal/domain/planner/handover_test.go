@@ -225,6 +225,15 @@ func TestLostPlacementIsForgotten(t *testing.T) {
 	}
 }
 
+// An expunge can complete between two plans, and the node then has no address.
+func TestForgetKnowsAddressOfDecommissionedNode(t *testing.T) {
+	f := newStoreFleet(t, `{"each_node":true}`)
+	f.node("a").Policy, f.node("a").State, f.node("a").Address = api.PolicyExpunged, api.NodeDecommissioned, ""
+	if f.converge(); !strings.Contains(f.app.forgotten["store-a"], "MUSTER_GONE_ADDRESS=10.0.0.1 ") {
+		t.Errorf("forgotten: %q\n%s", f.app.forgotten["store-a"], f.lastReport())
+	}
+}
+
 func TestRemovedModuleIsNeitherEvacuatedNorForgotten(t *testing.T) {
 	f := newStoreFleet(t, `{"each_disk":true}`)
 	f.refuseAll(resource.TaskEvacuate, "7 objects left")

@@ -94,6 +94,12 @@ func (m *realMachine) askCeph(command string, answer any) bool {
 	return err == nil && json.Unmarshal([]byte(out), answer) == nil
 }
 
+// cephBlocks reports whether the whole address of another machine is on Ceph's blocklist.
+func (m *realMachine) cephBlocks(other *realMachine) bool {
+	out, _ := m.exec("timeout", "60", "ceph", "osd", "blocklist", "ls")
+	return strings.Contains(out, other.address+":0/0 ")
+}
+
 // waitForCeph is waitUntil for conditions that start the ceph program, which is slow.
 func (f *realFleet) waitForCeph(what string, cond func() bool) {
 	f.Helper()

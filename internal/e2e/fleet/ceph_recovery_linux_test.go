@@ -4,9 +4,11 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
+	"muster.internal/api"
 	"muster.internal/internal/testbed"
 )
 
@@ -43,9 +45,18 @@ func (f *cephFleet) fillDisks() {
 	f.waitForStatus("OSD_NEARFULL", true)
 	f.onClient("ceph osd set-backfillfull-ratio 0.002; ceph osd set-full-ratio 0.003")
 	f.waitForStatus("3 full osd(s); add a disk or delete data", true)
-	if n := f.countPlaced("ceph-osd", 1); n != 3 {
-		f.Errorf("%d full OSDs are placed, want 3", n)
+	health, err := f.Admin.FleetHealth(f.Context())
+	if err != nil || health.Modules["ceph-osd"].Healthy != 3 || health.Modules["ceph-mon"].Healthy != 3 {
+		f.Errorf("full disks have changed the health of placements: %+v, %v", health.Modules, err)
 	}
+	events, err := api.All(f.Context(), f.Admin.Audit, api.AuditFilter{Kind: "node.warning_raised", Search: "OSD_FULL"})
+	if len(events) == 0 {
+		f.Errorf("no event reports the full disks: %v", err)
+	}
+	f.waitForCeph("a metric counts the error", func() bool {
+		metrics := f.shell(`curl -fsS --cacert ca.pem -H "Authorization: Bearer $MUSTER_KEY" $MUSTER_URL/metrics`)
+		return regexp.MustCompile(`muster_module_warnings{level="error",module="ceph-mon"} [1-9]`).MatchString(metrics)
+	})
 	f.onClient("ceph osd set-full-ratio 0.95; ceph osd set-backfillfull-ratio 0.9; ceph osd set-nearfull-ratio 0.85")
 	f.waitForStatus("Nothing needs attention", true)
 }
@@ -126,6 +137,7 @@ func (f *cephFleet) loseQuorum(guide *howTo, lost ...*realMachine) {
 	}
 	for _, m := range lost {
 		f.requireForgotten(m)
+		f.waitForCeph("Ceph has blocked "+m.name, func() bool { return f.client.cephBlocks(m) })
 	}
 	if now := f.onClient(identity); now != before {
 		f.Errorf("the cluster was\n%s\nand is\n%s", before, now)
@@ -147,8 +159,9 @@ func (f *cephFleet) intrude(m *realMachine) intruder {
 		f.Fatalf("before the expunge, its keys allow only: %s", out)
 	}
 	m.runCephScript("for what in data keys; do systemd-run -q -u open-$what python3 /shared/client.py keep-reading $what; done")
-	f.waitUntil("its sessions are open", func() bool {
-		return strings.Count(m.mustExec("journalctl", "-q", "-o", "cat", "-u", "open-*"), "connected") == 2
+	f.waitUntil("its sessions work", func() bool {
+		log := m.mustExec("journalctl", "-q", "-o", "cat", "-u", "open-*")
+		return strings.Count(log, "has read data") > 2 && strings.Count(log, "has read keys") > 2
 	})
 	return intruder{m, m.mustExec("cat", "/etc/ceph/muster-mon/admitted")}
 }

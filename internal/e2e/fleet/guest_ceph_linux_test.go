@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/testbed/vmtest"
 )
 
-// A guest on Ceph is migrated, and restarts with its data once its expunged node is fenced.
+// A guest on Ceph is migrated. It loses its disk when its node is expunged, and restarts with its
+// data once that node is fenced.
 func TestPlacedGuestOnCeph(t *testing.T) {
 	testbed.Part(t, "guests-ceph")
 	root, err := vmtest.RootWithCeph() // while the network is still available
@@ -25,7 +26,7 @@ func TestPlacedGuestOnCeph(t *testing.T) {
 	}
 	f := newGuestFleet(t, root)
 	f.timeout = 10 * time.Minute
-	f.startCeph()
+	monitor := f.startCeph()[0]
 	first := f.addHypervisor()
 	f.startGuest("moves: live", "moves: live\nafter: [ceph-client]", "place: {replicas: 1}", `place: {replicas: 1, where: {hypervisor: "true"}}`,
 		"- name: root", "- name: root\n      ceph: {pool: rbd, image: \"{{ placement.name }}\", keyring: /etc/ceph/ceph.keyring}")
@@ -45,7 +46,13 @@ func TestPlacedGuestOnCeph(t *testing.T) {
 	second.setPartition(true) // the guest and Ceph are still reachable
 	second.expunge()
 	f.waitForPlan("vm-1 cannot restart on another node yet")
+	f.waitForCeph("Ceph has blocked the expunged node", func() bool { return monitor.cephBlocks(second) })
 	f.observeFor(10 * time.Second)
+	stop := time.AfterFunc(15*time.Second, func() { f.client.Close() }) // a guest without its disk may never answer
+	if answer, err := f.client.Ask("count"); err == nil {
+		t.Errorf("the guest on the expunged node has written %s to its disk", answer)
+	}
+	stop.Stop()
 	if running := f.runningOn(); !slices.Equal(running, []*realMachine{second}) {
 		t.Fatalf("before the fence, the guest runs on %d machines", len(running))
 	}

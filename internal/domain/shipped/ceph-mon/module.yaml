@@ -55,7 +55,7 @@ resources:
       public_addr = {{ node.address }}
       auth_allow_insecure_global_id_reclaim = false
       mgr_initial_modules = prometheus
-      mon_cluster_log_file_level = info
+      mon_cluster_log_level = info
       {{ values.ceph_options }}
 - file:
     path: /etc/systemd/system/muster-ceph-mon.service

@@ -49,7 +49,8 @@ create_store() {
 		! echo "$members" | grep -qF "v2:$address:3300/" || no "waiting until the previous monitor at $address is forgotten"
 	fi
 	write_monitor_keyring "$new/keyring"
-	ceph-mon --mkfs --conf "$here/ceph.conf" --id "$name" --mon-data "$new/store" --monmap "$new/map" --keyring "$new/keyring"
+	# The monitor could not write to a log that root has created.
+	ceph-mon --mkfs --log-file= --conf "$here/ceph.conf" --id "$name" --mon-data "$new/store" --monmap "$new/map" --keyring "$new/keyring"
 	chown -R ceph:ceph "$new/store"
 	sync -f "$new"
 	mv "$new/store" "$store"

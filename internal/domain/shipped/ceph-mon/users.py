@@ -123,6 +123,7 @@ class Keeper:
         self.address, self.secret = address, secret
         self.done, self.done_at = None, 0  # the input of the last complete pass
         self.last_used = {}  # when each user that is to be deleted last had a session
+        self.postponed = set()  # OSDs that still have their old keys
         self.disconnected = set()
         self.warning = ""
 
@@ -136,7 +137,7 @@ class Keeper:
             return
         requests = under(state, "muster/lost/")
         inputs = (placements, revoked, ceph("osd stat")["epoch"])
-        if requests or inputs != self.done or time.monotonic() > self.done_at + (10 if self.last_used else 300):
+        if requests or inputs != self.done or time.monotonic() > self.done_at + (10 if self.last_used or self.postponed else 300):
             self.apply(ceph, placements, revoked, requests)
             self.done, self.done_at = inputs, time.monotonic()
 
@@ -157,14 +158,16 @@ class Keeper:
         lost = {name: address if is_address(address) else "" for name, address in requests.items() if name not in listed and name not in revoked}
         gone = revoked.keys() | lost.keys()
         live = [p for p in placements if p.id not in gone and p.node not in gone]
-        wanted = wanted_users(self.secret, live, {o["uuid"]: o["osd"] for o in ceph("osd dump")["osds"]})
+        osds = ceph("osd dump")["osds"]
+        wanted = wanted_users(self.secret, live, {o["uuid"]: o["osd"] for o in osds})
         actual = {u["entity"]: (u["key"], u["caps"]) for u in ceph("auth ls")["auth_dump"]}
 
         changed = {user: entry for user, entry in wanted.items() if actual.get(user) != entry}
-        if changed:
-            print("setting", *changed)
-            ceph("auth import", "".join(f"[{user}]\nkey = {key}\n" + "".join(f"caps {s} = {json.dumps(c)}\n" for s, c in caps.items())
-                                        for user, (key, caps) in changed.items()))
+        # A running OSD that is refused once never tries again. The monitors have just restarted for the new
+        # secret, so its key changes only after it has returned to one of them.
+        running = {f"osd.{o['osd']}" for o in osds if o["up"]}
+        self.postponed = {user for user in running & changed.keys() & actual.keys() if actual[user][0] != changed[user][0]}
+        self.store(ceph, {user: entry for user, entry in changed.items() if user not in self.postponed})
         unwanted = actual.keys() - wanted.keys()
         clients = {user: match[1] for user in unwanted if (match := CLIENT.match(user))}
         for user in unwanted:
@@ -186,6 +189,14 @@ class Keeper:
         for name in requests:
             ceph("config-key rm", key=f"muster/lost/{name}")
         self.retire(ceph, {user: node for user, node in clients.items() if node not in gone})
+        if self.postponed:
+            self.store(ceph, {user: changed[user] for user in self.postponed & self.connected_users(ceph)[0]})
+
+    def store(self, ceph, users):
+        if users:
+            print("setting", *users)
+            ceph("auth import", "".join(f"[{user}]\nkey = {key}\n" + "".join(f"caps {s} = {json.dumps(c)}\n" for s, c in caps.items())
+                                        for user, (key, caps) in users.items()))
 
     def delete(self, ceph, user):
         print("deleting", user)
@@ -195,24 +206,23 @@ class Keeper:
         """Deletes the earlier users of nodes once nothing uses them."""
         now = time.monotonic()
         self.last_used = {user: self.last_used.get(user, now) for user in clients}
-        connected = self.connected_users(ceph) if clients else set()
+        connected, complete = self.connected_users(ceph) if clients else (set(), True)
         for user in clients:
-            if connected is None or user in connected:
+            if not complete or user in connected:
                 self.last_used[user] = now
             elif now > self.last_used[user] + UNUSED_SECONDS:
                 self.delete(ceph, user)
-        if connected is not None:
+        if complete:
             nodes = sorted({node for user, node in clients.items() if user in connected})
             self.warning = nodes and (f"warning OLD_CLIENT_KEY {len(nodes)} node(s) still use an earlier Ceph key, such as {nodes[0]}; "
                                       "move or restart their guests and other Ceph clients\n") or ""
 
     def connected_users(self, ceph):
-        """Returns None unless every monitor can tell."""
+        """Returns the users that have a session, and whether every monitor could tell."""
         status = ceph("quorum_status")
-        if len(status["quorum_names"]) < len(status["monmap"]["mons"]):
-            return None
         with Ceph(self.address, "client.admin", self.secret) as admin:
-            return {s["entity_name"] for name in status["quorum_names"] for s in admin("sessions", target=name)}
+            users = {s["entity_name"] for name in status["quorum_names"] for s in admin("sessions", target=name)}
+        return users, len(status["quorum_names"]) == len(status["monmap"]["mons"])
 
     def disconnect(self, addresses):
         """Closes connections to this monitor, which outlive their user and ignore the blocklist."""

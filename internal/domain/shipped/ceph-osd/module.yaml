@@ -19,6 +19,7 @@ hand_over:
   forget: [sh, "/etc/ceph/muster-osd-{{ disk.id }}/osd.sh", forget]
 resources:
 - package: {name: ceph-osd}
+- package: {name: iproute2}
 - package: {name: jq}
 - package: {name: socat}
 - package: {name: ceph-volume}
@@ -75,6 +76,7 @@ resources:
     - package:ceph-osd
   after:
   - package:ceph-volume
+  - package:iproute2
   - package:jq
   - package:socat
   - "disk:/srv/ceph/{{ disk.id }}"

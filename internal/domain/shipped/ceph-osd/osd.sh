@@ -123,16 +123,23 @@ install_key() {
 	chown ceph:ceph "$data/keyring"
 }
 
-# tell_key gives the running OSD a new key. Only one that is down anyway must restart for it.
+has_monitor() { ss -Htnp state established '( dport = :3300 or dport = :6789 )' | grep -q "pid=$$,"; }
+
+# tell_key gives the running OSD a new key. It must restart only if it is down anyway, or if the
+# monitors have refused its old key, after which it never calls them again.
 tell_key() {
 	key_override=$(key_for "$disk")
 	ceph_as "osd.$id" fsid >/dev/null || no "waiting for the monitors to accept the new key"
 	install_key
 	if is_active; then
 		printf %s "$key_override" | ceph_as "osd.$id" tell "osd.$id" rotate-key -i -
-	else
-		kill $$
+		for _ in $(seq 30); do
+			! has_monitor || return 0
+			sleep 2
+		done
 	fi
+	echo "restarting the OSD with its new key"
+	kill $$
 }
 
 follow_secret() {

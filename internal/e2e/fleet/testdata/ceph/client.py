@@ -77,8 +77,8 @@ def keep_reading(what):
     """Reads data or keys in one session, until that fails. The keys are read as the admin."""
     with node_client() if what == "data" else rados.Rados(conffile="", conf={"rados_mon_op_timeout": "60"}) as cluster:
         pool = cluster.open_ioctx("rbd")
-        print("connected", flush=True)
         while pool.stat("rbd_directory") if what == "data" else lists_keys(cluster):
+            print("has read", what, flush=True)
             time.sleep(1)
 
 
