@@ -66,7 +66,10 @@ func TestControlPlaneOnFleet(t *testing.T) {
 	load.finish()
 	step("cold start", s.coldStart)
 	load.check(s)
-	s.nodes["cp4"].follow("/var/backups/muster/muster.age", "$RECIPIENT", s.first.sh("cat /etc/muster/backup.pub"))
+	s.nodes["cp4"].follow("./musterd backup", "$RECIPIENT", s.first.sh("cat /etc/muster/backup.pub"))
+	for _, restore := range []string{"systemctl stop muster-host", "before_restore", "--identity /dev/stdin"} {
+		s.guide.block(restore) // wholeSite runs these
+	}
 	s.guide.requireAllUsed()
 }
 
@@ -160,7 +163,7 @@ func (s *selfHostedSite) moveDatabase() {
 	s.first.follow("printf disabled")
 	s.first.await("test -e ended && grep -E 'terminating connection|closed' hidden")
 	s.first.follow("MUSTER_BLOBS=", "https://s3.example.net", s.bucket, "=KEY_ID", "="+blobtest.AccessKey, "=SECRET_KEY", "="+blobtest.SecretKey)
-	s.first.follow("musterd restore")
+	s.first.follow("backup.key move.age")
 	s.first.await("PGPASSWORD=$(cat password) psql -h " + s.nodes["cp1"].address + " -U admin -c '' postgres 2>&1 | grep 'pg_hba.conf rejects'")
 }
 
