@@ -325,6 +325,7 @@ func (f *cephFleet) requireCopies(when string, machines ...*realMachine) {
 	for _, m := range machines {
 		list := m.runCephScript(`for osd in /var/tmp/images/*; do
 			ceph-bluestore-tool prime-osd-dir --no-mon-config --dev $osd/image --path $osd; ln -sf image $osd/block
+			ceph-bluestore-tool repair --no-mon-config --path $osd # replays deferred writes, which a read-only mount skips
 			ceph-objectstore-tool --no-mon-config --data-path $osd --op list
 		done; rm -r /var/tmp/images`)
 		names := regexp.MustCompile(`object-\d+`).FindAllString(list, -1)
