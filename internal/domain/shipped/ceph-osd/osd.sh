@@ -116,6 +116,7 @@ prepare() {
 activate() {
 	ceph-volume raw activate --device "$device" --no-systemd
 	ln -sfn "$device" "$data/block" # ceph-volume links to a name in /dev, which another disk can take
+	chown -h ceph:ceph "$data/block" # with fs.protected_symlinks, the OSD may not follow root's link on this tmpfs
 }
 
 install_key() {
