@@ -1,0 +1,69 @@
+package ratelimit
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/internal/testbed"
+)
+
+func TestWatchPeerNoticesSilentPeer(t *testing.T) {
+	t.Parallel()
+	lim, watched, lost := newTestLimiter(), make(chan net.Conn, 1), make(chan struct{}, 1)
+	server := lim.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/watch" {
+			WatchPeer(r.Context(), func() { lost <- struct{}{} })
+			watched <- r.Context().Value(connKey{}).(*conn).Conn
+		}
+	}), nil)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	go server.Serve(lim.Wrap(l))
+	defer server.Close()
+	client, err := net.Dial("tcp", l.Addr().String())
+	check(t, err)
+	defer client.Close()
+	if exchange(client, "", "/watch") == "closed" {
+		t.Fatal("the request failed")
+	}
+
+	withSocket(t, <-watched, func(fd int) error {
+		for _, o := range []struct {
+			name                string
+			level, option, want int
+		}{
+			{"SO_KEEPALIVE", unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1},
+			{"TCP_KEEPIDLE", unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 10},
+			{"TCP_KEEPINTVL", unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 2},
+			{"TCP_USER_TIMEOUT", unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 20_000},
+		} {
+			if got, err := unix.GetsockoptInt(fd, o.level, o.option); got != o.want {
+				t.Errorf("%s = %d, %v; want %d", o.name, got, err, o.want)
+			}
+		}
+		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 1) // to save time
+	})
+	withSocket(t, client, func(fd int) error {
+		dropAll := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &dropAll})
+	})
+	fmt.Fprint(client, "GET / HTTP/1.1\r\nHost: x\r\n\r\n") // its response is never acknowledged
+	select {
+	case <-lost:
+	case <-time.After(testbed.Patience):
+		t.Error("the loss of the peer was not reported")
+	}
+}
+
+func withSocket(t *testing.T, c net.Conn, f func(fd int) error) {
+	t.Helper()
+	raw, err := c.(*net.TCPConn).SyscallConn()
+	check(t, err)
+	check(t, raw.Control(func(fd uintptr) { err = f(int(fd)) }))
+	check(t, err)
+}
