@@ -318,7 +318,8 @@ func (f *cephFleet) requireCopies(when string, machines ...*realMachine) {
 	onAll(fmt.Sprintf(signal, "STOP"))
 	for _, m := range machines {
 		for _, device := range strings.Fields(m.runCephScript(`grep -o ' tmpfs /dev/loop[0-9]*' /proc/self/mountinfo | cut -d/ -f3`)) {
-			hosttest.MustRun(f.T, "sh", "-ec", `mkdir -p $0; cp --sparse=always "$(cat /sys/block/$1/loop/backing_file)" $0/image`,
+			// The containers ignore fsync, so an OSD's last writes may still be in the device's cache.
+			hosttest.MustRun(f.T, "sh", "-ec", `mkdir -p $0; sync /dev/$1; cp --sparse=always "$(cat /sys/block/$1/loop/backing_file)" $0/image`,
 				m.root+"/var/tmp/images/"+device, device)
 		}
 	}
