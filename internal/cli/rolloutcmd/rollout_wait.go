@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
@@ -20,7 +21,7 @@ import (
 // unhealthy. Placements on disconnected or drained nodes cause only a warning.
 func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdutil.Condition {
 	left, started := maps.Clone(versions), map[string]bool{}
-	return func(ctx context.Context) (string, error) {
+	return withFencePatience(time.Now, func(ctx context.Context) (string, error) {
 		if len(left) == 0 {
 			return "", nil
 		}
@@ -47,19 +48,43 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 			first = cmp.Or(first, pending)
 		}
 		return first, nil
-	}
+	})
 }
 
 // WaitForRollout returns the condition that the rollout *r has succeeded, and keeps *r
 // up to date.
 func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Condition {
-	return func(ctx context.Context) (string, error) {
+	return withFencePatience(time.Now, func(ctx context.Context) (string, error) {
 		d, err := f.Rollout(ctx, r.ID)
 		if err != nil {
 			return "", err
 		}
 		*r = d.Rollout
 		return checkRollout(a, d)
+	})
+}
+
+// fencePatience is how long a wait for a fence may last before it fails a command. It ends without a
+// person if the agent reconnects, as after a restore, or if a BMC reports that the machine is off.
+const fencePatience = 2 * time.Minute
+
+// A needError is a wait of the planner that needs a person.
+type needError api.PlanLine
+
+func (e needError) Error() string { return e.Text }
+
+// withFencePatience returns a condition that is pending during the first fencePatience in which check
+// fails for lack of a fence.
+func withFencePatience(now func() time.Time, check cmdutil.Condition) cmdutil.Condition {
+	var since time.Time
+	return func(ctx context.Context) (string, error) {
+		pending, err := check(ctx)
+		if need, _ := errors.AsType[needError](err); need.Attention != api.AttentionFenceWaiting {
+			since = time.Time{}
+		} else if since = cmp.Or(since, now()); now().Sub(since) < fencePatience {
+			return "another node: " + need.Text, nil
+		}
+		return pending, err
 	}
 }
 
@@ -120,8 +145,8 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	case d.State == api.RolloutPaused:
 		return fmt.Sprintf("the %s to be resumed: %s", d.Title(), d.Reason), nil
 	case !d.State.Ended():
-		if need := blockingNeed(d); need != "" {
-			return "", cmdutil.WithHint(errors.New(need), "the rollout continues once that is done")
+		if need := blockingNeed(d); need != nil {
+			return "", cmdutil.WithHint(need, "the rollout continues once that is done")
 		}
 		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
 		// Between turns, the counts can stay the same for days, as outside a maintenance window.
@@ -138,21 +163,21 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 	return checkCompletedRollout(a, d)
 }
 
-// blockingNeed returns what a person must do for a rollout that has nothing else to do, or "".
-func blockingNeed(d api.RolloutDetail) string {
+// blockingNeed returns what a person must do for a rollout that has nothing else to do, or nil.
+func blockingNeed(d api.RolloutDetail) error {
 	isBusy := func(p api.RolloutPlacement) bool {
 		return p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying
 	}
 	if len(d.Next) > 0 || slices.ContainsFunc(d.Placements, isBusy) {
-		return ""
+		return nil
 	}
 	for _, l := range d.Waits {
 		switch l.Attention {
 		case api.AttentionDataWaiting, api.AttentionFenceWaiting, api.AttentionApplyFailed:
-			return l.Text
+			return needError(l)
 		}
 	}
-	return ""
+	return nil
 }
 
 // checkCompletedRollout checks that the placements of a completed rollout are healthy

@@ -168,8 +168,10 @@ func (p *plan) strayWait(nodeID string) startWait {
 		w.reason, w.command = w.reason+"; check muster admin recovery show, and then", "admin recovery accept "+nodeID
 	case lost.Accepted && !n.in.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
+	case !n.in.Disconnected:
+		w.reason += "; waiting for its agent to report"
 	default:
-		w.reason += "; waiting for its agent to report; if the machine is off for good"
+		w.reason += "; waiting for its agent to reconnect; if the machine is off for good"
 		w.command = "machine expunge " + nodeID + " --confirm-off --reason REASON"
 	}
 	return w

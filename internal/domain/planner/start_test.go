@@ -127,6 +127,23 @@ func TestStartWaitsForWhatTheDatabaseLost(t *testing.T) {
 	}
 }
 
+// Right after a restore, nodes are connected and have yet to report.
+func TestOnlyADisconnectedNodeIsSuggestedForExpunge(t *testing.T) {
+	for _, disconnected := range []bool{false, true} {
+		f := newFleet(t)
+		f.add("n1", 0, "")
+		f.add("n2", 0, "")
+		f.converge()
+		f.node("n2").Disconnected, f.lost = disconnected, map[string]blueprint.LostState{"n2": {Unknown: true}}
+		f.want(singleton("job", 1, pinnedTo("n1")))
+		f.plan()
+		report := f.lastReport()
+		if !strings.Contains(report, "n2 may be running it") || strings.Contains(report, "expunge") != disconnected {
+			t.Errorf("disconnected: %v\n%s", disconnected, report)
+		}
+	}
+}
+
 func TestOlderBlueprintDoesNotMoveASingleton(t *testing.T) {
 	f := newFleet(t)
 	f.add("n1", 0, "")
