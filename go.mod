@@ -35,7 +35,6 @@ require (
 	github.com/rogpeppe/go-internal v1.16.0 // text diffs; script tests of the CLI
 	github.com/spf13/cobra v1.10.2 // commands, help, completion
 	github.com/spf13/pflag v1.0.10 // typed flags
-	github.com/stmcginnis/gofish v0.20.0 // BMCs: Redfish
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
 	github.com/vishvananda/netlink v1.3.1 // links, addresses and routes
 	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output

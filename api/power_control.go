@@ -70,6 +70,7 @@ var (
 		Route: "PUT /v1/power/{id}/bmc", Actions: []Action{ActBMCManage}, DryRun: true,
 		ID:      "confirm-bmc",
 		Summary: "Log in to a BMC, check that it belongs to the machine, and store it; a dry run does not call it",
+		Timeout: LongTimeout,
 	}
 	OpRemoveBMC = &Operation{
 		Route: "DELETE /v1/power/{id}/bmc", Actions: []Action{ActBMCManage}, DryRun: true,
@@ -165,11 +166,16 @@ type BMC struct {
 	Fingerprint       string      `json:"fingerprint,omitempty"`  // hex SHA-256 of the pinned certificate
 	CipherSuite       int         `json:"cipher_suite,omitempty"` // the IPMI suite that worked at confirmation
 	AllowCipherSuite3 bool        `json:"allow_cipher_suite_3,omitempty"`
-	// UUID and Serial identify the machine. The BMC must prove them before every action.
-	UUID        string    `json:"uuid,omitempty"`
-	Serial      string    `json:"serial,omitempty"`
-	ConfirmedAt time.Time `json:"confirmed_at"`
-	ConfirmedBy string    `json:"confirmed_by"`
+	// SystemPath is the machine's Redfish system. Sessions is set if the BMC lacks Basic authentication.
+	SystemPath string `json:"system_path,omitempty"`
+	Sessions   bool   `json:"sessions,omitempty"`
+	// UUID and Serial identify the machine. The BMC must prove them before every action, or else
+	// AcceptedIdentity if an admin has set that.
+	UUID             string    `json:"uuid,omitempty"`
+	Serial           string    `json:"serial,omitempty"`
+	AcceptedIdentity string    `json:"accepted_identity,omitempty"`
+	ConfirmedAt      time.Time `json:"confirmed_at"`
+	ConfirmedBy      string    `json:"confirmed_by"`
 	// ClockSkewSeconds is how far a Redfish BMC's clock was ahead at confirmation, or behind if
 	// it is negative. It is 0 below MinBMCClockSkew. muster never uses that clock.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
@@ -218,6 +224,9 @@ type ConfirmBMCRequest struct {
 	// AllowCipherSuite3 permits IPMI's SHA-1 suite, for a BMC that lacks suite 17. With Redfish,
 	// it applies to the serial console.
 	AllowCipherSuite3 bool `json:"allow_cipher_suite_3,omitempty"`
+	// AcceptIdentity binds a BMC that does not report the machine's UUID or serial number. It is
+	// one of the values that the refusal of such a BMC lists, and the BMC must keep reporting it.
+	AcceptIdentity string `json:"accept_identity,omitempty"`
 }
 
 // A PowerAction is something that a BMC does to its machine.

@@ -35,6 +35,7 @@ type bmcCandidate struct {
 	Fingerprint string         `json:"fingerprint,omitempty"`
 	State       api.PowerState `json:"state,omitempty"`
 	CipherSuite int            `json:"cipher_suite,omitempty"`
+	Identity    string         `json:"accepted_identity,omitempty"`
 	Clock       string         `json:"clock,omitempty"` // its skew, such as "3h0m0s behind"
 	Error       string         `json:"error,omitempty"`
 
@@ -65,9 +66,14 @@ or the machine's inventory. A machine can report any address, so --yes and --sel
 not accept one from its inventory. With --yes and no --fingerprint, the certificate that the
 BMC presents is pinned unchecked, unless another one is pinned already.
 
+Some BMCs report another identity than their machine, or none. The refusal lists what the BMC
+reports. If you are sure that it is this machine's, give that value with --accept-identity.
+muster records that in the audit log, and checks the value before every action.
+
 Confirm a BMC again to change its address, password or certificate. It keeps its protocol
-and --allow-cipher-suite-3 unless you give them. A stored password is never reused. Loopback,
-link-local and cloud metadata addresses are refused unless musterd runs with --bmc-allow.`,
+and --allow-cipher-suite-3 unless you give them, and at the same address its accepted identity.
+A stored password is never reused. Loopback, link-local and cloud metadata addresses are
+refused unless musterd runs with --bmc-allow.`,
 		Example: `  muster machine bmc confirm web1 --address 10.0.9.11 --username root
   muster machine bmc confirm --selector rack=r1 --username root --password-file bmc.txt`,
 		Annotations: trait.Set(trait.Destructive),
@@ -75,8 +81,8 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 			switch {
 			case r.Username == "":
 				return cmdutil.Usagef("--username is required")
-			case len(args) != 1 && (r.Address != "" || r.Fingerprint != ""):
-				return cmdutil.Usagef("--address and --fingerprint apply to a single machine")
+			case len(args) != 1 && (r.Address != "" || r.Fingerprint != "" || r.AcceptIdentity != ""):
+				return cmdutil.Usagef("--address, --fingerprint and --accept-identity apply to a single machine")
 			}
 			return machinesOrSelector(&selector)(c, args)
 		},
@@ -102,6 +108,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 				m, err := b.confirm(ctx, f, r.Password)
 				stored := cmdutil.OrZero(m.BMC)
 				b.State, b.CipherSuite, b.Clock = m.State, stored.CipherSuite, stored.DescribeClock()
+				b.Identity = stored.AcceptedIdentity
 				return err
 			})
 			return printConfirmedBMCs(a, all)
@@ -114,6 +121,7 @@ link-local and cloud metadata addresses are refused unless musterd runs with --b
 	f.StringVar(&r.Username, "username", "", "the BMC's user name (required)")
 	f.StringVar(&passwordFile, "password-file", "", "file containing the BMC's password (default: prompt, or standard input)")
 	f.StringVar(&r.Fingerprint, "fingerprint", "", "SHA-256 of the certificate that the BMC must present")
+	f.StringVar(&r.AcceptIdentity, "accept-identity", "", "what the BMC reports in place of the machine's UUID and serial number")
 	f.BoolVar(&r.AllowCipherSuite3, "allow-cipher-suite-3", false, "for an old IPMI BMC that lacks cipher suite 17, allow SHA-1")
 	return c
 }
@@ -169,10 +177,13 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 		case a.Flags.Yes && b.Source == string(api.SuggestedByInventory):
 			b.Error = "the machine itself reported " + b.Address + "; check that address, and give it with --address or run without --yes"
 		}
-		all[i] = b
 		if m.BMC != nil && m.BMC.Address == b.Address {
 			pinned[m.ID] = m.BMC.Fingerprint
+			if !c.Flags().Changed("accept-identity") && m.BMC.Protocol == b.request.Protocol {
+				b.request.AcceptIdentity = m.BMC.AcceptedIdentity
+			}
 		}
+		all[i] = b
 	}
 	if r.Fingerprint == "" {
 		forEachBMC(all, func(b *bmcCandidate) error {
@@ -225,7 +236,11 @@ func confirmBMCs(a *cmdutil.App, c *cobra.Command, all []bmcCandidate) error {
 	if !a.Structured() || !a.Flags.Yes {
 		a.PrintTable(a.Stderr, []string{"MACHINE", "ADDRESS", "SOURCE", "CERTIFICATE SHA-256"}, rows)
 	}
-	return a.ConfirmChange(c, cmdutil.Change{Action: "send the password to " + api.Count(len(rows), "BMC")})
+	action := "send the password to " + api.Count(len(rows), "BMC")
+	if b := all[0]; c.Flags().Changed("accept-identity") && b.request.AcceptIdentity != "" {
+		action += fmt.Sprintf(", and power and fence %s as %s", b.Name, b.request.AcceptIdentity)
+	}
+	return a.ConfirmChange(c, cmdutil.Change{Action: action})
 }
 
 func printConfirmedBMCs(a *cmdutil.App, all []bmcCandidate) error {
@@ -239,6 +254,9 @@ func printConfirmedBMCs(a *cmdutil.App, all []bmcCandidate) error {
 				result = "failed: " + b.Error
 			} else if b.CipherSuite == 3 {
 				result += "; it uses cipher suite 3 (SHA-1)"
+			}
+			if b.Identity != "" {
+				result += "; its identity " + b.Identity + " is pinned"
 			}
 			if b.Clock != "" {
 				result += "; its clock is " + b.Clock + ", so its event log has wrong times"

@@ -81,6 +81,23 @@ func TestPowerHowTo(t *testing.T) {
 	}
 }
 
+// TestAcceptIdentity binds a BMC that reports its board's serial number.
+func TestAcceptIdentity(t *testing.T) {
+	t.Parallel()
+	m := new(redfish.Switch)
+	address, _ := serveAtReservedPort(t, redfish.New(redfish.Config{Serial: "BOARD77", Username: "root", Password: "secret", Machine: m}))
+	f := clitest.Start(t, 0)
+	f.Succeed("machine import " + f.WriteFile("new.csv", "serial,hostname,bmc\nNEW70001,web3,"+address+"\n"))
+	const confirm = "machine bmc confirm web3 --username root --yes"
+	f.Expect(cmdutil.ExitFailed, "secret\n", confirm, `reports "1/BOARD77"`, "--accept-identity")
+	f.Expect(cmdutil.ExitOK, "secret\n", confirm+" --accept-identity 1/BOARD77", "its identity 1/BOARD77 is pinned")
+	f.Expect(cmdutil.ExitOK, "secret\n", confirm, "is pinned") // as after a change of password
+	if f.Succeed("machine power on web3"); !m.PoweredOn() {
+		t.Error("the machine is off")
+	}
+	f.Succeed("audit ls", "accept_bmc_identity")
+}
+
 // serveAtReservedPort serves h over TLS, at a port that no other test gets after stop.
 func serveAtReservedPort(t *testing.T, h http.Handler) (address string, stop func()) {
 	l, err := net.Listen("tcp", testbed.Address())

@@ -2,7 +2,8 @@
 // or IPMI 2.0.
 //
 // A BMC is not trusted to be the right one or to do what it accepts. Every action first
-// checks the machine's identity, and returns only after its effect was read back.
+// checks the machine's identity, and returns only after its effect was read back. Failures that
+// may pass are repeated under one policy, which retry.go defines.
 package bmc
 
 import (
@@ -25,19 +26,34 @@ type Endpoint struct {
 	Username, Password string
 	// Fingerprint is the hex SHA-256 of the BMC's certificate. Redfish requires it.
 	Fingerprint string
-	// CipherSuite is the IPMI cipher suite that worked last (see Info), or 0.
-	CipherSuite int
+	// Dialect is what worked when the BMC was confirmed (see Info).
+	Dialect
+	// AcceptedIdentity, if set, is what the BMC must report in place of the machine's identity. The
+	// error ErrWrongMachine lists the possible values.
+	AcceptedIdentity string
 	// AllowCipherSuite3 permits IPMI's SHA-1 suite for BMCs that lack suite 17.
 	AllowCipherSuite3 bool
-	// LegacyBoot says that the machine boots by BIOS, not UEFI. IPMI cannot select a boot
-	// device without also selecting one of the two.
+	// LegacyBoot says that the machine boots by BIOS, not UEFI. A boot device is selected
+	// together with one of the two.
 	LegacyBoot bool
-	// BeforeRequest, if set, is called before each attempt to change something. If it fails,
-	// the action ends. This lets the caller cancel an action that a busy BMC has delayed.
+	// Logins is set for a confirmed BMC, whose address and password have worked before.
+	Logins LoginRecord
+	// BeforeRequest, if set, is called before each attempt to change something. If it fails, nothing
+	// is sent, and the action ends unless the error is Temporary. This lets the caller cancel an
+	// action that a busy BMC has delayed.
 	BeforeRequest func(context.Context) error
-	// RequestTimeout bounds one request, and ActionTimeout the wait for an action's
-	// effect. Zero selects 30 seconds and 2 minutes.
+	// RequestTimeout bounds one request, and ActionTimeout one call of this package with all its
+	// repetitions. Zero selects 30 seconds and 2 minutes.
 	RequestTimeout, ActionTimeout time.Duration
+
+	speedup int // divides the pauses of the retry policy, in tests
+}
+
+// A Dialect is what muster has found out about talking to a BMC.
+type Dialect struct {
+	CipherSuite int    // of IPMI
+	SystemPath  string // of the machine's Redfish system
+	Sessions    bool   // Redfish needs a session, because the BMC lacks Basic authentication
 }
 
 // An Identity names a machine by its SMBIOS values. Vendors' placeholders are ignored.
@@ -47,7 +63,7 @@ type Identity struct{ UUID, Serial string }
 type Info struct {
 	Identity            // as the BMC reports it
 	Manufacturer, Model string
-	CipherSuite         int // IPMI only; store it in Endpoint.CipherSuite
+	Dialect             // store it for Endpoint.Dialect
 }
 
 // A Controller acts on one machine. It is not safe for concurrent use.
@@ -78,6 +94,7 @@ type Controller interface {
 var (
 	ErrUnreachable  = errors.New("the BMC does not answer")
 	ErrCertificate  = errors.New("the BMC's certificate is not the pinned one")
+	ErrTLS          = errors.New("the TLS handshake failed")
 	ErrCredentials  = errors.New("the BMC refused the user name or password")
 	ErrWrongMachine = errors.New("the BMC does not belong to this machine")
 	ErrNoEffect     = errors.New("the BMC accepted the request, but its effect was not seen")
@@ -86,19 +103,16 @@ var (
 )
 
 // Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC reports the
-// expected identity.
+// expected identity, or the accepted one.
 func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {
-	e.RequestTimeout = cmp.Or(e.RequestTimeout, 30*time.Second)
-	e.ActionTimeout = cmp.Or(e.ActionTimeout, 2*time.Minute)
-	c := &controller{endpoint: e}
+	c := &controller{caller: newCaller(e)}
+	claim := claim{expected, e.AcceptedIdentity}
 	var err error
-	switch {
-	case expected.usable() == Identity{}:
-		err = fmt.Errorf("%w, as far as muster can tell: the machine has neither a unique UUID nor a serial number; set one in its firmware", ErrWrongMachine)
-	case e.Protocol == api.BMCRedfish:
-		c.driver, err = connectRedfish(ctx, e, expected)
-	case e.Protocol == api.BMCIPMI:
-		c.driver, err = connectIPMI(ctx, e, expected)
+	switch e.Protocol {
+	case api.BMCRedfish:
+		c.driver, err = connectRedfish(ctx, c.caller, claim)
+	case api.BMCIPMI:
+		c.driver, err = connectIPMI(ctx, c.caller, e.Address, claim)
 	default:
 		err = fmt.Errorf("protocol %q is %w; use redfish or ipmi", e.Protocol, ErrUnsupported)
 	}
@@ -106,6 +120,12 @@ func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, er
 		return nil, c.wrapError("connect", err)
 	}
 	return c, nil
+}
+
+func newCaller(e Endpoint) *caller {
+	e.RequestTimeout = cmp.Or(e.RequestTimeout, 30*time.Second)
+	e.ActionTimeout = cmp.Or(e.ActionTimeout, 2*time.Minute)
+	return &caller{Endpoint: e}
 }
 
 // splitAddress is like api.SplitBMCAddress, but fills in a missing port.

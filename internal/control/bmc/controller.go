@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
@@ -12,12 +13,10 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/backoff"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 // A driver speaks one protocol. Its methods that change something check the machine's
-// identity first.
+// identity first. It sends every request through caller.read or caller.write.
 type driver interface {
 	info() Info
 	power(ctx context.Context) (api.PowerState, error)
@@ -38,31 +37,32 @@ const (
 	shutDown powerRequest = "shut down"
 )
 
-// A readBack returns nil if a request has had its effect, and otherwise an error that
-// describes the current state.
+// A readBack returns nil if a request has had its effect, and a mismatch if it has not.
 type readBack func(context.Context) error
 
-// errBusy marks a refusal that a BMC gives for a while, such as just after a power change.
-var errBusy = errors.New("the BMC is busy")
+// A mismatch describes a state that was read, and is not the wanted one.
+type mismatch string
 
-const (
-	firstPollInterval = 50 * time.Millisecond
-	maxPollInterval   = 2 * time.Second
-	logoutTimeout     = 5 * time.Second
-)
+func (m mismatch) Error() string { return string(m) }
+
+func mismatchf(format string, args ...any) error { return mismatch(fmt.Sprintf(format, args...)) }
+
+const logoutTimeout = 5 * time.Second
 
 // controller adds to a driver the rules that hold for both protocols.
 type controller struct {
-	endpoint Endpoint
-	driver   driver
-	closed   bool
+	*caller
+	driver driver
+	closed bool
 }
 
 func (c *controller) Info() Info { return c.driver.info() }
 
-func (c *controller) Power(ctx context.Context) (api.PowerState, error) {
-	state, err := c.driver.power(ctx)
-	if err != nil {
+func (c *controller) Power(ctx context.Context) (state api.PowerState, err error) {
+	if err := c.persist(ctx, func(ctx context.Context) (err error) {
+		state, err = c.driver.power(ctx)
+		return err
+	}); err != nil {
 		return api.PowerUnknown, c.wrapError("read the power state", err)
 	}
 	return state, nil
@@ -88,38 +88,30 @@ func (c *controller) changePower(ctx context.Context, r powerRequest, want api.P
 	reached := func(ctx context.Context) error {
 		state, err := c.driver.power(ctx)
 		if err == nil && state != want {
-			err = fmt.Errorf("the power is still %s", state)
+			err = mismatchf("the power is still %s", state)
 		}
 		return err
 	}
-	return c.act(ctx, string(r), func(ctx context.Context) (readBack, error) {
-		// Some BMCs refuse a request for the state that they are in.
-		if err := reached(ctx); err == nil {
-			return nil, nil
-		} else if isFinal(err) || errors.Is(err, ErrUnreachable) {
-			return nil, err
-		}
-		err := c.driver.requestPower(ctx, r)
-		if err != nil && !isFinal(err) && reached(ctx) == nil {
-			return nil, nil // only the answer was lost
-		}
-		return reached, err
-	})
+	// A shutdown is a press of the power button, which could start a machine that has just stopped.
+	return c.wrapError(string(r), c.drive(ctx, goal{
+		reached: reached, sendOnce: r == shutDown,
+		request: func(ctx context.Context) (readBack, error) { return reached, c.driver.requestPower(ctx, r) },
+	}))
 }
 
 func (c *controller) SetNextBoot(ctx context.Context, device api.BootDevice) error {
 	if !slices.Contains(api.BootDevices, device) {
 		return api.OneOf("boot device", device, api.BootDevices)
 	}
-	return c.act(ctx, "set the next boot device to "+string(device), func(ctx context.Context) (readBack, error) {
-		return c.driver.requestNextBoot(ctx, device)
-	})
+	return c.wrapError("set the next boot device to "+string(device), c.drive(ctx, goal{
+		request: func(ctx context.Context) (readBack, error) { return c.driver.requestNextBoot(ctx, device) },
+	}))
 }
 
 func (c *controller) SetIdentify(ctx context.Context, on bool) error {
-	return c.act(ctx, "switch the identify light", func(ctx context.Context) (readBack, error) {
-		return c.driver.requestIdentify(ctx, on)
-	})
+	return c.wrapError("switch the identify light", c.drive(ctx, goal{
+		request: func(ctx context.Context) (readBack, error) { return c.driver.requestIdentify(ctx, on) },
+	}))
 }
 
 func (c *controller) Console(ctx context.Context) (io.ReadWriteCloser, error) {
@@ -143,53 +135,58 @@ func logOut(d driver) error {
 	return d.close(ctx)
 }
 
-// act sends a request, repeating it while the BMC is busy, and waits for its effect. A
-// request that returns no readBack needs no wait.
-func (c *controller) act(ctx context.Context, operation string, request func(context.Context) (readBack, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, c.endpoint.ActionTimeout)
-	defer cancel()
-	var check readBack
-	err := poll(ctx, func(ctx context.Context) (err error) {
-		if before := c.endpoint.BeforeRequest; before != nil {
-			if err := before(ctx); err != nil {
+// A goal is the state that an action must bring about.
+type goal struct {
+	// reached, if set, is read first: some BMCs refuse a request for the state that they are in.
+	reached readBack
+	// request asks for the state, and returns how to read it back.
+	request func(context.Context) (readBack, error)
+	// sendOnce is set if a request that was accepted must not be repeated.
+	sendOnce bool
+}
+
+// drive sends a request until its effect is read back. A BMC may refuse it for a while, lose its
+// answer, or accept it and do nothing.
+func (c *controller) drive(ctx context.Context, g goal) error {
+	var acceptedAt time.Time
+	var withdrawn error
+	c.mayHaveWritten = false
+	err := c.persist(ctx, func(ctx context.Context) error {
+		for {
+			if g.reached != nil {
+				err := g.reached(ctx)
+				if !errors.As(err, new(mismatch)) {
+					return err
+				}
+				if withdrawn != nil {
+					return Temporary(withdrawn)
+				}
+				if !acceptedAt.IsZero() && (g.sendOnce || time.Since(acceptedAt) < c.scaled(resendInterval)) {
+					return Temporary(err)
+				}
+			}
+			reached, err := g.request(ctx)
+			switch {
+			case err == nil:
+				g.reached, acceptedAt = reached, time.Now()
+			case errors.Is(err, errWithdrawn) && !isTemporary(err) && c.mayHaveWritten && g.reached != nil:
+				// What was sent may still take effect, and would undo the action that comes next.
+				withdrawn = err
+				return Temporary(err)
+			case isRefusal(err) && !acceptedAt.IsZero(): // the BMC may still be working on the first request
+				acceptedAt = time.Now()
+				return Temporary(err)
+			case isRefusal(err) && g.reached != nil && g.reached(ctx) == nil:
+				return nil
+			default:
 				return err
 			}
 		}
-		check, err = request(ctx)
-		return err
-	}, func(err error) bool { return errors.Is(err, errBusy) })
-	if err != nil || check == nil {
-		return c.wrapError(operation, err)
+	})
+	if err != nil && !acceptedAt.IsZero() && withdrawn == nil && isTemporary(err) {
+		return fmt.Errorf("%w: %w; check the machine, and reset the BMC if this persists", ErrNoEffect, err)
 	}
-	// A BMC may stop answering for a moment while the power changes.
-	if err = poll(ctx, check, func(err error) bool { return !isFinal(err) }); err != nil && !isFinal(err) {
-		err = fmt.Errorf("%w: %w; check the machine, and reset the BMC if this persists", ErrNoEffect, err)
-	}
-	return c.wrapError(operation, err)
-}
-
-// poll calls try until it succeeds, fails with an error that retry rejects, or ctx ends.
-// It prefers the error of the last attempt that the end of ctx did not cut short.
-func poll(ctx context.Context, try func(context.Context) error, retry func(error) bool) error {
-	var last error
-	for wait := firstPollInterval; ; wait = backoff.Next(wait, firstPollInterval, maxPollInterval) {
-		err := try(ctx)
-		if err != nil && last != nil && ctx.Err() != nil {
-			return last
-		}
-		if err == nil || !retry(err) {
-			return err
-		}
-		last = err
-		if ctxtime.Sleep(ctx, wait) != nil {
-			return last
-		}
-	}
-}
-
-// isFinal reports whether repeating a request is useless, or could lock the account.
-func isFinal(err error) bool {
-	return errors.Is(err, ErrWrongMachine) || errors.Is(err, ErrCertificate) || errors.Is(err, ErrCredentials)
+	return err
 }
 
 // quotedText matches the BMC's own text in an error, which is always formatted with %q.
@@ -203,14 +200,13 @@ func (c *controller) wrapError(operation string, err error) error {
 		return nil
 	}
 	cause := err.Error()
-	if password := c.endpoint.Password; password != "" {
-		escaped := strconv.Quote(password)
-		cause = quotedText.ReplaceAllStringFunc(cause, func(text string) string {
-			return strings.ReplaceAll(text, escaped[1:len(escaped)-1], "[redacted]")
-		})
+	if password := c.Password; password != "" {
+		quoted := strconv.Quote(password)
+		redact := strings.NewReplacer(quoted[1:len(quoted)-1], "[redacted]", url.QueryEscape(password), "[redacted]")
+		cause = quotedText.ReplaceAllStringFunc(cause, redact.Replace)
 	}
 	// An invalid address may be a URL with a password in it.
-	address := c.endpoint.Address
+	address := c.Address
 	if _, _, invalid := api.SplitBMCAddress(address); invalid != nil {
 		address = "(invalid address)"
 	}

@@ -2,6 +2,7 @@ package bmc
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -11,10 +12,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
-	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -23,7 +23,6 @@ import (
 const (
 	maxResponseSize = 1 << 20
 	maxRedirects    = 3
-	probeTimeout    = 15 * time.Second
 )
 
 // A Certificate describes the certificate of a Redfish service.
@@ -40,15 +39,21 @@ func Probe(ctx context.Context, address string) (Certificate, error) {
 	if err != nil {
 		return Certificate{}, fmt.Errorf("cannot read the BMC's certificate: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	conn, err := (&tls.Dialer{Config: tlsConfig()}).DialContext(ctx, "tcp", net.JoinHostPort(host, port))
-	if err != nil {
-		return Certificate{}, fmt.Errorf("BMC %s: cannot read the certificate: %w", address, unreachable(err))
+	c := newCaller(Endpoint{})
+	var found Certificate
+	if err := c.persist(ctx, func(ctx context.Context) error {
+		conn, err := c.dialTLS(ctx, net.JoinHostPort(host, port), tlsConfig())
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		leaf := conn.ConnectionState().PeerCertificates[0]
+		found = Certificate{fingerprint(leaf), cleanText(leaf.Subject.String()), leaf.NotAfter}
+		return nil
+	}); err != nil {
+		return Certificate{}, fmt.Errorf("BMC %s: cannot read the certificate: %w", address, err)
 	}
-	defer conn.Close()
-	c := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]
-	return Certificate{fingerprint(c), cleanText(c.Subject.String()), c.NotAfter}, nil
+	return found, nil
 }
 
 func fingerprint(c *x509.Certificate) string {
@@ -57,13 +62,63 @@ func fingerprint(c *x509.Certificate) string {
 }
 
 // tlsConfig verifies no chain, name or date: BMCs sign their own certificates, and the pin
-// replaces those checks. Older BMCs offer only RSA key exchange.
+// replaces those checks. Older BMCs offer only RSA key exchange, which Go chooses last.
 func tlsConfig() *tls.Config {
-	suites := []uint16{tls.TLS_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_RSA_WITH_AES_256_GCM_SHA384}
+	suites := []uint16{
+		tls.TLS_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_RSA_WITH_AES_256_GCM_SHA384,
+		tls.TLS_RSA_WITH_AES_128_CBC_SHA, tls.TLS_RSA_WITH_AES_256_CBC_SHA,
+	}
 	for _, s := range tls.CipherSuites() {
 		suites = append(suites, s.ID)
 	}
 	return &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, CipherSuites: suites}
+}
+
+func (c *caller) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout)
+	defer cancel()
+	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, c.notConnected(err)
+	}
+	conn := tls.Client(tcp, config)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		tcp.Close()
+		return nil, handshakeError(err)
+	}
+	return conn, nil
+}
+
+// handshakeError names the cause of a failed handshake. Package tls has no types for most causes.
+// Its text can be quoted, because nothing secret has been sent yet.
+func handshakeError(err error) error {
+	var cause string
+	switch text := err.Error(); {
+	case errors.Is(err, ErrCertificate):
+		return err
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return Temporary(unreachable(err))
+	case isClosed(err), strings.Contains(text, "internal error"):
+		return Temporary(fmt.Errorf("%w: the BMC broke it off, as one does that is restarting or lacks TLS 1.2; "+
+			"try again, update its firmware, or use IPMI", ErrTLS))
+	case errors.As(err, new(tls.RecordHeaderError)):
+		cause = "the port does not speak TLS; give the BMC's HTTPS port"
+	case strings.Contains(text, "protocol version"):
+		cause = "the BMC has no TLS version above 1.1; enable TLS 1.2, update its firmware, or use IPMI"
+	case strings.Contains(text, "x509: "):
+		_, why, _ := strings.Cut(text, "x509: ")
+		cause = fmt.Sprintf("the BMC's certificate is invalid (%q); give the BMC a new one", cleanText(why))
+	case strings.Contains(text, "handshake failure"), strings.Contains(text, "insufficient security"),
+		strings.Contains(text, "cipher suite"):
+		cause = "the BMC accepts none of muster's cipher suites; enable one with ECDHE and AES, or use IPMI"
+	default:
+		cause = fmt.Sprintf("%q; check the BMC's TLS settings", cleanText(text))
+	}
+	return fmt.Errorf("%w: %s", ErrTLS, cause)
+}
+
+func isClosed(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 }
 
 // unreachable describes a network failure without the text of err, which can quote what
@@ -76,6 +131,8 @@ func unreachable(err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return context.Canceled
+	case isClosed(err):
+		return fmt.Errorf("%w (it closed the connection); reset it if this persists", ErrUnreachable)
 	case errors.As(err, &dns):
 		cause = "its name does not resolve"
 	case errors.As(err, &errno):
@@ -89,14 +146,12 @@ func unreachable(err error) error {
 // A pinnedTransport sends requests to one address with one certificate, never through a
 // proxy. It bounds each response in size and time, and turns error statuses into errors.
 type pinnedTransport struct {
+	caller     *caller
 	host, port string
-	timeout    time.Duration
 	next       *http.Transport
-	// ctx belongs to the current call, because gofish keeps one context per client.
-	ctx context.Context
 }
 
-func newPinnedTransport(e Endpoint) (*pinnedTransport, error) {
+func newPinnedTransport(e *caller) (*pinnedTransport, error) {
 	host, port, err := splitAddress(e.Address, "443")
 	if err != nil {
 		return nil, err
@@ -112,116 +167,102 @@ func newPinnedTransport(e Endpoint) (*pinnedTransport, error) {
 		}
 		return nil
 	}
-	return &pinnedTransport{host: host, port: port, timeout: e.RequestTimeout, next: &http.Transport{
-		DialContext:            (&net.Dialer{Timeout: e.RequestTimeout}).DialContext,
-		TLSClientConfig:        config,
-		TLSHandshakeTimeout:    e.RequestTimeout,
+	// The transport dials in a goroutine that can outlast its request, and so with a caller of its own.
+	dialer := newCaller(e.Endpoint)
+	return &pinnedTransport{caller: e, host: host, port: port, next: &http.Transport{
+		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			conn, err := dialer.dialTLS(ctx, address, config)
+			if err != nil {
+				return nil, dialError{err}
+			}
+			return conn, nil
+		},
 		MaxResponseHeaderBytes: 64 << 10,
 	}}, nil
 }
 
-// RoundTrip follows redirects itself. They keep the method and the body, and cannot leave
-// the BMC.
-func (t *pinnedTransport) RoundTrip(original *http.Request) (*http.Response, error) {
-	ctx, cancel := context.WithTimeout(t.ctx, t.timeout)
+// A dialError carries an error of dialTLS through package http.
+type dialError struct{ error }
+
+// A request is an HTTP request to the BMC. Its body is sent as JSON unless it is nil.
+type request struct {
+	method, path string
+	body         any
+	header       http.Header
+}
+
+type response struct {
+	header http.Header
+	body   []byte
+}
+
+var errOtherAddress = errors.New(
+	"the BMC refers to another address, which muster does not follow; use the BMC's own address")
+
+// send makes one attempt. It follows redirects, which keep the method and the body, and cannot
+// leave the BMC.
+func (t *pinnedTransport) send(ctx context.Context, r request) (response, error) {
+	ctx, cancel := context.WithTimeout(ctx, t.caller.RequestTimeout)
 	defer cancel()
-	target := original.URL
+	var body []byte
+	if r.body != nil {
+		body, _ = json.Marshal(r.body) // it has only maps, strings and booleans
+	}
+	address := r.path
+	if !strings.Contains(address, "://") {
+		address = "https://" + strings.TrimSuffix(net.JoinHostPort(t.host, t.port), ":443") + r.path
+	}
 	for range maxRedirects + 1 {
-		samePort := target.Port() == t.port || target.Port() == "" && t.port == "443"
-		if target.Scheme != "https" || target.User != nil || !strings.EqualFold(target.Hostname(), t.host) || !samePort {
-			return nil, errors.New("the BMC refers to another address, which muster does not follow; use the BMC's own address")
-		}
-		req := original.Clone(ctx)
-		req.URL, req.Close = target, false // a handshake takes a BMC up to a second
-		if original.GetBody != nil {
-			req.Body, _ = original.GetBody()
-		}
-		resp, body, err := t.exchange(req)
+		req, err := http.NewRequestWithContext(ctx, r.method, address, bytes.NewReader(body))
 		if err != nil {
-			return nil, err
+			return response{}, errNotRedfish
 		}
-		if resp.StatusCode >= 400 {
-			return nil, newStatusError(resp, body)
+		u := req.URL
+		if u.Scheme != "https" || u.User != nil || !strings.EqualFold(u.Hostname(), t.host) ||
+			cmp.Or(u.Port(), "443") != t.port {
+			return response{}, errOtherAddress
+		}
+		maps.Copy(req.Header, r.header)
+		req.Header.Set("Accept", "application/json")
+		if body != nil {
+			req.Header.Set("Content-Type", "application/json")
+		}
+		resp, data, err := t.exchange(req)
+		if err != nil {
+			return response{}, err
 		}
 		if resp.StatusCode < 300 {
-			resp.Body = io.NopCloser(bytes.NewReader(body))
-			return resp, nil
+			return response{resp.Header, data}, nil
 		}
-		if target, err = resp.Location(); err != nil {
-			return nil, newStatusError(resp, body)
+		location, err := resp.Location()
+		if resp.StatusCode >= 400 || err != nil {
+			return response{}, newStatusError(resp, data)
 		}
+		address = location.String()
 	}
-	return nil, errors.New("the BMC redirects too often; reset it")
+	return response{}, errors.New("the BMC redirects too often; reset it")
 }
+
+var errTooLarge = errors.New("the BMC's response is larger than 1 MiB; check that the address is a BMC's")
 
 func (t *pinnedTransport) exchange(req *http.Request) (*http.Response, []byte, error) {
 	resp, err := t.next.RoundTrip(req)
-	if errors.Is(err, ErrCertificate) {
-		return nil, nil, err
+	var dial dialError
+	if failed := errors.As(err, &dial); failed && t.caller.answered && errors.Is(dial.error, ErrUnreachable) {
+		return nil, nil, Temporary(dial.error)
+	} else if failed {
+		return nil, nil, dial.error
 	} else if err != nil {
-		return nil, nil, unreachable(err)
+		return nil, nil, Temporary(unreachable(err))
 	}
 	defer resp.Body.Close()
+	t.caller.answered = true
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize+1))
 	if err != nil {
-		return nil, nil, unreachable(err)
+		return nil, nil, Temporary(unreachable(err))
 	}
 	if len(body) > maxResponseSize {
-		return nil, nil, errors.New("the BMC's response is larger than 1 MiB; check that the address is a BMC's")
+		return nil, nil, errTooLarge
 	}
 	return resp, body, nil
-}
-
-// A statusError is an HTTP error status. Of the body it keeps only the message ID.
-type statusError struct {
-	code        int
-	messageID   string
-	offersBasic bool
-}
-
-// messageID matches Redfish message IDs such as Base.1.8.PropertyNotWritable.
-var messageID = regexp.MustCompile(`^\w{1,32}(\.\d{1,4}){1,3}\.\w{1,64}$`)
-
-func newStatusError(resp *http.Response, body []byte) *statusError {
-	e := &statusError{code: resp.StatusCode}
-	e.offersBasic = strings.Contains(strings.ToLower(strings.Join(resp.Header.Values("WWW-Authenticate"), " ")), "basic")
-	var doc struct {
-		Error struct {
-			Code    string
-			Details []struct{ MessageID string } `json:"@Message.ExtendedInfo"`
-		}
-	}
-	json.Unmarshal(body, &doc) // the status is enough
-	id := doc.Error.Code
-	if len(doc.Error.Details) > 0 {
-		id = doc.Error.Details[0].MessageID
-	}
-	if messageID.MatchString(id) {
-		e.messageID = id
-	}
-	return e
-}
-
-func (e *statusError) Error() string {
-	status := fmt.Sprintf("HTTP %d", e.code)
-	if e.messageID != "" {
-		status += fmt.Sprintf(" %q", e.messageID)
-	}
-	switch e.code {
-	case http.StatusUnauthorized:
-		return fmt.Sprintf("%v (%s); check them, and confirm the BMC again", ErrCredentials, status)
-	case http.StatusForbidden:
-		return fmt.Sprintf("the BMC's account lacks a privilege (%s); give it the Operator role", status)
-	}
-	return fmt.Sprintf("the BMC answered %s; see its event log", status)
-}
-
-func (e *statusError) Is(target error) bool {
-	return target == ErrCredentials && e.code == http.StatusUnauthorized ||
-		target == errBusy && hasStatus(e, http.StatusConflict, http.StatusTooManyRequests, http.StatusServiceUnavailable)
-}
-
-func hasStatus(err error, codes ...int) bool {
-	var status *statusError
-	return errors.As(err, &status) && slices.Contains(codes, status.code)
 }

@@ -3,7 +3,9 @@ package bmc
 import (
 	"cmp"
 	"fmt"
+	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"muster.internal/api"
@@ -48,15 +50,56 @@ func (id Identity) isComparableTo(other Identity) bool {
 	return a.UUID != "" && b.UUID != "" || a.Serial != "" && b.Serial != ""
 }
 
-func wrongMachine(expected Identity, reported ...Identity) error {
-	var found []string
-	for _, id := range reported[:min(len(reported), 4)] {
-		found = append(found, id.describe())
+// A system is one of the computers that a BMC reports.
+type system struct {
+	name string // the last part of its Redfish path, or "ipmi"
+	Identity
+	sku string // Dell puts the SMBIOS serial number there
+}
+
+// String returns the value by which an admin accepts s, such as "Node0/QC36430183". It needs no
+// quotes in a shell.
+func (s system) String() string {
+	id := s.usable()
+	parts := slices.DeleteFunc([]string{s.name, id.UUID, id.Serial}, func(part string) bool { return part == "" })
+	for i, part := range parts {
+		parts[i] = url.QueryEscape(part)
 	}
-	if len(reported) == 1 && !reported[0].isComparableTo(expected) { // the address may well be right
-		return fmt.Errorf("%w, as far as muster can tell: the machine has %s and the BMC reports %s, which leaves nothing to compare; "+
-			"set the serial number in the BMC, or confirm it once the machine has booted and reported its UUID", ErrWrongMachine, expected.describe(), found[0])
+	return strings.Join(parts, "/")
+}
+
+// A claim says which system a BMC must report.
+type claim struct {
+	machine  Identity
+	accepted string // if set, it replaces machine
+}
+
+func (c claim) admits(s system) bool {
+	if c.accepted != "" {
+		return strings.EqualFold(s.String(), c.accepted)
 	}
-	return fmt.Errorf("%w: the machine has %s, but the BMC reports %s; check the BMC's address",
-		ErrWrongMachine, expected.describe(), cmp.Or(strings.Join(found, ", and "), "no system"))
+	return s.matches(c.machine, s.sku)
+}
+
+// refuse explains why none of the systems, or more than one, is the machine.
+func (c claim) refuse(reported ...system) error {
+	var values []string
+	for _, s := range reported[:min(len(reported), 4)] {
+		values = append(values, strconv.Quote(s.String()))
+	}
+	const accept = "confirm it with --accept-identity and the value that is this machine"
+	found := api.JoinList(values)
+	switch {
+	case c.accepted != "":
+		return fmt.Errorf("%w: the accepted identity is %q, but the BMC reports %s; if that is right, %s",
+			ErrWrongMachine, c.accepted, found, accept)
+	case slices.ContainsFunc(reported, c.admits):
+		return fmt.Errorf("%w, as far as muster can tell: several of its systems match %s: %s; %s",
+			ErrWrongMachine, c.machine.describe(), found, accept)
+	case slices.ContainsFunc(reported, func(s system) bool { return !s.isComparableTo(c.machine) }):
+		return fmt.Errorf("%w, as far as muster can tell: the machine has %s and the BMC reports %s, which leaves "+
+			"nothing to compare; if it is the machine's BMC, %s", ErrWrongMachine, c.machine.describe(), found, accept)
+	}
+	return fmt.Errorf("%w: the machine has %s, but the BMC reports %s; if its address is right, %s",
+		ErrWrongMachine, c.machine.describe(), found, accept)
 }

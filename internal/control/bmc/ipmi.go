@@ -30,85 +30,142 @@ const ipmiKeepalive = 10 * time.Second
 // IPMI completion codes.
 const (
 	codePayloadActive = 0x80
-	codeNodeBusy      = 0xc0
 	codeInvalid       = 0xc1
-	codeTimeout       = 0xc3
-	codeWrongState    = 0xd5
+	codeNoPrivilege   = 0xd4
+	codeUnspecified   = 0xff
 )
+
+// busyCodes are the completion codes for a busy BMC, a timeout, a response that could not be provided,
+// an update of its sensors or firmware, its start, and the wrong state.
+var busyCodes = []uint8{0xc0, 0xc3, 0xce, 0xd0, 0xd1, 0xd2, 0xd5}
 
 // ipmiPort is a variable for tests.
 var ipmiPort = "623"
 
 var errCipherSuite = errors.New("the BMC refused the cipher suite")
 
+// An identityCheck decides whether a BMC's system is the machine. A claim is one.
+type identityCheck interface {
+	// checkIPMI gets the system with its GUID in each of the two byte orders, and returns the right one.
+	checkIPMI(ctx context.Context, smbios, reversed system) (system, error)
+}
+
+func (c claim) checkIPMI(_ context.Context, smbios, reversed system) (system, error) {
+	switch {
+	case c.admits(smbios):
+		return smbios, nil
+	case c.admits(reversed):
+		return reversed, nil
+	}
+	return system{}, c.refuse(smbios)
+}
+
 type ipmiDriver struct {
-	endpoint Endpoint
-	expected Identity
+	*caller
+	address  string
+	identity identityCheck
 	conn     *sessionConn
-	client   *ipmi.Client
+	client   *ipmi.Client // nil without a session
+	verified bool         // the identity was checked in this session
 	found    Info
 	sol      *solConsole
 }
 
-func connectIPMI(ctx context.Context, e Endpoint, expected Identity) (driver, error) {
-	if len(e.Username) > 16 || len(e.Password) > 20 {
+func connectIPMI(ctx context.Context, c *caller, address string, identity identityCheck) (driver, error) {
+	if len(c.Username) > 16 || len(c.Password) > 20 {
 		return nil, fmt.Errorf("a user name above 16 bytes or a password above 20 is %w by IPMI; shorten it in the BMC, and confirm the BMC again", ErrUnsupported)
 	}
-	suites := []int{17}
-	if e.AllowCipherSuite3 && e.CipherSuite == 3 {
-		suites = []int{3, 17}
-	} else if e.AllowCipherSuite3 {
-		suites = []int{17, 3}
-	}
-	d := &ipmiDriver{endpoint: e, expected: expected}
-	var err error
-	for _, suite := range suites {
-		if err = d.logIn(ctx, suite); !errors.Is(err, errCipherSuite) {
-			break
-		}
-	}
-	switch {
-	case errors.Is(err, errCipherSuite) && !e.AllowCipherSuite3:
-		return nil, fmt.Errorf("cipher suite 17 is %w by this BMC; update its firmware, use Redfish, or allow the weaker cipher suite 3", ErrUnsupported)
-	case errors.Is(err, errCipherSuite):
-		return nil, fmt.Errorf("cipher suites 17 and 3 are %w by this BMC; enable one of them, or use Redfish", ErrUnsupported)
-	case err != nil:
-		return nil, err
-	}
-	if _, err = d.client.SetSessionPrivilegeLevel(ctx, types.PrivilegeLevelAdministrator); err != nil {
-		err = fmt.Errorf("the account needs the Administrator privilege: %w", ipmiError(err))
-	} else {
-		err = d.verify(ctx)
-	}
-	if err != nil {
+	d := &ipmiDriver{caller: c, address: address, identity: identity}
+	d.found.CipherSuite = c.CipherSuite
+	if err := c.persist(ctx, d.verify); err != nil {
 		logOut(d)
 		return nil, err
 	}
 	return d, nil
 }
 
+// query sends a command that changes nothing.
+func (d *ipmiDriver) query(ctx context.Context, command func(context.Context) error) error {
+	return d.read(ctx, func(ctx context.Context) error { return d.send(ctx, command) })
+}
+
+// change checks the machine's identity, and sends a command that changes something.
+func (d *ipmiDriver) change(ctx context.Context, command func(context.Context) error) error {
+	if err := d.verify(ctx); err != nil {
+		return err
+	}
+	return d.write(ctx, func(ctx context.Context) error {
+		err := d.send(ctx, command)
+		if hasCode(err, codeUnspecified) {
+			return Temporary(err)
+		}
+		return err
+	})
+}
+
+// send runs a command in the session that verify opened. A BMC that has restarted ignores that
+// session, so silence ends it.
+func (d *ipmiDriver) send(ctx context.Context, command func(context.Context) error) error {
+	if d.client == nil {
+		return Temporary(fmt.Errorf("%w (its session has ended)", ErrUnreachable))
+	}
+	err := ipmiError(command(ctx))
+	if errors.Is(err, ErrUnreachable) && ctx.Err() == nil {
+		d.conn.Close()
+		d.client, d.verified = nil, false
+	}
+	return err
+}
+
+// openSession logs in with the best cipher suite that the BMC has and may use.
+func (d *ipmiDriver) openSession(ctx context.Context) error {
+	known, suites := d.found.CipherSuite, []int{17}
+	if d.AllowCipherSuite3 && known == 3 {
+		suites = []int{3, 17}
+	} else if d.AllowCipherSuite3 {
+		suites = []int{17, 3}
+	}
+	var silent bool // to a suite that has worked before
+	for _, suite := range suites {
+		err := d.withPassword(ctx, func() error { return d.logIn(ctx, suite) })
+		if !errors.Is(err, errCipherSuite) {
+			return err
+		}
+		silent = silent || suite == known && errors.Is(err, ErrUnreachable)
+	}
+	switch {
+	case silent:
+		return Temporary(fmt.Errorf("%w (it opens no session); reset it if this persists", ErrUnreachable))
+	case !d.AllowCipherSuite3:
+		return fmt.Errorf("cipher suite 17 is %w by this BMC; update its firmware, use Redfish, or allow the weaker cipher suite 3", ErrUnsupported)
+	}
+	return fmt.Errorf("cipher suites 17 and 3 are %w by this BMC; enable one of them, or use Redfish", ErrUnsupported)
+}
+
 // logIn opens a session. It does not use go-ipmi's Connect, which hides the cause of a
 // failure and cannot be told to refuse weaker algorithms than it asked for.
 func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
-	e := d.endpoint
-	host, port, err := splitAddress(e.Address, ipmiPort)
+	e := d.Endpoint
+	host, port, err := splitAddress(d.address, ipmiPort)
 	if err != nil {
 		return err
 	}
 	udp, err := (&net.Dialer{Timeout: e.RequestTimeout}).DialContext(ctx, "udp", net.JoinHostPort(host, port))
 	if err != nil {
-		return unreachable(err)
+		return d.notConnected(err)
 	}
 	defer func() {
 		if err != nil {
 			udp.Close()
+			d.client = nil
 		}
 	}()
 	interval := min(ipmiRetryInterval, e.RequestTimeout)
 	attempts := int(e.RequestTimeout / interval)
 	if err := checkReachable(ctx, udp, interval, attempts); err != nil {
-		return unreachable(err)
+		return d.notConnected(err)
 	}
+	d.answered = true
 	d.conn = newSessionConn(udp, types.CipherSuiteID(suite), e.Username, e.Password)
 	if d.client, err = ipmi.NewClient(host, 0, e.Username, e.Password); err != nil {
 		return err
@@ -121,8 +178,10 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	switch {
 	case ctx.Err() != nil:
 		return unreachable(ctx.Err())
-	case errors.As(err, &status) && status.StatusCode() == types.RmcpStatusCodeNoResToCreateSess:
-		return errors.New("the BMC has no free session; wait a minute, or reset it")
+	case errors.As(err, &status) && slices.Contains(busyStatuses, status.StatusCode()):
+		return errNoFreeSession
+	case err != nil && status == nil:
+		return errors.Join(errCipherSuite, ErrUnreachable)
 	case err != nil || !d.conn.agreesWith(opened):
 		return errCipherSuite
 	}
@@ -130,7 +189,10 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	if _, err = d.client.RAKPMessage1(ctx); err == nil {
 		_, err = d.client.RAKPMessage3(ctx)
 	}
-	if errors.Is(err, ipmi.ErrRAKPAuthentication) || errors.As(err, &status) {
+	switch refused := errors.As(err, &status); {
+	case refused && slices.Contains(busyStatuses, status.StatusCode()):
+		return errNoFreeSession
+	case refused || errors.Is(err, ipmi.ErrRAKPAuthentication):
 		d.conn.abortHandshake()
 		return fmt.Errorf("%w; check them and that the account is an Administrator, and confirm the BMC again", ErrCredentials)
 	}
@@ -138,64 +200,104 @@ func (d *ipmiDriver) logIn(ctx context.Context, suite int) (err error) {
 	return ipmiError(err)
 }
 
+// busyStatuses end a login for lack of room, or because the BMC has dropped the half-open session.
+var busyStatuses = []types.RmcpStatusCode{
+	types.RmcpStatusCodeNoResToCreateSess, types.RmcpStatusCodeNoResToCreateSessAtRole,
+	types.RmcpStatusCodeInvalidSessionID, types.RmcpStatusCodeInactiveSessionID,
+}
+
+var errNoFreeSession = Temporary(fmt.Errorf("%w: it has no free session; wait a minute, or reset it", errBusy))
+
+// A completionError is the completion code of a command that failed.
+type completionError uint8
+
+func (e completionError) Error() string {
+	switch code := uint8(e); {
+	case e.Is(errBusy):
+		return fmt.Sprintf("%v (completion code %#02x); try again", errBusy, code)
+	case code == codeInvalid:
+		return fmt.Sprintf("the command is %v by this BMC", ErrUnsupported)
+	case code == codeNoPrivilege:
+		return "the BMC's account lacks a privilege (completion code 0xd4); make it an Administrator"
+	case code == 0:
+		return "the BMC's answer is malformed; update its firmware, or use Redfish"
+	}
+	return fmt.Sprintf("the BMC answered with completion code %#02x; see its event log", uint8(e))
+}
+
+func (e completionError) Is(target error) bool {
+	return target == errBusy && slices.Contains(busyCodes, uint8(e)) || target == ErrUnsupported && e == codeInvalid
+}
+
+func hasCode(err error, code completionError) bool { return errors.Is(err, code) }
+
 // ipmiError classifies an error of go-ipmi.
 func ipmiError(err error) error {
-	code, answered := completionCode(err)
-	switch {
-	case err == nil:
-		return nil
-	case !answered:
-		return unreachable(err)
-	case code == codeNodeBusy || code == codeTimeout || code == codeWrongState:
-		return fmt.Errorf("%w (completion code %#02x); try again", errBusy, code)
-	case code == codeInvalid:
-		return fmt.Errorf("the command is %w by this BMC", ErrUnsupported)
-	case code == 0:
-		return errors.New("the BMC's answer is malformed; update its firmware, or use Redfish")
-	}
-	return fmt.Errorf("the BMC answered with completion code %#02x; see its event log", code)
-}
-
-func completionCode(err error) (code uint8, answered bool) {
 	var response *types.ResponseError
-	if !errors.As(err, &response) {
-		return 0, false
+	if err == nil {
+		return nil
+	} else if !errors.As(err, &response) {
+		return Temporary(unreachable(err))
 	}
-	return uint8(response.CompletionCode()), true
+	if err = completionError(response.CompletionCode()); errors.Is(err, errBusy) {
+		return Temporary(err)
+	}
+	return err
 }
 
-// verify checks the system GUID and the product's serial number. A BMC may lack either,
-// but one that fails to answer could be hiding a difference.
+// verify logs in unless it has a session, and checks the system GUID and the product's serial number.
+// A BMC may lack either, but one that fails to answer could be hiding a difference.
 func (d *ipmiDriver) verify(ctx context.Context) error {
-	isTransient := func(err error) bool {
-		return errors.Is(err, ErrUnreachable) || errors.Is(err, errBusy) || errors.Is(err, context.Canceled)
+	if d.client == nil {
+		if err := d.openSession(ctx); err != nil {
+			return err
+		}
 	}
-	found := Info{CipherSuite: d.found.CipherSuite}
-	guid, err := d.client.GetSystemGUID(ctx)
-	if err = ipmiError(err); isTransient(err) {
+	if !d.verified {
+		err := d.query(ctx, func(ctx context.Context) error {
+			return errorOf(d.client.SetSessionPrivilegeLevel(ctx, types.PrivilegeLevelAdministrator))
+		})
+		if isTemporary(err) {
+			return err
+		} else if err != nil {
+			return fmt.Errorf("the account needs the Administrator privilege: %w", err)
+		}
+	}
+	var guid [16]byte
+	if err := d.query(ctx, func(ctx context.Context) error {
+		r, err := d.client.GetSystemGUID(ctx)
+		if err == nil {
+			guid = r.GUID
+		}
 		return err
-	} else if err == nil {
-		found.UUID = formatGUID(guid.GUID, d.expected)
-	}
-	if err := d.readProduct(ctx, &found); isTransient(err) {
+	}); isTemporary(err) {
 		return err
 	}
-	if !found.matches(d.expected) {
-		return wrongMachine(d.expected, found.Identity)
+	found := Info{Dialect: d.found.Dialect}
+	if err := d.readProduct(ctx, &found); isTemporary(err) {
+		return err
 	}
-	d.found = found
-	return nil
+	smbios, reversed := guidOrders(guid)
+	s, err := d.identity.checkIPMI(ctx, system{name: "ipmi", Identity: Identity{smbios, found.Serial}},
+		system{name: "ipmi", Identity: Identity{reversed, found.Serial}})
+	if d.verified = err == nil; d.verified {
+		found.Identity = s.Identity
+		d.found = found
+	}
+	return err
 }
 
-// formatGUID returns a system GUID as a UUID. Most BMCs use the byte order of SMBIOS; the
+func errorOf[T any](_ T, err error) error { return err }
+
+// guidOrders returns the two readings of a system GUID. Most BMCs use the byte order of SMBIOS; the
 // IPMI specification reverses all 16 bytes.
-func formatGUID(guid [16]byte, expected Identity) string {
-	smbios := api.SwapUUID(uuid.UUID(guid).String())
-	slices.Reverse(guid[:])
-	if reversed := uuid.UUID(guid).String(); api.SameUUID(reversed, expected.usable().UUID) {
-		return reversed
+func guidOrders(guid [16]byte) (smbios, reversed string) {
+	smbios = api.SwapUUID(uuid.UUID(guid).String())
+	if (Identity{UUID: smbios}).UniqueUUID() == "" {
+		return "", ""
 	}
-	return smbios
+	slices.Reverse(guid[:])
+	return smbios, uuid.UUID(guid).String()
 }
 
 // readProduct fills info from the product area of the BMC's FRU inventory.
@@ -233,26 +335,50 @@ func (d *ipmiDriver) readProduct(ctx context.Context, info *Info) error {
 // readFRU reads in pieces that are small enough for every BMC.
 func (d *ipmiDriver) readFRU(ctx context.Context, offset, length int) (data []byte, _ error) {
 	for len(data) < length {
-		piece, err := d.client.ReadFRUData(ctx, 0, uint16(offset+len(data)), uint8(min(length-len(data), 16)))
-		if err != nil {
-			return nil, ipmiError(err)
+		var piece []byte
+		if err := d.query(ctx, func(ctx context.Context) error {
+			r, err := d.client.ReadFRUData(ctx, 0, uint16(offset+len(data)), uint8(min(length-len(data), 16)))
+			if err == nil {
+				piece = r.Data
+			}
+			return err
+		}); err != nil {
+			return nil, err
 		}
-		if len(piece.Data) == 0 {
+		if len(piece) == 0 {
 			return nil, io.ErrUnexpectedEOF
 		}
-		data = append(data, piece.Data...)
+		data = append(data, piece...)
 	}
 	return data, nil
 }
 
 func (d *ipmiDriver) info() Info { return d.found }
 
-// power needs no identity check: the session's keys tie it to the BMC that was verified.
+// inspect is like query, but first replaces a session that has ended. It needs no other identity
+// check: the session's keys tie it to the BMC that was verified.
+func (d *ipmiDriver) inspect(ctx context.Context, command func(context.Context) error) error {
+	if !d.verified {
+		if err := d.verify(ctx); err != nil {
+			return err
+		}
+	}
+	return d.query(ctx, command)
+}
+
+func (d *ipmiDriver) chassisStatus(ctx context.Context) (status *chassis.GetChassisStatusResponse, _ error) {
+	err := d.inspect(ctx, func(ctx context.Context) (err error) {
+		status, err = d.client.GetChassisStatus(ctx)
+		return err
+	})
+	return status, err
+}
+
 func (d *ipmiDriver) power(ctx context.Context) (api.PowerState, error) {
-	status, err := d.client.GetChassisStatus(ctx)
+	status, err := d.chassisStatus(ctx)
 	switch {
 	case err != nil:
-		return api.PowerUnknown, ipmiError(err)
+		return api.PowerUnknown, err
 	case status.PowerIsOn:
 		return api.PowerOn, nil
 	}
@@ -260,11 +386,7 @@ func (d *ipmiDriver) power(ctx context.Context) (api.PowerState, error) {
 }
 
 func (d *ipmiDriver) requestPower(ctx context.Context, r powerRequest) error {
-	if err := d.verify(ctx); err != nil {
-		return err
-	}
-	_, err := d.client.ChassisControl(ctx, ipmiControls[r])
-	return ipmiError(err)
+	return d.change(ctx, func(ctx context.Context) error { return errorOf(d.client.ChassisControl(ctx, ipmiControls[r])) })
 }
 
 var ipmiControls = map[powerRequest]chassis.ChassisControl{
@@ -283,51 +405,49 @@ var ipmiBootDevices = map[api.BootDevice]types.BootDeviceSelector{
 }
 
 func (d *ipmiDriver) requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error) {
-	if err := d.verify(ctx); err != nil {
-		return nil, err
-	}
-	// By default a BMC forgets the device after 60 seconds. Not all let that be changed.
-	d.client.SetSystemBootOptionsParamFor(ctx, &types.BootOptionParam_BMCBootFlagValidBitClear{DontClearOnCommandReceivedTimeout: true})
 	want := ipmiBootDevices[device]
-	err := d.client.SetBootDevice(ctx, want, types.BIOSBootType(!d.endpoint.LegacyBoot), false)
+	err := d.change(ctx, func(ctx context.Context) error {
+		// By default a BMC forgets the device after 60 seconds. Not all let that be changed.
+		d.client.SetSystemBootOptionsParamFor(ctx, &types.BootOptionParam_BMCBootFlagValidBitClear{DontClearOnCommandReceivedTimeout: true})
+		return d.client.SetBootDevice(ctx, want, types.BIOSBootType(!d.LegacyBoot), false)
+	})
 	return func(ctx context.Context) error {
 		var flags types.BootOptionParam_BootFlags
-		if err := d.client.GetSystemBootOptionsParamFor(ctx, &flags); err != nil {
-			return ipmiError(err)
+		err := d.inspect(ctx, func(ctx context.Context) error { return d.client.GetSystemBootOptionsParamFor(ctx, &flags) })
+		if err == nil && flags.BootDeviceSelector != want {
+			return mismatchf("the boot device is still %v", flags.BootDeviceSelector)
 		}
-		if flags.BootDeviceSelector != want {
-			return fmt.Errorf("the boot device is still %v", flags.BootDeviceSelector)
-		}
-		return nil
-	}, ipmiError(err)
+		return err
+	}, err
 }
 
 func (d *ipmiDriver) requestIdentify(ctx context.Context, on bool) (readBack, error) {
-	if err := d.verify(ctx); err != nil {
-		return nil, err
-	}
-	_, err := d.client.ChassisIdentify(ctx, 0, on)
+	err := d.change(ctx, func(ctx context.Context) error { return errorOf(d.client.ChassisIdentify(ctx, 0, on)) })
 	return func(ctx context.Context) error {
-		status, err := d.client.GetChassisStatus(ctx)
+		status, err := d.chassisStatus(ctx)
 		// Reporting the light is optional in IPMI.
 		if err == nil && status.ChassisIdentifySupported && (status.ChassisIdentifyState != chassis.ChassisIdentifyStateOff) != on {
 			return errLightUnchanged
 		}
-		return ipmiError(err)
-	}, ipmiError(err)
+		return err
+	}, err
 }
 
 func (d *ipmiDriver) console(ctx context.Context) (io.ReadWriteCloser, error) {
-	if err := d.verify(ctx); err != nil {
-		return nil, err
-	}
-	_, err := d.client.ActivatePayload(ctx, &transport.ActivatePayloadRequest{
-		PayloadType: types.PayloadTypeSOL, PayloadInstance: 1, EnableEncryption: true, EnableAuthentication: true,
+	err := d.persist(ctx, func(ctx context.Context) error {
+		return d.inspect(ctx, func(ctx context.Context) error {
+			return errorOf(d.client.ActivatePayload(ctx, &transport.ActivatePayloadRequest{
+				PayloadType: types.PayloadTypeSOL, PayloadInstance: 1, EnableEncryption: true, EnableAuthentication: true,
+			}))
+		})
 	})
-	if code, _ := completionCode(err); code == codePayloadActive {
+	switch {
+	case hasCode(err, codePayloadActive):
 		return nil, fmt.Errorf("%w; close it, or wait a minute for an abandoned one to expire", ErrConsoleInUse)
-	} else if err != nil {
-		return nil, fmt.Errorf("%w; check that serial-over-LAN is enabled for the account", ipmiError(err))
+	case errors.As(err, new(completionError)) && !isTemporary(err):
+		return nil, fmt.Errorf("%w; check that serial-over-LAN is enabled for the account", err)
+	case err != nil:
+		return nil, err
 	}
 	d.sol = d.streamConsole(ctx)
 	return d.sol, nil
@@ -355,7 +475,7 @@ func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 		if ctx.Err() != nil {
 			err = nil
 		} else if err != nil {
-			err = fmt.Errorf("BMC %s: the serial console ended: %v", d.endpoint.Address, err)
+			err = fmt.Errorf("BMC %s: the serial console ended: %v", d.address, err)
 		}
 		keysIn.CloseWithError(cmp.Or(err, io.ErrClosedPipe))
 		screenOut.CloseWithError(err)
@@ -392,6 +512,9 @@ func (c *solConsole) Close() error {
 func (d *ipmiDriver) close(ctx context.Context) error {
 	if d.sol != nil {
 		d.sol.Close()
+	}
+	if d.client == nil {
+		return nil
 	}
 	return ipmiError(d.client.Close(ctx))
 }

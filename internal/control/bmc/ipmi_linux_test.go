@@ -3,8 +3,10 @@ package bmc
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -27,13 +29,14 @@ func startIPMISim(t *testing.T) (*ipmisim.BMC, *redfish.Switch, Endpoint) {
 	t.Parallel()
 	power := &redfish.Switch{}
 	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: power})
-	return sim, power, Endpoint{Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password, AllowCipherSuite3: true}
+	return sim, power, Endpoint{Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password,
+		AllowCipherSuite3: true, speedup: 50}
 }
 
 func TestIPMIActions(t *testing.T) {
 	sim, power, e := startIPMISim(t)
 	c, ctx := connect(t, e), t.Context()
-	if got := c.Info(); got != (Info{machine, "muster", "simulated server", 3}) {
+	if got := c.Info(); got != (Info{machine, "muster", "simulated server", Dialect{CipherSuite: 3}}) {
 		t.Errorf("Info: %+v", got)
 	}
 	for _, want := range []api.PowerState{api.PowerOn, api.PowerOff, api.PowerOn} {
@@ -54,7 +57,9 @@ func TestIPMIActions(t *testing.T) {
 			t.Errorf("got %s and %v, want %v", name, light, want)
 		}
 	}
-	sim.IgnoreActions()
+	sim.IgnoreActions(2)
+	check(t, cycle(ctx, c))
+	sim.IgnoreActions(1 << 30)
 	wantNoEffect(t, func(ctx context.Context) error { return cycle(ctx, c) })
 	wantNoEffect(t, func(ctx context.Context) error { return c.SetNextBoot(ctx, api.BootDeviceDisk) })
 	check(t, c.Close())
@@ -163,6 +168,94 @@ func TestRedfishConsoleUsesIPMI(t *testing.T) {
 	}
 }
 
+func TestIPMIWithUnrelatedGUID(t *testing.T) {
+	t.Parallel()
+	sim := ipmisim.Start(t, ipmisim.Config{
+		UUID: otherUUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: &redfish.Switch{},
+	})
+	e := Endpoint{Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password, AllowCipherSuite3: true}
+	e.AcceptedIdentity = offeredIdentities(t, errorOf(Connect(t.Context(), e, machine)))[0]
+	if want := "ipmi/" + otherUUID + "/" + machine.Serial; e.AcceptedIdentity != want {
+		t.Fatalf("the refusal offers %s, want %s", e.AcceptedIdentity, want)
+	}
+	c := connect(t, e)
+	check(t, cycle(t.Context(), c))
+	check(t, errorOf(c.Console(t.Context())))
+	check(t, c.Close())
+
+	// After Redfish has verified the machine, the GUID matters only if it must tell two systems apart.
+	port := int(netip.MustParseAddrPort(sim.Address).Port())
+	for _, c := range []struct {
+		serial, accepted string
+		secondNode       bool
+		want             error
+	}{
+		{machine.Serial, "", false, nil},
+		{"", "", false, ErrWrongMachine},
+		{"", "1/" + machine.UUID, false, nil},
+		{machine.Serial, "1/" + machine.UUID + "/" + machine.Serial, true, ErrWrongMachine},
+	} {
+		e := listen(t, redfish.New(redfish.Config{
+			UUID: machine.UUID, Serial: c.serial, Username: "admin", Password: password, Machine: &redfish.Switch{},
+			IPMIPort: port, Traits: redfish.Traits{SecondNode: c.secondNode},
+		}))
+		e.AllowCipherSuite3, e.AcceptedIdentity = true, c.accepted
+		controller, err := Connect(t.Context(), e, Identity{UUID: machine.UUID})
+		check(t, err)
+		if _, err := controller.Console(t.Context()); !errors.Is(err, c.want) {
+			t.Errorf("%+v: got %v", c, err)
+		}
+		check(t, controller.Close())
+	}
+}
+
+// A BMC that has restarted ignores the packets of its old sessions.
+func TestIPMIReplacesLostSession(t *testing.T) {
+	_, power, e := startIPMISim(t)
+	var last, lost atomic.Uint32
+	e.RequestTimeout, e.CipherSuite, e.Logins = 500*time.Millisecond, 3, &memoryLogins{}
+	e.Address = relay(t, e.Address, func(reply []byte) [][]byte {
+		switch {
+		case types.PayloadType(reply[payloadTypeIndex]) == types.PayloadTypeRmcpOpenSessionResponse:
+			last.Add(1)
+		case reply[payloadTypeIndex]&protectedPayload != 0 && last.Load() == lost.Load():
+			return nil
+		}
+		return [][]byte{reply}
+	})
+	c := connect(t, e)
+	lost.Store(last.Load())
+	check(t, c.SetPower(t.Context(), api.PowerOn))
+	if !power.PoweredOn() || last.Load() == lost.Load() {
+		t.Errorf("the machine is on: %v, in session %d", power.PoweredOn(), last.Load())
+	}
+}
+
+func TestIPMIWaitsForFreeSession(t *testing.T) {
+	_, _, e := startIPMISim(t)
+	var refusals atomic.Int32
+	e.CipherSuite = 3
+	e.Address = relay(t, e.Address, func(reply []byte) [][]byte {
+		if types.PayloadType(reply[payloadTypeIndex]) == types.PayloadTypeRmcpOpenSessionResponse && refusals.Add(1) <= 3 {
+			reply[payloadIndex+1] = byte(types.RmcpStatusCodeNoResToCreateSess)
+		}
+		return [][]byte{reply}
+	})
+	connect(t, e)
+}
+
+func TestIPMIWrongPasswordIsTriedTwice(t *testing.T) {
+	_, _, e := startIPMISim(t)
+	logins := &memoryLogins{}
+	e.Password, e.CipherSuite, e.Logins = "wrong", 3, logins
+	for range 3 {
+		wantError(t, errorOf(Connect(t.Context(), e, machine)), ErrCredentials)
+	}
+	if logins.refusals != 2 {
+		t.Errorf("%d logins were refused", logins.refusals)
+	}
+}
+
 // relay forwards the datagrams of one client to a BMC, and answers with what tamper makes
 // of each reply.
 func relay(t *testing.T, address string, tamper func(reply []byte) [][]byte) string {
@@ -264,10 +357,13 @@ func TestIPMICipherSuite17(t *testing.T) {
 	}
 }
 
-func TestFormatGUID(t *testing.T) {
+func TestGUIDOrders(t *testing.T) {
 	for _, guid := range []string{"d7419e3bc4126f4a8e550cc47a000001", "3b9e41d712c44a6f8e550cc47a000001", "0100007ac40c558e6f4ac412d7419e3b"} {
-		if got := formatGUID(uuid.MustParse(guid), machine); !api.SameUUID(got, machine.UUID) {
-			t.Errorf("%s: got %s", guid, got)
+		smbios, reversed := guidOrders(uuid.MustParse(guid))
+		got, err := claim{machine: machine}.checkIPMI(t.Context(),
+			system{Identity: Identity{UUID: smbios}}, system{Identity: Identity{UUID: reversed}})
+		if err != nil || !api.SameUUID(got.UUID, machine.UUID) {
+			t.Errorf("%s: got %s, %v", guid, got, err)
 		}
 	}
 }

@@ -35,7 +35,8 @@ func listen(t *testing.T, h http.Handler) Endpoint {
 	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.StartTLS()
 	t.Cleanup(s.Close)
-	return Endpoint{Protocol: api.BMCRedfish, Address: s.Listener.Addr().String(), Username: "admin", Password: password, Fingerprint: fingerprint(s.Certificate())}
+	return Endpoint{Protocol: api.BMCRedfish, Address: s.Listener.Addr().String(), Username: "admin", Password: password,
+		Fingerprint: fingerprint(s.Certificate()), speedup: 50}
 }
 
 func connect(t *testing.T, e Endpoint) Controller {
@@ -60,18 +61,21 @@ func wantError(t *testing.T, err, want error) {
 	}
 }
 
-// wantNoEffect repeats an action with a growing deadline until the BMC has accepted it in time.
-func wantNoEffect(t *testing.T, action func(context.Context) error) {
-	t.Helper()
+// withGrowingDeadline repeats an action that lasts until its deadline, until the BMC has answered in time.
+func withGrowingDeadline(t *testing.T, action func(context.Context) error) error {
 	for limit := 100 * time.Millisecond; ; limit *= 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		err := action(ctx)
 		cancel()
 		if errors.Is(err, ErrNoEffect) || !errors.Is(err, ErrUnreachable) || limit > 30*time.Second {
-			wantError(t, err, ErrNoEffect)
-			return
+			return err
 		}
 	}
+}
+
+func wantNoEffect(t *testing.T, action func(context.Context) error) {
+	t.Helper()
+	wantError(t, withGrowingDeadline(t, action), ErrNoEffect)
 }
 
 func TestRedfishVendors(t *testing.T) {
@@ -95,6 +99,9 @@ func TestRedfishVendors(t *testing.T) {
 				check(t, c.SetNextBoot(ctx, device))
 				if got := server.State().NextBoot; got != want {
 					t.Errorf("next boot is %q, want %s", got, want)
+				}
+				if got := server.State().BootMode; got != "UEFI" && traits.BootMode != "" {
+					t.Errorf("the boot mode is %s", got)
 				}
 			}
 			for _, on := range []bool{true, false} {
@@ -143,7 +150,7 @@ func TestRedfishActionsWithoutEffect(t *testing.T) {
 		for ctx.Err() == nil && power.PoweredOn() {
 			time.Sleep(time.Millisecond)
 		}
-		time.AfterFunc(4*firstPollInterval, cancel)
+		time.AfterFunc(4*firstPause, cancel)
 	}()
 	if err := c.SetPower(ctx, api.PowerOff); err == nil || !slices.Equal(server.State().Resets, []string{"ForceOff"}) {
 		t.Errorf("a power-off that was never read back: %v after %v", err, server.State().Resets)
@@ -166,8 +173,8 @@ func TestRedfishUnsupported(t *testing.T) {
 }
 
 func TestWrongMachineAdvice(t *testing.T) {
-	for reported, want := range map[Identity]string{{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "check the BMC's address"} {
-		if err := wrongMachine(Identity{Serial: machine.Serial}, reported); !strings.Contains(err.Error(), want) {
+	for reported, want := range map[Identity]string{{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "if its address is right"} {
+		if err := (claim{machine: Identity{Serial: machine.Serial}}).refuse(system{Identity: reported}); !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -284,7 +291,9 @@ func TestRedfishHostileResponses(t *testing.T) {
 		mux := http.NewServeMux()
 		mux.Handle("/", server)
 		mux.Handle(systemsPath, c.systems)
-		if _, err := Connect(t.Context(), listen(t, mux), machine); err == nil || !strings.Contains(err.Error(), c.want) {
+		e := listen(t, mux)
+		if err := withGrowingDeadline(t, func(ctx context.Context) error { return errorOf(Connect(ctx, e, machine)) }); err == nil ||
+			!strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %s", err, c.want)
 		}
 	}

@@ -67,6 +67,7 @@ func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(newCard("Power", properties{{"State", powerState(power)}, {"Observed", at(power.ObservedAt)}, {"Last action", powerOperation(power.Operation)}}.withoutEmpty()).
 		withButtons(buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")...),
 		newCard("BMC", properties{{"Address", mono(b.Address)}, {"Protocol", text(b.Protocol)}, {"User", text(b.Username)},
+			{"Accepted identity", mono(b.AcceptedIdentity)},
 			{"Certificate SHA-256", mono(b.Fingerprint)}, {"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)}}.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
 		ownership)
 	return nil
@@ -184,9 +185,13 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 		q.Fingerprint = d.text(field{Name: "fingerprint", Label: "Certificate SHA-256", Value: old.Fingerprint, Help: "Leave it empty and submit to see the BMC's certificate. The password is not sent until this is filled in."})
 	}
 	q.AllowCipherSuite3 = d.checkbox(field{Name: "allow_cipher_suite_3", Label: "Allow cipher suite 3 (SHA-1)", Help: "For an old BMC that lacks IPMI's cipher suite 17. The serial console always uses IPMI."}, old.AllowCipherSuite3)
+	q.AcceptIdentity = d.text(field{Name: "accept_identity", Label: "Accept identity", Value: old.AcceptedIdentity,
+		Help: "Only for a BMC that is refused although it is this machine's: the value that the refusal lists. " +
+			"muster will power and fence whatever reports it. This is recorded in the audit log."})
 	d.Text, d.Done = "muster logs in and checks that the BMC reports this machine's UUID or serial number.", "Confirmed the BMC of "+m.Name
 	d.Command = command("machine", "bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
-		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3))
+		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3),
+		option("accept-identity", q.AcceptIdentity))
 	d.Run = func(ctx context.Context) error {
 		if q.Protocol != api.BMCRedfish || q.Fingerprint != "" {
 			return errorOf(r.api.ConfirmBMC(ctx, power.ID, q))

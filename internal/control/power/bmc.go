@@ -13,10 +13,15 @@ import (
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 )
 
-// actionConfirmBMC is the audit action for confirming a BMC.
-const actionConfirmBMC = "confirm_bmc"
+// Audit actions of a confirmation.
+const (
+	actionConfirmBMC        = "confirm_bmc"
+	actionAcceptBMCIdentity = "accept_bmc_identity"
+)
 
 // A BMCIdentity is what a BMC must report to prove that it belongs to a machine.
 type BMCIdentity struct{ UUID, Serial string }
@@ -53,11 +58,11 @@ func (s *Service) BMCIdentity(ctx context.Context, machine string) (id BMCIdenti
 // A VerifiedBMC is a BMC that has accepted the credentials and proved an identity.
 type VerifiedBMC struct {
 	api.ConfirmBMCRequest
-	Identity    BMCIdentity
-	CipherSuite int
-	// ReportedUUID is the UUID of the BMC's machine, unless it reported none or a placeholder.
-	ReportedUUID string
-	ClockSkew    time.Duration
+	Identity BMCIdentity
+	bmc.Dialect
+	// ReportedUUID and ReportedSerial are what the BMC reported, unless that is nothing or a placeholder.
+	ReportedUUID, ReportedSerial string
+	ClockSkew                    time.Duration
 	PowerObservation
 }
 
@@ -83,7 +88,13 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		}
 		b := &store.BMC{ID: id, State: v.State, ObservedAt: v.At, DueAt: t.Now.Add(powerPollInterval), LeasedUntil: t.Now, BMC: api.BMC{
 			Protocol: v.Protocol, Address: v.Address, Username: v.Username, Fingerprint: v.Fingerprint, CipherSuite: v.CipherSuite, AllowCipherSuite3: v.AllowCipherSuite3,
+			SystemPath: v.SystemPath, Sessions: v.Sessions, AcceptedIdentity: v.AcceptIdentity,
 			UUID: v.Identity.UUID, Serial: v.Identity.Serial, ConfirmedAt: t.Now, ConfirmedBy: by.String()}}
+		if v.AcceptIdentity != "" {
+			if err := p.acceptIdentity(t, v); err != nil {
+				return err
+			}
+		}
 		if v.ClockSkew.Abs() >= api.MinBMCClockSkew {
 			b.ClockSkewSeconds = int64(v.ClockSkew / time.Second)
 		}
@@ -122,6 +133,57 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 	return out, err
 }
 
+var otherBMCsQuery = db.Define("bmcs/all", store.SelectBMCs+` ORDER BY bmc_id`)
+
+// acceptIdentity audits that an admin vouches for a BMC. It refuses one that is evidently another machine's.
+func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
+	owner, err := p.findOtherOwner(t, v)
+	if err != nil {
+		return err
+	} else if owner != "" {
+		return api.Problemf(api.CodeConflict, "cannot accept identity %s for machine %s: that BMC is machine %s's; "+
+			"check the address, or remove that machine or its BMC first", v.AcceptIdentity, p.name, owner)
+	}
+	_, err = t.Audit(actionAcceptBMCIdentity, store.PowerSubject(p.id), db.Detail{
+		"address": v.Address, "identity": v.AcceptIdentity, "machine_uuid": v.Identity.UUID, "machine_serial": v.Identity.Serial,
+	})
+	return err
+}
+
+// findOtherOwner returns the ID of another machine that has v's system as its BMC, or the UUID or serial
+// number that v reported. The nodes of one board may share their serial number.
+func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, error) {
+	all, err := store.FindBMCs(from, otherBMCsQuery)
+	if err != nil {
+		return "", err
+	}
+	for _, b := range all {
+		isOwn := b.MachineID() == p.id || p.expected != nil && b.ExpectedID == p.expected.ID
+		sameSystem := b.Address == v.Address && b.SystemPath == v.SystemPath
+		if !isOwn && (sameSystem || v.ReportedUUID != "" && api.SameUUID(b.UUID, v.ReportedUUID)) {
+			return b.MachineID(), nil
+		}
+	}
+	var claimants []string
+	if v.ReportedSerial != "" && !strings.EqualFold(v.ReportedSerial, v.Identity.Serial) {
+		claimants, err = db.Column[string](from, store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(v.ReportedSerial)})
+		if err != nil {
+			return "", err
+		}
+	}
+	if v.ReportedUUID != "" {
+		claimants = append(claimants, v.ReportedUUID, api.SwapUUID(v.ReportedUUID))
+	}
+	for _, uuid := range claimants {
+		if m, err := store.FindMachine(from, uuid); err != nil {
+			return "", err
+		} else if uuid != p.id && m.StoredState != lifecycle.NoRegistration {
+			return uuid, nil
+		}
+	}
+	return "", nil
+}
+
 // RemoveBMC ends the power control of a machine.
 func (op Operations) RemoveBMC(ctx context.Context, machine string) error {
 	return op.Write(ctx, "removing a BMC", op.Now(), op.by, func(t *store.Tx) error {
@@ -143,11 +205,14 @@ func (s *Service) bmcCredentials(b *store.BMC) (r api.ConfirmBMCRequest, err err
 	return r, nil
 }
 
-// confirmBMCTimeout is shorter than the client's timeout, so that the caller learns the cause.
-const confirmBMCTimeout = 25 * time.Second
+// These are shorter than the client's timeouts, so that the caller learns the cause.
+const (
+	probeBMCTimeout   = 25 * time.Second
+	confirmBMCTimeout = api.LongTimeout - time.Minute
+)
 
 func (s *Service) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCCertificate, error) {
-	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeBMCTimeout)
 	defer cancel()
 	address, err := s.resolveBMC(ctx, r.Address)
 	if err != nil {
@@ -173,6 +238,8 @@ func normalizeBMC(r *api.ConfirmBMCRequest) error {
 		return api.Invalid("username", "must be one line of 1 to 256 bytes")
 	case !isLine(r.Password):
 		return api.Invalid("password", "must be one line of 1 to 256 bytes")
+	case r.AcceptIdentity != "" && (len(r.AcceptIdentity) > 1024 || !api.Printable(r.AcceptIdentity)):
+		return api.Invalid("accept_identity", "must be one of the values that the BMC's refusal lists")
 	case redfish && !sha256Hex.MatchString(r.Fingerprint):
 		return api.Invalid("fingerprint", "must be the SHA-256 of the BMC's certificate, as 64 hexadecimal digits")
 	case !redfish && r.Fingerprint != "":
@@ -220,7 +287,8 @@ func (s *Service) verifyBMC(ctx context.Context, v *VerifiedBMC) error {
 		return err
 	}
 	defer controller.Close()
-	v.CipherSuite, v.ReportedUUID = controller.Info().CipherSuite, controller.Info().UniqueUUID()
+	info := controller.Info()
+	v.Dialect, v.ReportedUUID, v.ReportedSerial = info.Dialect, info.UniqueUUID(), inventory.RealSerial(info.Serial)
 	if clock := controller.Clock(ctx); !clock.IsZero() {
 		v.ClockSkew = clock.Sub(s.Now())
 	}

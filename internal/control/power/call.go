@@ -15,14 +15,24 @@ import (
 // savePowerTimeout limits saving a result, which continues during a shutdown.
 const savePowerTimeout = 5 * time.Second
 
+// lastReadingTimeout limits reading the power state after an action.
+const lastReadingTimeout = 30 * time.Second
+
 // callDueBMCs polls BMCs and carries out power actions. Each leased BMC gets its own goroutine, so
 // one that hangs holds up nothing but itself.
 func (s *Service) callDueBMCs(ctx context.Context) error {
 	leases, err := s.LeaseBMCs(ctx, s.Now(), s.MarkConnected)
+	var acting []string
+	for _, l := range leases {
+		if l.Run != nil {
+			acting = append(acting, l.ID)
+		}
+	}
+	s.polls.stop(acting)
 	for _, l := range leases {
 		s.Tasks.Go(func() { s.useBMCLease(ctx, l) })
 	}
-	return err
+	return errors.Join(err, s.stopPollsInTheWay(ctx))
 }
 
 // A heldLease is a lease that is renewed while it is in use. Each renewal replaces it.
@@ -56,6 +66,9 @@ func (s *Service) renewBMCLease(ctx context.Context, h *heldLease, onLost func()
 func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 	h := &heldLease{current: l}
 	callCtx, stop := context.WithCancel(ctx)
+	if l.Run == nil {
+		defer s.polls.add(l.ID, stop)()
+	}
 	var renewal sync.WaitGroup
 	renewal.Go(func() { s.renewBMCLease(callCtx, h, stop) })
 	seen, failure := s.callBMC(callCtx, l, h)
@@ -96,7 +109,10 @@ func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerO
 		return s.observePower(ctx, controller)
 	}
 	failure := s.runPowerAction(ctx, controller, l, h)
-	seen, _ := s.observePower(ctx, controller) // the action has read back its own effect
+	// The action has read back its own effect, so its result does not wait long for this.
+	ctx, cancel = context.WithTimeout(ctx, lastReadingTimeout)
+	defer cancel()
+	seen, _ := s.observePower(ctx, controller)
 	return seen, failure
 }
 
@@ -131,7 +147,7 @@ func (s *Service) runPowerAction(ctx context.Context, controller bmc.Controller,
 func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l BMCLease, h *heldLease) error {
 	if l.Run.OffAt.IsZero() {
 		if err := controller.SetPower(ctx, api.PowerOff); err != nil {
-			return err
+			return fmt.Errorf("the cycle stopped before the machine was seen off, so check its power: %w", err)
 		}
 		h.mu.Lock()
 		proceed, err := s.SaveCycleOff(ctx, s.Now(), h.current, PowerObservation{State: api.PowerOff, At: s.Now()})

@@ -37,7 +37,10 @@ func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.I
 	if err != nil {
 		return nil, err
 	}
-	e := bmc.Endpoint{Protocol: r.Protocol, Address: address, Username: r.Username, Password: r.Password, Fingerprint: r.Fingerprint, AllowCipherSuite3: r.AllowCipherSuite3}
+	e := bmc.Endpoint{
+		Protocol: r.Protocol, Address: address, Username: r.Username, Password: r.Password, Fingerprint: r.Fingerprint,
+		AllowCipherSuite3: r.AllowCipherSuite3, AcceptedIdentity: r.AcceptIdentity,
+	}
 	if configure != nil {
 		configure(&e)
 	}
@@ -53,7 +56,8 @@ func (s *Service) connectBMC(ctx context.Context, b *store.BMC, legacyBoot bool)
 		return nil, err
 	}
 	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) {
-		e.CipherSuite, e.LegacyBoot = b.CipherSuite, legacyBoot
+		e.Dialect = bmc.Dialect{CipherSuite: b.CipherSuite, SystemPath: b.SystemPath, Sessions: b.Sessions}
+		e.LegacyBoot, e.Logins = legacyBoot, &loginRecord{s: s, bmc: b}
 		e.BeforeRequest = func(ctx context.Context) error { return s.CheckPowerAction(ctx, b, s.MarkConnected) }
 	})
 }
@@ -69,5 +73,5 @@ func bmcProblem(err error) error {
 
 // describeBMCError returns one printable line. It may quote the BMC, which is untrusted.
 func describeBMCError(err error) string {
-	return fmt.Sprintf("%.600s", api.OneLine(err.Error()))
+	return fmt.Sprintf("%.800s", api.OneLine(err.Error()))
 }

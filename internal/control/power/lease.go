@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
@@ -17,9 +18,10 @@ import (
 )
 
 const (
-	// powerPollTimeout and powerActionTimeout limit the calls of one lease.
-	powerPollTimeout   = 45 * time.Second
-	powerActionTimeout = 4 * time.Minute
+	// powerPollTimeout and powerActionTimeout limit the calls of one lease. The second leaves each
+	// step of a cycle its two minutes: the login, the power-off and the power-on.
+	powerPollTimeout   = 90 * time.Second
+	powerActionTimeout = 7 * time.Minute
 	// BMCLeaseTerm is how long a lease lasts unless it is renewed, and so how long a replica
 	// that crashed delays a power-off.
 	BMCLeaseTerm = 40 * time.Second
@@ -28,8 +30,7 @@ const (
 	minPowerReadInterval = 5 * time.Second
 
 	powerPollInterval = time.Minute
-	// maxPowerBackoff is long enough not to trigger a BMC's lockout with a wrong password.
-	maxPowerBackoff = 16 * time.Minute
+	maxPowerBackoff   = 16 * time.Minute
 	// powerStartDeadline keeps an outage or a restored database from carrying out an action
 	// that nobody expects any more.
 	powerStartDeadline = 10 * time.Minute
@@ -121,7 +122,7 @@ func leaseBMC(t *store.Tx, b *store.BMC, fill store.LinkFiller) (l BMCLease, err
 		b.DueAt = t.Now.Add(powerPollInterval)
 		return l, t.PutBMC(b)
 	}
-	l.BMC, b.LeasedUntil = b, leaseExpiry(t.Now)
+	l.BMC, b.LeasedUntil, b.Polling = b, leaseExpiry(t.Now), !b.Operation.IsPending()
 	if b.Operation.IsPending() {
 		l.Run = b.Operation
 		if l.Run.Action == api.PowerActionNextBoot && b.ServerUUID != "" {
@@ -166,9 +167,9 @@ func (s *Service) CheckPowerAction(ctx context.Context, leased *store.BMC, fill 
 		return err
 	})
 	if err == nil && refusal != "" {
-		err = errors.New(refusal)
+		return errors.New(refusal)
 	}
-	return err
+	return bmc.Temporary(err)
 }
 
 // findStateRefusal returns why the machine's state forbids the pending operation of b, or "".
@@ -202,7 +203,7 @@ func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (str
 func (s *Service) updateLeased(ctx context.Context, now time.Time, l BMCLease, change func(t *store.Tx, b *store.BMC, current bool) error) error {
 	return s.Write(ctx, "saving a power state", now, api.SystemCaller, func(t *store.Tx) error {
 		found, err := store.FindBMCs(t, bmcByIDQuery, l.ID)
-		if err != nil || len(found) == 0 || !found[0].LeasedUntil.Equal(l.LeasedUntil) {
+		if err != nil || len(found) == 0 || !found[0].LeasedUntil.Equal(l.LeasedUntil) || found[0].Polling != l.Polling {
 			return err
 		}
 		b := found[0]
@@ -254,7 +255,7 @@ func (s *Service) ReadPower(ctx context.Context, machine string) (api.MachinePow
 }
 
 // RequestPowerPoll makes a machine's BMC due, and reports whether a new observation will follow.
-// It leaves a BMC alone that was just read, is busy, or is failing: a wrong password would lock it.
+// It leaves a BMC alone that was just read, is busy, or is failing.
 func (s *Service) RequestPowerPoll(ctx context.Context, now time.Time, machine string) (requested bool, err error) {
 	err = s.Write(ctx, "requesting a power reading", now, api.SystemCaller, func(t *store.Tx) error {
 		p, err := findPowerTarget(t, machine)

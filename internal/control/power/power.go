@@ -226,7 +226,7 @@ func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
 // machine also has, and that machine must not be powered by mistake. This happens when a node
 // conflicts with its imported row, or has returned under a new UUID.
 func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
-	if b.UUID != "" && b.ServerUUID != "" {
+	if (b.UUID != "" || b.AcceptedIdentity != "") && b.ServerUUID != "" {
 		return nil
 	}
 	others, err := db.Column[string](from, store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(b.Serial)})
@@ -292,6 +292,9 @@ func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	}
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
 	b.Operation, b.DueAt = &o, o.StartAt
+	if b.Polling { // an operation never waits for a poll, whose result is then discarded
+		b.LeasedUntil, b.Polling = t.Now, false
+	}
 	return t.PutBMC(b)
 }
 

@@ -19,8 +19,8 @@ import (
 const (
 	serialCheckInterval = time.Second      // for a takeover, or a BMC that was removed
 	serialKeepalive     = 10 * time.Second // of the stream and of the lease
-	// serialOpenTimeout is below the time for which a client waits for a response.
-	serialOpenTimeout = 25 * time.Second
+	// serialOpenTimeout is below the time for which a client waits for a stream's first event.
+	serialOpenTimeout = 45 * time.Second
 )
 
 // serialSubject is the key under which a session's relay is woken.

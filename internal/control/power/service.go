@@ -23,6 +23,7 @@ type Service struct {
 	registration *registration.Service
 
 	allow []netip.Prefix
+	polls runningPolls
 }
 
 // New returns the service, and adds its tasks to c. allow is as for egress.Resolve.

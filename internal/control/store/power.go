@@ -20,7 +20,7 @@ func OwnershipOf(uuid string) string {
 
 // SelectBMCs reads the columns that ScanBMC expects.
 var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, due_at, leased_until,
- COALESCE(` + OwnershipOf("bmcs.server_uuid") + `, 'fleet'),
+ polling, COALESCE(` + OwnershipOf("bmcs.server_uuid") + `, 'fleet'),
  COALESCE((SELECT NULLIF(r.hostname, '') FROM registrations r WHERE r.server_uuid = bmcs.server_uuid),
   (SELECT x.hostname FROM expected_machines x WHERE x.expected_id = bmcs.expected_id), '')
 FROM bmcs`
@@ -29,10 +29,11 @@ var (
 	bmcOfMachineQuery  = db.Define("bmcs/of-machine", SelectBMCs+` WHERE server_uuid = $1 AND server_uuid <> ''`)
 	bmcOfExpectedQuery = db.Define("bmcs/of-expected", SelectBMCs+` WHERE expected_id = $1 AND expected_id <> ''`)
 	putBMCQuery        = db.Define("bmcs/put", `
-INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, pending, due_at, leased_until)
-VALUES (`+Placeholders(1, 13)+`)
+INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, pending, due_at, leased_until,
+ polling)
+VALUES (`+Placeholders(1, 14)+`)
 ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
- operation = $10, pending = $11, due_at = $12, leased_until = $13`)
+ operation = $10, pending = $11, due_at = $12, leased_until = $13, polling = $14`)
 	DeleteBMCQuery         = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
 	dropOwnershipQuery     = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
 	openFenceQuery         = db.Define("fences/open", `UPDATE nodes SET fence = 'pending', fence_since = $2 WHERE node_id = $1`)
@@ -62,6 +63,7 @@ type BMC struct {
 	Operation  *api.PowerOperation
 
 	DueAt, LeasedUntil time.Time
+	Polling            bool // the lease is a poll's
 }
 
 // MachineID returns the ID by which the API names the BMC's machine.
@@ -96,7 +98,8 @@ func ScanBMC(scan func(...any) error) (*BMC, error) {
 	b := new(BMC)
 	var document, operation string
 	var observed, due, leased int64
-	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed, &b.Error, &b.Failures, &operation, &due, &leased, &b.Ownership, &b.Hostname); err != nil {
+	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed, &b.Error, &b.Failures, &operation, &due, &leased,
+		&b.Polling, &b.Ownership, &b.Hostname); err != nil {
 		return nil, err
 	}
 	b.ObservedAt, b.DueAt, b.LeasedUntil = db.FromMicros(observed), db.FromMicros(due), db.FromMicros(leased)
@@ -140,7 +143,7 @@ func (t *Tx) PutBMC(b *BMC) error {
 		return err
 	}
 	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), db.Micros(b.ObservedAt), b.Error, b.Failures,
-		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil))
+		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil), b.Polling)
 	return err
 }
 

@@ -69,6 +69,7 @@ var phrases = map[string]string{
 	"expire_rescue":            "rescue mode timed out",
 
 	"confirm_bmc":         "BMC confirmed",
+	"accept_bmc_identity": "BMC identity {identity} accepted",
 	"remove_bmc":          "BMC removed",
 	"set_ownership":       "marked as {ownership}",
 	"request_power":       "power {action} requested",

@@ -39,7 +39,7 @@ type BMC struct {
 	mu       sync.Mutex
 	boot     string
 	identify bool
-	ignore   bool
+	ignore   int
 }
 
 // Start runs ipmi_sim until the test ends.
@@ -192,7 +192,8 @@ func (b *BMC) serveChassis(conn net.Conn) {
 		fmt.Fprintln(conn, "power:0")
 	case call == "get boot":
 		fmt.Fprintln(conn, "boot:"+b.boot)
-	case b.ignore:
+	case b.ignore > 0:
+		b.ignore--
 	case call == "set power 0", call == "set shutdown 1":
 		b.machine.PowerOff()
 	case call == "set power 1":
@@ -212,11 +213,11 @@ func (b *BMC) State() (nextBoot string, identify bool) {
 	return b.boot, b.identify
 }
 
-// IgnoreActions makes the BMC accept actions without carrying them out.
-func (b *BMC) IgnoreActions() {
+// IgnoreActions makes the BMC accept the next n actions without carrying them out.
+func (b *BMC) IgnoreActions(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.ignore = true
+	b.ignore = n
 }
 
 // AddMachine imports an expected machine with the given hostname, and confirms a new BMC for

@@ -14,7 +14,9 @@ import (
 	"encoding/hex"
 	"io"
 	"log"
+	"maps"
 	"net"
+	"net/http"
 	"net/http/httptest"
 	"slices"
 	"sync"
@@ -37,6 +39,10 @@ type Config struct {
 	Machine            Machine
 	Traits             Traits
 	IPMIPort           int // the port that it names for IPMI, if any
+	// Recording, if set, is served in place of the simulator's own resources and identity. Machine is
+	// then the system at the path System.
+	Recording Recording
+	System    string
 }
 
 // Traits are the ways in which working BMCs differ. The zero value is a plain, recent one.
@@ -55,18 +61,28 @@ type Traits struct {
 	Dell           bool     // the manufacturer is Dell, whose IndicatorLED is Lit when idle
 	ChassisLight   bool     // the light belongs to the chassis
 	SessionsOnly   bool     // no Basic authentication
+	HiddenBasic    bool     // Basic authentication works, but a refusal does not offer it
+	RefusesIfMatch bool     // it sends an ETag, and refuses every PATCH with If-Match
+	BootMode       string   // BootSourceOverrideMode at first; empty if there is no such property
+	FixedBootMode  bool     // a PATCH must not name the mode
+	NeedsBootMode  bool     // a PATCH must name the mode
+	SecondNode     bool     // another system that can be switched has the same serial number and no UUID
+	LockAfter      int      // this many wrong passwords in a row lock the account for good; 0 for never
 	// Transition is the number of readings that show PoweringOn or PoweringOff after a change.
 	Transition int
 }
 
 // Vendors holds sets of traits that are modeled on vendors' BMCs. They are not exact copies.
 var Vendors = map[string]Traits{
-	"plain":      {},
-	"dell":       {SerialInSKU: true, Dell: true, IndicatorLED: "Blinking", Transition: 2},
-	"hpe":        {ResetTypes: []string{"On", "ForceOff", "PushPowerButton"}, IndicatorLED: "Lit", SessionsOnly: true},
-	"lenovo":     {ResetTypes: []string{"On", "ForceOn", "ForceOff"}, Settings: true, ETags: true, IndicatorLED: "Blinking"},
-	"supermicro": {ActionInfo: true, SwappedUUID: true, IndicatorLED: "Blinking", ChassisLight: true},
-	"dgx":        {ResetTypes: []string{"ForceOn", "ForceOff"}, ActionInfo: true, GPUBoard: true, Settings: true, BootInSettings: true, ETags: true, StrongETags: true},
+	"plain": {},
+	"dell":  {SerialInSKU: true, Dell: true, IndicatorLED: "Blinking", Transition: 2, BootMode: "UEFI", HiddenBasic: true},
+	"hpe": {ResetTypes: []string{"On", "ForceOff", "PushPowerButton"}, IndicatorLED: "Lit", SessionsOnly: true,
+		BootMode: "UEFI", FixedBootMode: true},
+	"lenovo": {ResetTypes: []string{"On", "ForceOn", "ForceOff"}, Settings: true, ETags: true, IndicatorLED: "Blinking"},
+	"supermicro": {ActionInfo: true, SwappedUUID: true, IndicatorLED: "Blinking", ChassisLight: true,
+		BootMode: "Legacy", LockAfter: 3},
+	"asrock": {BootMode: "UEFI", NeedsBootMode: true, RefusesIfMatch: true},
+	"dgx":    {ResetTypes: []string{"ForceOn", "ForceOff"}, ActionInfo: true, GPUBoard: true, Settings: true, BootInSettings: true, ETags: true, StrongETags: true},
 }
 
 // Faults are the ways in which a BMC fails.
@@ -76,15 +92,30 @@ type Faults struct {
 	PowerState string // JSON that replaces the value of PowerState, such as `"Paused"` or `null`
 	DateTime   string // replaces the time of its clock
 	Busy       int    // this many actions are refused with 503
+	NoSystems  int    // this many listings of the systems are empty, and until then no system exists
+	// Intercept, if set, sees each request first. It returns nil, or what to answer without doing anything.
+	// Calls never overlap.
+	Intercept func(r *http.Request) *Answer
+}
+
+// An Answer is an HTTP status, which is usually an error.
+type Answer struct {
+	Status     int
+	MessageID  string // such as Base.1.8.PropertyUnknown
+	RetryAfter int    // in seconds
+	// Hang leaves the request unanswered until its client gives up. Meanwhile the BMC answers no other.
+	Hang bool
 }
 
 // State is what a test can observe of a Server, besides its Machine.
 type State struct {
 	NextBoot     string // a Redfish boot target, or empty
+	BootMode     string
 	Identify     bool
 	Resets       []string // the reset types that were accepted, oldest first; the last 100
 	Sessions     int      // open now
 	FailedLogins int
+	Locked       bool // the account
 	Requests     int
 }
 
@@ -93,22 +124,29 @@ type Server struct {
 	mu         sync.Mutex
 	config     Config
 	faults     Faults
+	hanging    chan struct{} // closed when the request of an Answer with Hang has ended
 	newFaults  chan struct{} // closed by SetFaults
 	state      State
 	sessions   map[string]string // token by path
 	transition int
 	revision   int
+	failures   int // of logins, in a row
 }
+
+var plainResetTypes = []string{"On", "ForceOff", "GracefulShutdown", "PowerCycle"}
 
 // New returns a Server without faults.
 func New(c Config) *Server {
 	if c.Traits.ResetTypes == nil {
-		c.Traits.ResetTypes = []string{"On", "ForceOff", "GracefulShutdown", "PowerCycle"}
+		c.Traits.ResetTypes = plainResetTypes
 	}
 	if c.Traits.BootTargets == nil {
 		c.Traits.BootTargets = []string{"Pxe", "Hdd", "BiosSetup"}
 	}
-	return &Server{config: c, sessions: map[string]string{}, newFaults: make(chan struct{})}
+	c.Recording = maps.Clone(c.Recording) // a change replaces a resource
+	return &Server{
+		config: c, state: State{BootMode: c.Traits.BootMode}, sessions: map[string]string{}, newFaults: make(chan struct{}),
+	}
 }
 
 // State returns the server's current state.
@@ -125,6 +163,13 @@ func (s *Server) SetIdentity(uuid, serial string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.config.UUID, s.config.Serial = uuid, serial
+}
+
+// SetPassword changes the account's password.
+func (s *Server) SetPassword(password string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.config.Password = password
 }
 
 // SetFaults replaces the server's faults.

@@ -20,6 +20,7 @@ const (
 	systemsPath    = rootPath + "/Systems"
 	systemPath     = systemsPath + "/1"
 	gpuBoardPath   = systemsPath + "/Baseboard"
+	secondNodePath = systemsPath + "/2"
 	settingsPath   = systemPath + "/Pending"
 	actionInfoPath = systemPath + "/ResetActionInfo"
 	resetPath      = systemPath + "/Actions/ComputerSystem.Reset"
@@ -36,15 +37,16 @@ func link(path string) object { return object{"@odata.id": path} }
 type request struct {
 	UserName, Password      string
 	ResetType               string
-	Boot                    *struct{ BootSourceOverrideTarget, BootSourceOverrideEnabled string }
+	Boot                    *struct{ BootSourceOverrideTarget, BootSourceOverrideEnabled, BootSourceOverrideMode string }
 	LocationIndicatorActive *bool
 	IndicatorLED            string
+
+	raw []byte
 }
 
-// A refusal is an error status with the name of a message in Redfish's base registry.
-type refusal struct {
-	status  int
-	message string
+// refuse returns an error status with a message of Redfish's base registry.
+func refuse(status int, message string) *Answer {
+	return &Answer{Status: status, MessageID: "Base.1.8." + message}
 }
 
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -53,50 +55,77 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.state.Requests++
-	for s.faults.Hang {
-		changed := s.newFaults
-		s.mu.Unlock()
-		select {
-		case <-changed:
-		case <-r.Context().Done():
-		}
-		s.mu.Lock()
-		if r.Context().Err() != nil {
-			panic(http.ErrAbortHandler)
+	for s.faults.Hang || s.hanging != nil {
+		if s.hanging != nil {
+			s.await(r, s.hanging)
+		} else {
+			s.await(r, s.newFaults)
 		}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	var body request
-	refused := &refusal{http.StatusBadRequest, "MalformedJSON"}
-	if len(data) == 0 || json.Unmarshal(data, &body) == nil {
-		refused = s.route(w, r, body)
+	var answer *Answer
+	if s.faults.Intercept != nil {
+		answer = s.faults.Intercept(r)
 	}
-	if refused != nil {
-		w.WriteHeader(refused.status)
-		json.NewEncoder(w).Encode(object{"error": object{"code": "Base.1.8." + refused.message}})
+	switch body := (request{raw: data}); {
+	case answer != nil && answer.Hang:
+		s.hanging = make(chan struct{})
+		defer func() {
+			close(s.hanging)
+			s.hanging = nil
+		}()
+		s.await(r, nil)
+	case answer != nil:
+	case len(data) > 0 && json.Unmarshal(data, &body) != nil:
+		answer = refuse(http.StatusBadRequest, "MalformedJSON")
+	default:
+		answer = s.route(w, r, body)
+	}
+	if answer == nil {
+		return
+	}
+	if answer.RetryAfter > 0 {
+		w.Header().Set("Retry-After", fmt.Sprint(answer.RetryAfter))
+	}
+	w.WriteHeader(answer.Status)
+	json.NewEncoder(w).Encode(object{"error": object{
+		"code": "Base.1.8.GeneralError", "@Message.ExtendedInfo": []object{{"MessageId": answer.MessageID}},
+	}})
+}
+
+// await unlocks s until event happens. It ends the request if its client gives up.
+func (s *Server) await(r *http.Request, event <-chan struct{}) {
+	s.mu.Unlock()
+	select {
+	case <-event:
+	case <-r.Context().Done():
+	}
+	s.mu.Lock()
+	if r.Context().Err() != nil {
+		panic(http.ErrAbortHandler)
 	}
 }
 
-func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *refusal {
+func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *Answer {
 	path := strings.TrimSuffix(r.URL.Path, "/")
 	if r.Method == http.MethodPost && path == sessionsPath {
 		return s.logIn(w, body)
 	}
 	if path != rootPath && !s.authenticate(r) {
-		if !s.config.Traits.SessionsOnly {
+		if !s.config.Traits.SessionsOnly && !s.config.Traits.HiddenBasic {
 			w.Header().Set("WWW-Authenticate", `Basic realm="BMC"`)
 		}
-		return &refusal{http.StatusUnauthorized, "NoValidSession"}
+		return refuse(http.StatusUnauthorized, "NoValidSession")
 	}
-	var refused *refusal
+	var refused *Answer
 	switch {
 	case r.Method == http.MethodGet:
 		doc := s.document(path)
 		if doc == nil {
-			return &refusal{http.StatusNotFound, "ResourceMissingAtURI"}
+			return refuse(http.StatusNotFound, "ResourceMissingAtURI")
 		}
 		doc["@odata.id"] = path
-		if s.config.Traits.ETags {
+		if s.config.Traits.ETags || s.config.Traits.RefusesIfMatch {
 			w.Header().Set("ETag", "W/"+s.etag(path))
 		}
 		json.NewEncoder(w).Encode(doc)
@@ -105,14 +134,16 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *re
 		delete(s.sessions, path)
 	case s.faults.Busy > 0:
 		s.faults.Busy--
-		refused = &refusal{http.StatusServiceUnavailable, "ServiceTemporarilyUnavailable"}
+		refused = refuse(http.StatusServiceUnavailable, "ServiceTemporarilyUnavailable")
 	case s.faults.Ignore:
+	case s.config.Recording != nil:
+		refused = s.replayChange(r.Method, path, body)
 	case r.Method == http.MethodPost && path == resetPath:
-		refused = s.reset(body.ResetType)
+		refused = s.reset(body.ResetType, s.config.Traits.ResetTypes)
 	case r.Method == http.MethodPatch:
 		refused = s.patch(path, r.Header.Get("If-Match"), body)
 	default:
-		refused = &refusal{http.StatusMethodNotAllowed, "OperationNotAllowed"}
+		refused = refuse(http.StatusMethodNotAllowed, "OperationNotAllowed")
 	}
 	if refused == nil {
 		w.WriteHeader(http.StatusNoContent)
@@ -122,10 +153,14 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *re
 
 func (s *Server) checkPassword(username, password string) bool {
 	ok := username == s.config.Username && password == s.config.Password
-	if !ok {
+	if ok {
+		s.failures = 0
+	} else {
 		s.state.FailedLogins++
+		s.failures++
+		s.state.Locked = s.state.Locked || s.failures == s.config.Traits.LockAfter
 	}
-	return ok
+	return ok && !s.state.Locked
 }
 
 func (s *Server) authenticate(r *http.Request) bool {
@@ -140,13 +175,13 @@ func (s *Server) authenticate(r *http.Request) bool {
 	return false
 }
 
-func (s *Server) logIn(w http.ResponseWriter, body request) *refusal {
+func (s *Server) logIn(w http.ResponseWriter, body request) *Answer {
 	const maxSessions = 4
 	if !s.checkPassword(body.UserName, body.Password) {
-		return &refusal{http.StatusUnauthorized, "NoValidSession"}
+		return refuse(http.StatusUnauthorized, "NoValidSession")
 	}
 	if len(s.sessions) == maxSessions {
-		return &refusal{http.StatusServiceUnavailable, "SessionLimitExceeded"}
+		return refuse(http.StatusServiceUnavailable, "SessionLimitExceeded")
 	}
 	path := fmt.Sprintf("%s/%d", sessionsPath, s.state.Requests)
 	s.sessions[path] = rand.Text()
@@ -162,6 +197,18 @@ func (s *Server) etag(path string) string { return fmt.Sprintf(`"%d-%d"`, len(pa
 func (s *Server) document(path string) object {
 	traits := s.config.Traits
 	switch {
+	case path == systemsPath && s.faults.NoSystems > 0:
+		s.faults.NoSystems--
+		return object{"Members": []object{}}
+	case strings.HasPrefix(path, systemsPath) && s.faults.NoSystems > 0:
+		return nil
+	case s.config.Recording != nil:
+		return s.replayDocument(path)
+	case path == systemsPath && traits.SecondNode:
+		return object{"Members": []object{link(secondNodePath), link(systemPath)}}
+	case path == secondNodePath && traits.SecondNode:
+		reset := object{"target": secondNodePath + "/Reset"}
+		return object{"SerialNumber": s.config.Serial, "PowerState": "On", "Actions": object{"#ComputerSystem.Reset": reset}}
 	case path == rootPath:
 		return object{"RedfishVersion": "1.15.0", "Systems": link(systemsPath), "Links": object{"Sessions": link(sessionsPath)}}
 	case path == systemsPath && traits.GPUBoard:
@@ -224,7 +271,11 @@ func (s *Server) boot(target string) object {
 	if target == "" {
 		enabled = "Disabled"
 	}
-	return object{"BootSourceOverrideTarget": cmp.Or(target, "None"), "BootSourceOverrideEnabled": enabled}
+	boot := object{"BootSourceOverrideTarget": cmp.Or(target, "None"), "BootSourceOverrideEnabled": enabled}
+	if s.state.BootMode != "" {
+		boot["BootSourceOverrideMode"] = s.state.BootMode
+	}
+	return boot
 }
 
 func (s *Server) powerState() any {
@@ -264,15 +315,15 @@ func (s *Server) withLight(path string, doc object) object {
 	return doc
 }
 
-func (s *Server) reset(kind string) *refusal {
-	if !slices.Contains(s.config.Traits.ResetTypes, kind) {
-		return &refusal{http.StatusBadRequest, "ActionParameterValueNotInList"}
+func (s *Server) reset(kind string, allowed []string) *Answer {
+	if !slices.Contains(allowed, kind) {
+		return refuse(http.StatusBadRequest, "ActionParameterValueNotInList")
 	}
 	machine := s.config.Machine
 	wasOn := machine.PoweredOn()
 	wantOn := kind != "ForceOff" && kind != "GracefulShutdown" && (kind != "PushPowerButton" || !wasOn)
 	if wasOn == wantOn && kind != "PowerCycle" {
-		return &refusal{http.StatusConflict, "NoOperation"}
+		return refuse(http.StatusConflict, "NoOperation")
 	}
 	var err error
 	if wasOn {
@@ -283,7 +334,7 @@ func (s *Server) reset(kind string) *refusal {
 		s.state.NextBoot = ""
 	}
 	if err != nil {
-		return &refusal{http.StatusInternalServerError, "InternalError"}
+		return refuse(http.StatusInternalServerError, "InternalError")
 	}
 	s.state.Resets = append(s.state.Resets[max(0, len(s.state.Resets)-99):], kind)
 	s.transition = s.config.Traits.Transition
@@ -291,7 +342,7 @@ func (s *Server) reset(kind string) *refusal {
 	return nil
 }
 
-func (s *Server) patch(path, ifMatch string, body request) *refusal {
+func (s *Server) patch(path, ifMatch string, body request) *Answer {
 	traits := s.config.Traits
 	etag, bootPath := "W/"+s.etag(path), systemPath
 	if traits.StrongETags {
@@ -301,19 +352,27 @@ func (s *Server) patch(path, ifMatch string, body request) *refusal {
 		bootPath = settingsPath
 	}
 	isLight := path == s.lightPath()
+	namesMode := body.Boot != nil && body.Boot.BootSourceOverrideMode != ""
 	switch {
+	case traits.RefusesIfMatch && ifMatch != "":
+		return refuse(http.StatusPreconditionFailed, "PreconditionFailed")
+	case namesMode && (traits.FixedBootMode || traits.BootMode == ""):
+		return refuse(http.StatusBadRequest, "PropertyNotWritable")
+	case body.Boot != nil && !namesMode && traits.NeedsBootMode:
+		return refuse(http.StatusBadRequest, "PropertyMissing")
 	case traits.ETags && ifMatch == "":
-		return &refusal{http.StatusPreconditionRequired, "PreconditionRequired"}
+		return refuse(http.StatusPreconditionRequired, "PreconditionRequired")
 	case traits.ETags && ifMatch != etag:
-		return &refusal{http.StatusPreconditionFailed, "PreconditionFailed"}
+		return refuse(http.StatusPreconditionFailed, "PreconditionFailed")
 	case body.Boot != nil && path == bootPath && body.Boot.BootSourceOverrideEnabled == "Once" && slices.Contains(traits.BootTargets, body.Boot.BootSourceOverrideTarget):
 		s.state.NextBoot = body.Boot.BootSourceOverrideTarget
+		s.state.BootMode = cmp.Or(body.Boot.BootSourceOverrideMode, s.state.BootMode)
 	case isLight && traits.IndicatorLED == "" && body.LocationIndicatorActive != nil:
 		s.state.Identify = *body.LocationIndicatorActive
 	case isLight && traits.IndicatorLED != "" && (body.IndicatorLED == "Off" || body.IndicatorLED == traits.IndicatorLED):
 		s.state.Identify = body.IndicatorLED != "Off"
 	default:
-		return &refusal{http.StatusBadRequest, "PropertyValueNotInList"}
+		return refuse(http.StatusBadRequest, "PropertyValueNotInList")
 	}
 	s.revision++
 	return nil

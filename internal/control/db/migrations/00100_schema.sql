@@ -731,6 +731,9 @@ CREATE TABLE bmcs (
     pending      boolean NOT NULL, -- whether the operation is
     due_at       bigint NOT NULL,  -- of the pending operation, or else of the next poll
     leased_until bigint NOT NULL,  -- while a replica calls the BMC
+    polling      boolean NOT NULL DEFAULT FALSE, -- that lease is a poll's, which an operation ends
+    refusals     bigint NOT NULL DEFAULT 0,      -- of the password, in a row
+    refused_at   bigint NOT NULL DEFAULT 0,
     CHECK (server_uuid <> '' OR expected_id <> '')
 );
 CREATE UNIQUE INDEX bmcs_of_machine ON bmcs (server_uuid) WHERE server_uuid <> '';

@@ -1,0 +1,152 @@
+package power_test
+
+import (
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+// A rack is a fleet-owned node with a simulated BMC, which is not confirmed yet.
+type rack struct {
+	*Server
+	uuid    string
+	bmc     *redfish.Server
+	power   *redfish.Switch
+	request api.ConfirmBMCRequest
+}
+
+func newRack(p *Server, n int, traits redfish.Traits) *rack {
+	r := &rack{Server: p, uuid: p.NewAgent(n).UUID, power: &redfish.Switch{}}
+	p.OK(ErrorOf(p.Admin.SetOwnership(p.Context(), r.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})))
+	p.OK(r.power.PowerOn(""))
+	r.request = api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Username: "root", Password: "secret"}
+	r.bmc = redfish.New(redfish.Config{UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits})
+	var stop func()
+	r.request.Address, r.request.Fingerprint, stop = r.bmc.Listen()
+	p.Cleanup(stop)
+	return r
+}
+
+func (r *rack) confirm() error { return ErrorOf(r.Admin.ConfirmBMC(r.Context(), r.uuid, r.request)) }
+
+func (r *rack) waitFor(what string, done func() bool) {
+	r.Helper()
+	for deadline := time.Now().Add(testbed.Patience); !done(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			r.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// powerOff returns the error of the operation.
+func (r *rack) powerOff() string {
+	r.Helper()
+	request := api.PowerRequest{Machines: []string{r.uuid}, Action: api.PowerActionOff, Force: true}
+	r.OK(ErrorOf(r.Admin.RequestPower(r.Context(), request)))
+	var o *api.PowerOperation
+	r.waitFor("the power-off", func() bool {
+		o = Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid)).Operation
+		return !o.IsPending()
+	})
+	return o.Error
+}
+
+func TestAcceptedIdentity(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		r, neighbor := newRack(p, 1, redfish.Traits{}), newRack(p, 2, redfish.Traits{})
+		wantRefusal := func(r *rack, want string) {
+			p.Helper()
+			if got := p.WantProblem(r.confirm(), api.CodeConflict); !strings.Contains(got.Error(), want) {
+				p.Errorf("got %q, want %q", got, want)
+			}
+		}
+		r.bmc.SetIdentity(neighbor.uuid, "")
+		r.request.AcceptIdentity = "1/" + neighbor.uuid
+		wantRefusal(r, "is machine "+neighbor.uuid)
+
+		r.bmc.SetIdentity("", "BOARD77")
+		r.request.AcceptIdentity = ""
+		wantRefusal(r, `"1/BOARD77"`)
+		r.request.AcceptIdentity = "1/BOARD77"
+		p.WantProblem(ErrorOf(p.Full.ConfirmBMC(p.Context(), r.uuid, r.request)), api.CodeForbidden)
+		p.OK(r.confirm())
+		neighbor.request = r.request
+		wantRefusal(neighbor, "is machine "+r.uuid)
+		entries := ToJSON(p, Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(p.Context(), api.AuditFilter{})))
+		if n := strings.Count(entries, `"accept_bmc_identity"`); n != 1 {
+			p.Errorf("%d acceptances were audited", n)
+		}
+
+		r.bmc.SetIdentity("", "BOARD78")
+		if failure := r.powerOff(); !strings.Contains(failure, "the accepted identity is") || !r.power.PoweredOn() {
+			p.Errorf("with another board: %q", failure)
+		}
+		r.bmc.SetIdentity("", "BOARD77")
+		if failure := r.powerOff(); failure != "" || r.power.PoweredOn() {
+			p.Errorf("with the accepted board: %q", failure)
+		}
+	})
+}
+
+func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		r := newRack(p, 1, redfish.Traits{LockAfter: 3})
+		p.OK(r.confirm())
+		r.bmc.SetPassword("changed")
+		r.powerOff()
+		p.WantProblem(p.Admin.OpenSerialConsole(p.Context(), r.uuid, api.SerialConsoleRequest{}, nil), api.CodeConflict)
+		if failure := r.powerOff(); !strings.Contains(failure, "does not log in before") || r.bmc.State().FailedLogins != 2 {
+			p.Errorf("got %q and %+v", failure, r.bmc.State())
+		}
+		r.bmc.SetPassword("secret")
+		p.Advance(bmc.LockoutWindow)
+		if failure := r.powerOff(); failure != "" {
+			p.Errorf("after the pause: %q", failure)
+		}
+	})
+}
+
+func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		uuid, _ := poweredNode(t, s, 1)
+		now := StartTime.Add(time.Minute)
+		poll := LeaseBMCs(t, s, now, 1)[0]
+		r := api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff, Force: true}
+		MustSucceed(t, ErrorOf(s.Power.QueueRequest(t.Context(), now, Ada, r, nil, func([]string) []api.Impact { return nil })))
+		LeaseBMCs(t, s, now, 1)
+		MustSucceed(t, s.Power.ReleaseBMC(t.Context(), now, poll, power.PowerObservation{State: api.PowerOff, At: now}, ""))
+		if b := StoredBMC(t, s, uuid); b.State == api.PowerOff || !b.LeasedUntil.After(now) {
+			t.Errorf("the poll's result was kept, or ended the operation's lease: %+v", b)
+		}
+	})
+}
+
+// The clock stands still, so no lease expires, and the poll's request would last for 30 seconds.
+func TestPowerOffStopsAPollThatHangs(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
+	r.OK(r.confirm())
+	var polling atomic.Bool
+	r.bmc.SetFaults(redfish.Faults{Intercept: func(*http.Request) *redfish.Answer {
+		if polling.CompareAndSwap(false, true) {
+			return &redfish.Answer{Hang: true}
+		}
+		return nil
+	}})
+	r.Advance(time.Minute)
+	r.waitFor("a poll", polling.Load)
+	began := time.Now()
+	if failure := r.powerOff(); failure != "" || time.Since(began) > 20*time.Second {
+		t.Errorf("got %q after %v", failure, time.Since(began))
+	}
+}
