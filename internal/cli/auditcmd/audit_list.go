@@ -125,7 +125,7 @@ const (
 func auditCells(e api.AuditEntry, wide bool) []string {
 	actor, subject := audit.ActorName(e), audit.SubjectName(e)
 	if subjectType, id, found := strings.Cut(subject, "/"); !wide && found {
-		if !slices.Contains([]string{"registration", "machine-of", "power"}, subjectType) { // a machine's own UUID has no short form
+		if !slices.Contains([]string{"registration", "machine-of", "power", "condition"}, subjectType) { // a machine's own UUID has no short form
 			id = api.ShortID(id)
 		}
 		subject = display.Truncate(subjectType+"/"+id, subjectWidth)

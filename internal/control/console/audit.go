@@ -115,7 +115,7 @@ func auditSubject(e api.AuditEntry) value {
 	json.Unmarshal(e.Detail, &detail) // all fields are optional
 	v := link(id, auditSubjectPages[kind])
 	switch kind {
-	case "node", "registration", "machine", "machine-of", "power":
+	case "node", "registration", "machine", "machine-of", "power", "condition":
 		if v = mono(id); e.SubjectName != "" { // a removed machine has only its timeline
 			v = link(e.SubjectName, href("/machines", id, "timeline"))
 		}

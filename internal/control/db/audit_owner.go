@@ -25,6 +25,7 @@ var ownedTypes = []ownedType{
 	{"rollout", "rollouts", "rollout_id", "node_id", true}, // by one of its nodes; see api.Rollout.OnlyOn
 	{"registration", "", "", "server_uuid", false},
 	{"machine-of", "", "", "server_uuid", false},
+	{"condition", "", "", "server_uuid", false},
 	{"power", "", "", "server_uuid", false},
 	{"machine", "machines", "machine_id", "server_uuid", false},
 	{"boot-record", "boot_records", "mac", "server_uuid", false},

@@ -154,7 +154,7 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 	if mac, err := api.ParseMAC(name); err == nil && subjectType == "boot-record" {
 		name = mac
 	}
-	if name == "" || !requested && (subjectType == "power" || subjectType == "machine-of") {
+	if name == "" || !requested && (subjectType == "power" || subjectType == "condition" || subjectType == "machine-of") {
 		return nil, nil
 	}
 	if known, err := s.HasAuditSubject(ctx, subjectType+"/"+name); err != nil || known {
@@ -164,7 +164,7 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 	case "node":
 		nodes, err := s.nodesNamed(ctx, name)
 		return mapTo(nodes, func(n api.Node) string { return n.ID }), err
-	case "registration", "power", "machine-of":
+	case "registration", "power", "condition", "machine-of":
 		machines, err := s.Store.Registrations(ctx, api.RegistrationFilter{Name: name})
 		if err != nil || len(machines.Items) > 0 {
 			return mapTo(machines.Items, func(r api.Registration) string { return r.ServerUUID }), err

@@ -25,6 +25,7 @@ var (
 	nameQueries = map[string]*db.Query{
 		"registration":     machineNameQuery,
 		"machine-of":       machineNameQuery,
+		"condition":        machineNameQuery,
 		"power":            machineNameQuery,
 		"node":             db.Define("audit/node-name", `SELECT `+store.NodeNameOf("$1")),
 		"machine":          db.Define("audit/identity-name", `SELECT `+machineNameOf("m.server_uuid", "m.serial")+` FROM machines m WHERE m.machine_id = $1`),

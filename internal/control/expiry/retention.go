@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/webhooks"
+	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -72,6 +73,8 @@ var RetentionRules = []retentionRule{
 	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},
 	{"enrollment_tokens windows claims", "Until " + days(store.EndedRetention) + " after they end."},
 	{"bmcs machine_ownership", "One per machine, until it is deleted. A graceful removal also deletes its BMC."},
+	{"conditions condition_checks", fmt.Sprintf("Per machine and source, one check and at most %d conditions, "+
+		"until the machine's registration is deleted.", 2*condition.MaxPerSource)},
 	{"tombstones", "One per expunged machine, until it is readmitted."},
 	{"revoked_keys", "One per revoked agent key, until its registration is deleted. An expunged machine's are kept, to refuse it."},
 

@@ -268,6 +268,9 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 				return err
 			}
 		}
+		if err := t.ForgetConditions(m.UUID, api.ConditionSources...); err != nil {
+			return err
+		}
 		if _, err := t.Exec(dropSysinfoQuery, m.UUID); err != nil {
 			return err
 		}

@@ -202,7 +202,7 @@ func Remove(t *store.Tx, name string) (bool, error) {
 // SubjectTypes lists the types of the audit log's subjects, sorted. An event's kind is its
 // subject type, a dot and its action.
 var SubjectTypes = []string{
-	"blueprint", "boot-policy", "boot-record", "boot-records", "booter", "budget", "claim", "disk",
+	"blueprint", "boot-policy", "boot-record", "boot-records", "booter", "budget", "claim", "condition", "disk",
 	"enrollment-token", "expected-machine", "firmware", "image", "key", "machine", "machine-of", "module",
 	"node", "operator", "package", "placement", "power", "provider", "quorum", "quorum-policy", "registration", "rollout", "secret", "shared-identity", "store",
 	"webhook", "window",

@@ -76,6 +76,10 @@ var phrases = map[string]string{
 	"power_failed":        "power {action} failed ({error}), requested",
 	"open_serial_console": "serial console opened",
 
+	"condition.raised":       "{severity} condition: {message}",
+	"condition.cleared":      "condition ended: {message}",
+	"condition.acknowledged": "condition {condition} acknowledged",
+
 	"pool_degraded":     "pool degraded",
 	"pool_recovered":    "pool recovered",
 	"disk_failing":      "{disk} is failing",

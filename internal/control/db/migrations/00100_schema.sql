@@ -645,6 +645,34 @@ CREATE TABLE disk_health (
 );
 CREATE INDEX disk_health_verdict ON disk_health (verdict, checked_at);
 
+-- The faults in each machine's hardware.
+CREATE TABLE conditions (
+    server_uuid     text NOT NULL,
+    source          text NOT NULL,
+    condition_key   text NOT NULL,
+    severity        text NOT NULL CHECK (severity IN ('critical', 'warning')),
+    one_time        boolean NOT NULL, -- if it is also acknowledged, it has ended
+    message         text NOT NULL,
+    remedy          text NOT NULL,
+    occurrence      text NOT NULL,
+    since           bigint NOT NULL,
+    observed_at     bigint NOT NULL,
+    acknowledged_at bigint,
+    acknowledged_by text NOT NULL,
+    reason          text NOT NULL,    -- of the acknowledgement
+    PRIMARY KEY (server_uuid, source, condition_key)
+);
+CREATE INDEX conditions_open ON conditions (severity, server_uuid) WHERE acknowledged_at IS NULL;
+
+-- When each source of conditions last reported on a machine.
+CREATE TABLE condition_checks (
+    server_uuid text NOT NULL,
+    source      text NOT NULL,
+    checked_at  bigint NOT NULL,
+    unchecked   text NOT NULL, -- what it could not check
+    PRIMARY KEY (server_uuid, source)
+);
+
 -- The machines in which each disk has been seen.
 CREATE TABLE disk_locations (
     identity    text NOT NULL,

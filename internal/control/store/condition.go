@@ -1,0 +1,168 @@
+package store
+
+import (
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/condition"
+)
+
+// Audit actions of the subject ConditionSubject.
+const (
+	actionConditionRaised  = "raised"
+	actionConditionCleared = "cleared"
+)
+
+const conditionColumns = `source, condition_key, severity, one_time, message, remedy, occurrence, since, observed_at,
+ acknowledged_at, acknowledged_by, reason`
+
+var (
+	sourceConditionsQuery = db.Define("conditions/of-source",
+		`SELECT `+conditionColumns+` FROM conditions WHERE server_uuid = $1 AND source = $2`)
+	machineConditionsQuery = db.Define("conditions/of-machine",
+		`SELECT `+conditionColumns+` FROM conditions WHERE server_uuid = $1 ORDER BY source, condition_key`)
+	putConditionQuery = db.Define("conditions/put", `
+INSERT INTO conditions (server_uuid, `+conditionColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
+ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, one_time = $5, message = $6, remedy = $7,
+ occurrence = $8, since = $9, observed_at = $10, acknowledged_at = $11, acknowledged_by = $12, reason = $13`)
+	dropConditionQuery = db.Define("conditions/drop",
+		`DELETE FROM conditions WHERE server_uuid = $1 AND source = $2 AND condition_key = $3`)
+
+	// There is no row for a machine without a registration.
+	sourceCheckQuery = db.Define("condition-checks/get", `
+SELECT c.checked_at, COALESCE(c.unchecked, '') FROM registrations r
+LEFT JOIN condition_checks c ON c.server_uuid = r.server_uuid AND c.source = $2 WHERE r.server_uuid = $1`)
+	putCheckQuery = db.Define("condition-checks/put", `
+INSERT INTO condition_checks (server_uuid, source, checked_at, unchecked) VALUES ($1, $2, $3, $4)
+ON CONFLICT (server_uuid, source) DO UPDATE SET checked_at = $3, unchecked = $4`)
+	dropCheckQuery = db.Define("condition-checks/drop", `DELETE FROM condition_checks WHERE server_uuid = $1 AND source = $2`)
+)
+
+// ConditionSubject returns the audit subject of a machine's conditions.
+func ConditionSubject(uuid string) string { return "condition/" + uuid }
+
+// ReportConditions replaces what one source says about a machine, and emits an event for each condition
+// that begins, gets worse or ends. It writes nothing if the report is no news, or if the machine has no registration.
+func (t *Tx) ReportConditions(uuid string, r condition.Report) error {
+	u, err := findConditionUpdate(t, uuid, r, t.Now)
+	if err != nil {
+		return err
+	}
+	if c := u.Check; c != nil {
+		if _, err := t.Exec(putCheckQuery, uuid, string(c.Source), db.Micros(c.CheckedAt), c.Unchecked); err != nil {
+			return err
+		}
+	}
+	return t.saveConditions(uuid, u)
+}
+
+// ConditionsDiffer reports whether ReportConditions would write anything. It spares a poll its write transaction.
+func ConditionsDiffer(from db.Querier, uuid string, r condition.Report, now time.Time) (bool, error) {
+	u, err := findConditionUpdate(from, uuid, r, now)
+	return !u.IsEmpty(), err
+}
+
+// ForgetConditions ends a machine's conditions from sources that no longer check it, which then count as unchecked.
+func (t *Tx) ForgetConditions(uuid string, sources ...api.ConditionSource) error {
+	for _, source := range sources {
+		s, _, err := findConditionState(t, uuid, source)
+		if err != nil {
+			return err
+		}
+		if s.Check.CheckedAt.IsZero() {
+			continue
+		}
+		if _, err := t.Exec(dropCheckQuery, uuid, string(source)); err != nil {
+			return err
+		}
+		u := condition.Update{Drop: s.Records}
+		for _, c := range s.Records {
+			if !c.Ended() {
+				u.Cleared = append(u.Cleared, c)
+			}
+		}
+		if err := t.saveConditions(uuid, u); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// FindConditions returns a machine's conditions, including those that have ended.
+func FindConditions(from db.Querier, uuid string) ([]condition.Record, error) {
+	return db.Collect(from, machineConditionsQuery, []any{uuid}, scanCondition)
+}
+
+func findConditionUpdate(from db.Querier, uuid string, r condition.Report, now time.Time) (condition.Update, error) {
+	s, registered, err := findConditionState(from, uuid, r.Source)
+	if err != nil || !registered {
+		return condition.Update{}, err
+	}
+	return condition.Apply(s, r, now), nil
+}
+
+func findConditionState(from db.Querier, uuid string, source api.ConditionSource) (s condition.State, registered bool, err error) {
+	var checked *int64
+	args := []any{uuid, string(source)}
+	if registered, err = from.Get(sourceCheckQuery, args, &checked, &s.Check.Unchecked); err != nil || checked == nil {
+		return s, registered, err
+	}
+	s.Check.Source, s.Check.CheckedAt = source, db.FromMicros(*checked)
+	s.Records, err = db.Collect(from, sourceConditionsQuery, args, scanCondition)
+	return s, true, err
+}
+
+func scanCondition(scan func(...any) error) (c condition.Record, err error) {
+	var since, observed int64
+	var acknowledged *int64
+	var a api.Acknowledgement
+	err = scan(&c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence, &since, &observed,
+		&acknowledged, &a.By, &a.Reason)
+	c.Since, c.ObservedAt = db.FromMicros(since), db.FromMicros(observed)
+	if acknowledged != nil {
+		a.At, c.Acknowledged = db.FromMicros(*acknowledged), &a
+	}
+	return c, err
+}
+
+func (t *Tx) putCondition(uuid string, c condition.Record) error {
+	var at any
+	var a api.Acknowledgement
+	if c.Acknowledged != nil {
+		a, at = *c.Acknowledged, db.Micros(c.Acknowledged.At)
+	}
+	_, err := t.Exec(putConditionQuery, uuid, string(c.Source), c.Key, string(c.Severity), c.OneTime, c.Message, c.Remedy,
+		c.Occurrence, db.Micros(c.Since), db.Micros(c.ObservedAt), at, a.By, a.Reason)
+	return err
+}
+
+func (t *Tx) saveConditions(uuid string, u condition.Update) error {
+	for _, c := range u.Put {
+		if err := t.putCondition(uuid, c); err != nil {
+			return err
+		}
+	}
+	for _, c := range u.Drop {
+		if _, err := t.Exec(dropConditionQuery, uuid, string(c.Source), c.Key); err != nil {
+			return err
+		}
+	}
+	for _, c := range u.Raised {
+		d := conditionDetail(c)
+		d["remedy"] = c.Remedy
+		if err := t.AuditNotice(actionConditionRaised, ConditionSubject(uuid), d); err != nil {
+			return err
+		}
+	}
+	for _, c := range u.Cleared {
+		if err := t.AuditNotice(actionConditionCleared, ConditionSubject(uuid), conditionDetail(c)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func conditionDetail(c condition.Record) db.Detail {
+	return db.Detail{"condition": c.Name(), "severity": c.Severity, "message": c.Message}
+}

@@ -1,0 +1,209 @@
+// Package condition holds the rules for the conditions of a machine's hardware: when one begins and
+// ends, and how long an acknowledgement lasts.
+package condition
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// Limits on what one source stores about one machine.
+const (
+	MaxPerSource = 64
+	maxKey       = 96
+	maxText      = 400
+)
+
+// A report that changes nothing is stored only to renew times of these ages.
+const (
+	observationStep = 5 * time.Minute
+	checkStep       = time.Hour
+)
+
+// A Report is the result of one check of a machine by one source.
+type Report struct {
+	Source api.ConditionSource
+	// Findings has everything that is wrong now, and not only what is new.
+	Findings []Finding
+	// Unchecked says why parts could not be checked, by the prefix of their keys. The prefix "" stands for the
+	// whole source. Conditions of these parts do not end.
+	Unchecked map[string]string
+}
+
+// A Finding is a condition as its source sees it. See api.Condition for the fields.
+type Finding struct {
+	// Key names the part and the kind of fault, and stays the same from check to check. Characters that a
+	// shell would interpret become hyphens. Of several findings with one key, the first of the most severe counts.
+	Key             string
+	Severity        api.Severity // anything but critical is a warning
+	OneTime         bool
+	Message, Remedy string
+	// Occurrence changes when the fault happens again or grows, which withdraws an acknowledgement. It is never
+	// shown. Examples are the ID of the newest log entry, and an error count.
+	Occurrence string
+}
+
+// A Record is a stored condition.
+type Record struct {
+	api.Condition
+	Occurrence string
+}
+
+// Ended reports whether r is kept only so that it is not raised again while its source still reports it.
+func (r Record) Ended() bool { return r.OneTime && r.Acknowledged != nil }
+
+// A State is what is stored about one source and one machine.
+type State struct {
+	Check   api.ConditionCheck
+	Records []Record
+}
+
+// An Update is the difference that a report makes to a State.
+type Update struct {
+	Check     *api.ConditionCheck // nil if it stays
+	Put, Drop []Record
+	// Raised has those of Put that are new or worse, and Cleared those of Drop that had not ended.
+	Raised, Cleared []Record
+}
+
+// IsEmpty reports whether there is nothing to store.
+func (u Update) IsEmpty() bool { return u.Check == nil && len(u.Put)+len(u.Drop) == 0 }
+
+// Apply returns the changes that a report makes at the time now.
+func Apply(s State, r Report, now time.Time) (u Update) {
+	findings := normalize(r.Findings)
+	var gaps []string
+	for _, prefix := range slices.Sorted(maps.Keys(r.Unchecked)) {
+		gaps = append(gaps, cmp.Or(r.Unchecked[prefix], "no reason was given"))
+	}
+	if extra := len(findings) - MaxPerSource; extra > 0 {
+		gaps, findings = append(gaps, api.Count(extra, "further condition")+" did not fit in the list"), findings[:MaxPerSource]
+	}
+	check := api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: cleanText(strings.Join(slices.Compact(gaps), "; "))}
+	if check.Unchecked != s.Check.Unchecked || now.Sub(s.Check.CheckedAt) >= checkStep {
+		u.Check = &check
+	}
+
+	unreported := map[string]Record{}
+	for _, old := range s.Records {
+		unreported[old.Key] = old
+	}
+	for _, f := range findings {
+		old, found := unreported[f.Key]
+		delete(unreported, f.Key)
+		next, raised := observe(old, found, r.Source, f, now)
+		if raised {
+			u.Raised = append(u.Raised, next)
+		}
+		if old.Ended() || now.Sub(old.ObservedAt) < observationStep {
+			old.ObservedAt = now // not worth a write by itself
+		}
+		if next != old {
+			u.Put = append(u.Put, next)
+		}
+	}
+
+	kept := 0
+	for _, old := range slices.SortedFunc(maps.Values(unreported), byImportance) {
+		if stays := old.OneTime && !old.Ended() || r.skips(old.Key); stays && kept < MaxPerSource {
+			kept++
+			continue
+		}
+		if u.Drop = append(u.Drop, old); !old.Ended() {
+			u.Cleared = append(u.Cleared, old)
+		}
+	}
+	return u
+}
+
+// observe returns the record for a finding, and whether it needs a person's attention anew.
+func observe(old Record, found bool, source api.ConditionSource, f Finding, now time.Time) (next Record, raised bool) {
+	next = Record{Occurrence: f.Occurrence, Condition: api.Condition{
+		Source: source, Key: f.Key, Severity: f.Severity, OneTime: f.OneTime, Message: f.Message, Remedy: f.Remedy,
+		Since: now, ObservedAt: now,
+	}}
+	worse, again := rank(f.Severity) < rank(old.Severity), f.Occurrence != old.Occurrence
+	switch {
+	case !found, old.Ended() && (worse || again || !f.OneTime):
+		return next, true
+	case old.Ended():
+		old.ObservedAt = now
+		return old, false
+	case old.OneTime && rank(f.Severity) > rank(old.Severity): // a milder event must not hide one that nobody has seen
+		next.Severity, next.Message, next.Remedy = old.Severity, old.Message, old.Remedy
+	}
+	next.Since = old.Since
+	if worse || again && old.Acknowledged != nil {
+		return next, true
+	}
+	next.Acknowledged = old.Acknowledged
+	return next, false
+}
+
+func (r Report) skips(key string) bool {
+	for prefix := range r.Unchecked {
+		if strings.HasPrefix(key, cleanKey(prefix)) {
+			return true
+		}
+	}
+	return false
+}
+
+func rank(s api.Severity) int {
+	if s == api.SeverityCritical {
+		return 0
+	}
+	return 1
+}
+
+func byImportance(a, b Record) int {
+	return cmp.Or(rank(a.Severity)-rank(b.Severity), b.Since.Compare(a.Since), cmp.Compare(a.Key, b.Key))
+}
+
+// normalize returns findings that are safe to store and show, one for each key, the critical ones first.
+func normalize(findings []Finding) []Finding {
+	all := slices.Clone(findings)
+	slices.SortStableFunc(all, func(a, b Finding) int { return rank(a.Severity) - rank(b.Severity) })
+	seen, unique := map[string]bool{}, all[:0]
+	for _, f := range all {
+		if f.Key = cmp.Or(cleanKey(f.Key), "unnamed"); seen[f.Key] {
+			continue
+		}
+		if f.Severity != api.SeverityCritical {
+			f.Severity = api.SeverityWarning
+		}
+		f.Message, f.Remedy, f.Occurrence = cleanText(f.Message), cleanText(f.Remedy), cleanText(f.Occurrence)
+		seen[f.Key], unique = true, append(unique, f)
+	}
+	return unique
+}
+
+func cleanKey(key string) string {
+	key = strings.Map(func(r rune) rune {
+		if 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("/._:+", r) {
+			return r
+		}
+		return '-'
+	}, key)
+	if len(key) <= maxKey {
+		return key
+	}
+	var sum uint32 // keeps apart long keys that differ only at their ends
+	for _, b := range []byte(key) {
+		sum = sum*31 + uint32(b)
+	}
+	return fmt.Sprintf("%s-%08x", key[:maxKey-9], sum)
+}
+
+func cleanText(s string) string {
+	if s = strings.TrimSpace(api.OneLine(s)); len(s) > maxText {
+		return strings.ToValidUTF8(s[:maxText-3], "") + "..."
+	}
+	return s
+}
