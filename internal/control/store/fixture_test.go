@@ -232,6 +232,9 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	if err := s.At(StartTime, api.Caller{NodeID: node}).LinkHardware(ctx, HardwareWith(MachineNo(1), PoolDisks(MachineNo(1))...)); err != nil {
 		t.Fatal(err)
 	}
+	MustSucceed(t, s.Write(ctx, "saving BIOS settings", StartTime, api.SystemCaller, func(t *store.Tx) error {
+		return t.SaveBMCInventory(MachineNo(1).UUID, map[string]string{"LogicalProc": "Enabled"}, nil)
+	}))
 	Must[api.FirmwareMinimum](t)(s.At(StartTime, Ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
 	Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
 	Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "a secret"}))

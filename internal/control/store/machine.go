@@ -271,6 +271,9 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		if err := t.ForgetConditions(m.UUID, api.ConditionSources...); err != nil {
 			return err
 		}
+		if err := t.dropSettings(m.UUID); err != nil {
+			return err
+		}
 		if _, err := t.Exec(dropSysinfoQuery, m.UUID); err != nil {
 			return err
 		}

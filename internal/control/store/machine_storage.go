@@ -16,6 +16,8 @@ var (
 SELECT CAST(4 * (octet_length(macs) + octet_length(disks))
  + coalesce((SELECT octet_length(document) FROM sysinfos WHERE server_uuid = $1), 0)
  + coalesce((SELECT sum(octet_length(document)) FROM collections WHERE server_uuid = $1), 0)
+ + coalesce((SELECT sum(octet_length(m.own) + octet_length(s.document))
+   FROM machine_settings m JOIN setting_sets s ON s.set_id = m.set_id WHERE m.server_uuid = $1), 0)
  + coalesce((SELECT sum(100 + 2 * octet_length(identity)) FROM disk_locations WHERE server_uuid = $1), 0) AS bigint)
 FROM registrations WHERE server_uuid = $1`)
 	chargeQuery     = db.Define("unapproved-storage/get", `SELECT source, bytes FROM unapproved_storage WHERE id = $1`)

@@ -696,6 +696,22 @@ CREATE TABLE collections (
     PRIMARY KEY (server_uuid, number)
 );
 
+-- The BIOS settings or firmware versions that machines with the same names of them share.
+CREATE TABLE setting_sets (
+    set_id   text PRIMARY KEY, -- digest of the names
+    document text NOT NULL
+);
+
+CREATE TABLE machine_settings (
+    server_uuid text NOT NULL,
+    kind        text NOT NULL CHECK (kind IN ('agent_settings', 'bmc_settings', 'bmc_firmware')),
+    set_id      text NOT NULL REFERENCES setting_sets (set_id),
+    digest      text NOT NULL, -- of all its names and values
+    own         text NOT NULL, -- JSON: the values that differ from those of the set
+    PRIMARY KEY (server_uuid, kind)
+);
+CREATE INDEX machine_settings_by_set ON machine_settings (set_id);
+
 CREATE TABLE firmware_minimums (
     vendor  text NOT NULL,
     part    text NOT NULL,

@@ -1,0 +1,143 @@
+package store
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
+)
+
+// A SettingsKind is one of the lists of names and values that are stored about a machine.
+type SettingsKind string
+
+const (
+	AgentSettings SettingsKind = "agent_settings" // BIOS settings, from sysfs
+	BMCSettings   SettingsKind = "bmc_settings"   // BIOS settings, from Redfish
+	BMCFirmware   SettingsKind = "bmc_firmware"   // firmware versions, from Redfish
+)
+
+var (
+	settingSetQuery    = db.Define("setting-sets/get", `SELECT document FROM setting_sets WHERE set_id = $1`)
+	addSettingSetQuery = db.Define("setting-sets/add", `INSERT INTO setting_sets (set_id, document) VALUES ($1, $2)`)
+	// The last machine that uses a set deletes it.
+	dropSettingSetQuery = db.Define("setting-sets/drop", `
+DELETE FROM setting_sets WHERE set_id = $1 AND NOT EXISTS (SELECT 1 FROM machine_settings m WHERE m.set_id = $1)`)
+
+	// There is no row for a machine without a registration.
+	settingsDigestQuery = db.Define("machine-settings/get", `
+SELECT COALESCE(m.set_id, ''), COALESCE(m.digest, '') FROM registrations r
+LEFT JOIN machine_settings m ON m.server_uuid = r.server_uuid AND m.kind = $2 WHERE r.server_uuid = $1`)
+	putSettingsQuery = db.Define("machine-settings/put", `
+INSERT INTO machine_settings (server_uuid, kind, set_id, digest, own) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (server_uuid, kind) DO UPDATE SET set_id = $3, digest = $4, own = $5`)
+	dropSettingsQuery = db.Define("machine-settings/drop", `DELETE FROM machine_settings WHERE server_uuid = $1 AND kind = $2`)
+)
+
+// SaveBMCInventory stores the BIOS settings and firmware versions that a machine's BMC reports, without
+// secrets. A nil argument means that it could not be read, and keeps what is stored. It writes nothing
+// if they are unchanged, or if the machine has no registration.
+func (t *Tx) SaveBMCInventory(uuid string, settings map[string]string, firmware []inventory.Firmware) error {
+	if settings != nil {
+		if err := t.SaveSettings(uuid, BMCSettings, inventory.CleanSettings(settings)); err != nil {
+			return err
+		}
+	}
+	if firmware == nil {
+		return nil
+	}
+	return t.SaveSettings(uuid, BMCFirmware, inventory.FirmwareVersions(firmware))
+}
+
+// SaveSettings replaces a list of a machine's values, which have passed inventory.CleanSettings.
+//
+// Machines that have the same names share one set, which has the values of the first of them, and store
+// only the values in which they differ from it. Sharing only equal lists would save nothing, because
+// most contain a serial number.
+func (t *Tx) SaveSettings(uuid string, kind SettingsKind, values map[string]string) error {
+	var previousSet, previousDigest string
+	digest := settingsDigest(values)
+	registered, err := t.Get(settingsDigestQuery, []any{uuid, string(kind)}, &previousSet, &previousDigest)
+	if err != nil || !registered || digest == previousDigest {
+		return err
+	}
+	if len(values) == 0 {
+		_, err = t.Exec(dropSettingsQuery, uuid, string(kind))
+	} else {
+		err = t.putSettings(uuid, kind, digest, values)
+	}
+	if err == nil && previousSet != "" {
+		_, err = t.Exec(dropSettingSetQuery, previousSet)
+	}
+	return err
+}
+
+func (t *Tx) putSettings(uuid string, kind SettingsKind, digest string, values map[string]string) error {
+	id := digestOfJSON(slices.Sorted(maps.Keys(values)))
+	shared, err := FindSettingSet(t, id)
+	if err != nil {
+		return err
+	}
+	if shared == nil {
+		shared = values
+		if _, err := t.Exec(addSettingSetQuery, id, encodeSettings(shared)); err != nil {
+			return err
+		}
+	}
+	own := maps.Clone(values)
+	maps.DeleteFunc(own, func(name, value string) bool { return shared[name] == value })
+	_, err = t.Exec(putSettingsQuery, uuid, string(kind), id, digest, encodeSettings(own))
+	return err
+}
+
+// SettingsDiffer reports whether SaveSettings would write anything.
+func SettingsDiffer(from db.Querier, uuid string, kind SettingsKind, values map[string]string) (bool, error) {
+	var digest string
+	registered, err := from.Get(settingsDigestQuery, []any{uuid, string(kind)}, new(string), &digest)
+	return registered && digest != settingsDigest(values), err
+}
+
+// FindSettingSet returns the values of a shared set, or nil if there is no such set.
+func FindSettingSet(from db.Querier, id string) (values map[string]string, err error) {
+	var document string
+	if found, err := from.Get(settingSetQuery, []any{id}, &document); err != nil || !found {
+		return nil, err
+	}
+	if err := json.Unmarshal([]byte(document), &values); err != nil {
+		return nil, fmt.Errorf("set of settings %s: %w", id, err)
+	}
+	return values, nil
+}
+
+// dropSettings deletes all lists of a machine that still has its registration.
+func (t *Tx) dropSettings(uuid string) error {
+	for _, kind := range []SettingsKind{AgentSettings, BMCSettings, BMCFirmware} {
+		if err := t.SaveSettings(uuid, kind, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func encodeSettings(values map[string]string) string {
+	b, _ := json.Marshal(values) // strings always encode
+	return string(b)
+}
+
+// settingsDigest returns "" if there are no values.
+func settingsDigest(values map[string]string) string {
+	if len(values) == 0 {
+		return ""
+	}
+	return digestOfJSON(values)
+}
+
+func digestOfJSON(strings any) string {
+	b, _ := json.Marshal(strings) // strings always encode
+	sum := sha256.Sum256(b)
+	return hex.EncodeToString(sum[:16])
+}

@@ -1,0 +1,76 @@
+package inventory
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// MaxSettings is the most BIOS settings that are kept of one machine. Servers have 200 to 900.
+const MaxSettings = 2048
+
+// maxSettingText limits names and values, in bytes. Some firmware puts a whole menu in one value.
+const maxSettingText = 160
+
+// secretSettings are parts of the names of settings that may hold a password or its hash.
+var secretSettings = []string{"passw", "passphrase", "secret", "salt", "token", "privatekey", "psk"}
+
+// macAddress is compiled lazily, because most machines have no settings that an agent can read.
+var macAddress = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`(?i)\b[0-9a-f]{2}([:-][0-9a-f]{2}){5}\b|\bMAC:?[0-9a-f]{12}\b`)
+})
+
+// CleanSettings returns BIOS settings without those that may be secret, as short printable texts in
+// which MAC addresses are replaced. It keeps the first MaxSettings by name. It returns nil only for nil.
+func CleanSettings(raw map[string]string) map[string]string {
+	if raw == nil {
+		return nil
+	}
+	clean := make(map[string]string, min(len(raw), MaxSettings))
+	for _, name := range slices.Sorted(maps.Keys(raw)) {
+		lower := strings.ToLower(name)
+		isSecret := slices.ContainsFunc(secretSettings, func(s string) bool { return strings.Contains(lower, s) })
+		if short := cleanSetting(name); short != "" && !isSecret && len(clean) < MaxSettings {
+			clean[short] = cleanSetting(raw[name])
+		}
+	}
+	return clean
+}
+
+func cleanSetting(s string) string {
+	if s = strings.TrimSpace(printable(s)); len(s) >= len("MAC001122334455") {
+		s = macAddress().ReplaceAllString(s, "MAC")
+	}
+	if len(s) > maxSettingText { // the digest keeps different values different
+		sum := sha256.Sum256([]byte(s))
+		s = fmt.Sprintf("%s...%x", strings.ToValidUTF8(s[:maxSettingText-11], ""), sum[:4])
+	}
+	return s
+}
+
+// A Firmware is the running firmware of one component, as a BMC lists it.
+type Firmware struct{ Name, Version string }
+
+// FirmwareVersions returns the versions by component, cleaned like settings. Components of one name, such
+// as the drives of a model, get a list of their distinct versions. It returns nil only for nil.
+func FirmwareVersions(all []Firmware) map[string]string {
+	if all == nil {
+		return nil
+	}
+	lists := map[string][]string{}
+	for _, f := range all {
+		if name, version := cleanSetting(f.Name), cleanSetting(f.Version); version != "" {
+			lists[name] = append(lists[name], version)
+		}
+	}
+	versions := map[string]string{}
+	for name, list := range lists {
+		slices.Sort(list)
+		versions[name] = strings.Join(slices.Compact(list), ", ")
+	}
+	return CleanSettings(versions)
+}
