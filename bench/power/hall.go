@@ -4,11 +4,16 @@ package main
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -24,6 +29,8 @@ type machine struct {
 	power *redfish.Switch
 	bmc   *redfish.Server
 	stop  func()
+
+	request api.ConfirmBMCRequest
 }
 
 // A hall is a set of machines whose BMCs musterd controls.
@@ -32,40 +39,89 @@ type hall struct {
 	machines []machine
 }
 
-// build imports n machines, starts a BMC for each and confirms it.
+// build enrolls n machines, starts a BMC for each and confirms it.
 func (h *hall) build(ctx context.Context, n int) error {
-	var rows []api.ExpectedRow
 	for i := range n {
-		rows = append(rows, api.ExpectedRow{Serial: fmt.Sprintf("PW%05d", i), Hostname: fmt.Sprintf("m%04d", i)})
-	}
-	if _, err := h.admin.ImportMachines(ctx, api.MachineImport{Rows: rows}); err != nil {
-		return err
-	}
-	for filter := (api.ExpectedMachineFilter{}); ; {
-		page, err := h.admin.ExpectedMachines(ctx, filter)
-		if err != nil {
+		if err := h.add(ctx, i); err != nil {
 			return err
 		}
-		for _, x := range page.Items {
-			if err := h.add(ctx, x); err != nil {
-				return err
+	}
+	// The first checks of their health must not get in the way of a round's.
+	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
+	defer cancel()
+	for _, m := range h.machines {
+		for m.bmc.State().SensorReads == 0 {
+			if err := ctxtime.Sleep(ctx, 10*time.Millisecond); err != nil {
+				return fmt.Errorf("the health of machine %s is not checked: %w", m.id, err)
 			}
 		}
-		if filter.After = page.Next; page.Next == "" {
-			break
-		}
-	}
-	if len(h.machines) != n {
-		return fmt.Errorf("only %d of %d machines were imported", len(h.machines), n)
 	}
 	return nil
 }
 
-func (h *hall) add(ctx context.Context, x api.ExpectedMachine) error {
-	m := machine{id: x.ID, hangs: len(h.machines)%hangingShare == 0, power: &redfish.Switch{}}
+// startHealthChecks returns once musterd is reading the sensors of a tenth of the machines, whose BMCs
+// otherwise work. With hang, each of these BMCs answers nothing more until musterd gives up that request.
+func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
+	var waiting atomic.Int32
+	for i := 1; i < len(h.machines); i += hangingShare {
+		m, started := h.machines[i], false
+		waiting.Add(1)
+		m.bmc.SetFaults(redfish.Faults{Intercept: func(r *http.Request) *redfish.Answer {
+			if started || !strings.HasSuffix(r.URL.Path, "/Thermal") {
+				return nil
+			}
+			started = true
+			waiting.Add(-1)
+			if hang {
+				return &redfish.Answer{Hang: true}
+			}
+			return nil
+		}})
+		if _, err := h.admin.ConfirmBMC(ctx, m.id, m.request); err != nil { // makes a check due
+			return err
+		}
+	}
+	for waiting.Load() > 0 {
+		if err := ctxtime.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return fmt.Errorf("%d health checks have not started: %w", waiting.Load(), err)
+		}
+	}
+	return nil
+}
+
+// enroll makes a fleet-owned node, since the health of a machine that was only imported is not checked.
+func (h *hall) enroll(ctx context.Context, i int, uuid, serial string) error {
+	issued, err := h.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
+	if err != nil {
+		return err
+	}
+	t, err := enrolltoken.Decode(issued.Token)
+	if err != nil {
+		return err
+	}
+	if _, err := h.admin.WithToken("").Enroll(ctx, api.EnrollRequest{
+		TokenID: t.ID, Secret: base64.RawURLEncoding.EncodeToString(t.Secret), Nonce: fmt.Sprintf("%032x", i),
+		ServerUUID: uuid, Hostname: fmt.Sprintf("m%04d", i),
+		Sysinfo: fmt.Appendf(nil, `{"UUID":%q,"Serial Number":%q}`, uuid, serial),
+	}); err != nil {
+		return err
+	}
+	_, err = h.admin.SetOwnership(ctx, uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	return err
+}
+
+func (h *hall) add(ctx context.Context, i int) error {
+	m := machine{id: fmt.Sprintf("6d757374-6572-4000-8000-%012x", i), hangs: i%hangingShare == 0, power: &redfish.Switch{}}
+	serial := fmt.Sprintf("PW%05d", i)
+	if err := h.enroll(ctx, i, m.id, serial); err != nil {
+		return err
+	}
 	r := api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Username: "admin", Password: "bench-password"}
-	m.bmc = redfish.New(redfish.Config{Serial: x.Serial, Username: r.Username, Password: r.Password, Machine: m.power})
+	m.bmc = redfish.New(redfish.Config{
+		UUID: m.id, Serial: serial, Username: r.Username, Password: r.Password, Machine: m.power,
+	})
 	r.Address, r.Fingerprint, m.stop = m.bmc.Listen()
+	m.request = r
 	h.machines = append(h.machines, m)
 	_, err := h.admin.ConfirmBMC(ctx, m.id, r)
 	return err
@@ -82,7 +138,7 @@ func (h *hall) close() {
 func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
-	request := api.PowerRequest{Action: api.PowerActionOff}
+	request := api.PowerRequest{Action: api.PowerActionOff, Force: true}
 	working := map[string]bool{}
 	for _, m := range h.machines {
 		m.power.PowerOn("")
@@ -91,6 +147,9 @@ func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 			request.Machines = append(request.Machines, m.id)
 		}
 		working[m.id] = !m.hangs
+	}
+	if err := h.startHealthChecks(ctx, hang); err != nil {
+		return 0, err
 	}
 	if _, err := h.admin.RequestPower(ctx, request); err != nil {
 		return 0, err

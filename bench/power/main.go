@@ -7,6 +7,9 @@
 // other, the request leaves those machines out, so the rest do the same work in both. The
 // benchmark compares the time until musterd has seen the last of the rest off, and fails
 // if the median ratio exceeds the goal.
+//
+// musterd checks the machines' health meanwhile. In the first round, the checks of another tenth
+// are stuck, and block their BMCs when the request arrives.
 package main
 
 import (

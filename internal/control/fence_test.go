@@ -2,8 +2,10 @@ package control_test
 
 import (
 	"encoding/base64"
+	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -224,10 +226,14 @@ func TestFenceInterruptsLongShutdown(t *testing.T) {
 	f.ok(err)
 	_, err = p.Admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
 	f.ok(err)
-	bmc.SetFaults(redfish.Faults{Ignore: true})
+	var requested atomic.Bool
+	bmc.SetFaults(redfish.Faults{Ignore: true, Intercept: func(r *http.Request) *redfish.Answer {
+		requested.CompareAndSwap(false, r.Method == http.MethodPost)
+		return nil
+	}})
 	_, err = p.Admin.RequestPower(t.Context(), api.PowerRequest{Machines: []string{lost.uuid}, Action: api.PowerActionShutdown, Force: true, Confirm: []string{"one"}})
 	f.ok(err)
-	f.waitFor("the shutdown is read back", func() bool { return bmc.State().Requests > 15 })
+	f.waitFor("the shutdown is requested", requested.Load)
 
 	// Without renewals, the shutdown would be requested again, and would now succeed.
 	bmc.SetFaults(redfish.Faults{})

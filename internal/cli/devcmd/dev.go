@@ -51,6 +51,7 @@ To try hardware faults, list disks in DIR/disk-faults, one serial number per lin
 by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
+While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next check.
 
 State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev

@@ -121,7 +121,8 @@ refused unless musterd runs with --bmc-allow.`,
 	f.StringVar(&r.Username, "username", "", "the BMC's user name (required)")
 	f.StringVar(&passwordFile, "password-file", "", "file containing the BMC's password (default: prompt, or standard input)")
 	f.StringVar(&r.Fingerprint, "fingerprint", "", "SHA-256 of the certificate that the BMC must present")
-	f.StringVar(&r.AcceptIdentity, "accept-identity", "", "what the BMC reports in place of the machine's UUID and serial number")
+	f.StringVar(&r.AcceptIdentity, "accept-identity", "",
+		"what the BMC reports in place of the machine's UUID and serial number")
 	f.BoolVar(&r.AllowCipherSuite3, "allow-cipher-suite-3", false, "for an old IPMI BMC that lacks cipher suite 17, allow SHA-1")
 	return c
 }

@@ -85,7 +85,8 @@ func TestPowerHowTo(t *testing.T) {
 func TestAcceptIdentity(t *testing.T) {
 	t.Parallel()
 	m := new(redfish.Switch)
-	address, _ := serveAtReservedPort(t, redfish.New(redfish.Config{Serial: "BOARD77", Username: "root", Password: "secret", Machine: m}))
+	s := redfish.New(redfish.Config{Serial: "BOARD77", Username: "root", Password: "secret", Machine: m})
+	address, _ := serveAtReservedPort(t, s)
 	f := clitest.Start(t, 0)
 	f.Succeed("machine import " + f.WriteFile("new.csv", "serial,hostname,bmc\nNEW70001,web3,"+address+"\n"))
 	const confirm = "machine bmc confirm web3 --username root --yes"

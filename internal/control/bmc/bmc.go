@@ -83,6 +83,11 @@ type Controller interface {
 	SetNextBoot(ctx context.Context, device api.BootDevice) error
 	// SetIdentify switches the identify light.
 	SetIdentify(ctx context.Context, on bool) error
+	// Health reads the BMC's ratings, sensors and event log. What it cannot read is reported as
+	// unchecked. logCursor is from the last Health that was stored, or empty.
+	Health(ctx context.Context, logCursor string) Health
+	// Inventory reads the BIOS settings and the versions of the firmware.
+	Inventory(ctx context.Context) Inventory
 	// Console opens the serial console, which lasts until it is closed or ctx ends.
 	// Until then, no other method may be called. It always uses IPMI.
 	Console(ctx context.Context) (io.ReadWriteCloser, error)

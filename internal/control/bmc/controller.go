@@ -24,6 +24,8 @@ type driver interface {
 	clock(ctx context.Context) time.Time
 	requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error)
 	requestIdentify(ctx context.Context, on bool) (readBack, error)
+	checkHealth(ctx context.Context, h *healthCheck)
+	inventory(ctx context.Context) Inventory
 	console(ctx context.Context) (io.ReadWriteCloser, error)
 	close(ctx context.Context) error
 }
@@ -192,25 +194,28 @@ func (c *controller) drive(ctx context.Context, g goal) error {
 // quotedText matches the BMC's own text in an error, which is always formatted with %q.
 var quotedText = regexp.MustCompile(`"(\\.|[^"\\])*"`)
 
-// wrapError adds the operation and the BMC's address to err, and redacts the password from
-// text that the BMC sent. It leaves muster's own text alone: redacting a common word there
-// would reveal that the word is the password.
+// redact removes the password from text that the BMC sent. It leaves muster's own text alone:
+// redacting a common word there would reveal that the word is the password.
+func (c *controller) redact(text string) string {
+	if c.Password == "" {
+		return text
+	}
+	quoted := strconv.Quote(c.Password)
+	r := strings.NewReplacer(quoted[1:len(quoted)-1], "[redacted]", url.QueryEscape(c.Password), "[redacted]")
+	return quotedText.ReplaceAllStringFunc(text, r.Replace)
+}
+
+// wrapError adds the operation and the BMC's address to err, and redacts it.
 func (c *controller) wrapError(operation string, err error) error {
 	if err == nil {
 		return nil
-	}
-	cause := err.Error()
-	if password := c.Password; password != "" {
-		quoted := strconv.Quote(password)
-		redact := strings.NewReplacer(quoted[1:len(quoted)-1], "[redacted]", url.QueryEscape(password), "[redacted]")
-		cause = quotedText.ReplaceAllStringFunc(cause, redact.Replace)
 	}
 	// An invalid address may be a URL with a password in it.
 	address := c.Address
 	if _, _, invalid := api.SplitBMCAddress(address); invalid != nil {
 		address = "(invalid address)"
 	}
-	return &operationError{fmt.Sprintf("BMC %s: cannot %s: %s", address, operation, cause), err}
+	return &operationError{fmt.Sprintf("BMC %s: cannot %s: %s", address, operation, c.redact(err.Error())), err}
 }
 
 // An operationError matches its cause in errors.Is, but does not reveal the cause's text.

@@ -137,7 +137,8 @@ func (d *ipmiDriver) openSession(ctx context.Context) error {
 	case silent:
 		return Temporary(fmt.Errorf("%w (it opens no session); reset it if this persists", ErrUnreachable))
 	case !d.AllowCipherSuite3:
-		return fmt.Errorf("cipher suite 17 is %w by this BMC; update its firmware, use Redfish, or allow the weaker cipher suite 3", ErrUnsupported)
+		return fmt.Errorf("cipher suite 17 is %w by this BMC; update its firmware, use Redfish, "+
+			"or allow the weaker cipher suite 3", ErrUnsupported)
 	}
 	return fmt.Errorf("cipher suites 17 and 3 are %w by this BMC; enable one of them, or use Redfish", ErrUnsupported)
 }
@@ -408,7 +409,8 @@ func (d *ipmiDriver) requestNextBoot(ctx context.Context, device api.BootDevice)
 	want := ipmiBootDevices[device]
 	err := d.change(ctx, func(ctx context.Context) error {
 		// By default a BMC forgets the device after 60 seconds. Not all let that be changed.
-		d.client.SetSystemBootOptionsParamFor(ctx, &types.BootOptionParam_BMCBootFlagValidBitClear{DontClearOnCommandReceivedTimeout: true})
+		d.client.SetSystemBootOptionsParamFor(ctx,
+			&types.BootOptionParam_BMCBootFlagValidBitClear{DontClearOnCommandReceivedTimeout: true})
 		return d.client.SetBootDevice(ctx, want, types.BIOSBootType(!d.LegacyBoot), false)
 	})
 	return func(ctx context.Context) error {

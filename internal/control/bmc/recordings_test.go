@@ -1,15 +1,21 @@
 package bmc
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sim/redfish"
 )
 
@@ -102,11 +108,60 @@ func (r *replay) runActions(t *testing.T, c Controller) (passed []string) {
 	return passed
 }
 
+// row runs everything against the recording, and returns its row of the table in the reference.
+func (r *replay) row(t *testing.T) string {
+	c := r.confirm(t)
+	identity, actions := "matches", strings.Join(r.runActions(t, c), ", ")
+	if r.endpoint.AcceptedIdentity != "" {
+		identity = "accepted"
+	}
+	check(t, r.power.PowerOn(""))
+	c, before := r.confirm(t), r.server.State().Requests
+	health := c.Health(t.Context(), "")
+	t.Logf("%d requests; unchecked: %q", r.server.State().Requests-before, health.Unchecked)
+	var conditions, unchecked []string
+	logged := 0
+	stored := condition.Apply(condition.State{}, health.Report, time.Now()).Put
+	for _, f := range stored {
+		t.Logf("%s %s: %s", f.Severity, f.Key, f.Message)
+		if f.OneTime && f.Severity != api.SeverityCritical {
+			logged++
+		} else {
+			conditions = append(conditions, fmt.Sprintf("%s `%s`", f.Severity, f.Key))
+		}
+	}
+	if logged > 0 {
+		conditions = append(conditions, api.Count(logged, "logged warning"))
+	}
+	for _, prefix := range slices.Sorted(maps.Keys(health.Unchecked)) {
+		kind, _, _ := strings.Cut(prefix, "/")
+		unchecked = append(unchecked, cmp.Or(kind, "all"))
+	}
+	found := c.Inventory(t.Context())
+	t.Log(inventory.FirmwareVersions(found.Firmware))
+	if found.Settings == nil || found.Firmware == nil {
+		t.Error("the inventory was not read")
+	}
+	return fmt.Sprintf("| %s | %s | %s | %s | %s | %d | %d |\n", r.name, identity,
+		strings.Replace(actions, "on, off, cycle, shutdown, network, disk, setup", "all", 1),
+		cmp.Or(strings.Join(conditions, ", "), "none"), strings.Join(slices.Compact(unchecked), ", "),
+		len(found.Settings), len(found.Firmware))
+}
+
 func TestRecordings(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference/bmcs.md")
+	check(t, err)
+	want := string(page) + `
+| example-server | matches | on, off, cycle, shutdown | ` + "critical `health/system`, critical `sensor/1/PSU-2`, " +
+		"critical `sensor/GPU/Cold-plate`, warning `sensor/1/12V`" + ` |  | 3 | 2 |
+| example-two-nodes A | accepted | on, off, cycle | none | health, log, sensor | 0 | 0 |
+| example-two-nodes B | accepted | on, off, cycle, network, disk | none | health, log, sensor | 0 | 0 |
+`
 	for _, r := range replays(t) {
 		t.Run(r.name, func(t *testing.T) {
-			passed := r.runActions(t, r.confirm(t))
-			t.Log(r.endpoint.AcceptedIdentity, passed)
+			if row := r.row(t); !strings.Contains(want, row) {
+				t.Errorf("this row is missing from docs/reference/bmcs.md:\n%s", row)
+			}
 		})
 	}
 }

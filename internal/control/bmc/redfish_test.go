@@ -174,7 +174,8 @@ func TestRedfishUnsupported(t *testing.T) {
 
 func TestWrongMachineAdvice(t *testing.T) {
 	for reported, want := range map[Identity]string{{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "if its address is right"} {
-		if err := (claim{machine: Identity{Serial: machine.Serial}}).refuse(system{Identity: reported}); !strings.Contains(err.Error(), want) {
+		err := claim{machine: Identity{Serial: machine.Serial}}.refuse(system{Identity: reported})
+		if !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -292,8 +293,8 @@ func TestRedfishHostileResponses(t *testing.T) {
 		mux.Handle("/", server)
 		mux.Handle(systemsPath, c.systems)
 		e := listen(t, mux)
-		if err := withGrowingDeadline(t, func(ctx context.Context) error { return errorOf(Connect(ctx, e, machine)) }); err == nil ||
-			!strings.Contains(err.Error(), c.want) {
+		err := withGrowingDeadline(t, func(ctx context.Context) error { return errorOf(Connect(ctx, e, machine)) })
+		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %s", err, c.want)
 		}
 	}

@@ -89,7 +89,7 @@ func (e *statusError) Error() string {
 		return fmt.Sprintf("%v (%s); try again, and reset it if this persists", errBusy, status)
 	case e.code == http.StatusUnauthorized:
 		return fmt.Sprintf("%v (%s); check them, and confirm the BMC again", ErrCredentials, status)
-	case e.mentions("Privilege") || e.code == http.StatusForbidden && e.messageID == "":
+	case e.mentions("Privilege") || e.code == http.StatusForbidden && (e.messageID == "" || e.mentions("GeneralError")):
 		return fmt.Sprintf("the BMC's account lacks a privilege (%s); give it the Operator role", status)
 	default:
 		return fmt.Sprintf("the BMC answered %s; see its event log", status)

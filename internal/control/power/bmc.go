@@ -109,9 +109,13 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 				return err
 			}
 		}
+		var logCursor string // is kept, so that events that were acknowledged do not return
 		if old := p.bmc; old != nil {
 			if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
 				return api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; try again when muster machine power status shows the result", p.name)
+			}
+			if _, err := t.Get(logCursorQuery, []any{old.ID}, &logCursor); err != nil {
+				return err
 			}
 			if err := t.UpdateOne(store.DeleteBMCQuery, old.ID); err != nil {
 				return err
@@ -125,6 +129,9 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		if err := t.PutBMC(b); err != nil {
+			return err
+		}
+		if _, err := t.Exec(saveCheckQuery, b.ID, logCursor, 0); err != nil {
 			return err
 		}
 		out, err = findMachinePower(t, now, p.id)
@@ -145,7 +152,8 @@ func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
 			"check the address, or remove that machine or its BMC first", v.AcceptIdentity, p.name, owner)
 	}
 	_, err = t.Audit(actionAcceptBMCIdentity, store.PowerSubject(p.id), db.Detail{
-		"address": v.Address, "identity": v.AcceptIdentity, "machine_uuid": v.Identity.UUID, "machine_serial": v.Identity.Serial,
+		"address": v.Address, "identity": v.AcceptIdentity,
+		"machine_uuid": v.Identity.UUID, "machine_serial": v.Identity.Serial,
 	})
 	return err
 }
@@ -166,8 +174,8 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 	}
 	var claimants []string
 	if v.ReportedSerial != "" && !strings.EqualFold(v.ReportedSerial, v.Identity.Serial) {
-		claimants, err = db.Column[string](from, store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(v.ReportedSerial)})
-		if err != nil {
+		evidence := []any{"serial", strings.ToLower(v.ReportedSerial)}
+		if claimants, err = db.Column[string](from, store.EvidenceHoldersQuery, evidence); err != nil {
 			return "", err
 		}
 	}

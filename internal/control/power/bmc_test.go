@@ -18,21 +18,25 @@ import (
 // A rack is a fleet-owned node with a simulated BMC, which is not confirmed yet.
 type rack struct {
 	*Server
-	uuid    string
-	bmc     *redfish.Server
-	power   *redfish.Switch
-	request api.ConfirmBMCRequest
+	uuid, node string
+	bmc        *redfish.Server
+	power      *redfish.Switch
+	stop       func()
+	request    api.ConfirmBMCRequest
+	hot        atomic.Bool
 }
 
 func newRack(p *Server, n int, traits redfish.Traits) *rack {
-	r := &rack{Server: p, uuid: p.NewAgent(n).UUID, power: &redfish.Switch{}}
+	agent := p.NewAgent(n)
+	r := &rack{Server: p, uuid: agent.UUID, node: agent.Node, power: &redfish.Switch{}}
 	p.OK(ErrorOf(p.Admin.SetOwnership(p.Context(), r.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})))
 	p.OK(r.power.PowerOn(""))
 	r.request = api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Username: "root", Password: "secret"}
-	r.bmc = redfish.New(redfish.Config{UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits})
-	var stop func()
-	r.request.Address, r.request.Fingerprint, stop = r.bmc.Listen()
-	p.Cleanup(stop)
+	r.bmc = redfish.New(redfish.Config{
+		UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits, IsHot: r.hot.Load,
+	})
+	r.request.Address, r.request.Fingerprint, r.stop = r.bmc.Listen()
+	p.Cleanup(r.stop)
 	return r
 }
 
@@ -101,6 +105,7 @@ func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		r := newRack(p, 1, redfish.Traits{LockAfter: 3})
 		p.OK(r.confirm())
+		r.waitForCheck("~")
 		r.bmc.SetPassword("changed")
 		r.powerOff()
 		p.WantProblem(p.Admin.OpenSerialConsole(p.Context(), r.uuid, api.SerialConsoleRequest{}, nil), api.CodeConflict)
@@ -131,22 +136,33 @@ func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {
 	})
 }
 
-// The clock stands still, so no lease expires, and the poll's request would last for 30 seconds.
-func TestPowerOffStopsAPollThatHangs(t *testing.T) {
+// The clock stands still, so no lease expires. The poll's request blocks the BMC, and would last for 30 seconds.
+func TestFenceStopsAPollThatHangs(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
-	r.OK(r.confirm())
-	var polling atomic.Bool
-	r.bmc.SetFaults(redfish.Faults{Intercept: func(*http.Request) *redfish.Answer {
-		if polling.CompareAndSwap(false, true) {
-			return &redfish.Answer{Hang: true}
-		}
-		return nil
-	}})
-	r.Advance(time.Minute)
-	r.waitFor("a poll", polling.Load)
-	began := time.Now()
-	if failure := r.powerOff(); failure != "" || time.Since(began) > 20*time.Second {
-		t.Errorf("got %q after %v", failure, time.Since(began))
+	for name, c := range map[string]struct {
+		path  string
+		after time.Duration
+	}{"power": {"/Systems/1", time.Minute}, "health": {"/Thermal", 2 * power.HealthInterval}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRack(NewServer(t, ""), 1, redfish.Traits{})
+			r.OK(r.confirm())
+			r.waitForCheck("~")
+			var polling atomic.Bool
+			r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
+				if strings.HasSuffix(req.URL.Path, c.path) && polling.CompareAndSwap(false, true) {
+					return &redfish.Answer{Hang: true}
+				}
+				return nil
+			}})
+			r.Advance(c.after)
+			r.waitFor("a poll", polling.Load)
+			began := time.Now()
+			r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+			r.waitFor("the power-off", func() bool { return !r.power.PoweredOn() })
+			if took := time.Since(began); took > 20*time.Second {
+				t.Errorf("the power-off took %v", took)
+			}
+		})
 	}
 }

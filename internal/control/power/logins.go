@@ -12,8 +12,9 @@ import (
 )
 
 var (
-	refusalsQuery      = db.Define("bmcs/refusals", `SELECT refusals, refused_at FROM bmcs WHERE bmc_id = $1`)
-	countRefusalQuery  = db.Define("bmcs/count-refusal", `UPDATE bmcs SET refusals = refusals + 1, refused_at = $2 WHERE bmc_id = $1`)
+	refusalsQuery     = db.Define("bmcs/refusals", `SELECT refusals, refused_at FROM bmcs WHERE bmc_id = $1`)
+	countRefusalQuery = db.Define("bmcs/count-refusal",
+		`UPDATE bmcs SET refusals = refusals + 1, refused_at = $2 WHERE bmc_id = $1`)
 	clearRefusalsQuery = db.Define("bmcs/clear-refusals", `UPDATE bmcs SET refusals = 0 WHERE bmc_id = $1`)
 )
 

@@ -1,10 +1,11 @@
-// Package power controls machines through their BMCs: power, fencing and serial consoles. Package bmc has
-// the drivers.
+// Package power controls machines through their BMCs: power, fencing, serial consoles and checks of
+// their health. Package bmc has the drivers.
 package power
 
 import (
 	"context"
 	"net/netip"
+	"sync/atomic"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -22,8 +23,9 @@ type Service struct {
 	planning     *planning.Service
 	registration *registration.Service
 
-	allow []netip.Prefix
-	polls runningPolls
+	allow         []netip.Prefix
+	polls         runningPolls
+	runningChecks atomic.Int32
 }
 
 // New returns the service, and adds its tasks to c. allow is as for egress.Resolve.
@@ -36,6 +38,10 @@ func New(
 	s.Tasks.Add(task.Task{
 		Name: "bmcs", Interval: task.Tick, Run: s.callDueBMCs,
 		Failure: "cannot load the BMCs that are due; will retry",
+	})
+	s.Tasks.Add(task.Task{
+		Name: "bmc-health", Interval: task.Tick, Run: s.checkDueBMCs,
+		Failure: "cannot load the BMCs whose health is due for a check; will retry",
 	})
 	s.Tasks.Add(task.Task{
 		Name: "fences", Interval: task.Tick, Run: s.AtNow(s.EnforceFences),

@@ -4,6 +4,7 @@ package ipmisim
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -40,6 +41,8 @@ type BMC struct {
 	boot     string
 	identify bool
 	ignore   int
+
+	dir string
 }
 
 // Start runs ipmi_sim until the test ends.
@@ -62,7 +65,7 @@ func Start(t testing.TB, c Config) *BMC {
 func startAt(t testing.TB, c Config, port int) *BMC {
 	t.Helper()
 	program, dir := testbed.Program(t, "ipmi_sim"), t.TempDir()
-	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none"}
+	b := &BMC{Address: fmt.Sprintf("127.0.0.1:%d", port), machine: c.Machine, boot: "none", dir: dir}
 	guid := strings.ReplaceAll(api.SwapUUID(c.UUID), "-", "")
 	for name, text := range map[string]string{
 		"chassis": fmt.Sprintf("exec 3<>/dev/tcp/%s\necho \"$*\" >&3\ncat <&3\n", strings.Replace(serve(t, b.serveChassis), ":", "/", 1)),
@@ -77,11 +80,17 @@ chassis_control "/bin/bash %s/chassis"
 sol "tcp:%s" 115200
 user 2 true %q %q admin 10 md5
 `, port, guid, dir, c.SerialPort, c.Username, c.Password),
+		"temperature": "45\n",
 		"commands": fmt.Sprintf(`mc_setbmc 0x20
 mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02
 mc_add_fru_data 0x20 0 256 data %s
+sel_enable 0x20 %d 0x0a
+sensor_add 0x20 0 1 1 1 poll 50 file "%s/temperature"
+main_sdr_add 0x20 %s
+sensor_set_threshold 0x20 0 1 settable 010000 0 %d 0 0 0 0
+sensor_set_event_support 0x20 0 1 enable scanning per-state %[6]s %[6]s %[6]s %[6]s
 mc_enable 0x20
-`, productFRU(c.Serial)),
+`, productFRU(c.Serial), LogSize, dir, temperatureRecord(), criticalCelsius, "000001000000000"),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -126,6 +135,39 @@ func answersPing(address string) bool {
 	const pongSize = 28 // a socket that was given the same port reads its own, shorter ping
 	n, _ := conn.Read(make([]byte, 64))
 	return n >= pongSize
+}
+
+const (
+	// LogSize is the number of entries that the event log holds.
+	LogSize         = 8
+	criticalCelsius = 90
+)
+
+// temperatureRecord returns the bytes of a full sensor record (IPMI 2.0, section 43.1) for sensor 1.
+func temperatureRecord() string {
+	const name = "CPU Temp"
+	r := append(make([]byte, 48), name...)
+	for offset, value := range map[int]byte{
+		2: 0x51, 3: 1, 4: byte(len(r) - 5), // the version, the type and the length
+		5: 0x20, 7: 1, 8: 3, 9: 1, // sensor 1 of the BMC, on processor 1
+		10: 0x7f, 11: 0x68, 12: 1, 13: 1, // it scans a temperature, and has thresholds
+		15: 0x02, 17: 0x22, 18: 0x10, 19: 0x10, 37: criticalCelsius, // only the upper critical one
+		21: 1, 24: 1, 34: 0xff, // whole degrees Celsius
+		47: 0xc0 | byte(len(name)),
+	} {
+		r[offset] = value
+	}
+	return fmt.Sprintf("% #x", r)
+}
+
+// SetTemperature changes what the sensor "CPU Temp" will soon read. From 90 it is critical, which ipmi_sim logs.
+func (b *BMC) SetTemperature(t testing.TB, celsius int) {
+	t.Helper()
+	file := filepath.Join(b.dir, "temperature")
+	err := os.WriteFile(file+".new", fmt.Appendln(nil, celsius), 0o600)
+	if err := cmp.Or(err, os.Rename(file+".new", file)); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // productFRU returns the bytes of a FRU inventory that has only a product area.

@@ -39,6 +39,8 @@ type Config struct {
 	Machine            Machine
 	Traits             Traits
 	IPMIPort           int // the port that it names for IPMI, if any
+	// IsHot, if set, says whether the processor is too hot.
+	IsHot func() bool
 	// Recording, if set, is served in place of the simulator's own resources and identity. Machine is
 	// then the system at the path System.
 	Recording Recording
@@ -68,6 +70,8 @@ type Traits struct {
 	NeedsBootMode  bool     // a PATCH must name the mode
 	SecondNode     bool     // another system that can be switched has the same serial number and no UUID
 	LockAfter      int      // this many wrong passwords in a row lock the account for good; 0 for never
+	Log            string   // where the event log is, such as manager/Sel; empty for system/SEL
+	NewestFirst    bool     // the order of its entries
 	// Transition is the number of readings that show PoweringOn or PoweringOff after a change.
 	Transition int
 }
@@ -75,12 +79,14 @@ type Traits struct {
 // Vendors holds sets of traits that are modeled on vendors' BMCs. They are not exact copies.
 var Vendors = map[string]Traits{
 	"plain": {},
-	"dell":  {SerialInSKU: true, Dell: true, IndicatorLED: "Blinking", Transition: 2, BootMode: "UEFI", HiddenBasic: true},
+	"dell": {SerialInSKU: true, Dell: true, IndicatorLED: "Blinking", Transition: 2, BootMode: "UEFI", HiddenBasic: true,
+		Log: "manager/Sel", NewestFirst: true},
 	"hpe": {ResetTypes: []string{"On", "ForceOff", "PushPowerButton"}, IndicatorLED: "Lit", SessionsOnly: true,
-		BootMode: "UEFI", FixedBootMode: true},
-	"lenovo": {ResetTypes: []string{"On", "ForceOn", "ForceOff"}, Settings: true, ETags: true, IndicatorLED: "Blinking"},
+		BootMode: "UEFI", FixedBootMode: true, Log: "system/IML"},
+	"lenovo": {ResetTypes: []string{"On", "ForceOn", "ForceOff"}, Settings: true, ETags: true, IndicatorLED: "Blinking",
+		Log: "system/PlatformLog"},
 	"supermicro": {ActionInfo: true, SwappedUUID: true, IndicatorLED: "Blinking", ChassisLight: true,
-		BootMode: "Legacy", LockAfter: 3},
+		BootMode: "Legacy", LockAfter: 3, Log: "system/Log1"},
 	"asrock": {BootMode: "UEFI", NeedsBootMode: true, RefusesIfMatch: true},
 	"dgx":    {ResetTypes: []string{"ForceOn", "ForceOff"}, ActionInfo: true, GPUBoard: true, Settings: true, BootInSettings: true, ETags: true, StrongETags: true},
 }
@@ -117,6 +123,7 @@ type State struct {
 	FailedLogins int
 	Locked       bool // the account
 	Requests     int
+	SensorReads  int
 }
 
 // A Server is a Redfish service for one machine.
@@ -130,6 +137,7 @@ type Server struct {
 	sessions   map[string]string // token by path
 	transition int
 	revision   int
+	log        []object
 	failures   int // of logins, in a row
 }
 

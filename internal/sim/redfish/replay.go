@@ -109,8 +109,17 @@ func (r Recording) system(path string) RecordedSystem {
 	return s
 }
 
-func (s *Server) replayDocument(path string) object {
+func (s *Server) replayDocument(path string, expand bool) object {
 	doc := s.config.Recording.get(path)
+	delete(doc, "Members@odata.nextLink") // the pages of a list were recorded as one
+	if members := at[[]any](doc, "Members"); expand {
+		for i, m := range members {
+			if member := s.config.Recording.get(at[string](m, "@odata.id")); member != nil {
+				member["@odata.id"] = at[string](m, "@odata.id")
+				members[i] = member
+			}
+		}
+	}
 	if doc != nil && recordingKey(path) == recordingKey(s.config.System) {
 		doc["PowerState"] = s.powerState()
 	}

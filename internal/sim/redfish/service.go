@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -120,7 +121,7 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, body request) *An
 	var refused *Answer
 	switch {
 	case r.Method == http.MethodGet:
-		doc := s.document(path)
+		doc := s.document(path, r.URL.Query())
 		if doc == nil {
 			return refuse(http.StatusNotFound, "ResourceMissingAtURI")
 		}
@@ -194,7 +195,7 @@ func (s *Server) logIn(w http.ResponseWriter, body request) *Answer {
 func (s *Server) etag(path string) string { return fmt.Sprintf(`"%d-%d"`, len(path), s.revision) }
 
 // document returns the resource at path, or nil.
-func (s *Server) document(path string) object {
+func (s *Server) document(path string, query url.Values) object {
 	traits := s.config.Traits
 	switch {
 	case path == systemsPath && s.faults.NoSystems > 0:
@@ -203,14 +204,15 @@ func (s *Server) document(path string) object {
 	case strings.HasPrefix(path, systemsPath) && s.faults.NoSystems > 0:
 		return nil
 	case s.config.Recording != nil:
-		return s.replayDocument(path)
+		return s.replayDocument(path, query.Has("$expand"))
 	case path == systemsPath && traits.SecondNode:
 		return object{"Members": []object{link(secondNodePath), link(systemPath)}}
 	case path == secondNodePath && traits.SecondNode:
 		reset := object{"target": secondNodePath + "/Reset"}
 		return object{"SerialNumber": s.config.Serial, "PowerState": "On", "Actions": object{"#ComputerSystem.Reset": reset}}
 	case path == rootPath:
-		return object{"RedfishVersion": "1.15.0", "Systems": link(systemsPath), "Links": object{"Sessions": link(sessionsPath)}}
+		return object{"RedfishVersion": "1.15.0", "Systems": link(systemsPath), "Chassis": link(chassisListPath),
+			"Links": object{"Sessions": link(sessionsPath)}}
 	case path == systemsPath && traits.GPUBoard:
 		return object{"Members": []object{link(gpuBoardPath), link(systemPath)}}
 	case path == systemsPath:
@@ -220,11 +222,12 @@ func (s *Server) document(path string) object {
 	case path == systemPath:
 		return s.withLight(path, s.system())
 	case path == managerPath:
-		return object{"DateTime": cmp.Or(s.faults.DateTime, time.Now().Format(time.RFC3339)), "NetworkProtocol": link(protocolsPath)}
+		return object{"DateTime": cmp.Or(s.faults.DateTime, time.Now().Format(time.RFC3339)),
+			"NetworkProtocol": link(protocolsPath), "LogServices": link(managerPath + "/LogServices"), "FirmwareVersion": "1.00"}
 	case path == protocolsPath && s.config.IPMIPort != 0:
 		return object{"IPMI": object{"ProtocolEnabled": true, "Port": s.config.IPMIPort}}
 	case path == chassisPath:
-		return s.withLight(path, object{})
+		return s.withLight(path, object{"Thermal": link(thermalPath)})
 	case path == settingsPath && traits.BootInSettings:
 		return object{"Boot": s.boot(s.state.NextBoot)}
 	case path == settingsPath && traits.Settings:
@@ -232,7 +235,7 @@ func (s *Server) document(path string) object {
 	case path == actionInfoPath && traits.ActionInfo:
 		return object{"Parameters": []object{{"Name": "ResetType", "AllowableValues": traits.ResetTypes}}}
 	}
-	return nil
+	return s.healthDocument(path, query)
 }
 
 func (s *Server) system() object {
@@ -248,7 +251,7 @@ func (s *Server) system() object {
 	}
 	doc := object{
 		"UUID": s.config.UUID, "SerialNumber": s.config.Serial, "Manufacturer": "muster", "Model": "simulated server",
-		"PowerState": s.powerState(), "Boot": boot,
+		"PowerState": s.powerState(), "Boot": boot, "Status": s.health(), "LogServices": link(systemPath + "/LogServices"),
 		"Actions": object{"#ComputerSystem.Reset": reset}, "Links": object{"Chassis": []object{link(chassisPath)}, "ManagedBy": []object{link(managerPath)}},
 	}
 	if traits.SwappedUUID {

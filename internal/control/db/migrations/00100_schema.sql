@@ -778,11 +778,15 @@ CREATE TABLE bmcs (
     polling      boolean NOT NULL DEFAULT FALSE, -- that lease is a poll's, which an operation ends
     refusals     bigint NOT NULL DEFAULT 0,      -- of the password, in a row
     refused_at   bigint NOT NULL DEFAULT 0,
+    check_due_at     bigint NOT NULL DEFAULT 0, -- of the next check of the machine's health
+    inventory_due_at bigint NOT NULL DEFAULT 0, -- of its BIOS settings and firmware versions
+    log_cursor       text NOT NULL DEFAULT '',  -- the last entry that was read of an IPMI event log
     CHECK (server_uuid <> '' OR expected_id <> '')
 );
 CREATE UNIQUE INDEX bmcs_of_machine ON bmcs (server_uuid) WHERE server_uuid <> '';
 CREATE UNIQUE INDEX bmcs_of_expected ON bmcs (expected_id) WHERE expected_id <> '';
 CREATE INDEX bmcs_due ON bmcs (pending, due_at);
+CREATE INDEX bmcs_checks_due ON bmcs (check_due_at) WHERE server_uuid <> '';
 
 -- A machine without a row has the default of its enrollment method.
 CREATE TABLE machine_ownership (

@@ -1,0 +1,152 @@
+package bmc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/domain/inventory"
+)
+
+// The prefixes of the keys of a BMC's conditions.
+const (
+	keyHealth = "health/"
+	keySensor = "sensor/"
+	keyLog    = "log/"
+)
+
+// Health is what a BMC says about its machine.
+type Health struct {
+	condition.Report
+	// LogCursor is the argument for the next check, once Report is stored.
+	LogCursor string
+}
+
+// Inventory is a machine's current BIOS settings and running firmware. Each is nil if it could not be read.
+type Inventory struct {
+	Settings map[string]string
+	Firmware []inventory.Firmware
+}
+
+// Unchecked returns the Health of a machine whose BMC could not be asked.
+func Unchecked(logCursor, reason string) Health {
+	return Health{condition.Report{Source: api.SourceBMC, Unchecked: map[string]string{"": reason}}, logCursor}
+}
+
+func (c *controller) Health(ctx context.Context, logCursor string) Health {
+	h := &healthCheck{redact: c.redact, Health: Health{
+		condition.Report{Source: api.SourceBMC, Unchecked: map[string]string{}}, logCursor,
+	}}
+	c.driver.checkHealth(ctx, h)
+	return h.Health
+}
+
+func (c *controller) Inventory(ctx context.Context) Inventory { return c.driver.inventory(ctx) }
+
+// A healthCheck collects what a driver finds.
+type healthCheck struct {
+	Health
+	redact func(string) string
+}
+
+func (h *healthCheck) add(f condition.Finding) {
+	f.Message = h.redact(f.Message)
+	h.Findings = append(h.Findings, f)
+}
+
+// skip records that the part with a key prefix could not be read. It keeps the first reason.
+func (h *healthCheck) skip(prefix, part string, err error) {
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = errors.New("the BMC is too slow")
+	}
+	h.Unchecked[prefix] = cmp.Or(h.Unchecked[prefix], h.redact(fmt.Sprintf("cannot read %s: %v", part, err)))
+}
+
+// A partKind is a kind of hardware. Its value is used in keys.
+type partKind string
+
+const (
+	kindMemory      partKind = "memory"
+	kindProcessor   partKind = "processor"
+	kindBus         partKind = "bus"
+	kindDrive       partKind = "drive"
+	kindTemperature partKind = "temperature"
+	kindFan         partKind = "fan"
+	kindPower       partKind = "power"
+	kindLeak        partKind = "leak"
+	kindIntrusion   partKind = "intrusion"
+	kindOther       partKind = "other"
+)
+
+var remedies = map[partKind]string{
+	kindMemory:      "drain the machine, and replace the memory module that the BMC's event log names",
+	kindProcessor:   "drain the machine, and give the BMC's event log to its vendor",
+	kindBus:         "drain the machine, and reseat or replace the card that the BMC's event log names",
+	kindDrive:       "check the drive and its cable, and replace it if it has failed",
+	kindTemperature: "check the fans, the air flow and the temperature of the room",
+	kindFan:         "reseat or replace the fan",
+	kindPower:       "check the power cords and their feeds, and then the power supplies",
+	kindLeak:        "power the machine off, and check it for coolant",
+	kindIntrusion:   "close the chassis, and find out who opened it",
+	kindOther:       "see the BMC's own console for the part and the cause",
+}
+
+// addSensor reports a sensor or part that is in a bad state now.
+func (h *healthCheck) addSensor(key string, kind partKind, severity api.Severity, message string) {
+	h.add(condition.Finding{Key: keySensor + key, Severity: severity, Message: message, Remedy: remedies[kind]})
+}
+
+// An event is an entry of an event log that reports a fault.
+type event struct {
+	key      string // the same for entries about one part and one fault
+	id       string
+	kind     partKind
+	severity api.Severity // as the BMC or the IPMI specification rates it
+	text     string
+	ends     bool // the entry says that the fault is over
+}
+
+// addEvents reports the newest event of each key. events are in the order in which they happened.
+//
+// An event is critical only if it may have corrupted data. Any other fault that lasts is also shown by a
+// sensor or by the BMC's rating, which outrank an entry that may be years old.
+func (h *healthCheck) addEvents(events []event) {
+	seen := map[string]bool{}
+	for i := len(events) - 1; i >= 0; i-- {
+		e := events[i]
+		corrupts := e.kind == kindMemory || e.kind == kindProcessor || e.kind == kindBus
+		if seen[e.key] || e.ends && corrupts {
+			continue
+		}
+		if seen[e.key] = true; e.ends {
+			continue
+		}
+		if !corrupts {
+			e.severity = api.SeverityWarning
+		}
+		h.add(condition.Finding{
+			Key: keyLog + string(e.kind) + "/" + e.key, Severity: e.severity, OneTime: true, Occurrence: e.id,
+			Message: "the BMC logged " + e.text, Remedy: remedies[e.kind],
+		})
+	}
+}
+
+func (h *healthCheck) addFullLog() {
+	h.add(condition.Finding{
+		Key: keyLog + "full", Severity: api.SeverityWarning,
+		Message: "the BMC's event log is full, so new faults may go unrecorded",
+		Remedy:  "save the log and clear it, in the BMC's console or with ipmitool sel clear",
+	})
+}
+
+// withReading returns a sentence such as `"CPU1 Temp" is critical at 95 C`.
+func withReading(name, state, reading string) string {
+	if reading = strings.TrimSpace(reading); reading != "" {
+		state += " at " + reading
+	}
+	return fmt.Sprintf("%q %s", name, state)
+}

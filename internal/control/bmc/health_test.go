@@ -1,0 +1,99 @@
+package bmc
+
+import (
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"muster.internal/internal/sim/redfish"
+)
+
+// summarize returns one line for each finding, and for each part that was not checked.
+func summarize(h Health) (text string) {
+	for _, f := range h.Findings {
+		text += fmt.Sprintf("%s %s: %s\n", f.Severity, f.Key, f.Message)
+	}
+	for prefix, reason := range h.Unchecked {
+		text += fmt.Sprintf("unchecked %s: %s\n", prefix, reason)
+	}
+	return text
+}
+
+func hasHealth(h Health, lines ...string) bool {
+	return regexp.MustCompile("^" + strings.Join(append(lines, "$"), "\n")).MatchString(summarize(h))
+}
+
+func wantHealth(t *testing.T, h Health, lines ...string) {
+	t.Helper()
+	if !hasHealth(h, lines...) {
+		t.Fatalf("got:\n%swant:\n%s", summarize(h), strings.Join(lines, "\n"))
+	}
+}
+
+func TestRedfishHealth(t *testing.T) {
+	for name, traits := range redfish.Vendors {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var hot atomic.Bool
+			server := redfish.New(redfish.Config{
+				UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: &redfish.Switch{},
+				Traits: traits, IsHot: hot.Load,
+			})
+			c, ctx := connect(t, listen(t, server)), t.Context()
+			wantHealth(t, c.Health(ctx, ""))
+			for range 120 { // more than a page
+				server.Log("OK", "The system has started")
+			}
+			hot.Store(true)
+			server.Log("Critical", "Uncorrectable ECC error in DIMM A1 at 0x1f00")
+			server.Log("Critical", "Power supply 2 has lost its input; password "+password)
+			server.Log("Critical", "Uncorrectable ECC error in DIMM A1 at 0x2e40")
+			first := c.Health(ctx, "")
+			wantHealth(t, first,
+				`critical health/system: the BMC rates the system as critical`,
+				`critical log/memory/\w+: the BMC logged "Uncorrectable ECC error in DIMM A1 at 0x2e40" on .*`,
+				`warning log/power/\w+: the BMC logged "Power supply 2 has lost its input; password \[redacted\]" on .*`,
+				`critical sensor/1/CPU1 Temp: "CPU1 Temp" is critical at 95 C`)
+			server.Log("Critical", "Uncorrectable ECC error in DIMM A1 at 0x2e40")
+			before, after := first.Findings, c.Health(ctx, "").Findings
+			if after[1].Key != before[1].Key || after[1].Occurrence == before[1].Occurrence || after[2] != before[2] {
+				t.Errorf("after the error was repeated: %+v, before: %+v", after, before)
+			}
+		})
+	}
+}
+
+func TestUnreadPartsAreUnchecked(t *testing.T) {
+	server, _ := newServer(redfish.Traits{})
+	c := connect(t, listen(t, server))
+	for path, want := range map[string]string{
+		"/Thermal": "sensor/1/: cannot read some sensors", "/Entries": "log/: cannot read the event log",
+		"/LogServices": "log/: cannot read the event log", "/Systems/1": ": cannot read the BMC",
+	} {
+		server.SetFaults(redfish.Faults{Intercept: func(r *http.Request) *redfish.Answer {
+			if strings.HasSuffix(r.URL.Path, path) {
+				return &redfish.Answer{Status: 500}
+			}
+			return nil
+		}})
+		wantHealth(t, c.Health(t.Context(), ""), "unchecked "+want+": the BMC answered HTTP 500.*")
+	}
+	server.SetFaults(redfish.Faults{Intercept: func(*http.Request) *redfish.Answer {
+		return &redfish.Answer{Status: 500}
+	}})
+	if found := c.Inventory(t.Context()); found.Settings != nil || found.Firmware != nil {
+		t.Errorf("an inventory that was not read counts as empty: %+v", found)
+	}
+
+	for range 120 {
+		server.Log("OK", "The system has started")
+	}
+	server.SetFaults(redfish.Faults{Intercept: func(r *http.Request) *redfish.Answer {
+		r.URL.RawQuery = ""
+		return nil
+	}})
+	wantHealth(t, c.Health(t.Context(), ""), "unchecked log/: .*only its oldest entries.*")
+}

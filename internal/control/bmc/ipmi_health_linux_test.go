@@ -1,0 +1,86 @@
+package bmc
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/bougou/go-ipmi/pkg/types"
+
+	"muster.internal/internal/sim/ipmisim"
+	"muster.internal/internal/testbed"
+)
+
+func TestIPMIHealth(t *testing.T) {
+	sim, _, e := startIPMISim(t)
+	c, ctx := connect(t, e), t.Context()
+	client := c.(*controller).driver.(*ipmiDriver).client
+	cursor := ""
+	next := func() Health {
+		h := c.Health(ctx, cursor)
+		cursor = h.LogCursor
+		return h
+	}
+	// await repeats a check that is not stored, until ipmi_sim has read its sensor.
+	await := func(lines ...string) {
+		t.Helper()
+		for deadline := time.Now().Add(testbed.Patience); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+			if hasHealth(c.Health(ctx, cursor), lines...) {
+				break
+			}
+		}
+		wantHealth(t, next(), lines...)
+	}
+	logECC := func(offset uint8) error {
+		return errorOf(client.AddSELEntry(ctx, &types.SEL{RecordType: 2, Standard: &types.SELStandard{
+			GeneratorID: 0x41, EvMRev: 4, SensorType: types.SensorTypeMemory, SensorNumber: 0x53,
+			EventReadingType: types.EventReadingTypeSensorSpecific,
+			EventData:        types.EventData{EventData1: 0x30 | offset, EventData3: 5},
+		}}))
+	}
+	wantHealth(t, next())
+
+	const hot = `critical sensor/CPU Temp: "CPU Temp" is too high at 95 degrees C`
+	sim.SetTemperature(t, 95)
+	await(hot, `warning log/temperature/01.9: the BMC logged "Upper Critical - going high" for "CPU Temp"`)
+	wantHealth(t, next(), hot)
+	sim.SetTemperature(t, 45)
+	await()
+
+	const ecc = `critical log/memory/53.1.5: the BMC logged "Uncorrectable ECC.*" for sensor 0x53, module 5`
+	check(t, logECC(1))
+	wantHealth(t, next(), ecc)
+	wantHealth(t, next())
+
+	for range ipmisim.LogSize {
+		logECC(0) // the last ones are dropped
+	}
+	const full = `warning log/full: .*`
+	wantHealth(t, next(), full, `warning log/memory/53.0.5: the BMC logged "Correctable ECC.*`)
+	wantHealth(t, next(), full)
+
+	// A log that was cleared and written between two checks is read from its start.
+	reservation, err := client.ReserveSEL(ctx)
+	check(t, err)
+	check(t, errorOf(client.ClearSEL(ctx, reservation.ReservationID)))
+	check(t, logECC(1))
+	wantHealth(t, next(), ecc)
+
+	if got := fmt.Sprint(c.Inventory(ctx).Firmware); got != "[{BMC 9.08}]" {
+		t.Errorf("firmware: %s", got)
+	}
+}
+
+func TestMalformedSensorRecords(t *testing.T) {
+	for _, kind := range []byte{1, 2} {
+		for size := range 64 {
+			record := append([]byte{0, 0, 0x51, kind, 0xff}, make([]byte, size)...)
+			for i := 5; i < len(record); i++ {
+				record[i] = 0xff
+			}
+			if s, ok := parseSensor(record); ok {
+				s.judge(0xff, 0x7fff) // must not panic
+			}
+		}
+	}
+}

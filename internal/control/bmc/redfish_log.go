@@ -1,0 +1,201 @@
+package bmc
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// Only the newest entries of a log are read. An event stays a condition after it has left them.
+const (
+	logWindow        = 100
+	maxLinkedEntries = 32 // of a log that takes a request for each
+)
+
+// The logs of hardware events, by the names that vendors give them. Supermicro's manager has a Log1 too,
+// which records logins and settings.
+var (
+	managerLogs = []string{"sel", "eventlog"}
+	systemLogs  = []string{"sel", "eventlog", "iml", "platformlog", "log1"}
+)
+
+type logPage struct {
+	Members []logEntry
+	Count   int `json:"Members@odata.count"`
+}
+
+type logEntry struct {
+	link
+	ID, Created, Message, Severity, SensorType, EntryCode string
+	SensorNumber                                          *int
+	Resolved                                              bool
+	Oem                                                   struct{ Hpe struct{ Repaired bool } }
+}
+
+// number orders the entries of a log. Their times cannot, because a BMC's clock starts anew.
+func (e logEntry) number() uint64 {
+	digits, _, _ := strings.Cut(cmp.Or(e.ID, baseName(e.Path)), "_")
+	n, _ := strconv.ParseUint(digits, 10, 64)
+	return n
+}
+
+func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
+	services, err := w.logServices(ofSystem, systemLogs)
+	manager, managerErr := w.manager()
+	if managerErr == nil {
+		var more []part
+		more, managerErr = w.logServices(manager.LogServices, managerLogs)
+		services = append(services, more...)
+	}
+	var events []event
+	failures := []error{err, managerErr}
+	for _, service := range services {
+		entries, count, err := w.newestEntries(service.Entries.Path)
+		if errors.Is(err, errTooLarge) {
+			err = errors.New("it is larger than 1 MiB; save it, and clear it in the BMC's console")
+		}
+		failures = append(failures, err)
+		limit := service.MaxNumberOfRecords
+		if service.OverWritePolicy != "WrapsWhenFull" && service.Overflow ||
+			service.OverWritePolicy == "NeverOverWrites" && limit > 0 && count >= limit {
+			h.addFullLog()
+		}
+		events = append(events, w.findEvents(entries)...)
+	}
+	h.addEvents(events)
+	for _, err := range failures {
+		if err != nil && !errors.Is(err, errNotOffered) {
+			h.skip(keyLog, "the event log", err)
+		}
+	}
+	if len(services) == 0 {
+		h.skip(keyLog, "the event log", errNotOffered)
+	}
+}
+
+// logServices returns the logs with one of the names. Lenovo's SEL has no entries in Redfish.
+func (w *walk) logServices(collection link, names []string) ([]part, error) {
+	all, err := w.members(collection, func(path string) bool {
+		return slices.Contains(names, strings.ToLower(baseName(path)))
+	})
+	return slices.DeleteFunc(all, func(p part) bool { return p.Entries.Path == "" }), err
+}
+
+// newestEntries returns the end of a log, oldest first, and the length of the log. A BMC may list the
+// newest or the oldest entry first, and may ignore or refuse $top and $skip.
+func (w *walk) newestEntries(path string) (_ []logEntry, count int, err error) {
+	var page logPage
+	top := fmt.Sprintf("$top=%d", logWindow)
+	// Some BMCs count only the page that they were asked for.
+	if w.load(path+"?"+top, &page) != nil || len(page.Members) == logWindow && page.Count <= logWindow {
+		page, top = logPage{}, ""
+		if err := w.load(path, &page); err != nil {
+			return nil, 0, err
+		}
+	}
+	entries, count := page.Members, max(page.Count, len(page.Members))
+	if n := len(entries); n > 0 && n < count && entries[0].number() <= entries[n-1].number() {
+		var last logPage
+		err = w.load(strings.TrimSuffix(fmt.Sprintf("%s?$skip=%d&%s", path, count-n, top), "&"), &last)
+		if err == nil && (len(last.Members) == 0 || last.Members[0].number() == entries[0].number()) {
+			err = errors.New("the BMC lists only its oldest entries; save it, and clear it in the BMC's console")
+		}
+		if err != nil {
+			return nil, count, err
+		}
+		entries = last.Members
+	}
+	slices.SortStableFunc(entries, func(a, b logEntry) int { return cmp.Compare(a.number(), b.number()) })
+	if len(entries) == 0 || entries[0].ID != "" || entries[0].Message != "" {
+		return entries[max(0, len(entries)-logWindow):], count, nil
+	}
+	entries = entries[max(0, len(entries)-maxLinkedEntries):]
+	for i := range entries {
+		if err := w.load(entries[i].Path, &entries[i]); err != nil {
+			return nil, count, err // without it, an older entry could pass for the newest
+		}
+	}
+	return entries, count, nil
+}
+
+var (
+	// eventKinds tells the part from an entry's sensor type and text. The first match counts.
+	eventKinds = []struct {
+		kind  partKind
+		words *regexp.Regexp
+	}{
+		{kindLeak, regexp.MustCompile(`\bleak`)},
+		{kindTemperature, regexp.MustCompile(`temperature|thermal|overheat|\btemp\b`)},
+		{kindFan, regexp.MustCompile(`\bfans?\d*\b`)},
+		{kindPower, regexp.MustCompile(`power suppl|power unit|\bpsu|voltage`)},
+		{kindIntrusion, regexp.MustCompile(`intrusion|chassis security`)},
+		{kindDrive, regexp.MustCompile(`\bdrives?\b|\bdisk`)},
+		{kindMemory, regexp.MustCompile(`memory|dimm|\becc\b`)},
+		{kindProcessor, regexp.MustCompile(`processor|machine check|\bierr\b|caterr|\bcpu ?\d*\b`)},
+		{kindBus, regexp.MustCompile(`\bpci|critical interrupt|\bbus\b`)},
+	}
+	// Entries without a severity are rated by their words.
+	fatalWords = regexp.MustCompile(`uncorrectable|multi-bit|\bfatal|\bierr\b|caterr`)
+	faultWords = regexp.MustCompile(`\becc\b|error|fail|fault|critical`)
+	// routineWarning matches what Supermicro logs as a warning whenever a machine is plugged in or restarts.
+	routineWarning = regexp.MustCompile(`link down|ac power on`)
+	// variable matches readings, addresses and counts, but not the numbers of parts.
+	variable = regexp.MustCompile(`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b`)
+)
+
+func (w *walk) findEvents(entries []logEntry) (events []event) {
+	asserted := map[int][]event{} // by sensor
+	for _, e := range entries {
+		if e.SensorNumber != nil && e.EntryCode == "Deassert" {
+			for _, earlier := range asserted[*e.SensorNumber] {
+				earlier.ends = true
+				events = append(events, earlier)
+			}
+			delete(asserted, *e.SensorNumber)
+			continue
+		}
+		found, ok := e.asEvent()
+		if !ok || w.namesOtherHost(e.Message) {
+			continue
+		}
+		const noSensor = 255
+		if events = append(events, found); e.SensorNumber != nil && *e.SensorNumber != noSensor {
+			asserted[*e.SensorNumber] = append(asserted[*e.SensorNumber], found)
+		}
+	}
+	return events
+}
+
+func (e logEntry) asEvent() (_ event, isFault bool) {
+	text := fmt.Sprintf("%.200s", strings.Join(strings.Fields(api.OneLine(e.Message)), " "))
+	words := strings.ToLower(strings.ReplaceAll(e.SensorType+" "+text, "_", " "))
+	severity := severityOf(e.Severity)
+	switch {
+	case e.Resolved || e.Oem.Hpe.Repaired, severity == api.SeverityWarning && routineWarning.MatchString(words):
+		return event{}, false
+	case e.Severity == "" && fatalWords.MatchString(words):
+		severity = api.SeverityCritical
+	case e.Severity == "" && faultWords.MatchString(words):
+		severity = api.SeverityWarning
+	}
+	kind := kindOther
+	for _, k := range eventKinds {
+		if severity != "" && k.words.MatchString(words) {
+			kind = k.kind
+			break
+		}
+	}
+	found := event{id: e.ID + " " + e.Created, kind: kind, severity: severity, text: strconv.Quote(text)}
+	found.key = fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(variable.ReplaceAllString(words, ""))))
+	if date, _, ok := strings.Cut(e.Created, "T"); ok && len(date) == len("2006-01-02") && date > "2000" {
+		found.text += " on " + cleanText(date)
+	}
+	return found, severity != ""
+}

@@ -1,0 +1,192 @@
+package bmc
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+)
+
+// maxWalkRequests limits one walk. It is enough for a server with eight GPUs and no $expand.
+const maxWalkRequests = 800
+
+// A part holds what a health check or an inventory reads from any resource, or from an item of the
+// older Thermal and Power resources.
+type part struct {
+	link
+	ID, MemberID, Name, Description string
+	Status                          status
+
+	// Of a sensor.
+	Reading, ReadingCelsius, ReadingVolts *float64
+	ReadingType, ReadingUnits             string
+	Thresholds                            struct{ UpperCritical, LowerCritical struct{ Reading *float64 } }
+	UpperThresholdCritical                *float64
+	LowerThresholdCritical                *float64
+	FanName                               string
+
+	// Of a chassis and its subsystems. Fans and PowerSupplies are lists in the older resources, and links in the newer.
+	Thermal, Power, Sensors, ThermalSubsystem, PowerSubsystem link
+	LeakDetection, LeakDetectors                              link
+	Temperatures, Voltages, Redundancy                        []part
+	Fans, PowerSupplies                                       partsOrLink
+	Links                                                     struct{ ComputerSystems []link }
+
+	// Of the service root, a system or a manager.
+	Chassis, Managers, UpdateService, FirmwareInventory link
+	LogServices, Bios                                   link
+	ProtocolFeaturesSupported                           struct{ ExpandQuery struct{ NoLinks bool } }
+	BiosVersion, FirmwareVersion, Version, ManagerType  string
+	Attributes                                          map[string]json.RawMessage
+
+	// Of a log.
+	Entries            link
+	Overflow           bool
+	OverWritePolicy    string
+	MaxNumberOfRecords int
+
+	Members []part
+	Next    string `json:"Members@odata.nextLink"`
+}
+
+type status struct {
+	State, Health, HealthRollup string
+	Conditions                  []struct{ Message string }
+}
+
+type partsOrLink struct {
+	link
+	items []part
+}
+
+func (p *partsOrLink) UnmarshalJSON(data []byte) error {
+	decode(data, &p.link)
+	return decode(data, &p.items)
+}
+
+func baseName(p string) string { return cleanText(path.Base(p)) }
+
+func samePath(a, b string) bool {
+	return strings.EqualFold(strings.TrimSuffix(a, "/"), strings.TrimSuffix(b, "/"))
+}
+
+// A walk reads many resources of a BMC. It gives up on the BMC after a failure that concerns them all.
+type walk struct {
+	*redfishDriver
+	ctx      context.Context
+	requests int
+	failure  error
+
+	root       part
+	expands    bool     // a collection can include its members
+	otherHosts []string // the paths of the BMC's other systems that are machines
+}
+
+func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
+	w := &walk{redfishDriver: d, ctx: ctx}
+	if err := w.load(rootPath, &w.root); err != nil {
+		return nil, err
+	}
+	w.expands = w.root.ProtocolFeaturesSupported.ExpandQuery.NoLinks
+	var systems resource
+	if err := w.load(systemsPath, &systems); err != nil {
+		return nil, err
+	}
+	for _, m := range systems.Members[:min(len(systems.Members), maxSystems)] {
+		var other resource
+		if !samePath(m.Path, d.found.path) && w.load(m.Path, &other) == nil && other.Actions.Reset.Target != "" {
+			w.otherHosts = append(w.otherHosts, m.Path)
+		}
+	}
+	return w, w.failure
+}
+
+var errNotOffered = errors.New("the BMC does not offer that")
+
+func (w *walk) load(path string, into any) error {
+	if w.requests++; w.failure == nil && w.requests > maxWalkRequests {
+		w.failure = fmt.Errorf("that takes more than %d requests", maxWalkRequests)
+	}
+	if w.failure != nil {
+		return w.failure
+	} else if path == "" {
+		return errNotOffered
+	}
+	_, err := w.fetch(w.ctx, path, into)
+	if err != nil && w.ctx.Err() != nil {
+		err = w.ctx.Err()
+	}
+	if err != nil && !concernsOneResource(err) {
+		w.failure = err
+	}
+	return err
+}
+
+func (w *walk) part(l link) (p part, err error) {
+	err = w.load(l.Path, &p)
+	p.link = l
+	return p, err
+}
+
+// members returns the members of a collection that wanted selects by their path. With an error, it
+// still returns those that it could read.
+func (w *walk) members(collection link, wanted func(path string) bool) (all []part, err error) {
+	var page part
+	// Expanding pays only if all members are wanted.
+	if !w.expands || wanted != nil || collection.Path == "" || w.load(collection.Path+"?$expand=.", &page) != nil {
+		page, err = w.part(collection)
+	}
+	for {
+		for _, m := range page.Members {
+			if wanted != nil && !wanted(m.Path) {
+				continue
+			}
+			var unread error
+			if m.ID == "" && m.Name == "" {
+				m, unread = w.part(m.link)
+			}
+			if unread == nil {
+				all = append(all, m)
+			} else if err == nil {
+				err = unread
+			}
+		}
+		if page.Next == "" {
+			return all, err
+		}
+		next, unread := w.part(link{page.Next})
+		if unread == nil && next.Next == page.Next {
+			unread = errors.New("the BMC repeats one page of a list")
+		}
+		if page = next; unread != nil {
+			return all, unread
+		}
+	}
+}
+
+// namesOtherHost reports whether text has the name of another machine of this BMC as a word, as in "Node1.BIOS".
+func (w *walk) namesOtherHost(text string) bool {
+	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ./:,()", r) })
+	return slices.ContainsFunc(w.otherHosts, func(host string) bool {
+		name := baseName(host)
+		return len(name) > 2 && slices.Contains(words, name) // a name such as "2" could mean anything
+	})
+}
+
+// manager returns the BMC's own resource. A system need not link to it.
+func (w *walk) manager() (part, error) {
+	if links := w.found.Links.ManagedBy; len(links) > 0 {
+		return w.part(links[0])
+	}
+	managers, err := w.members(w.root.Managers, nil)
+	for _, m := range managers {
+		if m.ManagerType != "AuxiliaryController" {
+			return m, nil
+		}
+	}
+	return part{}, cmp.Or(err, errNotOffered)
+}

@@ -1,0 +1,182 @@
+package power
+
+import (
+	"context"
+	"hash/fnv"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+const (
+	// HealthInterval is how often a BMC is asked for its machine's health, sensors and event log.
+	HealthInterval = 5 * time.Minute
+	// healthTimeout is shorter, so that two checks of one BMC never overlap, and need no lease.
+	healthTimeout = 4 * time.Minute
+
+	// BIOS settings and firmware versions are read as part of a check.
+	inventoryInterval      = 6 * time.Hour
+	inventoryRetryInterval = time.Hour
+
+	// 10,000 BMCs need 34 checks a second. These limits of one replica leave room for 15 seconds
+	// each, and for catching up after an outage.
+	maxChecksPerTick = 100
+	maxRunningChecks = 512
+)
+
+var (
+	dueChecksQuery = db.Define("bmcs/due-checks", `
+SELECT bmc_id, log_cursor, inventory_due_at FROM bmcs WHERE server_uuid <> '' AND check_due_at <= $1
+ORDER BY check_due_at LIMIT $2`)
+	scheduleCheckQuery = db.Define("bmcs/schedule-check", `UPDATE bmcs SET check_due_at = $2 WHERE bmc_id = $1`)
+	saveCheckQuery     = db.Define("bmcs/save-check",
+		`UPDATE bmcs SET log_cursor = $2, inventory_due_at = $3 WHERE bmc_id = $1`)
+	logCursorQuery = db.Define("bmcs/log-cursor", `SELECT log_cursor FROM bmcs WHERE bmc_id = $1`)
+)
+
+// A HealthCheck is one replica's turn to read a BMC. It holds no lease, so no operation waits for it.
+type HealthCheck struct {
+	*store.BMC
+	logCursor      string
+	inventoryDueAt time.Time
+}
+
+func findDueChecks(from db.Querier, now time.Time, limit int) ([]HealthCheck, error) {
+	args := []any{db.Micros(now), limit}
+	return db.Collect(from, dueChecksQuery, args, func(scan func(...any) error) (HealthCheck, error) {
+		c, inventoryDue := HealthCheck{BMC: &store.BMC{}}, int64(0)
+		err := scan(&c.ID, &c.logCursor, &inventoryDue)
+		c.inventoryDueAt = db.FromMicros(inventoryDue)
+		return c, err
+	})
+}
+
+// nextCheck returns when a BMC is due after a check that starts now. Each has its own phase, so
+// BMCs that were confirmed together, or were overdue after an outage, spread out again.
+func nextCheck(bmcID string, now time.Time) time.Time {
+	hash := fnv.New32a()
+	hash.Write([]byte(bmcID))
+	phase := time.Duration(hash.Sum32()) * time.Millisecond % HealthInterval
+	return now.Add(healthTimeout - phase).Truncate(HealthInterval).Add(HealthInterval + phase)
+}
+
+// ClaimHealthChecks returns at most limit checks that are due, and schedules the next ones. If the replica
+// crashes, they are left out.
+func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit int) (checks []HealthCheck, err error) {
+	var due []HealthCheck
+	if err := s.Read(ctx, "looking for BMCs to check", func(r *db.ReadTx) (err error) {
+		due, err = findDueChecks(r, now, min(limit, 1))
+		return err
+	}); err != nil || len(due) == 0 {
+		return nil, err
+	}
+	err = s.Write(ctx, "claiming checks of BMCs", now, api.SystemCaller, func(t *store.Tx) (err error) {
+		checks = nil
+		if due, err = findDueChecks(t, t.Now, limit); err != nil {
+			return err
+		}
+		for _, c := range due {
+			found, err := store.FindBMCs(t, bmcByIDQuery, c.ID)
+			if err != nil {
+				return err
+			}
+			c.BMC = found[0]
+			next := nextCheck(c.ID, t.Now)
+			if c.Operation.IsPending() {
+				next = t.Now.Add(powerPollInterval)
+			} else if c.Controllable() {
+				checks = append(checks, c)
+			}
+			if _, err := t.Exec(scheduleCheckQuery, c.ID, db.Micros(next)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return checks, nil
+}
+
+// checkDueBMCs starts the checks that are due. Each has its own goroutine, so one that hangs delays no other.
+func (s *Service) checkDueBMCs(ctx context.Context) error {
+	checks, err := s.ClaimHealthChecks(ctx, s.Now(), min(maxChecksPerTick, maxRunningChecks-int(s.runningChecks.Load())))
+	for _, c := range checks {
+		s.runningChecks.Add(1)
+		s.Tasks.Go(func() {
+			defer s.runningChecks.Add(-1)
+			if err := s.runHealthCheck(ctx, c); err != nil && ctx.Err() == nil {
+				s.Log.Warn("cannot save what a BMC reported; it is read again later", "machine", c.ServerUUID, "error", err)
+			}
+		})
+	}
+	return err
+}
+
+func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) error {
+	// A BMC that fails its power polls is left to them. Dead BMCs then take up no check's place.
+	if c.Failures > 1 {
+		return s.saveHealthCheck(ctx, c, bmc.Unchecked(c.logCursor, c.Error), nil)
+	}
+	calls, stop := context.WithCancel(ctx)
+	defer stop()
+	defer s.polls.add(c.ID, stop)()
+	health, found := s.readHealth(calls, c)
+	if calls.Err() != nil { // it gave way to an operation, which says nothing about the BMC
+		return nil
+	}
+	return s.saveHealthCheck(ctx, c, health, found)
+}
+
+// readHealth also returns the inventory if that is due.
+func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *bmc.Inventory) {
+	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
+	defer cancel()
+	controller, err := s.connectBMC(ctx, c.BMC, false)
+	if err != nil {
+		return bmc.Unchecked(c.logCursor, describeBMCError(err)), nil
+	}
+	defer controller.Close()
+	health := controller.Health(ctx, c.logCursor)
+	if s.Now().Before(c.inventoryDueAt) {
+		return health, nil
+	}
+	found := controller.Inventory(ctx)
+	return health, &found
+}
+
+// saveHealthCheck writes only if there is news. found may be nil.
+func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc.Health, found *bmc.Inventory) error {
+	now := s.Now()
+	if found == nil && health.LogCursor == c.logCursor {
+		var differ bool
+		if err := s.Read(ctx, "reading a machine's conditions", func(r *db.ReadTx) (err error) {
+			differ, err = store.ConditionsDiffer(r, c.ServerUUID, health.Report, now)
+			return err
+		}); err != nil || !differ {
+			return err
+		}
+	}
+	return s.Write(ctx, "saving a machine's health", now, api.SystemCaller, func(t *store.Tx) error {
+		if b, err := store.FindBMC(t, c.ServerUUID); err != nil || !b.Controllable() || b.ID != c.ID {
+			return err // it was removed or replaced meanwhile
+		}
+		inventoryDue := c.inventoryDueAt
+		if found != nil {
+			if inventoryDue = now.Add(inventoryInterval); found.Settings == nil || found.Firmware == nil {
+				inventoryDue = now.Add(inventoryRetryInterval)
+			}
+			if err := t.SaveBMCInventory(c.ServerUUID, found.Settings, found.Firmware); err != nil {
+				return err
+			}
+		}
+		if _, err := t.Exec(saveCheckQuery, c.ID, health.LogCursor, db.Micros(inventoryDue)); err != nil {
+			return err
+		}
+		return t.ReportConditions(c.ServerUUID, health.Report)
+	})
+}
