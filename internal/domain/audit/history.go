@@ -69,12 +69,17 @@ var phrases = map[string]string{
 	"expire_rescue":            "rescue mode timed out",
 
 	"confirm_bmc":         "BMC confirmed",
+	"accept_bmc_identity": "BMC identity {identity} accepted",
 	"remove_bmc":          "BMC removed",
 	"set_ownership":       "marked as {ownership}",
 	"request_power":       "power {action} requested",
 	"power_succeeded":     "power {action} done",
 	"power_failed":        "power {action} failed ({error}), requested",
 	"open_serial_console": "serial console opened",
+
+	"condition.raised":       "{severity} condition: {message}",
+	"condition.cleared":      "condition ended: {message}",
+	"condition.acknowledged": "condition {condition} acknowledged",
 
 	"pool_degraded":     "pool degraded",
 	"pool_recovered":    "pool recovered",

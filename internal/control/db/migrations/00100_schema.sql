@@ -645,6 +645,34 @@ CREATE TABLE disk_health (
 );
 CREATE INDEX disk_health_verdict ON disk_health (verdict, checked_at);
 
+-- The faults in each machine's hardware.
+CREATE TABLE conditions (
+    server_uuid     text NOT NULL,
+    source          text NOT NULL,
+    condition_key   text NOT NULL,
+    severity        text NOT NULL CHECK (severity IN ('critical', 'warning')),
+    one_time        boolean NOT NULL, -- if it is also acknowledged, it has ended
+    message         text NOT NULL,
+    remedy          text NOT NULL,
+    occurrence      text NOT NULL,
+    since           bigint NOT NULL,
+    observed_at     bigint NOT NULL,
+    acknowledged_at bigint,
+    acknowledged_by text NOT NULL,
+    reason          text NOT NULL,    -- of the acknowledgement
+    PRIMARY KEY (server_uuid, source, condition_key)
+);
+CREATE INDEX conditions_open ON conditions (severity, server_uuid) WHERE acknowledged_at IS NULL;
+
+-- When each source of conditions last reported on a machine.
+CREATE TABLE condition_checks (
+    server_uuid text NOT NULL,
+    source      text NOT NULL,
+    checked_at  bigint NOT NULL,
+    unchecked   text NOT NULL, -- what it could not check
+    PRIMARY KEY (server_uuid, source)
+);
+
 -- The machines in which each disk has been seen.
 CREATE TABLE disk_locations (
     identity    text NOT NULL,
@@ -667,6 +695,22 @@ CREATE TABLE collections (
     document     text NOT NULL,
     PRIMARY KEY (server_uuid, number)
 );
+
+-- The BIOS settings or firmware versions that machines with the same names of them share.
+CREATE TABLE setting_sets (
+    set_id   text PRIMARY KEY, -- digest of the names
+    document text NOT NULL
+);
+
+CREATE TABLE machine_settings (
+    server_uuid text NOT NULL,
+    kind        text NOT NULL CHECK (kind IN ('agent_settings', 'bmc_settings', 'bmc_firmware')),
+    set_id      text NOT NULL REFERENCES setting_sets (set_id),
+    digest      text NOT NULL, -- of all its names and values
+    own         text NOT NULL, -- JSON: the values that differ from those of the set
+    PRIMARY KEY (server_uuid, kind)
+);
+CREATE INDEX machine_settings_by_set ON machine_settings (set_id);
 
 CREATE TABLE firmware_minimums (
     vendor  text NOT NULL,
@@ -731,11 +775,18 @@ CREATE TABLE bmcs (
     pending      boolean NOT NULL, -- whether the operation is
     due_at       bigint NOT NULL,  -- of the pending operation, or else of the next poll
     leased_until bigint NOT NULL,  -- while a replica calls the BMC
+    polling      boolean NOT NULL DEFAULT FALSE, -- that lease is a poll's, which an operation ends
+    refusals     bigint NOT NULL DEFAULT 0,      -- of the password, in a row
+    refused_at   bigint NOT NULL DEFAULT 0,
+    check_due_at     bigint NOT NULL DEFAULT 0, -- of the next check of the machine's health
+    inventory_due_at bigint NOT NULL DEFAULT 0, -- of its BIOS settings and firmware versions
+    log_cursor       text NOT NULL DEFAULT '',  -- the last entry that was read of an IPMI event log
     CHECK (server_uuid <> '' OR expected_id <> '')
 );
 CREATE UNIQUE INDEX bmcs_of_machine ON bmcs (server_uuid) WHERE server_uuid <> '';
 CREATE UNIQUE INDEX bmcs_of_expected ON bmcs (expected_id) WHERE expected_id <> '';
 CREATE INDEX bmcs_due ON bmcs (pending, due_at);
+CREATE INDEX bmcs_checks_due ON bmcs (check_due_at) WHERE server_uuid <> '';
 
 -- A machine without a row has the default of its enrollment method.
 CREATE TABLE machine_ownership (
