@@ -90,25 +90,26 @@ var pureImports = []string{
 
 // extraImports lists further allowed imports per package, with the reason.
 var extraImports = map[string][]string{
-	"internal/domain/admission": {"reflect"},                                                                                                             // bounds every field of a message
-	"internal/domain/audit":     {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
-	"internal/domain/boot":      {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
-	"internal/domain/erasure":   {"crypto", "crypto/ecdsa", "crypto/sha256", "crypto/x509"},                                                              // signs deterministically
-	"internal/proto/setup":      {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
-	"internal/domain/inventory": {"crypto/sha256", "reflect"},                                                                                            // derives UUIDs; cleans every field of a report
-	"api":                       {"crypto/sha256"},                                                                                                       // fingerprints SSH keys
-	"api/resource":              {"crypto/hmac", "crypto/sha256", "net/url", "reflect", "go.yaml.in/yaml/v3", "github.com/knqyf263/"},                    // derives nodes' secrets; redacts contents as hashes; parses URLs and YAML declarations; finds the kinds; orders package versions
-	"api/strictjson":            {"encoding", "reflect", "sync", "github.com/go-json-experiment/json/jsontext"},                                          // decodes into any type; caches the fields of each
-	"internal/sim":              {"math/rand/v2"},                                                                                                        // seeded randomness
-	"internal/domain/planner":   {"crypto/sha256"},                                                                                                       // derives IDs from seeds
-	"internal/domain/quorum":    {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
-	"internal/domain/blueprint": {"crypto/sha256", "reflect"},                                                                                            // names member lists by digest; compares every field of a node
-	"internal/domain/shared":    {"crypto/sha256"},                                                                                                       // digests the sets
-	"internal/domain/approval":  {"crypto/sha256"},                                                                                                       // binds a confirmation to its plans
-	"internal/domain/draft":     {"text/template"},                                                                                                       // fills a module's text in memory
-	"internal/proto/yamlfmt":    {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
-	"internal/proto/ticket":     {"crypto/hmac", "crypto/sha256", "github.com/golang-jwt/jwt/v5"},                                                        // derives keys; the time is passed in
-	"internal/proto/capture":    {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in
+	"internal/domain/admission":    {"reflect"},                                                                                                             // bounds every field of a message
+	"internal/domain/audit":        {"bufio", "crypto/sha256"},                                                                                              // hashes the chain; reads exports
+	"internal/domain/boot":         {"crypto/sha1"},                                                                                                         // the only hash that the SmartOS kernel supports
+	"internal/domain/erasure":      {"crypto", "crypto/ecdsa", "crypto/sha256", "crypto/x509"},                                                              // signs deterministically
+	"internal/proto/setup":         {"crypto/ecdh", "crypto/hmac", "crypto/hpke", "crypto/sha256", "crypto/subtle"},                                         // seals bundles; never crypto/rand itself
+	"internal/domain/inventory":    {"crypto/sha256", "reflect"},                                                                                            // derives UUIDs; cleans every field of a report
+	"api":                          {"crypto/sha256"},                                                                                                       // fingerprints SSH keys
+	"api/resource":                 {"crypto/hmac", "crypto/sha256", "net/url", "reflect", "go.yaml.in/yaml/v3", "github.com/knqyf263/"},                    // derives nodes' secrets; redacts contents as hashes; parses URLs and YAML declarations; finds the kinds; orders package versions
+	"api/strictjson":               {"encoding", "reflect", "sync", "github.com/go-json-experiment/json/jsontext"},                                          // decodes into any type; caches the fields of each
+	"internal/sim":                 {"math/rand/v2"},                                                                                                        // seeded randomness
+	"internal/domain/planner":      {"crypto/sha256"},                                                                                                       // derives IDs from seeds
+	"internal/domain/quorum":       {"crypto/aes", "crypto/cipher", "crypto/hkdf", "crypto/sha256", "log/slog", "github.com/cloudflare/circl/"},             // randomness is passed in; slog only to redact secrets
+	"internal/domain/blueprint":    {"crypto/sha256", "reflect"},                                                                                            // names member lists by digest; compares every field of a node
+	"internal/domain/shared":       {"crypto/sha256"},                                                                                                       // digests the sets
+	"internal/domain/approval":     {"crypto/sha256"},                                                                                                       // binds a confirmation to its plans
+	"internal/domain/installcheck": {"compress/gzip", "mime", "mime/", "net/mail", "go.yaml.in/yaml/v3"},                                                    // reads the formats of user data
+	"internal/domain/draft":        {"text/template"},                                                                                                       // fills a module's text in memory
+	"internal/proto/yamlfmt":       {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
+	"internal/proto/ticket":        {"crypto/hmac", "crypto/sha256", "github.com/golang-jwt/jwt/v5"},                                                        // derives keys; the time is passed in
+	"internal/proto/capture":       {"bufio", "github.com/gopacket/gopacket", "github.com/gopacket/gopacket/layers", "github.com/gopacket/gopacket/pcapgo"}, // parses a reader that is passed in
 }
 
 // impureFuncs lists the functions with side effects in otherwise allowed packages.

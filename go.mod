@@ -26,6 +26,8 @@ require (
 	github.com/knqyf263/go-deb-version v0.0.0-20241115132648-6f4aee6ccd23 // ordering Debian's package versions
 	github.com/knqyf263/go-rpm-version v0.0.0-20260811110310-1815e1f1b790 // ordering RPM's
 	github.com/lima-vm/go-qcow2reader v0.8.0 // qcow2, for importing cloud images
+	github.com/masahiro331/go-ext4-filesystem v0.0.0-20260423010602-fe51f5b5e52b // reading ext4 in cloud images
+	github.com/masahiro331/go-xfs-filesystem v0.0.0-20260422061116-d21e5e4481bb // reading XFS in cloud images
 	github.com/minio/minio-go/v7 v7.4.1 // S3-compatible storage
 	github.com/moby/moby/api v1.57.0 // types of the Docker API
 	github.com/moby/moby/client v0.6.3 // containers, on Docker and Podman
@@ -37,6 +39,7 @@ require (
 	github.com/spf13/pflag v1.0.10 // typed flags
 	github.com/stmcginnis/gofish v0.20.0 // BMCs: Redfish
 	github.com/u-root/u-root v0.16.0 // SMBIOS tables
+	github.com/ulikunitz/xz v0.5.17 // xz, for importing cloud images
 	github.com/vishvananda/netlink v1.3.1 // links, addresses and routes
 	go.yaml.in/yaml/v3 v3.0.6 // YAML input and output
 	golang.org/x/crypto v0.59.0 // bcrypt, XChaCha20-Poly1305
@@ -98,6 +101,7 @@ require (
 	github.com/klauspost/crc32 v1.3.0 // indirect
 	github.com/kr/pretty v0.3.1 // indirect
 	github.com/kr/text v0.2.0 // indirect
+	github.com/lunixbochs/struc v0.0.0-20200707160740-784aaebc1d40 // indirect
 	github.com/mattn/go-colorable v0.1.15 // indirect
 	github.com/mattn/go-isatty v0.0.24 // indirect
 	github.com/mattn/go-runewidth v0.0.24 // indirect
@@ -137,12 +141,14 @@ require (
 	go.opentelemetry.io/otel/trace v1.47.0 // indirect
 	go.shabbyrobe.org/gocovmerge v0.0.0-20230507111327-fa4f82cfbf4d // indirect
 	go.uber.org/multierr v1.11.0 // indirect
+	go.uber.org/zap v1.27.0 // indirect
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	golang.org/x/exp/typeparams v0.0.0-20260811152304-ee035b5b010f // indirect
 	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	golang.org/x/time v0.14.0 // indirect
 	golang.org/x/tools v0.52.1-0.20261106145633-d407941a339a // indirect
+	golang.org/x/xerrors v0.0.0-20220907171357-04be3eba64a2 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	gopkg.in/ini.v1 v1.67.3 // indirect

@@ -115,6 +115,8 @@ type RefreshRequest struct {
 	Sysinfo  json.RawMessage `json:"sysinfo,omitempty"`
 	Disks    []Disk          `json:"disks,omitempty"`
 	Version  string          `json:"version,omitempty"` // version of the agent
+	// FirstBoot is set by a node that runs a cloud image.
+	FirstBoot *FirstBoot `json:"first_boot,omitempty"`
 	// Warnings is known only inside the control plane, while it processes the request.
 	Warnings []InventoryWarning `json:"-"`
 }

@@ -11,10 +11,11 @@ const (
 	SourceBMC        ConditionSource = "bmc"        // the BMC's health, sensors and event log
 	SourceComparison ConditionSource = "comparison" // parts that have disappeared from the inventory
 	SourceBurnIn     ConditionSource = "burn-in"
+	SourceInstall    ConditionSource = "install" // the first boot of a cloud image; other machines have no such check
 )
 
 // ConditionSources lists every source.
-var ConditionSources = []ConditionSource{SourceDisk, SourceMemory, SourceBMC, SourceComparison, SourceBurnIn}
+var ConditionSources = []ConditionSource{SourceDisk, SourceMemory, SourceBMC, SourceComparison, SourceBurnIn, SourceInstall}
 
 // A Condition is a fault in a machine's hardware. Its texts may quote the machine, and are untrusted.
 type Condition struct {

@@ -121,9 +121,11 @@ type Disk struct {
 // server UUID recorded on a pool that muster created.
 type Content struct {
 	Kind  string `json:"kind"`           // zpool, btrfs, partitions, ext4, lvm, unknown, …
-	Name  string `json:"name,omitempty"` // pool name or file system label
+	Name  string `json:"name,omitempty"` // pool name, volume group or file system label
 	GUID  string `json:"guid,omitempty"`
 	Stamp string `json:"stamp,omitempty"`
+	// Partition is the UUID of the partition that holds a file system, as in root=PARTUUID.
+	Partition string `json:"partition,omitempty"`
 }
 
 // AllPaths returns the disk's path, or all of them if it has several.

@@ -143,17 +143,51 @@ type ImageVariant struct {
 	Packages map[string]string `json:"packages,omitempty"`
 	// Disk is set only for a cloud image.
 	Disk *DiskImage `json:"disk,omitempty"`
+	// System is nil unless an import has looked into the file systems of a cloud image.
+	System *ImageSystem `json:"system,omitempty"`
 }
 
-// A DiskImage describes the uncompressed content of a cloud image, a raw disk with 512-byte
-// sectors and a GPT or an MBR.
+// A DiskImage describes the uncompressed content of a cloud image, a raw disk with a GPT or an MBR.
 type DiskImage struct {
-	Size   int64  `json:"size"`   // bytes; a multiple of 512
+	Size   int64  `json:"size"`   // bytes; a multiple of the sector size
 	Digest string `json:"digest"` // "sha256:" and 64 hex digits
 	// Firmware lists what the image has a boot loader for: bios, uefi or both.
 	Firmware []string `json:"firmware"`
 	// EFIVolume is the serial number of the EFI system partition's file system, such as 1A2B-3C4D.
 	EFIVolume string `json:"efi_volume,omitempty"`
+	// SectorSize is the logical sector size that the target disk must have: 4096, or 0 for 512.
+	SectorSize int `json:"sector_size,omitempty"`
+	// Contents lists the partition table, file systems and volume groups, as a survey would. The
+	// installed system finds them by label or UUID on any disk. It is empty if they are unknown.
+	Contents []Content `json:"contents,omitempty"`
+}
+
+// An ImageSystem describes the operating system in a cloud image. Its texts come from the image,
+// and are untrusted.
+type ImageSystem struct {
+	OS string `json:"os,omitempty"` // PRETTY_NAME from os-release
+	// Kernel is the newest one. It is nil if the image's modules were not found.
+	Kernel *ImageKernel `json:"kernel,omitempty"`
+	// Obstacles are the reasons why the agent would not be installed, each with its remedy. No
+	// setup accepts an image that has one.
+	Obstacles []string `json:"obstacles,omitempty"`
+	// NetworkDisabledBy is the file that makes cloud-init ignore the network of a setup, if any.
+	NetworkDisabledBy string `json:"network_disabled_by,omitempty"`
+	// Unchecked says what the import could not read, and why.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+// An ImageKernel lists a kernel's drivers. It leaves out those that no installation needs, such as
+// sound. Each list has module names with underscores, separated by spaces, because it can have thousands.
+type ImageKernel struct {
+	Release string `json:"release"`
+	Modules string `json:"modules"` // including the built-in ones
+	// Early has the modules that are built in or in the initramfs. It is empty if that could not be read.
+	Early string `json:"early,omitempty"`
+	// WithoutFirmware has the modules that cannot work, because the image lacks their firmware.
+	WithoutFirmware string `json:"without_firmware,omitempty"`
+	// NICs holds the PCI devices, such as 8086:1521, of each Ethernet driver that lists them one by one.
+	NICs map[string]string `json:"nics,omitempty"`
 }
 
 // An ImageFile is one file of an image. Role is kernel, initrd or rootfs for Linux,

@@ -102,6 +102,9 @@ type SetupRequest struct {
 	// Image names a cloud image to write to one disk, instead of building a pool. The
 	// remaining fields need it.
 	Image string `json:"image,omitempty"`
+	// Clear names, like Disks, the other disks whose signatures are erased, because the image could
+	// take them for its own. A disk that has no such conflict is refused.
+	Clear []string `json:"clear,omitempty"`
 	// SSHKeys are OpenSSH public keys, in addition to those of the boot policy.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
 	// Network is netplan version 2 YAML. By default, the boot NIC keeps its address.
@@ -131,8 +134,9 @@ type SetupPlan struct {
 	Labels map[string]string `json:"labels,omitempty"`
 	// PublicKey is the key that the machine announced during this boot. It binds the
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
-	PublicKey string   `json:"public_key,omitempty"`
-	Warnings  []string `json:"warnings,omitempty"`
+	PublicKey string `json:"public_key,omitempty"`
+	// Warnings includes what could not be checked. Those begin with UncheckedPrefix.
+	Warnings []string `json:"warnings,omitempty"`
 	// ZFS is the implementation that builds a ZFS pool, if the machine reported one.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// Install is set if the plan writes a cloud image instead of building a pool.
@@ -151,13 +155,15 @@ type VDev struct {
 	Disks []Disk `json:"disks"`
 }
 
-// An UnusedDisk is a disk that the plan does not touch, with the reason.
+// An UnusedDisk is a disk that the plan does not use, with the reason.
 type UnusedDisk struct {
 	Disk
 	Reason string `json:"why"`
+	// Clear is set if the setup erases its signatures; see SetupRequest.Clear.
+	Clear bool `json:"clear,omitempty"`
 }
 
-// Members returns every disk that the plan would write to.
+// Members returns every disk that the plan would use.
 func (p *SetupPlan) Members() []Disk {
 	var ds []Disk
 	for _, v := range p.VDevs {

@@ -6,6 +6,8 @@ const (
 	// InstallOverhead is the space, in bytes, that a disk needs beyond a cloud image for
 	// cloud-init's seed partition and the agent.
 	InstallOverhead = 256 << 20
+	// UncheckedPrefix begins each warning of a setup plan that names something it could not check.
+	UncheckedPrefix = "unchecked: "
 )
 
 // An ImageInstall is the part of a setup plan that writes a cloud image to a disk. Such a
@@ -31,4 +33,30 @@ func (r Registration) Install() *ImageInstall {
 		return nil
 	}
 	return r.DiskLayout.Install
+}
+
+// A FirstBoot is what a node that runs a cloud image says about the outcome of its installation.
+type FirstBoot struct {
+	CloudInit CloudInitState `json:"cloud_init"`
+	// Errors name what failed. They never quote cloud-init, whose messages can quote the user data.
+	Errors []string `json:"errors,omitempty"`
+	// Mounts describes the root and boot file systems of the current boot. It leaves out those
+	// whose disks are unknown.
+	Mounts []MountedDisks `json:"mounts,omitempty"`
+}
+
+// CloudInitState is how far the first run of cloud-init has come.
+type CloudInitState string
+
+const (
+	CloudInitRunning CloudInitState = "running"
+	CloudInitOverdue CloudInitState = "overdue" // it is still running long after the boot
+	CloudInitDone    CloudInitState = "done"
+	CloudInitFailed  CloudInitState = "failed"
+)
+
+// MountedDisks lists the disks that hold a mounted file system.
+type MountedDisks struct {
+	Path  string `json:"path"`
+	Disks []Disk `json:"disks"` // without their contents
 }

@@ -65,7 +65,7 @@ func runWriter(url, sum, path string, size int64) error {
 	if err != nil {
 		return err
 	}
-	seed, err := diskimage.NewSeed(map[string]io.Reader{"muster-host": program})
+	seed, err := diskimage.NewSeed(map[string]io.Reader{"muster-host": program}, 512)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func runWriter(url, sum, path string, size int64) error {
 		return err
 	}
 	open := func() (io.ReadCloser, error) { return diskimage.Download(url, time.Minute), nil }
-	if _, err = diskimage.Write(disk, size+api.InstallOverhead, diskimage.Image{Open: open, SHA256: sum, RawSize: size}, seed, func(int64) {}); err != nil {
+	if _, err = diskimage.Write(disk, size+api.InstallOverhead, diskimage.Image{Open: open, SHA256: sum, RawSize: size, SectorSize: 512}, seed, func(int64) {}); err != nil {
 		return err
 	}
 	status, err := os.ReadFile("/proc/self/status")

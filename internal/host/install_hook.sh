@@ -15,7 +15,8 @@ if [ "$(cat $installed 2>/dev/null)" != "${INSTANCE_ID:-yes}" ]; then
 	device=/dev/disk/by-label/cidata
 	[ -e $device ] || device=$(findfs LABEL=cidata)
 	seed=$(mktemp -d)
-	mount -t iso9660 -o ro,mode=0400 "$device" "$seed"
+	# On a disk with 4096-byte sectors, the seed is FAT.
+	mount -t iso9660 -o ro,mode=0400 "$device" "$seed" 2>/dev/null || mount -t vfat -o ro,umask=077 "$device" "$seed"
 	trap 'umount "$seed"; rmdir "$seed"' EXIT
 
 	mkdir -p /usr/local/bin $state

@@ -17,7 +17,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"muster.internal/api"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/cloudinit"
 	"muster.internal/internal/host/diskimage"
 	"muster.internal/internal/host/efiboot"
 	"muster.internal/internal/host/linux"
@@ -65,8 +68,9 @@ func (m imageInstaller) CheckImage(i agent.Installation) error {
 		return err
 	}
 	defer disk.Close()
-	if size, err := unix.IoctlGetUint32(int(disk.Fd()), unix.BLKSSZGET); err == nil && size != diskimage.SectorSize {
-		return fmt.Errorf("%s (%s) has %d-byte sectors, but the image needs 512-byte sectors; choose another disk, or reformat this one", i.Target.Path, i.Target.Describe(), size)
+	if size, err := unix.IoctlGetUint32(int(disk.Fd()), unix.BLKSSZGET); err == nil && int64(size) != sectorSize(i) {
+		return fmt.Errorf("%s (%s) has %d-byte sectors, but the image needs %d-byte sectors; choose another disk, or reformat this one",
+			i.Target.Path, i.Target.Describe(), size, sectorSize(i))
 	}
 	image, err := booterImage(i)
 	if err != nil {
@@ -120,6 +124,8 @@ func (m imageInstaller) WriteImage(i agent.Installation) error {
 	return nil
 }
 
+func sectorSize(i agent.Installation) int64 { return disklayout.SectorSize(i.Disk.SectorSize) }
+
 // progressLogger returns a function that logs every tenth of size.
 func (m imageInstaller) progressLogger(size int64) func(written int64) {
 	var logged int64
@@ -164,7 +170,7 @@ func booterImage(i agent.Installation) (diskimage.Image, error) {
 		return diskimage.Image{}, errors.New("the kernel arguments have no muster.keys, so the booter's URL is unknown; upgrade the booter and reboot the machine")
 	}
 	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadTimeout), nil }
-	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size}, nil
+	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size, SectorSize: sectorSize(i)}, nil
 }
 
 // newSeed returns the seed with this program as the agent.
@@ -186,7 +192,7 @@ func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed,
 	for name, content := range files {
 		readers[name] = bytes.NewReader(content)
 	}
-	return diskimage.NewSeed(readers)
+	return diskimage.NewSeed(readers, sectorSize(i))
 }
 
 // seedFiles returns the seed's files, except for the agent. The credential has a file of its own,
@@ -216,6 +222,15 @@ func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]b
 		files["units/"+name] = []byte(text)
 	}
 	return files, nil
+}
+
+// firstBoot returns nil, unless the machine runs a cloud image.
+func (e *env) firstBoot() *api.FirstBoot {
+	b := cloudinit.Result(e.linuxMachine().Root)
+	if b != nil {
+		b.Mounts = e.linuxMachine().BootMounts()
+	}
+	return b
 }
 
 // rebootWhenNetbootIsDue reboots a machine that runs a cloud image, once its node has left the fleet

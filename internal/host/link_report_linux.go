@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/cloudinit"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/host/vm"
@@ -30,6 +31,7 @@ type reporting struct {
 	// These are as they were at describedAt. A change is reported immediately.
 	describedDisks      string // which declared disks were present
 	describedHypervisor string // vm.Fingerprint
+	describedCloudInit  api.CloudInitState
 	describedLocalBoot  *api.LocalBoot
 	hypervisor          *resource.Hypervisor
 
@@ -103,6 +105,9 @@ func (l *link) Mirror() error {
 func (l *link) describeIfDue() error {
 	if now := vm.Fingerprint(); now != l.reporting.describedHypervisor {
 		l.reporting.describedHypervisor, l.reporting.describedAt = now, 0
+	}
+	if b := cloudinit.Result(l.e.linuxMachine().Root); b != nil && b.CloudInit != l.reporting.describedCloudInit {
+		l.reporting.describedCloudInit, l.reporting.described, l.reporting.describedAt = b.CloudInit, digest{}, 0
 	}
 	if l.disks.changed.Swap(false) {
 		l.reporting.describedAt = 0

@@ -162,6 +162,7 @@ func newRefreshRequest(e *env, attempt int64) (r api.RefreshRequest, foreign []a
 	if h, err := os.Hostname(); err == nil && h != "localhost" && api.ValidHostname(h) {
 		r.Hostname = h // otherwise the node keeps its assigned hostname
 	}
+	r.FirstBoot = e.firstBoot()
 	r.Sysinfo, err = e.machine.Describe(f)
 	return r, f.Foreign, err
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/illumos"
@@ -62,3 +63,6 @@ func (e *env) rebootWhenErasureIsDue(context.Context) {}
 
 // rebootWhenNetbootIsDue does nothing, because cloud images run Linux.
 func (e *env) rebootWhenNetbootIsDue(context.Context, string) {}
+
+// firstBoot returns nil, for the same reason.
+func (e *env) firstBoot() *api.FirstBoot { return nil }

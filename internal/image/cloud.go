@@ -14,10 +14,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
+	"muster.internal/internal/image/rootfs"
 )
 
 // DiskRole is the role of a cloud image's only file.
@@ -25,7 +27,7 @@ const DiskRole = "disk"
 
 // A CloudSource describes a distribution's cloud image to import.
 type CloudSource struct {
-	From string // a raw or qcow2 file, or its http or https URL
+	From string // a raw or qcow2 file, which may be compressed, or its http or https URL
 	Out  string // output image directory
 	Name string // default: the file's name without its extension
 	Arch string // default: that of the image's boot loader
@@ -58,6 +60,12 @@ func (s CloudSource) importImage(ctx context.Context) (i api.Image, err error) {
 		return i, err
 	}
 	defer release()
+	if unpacked, err := s.unpack(ctx, file, size); err != nil {
+		return i, err
+	} else if unpacked != nil {
+		defer unpacked.remove()
+		file, size = unpacked.File, unpacked.size
+	}
 	disk, err := openVirtualDisk(file, size)
 	if err != nil {
 		return i, err
@@ -68,6 +76,15 @@ func (s CloudSource) importImage(ctx context.Context) (i api.Image, err error) {
 	}
 	v := api.ImageVariant{Disk: &api.DiskImage{Size: disk.Size(), Firmware: boot.firmware, EFIVolume: boot.efiVolume}}
 	if v.Arch, err = chooseArch(s.Arch, boot.arches); err != nil {
+		return i, err
+	}
+	if boot.sectorSize != sectorSize {
+		v.Disk.SectorSize = int(boot.sectorSize)
+	}
+	if v.Disk.Contents, err = listContents(disk); err != nil {
+		return i, err
+	}
+	if v.System, err = rootfs.Describe(ctx, disk); err != nil {
 		return i, err
 	}
 	compressed, err := s.compress(ctx, disk, v.Disk)
@@ -146,10 +163,6 @@ func (s CloudSource) copyStep(ctx context.Context, step string, dst io.Writer, s
 
 // otherFormats lists the signatures of files that are mistaken for cloud images.
 var otherFormats = []struct{ magic, problem string }{
-	{"\xfd7zXZ\x00", "it is compressed with xz; run unxz on it first"},
-	{"\x1f\x8b\x08", "it is compressed with gzip; run gunzip on it first"},
-	{"\x28\xb5\x2f\xfd", "it is compressed with zstd; run unzstd on it first"},
-	{"BZh", "it is compressed with bzip2; run bunzip2 on it first"},
 	{"KDMV", "it is a VMDK file; download the qcow2 or raw image, or convert it with qemu-img"},
 	{"vhdxfile", "it is a VHDX file; download the qcow2 or raw image, or convert it with qemu-img"},
 	{"conectix", "it is a VHD file; download the qcow2 or raw image, or convert it with qemu-img"},
@@ -181,8 +194,18 @@ func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
 	switch {
 	case (d != nil) != (kind == api.CloudImage):
 		return api.Invalid(field+".disk", "must be set for a cloud image, and only for one")
+	case d == nil && v.System != nil:
+		return api.Invalid(field+".system", "must be set only for a cloud image")
 	case d == nil:
 		return nil
+	case d.SectorSize != 0 && (d.SectorSize != 4096 || d.Size%4096 != 0):
+		return api.Invalid(field+".disk.sector_size", "must be 4096 and divide the size, or be left out for 512")
+	case len(d.Contents) > maxContents || slices.ContainsFunc(d.Contents, func(c api.Content) bool {
+		return !areShortLines(c.Kind, c.Name, c.GUID, c.Stamp, c.Partition)
+	}):
+		return api.Invalid(field+".disk.contents", "must have at most %d entries, with short printable texts", maxContents)
+	case v.System != nil && !isBounded(*v.System):
+		return api.Invalid(field+".system", "must have short printable texts, and at most %d obstacles and unchecked parts", rootfs.MaxNotes)
 	case len(v.Args) > 0 || v.ZFS != nil:
 		return api.Invalid(field, "a cloud image has neither args nor zfs")
 	case d.Size <= 0 || d.Size%sectorSize != 0 || d.Size > maxDiskSize:
@@ -195,4 +218,15 @@ func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
 		return api.Invalid(field+".disk.efi_volume", "%q is not a serial number such as 1A2B-3C4D", d.EFIVolume)
 	}
 	return nil
+}
+
+func isBounded(s api.ImageSystem) bool {
+	return max(len(s.Obstacles), len(s.Unchecked)) <= rootfs.MaxNotes && areShortLines(s.Obstacles...) && areShortLines(s.Unchecked...) &&
+		areShortLines(s.OS, s.NetworkDisabledBy, cmp.Or(s.Kernel, new(api.ImageKernel)).Release)
+}
+
+func areShortLines(texts ...string) bool {
+	return !slices.ContainsFunc(texts, func(s string) bool {
+		return len(s) > rootfs.MaxNoteLength || strings.ContainsFunc(s, unicode.IsControl)
+	})
 }

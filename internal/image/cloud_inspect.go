@@ -10,21 +10,26 @@ import (
 	"regexp"
 	"slices"
 
+	"muster.internal/api"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/proto/gpt"
 )
 
 const (
 	sectorSize  = 512
 	maxDiskSize = 16 << 40
+	// maxContents bounds the size of a setup plan, which has a copy.
+	maxContents = 32
 )
 
 var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
 
 // A bootSupport describes the boot loaders on a disk.
 type bootSupport struct {
-	firmware  []string // see api.DiskImage
-	efiVolume string
-	arches    []string
+	sectorSize int64
+	firmware   []string // see api.DiskImage
+	efiVolume  string
+	arches     []string
 }
 
 // A partition is an entry of a GPT or an MBR. It ends before sector end.
@@ -39,7 +44,7 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 	if _, err := disk.ReadAt(head, 0); err != nil && err != io.EOF {
 		return b, err
 	}
-	partitions, sectors, err := readPartitionTable(disk, head)
+	partitions, sectors, err := b.readPartitionTable(disk, head)
 	if err != nil {
 		return b, err
 	}
@@ -47,19 +52,22 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 		sectors = max(sectors, p.end)
 	}
 	switch {
-	case sectors > uint64(disk.Size()/sectorSize):
-		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; download it again", sectors*sectorSize, disk.Size())
-	case disk.Size()%sectorSize != 0:
-		return b, fmt.Errorf("its size of %d bytes is not a multiple of 512, so it is truncated or damaged; download it again", disk.Size())
+	case sectors > uint64(disk.Size()/b.sectorSize):
+		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; download it again", int64(sectors)*b.sectorSize, disk.Size())
+	case disk.Size()%b.sectorSize != 0:
+		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; download it again", disk.Size(), b.sectorSize)
 	}
-	if hasBootCode(head) {
+	if hasBootCode(head) && b.sectorSize == sectorSize { // a BIOS cannot boot from larger sectors
 		b.firmware = []string{"bios"}
 	}
 	if i := slices.IndexFunc(partitions, func(p partition) bool { return p.efiSystem }); i >= 0 {
 		p := partitions[i]
-		if err := b.inspectEFI(io.NewSectionReader(disk, int64(p.start)*sectorSize, int64(p.end-p.start)*sectorSize)); err != nil {
+		if err := b.inspectEFI(io.NewSectionReader(disk, int64(p.start)*b.sectorSize, int64(p.end-p.start)*b.sectorSize)); err != nil {
 			return b, err
 		}
+	}
+	if len(b.firmware) == 0 && b.sectorSize != sectorSize {
+		return b, errors.New(`it has 4096-byte sectors, from which only UEFI boots, but no loader in \EFI\BOOT on an EFI system partition`)
 	}
 	if len(b.firmware) == 0 {
 		return b, errors.New(`it has no boot loader, neither in its first sector nor in \EFI\BOOT on an EFI system partition; use an image that boots by itself`)
@@ -70,22 +78,40 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 	return b, nil
 }
 
+// listContents returns what a survey would find on a copy of a disk, and the file systems in its logical volumes.
+func listContents(disk *io.SectionReader) ([]api.Content, error) {
+	all, err := ondisk.Contents(disk, disk.Size())
+	if err != nil {
+		return nil, err
+	}
+	volumes, err := ondisk.Volumes(disk)
+	for _, v := range volumes {
+		if v.Logical != "" && v.Kind != "" {
+			all = append(all, v.Content)
+		}
+	}
+	if len(all) > maxContents {
+		return nil, fmt.Errorf("it has %d file systems and volumes, but the limit is %d", len(all), maxContents)
+	}
+	return all, err
+}
+
 // hasBootCode reports whether an MBR has a BIOS boot loader. GNU Parted puts a stub of 75
 // bytes on every disk, which is none.
 func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00")) > 128 }
 
 // readPartitionTable returns the partitions of a disk that starts with head, and the number
-// of sectors that a GPT was made for.
-func readPartitionTable(disk io.ReaderAt, head []byte) (all []partition, sectors uint64, err error) {
+// of sectors that a GPT was made for. It sets the sector size.
+func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (all []partition, sectors uint64, err error) {
 	switch table, err := gpt.Read(disk); {
 	case errors.Is(err, gpt.ErrNoTable):
 	case err != nil:
 		return nil, 0, err
-	case table.SectorSize == sectorSize:
-		return gptPartitions(table)
 	default:
-		return nil, 0, errors.New("it was made for 4096-byte sectors; use the image for 512-byte sectors")
+		b.sectorSize = table.SectorSize
+		return gptPartitions(table)
 	}
+	b.sectorSize = ondisk.MBRSectorSize(disk)
 	for e := range slices.Chunk(head[446:510], 16) {
 		start, length := uint64(binary.LittleEndian.Uint32(e[8:])), uint64(binary.LittleEndian.Uint32(e[12:]))
 		if e[4] == 0xee {
@@ -108,7 +134,7 @@ var errDamagedGPT = errors.New("its partition table is truncated or damaged; dow
 
 // gptPartitions returns the partitions of a GPT, and the number of sectors that it was made for.
 func gptPartitions(table *gpt.Table) (all []partition, sectors uint64, err error) {
-	const maxSector = maxDiskSize / sectorSize
+	maxSector := uint64(maxDiskSize / table.SectorSize)
 	if !table.EntriesIntact() || table.BackupSector() >= maxSector {
 		return nil, 0, errDamagedGPT
 	}

@@ -14,6 +14,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -36,7 +37,7 @@ func describeSource(source string) string {
 
 func defaultCloudName(source string) string {
 	name := path.Base(filepath.ToSlash(describeSource(source)))
-	for _, extension := range []string{".qcow2", ".img", ".raw"} {
+	for _, extension := range slices.Concat([]string{".xz", ".gz", ".zst", ".bz2", ".tar"}, diskExtensions) {
 		name = strings.TrimSuffix(name, extension)
 	}
 	return name

@@ -11,12 +11,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
+	"muster.internal/internal/proto/gpt"
 	"muster.internal/internal/testbed"
 )
 
@@ -74,7 +76,11 @@ func TestImportCloudDescribesDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := &api.DiskImage{Size: 1 << 20, Digest: DigestOf(disk), Firmware: c.firmware, EFIVolume: c.volume}
+		want := &api.DiskImage{Size: 1 << 20, Digest: DigestOf(disk), Firmware: c.firmware, EFIVolume: c.volume,
+			Contents: []api.Content{{Kind: "partitions", Name: "gpt", GUID: "00000000-0000-0000-0000-000000000000"}}}
+		if s := i.Variants[0].System; len(s.Obstacles) > 0 || !strings.Contains(fmt.Sprint(s.Unchecked), "no root file system") {
+			t.Errorf("a disk without a file system is described as %+v", s)
+		}
 		if v := i.Variants[0]; i.Name != "noble" || i.Kind != api.CloudImage || v.Arch != c.arch || !reflect.DeepEqual(v.Disk, want) || !bytes.Equal(raw, disk) {
 			t.Errorf("%+v: got %+v with disk %+v", c, i, v.Disk)
 		}
@@ -98,7 +104,7 @@ func TestImportCloudRefusals(t *testing.T) {
 		{good[:len(good)-1], CloudSource{}, "it is truncated"},
 		{good[:1024], CloudSource{}, "partition table is truncated or damaged"},
 		{with(1100, "x"), CloudSource{}, "partition table is truncated or damaged"},
-		{with(0, "\xfd7zXZ\x00"), CloudSource{}, "run unxz"},
+		{with(0, "\xfd7zXZ\x00"), CloudSource{}, "cannot be unpacked"},
 		{bytes.Repeat([]byte("<html>"), 512), CloudSource{}, "no partition table"},
 		{testbed.CloudDisk(false, ""), CloudSource{}, "no boot loader"},
 		{testbed.CloudDisk(false, "BOOTRI~1"), CloudSource{}, "is for riscv64"},
@@ -149,6 +155,50 @@ func TestImportCloudQcow2(t *testing.T) {
 		if _, _, err := importBytes(t, convert(options), CloudSource{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", options, err)
 		}
+	}
+}
+
+func TestImportCloudCompressed(t *testing.T) {
+	disk, dir := testbed.CloudDisk(true, "BOOTX64"), t.TempDir()
+	clear(disk[len(disk)-256<<10:]) // it ends with a hole
+	if err := os.WriteFile(filepath.Join(dir, "noble.raw"), disk, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for name, line := range map[string]string{
+		"noble.raw.xz": "xz -0k noble.raw", "noble.raw.gz": "gzip -1k noble.raw", "noble.raw.zst": "zstd -q noble.raw",
+		"noble.raw.bz2": "bzip2 -1k noble.raw", "noble.tar.gz": "tar -Sczf noble.tar.gz noble.raw",
+	} {
+		words, file := strings.Fields(line), filepath.Join(dir, name)
+		command := exec.Command(testbed.Program(t, words[0]), words[1:]...)
+		command.Dir = dir
+		if out, err := command.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		content, err := os.ReadFile(file)
+		if err != nil || IsPlatform(file) {
+			t.Fatalf("%s is unreadable, or passes for SmartOS: %v", name, err)
+		}
+		if i, raw, err := importBytes(t, nil, CloudSource{From: file, Checksum: DigestOf(content)}); err != nil || i.Name != "noble" || !bytes.Equal(raw, disk) {
+			t.Errorf("%s: the image %q differs (%v)", name, i.Name, err)
+		}
+		if _, _, err := importBytes(t, content[:len(content)-3], CloudSource{}); err == nil || !strings.Contains(err.Error(), "cannot be unpacked") {
+			t.Errorf("%s, truncated: %v", name, err)
+		}
+	}
+}
+
+func TestImportCloud4Kn(t *testing.T) {
+	table := gpt.New(4096, gpt.GUID{1})
+	table.Add(gpt.Partition{Type: gpt.EFISystem, First: 8, Last: 127})
+	header, entries, _ := table.Encode(256)
+	disk := testbed.CloudDisk(true, "BOOTX64") // its EFI system partition is at the same offset
+	copy(disk[512:], slices.Concat(make([]byte, 4096-512), header, entries))
+	i, _, err := importBytes(t, disk, CloudSource{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := i.Variants[0].Disk; d.SectorSize != 4096 || !slices.Equal(d.Firmware, []string{"uefi"}) || d.EFIVolume != "1A2B-3C4D" {
+		t.Errorf("got %+v", d)
 	}
 }
 

@@ -253,6 +253,6 @@ func IsPlatform(name string) bool {
 	if z, err := gzip.NewReader(f); err == nil {
 		src = z
 	}
-	_, err = tar.NewReader(src).Next()
-	return err == nil
+	first, err := tar.NewReader(src).Next()
+	return err == nil && !isDiskEntry(first)
 }

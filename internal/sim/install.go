@@ -3,6 +3,7 @@ package sim
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/agent"
@@ -41,7 +42,7 @@ func (h ImageDriver) WriteImage(i agent.Installation) error {
 	if err := h.m.countEffect(); err != nil {
 		return err
 	}
-	h.m.diskByPath(i.Target.Path).Contents = []api.Content{{Kind: "partitions", Name: "gpt"}, {Kind: "ext4"}, seed}
+	h.m.diskByPath(i.Target.Path).Contents = append(slices.Clone(i.Disk.Contents), seed)
 	h.m.System = &System{Credential: i.Credential, ModeURL: h.ModeURL, SSHKeys: i.SSHKeys, NetworkConfig: i.NetworkConfig, UserData: string(i.UserData)}
 	return h.m.countEffect()
 }
@@ -57,4 +58,34 @@ func (m *Machine) BootDisk() (System, error) {
 	m.bootedDisk = true
 	m.AssignUUID(m.System.Credential.ServerUUID)
 	return *m.System, nil
+}
+
+// FirstBoot returns what the agent of an installed system reports, or nil. The simulated cloud-init runs
+// nothing, but fails if the user data contains "exit 1".
+func (m *Machine) FirstBoot() *api.FirstBoot {
+	i := slices.IndexFunc(m.Disks, func(d api.Disk) bool { return slices.Contains(d.Contents, seed) })
+	if m.System == nil || i < 0 {
+		return nil
+	}
+	root := m.Disks[i]
+	root.Contents = nil
+	b := &api.FirstBoot{CloudInit: api.CloudInitDone, Mounts: []api.MountedDisks{{Path: "/", Disks: []api.Disk{root}}}}
+	if strings.Contains(m.System.UserData, "exit 1") {
+		b.CloudInit, b.Errors = api.CloudInitFailed, []string{"module scripts-user ended with an error"}
+	}
+	return b
+}
+
+// The kernel modules of every simulated NIC and disk.
+const NICModule, DiskModule = "ixgbe", "mpt3sas"
+
+func (m *Machine) deviceModules() map[string][]string {
+	modules := map[string][]string{}
+	for _, mac := range m.MACs {
+		modules[mac] = []string{NICModule}
+	}
+	for _, d := range m.Disks {
+		modules[d.Path] = []string{DiskModule}
+	}
+	return modules
 }

@@ -174,7 +174,7 @@ func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
 func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
-	var revisions inventory.Revisions
+	revisions := inventory.Revisions{Modules: m.deviceModules()}
 	if m.SecureBoot {
 		revisions.BIOS.SecureBoot = api.SecureBootOn
 	}

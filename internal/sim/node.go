@@ -66,6 +66,8 @@ type Node struct {
 	Address   string
 	Image     string // the booted image, as in api.LinkPoll
 	Resources *FakeResources
+	// FirstBoot is set on a node that runs a cloud image.
+	FirstBoot *api.FirstBoot
 	// Packages, if set, is the software that the agent reports.
 	Packages *Packages
 	// SavedState is the agent.PersistedState, as JSON.
@@ -303,7 +305,9 @@ func (l *Session) sendIfChanged(name string, in any) error {
 // Describe implements agent.Link. It sends the sysinfo, the profile, the software and the
 // hardware inventory, in that order.
 func (l *Session) Describe() error {
-	if err := l.sendIfChanged(CallRefresh, api.RefreshRequest{Hostname: l.node.Facts.Hostname, Sysinfo: l.node.Facts.Sysinfo(), Disks: l.node.Facts.Disks, Version: api.Build}); err != nil {
+	f := l.node.Facts
+	refresh := api.RefreshRequest{Hostname: f.Hostname, Sysinfo: f.Sysinfo(), Disks: f.Disks, Version: api.Build, FirstBoot: l.node.FirstBoot}
+	if err := l.sendIfChanged(CallRefresh, refresh); err != nil {
 		return err
 	}
 	system, err := json.Marshal(l.node.Profile)

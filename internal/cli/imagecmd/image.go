@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/image"
 )
 
@@ -123,6 +124,15 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o im
 	if previous.Digest != "" && previous.Digest != i.Digest {
 		a.Warn(a.Stderr, "the name %s no longer refers to image %s; machines that use that image keep it", i.Name, display.ShortDigest(previous.Digest))
 	}
+	for _, v := range i.Variants {
+		system := cmdutil.OrZero(v.System)
+		for _, text := range system.Obstacles {
+			a.Warn(a.Stderr, "no setup will accept this image: %s", text)
+		}
+		for _, text := range system.Unchecked {
+			a.Warn(a.Stderr, "%s%s", api.UncheckedPrefix, text)
+		}
+	}
 	return a.PrintResultf(i, "image %s added, %s", i.Name, i.Digest)
 }
 
@@ -212,6 +222,9 @@ func imageShow(a *cmdutil.App) *cobra.Command {
 					fields := []any{"architecture", v.Arch, "zfs", zfs.String(), "arguments", strings.Join(v.Args, " ")}
 					if d := v.Disk; d != nil {
 						fields = append(fields, "firmware", strings.Join(d.Firmware, ", "), "disk size", display.Size(d.Size), "disk digest", d.Digest)
+						for _, fact := range explain.ImageFacts(v) {
+							fields = append(fields, fact.Name, fact.Value)
+						}
 					}
 					a.PrintFields(w, fields...)
 					rows := make([][]any, len(v.Files))

@@ -32,9 +32,11 @@ both sides verify every digest. SOURCE is one of three things.
 An image directory has manifest.json and blobs/, as "image build" writes them.
 
 A cloud image is a raw or qcow2 disk with its own boot loader and cloud-init, given as
-a file or a URL. A URL needs --checksum. An image that is truncated, has a backing file or
-has no boot loader is refused. The conversion needs temporary space ($TMPDIR) for the
-download and a compressed copy. Install the image with "machine approve --image".
+a file or a URL. A URL needs --checksum. It may be compressed with xz, gzip, zstd or bzip2.
+An image that is truncated, has a backing file or has no boot loader is refused. The import
+reads its drivers and cloud-init's settings without mounting it, and needs temporary space
+($TMPDIR) for the download, its content and a compressed copy. Install the image with
+"machine approve --image".
 
 A SmartOS platform is a directory that contains i86pc/, or a tar file of one, as SmartOS
 publishes it. The kernel and boot archive are required. The archive is verified against

@@ -31,6 +31,7 @@ func TestCloudImageHowTo(t *testing.T) {
 	local := []string{"muster ", "", "8CX2P53", "SIM00001", "https://images.example.net", server.URL, "$SHA256", image.DigestOf(disk)}
 	for name, content := range map[string]string{
 		"noble-server-cloudimg-amd64.img": string(disk), "ada.pub": string(ssh.MarshalAuthorizedKey(key)), "web.yaml": files[0], "network.yaml": files[1],
+		"setup.sh": "#!/bin/sh\nexit 1\n",
 	} {
 		local = append(local, name, f.WriteFile(name, content))
 	}
@@ -59,5 +60,15 @@ func TestCloudImageHowTo(t *testing.T) {
 	follow(blocks[3])
 	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9", "cidata")
 	want(follow(blocks[4]), "192.0.2.10/24, 0.0.0.0/0 via 192.0.2.1")
+	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
+
+	follow(blocks[3])
+	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9 --disks sdb --clear sda", "cleared +/dev/sda")
+	want(f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb"), "--clear SIM")
+	want(follow(blocks[5]), "All data on these 2 disks")
+	f.Eventually("status", "cloud-init failed: module scripts-user")
+	want(follow(blocks[6]), "install/cloud-init/failed")
+	f.Eventually("machine ls", `web1 +SIM00001 +initializing .* connected`)
+	follow(blocks[7])
 	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
 }

@@ -42,7 +42,8 @@ of the arguments or, with --selector, of their serial numbers.
 
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
 image to one disk, and leaves the others untouched. cloud-init gets the hostname, the
-network, the user data, and the SSH keys of --ssh-key and of the boot policy.
+network, the user data, and the SSH keys of --ssh-key and of the boot policy. The plan
+refuses an image that would not start on the machine, and says what it could not check.
 
 With --code, the command admits a pending machine, which already has an operating
 system. That never erases anything. The code is on the machine's screen and in
@@ -256,7 +257,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	case byDigest:
 		a.Review = p.Digest
 	default:
-		a.Confirm, err = o.ConfirmSerial(ctx, *target, "All data on "+theseDisks(len(p.Members()))+" will be destroyed.")
+		a.Confirm, err = o.ConfirmSerial(ctx, *target, "All data on "+theseDisks(len(p.Members())+len(disklayout.ClearedDisks(p)))+" will be destroyed.")
 	}
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 const imageUploadCommand = "muster image build ./image && muster image add ./image"
@@ -99,6 +100,9 @@ func imagePage(r *request) (*page, error) {
 		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
 		if d := v.Disk; d != nil {
 			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(display.Size(d.Size))})
+			for _, fact := range explain.ImageFacts(v) {
+				about = append(about, property{sentenceCase(fact.Name) + ", " + v.Arch, text(fact.Value)})
+			}
 		}
 		for _, f := range v.Files {
 			files.add("", text(f.Role), text(v.Arch), text(display.Size(f.Size)), mono(strings.TrimPrefix(f.Digest, "sha256:")))

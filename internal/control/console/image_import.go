@@ -37,7 +37,7 @@ var imageImportAction = &action{
 	ID: "image-add", Label: "Add an image", Operation: api.OpAddImage,
 	Build: func(r *request, d *dialog) error {
 		d.Submit = "Upload and add"
-		d.Text = "Upload a distribution's cloud image, raw or qcow2, or a SmartOS platform archive. " +
+		d.Text = "Upload a distribution's cloud image, raw or qcow2 and perhaps compressed, or a SmartOS platform archive. " +
 			"The Linux image that machines boot from the network is made with muster image build."
 		in := imageImport{
 			file: d.file(field{Name: "file", Label: "File", Required: true, Help: "At most " + display.BinarySize(maxImportBytes) + "."}),

@@ -64,17 +64,18 @@ func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 		}
 	}
 	untouched, oldPool := unusedByFate(plan)
+	p.addGroup("Cleared", true, disklayout.ClearedDisks(plan), plan.ServerUUID)
 	addUnused(poolGroup{Role: sentenceCase(string(disklayout.DestroyedWithOldPool)), Erased: true}, oldPool)
 	addUnused(poolGroup{Role: "Untouched"}, untouched)
 	return p
 }
 
-// unusedByFate divides the disks that a plan does not use.
+// unusedByFate divides the disks that a plan neither uses nor clears.
 func unusedByFate(plan api.SetupPlan) (untouched, oldPool []api.UnusedDisk) {
 	for _, u := range plan.Unused {
 		if disklayout.FateOf(plan, u.Disk) == disklayout.Untouched {
 			untouched = append(untouched, u)
-		} else {
+		} else if !u.Clear {
 			oldPool = append(oldPool, u)
 		}
 	}

@@ -98,7 +98,11 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 		if disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: orAutomatic(disks)}); disk != "" {
 			s.Disks = []string{disk}
 		}
-		args = append(args, option("disks", strings.Join(s.Disks, ",")))
+		if len(disks) > 1 {
+			s.Clear = d.checkboxes(field{Name: "clear", Label: "Clear these other disks, and lose their data", Options: disks,
+				Help: "Only for a disk that has the image's labels or UUIDs, or another cloud-init seed."})
+		}
+		args = append(args, option("disks", strings.Join(s.Disks, ",")), option("clear", strings.Join(s.Clear, ",")))
 		args = append(args, cloudInitFields(d, &s)...)
 	} else {
 		s.Exclude = d.checkboxes(field{Name: "exclude", Label: "Leave these disks untouched", Options: disks})
@@ -144,7 +148,7 @@ func cloudInitProperties(in *api.ImageInstall) (all properties) {
 
 func destructionNotice(plan api.SetupPlan) notice {
 	_, oldPool := unusedByFate(plan)
-	destroyed := plan.Members()
+	destroyed := append(plan.Members(), disklayout.ClearedDisks(plan)...)
 	for _, u := range oldPool {
 		destroyed = append(destroyed, u.Disk)
 	}

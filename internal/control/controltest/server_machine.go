@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/proto/setup"
@@ -46,6 +47,7 @@ func (p *Server) AddBootImage() api.Image {
 type BareMachine struct {
 	ZFS           *api.ZFSImplementation // nil if the machine reports none
 	InstallArch   string
+	Revisions     *inventory.Revisions
 	Server        *Server
 	UUID, MAC     string
 	Serial        string
@@ -103,7 +105,8 @@ func (m *BareMachine) Sysinfo() json.RawMessage {
 		"UUID": m.UUID, "Hostname": "bare", "Manufacturer": "ACME", "Product": "Server 1", "Serial Number": m.Serial, "MiB of Memory": 2048,
 		"Boot Parameters":    map[string]string{"muster.bus": "guest:" + BootPassword + ":10.77.0.1:5672", "rabbitmq": "guest:" + BootPassword + ":10.77.0.1:5672", "root_shadow": BootPassword},
 		"Network Interfaces": map[string]any{"eth0": map[string]any{"MAC Address": m.MAC, "ip4addr": m.Addr, "Link Status": "up", "NIC Names": []string{"admin"}}},
-		"Muster":             map[string]any{"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC, "firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch},
+		"Muster": map[string]any{"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC, "firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch,
+			"revisions": m.Revisions},
 	})
 	m.Server.OK(err)
 	return b

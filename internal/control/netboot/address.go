@@ -99,6 +99,9 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		}); err != nil {
 			return netip.Addr{}, err
 		}
+		if err := addStaticAddresses(a.Tx, a.reserved); err != nil {
+			return netip.Addr{}, err
+		}
 	}
 	if a.booterAddrs == nil {
 		hosts, err := booterAddresses(a.Tx)

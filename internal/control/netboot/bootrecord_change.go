@@ -197,25 +197,11 @@ func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
 	}
 	n := policy.Networks[i]
 	on, at := netip.MustParsePrefix(n.Prefix), want.Addr()
-	hosts, err := booterAddresses(c.Tx)
-	if err != nil {
-		return err
-	}
-	switch {
-	case !on.Contains(at) || want.Bits() != on.Bits() || at == on.Addr() || at == BroadcastAddress(on):
+	if !on.Contains(at) || want.Bits() != on.Bits() || at == on.Addr() || at == BroadcastAddress(on) {
 		return api.Invalid("networking.address", "%s is not a host address in %s, the boot record's network %s", want, on, n.Name)
-	case slices.Contains(slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, hosts), at.String()):
-		return api.Invalid("networking.address", "%s is used by a gateway, name server, relay or booter", at)
 	}
-	var holder string
-	taken, err := c.Tx.Get(addressHolderQuery, []any{at.String()}, &holder)
-	if err == nil && taken && holder != c.Record.MAC {
-		err = api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, holder)
-	}
-	return err
+	return CheckAddressUnused(c.Tx, "networking.address", at, AddressUser{c.Record.ServerUUID, []string{c.Record.MAC}})
 }
-
-var addressHolderQuery = db.Define("boot-records/holder", `SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)
 
 // joinMachine lets a node boot from another of its NICs, such as the second member of a bond. The
 // machine's approval covers the NIC, so the boot policy is not asked. It reports whether r changed.

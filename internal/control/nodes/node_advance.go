@@ -17,7 +17,8 @@ SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND
  (policy IN ('graceful_remove', 'expunged') OR policy = 'quiesce' AND state <> 'quiesced' OR state = 'quiesced' AND policy IN ('in_service', 'no_provision'))
 UNION ALL
 SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND refreshed = TRUE AND policy IN ('in_service', 'no_provision') AND NOT `+store.AwaitsQuorumSQL+` AND EXISTS (
- SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)`)
+ SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)
+ AND server_uuid NOT IN (SELECT server_uuid FROM (`+store.SelectFirstBootWaits+`) w)`)
 
 // AdvanceNodes moves each node's state toward its policy (the operator's intent) where
 // possible. A node that is still waiting for the target blueprint costs no transaction.
@@ -122,7 +123,7 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
 			continue
 		}
-		if waits, err := store.AwaitsQuorum(t, &m.Node, e); err != nil {
+		if waits, err := store.MustWait(t, &m.Node, e); err != nil {
 			return moved, err
 		} else if waits {
 			continue

@@ -72,6 +72,7 @@ type FleetNode struct {
 	ReservedAddress    string   // address reserved in its boot record
 	OtherReserved      []string // those of its other NICs
 	SourceAddress      string   // address that it registered from
+	FirstBootWait      string   // see planner.Node
 	HasInventory       bool     // the machine has reported inventory since this node was created
 	Disks              []api.NodeDisk
 	Claims             []api.Claim // claims by other schedulers on the node or its disks
@@ -403,6 +404,13 @@ func loadLinks(r *nodeScope, all []FleetNode, at map[string]int) (err error) {
 // loadExceptions fills in what few nodes have, and every read can list: holds, workload claims,
 // delivery failures and the right to the master key.
 func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+	if err := store.EachFirstBootWait(r, func(id, reason string) {
+		if i, exists := at[id]; exists {
+			all[i].FirstBootWait = reason
+		}
+	}); err != nil {
+		return err
+	}
 	holders, err := store.FindKeyHolders(r)
 	if err != nil {
 		return err

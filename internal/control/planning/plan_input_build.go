@@ -43,6 +43,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
 		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
 		addClaims(n, from.Claims)
+		n.FirstBootWait = from.FirstBootWait
 		if from.HasInventory {
 			n.Seen = f.cacheFor(from.ID).observed.Observe(r, from.ID, observedState(from, now))
 			if from.Link != nil {

@@ -336,6 +336,9 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if err := hardware.SaveForeignWorkloads(t, m, inventory.HardwareOf(info.Facts)); err != nil {
 		return err
 	}
+	if err := t.SaveFirstBoot(m, q.FirstBoot); err != nil {
+		return err
+	}
 	if err := confirmNode(t, m, len(info.Redacted) > 0); err != nil {
 		return err
 	}
@@ -359,7 +362,7 @@ func saveRefreshDigest(t *store.Tx, serverUUID string, q api.RefreshRequest) err
 var markRefreshedQuery = db.Define("nodes/set-refreshed", `UPDATE nodes SET refreshed = TRUE WHERE node_id = $1`)
 
 // confirmNode puts an initializing node into service once its inventory has arrived. If the
-// target blueprint or a quorum must allow that first, nodes.AdvanceNodes does so later.
+// target blueprint, its first boot or a quorum must allow that first, nodes.AdvanceNodes does so later.
 func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil
@@ -370,7 +373,7 @@ func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 	if shareOf, err := t.Store.TargetShares(t); err != nil || !shareOf(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
 		return err
 	}
-	if waits, err := store.AwaitsQuorum(t, &m.Node, lifecycle.Confirm); err != nil || waits {
+	if waits, err := store.MustWait(t, &m.Node, lifecycle.Confirm); err != nil || waits {
 		return err
 	}
 	next, changed, err := m.Transition(lifecycle.Confirm, lifecycle.Facts{Inventory: arrived})

@@ -1,6 +1,7 @@
 package registration
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -35,7 +36,9 @@ type SetupInputs struct {
 	SecureBoot api.SecureBootState
 	// InstallArch and Firmware are as the machine announced them; see inventory.Facts.
 	InstallArch, Firmware string
-	Policy                api.BootPolicy
+	// Drivers is what the machine announced about its NICs and their drivers, and those of its disks.
+	Drivers inventory.Revisions
+	Policy  api.BootPolicy
 	// BootRecord is that of MAC, if the machine has the address that it reserves.
 	BootRecord *api.BootRecord
 	// LocalBoot is set if the machine announced that it could boot from its disks.
@@ -92,7 +95,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
 			g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
 			g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
-			g.LocalBoot = facts.LocalBoot
+			g.LocalBoot, g.Drivers = facts.LocalBoot, *cmp.Or(facts.Revisions, new(inventory.Revisions))
 		}
 		return g.loadImportAndWarnings(r)
 	})
@@ -219,7 +222,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err := t.SaveMachine(m, next, seq); err != nil {
 		return grant, err
 	}
-	if err := t.SaveUserData(m.UUID, a.UserData); err != nil {
+	if err := saveInstall(t, m, a); err != nil {
 		return grant, err
 	}
 	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Attempt: r.SetupAttempt, Deadline: a.Deadline}, nil

@@ -6,15 +6,15 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode/utf8"
-
-	"go.yaml.in/yaml/v3"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/installcheck"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -27,26 +27,46 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	} else if err != nil {
 		return p, err
 	}
-	install, err := describeInstall(image, in, q)
+	variant, err := chooseVariant(image, in)
 	if err != nil {
 		return p, err
 	}
-	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk.Size+api.InstallOverhead, in.Reserved...); err != nil {
+	userData, err := installcheck.CheckUserData(q.UserData)
+	if err != nil {
 		return p, err
 	}
-	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, install, in, q))
+	install, err := describeInstall(variant, in, q)
+	if err != nil {
+		return p, err
+	}
+	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk, in.Reserved...); err != nil {
+		return p, err
+	}
 	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
+	imageWarnings, err := checkImage(p, variant, in, q)
+	if err != nil {
+		return p, err
+	}
+	if err := s.Read(ctx, "checking an installation", func(from *db.ReadTx) error { return checkAgainstFleet(from, p, in, userData) }); err != nil {
+		return p, err
+	}
+	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData), userData.Warnings, imageWarnings)
 	p.Labels = q.Labels
 	p.Digest = setup.PlanDigest(p)
 	return p, nil
 }
 
 // installWarnings returns the reasons why the installed system may be out of reach.
-func installWarnings(p api.SetupPlan, install *api.ImageInstall, in SetupInputs, q api.SetupRequest) (all []string) {
-	switch hasKeys := len(install.SSHKeys) > 0; {
-	case !hasKeys && q.UserData == "":
+func installWarnings(p api.SetupPlan, in SetupInputs, userData installcheck.UserData) (all []string) {
+	for _, name := range userData.Hostnames {
+		if name != inventory.Hostname(p.Hostname) {
+			all = append(all, fmt.Sprintf("the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name, p.Hostname))
+		}
+	}
+	switch hasKeys := len(p.Install.SSHKeys) > 0; {
+	case !hasKeys && p.Install.UserDataSize == 0:
 		all = append(all, "nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
-	case hasKeys && dropsDefaultUser(q.UserData):
+	case hasKeys && userData.DropsDefaultUser:
 		all = append(all, `the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; add "- default" to that list`)
 	}
 	if in.SecureBoot == api.SecureBootOn {
@@ -58,15 +78,8 @@ func installWarnings(p api.SetupPlan, install *api.ImageInstall, in SetupInputs,
 	return all
 }
 
-// describeInstall checks that the machine can boot image, and collects cloud-init's inputs.
-func describeInstall(image api.Image, in SetupInputs, q api.SetupRequest) (*api.ImageInstall, error) {
-	v, err := chooseVariant(image, in)
-	if err != nil {
-		return nil, err
-	}
-	if err := checkUserData(q.UserData); err != nil {
-		return nil, err
-	}
+// describeInstall collects cloud-init's inputs.
+func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest) (_ *api.ImageInstall, err error) {
 	install := &api.ImageInstall{Arch: v.Arch, File: v.Files[0], Disk: *v.Disk, UserDataSize: len(q.UserData)}
 	if install.SSHKeys, err = netboot.CheckSSHKeys(q.SSHKeys); err != nil {
 		return nil, err
@@ -103,67 +116,12 @@ func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err err
 	return v, nil
 }
 
-// userDataPrefixes are the first characters of the formats that cloud-init accepts. It ignores
-// anything else with no more than a line in its log.
-var userDataPrefixes = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "content-type:", "mime-version:"}
-
-// checkUserData never quotes the data, which can hold secrets.
-func checkUserData(data string) error {
-	start := strings.ToLower(strings.TrimSpace(data))
-	switch firstLine, _, _ := strings.Cut(start, "\n"); {
-	case data == "":
-	case len(data) > api.MaxUserData:
-		return api.Invalid("user_data", "has %d bytes, but the limit is %d; let it download large files", len(data), api.MaxUserData)
-	case !utf8.ValidString(data) || strings.ContainsRune(data, 0):
-		return api.Invalid("user_data", "must be UTF-8 text")
-	case !slices.ContainsFunc(userDataPrefixes, func(prefix string) bool { return strings.HasPrefix(start, prefix) }):
-		return api.Invalid("user_data", "cloud-init would ignore it; its first line must be #cloud-config, #! and an interpreter, or a MIME header")
-	case strings.TrimSpace(firstLine) == "#cloud-config":
-		var document yaml.Node
-		if err := yaml.Unmarshal([]byte(data), &document); err != nil {
-			line := 0
-			fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
-			return api.Invalid("user_data", "is not valid YAML at or after line %d; check it with cloud-init schema --config-file", max(line, 1))
-		}
-		if len(document.Content) > 0 && document.Content[0].Kind != yaml.MappingNode {
-			return api.Invalid("user_data", "a #cloud-config must be a YAML mapping; check it with cloud-init schema --config-file")
-		}
-		if _, found := cloudConfig(data)["vendor_data"]; found {
-			return api.Invalid("user_data", "must not set vendor_data, because muster installs its agent through the vendor data; remove that key")
-		}
-	}
-	return nil
-}
-
-// cloudConfig returns the keys of user data, or nil if it is not a valid #cloud-config.
-func cloudConfig(data string) map[string]yaml.Node {
-	var document yaml.Node
-	if !strings.HasPrefix(strings.ToLower(strings.TrimSpace(data)), "#cloud-config") || yaml.Unmarshal([]byte(data), &document) != nil ||
-		len(document.Content) == 0 || document.Content[0].Kind != yaml.MappingNode {
-		return nil
-	}
-	keys := map[string]yaml.Node{} // unlike this library, cloud-init accepts a repeated key
-	for pair := range slices.Chunk(document.Content[0].Content, 2) {
-		keys[pair[0].Value] = *pair[1]
-	}
-	return keys
-}
-
-// dropsDefaultUser reports whether user data replaces the image's users with a list that lacks its
-// default user.
-func dropsDefaultUser(data string) bool {
-	config := cloudConfig(data)
-	users := config["users"]
-	return users.Kind == yaml.SequenceNode && config["user"].Kind == 0 && !slices.ContainsFunc(users.Content, func(u *yaml.Node) bool {
-		var user struct{ Name string }
-		return u.Value == "default" || u.Decode(&user) == nil && user.Name == "default"
-	})
-}
-
 // checkPoolRequest rejects the options that only a cloud image can use.
 func checkPoolRequest(q api.SetupRequest) error {
 	const needsImage = "applies only to a cloud image; add --image, or leave it out"
 	switch {
+	case len(q.Clear) > 0:
+		return api.Invalid("clear", needsImage)
 	case len(q.SSHKeys) > 0:
 		return api.Invalid("ssh_keys", needsImage)
 	case q.Network != "":

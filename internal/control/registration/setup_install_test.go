@@ -51,7 +51,7 @@ func TestCloudImageRefusals(t *testing.T) {
 		"only to a cloud image":           {UserData: "#cloud-config"},
 		"would ignore it":                 {Image: "noble", UserData: "password: hunter2"},
 		"not valid YAML":                  {Image: "noble", UserData: "#cloud-config\npassword: *hunter2"},
-		"must not set vendor_data":        {Image: "noble", UserData: "#cloud-config\nvendor_data: {enabled: false}"},
+		"must not turn vendor_data":       {Image: "noble", UserData: "#cloud-config\nvendor_data: {enabled: false}"},
 		"the limit is 49152":              {Image: "noble", UserData: "#!" + strings.Repeat("x", api.MaxUserData)},
 		"not an OpenSSH public key":       {Image: "noble", SSHKeys: []string{"hunter2"}},
 		"no interface gets an address":    {Image: "noble", Network: `ethernets: {a: {match: {macaddress: "` + m.MAC + `"}}}`},

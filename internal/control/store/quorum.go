@@ -77,8 +77,8 @@ func MustJoinQuorum(from db.Querier, nodeID string) (bool, error) {
 	return from.Get(awaitsJoinQuery, []any{nodeID}, new(int))
 }
 
-// AwaitsQuorum reports whether an automatic transition must wait for a new epoch.
-func AwaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
+// awaitsQuorum reports whether an automatic transition must wait for a new epoch.
+func awaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	switch {
 	case e == lifecycle.Confirm && n.State == api.NodeInitializing:
 		return MustJoinQuorum(from, n.ID)

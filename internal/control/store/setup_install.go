@@ -6,7 +6,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/installcheck"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -39,6 +41,58 @@ func (t *Tx) UserData(m *Machine) ([]byte, error) {
 		return nil, err
 	}
 	return t.Store.Vault.Open(sealed, userDataOwner+m.UUID)
+}
+
+// SelectFirstBootWaits selects the server_uuid of each machine whose node gets no work yet, and the reason.
+// Acknowledging a condition lets an operator accept a node whose first boot went wrong.
+const SelectFirstBootWaits = `SELECT server_uuid, 'cloud-init has not finished' AS reason FROM registrations WHERE awaits_cloud_init
+UNION ALL SELECT server_uuid, message FROM conditions WHERE severity = 'critical' AND acknowledged_at IS NULL AND source = 'install'`
+
+var (
+	firstBootWaitsQuery = db.Define("registrations/first-boot-waits", `SELECT n.node_id, w.reason FROM (`+SelectFirstBootWaits+`) w
+JOIN nodes n ON n.server_uuid = w.server_uuid AND n.state = 'initializing' ORDER BY w.reason`)
+	firstBootWaitQuery      = db.Define("registrations/first-boot-wait", `SELECT 1 FROM (`+SelectFirstBootWaits+`) w WHERE server_uuid = $1`)
+	awaitsCloudInitQuery    = db.Define("registrations/awaits-cloud-init", `SELECT awaits_cloud_init FROM registrations WHERE server_uuid = $1`)
+	setAwaitsCloudInitQuery = db.Define("registrations/set-awaits-cloud-init",
+		`UPDATE registrations SET awaits_cloud_init = $2 WHERE server_uuid = $1`)
+)
+
+// EachFirstBootWait visits the reasons why new nodes get no work yet.
+func EachFirstBootWait(from db.Querier, visit func(nodeID, reason string)) error {
+	return from.Each(firstBootWaitsQuery, nil, func(scan func(...any) error) error {
+		var id, reason string
+		err := scan(&id, &reason)
+		visit(id, reason)
+		return err
+	})
+}
+
+// SaveFirstBoot stores what a machine says about its first boot. With nil, it forgets an earlier report.
+func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
+	var awaited bool
+	if _, err := t.Get(awaitsCloudInitQuery, []any{m.UUID}, &awaited); err != nil {
+		return err
+	}
+	isInstalled := b != nil && m.Registration.Install() != nil
+	if awaits := isInstalled && b.CloudInit == api.CloudInitRunning; awaits != awaited {
+		if _, err := t.Exec(setAwaitsCloudInitQuery, m.UUID, awaits); err != nil {
+			return err
+		}
+	}
+	if !isInstalled {
+		return t.ForgetConditions(m.UUID, api.SourceInstall)
+	}
+	return t.ReportConditions(m.UUID, installcheck.JudgeFirstBoot(*b, m.Registration.DiskLayout.Members()[0]))
+}
+
+// MustWait reports whether an automatic transition of a node waits for its first boot or for its quorum.
+func MustWait(from db.Querier, n *api.Node, e api.Event) (bool, error) {
+	if e == lifecycle.Confirm && n.State == api.NodeInitializing {
+		if waits, err := from.Get(firstBootWaitQuery, []any{n.ServerUUID}, new(int)); err != nil || waits {
+			return true, err
+		}
+	}
+	return awaitsQuorum(from, n, e)
 }
 
 // CheckAssignable returns an invalid problem for field if the machine's disks rule out

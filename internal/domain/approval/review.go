@@ -162,7 +162,9 @@ func describe(m api.MachineView, p api.SetupPlan) []Fact {
 	add(" as log", p.Logs)
 	add(" as cache", p.Cache)
 	for _, u := range p.Unused {
-		if disklayout.FateOf(p, u.Disk) == disklayout.DestroyedWithOldPool {
+		if u.Clear {
+			add(" to clear", []api.Disk{u.Disk})
+		} else if disklayout.FateOf(p, u.Disk) == disklayout.DestroyedWithOldPool {
 			add(" with the old pool", []api.Disk{u.Disk})
 		} else {
 			untouched = append(untouched, describeDisk(u.Disk))

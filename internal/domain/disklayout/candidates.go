@@ -35,11 +35,7 @@ func usableDisks(disks []Identified, q api.SetupRequest, reserved []api.UnusedDi
 	if err != nil {
 		return nil, nil, err
 	}
-	// A device that lacks an identifier is never used, but its data can still be reached
-	// through another path that has both.
-	protected := slices.DeleteFunc(slices.Clone(disks), func(d Identified) bool {
-		return d.Problem == "" || !excluded[d.Path] && len(AtRest(d.Disk).Contents) == len(d.Contents)
-	})
+	protected := protectedDisks(disks, excluded)
 	for _, d := range disks {
 		reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(d.Disk), protectedPathReason(d.Disk, protected))
 		switch {
@@ -70,6 +66,14 @@ func usableDisks(disks []Identified, q api.SetupRequest, reserved []api.UnusedDi
 		candidates = others
 	}
 	return candidates, unused, nil
+}
+
+// protectedDisks returns the excluded or busy devices that lack an identifier. Such a device is never used,
+// but its data can still be reached through another path that has both.
+func protectedDisks(disks []Identified, excluded map[string]bool) []Identified {
+	return slices.DeleteFunc(slices.Clone(disks), func(d Identified) bool {
+		return d.Problem == "" || !excluded[d.Path] && len(AtRest(d.Disk).Contents) == len(d.Contents)
+	})
 }
 
 // protectedPathReason returns a reason if d may be the same disk as one of protected, or "".

@@ -19,12 +19,22 @@ const (
 // FateOf returns what approving p does to d, one of its machine's disks.
 func FateOf(p api.SetupPlan, d api.Disk) Fate {
 	switch {
-	case slices.ContainsFunc(p.Members(), func(member api.Disk) bool { return member.Path == d.Path }):
+	case slices.ContainsFunc(slices.Concat(p.Members(), ClearedDisks(p)), func(o api.Disk) bool { return o.Path == d.Path }):
 		return Destroyed
 	case HoldsOwnPool(d, p.ServerUUID):
 		return DestroyedWithOldPool
 	}
 	return Untouched
+}
+
+// ClearedDisks returns the disks that p does not use, but whose signatures it erases.
+func ClearedDisks(p api.SetupPlan) (all []api.Disk) {
+	for _, u := range p.Unused {
+		if u.Clear {
+			all = append(all, u.Disk)
+		}
+	}
+	return all
 }
 
 // HoldsOwnPool reports whether d holds part of a pool that an earlier setup of the machine built.

@@ -10,9 +10,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// RealizeInstall is Realize for a cloud image that needs a disk of at least size bytes. The
-// plan has one disk, and the caller adds the image.
-func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, size int64, reserved ...api.UnusedDisk) (api.SetupPlan, error) {
+// RealizeInstall is Realize for a cloud image. The plan has one disk, and the caller adds the image.
+func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, image api.DiskImage, reserved ...api.UnusedDisk) (api.SetupPlan, error) {
 	if err := checkInstallRequest(q); err != nil {
 		return api.SetupPlan{}, err
 	}
@@ -29,24 +28,23 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 	}
 	// With the system disk failing or reserved, the only candidate could be a data disk.
 	hasOthers := len(q.Disks) == 0 && slices.ContainsFunc(unused, func(u api.UnusedDisk) bool { return !u.Removable })
-	target, err := chooseTarget(candidates, size, hasOthers)
+	target, err := chooseTarget(candidates, image, hasOthers)
 	if err != nil {
 		return api.SetupPlan{}, err
 	}
 	for _, d := range candidates {
 		if d.Path != target.Path {
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: "the image is written to one disk only"})
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: cmp.Or(misfit(d, image), "the image is written to one disk only")})
 		}
 	}
-	if i := slices.IndexFunc(unused, func(u api.UnusedDisk) bool { return HoldsSeed(u.Disk) }); i >= 0 {
-		return api.SetupPlan{}, api.Problemf(api.CodeConflict,
-			"disk %s holds an earlier installation, whose boot loader and cloud-init seed would conflict with the new ones; install to that disk, or erase or remove it first", describe(unused[i].Disk))
+	if err := resolveConflicts(unused, identified, q, image, reserved); err != nil {
+		return api.SetupPlan{}, err
 	}
 	p := api.SetupPlan{
 		ServerUUID: serverUUID, Serial: serial, Hostname: q.Hostname, Rebuild: q.Rebuild,
 		Layout: "single", VDevs: []api.VDev{{Disks: []api.Disk{target}}}, Unused: sortUnused(unused),
 	}
-	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p))
+	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p), installWarnings(p, image))
 	return p, checkForeign(target)
 }
 
@@ -74,21 +72,20 @@ func checkInstallRequest(q api.SetupRequest) error {
 // chooseTarget returns the disk of an earlier installation, or the only disk, or the smallest
 // that fits if all are empty. It never guesses which of several disks holds data worth keeping.
 // hasOthers means that the machine has disks besides the candidates, and none was selected.
-func chooseTarget(candidates []api.Disk, size int64, hasOthers bool) (api.Disk, error) {
+func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (api.Disk, error) {
 	if seeded := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool { return !HoldsSeed(d) }); len(seeded) > 0 {
 		candidates, hasOthers = seeded, false
 	}
 	candidates = slices.SortedStableFunc(slices.Values(candidates), func(a, b api.Disk) int {
 		return cmp.Or(cmp.Compare(a.Size, b.Size), comparePaths(a.Path, b.Path))
 	})
-	smallest := slices.IndexFunc(candidates, func(d api.Disk) bool { return d.Size >= size && d.SectorSize == 0 })
-	switch d := candidates[len(candidates)-1]; {
-	case smallest >= 0:
-	case d.Size >= size:
-		return d, api.Invalid("disks", "disk %s has %d-byte sectors, but cloud images need 512-byte sectors; use another disk, or reformat this one", describe(d), d.SectorSize)
-	default:
-		return d, api.Invalid("disks", "disk %s is too small: it has %d MiB, and the image needs %d MiB with cloud-init's seed; use a larger disk or a smaller image",
-			describe(d), d.Size>>20, (size+1<<20-1)>>20)
+	smallest := slices.IndexFunc(candidates, func(d api.Disk) bool { return misfit(d, image) == "" })
+	if smallest < 0 {
+		var misfits []api.UnusedDisk
+		for _, d := range candidates {
+			misfits = append(misfits, api.UnusedDisk{Disk: d, Reason: misfit(d, image)})
+		}
+		return api.Disk{}, api.Invalid("disks", "the image fits no disk%s; use another disk, or an image that fits", describeLeftOut(misfits))
 	}
 	if (len(candidates) > 1 || hasOthers) && slices.ContainsFunc(candidates, func(d api.Disk) bool { return len(d.Contents) > 0 }) {
 		var choices []string
@@ -97,11 +94,43 @@ func chooseTarget(candidates []api.Disk, size int64, hasOthers bool) (api.Disk, 
 			if len(d.Contents) > 0 {
 				state = "holds data"
 			}
+			if reason := misfit(d, image); reason != "" {
+				state += ", but " + reason
+			}
 			choices = append(choices, fmt.Sprintf("%s, %s, %s", describe(d), display.Size(d.Size), state))
 		}
 		return api.Disk{}, api.Invalid("disks", "the machine has several disks, and not all are empty; select the one to overwrite (--disks): %s", strings.Join(choices, "; "))
 	}
 	return candidates[smallest], nil
+}
+
+// misfit returns why an image cannot be written to a disk, or "".
+func misfit(d api.Disk, image api.DiskImage) string {
+	switch need := image.Size + api.InstallOverhead; {
+	case SectorSize(d.SectorSize) != SectorSize(image.SectorSize):
+		return fmt.Sprintf("it has %d-byte sectors, and the image is made for %d-byte sectors", SectorSize(d.SectorSize), SectorSize(image.SectorSize))
+	case d.Size < need:
+		return fmt.Sprintf("it is too small: it has %d MiB, and the image needs %d MiB with cloud-init's seed", d.Size>>20, (need+1<<20-1)>>20)
+	}
+	return ""
+}
+
+// SectorSize returns the size in bytes that the field SectorSize of a disk or an image stands for.
+func SectorSize(field int) int64 { return int64(cmp.Or(field, 512)) }
+
+// installWarnings names the other disks that may be a better choice, or may conflict with the image.
+func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
+	for _, u := range p.Unused {
+		if u.Reason == misfit(u.Disk, image) && u.Size >= image.Size+api.InstallOverhead && u.Size < p.Members()[0].Size {
+			all = append(all, fmt.Sprintf("the system goes on a larger disk than %s; to use that one, import an image for %d-byte sectors",
+				describe(u.Disk), SectorSize(u.SectorSize)))
+		}
+		// The empty virtual drives of a BMC cannot be read either.
+		if !u.Removable && slices.ContainsFunc(u.Contents, func(c api.Content) bool { return c.Kind == ContentHidden }) {
+			all = append(all, api.UncheckedPrefix+"whether "+describe(u.Disk)+", which cannot be read, has the image's labels or UUIDs")
+		}
+	}
+	return all
 }
 
 // HoldsSeed reports whether a disk has a file system that cloud-init takes for a NoCloud seed.

@@ -9,26 +9,50 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/display"
 )
 
-// A CloudInitSetting is one thing that cloud-init is told, for display.
-type CloudInitSetting struct{ Name, Value string }
+// An InstallFact is one property of a cloud image or of its installation, for display.
+type InstallFact struct{ Name, Value string }
 
 // CloudInitSettings describes the interfaces, SSH keys and user data of an installation.
-func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
+func CloudInitSettings(in *api.ImageInstall) (all []InstallFact) {
 	var config struct{ Network resource.Network } // as written by Network.Netplan
 	if n := &config.Network; json.Unmarshal([]byte(in.NetworkConfig), &config) == nil {
 		for _, l := range n.Links() {
-			all = append(all, CloudInitSetting{"interface", describeInterface(n, l)})
+			all = append(all, InstallFact{"interface", describeInterface(n, l)})
 		}
 	}
 	for _, key := range in.SSHKeys {
 		fingerprint, comment := api.DescribeSSHKey(key)
-		all = append(all, CloudInitSetting{"ssh key", strings.TrimSpace(fingerprint + " " + comment)})
+		all = append(all, InstallFact{"ssh key", strings.TrimSpace(fingerprint + " " + comment)})
 	}
 	if in.UserDataSize > 0 {
-		all = append(all, CloudInitSetting{"user data", api.Count(in.UserDataSize, "byte")})
+		all = append(all, InstallFact{"user data", api.Count(in.UserDataSize, "byte")})
+	}
+	return all
+}
+
+// ImageFacts describes what the import found in a cloud image.
+func ImageFacts(v api.ImageVariant) (all []InstallFact) {
+	add := func(name, value string) {
+		if value != "" {
+			all = append(all, InstallFact{name, value})
+		}
+	}
+	add("sector size", fmt.Sprint(disklayout.SectorSize(v.Disk.SectorSize), " bytes"))
+	add("contents", DiskContents(v.Disk.Contents, ""))
+	s := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{"the image's cloud-init and drivers, which its manifest does not describe"}})
+	add("system", s.OS)
+	if k := s.Kernel; k != nil {
+		add("kernel", k.Release+", with "+api.Count(len(strings.Fields(k.Modules)), "driver"))
+	}
+	for _, text := range s.Obstacles {
+		add("cannot install", text)
+	}
+	for _, text := range s.Unchecked {
+		add("unchecked", text)
 	}
 	return all
 }

@@ -41,6 +41,9 @@ type Revisions struct {
 	BIOS  api.BIOS          `json:"bios,omitzero"`
 	NICs  []api.NIC         `json:"nics,omitempty"`
 	Disks map[string]string `json:"disks,omitempty"` // firmware version by disk path
+	// Modules holds the loaded kernel modules that each disk and NIC depends on, by path or MAC address.
+	// The device's own driver is first.
+	Modules map[string][]string `json:"modules,omitempty"`
 	// WithoutDriver lists the controllers that the running system cannot use.
 	WithoutDriver []api.Controller `json:"without_driver,omitempty"`
 }

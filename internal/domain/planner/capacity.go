@@ -52,6 +52,8 @@ func (n *node) ineligibleReason(m *module.Module) string {
 		return "removed"
 	case n.in.Illumos:
 		return "running SmartOS, which cannot apply declarations"
+	case n.in.FirstBootWait != "":
+		return "waiting for its first boot to succeed"
 	case n.in.InitrdOnlyImage != "":
 		return "running image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.keepsPlacements():

@@ -462,3 +462,17 @@ func TestBaseModuleWaitsForProfile(t *testing.T) {
 		t.Errorf("a node that cannot run the module is %s", state)
 	}
 }
+
+func TestNothingIsPlacedBeforeTheFirstBootHasSucceeded(t *testing.T) {
+	f := newFleet(t)
+	f.add("n1", 0, "").FirstBootWait = "cloud-init has not finished"
+	f.expectStates("initializing", "not in service yet: cloud-init has not finished")
+	f.want(`{module: time, version: 1, base: true, place: {each_node: true}, resources: [{package: {name: chrony}}]}`)
+	if f.converge(); len(f.where("time")) > 0 {
+		t.Error("a base module was placed")
+	}
+	f.node("n1").FirstBootWait = ""
+	if f.expectStates("in_service", ""); len(f.where("time")) != 1 {
+		t.Error("the base module was not placed")
+	}
+}

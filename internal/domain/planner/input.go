@@ -88,6 +88,9 @@ type Node struct {
 	// Only DNS, migrations and the overlay use it, and only if the node has no Address.
 	Loopback string
 
+	// FirstBootWait is set while a new node's cloud image is not known to be configured as planned.
+	FirstBootWait string
+
 	// OverlayKey is the WireGuard public key that the agent has proved to hold, or "".
 	OverlayKey string
 

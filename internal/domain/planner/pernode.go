@@ -371,6 +371,8 @@ func (p *plan) notInitialized(n *node) string {
 		return "its registration is " + string(n.in.Registration)
 	case n.in.Seen == nil:
 		return "its agent has not reported yet"
+	case n.in.FirstBootWait != "":
+		return n.in.FirstBootWait
 	case n.in.Illumos:
 		return ""
 	case p.quorumWait(n, false) != "":

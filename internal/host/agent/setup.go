@@ -34,6 +34,7 @@ type setupJob struct {
 	order   setup.Order
 	bundle  setup.Bundle
 	plan    api.SetupPlan // the plan with the disks' current paths
+	cleared []api.Disk    // likewise, the other disks whose signatures it erases
 	oldPool *Pool         // this machine's existing pool, to be replaced
 	built   bool          // the new pool exists and is open
 }
@@ -121,7 +122,7 @@ func (j *setupJob) verifyDisks() error {
 	disks := disklayout.Identify(found)
 	var wrong []string
 	taken := map[string]bool{}
-	j.plan = mapDisks(j.order.Plan, func(d api.Disk) api.Disk {
+	find := func(d api.Disk) api.Disk {
 		now, problem := findPlanned(d, disks)
 		if problem == "" && taken[now.Path] {
 			problem = fmt.Sprintf("%s (%s) is planned twice", d.Path, d.Describe())
@@ -130,7 +131,11 @@ func (j *setupJob) verifyDisks() error {
 			wrong = append(wrong, problem)
 		}
 		return now
-	})
+	}
+	j.plan = mapDisks(j.order.Plan, find)
+	for _, d := range disklayout.ClearedDisks(j.order.Plan) {
+		j.cleared = append(j.cleared, find(d))
+	}
 	if len(j.plan.Members()) == 0 {
 		wrong = append(wrong, "the plan has no disks")
 	}

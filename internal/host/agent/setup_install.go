@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
@@ -34,8 +35,15 @@ var installSteps = []setupStep{
 	{"pools", "looking for existing pools", (*setupJob).checkPools},
 	{"dry-run", "checking that the image can be installed", (*setupJob).checkImage},
 	{"old-pool", "removing this machine's previous pool, if there is one", (*setupJob).destroyOldPool},
-	{"wipe", "clearing the planned disk", func(j *setupJob) error { return j.Wipe(j.plan) }},
+	{"wipe", "clearing the planned disks", (*setupJob).wipeForImage},
 	{"image", "writing the image", func(j *setupJob) error { return j.SetupDriver.(ImageDriver).WriteImage(j.installation()) }},
+}
+
+// wipedDisks returns the other disks first, so that a failure there leaves the system disk as it was.
+func (j *setupJob) wipedDisks() []api.Disk { return slices.Concat(j.cleared, j.plan.Members()) }
+
+func (j *setupJob) wipeForImage() error {
+	return j.Wipe(api.SetupPlan{VDevs: []api.VDev{{Disks: j.wipedDisks()}}})
 }
 
 func (j *setupJob) installation() Installation {
@@ -59,9 +67,9 @@ func (j *setupJob) checkImage() error {
 		return err
 	}
 	for _, d := range disks {
-		// cloud-init and the boot loader search all disks by label and UUID.
-		if d.Path != i.Target.Path && disklayout.HoldsSeed(d) {
-			return fmt.Errorf("%s (%s) has the cloud-init seed of another installation, which the new system could use instead of its own; install to that disk, or erase or remove it", d.Path, d.Describe())
+		isWiped := slices.ContainsFunc(j.wipedDisks(), func(w api.Disk) bool { return slices.Contains(w.AllPaths(), d.Path) })
+		if conflict := disklayout.InstallConflict(d, i.Disk); conflict != "" && !isWiped {
+			return fmt.Errorf("%s (%s) has %s, which the new system could use instead of its own; review the plan again", d.Path, d.Describe(), conflict)
 		}
 	}
 	return driver.CheckImage(i)

@@ -16,42 +16,58 @@ const SeedLabel = "cidata"
 // maxNameLength is the length beyond which the ISO 9660 writer would silently cut a file name.
 const maxNameLength = 28
 
-// A Seed is the file system that cloud-init reads. Its files wait in a private temporary directory
+// A Seed is the file system that cloud-init reads. Its files may wait in a private temporary directory
 // until Close.
 type Seed struct {
-	files *iso9660.ImageWriter
-	size  int64
+	write   func(io.Writer) error
+	cleanup func() error
+	size    int64
 }
 
-// NewSeed returns a seed with these files.
-func NewSeed(files map[string]io.Reader) (_ *Seed, err error) {
-	s := &Seed{}
-	if s.files, err = iso9660.NewWriter(); err != nil {
+// NewSeed returns a seed with these files, for a disk with this sector size. It is ISO 9660, unless the
+// sectors are larger than that format's, on which Linux cannot mount it.
+func NewSeed(files map[string]io.Reader, sectorSize int64) (s *Seed, err error) {
+	if sectorSize > 2048 {
+		s, err = newFATSeed(files)
+	} else {
+		s, err = newISOSeed(files)
+	}
+	if err == nil {
+		err = s.write((*byteCounter)(&s.size))
+	}
+	if err != nil {
+		if s != nil {
+			s.Close()
+		}
 		return nil, fmt.Errorf("creating the cloud-init seed: %w", err)
+	}
+	return s, nil
+}
+
+func newISOSeed(files map[string]io.Reader) (*Seed, error) {
+	image, err := iso9660.NewWriter()
+	if err != nil {
+		return nil, err
 	}
 	for name, content := range files {
 		if len(path.Base(name)) > maxNameLength {
 			err = errors.Join(err, fmt.Errorf("the file name %s is too long", name))
 		}
-		err = errors.Join(err, s.files.AddFile(content, name))
+		err = errors.Join(err, image.AddFile(content, name))
 	}
-	if err = errors.Join(err, s.files.WriteTo((*byteCounter)(&s.size), SeedLabel)); err != nil {
-		s.Close()
-		return nil, fmt.Errorf("creating the cloud-init seed: %w", err)
-	}
-	return s, nil
+	return &Seed{write: func(w io.Writer) error { return image.WriteTo(w, SeedLabel) }, cleanup: image.Cleanup}, err
 }
 
 // Size returns the size of the file system in bytes.
 func (s *Seed) Size() int64 { return s.size }
 
 // Close removes the temporary files.
-func (s *Seed) Close() error { return s.files.Cleanup() }
+func (s *Seed) Close() error { return s.cleanup() }
 
 // writeAt fills the seed's partition, so that no old signature remains in it.
 func (s *Seed) writeAt(disk io.WriterAt, offset int64) error {
 	w := bufio.NewWriterSize(io.NewOffsetWriter(disk, offset), mib)
-	if err := s.files.WriteTo(w, SeedLabel); err != nil {
+	if err := s.write(w); err != nil {
 		return err
 	}
 	w.Write(make([]byte, roundUp(s.size, mib)-s.size)) // Flush reports a failure

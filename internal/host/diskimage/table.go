@@ -13,9 +13,6 @@ import (
 	"muster.internal/internal/proto/gpt"
 )
 
-// SectorSize is the logical sector size that cloud images are made for.
-const SectorSize = 512
-
 var le = binary.LittleEndian
 
 // A Layout is an image's partition table, fitted to a disk. The seed is a new partition at the end
@@ -55,26 +52,27 @@ var fixedSize = []gpt.GUID{
 var errNoFreeEntry = errors.New("the image's partition table has no free entry for the cloud-init seed; use an image with a GPT, or with at most three primary partitions")
 
 // fit computes the layout from the head of an image, which it treats as untrusted.
-func fit(head []byte, imageSize, diskSize, seedSize int64) (Layout, error) {
+func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
+	imageSize, sector := i.RawSize, i.SectorSize
 	// The last MiB is left for the backup GPT.
 	seedSize = roundUp(seedSize, mib)
 	if need := roundUp(imageSize, mib) + seedSize + mib; diskSize < need {
 		return Layout{}, fmt.Errorf("the disk is too small: it has %d MiB, but the image and its cloud-init seed need %d MiB; choose a larger disk", diskSize/mib, need/mib)
 	}
 	head = slices.Clone(head)
-	f := fitting{head: head, image: uint64(imageSize / SectorSize), disk: uint64(diskSize / SectorSize), seed: uint64(seedSize / SectorSize)}
+	f := fitting{head: head, sector: sector, image: uint64(imageSize / sector), disk: uint64(diskSize / sector), seed: uint64(seedSize / sector)}
 	table, err := gpt.Read(bytes.NewReader(head))
 	switch {
-	case err == nil && table.SectorSize == SectorSize:
+	case err == nil && table.SectorSize == sector:
 		err = f.fitGPT(table)
 	case err == nil:
-		err = errors.New("the image is made for 4096-byte sectors; use one for 512-byte sectors")
+		err = fmt.Errorf("the image is made for %d-byte sectors, but its manifest says %d; import it again", table.SectorSize, sector)
 	case le.Uint16(head[510:]) == 0xaa55:
 		err = f.fitMBR()
 	default:
 		err = errors.New("the image has no partition table; import an image of a whole disk")
 	}
-	f.table = append(f.table, extent{SectorSize, head[SectorSize:]}, extent{0, head[:SectorSize]})
+	f.table = append(f.table, extent{sector, head[sector:]}, extent{0, head[:sector]})
 	return f.Layout, err
 }
 
@@ -82,14 +80,15 @@ func fit(head []byte, imageSize, diskSize, seedSize int64) (Layout, error) {
 type fitting struct {
 	Layout
 	head              []byte
+	sector            int64 // bytes
 	image, disk, seed uint64
 }
 
 // placeSeed puts the seed at the end of the first limit sectors, and returns its first sector.
 func (f *fitting) placeSeed(limit uint64) uint64 {
-	const align = mib / SectorSize
+	align := uint64(mib / f.sector)
 	start := (limit/align-1)*align - f.seed
-	f.SeedOffset = int64(start * SectorSize)
+	f.SeedOffset = int64(start) * f.sector
 	return start
 }
 
@@ -122,7 +121,7 @@ func (f *fitting) fitMBR() error {
 			last = e
 		}
 	}
-	seed := f.placeSeed(min(f.disk, math.MaxUint32)) // an MBR cannot address more than 2 TiB
+	seed := f.placeSeed(min(f.disk, math.MaxUint32)) // an MBR cannot address more sectors
 	switch {
 	case last == nil:
 		return errors.New("the image has no partitions; import an image of a whole disk")
@@ -145,7 +144,7 @@ func (f *fitting) fitMBR() error {
 func (f *fitting) fitGPT(table *gpt.Table) error {
 	entriesFrom, entriesTo := table.EntriesExtent()
 	switch {
-	case table.HeaderIntact() && (entriesFrom < 2*SectorSize || entriesTo > headSize):
+	case table.HeaderIntact() && (entriesFrom < 2*f.sector || entriesTo > headSize):
 		return errors.New("the image's GPT entries are not within its first MiB; use another image")
 	case !table.HeaderIntact() || !table.EntriesIntact():
 		return errors.New("the image's GPT is damaged; download and import it again")
@@ -175,9 +174,9 @@ func (f *fitting) fitGPT(table *gpt.Table) error {
 	}
 
 	header, entries, backup := table.Encode(f.disk)
-	copy(f.head[SectorSize:], header)
+	copy(f.head[f.sector:], header)
 	copy(f.head[entriesFrom:], entries)
-	f.table = append(f.table, extent{int64(f.disk*SectorSize) - int64(len(backup)), backup})
+	f.table = append(f.table, extent{int64(f.disk)*f.sector - int64(len(backup)), backup})
 
 	// A hybrid MBR has further entries, which the protective one must not overlap.
 	if e := f.mbrEntry(0); e[mbrType] == mbrProtective && bytes.Equal(f.head[mbrEntries+mbrEntrySize:510], make([]byte, 3*mbrEntrySize)) {

@@ -31,6 +31,8 @@ type Image struct {
 	Open    func() (io.ReadCloser, error) // returns the compressed image
 	SHA256  string                        // of the compressed image, in hexadecimal
 	RawSize int64
+	// SectorSize is the logical sector size of the disks that it is made for, 512 or 4096.
+	SectorSize int64
 }
 
 // A stream decompresses an image and hashes what it has read.
@@ -77,7 +79,7 @@ func Check(i Image, diskSize, seedSize int64) (Layout, error) {
 		return Layout{}, err
 	}
 	defer s.close()
-	return fit(s.head, i.RawSize, diskSize, seedSize)
+	return fit(s.head, i, diskSize, seedSize)
 }
 
 // Write writes the image, including its zeros, and the seed to disk, which must have no partition
@@ -89,7 +91,7 @@ func Write(disk *os.File, diskSize int64, i Image, seed *Seed, progress func(wri
 		return Layout{}, err
 	}
 	defer s.close()
-	l, err := fit(s.head, i.RawSize, diskSize, seed.Size())
+	l, err := fit(s.head, i, diskSize, seed.Size())
 	if err != nil {
 		return l, err
 	}

@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	imageSize = 6*mib + SectorSize
+	sectorSize = 512
+	imageSize  = 6*mib + sectorSize
 	// The root is partition 1, and last on the disk, as in most vendors' images.
 	gptScript = "label: gpt\nx15: start=2048, size=2048, type=uefi, uuid=01020304-0506-0708-090a-0b0c0d0e0f10\nx1: start=4096, size=6144, type=linux\n"
 	mbrScript = "label: dos\nlabel-id: 0x04030201\nstart=2048, size=2048, type=uefi\nstart=4096, size=6144, type=linux, bootable\n"
@@ -58,7 +59,7 @@ var encoder = must(zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
 
 func compress(raw []byte) Image {
 	b := encoder.EncodeAll(raw, nil)
-	return Image{Open: opener(b), SHA256: fmt.Sprintf("%x", sha256.Sum256(b)), RawSize: int64(len(raw))}
+	return Image{Open: opener(b), SHA256: fmt.Sprintf("%x", sha256.Sum256(b)), RawSize: int64(len(raw)), SectorSize: sectorSize}
 }
 
 func opener(b []byte) func() (io.ReadCloser, error) {
@@ -77,7 +78,7 @@ func usedDisk(t *testing.T, size int64) *os.File {
 }
 
 func testSeed(t *testing.T) *Seed {
-	s := must(NewSeed(map[string]io.Reader{"user-data": strings.NewReader("#cloud-config\n")}))
+	s := must(NewSeed(map[string]io.Reader{"user-data": strings.NewReader("#cloud-config\n")}, sectorSize))
 	t.Cleanup(func() { s.Close() })
 	return s
 }
@@ -96,7 +97,7 @@ func TestWrite(t *testing.T) {
 		want   []partition // by number
 		esp    Partition
 	}{
-		"GPT":            {gptScript, 64*mib + 3*SectorSize, []partition{{4096, 122880}, {126976, 2048}, {2048, 2048}}, gptESP},
+		"GPT":            {gptScript, 64*mib + 3*sectorSize, []partition{{4096, 122880}, {126976, 2048}, {2048, 2048}}, gptESP},
 		"smallest disk":  {gptScript, 9 * mib, []partition{{4096, 10240}, {14336, 2048}, {2048, 2048}}, gptESP},
 		"swap is last":   {strings.Replace(gptScript, "linux", "swap", 1), 64 * mib, []partition{{4096, 6144}, {126976, 2048}, {2048, 2048}}, gptESP},
 		"GPT over 2 TiB": {gptScript, 3 << 40, []partition{{4096, 3<<31 - 8192}, {3<<31 - 4096, 2048}, {2048, 2048}}, gptESP},
@@ -140,6 +141,53 @@ func TestWrite(t *testing.T) {
 	}
 }
 
+func TestWrite4Kn(t *testing.T) {
+	run := func(input, program string, args ...string) string {
+		t.Helper()
+		c := exec.Command(testbed.Program(t, program), args...)
+		c.Stdin = strings.NewReader(input)
+		out, err := c.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v: %s", program, err, out)
+		}
+		return string(out)
+	}
+	source := usedDisk(t, 6*mib)
+	run("g\nn\n1\n256\n511\nt\nuefi\nn\n2\n512\n1279\nw\n", "fdisk", "-b", "4096", source.Name())
+	image := compress(read(source, 0, 6*mib))
+	if _, err := Check(image, 64*mib, 1); err == nil || !strings.Contains(err.Error(), "made for 4096-byte sectors") {
+		t.Errorf("with the wrong sector size: %v", err)
+	}
+	image.SectorSize = 4096
+	files := map[string]string{
+		"user-data": "#cloud-config\n", "netboot-entry": "", "muster-host": strings.Repeat("0123456789", 2<<20),
+		"units/muster-host-rollback.service": strings.Repeat("x", 4096), "units/muster-host.service": "[Unit]\n",
+	}
+	readers := map[string]io.Reader{}
+	for name, content := range files {
+		readers[name] = strings.NewReader(content)
+	}
+	disk, seed := usedDisk(t, 64*mib), must(NewSeed(readers, 4096))
+	l := must(Write(disk, 64*mib, image, seed, func(int64) {}))
+	table := strings.Fields(run("", "fdisk", "-b", "4096", "-l", "-o", "Start,Sectors", disk.Name()))
+	if got := strings.Join(table, " "); !strings.HasSuffix(got, "256 256 512 10240 10752 5376") || strings.Contains(got, "backup") || l.ESP.Start != 256 {
+		t.Errorf("the ESP is %+v, and fdisk prints %s", l.ESP, got)
+	}
+	partition := filepath.Join(t.TempDir(), "seed")
+	if err := os.WriteFile(partition, read(disk, l.SeedOffset, seed.Size()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run("", "fsck.vfat", "-n", partition)
+	if got := run("", "blkid", "-p", partition); !strings.Contains(got, ` LABEL="cidata"`) || !strings.Contains(got, `BLOCK_SIZE="4096" TYPE="vfat"`) {
+		t.Errorf("blkid prints %s", got)
+	}
+	for name, content := range files {
+		if got := run("", "mtype", "-i", partition, "::"+name); got != content {
+			t.Errorf("%s has %d bytes that differ", name, len(got))
+		}
+	}
+}
+
 func TestBadImageLeavesNoTable(t *testing.T) {
 	raw := rawImage(t, gptScript)
 	good := compress(raw)
@@ -147,10 +195,10 @@ func TestBadImageLeavesNoTable(t *testing.T) {
 	other := slices.Clone(raw)
 	other[4*mib]++
 	for want, i := range map[string]Image{
-		"does not match the image": {compress(other).Open, good.SHA256, imageSize},
-		"reading the image after":  {opener(packed[:len(packed)/2]), good.SHA256, imageSize},
-		"the image is larger":      {good.Open, good.SHA256, imageSize - SectorSize},
-		"after 6291968 of 7340032": {good.Open, good.SHA256, 7 * mib},
+		"does not match the image": {compress(other).Open, good.SHA256, imageSize, sectorSize},
+		"reading the image after":  {opener(packed[:len(packed)/2]), good.SHA256, imageSize, sectorSize},
+		"the image is larger":      {good.Open, good.SHA256, imageSize - sectorSize, sectorSize},
+		"after 6291968 of 7340032": {good.Open, good.SHA256, 7 * mib, sectorSize},
 	} {
 		disk := usedDisk(t, 16*mib)
 		if _, err := Write(disk, 16*mib, i, testSeed(t), func(int64) {}); err == nil || !strings.Contains(err.Error(), want) {
@@ -170,13 +218,13 @@ func TestBadImageLeavesNoTable(t *testing.T) {
 func TestCheck(t *testing.T) {
 	gpt, mbr := rawImage(t, gptScript), rawImage(t, mbrScript)
 	damaged := slices.Clone(gpt)
-	damaged[2*SectorSize+32]++ // the start of the first partition
+	damaged[2*sectorSize+32]++ // the start of the first partition
 	for _, c := range []struct {
 		raw  []byte
 		disk int64
 		want string
 	}{
-		{gpt, 9*mib - SectorSize, "the disk is too small: it has 8 MiB, but the image and its cloud-init seed need 9 MiB"},
+		{gpt, 9*mib - sectorSize, "the disk is too small: it has 8 MiB, but the image and its cloud-init seed need 9 MiB"},
 		{gpt[:4*mib], 64 * mib, "truncated: partition 1"},
 		{mbr[:4*mib], 64 * mib, "truncated: partition 2"},
 		{damaged, 64 * mib, "GPT is damaged"},

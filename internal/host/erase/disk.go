@@ -14,7 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // A disk is the approved disk, opened exclusively and without the page cache. The kernel gives

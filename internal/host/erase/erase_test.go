@@ -15,7 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 const (

@@ -53,6 +53,7 @@ func (m *System) listNICs() (all []api.NIC) {
 func (m *System) Revisions(disks []api.Disk) *inventory.Revisions {
 	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.listNICs(), Disks: map[string]string{}}
 	r.WithoutDriver = m.ControllersWithoutDriver()
+	r.Modules = deviceModules(m.Sys, r.NICs, disks)
 	for _, d := range disks {
 		if rev := diskFirmware(m.Sys, path.Base(d.Path)); rev != "" {
 			r.Disks[d.Path] = rev

@@ -8,7 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // ScanDisks reads every disk and its contents without opening any pool.

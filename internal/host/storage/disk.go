@@ -17,9 +17,9 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/safepath"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/sys/atomicfile"
 )
 

@@ -17,8 +17,8 @@ import (
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/sys/atomicfile"
 )
 

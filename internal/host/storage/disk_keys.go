@@ -9,7 +9,7 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // A KeySource names the inputs, besides the disk's ID, from which a disk's key is derived.

@@ -14,7 +14,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/sys/atomicfile"
 )
 

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // A BlueStore disk has nothing to mount. Its path gets a tmpfs with a device file instead, and the

@@ -20,8 +20,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/proto/gpt"
 )
 

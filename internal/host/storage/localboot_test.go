@@ -106,7 +106,7 @@ func TestBootDisksOfBtrfs(t *testing.T) {
 			f := openForWriting(t, "/dev/"+names[i])
 			unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // a disk and its partitions have separate caches
 			f.Close()
-			if slices.Contains(disk(i).Contents, api.Content{Kind: "fat", Name: efiLabel}) {
+			if slices.ContainsFunc(disk(i).Contents, func(c api.Content) bool { return c.Kind == "fat" && c.Name == efiLabel }) {
 				got = append(got, i)
 			}
 		}

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/ondisk"
 )
 
 // The layout of a LUKS2 header. A volume has two copies, each a binary part followed by JSON.

@@ -21,8 +21,8 @@ import (
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/ondisk"
 )
 
 // A poolEditor removes and adds disks in this machine's open pool. Slow operations

@@ -16,7 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/sys/atomicfile"
 )
 

@@ -14,7 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // btrfs ioctl numbers, from linux/btrfs.h.

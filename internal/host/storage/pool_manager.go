@@ -19,8 +19,8 @@ import (
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/tool"
+	"muster.internal/internal/ondisk"
 	"muster.internal/internal/proto/setup"
 )
 

@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // MemberDriver removes disks from the machine's pool and adds their replacements.
@@ -176,7 +176,7 @@ func freeForPool(p *inventory.Pool, serverUUID string, f *os.File, size int64) (
 	stale = ownLayout
 	for _, c := range found {
 		switch {
-		case ownLayout && c == api.Content{Kind: "fat", Name: efiLabel}:
+		case ownLayout && c.Kind == "fat" && c.Name == efiLabel:
 		case c.GUID == p.GUID && (c.Kind == disklayout.ContentPool || c.Kind == disklayout.ContentBtrfs):
 			stale = true
 		case c.Kind != "partitions":

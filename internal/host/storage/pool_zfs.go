@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hardware"
-	"muster.internal/internal/host/ondisk"
+	"muster.internal/internal/ondisk"
 )
 
 // unfinishedMark is a ZFS property that is set when the pool is created, before the

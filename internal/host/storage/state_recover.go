@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
-	"muster.internal/internal/host/ondisk"
 	"muster.internal/internal/host/safepath"
+	"muster.internal/internal/ondisk"
 )
 
 // RecoverState cleans up after an interrupted move of the agent's state directory, so

@@ -144,6 +144,9 @@ func (t *Table) EntriesExtent() (from, to int64) {
 	return from, from + int64(len(t.entries))
 }
 
+// DiskID returns the GUID of the disk.
+func (t *Table) DiskID() GUID { return GUID(t.header[headerDiskID:]) }
+
 // BackupSector returns the sector of the backup header, which is the last one of the disk that
 // the table was made for.
 func (t *Table) BackupSector() uint64 { return le.Uint64(t.header[headerOther:]) }

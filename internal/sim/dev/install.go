@@ -13,13 +13,18 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sim"
 )
 
 const cloudImage = "simulated-cloud"
 
 func addCloudImage(ctx context.Context, f api.Fleet) error {
 	disk := &api.DiskImage{Size: 3 << 30, Digest: image.DigestOf(nil), Firmware: []string{"bios", "uefi"}, EFIVolume: "1A2B-3C4D"}
-	_, err := uploadImage(ctx, f, api.Image{Name: cloudImage, Kind: api.CloudImage, Variants: []api.ImageVariant{{Arch: "amd64", Disk: disk}}}, image.DiskRole)
+	disk.Contents = []api.Content{{Kind: "partitions", Name: "gpt"}, {Kind: "ext4", Name: "cloudimg-rootfs"}}
+	modules := "8021q bonding bridge " + sim.NICModule + " " + sim.DiskModule
+	system := &api.ImageSystem{OS: "Simulated Linux", Kernel: &api.ImageKernel{Release: "6.12.0", Modules: modules, Early: modules}}
+	variants := []api.ImageVariant{{Arch: "amd64", Disk: disk, System: system}}
+	_, err := uploadImage(ctx, f, api.Image{Name: cloudImage, Kind: api.CloudImage, Variants: variants}, image.DiskRole)
 	return err
 }
 

@@ -394,6 +394,7 @@ func (l *transport) Refresh() error {
 	r := api.RefreshRequest{Hostname: l.m.hw.Hostname, Attempt: l.attempt, Sysinfo: l.m.hw.Sysinfo(api.Build), Version: api.Build}
 	var err error
 	r.Disks, err = l.m.hw.Survey()
+	r.FirstBoot = l.m.hw.FirstBoot()
 	l.m.mu.Unlock()
 	if err != nil {
 		return err

@@ -124,7 +124,7 @@ func (l *linkedNode) Describe() error {
 	m := l.transport.m
 	m.mu.Lock()
 	m.node.Profile.Pool, m.faultsChanged = m.hw.PoolStatus(), false
-	m.node.Profile.LocalBoot = m.hw.LocalBoot(m.image)
+	m.node.Profile.LocalBoot, m.node.FirstBoot = m.hw.LocalBoot(m.image), m.hw.FirstBoot()
 	err := m.updateEFIPartitions()
 	m.mu.Unlock()
 	if err != nil {

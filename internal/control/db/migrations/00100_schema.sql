@@ -335,6 +335,8 @@ CREATE TABLE registrations (
     warnings          text NOT NULL DEFAULT 'null', -- JSON
     reported_hostname text NOT NULL DEFAULT '',
     user_data         bytea,                        -- sealed cloud-init user data, until the booter fetches the bundle
+    static_addresses  text NOT NULL DEFAULT '',     -- of an approved cloud image, each between spaces
+    awaits_cloud_init boolean NOT NULL DEFAULT false, -- its agent reports that cloud-init's first run goes on
     CHECK ((console_port = 0) = (console_pin = '')),
     CHECK ((credential = '') = (key_id = '')),
     CHECK ((bundle = '') = (state <> 'setting_up'))
@@ -350,6 +352,8 @@ CREATE INDEX registrations_last_seen ON registrations (last_seen) WHERE state IN
 CREATE INDEX registrations_by_booter ON registrations (session_booter) WHERE session <> '';
 CREATE INDEX registrations_undelivered ON registrations (state, server_uuid) WHERE credential = 'undelivered';
 CREATE INDEX registrations_by_boot_mac ON registrations (boot_mac) WHERE boot_mac <> '';
+CREATE INDEX registrations_static ON registrations (static_addresses) WHERE static_addresses <> '';
+CREATE INDEX registrations_awaiting_cloud_init ON registrations (server_uuid) WHERE awaits_cloud_init;
 CREATE INDEX registrations_unadopted ON registrations (server_uuid) WHERE state NOT IN ('approved', 'disabled');
 
 -- A machine's description of itself. It is large and seldom read, so it has its own row.

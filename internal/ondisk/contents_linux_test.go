@@ -15,6 +15,7 @@ import (
 const (
 	imageSize  = 400 << 20
 	serverUUID = "00112233-4455-6677-8899-aabbccddeea1"
+	id         = "01234567-89ab-cdef-0123-456789abcdef"
 )
 
 // File systems created by the usual tools are recognized, and are gone after a wipe.
@@ -26,11 +27,11 @@ func TestContentsOfRealTools(t *testing.T) {
 		args []string
 		want list
 	}{
-		{"ext4", "mkfs.ext4", []string{"-q", "-F", "-L", "home"}, list{{Kind: "ext4", Name: "home"}}},
-		{"ext2", "mkfs.ext2", []string{"-q", "-F"}, list{{Kind: "ext2"}}},
-		{"xfs", "mkfs.xfs", []string{"-q", "-f", "-L", "data"}, list{{Kind: "xfs", Name: "data"}}},
-		{"swap", "mkswap", []string{"-L", "sw"}, list{{Kind: "swap", Name: "sw"}}},
-		{"fat", "mkfs.vfat", []string{"-F", "32", "-n", "STICK"}, list{{Kind: "fat", Name: "STICK"}}},
+		{"ext4", "mkfs.ext4", []string{"-q", "-F", "-L", "home", "-U", id}, list{{Kind: "ext4", Name: "home", GUID: id}}},
+		{"ext2", "mkfs.ext2", []string{"-q", "-F", "-U", id}, list{{Kind: "ext2", GUID: id}}},
+		{"xfs", "mkfs.xfs", []string{"-q", "-f", "-L", "data", "-m", "uuid=" + id}, list{{Kind: "xfs", Name: "data", GUID: id}}},
+		{"swap", "mkswap", []string{"-L", "sw", "-U", id}, list{{Kind: "swap", Name: "sw", GUID: id}}},
+		{"fat", "mkfs.vfat", []string{"-F", "32", "-n", "STICK", "-i", "1a2b3c4d"}, list{{Kind: "fat", Name: "STICK", GUID: "1A2B-3C4D"}}},
 		{"btrfs", "mkfs.btrfs", []string{"-q", "-L", "big", "-U", "01234567-89ab-cdef-0123-456789abcdef"}, list{{Kind: "btrfs", Name: "big", GUID: "01234567-89ab-cdef-0123-456789abcdef"}}},
 		{"our btrfs", "mkfs.btrfs", []string{"-q", "-L", BtrfsPoolLabel(serverUUID), "-U", "01234567-89ab-cdef-0123-456789abcdef"}, list{{Kind: "btrfs", Name: "zones", GUID: "01234567-89ab-cdef-0123-456789abcdef", Stamp: serverUUID}}},
 	} {
@@ -55,8 +56,8 @@ func TestContentsOfRealTools(t *testing.T) {
 func TestContentsOfPartitions(t *testing.T) {
 	hosttest.RequirePrograms(t, "sfdisk", "mkfs.ext4")
 	for label, script := range map[string]string{
-		"gpt": "label: gpt\n,100M\n,100M,S\n",
-		"dos": "label: dos\n,100M\n,100M,S\n",
+		"gpt": "label: gpt\nlabel-id: " + serverUUID + "\nsize=100M, uuid=" + id + "\nsize=100M, type=S\n",
+		"dos": "label: dos\nlabel-id: 0x04030201\n,100M\n,100M,S\n",
 	} {
 		disk := hosttest.SparseFile(t, filepath.Join(t.TempDir(), "disk"), imageSize)
 		cmd := exec.Command("sfdisk", "-q", disk)
@@ -64,9 +65,11 @@ func TestContentsOfPartitions(t *testing.T) {
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		hosttest.MustRun(t, "mkfs.ext4", "-q", "-F", "-L", "inner", "-E", "offset=1048576", disk, "90M")
-		name := map[string]string{"gpt": "gpt", "dos": "mbr"}[label]
-		want := []api.Content{{Kind: "partitions", Name: name}, {Kind: "ext4", Name: "inner"}}
+		hosttest.MustRun(t, "mkfs.ext4", "-q", "-F", "-L", "inner", "-U", id, "-E", "offset=1048576", disk, "90M")
+		want := map[string][]api.Content{
+			"gpt": {{Kind: "partitions", Name: "gpt", GUID: serverUUID}, {Kind: "ext4", Name: "inner", GUID: id, Partition: id}},
+			"dos": {{Kind: "partitions", Name: "mbr", GUID: "04030201"}, {Kind: "ext4", Name: "inner", GUID: id, Partition: "04030201-01"}},
+		}[label]
 		if got, err := ReadContents(disk, imageSize); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v, %v, want %+v", label, got, err, want)
 		}
@@ -136,6 +139,7 @@ func FuzzContents(f *testing.F) {
 	gpt[72], gpt[80], gpt[84] = 2, 128, 128
 	f.Add(gpt, 512)
 	f.Add([]byte("_BHRfS_M"), btrfsSuper+0x40)
+	f.Add([]byte("LABELONE"), 512)
 	f.Add([]byte{0x53, 0xef}, 1024+0x38)
 	f.Fuzz(func(t *testing.T, b []byte, at int) {
 		disk := make([]byte, 1<<20)

@@ -34,7 +34,8 @@ type region struct {
 	r    io.ReaderAt
 	from int64
 	size int64
-	err  error // first read error other than EOF
+	id   string // of a partition, as in root=PARTUUID
+	err  error  // first read error other than EOF
 }
 
 // read returns n bytes at off, or fewer at the end of the region.
@@ -103,10 +104,10 @@ func readPartitions(g *region) ([]api.Content, []*region) {
 		var parts []*region
 		for _, p := range table.Partitions() {
 			if p.Number <= maxPartitions {
-				parts = g.appendPartition(parts, p.First, p.Last-p.First+1, table.SectorSize)
+				parts = g.appendPartition(parts, p.First, p.Last-p.First+1, table.SectorSize, guidText(p.ID))
 			}
 		}
-		return []api.Content{{Kind: "partitions", Name: "gpt"}}, parts
+		return []api.Content{{Kind: "partitions", Name: "gpt", GUID: guidText(table.DiskID())}}, parts
 	} else if !errors.Is(err, gpt.ErrNoTable) {
 		g.err = err
 	}
@@ -115,27 +116,57 @@ func readPartitions(g *region) ([]api.Content, []*region) {
 		return nil, nil
 	}
 	var parts []*region
-	entries := 0
+	entries, id, sector := 0, "", MBRSectorSize(io.NewSectionReader(g.r, g.from, g.size))
+	if le32(b[440:]) != 0 {
+		id = fmt.Sprintf("%08x", le32(b[440:]))
+	}
 	for i := range 4 {
 		e := b[446+16*i : 462+16*i]
 		if e[4] != 0 && (e[0] == 0 || e[0] == 0x80) && le32(e[12:]) > 0 {
 			entries++
-			parts = g.appendPartition(parts, uint64(le32(e[8:])), uint64(le32(e[12:])), 512)
+			partition := ""
+			if id != "" {
+				partition = fmt.Sprintf("%s-%02d", id, i+1)
+			}
+			parts = g.appendPartition(parts, uint64(le32(e[8:])), uint64(le32(e[12:])), sector, partition)
 		}
 	}
 	if entries == 0 {
 		return nil, nil
 	}
-	return []api.Content{{Kind: "partitions", Name: "mbr"}}, parts
+	return []api.Content{{Kind: "partitions", Name: "mbr", GUID: id}}, parts
+}
+
+// MBRSectorSize returns the sector size that a disk's MBR was made for, which the table does not record.
+// It is 4096 if only that size makes the partitions begin with something recognizable, and otherwise 512.
+func MBRSectorSize(disk *io.SectionReader) int64 {
+	whole := &region{r: disk, size: disk.Size()}
+	b := whole.read(0, 512)
+	for _, sector := range []int64{512, 4096} {
+		for at := 446; len(b) == 512 && at < 510; at += 16 {
+			for _, p := range whole.appendPartition(nil, uint64(le32(b[at+8:])), uint64(le32(b[at+12:])), sector, "") {
+				if len(probeRegion(p)) > 0 {
+					return sector
+				}
+			}
+		}
+	}
+	return 512
+}
+
+// guidText formats a GUID of a GPT. Swapping the byte order is its own inverse.
+func guidText(id gpt.GUID) string {
+	id = gpt.FromUUID(id)
+	return UUIDText(id[:])
 }
 
 // appendPartition appends a partition to parts if it lies within the region.
-func (g *region) appendPartition(parts []*region, start, sectors uint64, sector int64) []*region {
+func (g *region) appendPartition(parts []*region, start, sectors uint64, sector int64, id string) []*region {
 	limit := uint64(g.size / sector)
 	if start == 0 || start >= limit || sectors == 0 || sectors > limit-start {
 		return parts
 	}
-	return append(parts, &region{r: g.r, from: g.from + int64(start)*sector, size: int64(sectors) * sector})
+	return append(parts, &region{r: g.r, from: g.from + int64(start)*sector, size: int64(sectors) * sector, id: id})
 }
 
 // A signature is a magic value at a fixed offset.
@@ -145,21 +176,22 @@ type signature struct {
 	magic string
 	label int64 // offset of the label; 0 if there is none
 	n     int
+	// id is the offset of a UUID, or of FAT's serial number; 0 if there is none.
+	id int64
 }
 
 var signatures = []signature{
-	{"xfs", 0, "XFSB", 108, 12},
-	{"squashfs", 0, "hsqs", 0, 0},
-	{"ntfs", 3, "NTFS    ", 0, 0},
-	{"fat", 82, "FAT32   ", 71, 11},
-	{"fat", 54, "FAT1", 43, 11},
-	{"f2fs", 1024, "\x10\x20\xf5\xf2", 0, 0},
-	{"md", 0, "\xfc\x4e\x2b\xa9", 32, 32},
-	{"md", 4096, "\xfc\x4e\x2b\xa9", 4096 + 32, 32},
-	{"swap", 4086, "SWAPSPACE2", 1052, 16},
-	{"iso9660", 32769, "CD001", 32808, 32},
-	{"bcache", 4096 + 24, "\xc6\x85\x73\xf6\x4e\x1a\x45\xca\x82\x65\xf5\x7f\x48\xba\x6d\x81", 0, 0},
-	{"lvm", 0, "LABELONE", 0, 0}, {"lvm", 512, "LABELONE", 0, 0}, {"lvm", 1024, "LABELONE", 0, 0}, {"lvm", 1536, "LABELONE", 0, 0},
+	{"xfs", 0, "XFSB", 108, 12, 32},
+	{"squashfs", 0, "hsqs", 0, 0, 0},
+	{"ntfs", 3, "NTFS    ", 0, 0, 0},
+	{"fat", 82, "FAT32   ", 71, 11, 67},
+	{"fat", 54, "FAT1", 43, 11, 39},
+	{"f2fs", 1024, "\x10\x20\xf5\xf2", 0, 0, 0},
+	{"md", 0, "\xfc\x4e\x2b\xa9", 32, 32, 0},
+	{"md", 4096, "\xfc\x4e\x2b\xa9", 4096 + 32, 32, 0},
+	{"swap", 4086, "SWAPSPACE2", 1052, 16, 1036},
+	{"iso9660", 32769, "CD001", 32808, 32, 0},
+	{"bcache", 4096 + 24, "\xc6\x85\x73\xf6\x4e\x1a\x45\xca\x82\x65\xf5\x7f\x48\xba\x6d\x81", 0, 0, 0},
 }
 
 // probeRegion identifies the contents of a region by their signatures.
@@ -175,16 +207,37 @@ func probeRegion(g *region) []api.Content {
 	}
 	for _, m := range signatures {
 		if string(g.read(m.off, len(m.magic))) == m.magic {
-			add(api.Content{Kind: m.kind, Name: inventory.Printable(g.read(m.label, m.n))})
+			add(m.content(g))
 		}
 	}
+	add(lvmContent(g))
 	add(LUKSContent(g.read(0, 72)))
 	add(extContent(g.read(1024, 264)))
 	add(btrfsContent(g.read(btrfsSuper, 4096)))
 	if end := (g.size &^ 0xffff) - 0x10000; g.size > 0x20000 && string(g.read(end, 4)) == "\xfc\x4e\x2b\xa9" {
 		add(api.Content{Kind: "md"}) // version 0.90
 	}
+	for i, c := range all {
+		if slices.Contains(mountable, c.Kind) {
+			all[i].Partition = g.id
+		}
+	}
 	return all
+}
+
+// mountable lists the kinds of content that a system may look for by the UUID of their partition.
+var mountable = []string{"ext2", "ext3", "ext4", "xfs", "fat", "f2fs", "swap", disklayout.ContentBtrfs}
+
+func (m signature) content(g *region) api.Content {
+	c := api.Content{Kind: m.kind, Name: inventory.Printable(g.read(m.label, m.n))}
+	switch id := g.read(m.id, 16); {
+	case m.id == 0 || len(id) < 16:
+	case m.kind == "fat":
+		c.GUID = fmt.Sprintf("%04X-%04X", le32(id)>>16, le32(id)&0xffff)
+	default:
+		c.GUID = UUIDText(id)
+	}
+	return c
 }
 
 // extContent parses an ext superblock.
@@ -199,7 +252,7 @@ func extContent(b []byte) api.Content {
 	if le32(b[0x60:])&0x2c0 != 0 {
 		kind = "ext4"
 	}
-	return api.Content{Kind: kind, Name: inventory.Printable(b[0x78:0x88])}
+	return api.Content{Kind: kind, Name: inventory.Printable(b[0x78:0x88]), GUID: UUIDText(b[0x68:0x78])}
 }
 
 const btrfsSuper = 64 << 10
@@ -264,7 +317,7 @@ func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
 		return resource.BlueStore, id, nil
 	}
 	if c := extContent(start[1024:1288]); c.Kind != "" {
-		return c.Kind, UUIDText(start[1024+0x68 : 1024+0x78]), nil
+		return c.Kind, c.GUID, nil
 	}
 	c := btrfsContent(second)
 	return c.Kind, c.GUID, nil

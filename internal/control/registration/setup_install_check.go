@@ -1,0 +1,143 @@
+package registration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/installcheck"
+)
+
+// plannedNetwork returns the network of a setup, which is empty unless that installs a cloud image.
+func plannedNetwork(p api.SetupPlan) (*resource.Network, error) {
+	var config struct{ Network resource.Network } // as written by Network.Netplan
+	if p.Install == nil {
+		return &config.Network, nil
+	}
+	if err := json.Unmarshal([]byte(p.Install.NetworkConfig), &config); err != nil {
+		return nil, fmt.Errorf("reading the planned network: %w", err)
+	}
+	return &config.Network, nil
+}
+
+// checkImage compares the image with the machine's hardware and the planned network.
+func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest) (warnings []string, err error) {
+	network, err := plannedNetwork(p)
+	if err != nil {
+		return nil, err
+	}
+	m := installcheck.Machine{Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules, Needed: neededNICs(network, in)}
+	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q", resource.LinkBridge: "bridge"}
+	for _, l := range network.Links() {
+		if module := modules[l.Type]; module != "" {
+			m.OtherModules = append(m.OtherModules, module)
+		}
+	}
+	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil || v.System == nil || v.System.NetworkDisabledBy == "" {
+		return warnings, err
+	}
+	ignored := "the image's " + v.System.NetworkDisabledBy + " makes cloud-init ignore the planned network"
+	if q.Network != "" {
+		return nil, api.Invalid("network", "%s; remove that setting and import the image again", ignored)
+	}
+	return append(warnings, ignored+", so the node connects only if the image configures one itself"), nil
+}
+
+// neededNICs returns the MAC addresses of the NICs that a network is known to use, or else that of the boot NIC.
+func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
+	for id, e := range network.Ethernets {
+		match := resource.NICMatch{Name: id}
+		if e.Match != nil {
+			match = *e.Match
+		}
+		for _, n := range in.Drivers.NICs {
+			byName, _ := path.Match(match.Name, n.Name)
+			if !bool(e.Optional) && (strings.EqualFold(match.MACAddress, n.MAC) || match.MACAddress == "" && n.Name != "" && byName) {
+				macs = append(macs, n.MAC)
+			}
+		}
+	}
+	if len(macs) == 0 {
+		return []string{in.MAC}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(macs)))
+}
+
+// staticAddresses returns the addresses of a setup that no other machine may have. Host routes, link-local
+// addresses and bridges without ports are commonly the same on many.
+func staticAddresses(p api.SetupPlan) (all []netip.Addr, err error) {
+	network, err := plannedNetwork(p)
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range network.Links() {
+		for _, text := range l.Addresses {
+			a, err := netip.ParsePrefix(text)
+			if err == nil && !a.IsSingleIP() && !a.Addr().IsLinkLocalUnicast() && (l.Type != resource.LinkBridge || len(l.Lower) > 0) {
+				all = append(all, a.Addr())
+			}
+		}
+	}
+	return all, nil
+}
+
+var registeredFromQuery = db.Define("registrations/by-source",
+	`SELECT server_uuid, hostname FROM registrations WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
+
+// checkAgainstFleet returns a problem if the installed system would have the address or the name of another machine.
+func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userData installcheck.UserData) error {
+	for _, name := range userData.Hostnames {
+		if owner, err := store.FindHostnameOwner(from, name, p.ServerUUID); err != nil {
+			return err
+		} else if owner != nil {
+			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname", name, owner.Describe())
+		}
+	}
+	addresses, err := staticAddresses(p)
+	if err != nil {
+		return err
+	}
+	for _, at := range addresses {
+		if err := netboot.CheckAddressUnused(from, "network", at, addressUser(in.Registration, in.MAC)); err != nil {
+			return err
+		}
+		if in.BootRecord != nil && in.BootRecord.Address == at.String() {
+			continue // the machine has it now, whoever had it before
+		}
+		var uuid, hostname string
+		if found, err := from.Get(registeredFromQuery, []any{at.String(), p.ServerUUID}, &uuid, &hostname); err != nil {
+			return err
+		} else if found {
+			return api.Problemf(api.CodeConflict, "machine %s (%s) joined the fleet from %s; choose another address", hostname, uuid, at)
+		}
+	}
+	return nil
+}
+
+func addressUser(r api.Registration, bootMAC string) netboot.AddressUser {
+	return netboot.AddressUser{ServerUUID: r.ServerUUID, MACs: append([]string{bootMAC}, r.MACs...)}
+}
+
+// saveInstall replaces what an earlier setup left about its cloud image with that of an approval, if it has one.
+// Of two approvals with the same address, the second fails here.
+func saveInstall(t *store.Tx, m *store.Machine, a Approval) error {
+	addresses, err := staticAddresses(a.Plan)
+	if err != nil {
+		return err
+	}
+	if err := netboot.SaveStaticAddresses(t, addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC), addresses); err != nil {
+		return err
+	}
+	if err := t.SaveFirstBoot(m, nil); err != nil {
+		return err
+	}
+	return t.SaveUserData(m.UUID, a.UserData)
+}

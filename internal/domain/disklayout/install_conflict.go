@@ -1,0 +1,105 @@
+package disklayout
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// seedLabels are those by which cloud-init recognizes the data of NoCloud, OpenStack, OpenNebula and IBM Cloud.
+var seedLabels = []string{"cidata", "config-2", "context", "metadata"}
+
+// InstallConflict returns what a system that is installed from image on another disk could take for its own on
+// d, or "". Boot loaders, fstab, LVM and cloud-init search all disks, and use the first match.
+func InstallConflict(d api.Disk, image api.DiskImage) string {
+	same := func(a, b string) bool { return a != "" && strings.EqualFold(a, b) }
+	isSet := func(id string) bool { return strings.Trim(id, "0-") != "" }
+	var shared []string
+	add := func(is bool, what string) {
+		if is && !slices.Contains(shared, what) {
+			shared = append(shared, what)
+		}
+	}
+	for _, c := range d.Contents {
+		if (c.Kind == "fat" || c.Kind == "iso9660") && slices.Contains(seedLabels, strings.ToLower(c.Name)) {
+			return fmt.Sprintf("the cloud-init seed of an earlier installation (%s)", c.Name)
+		}
+		for _, own := range image.Contents {
+			add(c.Kind == "lvm" && own.Kind == "lvm" && c.Name != "" && c.Name == own.Name, "volume group "+c.Name)
+			add(label(c) != "" && label(c) == label(own), "label "+c.Name)
+			add(isSet(c.GUID) && same(c.GUID, own.GUID), "UUID "+c.GUID)
+			add(isSet(c.Partition) && same(c.Partition, own.Partition), "partition UUID "+c.Partition)
+		}
+	}
+	if len(shared) == 0 {
+		return ""
+	}
+	return "the image's " + strings.Join(shared[:min(len(shared), 4)], ", ")
+}
+
+// label returns the label of a file system, or "".
+func label(c api.Content) string {
+	notFileSystems := []string{"partitions", "lvm", "md", ContentMounted, ContentInUse, ContentHidden}
+	if slices.Contains(notFileSystems, c.Kind) || c.Kind == "fat" && c.Name == "NO NAME" {
+		return ""
+	}
+	return c.Name
+}
+
+// resolveConflicts marks the unused disks that the request clears, and fails if another has a conflict.
+func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage, reserved []api.UnusedDisk) error {
+	cleared, err := resolveNames("clear", q.Clear, disks)
+	if err != nil {
+		return err
+	}
+	excluded, err := resolveNames("exclude", q.Exclude, disks)
+	if err != nil {
+		return err
+	}
+	names := UniqueNames(disks)
+	var conflicts, toClear []string
+	for n, d := range disks {
+		i := slices.IndexFunc(unused, func(u api.UnusedDisk) bool { return u.Path == d.Path })
+		conflict, blocker := InstallConflict(d.Disk, image), clearBlocker(d, disks, excluded, reserved)
+		switch {
+		case cleared[d.Path] && i < 0:
+			return api.Invalid("clear", "the image is written to disk %s; select another with --disks, or leave out --clear", describe(d.Disk))
+		case cleared[d.Path] && conflict == "":
+			return api.Invalid("clear", "disk %s has nothing that conflicts with the image, so it stays untouched; leave it out", describe(d.Disk))
+		case i < 0 || conflict == "":
+		case blocker != "":
+			return api.Problemf(api.CodeConflict, "disk %s has %s, which the new system could use instead of its own, and cannot be cleared: %s",
+				describe(d.Disk), conflict, blocker)
+		case cleared[d.Path]:
+			unused[i].Clear, unused[i].Reason = true, "it is cleared, because it has "+conflict
+		default:
+			conflicts, toClear = append(conflicts, "disk "+describe(d.Disk)+" has "+conflict), append(toClear, names[n])
+		}
+	}
+	if len(conflicts) > 0 {
+		return api.Problemf(api.CodeConflict, "%s; the new system could use that instead of its own; remove the disk, or destroy its data with --clear %s",
+			strings.Join(conflicts, "; "), strings.Join(toClear, ","))
+	}
+	return nil
+}
+
+// clearBlocker returns why a setup must not clear a disk, with the next step, or "". Unlike a disk that
+// is put to use, it may be failing or removable.
+func clearBlocker(d Identified, disks []Identified, excluded map[string]bool, reserved []api.UnusedDisk) string {
+	if excluded[d.Path] {
+		return "it is excluded; remove the disk, or name it in --clear instead"
+	}
+	sound := d.Disk
+	sound.Failing, sound.Removable = "", false
+	reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(sound), protectedPathReason(d.Disk, protectedDisks(disks, excluded)))
+	if reason == "" && checkForeign(d.Disk) != nil {
+		reason = "it belongs to a pool that is not this machine's"
+	}
+	if reason == "" {
+		return ""
+	}
+	return reason + "; remove the disk, or erase it manually"
+}

@@ -1,0 +1,304 @@
+// Package installcheck holds the rules that decide whether a cloud image will start on a machine and
+// install the agent, and whether it did. They cover the image's settings and drivers, the user data,
+// and the node's report of its first boot.
+package installcheck
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"mime"
+	"mime/multipart"
+	"mime/quotedprintable"
+	"net/mail"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+
+	"muster.internal/api"
+)
+
+// UserData is what CheckUserData found in acceptable user data.
+type UserData struct {
+	Warnings []string
+	// DropsDefaultUser is set if a list of users replaces the image's default user, who gets the SSH keys.
+	DropsDefaultUser bool
+	// Hostnames are those that it sets, without their domains.
+	Hostnames []string
+}
+
+// Limits on what compressed and nested parts can make CheckUserData do.
+const (
+	maxParts         = 256
+	maxExpandedBytes = 4 << 20
+)
+
+// CheckUserData follows cloud-init through every part of user data. It returns an invalid problem if
+// cloud-init would ignore some of it, or would not install the agent. Apart from a hostname, no
+// result quotes the data, which can hold secrets.
+func CheckUserData(data string) (UserData, error) {
+	c := &userDataCheck{budget: maxExpandedBytes}
+	var err error
+	switch {
+	case data == "":
+	case len(data) > api.MaxUserData:
+		err = fmt.Errorf("has %d bytes, but the limit is %d; let it download large files", len(data), api.MaxUserData)
+	case !utf8.ValidString(data) || strings.ContainsRune(data, 0):
+		err = errors.New("must be UTF-8 text")
+	// cloud-init takes any data for a MIME message that has this text near its start.
+	case strings.Contains(strings.ToLower(data[:min(len(data), 4096)]), "mime-version:"):
+		err = c.message(data)
+	default:
+		err = c.part("", data)
+	}
+	if err != nil {
+		return UserData{}, api.Invalid("user_data", "%v", err)
+	}
+	c.DropsDefaultUser = c.replacesUsers && !c.keepsDefaultUser
+	return c.UserData, nil
+}
+
+type userDataCheck struct {
+	UserData
+	parts, budget                   int
+	hasHandler                      bool // a part handler may accept any type
+	replacesUsers, keepsDefaultUser bool
+}
+
+func (c *userDataCheck) warn(text string) {
+	if !slices.Contains(c.Warnings, text) {
+		c.Warnings = append(c.Warnings, text)
+	}
+}
+
+// formats maps the first characters of a part to its subtype of text. A longer prefix comes first.
+var formats = []struct{ prefix, subtype string }{
+	{"#cloud-config-archive", "cloud-config-archive"}, {"#cloud-config-jsonp", "cloud-config-jsonp"},
+	{"#cloud-config", "cloud-config"}, {"#include", "x-include-url"}, {"#!", "x-shellscript"},
+	{"#cloud-boothook", "cloud-boothook"}, {"#part-handler", "part-handler"}, {"## template: jinja", "jinja2"},
+}
+
+func detectType(text string) string {
+	start := strings.ToLower(strings.TrimSpace(text))
+	for _, f := range formats {
+		if strings.HasPrefix(start, f.prefix) {
+			return "text/" + f.subtype
+		}
+	}
+	return ""
+}
+
+var gzipType = regexp.MustCompile(`^(application/(x-)?(gzip|gunzip|gzip-?compressed|gzipped|compress(ed)?))$`)
+
+// part checks one part. mediaType is empty if none was declared.
+func (c *userDataCheck) part(mediaType, text string) error {
+	if c.parts++; c.parts > maxParts {
+		return fmt.Errorf("has more than %d parts", maxParts)
+	}
+	if gzipType.MatchString(mediaType) {
+		z, err := gzip.NewReader(strings.NewReader(text))
+		if err == nil {
+			text, err = c.read(z)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot be decompressed to at most %d MiB", maxExpandedBytes>>20)
+		}
+		mediaType = ""
+	}
+	if slices.Contains([]string{"", "text/plain", "text/x-not-multipart", "text/x-shellscript"}, mediaType) {
+		mediaType = cmp.Or(detectType(text), mediaType)
+	}
+	switch strings.TrimPrefix(mediaType, "text/") {
+	case "cloud-config":
+		return c.cloudConfig(text)
+	case "cloud-config-archive":
+		return c.archive(text)
+	case "jinja2":
+		return c.template(text)
+	case "cloud-config-jsonp":
+		if strings.Contains(text, "vendor_data") {
+			return errVendorData
+		}
+	case "x-include-url", "x-include-once-url":
+		c.warn(api.UncheckedPrefix + "what the user data includes from a URL; the agent is not installed if the machine " +
+			"cannot fetch it, or if it turns vendor_data off")
+	case "part-handler":
+		c.hasHandler = true
+		c.warn(api.UncheckedPrefix + "what the part handler in the user data does")
+	case "cloud-boothook", "x-shellscript", "x-shellscript-per-boot", "x-shellscript-per-instance", "x-shellscript-per-once":
+	default:
+		if !c.hasHandler && (c.parts == 1 || strings.TrimSpace(text) != "") {
+			return errors.New("cloud-init would ignore it; it must begin with #cloud-config, #! and an interpreter, " +
+				"or MIME headers that include MIME-Version, or have a type that cloud-init knows")
+		}
+	}
+	return nil
+}
+
+// read returns the rest of r, within the budget.
+func (c *userDataCheck) read(r io.Reader) (string, error) {
+	b, err := io.ReadAll(io.LimitReader(r, int64(c.budget)+1))
+	if c.budget -= len(b); c.budget < 0 {
+		return "", errors.New("too large")
+	}
+	return string(b), err
+}
+
+var errMIME = errors.New("is not a valid MIME message; build it with cloud-init devel make-mime")
+
+func (c *userDataCheck) message(data string) error {
+	m, err := mail.ReadMessage(strings.NewReader(data))
+	if err != nil || m.Header.Get("MIME-Version")+m.Header.Get("Content-Type") == "" {
+		return errors.New(`cloud-init would take it for a MIME message, because it contains "MIME-Version:", but it does ` +
+			"not begin with MIME headers; encode that text, or build a message with cloud-init devel make-mime")
+	}
+	return c.entity(m.Header, m.Body)
+}
+
+// entity checks a MIME message or one of its parts.
+func (c *userDataCheck) entity(header mail.Header, body io.Reader) error {
+	mediaType, parameters, err := mime.ParseMediaType(cmp.Or(header.Get("Content-Type"), "text/plain"))
+	if err != nil && !errors.Is(err, mime.ErrInvalidMediaParameter) {
+		return errMIME
+	}
+	switch strings.ToLower(header.Get("Content-Transfer-Encoding")) {
+	case "base64":
+		body = base64.NewDecoder(base64.StdEncoding, body)
+	case "quoted-printable":
+		body = quotedprintable.NewReader(body)
+	}
+	// Python accepts a message without its closing boundary, and many examples lack it.
+	text, err := c.read(body)
+	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return errMIME
+	}
+	if !strings.HasPrefix(mediaType, "multipart/") {
+		return c.part(mediaType, text)
+	}
+	if c.parts++; c.parts > maxParts {
+		return fmt.Errorf("has more than %d parts", maxParts)
+	}
+	parts := multipart.NewReader(strings.NewReader(text), parameters["boundary"])
+	for n := 1; ; n++ {
+		p, err := parts.NextRawPart()
+		switch {
+		case n > 1 && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
+			return nil
+		case err != nil:
+			return errMIME
+		}
+		if err := c.entity(mail.Header(p.Header), p); err != nil {
+			return fmt.Errorf("part %d: %w", n, err)
+		}
+	}
+}
+
+func (c *userDataCheck) archive(text string) error {
+	list, err := parseYAML(text)
+	if err != nil {
+		return err
+	}
+	if list.Kind != yaml.SequenceNode {
+		return errors.New("a #cloud-config-archive must be a YAML list")
+	}
+	for n, item := range list.Content {
+		content, mediaType := resolve(item), ""
+		if fields := mapping(content); content.Kind == yaml.MappingNode {
+			content, mediaType = fields.get("content"), fields.get("type").Value
+		}
+		text := content.Value
+		if content.Tag == "!!binary" {
+			decoded, _ := base64.StdEncoding.DecodeString(text) // what cannot be decoded is not valid as a part either
+			text = string(bytes.ToValidUTF8(decoded, nil))
+		}
+		if c.budget -= len(text); c.budget < 0 {
+			return fmt.Errorf("expands to more than %d MiB", maxExpandedBytes>>20)
+		}
+		if err := c.part(cmp.Or(mediaType, detectType(text), "text/cloud-config"), text); err != nil {
+			return fmt.Errorf("item %d: %w", n+1, err)
+		}
+	}
+	return nil
+}
+
+var errVendorData = errors.New("must not turn vendor_data or its boot hooks off, because muster installs its agent " +
+	"through them; remove that key")
+
+func (c *userDataCheck) cloudConfig(text string) error {
+	document, err := parseYAML(text)
+	if err != nil {
+		return err
+	}
+	if document.Kind != yaml.MappingNode && document.Tag != "!!null" {
+		return errors.New("a #cloud-config must be a YAML mapping; check it with cloud-init schema --config-file")
+	}
+	config := mapping(document)
+	switch {
+	case disablesVendorData(config["vendor_data"]):
+		return errVendorData
+	case config["network"] != nil:
+		return errors.New(`cloud-init ignores "network" in user data; pass it with --network`)
+	case config["autoinstall"] != nil:
+		return errors.New(`"autoinstall" is for Ubuntu's installer, and a cloud image ignores it; ` +
+			"move the settings of its user-data key to the top level")
+	}
+	if users := config.get("users"); users.Kind == yaml.SequenceNode {
+		c.replacesUsers = true
+		c.keepsDefaultUser = c.keepsDefaultUser || slices.ContainsFunc(users.Content, func(u *yaml.Node) bool {
+			return resolve(u).Value == "default" || mapping(u).get("name").Value == "default"
+		})
+	}
+	c.keepsDefaultUser = c.keepsDefaultUser || config["user"] != nil
+	for _, key := range []string{"hostname", "fqdn"} {
+		name, _, _ := strings.Cut(strings.ToLower(config.get(key).Value), ".")
+		if api.ValidHostname(name) && !strings.Contains(name, placeholder) && !slices.Contains(c.Hostnames, name) {
+			c.Hostnames = append(c.Hostnames, name)
+		}
+	}
+	for _, mount := range config.get("mounts").Content {
+		if fields := resolve(mount).Content; len(fields) > 1 {
+			if i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(fields[1].Value, p) }); i >= 0 && fields[1].Value != "/" {
+				c.warn("a mount in the user data covers " + agentPaths[i] + ", where the agent is installed before that; " +
+					"copy its files to the new file system, or the node will not connect")
+			}
+		}
+	}
+	return nil
+}
+
+// template checks the syntax of a Jinja template, and what it produces whatever its variables are.
+func (c *userDataCheck) template(text string) error {
+	header, body, _ := strings.Cut(text, "\n")
+	if detectType(header) != "text/jinja2" {
+		return errors.New(`a Jinja template must begin with the line "## template: jinja"`)
+	}
+	outline, isDynamic, err := outlineTemplate(body)
+	if err != nil {
+		return err
+	}
+	switch detectType(outline) {
+	case "text/cloud-config":
+		// The outline has every branch, so it need not be valid YAML although each result is.
+		if _, invalid := parseYAML(outline); invalid == nil || !isDynamic {
+			err = c.cloudConfig("\n" + outline) // the line numbers include the header
+		} else if strings.Contains(outline, "vendor_data") {
+			err = errVendorData
+		}
+	case "text/x-shellscript", "text/cloud-boothook":
+	default:
+		if !strings.HasPrefix(strings.TrimSpace(outline), placeholder) {
+			return errors.New("cloud-init would ignore it; a Jinja template must produce a #cloud-config, a script or a boot hook")
+		}
+	}
+	if isDynamic {
+		c.warn(api.UncheckedPrefix + "the expressions of the Jinja template in the user data; the node reports if cloud-init cannot render it")
+	}
+	return err
+}

@@ -1,0 +1,63 @@
+package hardware
+
+import (
+	"fmt"
+	"io/fs"
+	"testing"
+	"testing/fstest"
+
+	"muster.internal/api"
+)
+
+func sysfsLink(target string) *fstest.MapFile {
+	return &fstest.MapFile{Mode: fs.ModeSymlink, Data: []byte(target)}
+}
+
+func TestBootMounts(t *testing.T) {
+	sys := fstest.MapFS{
+		"dev/block/253:0": sysfsLink("../../devices/dm-0"), "class/block/dm-0": sysfsLink("../../devices/dm-0"),
+		"devices/dm-0/slaves/vdb1": sysfsLink("../../vdb/vdb1"), "dev/block/254:1": sysfsLink("../../devices/vda/vda1"),
+	}
+	for _, disk := range []string{"vda", "vdb"} {
+		dir := "devices/" + disk
+		sys["block/"+disk], sys["class/block/"+disk] = sysfsLink("../"+dir), sysfsLink("../../"+dir)
+		sys["class/block/"+disk+"1"] = sysfsLink("../../" + dir + "/" + disk + "1")
+		for name, text := range map[string]string{"size": "2048", "serial": "S-" + disk, "device/vendor": "", disk + "1/partition": "1"} {
+			sys[dir+"/"+name] = &fstest.MapFile{Data: []byte(text)}
+		}
+	}
+	proc := fstest.MapFS{"self/mountinfo": {Data: []byte("20 1 253:0 / / rw shared:1 - xfs /dev/mapper/vg-root rw\n" +
+		"21 20 254:1 / /boot/efi rw - vfat /dev/vda1 rw\n22 20 0:31 / /boot rw - autofs systemd-1 rw\n")}}
+	got := ""
+	for _, m := range (&System{Sys: sys, Proc: proc, Dev: "/dev"}).BootMounts() {
+		for _, d := range m.Disks {
+			got += fmt.Sprint(m.Path, " ", d.Serial, d.Contents, ";")
+		}
+	}
+	if want := "/ S-vdb[];/boot/efi S-vda[];"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestDeviceModules(t *testing.T) {
+	sys := fstest.MapFS{
+		"block/sda":      sysfsLink("../devices/port/raid/lun/block/sda"),
+		"class/net/eno1": sysfsLink("../../devices/port/nic/net/eno1"),
+		"block/nvme0n1":  sysfsLink("../devices/virtual/nvme-subsys0/nvme0n1"),
+
+		"devices/virtual/nvme-subsys0/nvme0":        sysfsLink("../../port/vmd/ssd/nvme/nvme0"),
+		"devices/port/vmd/ssd/nvme/nvme0/transport": {},
+	}
+	for device, module := range map[string]string{
+		"port": "pcieportdrv", "port/raid": "megaraid_sas", "port/raid/lun": "sd_mod", "port/nic": "ice", "port/vmd": "vmd", "port/vmd/ssd": "nvme",
+	} {
+		sys["devices/"+device+"/driver/module"] = sysfsLink("../module/" + module)
+		if device != "port" {
+			sys["module/"+module+"/initstate"] = &fstest.MapFile{}
+		}
+	}
+	got := deviceModules(sys, []api.NIC{{Name: "eno1", MAC: "mac"}}, []api.Disk{{Path: "/dev/sda"}, {Path: "/dev/nvme0n1"}, {Path: "/dev/sdz"}})
+	if want := "map[/dev/nvme0n1:[nvme vmd] /dev/sda:[sd_mod megaraid_sas] mac:[ice]]"; fmt.Sprint(got) != want {
+		t.Errorf("got %v, want %s", got, want)
+	}
+}

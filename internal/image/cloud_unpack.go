@@ -1,0 +1,110 @@
+package image
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"slices"
+
+	"muster.internal/internal/proto/compressed"
+)
+
+// diskExtensions are those of raw and qcow2 files.
+var diskExtensions = []string{".qcow2", ".img", ".raw"}
+
+func isDiskEntry(h *tar.Header) bool {
+	return h.FileInfo().Mode().IsRegular() && slices.Contains(diskExtensions, path.Ext(h.Name))
+}
+
+func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) == "ustar" }
+
+// unpack returns a temporary file with the disk that file holds in compressed form or as the first entry of
+// a tar archive. The caller removes it. It returns nil if there is nothing to unpack.
+func (s CloudSource) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
+	source := io.NewSectionReader(file, 0, size)
+	r := bufio.NewReaderSize(source, 1<<20)
+	head, _ := r.Peek(sectorSize) // openVirtualDisk explains a short file
+	format := compressed.Format(head)
+	if format == "" && !isTar(head) {
+		return nil, nil
+	}
+	defer func() {
+		if _, isLocal := errors.AsType[*os.PathError](err); err != nil && !isLocal && ctx.Err() == nil {
+			err = fmt.Errorf("it cannot be unpacked: %w; download it again, or unpack it yourself", err)
+		}
+	}()
+	if format != "" {
+		expanded, err := compressed.NewReader(r)
+		if err != nil {
+			return nil, err
+		}
+		defer expanded.Close()
+		r = bufio.NewReader(expanded)
+	}
+	var content io.Reader = r
+	if head, _ := r.Peek(sectorSize); isTar(head) {
+		archive := tar.NewReader(r)
+		if h, err := archive.Next(); err != nil || !isDiskEntry(h) {
+			return nil, errors.New("it is a tar archive that does not begin with a .raw, .img or .qcow2 file")
+		}
+		content = archive
+	}
+	// Beside the result, where the console watches the free space.
+	if err := os.MkdirAll(s.Out, 0o755); err != nil {
+		return nil, err
+	}
+	f, err := os.CreateTemp(s.Out, "unpacked-")
+	if err != nil {
+		return nil, err
+	}
+	out, step := &sparseFile{File: f}, s
+	if s.Progress != nil { // only the size of the source is known
+		step.Progress = func(name string, _, _ int64) {
+			done, _ := source.Seek(0, io.SeekCurrent)
+			s.Progress(name, done, size)
+		}
+	}
+	if _, err = step.copyStep(ctx, "unpacking", out, content, size); err == nil {
+		_, err = io.CopyN(io.Discard, r, 1<<20) // the checksum follows the end of an archive
+	}
+	if err == nil || err == io.EOF {
+		err = f.Truncate(out.size)
+	}
+	if err != nil {
+		out.remove()
+		return nil, err
+	}
+	return out, nil
+}
+
+// A sparseFile leaves holes in place of zeros, of which a raw image mostly consists.
+type sparseFile struct {
+	*os.File
+	size int64
+}
+
+func (f *sparseFile) Write(p []byte) (int, error) {
+	if f.size+int64(len(p)) > maxDiskSize {
+		return 0, errors.New("it expands to over 16 TiB")
+	}
+	for block := range slices.Chunk(p, 64<<10) {
+		if bytes.Count(block, []byte{0}) < len(block) {
+			if _, err := f.WriteAt(block, f.size); err != nil {
+				return 0, err
+			}
+		}
+		f.size += int64(len(block))
+	}
+	return len(p), nil
+}
+
+func (f *sparseFile) remove() {
+	f.Close()
+	os.Remove(f.Name())
+}

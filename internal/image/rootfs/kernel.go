@@ -1,0 +1,213 @@
+package rootfs
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	version "github.com/knqyf263/go-rpm-version"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/installcheck"
+	"muster.internal/internal/proto/compressed"
+)
+
+// requiredFirmware holds the directories of firmware without which a driver does not work at all.
+var requiredFirmware = map[string]string{"bnx2": "bnx2", "bnx2x": "bnx2x", "qede": "qed", "cxgb3": "cxgb3", "liquidio": "liquidio"}
+
+// A moduleSet holds names of modules.
+type moduleSet map[string]bool
+
+func (s moduleSet) String() string { return strings.Join(slices.Sorted(maps.Keys(s)), " ") }
+
+// moduleFilter matches the paths of modules, and of those among them that no disk, NIC or seed depends on.
+type moduleFilter struct{ module, irrelevant *regexp.Regexp }
+
+func newModuleFilter() moduleFilter {
+	return moduleFilter{
+		regexp.MustCompile(`([\w-]+)\.ko(\.\w+)?$`),
+		regexp.MustCompile(`kernel/(sound|arch|crypto|lib|net/(netfilter|sched|ipv[46])|` +
+			`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|power|mtd|net/(wireless|can)))/`),
+	}
+}
+
+// add adds the module with this path to s, if it is one that matters.
+func (f moduleFilter) add(s moduleSet, file string) {
+	if m := f.module.FindStringSubmatch(file); m != nil && !f.irrelevant.MatchString(file) {
+		s[installcheck.ModuleName(m[1])] = true
+	}
+}
+
+// describeKernel describes the newest kernel, which boot loaders start by default.
+func (in *inspection) describeKernel() error {
+	lib, release, err := in.findKernel()
+	if err != nil {
+		return err
+	}
+	dir, filter := path.Join(lib, "modules", release), newModuleFilter()
+	files, err := in.moduleFiles(dir)
+	if err != nil {
+		return err
+	}
+	builtIn, err := in.read(dir + "/modules.builtin")
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s/modules.builtin: %w", dir, err)
+	}
+	all, early, ethernet, unusable := moduleSet{}, moduleSet{}, moduleSet{}, moduleSet{}
+	for file := range strings.FieldsSeq(builtIn) {
+		filter.add(all, file)
+		filter.add(early, file)
+	}
+	for _, file := range files {
+		if filter.add(all, file); strings.Contains(file, "/net/ethernet/") {
+			filter.add(ethernet, file)
+		}
+	}
+	if len(all) == 0 {
+		return fmt.Errorf("%s lists no modules", dir)
+	}
+	for module, firmware := range requiredFirmware {
+		if all[module] && !in.has(lib+"/firmware/"+firmware) && !in.has(lib+"/firmware/updates/"+firmware) {
+			unusable[module] = true
+		}
+	}
+	aliases, _ := in.read(dir + "/modules.alias") // without it, the names of the drivers decide
+	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(), NICs: nicDevices(aliases, ethernet)}
+	if err := in.readInitramfs(release, func(file string) { filter.add(early, file) }); err != nil {
+		in.Unchecked = append(in.Unchecked, "whether the image's initramfs has the driver of the system disk: "+err.Error())
+	} else {
+		in.Kernel.Early = early.String()
+	}
+	return nil
+}
+
+// findKernel returns the directory that has modules and firmware, and the newest release in it.
+func (in *inspection) findKernel() (lib, release string, err error) {
+	for _, lib := range []string{"/usr/lib", "/lib"} {
+		entries, err := in.list(lib + "/modules")
+		if err != nil && err != errLink && !errors.Is(err, fs.ErrNotExist) {
+			return "", "", err
+		}
+		releases := slices.DeleteFunc(slices.Sorted(maps.Keys(entries)), func(name string) bool {
+			dir := path.Join(lib, "modules", name)
+			return len(name) > 64 || !in.has(dir+"/kernel") && !in.has(dir+"/modules.dep") && !in.has(dir+"/modules.builtin")
+		})
+		// A removed kernel can leave its directory behind.
+		if bootable := slices.DeleteFunc(slices.Clone(releases), func(r string) bool { return !in.has("/boot/vmlinuz-" + r) }); len(bootable) > 0 {
+			releases = bootable
+		}
+		if len(releases) > 0 {
+			return lib, slices.MaxFunc(releases, func(a, b string) int { return version.NewVersion(a).Compare(version.NewVersion(b)) }), nil
+		}
+	}
+	return "", "", errors.New("it has no kernel modules in /lib/modules")
+}
+
+// moduleFiles returns the paths of the modules in a kernel's directory, from its index if that exists.
+func (in *inspection) moduleFiles(dir string) (files []string, err error) {
+	index, _ := in.read(dir + "/modules.dep")
+	for line := range strings.Lines(index) {
+		file, _, _ := strings.Cut(line, ":")
+		files = append(files, file)
+	}
+	if len(files) > 0 {
+		return files, nil
+	}
+	for pending := []string{dir}; len(pending) > 0; pending = pending[1:] {
+		entries, err := in.list(pending[0])
+		if err != nil {
+			return nil, err
+		}
+		for name, mode := range entries {
+			if name = path.Join(pending[0], name); mode.IsDir() {
+				pending = append(pending, name)
+			} else {
+				files = append(files, name)
+			}
+		}
+	}
+	return files, nil
+}
+
+// nicDevices returns api.ImageKernel.NICs from the text of modules.alias.
+func nicDevices(aliases string, ethernet moduleSet) map[string]string {
+	exact := regexp.MustCompile(`^pci:v0000([0-9A-F]{4})d0000([0-9A-F]{4})`)
+	devices, matchesAny := map[string]moduleSet{}, moduleSet{}
+	for line := range strings.Lines(aliases) {
+		f := strings.Fields(line)
+		if len(f) != 3 || !strings.HasPrefix(f[1], "pci:") {
+			continue
+		}
+		module := installcheck.ModuleName(f[2])
+		if m := exact.FindStringSubmatch(f[1]); m == nil {
+			matchesAny[module] = true
+		} else if ethernet[module] {
+			if devices[module] == nil {
+				devices[module] = moduleSet{}
+			}
+			devices[module][strings.ToLower(m[1]+":"+m[2])] = true
+		}
+	}
+	all := map[string]string{}
+	for module, set := range devices {
+		if !matchesAny[module] {
+			all[module] = set.String()
+		}
+	}
+	return all
+}
+
+// readInitramfs visits the names of the files in a kernel's initramfs.
+func (in *inspection) readInitramfs(release string, visit func(name string)) error {
+	for _, name := range []string{"initrd.img-" + release, "initramfs-" + release + ".img", "initrd-" + release} {
+		if r, err := in.open("/boot/" + name); !errors.Is(err, fs.ErrNotExist) {
+			if err != nil {
+				return err
+			}
+			return listArchives(bufio.NewReader(r), visit, true)
+		}
+	}
+	return errors.New("/boot has none for the kernel " + release)
+}
+
+// listArchives reads consecutive cpio archives, of which the last may be compressed.
+func listArchives(r *bufio.Reader, visit func(name string), mayExpand bool) error {
+	const headerSize = 110
+	for count := 0; ; count++ {
+		head, err := r.Peek(headerSize)
+		switch {
+		case len(head) == 0 && err == io.EOF && count > 0:
+			return nil
+		case len(head) > 0 && head[0] == 0: // padding
+			r.Discard(1)
+			continue
+		case mayExpand && compressed.Format(head) != "":
+			expanded, err := compressed.NewReader(r)
+			if err != nil {
+				return err
+			}
+			defer expanded.Close()
+			return listArchives(bufio.NewReader(expanded), visit, false)
+		case len(head) < headerSize || string(head[:5]) != "07070":
+			return errors.New("muster cannot read its format")
+		}
+		size, sizeErr := strconv.ParseUint(string(head[54:62]), 16, 31)
+		nameSize, nameErr := strconv.ParseUint(string(head[94:102]), 16, 12)
+		entry := make([]byte, (headerSize+nameSize+3)&^3)
+		_, readErr := io.ReadFull(r, entry)
+		_, skipErr := r.Discard(int(size+3) &^ 3)
+		if err := cmp.Or(sizeErr, nameErr, readErr, skipErr); err != nil {
+			return fmt.Errorf("it is damaged: %w", err)
+		}
+		visit(strings.TrimRight(string(entry[headerSize:]), "\x00"))
+	}
+}

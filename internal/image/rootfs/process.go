@@ -1,0 +1,140 @@
+// Package rootfs describes the operating system in a disk image, without mounting it.
+//
+// An image is untrusted, and a damaged file system can make its reader loop, recurse or allocate without
+// bounds. The readers therefore run in a second process of the calling program, which gets the image's
+// bytes through a pipe. Importing this package is all that a program needs for that.
+package rootfs
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"strconv"
+	"time"
+
+	"muster.internal/api"
+)
+
+const (
+	// sizeVariable makes a program run as the reader of a disk with this many bytes.
+	sizeVariable = "MUSTER_READ_IMAGE"
+	blockSize    = 64 << 10
+	// resultFollows takes the place of a block's number in the reader's last message.
+	resultFollows = -1
+
+	timeLimit   = 5 * time.Minute
+	memoryLimit = 512 << 20
+	resultLimit = 512 << 10
+)
+
+func init() {
+	size, err := strconv.ParseInt(os.Getenv(sizeVariable), 10, 64)
+	if err != nil {
+		return
+	}
+	debug.SetMaxStack(32 << 20)
+	debug.SetMemoryLimit(memoryLimit / 2)
+	go exitWhenTooLarge()
+	system := describe(io.NewSectionReader(pipedDisk{}, 0, size))
+	if binary.Write(os.Stdout, binary.BigEndian, int64(resultFollows)) != nil || json.NewEncoder(os.Stdout).Encode(system) != nil {
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+func exitWhenTooLarge() {
+	heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
+	for range time.Tick(10 * time.Millisecond) {
+		if metrics.Read(heap); heap[0].Value.Uint64() > memoryLimit {
+			os.Exit(1)
+		}
+	}
+}
+
+// A pipedDisk asks the parent process for blocks, and keeps the recent ones.
+type pipedDisk map[int64][]byte
+
+func (d pipedDisk) ReadAt(p []byte, offset int64) (done int, err error) {
+	for done < len(p) {
+		at := offset + int64(done)
+		block := d[at/blockSize]
+		if block == nil {
+			block = make([]byte, blockSize)
+			if err := binary.Write(os.Stdout, binary.BigEndian, at/blockSize); err != nil {
+				return done, err
+			}
+			if _, err := io.ReadFull(os.Stdin, block); err != nil {
+				return done, err
+			}
+			if len(d) == 512 {
+				clear(d)
+			}
+			d[at/blockSize] = block
+		}
+		done += copy(p[done:], block[at%blockSize:])
+	}
+	return done, nil
+}
+
+// Describe returns what it can find out about the system on a disk, and lists the rest as unchecked.
+// It fails only if ctx ends.
+func Describe(ctx context.Context, disk *io.SectionReader) (*api.ImageSystem, error) {
+	limited, cancel := context.WithTimeout(ctx, timeLimit)
+	defer cancel()
+	system, err := runReader(limited, disk)
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case err != nil && limited.Err() != nil:
+		return unreadable(fmt.Errorf("reading its file systems took over %v", timeLimit)), nil
+	case err != nil:
+		return unreadable(err), nil
+	}
+	return system, nil
+}
+
+func runReader(ctx context.Context, disk *io.SectionReader) (system *api.ImageSystem, err error) {
+	program := "/proc/self/exe" // unlike the program's path, it survives an upgrade
+	if runtime.GOOS != "linux" {
+		if program, err = os.Executable(); err != nil {
+			return nil, err
+		}
+	}
+	c := exec.CommandContext(ctx, program)
+	c.Env = []string{sizeVariable + "=" + strconv.FormatInt(disk.Size(), 10)}
+	blocks, inErr := c.StdinPipe()
+	out, outErr := c.StdoutPipe()
+	if err = errors.Join(inErr, outErr); err == nil {
+		err = c.Start()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the reader of its file systems did not start: %w", err)
+	}
+	defer func() { c.Process.Kill(); c.Wait() }() // its messages say how it ended
+	requests, block := bufio.NewReader(out), make([]byte, blockSize)
+	for {
+		var number int64
+		if binary.Read(requests, binary.BigEndian, &number) != nil {
+			return nil, errors.New("one of its file systems is damaged, or of a form that muster cannot read")
+		}
+		if number == resultFollows {
+			if err := json.NewDecoder(io.LimitReader(requests, resultLimit)).Decode(&system); err != nil {
+				return nil, fmt.Errorf("its description is incomplete, or has over %d KiB", resultLimit>>10)
+			}
+			return system, nil
+		}
+		if _, err := disk.ReadAt(block, number*blockSize); err != nil && err != io.EOF {
+			return nil, err
+		}
+		blocks.Write(block) // if the reader has ended, the next request fails
+	}
+}

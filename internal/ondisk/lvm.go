@@ -1,0 +1,185 @@
+package ondisk
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+// maxLVMMetadata is the default size of a metadata area.
+const maxLVMMetadata = 1 << 20
+
+// lvmContent names the volume group of a physical volume. The GUID is that of the physical volume.
+func lvmContent(g *region) api.Content {
+	id, metadata, found := readPhysicalVolume(g)
+	if !found {
+		return api.Content{}
+	}
+	c := api.Content{Kind: "lvm", GUID: id}
+	if name, _, ok := bytes.Cut(metadata[:min(len(metadata), 256)], []byte(" {")); ok {
+		c.Name = inventory.Printable(name)
+	}
+	return c
+}
+
+// readPhysicalVolume returns the ID of a physical volume, and the text that describes its volume group.
+func readPhysicalVolume(g *region) (id string, metadata []byte, found bool) {
+	le64 := func(b []byte) int64 { return int64(binary.LittleEndian.Uint64(b)) }
+	for sector := range slices.Chunk(g.read(0, 2048), 512) {
+		if !bytes.HasPrefix(sector, []byte("LABELONE")) {
+			continue
+		}
+		if len(sector) < 512 || le32(sector[20:]) > 256 {
+			return "", nil, true
+		}
+		header := sector[le32(sector[20:]):]
+		id = inventory.Printable(header[:32])
+		// The list of data areas, which ends with a zero, precedes that of the metadata areas.
+		areas := header[40:]
+		for len(areas) >= 48 && le64(areas) != 0 {
+			areas = areas[16:]
+		}
+		start := le64(areas[16:])
+		area := g.read(start, 56)
+		if start == 0 || len(area) < 56 {
+			return id, nil, true
+		}
+		areaSize, offset, size := le64(area[32:]), le64(area[40:]), le64(area[48:])
+		if offset < 0 || offset > areaSize || size < 0 || size > maxLVMMetadata {
+			return id, nil, true
+		}
+		first := min(size, areaSize-offset) // the area is a ring that follows its header
+		return id, append(g.read(start+offset, int(first)), g.read(start+512, int(size-first))...), true
+	}
+	return "", nil, false
+}
+
+// A Volume is a partition or a logical volume.
+type Volume struct {
+	api.Content                   // zero if it is not recognized
+	Data        *io.SectionReader // nil for a logical volume that is not a linear part of one partition
+	// Logical is the name of a logical volume, as in GROUP/VOLUME.
+	Logical string
+}
+
+// Volumes returns the partitions of a disk, and the logical volumes in them.
+func Volumes(disk *io.SectionReader) (all []Volume, err error) {
+	add := func(g *region, logical string) {
+		v := Volume{Data: io.NewSectionReader(g.r, g.from, g.size), Logical: logical}
+		if found := probeRegion(g); len(found) > 0 {
+			v.Content = found[0]
+		}
+		if all = append(all, v); err == nil {
+			err = g.err
+		}
+	}
+	whole := &region{r: disk, size: disk.Size()}
+	_, parts := readPartitions(whole)
+	err = whole.err
+	for _, p := range parts {
+		add(p, "")
+		volumes := logicalVolumes(p)
+		for _, name := range slices.Sorted(maps.Keys(volumes)) {
+			if s := volumes[name]; len(all) >= maxPartitions {
+				break
+			} else if len(s) == 0 {
+				all = append(all, Volume{Logical: name})
+			} else {
+				add(&region{r: s, size: s.size()}, name)
+			}
+		}
+	}
+	return all, err
+}
+
+// logicalVolumes returns the volumes of a partition's group, by name. Those that are not linear, or
+// not wholly in the partition, have no segments.
+func logicalVolumes(g *region) map[string]segments {
+	id, text, _ := readPhysicalVolume(g)
+	values := parseLVMMetadata(string(text))
+	number := func(text string) int64 {
+		n, _ := strconv.ParseUint(text, 10, 31) // what is not a small number gives a volume that cannot be read
+		return int64(n)
+	}
+	all := map[string]segments{}
+	for key, count := range values {
+		path := strings.Split(key, "/")
+		if len(path) != 4 || path[1] != "logical_volumes" || path[3] != "segment_count" {
+			continue
+		}
+		var parts segments
+		group := path[0]
+		extent := min(number(values[group+"/extent_size"]), 1<<21) * 512
+		for n := range number(count) {
+			segment := group + "/logical_volumes/" + path[2] + "/segment" + strconv.FormatInt(n+1, 10) + "/"
+			physical, first, _ := strings.Cut(values[segment+"stripes"], " ")
+			physical = group + "/physical_volumes/" + physical + "/"
+			start := number(values[physical+"pe_start"])*512 + number(first)*extent
+			size := number(values[segment+"extent_count"]) * extent
+			if values[segment+"stripe_count"] != "1" || strings.ReplaceAll(values[physical+"id"], "-", "") != id || start+size > g.size {
+				parts = nil
+				break
+			}
+			parts = append(parts, io.NewSectionReader(g.r, g.from+start, size))
+		}
+		all[inventory.Printable([]byte(group+"/"+path[2]))] = parts
+	}
+	return all
+}
+
+// parseLVMMetadata returns the settings by their paths, such as vg0/extent_size. The items of a
+// list are separated by spaces.
+func parseLVMMetadata(text string) map[string]string {
+	const maxDepth = 8
+	values := map[string]string{}
+	var sections []string
+	statement := regexp.MustCompile(`#.*|([\w+.-]{1,128})\s*\{|\}|(\w{1,128})\s*=\s*(\[[^\]]*\]|"(?:[^"\\]|\\.)*"|\S+)`)
+	for _, m := range statement.FindAllStringSubmatch(text, -1) {
+		switch {
+		case m[1] != "" && len(sections) == maxDepth:
+			return nil
+		case m[1] != "":
+			sections = append(sections, m[1])
+		case m[0] == "}" && len(sections) > 0:
+			sections = sections[:len(sections)-1]
+		case m[2] != "":
+			items := strings.FieldsFunc(m[3], func(r rune) bool { return strings.ContainsRune("[]\", \t\n", r) })
+			values[strings.Join(sections, "/")+"/"+m[2]] = strings.Join(items, " ")
+		}
+	}
+	return values
+}
+
+// segments are the consecutive parts of a logical volume.
+type segments []*io.SectionReader
+
+func (s segments) size() (sum int64) {
+	for _, part := range s {
+		sum += part.Size()
+	}
+	return sum
+}
+
+func (s segments) ReadAt(p []byte, offset int64) (done int, err error) {
+	for _, part := range s {
+		if offset >= part.Size() {
+			offset -= part.Size()
+			continue
+		}
+		n, err := part.ReadAt(p[done:], offset)
+		if done, offset = done+n, 0; done == len(p) {
+			return done, nil
+		} else if err != io.EOF {
+			return done, err
+		}
+	}
+	return done, io.EOF
+}
