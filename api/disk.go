@@ -112,6 +112,10 @@ type Disk struct {
 	SectorSize int `json:"sector_size,omitempty"`
 	// Failing is the reason why the drive reports that it is failing. Only a survey sets it.
 	Failing string `json:"failing,omitempty"`
+	// Warning is the reason why the drive's condition is DiskWarning. Only a survey sets it.
+	Warning string `json:"warning,omitempty"`
+	// Unusable is the reason why the machine can neither read nor write the drive. Size is then 0.
+	Unusable string `json:"unusable,omitempty"`
 	// KnownAs is the disk's identity if another disk has the same WWN. The control plane
 	// sets it.
 	KnownAs string `json:"known_as,omitempty"`
@@ -222,7 +226,7 @@ type UnadoptedDisk struct {
 	// Refused is the reason why the disk cannot be adopted, if any.
 	Refused string     `json:"refused,omitempty"`
 	Health  DiskHealth `json:"health,omitzero"`
-	// Warnings lists outdated firmware and a failing verdict. Only a person adopts such a disk.
+	// Warnings lists outdated firmware and faults. Only a person adopts such a disk.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -2,12 +2,16 @@ package api
 
 import "time"
 
-// DiskCondition is a drive's own verdict on its health: the SMART status of an ATA or SCSI
-// drive, or the critical warnings of an NVMe drive.
+// DiskCondition is the health of a disk, according to its SMART or NVMe data and to the error
+// counters of the file system on it.
 type DiskCondition string
 
 const (
 	DiskHealthy DiskCondition = "healthy"
+	// DiskWarning means that the disk has errors or is unusable, but does not predict its failure.
+	// It keeps its placements.
+	DiskWarning DiskCondition = "warning"
+	// DiskFailing means that the drive predicts or reports its own failure.
 	DiskFailing DiskCondition = "failing"
 	DiskUnknown DiskCondition = "unknown"
 	// DiskPending means that the agent's first check of the disk has not ended.
@@ -25,20 +29,41 @@ const (
 type DiskVerdict struct {
 	Path      string        `json:"path"`
 	Condition DiskCondition `json:"condition"`
-	Reason    string        `json:"reason,omitempty"` // why it is failing or unknown
+	Reason    string        `json:"reason,omitempty"` // why it is not healthy
+	// FileSystemErrors describes the errors that btrfs or ZFS has counted on the disk. Condition
+	// and Reason come from the drive alone.
+	FileSystemErrors string `json:"file_system_errors,omitempty"`
 	// AgeSeconds is the time since the drive gave the verdict. It does not depend on the
 	// machine's clock.
 	AgeSeconds int64 `json:"age_seconds,omitempty"`
 }
 
 // DiskHealth is what the control plane knows about a disk's health. A failing disk stays
-// failing until the drive reports that it is healthy.
+// failing until the drive gives a better verdict.
 type DiskHealth struct {
 	Condition DiskCondition `json:"condition"`
-	Reason    string        `json:"reason,omitempty"` // why it is failing or unknown
+	Reason    string        `json:"reason,omitempty"` // why it is not healthy
 	// CheckedAt is when the drive last gave a verdict, or zero if it never has.
 	CheckedAt time.Time `json:"checked_at,omitzero"`
 }
 
 // Failing reports whether the drive predicts or reports its own failure.
 func (h DiskHealth) Failing() bool { return h.Condition == DiskFailing }
+
+// Faulty reports whether the disk is failing or has a warning.
+func (h DiskHealth) Faulty() bool { return h.Failing() || h.Condition == DiskWarning }
+
+// A Scrub describes the periodic check of all data in a pool or a btrfs file system. Its times
+// are read from the machine's clock.
+type Scrub struct {
+	// FinishedAt is when the last complete scrub ended, or zero if none has. It rewrote RepairedBytes
+	// from another copy, and found no good copy for Unrepaired errors.
+	FinishedAt    time.Time `json:"finished_at,omitzero"`
+	RepairedBytes int64     `json:"repaired_bytes,omitempty"`
+	Unrepaired    int64     `json:"unrepaired,omitempty"`
+	// DueAt is when the next scrub should start. It stays in the past until that scrub has ended.
+	DueAt   time.Time `json:"due_at,omitzero"`
+	Running bool      `json:"running,omitempty"`
+	// Problem says why a scrub that is due does not run.
+	Problem string `json:"problem,omitempty"`
+}

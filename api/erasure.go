@@ -9,13 +9,17 @@ type ErasureMethod string
 const (
 	ErasureNVMeSanitize   ErasureMethod = "nvme_sanitize"
 	ErasureNVMeFormat     ErasureMethod = "nvme_format"
+	ErasureATASanitize    ErasureMethod = "ata_sanitize"
 	ErasureATASecureErase ErasureMethod = "ata_secure_erase"
 	ErasureSCSISanitize   ErasureMethod = "scsi_sanitize"
 	ErasureOverwrite      ErasureMethod = "overwrite"
 )
 
 // ErasureMethods lists the methods in order of preference.
-var ErasureMethods = []ErasureMethod{ErasureNVMeSanitize, ErasureNVMeFormat, ErasureATASecureErase, ErasureSCSISanitize, ErasureOverwrite}
+var ErasureMethods = []ErasureMethod{
+	ErasureNVMeSanitize, ErasureNVMeFormat, ErasureATASanitize, ErasureATASecureErase, ErasureSCSISanitize,
+	ErasureOverwrite,
+}
 
 // An ErasureCategory is a sanitization category of NIST SP 800-88.
 type ErasureCategory string
@@ -73,7 +77,7 @@ type ErasureResult struct {
 	Verification ErasureVerification `json:"verification,omitzero"`
 	// Tools lists the programs that were used, with their versions.
 	Tools []string `json:"tools,omitempty"`
-	// Notes say why stronger methods were not used, and what the erasure did not cover.
+	// Notes say why stronger methods were not used, and what the erasure did not cover or check.
 	Notes   []string `json:"notes,omitempty"`
 	Resumed int      `json:"resumed,omitempty"` // see ErasureProgress
 	// StartedAt and FinishedAt are read from the machine's clock.

@@ -63,7 +63,8 @@ type NodeStatus struct {
 	Reverted string `json:"reverted,omitempty"`
 	// Withheld is the first user that lacks declared access because a later change revoked it.
 	Withheld resource.Ref `json:"withheld,omitempty"`
-	Pool     string       `json:"pool,omitempty"` // health of the storage pool, if there is one
+	Pool     string       `json:"pool,omitempty"`  // health of the storage pool, if there is one
+	Scrub    *Scrub       `json:"scrub,omitempty"` // of the storage pool
 	// AgentRollback is set while the agent runs in place of an update that failed.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 }

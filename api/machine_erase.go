@@ -15,6 +15,9 @@ type MachineErasurePlan struct {
 type SkippedDisk struct {
 	Disk   Disk   `json:"disk"`
 	Reason string `json:"reason"`
+	// Failure is set if the disk is the machine's own and should have been erased. The erasure of the
+	// machine then fails, after the other disks are erased.
+	Failure bool `json:"failure,omitempty"`
 }
 
 // SkippedUnapproved is the Reason for a disk that was first seen when its machine booted to erase.
@@ -58,11 +61,11 @@ func (x *MachineErasure) IsOpen() bool { return x != nil && x.EndedAt == nil }
 // IsDue reports whether the machine should be erasing now. x may be nil.
 func (x *MachineErasure) IsDue() bool { return x.IsOpen() && x.DueAt != nil }
 
-// UnapprovedDisk returns a disk that keeps its data although the plan did not say so, or nil.
-func (x *MachineErasure) UnapprovedDisk() *Disk {
+// FailedSkip returns the first skipped disk that makes the erasure fail, or nil.
+func (x *MachineErasure) FailedSkip() *SkippedDisk {
 	for _, s := range x.Skipped {
-		if s.Reason == SkippedUnapproved {
-			return &s.Disk
+		if s.Failure {
+			return &s
 		}
 	}
 	return nil

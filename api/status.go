@@ -184,6 +184,8 @@ const (
 	AttentionDiskMissing        AttentionKind = "disk_missing"
 	AttentionDiskFailing        AttentionKind = "disk_failing"
 	AttentionUnusedDiskFailing  AttentionKind = "unused_disk_failing"
+	AttentionDiskWarning        AttentionKind = "disk_warning"
+	AttentionScrubOverdue       AttentionKind = "scrub_overdue"
 	AttentionDisksLocked        AttentionKind = "disks_locked"
 	AttentionQuorumAtRisk       AttentionKind = "quorum_at_risk"
 	AttentionQuorumWaiting      AttentionKind = "quorum_waiting"
@@ -240,6 +242,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionMasterKeyExposed, AttentionSecretExposed,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
+	AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting,

@@ -123,8 +123,9 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 			e := d.Erasure.Erasures[i]
 			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", diskcmd.ErasedDiskName(e.Disk), display.Clean(e.Problem)), list)
 		}
-		if disk := d.Erasure.UnapprovedDisk(); disk != nil {
-			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it", diskcmd.ErasedDiskName(*disk), api.SkippedUnapproved), list)
+		if s := d.Erasure.FailedSkip(); s != nil {
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it",
+				diskcmd.ErasedDiskName(s.Disk), display.Clean(s.Reason)), list)
 		}
 		ref := status.CommandArgument(d.Serial, d.ServerUUID) // another node may have its hostname by now
 		fmt.Fprintf(a.Stderr, "save the certificates: muster disk erasure certificate %s > %s.json\n", ref, ref)

@@ -1,6 +1,7 @@
 package erasure
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -199,7 +200,8 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 	for _, d := range disks {
 		known := slices.ContainsFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() })
 		if !known && len(x.Skipped) < 2*api.MaxOpenErasures {
-			x.Skipped = append(x.Skipped, api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: api.SkippedUnapproved})
+			x.Skipped = append(x.Skipped, api.SkippedDisk{
+				Disk: disklayout.AtRest(d), Reason: cmp.Or(d.Unusable, api.SkippedUnapproved), Failure: true})
 		}
 	}
 	return nil

@@ -89,7 +89,7 @@ func (in *ErasureInput) eraseStep() api.ExpungeStep {
 		lines = append(lines, s.Disk.Name()+" is left out: "+s.Reason)
 	}
 	step := in.step(api.StepDisksErased, erased == len(x.Erasures))
-	if !x.IsOpen() && (x.UnapprovedDisk() != nil || erased+canceled < len(x.Erasures)) {
+	if !x.IsOpen() && (x.FailedSkip() != nil || erased+canceled < len(x.Erasures)) {
 		step.State = api.StepFailed
 	}
 	if x.IsOpen() && x.BootedAt != nil && x.KeptOffBy != "" {

@@ -638,7 +638,7 @@ CREATE TABLE disk_health (
     node_id    text NOT NULL REFERENCES nodes (node_id),
     identity   text NOT NULL,
     slot       text NOT NULL, -- where the disk was last seen
-    verdict    text NOT NULL CHECK (verdict IN ('healthy', 'failing', 'unknown', 'pending')),
+    verdict    text NOT NULL CHECK (verdict IN ('healthy', 'warning', 'failing', 'unknown', 'pending')),
     reason     text NOT NULL,
     checked_at bigint,
     PRIMARY KEY (node_id, identity)
