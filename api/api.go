@@ -34,6 +34,7 @@ type Fleet interface {
 	ErasureService
 	QuorumService
 	InventoryService
+	ConditionService
 	SoftwareService
 	ClaimService
 	DeclarationService

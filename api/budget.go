@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -44,7 +45,12 @@ type Budget struct {
 	Windows MaintenanceWindows `json:"windows,omitempty"`
 	// PatchSelector, if set, selects the nodes that get their security updates in each window.
 	PatchSelector string `json:"patch_selector,omitempty"`
+	// MaxFaulty is how many nodes the planner avoids because of a critical condition. Empty means 10%.
+	MaxFaulty module.Amount `json:"max_faulty,omitempty"`
 }
+
+// FaultyAmount returns MaxFaulty, or its default.
+func (b Budget) FaultyAmount() module.Amount { return cmp.Or(b.MaxFaulty, "10%") }
 
 // DefaultBudget is the budget of a new fleet.
 var DefaultBudget = Budget{MaxUnavailable: "10%", MinHealthySeconds: 15}
@@ -56,6 +62,9 @@ const MaxMinHealthy = time.Hour
 func (b Budget) Validate() error {
 	if err := b.MaxUnavailable.Validate(); err != nil {
 		return Invalid("max_unavailable", "%v", err)
+	}
+	if err := b.MaxFaulty.Validate(); err != nil {
+		return Invalid("max_faulty", "%v", err)
 	}
 	if b.Domain != "" && ValidateLabel(b.Domain, "any") != nil {
 		return Invalid("domain", "%.70q is not a label name; use the label that groups nodes, such as rack", b.Domain)
@@ -85,12 +94,16 @@ type BudgetChange struct {
 	// Windows replaces all maintenance windows. An empty list allows any time.
 	Windows       *MaintenanceWindows `json:"windows,omitempty"`
 	PatchSelector *string             `json:"patch_selector,omitempty"`
+	MaxFaulty     *module.Amount      `json:"max_faulty,omitempty"`
 }
 
 // Apply returns b with c applied.
 func (c BudgetChange) Apply(b Budget) Budget {
 	if c.MaxUnavailable != nil {
 		b.MaxUnavailable = *c.MaxUnavailable
+	}
+	if c.MaxFaulty != nil {
+		b.MaxFaulty = *c.MaxFaulty
 	}
 	if c.Domain != nil {
 		b.Domain = *c.Domain
@@ -117,6 +130,18 @@ type BudgetStatus struct {
 	// Unavailable lists the nodes that count against Limit.
 	Unavailable []UnavailableNode    `json:"unavailable,omitempty"`
 	Modules     []ModuleAvailability `json:"modules,omitempty"`
+	// FaultyLimit is MaxFaulty as a number of nodes. Faulty lists the nodes that count against it, oldest fault first.
+	FaultyLimit int          `json:"faulty_limit"`
+	Faulty      []FaultyNode `json:"faulty,omitempty"`
+}
+
+// A FaultyNode is a node in service that has an unacknowledged critical condition.
+type FaultyNode struct {
+	ID    string    `json:"node_id"`
+	Node  string    `json:"node"` // human-readable
+	Since time.Time `json:"since"`
+	// Avoided is false if the node is beyond the limit, and so still gets new placements.
+	Avoided bool `json:"avoided"`
 }
 
 // An UnavailableNode is a node that muster has taken out of service by choice.

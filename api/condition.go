@@ -1,6 +1,40 @@
 package api
 
-import "time"
+import (
+	"context"
+	"time"
+)
+
+// ConditionService lists the faults in machines' hardware. A node with an unacknowledged critical condition
+// gets no new placements, within Budget.MaxFaulty. Nothing else follows from a condition.
+type ConditionService interface {
+	// Conditions returns one page of the conditions of all machines, except those that have left the fleet.
+	Conditions(ctx context.Context, f ConditionFilter) (Page[MachineCondition], error)
+	// MachineConditions returns a machine's conditions, and what was not checked.
+	MachineConditions(ctx context.Context, serverUUID string) (MachineConditions, error)
+	// AcknowledgeConditions records that the caller accepts conditions of a machine, and any reason from
+	// WithReason. It changes nothing for one that is already acknowledged.
+	AcknowledgeConditions(ctx context.Context, serverUUID string, r AcknowledgeRequest) (MachineConditions, error)
+}
+
+// The operations of ConditionService.
+var (
+	OpConditions = &Operation{
+		Route: "GET /v1/conditions", Actions: []Action{ActMachineRead},
+		ID: "list-conditions", Summary: "List the faults in the hardware of all machines",
+		Limited: LimitedFiltered,
+	}
+	OpMachineConditions = &Operation{
+		Route: "GET /v1/registrations/{uuid}/conditions", Actions: []Action{ActMachineRead},
+		ID: "get-machine-conditions", Summary: "Get the faults in a machine's hardware, and what was not checked",
+		Limited: LimitedToMachine,
+	}
+	OpAcknowledgeConditions = &Operation{
+		Route: "POST /v1/registrations/{uuid}/conditions/acknowledge", Actions: []Action{ActNodeMaintain}, DryRun: true,
+		ID: "acknowledge-conditions", Summary: "Accept faults in a machine's hardware",
+		Limited: LimitedToMachine,
+	}
+)
 
 // ConditionSource is the check that finds a condition.
 type ConditionSource string
@@ -16,6 +50,9 @@ const (
 // ConditionSources lists every source.
 var ConditionSources = []ConditionSource{SourceDisk, SourceMemory, SourceBMC, SourceComparison, SourceBurnIn}
 
+// ConditionSeverities lists the severities that a condition can have.
+var ConditionSeverities = []Severity{SeverityCritical, SeverityWarning}
+
 // A Condition is a fault in a machine's hardware. Its texts may quote the machine, and are untrusted.
 type Condition struct {
 	Source ConditionSource `json:"source"`
@@ -27,7 +64,7 @@ type Condition struct {
 	OneTime bool   `json:"one_time,omitempty"`
 	Message string `json:"message"`
 	Remedy  string `json:"remedy"`
-	// Since is when muster first observed it. ObservedAt is when it last did, to within a few minutes.
+	// Since is when muster first observed it. ObservedAt is when its source last reported it.
 	Since      time.Time `json:"since"`
 	ObservedAt time.Time `json:"observed_at"`
 	// Acknowledged is withdrawn when the condition gets worse.
@@ -51,4 +88,59 @@ type ConditionCheck struct {
 	CheckedAt time.Time `json:"checked_at,omitzero"`
 	// Unchecked says what was not checked, and why. If it is set, a lack of conditions proves nothing.
 	Unchecked string `json:"unchecked,omitempty"`
+}
+
+// A MachineCondition is a condition with its machine.
+type MachineCondition struct {
+	ServerUUID string `json:"server_uuid"`
+	NodeID     string `json:"node_id,omitempty"` // empty if the machine is not a node
+	Machine    string `json:"machine"`           // its hostname or serial number, for display
+	Condition
+}
+
+// A ConditionFilter selects conditions.
+type ConditionFilter struct {
+	Paging
+	Source   ConditionSource `query:"source" enum:"disk,memory,bmc,comparison,burn-in" doc:"Filter by source"`
+	Severity Severity        `query:"severity" enum:"critical,warning" doc:"Filter by severity"`
+}
+
+// MachineConditions is what is known about the faults of one machine.
+type MachineConditions struct {
+	ServerUUID string           `json:"server_uuid"`
+	Conditions []Condition      `json:"conditions" nullable:"false"` // most urgent first
+	Checks     []ConditionCheck `json:"checks" nullable:"false"`     // one for each source
+}
+
+// Unacknowledged returns the names of the conditions that nobody has acknowledged.
+func (m MachineConditions) Unacknowledged() (names []string) {
+	for _, c := range m.Conditions {
+		if c.Acknowledged == nil {
+			names = append(names, c.Name())
+		}
+	}
+	return names
+}
+
+// An AcknowledgeRequest acknowledges conditions of one machine.
+type AcknowledgeRequest struct {
+	Conditions []string `json:"conditions"` // see Condition.Name
+}
+
+// MemoryErrors is what a kernel has counted since it booted.
+type MemoryErrors struct {
+	BootID string `json:"boot_id"`
+	// Controllers is the number of memory controllers whose errors are counted. It is 0 without an EDAC driver.
+	Controllers int             `json:"controllers"`
+	Counters    []MemoryCounter `json:"counters,omitempty"` // only those that are not zero
+	// RetiredKiB is the memory that the kernel has stopped using because of errors.
+	RetiredKiB int64 `json:"retired_kib,omitempty"`
+}
+
+// A MemoryCounter counts the errors of a DIMM, or those that a controller cannot attribute to one.
+type MemoryCounter struct {
+	Location    string `json:"location"`        // as in sysfs, such as mc0/dimm3 or mc0
+	Label       string `json:"label,omitempty"` // the DIMM's slot
+	Corrected   int64  `json:"corrected,omitempty"`
+	Uncorrected int64  `json:"uncorrected,omitempty"`
 }

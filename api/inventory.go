@@ -94,6 +94,8 @@ type Hardware struct {
 	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
 	// DiskVerdicts is set only in an agent's report. It is not part of a stored inventory.
 	DiskVerdicts []DiskVerdict `json:"disk_verdicts,omitempty"`
+	// MemoryErrors is likewise only in an agent's report.
+	MemoryErrors *MemoryErrors `json:"memory_errors,omitempty"`
 	// BMCAddress is where the machine says that its BMC is. It is only a suggestion.
 	BMCAddress string `json:"bmc_address,omitempty"`
 	// WithoutDriver lists the controllers whose disks or ports are missing above.

@@ -186,6 +186,9 @@ const (
 	AttentionUnusedDiskFailing  AttentionKind = "unused_disk_failing"
 	AttentionDiskWarning        AttentionKind = "disk_warning"
 	AttentionScrubOverdue       AttentionKind = "scrub_overdue"
+	AttentionHardwareCritical   AttentionKind = "hardware_critical"
+	AttentionHardwareWarning    AttentionKind = "hardware_warning"
+	AttentionFaultyLimit        AttentionKind = "faulty_limit"
 	AttentionDisksLocked        AttentionKind = "disks_locked"
 	AttentionQuorumAtRisk       AttentionKind = "quorum_at_risk"
 	AttentionQuorumWaiting      AttentionKind = "quorum_waiting"
@@ -238,6 +241,7 @@ const (
 var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
+	AttentionHardwareCritical, AttentionFaultyLimit,
 	AttentionBehind,
 	AttentionMasterKeyExposed, AttentionSecretExposed,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
@@ -245,7 +249,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
-	AttentionDataWaiting,
+	AttentionDataWaiting, AttentionHardwareWarning,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
 	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
@@ -256,7 +260,8 @@ var AttentionKinds = []AttentionKind{
 func (k AttentionKind) Severity() Severity {
 	switch k {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
-		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError:
+		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
+		AttentionHardwareCritical, AttentionFaultyLimit:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 		AttentionGuestStopped:

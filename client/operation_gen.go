@@ -340,6 +340,24 @@ func (c *Client) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (a
 	return fetch[api.Claim](ctx, c, k)
 }
 
+// Conditions implements [api.ConditionService].
+func (c *Client) Conditions(ctx context.Context, f api.ConditionFilter) (api.Page[api.MachineCondition], error) {
+	k := newCall(api.OpConditions).withFilter(f)
+	return fetch[api.Page[api.MachineCondition]](ctx, c, k)
+}
+
+// MachineConditions implements [api.ConditionService].
+func (c *Client) MachineConditions(ctx context.Context, serverUUID string) (api.MachineConditions, error) {
+	k := newCall(api.OpMachineConditions).withPath("uuid", serverUUID)
+	return fetch[api.MachineConditions](ctx, c, k)
+}
+
+// AcknowledgeConditions implements [api.ConditionService].
+func (c *Client) AcknowledgeConditions(ctx context.Context, serverUUID string, r api.AcknowledgeRequest) (api.MachineConditions, error) {
+	k := newCall(api.OpAcknowledgeConditions).withPath("uuid", serverUUID).withBody(r)
+	return fetch[api.MachineConditions](ctx, c, k)
+}
+
 // Declare implements [api.DeclarationService].
 func (c *Client) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
 	k := newCall(api.OpDeclare).withPath("id", nodeID).withBody(d)

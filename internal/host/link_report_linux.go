@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/state"
@@ -266,8 +267,8 @@ func (l *link) describeHardware() error {
 	return l.sendHardware()
 }
 
-// sendHardware sends the last inventory with the current verdicts on its disks, if either has
-// changed or the verdicts are due to be confirmed. It reads no disk.
+// sendHardware sends the last inventory with the current verdicts on its disks and the memory's
+// errors, if one of these has changed or they are due to be confirmed. It reads no disk.
 func (l *link) sendHardware() error {
 	if l.disks.newVerdict.Swap(false) {
 		l.reporting.hardware = digest{}
@@ -278,11 +279,13 @@ func (l *link) sendHardware() error {
 	h, up := *l.reporting.scanned, l.Moment().Up
 	h.NICs = l.neighbors.Annotate(h.NICs)
 	verdicts, verdictDigest, perishable := l.disks.verdicts(h.Disks)
-	d := digestOf([]any{h, verdictDigest})
+	memory := l.e.linuxMachine().MemoryErrors()
+	perishable = perishable || memory.Controllers > 0
+	d := digestOf([]any{h, verdictDigest, memory.Controllers, condition.OfMemory(memory).Occurrences()})
 	if d == l.reporting.hardware && (!perishable || up-l.reporting.hardwareSentAt < api.DiskVerdictInterval) {
 		return nil
 	}
-	h.DiskVerdicts = verdicts
+	h.DiskVerdicts, h.MemoryErrors = verdicts, &memory
 	err := l.certClient.LinkHardware(l.ctx, h)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
 		return err

@@ -100,6 +100,8 @@ type Faults struct {
 	Swapped string
 	// Disks holds lasting faults, by serial number.
 	Disks map[string]DiskFault
+	// Memory, if set, is the fault of one DIMM.
+	Memory MemoryFault
 }
 
 // A DiskFault is a lasting fault of a disk.
@@ -199,6 +201,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	}
 	h := inventory.HardwareOf(m.inventoryFacts())
 	h.BMCAddress, h.Foreign = m.BMCAddress, m.Foreign
+	h.MemoryErrors = m.memoryErrors()
 	for i, d := range disks {
 		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {

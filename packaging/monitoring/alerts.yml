@@ -180,6 +180,25 @@ groups:
           summary: 'Disks in use that report their own failure: {{ $value }}.'
           description: Run "muster status" to see where they are, and the command that replaces each.
 
+      # Disks and pools have the alerts above.
+      - alert: MusterHardwareCritical
+        expr: max without (instance, severity) (muster_attention_items{kind=~"hardware_critical|faulty_limit"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Nodes have critical hardware faults ({{ $labels.kind }}: {{ $value }}).'
+          description: Their workloads still run there. Run "muster status" and "muster machine conditions".
+
+      - alert: MusterHardwareWarning
+        expr: max without (instance, severity) (muster_attention_items{kind="hardware_warning"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Machines with hardware faults that nobody has acknowledged: {{ $value }}.'
+          description: Run "muster machine conditions".
+
       # A quorum of three has no margin while one member reboots.
       - alert: MusterQuorumAtRisk
         expr: max without (instance) (muster_quorums{status=~"no_margin|below_threshold"}) > 0

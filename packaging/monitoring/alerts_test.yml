@@ -86,6 +86,8 @@ tests:
       - {series: 'muster_rollouts{instance="a",state="halted"}', values: 1x40}
       - {series: 'muster_rollouts{instance="a",state="paused"}', values: 1x40}
       - {series: 'muster_transitions_total{instance="a",object="rollout",event="rollout_rolled_back"}', values: 0x40}
+      - {series: 'muster_attention_items{instance="a",kind="hardware_critical",severity="critical"}', values: 2x40}
+      - {series: 'muster_attention_items{instance="a",kind="hardware_warning",severity="warning"}', values: 1x40}
       - {series: 'muster_transitions_total{instance="b",object="rollout",event="rollout_rolled_back"}', values: 0x29 1x10}
     promql_expr_test:
       - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
@@ -99,6 +101,8 @@ tests:
           - {value: 1, labels: '{alertname="MusterQuorumAtRisk",severity="critical",status="no_margin"}'}
           - {value: 1, labels: '{alertname="MusterRevocationOverdue",severity="critical",kind="revocation_overdue"}'}
           - {value: 1, labels: '{alertname="MusterDiskFailing",severity="critical"}'}
+          - {value: 1, labels: '{alertname="MusterHardwareCritical",severity="critical",kind="hardware_critical"}'}
+          - {value: 1, labels: '{alertname="MusterHardwareWarning",severity="warning",kind="hardware_warning"}'}
           - {value: 1, labels: '{alertname="MusterDisksLocked",severity="critical"}'}
           - {value: 1, labels: '{alertname="MusterStorageAtRisk",severity="critical",kind="disk_missing"}'}
           - {value: 1, labels: '{alertname="MusterErasureFailed",severity="warning",kind="erasure_failed"}'}

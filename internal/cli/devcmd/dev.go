@@ -49,6 +49,7 @@ on a VLAN. To try disk adoption, keep a disk out of the pool with machine approv
 
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
+In DIR/memory-faults, follow a machine's serial number with "corrected" or "uncorrected".
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
 

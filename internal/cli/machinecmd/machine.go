@@ -29,10 +29,12 @@ func Machine(a *cmdutil.App) *cobra.Command {
 	c.SuggestFor = []string{"node", "nodes", "registration", "server", "host"}
 	return cmdutil.AddSections(c,
 		cmdutil.NewSection("Inspection", machineLs(a), machineShow(a), machineExplain(a), machineHistory(a), machineLogs(a),
+			machineConditions(a),
 			machineInventory(a), node(machineSoftware(a)), node(machineSSH(a)), powercmd.Console(a)),
 		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a), each(find.Registrations, machineCancelSetup(a)), machineIdentity(a)),
 		cmdutil.NewSection("Configuration", node(machineLabel(a)), each(find.Views, machineSet(a), "name"), config, credential, powercmd.BMC(a)),
 		cmdutil.NewSection("Maintenance", nodes(machineCordon(a)), nodes(machineDrain(a)), nodes(machineUncordon(a)),
+			each(find.Registrations, machineAcknowledge(a)),
 			node(machineReboot(a)), node(machinePatch(a)), powercmd.Power(a)),
 		cmdutil.NewSection("Removal", nodes(machineRemove(a)), nodes(machineRetire(a)), nodes(machineExpunge(a)),
 			formerNodes(machineFence(a)), formerNodes(machineErase(a)), each(find.Registrations, machineDisable(a)),

@@ -22,8 +22,9 @@ import (
 // A wholeMachine is a machine with the complete records of its registration and node.
 type wholeMachine struct {
 	api.MachineDetail
-	Node     *api.NodeDetail     `json:"node,omitempty"`
-	Software api.SoftwareSummary `json:"software,omitzero"`
+	Node       *api.NodeDetail     `json:"node,omitempty"`
+	Software   api.SoftwareSummary `json:"software,omitzero"`
+	Conditions []api.Condition     `json:"conditions,omitempty"`
 }
 
 func machineShow(a *cmdutil.App) *cobra.Command {
@@ -49,6 +50,11 @@ func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMach
 	m.MachineDetail, err = find.Machine(ctx, f, ref)
 	if err == nil && m.RegistrationRecord != nil {
 		*m.RegistrationRecord, err = f.Registration(ctx, m.ServerUUID)
+	}
+	if err == nil && m.RegistrationRecord != nil {
+		var found api.MachineConditions
+		found, err = f.MachineConditions(ctx, m.ServerUUID)
+		m.Conditions = found.Conditions
 	}
 	if err == nil && m.NodeID != "" {
 		m.Node = new(api.NodeDetail)
@@ -110,6 +116,7 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),
 			"pool", strings.TrimSpace(string(x.Pool)+" "+x.Layout), "note", x.Note)
 	}
+	printConditionSummary(a, w, v.Conditions)
 	printInventoryWarnings(a, w, r.Warnings)
 	printTombstone(a, w, cmp.Or(n.Expunged, r.Tombstone))
 	for _, verb := range m.Actions {

@@ -42,6 +42,7 @@ func budgetFields(b api.Budget) []any {
 		"max unavailable", cmp.Or(string(b.MaxUnavailable), "no limit"),
 		"domain", cmp.Or(b.Domain, "none"),
 		"min healthy", (time.Duration(b.MinHealthySeconds) * time.Second).String(),
+		"max faulty", b.FaultyAmount(),
 	}
 	if len(b.Windows) > 0 {
 		fields = append(fields, "windows", b.Windows.String())
@@ -67,6 +68,12 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
 	}
 	a.PrintSection(w, []string{"NODE", "DOMAIN", "REASON"}, rows)
+	a.PrintSection(w, []string{"FAULTY NODE", "SINCE", "NEW PLACEMENTS"}, cmdutil.Rows(s.Faulty, func(n api.FaultyNode) []any {
+		if n.Avoided {
+			return []any{n.Node, n.Since, "none"}
+		}
+		return []any{n.Node, n.Since, display.Label{Text: fmt.Sprint("allowed: beyond the limit of ", s.FaultyLimit), Severity: display.Danger}}
+	}))
 	rows = nil
 	for _, m := range s.Modules {
 		available := display.Label{Text: fmt.Sprint(m.Available)}
@@ -79,7 +86,7 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 }
 
 func budgetSet(a *cmdutil.App) *cobra.Command {
-	var maxUnavailable, domain, minHealthy, patch string
+	var maxUnavailable, maxFaulty, domain, minHealthy, patch string
 	var windows []string
 	var change api.BudgetChange
 	c := &cobra.Command{
@@ -94,7 +101,9 @@ nodes must have the same value of that label, so muster works on one rack at a t
 With --window, a node begins its turn in a rollout of reboots or patches only while a
 window is open. A turn that has begun goes on. Rollbacks, retries on a failed node, drains
 and modules' rollouts do not wait. The windows that you name replace all others.
-With --patch, each window installs the security updates of the selected nodes.`,
+With --patch, each window installs the security updates of the selected nodes.
+
+--max-faulty limits how many nodes get no new placements because of a critical condition.`,
 		Example: `  muster rollout budget set --max-unavailable 2
   muster rollout budget set --max-unavailable 25% --domain rack
   muster rollout budget set --domain ""   # any nodes together
@@ -107,6 +116,12 @@ With --patch, each window installs the security updates of the selected nodes.`,
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))
 				if err := change.MaxUnavailable.Validate(); err != nil {
 					return cmdutil.Usagef("--max-unavailable: %v", err)
+				}
+			}
+			if maxFaulty != "" {
+				change.MaxFaulty = new(module.Amount(maxFaulty))
+				if err := change.MaxFaulty.Validate(); err != nil {
+					return cmdutil.Usagef("--max-faulty: %v", err)
 				}
 			}
 			if c.Flags().Changed("domain") {
@@ -130,7 +145,7 @@ With --patch, each window installs the security updates of the selected nodes.`,
 				change.PatchSelector = &patch
 			}
 			if change == (api.BudgetChange{}) {
-				return cmdutil.Usagef("nothing to change: use --max-unavailable, --domain, --min-healthy, --window or --patch")
+				return cmdutil.Usagef("nothing to change: use --max-unavailable, --max-faulty, --domain, --min-healthy, --window or --patch")
 			}
 			return nil
 		},
@@ -146,6 +161,7 @@ With --patch, each window installs the security updates of the selected nodes.`,
 		}),
 	}
 	c.Flags().StringVar(&maxUnavailable, "max-unavailable", "", "nodes that may be unavailable at once: a count, or a percentage such as 10%")
+	c.Flags().StringVar(&maxFaulty, "max-faulty", "", "nodes with a critical condition that the planner avoids: a count, or a percentage")
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)

@@ -149,7 +149,7 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 	}
 	deferred := ""
 	if len(d.Deferred) > 0 {
-		deferred = api.Count(len(d.Deferred), "node") + ", disconnected or drained"
+		deferred = api.Count(len(d.Deferred), "node") + ", disconnected, drained or faulty"
 	}
 	override := ""
 	if d.IgnoresWindows && !d.State.Ended() {

@@ -131,7 +131,7 @@ var bundleParts = []bundlePart{
 	selectFields("config/boot-policy.json", fromFleet(cmdutil.Fleet.BootPolicy), `seq adopt_disks answer_only_pxe auto_enroll
 		enrollment_pi.name enrollment_pi.digest rescue_pi.name rescue_pi.digest networks.name networks.prefix networks.start networks.end
 		networks.gateway networks.resolvers networks.interface networks.giaddrs networks.lease_seconds`),
-	selectFields("config/budget.json", fromFleet(cmdutil.Fleet.Budget), `domain limit max_unavailable min_healthy_seconds`),
+	selectFields("config/budget.json", fromFleet(cmdutil.Fleet.Budget), `domain limit max_faulty max_unavailable min_healthy_seconds`),
 	selectFields("config/images.json", readBundleImages, `name digest kind added_at variants.arch variants.files.role variants.files.digest variants.files.size`),
 	selectFields("config/modules.json", readBundleModules, `module version desired added_at`),
 	selectFields("config/providers.json", fromFleet(cmdutil.Fleet.Providers), `name kind added_at`),

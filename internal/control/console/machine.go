@@ -25,7 +25,7 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 		}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		base := href("/machines", r.PathValue("ref"))
-		tabs := []string{"Summary", base, "Hardware", base + "/hardware", "Disks", base + "/disks", "Network boot", base + "/network", "Power", base + "/power", "Serial console", base + "/serial-console"}
+		tabs := []string{"Summary", base, "Conditions", base + "/conditions", "Hardware", base + "/hardware", "Disks", base + "/disks", "Network boot", base + "/network", "Power", base + "/power", "Serial console", base + "/serial-console"}
 		if orZero(m.RegistrationRecord).SetupAttempt > 0 {
 			tabs = append(tabs, "Setup", base+"/setup")
 		}

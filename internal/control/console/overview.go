@@ -113,6 +113,10 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionUnusedDiskFailing:
 		i.Buttons = []button{linkButton("View disks", href("/machines", a.Machine, "disks"))}
+	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning:
+		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}
+	case a.Kind == api.AttentionFaultyLimit:
+		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionApplyFailed:
 		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
 	case a.Machine == "" || a.Object.Kind == api.RefPlacement || a.Object.Kind == api.RefBootRecord:

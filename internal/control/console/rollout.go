@@ -148,7 +148,7 @@ func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	o := d.Rollout
 	var deferred value
 	if len(o.Deferred) > 0 {
-		deferred = text(api.Count(len(o.Deferred), "node")).withDetail("Disconnected or drained")
+		deferred = text(api.Count(len(o.Deferred), "node")).withDetail("Disconnected, drained or faulty")
 	}
 	summary := columns{newCard("Summary", slices.Concat(
 		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", imageNameLink(o.Image.Name)}}, relatedRollouts(o, recent),

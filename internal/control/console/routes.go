@@ -23,6 +23,7 @@ func allPages() map[string]route {
 		"/machines":                      {machinesPage, api.OpMachineViews},
 		"/machines/{ref}":                {machineTab(machineSummaryTab), api.OpMachineView},
 		"/machines/{ref}/hardware":       {machineTab(machineHardwareTab), api.OpNodeInventory},
+		"/machines/{ref}/conditions":     {machineTab(machineConditionsTab), api.OpMachineConditions},
 		"/machines/{ref}/disks":          {machineTab(machineDisksTab), api.OpDisks},
 		"/machines/{ref}/network":        {machineTab(machineNetworkTab), api.OpExplainBoot},
 		"/machines/{ref}/power":          {machineTab(machinePowerTab), api.OpMachinePower},
@@ -36,6 +37,8 @@ func allPages() map[string]route {
 
 		"/software": {softwarePage, api.OpFleetSoftware},
 		"/power":    {powerPage, api.OpPowerStates},
+
+		"/conditions": {conditionsPage, api.OpConditions},
 
 		"/disks":                    {disksPage, api.OpDisks},
 		"/disks/unadopted":          {unadoptedDisksPage, api.OpUnadoptedDisks},
@@ -140,7 +143,7 @@ func navigationFor(path string) []navigationGroup {
 	}
 	return []navigationGroup{
 		{"", []navigationItem{entry("Overview", "/", "overview")}},
-		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Software", "/software", "module"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
+		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Conditions", "/conditions", "warning"), entry("Disks", "/disks", "disk"), entry("Software", "/software", "module"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
 		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),

@@ -332,7 +332,14 @@ func (op Operations) LinkProfile(ctx context.Context, p api.Profile) error {
 		if err := finishDiskReplacements(t, op.by.NodeID, pool); err != nil {
 			return err
 		}
-		return emitPoolEvent(t, op.by.NodeID, pool)
+		if err := emitPoolEvent(t, op.by.NodeID, pool); err != nil {
+			return err
+		}
+		uuid, conditions, err := store.FindDiskConditions(t, op.by.NodeID, pool)
+		if err != nil || uuid == "" || pool == nil {
+			return err
+		}
+		return t.ReportConditions(uuid, conditions)
 	})
 }
 

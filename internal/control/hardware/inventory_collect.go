@@ -28,9 +28,18 @@ const (
 	ActionDiskReturned = "disk_returned"
 )
 
-// LinkHardware stores the hardware inventory reported by the caller's agent and the health of
-// its disks, if they have changed.
+// LinkHardware stores the hardware inventory reported by the caller's agent, the health of
+// its disks, and the conditions that follow, if they have changed.
 func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) error {
+	memory := report.MemoryErrors
+	report.MemoryErrors = nil
+	if err := op.saveInventory(ctx, report); err != nil {
+		return err
+	}
+	return op.saveNodeConditions(ctx, memory)
+}
+
+func (op Operations) saveInventory(ctx context.Context, report api.Hardware) error {
 	now := op.Now()
 	h := report
 	h.DiskVerdicts = nil

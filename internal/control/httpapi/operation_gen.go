@@ -70,6 +70,9 @@ func bindOperations(a *API) {
 	bindRenewClaim(a, api.OpRenewClaim)
 	bindReleaseClaim(a, api.OpReleaseClaim)
 	bindBreakClaim(a, api.OpBreakClaim)
+	bindConditions(a, api.OpConditions)
+	bindMachineConditions(a, api.OpMachineConditions)
+	bindAcknowledgeConditions(a, api.OpAcknowledgeConditions)
 	bindDeclare(a, api.OpDeclare)
 	bindDeclaration(a, api.OpDeclaration)
 	bindResolveConflict(a, api.OpResolveConflict)
@@ -770,6 +773,34 @@ func bindBreakClaim(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Claim, error) {
 		return s.BreakClaim(ctx, in.Id, in.Body)
+	})
+}
+
+func bindConditions(a *API, o *api.Operation) {
+	type input struct {
+		api.ConditionFilter
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Page[api.MachineCondition], error) {
+		return newPage(s.Conditions(ctx, in.ConditionFilter))
+	})
+}
+
+func bindMachineConditions(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachineConditions, error) {
+		return s.MachineConditions(ctx, in.ServerUUID)
+	})
+}
+
+func bindAcknowledgeConditions(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+		Body       api.AcknowledgeRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachineConditions, error) {
+		return s.AcknowledgeConditions(ctx, in.ServerUUID, in.Body)
 	})
 }
 

@@ -243,6 +243,18 @@ func (stub stub) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (a
 	return fakeResult[api.Claim](stub.fake, "BreakClaim", id, b)
 }
 
+func (stub stub) Conditions(ctx context.Context, f api.ConditionFilter) (api.Page[api.MachineCondition], error) {
+	return fakeResult[api.Page[api.MachineCondition]](stub.fake, "Conditions", f)
+}
+
+func (stub stub) MachineConditions(ctx context.Context, serverUUID string) (api.MachineConditions, error) {
+	return fakeResult[api.MachineConditions](stub.fake, "MachineConditions", serverUUID)
+}
+
+func (stub stub) AcknowledgeConditions(ctx context.Context, serverUUID string, r api.AcknowledgeRequest) (api.MachineConditions, error) {
+	return fakeResult[api.MachineConditions](stub.fake, "AcknowledgeConditions", serverUUID, r)
+}
+
 func (stub stub) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
 	return fakeResult[api.NodeDeclaration](stub.fake, "Declare", nodeID, d)
 }

@@ -37,7 +37,10 @@ WHERE state <> 'decommissioned' AND %s ORDER BY node_id, disk_id`)
 	fleetMirrorsQuery     = defineNodeQuery("fleet/mirrors", "node_id", `SELECT node_id, kind, digest FROM node_mirrors WHERE %s`)
 	fleetGenerationsQuery = defineNodeQuery("fleet/generations", "node_id", `
 SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
-	fleetHoldsQuery      = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
+	fleetHoldsQuery  = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
+	fleetFaultsQuery = db.Define("fleet/faults", `
+SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid AND n.state <> 'decommissioned'
+WHERE c.severity = 'critical' AND c.acknowledged_at IS NULL`)
 	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
@@ -82,9 +85,10 @@ type FleetNode struct {
 	Lagging         map[int64]int64
 	Own             resource.Declaration // the node's own declaration that is in effect
 	DeliveryFailure *api.DeliveryFailure
-	KeyHolder       bool // an admin has allowed it to run the control plane
-	Held            bool // its agent keeps a declaration that the database lost
-	Unchecked       bool // its agent has not reported since the database went back in time
+	KeyHolder       bool      // an admin has allowed it to run the control plane
+	Held            bool      // its agent keeps a declaration that the database lost
+	Unchecked       bool      // its agent has not reported since the database went back in time
+	FaultySince     time.Time // see planner.Node
 	ReportedState
 
 	Reboot          RebootState
@@ -401,7 +405,7 @@ func loadLinks(r *nodeScope, all []FleetNode, at map[string]int) (err error) {
 }
 
 // loadExceptions fills in what few nodes have, and every read can list: holds, workload claims,
-// delivery failures and the right to the master key.
+// critical conditions, delivery failures and the right to the master key.
 func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	holders, err := store.FindKeyHolders(r)
 	if err != nil {
@@ -418,6 +422,18 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 		err := scan(&id, &generation)
 		if i, exists := at[id]; exists {
 			all[i].Held, all[i].Unchecked = generation >= 0, generation < 0
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := r.Each(fleetFaultsQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var micros int64
+		err := scan(&id, &micros)
+		i, exists := at[id]
+		if since := db.FromMicros(micros); exists && (all[i].FaultySince.IsZero() || since.Before(all[i].FaultySince)) {
+			all[i].FaultySince = since
 		}
 		return err
 	}); err != nil {

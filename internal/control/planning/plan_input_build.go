@@ -41,7 +41,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		}
 		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
 		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
-		n.Disks, n.Illumos = plannedDisks(from), from.Illumos
+		n.Disks, n.Illumos, n.FaultySince = plannedDisks(from), from.Illumos, from.FaultySince
 		addClaims(n, from.Claims)
 		if from.HasInventory {
 			n.Seen = f.cacheFor(from.ID).observed.Observe(r, from.ID, observedState(from, now))

@@ -5,9 +5,11 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strconv"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/sys/metrics"
 )
@@ -31,6 +33,11 @@ var (
 	rolloutsGauge      = metrics.Gauge("muster_rollouts", "Rollouts that have not ended, by state.", "state")
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
+
+	conditionsGauge = metrics.Gauge("muster_conditions", "Faults in the hardware of machines, without those of machines that have left the fleet.", "source", "severity", "acknowledged")
+	uncheckedGauge  = metrics.Gauge("muster_unchecked_nodes", "Nodes that a source of conditions has not checked, or only in part, or too long ago.", "source")
+	faultyGauge     = metrics.Gauge("muster_faulty_nodes", "Nodes in service that have an unacknowledged critical condition.")
+	faultyLimit     = metrics.Gauge("muster_faulty_limit_nodes", "Faulty nodes that the planner may avoid. Any others still get new placements.")
 
 	securityGauge   = metrics.Gauge("muster_node_security_updates", "Nodes by whether they have pending security updates.", "pending")
 	rebootGauge     = metrics.Gauge("muster_node_reboot_needed", "Nodes by whether installed software waits for a reboot.", "needed")
@@ -123,11 +130,36 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 		scrape.Add(moduleDesired, float64(m.Desired), name)
 		scrape.Add(moduleMinimum, float64(m.Minimum), name)
 	}
+	addConditionCounts(scrape, snapshot.Conditions())
+	if checked, err := s.hardware.CountCheckedNodes(ctx); err == nil { // otherwise muster_database_up tells
+		for _, source := range api.ConditionSources {
+			scrape.Add(uncheckedGauge, float64(max(display.Total(fleet.Nodes)-checked[source], 0)), string(source))
+		}
+	}
+	scrape.Add(faultyGauge, float64(len(budget.Faulty)))
+	scrape.Add(faultyLimit, float64(budget.FaultyLimit))
 	addQuorumCounts(scrape, snapshot.Quorums())
 	scrape.Add(budgetLimit, float64(budget.Limit))
 	scrape.Add(budgetUnavailable, float64(len(budget.Unavailable)))
 	scrape.AddBool(windowOpen, !budget.Window.Closed)
 	scrape.AddBool(plannerEnabled, fleet.AttentionTotals[string(api.AttentionPlanningStopped)] == 0)
+}
+
+func addConditionCounts(s metrics.Scrape, byMachine map[string][]api.Condition) {
+	counts := map[[3]string]int{}
+	for _, all := range byMachine {
+		for _, c := range all {
+			counts[[3]string{string(c.Source), string(c.Severity), strconv.FormatBool(c.Acknowledged != nil)}]++
+		}
+	}
+	for _, source := range api.ConditionSources {
+		for _, severity := range api.ConditionSeverities {
+			for _, acknowledged := range []string{"false", "true"} {
+				labels := [3]string{string(source), string(severity), acknowledged}
+				s.Add(conditionsGauge, float64(counts[labels]), labels[:]...)
+			}
+		}
+	}
 }
 
 func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {

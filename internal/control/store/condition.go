@@ -10,24 +10,28 @@ import (
 
 // Audit actions of the subject ConditionSubject.
 const (
-	actionConditionRaised  = "raised"
-	actionConditionCleared = "cleared"
+	actionConditionRaised       = "raised"
+	actionConditionCleared      = "cleared"
+	actionConditionAcknowledged = "acknowledged"
 )
 
-const conditionColumns = `source, condition_key, severity, one_time, message, remedy, occurrence, since, observed_at,
+// ConditionColumns are the columns that ScanCondition reads.
+const ConditionColumns = `source, condition_key, severity, one_time, message, remedy, occurrence, since, observed_at,
  acknowledged_at, acknowledged_by, reason`
 
 var (
 	sourceConditionsQuery = db.Define("conditions/of-source",
-		`SELECT `+conditionColumns+` FROM conditions WHERE server_uuid = $1 AND source = $2`)
+		`SELECT `+ConditionColumns+` FROM conditions WHERE server_uuid = $1 AND source = $2`)
 	machineConditionsQuery = db.Define("conditions/of-machine",
-		`SELECT `+conditionColumns+` FROM conditions WHERE server_uuid = $1 ORDER BY source, condition_key`)
+		`SELECT `+ConditionColumns+` FROM conditions WHERE server_uuid = $1 ORDER BY source, condition_key`)
 	putConditionQuery = db.Define("conditions/put", `
-INSERT INTO conditions (server_uuid, `+conditionColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
+INSERT INTO conditions (server_uuid, `+ConditionColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
 ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, one_time = $5, message = $6, remedy = $7,
  occurrence = $8, since = $9, observed_at = $10, acknowledged_at = $11, acknowledged_by = $12, reason = $13`)
 	dropConditionQuery = db.Define("conditions/drop",
 		`DELETE FROM conditions WHERE server_uuid = $1 AND source = $2 AND condition_key = $3`)
+	withdrawAcknowledgementsQuery = db.Define("conditions/withdraw", `
+UPDATE conditions SET acknowledged_at = NULL, acknowledged_by = '', reason = '' WHERE server_uuid = $1 AND NOT one_time`)
 
 	// There is no row for a machine without a registration.
 	sourceCheckQuery = db.Define("condition-checks/get", `
@@ -89,6 +93,28 @@ func (t *Tx) ForgetConditions(uuid string, sources ...api.ConditionSource) error
 	return nil
 }
 
+// AcknowledgeCondition records that the caller accepts a condition, unless someone has.
+func (t *Tx) AcknowledgeCondition(uuid string, c condition.Record) error {
+	if c.Acknowledged != nil {
+		return nil
+	}
+	c.Acknowledged = &api.Acknowledgement{By: t.Caller.String(), At: t.Now, Reason: t.Cause.Reason}
+	if _, err := t.Audit(actionConditionAcknowledged, ConditionSubject(uuid), conditionDetail(c)); err != nil {
+		return err
+	}
+	return t.putCondition(uuid, c)
+}
+
+// endNodeConditions is for a machine that leaves the fleet. Its disks' conditions belonged to its node. The
+// others stay with the hardware, and whoever takes that back decides anew whether to accept them.
+func (t *Tx) endNodeConditions(uuid string) error {
+	if err := t.ForgetConditions(uuid, api.SourceDisk); err != nil {
+		return err
+	}
+	_, err := t.Exec(withdrawAcknowledgementsQuery, uuid)
+	return err
+}
+
 // FindConditions returns a machine's conditions, including those that have ended.
 func FindConditions(from db.Querier, uuid string) ([]condition.Record, error) {
 	return db.Collect(from, machineConditionsQuery, []any{uuid}, scanCondition)
@@ -113,12 +139,15 @@ func findConditionState(from db.Querier, uuid string, source api.ConditionSource
 	return s, true, err
 }
 
-func scanCondition(scan func(...any) error) (c condition.Record, err error) {
+func scanCondition(scan func(...any) error) (condition.Record, error) { return ScanCondition(scan) }
+
+// ScanCondition reads a row that has the columns for before, and then ConditionColumns.
+func ScanCondition(scan func(...any) error, before ...any) (c condition.Record, err error) {
 	var since, observed int64
 	var acknowledged *int64
 	var a api.Acknowledgement
-	err = scan(&c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence, &since, &observed,
-		&acknowledged, &a.By, &a.Reason)
+	err = scan(append(before, &c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
+		&since, &observed, &acknowledged, &a.By, &a.Reason)...)
 	c.Since, c.ObservedAt = db.FromMicros(since), db.FromMicros(observed)
 	if acknowledged != nil {
 		a.At, c.Acknowledged = db.FromMicros(*acknowledged), &a
@@ -138,6 +167,9 @@ func (t *Tx) putCondition(uuid string, c condition.Record) error {
 }
 
 func (t *Tx) saveConditions(uuid string, u condition.Update) error {
+	if len(u.Raised)+len(u.Cleared) > 0 {
+		t.LastSeenOnly = false // the planner must see this
+	}
 	for _, c := range u.Put {
 		if err := t.putCondition(uuid, c); err != nil {
 			return err

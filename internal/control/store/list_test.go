@@ -139,6 +139,8 @@ func pagedLists(t testing.TB, s *Fixture) []pagedList {
 			sources: one("boot_records", "state = 'enrolling'", "mac", set{"address": "''"})},
 		{name: "shared identities", fetch: fetcher(t, s.Registration.SharedIdentities, func(p paging) api.SharedIdentityFilter { return api.SharedIdentityFilter{Paging: p} }),
 			sources: one("shared_identities", "true", "value", nil)},
+		{name: "conditions", fetch: fetcher(t, s.Hardware.Conditions, func(p paging) api.ConditionFilter { return api.ConditionFilter{Paging: p} }),
+			sources: one("conditions", "source = 'burn-in'", "condition_key", nil)},
 		{name: "claims", fetch: fetcher(t, s.Nodes.Claims, func(p paging) api.ClaimFilter { return api.ClaimFilter{Paging: p} }),
 			sources: one("claims", "true", "claim_id", set{"holder": "id", "created_at": "at"})},
 		{name: "keys", fetch: fetcher(t, s.Auth.Keys, func(p paging) api.KeyFilter { return api.KeyFilter{Paging: p} }),

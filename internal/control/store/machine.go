@@ -170,6 +170,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		if _, err := t.Exec(DeleteRootPasswordQuery, m.UUID); err != nil {
 			return err
 		}
+		if err := t.endNodeConditions(m.UUID); err != nil {
+			return err
+		}
 	}
 	for i, r := range m.BootRecords {
 		if next.Boots[i] == old.Boots[i] {

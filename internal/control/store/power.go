@@ -152,6 +152,9 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 	if _, err := t.Audit(ActionRemoveBMC, PowerSubject(b.MachineID()), db.Detail{"address": b.Address, "reason": reason}); err != nil {
 		return err
 	}
+	if err := t.ForgetConditions(b.ServerUUID, api.SourceBMC); err != nil {
+		return err
+	}
 	return t.UpdateOne(DeleteBMCQuery, b.ID)
 }
 

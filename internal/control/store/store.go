@@ -130,6 +130,9 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		if err := t.auditFirmwareWarnings(); err != nil {
 			return err
 		}
+		if err := t.restateDiskConditions(); err != nil {
+			return err
+		}
 		return t.checkAuditBudget()
 	})
 	if err == nil {

@@ -23,7 +23,7 @@ const (
 // A report that changes nothing is stored only to renew times of these ages.
 const (
 	observationStep = 5 * time.Minute
-	checkStep       = time.Hour
+	checkStep       = 55 * time.Minute // less than the interval of hourly reports
 )
 
 // A Report is the result of one check of a machine by one source.
@@ -34,6 +34,8 @@ type Report struct {
 	// Unchecked says why parts could not be checked, by the prefix of their keys. The prefix "" stands for the
 	// whole source. Conditions of these parts do not end.
 	Unchecked map[string]string
+	// Restated marks conclusions from earlier observations. They renew no times, and need an earlier report.
+	Restated bool
 }
 
 // A Finding is a condition as its source sees it. See api.Condition for the fields.
@@ -77,6 +79,9 @@ func (u Update) IsEmpty() bool { return u.Check == nil && len(u.Put)+len(u.Drop)
 
 // Apply returns the changes that a report makes at the time now.
 func Apply(s State, r Report, now time.Time) (u Update) {
+	if r.Restated && s.Check.CheckedAt.IsZero() {
+		return u
+	}
 	findings := normalize(r.Findings)
 	var gaps []string
 	for _, prefix := range slices.Sorted(maps.Keys(r.Unchecked)) {
@@ -86,7 +91,7 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 		gaps, findings = append(gaps, api.Count(extra, "further condition")+" did not fit in the list"), findings[:MaxPerSource]
 	}
 	check := api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: cleanText(strings.Join(slices.Compact(gaps), "; "))}
-	if check.Unchecked != s.Check.Unchecked || now.Sub(s.Check.CheckedAt) >= checkStep {
+	if !r.Restated && (check.Unchecked != s.Check.Unchecked || now.Sub(s.Check.CheckedAt) >= checkStep) {
 		u.Check = &check
 	}
 
@@ -101,7 +106,7 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 		if raised {
 			u.Raised = append(u.Raised, next)
 		}
-		if old.Ended() || now.Sub(old.ObservedAt) < observationStep {
+		if r.Restated || old.Ended() || now.Sub(old.ObservedAt) < observationStep {
 			old.ObservedAt = now // not worth a write by itself
 		}
 		if next != old {

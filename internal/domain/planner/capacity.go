@@ -71,6 +71,9 @@ func (n *node) ineligibleReason(m *module.Module) string {
 	if n.in.Seen == nil {
 		return "missing an inventory"
 	}
+	if n.avoided && kind != api.PlacementBase { // it still needs its accounts and its firewall
+		return faultyReason
+	}
 	return ""
 }
 

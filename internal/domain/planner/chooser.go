@@ -14,9 +14,9 @@ import (
 // A chooser picks the node for a module's next replica. It prefers connected nodes.
 // Among those it picks the value of the module's spread label (such as a rack) with the
 // fewest replicas that are not being removed. Among those nodes it prefers the fewest
-// such replicas, then the fewest replicas, then the fewest placements, then the lowest
-// ID. It scans the nodes once and keeps heaps, so placing many replicas costs little more
-// than placing one.
+// such replicas, then the fewest replicas, then no critical condition, then the fewest
+// placements, then the lowest ID. It scans the nodes once and keeps heaps, so placing many
+// replicas costs little more than placing one.
 type chooser struct {
 	p               *plan
 	k               *moduleState
@@ -40,12 +40,13 @@ type group struct {
 type candidate struct {
 	node, staying, count, total int
 	offline                     int // 1 if the node is disconnected
+	faulty                      int // 1 if it has a critical condition, and the limit keeps it open
 	failing                     int // 1 if it is failing, and no replica has been verified yet
 }
 
 func (c candidate) compare(o candidate) int {
 	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count),
-		cmp.Compare(c.failing, o.failing), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
+		cmp.Compare(c.faulty, o.faulty), cmp.Compare(c.failing, o.failing), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
 }
 
 func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) string) *chooser {
@@ -64,6 +65,9 @@ func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, conne
 			g.nodes = append(g.nodes, candidate{node: i, staying: stay[i], count: count[i], total: n.total})
 			if n.in.Disconnected {
 				g.nodes[len(g.nodes)-1].offline = 1
+			}
+			if !n.in.FaultySince.IsZero() {
+				g.nodes[len(g.nodes)-1].faulty = 1
 			}
 			if !k.canaryPassed() && n.isFailing(k.name) {
 				g.nodes[len(g.nodes)-1].failing = 1

@@ -126,6 +126,10 @@ func DescribeBudget(in Input) api.BudgetStatus {
 	if in.Budget.MaxUnavailable != "" {
 		s.Limit = p.maxUnavailable()
 	}
+	s.FaultyLimit = p.maxFaulty()
+	for _, n := range p.faulty {
+		s.Faulty = append(s.Faulty, api.FaultyNode{ID: n.now.ID, Node: n.title(), Since: n.in.FaultySince, Avoided: n.avoided})
+	}
 	for _, n := range p.unavailable {
 		reason := describePolicy(n.in.Policy)
 		if n.rebooting {

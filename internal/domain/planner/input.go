@@ -94,6 +94,9 @@ type Node struct {
 	// KeyHolder means that an admin has allowed the node to run the control plane.
 	KeyHolder bool
 
+	// FaultySince is when the oldest of its unacknowledged critical conditions began, or zero if it has none.
+	FaultySince time.Time
+
 	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
 	Unfenced bool
 

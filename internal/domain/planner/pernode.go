@@ -267,12 +267,12 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
 	ineligible := n.ineligibleReason(m)
-	drained := ineligible == describePolicy(api.PolicyQuiesce) && n.in.Seen != nil
-	if p.invalid.modules[k.name] || ineligible != "" && !drained || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
+	later := ineligible == faultyReason || ineligible == describePolicy(api.PolicyQuiesce) && n.in.Seen != nil
+	if p.invalid.modules[k.name] || ineligible != "" && !later || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: disk, module: k.name}
-	if drained {
+	if later {
 		k.deferred = append(k.deferred, n.now.ID)
 		p.reportWait(at, "%s is pending on %s: its node is %s", k.name, n.title(), ineligible)
 		return

@@ -60,6 +60,7 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 	p.markRebooting()
 	p.loadZone()
 	p.countUnavailable()
+	p.avoidFaulty()
 	return p
 }
 
@@ -123,6 +124,7 @@ type plan struct {
 	stopped         *stoppedGuests
 	fleetSize       int     // nodes that have not left the fleet
 	unavailable     []*node // nodes that use the fleet's disruption budget
+	faulty          []*node // nodes in service with a critical condition, oldest first
 
 	zone *zone // nil in a fleet without a DNS module
 
@@ -167,6 +169,7 @@ type node struct {
 	rebooting     bool // a reboot rollout has reserved the budget for the node
 	forcedReboot  bool // that rollout is exempt from the budget
 	unavailable   bool // the node uses the fleet's disruption budget
+	avoided       bool // it gets no new placements because of a critical condition
 }
 
 // A moduleState is a module and all its placements during planning.
@@ -204,7 +207,7 @@ type moduleState struct {
 	refused       bool     // a node that the module selects cannot take it
 	unremoved     int      // placements that are waiting to be removed
 	removing      int      // placements that are being removed, or -1 until counted
-	deferred      []string // disconnected or drained nodes that get the module later
+	deferred      []string // disconnected, drained or faulty nodes that get the module later
 	probes        int      // nodes that were asked to confirm that they are alive
 	mostRoom      int      // see probeLimit
 	replaced      int      // old replicas whose replacement is verified, and that have not begun to leave

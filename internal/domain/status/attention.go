@@ -52,6 +52,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		f.checkCanBoot(&l, s)
 		l.checkNames(s, v)
 	}
+	f.checkConditions(&l, s, v)
 	for i := range l {
 		l[i].Machine = v.ID
 	}
@@ -294,6 +295,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkLostGuests(&l)
 	f.checkStoppedGuests(&l)
 	f.checkPlan(&l)
+	f.checkFaultyLimit(&l)
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)
 	return l

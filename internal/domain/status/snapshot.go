@@ -25,6 +25,9 @@ type Fleet struct {
 	Quorums  []api.Quorum   // the open ones
 	Target   *api.Blueprint // nil if there is none
 
+	// Conditions holds those that have not ended, by server UUID and most urgent first.
+	Conditions map[string][]api.Condition
+
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
 	// Behind holds the ways in which this replica and the others are behind now.

@@ -418,7 +418,8 @@ func (d *Dev) Run(ctx context.Context) error {
 	})
 	work.Go(func() { d.watchAudit(ctx) })
 	work.Go(func() { d.renewEnv(ctx) })
-	work.Go(func() { d.followDiskFaults(ctx) })
+	work.Go(func() { d.followFaults(ctx, diskFaultsFile, d.setDiskFaults) })
+	work.Go(func() { d.followFaults(ctx, memoryFaultsFile, d.setMemoryFaults) })
 	if d.demo != nil {
 		work.Go(func() { d.demo.run(ctx) })
 	}

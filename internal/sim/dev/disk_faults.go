@@ -20,15 +20,15 @@ const diskFaultsFile = "disk-faults"
 
 const diskFaultsInterval = 250 * time.Millisecond
 
-// followDiskFaults keeps the machines' disks as diskFaultsFile says, until ctx is done.
-func (d *Dev) followDiskFaults(ctx context.Context) {
+// followFaults calls set with each new text of a file of faults, until ctx is done.
+func (d *Dev) followFaults(ctx context.Context, file string, set func(text string)) {
 	applied, last := "", ""
 	for ctxtime.Sleep(ctx, diskFaultsInterval) == nil {
-		text, _ := os.ReadFile(filepath.Join(d.cfg.Dir, diskFaultsFile))
+		text, _ := os.ReadFile(filepath.Join(d.cfg.Dir, file))
 		settled := string(text) == last // a file that is being rewritten is empty for a moment
 		if last = string(text); settled && last != applied {
 			applied = last
-			d.setDiskFaults(applied)
+			set(applied)
 		}
 	}
 }
@@ -66,10 +66,15 @@ func (m *machine) takeDiskFaults(all map[string]sim.DiskFault) {
 		}
 	}
 	if !maps.Equal(own, m.hw.Faults.Disks) {
-		m.hw.Faults.Disks, m.faultsChanged, m.hardwareSentAt = own, true, time.Time{}
-		if m.interruptPoll != nil {
-			m.interruptPoll()
-		}
+		m.hw.Faults.Disks = own
+		m.noteNewFaults()
+	}
+}
+
+// noteNewFaults makes the agent report its hardware at once. The caller holds m.mu.
+func (m *machine) noteNewFaults() {
+	if m.faultsChanged, m.hardwareSentAt = true, (time.Time{}); m.interruptPoll != nil {
+		m.interruptPoll()
 	}
 }
 

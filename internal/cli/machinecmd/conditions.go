@@ -1,0 +1,151 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/domain/display"
+)
+
+func machineConditions(a *cmdutil.App) *cobra.Command {
+	var filter api.ConditionFilter
+	c := &cobra.Command{
+		Use:   "conditions [MACHINE]",
+		Short: "List the faults in machines' hardware",
+		Long: `List the faults that muster has found in disks and memory, through BMCs, by comparing
+inventories, and in burn-ins. For one machine, it also shows each remedy, and what was
+not checked.
+
+A node with an unacknowledged critical condition gets no new placements. What runs on it
+stays: muster never drains or expunges a machine by itself.`,
+		Example: `  muster machine conditions
+  muster machine conditions --severity critical
+  muster machine conditions web1`,
+		Annotations: trait.Set(trait.Watchable),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if len(args) == 0 {
+				all, err := api.All(c.Context(), f.Conditions, filter)
+				if err != nil {
+					return err
+				}
+				return printFleetConditions(a, all)
+			}
+			if filter != (api.ConditionFilter{}) {
+				return cmdutil.Usagef("--source and --severity filter the list of all machines; omit them or the machine")
+			}
+			uuid, err := find.Registrations.ID(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			m, err := f.MachineConditions(c.Context(), uuid)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(m, func(w io.Writer) { printMachineConditions(a, w, m) })
+		}),
+	}
+	cmdutil.ChoiceVar(c, &filter.Source, "source", "", "filter by source", api.ConditionSources...)
+	cmdutil.ChoiceVar(c, &filter.Severity, "severity", "", "filter by severity", api.ConditionSeverities...)
+	return c
+}
+
+func printFleetConditions(a *cmdutil.App, all []api.MachineCondition) error {
+	slices.SortStableFunc(all, func(x, y api.MachineCondition) int { return condition.ByUrgency(x.Condition, y.Condition) })
+	return cmdutil.List[api.MachineCondition]{
+		Columns: []string{"MACHINE", "SOURCE", "SEVERITY", "SINCE", "MESSAGE"},
+		Wide:    []string{"CONDITION", "OBSERVED", "REMEDY"},
+		Row: func(c api.MachineCondition) []any {
+			return []any{c.Machine, c.Source, display.Condition(c.Condition), c.Since, c.Message, c.Name(), c.ObservedAt, c.Remedy}
+		},
+		Name:  func(c api.MachineCondition) string { return c.ServerUUID },
+		Empty: "No conditions. To see what was not checked, name a machine.",
+	}.Print(a, all)
+}
+
+func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions) {
+	for _, c := range m.Conditions {
+		ends, acknowledged := "when it is no longer observed", ""
+		if c.OneTime {
+			ends = "when it is acknowledged"
+		}
+		if k := c.Acknowledged; k != nil {
+			acknowledged = strings.TrimSuffix(a.RelativeTime(&k.At)+" by "+k.By+": "+k.Reason, ": ")
+		}
+		a.PrintFields(w, "condition", c.Name(), "severity", display.State(c.Severity), "message", c.Message, "remedy", c.Remedy,
+			"since", c.Since, "observed", c.ObservedAt, "ends", ends, "acknowledged", acknowledged)
+		fmt.Fprintln(w)
+	}
+	a.PrintTable(w, []string{"SOURCE", "CHECKED", "RESULT"}, cmdutil.Rows(m.Checks, func(c api.ConditionCheck) []any {
+		checked := any(c.CheckedAt)
+		if c.CheckedAt.IsZero() {
+			checked = "never"
+		}
+		return []any{c.Source, checked, display.ConditionCheck(c, m.Conditions)}
+	}))
+}
+
+// printConditionSummary prints a line for each of a machine's conditions.
+func printConditionSummary(a *cmdutil.App, w io.Writer, all []api.Condition) {
+	a.PrintSection(w, []string{"CONDITION", "SEVERITY", "SINCE", "MESSAGE"}, cmdutil.Rows(all, func(c api.Condition) []any {
+		return []any{c.Name(), display.Condition(c), c.Since, c.Message}
+	}))
+}
+
+func machineAcknowledge(a *cmdutil.App) *cobra.Command {
+	var names []string
+	c := &cobra.Command{
+		Use:   "acknowledge MACHINE...",
+		Short: "Accept a machine's conditions",
+		Long: `Acknowledge all of a machine's conditions, or those that you name. The node then gets
+new placements again.
+
+A one-time event, such as a memory error, ends with this. A lasting state, such as a hot
+sensor, stays in "muster machine conditions" until it is repaired. Either is raised again
+if it gets worse or returns.`,
+		Example: `  muster machine acknowledge web1 --reason "DIMM replaced"
+  muster machine acknowledge web1 --condition memory/retired
+  muster machine acknowledge --selector rack=r2`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			m, err := f.MachineConditions(c.Context(), r.ServerUUID)
+			if err != nil {
+				return err
+			}
+			request, machine := api.AcknowledgeRequest{Conditions: names}, cmdutil.MachineRef(r)
+			if len(names) == 0 {
+				request.Conditions = m.Unacknowledged()
+			}
+			if len(request.Conditions) == 0 {
+				return a.PrintResultf(m, "machine %s has nothing to acknowledge", machine)
+			}
+			var messages []string
+			for _, c := range m.Conditions {
+				if slices.Contains(request.Conditions, c.Name()) {
+					messages = append(messages, string(c.Severity)+": "+c.Message)
+				}
+			}
+			what := api.Count(len(request.Conditions), "condition") + " of machine " + machine
+			change := cmdutil.Change{Action: "acknowledge " + what, Warning: strings.Join(messages, "; "), CheckFirst: true}
+			m, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.MachineConditions, error) {
+				return f.AcknowledgeConditions(ctx, r.ServerUUID, request)
+			})
+			if err != nil {
+				return err
+			}
+			return a.PrintResultf(m, "acknowledged %s", what)
+		}),
+	}
+	cmdutil.ListVar(c.Flags(), &names, "condition", "name of a condition, as muster machine conditions MACHINE shows it")
+	cmdutil.OptionalReason(c)
+	return c
+}

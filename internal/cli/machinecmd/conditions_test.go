@@ -1,0 +1,43 @@
+package machinecmd_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/testbed"
+)
+
+func TestHandleHardwareFaultsHowTo(t *testing.T) {
+	t.Parallel()
+	page, f := clitest.ReadPage(t, "how-to/handle-hardware-faults.md"), clitest.StartNodes(t, 3)
+	f.WriteFile("motd.yaml", page.Blocks("yaml")[0])
+	injection, faults := regexp.MustCompile(`^\$ echo '(.*)' >> muster-dev/memory-faults\n`), ""
+	for _, block := range page.Blocks("console") {
+		if m := injection.FindStringSubmatch(block); m != nil {
+			faults += m[1] + "\n"
+			f.WriteFile("dev/memory-faults", faults)
+			block = block[len(m[0]):]
+		}
+		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + block + "```\n"}) {
+			if regexp.MustCompile(`acknowledge|add|set`).MatchString(step.Command) {
+				f.Type(step)
+			} else {
+				f.Await(step)
+			}
+		}
+	}
+	f.Eventually("module placements", `motd-\S+ .*web1 .*placed`)
+	f.Succeed("machine history web1", "critical condition: DIMM A2 had", "acknowledged by .*DIMM replaced")
+	f.Succeed("machine show web2", `memory/mc0/dimm1/uncorrected +critical`)
+	f.Succeed("audit ls --kind condition", "raised +condition/web2")
+	f.Succeed("machine acknowledge web1 web2 --yes", "web1.* nothing to acknowledge", "acknowledged 1 condition")
+
+	// The disk has an item of its own.
+	f.WriteFile("dev/disk-faults", "SIM00002-1 failing")
+	f.Eventually("machine conditions --source disk", `web2 +disk +critical .*SIM00002-1`)
+	if status := f.Succeed("status"); strings.Count(status, "Reallocated_Sector_Ct") != 1 {
+		t.Errorf("the status must show the disk once:\n%s", status)
+	}
+}

@@ -1,0 +1,116 @@
+package condition
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+const poolKey = "pool"
+
+// Storage is what is known about the disks of a node.
+type Storage struct {
+	Adopted []api.NodeDisk // those in service, with their health and slots
+	Unused  []UnusedDisk
+	// Pool is nil if it is unknown, or if the node has none. HasPool tells these apart.
+	Pool    *inventory.Pool
+	HasPool bool
+	// Recovering means that the pool was degraded, and has not been seen whole and idle since.
+	Recovering bool
+}
+
+// An UnusedDisk is attached to a node, and not adopted.
+type UnusedDisk struct {
+	Identity, Slot string
+	Health         api.DiskHealth
+}
+
+// DiskKey returns the key of the condition of the disk with an identity.
+func DiskKey(identity string) string { return cleanKey(identity) }
+
+// OfStorage returns the conditions of a node's disks and pool. Only a threat to the pool is critical, because
+// everything on the node depends on that. The planner avoids any other failing or missing disk by itself.
+func OfStorage(s Storage) Report {
+	r := Report{Source: api.SourceDisk, Unchecked: map[string]string{}}
+	var verdicts []api.DiskHealth
+	for _, d := range s.Adopted {
+		if d.Policy == api.DiskPolicyExpunged {
+			continue
+		}
+		if f, found := ofAdoptedDisk(d); found {
+			r.Findings = append(r.Findings, f)
+		}
+		if d.MissingSince == nil {
+			verdicts = append(verdicts, d.Health)
+		}
+	}
+	for _, u := range s.Unused {
+		if verdicts = append(verdicts, u.Health); u.Health.Failing() {
+			r.Findings = append(r.Findings, Finding{
+				Key: u.Identity, Severity: api.SeverityWarning, Occurrence: "unused",
+				Message: "disk " + u.Identity + inSlot(u.Slot) + ", which muster does not use, is failing: " + u.Health.Reason,
+				Remedy:  "pull it, after erasing it if it has held data",
+			})
+		}
+	}
+	total := len(verdicts)
+	verdicts = slices.DeleteFunc(verdicts, func(h api.DiskHealth) bool { return h.Faulty() || h.Condition == api.DiskHealthy })
+	if len(verdicts) > 0 {
+		r.Unchecked["verdicts"] = fmt.Sprintf("no verdict on %d of %s: %s",
+			len(verdicts), api.Count(total, "disk"), cmp.Or(verdicts[0].Reason, "the first check has not ended"))
+	}
+	switch p := s.Pool; {
+	case p == nil && s.HasPool:
+		r.Unchecked[poolKey] = "the agent has not reported the state of the pool"
+	case p == nil:
+	case p.Degraded():
+		r.Findings = append(r.Findings, Finding{
+			Key: poolKey, Severity: api.SeverityCritical, Occurrence: poolFaults(p),
+			Message: "the pool is " + p.Health(), Remedy: "repair it; muster status gives the command",
+		})
+	case s.Recovering:
+		r.Unchecked[poolKey] = "the pool is still copying data"
+	}
+	return r
+}
+
+func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
+	disk := "disk " + d.Disk.Describe() + inSlot(d.Slot)
+	f = Finding{Key: d.Disk.Identity(), Severity: api.SeverityWarning, Remedy: "replace it; muster status gives the command"}
+	if d.Member && (d.MissingSince != nil || d.Health.Failing()) {
+		f.Severity = api.SeverityCritical
+	}
+	switch {
+	case d.MissingSince != nil:
+		f.Message, f.Remedy, f.Occurrence = disk+" is missing", "reconnect or "+f.Remedy, "missing"
+	case d.Health.Failing():
+		f.Message, f.Occurrence = disk+" is failing: "+d.Health.Reason, "failing"
+	case d.Health.Faulty(): // the reason has the counts, so it changes when they grow
+		f.Message, f.Occurrence = disk+" has a warning: "+d.Health.Reason, d.Health.Reason
+		f.Remedy = "replace it, or acknowledge this to hear of it again only if it gets worse"
+	}
+	return f, f.Message != ""
+}
+
+// poolFaults identifies what is wrong with a pool, without the progress of a repair.
+func poolFaults(p *inventory.Pool) string {
+	out := 0
+	for _, g := range p.Groups {
+		for _, m := range g.Members {
+			if m.State != inventory.MemberOnline && !m.Incoming {
+				out++
+			}
+		}
+	}
+	return fmt.Sprint(out, " ", p.Damaged)
+}
+
+func inSlot(slot string) string {
+	if slot == "" {
+		return ""
+	}
+	return " (slot " + slot + ")"
+}

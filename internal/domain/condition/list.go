@@ -1,0 +1,66 @@
+package condition
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+)
+
+// CheckTTL is the age at which a periodic check no longer counts.
+const CheckTTL = 3 * time.Hour
+
+// IsPeriodic reports whether a source repeats its check at least hourly. The others report when something happens.
+func IsPeriodic(s api.ConditionSource) bool {
+	return s != api.SourceComparison && s != api.SourceBurnIn
+}
+
+// neverChecked says why a source may have no report on a machine.
+var neverChecked = map[api.ConditionSource]string{
+	api.SourceDisk:       "no agent has reported on its disks",
+	api.SourceMemory:     "no agent has reported its kernel's error counters",
+	api.SourceBMC:        "no confirmed BMC has been read",
+	api.SourceComparison: "no inventories have been compared",
+	api.SourceBurnIn:     "it has had no burn-in",
+}
+
+// Checks returns a check for every source, given the stored ones.
+func Checks(stored []api.ConditionCheck, now time.Time) []api.ConditionCheck {
+	all := make([]api.ConditionCheck, len(api.ConditionSources))
+	for i, source := range api.ConditionSources {
+		all[i] = api.ConditionCheck{Source: source, Unchecked: neverChecked[source]}
+		for _, c := range stored {
+			if c.Source != source {
+				continue
+			}
+			if all[i] = c; IsPeriodic(source) && now.Sub(c.CheckedAt) >= CheckTTL {
+				all[i].Unchecked = cmp.Or(c.Unchecked, "its last report is too old")
+			}
+		}
+	}
+	return all
+}
+
+// Current returns the conditions that have not ended, most urgent first.
+func Current(records []Record) []api.Condition {
+	all := []api.Condition{}
+	for _, r := range records {
+		if !r.Ended() {
+			all = append(all, r.Condition)
+		}
+	}
+	slices.SortFunc(all, ByUrgency)
+	return all
+}
+
+// ByUrgency orders unacknowledged conditions first, and among those the critical ones and then the oldest.
+func ByUrgency(a, b api.Condition) int {
+	urgency := func(c api.Condition) int {
+		if c.Acknowledged != nil {
+			return 2 + rank(c.Severity)
+		}
+		return rank(c.Severity)
+	}
+	return cmp.Or(urgency(a)-urgency(b), a.Since.Compare(b.Since), cmp.Compare(a.Name(), b.Name()))
+}

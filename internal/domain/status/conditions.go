@@ -1,0 +1,67 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/condition"
+)
+
+// checkConditions adds one item for a server's unacknowledged conditions. Those of disks have items of their
+// own, with the command that repairs each.
+func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView) {
+	all := f.Conditions[v.ServerUUID]
+	if len(all) == 0 {
+		return
+	}
+	f.dropAcknowledgedWarnings(l, v.NodeID, all)
+	open := slices.DeleteFunc(slices.Clone(all), func(c api.Condition) bool {
+		return c.Acknowledged != nil || c.Source == api.SourceDisk
+	})
+	if len(open) == 0 {
+		return
+	}
+	worst, kind := open[0], api.AttentionHardwareWarning
+	about, name := newSubject("machine "+v.Name, api.RefMachine, v.ID), Argument(v, s.registration.Serial)
+	if inFleet(v) { // nothing runs on any other machine, so its fault is not urgent
+		name = argumentOr(v, s.node.Hostname, s.node.ID)
+		if about = newSubject("node "+name, api.RefNode, v.NodeID); worst.Severity == api.SeverityCritical {
+			kind = api.AttentionHardwareCritical
+		}
+	}
+	message := worst.Message
+	if worst.Remedy != "" {
+		message += "; " + worst.Remedy
+	}
+	if len(open) > 1 {
+		message += " (and " + api.Count(len(open)-1, "more condition") + ")"
+	}
+	l.add(kind, about, message, "machine conditions "+name)
+}
+
+// dropAcknowledgedWarnings removes the items for disks whose warning was acknowledged. A drive's counters
+// never go down, so nothing else would end them. A disk that is failing or missing stays until it is replaced.
+func (f *fleetFacts) dropAcknowledgedWarnings(l *itemList, nodeID string, all []api.Condition) {
+	for _, d := range f.Nodes[nodeID].Disks {
+		key := condition.DiskKey(d.Disk.Identity())
+		if slices.ContainsFunc(all, func(c api.Condition) bool {
+			return c.Source == api.SourceDisk && c.Key == key && c.Acknowledged != nil
+		}) {
+			*l = slices.DeleteFunc(*l, func(i api.AttentionItem) bool {
+				return i.Kind == api.AttentionDiskWarning && i.Object.ID == d.ID
+			})
+		}
+	}
+}
+
+func (f *Fleet) checkFaultyLimit(l *itemList) {
+	if n, limit := len(f.Budget.Faulty), f.Budget.FaultyLimit; n > limit {
+		l.add(api.AttentionFaultyLimit, plannerSubject, fmt.Sprintf(
+			"%d nodes have a critical condition, but the budget lets it avoid only %d; the others still get new placements",
+			n, limit), "rollout budget show")
+	}
+}
+
+// Conditions returns the conditions of the fleet's machines, by server UUID.
+func (s *Snapshot) Conditions() map[string][]api.Condition { return s.facts.Conditions }

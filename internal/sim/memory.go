@@ -1,0 +1,26 @@
+package sim
+
+import "muster.internal/api"
+
+// A MemoryFault is a lasting fault of a DIMM. It causes errors in every boot.
+type MemoryFault string
+
+const (
+	MemoryCorrected   MemoryFault = "corrected"
+	MemoryUncorrected MemoryFault = "uncorrected"
+)
+
+// memoryErrors returns what the machine's kernel has counted in this boot.
+func (m *Machine) memoryErrors() *api.MemoryErrors {
+	e, dimm := &api.MemoryErrors{Controllers: 1}, api.MemoryCounter{Location: "mc0/dimm1", Label: "A2"}
+	switch m.Faults.Memory {
+	case MemoryCorrected:
+		dimm.Corrected = 412
+	case MemoryUncorrected:
+		dimm.Uncorrected = 1
+	default:
+		return e
+	}
+	e.BootID, e.Counters = m.PublicKey(), []api.MemoryCounter{dimm} // the key, too, is new in each boot
+	return e
+}
