@@ -64,8 +64,8 @@ func TestCloudImageHowTo(t *testing.T) {
 
 	follow(blocks[3])
 	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9 --disks sdb --clear sda", "cleared +/dev/sda")
-	want(f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb"), "--clear SIM")
-	want(follow(blocks[5]), "All data on these 2 disks")
+	f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb", "--clear SIM00001-1")
+	want(follow(blocks[5]), "iso9660 'cidata': it will be destroyed")
 	f.Eventually("status", "cloud-init failed: module scripts-user")
 	want(follow(blocks[6]), "install/cloud-init/failed")
 	f.Eventually("machine ls", `web1 +SIM00001 +initializing .* connected`)

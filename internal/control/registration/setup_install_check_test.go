@@ -76,10 +76,10 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 		wantRefusal(p, "reserved for NIC "+second.MAC, approve(first, second.Addr, ""))
 		wantRefusal(p, "used by a gateway", approve(first, "10.77.0.1", ""))
 		p.OK(approve(first, next, ""))
-		wantRefusal(p, "static address of machine sn-0001", approve(second, next, ""))
-		wantRefusal(p, "sets the hostname sn-0001", approve(second, second.Addr, "#cloud-config\nfqdn: SN-0001.example.net"))
+		wantRefusal(p, "static address of machine bare", approve(second, next, ""))
+		wantRefusal(p, "sets the hostname bare", approve(second, second.Addr, "#cloud-config\nfqdn: BARE.example.net"))
 		_, err := p.Admin.SetBootRecord(p.Context(), second.MAC, api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
-		wantRefusal(p, "static address of machine sn-0001", err)
+		wantRefusal(p, "static address of machine bare", err)
 		if third := installable(p, 3); third.Addr == next {
 			p.Errorf("the booter gave out %s", next)
 		}

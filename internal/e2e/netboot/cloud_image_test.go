@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -225,6 +226,17 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 		l.Fatalf("%v%s", err, l.m.Tail())
 	}
 	l.expect("sudo cloud-init status --wait", `status: done`)
+	if err := l.Until(l.ctx, "the node is in service", func() (bool, error) {
+		n, err := l.Operator.Node(l.ctx, id)
+		return err == nil && n.State == api.NodeInService, err
+	}); err != nil {
+		l.run("machine", "conditions", id)
+		l.Fatal(err)
+	}
+	checks := must[api.MachineConditions](l.T)(l.Operator.MachineConditions(l.ctx, l.m.UUID)).Checks
+	if !slices.ContainsFunc(checks, func(c api.ConditionCheck) bool { return c.Source == api.SourceInstall && c.Unchecked == "" }) {
+		l.Errorf("the first boot was not verified: %+v", checks)
+	}
 	l.expect("hostname; cat /etc/declared /etc/from-user-data", `^`+hostname+`\n`+hostname+cloudSecret+`$`)
 	l.expect("df -BM --output=size /", `\b2[89]\d\dM`)
 	l.expect("sudo sh -c 'sfdisk --verify /dev/vda 2>&1'", `^/dev/vda:\nNo errors detected`)
