@@ -46,7 +46,7 @@ func TestImageImport(t *testing.T) {
 		"signed in as a viewer":          upload(viewer, viewer.get(dialog).form().Get("csrf"), url, disk[:512]),
 		"not a file name":                upload(admin, csrf, "/images/upload?file=../../muster.db", disk[:512]),
 		"import noble.img: its checksum": upload(admin, csrf, url, disk[:512]),
-		"import a.xz: it is compressed":  upload(admin, csrf, "/images/upload?file=a.xz", append([]byte("\xfd7zXZ\x00"), disk[:512]...)),
+		"import a.xz: it cannot be unpacked":  upload(admin, csrf, "/images/upload?file=a.xz", append([]byte("\xfd7zXZ\x00"), disk[:512]...)),
 		"file is empty":                  upload(admin, csrf, url, nil),
 	} {
 		if !strings.Contains(got, want) {

@@ -101,12 +101,15 @@ const BootPassword = "planted-bus-password"
 
 // Sysinfo returns the machine's description of its hardware.
 func (m *BareMachine) Sysinfo() json.RawMessage {
+	agent := map[string]any{"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC, "firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch}
+	if m.Revisions != nil {
+		agent["revisions"] = m.Revisions
+	}
 	b, err := json.Marshal(map[string]any{
 		"UUID": m.UUID, "Hostname": "bare", "Manufacturer": "ACME", "Product": "Server 1", "Serial Number": m.Serial, "MiB of Memory": 2048,
 		"Boot Parameters":    map[string]string{"muster.bus": "guest:" + BootPassword + ":10.77.0.1:5672", "rabbitmq": "guest:" + BootPassword + ":10.77.0.1:5672", "root_shadow": BootPassword},
 		"Network Interfaces": map[string]any{"eth0": map[string]any{"MAC Address": m.MAC, "ip4addr": m.Addr, "Link Status": "up", "NIC Names": []string{"admin"}}},
-		"Muster": map[string]any{"public_key": m.Public, "version": "1", "macs": []string{m.MAC}, "boot_mac": m.MAC, "firmware": "uefi", "zfs": m.ZFS, "install_arch": m.InstallArch,
-			"revisions": m.Revisions},
+		"Muster":             agent,
 	})
 	m.Server.OK(err)
 	return b
