@@ -24,30 +24,41 @@ func useNetworkSamples(n *resource.Network, value Value) {
 		_, err := fillText(text, value, false)
 		return err == nil && strings.Contains(text, "{{")
 	}
+	for _, l := range n.Links() { // their lists are shared with n
+		for i := range l.Routes {
+			useAddressSamples(varies, &l.Routes[i].To, &l.Routes[i].Via, &l.Routes[i].From)
+		}
+		for i := range l.RoutingPolicy {
+			useAddressSamples(varies, &l.RoutingPolicy[i].From, &l.RoutingPolicy[i].To)
+		}
+	}
 	var count int
-	var to *string
 	(&resource.Resource{Network: n}).EachText(func(field string, text *string) {
-		if field == "to" { // its IP version must agree with that of via, which follows
-			to = text
-			return
-		}
-		if field == "via" && varies(*to) {
-			if *to = "192.0.2.0/24"; strings.Contains(*text, ":") && !varies(*text) {
-				*to = "2001:db8::/64"
-			}
-		}
 		if !varies(*text) {
 			return
 		}
-		switch count++; {
-		case field == "addresses":
+		switch count++; field {
+		case "addresses":
 			*text = fmt.Sprintf("198.18.%d.%d/15", count>>8&255, count&255)
-		case field == "macaddress":
+		case "macaddress":
 			*text = fmt.Sprintf("02:00:5e:00:%02x:%02x", count>>8&255, count&255)
-		case field == "gateway6", field == "via" && strings.Contains(*to, ":"):
+		case "gateway6":
 			*text = "2001:db8::1"
 		default: // also valid as a name
 			*text = "192.0.2.1"
 		}
 	})
+}
+
+// useAddressSamples replaces the fields that vary with an address of the same IP version as the others.
+func useAddressSamples(varies func(string) bool, fields ...*string) {
+	sample := "192.0.2.1"
+	if slices.ContainsFunc(fields, func(f *string) bool { return !varies(*f) && strings.Contains(*f, ":") }) {
+		sample = "2001:db8::1"
+	}
+	for _, f := range fields {
+		if varies(*f) {
+			*f = sample
+		}
+	}
 }

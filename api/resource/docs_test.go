@@ -44,7 +44,7 @@ func TestDeclarationsPage(t *testing.T) {
 	if facts := "`" + strings.Join(factNames, "`, `") + "`"; !strings.Contains(strings.ReplaceAll(page, "\n", " "), facts) {
 		t.Errorf("%s lacks the facts %s", declarationsPage, facts)
 	}
-	for _, v := range []any{Declaration{}, Resource{}, File{}, Directory{}, Symlink{}, Archive{}, Package{}, User{}, Group{}, Service{}, Container{}, Mount{}, RegistryLogin{}, Port{}, VM{}, VMDisk{}, CephDisk{}, Network{}, LinkSettings{}, Route{}, Nameservers{}, Ethernet{}, NICMatch{}, Bond{}, BondParameters{}, VLAN{}, Bridge{}, BridgeParameters{}, Action{}, DataDisk{}, PoolMember{}, FormerMember{}, Check{}} {
+	for _, v := range []any{Declaration{}, Resource{}, File{}, Directory{}, Symlink{}, Archive{}, Package{}, User{}, Group{}, Service{}, Container{}, Mount{}, RegistryLogin{}, Port{}, VM{}, VMDisk{}, CephDisk{}, Network{}, LinkSettings{}, Route{}, RoutingRule{}, DHCPOverrides{}, Nameservers{}, Ethernet{}, NICMatch{}, Bond{}, BondParameters{}, VLAN{}, Bridge{}, BridgeParameters{}, Action{}, DataDisk{}, PoolMember{}, FormerMember{}, Check{}} {
 		for i := range reflect.TypeOf(v).NumField() {
 			name, _, _ := strings.Cut(reflect.TypeOf(v).Field(i).Tag.Get("json"), ",")
 			if name != "-" && !regexp.MustCompile(`\b`+name+`\b`).MatchString(page) {

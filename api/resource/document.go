@@ -167,6 +167,10 @@ func appendFlaws(errs []FieldError, parent string, ref Ref, flaws strictjson.Err
 
 func describeFlaw(flaw *strictjson.Error) FieldError {
 	e := FieldError{Field: flaw.Field, Message: flaw.Message, Line: flaw.Line}
+	if why := whyUnsupported(flaw); why != "" {
+		e.Message = why
+		return e
+	}
 	switch flaw.Flaw {
 	case strictjson.Syntax:
 		e.Field = "" // where the reader stopped, which need not be the cause
@@ -175,7 +179,8 @@ func describeFlaw(flaw *strictjson.Error) FieldError {
 			e.Message += "; valid fields are " + strings.Join(flaw.Valid, ", ")
 		}
 	case strictjson.UnknownField:
-		if name := nearestField(flaw.Name, flaw.Valid); name != "" {
+		known := slices.Concat(flaw.Valid, strings.Fields(unsupportedKeys[flaw.In]))
+		if name := nearestField(flaw.Name, known); name != "" {
 			e.Message = fmt.Sprintf("unknown field; did you mean %q?", name)
 			e.meant = strings.TrimSuffix(flaw.Field, flaw.Name) + name
 		}

@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"muster.internal/api/strictjson"
 )
 
 // KindNetwork is the kind of a Network.
@@ -25,10 +23,11 @@ const NetworkRef Ref = "network:host"
 const NetworkConfirm = 2 * time.Minute
 
 // A Network configures a machine's interfaces. It is a subset of netplan version 2, which is
-// also cloud-init's network-config. The key of each map is the interface's ID.
+// also cloud-init's network-config, and means what netplan makes of it for systemd-networkd.
+// docs/reference/declarations.md lists the differences. The key of each map is the interface's ID.
 type Network struct {
-	Version   int                 `json:"version,omitempty"`  // 2
-	Renderer  string              `json:"renderer,omitempty"` // networkd
+	Version   Number              `json:"version,omitempty"`  // 2
+	Renderer  string              `json:"renderer,omitempty"` // networkd or NetworkManager; it has no effect
 	Ethernets map[string]Ethernet `json:"ethernets,omitempty"`
 	Bonds     map[string]Bond     `json:"bonds,omitempty"`
 	VLANs     map[string]VLAN     `json:"vlans,omitempty"`
@@ -37,46 +36,77 @@ type Network struct {
 
 // LinkSettings are the settings that every type of interface has.
 type LinkSettings struct {
-	Addresses      []string     `json:"addresses,omitempty"` // with prefix lengths
-	DHCP4          Flag         `json:"dhcp4,omitempty"`
-	DHCP6          Flag         `json:"dhcp6,omitempty"`
-	DHCPIdentifier string       `json:"dhcp-identifier,omitempty"` // mac
-	AcceptRA       *Flag        `json:"accept-ra,omitempty"`
-	LinkLocal      []string     `json:"link-local,omitzero"` // ipv6 by default, or empty
-	Gateway4       string       `json:"gateway4,omitempty"`
-	Gateway6       string       `json:"gateway6,omitempty"`
-	Routes         []Route      `json:"routes,omitempty"`
-	Nameservers    *Nameservers `json:"nameservers,omitempty"`
-	MTU            int          `json:"mtu,omitempty"`
+	Addresses      []string      `json:"addresses,omitempty"` // with prefix lengths
+	DHCP4          Flag          `json:"dhcp4,omitempty"`
+	DHCP6          Flag          `json:"dhcp6,omitempty"`
+	DHCPIdentifier string        `json:"dhcp-identifier,omitempty"` // mac by default, or duid
+	DHCP4Overrides DHCPOverrides `json:"dhcp4-overrides,omitzero"`
+	DHCP6Overrides DHCPOverrides `json:"dhcp6-overrides,omitzero"`
+	AcceptRA       *Flag         `json:"accept-ra,omitempty"`
+	IPv6Privacy    Flag          `json:"ipv6-privacy,omitempty"`
+	LinkLocal      []string      `json:"link-local,omitzero"` // ipv4 and ipv6; by default, ipv6
+	Gateway4       string        `json:"gateway4,omitempty"`
+	Gateway6       string        `json:"gateway6,omitempty"`
+	Routes         []Route       `json:"routes,omitempty"`
+	RoutingPolicy  []RoutingRule `json:"routing-policy,omitempty"`
+	Nameservers    *Nameservers  `json:"nameservers,omitempty"`
+	MACAddress     string        `json:"macaddress,omitempty"`
+	MTU            Number        `json:"mtu,omitempty"`
 	// Optional means that neither a boot nor an apply waits for the interface.
 	Optional Flag `json:"optional,omitempty"`
 }
 
-// LacksIPv6 reports whether the interface has no IPv6 address, not even a link-local one.
-func (s *LinkSettings) LacksIPv6() bool { return s.LinkLocal != nil && len(s.LinkLocal) == 0 }
+// HasIPv4LinkLocal reports whether the interface gives itself an address in 169.254.0.0/16.
+func (s *LinkSettings) HasIPv4LinkLocal() bool { return slices.Contains(s.LinkLocal, "ipv4") }
 
-// A Flag is a boolean that also accepts the YAML 1.1 words that are common in netplan files.
-type Flag bool
+// HasIPv6LinkLocal reports whether the interface has an address in fe80::/64, which DHCPv6 and router
+// advertisements need.
+func (s *LinkSettings) HasIPv6LinkLocal() bool {
+	return s.LinkLocal == nil || slices.Contains(s.LinkLocal, "ipv6")
+}
 
-// UnmarshalJSON implements json.Unmarshaler.
-func (f *Flag) UnmarshalJSON(text []byte) error {
-	switch strings.ToLower(string(text)) {
-	case `"yes"`, `"on"`:
-		text = []byte("true")
-	case `"no"`, `"off"`:
-		text = []byte("false")
+// DHCPOverrides change what the DHCP client sends, and what it takes from a lease. Each flag is true
+// by default.
+type DHCPOverrides struct {
+	UseDNS       *Flag     `json:"use-dns,omitempty"`
+	UseNTP       *Flag     `json:"use-ntp,omitempty"`
+	UseMTU       *Flag     `json:"use-mtu,omitempty"`
+	UseRoutes    *Flag     `json:"use-routes,omitempty"`
+	UseHostname  *Flag     `json:"use-hostname,omitempty"`
+	SendHostname *Flag     `json:"send-hostname,omitempty"`
+	UseDomains   DomainUse `json:"use-domains,omitempty"`
+	Hostname     string    `json:"hostname,omitempty"`
+	RouteMetric  *Number   `json:"route-metric,omitempty"` // 100 by default
+}
+
+// DHCPOptions are DHCPOverrides with netplan's defaults filled in.
+type DHCPOptions struct {
+	UseDNS, UseNTP, UseMTU, UseRoutes, UseHostname, SendHostname bool
+
+	UseDomains  DomainUse // empty for the distribution's default
+	Hostname    string
+	RouteMetric Number
+}
+
+func (o DHCPOverrides) options() DHCPOptions {
+	on := func(f *Flag) bool { return f == nil || bool(*f) }
+	return DHCPOptions{
+		UseDNS: on(o.UseDNS), UseNTP: on(o.UseNTP), UseMTU: on(o.UseMTU), UseRoutes: on(o.UseRoutes),
+		UseHostname: on(o.UseHostname), SendHostname: on(o.SendHostname),
+		UseDomains: o.UseDomains, Hostname: o.Hostname, RouteMetric: *cmp.Or(o.RouteMetric, new(Number(100))),
 	}
-	return json.Unmarshal(text, (*bool)(f))
 }
 
-// A Route is a static route. Without Via, its destination is on the link.
-type Route struct {
-	To     string `json:"to"` // a prefix, or "default"
-	Via    string `json:"via,omitempty"`
-	OnLink Flag   `json:"on-link,omitempty"`
-	Metric int    `json:"metric,omitempty"`
-	Table  int    `json:"table,omitempty"`
+// DHCP returns the options of the DHCP clients that are turned on. As in netplan, both have the same.
+func (s *LinkSettings) DHCP() DHCPOptions {
+	if s.DHCP4 {
+		return s.DHCP4Overrides.options()
+	}
+	return s.DHCP6Overrides.options()
 }
+
+// UsesLeaseMTU reports whether a DHCP server can set the interface's MTU.
+func (s *LinkSettings) UsesLeaseMTU() bool { return bool(s.DHCP4) && s.DHCP().UseMTU && s.MTU == 0 }
 
 // Nameservers are the DNS servers and search domains of an interface.
 type Nameservers struct {
@@ -98,54 +128,70 @@ type NICMatch struct {
 	Driver     string `json:"driver,omitempty"`     // may contain * and ?
 }
 
+// Loopback is the one ethernet that is not a NIC.
+const Loopback = "lo"
+
+// MatchOf returns what selects the NICs of an ethernet.
+func (n *Network) MatchOf(id string) NICMatch {
+	return *cmp.Or(n.Ethernets[id].Match, &NICMatch{Name: id})
+}
+
+// IsLoopback reports whether the ID stands for the loopback interface.
+func (n *Network) IsLoopback(id string) bool { return n.MatchOf(id) == NICMatch{Name: Loopback} }
+
 // A Bond joins ethernets into one link.
 type Bond struct {
-	Interfaces []string       `json:"interfaces"`
-	MACAddress string         `json:"macaddress,omitempty"`
-	Parameters BondParameters `json:"parameters"`
+	Interfaces []string       `json:"interfaces,omitempty"`
+	Parameters BondParameters `json:"parameters,omitzero"`
 	LinkSettings
 }
 
-// The modes of a bond.
+// The modes of a bond that muster treats specially.
 const (
 	BondLACP         = "802.3ad"
 	BondActiveBackup = "active-backup"
 )
 
-// BondParameters are the options of the kernel's bonding driver. Times are in milliseconds.
+// BondParameters are the options of the kernel's bonding driver, which ignores those of other modes.
 type BondParameters struct {
-	Mode               string `json:"mode"`
-	MIIMonitorInterval int    `json:"mii-monitor-interval,omitempty"`
-	UpDelay            int    `json:"up-delay,omitempty"`
-	DownDelay          int    `json:"down-delay,omitempty"`
-	Primary            string `json:"primary,omitempty"`
-	LACPRate           string `json:"lacp-rate,omitempty"`
-	TransmitHashPolicy string `json:"transmit-hash-policy,omitempty"`
-	MinLinks           int    `json:"min-links,omitempty"`
-	GratuitousARP      int    `json:"gratuitous-arp,omitempty"`
-	GratuitiousARP     int    `json:"gratuitious-arp,omitempty"` // netplan's original spelling
+	Mode                  string        `json:"mode,omitempty"` // see EffectiveMode
+	MIIMonitorInterval    *Milliseconds `json:"mii-monitor-interval,omitempty"`
+	UpDelay               Milliseconds  `json:"up-delay,omitempty"`
+	DownDelay             Milliseconds  `json:"down-delay,omitempty"`
+	ARPInterval           Milliseconds  `json:"arp-interval,omitempty"`
+	ARPIPTargets          []string      `json:"arp-ip-targets,omitempty"`
+	ARPValidate           string        `json:"arp-validate,omitempty"`
+	Primary               string        `json:"primary,omitempty"`
+	PrimaryReselectPolicy string        `json:"primary-reselect-policy,omitempty"`
+	LACPRate              string        `json:"lacp-rate,omitempty"`
+	ADSelect              string        `json:"ad-select,omitempty"`
+	TransmitHashPolicy    string        `json:"transmit-hash-policy,omitempty"`
+	MinLinks              Number        `json:"min-links,omitempty"`
+	GratuitousARP         Number        `json:"gratuitous-arp,omitempty"`
+	GratuitiousARP        Number        `json:"gratuitious-arp,omitempty"` // netplan's original spelling
 }
+
+// EffectiveMode returns Mode or the kernel's default.
+func (p BondParameters) EffectiveMode() string { return cmp.Or(p.Mode, "balance-rr") }
 
 // A VLAN is an 802.1Q interface on top of Link.
 type VLAN struct {
-	ID         int    `json:"id"`
-	Link       string `json:"link"`
-	MACAddress string `json:"macaddress,omitempty"`
+	ID   Number `json:"id"`
+	Link string `json:"link"`
 	LinkSettings
 }
 
 // A Bridge switches frames between its interfaces and those of virtual machines.
 type Bridge struct {
-	Interfaces []string         `json:"interfaces,omitempty"`
-	MACAddress string           `json:"macaddress,omitempty"`
-	Parameters BridgeParameters `json:"parameters,omitzero"`
+	Interfaces []string          `json:"interfaces,omitempty"`
+	Parameters *BridgeParameters `json:"parameters,omitempty"`
 	LinkSettings
 }
 
 // BridgeParameters configure the spanning tree protocol.
 type BridgeParameters struct {
-	STP          *Flag `json:"stp,omitempty"`           // off by default
-	ForwardDelay *int  `json:"forward-delay,omitempty"` // seconds
+	STP          *Flag    `json:"stp,omitempty"` // as in netplan, on by default only if a bridge has parameters
+	ForwardDelay *Seconds `json:"forward-delay,omitempty"`
 }
 
 // The types of interface. All but LinkEthernet are also the kernel's names.
@@ -158,12 +204,14 @@ const (
 
 // A Link is an interface of any type, with its relations to the others.
 type Link struct {
-	ID, Type   string
-	MACAddress string
-	Lower      []string // a bond's or bridge's members, or a VLAN's link
-	Master     string   // the bond or bridge of which it is a member
+	ID, Type string
+	Lower    []string // a bond's or bridge's members, or a VLAN's link
+	Master   string   // the bond or bridge of which it is a member
 	LinkSettings
 }
+
+// Path returns the interface's place in the network, such as "bonds.bond0".
+func (l Link) Path() string { return l.Type + "s." + l.ID }
 
 // Links returns the interfaces, sorted by type and then by ID.
 func (n *Network) Links() (all []Link) {
@@ -173,15 +221,15 @@ func (n *Network) Links() (all []Link) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Bonds)) {
 		b := n.Bonds[id]
-		all = append(all, Link{ID: id, Type: LinkBond, MACAddress: b.MACAddress, Lower: b.Interfaces, LinkSettings: b.LinkSettings})
+		all = append(all, Link{ID: id, Type: LinkBond, Lower: b.Interfaces, LinkSettings: b.LinkSettings})
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.VLANs)) {
 		v := n.VLANs[id]
-		all = append(all, Link{ID: id, Type: LinkVLAN, MACAddress: v.MACAddress, Lower: []string{v.Link}, LinkSettings: v.LinkSettings})
+		all = append(all, Link{ID: id, Type: LinkVLAN, Lower: []string{v.Link}, LinkSettings: v.LinkSettings})
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Bridges)) {
 		b := n.Bridges[id]
-		all = append(all, Link{ID: id, Type: LinkBridge, MACAddress: b.MACAddress, Lower: b.Interfaces, LinkSettings: b.LinkSettings})
+		all = append(all, Link{ID: id, Type: LinkBridge, Lower: b.Interfaces, LinkSettings: b.LinkSettings})
 	}
 	for _, l := range all {
 		for _, id := range l.Lower {
@@ -194,47 +242,6 @@ func (n *Network) Links() (all []Link) {
 		all[i].Master = masters[all[i].ID]
 	}
 	return all
-}
-
-// AllRoutes returns the routes, including those of Gateway4 and Gateway6, with their addresses
-// in canonical form and every destination as a prefix.
-func (s *LinkSettings) AllRoutes() []Route {
-	all := slices.Clone(s.Routes)
-	for _, gateway := range []string{s.Gateway4, s.Gateway6} {
-		if gateway != "" {
-			all = append(all, Route{To: "default", Via: gateway})
-		}
-	}
-	for i := range all {
-		r := &all[i]
-		via, err := netip.ParseAddr(r.Via)
-		if err == nil {
-			r.Via = via.String()
-		}
-		if to, err := netip.ParsePrefix(r.To); err == nil {
-			r.To = to.String()
-		} else if r.To == "default" && via.Is6() {
-			r.To = "::/0"
-		} else if r.To == "default" {
-			r.To = "0.0.0.0/0"
-		}
-	}
-	return all
-}
-
-// String returns the route in the form that ip-route(8) prints.
-func (r Route) String() string {
-	text := r.To
-	if r.Via != "" {
-		text += " via " + r.Via
-	}
-	if r.Metric != 0 {
-		text += " metric " + strconv.Itoa(r.Metric)
-	}
-	if r.Table != 0 {
-		text += " table " + strconv.Itoa(r.Table)
-	}
-	return text
 }
 
 func (*Network) traits() traits {
@@ -264,61 +271,48 @@ func (n *Network) encode() []byte {
 	return text
 }
 
-// WithDefaults returns a copy in which muster's defaults are explicit, where netplan's differ.
-// Without link monitoring, for example, a bond would never fail over.
+// WithDefaults returns a copy in canonical form, in which every default is explicit on which muster,
+// netplan and cloud-init do not agree. Without link monitoring, for example, a bond would never fail over.
 func (n *Network) WithDefaults() *Network {
 	c := n.Clone()
 	c.Version, c.Renderer = 2, ""
-	for id, b := range c.Bonds {
-		b.Parameters.MIIMonitorInterval = cmp.Or(b.Parameters.MIIMonitorInterval, 100)
-		b.Parameters.GratuitousARP, b.Parameters.GratuitiousARP = cmp.Or(b.Parameters.GratuitousARP, b.Parameters.GratuitiousARP), 0
-		c.Bonds[id] = b
-	}
-	for id, b := range c.Bridges {
-		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(Flag(false)))
-		c.Bridges[id] = b
-	}
-	for id, v := range c.VLANs { // the kernel would follow its link's MTU only downward
-		v.MTU = cmp.Or(v.MTU, c.Ethernets[v.Link].MTU, c.Bonds[v.Link].MTU, c.Bridges[v.Link].MTU)
-		c.VLANs[id] = v
-	}
-	c.eachSettings(func(s *LinkSettings) { s.Routes, s.Gateway4, s.Gateway6 = s.AllRoutes(), "", "" })
+	updateEach(c.Bonds, func(b *Bond) {
+		p := &b.Parameters
+		if p.MIIMonitorInterval == nil && p.ARPInterval == 0 {
+			p.MIIMonitorInterval = new(Milliseconds(100))
+		}
+		p.GratuitousARP, p.GratuitiousARP = cmp.Or(p.GratuitousARP, p.GratuitiousARP), 0
+	})
+	updateEach(c.Bridges, func(b *Bridge) {
+		b.Parameters = cmp.Or(b.Parameters, &BridgeParameters{STP: new(Flag(false))})
+		b.Parameters.STP = cmp.Or(b.Parameters.STP, new(Flag(true)))
+	})
+	updateEach(c.VLANs, func(v *VLAN) { // the kernel would follow its link's MTU only downward
+		if !v.UsesLeaseMTU() {
+			v.MTU = cmp.Or(v.MTU, c.Ethernets[v.Link].MTU, c.Bonds[v.Link].MTU, c.Bridges[v.Link].MTU)
+		}
+	})
+	c.eachSettings((*LinkSettings).setDefaults)
 	return c
 }
 
-// Netplan returns the content of a netplan file, or of cloud-init's network-config. It is JSON,
-// which both read as YAML.
-func (n *Network) Netplan() []byte {
-	text, _ := json.MarshalIndent(map[string]*Network{"network": n.WithDefaults()}, "", "  ") // as in encode
-	return append(text, '\n')
-}
-
-// ParseNetwork decodes and validates a netplan file or cloud-init's network-config, with or
-// without the top-level key "network".
-func ParseNetwork(source string, text []byte) (*Network, error) {
-	var top map[string]json.RawMessage
-	body, err := ToJSON(text)
-	if err == nil {
-		err = strictjson.Unmarshal(body, &top)
+func (s *LinkSettings) setDefaults() {
+	s.Routes, s.Gateway4, s.Gateway6 = s.AllRoutes(), "", ""
+	for i := range s.RoutingPolicy {
+		r := &s.RoutingPolicy[i]
+		r.From, r.To = canonicalPrefix(r.From), canonicalPrefix(r.To)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: not a network configuration in netplan version 2 form: %w", source, err)
+	if s.DHCP4 { // the machine keeps the lease that its firmware got
+		s.DHCPIdentifier = cmp.Or(s.DHCPIdentifier, "mac")
 	}
-	if inner, wrapped := top["network"]; wrapped && len(top) == 1 {
-		body = inner
+	if s.DHCP4 && s.DHCP6 { // netplan wants them spelled the same, too
+		s.DHCP6Overrides = s.DHCP4Overrides
 	}
-	n := new(Network)
-	switch flaws := strictjson.NewReader(body, strictjson.Options{}).Decode(n); {
-	case len(flaws) == 0 || n.Version == 1: // Validate names the version, which explains its unknown fields
-	case flaws[0].Flaw == strictjson.UnknownField:
-		return nil, fmt.Errorf("%s: %w; remove it, or see the supported part of netplan in docs/reference/declarations.md", source, flaws[0])
-	default:
-		return nil, fmt.Errorf("%s: %w", source, flaws[0])
+	if ns := s.Nameservers; ns != nil { // netplan puts IPv4 first
+		ipv4 := slices.DeleteFunc(slices.Clone(ns.Addresses), isIPv6)
+		ns.Addresses = append(ipv4, slices.DeleteFunc(ns.Addresses, func(a string) bool { return !isIPv6(a) })...)
 	}
-	if err := n.Validate(); err != nil {
-		return nil, fmt.Errorf("%s: %w", source, err)
-	}
-	return n, nil
+	s.MACAddress = strings.ToLower(s.MACAddress)
 }
 
 // eachSettings lets change modify the settings of every interface.
@@ -345,16 +339,22 @@ func (n *Network) eachText(visit visitFunc) {
 			visit("driver", &m.Driver)
 		}
 	})
-	updateEach(n.Bonds, func(b *Bond) { visit("macaddress", &b.MACAddress) })
-	updateEach(n.VLANs, func(v *VLAN) { visit("macaddress", &v.MACAddress) })
-	updateEach(n.Bridges, func(b *Bridge) { visit("macaddress", &b.MACAddress) })
+	updateEach(n.Bonds, func(b *Bond) { visitEach(visit, "arp-ip-targets", b.Parameters.ARPIPTargets) })
 	n.eachSettings(func(s *LinkSettings) {
+		visit("macaddress", &s.MACAddress)
+		visit("hostname", &s.DHCP4Overrides.Hostname)
+		visit("hostname", &s.DHCP6Overrides.Hostname)
 		visitEach(visit, "addresses", s.Addresses)
 		visit("gateway4", &s.Gateway4)
 		visit("gateway6", &s.Gateway6)
 		for i := range s.Routes {
 			visit("to", &s.Routes[i].To)
 			visit("via", &s.Routes[i].Via)
+			visit("from", &s.Routes[i].From)
+		}
+		for i := range s.RoutingPolicy {
+			visit("from", &s.RoutingPolicy[i].From)
+			visit("to", &s.RoutingPolicy[i].To)
 		}
 		if ns := s.Nameservers; ns != nil {
 			visitEach(visit, "nameservers", ns.Addresses)
@@ -365,18 +365,29 @@ func (n *Network) eachText(visit visitFunc) {
 
 // The properties of an interface. Its fields in a State are named by LinkField.
 const (
-	LinkState     = "link" // LinkUp, or why it is not
-	LinkMTU       = "mtu"
-	LinkAddresses = "addresses"
-	LinkRoutes    = "routes"
-	LinkLease     = "dhcp4_lease"
-	LinkMaster    = "member_of"
-	LinkMode      = "mode"
-	LinkPartner   = "lacp_partner"
-	LinkTag       = "vlan" // such as "20 on bond0"
+	LinkState       = "link" // LinkUp, or why it is not
+	LinkMTU         = "mtu"
+	LinkAddresses   = "addresses"
+	LinkRoutes      = "routes"
+	LinkRules       = "routing_policy"
+	LinkMAC         = "macaddress"
+	LinkLease       = "dhcp4_lease"
+	LinkLeaseRoutes = "dhcp4_routes" // see LeaseRoutes
+	LinkMaster      = "member_of"
+	LinkMode        = "mode"
+	LinkPartner     = "lacp_partner"
+	LinkTag         = "vlan" // such as "20 on bond0"
 
 	LinkUp = "up"
 )
+
+// LeaseRoutes describes the routes that an interface takes from DHCPv4, if its lease has any.
+func LeaseRoutes(used bool, metric Number) string {
+	if !used {
+		return "ignored"
+	}
+	return fmt.Sprint("metric ", metric)
+}
 
 // LinkField returns the name of an interface's property in a State, such as "bond0.mtu".
 func LinkField(id, property string) string { return id + "." + property }
@@ -392,7 +403,7 @@ func (n *Network) State() State {
 				s[LinkField(l.ID, property)] = value
 			}
 		}
-		var addresses, routes []string
+		var addresses, routes, rules []string
 		for _, a := range l.Addresses {
 			p, _ := netip.ParsePrefix(a) // validated when parsed
 			addresses = append(addresses, p.String())
@@ -400,27 +411,36 @@ func (n *Network) State() State {
 		for _, r := range l.AllRoutes() {
 			routes = append(routes, r.String())
 		}
+		for _, r := range l.RoutingPolicy {
+			rules = append(rules, r.String())
+		}
 		set(LinkAddresses, strings.Join(addresses, ", "))
 		set(LinkRoutes, strings.Join(routes, ", "))
+		set(LinkRules, strings.Join(rules, ", "))
 		set(LinkMaster, l.Master)
+		_, inBond := n.Bonds[l.Master]
+		if !inBond { // a bond sets its members' addresses
+			set(LinkMAC, l.MACAddress)
+		}
 		// A bond exists to survive the loss of a member's link, and a bridge without ports has none.
-		if n.Bonds[l.Master].Interfaces == nil && (l.Type != LinkBridge || len(l.Lower) > 0) {
+		if !inBond && (l.Type != LinkBridge || len(l.Lower) > 0) {
 			set(LinkState, LinkUp)
 		}
 		if l.MTU != 0 {
-			set(LinkMTU, strconv.Itoa(l.MTU))
+			set(LinkMTU, strconv.Itoa(int(l.MTU)))
 		}
 		if l.DHCP4 {
 			set(LinkLease, Yes)
+			set(LinkLeaseRoutes, LeaseRoutes(l.DHCP().UseRoutes, l.DHCP().RouteMetric))
 		}
-		switch mode := n.Bonds[l.ID].Parameters.Mode; {
-		case l.Type == LinkVLAN:
+		switch l.Type {
+		case LinkVLAN:
 			set(LinkTag, fmt.Sprintf("%d on %s", n.VLANs[l.ID].ID, l.Lower[0]))
-		case mode == BondLACP:
-			set(LinkPartner, Yes)
-			fallthrough
-		default:
-			set(LinkMode, mode)
+		case LinkBond:
+			mode := n.Bonds[l.ID].Parameters.EffectiveMode()
+			if set(LinkMode, mode); mode == BondLACP {
+				set(LinkPartner, Yes)
+			}
 		}
 	}
 	return s

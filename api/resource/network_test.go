@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"fmt"
 	"maps"
 	"strings"
 	"testing"
@@ -37,15 +38,16 @@ func TestNetworkState(t *testing.T) {
 	want := State{"type": "network", "content": got["content"], "a.member_of": "bond0", "eno2.member_of": "bond0",
 		"bond0.link": "up", "bond0.mode": "802.3ad", "bond0.lacp_partner": "yes", "bond0.mtu": "9000",
 		"bond0.addresses": "192.0.2.10/24, 2001:db8::10/64", "bond0.routes": "::/0 via 2001:db8::1 metric 50, 0.0.0.0/0 via 192.0.2.1",
-		"v20.link": "up", "v20.mtu": "9000", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up", "br0.dhcp4_lease": "yes"}
+		"v20.link": "up", "v20.mtu": "9000", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up", "br0.dhcp4_lease": "yes",
+		"br0.dhcp4_routes": "metric 100"}
 	if !maps.Equal(got, want) {
 		t.Errorf("got %v\nwant %v", got, want)
 	}
 	again, err := ParseNetwork("netplan", n.Netplan())
-	if err != nil || !maps.Equal(again.State(), want) || again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 || again.Bridges["br0"].LinkLocal == nil {
+	if err != nil || !maps.Equal(again.State(), want) || *again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 || again.Bridges["br0"].LinkLocal == nil {
 		t.Errorf("%v, after reading\n%s", err, n.Netplan())
 	}
-	with, same, without := &Declaration{Resources: []Resource{{Network: n}}}, &Declaration{Resources: []Resource{{Network: again}}}, &Declaration{}
+	with, same, without := &Declaration{Resources: []Resource{{Network: n.Network}}}, &Declaration{Resources: []Resource{{Network: again.Network}}}, &Declaration{}
 	if !with.ChangesNetwork(nil) || !without.ChangesNetwork(with) || same.ChangesNetwork(with) || without.ChangesNetwork(nil) {
 		t.Error("adding and removing a network must be changes, and spelling out its defaults must not")
 	}
@@ -54,7 +56,7 @@ func TestNetworkState(t *testing.T) {
 func TestInvalidNetworks(t *testing.T) {
 	for _, c := range [][3]string{
 		{"version: 2", "version: 1\n  config: []", "version: must be 2"},
-		{"version: 2", "wifis: {}", `unknown field "wifis"; remove it`},
+		{"version: 2", "wifis: {}", "network.wifis: this netplan key is not supported"},
 		{"eno2: {}", "eno2: {dhcp4: true}", "ethernets.eno2.addresses: a member of bond0 cannot"},
 		{"eno2: {}", "eno2: {mtu: 1500}", "bonds.bond0.mtu: must be 1500"},
 		{"eno2: {}", `eno2: {match: {name: "e\n[Network]"}}`, "ethernets.eno2.match: "},
@@ -62,15 +64,28 @@ func TestInvalidNetworks(t *testing.T) {
 		{"eno2: {}", "eno2: {set-name: x}", "needs match.macaddress"},
 		{"eno2: {}", "eno2: {nameservers: {search: [a]}}", "a member of bond0 cannot"},
 		{"dhcp6: no", "dhcp6: maybe", "must be true or false"},
-		{"dhcp6: no", "dhcp6: yes", "link-local: must be [ipv6] for"},
-		{"link-local: []", "link-local: [ipv4]", "must be [ipv6] or []"},
+		{"dhcp6: no", "dhcp6: yes", "link-local: must include ipv6"},
+		{"link-local: []", "link-local: [ipv5]", "must be ipv4 or ipv6"},
+		{"dhcp6: no, link-local: []", "dhcp6: yes, dhcp4-overrides: {use-dns: no}", "dhcp6-overrides: must equal dhcp4-overrides"},
+		{"dhcp6: no", `dhcp4-overrides: {hostname: "a\n[Network]"}`, "is not a host name"},
+		{"dhcp6: no", "dhcp4-overrides: {use-domains: maybe}", "must be true or false or route"},
+		{"dhcp6: no", "routing-policy: [{table: 1}]", "br0.routing-policy[0].from: a rule needs from or to"},
+		{"dhcp6: no", `routing-policy: [{from: 10.0.0.1, to: "::1"}]`, "of the same IP version"},
+		{"dhcp6: no", "macaddress: random", `"random" is not supported`},
+		{"eno2: {}", "eno2: {}\n    lo: {mtu: 9000}", "the loopback interface cannot"},
+		{"metric: 50", "from: 2001:db8::/64", "routes[0].from: "},
+		{"metric: 50", "scope: site", "routes[0].scope: must be global or link or host"},
+		{`via: "2001:db8::1"`, "scope: link", "a default route needs a gateway"},
+		{`default, via: "2001:db8::1"`, "10.0.0.0/8, scope: global", "needs a gateway"},
+		{"802.3ad", "802.3ad, up-delay: 1.5ms", "up-delay: must be a whole number of milliseconds"},
+		{"mtu: 9000", `mtu: "9k"`, "mtu: must be an integer"},
 		{"[a, eno2]", "[a, eno3]", `"eno3" is not declared`},
 		{"[a, eno2]", "[a, a]", "a is listed twice"},
-		{"802.3ad", "lacp", "must be 802.3ad (LACP) or active-backup"},
-		{"802.3ad", "active-backup, lacp-rate: fast", "need the mode 802.3ad"},
+		{"802.3ad", "lacp", "must be 802.3ad or active-backup or"},
+		{"802.3ad", "802.3ad, arp-interval: 100", "arp-interval: needs arp-ip-targets"},
 		{"192.0.2.10/24", "192.0.2.10", "with a prefix length"},
 		{"to: default", "to: 10.0.0.0/8", "of the same IP version"},
-		{"to: default", "to: 10.0.0.1/8", "must be default or a network"},
+		{"to: default", "to: 10.0.0/8", "must be default, an address or a network"},
 		{"id: 20", "id: 4095", "vlans.v20.id: 4095 must be from 1 to 4094"},
 		{"id: 20", "id: 21", "already has VLAN 21 on bond0"},
 		{"id: 20, link: bond0", "id: 20, link: eno2", "eno2 is a member of bond0"},
@@ -81,8 +96,13 @@ func TestInvalidNetworks(t *testing.T) {
 		{"br1: {}", "../x: {}", "not a valid name"},
 		{"br1: {}", "br1: {addresses: [192.0.2.10/32]}", "already has the address"},
 	} {
-		if _, err := ParseNetwork("n", []byte(strings.Replace(bondedNetwork, c[0], c[1], 1))); err == nil || !strings.Contains(err.Error(), c[2]) {
+		if _, err := declareNetwork(strings.Replace(bondedNetwork, c[0], c[1], 1)); !strings.Contains(fmt.Sprint(err), c[2]) {
 			t.Errorf("%s: got %v, want %s", c[1], err, c[2])
 		}
 	}
+}
+
+// declareNetwork parses a netplan file as a resource. The file starts with an empty line, and keeps its line numbers.
+func declareNetwork(file string) (Declaration, error) {
+	return Parse("n", []byte("resources:\n-"+strings.ReplaceAll(file, "\n", "\n  ")[2:]))
 }

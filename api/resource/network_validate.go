@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"muster.internal/api/strictjson"
 )
 
 // maxLinks is the maximum number of interfaces in a network.
@@ -22,50 +24,76 @@ func (n *Network) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (n *Network) validate(_ scope, report reportFunc) {
+func (n *Network) validate(_ scope, report reportFunc) { n.check(checker{report, report}, nil) }
+
+// A checker receives the errors in a network.
+type checker struct {
+	// invalid is for what netplan refuses, or what cannot work.
+	invalid reportFunc
+	// unsupported is for what works with netplan, but the agent cannot apply or verify.
+	unsupported reportFunc
+}
+
+// in returns a checker for the fields below path.
+func (c checker) in(path string) checker {
+	below := func(report reportFunc) reportFunc {
+		return func(field, format string, args ...any) { report(strictjson.Join(path, field), format, args...) }
+	}
+	return checker{below(c.invalid), below(c.unsupported)}
+}
+
+// A claimFunc reports an error in the field if another field has claimed the same thing.
+type claimFunc func(report reportFunc, field, what string)
+
+// check validates n. others are the IDs of the file's interfaces that n lacks.
+func (n *Network) check(c checker, others []string) {
 	if n.Version != 0 && n.Version != 2 {
-		report("version", "must be 2, not %d; convert the file to netplan's form", n.Version)
+		c.invalid("version", "must be 2, not %d; convert the file to netplan's form", n.Version)
 		return
 	}
-	checkChoice(n.Renderer, "renderer", report, "networkd")
+	checkChoice(n.Renderer, "renderer", c.invalid, "networkd", "NetworkManager")
 	links := n.Links()
 	if len(links) == 0 || len(links) > maxLinks {
-		report("ethernets", "a network must have from 1 to %d interfaces, but has %d", maxLinks, len(links))
+		c.invalid("ethernets", "a network must have from 1 to %d interfaces, but has %d", maxLinks, len(links))
 		return
 	}
 	byID, claimed := map[string]Link{}, map[string]string{}
+	for _, id := range others {
+		byID[id] = Link{ID: id, Type: "interface"}
+	}
 	for _, l := range links {
 		byID[l.ID] = l
 	}
 	for _, l := range links {
-		in := func(field, format string, args ...any) {
-			report(strings.TrimSuffix(l.Type+"s."+l.ID+"."+field, "."), format, args...)
-		}
-		claim := func(field, what string) {
+		c := c.in(l.Path())
+		claim := func(report reportFunc, field, what string) {
 			if other, taken := claimed[what]; taken {
-				in(field, "%s already has %s", other, what)
+				report(field, "%s already has %s", other, what)
 			}
 			claimed[what] = l.Type + " " + l.ID
 		}
-		checkLinkName(l.ID, "", in)
-		claim("", "the name "+l.ID)
-		checkMAC(l.MACAddress, "macaddress", in)
-		l.validateSettings(in, claim)
-		l.checkLower(byID, in)
+		claim(c.invalid, "", "the name "+l.ID)
+		l.validateSettings(c, claim)
+		l.checkLower(byID, c)
+		if l.Type != LinkEthernet {
+			checkLinkName(l.ID, "", c.invalid)
+		}
 		switch l.Type {
 		case LinkEthernet:
-			n.Ethernets[l.ID].validateFields(l.ID, in, claim)
+			if e := n.Ethernets[l.ID]; n.IsLoopback(l.ID) && e.SetName == "" {
+				l.checkLoopback(c)
+			} else {
+				e.validateFields(l.ID, c, claim)
+			}
 		case LinkBond:
-			n.Bonds[l.ID].validateFields(in)
+			n.Bonds[l.ID].validateFields(c)
 		case LinkVLAN:
 			v := n.VLANs[l.ID]
-			checkRange(v.ID, 1, 4094, "id", in)
-			claim("id", fmt.Sprintf("VLAN %d on %s", v.ID, v.Link))
+			checkRange(v.ID, 1, 4094, "id", c.invalid)
+			claim(c.invalid, "id", fmt.Sprintf("VLAN %d on %s", v.ID, v.Link))
 		case LinkBridge:
-			if p := n.Bridges[l.ID].Parameters; p.ForwardDelay != nil && p.STP != nil && *p.STP {
-				checkRange(*p.ForwardDelay, 2, 30, "parameters.forward-delay", in)
-			} else if p.ForwardDelay != nil {
-				checkRange(*p.ForwardDelay, 0, 30, "parameters.forward-delay", in)
+			if p := n.Bridges[l.ID].Parameters; p != nil && p.ForwardDelay != nil {
+				checkRange(*p.ForwardDelay, 0, 30, "parameters.forward-delay", c.invalid)
 			}
 		}
 	}
@@ -75,7 +103,7 @@ func (n *Network) validate(_ scope, report reportFunc) {
 var lowerTypes = map[string][]string{LinkBond: {LinkEthernet}, LinkVLAN: {LinkEthernet, LinkBond, LinkBridge}, LinkBridge: {LinkEthernet, LinkBond, LinkVLAN}}
 
 // checkLower validates the interfaces that l is built on.
-func (l Link) checkLower(byID map[string]Link, report reportFunc) {
+func (l Link) checkLower(byID map[string]Link, c checker) {
 	field := "interfaces"
 	if l.Type == LinkVLAN {
 		field = "link"
@@ -83,19 +111,21 @@ func (l Link) checkLower(byID map[string]Link, report reportFunc) {
 	for i, id := range l.Lower {
 		switch lower, declared := byID[id]; {
 		case !declared:
-			report(field, "%q is not declared; add it, for example under ethernets", id)
-		case !slices.Contains(lowerTypes[l.Type], lower.Type):
-			report(field, "a %s cannot be built on the %s %s", l.Type, lower.Type, id)
+			c.invalid(field, "%q is not declared; add it, for example under ethernets", id)
 		case slices.Index(l.Lower, id) < i:
-			report(field, "%s is listed twice", id)
-		case l.Type != LinkVLAN && lower.Master != l.ID, l.Type == LinkVLAN && byID[lower.Master].Type == LinkBond:
-			report(field, "%s is a member of %s; use that instead", id, lower.Master)
+			c.invalid(field, "%s is listed twice", id)
 		case isBuiltOn(byID, id, l.ID, map[string]bool{}):
-			report(field, "%s is itself built on %s", id, l.ID)
-		case l.Type != LinkBond && l.MTU > max(lower.MTU, 1500), l.Type == LinkVLAN && lower.MTU != 0 && l.MTU > lower.MTU:
-			report("mtu", "%d is more than the MTU of %s; set that too", l.MTU, id)
+			c.invalid(field, "%s is itself built on %s", id, l.ID)
+		case !slices.Contains(lowerTypes[l.Type], lower.Type):
+			c.unsupported(field, "a %s on the %s %s is not supported", l.Type, lower.Type, id)
+		case l.Type != LinkVLAN && lower.Master != l.ID, l.Type == LinkVLAN && byID[lower.Master].Type == LinkBond:
+			c.invalid(field, "%s is a member of %s; use that instead", id, lower.Master)
+		case l.Type == LinkVLAN && lower.MTU != 0 && l.MTU > lower.MTU:
+			c.invalid("mtu", "%d is more than the MTU of %s; set that too", l.MTU, id)
+		case l.Type != LinkBond && l.MTU > max(lower.MTU, 1500):
+			c.unsupported("mtu", "%d is more than the MTU of %s; set that too", l.MTU, id)
 		case l.Type == LinkBond && lower.MTU != 0 && lower.MTU != l.MTU:
-			report("mtu", "must be %d like that of its member %s, because a bond sets its members' MTU", lower.MTU, id)
+			c.unsupported("mtu", "must be %d like that of its member %s, because a bond sets its members' MTU", lower.MTU, id)
 		}
 	}
 }
@@ -108,118 +138,208 @@ func isBuiltOn(byID map[string]Link, upper, lower string, seen map[string]bool) 
 	return slices.ContainsFunc(byID[upper].Lower, func(id string) bool { return id == lower || isBuiltOn(byID, id, lower, seen) })
 }
 
-func (l Link) validateSettings(report reportFunc, claim func(field, what string)) {
+func (l Link) validateSettings(c checker, claim claimFunc) {
 	if l.MTU != 0 {
-		checkRange(l.MTU, 576, 65535, "mtu", report)
+		checkRange(l.MTU, 576, 65535, "mtu", c.invalid)
 	}
-	if l.Master != "" && (len(l.Addresses)+len(l.AllRoutes()) > 0 || l.Nameservers != nil || bool(l.DHCP4 || l.DHCP6)) {
-		report("addresses", "a member of %s cannot have addresses, routes, name servers or DHCP; move them to %s", l.Master, l.Master)
+	checkMAC(l.MACAddress, "macaddress", c)
+	ns := cmp.Or(l.Nameservers, new(Nameservers))
+	count := len(l.Addresses) + len(l.AllRoutes()) + len(l.RoutingPolicy) + len(ns.Addresses) + len(ns.Search)
+	if l.Master != "" && (count > 0 || bool(l.DHCP4 || l.DHCP6)) {
+		c.unsupported("addresses", "a member of %s cannot have addresses, routes, name servers or DHCP; move them to %[1]s", l.Master)
 	}
-	checkChoice(l.DHCPIdentifier, "dhcp-identifier", report, "mac")
-	isIPv6 := func(address string) bool { return strings.Contains(address, ":") }
-	if len(l.LinkLocal) > 0 && !slices.Equal(l.LinkLocal, []string{"ipv6"}) {
-		report("link-local", "must be [ipv6] or []")
-	} else if l.LacksIPv6() && (slices.ContainsFunc(l.Addresses, isIPv6) || bool(l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA)) {
-		report("link-local", "must be [ipv6] for IPv6 addresses, dhcp6 and accept-ra")
-	}
-	for _, a := range l.Addresses {
+	l.validateAutomatic(c)
+	for i, a := range l.Addresses {
+		field := fmt.Sprintf("addresses[%d]", i)
 		switch p, err := netip.ParsePrefix(a); {
 		case err != nil || p.Bits() == 0 || !isHostAddress(p.Addr()):
-			report("addresses", "%q must be a unicast address with a prefix length, such as 192.0.2.10/24 or 2001:db8::10/64", a)
+			c.invalid(field, "%q must be a unicast address with a prefix length, such as 192.0.2.10/24 or 2001:db8::10/64", a)
 		case p.Addr().Is6() && l.MTU != 0 && l.MTU < 1280:
-			report("mtu", "IPv6 needs at least 1280")
+			c.invalid("mtu", "IPv6 needs at least 1280")
 		case !p.Addr().IsLinkLocalUnicast():
-			claim("addresses", "the address "+p.Addr().String())
+			claim(c.unsupported, field, "the address "+p.Addr().String())
 		}
 	}
-	if a, _ := netip.ParseAddr(l.Gateway4); l.Gateway4 != "" && !a.Is4() {
-		report("gateway4", "%q is not an IPv4 address", l.Gateway4)
-		return
+	if a, _ := netip.ParseAddr(l.Gateway4); l.Gateway4 != "" && !(a.Is4() && isHostAddress(a)) {
+		c.invalid("gateway4", "%q is not an IPv4 address", l.Gateway4)
 	}
-	if a, _ := netip.ParseAddr(l.Gateway6); l.Gateway6 != "" && !a.Is6() {
-		report("gateway6", "%q is not an IPv6 address", l.Gateway6)
-		return
+	if a, _ := netip.ParseAddr(l.Gateway6); l.Gateway6 != "" && !(a.Is6() && isHostAddress(a)) {
+		c.invalid("gateway6", "%q is not an IPv6 address", l.Gateway6)
 	}
-	for _, r := range l.AllRoutes() {
-		r.validateFields(report)
+	for i, r := range l.Routes {
+		r.canonical().validateFields(c.in(fmt.Sprintf("routes[%d]", i)).invalid)
 	}
-	if l.Nameservers == nil {
-		return
+	for i, r := range l.RoutingPolicy {
+		r.validateFields(c.in(fmt.Sprintf("routing-policy[%d]", i)).invalid)
 	}
-	for _, s := range l.Nameservers.Addresses {
+	for _, s := range ns.Addresses {
 		if a, err := netip.ParseAddr(s); err != nil || a.Zone() != "" {
-			report("nameservers.addresses", "%q is not an IP address", s)
+			c.invalid("nameservers.addresses", "%q is not an IP address", s)
 		}
 	}
-	for _, s := range l.Nameservers.Search {
-		if s == "" || len(s) > 253 || !isPlainWord(s, "") {
-			report("nameservers.search", "%q is not a domain name", s)
+	for _, s := range ns.Search {
+		if !isDomainName(strings.TrimPrefix(s, "~")) { // with a tilde, it only selects these name servers
+			c.invalid("nameservers.search", "%q is not a domain name", s)
 		}
 	}
 }
 
+// validateAutomatic validates the settings of DHCP, router advertisements and link-local addresses.
+func (s *LinkSettings) validateAutomatic(c checker) {
+	checkChoice(s.DHCPIdentifier, "dhcp-identifier", c.invalid, "mac", "duid")
+	s.DHCP4Overrides.validateFields(c.in("dhcp4-overrides").invalid)
+	s.DHCP6Overrides.validateFields(c.in("dhcp6-overrides").invalid)
+	if s.DHCP4 && s.DHCP6 && s.DHCP4Overrides.options() != s.DHCP6Overrides.options() {
+		c.invalid("dhcp6-overrides", "must equal dhcp4-overrides, as netplan requires when dhcp4 and dhcp6 are both on")
+	}
+	for _, version := range s.LinkLocal {
+		checkChoice(cmp.Or(version, "nothing"), "link-local", c.invalid, "ipv4", "ipv6")
+	}
+	if !s.HasIPv6LinkLocal() && bool(s.DHCP6 || s.AcceptRA != nil && *s.AcceptRA) {
+		c.unsupported("link-local", "must include ipv6, or dhcp6 and accept-ra have no effect")
+	}
+}
+
+func (o DHCPOverrides) validateFields(report reportFunc) {
+	checkChoice(string(o.UseDomains), "use-domains", report, "true", "false", "route")
+	checkRange(o.options().RouteMetric, 0, math.MaxInt32, "route-metric", report)
+	if o.Hostname != "" && !isDomainName(o.Hostname) {
+		report("hostname", "%q is not a host name", o.Hostname)
+	}
+}
+
+// validateFields validates a route in canonical form.
 func (r Route) validateFields(report reportFunc) {
-	to, err := netip.ParsePrefix(r.To)
-	via, _ := netip.ParseAddr(r.Via)
-	switch {
-	case err != nil || to != to.Masked():
-		report("routes.to", "%q must be default or a network, such as 192.0.2.0/24", r.To)
-	case r.Via == "" && (to.Bits() == 0 || bool(r.OnLink)):
-		report("routes.via", "the route to %s needs a gateway", r.To)
-	case r.Via != "" && (!isHostAddress(via) || via.Is4() != to.Addr().Is4()):
-		report("routes.via", "%q must be an address of the same IP version as %s", r.Via, r.To)
+	to := parseNetworkOrHost(r.To)
+	fits := func(address string) bool {
+		a, _ := netip.ParseAddr(address)
+		return address == "" || isHostAddress(a) && a.Is4() == to.Addr().Is4()
 	}
-	checkRange(r.Metric, 0, math.MaxInt32, "routes.metric", report)
-	checkRange(r.Table, 0, math.MaxInt32, "routes.table", report)
+	switch {
+	case r.To == "default":
+		report("via", "a default route needs a gateway; for one without, write 0.0.0.0/0 or ::/0")
+	case !to.IsValid():
+		report("to", "%q must be default, an address or a network, such as 192.0.2.0/24", r.To)
+	case r.Via == "" && (r.Scope == ScopeGlobal || bool(r.OnLink)):
+		report("via", "the route to %s needs a gateway, because it has on-link or the scope global", r.To)
+	case !fits(r.Via):
+		report("via", "%q must be an address of the same IP version as %s", r.Via, r.To)
+	case !fits(r.From):
+		report("from", "%q must be one of the machine's addresses, without a prefix length, and of the same IP "+
+			"version as %s; to route by source, use routing-policy", r.From, r.To)
+	}
+	checkChoice(r.Scope, "scope", report, ScopeGlobal, ScopeLink, ScopeHost)
+	checkRange(r.Metric, 0, math.MaxInt32, "metric", report)
+	checkRange(r.Table, 0, math.MaxInt32, "table", report)
+	checkRange(r.MTU, 0, 65520, "mtu", report)
 }
 
-func (e Ethernet) validateFields(id string, report reportFunc, claim func(field, what string)) {
-	m := e.Match
-	if e.SetName != "" {
-		checkLinkName(e.SetName, "set-name", report)
-		if m == nil || m.MACAddress == "" {
-			report("set-name", "needs match.macaddress, so that it names exactly one NIC")
-		} else if e.SetName != id {
-			claim("set-name", "the name "+e.SetName)
-		}
+func (r RoutingRule) validateFields(report reportFunc) {
+	const form = "%q must be an address or a network, such as 192.0.2.0/24"
+	switch {
+	case r.From == "" && r.To == "":
+		report("from", "a rule needs from or to; for all sources, write 0.0.0.0/0 or ::/0")
+	case r.From != "" && !parseNetworkOrHost(r.From).IsValid():
+		report("from", form, r.From)
+	case r.To != "" && !parseNetworkOrHost(r.To).IsValid():
+		report("to", form, r.To)
+	case r.From != "" && r.To != "" && isIPv6(r.From) != isIPv6(r.To):
+		report("to", "%s must be of the same IP version as %s", r.To, r.From)
 	}
+	if r.Priority != nil {
+		checkRange(*r.Priority, 0, math.MaxInt32, "priority", report)
+	}
+	checkRange(r.Table, 0, math.MaxInt32, "table", report)
+	checkRange(r.Mark, 0, math.MaxInt32, "mark", report)
+	checkRange(r.TypeOfService, 0, 255, "type-of-service", report)
+}
+
+func (l Link) checkLoopback(c checker) {
+	if l.Master != "" || l.MTU != 0 || l.MACAddress != "" || bool(l.DHCP4 || l.DHCP6) {
+		c.unsupported("", "the loopback interface cannot have DHCP, mtu or macaddress, or be a member")
+	}
+	if !isPlainWord(l.ID, "") {
+		c.invalid("", "an ID may contain only letters, digits, dots, hyphens and underscores")
+	}
+}
+
+func (e Ethernet) validateFields(id string, c checker, claim claimFunc) {
+	m := e.Match
 	if m == nil {
+		if checkLinkName(id, "", c.invalid); e.SetName != "" {
+			c.invalid("set-name", "needs match.macaddress")
+		}
 		return
+	}
+	if id == "" || len(id) > 64 || !isPlainWord(id, "") { // it is part of file names, but no interface's name
+		c.invalid("", "an ID may have at most 64 letters, digits, dots, hyphens and underscores")
+	}
+	if e.SetName != "" {
+		checkLinkName(e.SetName, "set-name", c.invalid)
+		if m.MACAddress == "" {
+			c.unsupported("set-name", "needs match.macaddress, so that it names exactly one NIC")
+		} else if e.SetName != id {
+			claim(c.invalid, "set-name", "the name "+e.SetName)
+		}
 	}
 	if *m == (NICMatch{}) {
-		report("match", "must have name, macaddress or driver")
+		c.unsupported("match", "must have name, macaddress or driver")
 	}
-	if checkMAC(m.MACAddress, "match.macaddress", report); m.MACAddress != "" {
-		claim("match.macaddress", "the NIC "+strings.ToLower(m.MACAddress))
+	if checkMAC(m.MACAddress, "match.macaddress", c); m.MACAddress != "" {
+		claim(c.unsupported, "match.macaddress", "the NIC "+strings.ToLower(m.MACAddress))
 	}
 	for _, pattern := range []string{m.Name, m.Driver} {
+		report := c.invalid
+		if isPlainWord(pattern, "*?[]! ") { // systemd-networkd's lists and negations
+			report = c.unsupported
+		}
 		if len(pattern) > 127 || !isPlainWord(pattern, "*?[]") {
 			report("match", "%q may contain only letters, digits, '.', '-', '_' and the wildcards *, ? and []", pattern)
 		}
 	}
 }
 
-func (b Bond) validateFields(report reportFunc) {
-	p := b.Parameters
+func (b Bond) validateFields(c checker) {
 	if len(b.Interfaces) == 0 {
-		report("interfaces", "must name at least one ethernet")
+		c.unsupported("interfaces", "must name at least one ethernet")
 	}
-	switch {
-	case p.Mode != BondLACP && p.Mode != BondActiveBackup:
-		report("parameters.mode", "must be %s (LACP) or %s, not %q", BondLACP, BondActiveBackup, p.Mode)
-	case p.Mode != BondLACP && (p.LACPRate != "" || p.MinLinks != 0):
-		report("parameters", "lacp-rate and min-links need the mode %s; remove them", BondLACP)
-	case p.Primary != "" && (p.Mode != BondActiveBackup || !slices.Contains(b.Interfaces, p.Primary)):
-		report("parameters.primary", "must be one of the interfaces of an %s bond", BondActiveBackup)
+	c = c.in("parameters")
+	p, report := b.Parameters, c.invalid
+	if p.Mode == "balance-tcp" || p.Mode == "balance-slb" {
+		c.unsupported("mode", "%s needs Open vSwitch, which is not supported", p.Mode)
+	} else {
+		checkChoice(p.Mode, "mode", report,
+			BondLACP, BondActiveBackup, "balance-rr", "balance-xor", "balance-tlb", "balance-alb", "broadcast")
 	}
-	checkChoice(p.LACPRate, "parameters.lacp-rate", report, "slow", "fast")
-	checkChoice(p.TransmitHashPolicy, "parameters.transmit-hash-policy", report, "layer2", "layer2+3", "layer3+4", "encap2+3", "encap3+4")
-	checkRange(p.MIIMonitorInterval, 0, 60_000, "parameters.mii-monitor-interval", report)
-	checkRange(p.UpDelay, 0, 600_000, "parameters.up-delay", report)
-	checkRange(p.DownDelay, 0, 600_000, "parameters.down-delay", report)
-	checkRange(cmp.Or(p.GratuitousARP, p.GratuitiousARP), 0, 255, "parameters.gratuitous-arp", report)
-	checkRange(p.MinLinks, 0, 64, "parameters.min-links", report)
+	if p.Primary != "" && !slices.Contains(b.Interfaces, p.Primary) {
+		report("primary", "must be one of the bond's interfaces")
+	}
+	mii := *cmp.Or(p.MIIMonitorInterval, new(Milliseconds))
+	cannotARP := slices.Contains([]string{BondLACP, "balance-tlb", "balance-alb"}, p.Mode)
+	if p.ARPInterval != 0 && (mii != 0 || len(p.ARPIPTargets) == 0 || cannotARP) {
+		c.unsupported("arp-interval", "needs arp-ip-targets, and excludes mii-monitor-interval and the modes %s, "+
+			"balance-tlb and balance-alb", BondLACP)
+	}
+	for _, target := range p.ARPIPTargets {
+		if a, _ := netip.ParseAddr(target); !a.Is4() {
+			report("arp-ip-targets", "%q is not an IPv4 address", target)
+		}
+	}
+	checkChoice(p.ARPValidate, "arp-validate", report, "none", "active", "backup", "all")
+	checkChoice(p.PrimaryReselectPolicy, "primary-reselect-policy", report, "always", "better", "failure")
+	checkChoice(p.LACPRate, "lacp-rate", report, "slow", "fast")
+	checkChoice(p.ADSelect, "ad-select", report, "stable", "bandwidth", "count")
+	checkChoice(p.TransmitHashPolicy, "transmit-hash-policy", report,
+		"layer2", "layer2+3", "layer3+4", "encap2+3", "encap3+4")
+	checkRange(mii, 0, 60_000, "mii-monitor-interval", report)
+	checkRange(p.ARPInterval, 0, 60_000, "arp-interval", report)
+	checkRange(p.UpDelay, 0, 600_000, "up-delay", report)
+	checkRange(p.DownDelay, 0, 600_000, "down-delay", report)
+	checkRange(cmp.Or(p.GratuitousARP, p.GratuitiousARP), 0, 255, "gratuitous-arp", report)
+	checkRange(p.MinLinks, 0, 64, "min-links", report)
 }
+
+func isDomainName(s string) bool { return s != "" && len(s) <= 253 && isPlainWord(s, "") }
 
 func isHostAddress(a netip.Addr) bool {
 	return (a.IsGlobalUnicast() || a.IsLinkLocalUnicast() || a.IsLoopback()) && a.Zone() == "" && !a.Is4In6()
@@ -233,21 +353,38 @@ func isPlainWord(s, extra string) bool {
 	})
 }
 
+// IsLinkName reports whether an interface can have this name.
+func IsLinkName(name string) bool {
+	return len(name) <= 15 && isPlainWord(name, "") && strings.Trim(name, "0123456789") != "" &&
+		name[0] != '-' && name[0] != '.' && !slices.Contains([]string{Loopback, "all", "default"}, name)
+}
+
 func checkLinkName(name, field string, report reportFunc) {
-	if name == "" || len(name) > 15 || !isPlainWord(name, "") || name[0] == '-' || name[0] == '.' || strings.Trim(name, "0123456789") == "" || slices.Contains([]string{"lo", "all", "default"}, name) {
+	if !IsLinkName(name) {
 		report(field, "%q is not a valid name for an interface: use at most 15 letters, digits, dots, hyphens and underscores", name)
 	}
 }
 
-func checkMAC(mac, field string, report reportFunc) {
+// macPolicies are the words that netplan accepts in place of an interface's own address.
+var macPolicies = []string{"permanent", "random", "stable", "stable-ssid", "preserve"}
+
+func checkMAC(mac, field string, c checker) {
 	parts := strings.Split(strings.ToLower(mac), ":")
-	invalid := func(p string) bool { return len(p) != 2 || strings.Trim(p, "0123456789abcdef") != "" }
-	if mac != "" && (len(parts) != 6 || slices.ContainsFunc(parts, invalid) || strings.ContainsAny(parts[0][1:], "13579bdf")) {
-		report(field, "%q must be a unicast MAC address, such as 52:54:00:12:34:56", mac)
+	isHex := !slices.ContainsFunc(parts, func(p string) bool {
+		return len(p) != 2 || strings.Trim(p, "0123456789abcdef") != ""
+	})
+	switch {
+	case mac == "":
+	case isHex && len(parts) == 20:
+		c.unsupported(field, "InfiniBand is not supported")
+	case field == "macaddress" && slices.Contains(macPolicies, mac):
+		c.unsupported(field, "%q is not supported; write the address, or leave the key out", mac)
+	case !isHex || len(parts) != 6 || strings.ContainsAny(parts[0][1:], "13579bdf"):
+		c.invalid(field, "%q must be a unicast MAC address, such as 52:54:00:12:34:56", mac)
 	}
 }
 
-func checkRange(value, least, most int, field string, report reportFunc) {
+func checkRange[T ~int](value, least, most T, field string, report reportFunc) {
 	if value < least || value > most {
 		report(field, "%d must be from %d to %d", value, least, most)
 	}

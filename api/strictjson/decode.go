@@ -95,7 +95,8 @@ func (r *Reader) decodeStruct(v reflect.Value) {
 		}
 		if !r.options.IgnoreUnknown && len(r.flaws) < maxFlaws {
 			r.report(UnknownField, fields.unknown)
-			r.flaws[len(r.flaws)-1].Valid = fields.names
+			last := r.flaws[len(r.flaws)-1]
+			last.Valid, last.In = fields.names, v.Type()
 		}
 		r.skip()
 	})

@@ -2,6 +2,7 @@ package strictjson
 
 import (
 	"fmt"
+	"reflect"
 	"strconv"
 	"strings"
 )
@@ -33,6 +34,8 @@ type Error struct {
 	// Valid lists the fields that could stand in place of an UnknownField, or those of the object that
 	// a value of the WrongType should be. It must not be changed.
 	Valid []string
+	// In is the struct that lacks an UnknownField.
+	In reflect.Type
 }
 
 // RepeatedMessage is the Message of a Repeated error.

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/api/resource"
 )
 
 func bindAddModule(a *API, o *api.Operation) {
@@ -21,8 +22,8 @@ func bindAddModule(a *API, o *api.Operation) {
 	})
 }
 
-// patchModuleSchema lets each value of a module's needs be a scalar or a list, and its
-// rollout.batch a number, as the JSON decoder does. The schema is used for both
+// patchModuleSchema lets each value of a module's needs be a scalar or a list, its
+// rollout.batch a number, and use-domains a boolean, as the JSON decoder does. The schema is used for both
 // documentation and validation.
 func (a *API) patchModuleSchema() {
 	all := a.huma.OpenAPI().Components.Schemas
@@ -33,4 +34,7 @@ func (a *API) patchModuleSchema() {
 	rollout := all.SchemaFromRef(s.Properties["rollout"].Ref)
 	rollout.Properties["batch"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeInteger}}}
 	rollout.PrecomputeMessages()
+	dhcp := all.SchemaFromRef(all.Schema(reflect.TypeFor[resource.DHCPOverrides](), true, "").Ref)
+	dhcp.Properties["use-domains"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeBoolean}}}
+	dhcp.PrecomputeMessages()
 }

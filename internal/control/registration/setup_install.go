@@ -37,6 +37,7 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, install, in, q))
 	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
 	p.Labels = q.Labels
+	p.Warnings = append(p.Warnings, networkWarnings(q.Network)...)
 	p.Digest = setup.PlanDigest(p)
 	return p, nil
 }
@@ -176,11 +177,11 @@ func checkPoolRequest(q api.SetupRequest) error {
 
 // installNetwork returns the operator's network configuration, or else one in which the boot NIC
 // keeps its address.
-func installNetwork(text string, in SetupInputs) (*resource.Network, error) {
+func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) {
 	if text == "" {
-		return &resource.Network{Ethernets: map[string]resource.Ethernet{
+		return &resource.NetworkFile{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{
 			"boot0": {Match: &resource.NICMatch{MACAddress: in.MAC}, LinkSettings: bootNICSettings(in)},
-		}}, nil
+		}}}, nil
 	}
 	n, err := resource.ParseNetwork("the configuration", []byte(text))
 	if err != nil {
@@ -188,26 +189,69 @@ func installNetwork(text string, in SetupInputs) (*resource.Network, error) {
 	}
 	// Nothing could undo these mistakes: the machine would never connect.
 	if !slices.ContainsFunc(n.Links(), func(l resource.Link) bool {
-		return len(l.Addresses) > 0 || bool(l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA)
+		automatic := l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA
+		return !n.IsLoopback(l.ID) && (len(l.Addresses) > 0 || bool(automatic))
 	}) {
 		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		e, macs := n.Ethernets[id], in.Registration.MACs
-		if e.Match != nil && e.Match.MACAddress != "" && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
+		isEthernet := len(n.MatchOf(id).MACAddress) == len("00:00:00:00:00:00") // the registration lists no others
+		if isEthernet && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
 			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s", id, e.Match.MACAddress, strings.Join(macs, ", "))
 		}
 	}
 	// Without netplan, as on Rocky, cloud-init finds a bond's members and a VLAN's link by name.
 	for _, l := range n.Links() {
 		for _, id := range l.Lower {
-			if e := n.Ethernets[id]; e.Match != nil && e.Match.MACAddress != "" && e.SetName == "" {
+			if e := n.Ethernets[id]; n.MatchOf(id).MACAddress != "" && e.SetName == "" && resource.IsLinkName(id) {
 				e.SetName = id
 				n.Ethernets[id] = e
 			}
 		}
 	}
 	return n, nil
+}
+
+// networkWarnings names the parts of the operator's network that only the image's netplan will check.
+func networkWarnings(text string) (all []string) {
+	file, err := resource.ParseNetwork("the configuration", []byte(text))
+	if err != nil { // there is none; installNetwork refuses one that is not valid
+		return nil
+	}
+	place := func(e resource.FieldError) string {
+		if e.Line == 0 {
+			return e.Field
+		}
+		return fmt.Sprintf("%s (line %d)", e.Field, e.Line)
+	}
+	var keys []string
+	for _, e := range file.Unchecked {
+		keys = append(keys, place(e))
+	}
+	if len(keys) == resource.MaxErrors {
+		keys = append(keys, "and perhaps more")
+	}
+	if len(keys) > 0 {
+		all = append(all, "these netplan keys are passed on unchecked, and are not supported in a network resource: "+
+			strings.Join(keys, ", ")+"; if the image's netplan refuses one, the machine will have no network")
+	}
+	for _, e := range file.Unsupported {
+		all = append(all, fmt.Sprintf("a network resource would refuse %s: %s", place(e), e.Message))
+	}
+	if slices.ContainsFunc(file.Links(), needsNetplan) {
+		all = append(all, "the network needs netplan: on an image without it, such as Rocky's, cloud-init drops "+
+			"routing-policy, a route's from and table, and most DHCP overrides; declare a network resource afterwards")
+	}
+	return all
+}
+
+// needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
+func needsNetplan(l resource.Link) bool {
+	l.DHCP4Overrides.RouteMetric, l.DHCP6Overrides.RouteMetric = nil, nil
+	var none resource.DHCPOverrides
+	return len(l.RoutingPolicy) > 0 || l.DHCP4Overrides != none || l.DHCP6Overrides != none ||
+		slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return r.From != "" || r.Table != 0 })
 }
 
 // bootNICSettings makes an address from the booter static, so that the node starts while the

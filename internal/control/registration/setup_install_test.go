@@ -55,7 +55,7 @@ func TestCloudImageRefusals(t *testing.T) {
 		"the limit is 49152":              {Image: "noble", UserData: "#!" + strings.Repeat("x", api.MaxUserData)},
 		"not an OpenSSH public key":       {Image: "noble", SSHKeys: []string{"hunter2"}},
 		"no interface gets an address":    {Image: "noble", Network: `ethernets: {a: {match: {macaddress: "` + m.MAC + `"}}}`},
-		"wifis":                           {Image: "noble", Network: "wifis: {}"},
+		`did you mean "ethernets"`:        {Image: "noble", Network: "ethernet: {}"},
 		"the machine's NICs are " + m.MAC: {Image: "noble", Network: `ethernets: {a: {match: {macaddress: "52:54:00:00:00:99"}, dhcp4: true}}`},
 	} {
 		_, err := p.Admin.ApproveSetup(t.Context(), m.UUID, api.SetupApproval{SetupRequest: q, Confirm: m.Serial})
@@ -88,6 +88,38 @@ func TestCloudImagePlanSuitsCloudInit(t *testing.T) {
 		}
 		if !strings.Contains(plan.Install.NetworkConfig, `"set-name": "left"`) {
 			t.Errorf("the bond's member has no name: %s", plan.Install.NetworkConfig)
+		}
+	}
+}
+
+// An installation takes all of netplan, and says what muster has not checked.
+func TestCloudImageNetworkIsPassedOn(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	addCloudImage(p, p.AddBootImage(), "noble", "amd64", 1<<30, "uefi")
+	m := p.NewBareMachine(1)
+	m.InstallArch = "amd64"
+	m.ReadyForApproval()
+	q := api.SetupRequest{Image: "noble", Network: `ethernets:
+  uplink:
+    match: {macaddress: "` + m.MAC + `"}
+    macaddress: permanent
+    dhcp4: yes
+    wakeonlan: true
+    routes: [{to: 10.9.0.0/16, type: blackhole}]
+    routing-policy: [{from: 10.8.0.0/16, table: 7}]`}
+	plan := MustCall(p, func(ctx context.Context) (api.SetupPlan, error) { return p.Admin.PlanSetup(ctx, m.UUID, q) })
+	for _, want := range []string{`"wakeonlan": true`, `"type": "blackhole"`, `"dhcp-identifier": "mac"`, `"table": 7`} {
+		if !strings.Contains(plan.Install.NetworkConfig, want) {
+			t.Errorf("no %s in %s", want, plan.Install.NetworkConfig)
+		}
+	}
+	for _, want := range []string{
+		"ethernets.uplink.wakeonlan (line 6), ethernets.uplink.routes[0].type (line 7);",
+		"would refuse ethernets.uplink.macaddress (line 4)", "the network needs netplan",
+	} {
+		if !strings.Contains(fmt.Sprint(plan.Warnings), want) {
+			t.Errorf("no %q in %q", want, plan.Warnings)
 		}
 	}
 }

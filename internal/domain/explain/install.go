@@ -2,7 +2,6 @@ package explain
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"strings"
 
@@ -17,8 +16,8 @@ type CloudInitSetting struct{ Name, Value string }
 
 // CloudInitSettings describes the interfaces, SSH keys and user data of an installation.
 func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
-	var config struct{ Network resource.Network } // as written by Network.Netplan
-	if n := &config.Network; json.Unmarshal([]byte(in.NetworkConfig), &config) == nil {
+	if file, err := resource.ParseNetwork("the plan", []byte(in.NetworkConfig)); err == nil {
+		n := file.Network
 		for _, l := range n.Links() {
 			all = append(all, CloudInitSetting{"interface", describeInterface(n, l)})
 		}
@@ -37,7 +36,7 @@ func describeInterface(n *resource.Network, l resource.Link) string {
 	parts, kind := []string{l.ID}, l.Type
 	switch l.Type {
 	case resource.LinkBond:
-		kind = n.Bonds[l.ID].Parameters.Mode + " bond"
+		kind = n.Bonds[l.ID].Parameters.EffectiveMode() + " bond"
 	case resource.LinkVLAN:
 		kind = fmt.Sprint("VLAN ", n.VLANs[l.ID].ID)
 	}
@@ -56,6 +55,9 @@ func describeInterface(n *resource.Network, l resource.Link) string {
 	}
 	for _, r := range l.AllRoutes() {
 		parts = append(parts, r.String())
+	}
+	for _, r := range l.RoutingPolicy {
+		parts = append(parts, "rule "+r.String())
 	}
 	return strings.Join(parts, ", ")
 }

@@ -15,7 +15,7 @@ import (
 func withNetwork(generation int64, mtu int) *resource.Declaration {
 	d := newDeclaration(generation, "")
 	if mtu != 0 {
-		d.Resources = append(d.Resources, resource.Resource{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{"eno1": {LinkSettings: resource.LinkSettings{MTU: mtu}}}}})
+		d.Resources = append(d.Resources, resource.Resource{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{"eno1": {LinkSettings: resource.LinkSettings{MTU: resource.Number(mtu)}}}}})
 	}
 	return d
 }

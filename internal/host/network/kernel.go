@@ -43,24 +43,69 @@ type address struct {
 // A route is one next hop of a route in the kernel.
 type route struct {
 	resource.Route
-	static bool // not added by the kernel, DHCP or a routing daemon
+	origin origin
 }
 
-// is reports whether r is the declared route. Without a metric, the network manager chooses one.
+// An origin is what added a route.
+type origin int
+
+const (
+	fromOther origin = iota // the kernel, a router advertisement or a routing daemon
+	fromStatic
+	fromDHCP
+)
+
+// is reports whether r is the declared route. IPv6 has no scopes.
 func (r route) is(declared resource.Route) bool {
-	return r.To == declared.To && r.Via == declared.Via && (declared.Metric == 0 || r.Metric == declared.Metric) &&
-		cmp.Or(r.Table, mainTable) == cmp.Or(declared.Table, mainTable)
+	return r.To == declared.To && r.Via == declared.Via && r.From == declared.From && r.MTU == declared.MTU &&
+		r.Metric == declared.EffectiveMetric() && isSameTable(r.Table, declared.Table) &&
+		(r.IsIPv6() || r.EffectiveScope() == declared.EffectiveScope())
 }
 
-// mainTable is the routing table that ip(8) and netplan do not name.
-const mainTable = 254
+// defies reports whether r is from DHCPv4, and should not exist with these options.
+func (r route) defies(o resource.DHCPOptions) bool {
+	return r.origin == fromDHCP && !r.IsIPv6() && (!o.UseRoutes || r.Metric != o.RouteMetric)
+}
 
-// A kernel is the state of all interfaces at one time.
-type kernel []*device
+func isSameTable(a, b resource.Number) bool {
+	return cmp.Or(a, resource.MainTable) == cmp.Or(b, resource.MainTable)
+}
+
+// isRule reports whether a rule in the kernel is the declared one.
+func isRule(r, declared resource.RoutingRule) bool {
+	anywhere := anywhere(declared.IsIPv6())
+	return r.From == cmp.Or(declared.From, anywhere) && r.To == cmp.Or(declared.To, anywhere) &&
+		r.Mark == declared.Mark && r.TypeOfService == declared.TypeOfService && isSameTable(r.Table, declared.Table) &&
+		(declared.Priority == nil || *r.Priority == *declared.Priority)
+}
+
+// anywhere returns the prefix of all addresses.
+func anywhere(ipv6 bool) string {
+	if ipv6 {
+		return "::/0"
+	}
+	return "0.0.0.0/0"
+}
+
+// A kernel is the state of the network at one time.
+type kernel struct {
+	interfaces []*device
+	rules      []resource.RoutingRule // each with From, To and Priority
+}
+
+// findRule returns the kernel's form of a declared rule.
+func (k kernel) findRule(declared resource.RoutingRule) (resource.RoutingRule, bool) {
+	for _, r := range k.rules {
+		if isRule(r, declared) {
+			return r, true
+		}
+	}
+	return declared, false
+}
 
 func (k kernel) named(name string) *device {
-	if i := slices.IndexFunc(k, func(d *device) bool { return d.name == name }); i >= 0 {
-		return k[i]
+	if i := slices.IndexFunc(k.interfaces, func(d *device) bool { return d.name == name }); i >= 0 {
+		return k.interfaces[i]
 	}
 	return nil
 }
@@ -72,14 +117,6 @@ func (d *device) isVirtual() bool {
 
 func (d *device) isNIC() bool { return d.isEthernet && !d.isVirtual() }
 
-// matchOf returns what selects the NICs of an ethernet.
-func matchOf(n *resource.Network, id string) resource.NICMatch {
-	if m := n.Ethernets[id].Match; m != nil {
-		return *m
-	}
-	return resource.NICMatch{Name: id}
-}
-
 // devices returns the interfaces that the ID stands for in n.
 func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 	if _, isEthernet := n.Ethernets[id]; !isEthernet {
@@ -88,12 +125,13 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 		}
 		return all
 	}
-	m := matchOf(n, id)
+	m := n.MatchOf(id)
 	matches := func(pattern string, names ...string) bool {
 		return pattern == "" || slices.ContainsFunc(names, func(name string) bool { is, _ := path.Match(pattern, name); return is })
 	}
-	for _, d := range k {
-		if d.isNIC() && matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) && matches(strings.ToLower(m.MACAddress), d.permanentMAC) {
+	for _, d := range k.interfaces {
+		isCandidate := d.isNIC() || n.IsLoopback(id)
+		if isCandidate && matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) && matches(strings.ToLower(m.MACAddress), d.permanentMAC) {
 			all = append(all, d)
 		}
 	}
@@ -103,7 +141,7 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 // describeNICs lists the NICs for an error message.
 func (k kernel) describeNICs() string {
 	var all []string
-	for _, d := range k {
+	for _, d := range k.interfaces {
 		if d.isNIC() && d.kind == "" { // not those of containers and guests
 			all = append(all, fmt.Sprintf("%s (%s)", d.name, strings.Join(append(slices.Clone(d.altNames), d.permanentMAC), ", ")))
 		}
@@ -138,10 +176,13 @@ func (k kernel) state(n *resource.Network) resource.State {
 	return is
 }
 
-var properties = []string{resource.LinkState, resource.LinkMTU, resource.LinkAddresses, resource.LinkRoutes, resource.LinkLease,
-	resource.LinkMaster, resource.LinkMode, resource.LinkPartner, resource.LinkTag}
+var properties = []string{
+	resource.LinkState, resource.LinkMTU, resource.LinkMAC, resource.LinkAddresses, resource.LinkRoutes,
+	resource.LinkLease, resource.LinkRules, resource.LinkLeaseRoutes,
+	resource.LinkMaster, resource.LinkMode, resource.LinkPartner, resource.LinkTag,
+}
 
-// property returns a property of d, which is declared as l. It ignores addresses and routes that
+// property returns a property of d, which is declared as l. It ignores addresses, routes and rules that
 // are not declared, because other programs add their own.
 func (k kernel) property(n *resource.Network, l resource.Link, d *device, property string) string {
 	var found []string
@@ -155,6 +196,8 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 		return resource.LinkUp
 	case resource.LinkMTU:
 		return strconv.Itoa(d.mtu)
+	case resource.LinkMAC:
+		return d.mac
 	case resource.LinkMaster:
 		return d.master
 	case resource.LinkMode:
@@ -174,6 +217,14 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 			}
 		}
 		return resource.No
+	case resource.LinkLeaseRoutes:
+		return d.leaseRoutes(l.DHCP())
+	case resource.LinkRules:
+		for _, r := range l.RoutingPolicy {
+			if _, exists := k.findRule(r); exists {
+				found = append(found, r.String())
+			}
+		}
 	case resource.LinkAddresses:
 		for _, text := range l.Addresses {
 			p, _ := netip.ParsePrefix(text) // validated
@@ -194,11 +245,21 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	return strings.Join(found, ", ")
 }
 
+// leaseRoutes describes the first route from DHCPv4 that does not follow the options or, if all do, the options.
+func (d *device) leaseRoutes(o resource.DHCPOptions) string {
+	for _, r := range d.routes {
+		if r.defies(o) && !strings.HasSuffix(r.To, "/32") { // networkd adds routes to name servers in any case
+			return resource.LeaseRoutes(true, r.Metric)
+		}
+	}
+	return resource.LeaseRoutes(o.UseRoutes, o.RouteMetric)
+}
+
 // addressedMACs returns the MAC addresses of the interfaces that have a routable IPv4 address.
 func (k kernel) addressedMACs() (all []string) {
-	for _, d := range k {
+	for _, d := range k.interfaces {
 		for _, a := range d.addresses {
-			if a.Addr().Is4() && a.Addr().IsGlobalUnicast() {
+			if d.isEthernet && a.Addr().Is4() && a.Addr().IsGlobalUnicast() {
 				all = append(all, d.mac)
 			}
 		}
@@ -206,13 +267,27 @@ func (k kernel) addressedMACs() (all []string) {
 	return all
 }
 
-// inheritedMAC returns the address for an interface: the declared one, or that of a NIC below it.
-// It prefers a NIC in addressed, which the DHCP server knows, to the first.
-func (k kernel) inheritedMAC(n *resource.Network, id string, addressed []string) string {
+// generatedMACs returns, by name, the MAC address of each bond and bridge that has an IPv4 address but
+// no NIC's MAC address, like those that netplan creates.
+func (k kernel) generatedMACs() map[string]string {
+	all, addressed := map[string]string{}, k.addressedMACs()
+	for _, d := range k.interfaces {
+		isInherited := slices.ContainsFunc(k.interfaces, func(o *device) bool { return o.isNIC() && o.permanentMAC == d.mac })
+		if d.isVirtual() && d.kind != resource.LinkVLAN && slices.Contains(addressed, d.mac) && !isInherited {
+			all[d.name] = d.mac
+		}
+	}
+	return all
+}
+
+// inheritedMAC returns the address for an interface of r: the declared one, the one that it had, or that
+// of a NIC below it. It prefers a NIC in r.Addressed, which the DHCP server knows, to the first.
+func (k kernel) inheritedMAC(r *record, id string) string {
+	n := r.Network
 	links := n.Links()
 	l := links[slices.IndexFunc(links, func(l resource.Link) bool { return l.ID == id })]
-	if l.MACAddress != "" {
-		return strings.ToLower(l.MACAddress)
+	if mac := cmp.Or(l.MACAddress, r.FormerMACs[id]); mac != "" {
+		return mac
 	}
 	var all []string
 	for _, d := range k.devices(n, id) {
@@ -222,9 +297,9 @@ func (k kernel) inheritedMAC(n *resource.Network, id string, addressed []string)
 	}
 	slices.Sort(all)
 	for _, lower := range l.Lower {
-		all = append(all, k.inheritedMAC(n, lower, addressed))
+		all = append(all, k.inheritedMAC(r, lower))
 	}
-	if i := slices.IndexFunc(all, func(mac string) bool { return slices.Contains(addressed, mac) }); i >= 0 {
+	if i := slices.IndexFunc(all, func(mac string) bool { return slices.Contains(r.Addressed, mac) }); i >= 0 {
 		return all[i]
 	}
 	return cmp.Or(all...)

@@ -28,7 +28,7 @@ func (h *Host) readKernel() (k kernel, err error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the network's state from the kernel: %w", err)
+		return k, fmt.Errorf("cannot read the network's state from the kernel: %w", err)
 	}
 	return k, nil
 }
@@ -36,7 +36,7 @@ func (h *Host) readKernel() (k kernel, err error) {
 func (h *Host) dumpKernel() (k kernel, err error) {
 	links, err := netlink.LinkList()
 	if err != nil {
-		return nil, err
+		return k, err
 	}
 	names, byIndex := map[int]string{}, map[int]*device{}
 	for _, l := range links {
@@ -44,11 +44,11 @@ func (h *Host) dumpKernel() (k kernel, err error) {
 	}
 	for _, l := range links {
 		d := h.deviceOf(l, names)
-		k, byIndex[l.Attrs().Index] = append(k, d), d
+		k.interfaces, byIndex[l.Attrs().Index] = append(k.interfaces, d), d
 	}
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		if err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family)); err != nil {
-			return nil, err
+		if err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family), k.addRules(family)); err != nil {
+			return k, err
 		}
 	}
 	return k, nil
@@ -94,20 +94,37 @@ func addAddresses(byIndex map[int]*device, family int) error {
 	return err
 }
 
-// addRoutes adds each next hop of the routes in all tables to its device.
+var (
+	origins = map[netlink.RouteProtocol]origin{
+		unix.RTPROT_BOOT: fromStatic, unix.RTPROT_STATIC: fromStatic, unix.RTPROT_DHCP: fromDHCP,
+	}
+	scopes = map[netlink.Scope]string{
+		netlink.SCOPE_UNIVERSE: resource.ScopeGlobal, netlink.SCOPE_LINK: resource.ScopeLink, netlink.SCOPE_HOST: resource.ScopeHost,
+	}
+)
+
+// addRoutes adds each next hop of the unicast routes in all tables to its device.
 func addRoutes(byIndex map[int]*device, family int) error {
 	allTables := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
 	return netlink.RouteListFilteredIter(family, allTables, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
-		found := route{
-			Route:  resource.Route{To: prefixOf(family, r.Dst.IP, r.Dst.Mask).String(), Metric: r.Priority},
-			static: r.Protocol == unix.RTPROT_BOOT || r.Protocol == unix.RTPROT_STATIC,
+		if r.Type != unix.RTN_UNICAST {
+			return true
 		}
-		if r.Table != mainTable {
-			found.Table = r.Table
+		found := route{origin: origins[r.Protocol], Route: resource.Route{
+			To: prefixOf(family, r.Dst.IP, r.Dst.Mask).String(), Metric: resource.Number(r.Priority), MTU: resource.Number(r.MTU),
+		}}
+		if r.Table != resource.MainTable {
+			found.Table = resource.Number(r.Table)
+		}
+		if r.Src != nil {
+			found.From = r.Src.String()
 		}
 		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex, Gw: r.Gw}) {
 			if found.Via = ""; hop.Gw != nil {
 				found.Via = hop.Gw.String()
+			}
+			if found.Scope = ""; family == netlink.FAMILY_V4 && scopes[r.Scope] != found.EffectiveScope() {
+				found.Scope = scopes[r.Scope]
 			}
 			if d := byIndex[hop.LinkIndex]; d != nil {
 				d.routes = append(d.routes, found)
@@ -115,6 +132,30 @@ func addRoutes(byIndex map[int]*device, family int) error {
 		}
 		return true
 	})
+}
+
+// addRules adds the rules that a network resource could have declared.
+func (k *kernel) addRules(family int) error {
+	all, err := netlink.RuleList(family)
+	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) { // a kernel without IPv6 or policy routing
+		return nil
+	}
+	prefix := func(p *net.IPNet) string {
+		if p == nil {
+			return anywhere(family == netlink.FAMILY_V6)
+		}
+		return prefixOf(family, p.IP, p.Mask).String()
+	}
+	for _, r := range all {
+		if r.Table == 0 || r.Invert || r.IifName+r.OifName != "" || r.SuppressPrefixlen >= 0 || r.IPProto != 0 || r.UIDRange != nil {
+			continue
+		}
+		k.rules = append(k.rules, resource.RoutingRule{
+			From: prefix(r.Src), To: prefix(r.Dst), Table: resource.Number(r.Table), Priority: new(resource.Number(r.Priority)),
+			Mark: resource.Number(r.Mark), TypeOfService: resource.Number(r.Tos),
+		})
+	}
+	return err
 }
 
 func prefixOf(family int, ip net.IP, mask net.IPMask) netip.Prefix {

@@ -37,6 +37,9 @@ func TestReadKernel(t *testing.T) {
 		ip route add 10.5.0.0/16 via 10.1.0.1 table 1000 metric 7 proto static
 		ip route add 10.6.0.1 nexthop via 10.1.0.8 nexthop via 10.1.0.9
 		ip route add 10.7.0.0/16 dev nic proto dhcp
+		ip route add 10.8.0.0/16 dev nic scope host src 10.1.0.2 mtu 1300
+		ip rule add priority 9 from 10.1.0.0/24 fwmark 18 tos 0x10 table 1000
+		ip rule add priority 10 not from 10.1.0.0/24 table 1000
 		ip -6 route add default via fd00::1 metric 50`)
 	k, err := (&Host{Root: t.TempDir()}).readKernel()
 	if err != nil {
@@ -58,17 +61,24 @@ func TestReadKernel(t *testing.T) {
 			t.Errorf("no address %s with dynamic = %t in %+v", text, dynamic, nic.addresses)
 		}
 	}
+	if r, _ := k.findRule(resource.RoutingRule{From: "10.1.0.0/24", Mark: 18, TypeOfService: 16, Table: 1000}); r.Priority == nil || *r.Priority != 9 {
+		t.Errorf("the rules are %v", k.rules)
+	}
+	if r, found := k.findRule(resource.RoutingRule{From: "10.1.0.0/24", Table: 1000}); found {
+		t.Errorf("an inverted rule was read as %v", r)
+	}
 	for _, want := range []route{
-		{resource.Route{To: "0.0.0.0/0", Via: "10.1.0.1"}, true},
-		{resource.Route{To: "10.1.0.0/24"}, false},
-		{resource.Route{To: "10.5.0.0/16", Via: "10.1.0.1", Table: 1000, Metric: 7}, true},
-		{resource.Route{To: "10.6.0.1/32", Via: "10.1.0.8"}, true},
-		{resource.Route{To: "10.6.0.1/32", Via: "10.1.0.9"}, true},
-		{resource.Route{To: "10.7.0.0/16"}, false},
-		{resource.Route{To: "::/0", Via: "fd00::1", Metric: 50}, true},
+		{resource.Route{To: "0.0.0.0/0", Via: "10.1.0.1"}, fromStatic},
+		{resource.Route{To: "10.1.0.0/24", From: "10.1.0.2"}, fromOther},
+		{resource.Route{To: "10.5.0.0/16", Via: "10.1.0.1", Table: 1000, Metric: 7}, fromStatic},
+		{resource.Route{To: "10.6.0.1/32", Via: "10.1.0.8"}, fromStatic},
+		{resource.Route{To: "10.6.0.1/32", Via: "10.1.0.9"}, fromStatic},
+		{resource.Route{To: "10.7.0.0/16"}, fromDHCP},
+		{resource.Route{To: "10.8.0.0/16", From: "10.1.0.2", Scope: "host", MTU: 1300}, fromStatic},
+		{resource.Route{To: "::/0", Via: "fd00::1", Metric: 50}, fromStatic},
 	} {
 		if !slices.Contains(nic.routes, want) {
-			t.Errorf("no route %v with static = %t in %v", want, want.static, nic.routes)
+			t.Errorf("no route %v with the origin %d in %v", want, want.origin, nic.routes)
 		}
 	}
 }

@@ -39,6 +39,8 @@ type manager struct {
 	unit   string
 	prefix string // of the paths of muster's files
 	mode   fs.FileMode
+	// check returns an error that lists the settings which the service lacks.
+	check func(*resource.Network) error
 	// render returns the files' contents by the rest of their paths.
 	render func(*record) map[string]string
 	// activate makes the service apply its files. The record is nil once muster has none.
@@ -58,11 +60,14 @@ const (
 type record struct {
 	Manager string            `json:"manager"`
 	Network *resource.Network `json:"network"`        // with defaults
-	MACs    map[string]string `json:"macs,omitempty"` // of bonds, VLANs and bridges
+	MACs    map[string]string `json:"macs,omitempty"` // of bonds, bridges, and whatever declares one
 	NICs    map[string]string `json:"nics,omitempty"` // the name of each ethernet's first NIC
 	// Addressed holds the MAC addresses of the interfaces that had an IP address before the first
 	// change. Later changes keep it, so that a revert restores the same MAC addresses.
 	Addressed []string `json:"addressed,omitempty"`
+	// FormerMACs holds, by name, the addresses that interfaces have while they declare none: those that
+	// bonds and bridges had before the first change, and those that a macaddress has replaced on NICs.
+	FormerMACs map[string]string `json:"former_macs,omitempty"`
 	// Active is set once the manager has been given the files.
 	Active bool `json:"active,omitempty"`
 }
@@ -200,7 +205,8 @@ func (h *Host) Put(n *resource.Network) error {
 	if err != nil {
 		return err
 	}
-	r := &record{Network: n.WithDefaults(), MACs: map[string]string{}, NICs: map[string]string{}}
+	n = n.WithDefaults()
+	r := &record{Network: n, MACs: map[string]string{}, NICs: map[string]string{}, FormerMACs: map[string]string{}}
 	if old == nil { // a later change may be a revert, which must not be refused
 		if r.Manager, err = h.findManager(); err != nil {
 			return err
@@ -208,24 +214,43 @@ func (h *Host) Put(n *resource.Network) error {
 		if err := k.checkNICs(n); err != nil {
 			return err
 		}
-		r.Addressed = k.addressedMACs()
-	} else if r.Manager, r.Addressed = old.Manager, old.Addressed; reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old) && k.isOnlyCabling(n) {
+		r.Addressed, r.FormerMACs = k.addressedMACs(), k.generatedMACs()
+	} else {
+		r.Manager, r.Addressed = old.Manager, old.Addressed
+		maps.Copy(r.FormerMACs, old.FormerMACs)
+	}
+	if old != nil && reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old) && k.isOnlyCabling(n) {
 		if !h.hasResolvers(old) {
 			err = h.setResolvers(old)
 		}
 		return errors.Join(err, k.verify(n)) // configuring it again would only interrupt the links that work
 	}
-	for _, l := range n.Links() {
-		if l.Type == resource.LinkBond || l.Type == resource.LinkBridge || l.MACAddress != "" {
-			r.MACs[l.ID] = k.inheritedMAC(n, l.ID, r.Addressed)
-		} else if all := k.devices(n, l.ID); l.Type == resource.LinkEthernet && len(all) > 0 {
-			r.NICs[l.ID] = all[0].name
-		}
+	if err := r.manager().check(n); err != nil { // what a revert returns to has passed this before
+		return err
 	}
+	r.identify(k)
 	if err := h.switchTo(k, old, r); err != nil {
 		return err
 	}
 	return h.await(r)
+}
+
+// identify records the names and MAC addresses that the manager's files need.
+func (r *record) identify(k kernel) {
+	for _, l := range r.Network.Links() {
+		if l.Type == resource.LinkBond || l.Type == resource.LinkBridge || l.MACAddress != "" {
+			r.MACs[l.ID] = k.inheritedMAC(r, l.ID)
+		}
+		if l.Type != resource.LinkEthernet {
+			continue
+		}
+		for _, d := range k.devices(r.Network, l.ID) {
+			r.NICs[l.ID] = cmp.Or(r.NICs[l.ID], d.name)
+			if l.MACAddress != "" { // a NIC without a permanent address would forget its own
+				r.FormerMACs[d.name] = cmp.Or(r.FormerMACs[d.name], d.permanentMAC)
+			}
+		}
+	}
 }
 
 // await waits until the kernel shows the network of r, which the manager has been given. A manager tries
@@ -307,13 +332,14 @@ func (h *Host) findManager() (string, error) {
 // neither deletes nor reconfigures a bond or VLAN, nor resets a NIC that it no longer manages.
 // Failures are ignored, because the manager must run in any case and the result is verified.
 func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
-	was := cmp.Or(old, &record{Network: new(resource.Network)}).Network
-	ip := func(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)...) }
+	old = cmp.Or(old, &record{Network: new(resource.Network)})
+	was := old.Network
+	h.dropRules(k, was, n)
 	declared := map[*device]resource.Link{}
 	for _, l := range n.Links() {
 		for _, d := range k.devices(n, l.ID) {
 			if declared[d] = l; l.Type != resource.LinkEthernet && k.mustRecreate(d, l, was, n) {
-				ip("link", "delete", "dev", d.name)
+				h.ip("link", "delete", "dev", d.name)
 			} else {
 				h.dropUndeclared(d, l)
 			}
@@ -323,32 +349,68 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 		for _, d := range k.devices(was, l.ID) {
 			now, stays := declared[d]
 			if !stays && d.isVirtual() {
-				ip("link", "delete", "dev", d.name)
+				h.ip("link", "delete", "dev", d.name)
 				continue
 			}
 			if l.Master != now.Master {
-				ip("link", "set", "dev", d.name, "nomaster")
+				h.ip("link", "set", "dev", d.name, "nomaster")
 			}
-			if l.MTU != 0 && now.MTU == 0 {
-				ip("link", "set", "dev", d.name, "mtu", strconv.Itoa(ethernetMTU))
+			lostLeaseMTU := l.UsesLeaseMTU() && !now.UsesLeaseMTU() && d.mtu != ethernetMTU
+			if (l.MTU != 0 || lostLeaseMTU) && now.MTU == 0 {
+				h.ip("link", "set", "dev", d.name, "mtu", strconv.Itoa(ethernetMTU))
+			}
+			if mac := old.FormerMACs[d.name]; !d.isVirtual() && l.MACAddress != "" && now.MACAddress == "" && mac != "" {
+				h.ip("link", "set", "dev", d.name, "down") // most drivers insist
+				h.ip("link", "set", "dev", d.name, "address", mac, "up")
+			}
+			if l.DHCP4 && (l.DHCPIdentifier != now.DHCPIdentifier || l.MACAddress != now.MACAddress) { // another client's lease
+				h.ip("-4", "address", "flush", "dev", d.name, "dynamic")
+			}
+			if hasSTP(was, l.ID) && !hasSTP(n, l.ID) { // until then, the kernel refuses a short forward delay
+				h.ip("link", "set", "dev", d.name, "type", "bridge", "stp_state", "0")
 			}
 			if !stays {
-				ip("route", "flush", "dev", d.name, "table", "all", "proto", "static")
-				ip("-6", "route", "flush", "dev", d.name, "table", "all", "proto", "static")
-				ip("address", "flush", "dev", d.name, "scope", "global")
+				h.ip("route", "flush", "dev", d.name, "table", "all", "proto", "static")
+				h.ip("-6", "route", "flush", "dev", d.name, "table", "all", "proto", "static")
+				h.ip("address", "flush", "dev", d.name, "scope", "global")
 			}
 		}
 	}
 }
 
+// ip runs ip(8) for resetLeftovers.
+func (h *Host) ip(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)...) }
+
 const ethernetMTU = 1500
+
+// dropRules removes the rules that was has and n lacks, for the same reason as dropUndeclared.
+func (h *Host) dropRules(k kernel, was, n *resource.Network) {
+	kept := map[string]bool{}
+	for _, r := range allRules(n) {
+		kept[r.String()] = true
+	}
+	for _, declared := range allRules(was) {
+		if r, exists := k.findRule(declared); exists && !kept[declared.String()] {
+			version := map[bool]string{false: "-4", true: "-6"}[r.IsIPv6()]
+			h.ip(append([]string{version, "rule", "delete"}, strings.Fields(r.String())...)...)
+		}
+	}
+}
+
+func allRules(n *resource.Network) (all []resource.RoutingRule) {
+	for _, l := range n.Links() {
+		all = append(all, l.RoutingPolicy...)
+	}
+	return all
+}
 
 // dropUndeclared removes the routes and addresses of d that l lacks. The network manager would do
 // so a moment later, when the agent might already have confirmed the change through one of them.
 func (h *Host) dropUndeclared(d *device, l resource.Link) {
 	for _, r := range d.routes {
-		if r.static && !slices.ContainsFunc(l.AllRoutes(), r.is) {
-			_, _ = h.Run(slices.Concat([]string{"ip", "route", "delete"}, strings.Fields(r.String()), []string{"dev", d.name})...)
+		// systemd-networkd keeps a lease's routes across a restart, and would add the new ones beside them.
+		if r.origin == fromStatic && !slices.ContainsFunc(l.AllRoutes(), r.is) || bool(l.DHCP4) && r.defies(l.DHCP()) {
+			h.ip(slices.Concat([]string{"route", "delete"}, strings.Fields(r.String()), []string{"dev", d.name})...)
 		}
 	}
 	for _, a := range d.addresses {
@@ -356,10 +418,11 @@ func (h *Host) dropUndeclared(d *device, l resource.Link) {
 		declared := slices.ContainsFunc(l.Addresses, func(text string) bool { return netip.MustParsePrefix(text) == have })
 		automatic := bool(l.DHCP4)
 		if local.Is6() {
-			automatic = l.Master == "" && !l.LacksIPv6() && bool(l.DHCP6 || l.AcceptRA == nil || *l.AcceptRA)
+			automatic = l.Master == "" && l.HasIPv6LinkLocal() && bool(l.DHCP6 || l.AcceptRA == nil || *l.AcceptRA)
 		}
-		if !declared && (!local.IsLinkLocalUnicast() || l.LacksIPv6()) && !(a.dynamic && automatic) {
-			_, _ = h.Run("ip", "address", "delete", have.String(), "dev", d.name)
+		isBuiltIn := local.IsLoopback() || local.IsLinkLocalUnicast() && (local.Is4() || l.HasIPv6LinkLocal())
+		if !declared && !isBuiltIn && !(a.dynamic && automatic) {
+			h.ip("address", "delete", have.String(), "dev", d.name)
 		}
 	}
 }
@@ -376,7 +439,7 @@ func (k kernel) mustRecreate(d *device, l resource.Link, was, n *resource.Networ
 	case d.kind != l.Type:
 		return true
 	case l.Type == resource.LinkBond:
-		return was.Bonds[l.ID].Parameters != n.Bonds[l.ID].Parameters || differs(resource.LinkMode)
+		return !reflect.DeepEqual(was.Bonds[l.ID].Parameters, n.Bonds[l.ID].Parameters) || differs(resource.LinkMode)
 	case l.Type == resource.LinkVLAN:
 		a, b := was.VLANs[l.ID], n.VLANs[l.ID]
 		return a.ID != b.ID || a.Link != b.Link || a.MTU != b.MTU || a.MACAddress != b.MACAddress || differs(resource.LinkTag)

@@ -45,13 +45,13 @@ func bondedKernel(edit *strings.Replacer) kernel {
 		}
 		return all
 	}
-	k := kernel{
+	k := kernel{interfaces: []*device{
 		{name: "enx525400770001", altNames: []string{"enp0s3", "ens3"}, mtu: 9000, master: "bond0"},
 		{name: "ens4", altNames: []string{"enp0s4"}, mtu: 9000, master: "bond0"},
 		{
 			name: "bond0", kind: "bond", mtu: 9000, bondMode: "802.3ad",
 			hasPartner: edit.Replace("02:00:00:00:5e:01") != "00:00:00:00:00:00",
-			addresses:  addresses("10.77.0.101/24"), routes: []route{{resource.Route{To: "10.77.0.0/24"}, false}},
+			addresses:  addresses("10.77.0.101/24"), routes: []route{{resource.Route{To: "10.77.0.0/24"}, fromOther}},
 		},
 		{name: "br0", kind: "bridge", mtu: 1500, addresses: addresses()},
 		{name: "guests", kind: "vlan", mtu: 1500, master: "br0", vlanID: 30, parent: "bond0"},
@@ -59,14 +59,15 @@ func bondedKernel(edit *strings.Replacer) kernel {
 			name: "storage", kind: "vlan", mtu: 9000, vlanID: 20, parent: "bond0",
 			addresses: addresses("10.20.0.11/24", "fd00:20::11/64"),
 			routes: []route{
-				{resource.Route{To: "10.20.0.0/24"}, false},
-				{resource.Route{To: "10.21.0.0/16", Via: "10.20.0.1"}, true},
-				{resource.Route{To: "fd00:20::/64", Metric: 256}, false},
-				{resource.Route{To: "fd00:21::/48", Via: "fd00:20::1", Metric: 50}, true},
+				{resource.Route{To: "10.20.0.0/24"}, fromOther},
+				{resource.Route{To: "10.21.0.0/16", Via: "10.20.0.1"}, fromStatic},
+				{resource.Route{To: "fd00:20::/64", Metric: 256}, fromOther},
+				{resource.Route{To: "fd00:21::/48", Via: "fd00:20::1", Metric: 50}, fromStatic},
 			},
 		},
-	}
-	for _, d := range k {
+	}}
+	k.rules = []resource.RoutingRule{{From: "10.20.0.0/24", To: "0.0.0.0/0", Table: 9, Priority: new(resource.Number(32765))}}
+	for _, d := range k.interfaces {
 		d.isEthernet, d.up, d.carrier = true, true, true
 		d.mac = edit.Replace("52:54:00:77:00:01")
 		d.permanentMAC = d.mac
@@ -104,7 +105,7 @@ func parse(t *testing.T, changes ...string) *resource.Network {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return n
+	return n.Network
 }
 
 func configured(t *testing.T) *testHost {
@@ -159,6 +160,13 @@ func TestKernelIsReadBack(t *testing.T) {
 		{"11/64", "11/80", "storage.addresses is 10.20.0.11/24 and"},
 		{"metric: 50", "metric: 51", "storage.routes is 10.21.0.0/16 via 10.20.0.1 and"},
 		{"10.20.0.1}", "10.20.0.1, table: 7}", "storage.routes is fd00:21::/48"},
+		{"10.20.0.1}", "10.20.0.1, from: 10.20.0.11}", "should be 10.21.0.0/16 via 10.20.0.1 src 10.20.0.11"},
+		{"10.20.0.1}", "10.20.0.1, scope: link}", "should be 10.21.0.0/16 via 10.20.0.1 scope link"},
+		{", metric: 50", "", "storage.routes is 10.21.0.0/16 via 10.20.0.1 and"},
+		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.11/24, table: 9}]", "<nil>"},
+		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.11, table: 9}]", "storage.routing_policy is nothing"},
+		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.0/24, table: 9, priority: 5}]", "storage.routing_policy is nothing"},
+		{"id: 20", "id: 20\n    macaddress: 02:00:00:00:00:09", "storage.macaddress is 52:54:00:77:00:01 and"},
 		{"br0", "br1", "guests.member_of is br0 and should be br1"},
 		{"mtu: 9000,", "mtu: 9000, dhcp4: true,", "bond0 got no address by DHCP"},
 		{`name: "en*"`, `macaddress: "52:54:00:77:01:02"`, "no NIC matches the ethernet uplinks"},
@@ -168,6 +176,49 @@ func TestKernelIsReadBack(t *testing.T) {
 		if err := configured(t).Put(parse(t, c[0], c[1])); !strings.Contains(fmt.Sprint(err), c[2]) {
 			t.Errorf("%s: got %v, want %s", c[1], err, c[2])
 		}
+	}
+}
+
+func TestLeaseRoutesAreReadBack(t *testing.T) {
+	d := &device{routes: []route{
+		{resource.Route{To: "0.0.0.0/0", Via: "10.0.0.2", Metric: 5}, fromStatic},
+		{resource.Route{To: "10.0.0.53/32", Metric: 7}, fromDHCP},
+		{resource.Route{To: "0.0.0.0/0", Via: "10.0.0.1", Metric: 1024}, fromDHCP},
+	}}
+	for _, o := range []resource.DHCPOptions{{UseRoutes: true, RouteMetric: 100}, {RouteMetric: 1024}} {
+		if got := d.leaseRoutes(o); got != "metric 1024" {
+			t.Errorf("%+v: %s", o, got)
+		}
+	}
+	if d.routes = d.routes[:2]; d.leaseRoutes(resource.DHCPOptions{}) != "ignored" {
+		t.Error("a route to a name server counts as one that the lease offers")
+	}
+}
+
+func TestNetworkManagerRefusesWhatItLacks(t *testing.T) {
+	h := newTestHost(t, networkManager.unit)
+	err := h.Put(parse(t, "mtu: 9000,", "dhcp4: true, dhcp4-overrides: {use-mtu: no, use-ntp: no},",
+		"[guests]", "[guests], link-local: [ipv4], routing-policy: [{from: 10.0.0.0/8, table: 1}]"))
+	const want = "bonds.bond0.dhcp4-overrides.use-mtu without mtu, bonds.bond0.dhcp4-overrides.use-ntp, " +
+		"bridges.br0.link-local with ipv4, bridges.br0.routing-policy on an interface without"
+	if left, _ := os.ReadDir(h.Root); !strings.Contains(fmt.Sprint(err), want) || len(h.commands)+len(left) > 0 {
+		t.Errorf("%v, after %q and %v", err, h.commands, left)
+	}
+}
+
+// netplan gives a bond an address of its own. The lease is for that one.
+func TestBondKeepsTheMACFromItsInstallation(t *testing.T) {
+	h := newTestHost(t, networkd.unit)
+	h.fakeKernel = func() kernel {
+		k := bondedKernel(h.edit)
+		k.named("bond0").mac = "ee:00:00:00:00:01"
+		return k
+	}
+	h.Put(parse(t))
+	h.fakeKernel = func() kernel { return bondedKernel(h.edit) } // later states must not matter
+	h.Put(parse(t, "fast", "slow"))
+	if text := h.files(&networkd)["bond0.network"]; !strings.Contains(text, "MACAddress=ee:00:00:00:00:01") {
+		t.Error(text)
 	}
 }
 

@@ -3,6 +3,7 @@ package network
 import (
 	"cmp"
 	"fmt"
+	"reflect"
 	"strings"
 
 	"muster.internal/api/resource"
@@ -11,11 +12,12 @@ import (
 // networkd configures systemd-networkd, which muster's image uses, and so does netplan on
 // servers. networkd takes the first file that matches an interface, so muster's files override
 // netplan's and the boot NIC's without changing them. A netplan file would be merged with
-// cloud-init's instead.
+// cloud-init's instead. TestSameAsNetplan compares them with netplan's.
 var networkd = manager{
 	unit:   "systemd-networkd.service",
 	prefix: networkdPrefix,
 	mode:   0o644,
+	check:  func(*resource.Network) error { return nil },
 	render: renderNetworkd,
 	// A reload would leave VLANs on a recreated bond missing.
 	activate: func(h *Host, _ *record) error { return h.do("systemctl", "restart", "systemd-networkd.service") },
@@ -34,10 +36,17 @@ func newINIFile() *iniFile {
 
 func (f *iniFile) section(name string) { fmt.Fprintf(f, "\n[%s]\n", name) }
 
-// set writes a key, unless its value is the zero value.
+// set writes a key, unless its value is the zero value. For a pointer, it writes what that points to.
 func (f *iniFile) set(key string, value any) {
-	if value != "" && value != 0 && value != false {
-		fmt.Fprintf(f, "%s=%v\n", key, value)
+	if v := reflect.ValueOf(value); !v.IsZero() {
+		fmt.Fprintf(f, "%s=%v\n", key, reflect.Indirect(v))
+	}
+}
+
+// unless turns off what is on by default.
+func (f *iniFile) unless(on bool, key string) {
+	if !on {
+		f.set(key, "false")
 	}
 }
 
@@ -61,9 +70,17 @@ func netdevFile(n *resource.Network, l resource.Link) string {
 	case resource.LinkBond:
 		p := n.Bonds[l.ID].Parameters
 		f.section("Bond")
-		f.set("Mode", p.Mode)
-		fmt.Fprintf(f, "MIIMonitorSec=%dms\nUpDelaySec=%dms\nDownDelaySec=%dms\n", p.MIIMonitorInterval, p.UpDelay, p.DownDelay)
+		f.set("Mode", p.EffectiveMode())
+		fmt.Fprintf(f, "MIIMonitorSec=%dms\n", *cmp.Or(p.MIIMonitorInterval, new(resource.Milliseconds)))
+		fmt.Fprintf(f, "UpDelaySec=%dms\nDownDelaySec=%dms\n", p.UpDelay, p.DownDelay)
+		if p.ARPInterval != 0 {
+			fmt.Fprintf(f, "ARPIntervalSec=%dms\n", p.ARPInterval)
+		}
+		f.set("ARPIPTargets", strings.Join(p.ARPIPTargets, " "))
+		f.set("ARPValidate", p.ARPValidate)
+		f.set("PrimaryReselectPolicy", p.PrimaryReselectPolicy)
 		f.set("LACPTransmitRate", p.LACPRate)
+		f.set("AdSelect", p.ADSelect)
 		f.set("TransmitHashPolicy", p.TransmitHashPolicy)
 		f.set("MinLinks", p.MinLinks)
 		f.set("GratuitousARP", p.GratuitousARP)
@@ -71,29 +88,38 @@ func netdevFile(n *resource.Network, l resource.Link) string {
 		f.section("VLAN")
 		f.set("Id", n.VLANs[l.ID].ID)
 	case resource.LinkBridge:
-		p := n.Bridges[l.ID].Parameters
 		f.section("Bridge")
-		f.set("STP", resource.YesNo(bool(*p.STP)))
-		fmt.Fprintf(f, "ForwardDelaySec=%d\n", *cmp.Or(p.ForwardDelay, new(defaultForwardDelay)))
+		f.set("STP", resource.YesNo(hasSTP(n, l.ID)))
+		f.set("ForwardDelaySec", new(forwardDelay(n, l.ID)))
 	}
 	return f.String()
 }
 
-// defaultForwardDelay is the kernel's, in seconds. It is written out so that removing a declared
-// delay restores it.
-const defaultForwardDelay = 15
+// hasSTP reports whether the ID is a bridge that runs the spanning tree protocol.
+func hasSTP(n *resource.Network, id string) bool {
+	p := n.Bridges[id].Parameters
+	return p != nil && bool(*p.STP)
+}
+
+// forwardDelay returns what the kernel makes of a bridge's delay. The default is written out, so that
+// removing a declared delay restores it.
+func forwardDelay(n *resource.Network, id string) resource.Seconds {
+	delay := *cmp.Or(n.Bridges[id].Parameters.ForwardDelay, new(resource.Seconds(15)))
+	if hasSTP(n, id) {
+		return max(delay, 2)
+	}
+	return delay
+}
 
 func networkFile(r *record, l resource.Link) string {
 	n, f := r.Network, newINIFile()
 	f.section("Match")
-	if l.Type == resource.LinkEthernet {
-		m := matchOf(n, l.ID)
-		f.set("Name", m.Name)
-		f.set("PermanentMACAddress", m.MACAddress)
-		f.set("Driver", m.Driver)
+	m := n.MatchOf(l.ID)
+	f.set("Name", m.Name)
+	f.set("PermanentMACAddress", m.MACAddress)
+	f.set("Driver", m.Driver)
+	if l.Type == resource.LinkEthernet && !n.IsLoopback(l.ID) {
 		f.set("Type", "ether")
-	} else {
-		f.set("Name", l.ID)
 	}
 	bond, inBond := n.Bonds[l.Master]
 	f.section("Link")
@@ -115,16 +141,12 @@ func networkFile(r *record, l resource.Link) string {
 		}
 	}
 	f.set("ConfigureWithoutCarrier", l.Type != resource.LinkEthernet)
-	if l.Master != "" || l.LacksIPv6() {
-		f.set("LinkLocalAddressing", "no")
+	f.set("LinkLocalAddressing", ipVersions(l.Master == "" && l.HasIPv4LinkLocal(), l.Master == "" && l.HasIPv6LinkLocal()))
+	if l.DHCP4 || l.DHCP6 {
+		f.set("DHCP", ipVersions(bool(l.DHCP4), bool(l.DHCP6)))
 	}
-	if l.Master != "" {
-		return f.String()
-	}
-	f.set("DHCP", map[[2]resource.Flag]string{{true, true}: "yes", {true, false}: "ipv4", {false, true}: "ipv6"}[[2]resource.Flag{l.DHCP4, l.DHCP6}])
-	if l.AcceptRA != nil {
-		f.set("IPv6AcceptRA", resource.YesNo(bool(*l.AcceptRA)))
-	}
+	f.set("IPv6AcceptRA", l.AcceptRA)
+	f.set("IPv6PrivacyExtensions", l.IPv6Privacy)
 	for _, a := range l.Addresses {
 		f.set("Address", a)
 	}
@@ -132,17 +154,61 @@ func networkFile(r *record, l resource.Link) string {
 		f.set("DNS", strings.Join(ns.Addresses, " "))
 		f.set("Domains", strings.Join(ns.Search, " "))
 	}
-	if l.DHCP4 {
-		f.section("DHCPv4")
-		f.set("ClientIdentifier", "mac") // as the boot firmware does
+	writeDHCP(f, l)
+	writeRouting(f, l)
+	return f.String()
+}
+
+// ipVersions returns networkd's word for a choice of IP versions.
+func ipVersions(ipv4, ipv6 bool) string {
+	switch {
+	case ipv4 == ipv6:
+		return resource.YesNo(ipv4)
+	case ipv4:
+		return "ipv4"
 	}
+	return "ipv6"
+}
+
+func writeDHCP(f *iniFile, l resource.Link) {
+	if !l.DHCP4 && !l.DHCP6 {
+		return
+	}
+	o := l.DHCP()
+	f.section("DHCP") // unlike [DHCPv4], netplan's section also applies to DHCPv6 and to advertised routes
+	f.set("ClientIdentifier", l.DHCPIdentifier)
+	f.set("RouteMetric", &o.RouteMetric)
+	f.set("UseMTU", &o.UseMTU)
+	f.unless(o.UseRoutes, "UseRoutes")
+	f.unless(o.UseDNS, "UseDNS")
+	f.unless(o.UseNTP, "UseNTP")
+	f.unless(o.UseHostname, "UseHostname")
+	f.unless(o.SendHostname, "SendHostname")
+	f.set("UseDomains", o.UseDomains)
+	f.set("Hostname", o.Hostname)
+}
+
+func writeRouting(f *iniFile, l resource.Link) {
 	for _, route := range l.Routes {
 		f.section("Route")
 		f.set("Destination", route.To)
 		f.set("Gateway", route.Via)
-		f.set("GatewayOnLink", bool(route.OnLink))
+		f.set("PreferredSource", route.From)
+		if scope := route.EffectiveScope(); scope != resource.ScopeGlobal && !route.IsIPv6() {
+			f.set("Scope", scope)
+		}
+		f.set("GatewayOnLink", route.OnLink)
 		f.set("Metric", route.Metric)
 		f.set("Table", route.Table)
+		f.set("MTUBytes", route.MTU)
 	}
-	return f.String()
+	for _, rule := range l.RoutingPolicy {
+		f.section("RoutingPolicyRule")
+		f.set("From", rule.From)
+		f.set("To", rule.To)
+		f.set("Table", rule.Table)
+		f.set("Priority", rule.Priority)
+		f.set("FirewallMark", rule.Mark)
+		f.set("TypeOfService", rule.TypeOfService)
+	}
 }

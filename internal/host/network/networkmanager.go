@@ -3,6 +3,7 @@ package network
 import (
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api/resource"
@@ -14,8 +15,39 @@ var networkManager = manager{
 	unit:     "NetworkManager.service",
 	prefix:   "/etc/NetworkManager/system-connections/muster-",
 	mode:     0o600, // it ignores a profile that others can read
+	check:    checkProfiles,
 	render:   renderProfiles,
 	activate: activateProfiles,
+}
+
+// checkProfiles refuses what NetworkManager would ignore.
+func checkProfiles(n *resource.Network) error {
+	var lacks []string
+	for _, l := range n.Links() {
+		refuse := func(when bool, what string) {
+			if when {
+				lacks = append(lacks, l.Path()+what)
+			}
+		}
+		refuse(n.IsLoopback(l.ID), " (the loopback interface)")
+		refuse(l.HasIPv4LinkLocal(), ".link-local with ipv4")
+		refuse(!l.HasIPv6LinkLocal() && len(ofVersion(l.Addresses, true)) > 0, ".link-local without ipv6, beside IPv6 addresses")
+		if o := l.DHCP(); l.DHCP4 || l.DHCP6 {
+			overrides := map[resource.Flag]string{true: ".dhcp4-overrides", false: ".dhcp6-overrides"}[l.DHCP4]
+			refuse(!o.UseMTU && l.MTU == 0 && bool(l.DHCP4), overrides+".use-mtu without mtu")
+			refuse(!o.UseNTP, overrides+".use-ntp")
+			refuse(o.UseDomains != "" && string(o.UseDomains) != fmt.Sprint(o.UseDNS), overrides+".use-domains unlike use-dns")
+		}
+		const without = " on an interface without an address of that IP version"
+		isOff := func(ipv6 bool) bool { return ipMethod(l, ipv6) == "disabled" }
+		refuse(slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return isOff(r.IsIPv6()) }), ".routes"+without)
+		refuse(slices.ContainsFunc(l.RoutingPolicy, func(r resource.RoutingRule) bool { return isOff(r.IsIPv6()) }), ".routing-policy"+without)
+	}
+	if len(lacks) == 0 {
+		return nil
+	}
+	return fmt.Errorf("cannot configure the network: this machine runs NetworkManager, with which these are not supported: "+
+		"%s; remove them, or use systemd-networkd", strings.Join(lacks, ", "))
 }
 
 // activateProfiles replaces the active profile of each interface, which a higher priority alone
@@ -87,7 +119,7 @@ func profile(r *record, l resource.Link) string {
 		f.set("slave-type", resource.LinkBridge)
 	}
 	f.set("master", l.Master)
-	m := matchOf(n, l.ID)
+	m := n.MatchOf(l.ID)
 	f.section("ethernet")
 	f.set("mac-address", m.MACAddress)
 	f.set("cloned-mac-address", r.MACs[l.ID])
@@ -98,17 +130,7 @@ func profile(r *record, l resource.Link) string {
 		f.set("interface-name", m.Name)
 		f.set("driver", m.Driver)
 	case resource.LinkBond:
-		p := n.Bonds[l.ID].Parameters
-		f.section("bond")
-		f.set("mode", p.Mode)
-		f.set("miimon", p.MIIMonitorInterval)
-		f.set("updelay", p.UpDelay)
-		f.set("downdelay", p.DownDelay)
-		f.set("lacp_rate", p.LACPRate)
-		f.set("xmit_hash_policy", p.TransmitHashPolicy)
-		f.set("min_links", p.MinLinks)
-		f.set("num_grat_arp", p.GratuitousARP)
-		f.set("primary", r.NICs[p.Primary])
+		writeBond(f, r, n.Bonds[l.ID].Parameters)
 	case resource.LinkVLAN:
 		f.section("vlan")
 		f.set("id", n.VLANs[l.ID].ID)
@@ -118,73 +140,156 @@ func profile(r *record, l resource.Link) string {
 			f.set("parent", l.Lower[0])
 		}
 	case resource.LinkBridge:
-		p := n.Bridges[l.ID].Parameters
 		f.section("bridge")
-		f.set("stp", fmt.Sprint(*p.STP))
-		if p.ForwardDelay != nil {
-			f.set("forward-delay", fmt.Sprint(*p.ForwardDelay))
-		}
+		f.set("stp", new(hasSTP(n, l.ID)))
+		f.set("forward-delay", new(forwardDelay(n, l.ID)))
 	}
 	if l.Master == "" {
-		writeIP(f, l, false)
-		writeIP(f, l, true)
+		writeIP(f, n, l, false)
+		writeIP(f, n, l, true)
+	}
+	if bool(l.DHCP4 || l.DHCP6) && !l.DHCP().UseHostname {
+		f.section("hostname")
+		f.set("from-dhcp", "false")
 	}
 	return f.String()
 }
 
-// writeIP writes the section for one IP version.
-func writeIP(f *iniFile, l resource.Link, ipv6 bool) {
-	own := func(all []string) (of []string) {
-		for _, a := range all {
-			if strings.Contains(a, ":") == ipv6 {
-				of = append(of, a)
-			}
-		}
-		return of
+// writeBond leaves out the options of other modes, for which NetworkManager would refuse the profile.
+func writeBond(f *iniFile, r *record, p resource.BondParameters) {
+	f.section("bond")
+	f.set("mode", p.EffectiveMode())
+	f.set("miimon", p.MIIMonitorInterval)
+	if p.MIIMonitorInterval != nil && *p.MIIMonitorInterval != 0 {
+		f.set("updelay", p.UpDelay)
+		f.set("downdelay", p.DownDelay)
 	}
-	addresses, method := own(l.Addresses), "disabled"
-	dhcp4, dhcp6 := bool(l.DHCP4), bool(l.DHCP6)
+	if p.ARPInterval != 0 {
+		f.set("arp_interval", p.ARPInterval)
+		f.set("arp_ip_target", strings.Join(p.ARPIPTargets, ","))
+		f.set("arp_validate", p.ARPValidate)
+	}
+	if p.Mode == resource.BondLACP {
+		f.set("lacp_rate", p.LACPRate)
+		f.set("min_links", p.MinLinks)
+	}
+	if slices.Contains([]string{resource.BondActiveBackup, "balance-tlb", "balance-alb"}, p.Mode) {
+		f.set("primary", r.NICs[p.Primary])
+	}
+	f.set("primary_reselect", p.PrimaryReselectPolicy)
+	f.set("ad_select", p.ADSelect)
+	f.set("xmit_hash_policy", p.TransmitHashPolicy)
+	f.set("num_grat_arp", p.GratuitousARP)
+}
+
+// ofVersion returns the addresses of one IP version.
+func ofVersion(all []string, ipv6 bool) []string {
+	return slices.DeleteFunc(slices.Clone(all), func(a string) bool { return strings.Contains(a, ":") != ipv6 })
+}
+
+// ipMethod returns how the interface gets its addresses of one IP version.
+func ipMethod(l resource.Link, ipv6 bool) string {
+	isStatic := len(ofVersion(l.Addresses, ipv6)) > 0
 	switch {
-	case ipv6 && l.LacksIPv6():
-	case !ipv6 && dhcp4, ipv6 && (l.AcceptRA == nil && (dhcp6 || len(addresses) == 0) || l.AcceptRA != nil && bool(*l.AcceptRA)):
-		method = "auto"
-	case ipv6 && dhcp6:
-		method = "dhcp"
-	case len(addresses) > 0:
-		method = "manual"
-	case ipv6:
-		method = "link-local"
+	case !ipv6 && bool(l.DHCP4):
+		return "auto"
+	case !ipv6 && isStatic:
+		return "manual"
+	case !ipv6, !l.HasIPv6LinkLocal():
+		return "disabled"
+	case l.AcceptRA != nil && bool(*l.AcceptRA), l.AcceptRA == nil && bool(l.DHCP6):
+		return "auto"
+	case bool(l.DHCP6):
+		return "dhcp"
+	case isStatic:
+		return "manual"
+	case l.AcceptRA == nil && (bool(l.DHCP4) || len(l.Addresses) > 0):
+		return "auto" // only beside IPv4, or it would take the interface down for lack of any address
 	}
-	if ipv6 && method == "auto" && l.AcceptRA == nil && !dhcp6 && !dhcp4 && len(l.Addresses) == 0 {
-		method = "link-local" // otherwise it would take the interface down for lack of any address
-	}
+	return "link-local"
+}
+
+// writeIP writes the section for one IP version. It spells out systemd-networkd's defaults, so that
+// a network means the same with both managers.
+func writeIP(f *iniFile, n *resource.Network, l resource.Link, ipv6 bool) {
+	method := ipMethod(l, ipv6)
 	f.section(map[bool]string{false: "ipv4", true: "ipv6"}[ipv6])
-	f.set("method", method)
-	if !ipv6 && dhcp4 {
-		f.set("dhcp-client-id", "mac") // as the boot firmware does
+	if f.set("method", method); method == "disabled" {
+		return
 	}
-	for i, a := range addresses {
+	if ipv6 {
+		f.set("addr-gen-mode", "eui64")
+		f.set("ip6-privacy", map[resource.Flag]string{false: "0", true: "2"}[l.IPv6Privacy])
+	}
+	o := l.DHCP()
+	if bool(l.DHCP4 || l.DHCP6) && method != "manual" && method != "link-local" {
+		f.set("route-metric", &o.RouteMetric) // its own would depend on the type of interface
+	}
+	if !ipv6 && bool(l.DHCP4) {
+		f.set("dhcp-client-id", l.DHCPIdentifier)
+		f.set("ignore-auto-routes", !o.UseRoutes)
+	}
+	if !ipv6 && bool(l.DHCP4) || ipv6 && bool(l.DHCP6) {
+		f.set("ignore-auto-dns", !o.UseDNS)
+		f.unless(o.SendHostname, "dhcp-send-hostname")
+		f.set("dhcp-hostname", o.Hostname)
+	}
+	for i, a := range ofVersion(l.Addresses, ipv6) {
 		f.set(fmt.Sprint("address", i+1), a)
 	}
-	for i, route := range l.Routes {
-		if len(own([]string{route.To})) == 0 {
-			continue
-		}
-		key, text, options := fmt.Sprint("route", i+1), route.To+","+route.Via, []string{}
-		if route.Metric != 0 {
-			text += fmt.Sprint(",", route.Metric)
-		}
-		if route.OnLink {
-			options = append(options, "onlink=true")
-		}
-		if route.Table != 0 {
-			options = append(options, fmt.Sprint("table=", route.Table))
-		}
-		f.set(key, strings.TrimSuffix(text, ","))
-		f.set(key+"_options", strings.Join(options, ","))
+	for i, route := range slices.DeleteFunc(l.AllRoutes(), func(r resource.Route) bool { return r.IsIPv6() != ipv6 }) {
+		key := fmt.Sprint("route", i+1)
+		f.set(key, fmt.Sprintf("%s,%s,%d", route.To, route.Via, route.EffectiveMetric()))
+		f.set(key+"_options", routeOptions(route))
 	}
-	if ns := l.Nameservers; ns != nil && method != "disabled" && method != "link-local" {
-		f.set("dns", strings.Join(own(ns.Addresses), ";"))
+	for i, rule := range prioritizedRules(n, l.ID, ipv6) {
+		f.set(fmt.Sprint("routing-rule", i+1), rule.String())
+	}
+	if ns := l.Nameservers; ns != nil && method != "link-local" {
+		f.set("dns", strings.Join(ofVersion(ns.Addresses, ipv6), ";"))
 		f.set("dns-search", strings.Join(ns.Search, ";"))
 	}
+}
+
+func routeOptions(r resource.Route) string {
+	var all []string
+	add := func(when bool, key string, value any) {
+		if when {
+			all = append(all, fmt.Sprintf("%s=%v", key, value))
+		}
+	}
+	add(bool(r.OnLink), "onlink", true)
+	add(r.MTU != 0, "mtu", r.MTU)
+	add(r.Table != 0, "table", r.Table)
+	add(r.From != "", "src", r.From)
+	for number, name := range scopes {
+		add(name == r.Scope && !r.IsIPv6(), "scope", int(number))
+	}
+	return strings.Join(all, ",")
+}
+
+// prioritizedRules returns an interface's rules of one IP version, each with the priority that
+// NetworkManager demands. Like the kernel, it puts a rule without one before those that exist.
+func prioritizedRules(n *resource.Network, id string, ipv6 bool) (own []resource.RoutingRule) {
+	first := resource.Number(32766) // the rule of the main table
+	for _, r := range allRules(n) {
+		if r.Priority != nil && *r.Priority > 0 && r.IsIPv6() == ipv6 {
+			first = min(first, *r.Priority)
+		}
+	}
+	for _, l := range n.Links() {
+		for _, r := range l.RoutingPolicy {
+			if r.IsIPv6() != ipv6 {
+				continue
+			}
+			if r.Priority == nil {
+				first = max(first-1, 0)
+				r.Priority = new(first)
+			}
+			if l.ID == id {
+				own = append(own, r)
+			}
+		}
+	}
+	return own
 }

@@ -28,7 +28,11 @@ func resolverLines(r *record) (lines []string) {
 					lines = append(lines, line)
 				}
 			}
-			search = append(search, ns.Search...)
+			for _, domain := range ns.Search {
+				if !strings.HasPrefix(domain, "~") { // only systemd-resolved routes queries by domain
+					search = append(search, domain)
+				}
+			}
 		}
 	}
 	if len(search) > 0 {

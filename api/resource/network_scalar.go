@@ -1,0 +1,78 @@
+package resource
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+
+	"muster.internal/api/strictjson"
+)
+
+// netplan reads every scalar as text, so quotes make no difference to the types in this file.
+
+// A Flag is a boolean that also accepts the YAML 1.1 words that are common in netplan files.
+type Flag bool
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (f *Flag) UnmarshalJSON(text []byte) error {
+	switch strings.ToLower(string(text)) {
+	case `"true"`, `"yes"`, `"y"`, `"on"`:
+		text = []byte("true")
+	case `"false"`, `"no"`, `"n"`, `"off"`:
+		text = []byte("false")
+	}
+	return json.Unmarshal(text, (*bool)(f))
+}
+
+// A Number is an integer that may be quoted.
+type Number int
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *Number) UnmarshalJSON(text []byte) error {
+	if digits := strings.Trim(string(text), `"`); digits != "" && strings.Trim(digits, "0123456789") == "" {
+		text = []byte(strings.TrimLeft(digits[:len(digits)-1], "0") + digits[len(digits)-1:])
+	}
+	return json.Unmarshal(text, (*int)(n))
+}
+
+// Milliseconds is a Number that may also be written with a unit, as in "1s".
+type Milliseconds int
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (m *Milliseconds) UnmarshalJSON(text []byte) error {
+	return unmarshalInterval(text, time.Millisecond, "milliseconds", (*Number)(m))
+}
+
+// Seconds is a Number that may also be written with a unit, as in "4s".
+type Seconds int
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (s *Seconds) UnmarshalJSON(text []byte) error {
+	return unmarshalInterval(text, time.Second, "seconds", (*Number)(s))
+}
+
+func unmarshalInterval(text []byte, unit time.Duration, unitName string, into *Number) error {
+	if into.UnmarshalJSON(text) == nil {
+		return nil
+	}
+	d, err := time.ParseDuration(strings.Trim(string(text), `"`))
+	if err != nil || d%unit != 0 {
+		return &strictjson.Error{Flaw: strictjson.WrongType, Message: "must be a whole number of " + unitName}
+	}
+	*into = Number(d / unit)
+	return nil
+}
+
+// A DomainUse says what becomes of the domain name in a lease: "true" makes it a search domain,
+// "route" only sends its queries to the lease's name servers, and "false" ignores it.
+type DomainUse string
+
+// UnmarshalJSON accepts a Flag or a string.
+func (u *DomainUse) UnmarshalJSON(text []byte) error {
+	var f *Flag
+	if json.Unmarshal(text, &f) == nil && f != nil {
+		*u = map[Flag]DomainUse{true: "true", false: "false"}[*f]
+		return nil
+	}
+	return json.Unmarshal(text, (*string)(u))
+}

@@ -1,0 +1,202 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
+)
+
+// twoUplinks has a NIC whose lease has an MTU of 1400, and one with a static address.
+const twoUplinks = `
+ethernets:
+  uplink: {dhcp4: true}
+  backup:
+    macaddress: "02:00:00:00:00:99"
+    addresses: [198.51.100.10/24, 198.51.100.11/24, "fd00:1::10/64"]
+    routes:
+    - {to: default, via: 198.51.100.1, metric: 200}
+    - {to: default, via: 198.51.100.1, from: 198.51.100.11, table: 7, mtu: 1300}
+    - {to: 10.5.0.1, scope: link}
+    - {to: 10.6.0.0/16, scope: host}
+    - {to: default, via: "fd00:1::1", from: "fd00:1::10", table: 7}
+    routing-policy:
+    - {from: 198.51.100.10, table: 7}
+    - {to: 10.7.0.0/16, mark: 18, type-of-service: 16, table: 7, priority: 100}
+    - {from: "fd00:1::/64", table: 7, priority: 100}
+`
+
+// The same networks have the same effect with the real systemd-networkd and the real NetworkManager.
+func TestManagersForReal(t *testing.T) {
+	testbed.Part(t, "drivers")
+	hosttest.RequirePrograms(t, "ip", "nsenter", "dnsmasq", "dbus-daemon", "/lib/systemd/systemd-networkd")
+	u := findUnpacked(t)
+	for _, m := range managers {
+		t.Run(strings.TrimSuffix(m.unit, ".service"), func(t *testing.T) {
+			t.Parallel()
+			const private = syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS
+			if hosttest.InNamespaces(t, private, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+				changeNetworks(t, startManager(t, u, m), m)
+			}
+		})
+	}
+}
+
+func changeNetworks(t *testing.T, h *Host, m *manager) {
+	network := func(changes ...string) *resource.Network {
+		file, err := resource.ParseNetwork("test", []byte(strings.NewReplacer(changes...).Replace(twoUplinks)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return file.Network
+	}
+	// expect takes pairs of a command and a regular expression for its output.
+	expect := func(pairs ...string) {
+		t.Helper()
+		for i := 0; i < len(pairs); i += 2 {
+			if out := hosttest.Run(t, exec.Command("sh", "-c", pairs[i])); !regexp.MustCompile(pairs[i+1]).MatchString(out) {
+				t.Errorf("%s: want %s in\n%s", pairs[i], pairs[i+1], out)
+			}
+		}
+	}
+	put := func(n *resource.Network) {
+		t.Helper()
+		err := h.Put(n)
+		if is, _ := h.Read(); err != nil || !is.Satisfies(n.State()) {
+			t.Fatalf("%v: %v\n%s", err, resource.Differences(is, n.State()),
+				hosttest.Run(t, exec.Command("sh", "-c", "ip address; ip route show table all; ip rule; tail -n 60 /run/log")))
+		}
+	}
+	const (
+		ownRules = "{ ip rule; ip -6 rule; } | grep 'lookup [78]' | wc -l"
+		// A lease's route follows its address.
+		leaseRoute = "timeout 60 sh -c 'until ip route show default dev uplink | grep .; do sleep 0.1; done'"
+	)
+	if m == &networkd { // as on a machine that has booted from the network
+		hosttest.Sh(t, `mkdir -p /run/systemd/network
+			printf '[Match]\nName=uplink\n[Network]\nDHCP=ipv4\nKeepConfiguration=dhcp\n[DHCPv4]\nClientIdentifier=mac\n' \
+				>/run/systemd/network/zz-boot.network`)
+		h.Run("systemctl", "restart", m.unit)
+		expect(leaseRoute, "metric 1024")
+	}
+	put(network())
+	expect(leaseRoute, "^[^\n]*metric 100 *\n$", "ip link show uplink", "mtu 1400", "ip route get 203.0.113.1", "dev uplink",
+		"ip route get 203.0.113.1 from 198.51.100.10", "dev backup table 7",
+		"ip route get 10.7.0.1 mark 18 tos 0x10", "(?s)table 7 src 198.51.100.11.*mtu 1300",
+		"ip route show 10.5.0.1", "scope link", "ip route show 10.6.0.0/16", "scope host",
+		"ip link show backup", "ether 02:00:00:00:00:99", "cat /run/leases", " 01:02:00:00:00:00:01\n", ownRules, "^3\n")
+
+	hosttest.Sh(t, "ip rule delete priority 100")
+	if is, _ := h.Read(); is.Satisfies(network().State()) {
+		t.Error("a deleted rule was not noticed")
+	}
+	put(network())
+	expect(ownRules, "^3\n")
+
+	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 300, hostname: web1}",
+		`macaddress: "02:00:00:00:00:99"`, "", "10, table: 7}\n    - {to: 10.7", "10, table: 8}\n    - {to: 10.7", "from: 198.51.100.11, ", ""))
+	expect(leaseRoute, "metric 300", "ip route get 203.0.113.1", "dev backup", "cat /run/leases", " web1 ",
+		"ip route get 10.7.0.1 mark 18 tos 0x10", "table 7 src 198.51.100.10", "ip rule", "198.51.100.10 lookup 8",
+		"ip link show backup", "ether 02:00:00:00:00:02", ownRules, "^3\n")
+
+	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {use-routes: false}, routes: [{to: default, via: 192.0.2.2}]"))
+	expect("ip route show default dev uplink", `^default via 192.0.2.2 proto static *\n$`)
+
+	static := network("dhcp4: true", "addresses: [192.0.2.99/24]")
+	put(static)
+	expect("ip link show uplink", "mtu 1500")
+
+	anycast := network("uplink: {dhcp4: true}", "lo: {addresses: [192.0.2.53/32]}\n  uplink: {dhcp4: true, dhcp4-overrides: {use-mtu: no}}")
+	if m == &networkd {
+		put(anycast)
+		expect("ip address show lo", "(?s)127.0.0.1/8.*192.0.2.53/32", "ip link show uplink", "mtu 1500")
+	} else if err := h.Put(anycast); !strings.Contains(fmt.Sprint(err), "ethernets.lo") {
+		t.Errorf("an address on lo: %v", err)
+	}
+
+	if err := h.Remove(); err != nil {
+		t.Fatal(err)
+	}
+	expect(ownRules, "^0\n", "ip -4 -o address show lo", `^[^\n]*127.0.0.1/8[^\n]*\n$`, "ip link show backup", "ether 02:00:00:00:00:02")
+}
+
+// startManager turns the test's namespaces into a machine with two NICs, a DHCP server and a manager.
+// The test is their first process, so the others end with it.
+func startManager(t *testing.T, u unpacked, m *manager) *Host {
+	hosttest.Mount(t, "proc", "/proc", 0)
+	hosttest.Mount(t, "sysfs", "/sys", unix.MS_RDONLY) // the managers then do not wait for udev
+	hosttest.Mount(t, "tmpfs", "/run", 0)
+	hosttest.Mount(t, "tmpfs", "/var/lib", 0)
+	hosttest.Sh(t, `
+		mkdir -p /run/upper /run/work /run/dbus /run/systemd
+		mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
+		rm -rf /etc/NetworkManager /etc/systemd/network
+		mkdir -p /etc/NetworkManager
+		printf '[main]\nno-auto-default=*\nrc-manager=unmanaged\nauth-polkit=false\n' >/etc/NetworkManager/NetworkManager.conf
+		echo '<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen><policy context="default"><allow user="*"/>
+			<allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>' >/run/bus.conf
+		dbus-daemon --config-file /run/bus.conf --fork
+		ip link set lo up
+		ip netns add site
+		ip link add uplink address 02:00:00:00:00:01 type veth peer name uplink netns site
+		ip link add backup address 02:00:00:00:00:02 type veth peer name backup netns site
+		site="nsenter --net=/run/netns/site"
+		$site ip link set uplink up
+		$site ip link set backup up
+		$site ip address add 192.0.2.1/24 dev uplink
+		$site dnsmasq -C /dev/null -p 0 --no-ping -K -l /run/leases -F 192.0.2.10,192.0.2.20 -O option:mtu,1400`)
+	log, err := os.Create("/run/log")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var daemon *exec.Cmd
+	start := func(c *exec.Cmd) error {
+		daemon, c.Stdout, c.Stderr = c, log, log
+		return c.Start()
+	}
+	h := &Host{Settle: 75 * time.Second} // as in the agent
+	h.Run = func(command ...string) (string, error) {
+		c := exec.Command(command[0], command[1:]...)
+		switch {
+		case command[0] == "nmcli":
+			c = u.command("/usr/bin/nmcli", command[1:]...)
+		case command[1] == "is-active" && command[3] != m.unit:
+			return "", errors.New("inactive")
+		case command[1] == "is-active":
+			return "", nil
+		case command[1] == "restart":
+			if daemon != nil {
+				daemon.Process.Signal(syscall.SIGUSR2) // the unit's RestartKillSignal, which keeps the leases
+				daemon.Wait()
+			}
+			return "", start(exec.Command("/lib/systemd/systemd-networkd"))
+		}
+		out, err := c.CombinedOutput()
+		fmt.Fprintf(log, "%q: %v %s\n", command, err, out)
+		return string(out), err
+	}
+	if m == &networkManager {
+		if err := start(u.command("/usr/sbin/NetworkManager", "--debug")); err != nil {
+			t.Fatal(err)
+		}
+		for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
+			if out, _ := h.Run("nmcli", "-t", "device"); strings.Count(out, ":disconnected") == 2 {
+				break
+			} else if time.Now().After(deadline) {
+				t.Fatalf("NetworkManager does not manage the NICs: %s", out)
+			}
+		}
+	}
+	return h
+}
