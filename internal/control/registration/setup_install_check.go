@@ -1,8 +1,6 @@
 package registration
 
 import (
-	"encoding/json"
-	"fmt"
 	"net/netip"
 	"path"
 	"slices"
@@ -18,14 +16,14 @@ import (
 
 // plannedNetwork returns the network of a setup, which is empty unless that installs a cloud image.
 func plannedNetwork(p api.SetupPlan) (*resource.Network, error) {
-	var config struct{ Network resource.Network } // as written by Network.Netplan
 	if p.Install == nil {
-		return &config.Network, nil
+		return new(resource.Network), nil
 	}
-	if err := json.Unmarshal([]byte(p.Install.NetworkConfig), &config); err != nil {
-		return nil, fmt.Errorf("reading the planned network: %w", err)
+	file, err := resource.ParseNetwork("the planned network", []byte(p.Install.NetworkConfig))
+	if err != nil {
+		return nil, err
 	}
-	return &config.Network, nil
+	return file.Network, nil
 }
 
 // checkImage compares the image with the machine's hardware and the planned network.
@@ -54,10 +52,7 @@ func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.Setup
 // neededNICs returns the MAC addresses of the NICs that a network is known to use, or else that of the boot NIC.
 func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
 	for id, e := range network.Ethernets {
-		match := resource.NICMatch{Name: id}
-		if e.Match != nil {
-			match = *e.Match
-		}
+		match := network.MatchOf(id)
 		for _, n := range in.Drivers.NICs {
 			byName, _ := path.Match(match.Name, n.Name)
 			if !bool(e.Optional) && (strings.EqualFold(match.MACAddress, n.MAC) || match.MACAddress == "" && n.Name != "" && byName) {
@@ -72,16 +67,18 @@ func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
 }
 
 // staticAddresses returns the addresses of a setup that no other machine may have. Host routes, link-local
-// addresses and bridges without ports are commonly the same on many.
+// addresses and those of the loopback or of a bridge without ports are commonly the same on many.
 func staticAddresses(p api.SetupPlan) (all []netip.Addr, err error) {
 	network, err := plannedNetwork(p)
 	if err != nil {
 		return nil, err
 	}
 	for _, l := range network.Links() {
+		if network.IsLoopback(l.ID) || l.Type == resource.LinkBridge && len(l.Lower) == 0 {
+			continue
+		}
 		for _, text := range l.Addresses {
-			a, err := netip.ParsePrefix(text)
-			if err == nil && !a.IsSingleIP() && !a.Addr().IsLinkLocalUnicast() && (l.Type != resource.LinkBridge || len(l.Lower) > 0) {
+			if a, err := netip.ParsePrefix(text); err == nil && !a.IsSingleIP() && !a.Addr().IsLinkLocalUnicast() {
 				all = append(all, a.Addr())
 			}
 		}
