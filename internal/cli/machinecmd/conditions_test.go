@@ -14,6 +14,7 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 	page, f := clitest.ReadPage(t, "how-to/handle-hardware-faults.md"), clitest.StartNodes(t, 3)
 	f.WriteFile("motd.yaml", page.Blocks("yaml")[0])
 	injection, faults := regexp.MustCompile(`^\$ echo '(.*)' >> muster-dev/memory-faults\n`), ""
+	change := regexp.MustCompile(`\b(acknowledge|add|set)\b`)
 	for _, block := range page.Blocks("console") {
 		if m := injection.FindStringSubmatch(block); m != nil {
 			faults += m[1] + "\n"
@@ -21,18 +22,18 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 			block = block[len(m[0]):]
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + block + "```\n"}) {
-			if regexp.MustCompile(`acknowledge|add|set`).MatchString(step.Command) {
+			if change.MatchString(step.Command) {
 				f.Type(step)
 			} else {
 				f.Await(step)
 			}
 		}
 	}
-	f.Eventually("module placements", `motd-\S+ .*web1 .*placed`)
+	f.Eventually("module placements --node web1", `motd.* placed`)
 	f.Succeed("machine history web1", "critical condition: DIMM A2 had", "acknowledged by .*DIMM replaced")
 	f.Succeed("machine show web2", `memory/mc0/dimm1/uncorrected +critical`)
 	f.Succeed("audit ls --kind condition", "raised +condition/web2")
-	f.Succeed("machine acknowledge web1 web2 --yes", "web1.* nothing to acknowledge", "acknowledged 1 condition")
+	f.Succeed("machine acknowledge web1 web2 --yes", "SIM00001 has nothing to acknowledge", "acknowledged 1 condition")
 
 	// The disk has an item of its own.
 	f.WriteFile("dev/disk-faults", "SIM00002-1 failing")

@@ -10,7 +10,6 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // wantConditions compares the sources and severities of a machine's conditions.
@@ -175,7 +174,7 @@ func TestConditionsOfAMachineThatIsNoNode(t *testing.T) {
 		if totals["hardware_warning"] != 1 || totals["hardware_critical"] != 0 {
 			t.Errorf("attention: %v", totals)
 		}
-		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Delete))
+		MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.Serial))
 		var rows int
 		MustSucceed(t, s.ReadPool().QueryRow("SELECT (SELECT count(*) FROM conditions) + (SELECT count(*) FROM condition_checks)").Scan(&rows))
 		if rows != 0 {
