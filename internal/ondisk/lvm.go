@@ -124,7 +124,8 @@ func logicalVolumes(g *region) map[string]segments {
 			physical = group + "/physical_volumes/" + physical + "/"
 			start := number(values[physical+"pe_start"])*512 + number(first)*extent
 			size := number(values[segment+"extent_count"]) * extent
-			if values[segment+"stripe_count"] != "1" || strings.ReplaceAll(values[physical+"id"], "-", "") != id || start+size > g.size {
+			if values[segment+"stripe_count"] != "1" || strings.ReplaceAll(values[physical+"id"], "-", "") != id ||
+				start+size > g.size {
 				parts = nil
 				break
 			}

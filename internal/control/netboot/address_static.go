@@ -16,9 +16,12 @@ WHERE static_addresses <> '' AND disk_layout IS NOT NULL AND state IN ('setting_
 
 var (
 	staticAddressesQuery = db.Define("registrations/static-addresses", selectStatic)
-	staticHolderQuery    = db.Define("registrations/static-holder", selectStatic+` AND static_addresses LIKE $1 AND server_uuid <> $2 LIMIT 1`)
-	setStaticQuery       = db.Define("registrations/set-static", `UPDATE registrations SET static_addresses = $2 WHERE server_uuid = $1`)
-	addressHolderQuery   = db.Define("boot-records/holder", `SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)
+	staticHolderQuery    = db.Define("registrations/static-holder",
+		selectStatic+` AND static_addresses LIKE $1 AND server_uuid <> $2 LIMIT 1`)
+	setStaticQuery = db.Define("registrations/set-static",
+		`UPDATE registrations SET static_addresses = $2 WHERE server_uuid = $1`)
+	addressHolderQuery = db.Define("boot-records/holder",
+		`SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)
 )
 
 // An AddressUser is a machine that wants an address.
@@ -50,7 +53,8 @@ func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user Addre
 	} else if taken && !slices.Contains(user.MACs, mac) {
 		return api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, mac)
 	}
-	taken, err := from.Get(staticHolderQuery, []any{"% " + at.String() + " %", user.ServerUUID}, &uuid, &hostname, new(string))
+	taken, err := from.Get(staticHolderQuery, []any{"% " + at.String() + " %", user.ServerUUID}, &uuid, &hostname,
+		new(string))
 	if err == nil && taken {
 		err = api.Problemf(api.CodeConflict, "%s is a static address of machine %s (%s); choose another", at, hostname, uuid)
 	}

@@ -27,19 +27,22 @@ func plannedNetwork(p api.SetupPlan) (*resource.Network, error) {
 }
 
 // checkImage compares the image with the machine's hardware and the planned network.
-func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest) (warnings []string, err error) {
+func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest) (warnings []string,
+	err error) {
 	network, err := plannedNetwork(p)
 	if err != nil {
 		return nil, err
 	}
-	m := installcheck.Machine{Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules, Needed: neededNICs(network, in)}
+	m := installcheck.Machine{Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules,
+		Needed: neededNICs(network, in)}
 	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q", resource.LinkBridge: "bridge"}
 	for _, l := range network.Links() {
 		if module := modules[l.Type]; module != "" {
 			m.OtherModules = append(m.OtherModules, module)
 		}
 	}
-	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil || v.System == nil || v.System.NetworkDisabledBy == "" {
+	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil || v.System == nil ||
+		v.System.NetworkDisabledBy == "" {
 		return warnings, err
 	}
 	ignored := "the image's " + v.System.NetworkDisabledBy + " makes cloud-init ignore the planned network"
@@ -55,7 +58,8 @@ func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
 		match := network.MatchOf(id)
 		for _, n := range in.Drivers.NICs {
 			byName, _ := path.Match(match.Name, n.Name)
-			if !bool(e.Optional) && (strings.EqualFold(match.MACAddress, n.MAC) || match.MACAddress == "" && n.Name != "" && byName) {
+			if !bool(e.Optional) && (strings.EqualFold(match.MACAddress, n.MAC) || match.MACAddress == "" && n.Name != "" &&
+				byName) {
 				macs = append(macs, n.MAC)
 			}
 		}
@@ -95,7 +99,8 @@ func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userDat
 		if owner, err := store.FindHostnameOwner(from, name, p.ServerUUID); err != nil {
 			return err
 		} else if owner != nil {
-			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname", name, owner.Describe())
+			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname", name,
+				owner.Describe())
 		}
 	}
 	addresses, err := staticAddresses(p)
@@ -113,7 +118,8 @@ func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userDat
 		if found, err := from.Get(registeredFromQuery, []any{at.String(), p.ServerUUID}, &uuid, &hostname); err != nil {
 			return err
 		} else if found {
-			return api.Problemf(api.CodeConflict, "machine %s (%s) joined the fleet from %s; choose another address", hostname, uuid, at)
+			return api.Problemf(api.CodeConflict, "machine %s (%s) joined the fleet from %s; choose another address",
+				hostname, uuid, at)
 		}
 	}
 	return nil
@@ -130,7 +136,8 @@ func saveInstall(t *store.Tx, m *store.Machine, a Approval) error {
 	if err != nil {
 		return err
 	}
-	if err := netboot.SaveStaticAddresses(t, addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC), addresses); err != nil {
+	if err := netboot.SaveStaticAddresses(t, addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC),
+		addresses); err != nil {
 		return err
 	}
 	if err := t.SaveFirstBoot(m, nil); err != nil {

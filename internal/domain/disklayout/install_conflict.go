@@ -50,7 +50,8 @@ func label(c api.Content) string {
 }
 
 // resolveConflicts marks the unused disks that the request clears, and fails if another has a conflict.
-func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage, reserved []api.UnusedDisk) error {
+func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage,
+	reserved []api.UnusedDisk) error {
 	cleared, err := resolveNames("clear", q.Clear, disks)
 	if err != nil {
 		return err
@@ -66,12 +67,14 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 		conflict, blocker := InstallConflict(d.Disk, image), clearBlocker(d, disks, excluded, reserved)
 		switch {
 		case cleared[d.Path] && i < 0:
-			return api.Invalid("clear", "the image is written to disk %s; select another with --disks, or leave out --clear", describe(d.Disk))
+			return api.Invalid("clear", "the image is written to disk %s; select another with --disks, or leave out --clear",
+				describe(d.Disk))
 		case cleared[d.Path] && conflict == "":
 			return api.Invalid("clear", "disk %s has nothing that conflicts with the image, so it stays untouched; leave it out", describe(d.Disk))
 		case i < 0 || conflict == "":
 		case blocker != "":
-			return api.Problemf(api.CodeConflict, "disk %s has %s, which the new system could use instead of its own, and cannot be cleared: %s",
+			return api.Problemf(api.CodeConflict,
+				"disk %s has %s, which the new system could use instead of its own, and cannot be cleared: %s",
 				describe(d.Disk), conflict, blocker)
 		case cleared[d.Path]:
 			unused[i].Clear, unused[i].Reason = true, "it is cleared, because it has "+conflict
@@ -80,7 +83,8 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 		}
 	}
 	if len(conflicts) > 0 {
-		return api.Problemf(api.CodeConflict, "%s; the new system could use that instead of its own; remove the disk, or destroy its data with --clear %s",
+		return api.Problemf(api.CodeConflict,
+			"%s; the new system could use that instead of its own; remove the disk, or destroy its data with --clear %s",
 			strings.Join(conflicts, "; "), strings.Join(toClear, ","))
 	}
 	return nil
@@ -94,7 +98,8 @@ func clearBlocker(d Identified, disks []Identified, excluded map[string]bool, re
 	}
 	sound := d.Disk
 	sound.Failing, sound.Removable = "", false
-	reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(sound), protectedPathReason(d.Disk, protectedDisks(disks, excluded)))
+	reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(sound),
+		protectedPathReason(d.Disk, protectedDisks(disks, excluded)))
 	if reason == "" && checkForeign(d.Disk) != nil {
 		reason = "it belongs to a pool that is not this machine's"
 	}

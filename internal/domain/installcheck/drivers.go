@@ -74,8 +74,9 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 		faults = append(faults, fault+", for the planned network")
 	}
 	if len(faults) > 0 {
-		return nil, api.Invalid("image", "%s, with kernel %s, would not work on this machine: it %s; use an image for real hardware, "+
-			"such as Debian's generic, or add a full kernel and its firmware (on Ubuntu, linux-generic) and import it again",
+		return nil, api.Invalid("image",
+			"%s, with kernel %s, would not work on this machine: it %s; use an image for real hardware, "+
+				"such as Debian's generic, or add a full kernel and its firmware (on Ubuntu, linux-generic) and import it again",
 			name, k.Release, strings.Join(faults, "; it "))
 	}
 	return warnings, nil

@@ -14,7 +14,8 @@ import (
 func JudgeFirstBoot(b api.FirstBoot, approved api.Disk) condition.Report {
 	r := condition.Report{Source: api.SourceInstall, Unchecked: map[string]string{}}
 	add := func(key, message, remedy string) {
-		r.Findings = append(r.Findings, condition.Finding{Key: key, Severity: api.SeverityCritical, Message: message, Remedy: remedy})
+		r.Findings = append(r.Findings,
+			condition.Finding{Key: key, Severity: api.SeverityCritical, Message: message, Remedy: remedy})
 	}
 	const inspect = "log in and read /var/log/cloud-init.log; "
 	switch b.CloudInit {

@@ -84,7 +84,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 			}
 		}
 	}
-	if v := last["datasource_list"]; v.Node != nil && !slices.ContainsFunc(v.Content, func(n *yaml.Node) bool { return n.Value == "NoCloud" }) {
+	if v := last["datasource_list"]; v.Node != nil &&
+		!slices.ContainsFunc(v.Content, func(n *yaml.Node) bool { return n.Value == "NoCloud" }) {
 		obstacle("datasource_list in %s lacks NoCloud, so cloud-init would not read muster's seed; add NoCloud to it", v.file)
 	}
 	if v := last["fs_label"]; v.Node != nil && !strings.EqualFold(v.Value, "cidata") {
@@ -92,7 +93,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 	}
 	for _, name := range []string{"vendor_data", "enabled", "disabled_handlers"} {
 		if v := last[name]; v.Node != nil && vendorDataSwitches[name](v.Node) {
-			obstacle("%s turns vendor_data or its boot hooks off, through which muster installs its agent; remove that key", v.file)
+			obstacle("%s turns vendor_data or its boot hooks off, through which muster installs its agent; remove that key",
+				v.file)
 			break
 		}
 	}
@@ -105,7 +107,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 		}
 	}
 	for _, f := range s.BootEntries {
-		if m := kernelArgument.FindStringSubmatch(f.Text); m != nil && !strings.HasSuffix(strings.ToLower(m[1]), "ds=nocloud") {
+		if m := kernelArgument.FindStringSubmatch(f.Text); m != nil &&
+			!strings.HasSuffix(strings.ToLower(m[1]), "ds=nocloud") {
 			obstacle("the kernel argument %.40s in %s keeps cloud-init from reading muster's seed; remove it", m[1], f.Path)
 			break
 		}
@@ -171,7 +174,8 @@ func parseYAML(text string) (*yaml.Node, error) {
 	if err := yaml.Unmarshal([]byte(text), &document); err != nil {
 		line := 0
 		fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
-		return nil, fmt.Errorf("is not valid YAML at or after line %d; check it with cloud-init schema --config-file", max(line, 1))
+		return nil, fmt.Errorf("is not valid YAML at or after line %d; check it with cloud-init schema --config-file",
+			max(line, 1))
 	}
 	if len(document.Content) == 0 {
 		return &yaml.Node{Tag: "!!null"}, nil

@@ -37,7 +37,7 @@ type UserData struct {
 // Limits on what compressed and nested parts can make CheckUserData do.
 const (
 	maxParts         = 256
-	maxExpandedBytes = 4 << 20
+	maxExpandedBytes = 1 << 20
 )
 
 // CheckUserData follows cloud-init through every part of user data. It returns an invalid problem if
@@ -251,7 +251,8 @@ func (c *userDataCheck) cloudConfig(text string) error {
 	}
 	if users := config.get("users"); users.Kind == yaml.SequenceNode {
 		c.replacesUsers = true
-		c.keepsDefaultUser = c.keepsDefaultUser || slices.ContainsFunc(users.Content, func(u *yaml.Node) bool {
+		first := users.Content[:min(len(users.Content), maxParts)] // each can be an alias of a huge mapping
+		c.keepsDefaultUser = c.keepsDefaultUser || slices.ContainsFunc(first, func(u *yaml.Node) bool {
 			return resolve(u).Value == "default" || mapping(u).get("name").Value == "default"
 		})
 	}
@@ -264,7 +265,8 @@ func (c *userDataCheck) cloudConfig(text string) error {
 	}
 	for _, mount := range config.get("mounts").Content {
 		if fields := resolve(mount).Content; len(fields) > 1 {
-			if i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(fields[1].Value, p) }); i >= 0 && fields[1].Value != "/" {
+			if i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(fields[1].Value, p) }); i >= 0 &&
+				fields[1].Value != "/" {
 				c.warn("a mount in the user data covers " + agentPaths[i] + ", where the agent is installed before that; " +
 					"copy its files to the new file system, or the node will not connect")
 			}

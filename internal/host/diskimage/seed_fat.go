@@ -98,7 +98,8 @@ func (v *fatVolume) addEntries(entries []byte, files map[string]io.Reader, clust
 	for _, name := range slices.Sorted(maps.Keys(below)) {
 		content := make([]byte, fatSector)
 		own := v.store(content)
-		dots := append(fatEntry(".          ", attributeDirectory, own, 0), fatEntry("..         ", attributeDirectory, cluster, 0)...)
+		dots := append(fatEntry(".          ", attributeDirectory, own, 0),
+			fatEntry("..         ", attributeDirectory, cluster, 0)...)
 		listed, err := v.addEntries(dots, below[name], own)
 		if err != nil {
 			return nil, err

@@ -43,7 +43,8 @@ func modulesAbove(sys fs.FS, link string) (modules []string) {
 		module, err := fs.ReadLink(sys, dir+"/driver/module")
 		name := path.Base(module)
 		// Hot-plug drivers bind to bridges, which work without them.
-		if err == nil && name != "shpchp" && Exists(sys, path.Join("module", name, "initstate")) && !slices.Contains(modules, name) {
+		if err == nil && name != "shpchp" && Exists(sys, path.Join("module", name, "initstate")) &&
+			!slices.Contains(modules, name) {
 			modules = append(modules, name)
 		}
 	}

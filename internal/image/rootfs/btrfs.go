@@ -172,7 +172,8 @@ func (b *btrfs) open(name string) (io.Reader, error) {
 		return nil, err
 	}
 	var content []byte
-	if err := b.each(o, inodeItem, func(_ uint64, item []byte) { content = make([]byte, le.Uint64(item[16:])) }); err != nil {
+	if err := b.each(o, inodeItem,
+		func(_ uint64, item []byte) { content = make([]byte, le.Uint64(item[16:])) }); err != nil {
 		return nil, err
 	}
 	var failure error

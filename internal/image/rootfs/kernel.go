@@ -22,7 +22,8 @@ import (
 )
 
 // requiredFirmware holds the directories of firmware without which a driver does not work at all.
-var requiredFirmware = map[string]string{"bnx2": "bnx2", "bnx2x": "bnx2x", "qede": "qed", "cxgb3": "cxgb3", "liquidio": "liquidio"}
+var requiredFirmware = map[string]string{"bnx2": "bnx2", "bnx2x": "bnx2x", "qede": "qed", "cxgb3": "cxgb3",
+	"liquidio": "liquidio"}
 
 // A moduleSet holds names of modules.
 type moduleSet map[string]bool
@@ -81,7 +82,8 @@ func (in *inspection) describeKernel() error {
 		}
 	}
 	aliases, _ := in.read(dir + "/modules.alias") // without it, the names of the drivers decide
-	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(), NICs: nicDevices(aliases, ethernet)}
+	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(),
+		NICs: nicDevices(aliases, ethernet)}
 	if err := in.readInitramfs(release, func(file string) { filter.add(early, file) }); err != nil {
 		in.Unchecked = append(in.Unchecked, "whether the image's initramfs has the driver of the system disk: "+err.Error())
 	} else {
@@ -102,11 +104,13 @@ func (in *inspection) findKernel() (lib, release string, err error) {
 			return len(name) > 64 || !in.has(dir+"/kernel") && !in.has(dir+"/modules.dep") && !in.has(dir+"/modules.builtin")
 		})
 		// A removed kernel can leave its directory behind.
-		if bootable := slices.DeleteFunc(slices.Clone(releases), func(r string) bool { return !in.has("/boot/vmlinuz-" + r) }); len(bootable) > 0 {
+		if bootable := slices.DeleteFunc(slices.Clone(releases),
+			func(r string) bool { return !in.has("/boot/vmlinuz-" + r) }); len(bootable) > 0 {
 			releases = bootable
 		}
 		if len(releases) > 0 {
-			return lib, slices.MaxFunc(releases, func(a, b string) int { return version.NewVersion(a).Compare(version.NewVersion(b)) }), nil
+			return lib, slices.MaxFunc(releases,
+				func(a, b string) int { return version.NewVersion(a).Compare(version.NewVersion(b)) }), nil
 		}
 	}
 	return "", "", errors.New("it has no kernel modules in /lib/modules")

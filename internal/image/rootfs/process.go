@@ -45,7 +45,8 @@ func init() {
 	debug.SetMemoryLimit(memoryLimit / 2)
 	go exitWhenTooLarge()
 	system := describe(io.NewSectionReader(pipedDisk{}, 0, size))
-	if binary.Write(os.Stdout, binary.BigEndian, int64(resultFollows)) != nil || json.NewEncoder(os.Stdout).Encode(system) != nil {
+	if binary.Write(os.Stdout, binary.BigEndian, int64(resultFollows)) != nil ||
+		json.NewEncoder(os.Stdout).Encode(system) != nil {
 		os.Exit(1)
 	}
 	os.Exit(0)

@@ -63,9 +63,11 @@ func describe(disk *io.SectionReader) *api.ImageSystem {
 		}
 	}
 	in.findCloudInit()
-	settings.Configs = append([]installcheck.File{in.file("/etc/cloud/cloud.cfg")}, in.files("/etc/cloud/cloud.cfg.d", ".cfg")...)
+	settings.Configs = append([]installcheck.File{in.file("/etc/cloud/cloud.cfg")},
+		in.files("/etc/cloud/cloud.cfg.d", ".cfg")...)
 	settings.Identify = in.file("/etc/cloud/ds-identify.cfg")
-	settings.BootEntries = append(in.files("/boot/loader/entries", ".conf"), in.file("/boot/grub/grub.cfg"), in.file("/boot/grub2/grub.cfg"))
+	settings.BootEntries = append(in.files("/boot/loader/entries", ".conf"), in.file("/boot/grub/grub.cfg"),
+		in.file("/boot/grub2/grub.cfg"))
 	settings.Describe(&in.ImageSystem)
 	if err := in.describeKernel(); err != nil {
 		in.Unchecked = append(in.Unchecked, "the image's drivers: "+err.Error())
@@ -118,5 +120,6 @@ func (in *inspection) findCloudInit() {
 		in.Unchecked = append(in.Unchecked, "whether the image has cloud-init: "+failure.Error())
 		return
 	}
-	in.Obstacles = append(in.Obstacles, "it has no cloud-init, through which muster configures it and installs its agent; install that package")
+	in.Obstacles = append(in.Obstacles,
+		"it has no cloud-init, through which muster configures it and installs its agent; install that package")
 }

@@ -227,7 +227,8 @@ func findRoot(volumes []ondisk.Volume) (*tree, error) {
 		}
 		switch t, err := rootOn(v); {
 		case err != nil && v.Kind != "swap":
-			failure = cmp.Or(failure, fmt.Errorf("its volume %s cannot be read: %w", cmp.Or(v.Logical, v.Name, v.GUID, v.Kind), err))
+			failure = cmp.Or(failure, fmt.Errorf("its volume %s cannot be read: %w",
+				cmp.Or(v.Logical, v.Name, v.GUID, v.Kind), err))
 		case t == nil:
 		case t.has("/ostree") || t.has("/nix"):
 			return nil, errors.New("muster cannot read the layouts of OSTree and NixOS")

@@ -15,7 +15,8 @@ import (
 
 // Format returns the name of the compression of a stream that begins with head, or "".
 func Format(head []byte) string {
-	for name, magic := range map[string]string{"xz": "\xfd7zXZ\x00", "gzip": "\x1f\x8b\x08", "zstd": "\x28\xb5\x2f\xfd", "bzip2": "BZh"} {
+	for name, magic := range map[string]string{"xz": "\xfd7zXZ\x00", "gzip": "\x1f\x8b\x08",
+		"zstd": "\x28\xb5\x2f\xfd", "bzip2": "BZh"} {
 		if bytes.HasPrefix(head, []byte(magic)) {
 			return name
 		}
