@@ -11,7 +11,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/cloudinit"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/host/vm"
@@ -30,6 +32,7 @@ type reporting struct {
 	// These are as they were at describedAt. A change is reported immediately.
 	describedDisks      string // which declared disks were present
 	describedHypervisor string // vm.Fingerprint
+	describedCloudInit  api.CloudInitState
 	describedLocalBoot  *api.LocalBoot
 	hypervisor          *resource.Hypervisor
 
@@ -103,6 +106,9 @@ func (l *link) Mirror() error {
 func (l *link) describeIfDue() error {
 	if now := vm.Fingerprint(); now != l.reporting.describedHypervisor {
 		l.reporting.describedHypervisor, l.reporting.describedAt = now, 0
+	}
+	if b := cloudinit.Result(l.e.linuxMachine().Root); b != nil && b.CloudInit != l.reporting.describedCloudInit {
+		l.reporting.describedCloudInit, l.reporting.described, l.reporting.describedAt = b.CloudInit, digest{}, 0
 	}
 	if l.disks.changed.Swap(false) {
 		l.reporting.describedAt = 0
@@ -266,8 +272,8 @@ func (l *link) describeHardware() error {
 	return l.sendHardware()
 }
 
-// sendHardware sends the last inventory with the current verdicts on its disks, if either has
-// changed or the verdicts are due to be confirmed. It reads no disk.
+// sendHardware sends the last inventory with the current verdicts on its disks and the memory's
+// errors, if one of these has changed or they are due to be confirmed. It reads no disk.
 func (l *link) sendHardware() error {
 	if l.disks.newVerdict.Swap(false) {
 		l.reporting.hardware = digest{}
@@ -278,11 +284,13 @@ func (l *link) sendHardware() error {
 	h, up := *l.reporting.scanned, l.Moment().Up
 	h.NICs = l.neighbors.Annotate(h.NICs)
 	verdicts, verdictDigest, perishable := l.disks.verdicts(h.Disks)
-	d := digestOf([]any{h, verdictDigest})
+	memory := l.e.linuxMachine().MemoryErrors()
+	perishable = perishable || memory.Controllers > 0
+	d := digestOf([]any{h, verdictDigest, memory.Controllers, condition.OfMemory(memory).Occurrences()})
 	if d == l.reporting.hardware && (!perishable || up-l.reporting.hardwareSentAt < api.DiskVerdictInterval) {
 		return nil
 	}
-	h.DiskVerdicts = verdicts
+	h.DiskVerdicts, h.MemoryErrors = verdicts, &memory
 	err := l.certClient.LinkHardware(l.ctx, h)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
 		return err

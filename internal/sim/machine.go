@@ -100,6 +100,8 @@ type Faults struct {
 	Swapped string
 	// Disks holds lasting faults, by serial number.
 	Disks map[string]DiskFault
+	// Memory, if set, is the fault of one DIMM.
+	Memory MemoryFault
 }
 
 // A DiskFault is a lasting fault of a disk.
@@ -174,7 +176,7 @@ func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
 func (m *Machine) inventoryFacts() inventory.Facts {
 	disks, _ := m.Survey()
-	var revisions inventory.Revisions
+	revisions := inventory.Revisions{Modules: m.deviceModules()}
 	if m.SecureBoot {
 		revisions.BIOS.SecureBoot = api.SecureBootOn
 	}
@@ -199,6 +201,7 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	}
 	h := inventory.HardwareOf(m.inventoryFacts())
 	h.BMCAddress, h.Foreign = m.BMCAddress, m.Foreign
+	h.MemoryErrors = m.memoryErrors()
 	for i, d := range disks {
 		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {

@@ -6,15 +6,15 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode/utf8"
-
-	"go.yaml.in/yaml/v3"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/installcheck"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -27,26 +27,47 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	} else if err != nil {
 		return p, err
 	}
-	install, err := describeInstall(image, in, q)
+	variant, err := chooseVariant(image, in)
 	if err != nil {
 		return p, err
 	}
-	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk.Size+api.InstallOverhead, in.Reserved...); err != nil {
+	userData, err := installcheck.CheckUserData(q.UserData)
+	if err != nil {
 		return p, err
 	}
-	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, install, in, q))
+	install, err := describeInstall(variant, in, q)
+	if err != nil {
+		return p, err
+	}
+	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk, in.Reserved...); err != nil {
+		return p, err
+	}
 	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
+	imageWarnings, err := checkImage(p, variant, in, q)
+	if err != nil {
+		return p, err
+	}
+	if err := s.Read(ctx, "checking an installation", func(from *db.ReadTx) error { return checkAgainstFleet(from, p, in, userData) }); err != nil {
+		return p, err
+	}
+	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData), userData.Warnings, imageWarnings)
 	p.Labels = q.Labels
+	p.Warnings = append(p.Warnings, networkWarnings(q.Network)...)
 	p.Digest = setup.PlanDigest(p)
 	return p, nil
 }
 
 // installWarnings returns the reasons why the installed system may be out of reach.
-func installWarnings(p api.SetupPlan, install *api.ImageInstall, in SetupInputs, q api.SetupRequest) (all []string) {
-	switch hasKeys := len(install.SSHKeys) > 0; {
-	case !hasKeys && q.UserData == "":
+func installWarnings(p api.SetupPlan, in SetupInputs, userData installcheck.UserData) (all []string) {
+	for _, name := range userData.Hostnames {
+		if name != inventory.Hostname(p.Hostname) {
+			all = append(all, fmt.Sprintf("the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name, p.Hostname))
+		}
+	}
+	switch hasKeys := len(p.Install.SSHKeys) > 0; {
+	case !hasKeys && p.Install.UserDataSize == 0:
 		all = append(all, "nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
-	case hasKeys && dropsDefaultUser(q.UserData):
+	case hasKeys && userData.DropsDefaultUser:
 		all = append(all, `the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; add "- default" to that list`)
 	}
 	if in.SecureBoot == api.SecureBootOn {
@@ -58,15 +79,8 @@ func installWarnings(p api.SetupPlan, install *api.ImageInstall, in SetupInputs,
 	return all
 }
 
-// describeInstall checks that the machine can boot image, and collects cloud-init's inputs.
-func describeInstall(image api.Image, in SetupInputs, q api.SetupRequest) (*api.ImageInstall, error) {
-	v, err := chooseVariant(image, in)
-	if err != nil {
-		return nil, err
-	}
-	if err := checkUserData(q.UserData); err != nil {
-		return nil, err
-	}
+// describeInstall collects cloud-init's inputs.
+func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest) (_ *api.ImageInstall, err error) {
 	install := &api.ImageInstall{Arch: v.Arch, File: v.Files[0], Disk: *v.Disk, UserDataSize: len(q.UserData)}
 	if install.SSHKeys, err = netboot.CheckSSHKeys(q.SSHKeys); err != nil {
 		return nil, err
@@ -103,67 +117,12 @@ func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err err
 	return v, nil
 }
 
-// userDataPrefixes are the first characters of the formats that cloud-init accepts. It ignores
-// anything else with no more than a line in its log.
-var userDataPrefixes = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "content-type:", "mime-version:"}
-
-// checkUserData never quotes the data, which can hold secrets.
-func checkUserData(data string) error {
-	start := strings.ToLower(strings.TrimSpace(data))
-	switch firstLine, _, _ := strings.Cut(start, "\n"); {
-	case data == "":
-	case len(data) > api.MaxUserData:
-		return api.Invalid("user_data", "has %d bytes, but the limit is %d; let it download large files", len(data), api.MaxUserData)
-	case !utf8.ValidString(data) || strings.ContainsRune(data, 0):
-		return api.Invalid("user_data", "must be UTF-8 text")
-	case !slices.ContainsFunc(userDataPrefixes, func(prefix string) bool { return strings.HasPrefix(start, prefix) }):
-		return api.Invalid("user_data", "cloud-init would ignore it; its first line must be #cloud-config, #! and an interpreter, or a MIME header")
-	case strings.TrimSpace(firstLine) == "#cloud-config":
-		var document yaml.Node
-		if err := yaml.Unmarshal([]byte(data), &document); err != nil {
-			line := 0
-			fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
-			return api.Invalid("user_data", "is not valid YAML at or after line %d; check it with cloud-init schema --config-file", max(line, 1))
-		}
-		if len(document.Content) > 0 && document.Content[0].Kind != yaml.MappingNode {
-			return api.Invalid("user_data", "a #cloud-config must be a YAML mapping; check it with cloud-init schema --config-file")
-		}
-		if _, found := cloudConfig(data)["vendor_data"]; found {
-			return api.Invalid("user_data", "must not set vendor_data, because muster installs its agent through the vendor data; remove that key")
-		}
-	}
-	return nil
-}
-
-// cloudConfig returns the keys of user data, or nil if it is not a valid #cloud-config.
-func cloudConfig(data string) map[string]yaml.Node {
-	var document yaml.Node
-	if !strings.HasPrefix(strings.ToLower(strings.TrimSpace(data)), "#cloud-config") || yaml.Unmarshal([]byte(data), &document) != nil ||
-		len(document.Content) == 0 || document.Content[0].Kind != yaml.MappingNode {
-		return nil
-	}
-	keys := map[string]yaml.Node{} // unlike this library, cloud-init accepts a repeated key
-	for pair := range slices.Chunk(document.Content[0].Content, 2) {
-		keys[pair[0].Value] = *pair[1]
-	}
-	return keys
-}
-
-// dropsDefaultUser reports whether user data replaces the image's users with a list that lacks its
-// default user.
-func dropsDefaultUser(data string) bool {
-	config := cloudConfig(data)
-	users := config["users"]
-	return users.Kind == yaml.SequenceNode && config["user"].Kind == 0 && !slices.ContainsFunc(users.Content, func(u *yaml.Node) bool {
-		var user struct{ Name string }
-		return u.Value == "default" || u.Decode(&user) == nil && user.Name == "default"
-	})
-}
-
 // checkPoolRequest rejects the options that only a cloud image can use.
 func checkPoolRequest(q api.SetupRequest) error {
 	const needsImage = "applies only to a cloud image; add --image, or leave it out"
 	switch {
+	case len(q.Clear) > 0:
+		return api.Invalid("clear", needsImage)
 	case len(q.SSHKeys) > 0:
 		return api.Invalid("ssh_keys", needsImage)
 	case q.Network != "":
@@ -176,11 +135,11 @@ func checkPoolRequest(q api.SetupRequest) error {
 
 // installNetwork returns the operator's network configuration, or else one in which the boot NIC
 // keeps its address.
-func installNetwork(text string, in SetupInputs) (*resource.Network, error) {
+func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) {
 	if text == "" {
-		return &resource.Network{Ethernets: map[string]resource.Ethernet{
+		return &resource.NetworkFile{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{
 			"boot0": {Match: &resource.NICMatch{MACAddress: in.MAC}, LinkSettings: bootNICSettings(in)},
-		}}, nil
+		}}}, nil
 	}
 	n, err := resource.ParseNetwork("the configuration", []byte(text))
 	if err != nil {
@@ -188,26 +147,69 @@ func installNetwork(text string, in SetupInputs) (*resource.Network, error) {
 	}
 	// Nothing could undo these mistakes: the machine would never connect.
 	if !slices.ContainsFunc(n.Links(), func(l resource.Link) bool {
-		return len(l.Addresses) > 0 || bool(l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA)
+		automatic := l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA
+		return !n.IsLoopback(l.ID) && (len(l.Addresses) > 0 || bool(automatic))
 	}) {
 		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		e, macs := n.Ethernets[id], in.Registration.MACs
-		if e.Match != nil && e.Match.MACAddress != "" && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
+		isEthernet := len(n.MatchOf(id).MACAddress) == len("00:00:00:00:00:00") // the registration lists no others
+		if isEthernet && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
 			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s", id, e.Match.MACAddress, strings.Join(macs, ", "))
 		}
 	}
 	// Without netplan, as on Rocky, cloud-init finds a bond's members and a VLAN's link by name.
 	for _, l := range n.Links() {
 		for _, id := range l.Lower {
-			if e := n.Ethernets[id]; e.Match != nil && e.Match.MACAddress != "" && e.SetName == "" {
+			if e := n.Ethernets[id]; n.MatchOf(id).MACAddress != "" && e.SetName == "" && resource.IsLinkName(id) {
 				e.SetName = id
 				n.Ethernets[id] = e
 			}
 		}
 	}
 	return n, nil
+}
+
+// networkWarnings names the parts of the operator's network that only the image's netplan will check.
+func networkWarnings(text string) (all []string) {
+	file, err := resource.ParseNetwork("the configuration", []byte(text))
+	if err != nil { // there is none; installNetwork refuses one that is not valid
+		return nil
+	}
+	place := func(e resource.FieldError) string {
+		if e.Line == 0 {
+			return e.Field
+		}
+		return fmt.Sprintf("%s (line %d)", e.Field, e.Line)
+	}
+	var keys []string
+	for _, e := range file.Unchecked {
+		keys = append(keys, place(e))
+	}
+	if len(keys) == resource.MaxErrors {
+		keys = append(keys, "and perhaps more")
+	}
+	if len(keys) > 0 {
+		all = append(all, "these netplan keys are passed on unchecked, and are not supported in a network resource: "+
+			strings.Join(keys, ", ")+"; if the image's netplan refuses one, the machine will have no network")
+	}
+	for _, e := range file.Unsupported {
+		all = append(all, fmt.Sprintf("a network resource would refuse %s: %s", place(e), e.Message))
+	}
+	if slices.ContainsFunc(file.Links(), needsNetplan) {
+		all = append(all, "the network needs netplan: on an image without it, such as Rocky's, cloud-init drops "+
+			"routing-policy, a route's from and table, and most DHCP overrides; declare a network resource afterwards")
+	}
+	return all
+}
+
+// needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
+func needsNetplan(l resource.Link) bool {
+	l.DHCP4Overrides.RouteMetric, l.DHCP6Overrides.RouteMetric = nil, nil
+	var none resource.DHCPOverrides
+	return len(l.RoutingPolicy) > 0 || l.DHCP4Overrides != none || l.DHCP6Overrides != none ||
+		slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return r.From != "" || r.Table != 0 })
 }
 
 // bootNICSettings makes an address from the booter static, so that the node starts while the

@@ -2,33 +2,56 @@ package explain
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/display"
 )
 
-// A CloudInitSetting is one thing that cloud-init is told, for display.
-type CloudInitSetting struct{ Name, Value string }
+// An InstallFact is one property of a cloud image or of its installation, for display.
+type InstallFact struct{ Name, Value string }
 
 // CloudInitSettings describes the interfaces, SSH keys and user data of an installation.
-func CloudInitSettings(in *api.ImageInstall) (all []CloudInitSetting) {
-	var config struct{ Network resource.Network } // as written by Network.Netplan
-	if n := &config.Network; json.Unmarshal([]byte(in.NetworkConfig), &config) == nil {
+func CloudInitSettings(in *api.ImageInstall) (all []InstallFact) {
+	if file, err := resource.ParseNetwork("the plan", []byte(in.NetworkConfig)); err == nil {
+		n := file.Network
 		for _, l := range n.Links() {
-			all = append(all, CloudInitSetting{"interface", describeInterface(n, l)})
+			all = append(all, InstallFact{"interface", describeInterface(n, l)})
 		}
 	}
 	for _, key := range in.SSHKeys {
 		fingerprint, comment := api.DescribeSSHKey(key)
-		all = append(all, CloudInitSetting{"ssh key", strings.TrimSpace(fingerprint + " " + comment)})
+		all = append(all, InstallFact{"ssh key", strings.TrimSpace(fingerprint + " " + comment)})
 	}
 	if in.UserDataSize > 0 {
-		all = append(all, CloudInitSetting{"user data", api.Count(in.UserDataSize, "byte")})
+		all = append(all, InstallFact{"user data", api.Count(in.UserDataSize, "byte")})
+	}
+	return all
+}
+
+// ImageFacts describes what the import found in a cloud image.
+func ImageFacts(v api.ImageVariant) (all []InstallFact) {
+	add := func(name, value string) {
+		if value != "" {
+			all = append(all, InstallFact{name, value})
+		}
+	}
+	add("sector size", fmt.Sprint(disklayout.SectorSize(v.Disk.SectorSize), " bytes"))
+	add("contents", DiskContents(v.Disk.Contents, ""))
+	s := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{"the image's cloud-init and drivers, which its manifest does not describe"}})
+	add("system", s.OS)
+	if k := s.Kernel; k != nil {
+		add("kernel", k.Release+", with "+api.Count(len(strings.Fields(k.Modules)), "driver"))
+	}
+	for _, text := range s.Obstacles {
+		add("cannot install", text)
+	}
+	for _, text := range s.Unchecked {
+		add("unchecked", text)
 	}
 	return all
 }
@@ -37,7 +60,7 @@ func describeInterface(n *resource.Network, l resource.Link) string {
 	parts, kind := []string{l.ID}, l.Type
 	switch l.Type {
 	case resource.LinkBond:
-		kind = n.Bonds[l.ID].Parameters.Mode + " bond"
+		kind = n.Bonds[l.ID].Parameters.EffectiveMode() + " bond"
 	case resource.LinkVLAN:
 		kind = fmt.Sprint("VLAN ", n.VLANs[l.ID].ID)
 	}
@@ -56,6 +79,9 @@ func describeInterface(n *resource.Network, l resource.Link) string {
 	}
 	for _, r := range l.AllRoutes() {
 		parts = append(parts, r.String())
+	}
+	for _, r := range l.RoutingPolicy {
+		parts = append(parts, "rule "+r.String())
 	}
 	return strings.Join(parts, ", ")
 }

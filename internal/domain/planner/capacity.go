@@ -52,6 +52,8 @@ func (n *node) ineligibleReason(m *module.Module) string {
 		return "removed"
 	case n.in.Illumos:
 		return "running SmartOS, which cannot apply declarations"
+	case n.in.FirstBootWait != "":
+		return "waiting for its first boot to succeed"
 	case n.in.InitrdOnlyImage != "":
 		return "running image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
 	case n.keepsPlacements():
@@ -70,6 +72,9 @@ func (n *node) ineligibleReason(m *module.Module) string {
 	}
 	if n.in.Seen == nil {
 		return "missing an inventory"
+	}
+	if n.avoided && kind != api.PlacementBase { // it still needs its accounts and its firewall
+		return faultyReason
 	}
 	return ""
 }

@@ -88,11 +88,17 @@ type Node struct {
 	// Only DNS, migrations and the overlay use it, and only if the node has no Address.
 	Loopback string
 
+	// FirstBootWait is set while a new node's cloud image is not known to be configured as planned.
+	FirstBootWait string
+
 	// OverlayKey is the WireGuard public key that the agent has proved to hold, or "".
 	OverlayKey string
 
 	// KeyHolder means that an admin has allowed the node to run the control plane.
 	KeyHolder bool
+
+	// FaultySince is when the oldest of its unacknowledged critical conditions began, or zero if it has none.
+	FaultySince time.Time
 
 	// Unfenced means that the node is expunged, with no evidence yet that its work has stopped.
 	Unfenced bool
