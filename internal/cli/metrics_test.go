@@ -85,6 +85,15 @@ func (f *monitoredFleet) scrape() (musterd, booter string) {
 	return musterd, booter
 }
 
+func TestMetricsOfConditions(t *testing.T) {
+	t.Parallel()
+	f := newMonitoredFleet(t)
+	f.WriteFile("dev/memory-faults", "SIM00001 uncorrected")
+	f.awaitSamples(`muster_conditions{acknowledged="false",severity="critical",source="memory"} 1`,
+		`muster_attention_items{kind="hardware_critical",severity="critical"} 1`, "muster_faulty_nodes 1",
+		`muster_unchecked_nodes{source="memory"} 0`, `muster_unchecked_nodes{source="burn-in"} 2`)
+}
+
 // retry calls check until it returns nil.
 func retry(t testing.TB, check func() error) {
 	t.Helper()

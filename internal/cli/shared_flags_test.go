@@ -79,6 +79,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		id, _ := object[field].(string)
 		return cmp.Or(id, "no-"+field)
 	}
+	f.WriteFile("dev/memory-faults", "SIM00001 corrected")
+	f.Eventually("machine conditions", "corrected errors")
 	f.Succeed("admin ca rotate")
 	f.Succeed("image agent add " + f.WriteFile("muster-host_1.0.0_amd64.deb", "!<arch>\n"))
 	motd := regexp.MustCompile(`motd-\w+`).FindString(f.Succeed("module placements --module motd"))
@@ -125,7 +127,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"image agent rm":             "1.0.0",
 		"auth operator rm":           "maria",
 		"machine approve":            "SIM00002",
-		"machine acknowledge":        "web1 --condition bmc/fan",
+		"machine acknowledge":        "web1",
 		"machine cancel-setup":       "SIM00002",
 		"machine disable":            "web1",
 		"machine factory-reset":      "web1",
@@ -154,7 +156,6 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"disk replace":              "/dev/sdz",
 		"admin firmware minimum rm": "Acme",
 		"image rm":                  "simulated-1",
-		"machine acknowledge":       "no such condition",
 		"machine fence":             "expunge",
 		"machine forget":            "allowed actions: machine disable",
 		"machine credential revoke": "app",

@@ -92,6 +92,9 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	f.Eventually("disk erase theirs SIM00002-3 --dry-run", "dry run")
 	f.Succeed("disk erase theirs SIM00002-3 --yes --serial SIM00002-3" + clitest.Wait)
 	f.Succeed("machine reboot theirs --yes" + clitest.Wait)
+	f.WriteFile("dev/memory-faults", "SIM00001 corrected\nSIM00002 corrected")
+	f.Eventually("machine conditions mine", "412 corrected")
+	f.Eventually("machine conditions theirs", "412 corrected")
 	w.foreign = []string{"theirs", "their-team", "their-module", "SIM00002", "SIM00003", f.LatestRollout().ID, w.theirs.Address, w.theirs.MAC,
 		must(admin.MachineView(ctx, "SIM00003")).ID, must(admin.Erasures(ctx, api.ErasureFilter{})).Items[0].ID,
 		must(admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: w.theirs.NodeID, Holder: "their-team"})).ID}
@@ -277,6 +280,8 @@ func (w *walk) checkOperation(o *api.Operation, spec *document) {
 		}
 		if body = "{}"; o == api.OpPlan {
 			body = `{"event": "quiesce", "node_ids": ["$"]}`
+		} else if o == api.OpAcknowledgeConditions {
+			body = `{"conditions": ["memory/mc0/dimm1/corrected"]}`
 		} else if fields["node_ids"] != nil {
 			body = `{"node_ids": ["$"]}`
 		}

@@ -28,6 +28,7 @@ expected/list fleet/secrets secret-holders/secrets fleet/own-declarations own-de
 erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
+conditions/listed condition-checks/count
 webhooks/list webhooks/list-all hooks/health webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
 `)
 

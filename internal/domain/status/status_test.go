@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/lag"
 )
 
@@ -61,6 +62,29 @@ func failingDisk(member bool, unadopted ...api.UnadoptedDisk) map[string]Storage
 
 func spare(serial string, size int64) api.UnadoptedDisk {
 	return api.UnadoptedDisk{Name: serial, Disk: api.HardwareDisk{Disk: api.Disk{Serial: serial, Size: size}}}
+}
+
+var hotCPU = api.Condition{Source: api.SourceBMC, Severity: api.SeverityCritical, Message: "CPU1 is hot", Remedy: "check the fans"}
+
+// withConditions gives the machine of node n1 conditions.
+func withConditions(all ...api.Condition) func(*Fleet, *Records) {
+	return func(f *Fleet, _ *Records) { f.Conditions = map[string][]api.Condition{uuidOf(1): all} }
+}
+
+func TestAcknowledgedDiskWarningLeavesTheStatus(t *testing.T) {
+	disk := api.NodeDisk{ID: "d1", Disk: api.Disk{WWN: "0x5000c500a1b2c3d4"}}
+	f := fleetFacts{Fleet: Fleet{Nodes: map[string]NodeFacts{"n1": {Disks: []api.NodeDisk{disk}}}}}
+	c := api.Condition{Source: api.SourceDisk, Key: condition.DiskKey(disk.Disk.Identity())}
+	for want, acknowledged := range map[int]*api.Acknowledgement{3: nil, 2: {}} {
+		var l itemList
+		l.add(api.AttentionDiskWarning, diskSubject(disk.Disk, "", "d1"), "", "")
+		l.add(api.AttentionDiskFailing, diskSubject(disk.Disk, "", "d1"), "", "")
+		l.add(api.AttentionDiskWarning, diskSubject(disk.Disk, "", "d2"), "", "")
+		c.Acknowledged = acknowledged
+		if f.dropAcknowledgedWarnings(&l, "n1", []api.Condition{c}); len(l) != want {
+			t.Errorf("acknowledged %v: %+v", acknowledged != nil, l)
+		}
+	}
 }
 
 // withSoftware gives node n1 a report on its software.
@@ -234,6 +258,16 @@ func TestAttention(t *testing.T) {
 			"quorum_waiting|node n1|m001-id|node web01: no label|muster disk encryption status"},
 		{func(f *Fleet, _ *Records) { f.KeyExposedTo = []string{"cp1", "cp2"} },
 			"master_key_exposed|control_plane ||control plane: its master key is known to cp1, cp2, which it no longer trusts|muster admin master-key rotate"},
+		{withConditions(hotCPU, hotCPU), "hardware_critical|node n1|m001-id|node web01: " +
+			"CPU1 is hot; check the fans (and 1 more condition)|muster machine conditions web01"},
+		{withConditions(api.Condition{Source: api.SourceMemory, Severity: api.SeverityWarning, Message: "errors"}),
+			"hardware_warning|node n1|m001-id|node web01: errors|muster machine conditions web01"},
+		{withConditions(api.Condition{Source: api.SourceBMC, Acknowledged: new(api.Acknowledgement)}), ""},
+		{withConditions(api.Condition{Source: api.SourceDisk, Severity: api.SeverityCritical}), ""},
+		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 1), 1 }, ""},
+		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 2), 1 },
+			"faulty_limit|planner ||planner: 2 nodes have a critical condition, but the budget lets it avoid only 1; " +
+				"the others still get new placements|muster rollout budget show"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
 			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster admin recovery show"},
 		{func(f *Fleet, _ *Records) {
