@@ -102,7 +102,8 @@ func TestNetworkFilesThatAreRefused(t *testing.T) {
 		nic + "tunnels: {wg0: {key: " + key + "}}":                                         "n:2: tunnels.wg0.key: is a secret",
 		nic + "tunnels: {wg0: {key: /etc/wg.key, peers: [{keys: {public: " + key + "}}]}}": "<nil>",
 	} {
-		if _, err := ParseNetwork("n", []byte(text)); !strings.Contains(fmt.Sprint(err), want) || strings.Contains(fmt.Sprint(err), "hunter2") {
+		_, err := ParseNetwork("n", []byte(text))
+		if !strings.Contains(fmt.Sprint(err), want) || strings.Contains(fmt.Sprint(err), "hunter2") {
 			t.Errorf("%s: got %v, want %s", text, err, want)
 		}
 	}

@@ -146,7 +146,8 @@ func (l Link) validateSettings(c checker, claim claimFunc) {
 	ns := cmp.Or(l.Nameservers, new(Nameservers))
 	count := len(l.Addresses) + len(l.AllRoutes()) + len(l.RoutingPolicy) + len(ns.Addresses) + len(ns.Search)
 	if l.Master != "" && (count > 0 || bool(l.DHCP4 || l.DHCP6)) {
-		c.unsupported("addresses", "a member of %s cannot have addresses, routes, name servers or DHCP; move them to %[1]s", l.Master)
+		c.unsupported("addresses", "a member of %s cannot have addresses, routes, name servers or DHCP; "+
+			"move them to %[1]s", l.Master)
 	}
 	l.validateAutomatic(c)
 	for i, a := range l.Addresses {

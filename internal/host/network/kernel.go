@@ -131,7 +131,8 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 	}
 	for _, d := range k.interfaces {
 		isCandidate := d.isNIC() || n.IsLoopback(id)
-		if isCandidate && matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) && matches(strings.ToLower(m.MACAddress), d.permanentMAC) {
+		if isCandidate && matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) &&
+			matches(strings.ToLower(m.MACAddress), d.permanentMAC) {
 			all = append(all, d)
 		}
 	}

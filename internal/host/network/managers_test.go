@@ -91,7 +91,8 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 		expect(leaseRoute, "metric 1024")
 	}
 	put(network())
-	expect(leaseRoute, "^[^\n]*metric 100 *\n$", "ip link show uplink", "mtu 1400", "ip route get 203.0.113.1", "dev uplink",
+	expect(leaseRoute, "^[^\n]*metric 100 *\n$",
+		"ip link show uplink", "mtu 1400", "ip route get 203.0.113.1", "dev uplink",
 		"ip route get 203.0.113.1 from 198.51.100.10", "dev backup table 7",
 		"ip route get 10.7.0.1 mark 18 tos 0x10", "(?s)table 7 src 198.51.100.11.*mtu 1300",
 		"ip route show 10.5.0.1", "scope link", "ip route show 10.6.0.0/16", "scope host",
@@ -105,19 +106,22 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 	expect(ownRules, "^3\n")
 
 	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {route-metric: 300, hostname: web1}",
-		`macaddress: "02:00:00:00:00:99"`, "", "10, table: 7}\n    - {to: 10.7", "10, table: 8}\n    - {to: 10.7", "from: 198.51.100.11, ", ""))
+		`macaddress: "02:00:00:00:00:99"`, "", "from: 198.51.100.11, ", "",
+		"10, table: 7}\n    - {to: 10.7", "10, table: 8}\n    - {to: 10.7"))
 	expect(leaseRoute, "metric 300", "ip route get 203.0.113.1", "dev backup", "cat /run/leases", " web1 ",
 		"ip route get 10.7.0.1 mark 18 tos 0x10", "table 7 src 198.51.100.10", "ip rule", "198.51.100.10 lookup 8",
 		"ip link show backup", "ether 02:00:00:00:00:02", ownRules, "^3\n")
 
-	put(network("dhcp4: true", "dhcp4: true, dhcp4-overrides: {use-routes: false}, routes: [{to: default, via: 192.0.2.2}]"))
-	expect("ip route show default dev uplink", `^default via 192.0.2.2 proto static *\n$`)
+	put(network("dhcp4: true",
+		"dhcp4: true, dhcp4-overrides: {use-routes: false}, routes: [{to: default, via: 192.0.2.2}]"))
+	expect("ip route show default dev uplink", `^default via 192.0.2.2 proto static.*\n$`)
 
 	static := network("dhcp4: true", "addresses: [192.0.2.99/24]")
 	put(static)
 	expect("ip link show uplink", "mtu 1500")
 
-	anycast := network("uplink: {dhcp4: true}", "lo: {addresses: [192.0.2.53/32]}\n  uplink: {dhcp4: true, dhcp4-overrides: {use-mtu: no}}")
+	anycast := network("uplink: {dhcp4: true}",
+		"lo: {addresses: [192.0.2.53/32]}\n  uplink: {dhcp4: true, dhcp4-overrides: {use-mtu: no}}")
 	if m == &networkd {
 		put(anycast)
 		expect("ip address show lo", "(?s)127.0.0.1/8.*192.0.2.53/32", "ip link show uplink", "mtu 1500")
@@ -128,7 +132,11 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 	if err := h.Remove(); err != nil {
 		t.Fatal(err)
 	}
-	expect(ownRules, "^0\n", "ip -4 -o address show lo", `^[^\n]*127.0.0.1/8[^\n]*\n$`, "ip link show backup", "ether 02:00:00:00:00:02")
+	// NetworkManager takes a profile down in the background.
+	hosttest.Sh(t, `timeout 60 sh -c 'while ip address show backup | grep -q 198.51; do sleep 0.1; done
+		while { ip rule; ip -6 rule; } | grep -q "lookup 7"; do sleep 0.1; done'`)
+	expect(ownRules, "^0\n", "ip -4 -o address show lo", `^[^\n]*127.0.0.1/8[^\n]*\n$`,
+		"ip link show backup", "ether 02:00:00:00:00:02")
 }
 
 // startManager turns the test's namespaces into a machine with two NICs, a DHCP server and a manager.

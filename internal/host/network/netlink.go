@@ -99,7 +99,8 @@ var (
 		unix.RTPROT_BOOT: fromStatic, unix.RTPROT_STATIC: fromStatic, unix.RTPROT_DHCP: fromDHCP,
 	}
 	scopes = map[netlink.Scope]string{
-		netlink.SCOPE_UNIVERSE: resource.ScopeGlobal, netlink.SCOPE_LINK: resource.ScopeLink, netlink.SCOPE_HOST: resource.ScopeHost,
+		netlink.SCOPE_UNIVERSE: resource.ScopeGlobal, netlink.SCOPE_LINK: resource.ScopeLink,
+		netlink.SCOPE_HOST: resource.ScopeHost,
 	}
 )
 
@@ -111,7 +112,8 @@ func addRoutes(byIndex map[int]*device, family int) error {
 			return true
 		}
 		found := route{origin: origins[r.Protocol], Route: resource.Route{
-			To: prefixOf(family, r.Dst.IP, r.Dst.Mask).String(), Metric: resource.Number(r.Priority), MTU: resource.Number(r.MTU),
+			To:     prefixOf(family, r.Dst.IP, r.Dst.Mask).String(),
+			Metric: resource.Number(r.Priority), MTU: resource.Number(r.MTU),
 		}}
 		if r.Table != resource.MainTable {
 			found.Table = resource.Number(r.Table)
@@ -147,7 +149,8 @@ func (k *kernel) addRules(family int) error {
 		return prefixOf(family, p.IP, p.Mask).String()
 	}
 	for _, r := range all {
-		if r.Table == 0 || r.Invert || r.IifName+r.OifName != "" || r.SuppressPrefixlen >= 0 || r.IPProto != 0 || r.UIDRange != nil {
+		if r.Table == 0 || r.Invert || r.IifName+r.OifName != "" ||
+			r.SuppressPrefixlen >= 0 || r.IPProto != 0 || r.UIDRange != nil {
 			continue
 		}
 		k.rules = append(k.rules, resource.RoutingRule{

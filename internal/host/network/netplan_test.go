@@ -109,7 +109,8 @@ func settingsOf(files map[string]string) map[setting]string {
 var defaults = map[string]string{
 	"Bond.Mode": "balance-rr", "Bond.MIIMonitorSec": "0s", "Bond.UpDelaySec": "0s", "Bond.DownDelaySec": "0s",
 	"Bridge.STP": "false", "Bridge.ForwardDelaySec": "15s", "DHCP.ClientIdentifier": "duid",
-	"bond.mode": "balance-rr", "bond.miimon": "0s", "bond.updelay": "0s", "bond.downdelay": "0s", "bridge.forward-delay": "15",
+	"bond.mode": "balance-rr", "bond.miimon": "0s", "bond.updelay": "0s", "bond.downdelay": "0s",
+	"bridge.forward-delay": "15",
 }
 
 var numbered = regexp.MustCompile(`^(address|route|routing-rule)\d+$`)
@@ -272,7 +273,8 @@ var differences = []difference{
 var keyPatterns = map[string]*regexp.Regexp{}
 
 // compareFiles returns the mismatches that allowed does not explain, and adds the rows of the others to seen.
-func compareFiles(n *resource.Network, ours, theirs map[string]string, allowed []difference, seen map[string]bool) (unexplained []string) {
+func compareFiles(n *resource.Network, ours, theirs map[string]string, allowed []difference,
+	seen map[string]bool) (unexplained []string) {
 	a, b := settingsOf(ours), settingsOf(theirs)
 	links := map[string]resource.Link{}
 	for _, l := range n.Links() {
@@ -306,7 +308,7 @@ func (u unpacked) compare(t rapid.TB, text []byte, seen map[string]bool) {
 	if err != nil || len(file.Unchecked)+len(file.Unsupported) > 0 {
 		t.Fatalf("%v, %+v, in\n%s", err, file, text)
 	}
-	r := &record{Network: file.WithDefaults(), MACs: map[string]string{}, NICs: map[string]string{}, FormerMACs: map[string]string{}}
+	r := newRecord(file.Network)
 	if err := r.Network.Validate(); err != nil || !reflect.DeepEqual(r.Network, r.Network.WithDefaults()) {
 		t.Fatalf("the agent could not load its record (%v) of\n%s", err, text)
 	}
@@ -314,7 +316,8 @@ func (u unpacked) compare(t rapid.TB, text []byte, seen map[string]bool) {
 	for id := range file.Ethernets {
 		m := file.MatchOf(id)
 		k.interfaces = append(k.interfaces, &device{
-			name: cmp.Or(m.Name, id), driver: m.Driver, permanentMAC: cmp.Or(m.MACAddress, "02:00:00:00:00:ff"), isEthernet: true,
+			name: cmp.Or(m.Name, id), driver: m.Driver,
+			permanentMAC: cmp.Or(m.MACAddress, "02:00:00:00:00:ff"), isEthernet: true,
 		})
 	}
 	r.identify(k)
@@ -379,7 +382,8 @@ func drawFile(t *rapid.T) []byte {
 	const flag = ` true|false|yes|off|"true"|n`
 	networkdOnly := rapid.Bool().Draw(t, "networkd only")
 	settings := func(i int) string {
-		overrides := some("use-dns"+flag, "use-routes"+flag, "use-hostname"+flag, "send-hostname"+flag, "hostname web1", `route-metric 0|50|"700"`)
+		overrides := some("use-dns"+flag, "use-routes"+flag, "use-hostname"+flag, "send-hostname"+flag,
+			"hostname web1", `route-metric 0|50|"700"`)
 		text := some("dhcp-identifier mac|duid", "optional"+flag, "ipv6-privacy"+flag, "macaddress 02:00:00:00:0N:0A",
 			`nameservers {addresses: ["fd00::53", 10.0.0.53, 10.0.0.5]}|{search: [b.example, a.example]}`)
 		if networkdOnly {
@@ -407,7 +411,8 @@ func drawFile(t *rapid.T) []byte {
 		}
 		return strings.ReplaceAll(text, "N", fmt.Sprint(i))
 	}
-	bond := some("mode 802.3ad|active-backup|balance-rr|balance-alb", `mii-monitor-interval 0|50|"200"|1s`, "up-delay 0|200|2s",
+	bond := some("mode 802.3ad|active-backup|balance-rr|balance-alb", `mii-monitor-interval 0|50|"200"|1s`,
+		"up-delay 0|200|2s",
 		"down-delay 200ms", "lacp-rate slow|fast", "min-links 1", "transmit-hash-policy layer2|encap3+4", "gratuitous-arp 2",
 		"ad-select count", "primary-reselect-policy better")
 	return fmt.Appendf(nil, `network:

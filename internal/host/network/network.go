@@ -72,6 +72,12 @@ type record struct {
 	Active bool `json:"active,omitempty"`
 }
 
+func newRecord(n *resource.Network) *record {
+	return &record{
+		Network: n.WithDefaults(), MACs: map[string]string{}, NICs: map[string]string{}, FormerMACs: map[string]string{},
+	}
+}
+
 func (r *record) manager() *manager {
 	return managers[max(0, slices.IndexFunc(managers, func(m *manager) bool { return m.unit == r.Manager }))]
 }
@@ -205,8 +211,8 @@ func (h *Host) Put(n *resource.Network) error {
 	if err != nil {
 		return err
 	}
-	n = n.WithDefaults()
-	r := &record{Network: n, MACs: map[string]string{}, NICs: map[string]string{}, FormerMACs: map[string]string{}}
+	r := newRecord(n)
+	n = r.Network
 	if old == nil { // a later change may be a revert, which must not be refused
 		if r.Manager, err = h.findManager(); err != nil {
 			return err
@@ -246,8 +252,14 @@ func (r *record) identify(k kernel) {
 		}
 		for _, d := range k.devices(r.Network, l.ID) {
 			r.NICs[l.ID] = cmp.Or(r.NICs[l.ID], d.name)
-			if l.MACAddress != "" { // a NIC without a permanent address would forget its own
-				r.FormerMACs[d.name] = cmp.Or(r.FormerMACs[d.name], d.permanentMAC)
+			switch {
+			case l.MACAddress == "":
+				delete(r.FormerMACs, d.name)
+			case r.FormerMACs[d.name] != "":
+			case d.master != "": // a bond may have replaced its address
+				r.FormerMACs[d.name] = d.permanentMAC
+			default:
+				r.FormerMACs[d.name] = d.mac
 			}
 		}
 	}
@@ -286,7 +298,7 @@ func (h *Host) switchTo(k kernel, old, r *record) error {
 	if err := m.activate(h, r); err != nil {
 		return err
 	}
-	if err := errors.Join(nameErr, h.setResolvers(r)); err != nil {
+	if err := errors.Join(nameErr, h.restoreMACs(k, old, r.Network), h.setResolvers(r)); err != nil {
 		return err
 	}
 	r.Active = true
@@ -311,7 +323,8 @@ func (h *Host) Remove() error {
 	if err := old.manager().activate(h, nil); err != nil {
 		return err
 	}
-	if err := h.setResolvers(&record{Network: new(resource.Network)}); err != nil {
+	none := &record{Network: new(resource.Network)}
+	if err := errors.Join(h.restoreMACs(k, old, none.Network), h.setResolvers(none)); err != nil {
 		return err
 	}
 	return errors.Join(os.Remove(h.Root+recordFile), atomicfile.SyncDir(filepath.Dir(h.Root+recordFile)))
@@ -359,10 +372,6 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 			if (l.MTU != 0 || lostLeaseMTU) && now.MTU == 0 {
 				h.ip("link", "set", "dev", d.name, "mtu", strconv.Itoa(ethernetMTU))
 			}
-			if mac := old.FormerMACs[d.name]; !d.isVirtual() && l.MACAddress != "" && now.MACAddress == "" && mac != "" {
-				h.ip("link", "set", "dev", d.name, "down") // most drivers insist
-				h.ip("link", "set", "dev", d.name, "address", mac, "up")
-			}
 			if l.DHCP4 && (l.DHCPIdentifier != now.DHCPIdentifier || l.MACAddress != now.MACAddress) { // another client's lease
 				h.ip("-4", "address", "flush", "dev", d.name, "dynamic")
 			}
@@ -378,7 +387,34 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	}
 }
 
-// ip runs ip(8) for resetLeftovers.
+// restoreMACs undoes each macaddress of a NIC that old has and n lacks. It must follow the manager's
+// activation, or the manager would apply old again when the link comes back.
+func (h *Host) restoreMACs(k kernel, old *record, n *resource.Network) (err error) {
+	if old == nil {
+		return nil
+	}
+	isSet := map[*device]bool{} // by n, or by a bond in n
+	for _, l := range n.Links() {
+		_, inBond := n.Bonds[l.Master]
+		for _, d := range k.devices(n, l.ID) {
+			isSet[d] = l.MACAddress != "" || inBond
+		}
+	}
+	for id, e := range old.Network.Ethernets {
+		for _, d := range k.devices(old.Network, id) {
+			mac := old.FormerMACs[d.name]
+			if e.MACAddress == "" || isSet[d] || mac == "" || h.do("ip", "link", "set", "dev", d.name, "address", mac) == nil {
+				continue
+			}
+			h.ip("link", "set", "dev", d.name, "down") // some drivers insist
+			err = errors.Join(err, h.do("ip", "link", "set", "dev", d.name, "address", mac))
+			h.ip("link", "set", "dev", d.name, "up")
+		}
+	}
+	return err
+}
+
+// ip runs ip(8), and ignores a failure.
 func (h *Host) ip(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)...) }
 
 const ethernetMTU = 1500

@@ -206,6 +206,25 @@ func TestNetworkManagerRefusesWhatItLacks(t *testing.T) {
 	}
 }
 
+func TestNICGetsItsMACBack(t *testing.T) {
+	h := newTestHost(t, networkd.unit)
+	run := h.Run
+	h.Run = func(command ...string) (string, error) {
+		if slices.Contains(command, "address") && !slices.Contains(h.commands, "ip link set dev ens4 down") {
+			return "", errors.New("device or resource busy")
+		}
+		return run(command...)
+	}
+	h.Put(parse(t, `"en*"}}`, `ens3}}`+"\n  ens4: {macaddress: \"02:00:00:00:00:09\"}"))
+	h.commands = nil
+	err := h.Remove()
+	const want = "systemctl restart systemd-networkd.service; ip link set dev ens4 down; " +
+		"ip link set dev ens4 address 52:54:00:77:01:01; ip link set dev ens4 up"
+	if got := strings.Join(h.commands, "; "); err != nil || !strings.HasSuffix(got, want) {
+		t.Errorf("%v, after %s", err, got)
+	}
+}
+
 // netplan gives a bond an address of its own. The lease is for that one.
 func TestBondKeepsTheMACFromItsInstallation(t *testing.T) {
 	h := newTestHost(t, networkd.unit)

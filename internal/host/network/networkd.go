@@ -141,7 +141,8 @@ func networkFile(r *record, l resource.Link) string {
 		}
 	}
 	f.set("ConfigureWithoutCarrier", l.Type != resource.LinkEthernet)
-	f.set("LinkLocalAddressing", ipVersions(l.Master == "" && l.HasIPv4LinkLocal(), l.Master == "" && l.HasIPv6LinkLocal()))
+	alone := l.Master == ""
+	f.set("LinkLocalAddressing", ipVersions(alone && l.HasIPv4LinkLocal(), alone && l.HasIPv6LinkLocal()))
 	if l.DHCP4 || l.DHCP6 {
 		f.set("DHCP", ipVersions(bool(l.DHCP4), bool(l.DHCP6)))
 	}

@@ -31,7 +31,8 @@ func checkProfiles(n *resource.Network) error {
 		}
 		refuse(n.IsLoopback(l.ID), " (the loopback interface)")
 		refuse(l.HasIPv4LinkLocal(), ".link-local with ipv4")
-		refuse(!l.HasIPv6LinkLocal() && len(ofVersion(l.Addresses, true)) > 0, ".link-local without ipv6, beside IPv6 addresses")
+		refuse(!l.HasIPv6LinkLocal() && len(ofVersion(l.Addresses, true)) > 0,
+			".link-local without ipv6, beside IPv6 addresses")
 		if o := l.DHCP(); l.DHCP4 || l.DHCP6 {
 			overrides := map[resource.Flag]string{true: ".dhcp4-overrides", false: ".dhcp6-overrides"}[l.DHCP4]
 			refuse(!o.UseMTU && l.MTU == 0 && bool(l.DHCP4), overrides+".use-mtu without mtu")
@@ -41,13 +42,14 @@ func checkProfiles(n *resource.Network) error {
 		const without = " on an interface without an address of that IP version"
 		isOff := func(ipv6 bool) bool { return ipMethod(l, ipv6) == "disabled" }
 		refuse(slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return isOff(r.IsIPv6()) }), ".routes"+without)
-		refuse(slices.ContainsFunc(l.RoutingPolicy, func(r resource.RoutingRule) bool { return isOff(r.IsIPv6()) }), ".routing-policy"+without)
+		refuse(slices.ContainsFunc(l.RoutingPolicy, func(r resource.RoutingRule) bool { return isOff(r.IsIPv6()) }),
+			".routing-policy"+without)
 	}
 	if len(lacks) == 0 {
 		return nil
 	}
-	return fmt.Errorf("cannot configure the network: this machine runs NetworkManager, with which these are not supported: "+
-		"%s; remove them, or use systemd-networkd", strings.Join(lacks, ", "))
+	return fmt.Errorf("cannot configure the network: this machine runs NetworkManager, with which these are "+
+		"not supported: %s; remove them, or use systemd-networkd", strings.Join(lacks, ", "))
 }
 
 // activateProfiles replaces the active profile of each interface, which a higher priority alone
