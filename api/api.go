@@ -34,6 +34,7 @@ type Fleet interface {
 	ErasureService
 	QuorumService
 	InventoryService
+	ComparisonService
 	SoftwareService
 	ClaimService
 	DeclarationService

@@ -92,6 +92,11 @@ type Hardware struct {
 	DIMMs     []DIMM         `json:"dimms,omitempty"` // sorted by slot
 	NICs      []NIC          `json:"nics,omitempty"`  // sorted by permanent MAC address
 	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
+	PCI       []PCIDevice    `json:"pci,omitempty"`   // sorted by address
+	// BMCFirmware is the version that the BMC tells the machine.
+	BMCFirmware string `json:"bmc_firmware,omitempty"`
+	// Settings holds the BIOS settings by name. It is set only in an agent's report; see ComparisonService.
+	Settings map[string]string `json:"settings,omitempty"`
 	// DiskVerdicts is set only in an agent's report. It is not part of a stored inventory.
 	DiskVerdicts []DiskVerdict `json:"disk_verdicts,omitempty"`
 	// BMCAddress is where the machine says that its BMC is. It is only a suggestion.
@@ -169,6 +174,35 @@ type DIMM struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Part    string `json:"part,omitempty"`
 	Serial  string `json:"serial,omitempty"`
+	// SpeedMTs is the speed at which it runs, in megatransfers per second.
+	SpeedMTs int64 `json:"speed_mts,omitempty"`
+}
+
+// A PCIDevice is a card or an onboard controller. One with several functions is listed once.
+type PCIDevice struct {
+	Kind    PCIKind  `json:"kind"`
+	Address string   `json:"address"`          // of its first function: 0000:3b:00.0
+	Part    string   `json:"part"`             // vendor and device: 10de:2330
+	Driver  string   `json:"driver,omitempty"` // empty if none has claimed it
+	Link    PCIeLink `json:"link,omitzero"`    // as negotiated; zero while the device is suspended
+	// MaxLink is the best that both the device and its slot support.
+	MaxLink PCIeLink `json:"max_link,omitzero"`
+}
+
+// PCIKind is what a PCI device is for.
+type PCIKind string
+
+const (
+	PCIGPU     PCIKind = "gpu" // or another accelerator, but not a BMC's display adapter
+	PCINetwork PCIKind = "network"
+	PCIStorage PCIKind = "storage" // a controller that disks are attached to
+	PCINVMe    PCIKind = "nvme"
+)
+
+// A PCIeLink is the width and speed of a PCI Express link. Unknown values are 0.
+type PCIeLink struct {
+	Width    int64 `json:"width,omitempty"`     // lanes
+	SpeedMTs int64 `json:"speed_mts,omitempty"` // of one lane, in megatransfers per second
 }
 
 // A NIC is a physical network adapter, or one port of it.
@@ -179,7 +213,10 @@ type NIC struct {
 	Part     string   `json:"part,omitempty"` // PCI device: 8086:1521
 	Driver   string   `json:"driver,omitempty"`
 	Firmware string   `json:"firmware,omitempty"`
-	Tags     []string `json:"tags,omitempty"` // SmartOS NIC tags
+	Tags     []string `json:"tags,omitempty"`    // SmartOS NIC tags
+	Address  string   `json:"address,omitempty"` // PCI function: 0000:3b:00.1
+	// SpeedMbps is the negotiated speed in megabits per second. It is 0 without a link.
+	SpeedMbps int64 `json:"speed_mbps,omitempty"`
 	// Neighbor is nil until a switch has announced itself on the NIC.
 	Neighbor *Neighbor `json:"neighbor,omitempty"`
 }
@@ -234,7 +271,7 @@ const (
 )
 
 // A Collection is a snapshot of a machine's hardware. A new one with the next number is
-// stored whenever the hardware changes. A change of neighbors only updates the newest.
+// stored whenever the hardware changes. A change of neighbors or link speeds only updates the newest.
 type Collection struct {
 	Number      int64            `json:"number"`
 	ServerUUID  string           `json:"server_uuid"`
@@ -256,7 +293,7 @@ type HardwareDiff struct {
 
 // A HardwareChange is one component that was added, removed, moved or changed.
 type HardwareChange struct {
-	Part   string `json:"part"`   // machine, bios, cpu, memory, dimm, nic, disk, workload
+	Part   string `json:"part"`   // machine, bios, cpu, memory, dimm, nic, pci, disk, workload
 	Change string `json:"change"` // added, removed, moved, changed
 	Name   string `json:"name"`   // human-readable name of the component
 	Serial string `json:"serial,omitempty"`

@@ -133,6 +133,9 @@ type SetupPlan struct {
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string   `json:"public_key,omitempty"`
 	Warnings  []string `json:"warnings,omitempty"`
+	// Differences says how the machine differs from others of its model. The digest does not cover
+	// it, because it changes with every machine that arrives.
+	Differences []string `json:"differences,omitempty"`
 	// ZFS is the implementation that builds a ZFS pool, if the machine reported one.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
 	// Install is set if the plan writes a cloud image instead of building a pool.

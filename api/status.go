@@ -228,6 +228,7 @@ const (
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
 	AttentionDataWaiting        AttentionKind = "data_waiting"
 	AttentionDataLeftBehind     AttentionKind = "data_left_behind"
+	AttentionHardwareDiffers    AttentionKind = "hardware_differs"
 	AttentionGuestStopped       AttentionKind = "guest_stopped"
 	AttentionForgetPending      AttentionKind = "forget_pending"
 )
@@ -247,6 +248,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
 	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind, AttentionGuestStopped,
+	AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -256,7 +258,7 @@ func (k AttentionKind) Severity() Severity {
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-		AttentionGuestStopped:
+		AttentionGuestStopped, AttentionHardwareDiffers:
 		return SeverityInfo
 	}
 	return SeverityWarning

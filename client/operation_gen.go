@@ -340,6 +340,24 @@ func (c *Client) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (a
 	return fetch[api.Claim](ctx, c, k)
 }
 
+// CompareModels implements [api.ComparisonService].
+func (c *Client) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
+	k := newCall(api.OpCompareModels)
+	return fetchList[api.ModelComparison](ctx, c, k)
+}
+
+// CompareMachine implements [api.ComparisonService].
+func (c *Client) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
+	k := newCall(api.OpCompareMachine).withPath("id", nodeID)
+	return fetch[api.MachineComparison](ctx, c, k)
+}
+
+// AcceptDifferences implements [api.ComparisonService].
+func (c *Client) AcceptDifferences(ctx context.Context, nodeID string, arg api.AcceptanceChange) error {
+	k := newCall(api.OpAcceptDifferences).withPath("id", nodeID).withBody(arg)
+	return c.do(ctx, k)
+}
+
 // Declare implements [api.DeclarationService].
 func (c *Client) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
 	k := newCall(api.OpDeclare).withPath("id", nodeID).withBody(d)

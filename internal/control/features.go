@@ -85,7 +85,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Planning = planning.New(c, f.Netboot)
 	f.Hardware = hardware.New(c, f.Planning)
 	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
-	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot)
+	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot, f.Hardware)
 	f.Power = power.New(c, cfg.BMCAllow, f.Netboot, f.Planning, f.Registration)
 	f.Erasure = erasure.New(c, f.Replicas, f.Netboot, f.Planning, f.Power)
 	f.Nodes = nodes.New(c, f.Auth, f.Quorums, f.Planning, f.Power, f.Erasure)

@@ -212,6 +212,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 				output = true
 			}
 			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)
+			machine.UpdateLinkSpeeds(f.Revisions.NICs)
 			return f.Sysinfo(), nil
 		},
 		SysinfoChanged: neighbors.Changed,

@@ -31,6 +31,7 @@ type Machine struct {
 	Disks        []api.Disk   `json:"disks"`
 	Pools        []Pool       `json:"pools,omitempty"`
 	System       *System      `json:"system,omitempty"`
+	Parts        *Parts       `json:"parts,omitempty"`
 	// Volumes holds the headers of the encrypted disks, by disk ID.
 	Volumes map[string]Volume `json:"volumes,omitempty"`
 	// Neighbors holds the switch port of each NIC, by MAC address.
@@ -183,6 +184,7 @@ func (m *Machine) inventoryFacts() inventory.Facts {
 			revisions.NICs = append(revisions.NICs, api.NIC{MAC: mac, Neighbor: &n})
 		}
 	}
+	m.addParts(&revisions)
 	return inventory.Facts{
 		UUID: m.EffectiveUUID(), Hostname: m.Hostname, Manufacturer: m.Manufacturer, Product: m.Product, Serial: m.Serial,
 		MemoryMiB: m.MemoryMiB, CPUs: m.LogicalCPUs(), MACs: m.MACs, AdminMAC: m.MACs[0], Disks: disks,

@@ -155,6 +155,9 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 	for _, s := range p.Warnings {
 		a.Warn(w, "%s", s)
 	}
+	for _, s := range p.Differences {
+		a.Warn(w, "%s", s)
+	}
 }
 
 // setupResultFields describes the pool or the cloud image of a plan, for PrintFields.

@@ -29,8 +29,9 @@ func machineInventory(a *cmdutil.App) *cobra.Command {
 		Use:   "inventory MACHINE [FROM TO]",
 		Short: "Show a node's hardware, its changes, or the system profile",
 		Long: `Show a node's hardware as last reported by its agent: firmware, processors, memory
-modules, NICs and disks. Firmware below a configured minimum produces a warning (see
-"muster admin firmware minimum"). You can also name a machine that is not a node yet.
+modules, PCI devices, NICs and disks. Firmware below a configured minimum produces a warning
+(see "muster admin firmware minimum"). You can also name a machine that is not a node yet.
+For its BIOS settings, use "muster machine compare --all".
 
 Each hardware change creates a numbered collection. --history lists the stored
 collections. --diff shows the parts that were added, removed or moved between two of
@@ -117,21 +118,26 @@ func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 	a.PrintFields(w, "collection", fmt.Sprintf("%d, by %s, %s", c.Number, c.Source, a.RelativeTime(&c.CollectedAt)), "machine", c.ServerUUID,
 		"product", strings.TrimSpace(h.Vendor+" "+h.Product), "serial", h.Serial,
 		"firmware", strings.TrimSpace(h.BIOS.Vendor+" "+h.BIOS.Version+" "+h.BIOS.Date),
-		"secure boot", h.BIOS.SecureBoot, "memory", formatMemory(h.MemoryMiB))
+		"BMC firmware", h.BMCFirmware, "secure boot", h.BIOS.SecureBoot, "memory", formatMemory(h.MemoryMiB))
 	for _, p := range h.CPUs {
 		fmt.Fprintf(w, "processor %s\n", display.Clean(strings.Join(strings.Fields(fmt.Sprintf("%s %s, %s", p.Socket, cmp.Or(p.Model, "(unknown model)"), display.CPUSize(p))), " ")))
 	}
 	var rows [][]any
 	for _, d := range h.DIMMs {
-		rows = append(rows, []any{d.Slot, formatMemory(d.SizeMiB), d.Vendor, d.Part, d.Serial})
+		rows = append(rows, []any{d.Slot, formatMemory(d.SizeMiB), display.MemorySpeed(d.SpeedMTs), d.Vendor, d.Part, d.Serial})
 	}
-	a.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "VENDOR", "PART", "SERIAL"}, rows)
+	a.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "SPEED", "VENDOR", "PART", "SERIAL"}, rows)
+	rows = nil
+	for _, d := range h.PCI {
+		rows = append(rows, []any{d.Address, d.Kind, d.Part, d.Driver, display.PCIeLink(d.Link), display.PCIeLink(d.MaxLink)})
+	}
+	a.PrintSection(w, []string{"PCI DEVICE", "KIND", "PART", "DRIVER", "LINK", "BEST LINK"}, rows)
 	rows = nil
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
-		rows = append(rows, []any{n.MAC, n.Name, n.Part, n.Driver, n.Firmware, strings.Join(n.Tags, " "), device, port})
+		rows = append(rows, []any{n.MAC, n.Name, n.Part, n.Driver, n.Firmware, display.LinkSpeed(n.SpeedMbps), strings.Join(n.Tags, " "), device, port})
 	}
-	a.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "TAGS", "SWITCH", "PORT"}, rows)
+	a.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "SPEED", "TAGS", "SWITCH", "PORT"}, rows)
 	rows = nil
 	for _, d := range h.Disks {
 		rows = append(rows, []any{d.Path, d.Slot, strings.TrimSpace(d.Vendor + " " + d.Model), d.Serial, display.Size(d.Size), d.Firmware, diskcmd.FormatDiskContents(d.Disk)})

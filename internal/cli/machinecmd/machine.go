@@ -29,8 +29,9 @@ func Machine(a *cmdutil.App) *cobra.Command {
 	c.SuggestFor = []string{"node", "nodes", "registration", "server", "host"}
 	return cmdutil.AddSections(c,
 		cmdutil.NewSection("Inspection", machineLs(a), machineShow(a), machineExplain(a), machineHistory(a), machineLogs(a),
-			machineInventory(a), node(machineSoftware(a)), node(machineSSH(a)), powercmd.Console(a)),
-		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a), each(find.Registrations, machineCancelSetup(a)), machineIdentity(a)),
+			machineInventory(a), machineCompare(a), node(machineSoftware(a)), node(machineSSH(a)), powercmd.Console(a)),
+		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a), each(find.Registrations, machineCancelSetup(a)), machineIdentity(a),
+			each(find.Registrations, machineAcceptDifference(a))),
 		cmdutil.NewSection("Configuration", node(machineLabel(a)), each(find.Views, machineSet(a), "name"), config, credential, powercmd.BMC(a)),
 		cmdutil.NewSection("Maintenance", nodes(machineCordon(a)), nodes(machineDrain(a)), nodes(machineUncordon(a)),
 			node(machineReboot(a)), node(machinePatch(a)), powercmd.Power(a)),

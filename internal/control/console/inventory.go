@@ -31,6 +31,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		{"Model", text(strings.TrimSpace(h.Vendor + " " + h.Product))},
 		{"Serial number", mono(h.Serial)},
 		{"Firmware", text(joinNonEmpty(h.BIOS.Vendor, h.BIOS.Version, h.BIOS.Date))},
+		{"BMC firmware", text(h.BMCFirmware)},
 		{"Secure Boot", text(string(h.BIOS.SecureBoot))},
 		{"Memory", text(formatMebibytes(h.MemoryMiB))},
 	}
@@ -41,21 +42,33 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	if err != nil {
 		return err
 	}
-	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Switch", "Port", "Model", "Driver", "Firmware")
+	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Switch", "Port", "Speed", "Model", "Driver", "Firmware")
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
-		nics.add("", text(n.Name), mono(n.MAC), text(device), text(port), text(joinNonEmpty(n.Vendor, n.Part)), text(n.Driver), text(n.Firmware))
+		nics.add("", text(n.Name), mono(n.MAC), text(device), text(port), text(display.LinkSpeed(n.SpeedMbps)),
+			text(joinNonEmpty(n.Vendor, n.Part)), text(n.Driver), text(n.Firmware))
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {
 		disks.add("", mono(d.Disk.Name()).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)), text(d.Slot), text(d.Firmware), text(explain.DiskContents(d.Disk.Contents, m.ServerUUID)))
 	}
-	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history},
-		newCard("Network adapters", nics), newCard("Disks", disks))
+	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history})
+	if err := addComparison(r, p, m); err != nil {
+		return err
+	}
+	p.add(newCard("Network adapters", nics), newCard("Disks", disks))
+	if len(h.PCI) > 0 {
+		devices := newTable(empty{}, "Address", "Kind", "Part", "Driver", "Link", "Best link")
+		for _, d := range h.PCI {
+			devices.add("", mono(d.Address), text(d.Kind), mono(d.Part), text(d.Driver), text(display.PCIeLink(d.Link)), text(display.PCIeLink(d.MaxLink)))
+		}
+		p.add(newCard("PCI devices", devices))
+	}
 	if len(h.DIMMs) > 0 {
-		dimms := newTable(empty{}, "Slot", "Size", "Part", "Serial number")
+		dimms := newTable(empty{}, "Slot", "Size", "Speed", "Part", "Serial number")
 		for _, d := range h.DIMMs {
-			dimms.add("", text(d.Slot), text(formatMebibytes(d.SizeMiB)), text(joinNonEmpty(d.Vendor, d.Part)), mono(d.Serial))
+			dimms.add("", text(d.Slot), text(formatMebibytes(d.SizeMiB)), text(display.MemorySpeed(d.SpeedMTs)),
+				text(joinNonEmpty(d.Vendor, d.Part)), mono(d.Serial))
 		}
 		p.add(newCard("Memory modules", dimms))
 	}

@@ -113,6 +113,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionUnusedDiskFailing:
 		i.Buttons = []button{linkButton("View disks", href("/machines", a.Machine, "disks"))}
+	case a.Kind == api.AttentionHardwareDiffers:
+		i.Buttons = []button{linkButton("Compare", href("/machines", a.Machine, "hardware"))}
 	case a.Kind == api.AttentionApplyFailed:
 		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
 	case a.Machine == "" || a.Object.Kind == api.RefPlacement || a.Object.Kind == api.RefBootRecord:

@@ -34,6 +34,8 @@ func allPages() map[string]route {
 		"/machines/{ref}/lifecycles":     {machineTab(machineLifecyclesTab), api.OpMachineView},
 		"/machines/{ref}/timeline":       {machineTimelinePage, api.OpRegistrationHistory},
 
+		"/comparison": {comparisonPage, api.OpCompareModels},
+
 		"/software": {softwarePage, api.OpFleetSoftware},
 		"/power":    {powerPage, api.OpPowerStates},
 
@@ -113,7 +115,7 @@ func allActions() []*action {
 		diskActions, erasureActions, quorumActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,
 		keyActions, caActions, masterKeyActions, operatorActions, secretActions, providerActions, auditActions, recoveryActions,
-		webhookActions,
+		webhookActions, comparisonActions,
 	)
 }
 
@@ -140,7 +142,7 @@ func navigationFor(path string) []navigationGroup {
 	}
 	return []navigationGroup{
 		{"", []navigationItem{entry("Overview", "/", "overview")}},
-		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Software", "/software", "module"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
+		{"Fleet", []navigationItem{entry("Machines", "/machines", "server"), entry("Disks", "/disks", "disk"), entry("Comparison", "/comparison", "server"), entry("Software", "/software", "module"), entry("Power", "/power", "server"), entry("Enrollment", "/enrollment", "enroll"), entry("Agent packages", "/packages", "module")}},
 		{"Workloads", []navigationItem{entry("Modules", "/modules", "module"), entry("Placements", "/placements", "placement"), entry("Rollouts", "/rollouts", "rollout"), entry("Plans", "/plans", "plan")}},
 		{"Boot", []navigationItem{entry("Images", "/images", "image"), entry("Network boot", "/boot/records", "network")}},
 		{"Administration", []navigationItem{entry("Access", "/access/keys", "key"), entry("Webhooks", "/webhooks", "webhook"), entry("Audit log", "/audit", "audit"),

@@ -23,7 +23,7 @@ var Tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_re
 	"log_excerpts", "log_streams", "machines", "distinct_machines", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_commands", "node_reports",
 	"nodes", "operators", "replicas", "key_holders", "own_declarations", "placements", "providers", "registrations", "rollouts", "budget", "root_passwords", "secrets", "secret_holders", "secret_pins", "secret_uses", "secret_versions", "sysinfos", "unapproved_storage", "unapproved_totals", "ticket_keys", "tokens", "tombstones", "windows",
 	"audit_archives", "audit_excerpts", "recovery", "lost_changes", "node_holds", "booter_keys", "packages",
-	"setting_sets", "machine_settings",
+	"setting_sets", "machine_settings", "accepted_differences", "missing_parts",
 	"quorum_policy", "quorums", "quorum_members",
 	"conditions", "condition_checks",
 	"disk_health", "package_lists", "node_packages",

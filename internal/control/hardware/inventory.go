@@ -232,10 +232,23 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 	if node == "" {
 		limit = MaxUnadoptedCollections
 	}
-	if last.Repeats(node, from, digest) || node != "" && last.Source == api.SourceHost && from != api.SourceHost {
+	if node != "" && last.Source == api.SourceHost && from != api.SourceHost {
 		return nil
 	}
-	if last.DiffersOnlyInNeighbors(node, from, h) { // whoever sends LLDP frames must not push out the history
+	if from != api.SourceSurvey {
+		if err := t.SaveSettings(m.UUID, store.AgentSettings, h.Settings); err != nil {
+			return err
+		}
+	}
+	if last.Repeats(node, from, digest) {
+		return nil
+	}
+	if from == api.SourceHost {
+		if err := updateMissingParts(t, m, last, h); err != nil {
+			return err
+		}
+	}
+	if last.DiffersOnlyInLinks(node, from, h) { // neither LLDP frames nor a flapping link may push out the history
 		_, err := t.Exec(amendCollectionQuery, m.UUID, last.Number, digest, document)
 		return err
 	}

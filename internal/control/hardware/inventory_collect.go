@@ -49,6 +49,10 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 		if same = last.Repeats(op.by.NodeID, api.SourceHost, digest); err != nil || !same {
 			return err
 		}
+		changed, err := store.SettingsDiffer(r, n.ServerUUID, store.AgentSettings, h.Settings)
+		if same = !changed; err != nil || changed {
+			return err
+		}
 		if health, err = findHealthChanges(r, op.by.NodeID, report, now); err != nil {
 			return err
 		}

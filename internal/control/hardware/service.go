@@ -1,5 +1,5 @@
-// Package hardware manages what nodes consist of: disks and their pools and health, inventories, and
-// firmware.
+// Package hardware manages what nodes consist of: disks and their pools and health, inventories,
+// firmware, and the comparison of machines of one model.
 package hardware
 
 import (
@@ -15,6 +15,8 @@ import (
 type Service struct {
 	*core.Core
 	planning *planning.Service
+
+	comparisons comparisonCache
 }
 
 // New returns the service, and adds its tasks to c.

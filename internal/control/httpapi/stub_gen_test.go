@@ -243,6 +243,18 @@ func (stub stub) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (a
 	return fakeResult[api.Claim](stub.fake, "BreakClaim", id, b)
 }
 
+func (stub stub) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
+	return fakeResult[[]api.ModelComparison](stub.fake, "CompareModels")
+}
+
+func (stub stub) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
+	return fakeResult[api.MachineComparison](stub.fake, "CompareMachine", nodeID)
+}
+
+func (stub stub) AcceptDifferences(ctx context.Context, nodeID string, arg api.AcceptanceChange) error {
+	return stub.fake.recordCall("AcceptDifferences", nodeID, arg)
+}
+
 func (stub stub) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
 	return fakeResult[api.NodeDeclaration](stub.fake, "Declare", nodeID, d)
 }

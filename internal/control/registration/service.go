@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/netboot"
@@ -21,6 +22,7 @@ type Service struct {
 	keys     *keys.Service
 	images   *images.Service
 	netboot  *netboot.Service
+	hardware *hardware.Service
 
 	heartbeatInterval time.Duration
 
@@ -34,9 +36,9 @@ type Service struct {
 // New returns the service.
 func New(
 	c *core.Core, heartbeatInterval time.Duration, replicas *replicas.Service, keys *keys.Service,
-	images *images.Service, netboot *netboot.Service,
+	images *images.Service, netboot *netboot.Service, hardware *hardware.Service,
 ) *Service {
-	s := &Service{Core: c, replicas: replicas, keys: keys, images: images, netboot: netboot}
+	s := &Service{Core: c, replicas: replicas, keys: keys, images: images, netboot: netboot, hardware: hardware}
 	s.heartbeatInterval = heartbeatInterval
 	// An approval code has 30 random bits and lasts an hour. This allows about 3,650 guesses in that time.
 	s.codeLimiter = ratelimit.NewFailureLimiter("wrong approval codes",

@@ -124,5 +124,8 @@ func (s *Service) PlanSetup(ctx context.Context, serverUUID string, q api.SetupR
 		return api.SetupPlan{}, err
 	}
 	p, err := s.prepareSetup(ctx, uuid, q)
+	if err == nil {
+		p.plan.Differences, err = s.hardware.DescribeDifferences(ctx, uuid)
+	}
 	return p.plan, err
 }

@@ -36,6 +36,8 @@ var (
 	rebootGauge     = metrics.Gauge("muster_node_reboot_needed", "Nodes by whether installed software waits for a reboot.", "needed")
 	staleListsGauge = metrics.Gauge("muster_nodes_with_stale_package_lists", "Nodes whose package lists are three days old, or have failed to refresh for six hours.")
 
+	comparisonGauge = metrics.Gauge("muster_machine_comparisons", "Nodes and machines that await approval, by how they compare with others of their model.", "verdict")
+
 	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
 	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
@@ -79,6 +81,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	metrics.AddCounts(scrape, securityGauge, software.SecurityUpdates, "yes", "no", "unknown")
 	metrics.AddCounts(scrape, rebootGauge, software.RebootNeeded, "yes", "no", "unknown")
 	scrape.Add(staleListsGauge, float64(software.Stale))
+	metrics.AddCounts(scrape, comparisonGauge, snapshot.CountComparisons(), api.ComparedSame, api.ComparedDiffers, api.ComparedAccepted, api.ComparedUnchecked)
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells

@@ -129,6 +129,11 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.HookReceivers, err = c.webhooks.HookReceivers(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
+	compared, err := c.hardware.Comparison(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.Comparisons = compared.Summaries()
 	var witnesses []*api.SoftwareSummary
 	for _, n := range f.Nodes {
 		if n.BootSource != "" && n.Software != nil {

@@ -287,6 +287,8 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	if err := s.Events.RecordAuditArchive(ctx, StartTime, db.Archive{First: 1, Last: 1, Hash: first[0].Hash, Digest: "sha256:" + first[0].Hash}, first); err != nil {
 		t.Fatal(err)
 	}
+	ExecSQL(t, s, "INSERT INTO accepted_differences VALUES ('"+MachineNo(1).UUID+"', 'DIMMs', '8', 1, 'operator:ada')")
+	ExecSQL(t, s, "INSERT INTO missing_parts VALUES ('"+MachineNo(1).UUID+"', '"+node+`', '[{"kind":"GPU","place":"0000:3b:00.0"}]')`)
 	ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+MachineNo(1).UUID+"', 'vm', 'theirs', 1, NULL, '')")
 	ExecSQL(t, s, "INSERT INTO distinct_machines VALUES ('"+MachineNo(1).UUID+"', '"+MachineNo(8).UUID+"')")
 }

@@ -15,11 +15,14 @@ SELECT number, node_id, source, digest, document FROM collections WHERE server_u
 	// Keep the hardware snapshots of a former node as its history.
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
+	dropAcceptancesQuery   = db.Define("accepted-differences/drop", `DELETE FROM accepted_differences WHERE server_uuid = $1`)
+	DropMissingPartsQuery  = db.Define("missing-parts/drop", `DELETE FROM missing_parts WHERE server_uuid = $1`)
 	dropDiskLocationsQuery = db.Define("disk-locations/drop", `DELETE FROM disk_locations WHERE server_uuid = $1`)
 )
 
-// EncodeHardware returns the JSON encoding of h and its SHA-256 digest.
+// EncodeHardware returns the JSON encoding of h and its SHA-256 digest. Settings are stored apart.
 func EncodeHardware(h api.Hardware) (document string, digest []byte, err error) {
+	h.Settings = nil
 	b, err := json.Marshal(h)
 	sum := sha256.Sum256(b)
 	return string(b), sum[:], err
@@ -56,18 +59,22 @@ func (n Collection) Hardware() (h api.Hardware, err error) {
 	return h, err
 }
 
-// DiffersOnlyInNeighbors reports whether h would repeat n if its NICs had the same neighbors.
-func (n Collection) DiffersOnlyInNeighbors(nodeID string, from api.CollectionSource, h api.Hardware) bool {
+// DiffersOnlyInLinks reports whether h would repeat n if its NICs had the same neighbors, and its
+// NICs and PCI devices the same links.
+func (n Collection) DiffersOnlyInLinks(nodeID string, from api.CollectionSource, h api.Hardware) bool {
 	if n.Source != from {
 		return false
 	}
 	was, err := n.Hardware()
-	if err != nil || len(was.NICs) != len(h.NICs) {
+	if err != nil || len(was.NICs) != len(h.NICs) || len(was.PCI) != len(h.PCI) {
 		return false
 	}
-	h.NICs = slices.Clone(h.NICs)
+	h.NICs, h.PCI = slices.Clone(h.NICs), slices.Clone(h.PCI)
 	for i := range h.NICs {
-		h.NICs[i].Neighbor = was.NICs[i].Neighbor
+		h.NICs[i].Neighbor, h.NICs[i].SpeedMbps = was.NICs[i].Neighbor, was.NICs[i].SpeedMbps
+	}
+	for i := range h.PCI {
+		h.PCI[i].Link, h.PCI[i].MaxLink = was.PCI[i].Link, was.PCI[i].MaxLink
 	}
 	_, digest, err := EncodeHardware(h)
 	return err == nil && n.Repeats(nodeID, from, digest)

@@ -263,7 +263,10 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		if m.StoredState == lifecycle.NoRegistration {
 			return nil
 		}
-		for _, q := range []*db.Query{dropForeignWorkloadsQuery, dropRevokedKeysQuery, dropCollectionsQuery, dropDiskLocationsQuery} {
+		for _, q := range []*db.Query{
+			dropForeignWorkloadsQuery, dropRevokedKeysQuery, dropCollectionsQuery, dropDiskLocationsQuery,
+			dropAcceptancesQuery, DropMissingPartsQuery,
+		} {
 			if _, err := t.Exec(q, m.UUID); err != nil {
 				return err
 			}

@@ -51,6 +51,7 @@ var exceptions = map[field]limit{
 
 	fieldOf[api.DeclarationDigests]("Digests"):    {text: maxRef, items: 2 * resource.MaxResources, name: true},
 	fieldOf[api.ErasureFailure]("Message"):        {text: maxReason},
+	fieldOf[api.Hardware]("Settings"):             {verbatim: true},
 	fieldOf[api.LinkPoll]("Erasing"):              {text: 4096},
 	fieldOf[api.LogBatch]("Lines"):                {items: 4096},
 	fieldOf[api.PackageList]("Packages"):          {items: api.MaxPackages},

@@ -61,7 +61,7 @@ var declarations = map[Effect]string{
 		command command_void next_key sign_certificate disconnected agent_rolled_back
 		declare declare_failed apply_failed recurring_drift reverted remove_secret
 		add_provider remove_provider grant grant_live grant_revoked grant_failed
-		firmware_warning set_firmware_minimum remove_firmware_minimum
+		firmware_warning set_firmware_minimum remove_firmware_minimum accept_difference withdraw_acceptance
 		raised cleared acknowledged
 		confirm_bmc request_power power_succeeded power_failed expunged_seen_on
 		claim drain_claim keep_claim release_claim break_claim expire_claim end_claim

@@ -34,6 +34,8 @@ var phrases = map[string]string{
 	"delete":              "deleted",
 	"readmit":             "readmitted",
 	"hardware_changed":    "hardware changed",
+	"accept_difference":   "hardware difference accepted: {differences}",
+	"withdraw_acceptance": "acceptance of a hardware difference withdrawn: {differences}",
 	"set_root_password":   "root password set",
 	"clear_root_password": "root password cleared",
 	"expunged_seen_on":    "seen running after its expunge",

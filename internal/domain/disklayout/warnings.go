@@ -56,10 +56,10 @@ func dataWarnings(p api.SetupPlan) (all []string) {
 	return all
 }
 
-// WarningsBesidesData returns a plan's warnings for an interface that shows the fate of data by itself.
+// WarningsBesidesData returns a plan's warnings and differences, for an interface that shows the fate of data by itself.
 func WarningsBesidesData(p api.SetupPlan) []string {
 	data := dataWarnings(p)
-	return slices.DeleteFunc(slices.Clone(p.Warnings), func(w string) bool { return slices.Contains(data, w) })
+	return slices.DeleteFunc(slices.Concat(p.Warnings, p.Differences), func(w string) bool { return slices.Contains(data, w) })
 }
 
 func seedWarnings(p api.SetupPlan) (all []string) {

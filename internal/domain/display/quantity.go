@@ -95,3 +95,30 @@ func Total(counts map[string]int) (total int) {
 	}
 	return total
 }
+
+// LinkSpeed formats the speed of a network link, such as "25 Gb/s". It returns "" for 0.
+func LinkSpeed(mbps int64) string {
+	if mbps == 0 {
+		return ""
+	}
+	return scale(mbps, 1000, "Mb/s", "Gb/s", "Tb/s")
+}
+
+// PCIeLink formats the width and speed of a link, such as "x16, 16 GT/s". It returns "" if they are unknown.
+func PCIeLink(l api.PCIeLink) string {
+	switch {
+	case l.Width == 0:
+		return ""
+	case l.SpeedMTs == 0:
+		return fmt.Sprintf("x%d", l.Width)
+	}
+	return fmt.Sprintf("x%d, %g GT/s", l.Width, float64(l.SpeedMTs)/1000)
+}
+
+// MemorySpeed formats the speed of a DIMM, such as "3200 MT/s". It returns "" for 0.
+func MemorySpeed(mts int64) string {
+	if mts == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d MT/s", mts)
+}

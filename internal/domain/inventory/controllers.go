@@ -9,6 +9,9 @@ import (
 // MaxControllers limits the controllers without a driver in one hardware report.
 const MaxControllers = 64
 
+// MaxPCIDevices limits api.Hardware.PCI.
+const MaxPCIDevices = 256
+
 // MissingDrivers returns a warning for each controller that has no driver.
 func MissingDrivers(controllers []api.Controller) (warnings []string) {
 	for _, c := range controllers {

@@ -40,10 +40,16 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	if a.BIOS.SecureBoot != "" && b.BIOS.SecureBoot != "" { // upgrading the agent changes no hardware
 		d.compareField("bios", "the firmware", "Secure Boot", string(a.BIOS.SecureBoot), string(b.BIOS.SecureBoot))
 	}
+	if a.BMCFirmware != "" && b.BMCFirmware != "" {
+		d.compareField("machine", "the BMC", "firmware", a.BMCFirmware, b.BMCFirmware)
+	}
 	d.compareField("memory", "the memory", "size", formatMiB(a.MemoryMiB), formatMiB(b.MemoryMiB))
 	diffParts(&d, a.CPUs, b.CPUs, cpuParts)
 	diffParts(&d, a.DIMMs, b.DIMMs, dimmParts)
 	diffParts(&d, a.NICs, b.NICs, nicParts)
+	if len(a.PCI) > 0 && len(b.PCI) > 0 { // otherwise the bus was not read
+		diffParts(&d, a.PCI, b.PCI, pciParts)
+	}
 	diffParts(&d, a.Disks, b.Disks, diskParts)
 	if a.ForeignScanned && b.ForeignScanned {
 		diffParts(&d, a.Foreign, b.Foreign, foreignParts)
@@ -197,8 +203,11 @@ var (
 		},
 		serial: func(d api.DIMM) string { return d.Serial }, identity: emptyString[api.DIMM],
 		fields: func(d api.DIMM) [][2]string {
-			return [][2]string{{"size", formatMiB(d.SizeMiB)}, {"part", d.Part}, {"serial", d.Serial}}
+			return [][2]string{{"size", formatMiB(d.SizeMiB)}, {"speed", formatCount(d.SpeedMTs)}, {"part", d.Part}, {"serial", d.Serial}}
 		}}
+	pciParts = partKind[api.PCIDevice]{part: "pci", key: func(p api.PCIDevice) string { return p.Address + " " + p.Part },
+		place: func(p api.PCIDevice) string { return p.Address }, name: func(p api.PCIDevice) string { return string(p.Kind) + " " + p.Part },
+		serial: emptyString[api.PCIDevice], identity: emptyString[api.PCIDevice], fields: func(api.PCIDevice) [][2]string { return nil }}
 	nicParts = partKind[api.NIC]{part: "nic", key: func(n api.NIC) string { return n.MAC }, place: emptyString[api.NIC],
 		name: func(n api.NIC) string { return n.MAC }, serial: emptyString[api.NIC], identity: emptyString[api.NIC],
 		fields: func(n api.NIC) [][2]string {

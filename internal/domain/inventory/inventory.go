@@ -70,12 +70,16 @@ func Parse(b []byte) (Facts, error) {
 	return f, err
 }
 
-// Read combines Parse and Redact, decoding the object only once.
+// Read combines Parse and Redact, decoding the object only once. It leaves the BIOS settings out of the
+// object, because they are stored apart.
 func Read(b []byte) (Facts, json.RawMessage, error) {
 	f, root, err := parse(b)
 	if err != nil {
 		return Facts{}, nil, err
 	}
+	own, _ := root["Muster"].(map[string]any)
+	revisions, _ := own["revisions"].(map[string]any)
+	delete(revisions, "settings")
 	redacted, err := encode(redactValue(root))
 	return f, redacted, err
 }

@@ -238,7 +238,10 @@ func CleanHardware(h *api.Hardware) error {
 		return err
 	}
 	var w warnings
+	settings := CleanSettings(h.Settings)
+	h.Settings = nil
 	w.cleanValue("", reflect.ValueOf(h))
+	h.Settings = settings
 	h.NICs = dropInvalid(&w, "nics", h.NICs, checkNICAddress)
 	h.Disks = dropInvalid(&w, "disks", h.Disks, func(d api.HardwareDisk) (string, string) { return checkDiskPath(d.Disk) })
 	h.Warnings = MergeWarnings(h.Warnings, w.list)
@@ -248,6 +251,9 @@ func CleanHardware(h *api.Hardware) error {
 func checkHardwareLimits(h api.Hardware) error {
 	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
 		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads", MaxModules, maxDisks)
+	}
+	if len(h.PCI) > MaxPCIDevices {
+		return fmt.Errorf("too many PCI devices: the limit is %d", MaxPCIDevices)
 	}
 	if len(h.WithoutDriver) > MaxControllers {
 		return fmt.Errorf("too many controllers without a driver: the limit is %d", MaxControllers)

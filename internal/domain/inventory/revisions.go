@@ -30,36 +30,50 @@ func (f *Facts) readCollectionFields(m *reader) error {
 		if err := checkHardwareLimits(f.Revisions.asHardware()); err != nil {
 			return api.Invalid(m.path("revisions"), "%v", err)
 		}
+		settings := CleanSettings(f.Revisions.Settings)
+		f.Revisions.Settings = nil
 		m.warnings.cleanValue(m.path("revisions"), reflect.ValueOf(f.Revisions))
+		f.Revisions.Settings = settings
 	}
 	return nil
 }
 
-// Revisions holds a machine's firmware versions. The machine reports them at
-// enrollment, so that the approving operator can be warned about old firmware.
+// Revisions holds a machine's parts, firmware versions and BIOS settings. The machine reports them at
+// enrollment, so that the approving operator can be warned about old firmware and odd hardware.
 type Revisions struct {
 	BIOS  api.BIOS          `json:"bios,omitzero"`
 	NICs  []api.NIC         `json:"nics,omitempty"`
 	Disks map[string]string `json:"disks,omitempty"` // firmware version by disk path
 	// WithoutDriver lists the controllers that the running system cannot use.
 	WithoutDriver []api.Controller `json:"without_driver,omitempty"`
+
+	// These are as in api.Hardware.
+	CPUs        []api.CPU         `json:"cpus,omitempty"`
+	DIMMs       []api.DIMM        `json:"dimms,omitempty"`
+	PCI         []api.PCIDevice   `json:"pci,omitempty"`
+	BMCFirmware string            `json:"bmc_firmware,omitempty"`
+	Settings    map[string]string `json:"settings,omitempty"`
 }
 
 // asHardware returns an api.Hardware that holds only the revisions.
 func (r *Revisions) asHardware() api.Hardware {
-	h := api.Hardware{BIOS: r.BIOS, NICs: r.NICs, WithoutDriver: r.WithoutDriver}
+	h := api.Hardware{BIOS: r.BIOS, NICs: r.NICs, WithoutDriver: r.WithoutDriver, CPUs: r.CPUs, DIMMs: r.DIMMs, PCI: r.PCI}
 	for _, path := range slices.Sorted(maps.Keys(r.Disks)) {
 		h.Disks = append(h.Disks, api.HardwareDisk{Disk: api.Disk{Path: path}, Firmware: r.Disks[path]})
 	}
 	return h
 }
 
-// addTo sets the firmware versions of the parts that h already lists. r may be nil.
+// addTo adds r to h, without adding NICs or disks. r may be nil.
 func (r *Revisions) addTo(h *api.Hardware) {
 	if r == nil {
 		return
 	}
 	h.BIOS, h.WithoutDriver = r.BIOS, r.WithoutDriver
+	h.DIMMs, h.PCI, h.BMCFirmware, h.Settings = r.DIMMs, r.PCI, r.BMCFirmware, r.Settings
+	if len(r.CPUs) > 0 {
+		h.CPUs = r.CPUs
+	}
 	for i, n := range h.NICs {
 		if k := slices.IndexFunc(r.NICs, func(o api.NIC) bool { return o.MAC == n.MAC }); k >= 0 {
 			h.NICs[i] = r.NICs[k]

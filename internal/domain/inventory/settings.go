@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 )
 
 // MaxSettings is the most BIOS settings that are kept of one machine. Servers have 200 to 900.
@@ -19,10 +18,7 @@ const maxSettingText = 160
 // secretSettings are parts of the names of settings that may hold a password or its hash.
 var secretSettings = []string{"passw", "passphrase", "secret", "salt", "token", "privatekey", "psk"}
 
-// macAddress is compiled lazily, because most machines have no settings that an agent can read.
-var macAddress = sync.OnceValue(func() *regexp.Regexp {
-	return regexp.MustCompile(`(?i)\b[0-9a-f]{2}([:-][0-9a-f]{2}){5}\b|\bMAC:?[0-9a-f]{12}\b`)
-})
+var macInSetting = regexp.MustCompile(`(?i)\b[0-9a-f]{2}([:-][0-9a-f]{2}){5}\b|\bMAC:?[0-9a-f]{12}\b`)
 
 // CleanSettings returns BIOS settings without those that may be secret, as short printable texts in
 // which MAC addresses are replaced. It keeps the first MaxSettings by name. It returns nil only for nil.
@@ -43,7 +39,7 @@ func CleanSettings(raw map[string]string) map[string]string {
 
 func cleanSetting(s string) string {
 	if s = strings.TrimSpace(printable(s)); len(s) >= len("MAC001122334455") {
-		s = macAddress().ReplaceAllString(s, "MAC")
+		s = macInSetting.ReplaceAllString(s, "MAC")
 	}
 	if len(s) > maxSettingText { // the digest keeps different values different
 		sum := sha256.Sum256([]byte(s))

@@ -52,6 +52,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		f.checkCanBoot(&l, s)
 		l.checkNames(s, v)
 	}
+	f.checkComparison(&l, s, v)
 	for i := range l {
 		l[i].Machine = v.ID
 	}

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/lag"
 )
 
@@ -24,6 +25,8 @@ type Fleet struct {
 	Budget   api.BudgetStatus
 	Quorums  []api.Quorum   // the open ones
 	Target   *api.Blueprint // nil if there is none
+
+	Comparisons map[string]comparison.Summary // by server UUID
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration

@@ -22,12 +22,14 @@ var controllerKinds = map[string]string{
 // ControllersWithoutDriver returns the storage and network controllers on the PCI bus
 // that no driver has claimed, sorted by address.
 func (m *System) ControllersWithoutDriver() (all []api.Controller) {
-	const bus = "bus/pci/devices"
-	devices, _ := fs.ReadDir(m.Sys, bus)
+	devices, _ := fs.ReadDir(m.Sys, pciBus)
 	for _, d := range devices {
-		has := func(name string) bool { _, err := fs.Lstat(m.Sys, path.Join(bus, d.Name(), name)); return err == nil }
+		has := func(name string) bool {
+			_, err := fs.Lstat(m.Sys, path.Join(pciBus, d.Name(), name))
+			return err == nil
+		}
 		read := func(name string) string {
-			return strings.TrimPrefix(ReadAttribute(m.Sys, path.Join(bus, d.Name(), name)), "0x")
+			return strings.TrimPrefix(ReadAttribute(m.Sys, path.Join(pciBus, d.Name(), name)), "0x")
 		}
 		// A virtual function (it has a physfn) is often left unbound for a guest.
 		if has("driver") || has("physfn") {

@@ -22,6 +22,7 @@ import (
 func (m *System) Inventory(cache ContentCache) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
 	h.NICs, h.WithoutDriver, h.BMCAddress = m.listNICs(), m.ControllersWithoutDriver(), readBMCAddress(m.Sys)
+	h.Settings = m.biosSettings()
 	disks, err := m.scanDisks(cache)
 	if err != nil {
 		return h, err
@@ -48,11 +49,14 @@ func (m *System) listNICs() (all []api.NIC) {
 	return all
 }
 
-// Revisions returns the firmware versions of the machine, its NICs and the given disks.
+// Revisions returns the machine's parts and BIOS settings, and the firmware versions of the given disks.
 // It opens no disk.
 func (m *System) Revisions(disks []api.Disk) *inventory.Revisions {
-	r := &inventory.Revisions{BIOS: hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root)).BIOS, NICs: m.listNICs(), Disks: map[string]string{}}
-	r.WithoutDriver = m.ControllersWithoutDriver()
+	h := hardwareFrom(m.Sys, m.Proc, os.DirFS(m.Root))
+	r := &inventory.Revisions{
+		BIOS: h.BIOS, CPUs: h.CPUs, DIMMs: h.DIMMs, PCI: h.PCI, BMCFirmware: h.BMCFirmware, Settings: m.biosSettings(),
+		NICs: m.listNICs(), WithoutDriver: m.ControllersWithoutDriver(), Disks: map[string]string{},
+	}
 	for _, d := range disks {
 		if rev := diskFirmware(m.Sys, path.Base(d.Path)); rev != "" {
 			r.Disks[d.Path] = rev
@@ -72,6 +76,7 @@ func hardwareFrom(sys, proc, root fs.FS) api.Hardware {
 	}
 	h.BIOS = api.BIOS{Vendor: dmi("bios_vendor", h.BIOS.Vendor), Version: dmi("bios_version", h.BIOS.Version), Date: dmi("bios_date", h.BIOS.Date)}
 	h.BIOS.SecureBoot = secureBootState(sys)
+	h.PCI, h.BMCFirmware = listPCIDevices(sys), bmcFirmware(sys)
 	if len(h.CPUs) == 0 {
 		h.CPUs = []api.CPU{{Model: cpuModel(proc), Threads: f.CPUs}}
 	}
@@ -88,14 +93,14 @@ func cpuModel(proc fs.FS) string {
 	return ""
 }
 
-// nicFrom reads a NIC's PCI identity. A virtual NIC has none.
+// nicFrom reads a NIC's speed and PCI identity. A virtual NIC has none.
 func nicFrom(sys fs.FS, name string) api.NIC {
 	read := func(rel string) string {
 		return strings.TrimPrefix(ReadAttribute(sys, path.Join("class/net", name, "device", rel)), "0x")
 	}
-	n := api.NIC{Name: name, Vendor: read("vendor")}
+	n := api.NIC{Name: name, Vendor: read("vendor"), SpeedMbps: linkSpeed(sys, name)}
 	if device := read("device"); n.Vendor != "" && device != "" {
-		n.Part = n.Vendor + ":" + device
+		n.Part, n.Address = n.Vendor+":"+device, pciFunctionOf(sys, name)
 	}
 	return n
 }

@@ -109,8 +109,19 @@ func parseDIMM(t *smbios.Table) (api.DIMM, bool) {
 	return api.DIMM{
 		Slot: slot, SizeMiB: int64(m.GetSizeBytes() >> 20),
 		Vendor: cleanSMBIOSString(m.Manufacturer), Part: cleanSMBIOSString(m.PartNumber),
-		Serial: inventory.RealSerial(cleanSMBIOSString(m.SerialNumber)),
+		Serial: inventory.RealSerial(cleanSMBIOSString(m.SerialNumber)), SpeedMTs: configuredSpeed(t),
 	}, true
+}
+
+// configuredSpeed returns the speed at which a memory module runs, or 0 if the firmware does not say.
+func configuredSpeed(t *smbios.Table) int64 {
+	const offset, extendedOffset, seeExtended = 0x20, 0x58, 0xffff
+	speed, _ := t.GetWordAt(offset) // the structure is padded
+	if speed != seeExtended {
+		return int64(speed)
+	}
+	extended, _ := t.GetDWordAt(extendedOffset)
+	return int64(extended & math.MaxInt32)
 }
 
 // cleanSMBIOSString reduces s to one short line of printable ASCII. It returns "" for

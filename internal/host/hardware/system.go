@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"sync/atomic"
 
 	"muster.internal/api"
 )
@@ -26,6 +27,8 @@ type System struct {
 	// IsErasing, if set, reports whether a disk must not be read: a drive that is erasing itself
 	// may answer only when it has finished.
 	IsErasing func(api.Disk) bool
+
+	settings atomic.Pointer[map[string]string] // see biosSettings
 }
 
 // Local returns the system that this program runs on.

@@ -8,6 +8,9 @@ import (
 
 const demoRacks = 3
 
+// demoOddMachine differs from the others of its model.
+const demoOddMachine = "r3-n02"
+
 // A demoModel is the hardware that the demo fleet uses for one role.
 type demoModel struct {
 	role, product   string
@@ -45,6 +48,11 @@ func demoMachines() (all []demoMachine) {
 			hw.Name, hw.Product, hw.CPUs, hw.MemoryMiB, hw.Disks = name(i+1), model.product, model.cpus, model.memoryGiB<<10, nil
 			hw.Cable(rack, i+1)
 			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
+			hw.Equip(0)
+			if hw.Name == demoOddMachine {
+				hw.Parts.Settings["LogicalProc"] = "Disabled"
+				hw.Parts.PCI[1].Link.Width = 4
+			}
 			machine := demoMachine{hw: hw, labels: map[string]string{"rack": fmt.Sprint("r", rack), "role": model.role}}
 			if model.role == "storage" {
 				hw.AddDisks(1, model.diskBytes, model.ssd)

@@ -712,6 +712,23 @@ CREATE TABLE machine_settings (
 );
 CREATE INDEX machine_settings_by_set ON machine_settings (set_id);
 
+-- The deliberate differences of a machine from others of its model.
+CREATE TABLE accepted_differences (
+    server_uuid text NOT NULL,
+    property    text NOT NULL,
+    value       text NOT NULL,
+    accepted_at bigint NOT NULL,
+    accepted_by text NOT NULL,
+    PRIMARY KEY (server_uuid, property)
+);
+
+-- The parts that have disappeared from a node, until they return or an admin accepts that.
+CREATE TABLE missing_parts (
+    server_uuid text PRIMARY KEY,
+    node_id     text NOT NULL,
+    document    text NOT NULL
+);
+
 CREATE TABLE firmware_minimums (
     vendor  text NOT NULL,
     part    text NOT NULL,

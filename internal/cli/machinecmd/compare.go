@@ -1,0 +1,168 @@
+package machinecmd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+func machineCompare(a *cmdutil.App) *cobra.Command {
+	var all bool
+	c := &cobra.Command{
+		Use:   "compare [MACHINE]",
+		Short: "Find the machines that differ from others of their model",
+		Long: `Compare machines of the same model: processors, memory, GPUs, cards and their PCIe
+links, link speeds, disks, firmware versions and BIOS settings. Machines that await
+approval are included. The usual value is the one that most nodes have.
+
+Without MACHINE, the command lists every model and its differences. With MACHINE, it
+lists what differs on that machine, and what could not be checked.`,
+		Example: `  muster machine compare
+  muster machine compare r2-n07
+  muster machine compare r2-n07 --all`,
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if len(args) == 0 && all {
+				return cmdutil.Usagef("--all requires MACHINE")
+			} else if len(args) == 0 {
+				return cmdutil.Show(a, printModelComparisons)(f.CompareModels(c.Context()))
+			}
+			id, err := findNodeOrMachine(c.Context(), f, args[0])
+			if err != nil {
+				return err
+			}
+			m, err := f.CompareMachine(c.Context(), id)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(m, func(w io.Writer) { printMachineComparison(a, w, m, all) })
+		}),
+	}
+	c.Flags().BoolVar(&all, "all", false, "show every property of the machine, including all its BIOS settings")
+	c.SuggestFor = []string{"diff"}
+	return c
+}
+
+func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelComparison) {
+	if len(models) == 0 {
+		fmt.Fprintln(w, "no machine has reported its hardware")
+		return
+	}
+	var rows [][]any
+	for _, m := range models {
+		rows = append(rows, []any{cmp.Or(m.Model, "(unknown)"), m.Nodes, m.Waiting, display.ModelVerdict(m), display.Unread(m)})
+	}
+	a.PrintTable(w, []string{"MODEL", "NODES", "WAITING", "RESULT", "NOT REPORTED"}, rows)
+	for _, m := range models {
+		if len(m.Differences) > 0 {
+			fmt.Fprintf(w, "\n%s:\n", display.Clean(cmp.Or(m.Model, "(unknown)")))
+		}
+		for _, d := range m.Differences {
+			line := d.Message
+			if d.MachineTotal > 1 {
+				line += ": " + display.DifferingMachines(d)
+			}
+			if d.Verdict == api.ComparedAccepted {
+				line += " (accepted)"
+			}
+			fmt.Fprintf(w, "  %s\n", display.Clean(line))
+		}
+		if more := m.DifferenceTotal - len(m.Differences); more > 0 {
+			fmt.Fprintf(w, "  and %d more\n", more)
+		}
+	}
+}
+
+func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison, all bool) {
+	var rows [][]any
+	counts := map[api.ComparisonVerdict]int{}
+	for _, p := range m.Properties {
+		counts[p.Verdict]++
+		if !all && !display.IsNotable(m, p) {
+			continue
+		}
+		var verdict any = p.Verdict
+		if p.Verdict == api.ComparedDiffers {
+			verdict = a.Colorize(cmdutil.Yellow, string(p.Verdict))
+		}
+		rows = append(rows, []any{p.Property, p.Value, display.UsualValue(p), verdict, display.ComparisonNote(p)})
+	}
+	var summary []string
+	for _, v := range slices.Sorted(maps.Keys(counts)) {
+		summary = append(summary, fmt.Sprint(counts[v], " ", v))
+	}
+	a.PrintFields(w, "machine", m.Name, "model", m.Model, "compared with", api.Count(m.Peers, "machine"), "properties", strings.Join(summary, ", "))
+	a.PrintSection(w, []string{"PROPERTY", "VALUE", "USUAL", "VERDICT", "NOTE"}, rows)
+	if m.Unchecked != "" {
+		a.Warn(w, "the machine is unchecked: %s", m.Unchecked)
+	}
+}
+
+func machineAcceptDifference(a *cmdutil.App) *cobra.Command {
+	var properties []string
+	var withdraw bool
+	c := &cobra.Command{
+		Use:   "accept-difference MACHINE...",
+		Short: "Accept that machines differ from others of their model",
+		Long: `Record that the differences that "muster machine compare" shows are deliberate. They then
+leave the status. An acceptance covers one machine and its present value, so any further
+change is reported again. Accepting a lower count also ends the condition of a part that
+has disappeared.`,
+		Example: `  muster machine accept-difference r2-n07 --property DIMMs --reason "ordered with less memory"
+  muster machine accept-difference --selector role=storage
+  muster machine accept-difference r2-n07 --withdraw`,
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			m, err := f.CompareMachine(c.Context(), r.ServerUUID)
+			if err != nil {
+				return err
+			}
+			verdict, done := api.ComparedDiffers, "accepted"
+			if withdraw {
+				verdict, done = api.ComparedAccepted, "no longer accepted"
+			}
+			var names, lines []string
+			change := api.AcceptanceChange{Accept: map[string]string{}}
+			for _, p := range m.Properties {
+				if p.Verdict == verdict && len(properties) == 0 || slices.Contains(properties, p.Property) {
+					names, change.Accept[p.Property] = append(names, p.Property), p.Value
+					lines = append(lines, fmt.Sprintf("%s: %s: %s (%s)", m.Name, p.Property, p.Value, done))
+				}
+			}
+			for _, name := range properties {
+				if !slices.Contains(names, name) {
+					return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s has no property %q", m.Name, name),
+						"muster machine compare "+find.Argument(c.Context(), f, r))
+				}
+			}
+			if withdraw {
+				change = api.AcceptanceChange{Withdraw: names}
+			}
+			if len(names) == 0 {
+				return a.PrintResultf(change, "%s: nothing to change", m.Name)
+			}
+			if err := f.AcceptDifferences(c.Context(), r.ServerUUID, change); err != nil {
+				return err
+			}
+			return a.PrintResult(change, func(w io.Writer) {
+				for _, line := range lines {
+					fmt.Fprintln(w, display.Clean(line))
+				}
+			})
+		}),
+	}
+	c.Flags().StringArrayVar(&properties, "property", nil, "only this property, such as DIMMs (repeatable)")
+	c.Flags().BoolVar(&withdraw, "withdraw", false, "withdraw earlier acceptances instead")
+	cmdutil.OptionalReason(c)
+	return c
+}

@@ -1,0 +1,210 @@
+package hardware
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/comparison"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+var (
+	putAcceptanceQuery = db.Define("accepted-differences/put", `
+INSERT INTO accepted_differences (server_uuid, property, value, accepted_at, accepted_by) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (server_uuid, property) DO UPDATE SET value = $3, accepted_at = $4, accepted_by = $5`)
+	dropAcceptanceQuery = db.Define("accepted-differences/drop-one",
+		`DELETE FROM accepted_differences WHERE server_uuid = $1 AND property = $2`)
+
+	missingPartsQuery    = db.Define("missing-parts/get", `SELECT node_id, document FROM missing_parts WHERE server_uuid = $1`)
+	putMissingPartsQuery = db.Define("missing-parts/put", `
+INSERT INTO missing_parts (server_uuid, node_id, document) VALUES ($1, $2, $3)
+ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, document = $3`)
+)
+
+// Audit actions for differences between machines.
+const (
+	actionAcceptDifference   = "accept_difference"
+	actionWithdrawAcceptance = "withdraw_acceptance"
+)
+
+// maxPlanDifferences limits api.SetupPlan.Differences. Another BIOS profile changes dozens of settings.
+const maxPlanDifferences = 5
+
+func (s *Service) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
+	f, err := s.Comparison(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return f.Models(), nil
+}
+
+func (s *Service) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
+	return s.compareMachine(ctx, nodeID, s.comparisonWith)
+}
+
+func (s *Service) compareMachine(
+	ctx context.Context, nodeID string, read func(context.Context, string) (*comparison.Fleet, error),
+) (api.MachineComparison, error) {
+	target, err := db.Load(ctx, s.Snapshot, "finding a machine", func(r *db.ReadTx) (inventoryTarget, error) {
+		target, err := findInventoryTarget(r, nodeID)
+		if err != nil {
+			return target, err
+		}
+		n, err := store.FindNode(r, target.uuid)
+		if err == nil && !db.LimitOf(ctx).Allows(n.ID) { // the machine of a former node may be another team's now
+			err = api.Problemf(api.CodeNotFound, "%s has left the fleet", target.title)
+		}
+		return target, err
+	})
+	if err != nil {
+		return api.MachineComparison{}, err
+	}
+	f, err := read(ctx, target.uuid)
+	if err != nil {
+		return api.MachineComparison{}, err
+	}
+	c, found := f.Machine(target.uuid)
+	if !found {
+		return c, api.Problemf(api.CodeNotFound, "%s is not compared: it has no inventory, is disabled, or has left the fleet", target.title)
+	}
+	return c, nil
+}
+
+// DescribeDifferences returns what the operator who approves a machine should know about its comparison.
+func (s *Service) DescribeDifferences(ctx context.Context, uuid string) ([]string, error) {
+	f, err := s.comparisonWith(ctx, uuid)
+	if err != nil {
+		return nil, err
+	}
+	all := f.Differences(uuid)
+	if more := len(all) - maxPlanDifferences; more > 0 {
+		all = append(all[:maxPlanDifferences], fmt.Sprintf("%s: see muster machine compare %s", api.Count(more, "more difference"), uuid))
+	}
+	return all, nil
+}
+
+func (op Operations) AcceptDifferences(ctx context.Context, nodeID string, c api.AcceptanceChange) error {
+	if len(c.Accept)+len(c.Withdraw) == 0 {
+		return api.Invalid("accept", "name a property to accept or to withdraw")
+	}
+	// The operator has seen the values, so they are accepted even if they change before the transaction.
+	current, err := op.compareMachine(ctx, nodeID, func(ctx context.Context, uuid string) (*comparison.Fleet, error) {
+		return op.compare(ctx, func(*comparison.Fleet) bool { return false })
+	})
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
+		if !slices.ContainsFunc(current.Properties, func(p api.ComparedProperty) bool {
+			return p.Property == name && p.Value == c.Accept[name] && (p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted)
+		}) {
+			return api.Problemf(api.CodeConflict, "machine %s does not differ by %.200q being %.200q; see muster machine compare %s",
+				current.Name, name, c.Accept[name], current.ServerUUID)
+		}
+	}
+	defer op.comparisons.forget()
+	return op.Write(ctx, "accepting hardware differences", op.Now(), op.by, func(t *store.Tx) error {
+		m, err := t.LoadMachine(current.ServerUUID)
+		if err != nil {
+			return err
+		}
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(current.ServerUUID)
+		}
+		if err := withdrawAcceptances(t, m, c); err != nil {
+			return err
+		}
+		return acceptDifferences(t, m, c)
+	})
+}
+
+func withdrawAcceptances(t *store.Tx, m *store.Machine, c api.AcceptanceChange) error {
+	for _, name := range c.Withdraw {
+		if n, err := t.Exec(dropAcceptanceQuery, m.UUID, name); err != nil {
+			return err
+		} else if n == 0 {
+			return api.Problemf(api.CodeNotFound, "no difference in %.200q is accepted for machine %s", name, m.UUID)
+		}
+	}
+	return auditAcceptance(t, m, actionWithdrawAcceptance, c.Withdraw)
+}
+
+func acceptDifferences(t *store.Tx, m *store.Machine, c api.AcceptanceChange) error {
+	missing, err := findMissingParts(t, m)
+	if err != nil {
+		return err
+	}
+	still := missing
+	var accepted []string
+	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
+		if _, err := t.Exec(putAcceptanceQuery, m.UUID, name, c.Accept[name], db.Micros(t.Now), t.Caller.String()); err != nil {
+			return err
+		}
+		still, accepted = comparison.ForgetMissing(still, name), append(accepted, name+"="+c.Accept[name])
+	}
+	if err := auditAcceptance(t, m, actionAcceptDifference, accepted); err != nil || len(still) == len(missing) {
+		return err
+	}
+	last, err := store.FindLatestCollection(t, m.UUID)
+	if err != nil {
+		return err
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return fmt.Errorf("inventory of %s: %w", m.UUID, err)
+	}
+	return saveMissingParts(t, m, h, still)
+}
+
+func auditAcceptance(t *store.Tx, m *store.Machine, action string, differences []string) error {
+	if len(differences) == 0 {
+		return nil
+	}
+	_, err := t.Audit(action, "machine-of/"+m.UUID, db.Detail{"differences": strings.Join(differences, "; ")})
+	return err
+}
+
+// updateMissingParts compares the report h of a node's agent with its previous one.
+func updateMissingParts(t *store.Tx, m *store.Machine, last store.Collection, h api.Hardware) error {
+	var missing []comparison.Part
+	if last.Source == api.SourceHost && last.NodeID == m.Node.ID {
+		was, err := last.Hardware()
+		if err != nil {
+			return fmt.Errorf("inventory of %s: %w", m.UUID, err)
+		}
+		if missing, err = findMissingParts(t, m); err != nil {
+			return err
+		}
+		missing = comparison.TrackMissing(missing, was, h)
+	}
+	return saveMissingParts(t, m, h, missing)
+}
+
+// findMissingParts returns the parts that have disappeared since the machine became its present node.
+func findMissingParts(from db.Querier, m *store.Machine) ([]comparison.Part, error) {
+	var node, document string
+	if _, err := from.Get(missingPartsQuery, []any{m.UUID}, &node, &document); err != nil || node != m.Node.ID {
+		return nil, err
+	}
+	return decodeMissingParts(m.UUID, document)
+}
+
+func saveMissingParts(t *store.Tx, m *store.Machine, h api.Hardware, missing []comparison.Part) (err error) {
+	if len(missing) == 0 {
+		_, err = t.Exec(store.DropMissingPartsQuery, m.UUID)
+	} else {
+		document, _ := json.Marshal(missing) // strings always encode
+		_, err = t.Exec(putMissingPartsQuery, m.UUID, m.Node.ID, string(document))
+	}
+	if err != nil {
+		return err
+	}
+	return t.ReportConditions(m.UUID, comparison.ConditionsOf(h, missing))
+}

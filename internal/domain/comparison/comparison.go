@@ -1,0 +1,218 @@
+// Package comparison finds the machines that differ from others of their model. It needs no
+// configuration: the usual value of a property is the one that most of them have.
+//
+// Machines share the Sets of their values, and a set is judged once however many machines have it.
+// The cost of a machine therefore follows the few values that are its own.
+package comparison
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// A Machine is a node, or a machine that awaits approval. Only nodes are trusted.
+type Machine struct {
+	UUID, Name string
+	IsNode     bool
+	Parts      *Set // from Describe
+	Lists      []List
+	Accepted   map[string]Accepted // by property
+	Missing    []Part
+}
+
+// A List is a machine's BIOS settings or firmware versions from one source.
+type List struct {
+	Shared *Set              // from NewList
+	Own    map[string]string // replaces values of Shared, by their names at the source
+}
+
+// Accepted is a value that an admin has declared to be deliberate.
+type Accepted struct {
+	Value string
+	api.Acceptance
+}
+
+// A Fleet is the result of Compare. It is immutable.
+type Fleet struct {
+	models   map[string]*model
+	machines map[string]*result // by UUID
+}
+
+// A model holds the machines of one vendor and product. The one without a name has those that cannot be compared.
+type model struct {
+	name     string
+	machines []*result
+	tallies  map[key]*tally
+	compared map[*Set]bool // whether any value of a set can be judged
+}
+
+type result struct {
+	*Machine
+	model    *model
+	findings []finding
+}
+
+// A finding is an unusual value of one machine.
+type finding struct {
+	*entry
+	value       string
+	tally       *tally // nil if the value is unusual only because parts have disappeared
+	followsFrom string // the property whose difference explains this one
+	disappeared bool
+}
+
+// Compare compares each machine with those of its model. It keeps references to them.
+func Compare(machines []Machine) *Fleet {
+	f := &Fleet{models: map[string]*model{}, machines: make(map[string]*result, len(machines))}
+	results := make([]result, len(machines))
+	for i := range machines {
+		name := machines[i].Parts.model
+		if f.models[name] == nil {
+			f.models[name] = &model{name: name, tallies: map[key]*tally{}, compared: map[*Set]bool{}}
+		}
+		m := f.models[name]
+		results[i] = result{Machine: &machines[i], model: m}
+		m.machines, f.machines[machines[i].UUID] = append(m.machines, &results[i]), &results[i]
+	}
+	for _, m := range f.models {
+		odd := map[*Set][]*entry{}
+		if m.name != "" {
+			odd = m.vote()
+		}
+		for _, r := range m.machines {
+			r.find(odd)
+		}
+	}
+	return f
+}
+
+// vote counts every value, and returns the unusual ones of each set.
+func (m *model) vote() map[*Set][]*entry {
+	var sets []*Set // in a fixed order
+	users := map[*Set]*votes{}
+	use := func(s *Set, v votes) {
+		if users[s] == nil {
+			sets, users[s] = append(sets, s), new(votes)
+		}
+		users[s].add(v)
+	}
+	for _, r := range m.machines {
+		v := r.vote()
+		use(r.Parts, v)
+		for _, l := range r.Lists {
+			use(l.Shared, v)
+			for name, value := range l.Own {
+				if e := l.Shared.byName[name]; e != nil {
+					m.count(e, e.value, votes{-v.nodes, -v.waiting})
+					m.count(e, value, v)
+				}
+			}
+		}
+	}
+	for _, s := range sets {
+		for _, e := range s.entries {
+			m.count(e, e.value, *users[s])
+		}
+	}
+	for _, t := range m.tallies {
+		t.decide()
+	}
+	odd := map[*Set][]*entry{}
+	for _, s := range sets {
+		for _, e := range s.entries {
+			t := m.tallies[e.key]
+			if m.compared[s] = m.compared[s] || t.hasUsual(); t.isOdd(e.value) {
+				odd[s] = append(odd[s], e)
+			}
+		}
+	}
+	return odd
+}
+
+func (m *model) count(e *entry, value string, v votes) {
+	if m.tallies[e.key] == nil {
+		m.tallies[e.key] = &tally{values: map[string]votes{}, property: e}
+	}
+	m.tallies[e.key].add(e, value, v)
+}
+
+func (m *Machine) vote() votes {
+	if m.IsNode {
+		return votes{nodes: 1}
+	}
+	return votes{waiting: 1}
+}
+
+// find sets the machine's findings: first those of its parts, and then the others by name.
+func (r *result) find(odd map[*Set][]*entry) {
+	tallies := r.model.tallies
+	for _, e := range odd[r.Parts] {
+		r.findings = append(r.findings, finding{entry: e, value: e.value, tally: tallies[e.key]})
+	}
+	for _, kind := range causes(r.Missing) {
+		if i := slices.IndexFunc(r.findings, func(f finding) bool { return f.noun == kind }); i >= 0 {
+			r.findings[i].disappeared = true
+		} else if e := r.Parts.byName[countProperty(kind)]; e != nil {
+			r.findings = append(r.findings, finding{entry: e, value: e.value, disappeared: true})
+		}
+	}
+	parts := len(r.findings)
+	for _, l := range r.Lists {
+		for _, e := range odd[l.Shared] {
+			if _, replaced := l.Own[e.sourceName]; !replaced {
+				r.findings = append(r.findings, finding{entry: e, value: e.value, tally: tallies[e.key]})
+			}
+		}
+		for name, value := range l.Own {
+			if e := l.Shared.byName[name]; e != nil && tallies[e.key].isOdd(value) {
+				r.findings = append(r.findings, finding{entry: e, value: value, tally: tallies[e.key]})
+			}
+		}
+	}
+	listed := r.findings[parts:]
+	slices.SortFunc(listed, func(a, b finding) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.given, b.given)) })
+	listed = slices.CompactFunc(listed, func(a, b finding) bool { return a.name == b.name }) // the agent and the BMC agree
+	r.findings = r.findings[:parts+len(listed)]
+	for i := range listed {
+		if k := slices.IndexFunc(r.findings[:parts], listed[i].mayFollowFrom); k >= 0 {
+			listed[i].followsFrom = r.findings[k].name
+		}
+	}
+}
+
+// mayFollowFrom reports whether a listed value only restates a difference of the parts. Firmware mixes its settings
+// with descriptions, such as the amount of memory. Those have digits, unlike most of what a person can choose.
+func (f finding) mayFollowFrom(part finding) bool {
+	name := strings.ToLower(f.sourceName)
+	if slices.ContainsFunc(part.restatedBy, func(word string) bool { return strings.Contains(name, word) }) {
+		return strings.ContainsAny(f.value, "0123456789")
+	}
+	// A BMC has its own names for the parts whose firmware the agent reads.
+	return !f.setting && part.isFirmware && slices.ContainsFunc(strings.Fields(strings.ReplaceAll(part.value, ",", " ")), func(version string) bool {
+		return strings.Contains(f.value, version) && !strings.Contains(f.tally.usual, version)
+	})
+}
+
+func (r *result) verdictOf(f finding) api.ComparisonVerdict {
+	switch a, accepted := r.Accepted[f.name]; {
+	case f.followsFrom != "":
+		return api.ComparedIgnored
+	case accepted && a.Value == f.value && !f.disappeared:
+		return api.ComparedAccepted
+	}
+	return api.ComparedDiffers
+}
+
+// Len returns the number of machines.
+func (f *Fleet) Len() int { return len(f.machines) }
+
+// Has reports whether a machine was among those compared.
+func (f *Fleet) Has(uuid string) bool { return f.machines[uuid] != nil }
+
+func (f *Fleet) sortedModels() []*model {
+	return slices.SortedFunc(maps.Values(f.models), func(a, b *model) int { return cmp.Compare(a.name, b.name) })
+}

@@ -1,0 +1,320 @@
+package comparison
+
+import (
+	"cmp"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"math/bits"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
+
+// A Set holds values of properties. It is immutable, and machines should share equal ones.
+type Set struct {
+	entries []*entry
+	byName  map[string]*entry // by sourceName
+	source  Source            // 0 for parts
+
+	// These are only for parts.
+	model     string
+	unchecked string   // why model is empty
+	unread    []string // kinds of part
+	idle      []string // properties that have no value at present
+}
+
+// A key identifies the values that are compared with each other.
+type key struct {
+	name string
+	// given holds the machine's values of the properties that this one depends on. A machine with 15 DIMMs has less
+	// memory than one with 16, which is not a second difference. It is compared with others that have 15.
+	given string
+}
+
+// An entry is the value of one property.
+type entry struct {
+	key
+	value      string
+	sourceName string // the name without the prefix of its Source
+
+	noun       string   // what it counts, if it is a count
+	places     []string // the slots or addresses of the parts that it describes
+	restatedBy []string // words in the names of the listed values that change with it
+	isFirmware bool
+	setting    bool
+	identifies bool // it differs by design
+}
+
+func (s *Set) add(e entry) {
+	if e.sourceName == "" {
+		e.sourceName = e.name
+	}
+	if s.byName[e.sourceName] == nil {
+		s.entries, s.byName[e.sourceName] = append(s.entries, &e), &e
+	}
+}
+
+// Key returns a text that is equal for sets of parts that can replace each other.
+func (s *Set) Key() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%q %q %q %q", s.model, s.unchecked, s.unread, s.idle)
+	for _, e := range s.entries {
+		for _, text := range append([]string{e.name, e.given, e.value}, e.places...) {
+			b.WriteString("\n" + text)
+		}
+	}
+	return b.String()
+}
+
+// A Source is where a List comes from. Sources name and format values in their own ways, so
+// only values from the same one are compared.
+type Source int
+
+const (
+	BMCSettings Source = iota + 1
+	AgentSettings
+	BMCFirmware
+)
+
+// Settings that end in one of ownSuffixes name the machine. Those that contain one of ownWords change as it boots. Most
+// such settings are found from their values, but not while only one or two machines have a value of their own.
+var (
+	ownSuffixes = []string{"servicetag", "serialnumber", "assettag", "servername", "initiatorname", "uuid", "datetime"}
+	ownWords    = []string{"bootorder", "bootseq", "onetime"}
+)
+
+// NewList returns the set of some BIOS settings or firmware versions.
+func NewList(from Source, values map[string]string) *Set {
+	s := &Set{source: from, byName: make(map[string]*entry, len(values))}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		e := entry{key: key{"firmware of " + name, strconv.Itoa(int(from))}, value: values[name], sourceName: name}
+		if from != BMCFirmware {
+			lower := strings.ToLower(name)
+			e.name, e.setting = "BIOS setting "+name, true
+			e.identifies = slices.ContainsFunc(ownSuffixes, func(w string) bool { return strings.HasSuffix(lower, w) }) ||
+				slices.ContainsFunc(ownWords, func(w string) bool { return strings.Contains(lower, w) })
+		}
+		s.add(e)
+	}
+	return s
+}
+
+// Words in the names under which a BIOS or BMC describes each kind of part.
+var (
+	processorWords = []string{"proc", "cpu", "core"}
+	memoryWords    = []string{"mem", "dimm"}
+	diskWords      = []string{"disk", "drive", "ssd", "hdd", "nvme", "sata"}
+	cardWords      = []string{"slot", "pci", "gpu", "nic", "net", "adapter", "interface", "raid"}
+	biosWords      = []string{"bios", "system rom", "version", "microcode"}
+	bmcWords       = []string{"bmc", "remote access", "lifecycle", "ilo", "xcc"}
+)
+
+// Describe returns the properties of an inventory's parts. It omits what was not read.
+func Describe(h api.Hardware, from api.CollectionSource) *Set {
+	s := &Set{byName: map[string]*entry{}}
+	switch {
+	case len(h.DIMMs)+len(h.PCI) == 0:
+		s.unchecked = "its inventory lists neither DIMMs nor PCI devices"
+		return s
+	case h.Product == "":
+		s.unchecked = "its firmware does not name its model"
+	default:
+		s.model = strings.Join(strings.Fields(h.Vendor+" "+h.Product), " ")
+	}
+	parts := listParts(h)
+	sockets, models := s.addProcessors(h, parts)
+	s.addMemory(h, parts, sockets, models)
+	cards := s.addCards(h, parts, sockets, from == api.SourceHost)
+	s.addPorts(h, cards[kindNetwork])
+	s.addDisks(h, sockets+"/"+cards[kindStorage], from != api.SourceSysinfo)
+	version := h.BIOS.Version
+	if version != "" && h.BIOS.Date != "" { // HPE's version names only the family
+		version += " (" + h.BIOS.Date + ")"
+	}
+	s.addValue(entry{key: key{name: "BIOS version"}, restatedBy: biosWords, isFirmware: true}, version)
+	s.addValue(entry{key: key{name: "BMC firmware"}, restatedBy: bmcWords, isFirmware: true}, h.BMCFirmware)
+	s.addValue(entry{key: key{name: "Secure Boot"}}, string(h.BIOS.SecureBoot))
+	return s
+}
+
+// maxValue limits a value that is joined from many parts, in bytes.
+const maxValue = 400
+
+// addValue adds a property unless its value is empty, and returns the value.
+func (s *Set) addValue(e entry, value string) string {
+	if len(value) > maxValue {
+		sum := fnv.New32a()
+		sum.Write([]byte(value))
+		value = fmt.Sprintf("%s...%08x", strings.ToValidUTF8(value[:maxValue-11], ""), sum.Sum32())
+	}
+	if e.value = value; value != "" {
+		s.add(e)
+	}
+	return value
+}
+
+func countProperty(noun string) string { return noun + "s" }
+
+// addCount adds the number of parts of one kind, and returns it. It returns "" if they were not read.
+func (s *Set) addCount(kind, given string, parts map[string][]Part, restatedBy []string) string {
+	list, read := parts[kind]
+	if !read {
+		s.unread = append(s.unread, countProperty(kind))
+		return ""
+	}
+	e := entry{key: key{countProperty(kind), given}, noun: kind, places: placesIn(list), restatedBy: restatedBy}
+	return s.addValue(e, strconv.Itoa(len(list)))
+}
+
+func (s *Set) addProcessors(h api.Hardware, parts map[string][]Part) (sockets, models string) {
+	sockets = s.addCount(kindProcessor, "", parts, slices.Concat(processorWords, memoryWords, cardWords))
+	models = s.addValue(entry{key: key{name: "processor model"}, restatedBy: slices.Concat(processorWords, memoryWords)},
+		distinct(h.CPUs, func(c api.CPU) string { return c.Model }))
+	s.addValue(entry{key: key{"threads per processor", sockets + "/" + models}, restatedBy: processorWords},
+		distinct(h.CPUs, func(c api.CPU) string { return quantity(c.Threads, "%d") }))
+	return sockets, models
+}
+
+func (s *Set) addMemory(h api.Hardware, parts map[string][]Part, sockets, processors string) {
+	property := func(name string, given ...string) entry {
+		return entry{key: key{name, strings.Join(given, "/")}, restatedBy: memoryWords}
+	}
+	count := s.addCount(kindDIMM, sockets, parts, memoryWords)
+	slots := property("DIMM slots", sockets, count)
+	slots.places = placesIn(parts[kindDIMM])
+	used := s.addValue(slots, strings.Join(slots.places, ", "))
+	sizes := s.addValue(property("DIMM sizes", count),
+		composition(h.DIMMs, func(d api.DIMM) string { return display.BinarySize(d.SizeMiB << 20) }))
+	// The slowest module sets the speed of all, and so does the way in which the channels are filled.
+	s.addValue(property("DIMM speed", processors, used, sizes),
+		distinct(h.DIMMs, func(d api.DIMM) string { return display.MemorySpeed(d.SpeedMTs) }))
+	if h.MemoryMiB > 0 { // SMBIOS still lists a module that the BIOS has disabled
+		s.addValue(property("usable memory", sockets, sizes), display.BinarySize(roundMemory(h.MemoryMiB)<<20))
+	}
+}
+
+// roundMemory rounds up, by a few percent, to hide what the firmware and each kernel reserve.
+func roundMemory(mib int64) int64 {
+	power := int64(1) << (bits.Len64(uint64(mib)) - 1)
+	step := max(power/16, min(power/2, 4<<10), 1)
+	return (mib + step - 1) / step * step
+}
+
+// addCards adds the PCI devices, and returns the models of each kind.
+func (s *Set) addCards(h api.Hardware, parts map[string][]Part, sockets string, fromNode bool) (models map[string]string) {
+	models = map[string]string{}
+	for _, kind := range []string{kindGPU, kindNetwork, kindStorage} {
+		count := s.addCount(kind, sockets, parts, cardWords)
+		models[kind] = s.addValue(entry{key: key{kind + " models", sockets + "/" + count}, restatedBy: cardWords},
+			composition(parts[kind], func(p Part) string { return p.Model }))
+	}
+	driven := entry{key: key{"GPUs with a driver", models[kindGPU]}, places: []string{}}
+	for _, d := range h.PCI {
+		if d.Kind == api.PCIGPU && d.Driver != "" {
+			driven.places = append(driven.places, d.Address)
+		}
+		s.addLink(d)
+	}
+	if fromNode && models[kindGPU] != "" { // the enrollment image has no drivers for GPUs
+		s.addValue(driven, strconv.Itoa(len(driven.places)))
+	}
+	return models
+}
+
+func (s *Set) addLink(d api.PCIDevice) {
+	name := cmp.Or(cardKinds[d.Kind], "NVMe drive") + " " + d.Address
+	if d.Link.Width == 0 && d.MaxLink.Width > 0 {
+		s.idle = append(s.idle, name+" PCIe width")
+	}
+	width := s.addValue(entry{key: key{name + " PCIe width", d.Part}}, quantity(d.Link.Width, "x%d"))
+	speed := d.Link.SpeedMTs
+	if d.Kind == api.PCIGPU { // it slows its link while it is idle
+		speed = d.MaxLink.SpeedMTs
+	}
+	if speed > 0 && width != "" {
+		s.addValue(entry{key: key{name + " PCIe speed", d.Part + "/" + width}}, fmt.Sprintf("%g GT/s", float64(speed)/1000))
+	}
+}
+
+func (s *Set) addPorts(h api.Hardware, cards string) {
+	// One without a part is the BMC's USB adapter, which comes and goes.
+	ports := slices.DeleteFunc(slices.Clone(h.NICs), func(n api.NIC) bool { return n.Part == "" })
+	if cards != "" {
+		s.addValue(entry{key: key{countProperty("network port"), cards}, noun: "network port"}, strconv.Itoa(len(ports)))
+	}
+	for _, same := range groups(ports, func(n api.NIC) string { return n.Address }) {
+		e := entry{key: key{"port " + same[0].Address + " link speed", same[0].Part}}
+		if s.addValue(e, distinct(same, func(n api.NIC) string { return display.LinkSpeed(n.SpeedMbps) })) == "" {
+			s.idle = append(s.idle, e.name)
+		}
+	}
+	for _, same := range groups(ports, func(n api.NIC) string { return n.Part }) {
+		s.addValue(entry{key: key{name: "NIC " + same[0].Part + " firmware"}, isFirmware: true},
+			distinct(same, func(n api.NIC) string { return n.Firmware }))
+	}
+}
+
+// addDisks adds the disks that are built in. Only a source that has scanned for them can tell that there are none.
+func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
+	disks := slices.DeleteFunc(slices.Clone(h.Disks), func(d api.HardwareDisk) bool { return d.Removable || d.Remote })
+	if len(h.Disks) == 0 && !scanned {
+		s.unread = append(s.unread, "disks")
+		return
+	}
+	count := s.addValue(entry{key: key{"disks", controllers}, noun: "disk", restatedBy: diskWords}, strconv.Itoa(len(disks)))
+	// Vendors fill one order with drives from several makers, so their models are not compared.
+	s.addValue(entry{key: key{"disk sizes", controllers + "/" + count}, restatedBy: diskWords}, composition(disks, func(d api.HardwareDisk) string {
+		if d.SSD {
+			return display.Size(d.Size) + " SSD"
+		}
+		return display.Size(d.Size) + " HDD"
+	}))
+	for _, same := range groups(disks, func(d api.HardwareDisk) string { return d.Model }) {
+		s.addValue(entry{key: key{name: "disk " + same[0].Model + " firmware"}, isFirmware: true},
+			distinct(same, func(d api.HardwareDisk) string { return d.Firmware }))
+	}
+}
+
+// quantity formats n, or returns "" for 0.
+func quantity(n int64, format string) string {
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprintf(format, n)
+}
+
+// groups returns the items that have equal texts, ordered by these. It omits the items whose text is empty.
+func groups[T any](items []T, text func(T) string) (all [][]T) {
+	by := map[string][]T{}
+	for _, item := range items {
+		if t := text(item); t != "" {
+			by[t] = append(by[t], item)
+		}
+	}
+	for _, t := range slices.Sorted(maps.Keys(by)) {
+		all = append(all, by[t])
+	}
+	return all
+}
+
+// distinct lists each text once.
+func distinct[T any](items []T, text func(T) string) string {
+	var all []string
+	for _, same := range groups(items, text) {
+		all = append(all, text(same[0]))
+	}
+	return strings.Join(all, ", ")
+}
+
+// composition is like distinct with counts: "15 x 32 GiB, 1 x 64 GiB".
+func composition[T any](items []T, text func(T) string) string {
+	var all []string
+	for _, same := range groups(items, text) {
+		all = append(all, fmt.Sprintf("%d x %s", len(same), text(same[0])))
+	}
+	return strings.Join(all, ", ")
+}

@@ -1,0 +1,71 @@
+package display
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// ModelVerdict sums up the comparison of a model.
+func ModelVerdict(m api.ModelComparison) string {
+	switch {
+	case m.Differing == 1:
+		return "1 differs"
+	case m.Differing > 1:
+		return fmt.Sprint(m.Differing, " differ")
+	case m.Compared == 0:
+		return "unchecked"
+	case m.DifferenceTotal > 0:
+		return "differences accepted"
+	}
+	return "none differs"
+}
+
+// Unread lists what machines of a model did not report, with their number.
+func Unread(m api.ModelComparison) string {
+	var all []string
+	for _, what := range slices.Sorted(maps.Keys(m.Unread)) {
+		all = append(all, fmt.Sprintf("%s (%d)", what, m.Unread[what]))
+	}
+	return strings.Join(all, ", ")
+}
+
+// DifferingMachines names the machines that have a difference.
+func DifferingMachines(d api.HardwareDifference) string {
+	var names []string
+	for _, m := range d.Machines {
+		names = append(names, m.Name)
+	}
+	if more := d.MachineTotal - len(names); more > 0 {
+		names = append(names, fmt.Sprint("and ", more, " more"))
+	}
+	return strings.Join(names, ", ")
+}
+
+// IsNotable reports whether a short list of a machine's properties shows p: it differs, or was not read.
+func IsNotable(m api.MachineComparison, p api.ComparedProperty) bool {
+	wasNotRead := p.Verdict == api.ComparedUnchecked && p.Value == "" && !p.Setting && m.Unchecked == ""
+	return p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted || wasNotRead
+}
+
+// UsualValue returns the usual value of a property and how many have it, or "" if there is none.
+func UsualValue(p api.ComparedProperty) string {
+	if p.UsualCount == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s (%d of %d)", p.Usual, p.UsualCount, p.Compared)
+}
+
+// ComparisonNote returns what the value and the usual value of a property do not tell.
+func ComparisonNote(p api.ComparedProperty) string {
+	switch {
+	case p.Acceptance != nil:
+		return "by " + p.Acceptance.By
+	case p.Verdict == api.ComparedDiffers:
+		return p.Detail
+	}
+	return p.Message
+}

@@ -1,0 +1,108 @@
+package hardware
+
+import (
+	"io/fs"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
+)
+
+const pciBus = "bus/pci/devices"
+
+// consoleVendors make the display adapters of BMCs and virtual machines: ASPEED, Matrox, Huawei,
+// Cirrus, QEMU, Red Hat (two), VMware and Microsoft.
+var consoleVendors = []string{"1a03", "102b", "19e5", "1013", "1234", "1af4", "1b36", "15ad", "1414"}
+
+// pciKind returns the kind of a device by its class code, or "" if the inventory omits it.
+func pciKind(class, vendor string) api.PCIKind {
+	switch {
+	case strings.HasPrefix(class, "12"), strings.HasPrefix(class, "03") && !slices.Contains(consoleVendors, vendor):
+		return api.PCIGPU
+	case strings.HasPrefix(class, "0108"):
+		return api.PCINVMe
+	}
+	for prefix, kind := range controllerKinds {
+		if strings.HasPrefix(class, prefix) {
+			return api.PCIKind(kind)
+		}
+	}
+	return ""
+}
+
+// listPCIDevices returns the GPUs, network cards, storage controllers and NVMe drives, with or without a driver.
+func listPCIDevices(sys fs.FS) (all []api.PCIDevice) {
+	functions, _ := fs.ReadDir(sys, pciBus)
+	for _, f := range functions {
+		dir := path.Join(pciBus, f.Name())
+		read := func(name string) string { return strings.TrimPrefix(ReadAttribute(sys, path.Join(dir, name)), "0x") }
+		d := api.PCIDevice{Kind: pciKind(read("class"), read("vendor")), Address: f.Name()}
+		if _, err := fs.Lstat(sys, path.Join(dir, "physfn")); err == nil || d.Kind == "" { // virtual functions come and go
+			continue
+		}
+		device, _, _ := strings.Cut(d.Address, ".")
+		if slices.ContainsFunc(all, func(o api.PCIDevice) bool { return o.Kind == d.Kind && strings.HasPrefix(o.Address, device+".") }) {
+			continue
+		}
+		d.Part = read("vendor") + ":" + read("device")
+		if driver, err := fs.ReadLink(sys, path.Join(dir, "driver")); err == nil {
+			d.Driver = path.Base(driver)
+		}
+		if read("power/runtime_status") != "suspended" { // its link is down, and reading it may wake the device
+			d.Link, d.MaxLink = readLink(sys, dir, "current"), readMaxLink(sys, dir)
+		}
+		all = append(all, d)
+	}
+	return all[:min(len(all), inventory.MaxPCIDevices)]
+}
+
+// readMaxLink returns the best link that a device and the port above it support.
+func readMaxLink(sys fs.FS, dir string) api.PCIeLink {
+	best := readLink(sys, dir, "max")
+	target, _ := fs.ReadLink(sys, dir)
+	if port := readLink(sys, path.Join(pciBus, path.Base(path.Dir(target))), "max"); port.Width > 0 && port.SpeedMTs > 0 {
+		best = api.PCIeLink{Width: min(best.Width, port.Width), SpeedMTs: min(best.SpeedMTs, port.SpeedMTs)}
+	}
+	return best
+}
+
+// readLink reads the "current" or the "max" link. Devices without one report a width of 0, 63 or 255.
+func readLink(sys fs.FS, dir, which string) api.PCIeLink {
+	width, err := strconv.ParseInt(ReadAttribute(sys, path.Join(dir, which+"_link_width")), 10, 64)
+	if err != nil || width < 1 || width > 32 {
+		return api.PCIeLink{}
+	}
+	speed, _, _ := strings.Cut(ReadAttribute(sys, path.Join(dir, which+"_link_speed")), " ") // "16.0 GT/s PCIe" or "Unknown"
+	gigatransfers, _ := strconv.ParseFloat(speed, 64)
+	return api.PCIeLink{Width: width, SpeedMTs: int64(gigatransfers * 1000)}
+}
+
+// pciFunctionOf returns the address of the PCI function that a NIC belongs to, or "".
+func pciFunctionOf(sys fs.FS, nic string) (address string) {
+	target, _ := fs.ReadLink(sys, path.Join("class/net", nic))
+	for part := range strings.SplitSeq(target, "/") {
+		if slotParts().pciFunction.MatchString(part) {
+			address = part
+		}
+	}
+	return address
+}
+
+// linkSpeed returns a NIC's speed in megabits per second, or 0 without a link.
+func linkSpeed(sys fs.FS, nic string) int64 {
+	speed, _ := strconv.ParseInt(ReadAttribute(sys, path.Join("class/net", nic, "speed")), 10, 32)
+	if speed < 0 || speed == 65535 || speed > 1<<30 { // the ways in which drivers say that it is unknown
+		return 0
+	}
+	return speed
+}
+
+// UpdateLinkSpeeds reads the speeds of nics again. Links take seconds to come up.
+func (m *System) UpdateLinkSpeeds(nics []api.NIC) {
+	for i := range nics {
+		nics[i].SpeedMbps = linkSpeed(m.Sys, nics[i].Name)
+	}
+}
