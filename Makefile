@@ -13,7 +13,7 @@ VERSION ?= $(shell scripts/version)
 FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 
-.PHONY: run build test check race test-full test-parts cluster site upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan sizes
+.PHONY: run build test check race test-full test-parts cluster site upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -120,6 +120,9 @@ bench-image: ## compare writing a cloud image with curl, zstd and dd (BENCH='-im
 
 bench-plan: ## compare the planner with a plain scan, on 1,000 to 50,000 nodes (BENCH='-rounds 9')
 	scripts/bench-plan $(BENCH)
+
+bench-compare: ## measure the comparison of 1,000 and of 10,000 machines (BENCH='-rounds 9')
+	scripts/bench-compare $(BENCH)
 
 sizes: build ## print the sizes of the binaries
 	@ls -l bin | awk '/^-/ {printf "%-14s %5.1f MiB\n", $$NF, $$5/1048576}'

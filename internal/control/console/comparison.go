@@ -98,7 +98,7 @@ func addComparison(r *request, p *page, m api.MachineDetail) error {
 }
 
 var comparisonActions = []*action{{
-	ID: "difference-accept", Label: "Accept difference", Operation: api.OpAcceptDifferences, DryRun: true,
+	ID: "difference-accept", Label: "Accept difference", Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
 	Build: func(r *request, d *dialog) error {
 		property, value := r.query("property"), r.query("value")
 		d.Title, d.Submit = "Accept the difference of", "Accept"
@@ -106,7 +106,7 @@ var comparisonActions = []*action{{
 		return buildAcceptance(r, d, api.AcceptanceChange{Accept: map[string]string{property: value}})
 	},
 }, {
-	ID: "difference-withdraw", Label: "Withdraw acceptance", Operation: api.OpAcceptDifferences, DryRun: true,
+	ID: "difference-withdraw", Label: "Withdraw acceptance", Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
 	Build: func(r *request, d *dialog) error {
 		property := r.query("property")
 		d.Title, d.Submit, d.Text = "Withdraw the acceptance for", "Withdraw", property+" is reported as a difference again."
@@ -123,6 +123,5 @@ func buildAcceptance(r *request, d *dialog, change api.AcceptanceChange) error {
 	d.Command = command("machine", "accept-difference", m.ServerUUID,
 		"--property", orPlaceholder(r.query("property"), "PROPERTY"), toggle("withdraw", len(change.Withdraw) > 0))
 	d.Run = func(ctx context.Context) error { return r.api.AcceptDifferences(ctx, m.ServerUUID, change) }
-	d.offerReason()
 	return nil
 }

@@ -44,7 +44,7 @@ func crawlConsole(v *visitor, inspect func(path string, r response), also ...str
 		patterns.Handle(p, http.NotFoundHandler())
 	}
 	c := crawl{map[string][]string{}, map[string]string{}}
-	queue := append([]string{"/", "/machines/" + dev.DemoFaultyNode}, also...)
+	queue := append([]string{"/", "/machines/" + dev.DemoFaultyNode, "/machines/" + dev.DemoOddNode + "/hardware"}, also...)
 	seen, visits, usable := map[string]bool{}, map[string]int{}, map[string]bool{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		path := queue[0]
@@ -258,6 +258,9 @@ func (f *fleet) addObjects() {
 	policy.SSHKeys = []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop"}
 	check(t, errorOf(f.admin.SetBootPolicy(ctx, policy)))
 	check(t, errorOf(f.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "SIMDISK", Part: "Flash 3", Version: "2"})))
+	odd, err := f.admin.MachineView(ctx, dev.DemoOddNode)
+	check(t, err)
+	check(t, f.admin.AcceptDifferences(ctx, odd.NodeID, api.AcceptanceChange{Accept: map[string]string{"BIOS setting LogicalProc": "Disabled"}}))
 	check(t, errorOf(f.admin.AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "SHARED1"})))
 }
 

@@ -8,8 +8,8 @@ import (
 
 const demoRacks = 3
 
-// demoOddMachine differs from the others of its model.
-const demoOddMachine = "r3-n02"
+// DemoOddNode differs from the others of its model.
+const DemoOddNode = "r3-n02"
 
 // A demoModel is the hardware that the demo fleet uses for one role.
 type demoModel struct {
@@ -49,7 +49,7 @@ func demoMachines() (all []demoMachine) {
 			hw.Cable(rack, i+1)
 			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
 			hw.Equip(0)
-			if hw.Name == demoOddMachine {
+			if hw.Name == DemoOddNode {
 				hw.Parts.Settings["LogicalProc"] = "Disabled"
 				hw.Parts.PCI[1].Link.Width = 4
 			}

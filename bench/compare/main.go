@@ -1,0 +1,139 @@
+//go:build linux
+
+// Compare benchmarks the comparison of machines. It enrolls simulated nodes of one model, each with about
+// 400 BIOS settings, in a control plane on SQLite. One in a hundred lacks a DIMM, and one has another setting.
+// It measures the CPU time from reading the database to the finished report, including garbage collection.
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/bench/measure"
+	"muster.internal/internal/control"
+	"muster.internal/internal/control/selfhost"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/sim"
+)
+
+// goal is the most that a machine of the large fleet may cost, as a multiple of one of the small fleet.
+const goal = 1.5
+
+func main() {
+	machines := flag.Int("machines", 10_000, "size of the large fleet, a multiple of 1000; the small one has a tenth")
+	rounds := flag.Int("rounds", 5, "number of rounds per size")
+	flag.Parse()
+	if err := run(context.Background(), *machines, *rounds); err != nil {
+		fmt.Fprintln(os.Stderr, "compare:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, machines, rounds int) error {
+	if machines < 1000 || machines > 60_000 || machines%1000 != 0 || rounds < 1 {
+		return errors.New("-machines must be a multiple of 1000 up to 60000, and -rounds at least 1")
+	}
+	dir, err := os.MkdirTemp("", "muster-bench-compare")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	s, err := store.Open(ctx, store.Options{URL: filepath.Join(dir, "muster.db"), MasterKey: make([]byte, 32)}, selfhost.Guard{})
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+
+	fmt.Printf("median CPU time of %d rounds\nmachines  first us/machine  later us/machine  settings bytes/machine\n", rounds)
+	var results []result
+	writer, enrolled := control.NewFeatures(s, control.Config{}), 0
+	for _, size := range []int{machines / 10, machines} {
+		for ; enrolled < size; enrolled++ {
+			if err := enroll(ctx, writer, enrolled+1); err != nil {
+				return err
+			}
+		}
+		r, err := measureFleet(ctx, s, size, rounds)
+		if err != nil {
+			return err
+		}
+		results = append(results, r)
+		fmt.Printf("%8d  %16.1f  %16.1f  %22d\n", size, r.first*1e6, r.later*1e6, r.stored)
+	}
+	first, later := results[1].first/results[0].first, results[1].later/results[0].later
+	fmt.Printf("   ratio  %16.2f  %16.2f\n", first, later)
+	if max(first, later) > goal {
+		return fmt.Errorf("a ratio is above the goal of %g", goal)
+	}
+	return nil
+}
+
+func enroll(ctx context.Context, f *control.Features, n int) error {
+	m := sim.Hardware(n)
+	m.Hostname, m.Disks = m.Name, nil
+	m.AddDisks(2, 960e9, true)
+	switch m.Equip(2); n % 100 {
+	case 7:
+		m.RemoveDIMM("A7")
+	case 57:
+		m.Parts.Settings["LogicalProc"] = "Disabled"
+	}
+	if err := m.PowerOn(); err != nil {
+		return err
+	}
+	admin := api.Caller{Operator: "admin", Role: api.Admin}
+	token, secret, err := f.Registration.CreateEnrollmentToken(ctx, f.Core.Now(), admin, api.IssueEnrollmentTokenRequest{})
+	if err != nil {
+		return err
+	}
+	_, err = f.Registration.RedeemToken(ctx, f.Core.Now(), api.Caller{Source: "192.0.2.1"}, api.EnrollRequest{
+		TokenID: token.ID, Secret: base64.RawURLEncoding.EncodeToString(secret), Nonce: strings.Repeat("1", 32),
+		ServerUUID: m.UUID, Hostname: m.Hostname, Sysinfo: m.Sysinfo(api.Build),
+	})
+	return err
+}
+
+// A result holds the costs for each machine.
+type result struct {
+	first, later float64 // CPU seconds of a replica's first comparison, which decodes every inventory, and of the next
+	stored       int64   // bytes of settings
+}
+
+func measureFleet(ctx context.Context, s *store.Store, size, rounds int) (r result, err error) {
+	// Every round covers the same number of machines, which outweighs the resolution of the CPU clock.
+	repeats := max(1, 10_000/size)
+	var first, later []float64
+	for range rounds {
+		now := time.Now()
+		var f *control.Features
+		for _, samples := range []*[]float64{&first, &later} {
+			runtime.GC()
+			before := measure.CPU(os.Getpid())
+			for range repeats {
+				if now = now.Add(time.Minute); samples == &first { // by then, the last result is too old
+					f = control.NewFeatures(s, control.Config{Now: func() time.Time { return now }})
+				}
+				models, err := f.Hardware.CompareModels(ctx)
+				if err != nil {
+					return r, err
+				}
+				if len(models) != 1 || models[0].Nodes != size || models[0].Differing != size/50 {
+					return r, fmt.Errorf("the comparison of %d machines is wrong: %.500s", size, fmt.Sprint(models))
+				}
+			}
+			*samples = append(*samples, (measure.CPU(os.Getpid())-before).Seconds()/float64(repeats*size))
+		}
+	}
+	err = s.ReadPool().QueryRowContext(ctx,
+		`SELECT (SELECT sum(length(own)) FROM machine_settings) + (SELECT sum(length(document)) FROM setting_sets)`).Scan(&r.stored)
+	return result{measure.Median(first), measure.Median(later), r.stored / int64(size)}, err
+}

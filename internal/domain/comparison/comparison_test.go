@@ -1,0 +1,335 @@
+package comparison_test
+
+import (
+	"compress/gzip"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/comparison"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/sim"
+)
+
+// inventoryOf returns the inventory of a simulated machine with four GPUs and two disks.
+func inventoryOf(n int, change func(*sim.Machine)) api.Hardware {
+	m := sim.Hardware(n)
+	m.MemoryMiB, m.Disks = 512<<10, nil
+	m.AddDisks(2, 960e9, true)
+	if m.Equip(4); change != nil {
+		change(m)
+	}
+	if err := m.PowerOn(); err != nil {
+		panic(err)
+	}
+	h, _ := m.Hardware() // it is on
+	if err := inventory.CleanHardware(&h); err != nil {
+		panic(err)
+	}
+	return h
+}
+
+// A rack holds machines named m1 and up.
+type rack []comparison.Machine
+
+func (r *rack) add(count int, nodes bool, change func(*sim.Machine)) *rack {
+	for range count {
+		r.addInventory(nodes, inventoryOf(len(*r)+1, change))
+	}
+	return r
+}
+
+func (r *rack) addInventory(node bool, h api.Hardware) *comparison.Machine {
+	name, source := fmt.Sprint("m", len(*r)+1), api.SourceSysinfo
+	if node {
+		source = api.SourceHost
+	}
+	m := comparison.Machine{UUID: name, Name: name, IsNode: node, Parts: comparison.Describe(h, source)}
+	if len(h.Settings) > 0 {
+		m.Lists = []comparison.List{{Shared: comparison.NewList(comparison.AgentSettings, h.Settings)}}
+	}
+	*r = append(*r, m)
+	return &(*r)[len(*r)-1]
+}
+
+func (r *rack) want(t *testing.T, want ...string) {
+	t.Helper()
+	var got []string
+	for _, m := range comparison.Compare(*r).Models() {
+		for _, d := range m.Differences {
+			if d.Verdict == api.ComparedDiffers {
+				got = append(got, d.Message)
+			}
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("differences:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+func lacksDIMM(m *sim.Machine) { m.RemoveDIMM("A7") }
+
+func TestOneCauseGivesOneFinding(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*sim.Machine)
+		want   string
+	}{
+		"DIMM":       {lacksDIMM, "16 DIMMs; m6 has 15 (lacks A7)"},
+		"DIMM moved": {func(m *sim.Machine) { m.Parts.DIMMs[0].Slot = "A9" }, "DIMM slots A1; m6 has A9 instead"},
+		"small DIMM": {func(m *sim.Machine) {
+			m.Parts.DIMMs[0].SizeMiB, m.MemoryMiB = 16<<10, m.MemoryMiB-16<<10
+		}, "DIMM sizes 16 x 32 GiB; m6 has 1 x 16 GiB, 15 x 32 GiB"},
+		"disabled DIMM": {func(m *sim.Machine) { m.MemoryMiB = 472 << 10 }, "usable memory 512 GiB; m6 has 480 GiB"},
+		"processor": {func(m *sim.Machine) {
+			m.Parts.CPUs, m.Parts.DIMMs, m.Parts.PCI, m.MemoryMiB = m.Parts.CPUs[:1], m.Parts.DIMMs[:8], m.Parts.PCI[:4], 256<<10
+		}, "2 processors; m6 has 1 (lacks CPU2)"},
+		"GPU":        {func(m *sim.Machine) { m.Parts.PCI = m.Parts.PCI[:5] }, "4 GPUs; m6 has 3 (lacks 0000:84:00.0)"},
+		"GPU driver": {func(m *sim.Machine) { m.Parts.PCI[2].Driver = "" }, "4 GPUs with a driver; m6 has 3 (lacks 0000:81:00.0)"},
+		"network card": {func(m *sim.Machine) {
+			m.Parts.PCI, m.Parts.Ports = slices.Delete(m.Parts.PCI, 1, 2), nil
+		}, "1 network card; m6 has 0 (lacks 0000:31:00.0)"},
+		"controller": {func(m *sim.Machine) { m.Parts.PCI, m.Disks = m.Parts.PCI[1:], nil }, "1 storage controller; m6 has 0 (lacks 0000:18:00.0)"},
+		"disk":       {func(m *sim.Machine) { m.Disks = m.Disks[:1] }, "2 disks; m6 has 1"},
+		"badly seated card": {func(m *sim.Machine) {
+			m.Parts.PCI[1].Link = api.PCIeLink{Width: 1, SpeedMTs: 2500}
+		}, "network card 0000:31:00.0 PCIe width x8; m6 has x1"},
+		"GPU in a slow slot": {func(m *sim.Machine) {
+			m.Parts.PCI[2].MaxLink.SpeedMTs = 8000
+		}, "GPU 0000:81:00.0 PCIe speed 16 GT/s; m6 has 8 GT/s"},
+		"BIOS": {func(m *sim.Machine) { m.Parts.BIOSVersion = "2.6.0" }, "BIOS version 2.8.1; m6 has 2.6.0"},
+
+		"idle GPU":          {change: func(m *sim.Machine) { m.Parts.PCI[2].Link.SpeedMTs = 2500 }},
+		"suspended GPU":     {change: func(m *sim.Machine) { m.Parts.PCI[2].Link, m.Parts.PCI[2].MaxLink = api.PCIeLink{}, api.PCIeLink{} }},
+		"link down":         {change: func(m *sim.Machine) { m.Parts.Ports[1].SpeedMbps = 0 }},
+		"DIMMs not read":    {change: func(m *sim.Machine) { m.Parts.DIMMs = nil }},
+		"PCI bus not read":  {change: func(m *sim.Machine) { m.Parts.PCI = nil }},
+		"versions not read": {change: func(m *sim.Machine) { m.Parts.BMCFirmware, m.Parts.DiskFirmware = "", "" }},
+		"second source":     {change: func(m *sim.Machine) { m.Disks[0].Model, m.Parts.DIMMs[0].Vendor = "Other", "Other" }},
+		"other model":       {change: func(m *sim.Machine) { m.Product = "Other"; lacksDIMM(m) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if r := new(rack).add(5, true, nil).add(1, true, c.change); c.want == "" {
+				r.want(t)
+			} else {
+				r.want(t, "5 of 6 have "+c.want)
+			}
+		})
+	}
+}
+
+func TestKernelsReserveMemory(t *testing.T) {
+	r := new(rack)
+	for n, mib := range []int64{515_600, 515_600, 515_600, 515_655, 514_100} {
+		h := inventoryOf(n+1, nil)
+		h.MemoryMiB = mib
+		r.addInventory(true, h)
+	}
+	r.want(t)
+}
+
+func TestMissingPartHidesNoOtherDifference(t *testing.T) {
+	new(rack).add(5, true, nil).add(1, true, func(m *sim.Machine) {
+		lacksDIMM(m)
+		m.Parts.Settings["LogicalProc"] = "Disabled"
+	}).want(t, "5 of 6 have 16 DIMMs; m6 has 15 (lacks A7)", "5 of 6 have BIOS setting LogicalProc Enabled; m6 has Disabled")
+}
+
+func TestWhatIsUsual(t *testing.T) {
+	half := func(m *sim.Machine) { m.Parts.DIMMs, m.MemoryMiB = m.Parts.DIMMs[:8], 256<<10 }
+	new(rack).add(1, true, nil).add(1, true, lacksDIMM).want(t)
+	new(rack).add(2, true, nil).add(1, true, lacksDIMM).want(t, "2 of 3 have 16 DIMMs; m3 has 15 (lacks A7)")
+	new(rack).add(6, true, nil).add(5, true, half).add(1, true, lacksDIMM).want(t, "6 of 12 have 16 DIMMs; m12 has 15 (lacks A7)")
+	new(rack).add(6, true, nil).add(3, true, half).want(t, "6 of 9 have 16 DIMMs; 3 machines have 8")
+}
+
+func TestWaitingMachinesDoNotOutvoteNodes(t *testing.T) {
+	new(rack).add(3, false, nil).add(1, false, lacksDIMM).want(t, "3 of 4 have 16 DIMMs; m4 has 15 (lacks A7)")
+	new(rack).add(2, true, nil).add(20, false, lacksDIMM).want(t, "2 of 22 have 16 DIMMs; 20 machines have 15")
+	new(rack).add(1, true, nil).add(20, false, lacksDIMM).want(t, "1 of 21 has 16 DIMMs; 20 machines have 15")
+	// They can neither side with an odd node, nor pass a setting off as unique.
+	new(rack).add(2, true, nil).add(1, true, lacksDIMM).add(20, false, lacksDIMM).want(t, "2 of 23 have 16 DIMMs; 21 machines have 15")
+	r := new(rack).add(2, true, nil).add(1, true, func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = "Disabled" })
+	r.add(20, false, func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = m.Serial })
+	if got := comparison.Compare(*r).Differences("m3"); len(got) != 1 {
+		t.Errorf("differences of the node: %q", got)
+	}
+	// The enrollment image has no driver for GPUs.
+	new(rack).add(3, true, nil).add(1, false, func(m *sim.Machine) { m.Parts.PCI[2].Driver = "" }).want(t)
+}
+
+func TestOwnValuesAreFoundFromTheData(t *testing.T) {
+	label := func(text func(*sim.Machine) string) func(*sim.Machine) {
+		return func(m *sim.Machine) { m.Parts.Settings["OwnerInfo"] = text(m) }
+	}
+	empty, own := label(func(*sim.Machine) string { return "" }), label(func(m *sim.Machine) string { return m.Serial })
+	new(rack).add(20, true, empty).add(4, true, own).want(t)
+	// Four machines share each chassis, but the last has only one.
+	r := new(rack)
+	for chassis, size := range []int{4, 4, 4, 1} {
+		r.add(size, true, label(func(*sim.Machine) string { return fmt.Sprint("chassis ", chassis) }))
+	}
+	r.want(t)
+
+	c, _ := comparison.Compare(*new(rack).add(4, true, nil)).Machine("m1")
+	verdicts := map[string]api.ComparisonVerdict{}
+	for _, p := range c.Properties {
+		verdicts[p.Property] = p.Verdict
+	}
+	if verdicts["BIOS setting BoardId"] != api.ComparedIgnored || verdicts["DIMMs"] != api.ComparedSame {
+		t.Errorf("verdicts: %v", verdicts)
+	}
+}
+
+func TestUnreadIsUnchecked(t *testing.T) {
+	r := new(rack).add(3, true, nil)
+	h := inventoryOf(4, func(m *sim.Machine) { m.Parts.DIMMs, m.Parts.Ports[0].SpeedMbps = nil, 0 })
+	h.Settings = nil
+	r.addInventory(true, h)
+	r.addInventory(true, api.Hardware{Product: h.Product})
+	r.add(1, true, func(m *sim.Machine) { m.Product = "Rare" })
+	f := comparison.Compare(*r)
+	c, _ := f.Machine("m4")
+	for _, name := range []string{"DIMMs", "BIOS settings", "port 0000:31:00.0 link speed"} {
+		if !slices.ContainsFunc(c.Properties, func(p api.ComparedProperty) bool { return p.Property == name && p.Verdict == api.ComparedUnchecked }) {
+			t.Errorf("%s is not unchecked", name)
+		}
+	}
+	for _, uuid := range []string{"m5", "m6"} {
+		if c, _ := f.Machine(uuid); c.Unchecked == "" || f.Summaries()[uuid].Verdict != api.ComparedUnchecked {
+			t.Errorf("%s: %+v", uuid, f.Summaries()[uuid])
+		}
+	}
+}
+
+func TestBMCRepeatsNoFinding(t *testing.T) {
+	r := new(rack)
+	for n := 1; n <= 4; n++ {
+		nic, supply, smt := "26.39.1002", "1.0", "Enabled"
+		if n == 4 {
+			nic, supply, smt = "26.35.1012", "0.9", "Disabled"
+		}
+		h := inventoryOf(n, func(m *sim.Machine) {
+			m.Parts.Ports[0].Firmware, m.Parts.Ports[1].Firmware, m.Parts.Settings["LogicalProc"] = nic+" (MT_1)", nic+" (MT_1)", smt
+		})
+		m := r.addInventory(true, h)
+		firmware := inventory.FirmwareVersions([]inventory.Firmware{
+			{Name: "ConnectX - " + h.NICs[0].MAC, Version: nic}, {Name: "ConnectX - " + h.NICs[1].MAC, Version: nic}, {Name: "Power supply", Version: supply},
+		})
+		m.Lists = append(m.Lists, comparison.List{Shared: comparison.NewList(comparison.BMCSettings, h.Settings)},
+			comparison.List{Shared: comparison.NewList(comparison.BMCFirmware, firmware)})
+	}
+	r.want(t, "3 of 4 have NIC 15b3:101f firmware 26.39.1002 (MT_1); m4 has 26.35.1012 (MT_1)",
+		"3 of 4 have firmware of Power supply 1.0; m4 has 0.9", "3 of 4 have BIOS setting LogicalProc Enabled; m4 has Disabled")
+}
+
+func TestAcceptanceCoversOneMachineAndValue(t *testing.T) {
+	r := new(rack).add(6, true, nil).add(2, true, lacksDIMM).add(1, true, func(m *sim.Machine) { lacksDIMM(m); m.RemoveDIMM("B1") })
+	(*r)[6].Accepted = map[string]comparison.Accepted{"DIMMs": {Value: "15"}}
+	(*r)[8].Accepted = (*r)[6].Accepted
+	r.want(t, "6 of 9 have 16 DIMMs; m9 has 14 (lacks A7, B1)", "6 of 9 have 16 DIMMs; m8 has 15 (lacks A7)")
+}
+
+func TestTrackMissing(t *testing.T) {
+	var missing []comparison.Part
+	was := inventoryOf(1, nil)
+	for _, step := range []struct {
+		name   string
+		change func(*sim.Machine)
+		want   string
+	}{
+		{"replaced and moved", func(m *sim.Machine) { m.Parts.DIMMs[0].Slot, m.Parts.PCI[1].Part = "A9", "8086:159b" }, ""},
+		{"restored", nil, ""},
+		{"lost", lacksDIMM, "DIMM A7 (32 GiB) has disappeared"},
+		{"still lost", lacksDIMM, "DIMM A7 (32 GiB) has disappeared"},
+		{"not read", func(m *sim.Machine) { m.Parts.DIMMs, m.Parts.PCI = nil, nil }, "DIMM A7 (32 GiB) has disappeared"},
+		{"back", nil, ""},
+		{"addresses shift", func(m *sim.Machine) {
+			m.Parts.PCI = m.Parts.PCI[1:]
+			m.Parts.PCI[0].Address = "0000:18:00.0"
+		}, "storage controller 0000:18:00.0 (1000:00e6) has disappeared"},
+		{"processor", func(m *sim.Machine) {
+			m.Parts.CPUs, m.Parts.DIMMs = m.Parts.CPUs[:1], m.Parts.DIMMs[:8]
+		}, "processor CPU2 (Simulated CPU) has disappeared"},
+	} {
+		is := inventoryOf(1, step.change)
+		missing, was = comparison.TrackMissing(missing, was, is), is
+		var got []string
+		for _, f := range comparison.ConditionsOf(is, missing).Findings {
+			got = append(got, f.Message)
+		}
+		if strings.Join(got, "; ") != step.want {
+			t.Errorf("%s: %q, want %q", step.name, got, step.want)
+		}
+	}
+	if left := comparison.ForgetMissing(missing, "processors"); len(left) > 0 {
+		t.Errorf("after accepting one processor: %v", left)
+	}
+}
+
+// TestVendorsSettings gives five machines the settings of a real one, if MUSTER_HARDWARE_DATA has recordings.
+func TestVendorsSettings(t *testing.T) {
+	samples := map[string]map[string]string{"own": {"Turbo": "On", "AdminPassword": "hunter2", "Menu": strings.Repeat("x", 5000)}}
+	var files []string
+	if dir := os.Getenv("MUSTER_HARDWARE_DATA"); dir != "" {
+		files, _ = filepath.Glob(filepath.Join(dir, "redfish", "*.json.gz"))
+	}
+	for _, file := range files {
+		for path, settings := range readRecordedSettings(t, file) {
+			samples[filepath.Base(file)+path] = settings
+		}
+	}
+	for name, raw := range samples {
+		settings := inventory.CleanSettings(raw)
+		for key, value := range settings {
+			if strings.Contains(strings.ToLower(key), "password") || len(value) > 160 {
+				t.Errorf("%s: kept %s", name, key)
+			}
+		}
+		shared, r := comparison.NewList(comparison.BMCSettings, settings), new(rack).add(5, true, nil)
+		for i := range *r {
+			(*r)[i].Lists = []comparison.List{{Shared: shared}}
+		}
+		r.want(t)
+		keys, changed := slices.Sorted(maps.Keys(settings)), map[string]string{}
+		for _, key := range keys {
+			changed[key] = "changed"
+		}
+		(*r)[4].Lists[0].Own = changed
+		if found := len(comparison.Compare(*r).Differences("m5")); found < len(keys)*9/10 {
+			t.Errorf("%s: found %d of %d changed settings", name, found, len(keys))
+		}
+	}
+}
+
+func readRecordedSettings(t *testing.T, file string) map[string]map[string]string {
+	f, err := os.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	text, err := gzip.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var resources map[string]json.RawMessage
+	if err := json.NewDecoder(text).Decode(&resources); err != nil {
+		t.Fatal(err)
+	}
+	all := map[string]map[string]string{}
+	for path, body := range resources {
+		var bios struct{ Attributes map[string]any }
+		if strings.HasSuffix(strings.ToLower(path), "/bios") && json.Unmarshal(body, &bios) == nil && len(bios.Attributes) > 0 {
+			all[path] = map[string]string{}
+			for name, value := range bios.Attributes {
+				all[path][name] = fmt.Sprint(value)
+			}
+		}
+	}
+	return all
+}
