@@ -44,7 +44,7 @@ func crawlConsole(v *visitor, inspect func(path string, r response), also ...str
 		patterns.Handle(p, http.NotFoundHandler())
 	}
 	c := crawl{map[string][]string{}, map[string]string{}}
-	queue := append([]string{"/", "/machines/" + dev.DemoFaultyNode, "/machines/" + dev.DemoOddNode + "/hardware"}, also...)
+	queue := append([]string{"/", "/machines/" + dev.DemoFaultyNode}, also...)
 	seen, visits, usable := map[string]bool{}, map[string]int{}, map[string]bool{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		path := queue[0]
@@ -288,7 +288,7 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 		largest = max(largest, len(r.body))
 		checkMarkup(t, path, r)
-	}, "/placements/build-vm-1") // a guest
+	}, "/placements/build-vm-1", "/machines/"+dev.DemoOddNode+"/hardware") // a guest, and a node with differences
 	if t.Logf("assets: %d bytes; largest page: %d bytes", assetBytes, largest); assetBytes+largest > maxFirstLoad {
 		t.Errorf("a first load takes up to %d bytes", assetBytes+largest)
 	}

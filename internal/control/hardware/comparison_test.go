@@ -203,6 +203,7 @@ func TestBMCValuesCountWhileItIsConfirmed(t *testing.T) {
 		for i, version := range []string{"1.1", "1.1", "1.0"} {
 			m := equipped(t, 2*i+1, nil)
 			addNode(t, s, m)
+			ExecSQL(t, s, "INSERT INTO machine_ownership VALUES ('"+m.UUID+"', 'fleet')")
 			ConfirmBMC(t, s, m.UUID)
 			MustSucceed(t, s.Write(t.Context(), "saving", StartTime, api.SystemCaller, func(t *store.Tx) error {
 				return t.SaveBMCInventory(m.UUID, nil, []inventory.Firmware{{Name: "Backplane", Version: version}})
