@@ -35,6 +35,7 @@ type Fleet interface {
 	QuorumService
 	InventoryService
 	ConditionService
+	ComparisonService
 	SoftwareService
 	ClaimService
 	DeclarationService

@@ -233,6 +233,7 @@ const (
 	AttentionDrainWaiting       AttentionKind = "drain_waiting"
 	AttentionDataWaiting        AttentionKind = "data_waiting"
 	AttentionDataLeftBehind     AttentionKind = "data_left_behind"
+	AttentionHardwareDiffers    AttentionKind = "hardware_differs"
 	AttentionGuestStopped       AttentionKind = "guest_stopped"
 	AttentionForgetPending      AttentionKind = "forget_pending"
 )
@@ -254,6 +255,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
 	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind, AttentionGuestStopped,
+	AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
@@ -264,7 +266,7 @@ func (k AttentionKind) Severity() Severity {
 		AttentionHardwareCritical, AttentionFaultyLimit:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-		AttentionGuestStopped:
+		AttentionGuestStopped, AttentionHardwareDiffers:
 		return SeverityInfo
 	}
 	return SeverityWarning

@@ -258,6 +258,9 @@ func (f *fleet) addObjects() {
 	policy.SSHKeys = []string{"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop"}
 	check(t, errorOf(f.admin.SetBootPolicy(ctx, policy)))
 	check(t, errorOf(f.admin.SetFirmwareMinimum(ctx, api.FirmwareMinimum{Vendor: "SIMDISK", Part: "Flash 3", Version: "2"})))
+	odd, err := f.admin.MachineView(ctx, dev.DemoOddNode)
+	check(t, err)
+	check(t, f.admin.AcceptDifferences(ctx, odd.NodeID, api.AcceptanceChange{Accept: map[string]string{"BIOS setting LogicalProc": "Disabled"}}))
 	check(t, errorOf(f.admin.AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "SHARED1"})))
 }
 
@@ -285,7 +288,7 @@ func TestEveryPageAndDialog(t *testing.T) {
 		}
 		largest = max(largest, len(r.body))
 		checkMarkup(t, path, r)
-	}, "/placements/build-vm-1") // a guest
+	}, "/placements/build-vm-1", "/machines/"+dev.DemoOddNode+"/hardware") // a guest, and a node with differences
 	if t.Logf("assets: %d bytes; largest page: %d bytes", assetBytes, largest); assetBytes+largest > maxFirstLoad {
 		t.Errorf("a first load takes up to %d bytes", assetBytes+largest)
 	}

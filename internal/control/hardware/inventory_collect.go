@@ -58,6 +58,10 @@ func (op Operations) saveInventory(ctx context.Context, report api.Hardware) err
 		if same = last.Repeats(op.by.NodeID, api.SourceHost, digest); err != nil || !same {
 			return err
 		}
+		changed, err := store.SettingsDiffer(r, n.ServerUUID, store.AgentSettings, h.Settings)
+		if same = !changed; err != nil || changed {
+			return err
+		}
 		if health, err = findHealthChanges(r, op.by.NodeID, report, now); err != nil {
 			return err
 		}

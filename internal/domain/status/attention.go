@@ -53,6 +53,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		l.checkNames(s, v)
 	}
 	f.checkConditions(&l, s, v)
+	f.checkComparison(&l, s, v)
 	for i := range l {
 		l[i].Machine = v.ID
 	}

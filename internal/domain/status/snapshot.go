@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/lag"
 )
 
@@ -27,6 +28,7 @@ type Fleet struct {
 
 	// Conditions holds those that have not ended, by server UUID and most urgent first.
 	Conditions map[string][]api.Condition
+	Comparisons map[string]comparison.Summary // by server UUID
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
