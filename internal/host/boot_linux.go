@@ -192,7 +192,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	f.LocalBoot = machine.LocalBoot.SupportsLocalBoot()
 	if f.Disks, err = machine.Disks(); err != nil {
 		e.logf("cannot read the disks' contents, announcing only their sizes: %v", err)
-		if f.Disks, err = hardware.ReadDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {
+		if f.Disks, err = hardware.ReadAllDisks(machine.Sys, machine.Proc, machine.Dev); err != nil {
 			return err
 		}
 	}

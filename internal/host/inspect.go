@@ -84,6 +84,9 @@ func printDisks(w io.Writer, disks []api.Disk) {
 		if d.Problem != "" {
 			fmt.Fprintf(w, "           %s\n", d.Problem)
 		}
+		if d.Warning != "" {
+			fmt.Fprintf(w, "           warning: %s\n", d.Warning)
+		}
 		if d.Failing != "" {
 			fmt.Fprintf(w, "           failing: %s\n", d.Failing)
 		}

@@ -123,6 +123,7 @@ func (l *link) describeIfDue() error {
 	if is.Pool, err = l.e.linuxMachine().Pool(); err != nil {
 		l.e.logf("cannot inspect this machine's pool: %v", err) // the profile omits the pool
 	}
+	l.describeScrubs(&is)
 	key, err := loadOverlayKey(l.dir, l.Node(), l.credential.APIKey)
 	if err != nil {
 		l.e.logf("cannot load or save this node's WireGuard key: %v", err) // the profile omits the key

@@ -9,6 +9,7 @@ import (
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/patchjob"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/host/storage"
 	"muster.internal/internal/host/vm"
 )
 
@@ -16,6 +17,7 @@ import (
 type subsystems struct {
 	monitor    *monitor
 	disks      diskWatcher
+	scrubber   *storage.Scrubber
 	neighbors  *hardware.NeighborWatcher
 	meter      hardware.LoadMeter
 	logs       *logstream.Server
@@ -48,6 +50,7 @@ func (l *link) startSubsystems() (stop func()) {
 	stopMonitor := l.monitor.run(ctx)
 	// sysfs sends no events, but a container's substitute for it does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
+	stopScrubber := l.startScrubber()
 	l.neighbors = m.WatchNeighbors(ctx)
 	startPackageWatcher(&l.packages, ctx, api.ParseImageRef(l.image).Name, func() { notify(l.monitor.updates) })
 	stopTasks := l.monitor.tasks.start(ctx)
@@ -58,6 +61,7 @@ func (l *link) startSubsystems() (stop func()) {
 		stopWarnings()
 		l.stopEFIUpdater()
 		l.erasures.Close()
+		stopScrubber()
 		l.logs.Close()
 		l.disconnect()
 		l.keyClient.Close()

@@ -54,7 +54,7 @@ type leavingMachine struct{ e *env }
 // Disks does not read the disks, because one that is still erasing itself would block.
 func (m leavingMachine) Disks() ([]api.Disk, error) {
 	machine := m.e.linuxMachine()
-	return hardware.ReadDisks(machine.Sys, machine.Proc, machine.Dev)
+	return hardware.ReadAllDisks(machine.Sys, machine.Proc, machine.Dev)
 }
 
 func (m leavingMachine) Pool() (*inventory.Pool, error) { return nil, nil }

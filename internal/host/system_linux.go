@@ -49,7 +49,7 @@ type linuxSystem struct{ *linux.Machine }
 // Devices and Disks are used to identify the machine, so they omit disk serial numbers
 // and WWNs that other machines may also see. Survey includes them.
 func (m linuxSystem) Devices() ([]api.Disk, error) {
-	disks, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
+	disks, err := hardware.ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err
 }
 
@@ -60,7 +60,7 @@ func (m linuxSystem) Disks() ([]api.Disk, error) {
 
 func (m linuxSystem) Survey() ([]api.Disk, error) {
 	disks, err := m.Machine.Disks()
-	m.MarkFailing(disks)
+	m.MarkFaults(disks)
 	return disks, err
 }
 

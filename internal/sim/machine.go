@@ -106,9 +106,15 @@ type Faults struct {
 type DiskFault string
 
 const (
-	DiskFailing DiskFault = "failing" // it works, and predicts its failure
-	DiskRemoved DiskFault = "removed"
+	DiskFailing  DiskFault = "failing" // it works, and predicts its failure
+	DiskRemoved  DiskFault = "removed"
+	DiskWorn     DiskFault = "worn"     // it has pending sectors
+	DiskCorrupt  DiskFault = "corrupt"  // its pool has found and repaired wrong data on it
+	DiskUnusable DiskFault = "unusable" // it reports no capacity
 )
+
+// DiskFaults lists every fault.
+var DiskFaults = []DiskFault{DiskFailing, DiskWorn, DiskCorrupt, DiskUnusable, DiskRemoved}
 
 // ErrPower is returned by every change attempted after a power cut.
 var ErrPower = errors.New("power lost")
@@ -199,10 +205,16 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 	}
 	h := inventory.HardwareOf(m.inventoryFacts())
 	h.BMCAddress, h.Foreign = m.BMCAddress, m.Foreign
+	pool := m.PoolStatus()
 	for i, d := range disks {
 		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {
 			v.Condition, v.Reason, d.Failing = api.DiskFailing, d.Failing, ""
+		} else if reason := cmp.Or(d.Unusable, d.Warning); reason != "" {
+			v.Condition, v.Reason, d.Warning = api.DiskWarning, reason, ""
+		}
+		if pool != nil {
+			v.FileSystemErrors = pool.ErrorsOn(d).String()
 		}
 		h.Disks[i].Disk, h.DiskVerdicts = d, append(h.DiskVerdicts, v)
 		h.Disks[i].Slot = fmt.Sprint("bay ", 1+slices.IndexFunc(m.Disks, func(k api.Disk) bool { return k.Path == d.Path }))
@@ -222,6 +234,12 @@ func (m *Machine) Survey() ([]api.Disk, error) {
 			continue
 		case DiskFailing:
 			d.Failing = "SMART: Reallocated_Sector_Ct"
+		case DiskWorn:
+			d.Warning = "SMART: 529 pending sectors"
+		case DiskUnusable:
+			d.Size, d.Contents, d.Unusable = 0, nil, "it reports no capacity"
+			all = append(all, d)
+			continue
 		}
 		d.Contents = slices.Clone(d.Contents)
 		for _, p := range m.Pools {

@@ -16,7 +16,7 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 		return nil
 	}
 	p := m.Pools[0]
-	status := &inventory.Pool{Kind: p.Kind, GUID: p.GUID}
+	status := &inventory.Pool{Kind: p.Kind, GUID: p.GUID, Scrub: m.lastScrub(p.GUID)}
 	for _, v := range p.VDevs {
 		g := inventory.PoolGroup{Type: v.Type, FaultTolerance: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
 		if p.Kind == api.Btrfs {
@@ -27,14 +27,27 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 			if slices.Contains(p.Offline, d.Identity()) {
 				member.State = inventory.MemberOffline
 			}
-			if m.Faults.Disks[d.Serial] == DiskRemoved { // a pool cannot identify a disk that is gone
+			switch m.Faults.Disks[d.Serial] {
+			case DiskRemoved, DiskUnusable: // a pool cannot identify a disk that is gone
 				member.Identity, member.State = "", inventory.MemberAbsent
+			case DiskCorrupt:
+				member.Errors.Checksum = 7680
+				status.Scrub.RepairedBytes += member.Errors.Checksum * 4096
 			}
 			g.Members = append(g.Members, member)
 		}
 		status.Groups = append(status.Groups, g)
 	}
 	return status
+}
+
+// lastScrub describes a pool that has always been scrubbed on time, and instantly.
+func (m *Machine) lastScrub(guid string) api.Scrub {
+	if m.TrueTime == nil {
+		return api.Scrub{}
+	}
+	due := inventory.NextScrub(guid, m.TrueTime().Add(-inventory.ScrubPeriod/3), false)
+	return api.Scrub{FinishedAt: due.Add(-inventory.ScrubPeriod), DueAt: due}
 }
 
 // BootArgs returns the kernel arguments on the EFI partitions, or nil if the disks cannot boot.

@@ -99,7 +99,7 @@ func eraseDisk(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodeID string,
 			return err
 		}
 	}
-	return a.PrintResultAndWait(ctx, &e, erasureSucceeds(f, &e), func(w io.Writer) {
+	return a.PrintResultAndWait(ctx, &e, erasureSucceedsWithNotes(a, f, &e), func(w io.Writer) {
 		when := ""
 		if e.State == api.ErasureWaiting {
 			when = " once it is decommissioned"
@@ -153,6 +153,19 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 			return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, e.DiskID, "disk "+name+" to become decommissioned")
 		}
 		return "the erasure of disk " + name + ": " + e.Summary(), nil
+	}
+}
+
+// erasureSucceedsWithNotes also prints what the erasure did not cover.
+func erasureSucceedsWithNotes(a *cmdutil.App, f api.Fleet, e *api.Erasure) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		waitingFor, err := erasureSucceeds(f, e)(ctx)
+		if err == nil && waitingFor == "" {
+			for _, note := range cmdutil.OrZero(e.Result).Notes {
+				fmt.Fprintln(a.Stderr, "note: "+display.Clean(note))
+			}
+		}
+		return waitingFor, err
 	}
 }
 

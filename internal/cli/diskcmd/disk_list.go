@@ -117,10 +117,13 @@ func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
 	return cmdutil.OrDash(text)
 }
 
-// WarnFailingDisk prints the command that replaces d, if it is failing.
+// WarnFailingDisk prints the command that replaces d, if it is failing or has a warning.
 func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	if d.Health.Failing() {
 		a.Warn(w, "disk %s is %s; run muster %s", d.Title(), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
+	} else if d.Health.Faulty() {
+		a.Warn(w, "disk %s has a %s; to take it out of use, run muster %s",
+			d.Title(), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
 	}
 }
 
@@ -278,6 +281,9 @@ func FormatDiskPolicy(d api.NodeDisk) string {
 
 // FormatDiskContents lists the pools and file systems on a disk.
 func FormatDiskContents(d api.Disk) string {
+	if d.Unusable != "" {
+		return "unusable: " + d.Unusable
+	}
 	var words []string
 	for _, c := range d.Contents {
 		words = append(words, strings.TrimSpace(c.Kind+" "+c.Name))

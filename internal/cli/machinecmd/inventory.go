@@ -227,7 +227,10 @@ func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Nod
 		pairs := []any{"node", n.Title(), "reported", p.ProfiledAt, "operating system", strings.TrimSpace(system.OS + " " + system.OSVersion),
 			"kernel", system.Kernel}
 		if system.Pool != nil {
-			pairs = append(pairs, "pool", system.Pool.Health())
+			pairs = append(pairs, "pool", system.Pool.Health(), "scrub", inventory.DescribeScrub(system.Pool.Scrub))
+		}
+		for _, at := range slices.Sorted(maps.Keys(system.DiskScrubs)) {
+			pairs = append(pairs, "scrub", at+": "+inventory.DescribeScrub(system.DiskScrubs[at]))
 		}
 		for _, name := range slices.Sorted(maps.Keys(p.Facts)) {
 			pairs = append(pairs, name, p.Facts[name])

@@ -79,7 +79,7 @@ func diskStatus(k api.NodeDisk) value {
 		return badge(k.State)
 	case k.ReplacedBy != "":
 		return value{Text: "Being replaced", Badge: display.Busy}
-	case k.MissingSince != nil, k.Health.Failing() && k.Policy == api.DiskPolicyInService:
+	case k.MissingSince != nil, k.Health.Faulty() && k.Policy == api.DiskPolicyInService:
 		return labelBadge(display.DiskFault(k))
 	case k.Policy == api.DiskPolicyGracefulRemove:
 		return value{Text: "Removing", Badge: display.Busy}
@@ -184,6 +184,9 @@ func diskPage(r *request) (*page, error) {
 		}
 		p.add(notice{Tone: display.Danger, Title: "This disk is failing", Buttons: []button{action},
 			Text: sentence(k.Health.Reason) + " Nothing new is placed on it. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk)})
+	case k.Health.Faulty():
+		p.add(notice{Tone: display.Warning, Title: "This disk has a warning", Text: sentence(k.Health.Reason) +
+			" It is still used. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk)})
 	}
 	about := properties{
 		{"Machine", machine.linkedTo(machine.Href + "/disks")},
@@ -308,7 +311,7 @@ func surveyCard(r *request, m api.MachineDetail) card {
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
-		t.add("", mono(k.Name()).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)), text(cmp.Or(explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
+		t.add("", mono(k.Name()).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)), text(cmp.Or(prefixed("Unusable: ", k.Unusable), explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
 	}
 	c := newCard("Surveyed disks", t)
 	if registration.SurveyedAt != nil {

@@ -119,7 +119,8 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	// A disk that was adopted again has several records, and the newest describes it.
 	slices.SortFunc(disks, func(a, b api.NodeDisk) int { return b.CreatedAt.Compare(a.CreatedAt) })
 	health, reasons, _ := strings.Cut(pool.Health(), " (")
-	diagram := poolDiagram{Title: sentenceCase(health), Detail: string(pool.Kind)}
+	diagram := poolDiagram{Title: sentenceCase(health),
+		Detail: joinNonEmpty(string(pool.Kind), "scrub: "+inventory.DescribeScrub(pool.Scrub))}
 	for i, g := range pool.Groups {
 		group := poolGroup{Role: sentenceCase(g.Type), Erased: true}
 		if len(pool.Groups) > 1 && !g.Auxiliary() {
@@ -138,7 +139,7 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 		}
 		for _, k := range disks {
 			id := k.Disk.Identity()
-			if k.Member && k.ReplacedBy == "" && health == "degraded" && !isOnline(pool, id) && pool.ReplacementBlocker(id) == "" {
+			if k.Member && k.ReplacedBy == "" && !isSound(pool, id) && pool.Degraded() && pool.ReplacementBlocker(id) == "" {
 				n.Buttons = append(n.Buttons, r.button("disk-replace", "id", k.ID).labeled("Replace "+clean(k.Disk.Name())))
 			}
 		}
@@ -148,9 +149,9 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	return nil
 }
 
-func isOnline(pool *inventory.Pool, identity string) bool {
+func isSound(pool *inventory.Pool, identity string) bool {
 	_, m := pool.Find(identity)
-	return m != nil && m.State == inventory.MemberOnline
+	return m != nil && m.State == inventory.MemberOnline && !m.Errors.Any()
 }
 
 func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
@@ -163,6 +164,10 @@ func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
 	switch {
 	case m.Incoming:
 		disk.Status = value{Text: "Receiving data", Badge: display.Busy}
+	case m.State == inventory.MemberOnline && m.Errors.Any():
+		disk.Status, disk.Note = value{Text: "Has errors", Badge: display.Warning}, m.Errors.String()
+	case m.State == inventory.MemberOnline && m.Spare:
+		disk.Status = value{Text: "Spare in use", Badge: display.Warning}
 	case m.State == inventory.MemberOnline:
 		disk.Status.Badge = display.Good
 	}

@@ -33,7 +33,7 @@ func emitPoolEvent(t *store.Tx, nodeID string, p *inventory.Pool) error {
 	}
 	detail := db.Detail{"reason": truncateName(p.Health())}
 	for _, d := range disks {
-		if d.Member && p.Lacks(d) {
+		if d.Member && (p.Lacks(d) || p.ErrorsOn(d.Disk).Any()) {
 			detail["serial"], detail["command"] = d.Disk.Serial, "muster "+explain.ReplacementCommand(d, explain.NewDisk)
 		}
 	}

@@ -93,7 +93,9 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 		if err != nil {
 			return p, err
 		} else if reason != "" {
-			p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d.Disk, Reason: reason})
+			// A BMC's virtual media are removable, and often have no identity.
+			failure := !d.Remote && (d.Unusable != "" || d.Problem != "" && !d.Removable)
+			p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d.Disk, Reason: reason, Failure: failure})
 			continue
 		}
 		one, err := planDiskErasure(from, m.Node, d)
@@ -103,8 +105,13 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 		p.Disks, covered = append(p.Disks, one), append(covered, d.PreciseIdentity(), d.Size, one.Attempt)
 	}
 	for _, d := range missing {
-		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: "it was missing when the machine last reported its disks"})
+		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: skippedMissing})
 	}
+	hidden, err := findHiddenDisks(from, m)
+	if err != nil {
+		return p, err
+	}
+	p.Skipped = append(p.Skipped, hidden...)
 	switch {
 	case len(p.Disks) == 0 && len(p.Skipped) > 0:
 		return p, refuse("no disk is left to erase; " + p.Skipped[0].Disk.Describe() + ": " + p.Skipped[0].Reason)
@@ -115,6 +122,27 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 	}
 	p.Digest, err = erasurePlanDigest(covered...)
 	return p, err
+}
+
+const skippedMissing = "it was missing when the machine last reported its disks"
+
+// findHiddenDisks returns an entry for each storage controller whose disks the machine cannot list.
+func findHiddenDisks(from db.Querier, m *store.Machine) (all []api.SkippedDisk, _ error) {
+	last, err := store.FindLatestCollection(from, m.UUID)
+	if err != nil {
+		return nil, err
+	}
+	h, err := last.Hardware()
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range h.WithoutDriver {
+		if c.Kind == "storage" {
+			all = append(all, api.SkippedDisk{Disk: api.Disk{Path: "pci-" + c.Address}, Failure: true,
+				Reason: "it is storage controller " + c.Part + ", which has no driver, so its disks are not listed"})
+		}
+	}
+	return all, nil
 }
 
 // findLastDisks returns the disks that a machine last reported, and those that were in use and

@@ -295,6 +295,24 @@ func TestMachineErasureIsWithdrawn(t *testing.T) {
 	}
 }
 
+func TestMachineErasureFailsForUnusableDrive(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		g := newMachineErasureFixture(t, s)
+		drive := DiskInSlot("sdz", "B520")
+		drive.Size, drive.Unusable = 0, "it reports no capacity"
+		g.ReportDisks(0, g.old, g.blank, drive)
+		if _, err := g.Adopt(0, "B520"); err == nil || !strings.Contains(err.Error(), drive.Unusable) {
+			t.Errorf("adopting it: %v", err)
+		}
+		MustSucceed(t, g.expunge(g.approval()))
+		g.self.Disks = append(g.self.Disks, drive.Disk)
+		g.finish("key", g.boot("key")...)
+		if x := g.state(); x.IsOpen() || len(x.Skipped) != 1 || x.FailedSkip() == nil || x.Skipped[0].Reason != drive.Unusable {
+			t.Errorf("open %v, skipped %+v", x.IsOpen(), x.Skipped)
+		}
+	})
+}
+
 func TestMachineErasureLeavesRemoteVolumes(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		g := newMachineErasureFixture(t, s)

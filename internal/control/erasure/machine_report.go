@@ -198,10 +198,12 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 		disks = slices.DeleteFunc(slices.Clone(disks), e.Disk.Matches)
 	}
 	for _, d := range disks {
-		known := slices.ContainsFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() })
-		if !known && len(x.Skipped) < 2*api.MaxOpenErasures {
-			x.Skipped = append(x.Skipped, api.SkippedDisk{
-				Disk: disklayout.AtRest(d), Reason: cmp.Or(d.Unusable, api.SkippedUnapproved), Failure: true})
+		found := api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: cmp.Or(d.Unusable, api.SkippedUnapproved), Failure: true}
+		switch i := slices.IndexFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() }); {
+		case i >= 0 && x.Skipped[i].Reason == skippedMissing:
+			x.Skipped[i] = found
+		case i < 0 && len(x.Skipped) < 2*api.MaxOpenErasures:
+			x.Skipped = append(x.Skipped, found)
 		}
 	}
 	return nil
@@ -225,6 +227,8 @@ func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
 	}
 	if i := slices.IndexFunc(attached, e.Disk.Matches); i < 0 {
 		return t.TransitionErasure(e, lifecycle.FailErasure, "the disk is not attached to the machine")
+	} else if attached[i].Unusable != "" {
+		return t.TransitionErasure(e, lifecycle.FailErasure, attached[i].Unusable)
 	} else if attached[i].Remote { // the node's inventory may not have shown it
 		return t.TransitionErasure(e, lifecycle.FailErasure, remoteIsNotErased)
 	}

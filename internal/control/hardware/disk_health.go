@@ -14,10 +14,11 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// Audit actions for a drive's verdict on itself. Their subject is the disk if it is in service,
+// Audit actions for a disk's health. Their subject is the disk if it is in service,
 // and otherwise its node.
 const (
 	actionDiskFailing   = "disk_failing"
+	actionDiskWarning   = "disk_warning"
 	actionDiskRecovered = "disk_recovered"
 )
 
@@ -83,7 +84,7 @@ func findHealthChanges(from db.Querier, nodeID string, h api.Hardware, now time.
 }
 
 // saveDiskHealth stores the verdicts in an agent's report, and emits an event for each disk
-// that has begun or ceased to fail.
+// whose fault has begun, changed or ended.
 func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 	changes, err := findHealthChanges(t, nodeID, h, t.Now)
 	if err != nil {
@@ -103,8 +104,8 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 		if _, err := t.Exec(putDiskHealthQuery, nodeID, c.identity, c.is.Slot, string(c.is.Condition), c.is.Reason, checked); err != nil {
 			return err
 		}
-		if c.was.Failing() != c.is.Failing() {
-			if err := emitHealthEvent(t, nodeID, c); err != nil {
+		if action := c.action(); action != "" {
+			if err := emitHealthEvent(t, nodeID, action, c); err != nil {
 				return err
 			}
 		}
@@ -112,11 +113,25 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 	return nil
 }
 
-func emitHealthEvent(t *store.Tx, nodeID string, c healthChange) error {
-	d, action := c.disk, actionDiskRecovered
+// action returns the event for a change, or "". A warning matters only on a disk that is in use.
+func (c healthChange) action() string {
+	switch is := c.is.Condition; {
+	case is == c.was.Condition:
+	case is == api.DiskFailing:
+		return actionDiskFailing
+	case is == api.DiskWarning && (c.disk.InService() || c.was.Failing()):
+		return actionDiskWarning
+	case is == api.DiskHealthy && (c.was.Failing() || c.was.Faulty() && c.disk.InService()):
+		return actionDiskRecovered
+	}
+	return ""
+}
+
+func emitHealthEvent(t *store.Tx, nodeID, action string, c healthChange) error {
+	d := c.disk
 	detail := db.Detail{"node_id": nodeID, "serial": d.Serial, "disk": d.Describe(), "path": d.Path, "slot": d.Slot}
-	if c.is.Failing() {
-		action, detail["reason"] = actionDiskFailing, c.is.Reason
+	if c.is.Faulty() {
+		detail["reason"] = c.is.Reason
 	}
 	if !d.InService() {
 		return t.AuditNotice(action, store.NodeSubject(nodeID), detail)
@@ -156,16 +171,17 @@ func (s *Service) CountDiskHealth(ctx context.Context) (counts map[string]int, e
 	return counts, err
 }
 
-// FaultyStorage returns all disks of the given nodes, and of those that have a failing disk.
+// FaultyStorage returns all disks of the given nodes, and of those that have a failing disk or one
+// in service with a warning.
 func (s *Service) FaultyStorage(ctx context.Context, nodeIDs []string) (all map[string]status.Storage, err error) {
 	err = s.Snapshot(ctx, "reading faulty disks", func(r *db.ReadTx) error {
 		all = map[string]status.Storage{}
-		failing, err := store.FindFailingDisks(r)
+		faulty, err := store.FindFaultyDisks(r)
 		if err != nil {
 			return err
 		}
 		ids := slices.Clone(nodeIDs)
-		for key := range failing {
+		for key := range faulty {
 			ids = append(ids, key.NodeID)
 		}
 		slices.Sort(ids)

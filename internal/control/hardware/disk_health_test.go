@@ -48,7 +48,12 @@ func TestDiskVerdicts(t *testing.T) {
 			{api.DiskVerdict{Condition: api.DiskFailing, Reason: "worn"}, api.DiskFailing, 0},
 			{api.DiskVerdict{Condition: api.DiskUnknown}, api.DiskFailing, time.Minute},
 			{api.DiskVerdict{Condition: api.DiskHealthy, AgeSeconds: math.MaxInt64}, api.DiskFailing, 2 * time.Minute},
+			{api.DiskVerdict{Condition: api.DiskUnknown, FileSystemErrors: "1 read error"}, api.DiskFailing, 3 * time.Minute},
 			{api.DiskVerdict{Condition: api.DiskFailing, Reason: "worn out"}, api.DiskFailing, 0},
+			{api.DiskVerdict{Condition: api.DiskHealthy}, api.DiskHealthy, 0},
+			{api.DiskVerdict{Condition: api.DiskHealthy, FileSystemErrors: "1 read error"}, api.DiskWarning, 0},
+			{api.DiskVerdict{Condition: api.DiskPending}, api.DiskWarning, time.Minute},
+			{api.DiskVerdict{Condition: api.DiskWarning, Reason: "pending sectors"}, api.DiskWarning, 0},
 			{api.DiskVerdict{Condition: api.DiskHealthy}, api.DiskHealthy, 0},
 			{api.DiskVerdict{Condition: api.DiskHealthy}, api.DiskHealthy, 0},
 		} {
@@ -60,7 +65,7 @@ func TestDiskVerdicts(t *testing.T) {
 				t.Errorf("verdict %d: %d disks count as failing", i, n)
 			}
 		}
-		if got := strings.Join(events(g, id), " "); got != "adopt_disk disk_failing disk_recovered" {
+		if got := strings.Join(events(g, id), " "); got != "adopt_disk disk_failing disk_recovered disk_warning disk_recovered" {
 			t.Errorf("events: %s", got)
 		}
 		if n := len(Must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, g.Nodes[0]))); n != inventories {

@@ -102,7 +102,9 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 func updateMissingDisks(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
 	slots := map[string]string{}
 	for _, d := range attached {
-		slots[d.Record.ID] = cmp.Or(d.Slot, d.Path)
+		if d.Unusable == "" {
+			slots[d.Record.ID] = cmp.Or(d.Slot, d.Path)
+		}
 	}
 	for _, d := range m.Disks {
 		if d.ID == "" || d.State != api.DiskInService {

@@ -20,7 +20,9 @@ func (s *Service) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 // addReports returns s with a summary of the node's last apply and storage pool.
 func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if pool := n.System.Pool; pool != nil {
-		s.Pool = pool.Health()
+		if s.Pool = pool.Health(); pool.Scrub != (api.Scrub{}) {
+			s.Scrub = &pool.Scrub
+		}
 	}
 	r := n.Report
 	if r == nil {

@@ -22,7 +22,7 @@ var (
 	bootSourcesGauge   = metrics.Gauge("muster_node_boot_sources", "Nodes that run one of muster's images, by what they can boot from: only the network, or also some or all of their pool's disks.", "source")
 	clockSkewGauge     = metrics.Gauge("muster_node_clock_skew_max_seconds", "The largest difference between the clock of a connected node and the control plane's, or 0 if it is under a minute.")
 	disksGauge         = metrics.Gauge("muster_disks", "Adopted disks by policy, without decommissioned ones. A disk that should be in service and is absent counts as missing.", "status")
-	diskHealthGauge    = metrics.Gauge("muster_disk_health", "Adopted disks by their SMART or NVMe verdict, without decommissioned and expunged ones.", "condition")
+	diskHealthGauge    = metrics.Gauge("muster_disk_health", "Adopted disks by their health, without decommissioned and expunged ones.", "condition")
 	placementsGauge    = metrics.Gauge("muster_placements", "Placements that have not ended, by state.", "state")
 	placementHealth    = metrics.Gauge("muster_placement_health", "Placements that have not ended, by health.", "health")
 	overdueGauge       = metrics.Gauge("muster_placements_overdue", "Placements that have outlasted the deadline of their phase. At most 200 have their own series.")
@@ -82,7 +82,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells
-		metrics.AddCounts(scrape, diskHealthGauge, health, api.DiskHealthy, api.DiskFailing, api.DiskUnknown, api.DiskPending)
+		metrics.AddCounts(scrape, diskHealthGauge, health, api.DiskHealthy, api.DiskWarning, api.DiskFailing, api.DiskUnknown, api.DiskPending)
 	}
 	metrics.AddCounts(scrape, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
 	metrics.AddCounts(scrape, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthPending, api.HealthStarting, api.HealthStopped, api.HealthFlapping, api.Unhealthy, api.HealthUnknown)

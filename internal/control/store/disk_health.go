@@ -11,6 +11,9 @@ var (
 	diskHealthQuery   = db.Define("disk-health/node", selectDiskHealth+` WHERE node_id = $1`)
 	diskHealthOfQuery = db.DefineLookup("disk-health/of-nodes", selectDiskHealth+` WHERE node_id IN %s`)
 	failingDisksQuery = db.Define("disk-health/failing", selectDiskHealth+` WHERE verdict = 'failing'`)
+	faultyDisksQuery  = db.Define("disk-health/faulty", selectDiskHealth+` h
+WHERE verdict IN ('failing', 'warning') AND (verdict = 'failing' OR EXISTS (
+SELECT 1 FROM disks d WHERE d.node_id = h.node_id AND d.identity = h.identity AND d.state = 'in_service'))`)
 )
 
 // A DiskKey identifies a disk of a node, whether or not it is adopted.
@@ -61,4 +64,10 @@ func FindDiskHealthOf(from *db.ReadTx, nodeIDs []any) (DiskHealthRows, error) {
 func FindFailingDisks(from db.Querier) (DiskHealthRows, error) {
 	all := DiskHealthRows{}
 	return all, from.Each(failingDisksQuery, nil, all.add)
+}
+
+// FindFaultyDisks is FindFailingDisks plus the disks in service that have a warning.
+func FindFaultyDisks(from db.Querier) (DiskHealthRows, error) {
+	all := DiskHealthRows{}
+	return all, from.Each(faultyDisksQuery, nil, all.add)
 }

@@ -66,7 +66,7 @@ var declarations = map[Effect]string{
 		claim drain_claim keep_claim release_claim break_claim expire_claim end_claim
 
 		adopt_disk remove_disk keep_disk expunge_disk decommission_disk replace_disk cancel_replace_disk
-		disk_replaced disk_missing disk_returned disk_failing disk_recovered pool_degraded pool_recovered
+		disk_replaced disk_missing disk_returned disk_failing disk_warning disk_recovered pool_degraded pool_recovered
 		approve_erasure release_erasure start_erasure complete_erasure fail_erasure cancel_erasure
 		abandon_erasure withdraw_erasure expire_erasure machine_erasure_due machine_erasure_ended
 		register_erasure_key boot_to_erase refuse_erasure_boot

@@ -79,6 +79,7 @@ var phrases = map[string]string{
 	"pool_degraded":     "pool degraded",
 	"pool_recovered":    "pool recovered",
 	"disk_failing":      "{disk} is failing",
+	"disk_warning":      "{disk} has a warning",
 	"disk_missing":      "{disk} is missing",
 	"disk_returned":     "{disk} is back",
 	"remove_disk":       "removal of {disk} started",

@@ -65,7 +65,7 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 // do, none may be used.
 func assignIdentity(r api.NodeDisk, matches []*Attached) {
 	if len(matches) == 1 {
-		matches[0].Disk, matches[0].Problem = matches[0].WithIdentity(r.Disk.Identity()), ""
+		matches[0].Disk, matches[0].Problem = matches[0].WithIdentity(r.Disk.Identity()), matches[0].Unusable
 		return
 	}
 	var group []api.Disk

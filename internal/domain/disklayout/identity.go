@@ -67,8 +67,8 @@ func describeContents(d api.Disk) string {
 // under.
 type Identified struct {
 	api.Disk
-	// Problem is the reason why the disk cannot be told from others, or "". Such a disk
-	// must not be written to.
+	// Problem is the reason why the disk is unusable or cannot be told from others, or "". Such
+	// a disk must not be written to.
 	Problem string
 }
 
@@ -82,6 +82,9 @@ func Identify(devices []api.Disk) []Identified {
 	for i := range sorted {
 		sorted[i].KnownAs = "" // only the control plane assigns identities
 		d := sorted[i]
+		if d.Unusable != "" { // it cannot be mistaken for another, because nothing can be written to it
+			continue
+		}
 		byIdentifiers[identifiers(d)] = append(byIdentifiers[identifiers(d)], d)
 		byWWN[d.RealWWN()] = append(byWWN[d.RealWWN()], d)
 		bySerial[serialIdentity(d)] = append(bySerial[serialIdentity(d)], d)
@@ -93,6 +96,8 @@ func Identify(devices []api.Disk) []Identified {
 		same, wwn, serial := byIdentifiers[key], d.RealWWN(), d.RealSerial()
 		k := Identified{Disk: d}
 		switch {
+		case d.Unusable != "":
+			k.Problem = d.Unusable
 		case merged[key]:
 			continue
 		case wwn == "" && serial == "":

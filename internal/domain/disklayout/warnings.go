@@ -11,7 +11,7 @@ import (
 // planWarnings lists the data that approving the setup plan destroys, the disks with
 // doubtful identifiers, and what makes the pool a poor use of the candidates.
 func planWarnings(p api.SetupPlan, candidates []api.Disk) []string {
-	all := slices.Concat(dataWarnings(p), seedWarnings(p), identityWarnings(p))
+	all := slices.Concat(dataWarnings(p), seedWarnings(p), identityWarnings(p), healthWarnings(p))
 	if p.Layout == "single" {
 		all = append(all, "the pool has no redundancy: if its only disk fails, all data is lost")
 	}
@@ -66,6 +66,15 @@ func seedWarnings(p api.SetupPlan) (all []string) {
 	for _, u := range p.Unused {
 		if HoldsSeed(u.Disk) {
 			all = append(all, describe(u.Disk)+" keeps an earlier cloud image and its user data; the firmware may start it while no booter answers, so select or erase that disk")
+		}
+	}
+	return all
+}
+
+func healthWarnings(p api.SetupPlan) (all []string) {
+	for _, d := range p.Members() {
+		if d.Warning != "" {
+			all = append(all, describe(d)+" has a warning ("+d.Warning+"); consider excluding it")
 		}
 	}
 	return all

@@ -114,13 +114,13 @@ func sortedByStage[T any, S comparable](items []T, stage func(T) S, order ...S) 
 	})
 }
 
-// DiskFault returns "missing" or "failing", or the zero label if d is neither.
+// DiskFault returns "missing", "failing" or "warning", or else the zero label.
 func DiskFault(d api.NodeDisk) Label {
 	switch {
 	case d.MissingSince != nil:
 		return State("missing")
-	case d.Health.Failing():
-		return State("failing")
+	case d.Health.Faulty():
+		return State(d.Health.Condition)
 	}
 	return Label{}
 }

@@ -85,6 +85,8 @@ func checkErased(r api.ErasureResult) error {
 		return fmt.Errorf("the method %q is unknown", r.Method)
 	case r.Category != api.ErasureClear && (r.Category != api.ErasurePurge || r.Method == api.ErasureOverwrite):
 		return fmt.Errorf("the method %s cannot have the category %q", r.Method, r.Category)
+	case r.Category == api.ErasurePurge && IsVolume(r.Disk):
+		return errors.New("a RAID volume or a virtual disk cannot be purged")
 	}
 	return nil
 }

@@ -75,11 +75,14 @@ func TestVerify(t *testing.T) {
 func TestOnlyVerifiedErasuresAreSigned(t *testing.T) {
 	ca, key, _ := newExpiredCA(t)
 	for name, change := range map[string]func(*Certificate){
-		"failure":            func(c *Certificate) { c.Result.Failure = &api.ErasureFailure{} },
-		"not verified":       func(c *Certificate) { c.Result.Verification.Passed = false },
-		"nothing read":       func(c *Certificate) { c.Result.Verification.BytesRead = 0 },
-		"partly erased":      func(c *Certificate) { c.Result.Bytes-- },
-		"no identity":        func(c *Certificate) { c.Result.Disk.Serial = "" },
+		"failure":       func(c *Certificate) { c.Result.Failure = &api.ErasureFailure{} },
+		"not verified":  func(c *Certificate) { c.Result.Verification.Passed = false },
+		"nothing read":  func(c *Certificate) { c.Result.Verification.BytesRead = 0 },
+		"partly erased": func(c *Certificate) { c.Result.Bytes-- },
+		"no identity":   func(c *Certificate) { c.Result.Disk.Serial = "" },
+		"purge of a volume": func(c *Certificate) {
+			c.Result.Method, c.Result.Category, c.Result.Disk.Model = api.ErasureSCSISanitize, api.ErasurePurge, "LOGICAL VOLUME"
+		},
 		"overwrite as purge": func(c *Certificate) { c.Result.Category = api.ErasurePurge },
 		"unknown method":     func(c *Certificate) { c.Result.Method = "discard" },
 		"no approver":        func(c *Certificate) { c.ApprovedBy = "" },

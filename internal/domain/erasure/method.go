@@ -2,6 +2,7 @@ package erasure
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -34,8 +35,18 @@ type Drive struct {
 	FormatsAll bool
 	// Frozen, HasPassword and Locked are the state of ATA security.
 	Frozen, HasPassword, Locked bool
-	// HiddenBytes is the size of an ATA host protected area.
-	HiddenBytes int64
+	// SanitizeObstacle says why an ATA drive that supports SANITIZE would not start one.
+	SanitizeObstacle string
+	// HiddenBytes is the size of an ATA host protected area, and OverlayBytes is what a device
+	// configuration overlay hides.
+	HiddenBytes, OverlayBytes int64
+	// UnallocatedBytes is the capacity of an NVMe drive that belongs to no namespace.
+	UnallocatedBytes int64
+	// Unchecked lists what the drive would not tell, such as "a host protected area".
+	Unchecked []string
+	// Rotates is set if the drive itself reports a rotation rate. The kernel assumes one if the
+	// drive or its controller says nothing.
+	Rotates bool
 }
 
 // A Plan is one way to erase a disk.
@@ -47,7 +58,7 @@ type Plan struct {
 
 var methodsByTransport = map[string][]api.ErasureMethod{
 	"NVMe": {api.ErasureNVMeSanitize, api.ErasureNVMeFormat},
-	"ATA":  {api.ErasureATASecureErase},
+	"ATA":  {api.ErasureATASanitize, api.ErasureATASecureErase},
 	"SCSI": {api.ErasureSCSISanitize},
 }
 
@@ -115,6 +126,9 @@ func (d Drive) obstacle(m api.ErasureMethod) (reason, nextStep string) {
 		return "the drive does not support it", anotherMethod
 	case len(d.Siblings) > 0 && (m != api.ErasureNVMeFormat || d.FormatsAll):
 		return "it could also erase " + strings.Join(d.Siblings, ", "), anotherMethod
+	case m == api.ErasureATASanitize && d.SanitizeObstacle != "":
+		return d.SanitizeObstacle, anotherMethod
+	case m == api.ErasureATASanitize: // it needs no password, and ignores frozen security
 	case d.Frozen:
 		return "the drive's ATA security is frozen", "unplug the drive and plug it in again while the machine runs, or " + anotherMethod
 	case d.HasPassword:
@@ -123,34 +137,75 @@ func (d Drive) obstacle(m api.ErasureMethod) (reason, nextStep string) {
 	return "", ""
 }
 
-// category follows NIST SP 800-88 Revision 1, appendix A. It is stricter for one of several
-// namespaces, since blocks that once held its data may belong to another by now.
+// category follows NIST SP 800-88 Revision 1, appendix A. It is stricter wherever the erased
+// device may not be the whole drive: blocks that once held its data may lie outside it by now.
 func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 	switch {
-	case m == api.ErasureOverwrite, t == NormalErase, len(d.Siblings) > 0:
+	case m == api.ErasureOverwrite, t == NormalErase, t.overwrites() && !d.Rotates:
 		return api.ErasureClear
-	case d.Disk.SSD && (t == EnhancedErase || t == DriveOverwrite):
+	case IsVolume(d.Disk), len(d.Siblings) > 0, d.HiddenBytes > 0, d.OverlayBytes > 0:
+		return api.ErasureClear
+	case m == api.ErasureNVMeFormat && d.UnallocatedBytes > 0:
 		return api.ErasureClear
 	}
 	return api.ErasurePurge
 }
 
-// Limits returns what a plan leaves out on this drive, for the certificate.
+// overwrites reports whether the drive carries out t by writing, which purges only magnetic media.
+func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOverwrite }
+
+// volumeNames matches the vendors and models under which RAID controllers, storage arrays and
+// hypervisors present their volumes.
+var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|broadcom|adaptec|` +
+	`areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
+
+// IsVolume reports whether d is known not to be a physical drive.
+func IsVolume(d api.Disk) bool {
+	return d.Remote || d.Transport == "virtio" || volumeNames.MatchString(d.Vendor+" "+d.Model)
+}
+
+const beyondVolume = "spares, former members, caches, snapshots and the space outside it keep their data"
+
+// Limits returns what a plan leaves out or cannot check on this drive, for the certificate.
 func (d Drive) Limits(p Plan) (notes []string) {
-	if p.Method == api.ErasureOverwrite {
-		notes = append(notes, "an overwrite does not reach spare or remapped blocks")
+	add := func(applies bool, format string, args ...any) {
+		if applies {
+			notes = append(notes, fmt.Sprintf(format, args...))
+		}
 	}
-	if p.Technique == CryptoErase {
-		notes = append(notes, "a crypto erase relies on the drive's encryption of all data that it ever stored")
+	overwrite, transport := p.Method == api.ErasureOverwrite, d.Disk.Transport
+	// An ATA or NVMe drive is asked for its serial number. A SCSI device could be anything.
+	confirmed := d.Unknown == "" && transport != "SCSI" || d.Rotates || len(d.Supports[api.ErasureSCSISanitize]) > 0
+	add(IsVolume(d.Disk), "this is a RAID volume or a virtual disk, not a physical drive; %s", beyondVolume)
+	add(!IsVolume(d.Disk) && !confirmed,
+		"the device was not confirmed to be a physical drive; if it is a RAID volume or a virtual disk, %s", beyondVolume)
+	add(overwrite, "an overwrite does not reach spare or remapped blocks")
+	add(p.Technique.overwrites() && !d.Rotates,
+		"the drive does not report rotating media, and on flash memory this command may miss spare blocks")
+	add(p.Technique == CryptoErase, "a crypto erase relies on the drive's encryption of all data that it ever stored")
+	add(len(d.Siblings) > 0, "the same drive may hold more data in %s", strings.Join(d.Siblings, ", "))
+	add(d.UnallocatedBytes > 0 && p.Method != api.ErasureNVMeSanitize,
+		"%d bytes of the drive belong to no namespace, and were not erased", d.UnallocatedBytes)
+	add(d.HiddenBytes > 0,
+		"the %d bytes of the host protected area were not read back, and may keep their data", d.HiddenBytes)
+	add(d.OverlayBytes > 0,
+		"the %d bytes behind a device configuration overlay were not read back, and may keep their data", d.OverlayBytes)
+	add(transport == "MMC", "the boot and RPMB partitions of an eMMC device were not erased")
+	unchecked := d.Unchecked
+	switch {
+	case IsVolume(d.Disk):
+		unchecked = nil
+	case transport == "ATA" && d.Unknown != "", transport == "SCSI" && !confirmed: // perhaps ATA behind a bridge
+		unchecked = []string{ProtectedArea, Overlay}
+	case transport == "NVMe" && d.Unknown != "":
+		unchecked = []string{"other namespaces"}
 	}
-	if len(d.Siblings) > 0 {
-		notes = append(notes, "the same drive may hold more data in "+strings.Join(d.Siblings, ", "))
-	}
-	if d.HiddenBytes > 0 {
-		notes = append(notes, fmt.Sprintf("the command covers the %d bytes of the host protected area, but they were not read back", d.HiddenBytes))
-	}
-	if d.Disk.Transport == "ATA" && d.Unknown != "" {
-		notes = append(notes, "the drive was not checked for a host protected area")
-	}
+	add(len(unchecked) > 0, "the drive was not checked for %s", strings.Join(unchecked, " or "))
 	return notes
 }
+
+// The two ways in which an ATA drive hides sectors.
+const (
+	ProtectedArea = "a host protected area"
+	Overlay       = "a device configuration overlay"
+)

@@ -320,6 +320,8 @@ func (k *FleetInput) describeDisk() (is []string) {
 	}
 	if d.Health.Failing() {
 		is = append(is, "it is failing ("+d.Health.Reason+"), so nothing new is placed on it")
+	} else if d.Health.Faulty() {
+		is = append(is, "it has a warning ("+d.Health.Reason+"), and is still used")
 	}
 	if d.Member {
 		is = append(is, "it is a member of its node's pool and gets no placements of its own")

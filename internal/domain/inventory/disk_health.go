@@ -3,6 +3,7 @@ package inventory
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -12,17 +13,25 @@ import (
 const StaleVerdictReason = "its last verdict is too old"
 
 // conditionsByWeight orders the verdicts on the paths of one disk. The last one counts.
-var conditionsByWeight = []api.DiskCondition{api.DiskUnknown, api.DiskPending, api.DiskHealthy, api.DiskFailing}
+var conditionsByWeight = []api.DiskCondition{
+	api.DiskUnknown, api.DiskPending, api.DiskHealthy, api.DiskWarning, api.DiskFailing,
+}
 
 // VerdictOn returns the verdict among an agent's that applies to a disk. It ignores conditions
 // that it does not know.
 func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
 	best, weight := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict"}, -1
+	counted := ""
 	for _, v := range all {
-		if w := slices.Index(conditionsByWeight, v.Condition); w > weight && slices.Contains(d.AllPaths(), v.Path) {
+		if !slices.Contains(d.AllPaths(), v.Path) {
+			continue
+		}
+		if w := slices.Index(conditionsByWeight, v.Condition); w > weight {
 			best, weight = v, w
 		}
+		counted = cmp.Or(counted, v.FileSystemErrors)
 	}
+	best.FileSystemErrors = counted
 	return best
 }
 
@@ -35,12 +44,25 @@ func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.Di
 		v.Condition, v.Reason = api.DiskUnknown, StaleVerdictReason
 	}
 	switch {
+	case was.Failing() && (v.Condition == api.DiskUnknown || v.Condition == api.DiskPending):
+		return was
+	case v.Condition == api.DiskPending && was.Condition != "":
+		return was
+	case v.Condition == api.DiskWarning, v.FileSystemErrors != "" && v.Condition != api.DiskFailing:
+		var reasons []string
+		if v.Condition == api.DiskWarning {
+			reasons = append(reasons, cmp.Or(v.Reason, "the drive gave no reason"))
+		} else if v.Condition != api.DiskHealthy {
+			age = 0 // the drive has not answered
+		}
+		if v.FileSystemErrors != "" {
+			reasons = append(reasons, "its file system has counted "+v.FileSystemErrors)
+		}
+		return api.DiskHealth{Condition: api.DiskWarning, Reason: strings.Join(reasons, "; "), CheckedAt: now.Add(-age)}
 	case v.Condition == api.DiskHealthy:
 		return api.DiskHealth{Condition: api.DiskHealthy, CheckedAt: now.Add(-age)}
 	case v.Condition == api.DiskFailing:
 		return api.DiskHealth{Condition: api.DiskFailing, Reason: cmp.Or(v.Reason, "the drive gave no reason"), CheckedAt: now.Add(-age)}
-	case was.Failing(), v.Condition == api.DiskPending && was.Condition != "":
-		return was
 	}
 	return api.DiskHealth{Condition: v.Condition, Reason: v.Reason, CheckedAt: was.CheckedAt}
 }
@@ -51,13 +73,15 @@ func AdoptionWarnings(d api.HardwareDisk, h api.DiskHealth, minimums []api.Firmw
 	all := BelowMinimum(api.Hardware{Disks: []api.HardwareDisk{d}}, minimums)
 	if h.Failing() {
 		all = append(all, "disk "+d.Describe()+" is failing ("+h.Reason+"), so nothing will be placed on it")
+	} else if h.Faulty() && d.Unusable == "" {
+		all = append(all, "disk "+d.Describe()+" has a warning ("+h.Reason+")")
 	}
 	return all
 }
 
-// Degraded reports whether the pool lacks a disk, redundancy or data.
+// Degraded reports whether the pool lacks a disk, redundancy or data, or has a disk with errors.
 func (p *Pool) Degraded() bool {
-	return p.Damaged != "" || slices.ContainsFunc(p.Groups, func(g PoolGroup) bool { return g.countUnavailable() > 0 || g.Uneven })
+	return p.Damaged != "" || slices.ContainsFunc(p.Groups, func(g PoolGroup) bool { return g.isDegraded() })
 }
 
 // Lacks reports whether the pool has a place for its member d that d does not fill.
@@ -68,4 +92,19 @@ func (p *Pool) Lacks(d api.NodeDisk) bool {
 	// The pool cannot name a disk that is gone. One that has left the fleet may have been
 	// replaced long ago.
 	return len(p.incompleteGroups()) > 0 && (d.State == api.DiskInService && d.Replaces == "" || d.State != api.DiskInService && d.ReplacedBy == "")
+}
+
+// ErrorsOn returns the errors that the pool has counted on a disk.
+func (p *Pool) ErrorsOn(d api.Disk) PoolErrors {
+	if _, m := p.Find(d.Identity()); m != nil {
+		return m.Errors
+	}
+	return PoolErrors{}
+}
+
+// HasErrors reports whether the pool has counted errors on any disk.
+func (p *Pool) HasErrors() bool {
+	return slices.ContainsFunc(p.Groups, func(g PoolGroup) bool {
+		return slices.ContainsFunc(g.Members, func(m PoolMember) bool { return m.Errors.Any() })
+	})
 }

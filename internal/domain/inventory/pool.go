@@ -17,8 +17,9 @@ type Pool struct {
 	Groups []PoolGroup  `json:"groups"`
 	// Busy, if set, describes a data copy in progress, during which redundancy cannot
 	// be relied on. Damaged, if set, is the pool's report of lost data.
-	Busy    string `json:"busy,omitempty"`
-	Damaged string `json:"damaged,omitempty"`
+	Busy    string    `json:"busy,omitempty"`
+	Damaged string    `json:"damaged,omitempty"`
+	Scrub   api.Scrub `json:"scrub,omitzero"`
 }
 
 // A PoolGroup is a redundancy group of disks, such as a ZFS vdev.
@@ -45,6 +46,31 @@ type PoolMember struct {
 	// Incoming is true if the disk is replacing another and does not have all its data
 	// yet.
 	Incoming bool `json:"newcomer,omitempty"`
+	// Spare is true if the disk is a hot spare that stands in for the last member before it
+	// that is not Incoming. The two share a slot until that member is replaced.
+	Spare  bool       `json:"spare,omitempty"`
+	Errors PoolErrors `json:"errors,omitzero"`
+}
+
+// PoolErrors holds the errors that btrfs or ZFS has counted on a disk since they were last cleared.
+type PoolErrors struct {
+	Read     int64 `json:"read,omitempty"`
+	Write    int64 `json:"write,omitempty"`
+	Checksum int64 `json:"checksum,omitempty"`
+}
+
+// Any reports whether there are errors.
+func (e PoolErrors) Any() bool { return e.Read > 0 || e.Write > 0 || e.Checksum > 0 }
+
+// String returns a text such as "2 read errors, 1 checksum error", or "" if there are none.
+func (e PoolErrors) String() string {
+	var parts []string
+	for i, n := range []int64{e.Read, e.Write, e.Checksum} {
+		if n > 0 {
+			parts = append(parts, api.Count(n, []string{"read", "write", "checksum"}[i]+" error"))
+		}
+	}
+	return strings.Join(parts, ", ")
 }
 
 // Identify records that the member is the attached disk d.
@@ -76,25 +102,45 @@ func (g *PoolGroup) Auxiliary() bool {
 	return g.Type == "log" || g.Type == "cache" || g.Type == "spare"
 }
 
-// countSlots returns the number of disks in the group, excluding incoming replacements.
+// countSlots returns the number of disks in the group, excluding incoming replacements and
+// spares in use.
 func (g *PoolGroup) countSlots() (n int) {
 	for _, m := range g.Members {
-		if !m.Incoming {
+		if !m.Incoming && !m.Spare {
 			n++
 		}
 	}
 	return n
 }
 
-// countUnavailable returns the number of disks that are not online, excluding incoming
-// replacements.
-func (g *PoolGroup) countUnavailable() (n int) {
-	for _, m := range g.Members {
-		if m.State != MemberOnline && !m.Incoming {
-			n++
+// countUnavailable returns the number of slots in which no disk is online and has the data.
+func (g *PoolGroup) countUnavailable() int {
+	return g.countUnavailableWithout(func(*PoolMember) bool { return false })
+}
+
+// countUnavailableWithout is countUnavailable if the members that match were gone.
+func (g *PoolGroup) countUnavailableWithout(gone func(*PoolMember) bool) (n int) {
+	filled := true
+	for i := range g.Members {
+		m := &g.Members[i]
+		if m.Incoming {
+			continue
+		}
+		if !m.Spare {
+			n, filled = n+1, false
+		}
+		if !filled && m.State == MemberOnline && !gone(m) {
+			n, filled = n-1, true
 		}
 	}
 	return n
+}
+
+// isDegraded reports whether a member is not online or has errors, even if a spare stands in for it.
+func (g *PoolGroup) isDegraded() bool {
+	return g.Uneven || slices.ContainsFunc(g.Members, func(m PoolMember) bool {
+		return m.State != MemberOnline && !m.Incoming || m.Errors.Any()
+	})
 }
 
 // Readable reports whether all of the group's data is available.
@@ -165,7 +211,7 @@ func (g *PoolGroup) firstMissing() *PoolMember {
 	for k := range g.Members {
 		m := &g.Members[k]
 		unused := m.State == MemberAbsent || m.State == MemberOffline // a disk in use may also lack an identity
-		if unused && m.Identity == "" && !m.Incoming {
+		if unused && m.Identity == "" && !m.Incoming && !m.Spare {
 			return m
 		}
 	}
@@ -183,6 +229,8 @@ func (p *Pool) ReplacementBlocker(identity string) string {
 		return fmt.Sprintf("%d groups in its pool are missing a disk, so its group is unknown; reconnect the disk, or repair the other groups on the machine (zpool status, zpool replace)", len(p.incompleteGroups()))
 	case m == nil:
 		return "its pool does not use it and is not missing a disk"
+	case m.Spare:
+		return "it is a spare that stands in for another disk; replace that disk"
 	case g.isCacheOrSpare():
 		return "its pool stores no data on a " + g.Type + " disk; remove it with \"muster disk remove\""
 	}
@@ -248,10 +296,11 @@ func (p *Pool) RemovalImpact(identity string) string {
 	case g.MinDisks > 0:
 		return fmt.Sprintf("its data is first copied to the other disks in its pool's %s, reducing free space; the pool stays healthy", g.describe())
 	}
-	tolerance := g.FaultTolerance - g.countUnavailable()
-	if m.State == MemberOnline {
-		tolerance--
+	unavailable := g.countUnavailableWithout(func(o *PoolMember) bool { return o == m })
+	if unavailable == 0 {
+		return "its pool keeps its redundancy, because the disk shares its place with a spare or is one"
 	}
+	tolerance := g.FaultTolerance - unavailable
 	more := "one more disk failure would lose data"
 	if tolerance > 0 {
 		more = fmt.Sprintf("can tolerate the loss of %d more", tolerance)
@@ -288,18 +337,34 @@ func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
 	if len(out) > 1 {
 		also = fmt.Sprintf(", with %s being removed", api.Count(len(out)-1, "other disk", "other disks"))
 	}
-	left := g.countSlots() - g.countUnavailable() - len(out)
+	isOut := func(m *PoolMember) bool { return slices.ContainsFunc(out, m.Is) }
+	unavailable := g.countUnavailableWithout(isOut)
+	left := g.countSlots() - unavailable
 	switch {
-	case g.FaultTolerance == 0 && g.MinDisks == 0 || g.MinDisks > 0 && g.countSlots() == 1:
+	case g.FaultTolerance == 0 && g.MinDisks == 0 && !g.hasSpare() || g.MinDisks > 0 && g.countSlots() == 1:
 		return fmt.Sprintf("its pool's %s has no redundancy, so removing the disk would lose data", g.describe())
 	case g.MinDisks > 0 && g.countUnavailable() > 0:
 		return fmt.Sprintf("in its pool's %s only %s, so no more disks can be removed", g.describe(), g.describeOnline())
 	case g.MinDisks > 0 && left < g.MinDisks:
 		return fmt.Sprintf("its pool's %s cannot shrink below %d%s", g.describe(), g.MinDisks, also)
-	case g.MinDisks == 0 && g.countUnavailable()+len(out) > g.FaultTolerance:
+	case g.MinDisks == 0 && unavailable > g.FaultTolerance:
 		return fmt.Sprintf("in its pool's %s, %s and at most %d may be missing%s", g.describe(), g.describeOnline(), g.FaultTolerance, also)
 	}
+	// A disk with errors may lack good copies. btrfs copies the data before it removes a disk.
+	suspect := slices.IndexFunc(g.Members, func(m PoolMember) bool {
+		return m.State == MemberOnline && m.Errors.Any() && !isOut(&m)
+	})
+	isOutOrSuspect := func(m *PoolMember) bool { return isOut(m) || m.Errors.Any() }
+	if suspect >= 0 && len(out) > 0 && g.MinDisks == 0 && g.countUnavailableWithout(isOutOrSuspect) > g.FaultTolerance {
+		m := g.Members[suspect]
+		return fmt.Sprintf("%s in its pool's %s has %s, so this disk may hold the only good copy of some data",
+			m.Name, g.describe(), m.Errors)
+	}
 	return ""
+}
+
+func (g *PoolGroup) hasSpare() bool {
+	return slices.ContainsFunc(g.Members, func(m PoolMember) bool { return m.Spare })
 }
 
 func (g *PoolGroup) describe() string {
@@ -317,16 +382,24 @@ func (g *PoolGroup) describeOnline() string {
 	return fmt.Sprintf("%d are online", n)
 }
 
-// Health returns "healthy", "degraded" or "unreadable", followed by any details in
+// Health returns "healthy", "degraded", "damaged" or "unreadable", followed by any details in
 // parentheses.
 func (p *Pool) Health() string {
 	status := "healthy"
+	if p.Damaged != "" {
+		status = "damaged"
+	}
 	var reason []string
 	for i := range p.Groups {
 		g := &p.Groups[i]
 		for _, m := range g.Members {
-			if m.State != MemberOnline {
+			switch {
+			case m.State != MemberOnline:
 				reason = append(reason, fmt.Sprintf("%s in its %s is %s", m.Name, g.Type, m.State))
+			case m.Errors.Any():
+				reason = append(reason, fmt.Sprintf("%s in its %s has %s", m.Name, g.Type, m.Errors))
+			case m.Spare:
+				reason = append(reason, "the spare "+m.Name+" is in use")
 			}
 		}
 		if g.Uneven {
@@ -335,7 +408,7 @@ func (p *Pool) Health() string {
 		switch {
 		case !g.Readable():
 			status = "unreadable"
-		case (g.countUnavailable() > 0 || g.Uneven) && status == "healthy":
+		case g.isDegraded() && status == "healthy":
 			status = "degraded"
 		}
 	}

@@ -29,6 +29,8 @@ type Profile struct {
 	OverlayProof string `json:"overlay_proof,omitempty"`
 	// Pool is the machine's storage pool, or nil if it has none or cannot inspect it.
 	Pool *Pool `json:"pool,omitempty"`
+	// DiskScrubs holds the scrubs of the btrfs data disks, by mount point.
+	DiskScrubs map[string]api.Scrub `json:"disk_scrubs,omitempty"`
 	// LocalBoot is nil unless the pool has EFI partitions.
 	LocalBoot *api.LocalBoot `json:"local_boot,omitempty"`
 }

@@ -31,8 +31,16 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 		if d, lacks := r.firstLackedMember(); lacks {
 			advice, replace := r.advise(d)
 			message, command = message+"; it lacks "+diskSubject(d.Disk, d.ID, "").text+inSlot(d.Slot)+advice, replace
+		} else if i := slices.IndexFunc(s.Disks, r.hasPoolErrors); i >= 0 {
+			d := s.Disks[i]
+			advice, replace := r.advise(d)
+			message, command = message+"; the errors are on "+diskSubject(d.Disk, d.ID, "").text+inSlot(d.Slot)+advice, replace
 		}
 		l.add(api.AttentionPoolUnhealthy, node, message, command)
+	}
+	if scrub := f.Health.Nodes[n.ID].Scrub; connected && inventory.ScrubOverdue(scrub, f.AsOf) {
+		l.add(api.AttentionScrubOverdue, node, "the scrub of its pool is overdue: "+inventory.DescribeScrub(*scrub),
+			"machine inventory --profile "+name)
 	}
 	for _, d := range s.Disks {
 		disk, where := diskSubject(d.Disk, d.ID, d.ID), "node "+name+inSlot(d.Slot)
@@ -46,6 +54,9 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 		case d.Health.Failing():
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskFailing, disk, describeFailure(where, d.Health)+advice, command)
+		case d.Health.Faulty() && !r.hasPoolErrors(d):
+			advice, command := r.advise(d)
+			l.add(api.AttentionDiskWarning, disk, describeFailure(where, d.Health)+advice, command)
 		}
 	}
 	for _, u := range s.Unadopted {
@@ -73,7 +84,7 @@ func inSlot(slot string) string {
 }
 
 func describeFailure(where string, h api.DiskHealth) string {
-	return fmt.Sprintf("failing in %s as of %s UTC: %s", where, h.CheckedAt.UTC().Format("2006-01-02 15:04"), h.Reason)
+	return fmt.Sprintf("%s in %s as of %s UTC: %s", h.Condition, where, h.CheckedAt.UTC().Format("2006-01-02 15:04"), h.Reason)
 }
 
 // repairs chooses the commands for the faulty disks of one node.
@@ -91,6 +102,11 @@ func (r *repairs) firstLackedMember() (lacked api.NodeDisk, found bool) {
 		}
 	}
 	return lacked, found
+}
+
+// hasPoolErrors reports whether d is a member on which the pool has counted errors.
+func (r *repairs) hasPoolErrors(d api.NodeDisk) bool {
+	return r.Pool != nil && d.Member && d.State == api.DiskInService && r.Pool.ErrorsOn(d.Disk).Any()
 }
 
 // advise returns the command that takes d out of use, and what to add to the message.

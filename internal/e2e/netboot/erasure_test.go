@@ -69,7 +69,7 @@ func TestLabErasure(t *testing.T) {
 	g.run(`until [ $(ls /dev/nvme?n? | wc -l) = 3 ]; do sleep 1; done`)
 	g.erases("$(namespace SHARED 1)", api.ErasureNVMeFormat, api.ErasureClear, "the same drive may hold more data in /dev/nvme")
 	g.fails("$(namespace SINGLE 1) nvme_sanitize", api.ErasureReasonUnsupported, "does not support it")
-	g.erases("$(namespace SINGLE 1)", api.ErasureNVMeFormat, api.ErasurePurge, "nvme_sanitize was not used")
+	g.erases("$(namespace SINGLE 1)", api.ErasureNVMeFormat, api.ErasureClear, "a virtual disk, not a physical drive")
 	g.run("grep 4096 /sys/block/$(basename $(namespace SINGLE 1))/queue/logical_block_size")
 
 	// These drives answer the tools' questions, but have no command that erases.

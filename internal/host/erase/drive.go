@@ -36,7 +36,7 @@ type sanitizeStatus struct {
 }
 
 func isSanitize(m api.ErasureMethod) bool {
-	return m == api.ErasureNVMeSanitize || m == api.ErasureSCSISanitize
+	return m == api.ErasureNVMeSanitize || m == api.ErasureATASanitize || m == api.ErasureSCSISanitize
 }
 
 // probe asks the drive what it can do. The controller is nil if the drive does not answer.
@@ -67,6 +67,10 @@ func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
 	return d, nil, nil
 }
 
+// isRotationRate reports whether n, from ATA's IDENTIFY DEVICE or SCSI's block device characteristics, is a
+// number of revolutions per minute. 0 means that the drive does not say, and 1 that it does not rotate.
+func isRotationRate(n uint16) bool { return n > 0x400 && n < 0xffff }
+
 // checkSerial compares the serial number in the drive's own answer with the approved one. A RAID
 // controller or a bridge may pass commands to a different drive from the one that it presents.
 func (j *job) checkSerial(field []byte) error {
@@ -90,7 +94,8 @@ func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 				return fail(api.ErasureReasonDevice, destroyDrive, "cannot read the status of the sanitize: %v", err)
 			}
 		case status.failed:
-			return fail(api.ErasureReasonDevice, "reset the drive with nvme sanitize --sanact=1 or sg_sanitize --fail and erase it again, or destroy it physically",
+			return fail(api.ErasureReasonDevice, "reset the drive with nvme sanitize --sanact=1 or sg_sanitize --fail and erase it again, "+
+				"repeat hdparm --sanitize-block-erase on an ATA drive, or destroy it physically",
 				"the drive reports that its sanitize did not succeed")
 		case !status.running:
 			return nil

@@ -2,6 +2,7 @@ package erase
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -28,15 +29,20 @@ type fakeDrive struct {
 	sanicap, fna  byte
 	namespaces    []int // allocated, besides namespace 1
 	unlisted      bool
+	unallocated   byte
 	scsiActions   []byte
 	pollsLeft     int // until a running sanitize ends
 	sanitizeLog   byte
 	sanitizeFails bool
 
 	// ATA.
-	security byte
-	password string
-	hidden   int // sectors
+	security       byte
+	password       string
+	hidden         int    // sectors
+	overlay        int    // sectors
+	rotation       uint16 // word 217; the default is 7,200
+	sanitizeBits   uint16 // word 59
+	sanitizeFrozen bool
 
 	erasures []string // the commands that erased
 }
@@ -107,7 +113,7 @@ func (f *fakeDrive) nvme(command string) ([]byte, error) {
 	switch strings.Fields(command)[1] {
 	case "id-ctrl":
 		copy(b[4:], fmt.Sprintf("%-20s", f.serial))
-		b[256], b[328], b[516], b[524] = 0x0a, f.sanicap, 32, f.fna
+		b[256], b[296], b[328], b[516], b[524] = 0x0a, f.unallocated, f.sanicap, 32, f.fna
 	case "id-ns":
 		b[26], b[29] = 0x12, 0x09
 	case "list-ns":
@@ -158,12 +164,30 @@ func (f *fakeDrive) sg(command string) ([]byte, error) {
 	return sense, nil
 }
 
+func (f *fakeDrive) ataSanitizeStatus() ([]byte, error) {
+	const head = "Sanitize status:\n    State:    "
+	switch progress := f.pollSanitize(); {
+	case f.sanitizeFrozen:
+		return []byte(head + "SD1 Sanitize Frozen\n"), nil
+	case f.sanitizeLog == 1:
+		return []byte(head + "SD0 Sanitize Idle\n    Last Sanitize Operation Completed Without Error\n"), nil
+	case f.sanitizeLog == 2:
+		return fmt.Appendf(nil, head+"SD2 Sanitize operation In Process\n    Progress: %#x (0%%)\n", progress), nil
+	case f.sanitizeLog == 3:
+		return nil, errors.New("SANITIZE device error reason: Last Sanitize Command completed unsuccessfully")
+	}
+	return []byte(head + "SD0 Sanitize Idle\n"), nil
+}
+
 func (f *fakeDrive) hdparm(command string) ([]byte, error) {
 	words := strings.Fields(command)
 	switch words[1] {
 	case "--Istdout":
 		id := make([]byte, 512)
 		copy(id[20:], fmt.Sprintf("%20s", f.serial))
+		for word, value := range map[int]uint16{59: f.sanitizeBits, 83: 1 << 11, 217: cmp.Or(f.rotation, 7200)} {
+			binary.BigEndian.PutUint16(id[2*word:], value)
+		}
 		if id[257] = f.security; f.password != "" {
 			id[257] |= ataEnabled
 		}
@@ -172,6 +196,17 @@ func (f *fakeDrive) hdparm(command string) ([]byte, error) {
 			out = fmt.Appendf(out, "%x %x %x %x %x %x %x %x\n", l[:2], l[2:4], l[4:6], l[6:8], l[8:10], l[10:12], l[12:14], l[14:])
 		}
 		return out, nil
+	case "--sanitize-status":
+		return f.ataSanitizeStatus()
+	case "--yes-i-know-what-i-am-doing":
+		return f.startSanitize(command)
+	}
+	if f.pollsLeft > 0 {
+		return nil, errRejected
+	}
+	switch words[1] {
+	case "--dco-identify":
+		return fmt.Appendf(nil, "\tReal max sectors: %d\n", testSize/512+f.hidden+f.overlay), nil
 	case "-N":
 		return fmt.Appendf(nil, " max sectors   = %d/%d, HPA is …\n", testSize/512, testSize/512+f.hidden), nil
 	}

@@ -35,7 +35,7 @@ type testMachine struct {
 }
 
 // newTestMachine returns a machine with one disk and a request to erase it. The kind is nvme,
-// ata, ata-ssd, scsi or virtio.
+// ata, ata-ssd, scsi, scsi-hdd, scsi-raid or virtio.
 func newTestMachine(t *testing.T, kind string, drive fakeDrive) *testMachine {
 	root := t.TempDir()
 	m := &testMachine{t: t, root: root, drive: &drive}
@@ -49,8 +49,13 @@ func newTestMachine(t *testing.T, kind string, drive fakeDrive) *testMachine {
 	if kind[0] == 'a' {
 		m.write("sys/block/sda/device/vendor", "ATA")
 	}
-	if kind == "ata-ssd" {
+	switch kind {
+	case "ata-ssd":
 		m.write("sys/block/sda/queue/rotational", "0")
+	case "scsi-hdd":
+		m.write("sys/block/sda/device/vpd_pgb1", "\x00\xb1\x00\x3c\x1c\x20")
+	case "scsi-raid":
+		m.write("sys/block/sda/device/model", "PERC H730P Mini")
 	}
 	m.approve()
 	return m
@@ -150,6 +155,9 @@ const (
 	format   = "nvme format --namespace-id=1 --ses=1 --lbaf=2 --ms=1 --pi=1 --pil=1 --timeout=14400000 --force"
 	enhanced = "hdparm --security-erase-enhanced muster"
 	sg       = "sg_sanitize --quick --early --ause "
+	hdparm   = "hdparm --yes-i-know-what-i-am-doing --sanitize-"
+	// Bits of word 59.
+	ataBlock, ataCrypto, ataOverwrite = 0x9000, 0x3000, 0x5000
 )
 
 func TestMethods(t *testing.T) {
@@ -177,11 +185,35 @@ func TestMethods(t *testing.T) {
 		{"ATA erase rejected", "ata", fakeDrive{security: secure, rejects: "security-erase"}, "overwrite clear zeros", "", "(normal erase) failed"},
 		{"password of an earlier erasure", "ata", fakeDrive{security: secure | ataLocked, password: "muster"}, "ata_secure_erase purge zeros", enhanced, ""},
 		{"foreign password", "ata", fakeDrive{security: secure, password: "theirs"}, "overwrite clear zeros", "", "has an ATA password"},
-		{"hidden area", "ata", fakeDrive{security: secure, hidden: 2}, "ata_secure_erase purge zeros", enhanced, "1024 bytes of the host protected area"},
+		{"hidden area", "ata", fakeDrive{security: secure, hidden: 2}, "ata_secure_erase clear zeros", enhanced, "1024 bytes of the host protected area"},
 		{"bridge to another drive", "ata", fakeDrive{security: secure, serial: "OTHER"}, "overwrite clear zeros", "", "not checked for a host protected area"},
 		{"SCSI block erase", "scsi", fakeDrive{scsiActions: []byte{1, 2, 3}}, "scsi_sanitize purge zeros", sg + "--block", ""},
-		{"SCSI overwrite", "scsi", fakeDrive{scsiActions: []byte{1, 0x1f}}, "scsi_sanitize purge zeros", sg + "--overwrite --zero", ""},
+		{"SCSI overwrite", "scsi-hdd", fakeDrive{scsiActions: []byte{1, 0x1f}}, "scsi_sanitize purge zeros", sg + "--overwrite --zero", ""},
 		{"virtual disk", "virtio", fakeDrive{}, "overwrite clear zeros", "", "spare or remapped"},
+		{"SCSI overwrite of unknown media", "scsi", fakeDrive{scsiActions: []byte{1}},
+			"scsi_sanitize clear zeros", sg + "--overwrite --zero", "does not report rotating media"},
+		{"RAID volume", "scsi-raid", fakeDrive{}, "overwrite clear zeros", "", "this is a RAID volume"},
+		{"RAID volume that sanitizes", "scsi-raid", fakeDrive{scsiActions: []byte{2}},
+			"scsi_sanitize clear zeros", sg + "--block", "this is a RAID volume"},
+		{"unknown SCSI device", "scsi", fakeDrive{}, "overwrite clear zeros", "", "not confirmed to be a physical drive"},
+		{"flash that the kernel calls rotational", "ata", fakeDrive{security: secure, rotation: 1},
+			"ata_secure_erase clear zeros", enhanced, "does not report rotating media"},
+		{"overlay", "ata", fakeDrive{security: secure, overlay: 4},
+			"ata_secure_erase clear zeros", enhanced, "2048 bytes behind a device configuration overlay"},
+		{"frozen overlay", "ata", fakeDrive{security: secure, rejects: "dco"},
+			"ata_secure_erase purge zeros", enhanced, "not checked for a device configuration overlay"},
+		{"unallocated capacity", "nvme", fakeDrive{unallocated: 200}, "nvme_format clear zeros", format, "200 bytes of the drive"},
+		{"NVMe without tools", "nvme", fakeDrive{noTools: true}, "overwrite clear zeros", "", "not checked for other namespaces"},
+		{"ATA block erase", "ata-ssd", fakeDrive{security: secure | ataFrozen, sanitizeBits: ataBlock | ataCrypto},
+			"ata_sanitize purge zeros", hdparm + "block-erase", ""},
+		{"ATA crypto erase", "ata-ssd", fakeDrive{password: "theirs", sanitizeBits: ataCrypto, fill: randomFill},
+			"ata_sanitize purge random data", hdparm + "crypto-scramble", "only the markers"},
+		{"ATA overwrite", "ata", fakeDrive{sanitizeBits: ataOverwrite},
+			"ata_sanitize purge zeros", hdparm + "overwrite-passes 1 --sanitize-overwrite hex:00000000", ""},
+		{"ATA sanitize frozen", "ata", fakeDrive{security: secure, sanitizeBits: ataBlock, sanitizeFrozen: true},
+			"ata_secure_erase purge zeros", enhanced, "has frozen it"},
+		{"ATA sanitize filtered", "ata-ssd", fakeDrive{sanitizeBits: ataBlock, rejects: "sanitize"},
+			"overwrite clear zeros", "", "its status cannot be read"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -222,6 +254,7 @@ func TestFailures(t *testing.T) {
 		{"skips one block", "scsi", fakeDrive{scsiActions: []byte{3}, fill: randomFill, skipFrom: betweenMarkers, skipTo: betweenMarkers + blockSize}, "", api.ErasureReasonVerification, "offset 20480 still holds data"},
 		{"NVMe sanitize fails", "nvme", fakeDrive{sanicap: 2, sanitizeFails: true}, "", api.ErasureReasonDevice, "did not succeed"},
 		{"SCSI sanitize fails", "scsi", fakeDrive{scsiActions: []byte{2}, sanitizeFails: true}, "", api.ErasureReasonDevice, "did not succeed"},
+		{"ATA sanitize fails", "ata", fakeDrive{sanitizeBits: ataBlock, sanitizeFails: true}, "", api.ErasureReasonDevice, "did not succeed"},
 		{"no status", "nvme", fakeDrive{sanicap: 2, rejects: "sanitize-log"}, "", api.ErasureReasonDevice, "cannot read the status"},
 		{"named method rejected", "nvme", fakeDrive{rejects: "nvme format"}, api.ErasureNVMeFormat, api.ErasureReasonDevice, "nvme_format (user data erase) failed"},
 		{"named method with siblings", "nvme", fakeDrive{sanicap: 3, namespaces: []int{2}}, api.ErasureNVMeSanitize, api.ErasureReasonUnsupported, "namespace 2"},
@@ -344,10 +377,11 @@ func TestSanitizeResumes(t *testing.T) {
 		"before the command": func(p api.ErasureProgress) bool { return p.Phase == api.ErasurePhaseErasing },
 		"while it runs":      whileErasing,
 	} {
-		for _, kind := range []string{"nvme", "scsi"} {
+		for _, kind := range []string{"nvme", "scsi", "ata"} {
 			t.Run(kind+" "+name, func(t *testing.T) {
 				t.Parallel()
-				m := newTestMachine(t, kind, fakeDrive{sanicap: 2, scsiActions: []byte{2}, sanitizeLog: 1}) // the log of an older sanitize
+				m := newTestMachine(t, kind, fakeDrive{sanicap: 2, scsiActions: []byte{2}, sanitizeBits: ataBlock,
+					sanitizeLog: 1}) // the log of an older sanitize
 				m.interrupt(when, "")
 				r := m.erase(nil)
 				if m.wantErased(r); len(m.drive.erasures) != 1 || r.Category != api.ErasurePurge {

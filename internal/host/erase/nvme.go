@@ -27,6 +27,7 @@ const (
 	nvmeSerial  = 4
 	nvmeCMIC    = 76  // bit 1: the drive has several controllers
 	nvmeOACS    = 256 // bit 1: format; bit 3: namespace management
+	nvmeUNVMCAP = 296 // bytes that belong to no namespace
 	nvmeSANICAP = 328 // bit 0: crypto erase; bit 1: block erase
 	nvmeNN      = 516 // the highest namespace ID
 	nvmeFNA     = 524 // bits 0 and 1: a format or its erase covers all namespaces; bit 2: crypto erase
@@ -57,6 +58,7 @@ func (n *nvme) probe(ctx context.Context, d *erasure.Drive) error {
 	offer(formats, api.ErasureNVMeFormat, erasure.UserDataErase)
 	offer(formats && id[nvmeFNA]&4 != 0, api.ErasureNVMeFormat, erasure.CryptoErase)
 	n.sanitizes, d.FormatsAll = id[nvmeSANICAP]&3 != 0, id[nvmeFNA]&3 != 0
+	d.UnallocatedBytes = int64(binary.LittleEndian.Uint64(id[nvmeUNVMCAP:]))
 	if binary.LittleEndian.Uint32(id[nvmeNN:]) != 1 && len(d.Siblings) == 0 {
 		d.Siblings = n.otherNamespaces(ctx, id)
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"io/fs"
+	"path"
 	"slices"
 
 	"muster.internal/api"
@@ -30,6 +32,9 @@ var scsiActions = []struct {
 }
 
 func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
+	if page, _ := fs.ReadFile(s.machine.Sys, path.Join(s.disk.dir, "device/vpd_pgb1")); len(page) >= 6 {
+		d.Rotates = isRotationRate(binary.BigEndian.Uint16(page[4:])) && !s.disk.SSD
+	}
 	// A drive refuses to list its commands during a sanitize.
 	if status, err := s.sanitizeStatus(ctx); err == nil && status.running {
 		if err := s.waitForSanitize(ctx, s); err != nil {

@@ -118,6 +118,10 @@ func (j *job) verify(ctx context.Context) error {
 			return err
 		}
 	}
+	if expected.random {
+		j.note("reading back cannot tell old encrypted or compressed data from the drive's random data; " +
+			"only the markers show that it was replaced")
+	}
 	d.dropKernelCaches()
 	v.Passed, v.Found = true, expected.String()
 	return nil

@@ -229,8 +229,10 @@ func (r *Runner) findUnusedDisk(approved api.Disk) (api.Disk, error) {
 	if err != nil {
 		return api.Disk{}, fmt.Errorf("cannot list the disks: %w", err)
 	}
-	found := slices.DeleteFunc(disklayout.Identify(devices), func(d disklayout.Identified) bool { return !approved.Matches(d.Disk) })
-	var d disklayout.Identified // a drive that is erasing itself may be missing after a reboot
+	found := slices.DeleteFunc(disklayout.Identify(devices), func(d disklayout.Identified) bool {
+		return !approved.Matches(d.Disk) || d.Unusable != ""
+	})
+	var d disklayout.Identified // a drive that is erasing itself may be missing or unusable after a reboot
 	if len(found) > 1 {
 		return api.Disk{}, fmt.Errorf("%d attached disks have the approved identity", len(found))
 	} else if len(found) == 1 {

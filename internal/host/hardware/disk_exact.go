@@ -23,11 +23,11 @@ func (m *System) FindExactDisk(want api.Disk) (d api.Disk, siblings []api.Disk, 
 	if want.Identity() == "" {
 		return d, nil, errors.New("the disk has no serial number or WWN that identifies it")
 	}
-	all, err := ReadDisks(m.Sys, m.Proc, m.Dev)
+	all, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return d, nil, err
 	}
-	found := slices.DeleteFunc(slices.Clone(all), func(d api.Disk) bool { return !want.Matches(d) })
+	found := slices.DeleteFunc(slices.Clone(all), func(d api.Disk) bool { return !want.Matches(d) || d.Unusable != "" })
 	switch {
 	case len(found) == 0:
 		return d, nil, ErrDiskNotFound

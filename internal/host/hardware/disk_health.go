@@ -1,14 +1,13 @@
 package hardware
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
-	"strings"
 	"sync"
 	"time"
 	"unsafe"
@@ -16,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/tool"
 )
 
@@ -45,7 +43,8 @@ type DiskChecker struct {
 type diskCheck struct {
 	condition api.DiskCondition
 	reason    string
-	at        time.Time
+	at        time.Time // of the verdict
+	askedAt   time.Time
 	running   bool // stays set while a check hangs, so that processes do not pile up
 }
 
@@ -69,7 +68,7 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 	for _, d := range disks {
 		k := cmp.Or(known[deviceKey(d)], &diskCheck{condition: api.DiskPending})
 		c.disks[deviceKey(d)] = k
-		if hasSMART(d) && !k.running && (all || d.Transport == "NVMe" || k.at.IsZero() || k.reason == timeoutReason || time.Since(k.at) >= smartInterval) {
+		if hasSMART(d) && !k.running && (all || d.Transport == "NVMe" || k.at.IsZero() || k.reason == timeoutReason || time.Since(k.askedAt) >= smartInterval) {
 			k.running = true
 			started.Go(func() { c.run(ctx, d, k) })
 		}
@@ -102,9 +101,14 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 	case <-ctx.Done():
 	}
 	c.mu.Lock()
+	if next.condition == api.DiskUnknown && k.condition == api.DiskWarning { // sleep repairs nothing
+		next = *k
+	} else {
+		next.at = time.Now()
+	}
 	// After a pause in the checks, the last verdict may have been reported as too old.
-	changed := k.condition != next.condition || k.reason != next.reason || time.Since(k.at) >= api.DiskVerdictInterval
-	k.condition, k.reason, k.at = next.condition, next.reason, time.Now()
+	changed := k.condition != next.condition || k.reason != next.reason || next.at.Sub(k.at) >= api.DiskVerdictInterval
+	k.condition, k.reason, k.at, k.askedAt = next.condition, next.reason, next.at, time.Now()
 	c.mu.Unlock()
 	if changed {
 		c.changed()
@@ -124,13 +128,15 @@ func (c *DiskChecker) Verdict(d api.Disk) api.DiskVerdict {
 	return v
 }
 
-// MarkFailing checks the disks once, and sets Failing on those that are.
-func (m *System) MarkFailing(disks []api.Disk) {
+// MarkFaults checks the disks once, and sets Failing or Warning on those that have a fault.
+func (m *System) MarkFaults(disks []api.Disk) {
 	c := m.NewDiskChecker(func() {})
 	c.Start(context.Background(), disks, true)()
 	for i, d := range disks {
 		if v := c.Verdict(d); v.Condition == api.DiskFailing {
 			disks[i].Failing = v.Reason
+		} else if v.Condition == api.DiskWarning && d.Unusable == "" {
+			disks[i].Warning = v.Reason
 		}
 	}
 }
@@ -139,21 +145,24 @@ func (m *System) checkDisk(ctx context.Context, d api.Disk) (api.DiskCondition, 
 	if m.IsErasing != nil && m.IsErasing(d) {
 		return api.DiskUnknown, "it is being erased"
 	}
+	if d.Unusable != "" {
+		return api.DiskWarning, d.Unusable
+	}
 	if d.Transport != "NVMe" {
 		return runSmartctl(ctx, d)
 	}
-	warnings, err := readCriticalWarnings(d.Path)
+	log, err := readHealthLog(d.Path)
 	if err != nil {
 		return api.DiskUnknown, "cannot read its NVMe health log: " + errorWithoutPath(err)
 	}
-	return judgeCriticalWarnings(warnings)
+	return judgeHealthLog(log)
 }
 
-// readCriticalWarnings returns the first byte of an NVMe drive's SMART / Health Information log.
-func readCriticalWarnings(device string) (byte, error) {
+// readHealthLog returns an NVMe drive's SMART / Health Information log.
+func readHealthLog(device string) ([]byte, error) {
 	f, err := os.Open(device)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer f.Close()
 	const (
@@ -165,7 +174,7 @@ func readCriticalWarnings(device string) (byte, error) {
 	// The kernel gets the buffer's address as a number, so it must not be Go's memory.
 	log, err := unix.Mmap(-1, 0, healthLogSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer unix.Munmap(log)
 	command := struct { // nvme_passthru_cmd in linux/nvme_ioctl.h
@@ -181,29 +190,12 @@ func readCriticalWarnings(device string) (byte, error) {
 	}{opcode: getLogPage, namespace: 0xffffffff, address: uint64(uintptr(unsafe.Pointer(&log[0]))), length: healthLogSize, dword10: healthLog | (healthLogSize/4-1)<<16}
 	status, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), adminCommand, uintptr(unsafe.Pointer(&command)))
 	if errno != 0 {
-		return 0, errno
+		return nil, errno
 	}
 	if status != 0 {
-		return 0, fmt.Errorf("the drive answered with status %#x", status)
+		return nil, fmt.Errorf("the drive answered with status %#x", status)
 	}
-	return log[0], nil
-}
-
-// criticalWarnings describes the bits of an NVMe drive's critical warning, lowest first.
-var criticalWarnings = []string{"spare capacity is low", "temperature is out of range", "reliability is degraded",
-	"media is read-only", "power loss protection has failed", "persistent memory is unreliable", "bit 6", "bit 7"}
-
-func judgeCriticalWarnings(bits byte) (api.DiskCondition, string) {
-	if bits == 0 {
-		return api.DiskHealthy, ""
-	}
-	var set []string
-	for i, text := range criticalWarnings {
-		if bits&(1<<i) != 0 {
-			set = append(set, text)
-		}
-	}
-	return api.DiskFailing, "NVMe critical warning: " + strings.Join(set, ", ")
+	return bytes.Clone(log), nil
 }
 
 // smartctlAsleep is the exit status that smartctl is told to use for a sleeping disk. It
@@ -211,7 +203,11 @@ func judgeCriticalWarnings(bits byte) (api.DiskCondition, string) {
 const smartctlAsleep = 3
 
 func runSmartctl(ctx context.Context, d api.Disk) (api.DiskCondition, string) {
-	args := []string{"smartctl", "--json=c", "--info", "--health", fmt.Sprint("--nocheck=standby,", smartctlAsleep)}
+	args := []string{"smartctl", "--json=c", "--info", "--health", "--attributes"}
+	if d.Transport == "SCSI" {
+		args = append(args, "--log=error")
+	}
+	args = append(args, fmt.Sprint("--nocheck=standby,", smartctlAsleep))
 	if d.Transport == "ATA" {
 		args = append(args, "--device=sat") // detecting the type could wake the disk
 	}
@@ -227,47 +223,4 @@ func runSmartctl(ctx context.Context, d api.Disk) (api.DiskCondition, string) {
 		return api.DiskUnknown, "it is asleep"
 	}
 	return judgeSmartctl(out.Bytes())
-}
-
-// smartctlOutput is the part of smartctl's JSON that holds the verdict.
-type smartctlOutput struct {
-	Smartctl struct{ Messages []struct{ String string } }
-	Support  struct{ Available, Enabled any } `json:"smart_support"`
-	Status   struct {
-		Passed any // a pointer would turn a value of another type into false
-		SCSI   struct {
-			Exception string `json:"ie_string"`
-		}
-	} `json:"smart_status"`
-	Attributes struct {
-		Table []struct {
-			Name       string
-			WhenFailed string `json:"when_failed"`
-		}
-	} `json:"ata_smart_attributes"`
-}
-
-func judgeSmartctl(output []byte) (api.DiskCondition, string) {
-	var o smartctlOutput
-	var oddValue *json.UnmarshalTypeError // the other values are still decoded
-	if err := json.Unmarshal(output, &o); err != nil && !errors.As(err, &oddValue) {
-		return api.DiskUnknown, "smartctl printed no valid JSON; version 7 or later is needed"
-	}
-	switch {
-	case o.Status.Passed == false:
-		var causes []string
-		for _, a := range o.Attributes.Table {
-			if a.WhenFailed == "now" {
-				causes = append(causes, a.Name)
-			}
-		}
-		return api.DiskFailing, inventory.Printable([]byte("SMART: " + cmp.Or(o.Status.SCSI.Exception, strings.Join(causes, ", "), "the drive predicts its failure")))
-	case o.Support.Available == false || o.Support.Enabled == false: // a RAID volume passes regardless
-		return api.DiskUnknown, "SMART is unavailable or disabled"
-	case o.Status.Passed == true:
-		return api.DiskHealthy, ""
-	case len(o.Smartctl.Messages) > 0:
-		return api.DiskUnknown, inventory.Printable([]byte("smartctl: " + o.Smartctl.Messages[0].String))
-	}
-	return api.DiskUnknown, "smartctl gave no verdict"
 }

@@ -53,7 +53,7 @@ func TestSmartctlVerdicts(t *testing.T) {
 
 func TestCriticalWarnings(t *testing.T) {
 	for bits, want := range map[byte]string{0: "healthy ", 0x05: "failing NVMe critical warning: spare capacity is low, reliability is degraded", 0x80: "failing NVMe critical warning: bit 7"} {
-		if got, reason := judgeCriticalWarnings(bits); string(got)+" "+reason != want {
+		if got, reason := judgeHealthLog(append([]byte{bits}, make([]byte, 511)...)); string(got)+" "+reason != want {
 			t.Errorf("%#x: got %s %s, want %s", bits, got, reason, want)
 		}
 	}
@@ -96,6 +96,19 @@ func TestHungDiskChecks(t *testing.T) {
 			t.Error("a disk inherited the verdict of the previous one at its path")
 		}
 	})
+}
+
+func TestWarningOutlastsSleep(t *testing.T) {
+	d, condition := api.Disk{Path: "/dev/sda", Transport: "ATA"}, api.DiskWarning
+	c := newDiskChecker(func(context.Context, api.Disk) (api.DiskCondition, string) { return condition, "" }, func() {})
+	for _, step := range [][2]api.DiskCondition{
+		{api.DiskWarning, api.DiskWarning}, {api.DiskUnknown, api.DiskWarning}, {api.DiskHealthy, api.DiskHealthy},
+	} {
+		condition = step[0]
+		if c.Start(t.Context(), []api.Disk{d}, true)(); c.Verdict(d).Condition != step[1] {
+			t.Errorf("after %s: %+v", condition, c.Verdict(d))
+		}
+	}
 }
 
 func TestUnwrittenHardDiskIsNotReadAgain(t *testing.T) {

@@ -44,7 +44,7 @@ func WatchDevices(ctx context.Context, changed chan<- struct{}, dirs ...string) 
 // removed, resized, updated or taken offline, or when the state of the ZFS pool changes. It
 // opens no disk.
 func (m *System) StorageState() (disks []api.Disk, state string) {
-	disks, _ = ReadDisks(m.Sys, m.Proc, m.Dev) // the inventory reports the error
+	disks, _ = ReadAllDisks(m.Sys, m.Proc, m.Dev) // the inventory reports the error
 	var b strings.Builder
 	for _, d := range disks {
 		name := path.Base(d.Path)

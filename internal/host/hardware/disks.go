@@ -19,9 +19,22 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// ReadDisks lists the disks known to the kernel without opening them. It does not need
-// udev. Mounts and other users of a disk are listed among its contents.
+// ReadDisks is ReadAllDisks without the unusable drives.
 func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
+	disks, err := ReadAllDisks(sys, proc, dev)
+	return slices.DeleteFunc(disks, func(d api.Disk) bool { return d.Unusable != "" }), err
+}
+
+// The reasons why a drive is unusable. sysfs does not tell the causes of each apart.
+const (
+	noCapacity = "it reports no capacity: it has failed, is busy erasing itself, " +
+		"or has a sector size that Linux cannot use, such as 520 bytes"
+	noNamespace = "it is an NVMe drive without a namespace that Linux can use"
+)
+
+// ReadAllDisks lists the drives known to the kernel without opening them. It does not need
+// udev. Mounts and other users of a disk are listed among its contents.
+func ReadAllDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	entries, err := fs.ReadDir(sys, "block")
 	if err != nil {
 		return nil, fmt.Errorf("listing disks: %w", err)
@@ -35,8 +48,40 @@ func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 			disks = append(disks, d)
 		}
 	}
+	disks = append(disks, emptyNVMeDrives(sys, dev, disks)...)
 	sort.Slice(disks, func(i, k int) bool { return comparePaths(disks[i].Path, disks[k].Path) < 0 })
-	return disks, nil
+	return withoutDeadPaths(disks), nil
+}
+
+// emptyNVMeDrives returns the local NVMe controllers that none of the disks belongs to. The data of a
+// detached namespace is still on the drive.
+func emptyNVMeDrives(sys fs.FS, dev string, disks []api.Disk) (all []api.Disk) {
+	controllers, _ := fs.Glob(sys, "class/nvme/nvme*")
+	for _, dir := range controllers {
+		read := func(name string) string { return ReadAttribute(sys, path.Join(dir, name)) }
+		d := api.Disk{Path: path.Join(dev, path.Base(dir)), Transport: "NVMe", SSD: true,
+			Model: read("model"), Serial: read("serial"), Unusable: noNamespace}
+		listed := slices.ContainsFunc(disks, func(o api.Disk) bool { return o.Transport == "NVMe" && o.Serial == d.Serial })
+		starting := oneOf(read("state"), "new", "connecting")
+		if read("transport") == "pcie" && !listed && !starting {
+			all = append(all, d)
+		}
+	}
+	return all
+}
+
+// withoutDeadPaths removes each unusable device that is another path to a listed drive.
+func withoutDeadPaths(disks []api.Disk) []api.Disk {
+	listed := map[string]bool{}
+	for _, d := range disks {
+		listed[d.PreciseIdentity()] = listed[d.PreciseIdentity()] || d.Unusable == ""
+	}
+	return slices.DeleteFunc(disks, func(d api.Disk) bool {
+		id := d.PreciseIdentity()
+		repeated := d.Unusable != "" && id != "" && listed[id]
+		listed[id] = listed[id] || d.Unusable != ""
+		return repeated
+	})
 }
 
 // ClearSharedIdentities clears the serial number and WWN of disks that are no evidence
@@ -81,7 +126,7 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	}
 	read := func(rel string) string { return ReadAttribute(sys, path.Join(dir, rel)) }
 	sectors, err := strconv.ParseInt(read("size"), 10, 64)
-	if err != nil || sectors <= 0 || sectors > 1<<53 || read("hidden") == "1" || !isDisk(name, read("device/type")) {
+	if err != nil || sectors < 0 || sectors > 1<<53 || read("hidden") == "1" || !isDisk(name, read("device/type")) {
 		return api.Disk{}, false
 	}
 	d := api.Disk{
@@ -108,11 +153,23 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		}
 		d.Serial, d.WWN = readSCSISerial(sys, path.Join(dir, "device/vpd_pg80")), parseWWN(read("device/wwid"))
 	}
+	if sectors == 0 {
+		d.Unusable = noCapacity
+		return d, !d.Remote && !isEmptySlot(sys, dir, d)
+	}
 	d.Contents = usersOfDisk(sys, dir, used)
 	if read("ro") == "1" {
 		d.Contents = append(d.Contents, api.Content{Kind: disklayout.ContentInUse, Name: "write protection"})
 	}
 	return d, true
+}
+
+// isEmptySlot reports whether a device without capacity is a card reader or a BMC's virtual drive
+// with no medium. A drive in a hot-plug bay may claim to be removable too, but has a WWN.
+func isEmptySlot(sys fs.FS, dir string, d api.Disk) bool {
+	to, _ := fs.ReadLink(sys, dir)
+	return d.RealWWN() == "" &&
+		(d.Removable || strings.Contains(to, "/usb") || strings.Contains(strings.ToLower(d.Model), "virtual"))
 }
 
 // remoteTarget matches the sysfs path of a device behind Fibre Channel or iSCSI.

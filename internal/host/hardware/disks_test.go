@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
@@ -100,6 +101,42 @@ func TestPlansForOddDisks(t *testing.T) {
 		if got := fmt.Sprintf("%s %v unused %v %q %v", p.Layout, used, unused, p.Warnings, err); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
+	}
+}
+
+func TestUnusableDrives(t *testing.T) {
+	sys := fstest.MapFS{}
+	for dir, attributes := range map[string]string{
+		"block/sda":        "size=7814037168 device/wwid=naa.5000c500a0000001",
+		"block/sdb":        "size=0 device/wwid=naa.5000c500a0000002",
+		"block/sdc":        "size=0 device/wwid=naa.5000c500a0000002",             // a second path
+		"block/sdd":        "size=0 device/wwid=naa.5000c500a0000001",             // a dead path
+		"block/sde":        "size=0 device/wwid=naa.5000c500a0000003 removable=1", // in a hot-plug bay
+		"block/sdf":        "size=0 device/model=Card-Reader removable=1",
+		"block/sdg":        "size=0 device/model=Virtual-HDisk0",
+		"block/nvme0n1":    "size=2048 device/serial=USED",
+		"class/nvme/nvme0": "transport=pcie state=live serial=USED",
+		"class/nvme/nvme1": "transport=pcie state=live serial=DETACHED",
+		"class/nvme/nvme2": "transport=tcp state=live serial=DISCOVERY",
+	} {
+		for a := range strings.FieldsSeq(attributes) {
+			name, value, _ := strings.Cut(a, "=")
+			sys[dir+"/"+name] = &fstest.MapFile{Data: []byte(value)}
+		}
+	}
+	if usable, err := ReadDisks(sys, fstest.MapFS{}, "/dev"); err != nil || len(usable) != 2 {
+		t.Errorf("usable: %+v, %v", usable, err)
+	}
+	all, _ := ReadAllDisks(sys, fstest.MapFS{}, "/dev")
+	p, err := disklayout.Realize("00112233-4455-6677-8899-aabbccddeea1", "S1", all, api.SetupRequest{})
+	got := map[string]string{}
+	for _, u := range p.Unused {
+		got[u.Path] = u.Reason
+	}
+	delete(got, "/dev/nvme0n1") // too small
+	want := map[string]string{"/dev/sdb": noCapacity, "/dev/sde": noCapacity, "/dev/nvme1": noNamespace}
+	if err != nil || !maps.Equal(got, want) {
+		t.Errorf("the plan leaves out %q, %v", got, err)
 	}
 }
 

@@ -15,11 +15,14 @@ import (
 func (m *System) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
 
 func (m *System) scanDisks(cache ContentCache) ([]api.Disk, error) {
-	disks, err := ReadDisks(m.Sys, m.Proc, m.Dev)
+	disks, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return nil, err
 	}
 	for i := range disks {
+		if disks[i].Unusable != "" {
+			continue
+		}
 		if m.IsErasing != nil && m.IsErasing(disks[i]) {
 			disks[i].Contents = append(disks[i].Contents, api.Content{Kind: disklayout.ContentHidden, Name: "it is being erased"})
 			continue

@@ -402,6 +402,9 @@ func (k *DiskDriver) unmount(at string, how int) error {
 	if err != nil || len(mounts) == 0 {
 		return err
 	}
+	if mounts[len(mounts)-1].filesystem == "btrfs" {
+		interruptScrub(at)
+	}
 	// This comes first, because nothing would lead to the volume after an interruption.
 	if p, encrypted := k.m.mappingOf(mounts[len(mounts)-1]); encrypted {
 		if err := errors.Join(atomicfile.RemoveIfExists(k.m.mountedMark(p.ID)), k.m.closeWhenIdle(p.ID)); err != nil {

@@ -28,6 +28,7 @@ import (
 // A poolEditor removes and adds disks in this machine's open pool. Slow operations
 // continue in the background, and a later apply checks on them.
 type poolEditor interface {
+	scrubTarget
 	// detach removes a member, and reattach returns a detached member to the pool.
 	detach(g *inventory.PoolGroup, m *inventory.PoolMember) error
 	reattach(m *inventory.PoolMember) error
@@ -54,11 +55,7 @@ func (m *PoolManager) openPool() (poolEditor, *inventory.Pool, error) {
 		return nil, nil, nil
 	}
 	z := &zfs{m, !hardware.Exists(m.Sys, "module/zfs")}
-	guid, err := z.importedGUID()
-	if err != nil || guid == "" {
-		return nil, nil, nil // ZFS is not running, or no pool is imported
-	}
-	p, err := z.status(guid)
+	p, err := z.status()
 	return z, p, err
 }
 
@@ -101,7 +98,11 @@ func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
 	// OpenZFS writes its labels past the page cache, which may still hold the blank disk.
 	unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	all, err := ondisk.Contents(f, d.Size)
-	return slices.ContainsFunc(all, func(c api.Content) bool { return c.Kind == k.kind && c.GUID == k.guid }), err
+	return slices.ContainsFunc(all, func(c api.Content) bool {
+		// The label of a ZFS spare or cache disk may name no pool.
+		auxiliary := c.Kind == k.kind+" spare" || c.Kind == k.kind+" cache"
+		return (c.Kind == k.kind || auxiliary) && c.GUID == k.guid || auxiliary && c.GUID == ""
+	}), err
 }
 
 // partitionOf reports whether name is a partition of disk, such as sda1 or nvme0n1p1.
@@ -124,11 +125,15 @@ var zfsStates = map[string]inventory.MemberState{
 type statusTree struct {
 	pool  inventory.Pool
 	class string
-	// replacing is the indentation of the disks in a replacement, where the last
-	// replaces the first, or 0 outside a replacement. second is set once the first has
-	// been read.
-	replacing int
-	second    bool
+	// shared holds the enclosing replacing-N and spare-N entries, outermost first.
+	shared []sharedSlot
+}
+
+// A sharedSlot is an entry whose disks fill one slot. Its first child is the original. The others
+// are replacing it or, below spare-N, stand in for it until it is replaced.
+type sharedSlot struct {
+	spare           bool
+	depth, children int
 }
 
 // These match the scan line of `zpool status`. A sequential resilver names its group.
@@ -155,6 +160,8 @@ func parseStatus(text string) inventory.Pool {
 			p.Busy = "data is being copied to one of its disks"
 		case (word == "scan" || word == "scrub") && resilverFailed.MatchString(rest):
 			p.Damaged = "the last resilver ended with " + resilverFailed.FindStringSubmatch(rest)[1]
+		case word == "scan" || word == "scrub":
+			p.Scrub = parseScrub(rest)
 		case config && strings.HasPrefix(line, "\t"):
 			t.addLine(line[1:])
 		}
@@ -174,8 +181,9 @@ func (t *statusTree) addLine(line string) {
 	}
 	p, depth := &t.pool, len(line)-len(strings.TrimLeft(line, " "))
 	kind, _, _ := strings.Cut(f[0], "-")
-	if depth < t.replacing {
-		t.replacing, t.second = 0, false
+	t.shared = slices.DeleteFunc(t.shared, func(s sharedSlot) bool { return s.depth >= depth })
+	if n := len(t.shared); n > 0 {
+		t.shared[n-1].children++
 	}
 	group := depth > 0 && !strings.Contains(f[0], "/") && (kind == "mirror" || strings.HasPrefix(kind, "raidz") || strings.HasPrefix(kind, "draid"))
 	switch {
@@ -186,11 +194,10 @@ func (t *statusTree) addLine(line string) {
 		p.Groups = append(p.Groups, inventory.PoolGroup{Type: kind})
 		return
 	case kind == "replacing" || kind == "spare":
-		p.Busy = "one of its disks is being replaced"
-		if t.replacing > 0 { // a replacement within a spare's group: all share one slot
-			return
+		if kind == "replacing" {
+			p.Busy = "one of its disks is being replaced"
 		}
-		if t.replacing, t.second = depth+2, false; depth == 2 {
+		if t.shared = append(t.shared, sharedSlot{spare: kind == "spare", depth: depth}); depth == 2 {
 			p.Groups = append(p.Groups, inventory.PoolGroup{Type: "disk"})
 		}
 		return
@@ -201,20 +208,53 @@ func (t *statusTree) addLine(line string) {
 	case len(p.Groups) == 0:
 		return
 	}
-	if strings.Contains(line, "(resilvering)") || strings.Contains(line, "(awaiting resilver)") {
-		p.Busy = cmp.Or(p.Busy, "data is being copied to one of its disks")
-	}
 	state, known := zfsStates[f[1]]
 	if !known {
 		state = inventory.MemberFailing
 	}
-	addMember(&p.Groups[len(p.Groups)-1], inventory.PoolMember{Name: f[0], State: state, Incoming: t.second})
-	t.second = t.replacing > 0
+	m := inventory.PoolMember{Name: f[0], State: state}
+	if len(f) >= 5 {
+		m.Errors = inventory.PoolErrors{Read: zfsNumber(f[2]), Write: zfsNumber(f[3]), Checksum: zfsNumber(f[4])}
+	}
+	for _, s := range t.shared {
+		if s.children > 1 {
+			m.Spare, m.Incoming = m.Spare || s.spare, m.Incoming || !s.spare
+		}
+	}
+	if strings.Contains(line, "(resilvering)") || strings.Contains(line, "(awaiting resilver)") {
+		p.Busy, m.Incoming = cmp.Or(p.Busy, "data is being copied to one of its disks"), m.Incoming || m.Spare
+	}
+	addMember(&p.Groups[len(p.Groups)-1], m)
+}
+
+// zfsNumber parses a count or size as zpool prints it, such as 412, 13.2K or 0B. Other text counts as 0.
+func zfsNumber(s string) int64 {
+	s, scale := strings.TrimSuffix(s, "B"), 1.0
+	if i := strings.IndexAny(s, "KMGTP"); i > 0 && i == len(s)-1 {
+		s, scale = s[:i], float64(int64(1024)<<(10*strings.IndexByte("KMGTP", s[i])))
+	}
+	n, _ := strconv.ParseFloat(s, 64)
+	return int64(n * scale)
+}
+
+// scrubEnded matches the scan line of OpenZFS, and that of zfs-fuse, which omits what it repaired.
+var scrubEnded = regexp.MustCompile(`^scrub (?:repaired (\S+)|completed) .* with (\d+) errors on (.+)`)
+
+// parseScrub parses the scan line. A resilver replaces the result of the last scrub.
+func parseScrub(line string) api.Scrub {
+	if m := scrubEnded.FindStringSubmatch(line); m != nil {
+		at, _ := time.ParseInLocation(time.ANSIC, m[3], time.Local)
+		return api.Scrub{FinishedAt: at.UTC(), RepairedBytes: zfsNumber(m[1]), Unrepaired: zfsNumber(m[2])}
+	}
+	if strings.HasPrefix(line, "scrub paused") {
+		return api.Scrub{Running: true, Problem: "it is paused; resume it with zpool scrub " + api.PoolName}
+	}
+	return api.Scrub{Running: strings.HasPrefix(line, "scrub in progress")}
 }
 
 // addMember adds a disk to a ZFS group and updates the group's fault tolerance.
 func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
-	if g.Members = append(g.Members, m); m.Incoming {
+	if g.Members = append(g.Members, m); m.Incoming || m.Spare {
 		return
 	}
 	switch parity := strings.TrimLeft(g.Type, "draiz"); { // draid2:4d:6c:0s
@@ -244,8 +284,12 @@ func (k *poolDisks) identifyMembers(p *inventory.Pool) {
 	}
 }
 
-// status returns the state of the open pool, or nil if it belongs to another machine.
-func (z *zfs) status(guid string) (*inventory.Pool, error) {
+// status returns the state of the open pool, or nil if there is none or it belongs to another machine.
+func (z *zfs) status() (*inventory.Pool, error) {
+	guid, err := z.importedGUID()
+	if err != nil || guid == "" {
+		return nil, nil // ZFS is not running, or no pool is imported
+	}
 	if !z.m.ownsStamp(z.readStamp()) {
 		return nil, nil
 	}
@@ -259,6 +303,7 @@ func (z *zfs) status(guid string) (*inventory.Pool, error) {
 		return nil, err
 	}
 	disks.identifyMembers(&p)
+	readScrubRecord(z.m.scrubFile(), guid).addTo(&p)
 	return &p, nil
 }
 
@@ -287,6 +332,11 @@ func (m *PoolManager) ownsStamp(stamp string) bool {
 func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
 	how := "offline"
 	switch {
+	case m.Spare: // this only returns it to the spares
+		if _, err := z.m.run("zpool", "detach", api.PoolName, m.Name); err != nil {
+			return err
+		}
+		how = "remove"
 	case m.Incoming:
 		return z.cancelReplacement(m)
 	case g.Auxiliary():

@@ -238,6 +238,7 @@ func (b *btrfs) close(string) error {
 	if !b.isMounted() {
 		return nil
 	}
+	interruptScrub(b.mountPoint())
 	if err := unix.Unmount(b.mountPoint(), 0); err != nil {
 		return fmt.Errorf("unmounting %s: %w", b.mountPoint(), err)
 	}

@@ -19,9 +19,13 @@ import (
 
 // btrfs ioctl numbers, from linux/btrfs.h.
 const (
-	btrfsFSInfo    = 0x8400941f
-	btrfsDevInfo   = 0xd000941e
-	btrfsSpaceInfo = 0xc0109414
+	btrfsFSInfo      = 0x8400941f
+	btrfsDevInfo     = 0xd000941e
+	btrfsSpaceInfo   = 0xc0109414
+	btrfsDevStats    = 0xc4089434
+	btrfsTreeSearch  = 0xd0009411
+	btrfsScrub       = 0xc400941b
+	btrfsScrubCancel = 0x941c
 )
 
 // A raidProfile describes a btrfs block group profile: its flag bit, how many disks it
@@ -80,39 +84,18 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		return nil, err
 	}
 	defer f.Close()
-	var info struct {
-		most, devices uint64
-		fsid          [16]byte
-		_             [992]byte
+	guid, devices, err := btrfsDevices(f)
+	if err != nil {
+		return nil, err
 	}
-	if err := btrfsCall(f, btrfsFSInfo, unsafe.Pointer(&info)); err != nil {
-		return nil, fmt.Errorf("reading btrfs information at %s: %w", b.mountPoint(), err)
-	}
-	p := &inventory.Pool{Kind: api.Btrfs, GUID: ondisk.UUIDText(info.fsid[:]), Busy: b.runningOperation(ondisk.UUIDText(info.fsid[:]))}
+	p := &inventory.Pool{Kind: api.Btrfs, GUID: guid, Busy: runningOperation(b.m.Sys, guid)}
 	flags, err := btrfsFlags(f)
 	if err != nil {
 		return nil, fmt.Errorf("reading btrfs block group profiles at %s: %w", b.mountPoint(), err)
 	}
 	g := btrfsGroup(flags)
-	var ids []uint64
-	for id := uint64(0); id <= info.most; id++ { // ID 0 is the target of a running replace
-		var dev struct {
-			id   uint64
-			_    [3064]byte
-			path [1024]byte
-		}
-		dev.id = id
-		if err := btrfsCall(f, btrfsDevInfo, unsafe.Pointer(&dev)); err == unix.ENODEV {
-			continue
-		} else if err != nil {
-			return nil, fmt.Errorf("querying btrfs at %s for device %d: %w", b.mountPoint(), id, err)
-		}
-		m := inventory.PoolMember{Name: unix.ByteSliceToString(dev.path[:]), State: inventory.MemberOnline}
-		if !strings.HasPrefix(m.Name, "/") {
-			m.State = inventory.MemberAbsent
-		}
-		m.Incoming = id == 0
-		g.Members, ids = append(g.Members, m), append(ids, id)
+	for _, dev := range devices {
+		g.Members = append(g.Members, dev.member())
 	}
 	p.Groups = []inventory.PoolGroup{g}
 	disks, err := b.m.poolDisks(disklayout.ContentBtrfs, p.GUID)
@@ -120,14 +103,78 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 		return nil, err
 	}
 	disks.identifyMembers(p)
-	for i, id := range ids {
+	for i, dev := range devices {
 		// The kernel keeps the path of a pulled disk, which by now may be missing or
 		// refer to another disk.
 		if m := &p.Groups[0].Members[i]; m.State == inventory.MemberAbsent {
-			m.Name = fmt.Sprint(id)
+			m.Name = fmt.Sprint(dev.id)
 		}
 	}
+	readScrubRecord(b.m.scrubFile(), guid).addTo(p)
 	return p, nil
+}
+
+// A btrfsDevice is one device of a mounted file system.
+type btrfsDevice struct {
+	id     uint64 // 0 for the target of a running replace
+	path   string
+	errors inventory.PoolErrors
+}
+
+func (d btrfsDevice) member() inventory.PoolMember {
+	m := inventory.PoolMember{Name: d.path, State: inventory.MemberOnline, Incoming: d.id == 0, Errors: d.errors}
+	if !strings.HasPrefix(m.Name, "/") {
+		m.State = inventory.MemberAbsent
+	}
+	return m
+}
+
+// btrfsDevices returns the GUID and the devices of the file system that f is on.
+func btrfsDevices(f *os.File) (guid string, all []btrfsDevice, _ error) {
+	var info struct {
+		most, devices uint64
+		fsid          [16]byte
+		_             [992]byte
+	}
+	if err := btrfsCall(f, btrfsFSInfo, unsafe.Pointer(&info)); err != nil {
+		return "", nil, fmt.Errorf("reading btrfs information at %s: %w", f.Name(), err)
+	}
+	for id := uint64(0); id <= info.most; id++ {
+		var dev struct {
+			id   uint64
+			_    [3064]byte
+			path [1024]byte
+		}
+		dev.id = id
+		var counted inventory.PoolErrors
+		err := btrfsCall(f, btrfsDevInfo, unsafe.Pointer(&dev))
+		if err == unix.ENODEV {
+			continue
+		} else if err == nil {
+			counted, err = btrfsErrors(f, id, 0)
+		}
+		if err != nil && err != unix.ENODEV { // a device that is being added has no counters yet
+			return "", nil, fmt.Errorf("querying btrfs at %s for device %d: %w", f.Name(), id, err)
+		}
+		all = append(all, btrfsDevice{id, unix.ByteSliceToString(dev.path[:]), counted})
+	}
+	return ondisk.UUIDText(info.fsid[:]), all, nil
+}
+
+// resetCounters makes btrfsErrors clear the counters.
+const resetCounters = 1
+
+// btrfsErrors returns what `btrfs device stats` shows. The counters survive a reboot.
+func btrfsErrors(f *os.File, device, flags uint64) (inventory.PoolErrors, error) {
+	stats := struct {
+		device, items, flags                       uint64
+		write, read, flush, corruption, generation int64
+		_                                          [121]uint64
+	}{device: device, items: 5, flags: flags}
+	err := btrfsCall(f, btrfsDevStats, unsafe.Pointer(&stats))
+	return inventory.PoolErrors{
+		Read: stats.read, Write: stats.write + stats.flush, Checksum: stats.corruption + stats.generation,
+	}, err
 }
 
 // btrfsFlags returns the flags of each kind of block group in use.
@@ -151,8 +198,8 @@ func btrfsFlags(f *os.File) (all []uint64, err error) {
 
 // runningOperation returns the exclusive operation in progress on the file system, or
 // "".
-func (b *btrfs) runningOperation(fsid string) string {
-	word, err := fs.ReadFile(b.m.Sys, path.Join("fs/btrfs", fsid, "exclusive_operation"))
+func runningOperation(sys fs.FS, fsid string) string {
+	word, err := fs.ReadFile(sys, path.Join("fs/btrfs", fsid, "exclusive_operation"))
 	if text := strings.TrimSpace(string(word)); err == nil && text != "none" {
 		return text
 	}
@@ -166,7 +213,7 @@ func (b *btrfs) detach(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
 		_, err := b.m.run("btrfs", "replace", "cancel", b.mountPoint())
 		return err
 	}
-	return b.m.startBackground("btrfs", "device", "remove", m.Name, b.mountPoint())
+	return b.moveData("device", "remove", m.Name, b.mountPoint())
 }
 
 // reattach does nothing, because a removed disk is no longer part of the file system.
@@ -189,10 +236,17 @@ func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
 		}
 	}
 	// -r prefers the other copy, because the old disk is usually failing or has been pulled.
-	return b.m.startBackground("btrfs", "replace", "start", "-B", "-r", m.Name, device, b.mountPoint())
+	return b.moveData("replace", "start", "-B", "-r", m.Name, device, b.mountPoint())
 }
 
 // rebalance converts data that was written to a single disk back to a mirror.
 func (b *btrfs) rebalance() error {
-	return b.m.startBackground("btrfs", "balance", "start", "-dconvert=raid1,soft", "-mconvert=raid1,soft", b.mountPoint())
+	return b.moveData("balance", "start", "-dconvert=raid1,soft", "-mconvert=raid1,soft", b.mountPoint())
+}
+
+// moveData starts a btrfs command that copies data between disks. It takes precedence over a scrub,
+// during which the kernel would refuse a replacement.
+func (b *btrfs) moveData(args ...string) error {
+	interruptScrub(b.mountPoint())
+	return b.m.startBackground("btrfs", args...)
 }

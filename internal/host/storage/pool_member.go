@@ -120,7 +120,12 @@ func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity 
 			}
 			rebalanced = true // any remainder is left for the next apply
 		case p.Damaged != "":
-			return fmt.Errorf("the disk cannot receive all data, because the pool has errors (%s); keep the old disk, restore or delete the files that \"zpool status -v\" lists, and run \"zpool scrub\"", p.Damaged)
+			repair := `"zpool status -v" lists, and run "zpool scrub"`
+			if p.Kind == api.Btrfs {
+				repair = `the kernel's log names, and run "btrfs device stats --reset /` + api.PoolName + `"`
+			}
+			return fmt.Errorf("the disk cannot receive all data, because the pool has errors (%s); "+
+				"keep the old disk, restore or delete the files that %s", p.Damaged, repair)
 		case m == nil || !time.Now().Before(end):
 			return errCopyInProgress
 		}

@@ -85,6 +85,22 @@ func TestMembersOfBtrfs(t *testing.T) {
 		y.expectDetached(0, true)
 		y.reopen()
 	})
+	t.Run("corrupted and replaced", func(t *testing.T) {
+		y, names := newPool(t, "mirror", 2, "")
+		testCorruptedMirror(y, names)
+	})
+	t.Run("corrupted once", func(t *testing.T) {
+		y, names := newPool(t, "mirror", 2)
+		testErrorsClear(y, names)
+	})
+	t.Run("scrub interrupted", func(t *testing.T) {
+		y, _ := newPool(t, "mirror", 2, "")
+		testInterruptedScrub(y)
+	})
+	t.Run("corrupted data disk", func(t *testing.T) {
+		y, names := newPool(t, "", 1, "")
+		testCorruptedDataDisk(y, "/dev/"+names[1])
+	})
 	t.Run("single", func(t *testing.T) {
 		y, _ := newPool(t, "", 1)
 		y.detach(0, "has no redundancy")

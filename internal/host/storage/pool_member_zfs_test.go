@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -53,16 +54,23 @@ config:
 errors: 2 data errors, use '-v' for a list
 `
 
-func TestParseStatus(t *testing.T) {
-	p := parseStatus(mirrorStatus)
+func describeGroups(p inventory.Pool) string {
 	b := new(strings.Builder)
 	for _, g := range p.Groups {
 		fmt.Fprintf(b, "%s/%d", g.Type, g.FaultTolerance)
 		for _, m := range g.Members {
 			fmt.Fprintf(b, " %s:%s%s", filepath.Base(m.Name), m.State, map[bool]string{true: "+"}[m.Incoming])
+			if m.Spare {
+				b.WriteString("(spare)")
+			}
 		}
 		b.WriteString("\n")
 	}
+	return b.String()
+}
+
+func TestParseStatus(t *testing.T) {
+	p := parseStatus(mirrorStatus)
 	want := `mirror/1 sda1:online 1234567890:absent sdc1:online+
 raidz2/2 nvme0n1p1:online sdd:offline sde:failing
 disk/0 sdf:absent
@@ -71,8 +79,8 @@ log/0 sdi:online
 cache/0 sdj:online
 spare/0 sdk:online
 `
-	if b.String() != want || p.Busy == "" || p.Damaged != "2 data errors, use '-v' for a list" {
-		t.Errorf("%s%+v", b, p)
+	if describeGroups(p) != want || p.Busy == "" || p.Damaged != "2 data errors, use '-v' for a list" {
+		t.Errorf("%s%+v", describeGroups(p), p)
 	}
 	if p := parseStatus(""); len(p.Groups) != 0 || p.Busy != "" {
 		t.Errorf("%+v", p)
@@ -82,8 +90,8 @@ spare/0 sdk:online
 // The disk being replaced may be alone in its group or among others.
 func TestParseReplacing(t *testing.T) {
 	p := parseStatus("config:\n\n\tzones  ONLINE\n\t  replacing-0  ONLINE\n\t    sda  ONLINE\n\t    sdb  ONLINE\n\t  raidz1-1  ONLINE\n\t    sdc  ONLINE\n\t    replacing-1  ONLINE\n\t      sdd  OFFLINE\n\t      sde  ONLINE\n\t    sdf  ONLINE\n")
-	want := "[{disk 0 0 false [{  sda online false} {  sdb online true}]} {raidz1 1 0 false [{  sdc online false} {  sdd offline false} {  sde online true} {  sdf online false}]}]"
-	if got := fmt.Sprint(p.Groups); got != want || p.Busy == "" {
+	want := "disk/0 sda:online sdb:online+\nraidz1/1 sdc:online sdd:offline sde:online+ sdf:online\n"
+	if got := describeGroups(p); got != want || p.Busy == "" {
 		t.Errorf("%s, %s", got, p.Busy)
 	}
 }
@@ -114,9 +122,71 @@ func TestSyncedAfterResilver(t *testing.T) {
 // A spare and a replacement that cover the same disk add no redundancy.
 func TestParseReplacingWithinSpare(t *testing.T) {
 	p := parseStatus("config:\n\n\tzones  DEGRADED\n\t  mirror-0  DEGRADED\n\t    spare-0  DEGRADED\n\t      replacing-0  DEGRADED\n\t        sda  FAULTED\n\t        sdb  ONLINE\n\t      sdc  ONLINE\n\t    sdd  ONLINE\n")
-	want := "[{mirror 1 0 false [{  sda failing false} {  sdb online true} {  sdc online true} {  sdd online false}]}]"
-	if got := fmt.Sprint(p.Groups); got != want {
+	want := "mirror/1 sda:failing sdb:online+ sdc:online(spare) sdd:online\n"
+	if got := describeGroups(p); got != want || p.Busy == "" {
 		t.Error(got)
+	}
+}
+
+// parseMirror parses a mirror with the given lines, and identifies each disk by its name.
+func parseMirror(errors string, lines ...string) inventory.Pool {
+	p := parseStatus("config:\n\n\tzones  ONLINE\n\t  mirror-0  ONLINE\n\t    " + strings.Join(lines, "\n\t    ") +
+		"\n\nerrors: " + cmp.Or(errors, "No known data errors"))
+	for i, m := range p.Groups[0].Members {
+		p.Groups[0].Members[i].Identity = m.Name
+	}
+	return p
+}
+
+func TestSpareInUse(t *testing.T) {
+	for _, c := range []struct {
+		spare, other, health string
+		busy                 bool
+		removable            string
+	}{
+		{"ONLINE 0 0 0", "ONLINE", "degraded", false, "old hot other"},
+		{"ONLINE 0 0 0", "FAULTED", "degraded", false, "old other"},
+		{"FAULTED 0 0 0", "ONLINE", "degraded", false, "old hot"},
+		{"ONLINE 0 0 0 (resilvering)", "ONLINE", "degraded", true, "hot"},
+		{"ONLINE 0 0 0 (resilvering)", "FAULTED", "unreadable", true, ""},
+	} {
+		p := parseMirror("", "spare-0  DEGRADED", "  old  FAULTED 3 80 0", "  hot  "+c.spare, "other  "+c.other)
+		removable := slices.DeleteFunc([]string{"old", "hot", "other"}, func(id string) bool {
+			return p.RemovalBlocker(id, nil) != ""
+		})
+		if !strings.HasPrefix(p.Health(), c.health) || (p.Busy != "") != c.busy || strings.Join(removable, " ") != c.removable {
+			t.Errorf("%+v: %s, removable: %s", c, p.Health(), removable)
+		}
+		if blocker := p.ReplacementBlocker("old") + p.ReplacementBlocker("other"); (blocker == "") != (c.health == "degraded") {
+			t.Errorf("%+v: replacing: %q", c, blocker)
+		}
+	}
+}
+
+func TestZFSErrorCounters(t *testing.T) {
+	p := parseMirror("", "sda  ONLINE  412  1.2K  1M", "sdb  ONLINE  0  0  0")
+	const want = "degraded (sda in its mirror has 412 read errors, 1228 write errors, 1048576 checksum errors)"
+	if p.Health() != want || !p.Degraded() {
+		t.Error(p.Health())
+	}
+	if p := parseMirror("1 data errors", "sda  ONLINE", "sdb  ONLINE"); p.Health() != "damaged (1 data errors)" {
+		t.Error(p.Health())
+	}
+}
+
+func TestParseScrub(t *testing.T) {
+	at := time.Date(2026, 3, 2, 10, 0, 0, 0, time.Local).UTC()
+	const on = " on Mon Mar  2 10:00:00 2026"
+	for line, want := range map[string]api.Scrub{
+		"scrub repaired 0B in 00:00:09 with 0 errors" + on:           {FinishedAt: at},
+		"scrub repaired 1.50M in 1 days 02:00:00 with 2 errors" + on: {FinishedAt: at, RepairedBytes: 3 << 19, Unrepaired: 2},
+		"scrub in progress since Mon Mar  2 10:00:00 2026":           {Running: true},
+		"scrub canceled" + on:                            {},
+		"resilvered 1.2G in 00:00:09 with 0 errors" + on: {},
+	} {
+		if got := parseStatus("  scan: " + line + "\n").Scrub; got != want {
+			t.Errorf("%s: %+v", line, got)
+		}
 	}
 }
 
@@ -242,10 +312,51 @@ func TestMembersOfZFS(t *testing.T) {
 	})
 }
 
-// This repeats TestMembersOfZFS for every pool layout, and with a pulled disk.
+// This repeats TestMembersOfZFS for every pool layout, and with a pulled disk, a spare and a scrub.
 func TestMembersOfZFSForReal(t *testing.T) {
 	testbed.Part(t, "drivers")
 	withZFSPools(t, func(newPool func(t *testing.T, vdev string, names ...string) *poolFixture) {
+		t.Run("spare in use", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc", "sdd")
+			spare := filepath.Join(y.Dev, "sdc")
+			hosttest.MustRun(t, "zpool", "add", api.PoolName, "spare", spare)
+			y.expectHealth("healthy")
+			y.detach(0, "")
+			hosttest.MustRun(t, "zpool", "replace", api.PoolName, filepath.Join(y.Dev, "sda"), spare)
+			y.expectHealth("degraded")
+			y.replace(3, 2, "it is a spare")
+			y.replace(3, 0, "")
+			y.awaitPool(func(p *inventory.Pool) bool { return p.Health() == "healthy" })
+			y.reopen()
+		})
+		t.Run("spare in use removed", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb", "beside", "sdc")
+			spare := filepath.Join(y.Dev, "sdc")
+			hosttest.MustRun(t, "zpool", "add", api.PoolName, "spare", spare)
+			y.detach(0, "")
+			hosttest.MustRun(t, "zpool", "replace", api.PoolName, filepath.Join(y.Dev, "sda"), spare)
+			y.expectHealth("degraded")
+			y.detach(2, "")
+			y.expectDetached(2, true)
+		})
+		t.Run("scrubbed", func(t *testing.T) {
+			y := newPool(t, "mirror", "sda", "sdb")
+			y.whileClosed(func() { corruptData(t, filepath.Join(y.Dev, "sda"), 4<<20, poolDisk-1<<20) })
+			s, now := y.newScrubber()
+			for _, want := range []string{"checksum error", "healthy"} {
+				now.pass(2 * inventory.ScrubPeriod)
+				y.scrub(s)
+				y.awaitPool(func(p *inventory.Pool) bool {
+					return !p.Scrub.Running && p.Scrub.FinishedAt.After(readScrubRecord(y.scrubFile(), p.GUID).Last.FinishedAt)
+				})
+				p := y.scrub(s)
+				if !strings.Contains(p.Health(), want) {
+					t.Errorf("the pool is %s, want %s", p.Health(), want)
+				}
+				// zpool tells two scrubs apart only by the second in which they ended.
+				y.awaitPool(func(*inventory.Pool) bool { return time.Since(p.Scrub.FinishedAt) > time.Second })
+			}
+		})
 		t.Run("pulled", func(t *testing.T) {
 			y := newPool(t, "mirror", "sda", "sdb")
 			dev := filepath.Join(y.Dev, "sda")

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// diskFaultsFile has a line for each faulty disk: its serial number, and "failing" or "removed".
+// diskFaultsFile has a line for each faulty disk: its serial number, and one of sim.DiskFaults.
 const diskFaultsFile = "disk-faults"
 
 const diskFaultsInterval = 250 * time.Millisecond
@@ -40,10 +40,11 @@ func (d *Dev) setDiskFaults(text string) {
 	faults := map[string]sim.DiskFault{}
 	for line := range strings.Lines(text) {
 		switch f := strings.Fields(line); {
-		case len(f) == 2 && slices.Contains([]sim.DiskFault{sim.DiskFailing, sim.DiskRemoved}, sim.DiskFault(f[1])):
+		case len(f) == 2 && slices.Contains(sim.DiskFaults, sim.DiskFault(f[1])):
 			faults[f[0]] = sim.DiskFault(f[1])
 		case len(f) > 0:
-			complain("ignoring %q; write a disk's serial number, then failing or removed", strings.TrimSpace(line))
+			complain("ignoring %q; write a disk's serial number, then one of %s",
+				strings.TrimSpace(line), api.JoinList(sim.DiskFaults))
 		}
 	}
 	for _, m := range d.machines {

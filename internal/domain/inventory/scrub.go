@@ -1,0 +1,86 @@
+package inventory
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
+
+const (
+	// ScrubPeriod is the time between two scrubs.
+	ScrubPeriod = 30 * 24 * time.Hour
+	// ScrubPeriodAfterErrors applies while a disk has errors: one scrub repairs its data, and the
+	// next shows whether the errors continue.
+	ScrubPeriodAfterErrors = 3 * 24 * time.Hour
+	// scrubGrace is long enough to scrub several large hard disks in turn.
+	scrubGrace = 14 * 24 * time.Hour
+)
+
+// NextScrub returns when the scrub is due that follows one that ended at last. Each GUID has its own
+// fixed time within the period, so pools that were created together are not scrubbed together. At
+// least a third of the period passes in between.
+func NextScrub(guid string, last time.Time, hasErrors bool) time.Time {
+	period := ScrubPeriod
+	if hasErrors {
+		period = ScrubPeriodAfterErrors
+	}
+	sum, seconds := sha256.Sum256([]byte(guid)), int64(period/time.Second)
+	offset := int64(binary.BigEndian.Uint64(sum[:]) % uint64(seconds))
+	earliest := last.Add(period / 3).Unix()
+	return time.Unix(earliest+((offset-earliest)%seconds+seconds)%seconds, 0).UTC()
+}
+
+// ScrubOverdue reports whether a scrub should have ended by now. s may be nil. New errors move DueAt
+// into the past, so the last scrub must be old too.
+func ScrubOverdue(s *api.Scrub, now time.Time) bool {
+	return s != nil && !s.DueAt.IsZero() && now.Sub(s.DueAt) > scrubGrace &&
+		now.Sub(s.FinishedAt) > ScrubPeriod+scrubGrace
+}
+
+// ScrubBlocker returns the reason why a scrub must wait, or "". Restoring redundancy comes first.
+func (p *Pool) ScrubBlocker() string {
+	if p.Busy != "" {
+		return "the pool is busy (" + p.Busy + ")"
+	}
+	for i := range p.Groups {
+		if g := &p.Groups[i]; !g.Auxiliary() && g.countUnavailable() > 0 {
+			return "the pool lacks a disk"
+		}
+	}
+	return ""
+}
+
+// DescribeScrub returns the last result and the next step, as in "finished 2026-03-02 10:00 UTC
+// without errors; next due 2026-04-01".
+func DescribeScrub(s api.Scrub) string {
+	var found []string
+	if s.RepairedBytes > 0 {
+		found = append(found, "repaired "+display.Size(s.RepairedBytes))
+	}
+	if s.Unrepaired > 0 {
+		found = append(found, "could not repair "+api.Count(s.Unrepaired, "error"))
+	}
+	text := "finished " + s.FinishedAt.UTC().Format("2006-01-02 15:04") + " UTC"
+	switch {
+	case s.FinishedAt.IsZero():
+		text = "none has finished yet"
+	case len(found) == 0:
+		text += " without errors"
+	default:
+		text += ", " + strings.Join(found, ", ")
+	}
+	switch due := s.DueAt.UTC().Format(time.DateOnly); {
+	case s.Problem != "":
+		text += fmt.Sprintf("; the one due %s waits: %s", due, s.Problem)
+	case s.Running:
+		text += "; one is running"
+	case !s.DueAt.IsZero():
+		text += "; next due " + due
+	}
+	return text
+}

@@ -1,0 +1,104 @@
+package hardware
+
+import (
+	"compress/gzip"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/erasure"
+)
+
+// judgeRecording judges the output of smartctl. For an NVMe drive, it rebuilds the log that the agent reads.
+func judgeRecording(output []byte) (api.DiskCondition, string) {
+	var o struct {
+		Log *struct {
+			Warning byte   `json:"critical_warning"`
+			Used    byte   `json:"percentage_used"`
+			Errors  uint64 `json:"media_errors"`
+		} `json:"nvme_smart_health_information_log"`
+	}
+	if json.Unmarshal(output, &o); o.Log == nil {
+		return judgeSmartctl(output)
+	}
+	log := make([]byte, 512)
+	log[0], log[5] = o.Log.Warning, o.Log.Used
+	binary.LittleEndian.PutUint64(log[160:], o.Log.Errors)
+	return judgeHealthLog(log)
+}
+
+func TestDriveCounters(t *testing.T) {
+	const passed = `{"smart_status":{"passed":true},`
+	ata := func(id int, name, raw, whenFailed string) string {
+		return fmt.Sprintf(passed+`"ata_smart_attributes":{"table":[{"id":%d,"name":%q,"when_failed":%q,`+
+			`"raw":{"value":8590065666,"string":%q}}]}}`, id, name, whenFailed, raw)
+	}
+	for _, c := range [][2]string{
+		{ata(197, "Current_Pending_Sector", "529", ""), "warning SMART: 529 pending sectors"},
+		{ata(197, "Not_In_Use", "529", ""), "healthy "},
+		{ata(198, "Offline_Uncorrectable", "1", ""), "warning SMART: 1 uncorrectable sector"},
+		{ata(5, "Reallocated_Sector_Ct", "2 (2 2)", ""), "healthy "},
+		{ata(5, "Reallocated_Sector_Ct", "100", ""), "warning SMART: 100 reallocated sectors"},
+		{ata(187, "Reported_Uncorrect", "1", ""), "healthy "},
+		{ata(187, "Reported_Uncorrect", "2", ""), "warning SMART: 2 uncorrected errors"},
+		{ata(199, "UDMA_CRC_Error_Count", "3000000", ""), "healthy "},
+		{ata(233, "Media_Wearout_Indicator", "0", "now"), "warning SMART: Media_Wearout_Indicator is below its threshold"},
+		{ata(190, "Airflow_Temperature_Cel", "56", "now"), "healthy "},
+		{passed + `"scsi_grown_defect_list":300,"scsi_error_counter_log":{"read":{"total_uncorrected_errors":1},` +
+			`"write":{"total_uncorrected_errors":8}}}`, "warning SMART: 9 uncorrected errors, 300 reallocated sectors"},
+		{`{"nvme_smart_health_information_log":{"media_errors":12,"percentage_used":104}}`,
+			"warning NVMe: 12 uncorrected errors, 104% of its rated endurance is used"},
+		{`{"nvme_smart_health_information_log":{"percentage_used":99}}`, "healthy "},
+	} {
+		if got, reason := judgeRecording([]byte(c[0])); string(got)+" "+reason != c[1] {
+			t.Errorf("%s: got %s %s, want %s", c[0], got, reason, c[1])
+		}
+	}
+	if dir := os.Getenv("MUSTER_HARDWARE_DATA"); dir != "" {
+		checkRecordedDrives(t, filepath.Join(dir, "smartctl.json.gz"))
+	}
+}
+
+// checkRecordedDrives looks for false alarms among real drives, nearly all of which were in service.
+func checkRecordedDrives(t *testing.T, file string) {
+	f, err := os.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	var outputs map[string]json.RawMessage
+	r, err := gzip.NewReader(f)
+	if err == nil {
+		err = json.NewDecoder(r).Decode(&outputs)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	table, warnings := map[string]int{}, 0
+	for _, name := range slices.Sorted(maps.Keys(outputs)) {
+		var o struct {
+			Device struct{ Protocol string }
+			Model  string `json:"model_name"`
+		}
+		json.Unmarshal(outputs[name], &o)
+		condition, reason := judgeRecording(outputs[name])
+		if table[o.Device.Protocol+" "+string(condition)]++; condition != api.DiskHealthy {
+			t.Logf("%s: %s: %s", name, condition, reason)
+		}
+		if condition == api.DiskWarning {
+			warnings++
+		}
+		if condition != api.DiskUnknown && erasure.IsVolume(api.Disk{Model: o.Model}) {
+			t.Errorf("%s: the drive %q is taken for a volume", name, o.Model)
+		}
+	}
+	if t.Log(table); warnings == 0 || warnings > len(outputs)/25 {
+		t.Errorf("%d of %d drives have a warning", warnings, len(outputs))
+	}
+}
