@@ -311,7 +311,8 @@ func surveyCard(r *request, m api.MachineDetail) card {
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
-		t.add("", mono(k.Name()).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)), text(cmp.Or(prefixed("Unusable: ", k.Unusable), explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
+		t.add("", mono(k.Name()).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)),
+			text(cmp.Or(prefixed("Unusable: ", k.Unusable), explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
 	}
 	c := newCard("Surveyed disks", t)
 	if registration.SurveyedAt != nil {

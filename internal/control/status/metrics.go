@@ -82,7 +82,8 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells
-		metrics.AddCounts(scrape, diskHealthGauge, health, api.DiskHealthy, api.DiskWarning, api.DiskFailing, api.DiskUnknown, api.DiskPending)
+		metrics.AddCounts(scrape, diskHealthGauge, health,
+			api.DiskHealthy, api.DiskWarning, api.DiskFailing, api.DiskUnknown, api.DiskPending)
 	}
 	metrics.AddCounts(scrape, placementsGauge, fleet.Placements, api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving)
 	metrics.AddCounts(scrape, placementHealth, fleet.PlacementHealth, api.Healthy, api.HealthPending, api.HealthStarting, api.HealthStopped, api.HealthFlapping, api.Unhealthy, api.HealthUnknown)

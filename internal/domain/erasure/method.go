@@ -156,8 +156,9 @@ func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOv
 
 // volumeNames matches the vendors and models under which RAID controllers, storage arrays and
 // hypervisors present their volumes.
-var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|broadcom|adaptec|` +
-	`areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
+var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|` +
+	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|` +
+	`qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
 
 // IsVolume reports whether d is known not to be a physical drive.
 func IsVolume(d api.Disk) bool {

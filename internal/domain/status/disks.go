@@ -84,7 +84,8 @@ func inSlot(slot string) string {
 }
 
 func describeFailure(where string, h api.DiskHealth) string {
-	return fmt.Sprintf("%s in %s as of %s UTC: %s", h.Condition, where, h.CheckedAt.UTC().Format("2006-01-02 15:04"), h.Reason)
+	return fmt.Sprintf("%s in %s as of %s UTC: %s", h.Condition, where,
+		h.CheckedAt.UTC().Format("2006-01-02 15:04"), h.Reason)
 }
 
 // repairs chooses the commands for the faulty disks of one node.

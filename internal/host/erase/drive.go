@@ -94,8 +94,9 @@ func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 				return fail(api.ErasureReasonDevice, destroyDrive, "cannot read the status of the sanitize: %v", err)
 			}
 		case status.failed:
-			return fail(api.ErasureReasonDevice, "reset the drive with nvme sanitize --sanact=1 or sg_sanitize --fail and erase it again, "+
-				"repeat hdparm --sanitize-block-erase on an ATA drive, or destroy it physically",
+			return fail(api.ErasureReasonDevice,
+				"reset the drive with nvme sanitize --sanact=1 or sg_sanitize --fail and erase it again, "+
+					"repeat hdparm --sanitize-block-erase on an ATA drive, or destroy it physically",
 				"the drive reports that its sanitize did not succeed")
 		case !status.running:
 			return nil

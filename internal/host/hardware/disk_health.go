@@ -68,7 +68,8 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 	for _, d := range disks {
 		k := cmp.Or(known[deviceKey(d)], &diskCheck{condition: api.DiskPending})
 		c.disks[deviceKey(d)] = k
-		if hasSMART(d) && !k.running && (all || d.Transport == "NVMe" || k.at.IsZero() || k.reason == timeoutReason || time.Since(k.askedAt) >= smartInterval) {
+		due := d.Transport == "NVMe" || k.at.IsZero() || k.reason == timeoutReason || time.Since(k.askedAt) >= smartInterval
+		if hasSMART(d) && !k.running && (all || due) {
 			k.running = true
 			started.Go(func() { c.run(ctx, d, k) })
 		}
