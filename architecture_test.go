@@ -40,7 +40,7 @@ var controlOrder = strings.Fields(`
 
 	replicas auth keys selfhost secrets webhooks
 	images netboot quorums software planning
-	hardware grants registration power erasure nodes
+	hardware grants registration power erasure burnin nodes
 	delivery recovery
 	apply events expiry status doctor confinement
 `)

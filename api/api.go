@@ -32,6 +32,7 @@ type Fleet interface {
 	NodeEndpointService
 	DiskService
 	ErasureService
+	BurnInService
 	QuorumService
 	InventoryService
 	SoftwareService

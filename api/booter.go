@@ -65,8 +65,8 @@ type BooterKeys struct {
 }
 
 // BooterService is the API that booters call. A booter has two API keys: one with scope
-// ur_enroll for Announce, Survey and SessionChanged, and one with scope booter for
-// everything else.
+// ur_enroll for Announce, Survey, ReportBurnIn and SessionChanged, and one with scope
+// booter for everything else.
 type BooterService interface {
 	// Feed returns the changes to boot records, boot policy and approved setups since
 	// the change feed position after, waiting up to wait for one. Position 0 returns
@@ -88,6 +88,8 @@ type BooterService interface {
 	Announce(ctx context.Context, a Announcement) (Announced, error)
 	// Survey reports the result of a read-only inspection of a machine's disks.
 	Survey(ctx context.Context, serverUUID string, s Survey) error
+	// ReportBurnIn submits the progress or the result of a burn-in. A late or duplicate report is not an error.
+	ReportBurnIn(ctx context.Context, serverUUID string, r BusBurnInReport) error
 	// SessionChanged reports that a machine's boot bus session ended, or that another
 	// connection took, or tried to take, the machine's AMQP queue name.
 	SessionChanged(ctx context.Context, serverUUID string, c SessionChange) error
@@ -161,6 +163,11 @@ var (
 		ID: "survey", Summary: "Report a machine's disks",
 		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Values: hardwareValues, Stores: storesUnapproved},
 	}
+	OpReportBurnIn = &Operation{
+		Route: "POST /v1/booter/registrations/{uuid}/burn-in", Actions: []Action{ActAnnounce},
+		ID: "report-burn-in", Summary: "Report the progress or the result of a machine's burn-in",
+		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Stores: storesUnapproved},
+	}
 	OpSessionChanged = &Operation{
 		Route: "POST /v1/booter/registrations/{uuid}/session-changed", Actions: []Action{ActAnnounce},
 		ID: "session-changed", Summary: "Report that another connection took, or tried to take, a machine's queue",
@@ -205,6 +212,8 @@ type BooterFeed struct {
 	Records  []BootRecord `json:"records"`
 	Policy   *BootPolicy  `json:"policy,omitempty"`
 	Installs []Install    `json:"installs"`
+	// BurnIns is the complete list of open burn-ins of machines on the boot bus.
+	BurnIns []BusBurnIn `json:"burn_ins,omitempty"`
 	// Prefetch is the complete list of images that unfinished rollouts will assign. A
 	// rollout waits until the booters have staged its image.
 	Prefetch []ImageRef `json:"prefetch,omitempty"`

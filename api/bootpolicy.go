@@ -50,6 +50,9 @@ type BootPolicy struct {
 	Quirks []FirmwareQuirk `json:"quirks,omitempty"`
 	// AdoptDisks determines how newly attached disks are adopted.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
+	// BurnInSeconds is the duration of the burn-in that each new machine gets while it awaits setup, or 0
+	// for none. While it is set, a machine that has not passed one can be approved only by itself.
+	BurnInSeconds int `json:"burn_in_seconds,omitempty"`
 	// SSHKeys lists OpenSSH public keys that may log in as root on nodes that run one of
 	// muster's images, and in rescue mode. Only an admin operator may change the list.
 	SSHKeys []string `json:"ssh_keys,omitempty"`

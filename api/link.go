@@ -53,6 +53,8 @@ type LinkService interface {
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
 	// LinkErasure asks for permission to start an erasure, or reports its progress or result.
 	LinkErasure(ctx context.Context, r ErasureReport) (ErasureReceipt, error)
+	// LinkBurnIn submits the progress or the result of a burn-in. A late or duplicate report is not an error.
+	LinkBurnIn(ctx context.Context, r BurnInReport) error
 	// LinkPatch submits the result of a PatchInstruction. A late or duplicate result is not an error.
 	LinkPatch(ctx context.Context, r PatchResult) error
 	// LinkQuorum submits the state of the node's member of the trust quorum, and returns what it must do.
@@ -156,6 +158,11 @@ var (
 		Lenient: true,
 		Limits:  Limits{Body: MediumBodyLimit, Stores: "the progress and the result of an approved erasure"},
 	}
+	OpLinkBurnIn = &Operation{
+		Route: "POST /v1/link/burn-in", Actions: []Action{ActLink},
+		ID: "link-burn-in", Summary: "Report the progress or the result of a burn-in",
+		Lenient: true, Limits: Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: storesNewest},
+	}
 	OpLinkPatch = &Operation{
 		Route: "POST /v1/link/patch", Actions: []Action{ActLink},
 		ID: "link-patch", Summary: "Report the result of a patch instruction",
@@ -235,6 +242,8 @@ type LinkPoll struct {
 	Probed bool `json:"probed,omitempty"`
 	// Erasing has the IDs of the erasures that the agent is working on, separated by spaces.
 	Erasing string `json:"erasing,omitempty"`
+	// BurnIn is the ID of the last BurnInOrder that the agent received.
+	BurnIn string `json:"burn_in,omitempty"`
 	// Patching is the ID of the PatchInstruction that the agent is working on.
 	Patching string `json:"patching,omitempty"`
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
@@ -275,6 +284,8 @@ type LinkResponse struct {
 	// Erasures lists the erasures that are due and missing from LinkPoll.Erasing. The agent must
 	// call LinkErasure before it touches a disk.
 	Erasures []ErasureRequest `json:"erasures,omitempty"`
+	// BurnIn is set if the node's open burn-in is not LinkPoll.BurnIn. It is zero if there is none.
+	BurnIn *BurnInOrder `json:"burn_in,omitempty"`
 	// Patch is the instruction that is due, unless LinkPoll.Patching names it.
 	Patch *PatchInstruction `json:"patch,omitempty"`
 	// Quorum asks for a QuorumReport, because the node's QuorumAssignment has another version than
@@ -298,7 +309,7 @@ type LinkResponse struct {
 // change, and the agent saves it before it acts. Requests for a probe or for logs change nothing.
 func (a LinkResponse) HasNews() bool {
 	return a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 ||
-		a.Patch != nil || a.Quorum || a.SSHKeys != nil
+		a.Patch != nil || a.BurnIn != nil || a.Quorum || a.SSHKeys != nil
 }
 
 // A NodeLink is the connection status of a node's agent.

@@ -184,6 +184,12 @@ func (c *Client) Survey(ctx context.Context, serverUUID string, s api.Survey) er
 	return c.do(ctx, k)
 }
 
+// ReportBurnIn implements [api.BooterService].
+func (c *Client) ReportBurnIn(ctx context.Context, serverUUID string, r api.BusBurnInReport) error {
+	k := newCall(api.OpReportBurnIn).withPath("uuid", serverUUID).withBody(r)
+	return c.do(ctx, k)
+}
+
 // SessionChanged implements [api.BooterService].
 func (c *Client) SessionChanged(ctx context.Context, serverUUID string, arg api.SessionChange) error {
 	k := newCall(api.OpSessionChanged).withPath("uuid", serverUUID).withBody(arg)
@@ -284,6 +290,30 @@ func (c *Client) Budget(ctx context.Context) (api.BudgetStatus, error) {
 func (c *Client) SetBudget(ctx context.Context, arg api.BudgetChange) (api.Budget, error) {
 	k := newCall(api.OpSetBudget).withBody(arg)
 	return fetch[api.Budget](ctx, c, k)
+}
+
+// StartBurnIn implements [api.BurnInService].
+func (c *Client) StartBurnIn(ctx context.Context, serverUUID string, r api.BurnInRequest) (api.BurnIn, error) {
+	k := newCall(api.OpStartBurnIn).withPath("uuid", serverUUID).withBody(r)
+	return fetch[api.BurnIn](ctx, c, k)
+}
+
+// CancelBurnIn implements [api.BurnInService].
+func (c *Client) CancelBurnIn(ctx context.Context, serverUUID string) (api.BurnIn, error) {
+	k := newCall(api.OpCancelBurnIn).withPath("uuid", serverUUID)
+	return fetch[api.BurnIn](ctx, c, k)
+}
+
+// BurnIn implements [api.BurnInService].
+func (c *Client) BurnIn(ctx context.Context, serverUUID string) (api.BurnIn, error) {
+	k := newCall(api.OpBurnIn).withPath("uuid", serverUUID)
+	return fetch[api.BurnIn](ctx, c, k)
+}
+
+// BurnIns implements [api.BurnInService].
+func (c *Client) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[api.BurnIn], error) {
+	k := newCall(api.OpBurnIns).withFilter(f)
+	return fetch[api.Page[api.BurnIn]](ctx, c, k)
 }
 
 // CAStatus implements [api.CAService].
@@ -692,6 +722,12 @@ func (c *Client) LinkLogs(ctx context.Context, u api.LogUpload) (api.LogReceipt,
 func (c *Client) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
 	k := newCall(api.OpLinkErasure).withBody(r)
 	return fetch[api.ErasureReceipt](ctx, c, k)
+}
+
+// LinkBurnIn implements [api.LinkService].
+func (c *Client) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
+	k := newCall(api.OpLinkBurnIn).withBody(r)
+	return c.do(ctx, k)
 }
 
 // LinkPatch implements [api.LinkService].

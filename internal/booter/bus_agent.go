@@ -263,7 +263,7 @@ func (c *busConn) handleReply(r busReply) {
 }
 
 // runScript runs a script on this connection's machine and waits for the reply.
-func (c *busConn) runScript(ctx context.Context, script string) (busReply, error) {
+func (c *busConn) runScript(ctx context.Context, script string, env map[string]string) (busReply, error) {
 	id := newNonce()
 	answer := make(chan busReply, 1)
 	c.mu.Lock()
@@ -274,7 +274,7 @@ func (c *busConn) runScript(ctx context.Context, script string) (busReply, error
 		delete(c.waiting, id)
 		c.mu.Unlock()
 	}()
-	body, err := json.Marshal(execRequest{Type: "script", Script: script})
+	body, err := json.Marshal(execRequest{Type: "script", Script: script, Env: env})
 	if err != nil {
 		return busReply{}, err
 	}

@@ -155,7 +155,7 @@ func (c *busConn) surveyDisks(ctx context.Context) error {
 func (c *busConn) runSurvey(ctx context.Context) (api.Survey, error) {
 	limited, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	r, err := c.runScript(limited, c.surveyScript())
+	r, err := c.runScript(limited, c.surveyScript(), nil)
 	switch {
 	case err == nil:
 		return parseSurvey(r)

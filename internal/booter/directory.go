@@ -28,7 +28,8 @@ type Directory struct {
 	reservations map[netip.Addr]dhcp.MAC // the machines by reserved address
 	policy       *boot.Policy
 	installs     []api.Install
-	installIndex map[string]int // positions in installs, by machine UUID
+	installIndex map[string]int             // positions in installs, by machine UUID
+	burnIns      map[string]api.BurnInOrder // by boot bus session; replaced, never modified
 	prefetch     []api.ImageRef
 	live         bool // the change feed has responded since this process started
 	proxy        bool // the site's DHCP server assigns addresses; use its observed leases instead of the boot records' addresses
@@ -121,6 +122,13 @@ func (d *Directory) install(uuid string) *api.Install {
 	return nil
 }
 
+// openBurnIns returns the orders for the machines on the boot bus, by session.
+func (d *Directory) openBurnIns() map[string]api.BurnInOrder {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return d.burnIns
+}
+
 // Changed returns a channel that is closed at the next change. Call it before reading,
 // or a change may be missed.
 func (d *Directory) Changed() <-chan struct{} {
@@ -207,6 +215,11 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	changed := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs) || !slices.Equal(d.prefetch, f.Prefetch)
+	burnIns := make(map[string]api.BurnInOrder, len(f.BurnIns))
+	for _, b := range f.BurnIns {
+		burnIns[b.Session] = b.BurnInOrder
+	}
+	changed, d.burnIns = changed || !maps.Equal(d.burnIns, burnIns), burnIns
 	if after == 0 {
 		d.machines = make(map[dhcp.MAC]*boot.Machine, len(f.Records))
 		d.reservations = make(map[netip.Addr]dhcp.MAC, len(f.Records))

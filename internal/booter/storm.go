@@ -52,6 +52,10 @@ func (q queuedControl) Survey(ctx context.Context, uuid string, s api.Survey) er
 	return q.withSlot(ctx, func() error { return q.BooterService.Survey(ctx, uuid, s) })
 }
 
+func (q queuedControl) ReportBurnIn(ctx context.Context, uuid string, r api.BusBurnInReport) error {
+	return q.withSlot(ctx, func() error { return q.BooterService.ReportBurnIn(ctx, uuid, r) })
+}
+
 func (q queuedControl) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (got api.TakenBundle, err error) {
 	err = q.withSlot(ctx, func() error {
 		got, err = q.BooterService.TakeBundle(ctx, uuid, r)

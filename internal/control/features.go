@@ -4,6 +4,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/apply"
 	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/burnin"
 	"muster.internal/internal/control/confinement"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/delivery"
@@ -52,6 +53,7 @@ type Features struct {
 	Registration *registration.Service
 	Power        *power.Service
 	Erasure      *erasure.Service
+	BurnIn       *burnin.Service
 	Nodes        *nodes.Service
 	Delivery     *delivery.Service
 	Recovery     *recovery.Service
@@ -88,6 +90,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot)
 	f.Power = power.New(c, cfg.BMCAllow, f.Netboot, f.Planning, f.Registration)
 	f.Erasure = erasure.New(c, f.Replicas, f.Netboot, f.Planning, f.Power)
+	f.BurnIn = burnin.New(c, f.Netboot)
 	f.Nodes = nodes.New(c, f.Auth, f.Quorums, f.Planning, f.Power, f.Erasure)
 	f.Delivery = delivery.New(c, cfg.DisconnectAfter,
 		f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Power, f.Nodes)
@@ -96,7 +99,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Events = events.New(c, cfg.AuditRetention, f.Auth, f.Planning, f.Registration, f.Hardware, f.Nodes, f.Recovery)
 	f.Expiry = expiry.New(c, f.Netboot, f.Registration, f.Nodes, f.Delivery, f.Events)
 	f.Status = status.New(c, f.Keys, f.Webhooks, f.Images, f.Netboot, f.Quorums, f.Software, f.Planning,
-		f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.Nodes, f.Delivery)
+		f.Registration, f.Grants, f.Hardware, f.Power, f.Erasure, f.BurnIn, f.Nodes, f.Delivery)
 	f.Doctor = doctor.New(c, doctorConfig, f.Replicas, f.Selfhost, f.Images, f.Netboot, f.Delivery, f.Recovery, f.Status)
 	f.Confinement = confinement.New(c, f.Planning)
 	c.Views = func(by api.Caller) core.Views { return f.Status.As(by) }
@@ -121,6 +124,7 @@ type (
 	registrationOperations = registration.Operations
 	powerOperations        = power.Operations
 	erasureOperations      = erasure.Operations
+	burninOperations       = burnin.Operations
 	nodesOperations        = nodes.Operations
 	deliveryOperations     = delivery.Operations
 	recoveryOperations     = recovery.Operations
@@ -148,6 +152,7 @@ type operations struct {
 	registrationOperations
 	powerOperations
 	erasureOperations
+	burninOperations
 	nodesOperations
 	deliveryOperations
 	recoveryOperations
@@ -177,6 +182,7 @@ func (f *Features) As(by api.Caller) httpapi.Session {
 		f.Registration.As(by),
 		f.Power.As(by),
 		f.Erasure.As(by),
+		f.BurnIn.As(by),
 		f.Nodes.As(by),
 		f.Delivery.As(by),
 		f.Recovery.As(by),

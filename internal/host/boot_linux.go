@@ -20,6 +20,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/initrd"
@@ -199,6 +200,8 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	f.Revisions = machine.Revisions(f.Disks)
 	neighbors := machine.WatchNeighbors(ctx)
 	go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs)) // some drivers take seconds
+	burnIn := burnjob.NewRunner(ctx, e.netbootBurnInTools(args), e.logLimited)
+	defer burnIn.Stop()
 	output := false
 	var agent *busclient.Agent
 	agent = &busclient.Agent{
@@ -216,6 +219,12 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 		},
 		SysinfoChanged: neighbors.Changed,
 		Handle: func(ctx context.Context, m busclient.Message) busclient.Reply {
+			switch m.Script {
+			case setup.BurnInScript:
+				return busclient.Reply{Stdout: burnIn.Answer(m.Env)}
+			case setup.Script: // it can arrive before the order to stop
+				burnIn.Stop()
+			}
 			return runScript(ctx, e.out, m, func(p setup.Progress) error { return agent.Progress(m.ID, p) })
 		},
 	}

@@ -13,6 +13,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
 	"muster.internal/internal/host/patchjob"
@@ -29,6 +30,7 @@ func (b *testHost) newLink() (*link, *strings.Builder) {
 		subsystems: subsystems{monitor: newMonitor("", nil), logs: logstream.NewServer(b.t.Context(), nil)},
 	}
 	l.patches = patchjob.NewRunner(l.ctx, l.patch, l.Log)
+	l.burnIn = burnjob.NewRunner(l.ctx, nil, l.Log)
 	l.erasures = erasejob.NewRunner(l.ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))

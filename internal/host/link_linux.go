@@ -401,6 +401,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	}()
 	q := l.completePoll(p)
 	q.Missed, q.Erasing, q.Patching = !l.answered, l.erasures.Erasing(), l.patches.Patching()
+	q.BurnIn = l.burnIn.Current()
 	if l.image != "" {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
@@ -416,6 +417,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	}
 	l.keepCheckpoint(a)
 	l.logs.Start(a, l.credential, l.certClient)
+	l.burnIn.Follow(a.BurnIn, l.certClient)
 	l.erasures.Start(a.Erasures, l.certClient)
 	l.patches.Start(a, l.certClient)
 	if a.SSHKeys != nil {

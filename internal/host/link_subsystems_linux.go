@@ -2,6 +2,7 @@ package host
 
 import (
 	"muster.internal/api"
+	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/driver"
 	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/erasejob"
@@ -22,6 +23,7 @@ type subsystems struct {
 	efiUpdater efiUpdater
 	packages   packages.Watcher
 	patches    *patchjob.Runner
+	burnIn     *burnjob.Runner
 
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
@@ -39,6 +41,7 @@ func (l *link) startSubsystems() (stop func()) {
 	l.inventoryRequests = make(chan chan struct{}, api.MaxOpenErasures)
 	l.erasures = erasejob.NewRunner(ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	l.patches = patchjob.NewRunner(ctx, l.patch, l.Log)
+	l.burnIn = burnjob.NewRunner(ctx, l.e.burnInTools(), l.Log)
 	m.IsErasing = l.erasures.IsErasing
 	l.monitor = newMonitor(l.boot, m.DataDisks.DiskPresence)
 	stopQuorum := l.startQuorum()
@@ -57,6 +60,7 @@ func (l *link) startSubsystems() (stop func()) {
 	return func() {
 		stopWarnings()
 		l.stopEFIUpdater()
+		l.burnIn.Stop()
 		l.erasures.Close()
 		l.logs.Close()
 		l.disconnect()

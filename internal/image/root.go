@@ -33,13 +33,17 @@ var rootPackages = strings.Fields(`systemd-sysv dbus udev kmod login iproute2 ip
 // root file system, so that the initrd stays small.
 var rescuePackages = strings.Fields("e2fsprogs xfsprogs smartmontools nvme-cli hdparm sg3-utils fdisk mdadm")
 
+// burnInPackages lists the tools of a burn-in. A machine that awaits setup also runs them from the root
+// file system.
+var burnInPackages = []string{"stressapptest", "fio"}
+
 // rootTools lists what an administrator expects to find on a server. Python is also
 // what Ansible needs, and the agent reads the BMC's address with ipmitool.
 var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciutils ethtool nftables ipmitool`)
 
 // unrequestedUnits lists the units that these tools enable when they are installed. They
 // are disabled, so that a node runs them only if its declaration says so.
-var unrequestedUnits = strings.Fields(`smartmontools.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
+var unrequestedUnits = strings.Fields(`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
 
 // rootZFS lists the pool tools for each ZFS option. Their services are masked, because
 // the initrd has already imported the pool and started the daemon.
@@ -88,7 +92,7 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 
 // bootstrapArgs returns the arguments for mmdebstrap and the packages to install.
 func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []string, err error) {
-	packages = slices.Concat(rootPackages, rescuePackages, rootTools, rootZFS[g.ZFS], g.RootPackages)
+	packages = slices.Concat(rootPackages, rescuePackages, burnInPackages, rootTools, rootZFS[g.ZFS], g.RootPackages)
 	sources, err := g.aptSources(ctx)
 	if err != nil {
 		return nil, nil, err

@@ -108,6 +108,7 @@ type DiskFault string
 const (
 	DiskFailing DiskFault = "failing" // it works, and predicts its failure
 	DiskRemoved DiskFault = "removed"
+	DiskSlow    DiskFault = "slow" // only a burn-in notices it
 )
 
 // ErrPower is returned by every change attempted after a power cut.

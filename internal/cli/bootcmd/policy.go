@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -49,12 +50,17 @@ func printPolicy(a *cmdutil.App, w io.Writer, p api.BootPolicy) {
 	if !p.AutoEnroll {
 		admit = "none automatically"
 	}
+	burnIn := ""
+	if p.BurnInSeconds > 0 {
+		burnIn = display.ExactDuration(time.Duration(p.BurnInSeconds)*time.Second) + " for each machine that awaits setup"
+	}
 	a.PrintFields(w,
 		"admits", admit,
 		"answers only PXE", cmdutil.YesNo(p.AnswerOnlyPXE),
 		"enrollment image", cmdutil.OrDash(cmdutil.OrZero(p.EnrollmentImage).Name),
 		"rescue image", cmdutil.OrDash(cmdutil.OrZero(p.RescueImage).Name),
 		"new disks", map[api.DiskAdoption]string{api.AdoptAuto: "adopted automatically if empty"}[p.AdoptDisks],
+		"burn-in", burnIn,
 	)
 	for _, key := range slices.Sorted(maps.Keys(p.NodeConfig)) {
 		fmt.Fprintf(w, "node.config       %s=%s\n", display.Clean(key), display.Clean(p.NodeConfig[key]))
@@ -99,7 +105,7 @@ func formatAllowEntry(e api.AllowEntry) string {
 }
 
 // policySettingFlags lists the flags of "boot policy set" that change one setting.
-var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks"}
+var policySettingFlags = []string{"auto-enroll", "answer-only-pxe", "enrollment-image", "rescue-image", "allow", "allow-all", "network", "rm-network", "quirk", "rm-quirk", "node-config", "ssh-key", "rm-ssh-key", "adopt-disks", "burn-in"}
 
 type policyFlags struct {
 	autoEnroll, onlyPXE    bool
@@ -112,6 +118,7 @@ type policyFlags struct {
 	nodeConfig             []string
 	sshKeys, rmSSHKeys     []string
 	adoptDisks             api.DiskAdoption
+	burnIn                 cmdutil.OptionalDuration
 	file                   string
 }
 
@@ -175,6 +182,7 @@ ntp_hosts. Values that would be altered by that evaluation are rejected.`,
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "add the SSH public keys in this file, or - for standard input (repeatable)")
 	f.StringArrayVar(&o.rmSSHKeys, "rm-ssh-key", nil, "remove the SSH key with this fingerprint, or all with this comment (repeatable)")
 	cmdutil.ChoiceVar(c, &o.adoptDisks, "adopt-disks", "", "how new disks are adopted (auto adopts empty disks that are new to a node)", api.DiskAdoptions...)
+	f.Var(&o.burnIn, "burn-in", "test each machine that awaits setup for this long; 0 turns that off")
 	f.StringVar(&o.file, "file", "", "JSON or YAML file with the whole policy, or - for standard input")
 	cmdutil.FlagExcludes(c, "allow", "allow-all")
 	cmdutil.AllowEmpty(c, "enrollment-image", "rescue-image")
@@ -278,6 +286,9 @@ func (o *policyFlags) apply(c *cobra.Command, p *api.BootPolicy) error {
 	}
 	if set("adopt-disks") {
 		p.AdoptDisks = o.adoptDisks
+	}
+	if set("burn-in") {
+		p.BurnInSeconds = int(o.burnIn.DurationFlag)
 	}
 	if set("enrollment-image") {
 		p.EnrollmentImage = imageRef(o.enrollmentPI)

@@ -143,6 +143,17 @@ func (l *DurationFlag) String() string {
 // Type names the value in the help.
 func (l *DurationFlag) Type() string { return "duration" }
 
+// An OptionalDuration is a DurationFlag that also accepts 0.
+type OptionalDuration struct{ DurationFlag }
+
+// Set parses 0, or a duration of at least a second.
+func (l *OptionalDuration) Set(s string) error {
+	if l.DurationFlag = 0; s == "0" {
+		return nil
+	}
+	return l.DurationFlag.Set(s)
+}
+
 // A boundedDuration is a DurationFlag with limits.
 type boundedDuration struct {
 	*DurationFlag

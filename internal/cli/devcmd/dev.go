@@ -48,7 +48,8 @@ of its health check to /missing. To watch a network revert itself, put {{ node.a
 on a VLAN. To try disk adoption, keep a disk out of the pool with machine approve --exclude.
 
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
-by "failing" or "removed". Removing a member degrades its pool. Delete a line to undo it.
+by "failing", "removed" or "slow". Removing a member degrades its pool, and only a burn-in
+notices a slow disk. Delete a line to undo it.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
 

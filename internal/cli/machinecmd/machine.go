@@ -33,7 +33,7 @@ func Machine(a *cmdutil.App) *cobra.Command {
 		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a), each(find.Registrations, machineCancelSetup(a)), machineIdentity(a)),
 		cmdutil.NewSection("Configuration", node(machineLabel(a)), each(find.Views, machineSet(a), "name"), config, credential, powercmd.BMC(a)),
 		cmdutil.NewSection("Maintenance", nodes(machineCordon(a)), nodes(machineDrain(a)), nodes(machineUncordon(a)),
-			node(machineReboot(a)), node(machinePatch(a)), powercmd.Power(a)),
+			node(machineReboot(a)), node(machinePatch(a)), machineBurnIn(a), powercmd.Power(a)),
 		cmdutil.NewSection("Removal", nodes(machineRemove(a)), nodes(machineRetire(a)), nodes(machineExpunge(a)),
 			formerNodes(machineFence(a)), formerNodes(machineErase(a)), each(find.Registrations, machineDisable(a)),
 			each(find.Registrations, machineFactoryReset(a)), nodes(machineAcknowledgeForeign(a)),

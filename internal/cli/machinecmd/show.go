@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/burnin"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/status"
@@ -24,6 +25,7 @@ type wholeMachine struct {
 	api.MachineDetail
 	Node     *api.NodeDetail     `json:"node,omitempty"`
 	Software api.SoftwareSummary `json:"software,omitzero"`
+	BurnIn   *api.BurnIn         `json:"burn_in,omitempty"`
 }
 
 func machineShow(a *cmdutil.App) *cobra.Command {
@@ -53,6 +55,13 @@ func findWholeMachine(ctx context.Context, f api.Fleet, ref string) (m wholeMach
 	if err == nil && m.NodeID != "" {
 		m.Node = new(api.NodeDetail)
 		*m.Node, err = f.Node(ctx, m.NodeID)
+	}
+	if err == nil && m.RegistrationRecord != nil {
+		if b, failure := f.BurnIn(ctx, m.ServerUUID); failure == nil {
+			m.BurnIn = &b
+		} else if !api.IsCode(failure, api.CodeNotFound) {
+			err = failure
+		}
 	}
 	if err == nil && m.Kernel != "" {
 		var s api.NodeSoftware
@@ -95,6 +104,9 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	}
 	if v.Node != nil {
 		fields = append(fields, nodeFields(a, n)...)
+	}
+	if b := v.BurnIn; b != nil {
+		fields = append(fields, "burn-in", burnin.Label(*b).Text+": "+burnin.Summary(*b))
 	}
 	if v.Software.ListDigest != "" {
 		fields = append(fields, softwareFields(v.Software)...)

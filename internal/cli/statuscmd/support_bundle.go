@@ -128,7 +128,7 @@ var bundleParts = []bundlePart{
 	selectFields("replicas.json", fromFleet(cmdutil.Fleet.Replicas), `id host url status answering version started_at last_seen clock_offset_ms`),
 	selectFields("booters.json", fromFleet(cmdutil.Fleet.Booters), `booter version address seq staged counters.* proxy bus_sessions stopped last_seen clock_skew_seconds
 		other_servers.address other_servers.same other_servers.differs loops.mac loops.count`),
-	selectFields("config/boot-policy.json", fromFleet(cmdutil.Fleet.BootPolicy), `seq adopt_disks answer_only_pxe auto_enroll
+	selectFields("config/boot-policy.json", fromFleet(cmdutil.Fleet.BootPolicy), `seq adopt_disks answer_only_pxe auto_enroll burn_in_seconds
 		enrollment_pi.name enrollment_pi.digest rescue_pi.name rescue_pi.digest networks.name networks.prefix networks.start networks.end
 		networks.gateway networks.resolvers networks.interface networks.giaddrs networks.lease_seconds`),
 	selectFields("config/budget.json", fromFleet(cmdutil.Fleet.Budget), `domain limit max_unavailable min_healthy_seconds`),

@@ -84,6 +84,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	removed := addNode("SIM00004", "removed-one", "a")
 	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
 
+	f.Eventually("machine burn-in start SIM00001", "SIM00001")
 	w.mine = addNode("SIM00001", "mine", "a", "--rebuild")
 	addModule("app", "replicas: 1") // a drain would move it to the other node
 	w.theirs = addNode("SIM00002", "theirs", "their-team")
@@ -92,6 +93,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	f.Eventually("disk erase theirs SIM00002-3 --dry-run", "dry run")
 	f.Succeed("disk erase theirs SIM00002-3 --yes --serial SIM00002-3" + clitest.Wait)
 	f.Succeed("machine reboot theirs --yes" + clitest.Wait)
+	f.Succeed("machine burn-in start SIM00003")
 	w.foreign = []string{"theirs", "their-team", "their-module", "SIM00002", "SIM00003", f.LatestRollout().ID, w.theirs.Address, w.theirs.MAC,
 		must(admin.MachineView(ctx, "SIM00003")).ID, must(admin.Erasures(ctx, api.ErasureFilter{})).Items[0].ID,
 		must(admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: w.theirs.NodeID, Holder: "their-team"})).ID}
@@ -204,7 +206,7 @@ type document struct {
 
 // reviewedFields lists the fields of the changes that limited operators can request. The gate checks node_ids,
 // and none of the others selects a node.
-var reviewedFields = []string{"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows"}
+var reviewedFields = []string{"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows", "duration_seconds"}
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)
 

@@ -50,6 +50,7 @@ func bootPolicyPage(r *request) (*page, error) {
 		{"Enrollment image", imageLink(policy.EnrollmentImage)},
 		{"Rescue image", rescue},
 		{"New disks", text(adoption)},
+		{"Burn-in of new machines", text(cmp.Or(formatSeconds(policy.BurnInSeconds), "None"))},
 		{"SmartOS node.config", labelChips(policy.NodeConfig)},
 	}
 	return p.add(
@@ -165,6 +166,7 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 		m := map[string]any{
 			"auto_enroll": strconv.FormatBool(p.AutoEnroll), "answer_only_pxe": strconv.FormatBool(p.AnswerOnlyPXE), "adopt_disks": cmp.Or(p.AdoptDisks, api.AdoptExplicit),
 			"enrollment_image": describeImageRef(p.EnrollmentImage), "rescue_image": describeImageRef(p.RescueImage), "node_config": p.NodeConfig,
+			"burn_in":                formatSeconds(p.BurnInSeconds),
 			"allowed_serial_numbers": strings.Join(tags, ", "), "allowed_mac_prefixes": strings.Join(prefixes, ", "),
 		}
 		maps.DeleteFunc(m, func(_ string, v any) bool { return v == "" })
@@ -266,6 +268,11 @@ func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []strin
 			p.AdoptDisks = api.AdoptAuto
 		}
 		flags = append(flags, option("adopt-disks", p.AdoptDisks))
+	}
+	burnIn := d.duration(field{Name: "burn_in_seconds", Label: "Burn-in of new machines", Value: formatSeconds(p.BurnInSeconds),
+		Help: "How long each machine that awaits setup is tested, such as 8h. Leave it empty for no test."})
+	if burnIn != p.BurnInSeconds {
+		p.BurnInSeconds, flags = burnIn, append(flags, option("burn-in", cmp.Or(formatSeconds(burnIn), "0")))
 	}
 	return append(flags, editNodeConfig(d, p)...)
 }

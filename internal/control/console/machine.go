@@ -29,6 +29,9 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 		if orZero(m.RegistrationRecord).SetupAttempt > 0 {
 			tabs = append(tabs, "Setup", base+"/setup")
 		}
+		if m.ServerUUID != "" {
+			tabs = append(tabs, "Burn-in", base+"/burn-in")
+		}
 		if m.NodeID != "" {
 			tabs = append(tabs, "Configuration", base+"/configuration", "Software", base+"/software", "Logs", base+"/logs")
 		}

@@ -26,7 +26,7 @@ type machineSelection = selection[api.MachineDetail]
 
 func allMachineActions() []*action {
 	var actions []*action
-	for _, m := range slices.Concat([]machineAction{approveSetupAction, removalAction, eraseMachineAction, allowMasterKeyAction}, identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions) {
+	for _, m := range slices.Concat([]machineAction{approveSetupAction, removalAction, eraseMachineAction, allowMasterKeyAction}, identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions, burnInActions) {
 		a := m.action
 		a.Build, a.machineBlocker = m.build, m.Blocker
 		actions = append(actions, &a)

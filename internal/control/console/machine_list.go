@@ -50,7 +50,7 @@ func machinesPage(r *request) (*page, error) {
 	}
 	t.sortable(r, sort, sortKeys)
 	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"),
-		r.button("node-reboot"), r.button("node-patch"), r.button("node-label"), r.button("machine-removal").labeled("Remove")}
+		r.button("node-reboot"), r.button("node-patch"), r.button("burn-in-start"), r.button("node-label"), r.button("machine-removal").labeled("Remove")}
 	return p.add(newCard("", t)), nil
 }
 

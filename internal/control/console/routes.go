@@ -21,6 +21,7 @@ func allPages() map[string]route {
 		"/{$}": {overviewPage, api.OpFleetStatus},
 
 		"/machines":                      {machinesPage, api.OpMachineViews},
+		"/burn-ins":                      {burnInsPage, api.OpBurnIns},
 		"/machines/{ref}":                {machineTab(machineSummaryTab), api.OpMachineView},
 		"/machines/{ref}/hardware":       {machineTab(machineHardwareTab), api.OpNodeInventory},
 		"/machines/{ref}/disks":          {machineTab(machineDisksTab), api.OpDisks},
@@ -31,6 +32,7 @@ func allPages() map[string]route {
 		"/machines/{ref}/software":       {machineTab(machineSoftwareTab), api.OpNodeSoftware},
 		"/machines/{ref}/logs":           {machineTab(machineLogsTab), api.OpNodeLogs},
 		"/machines/{ref}/serial-console": {machineTab(machineConsoleTab), api.OpOpenSerialConsole},
+		"/machines/{ref}/burn-in":        {machineTab(machineBurnInTab), api.OpBurnIn},
 		"/machines/{ref}/lifecycles":     {machineTab(machineLifecyclesTab), api.OpMachineView},
 		"/machines/{ref}/timeline":       {machineTimelinePage, api.OpRegistrationHistory},
 

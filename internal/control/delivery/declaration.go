@@ -201,6 +201,7 @@ type PendingUpdates struct {
 	Commands    []api.NodeCommand     // commands waiting for the agent
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
 	Patch       *api.PatchInstruction // due only if Commands has its kind
+	BurnIn      api.BurnInOrder       // zero unless one is open
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
@@ -216,16 +217,17 @@ var pendingSummaryQuery = db.Define("polls/summary", `
 SELECT COALESCE((SELECT max(generation) FROM declarations WHERE node_id = $1), 0),
  EXISTS (SELECT 1 FROM node_commands WHERE node_id = $1), EXISTS (SELECT 1 FROM log_streams WHERE node_id = $1 AND seq = 0),
  EXISTS (SELECT 1 FROM erasures WHERE node_id = $1 AND deadline IS NOT NULL),
+ EXISTS (SELECT 1 FROM burn_ins WHERE node_id = $1 AND deadline IS NOT NULL),
  (SELECT blueprint_id FROM blueprint_target WHERE id = 1), `+quorums.QuorumVersionSQL)
 
 // PendingUpdates returns the declaration and commands that a node's agent has not
 // received, given the generation of its current declaration.
 func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGeneration int64) (n PendingUpdates, err error) {
-	hasCommands, hasErasures := false, false
+	hasCommands, hasErasures, hasBurnIn := false, false, false
 	if err := s.Read(ctx, "checking for a node's pending updates", func(r *db.ReadTx) error {
-		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &n.Target, &n.QuorumVersion)
+		_, err := r.Get(pendingSummaryQuery, []any{nodeID}, &n.Generation, &hasCommands, &n.LogsRequested, &hasErasures, &hasBurnIn, &n.Target, &n.QuorumVersion)
 		return err
-	}); err != nil || !hasCommands && !hasErasures && n.Generation <= agentGeneration { // as for most polls
+	}); err != nil || !hasCommands && !hasErasures && !hasBurnIn && n.Generation <= agentGeneration { // as for most polls
 		return n, err
 	}
 	err = s.Snapshot(ctx, "reading a node's pending updates", func(r *db.ReadTx) (err error) {
@@ -233,6 +235,13 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		if hasErasures {
 			if n.Erasures, err = findDueErasures(r, nodeID); err != nil {
 				return err
+			}
+		}
+		if hasBurnIn {
+			if b, err := store.FindOpenBurnIn(r, nodeID); err != nil {
+				return err
+			} else if b != nil {
+				n.BurnIn = b.BurnInOrder
 			}
 		}
 		if hasCommands {

@@ -38,7 +38,7 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 	case *api.ModuleCertificateRequest:
 		// Its placement is compared with the blueprint, and its list counts only with the CA's signature.
 		return op.LimitReports(op.by)
-	case *api.ErasureReport, *api.PatchResult:
+	case *api.ErasureReport, *api.PatchResult, *api.BurnInReport:
 		// Each is compared with its approval or instruction in the transaction that changes that.
 		return op.LimitReports(op.by)
 	case *api.MachineErasureReport, *api.LogUpload, *api.StopConfirmation:

@@ -211,6 +211,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	q.shareAcknowledgement()
 	a.Shared = q.sharedUpdates()
 	a.Erasures = slices.DeleteFunc(n.Erasures, func(e api.ErasureRequest) bool { return strings.Contains(q.request.Erasing, e.ID) })
+	if n.BurnIn.ID != q.request.BurnIn {
+		a.BurnIn = &n.BurnIn
+	}
 	a.Quorum = n.QuorumVersion != q.request.Quorum
 	if n.LogsRequested {
 		if a.Logs, err = q.logRequests(ctx); err != nil {
@@ -336,7 +339,8 @@ func NodeToWake(e api.AuditEntry) (node string, wakes bool) {
 	id, isNode := strings.CutPrefix(e.Subject, "node/")
 	quiesced := e.Action == string(lifecycle.Quiesced) // a drained reboot or patch may now proceed
 	erasable := e.Action == store.ActionApproveErasure || e.Action == string(lifecycle.ReleaseErasure)
-	return id, isNode && (erasable || e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == actionReadLogs || quiesced)
+	return id, isNode && (erasable || store.IsBurnInAction(e.Action) ||
+		e.Action == store.ActionDeclare || e.Action == store.ActionCommand || e.Action == actionReadLogs || quiesced)
 }
 
 // wakePolls wakes the polls of the nodes that the entries concern.

@@ -42,6 +42,7 @@ func bindOperations(a *API) {
 	bindBlob(a, api.OpBlob)
 	bindAnnounce(a, api.OpAnnounce)
 	bindSurvey(a, api.OpSurvey)
+	bindReportBurnIn(a, api.OpReportBurnIn)
 	bindSessionChanged(a, api.OpSessionChanged)
 	bindTakeBundle(a, api.OpTakeBundle)
 	bindSetupProgress(a, api.OpSetupProgress)
@@ -61,6 +62,10 @@ func bindOperations(a *API) {
 	bindExplainBoot(a, api.OpExplainBoot)
 	bindBudget(a, api.OpBudget)
 	bindSetBudget(a, api.OpSetBudget)
+	bindStartBurnIn(a, api.OpStartBurnIn)
+	bindCancelBurnIn(a, api.OpCancelBurnIn)
+	bindBurnIn(a, api.OpBurnIn)
+	bindBurnIns(a, api.OpBurnIns)
 	bindCAStatus(a, api.OpCAStatus)
 	bindRotateCA(a, api.OpRotateCA)
 	bindRetireCA(a, api.OpRetireCA)
@@ -145,6 +150,7 @@ func bindOperations(a *API) {
 	bindLinkKey(a, api.OpLinkKey)
 	bindLinkLogs(a, api.OpLinkLogs)
 	bindLinkErasure(a, api.OpLinkErasure)
+	bindLinkBurnIn(a, api.OpLinkBurnIn)
 	bindLinkPatch(a, api.OpLinkPatch)
 	bindLinkQuorum(a, api.OpLinkQuorum)
 	bindLinkPackage(a, api.OpLinkPackage)
@@ -540,6 +546,16 @@ func bindSurvey(a *API, o *api.Operation) {
 	})
 }
 
+func bindReportBurnIn(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+		Body       api.BusBurnInReport
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.ReportBurnIn(ctx, in.ServerUUID, in.Body)
+	})
+}
+
 func bindSessionChanged(a *API, o *api.Operation) {
 	type input struct {
 		ServerUUID string `path:"uuid" maxLength:"64"`
@@ -690,6 +706,43 @@ func bindSetBudget(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Budget, error) {
 		return s.SetBudget(ctx, in.Body)
+	})
+}
+
+func bindStartBurnIn(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+		Body       api.BurnInRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BurnIn, error) {
+		return s.StartBurnIn(ctx, in.ServerUUID, in.Body)
+	})
+}
+
+func bindCancelBurnIn(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BurnIn, error) {
+		return s.CancelBurnIn(ctx, in.ServerUUID)
+	})
+}
+
+func bindBurnIn(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BurnIn, error) {
+		return s.BurnIn(ctx, in.ServerUUID)
+	})
+}
+
+func bindBurnIns(a *API, o *api.Operation) {
+	type input struct {
+		api.BurnInFilter
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Page[api.BurnIn], error) {
+		return newPage(s.BurnIns(ctx, in.BurnInFilter))
 	})
 }
 
@@ -1313,6 +1366,15 @@ func bindLinkErasure(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ErasureReceipt, error) {
 		return s.LinkErasure(ctx, in.Body)
+	})
+}
+
+func bindLinkBurnIn(a *API, o *api.Operation) {
+	type input struct {
+		Body api.BurnInReport
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.LinkBurnIn(ctx, in.Body)
 	})
 }
 

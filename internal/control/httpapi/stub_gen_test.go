@@ -135,6 +135,10 @@ func (stub stub) Survey(ctx context.Context, serverUUID string, s api.Survey) er
 	return stub.fake.recordCall("Survey", serverUUID, s)
 }
 
+func (stub stub) ReportBurnIn(ctx context.Context, serverUUID string, r api.BusBurnInReport) error {
+	return stub.fake.recordCall("ReportBurnIn", serverUUID, r)
+}
+
 func (stub stub) SessionChanged(ctx context.Context, serverUUID string, arg api.SessionChange) error {
 	return stub.fake.recordCall("SessionChanged", serverUUID, arg)
 }
@@ -205,6 +209,22 @@ func (stub stub) Budget(ctx context.Context) (api.BudgetStatus, error) {
 
 func (stub stub) SetBudget(ctx context.Context, arg api.BudgetChange) (api.Budget, error) {
 	return fakeResult[api.Budget](stub.fake, "SetBudget", arg)
+}
+
+func (stub stub) StartBurnIn(ctx context.Context, serverUUID string, r api.BurnInRequest) (api.BurnIn, error) {
+	return fakeResult[api.BurnIn](stub.fake, "StartBurnIn", serverUUID, r)
+}
+
+func (stub stub) CancelBurnIn(ctx context.Context, serverUUID string) (api.BurnIn, error) {
+	return fakeResult[api.BurnIn](stub.fake, "CancelBurnIn", serverUUID)
+}
+
+func (stub stub) BurnIn(ctx context.Context, serverUUID string) (api.BurnIn, error) {
+	return fakeResult[api.BurnIn](stub.fake, "BurnIn", serverUUID)
+}
+
+func (stub stub) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[api.BurnIn], error) {
+	return fakeResult[api.Page[api.BurnIn]](stub.fake, "BurnIns", f)
 }
 
 func (stub stub) CAStatus(ctx context.Context) (api.CAStatus, error) {
@@ -525,6 +545,10 @@ func (stub stub) LinkLogs(ctx context.Context, u api.LogUpload) (api.LogReceipt,
 
 func (stub stub) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {
 	return fakeResult[api.ErasureReceipt](stub.fake, "LinkErasure", r)
+}
+
+func (stub stub) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
+	return stub.fake.recordCall("LinkBurnIn", r)
 }
 
 func (stub stub) LinkPatch(ctx context.Context, r api.PatchResult) error {

@@ -22,6 +22,10 @@ SELECT server_uuid, setup_attempt, setup_session, bundle, setup_deadline, operat
 FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = 'cloud'
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
+	busBurnInsQuery = db.Define("feed/burn-ins", `
+SELECT b.burn_in_id, b.seconds, r.session FROM burn_ins b JOIN registrations r ON r.server_uuid = b.server_uuid
+WHERE b.node_id = '' AND b.deadline IS NOT NULL AND r.session <> ''`)
+
 	setBooterQuery = db.Define("booters/set", `
 INSERT INTO booters (name, document, last_seen) VALUES ($1, $2, $3)
 ON CONFLICT (name) DO UPDATE SET document = excluded.document, last_seen = excluded.last_seen`)
@@ -68,6 +72,13 @@ func (s *Service) BooterFeed(ctx context.Context, after int64) (api.BooterFeed, 
 			f.Policy = &p
 		}
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
+			return err
+		}
+		f.BurnIns, err = db.Collect(r, busBurnInsQuery, nil, func(scan func(...any) error) (b api.BusBurnIn, err error) {
+			err = scan(&b.ID, &b.Seconds, &b.Session)
+			return b, err
+		})
+		if err != nil {
 			return err
 		}
 		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {

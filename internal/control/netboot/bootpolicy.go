@@ -176,6 +176,9 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 			return err
 		}
 	}
+	if err := api.CheckBurnInSeconds("burn_in_seconds", p.BurnInSeconds); err != nil {
+		return err
+	}
 	if key, err := boot.CheckNodeConfig(p.NodeConfig); err != nil {
 		return api.Invalid(strings.TrimSuffix("node_config."+key, "."), "%v", err)
 	}

@@ -66,6 +66,9 @@ func withdrawSingleUse(t *store.Tx) error {
 	if err := t.WithdrawErasures("the database went back in time, and may have lost what became of this erasure"); err != nil {
 		return err
 	}
+	if err := t.WithdrawBurnIns("the database went back in time"); err != nil {
+		return err
+	}
 	if err := withdrawPower(t); err != nil {
 		return err
 	}

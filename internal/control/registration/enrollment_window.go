@@ -92,6 +92,9 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 	}
 	seconds := min(n.Duration, maxWindowSeconds)
 	err := op.Write(ctx, "opening a window", op.Now(), op.by, func(t *store.Tx) error {
+		if err := checkWindowUsable(t, k); err != nil {
+			return err
+		}
 		old, err := findWindow(t, k, t.Now)
 		if err != nil {
 			return err
@@ -120,6 +123,18 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 	})
 	w.Clamped = seconds < n.Duration
 	return w, err
+}
+
+// checkWindowUsable refuses automatic approval while the boot policy asks for a burn-in. The machines that it
+// would approve run their own system, and take no orders before they are approved.
+func checkWindowUsable(from db.Querier, k api.WindowKind) error {
+	p, err := store.FindBootPolicy(from)
+	if err == nil && k == api.AutoApproveWindow && p.BurnInSeconds > 0 {
+		return api.Problemf(api.CodeConflict, "cannot open the auto-approve window: the boot policy asks for a burn-in, "+
+			"which a machine that registers itself cannot have before its approval; "+
+			"approve its code, give it a token, or run muster boot policy set --burn-in 0")
+	}
+	return err
 }
 
 // CloseWindow closes an enrollment window. It does nothing if the window is not open.

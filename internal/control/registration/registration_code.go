@@ -94,6 +94,11 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 	if err != nil {
 		return reply, nil, err
 	}
+	policy, err := store.FindBootPolicy(t)
+	if err != nil {
+		return reply, nil, err
+	}
+	w.Open = w.Open && policy.BurnInSeconds == 0 // see checkWindowUsable
 	sh, err := t.SharedEvidence()
 	if err != nil {
 		return reply, nil, err

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/burnin"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -85,6 +86,9 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		if g.Reserved, err = findReservedDisks(r, m); err != nil {
 			return err
 		}
+		if err := g.warnOfBurnIn(r); err != nil {
+			return err
+		}
 		var sysinfo string
 		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 			return err
@@ -97,6 +101,22 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		return g.loadImportAndWarnings(r)
 	})
 	return g, err
+}
+
+// warnOfBurnIn adds a warning if the machine has not passed the burn-in that the policy asks for, or that it began.
+func (g *SetupInputs) warnOfBurnIn(r *db.ReadTx) error {
+	b, err := store.FindBurnIn(r, g.Registration.ServerUUID)
+	if g.Policy.BurnInSeconds > 0 && (b == nil || b.State != api.BurnInPassed) {
+		g.Warnings = append(g.Warnings, api.AwaitsBurnInWarning)
+	}
+	switch {
+	case b == nil, b.State == api.BurnInPassed && !b.IsSlow():
+	case b.State.IsOpen():
+		g.Warnings = append(g.Warnings, "the machine's burn-in has not ended; approving the setup cancels it")
+	default:
+		g.Warnings = append(g.Warnings, "burn-in: "+burnin.Label(b.BurnIn).Text+": "+burnin.Summary(b.BurnIn))
+	}
+	return err
 }
 
 // loadImportAndWarnings adds the machine's imported row and its warnings.
@@ -235,6 +255,10 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 	p, err := op.prepareSetup(ctx, uuid, a.SetupRequest)
 	if err != nil {
 		return api.SetupGrant{}, err
+	}
+	if p.plan.AwaitsBurnIn() && strings.TrimSpace(a.Confirm) == "" {
+		return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %s; "+
+			"wait for a pass, or approve it by itself with its serial number", uuid, api.AwaitsBurnInWarning)
 	}
 	if p.Session.ID != "" && p.Session.PublicKey == "" {
 		if err := op.checkUnsealed(ctx, p.SetupInputs, p.image); err != nil {

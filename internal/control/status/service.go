@@ -5,6 +5,7 @@ package status
 
 import (
 	"muster.internal/api"
+	"muster.internal/internal/control/burnin"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/erasure"
@@ -37,6 +38,7 @@ type Service struct {
 	hardware     *hardware.Service
 	power        *power.Service
 	erasure      *erasure.Service
+	burnin       *burnin.Service
 	nodes        *nodes.Service
 	delivery     *delivery.Service
 
@@ -48,12 +50,12 @@ func New(
 	c *core.Core, keys *keys.Service, webhooks *webhooks.Service, images *images.Service,
 	netboot *netboot.Service, quorums *quorums.Service, software *software.Service, planning *planning.Service,
 	registration *registration.Service, grants *grants.Service, hardware *hardware.Service, power *power.Service,
-	erasure *erasure.Service, nodes *nodes.Service, delivery *delivery.Service,
+	erasure *erasure.Service, burnin *burnin.Service, nodes *nodes.Service, delivery *delivery.Service,
 ) *Service {
 	s := &Service{
 		Core: c, keys: keys, webhooks: webhooks, images: images, netboot: netboot,
 		quorums: quorums, software: software, planning: planning, registration: registration, grants: grants, hardware: hardware,
-		power: power, erasure: erasure, nodes: nodes, delivery: delivery,
+		power: power, erasure: erasure, burnin: burnin, nodes: nodes, delivery: delivery,
 	}
 	s.cache = newStatusCache(s)
 	s.OnStop(s.cache.close)

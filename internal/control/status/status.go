@@ -120,6 +120,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.FailedErasures, err = c.erasure.FailedErasures(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
+	if f.BurnIns, err = c.burnin.WaitingStates(ctx); err != nil {
+		return nil, err
+	}
 	if f.Revocations, err = c.grants.Revocations(ctx); err != nil {
 		return nil, err
 	}

@@ -152,6 +152,8 @@ func pagedLists(t testing.TB, s *Fixture) []pagedList {
 			sources: one("packages", "size = 1", "name", set{"version": "id"})},
 		{name: "erasures", fetch: fetcher(t, s.Erasure.Erasures, func(p paging) api.ErasureFilter { return api.ErasureFilter{Paging: p} }),
 			sources: one("erasures", "true", "erasure_id", set{"created_at": "at", "document": `'{"erasure_id":"' || id || '"}'`})},
+		{name: "burn-ins", fetch: fetcher(t, s.At(StartTime, Ada).BurnIns, func(p paging) api.BurnInFilter { return api.BurnInFilter{Paging: p} }),
+			sources: one("burn_ins", "true", "server_uuid", set{"requested_at": "at", "document": `'{"server_uuid":"' || id || '"}'`})},
 		{name: "modules", fetch: fetcher(t, s.Planning.Modules, func(p paging) api.ModuleFilter { return api.ModuleFilter{Paging: p} }),
 			sources: one("modules", "name = 'motd'", "name", set{"desired": "false"})},
 		{name: "module versions", fetch: fetcher(t, s.Planning.ListModuleVersions, func(p paging) api.ModuleVersionFilter { return api.ModuleVersionFilter{Paging: p, Module: "motd"} }),

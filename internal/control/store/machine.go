@@ -160,6 +160,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.Store.ControlPlane.GuardMachine(t, m, next); err != nil {
 		return err
 	}
+	if err := t.syncBurnIn(m, old, next); err != nil {
+		return err
+	}
 	if err := t.saveTombstone(m, next, seq); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ var (
 	machineSizeQuery = db.Define("unapproved-storage/measure", `
 SELECT CAST(4 * (octet_length(macs) + octet_length(disks))
  + coalesce((SELECT octet_length(document) FROM sysinfos WHERE server_uuid = $1), 0)
+ + coalesce((SELECT octet_length(document) FROM burn_ins WHERE server_uuid = $1), 0)
  + coalesce((SELECT sum(octet_length(document)) FROM collections WHERE server_uuid = $1), 0)
  + coalesce((SELECT sum(100 + 2 * octet_length(identity)) FROM disk_locations WHERE server_uuid = $1), 0) AS bigint)
 FROM registrations WHERE server_uuid = $1`)

@@ -33,6 +33,11 @@ const (
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
+	if ExcludesBurnIn(kind) {
+		if err := t.withdrawNodeBurnIn(nodeID, "the agent was asked to "+kind.Describe()); err != nil {
+			return err
+		}
+	}
 	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
 		return err
 	}

@@ -70,6 +70,9 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 		if r := m.RegistrationRecord; err == nil && r != nil && r.DisconnectReason != "" {
 			err = api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
 		}
+		if err == nil && p.AwaitsBurnIn() {
+			err = api.Problemf(api.CodeConflict, "%s; wait for a pass, or approve it by itself", api.AwaitsBurnInWarning)
+		}
 		switch {
 		case err == nil:
 			entries = append(entries, newEntry(m.MachineView, request, p))

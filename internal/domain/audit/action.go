@@ -72,6 +72,9 @@ var declarations = map[Effect]string{
 		abandon_erasure withdraw_erasure expire_erasure machine_erasure_due machine_erasure_ended
 		register_erasure_key boot_to_erase refuse_erasure_boot
 
+		request_burn_in start_burn_in pass_burn_in fail_burn_in interrupt_burn_in cancel_burn_in withdraw_burn_in
+		expire_burn_in
+
 		add_module set_desired_version remove_module set_budget recurring_patch set_target planning prune_blueprints
 		hook hook_done hook_failed placement_healthy placement_unhealthy placements_flapping
 		warning_raised warning_cleared

@@ -76,6 +76,14 @@ var phrases = map[string]string{
 	"power_failed":        "power {action} failed ({error}), requested",
 	"open_serial_console": "serial console opened",
 
+	"request_burn_in":   "burn-in requested",
+	"pass_burn_in":      "burn-in passed, requested",
+	"fail_burn_in":      "burn-in failed ({problem}), requested",
+	"interrupt_burn_in": "burn-in did not finish ({problem}), requested",
+	"expire_burn_in":    "burn-in did not finish ({problem}), requested",
+	"cancel_burn_in":    "burn-in canceled",
+	"withdraw_burn_in":  "burn-in withdrawn ({problem})",
+
 	"condition.raised":       "{severity} condition: {message}",
 	"condition.cleared":      "condition ended: {message}",
 	"condition.acknowledged": "condition {condition} acknowledged",

@@ -321,6 +321,9 @@ func linuxArgs(w *script, in input, lease siteLease) []string {
 	if in.x.Nonce != "" && in.Mode == Node {
 		args = append(args, "muster.once="+w.url+"/"+OncePath+in.x.Nonce)
 	}
+	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode == Enroll { // for a burn-in
+		args = append(args, "muster.tools_sum="+strings.TrimPrefix(root, w.url+"/file/"))
+	}
 	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll && in.Mode != Erase {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if in.Mode == Node {

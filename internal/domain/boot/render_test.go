@@ -51,7 +51,7 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// A machine that enrolls has no use for the root file system.
+// A machine that enrolls uses the root file system only for the tools of a burn-in.
 func TestRenderRoot(t *testing.T) {
 	for _, mode := range []Mode{Enroll, Node, Rescue} {
 		d, r := decided(t, api.LinuxImage, mode)
@@ -70,6 +70,9 @@ func TestRenderRoot(t *testing.T) {
 				t.Errorf("with a site-assigned address: %v\n%s", err, got)
 			}
 		} else if strings.Contains(string(got), "muster.root") != (mode == Rescue) {
+			t.Errorf("%s:\n%s", mode, got)
+		}
+		if strings.Contains(string(got), " muster.tools_sum="+strings.Repeat("8", 64)) != (mode == Enroll) {
 			t.Errorf("%s:\n%s", mode, got)
 		}
 	}

@@ -64,13 +64,15 @@ func CPUSize(c api.CPU) string {
 	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
 }
 
-// ExactDuration formats a setting of whole minutes in the largest unit that divides it: "30 min", "7 d".
+// ExactDuration formats a setting of whole seconds in the largest unit that divides it: "30 min", "7 d".
 func ExactDuration(d time.Duration) string {
 	switch {
 	case d%(24*time.Hour) == 0:
 		return fmt.Sprintf("%d d", d/(24*time.Hour))
 	case d%time.Hour == 0:
 		return fmt.Sprintf("%d h", d/time.Hour)
+	case d%time.Minute != 0:
+		return fmt.Sprintf("%d s", d/time.Second)
 	}
 	return fmt.Sprintf("%d min", d/time.Minute)
 }

@@ -27,12 +27,12 @@ var severities = func() map[string]Severity {
 	all := map[string]Severity{}
 	for severity, states := range map[Severity]string{
 		Good: `on succeeded in_service approved enrolled healthy running connected ok complete completed done booted
-		active open live staged delivered erased converged placed verified unlocked`,
+		active open live staged delivered erased converged placed verified unlocked passed`,
 		Busy: `initializing setting_up installing progressing underway quiesce graceful_remove draining rebooting
 		verifying starting enrolling reserved moving preparing copying canceling handing_over recovering cleaning_up
 		joining catching-up`,
 		Warning: `warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted
-		drifted expired partial deferred locked`,
+		drifted expired partial deferred locked incomplete`,
 		Danger: `conflict survey_failed setup_failed failed failing unhealthy flapping halted disconnected silent offline
 		refused stuck loop elsewhere missing expunged error lost given_up critical`,
 	} {

@@ -55,6 +55,8 @@ func Document() string {
 		"The planner raises the other events, and `%[3]s` for an automatic rollback. See [Rollouts](../concepts/rollouts.md).", PauseRollout, ResumeRollout, UndoRollout)
 	d.writeLifecycle(erasureLifecycle)
 	d.writeLine("\nOperators raise `%s` with `POST /v1/erasures/<id>/cancel`, and `%s` by adding `force`. See [Erase a disk](../how-to/erase-a-disk.md).", CancelErasure, AbandonErasure)
+	d.writeLifecycle(burnInLifecycle)
+	d.writeLine("\nOperators raise `%s` with `POST /v1/burn-ins/<uuid>/cancel`. See [Burn in a machine](../how-to/burn-in-a-machine.md).", CancelBurnIn)
 	d.writeLifecycle(migrationLifecycle)
 	d.writeLine("\nThe planner raises every event. Operators act on the nodes, with `%s` and `%s`. See [Live migration](../concepts/migration.md).", Resume, Expunge)
 	d.writeLifecycle(placementLifecycle)
@@ -114,7 +116,7 @@ func (d *document) writeDeadlines() {
 	d.writeLine("Every transitional state has an exit. These states time out:")
 	d.writeLine("")
 	d.writeTableHeader("lifecycle", "state", "timeout", "event", "next state", "operator exit")
-	for _, l := range append(slices.Clone(table.lifecycles), erasureLifecycle, migrationLifecycle, placementLifecycle) {
+	for _, l := range append(slices.Clone(table.lifecycles), erasureLifecycle, burnInLifecycle, migrationLifecycle, placementLifecycle) {
 		for _, p := range l.states {
 			if e := p.End; e != nil && e.After > 0 {
 				lasts := formatDuration(e.After)

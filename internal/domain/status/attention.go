@@ -38,7 +38,7 @@ func (l *itemList) add(kind api.AttentionKind, s subject, message, command strin
 // checkServer returns the attention items of one server, most urgent first.
 func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionItem {
 	var l itemList
-	l.checkEnrollment(s, v)
+	l.checkEnrollment(s, v, f.BurnIns[v.ServerUUID])
 	for _, b := range s.boots {
 		if f.loops[b.MAC] {
 			l.addBootLoop(b.MAC)
@@ -84,7 +84,7 @@ func (l *itemList) addApproval(e api.Event, machine subject, message, argument s
 	(*l)[len(*l)-1].Approval = e
 }
 
-func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
+func (l *itemList) checkEnrollment(s *server, v *api.MachineView, burnIn api.BurnInState) {
 	machine, m, r := newSubject("machine "+v.Name, api.RefMachine, v.ID), &s.identity, &s.registration
 	ref := Argument(v, r.Serial)
 	switch {
@@ -99,6 +99,8 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView) {
 		l.add(api.AttentionSetupFailed, machine, "setup failed: "+r.LastSetupError, "machine logs --setup "+ref)
 	case r.DisconnectReason != "":
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
+	case burnIn != "" && burnIn != api.BurnInPassed:
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup; burn-in: "+string(burnIn), "machine burn-in show "+ref)
 	default:
 		l.addApproval(lifecycle.ApproveSetup, machine, "awaiting approval of its setup", ref)
 	}

@@ -49,6 +49,8 @@ type Fleet struct {
 	Revocations   []Revocation  // the unfinished ones
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
+	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
+	BurnIns map[string]api.BurnInState
 
 	// Stopped names the operator who stopped planning, and the reason. Refused, Waits and Notes are
 	// from the plan made at PlannedAt.

@@ -31,6 +31,8 @@ type Args struct {
 	// Root is the URL of the node's root file system, and ends in its SHA-256, RootSum.
 	// If Root is empty, the node runs from its initrd.
 	Root, RootSum string
+	// ToolsSum is the SHA-256 of the root file system of a machine that enrolls, which needs that only for a burn-in.
+	ToolsSum string
 	// Image is the image that Root belongs to, as NAME@DIGEST.
 	Image string
 	// KernelSum and InitrdSum are the SHA-256 of the image's other files, which are next to Root.
@@ -88,6 +90,9 @@ func ParseArgs(cmdline string) (Args, error) {
 	}
 	if a.Keys = params["muster.keys"]; a.Keys != "" && !strings.HasPrefix(a.Keys, "http://") {
 		return Args{}, fmt.Errorf("muster.keys is not an http URL")
+	}
+	if sum := params["muster.tools_sum"]; isSHA256(sum) {
+		a.ToolsSum = sum
 	}
 	if err := a.parseRoot(params); err != nil {
 		return Args{}, err

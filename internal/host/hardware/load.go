@@ -117,6 +117,13 @@ func parseCPUTicks(stat string) (busy, total uint64, cpus int) {
 	return busy, total, cpus
 }
 
+// ReadMemory returns the machine's total and available memory in bytes, or zeros if it cannot be read.
+func ReadMemory(proc fs.FS) (total, available int64) {
+	meminfo, _ := fs.ReadFile(proc, "meminfo")
+	u := parseMemory(string(meminfo))
+	return u.TotalBytes, u.TotalBytes - u.UsedBytes
+}
+
 func parseMemory(meminfo string) api.Usage {
 	size := func(name string) (kB int64) {
 		_, rest, _ := strings.Cut(meminfo, name+":")

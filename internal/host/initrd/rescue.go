@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/download"
 	"muster.internal/internal/host/tool"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -41,28 +40,15 @@ func LoadRescueTools(ctx context.Context, args agent.Args, keysFile string) (err
 	if RescueToolsLoaded() {
 		return nil
 	}
-	if err := os.MkdirAll(sysroot, 0o755); err != nil {
+	unload, err := LoadRoot(ctx, args.Root, args.RootSum, sysroot)
+	if err != nil {
 		return err
-	}
-	// With a limit, a root that is too large fails to unpack instead of killing the shells.
-	if err := unix.Mount("rescue", sysroot, "tmpfs", 0, "mode=0755,size=80%,nr_inodes=0"); err != nil {
-		return fmt.Errorf("mounting %s: %w", sysroot, err)
 	}
 	defer func() {
 		if err != nil {
-			unix.Unmount(sysroot, unix.MNT_DETACH)
+			unload()
 		}
 	}()
-	part := filepath.Join(sysroot, rootPart)
-	if err := download.FromBooter(ctx, args.Root, args.RootSum, part); err != nil {
-		return fmt.Errorf("the root file system is unavailable: %w", err)
-	}
-	if err := errors.Join(unpack(part, sysroot), os.Remove(part)); err != nil {
-		return fmt.Errorf("unpacking the root file system: %w", err)
-	}
-	if err := mountForChroot(sysroot); err != nil {
-		return err
-	}
 	if err := configureRescue(args, keysFile); err != nil {
 		return err
 	}

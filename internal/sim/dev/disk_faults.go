@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// diskFaultsFile has a line for each faulty disk: its serial number, and "failing" or "removed".
+// diskFaultsFile has a line for each faulty disk: its serial number, and "failing", "removed" or "slow".
 const diskFaultsFile = "disk-faults"
 
 const diskFaultsInterval = 250 * time.Millisecond
@@ -40,10 +40,10 @@ func (d *Dev) setDiskFaults(text string) {
 	faults := map[string]sim.DiskFault{}
 	for line := range strings.Lines(text) {
 		switch f := strings.Fields(line); {
-		case len(f) == 2 && slices.Contains([]sim.DiskFault{sim.DiskFailing, sim.DiskRemoved}, sim.DiskFault(f[1])):
+		case len(f) == 2 && slices.Contains([]sim.DiskFault{sim.DiskFailing, sim.DiskRemoved, sim.DiskSlow}, sim.DiskFault(f[1])):
 			faults[f[0]] = sim.DiskFault(f[1])
 		case len(f) > 0:
-			complain("ignoring %q; write a disk's serial number, then failing or removed", strings.TrimSpace(line))
+			complain("ignoring %q; write a disk's serial number, then failing, removed or slow", strings.TrimSpace(line))
 		}
 	}
 	for _, m := range d.machines {

@@ -20,6 +20,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/quorumpeer"
 	"muster.internal/internal/proto/dhcp"
@@ -243,7 +244,18 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	}
 	m.emitf(StageEnroll, "announcing to the booter: %s", start.Reason)
 	m.installer = sim.ImageDriver{ModeURL: args.ModeURL(), Fetch: func(f api.ImageFile) error { return m.wire.fetchImage(ctx, args, f) }}
-	return m.serveBootBus(ctx, args, func() (json.RawMessage, error) { return m.hw.Sysinfo(api.Build), nil }, m.executeScript)
+	burnIn := burnjob.NewRunner(ctx, burningMachine{m}, func(text string) { m.emitf(StageEnroll, "%s", text) })
+	defer burnIn.Stop()
+	execute := func(msg busclient.Message, report func(setup.Progress)) busclient.Reply {
+		switch msg.Script {
+		case setup.BurnInScript:
+			return busclient.Reply{Stdout: burnIn.Answer(msg.Env)}
+		case setup.Script:
+			burnIn.Stop()
+		}
+		return m.executeScript(msg, report)
+	}
+	return m.serveBootBus(ctx, args, func() (json.RawMessage, error) { return m.hw.Sysinfo(api.Build), nil }, execute)
 }
 
 // isLoader reports whether content is an EFI executable, which starts with MZ, or the

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/credential"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/busclient"
 	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/logstream"
@@ -44,6 +45,7 @@ type nodeTransport struct {
 	journal    *journal
 	logs       *logstream.Server
 	erasures   *erasejob.Runner
+	burnIn     *burnjob.Runner
 	quorum     *diskLock
 	hasTasks   bool // the declaration has module commands to repeat
 	guests     *guestHost
@@ -81,6 +83,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	n.journal = newJournal(m.node.Facts.Hostname)
 	n.logs = logstream.NewServer(ctx, n.journal.sources)
 	n.erasures = erasejob.NewRunner(ctx, erasingNode{erasingMachine{m}, n}, eraseStep)
+	n.burnIn = burnjob.NewRunner(ctx, burningMachine{m}, n.Log)
 	n.quorum = m.startQuorum(ctx, n.Log)
 	n.guests = m.startGuests(ctx, n.Node)
 	n.logs.Console = n.guests.console
@@ -88,6 +91,7 @@ func (m *machine) runLink(ctx context.Context, cancelBoot context.CancelCauseFun
 	err := agent.Run(&linkedNode{m.node.PowerOn(n), n})
 	n.guests.stop()
 	n.quorum.Close()
+	n.burnIn.Stop()
 	n.erasures.Close()
 	n.logs.Close()
 	if n.certClient != nil {
@@ -209,12 +213,13 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		err = n.certClient.LinkReport(n.ctx, n.logs.AnnotateReport(v))
 	case api.LinkPoll:
 		a := out.(*api.LinkResponse)
-		v.Load, v.Erasing = n.simulateLoad(), n.erasures.Erasing()
+		v.Load, v.Erasing, v.BurnIn = n.simulateLoad(), n.erasures.Erasing(), n.burnIn.Current()
 		n.m.progress.reach(Polling)
 		*a, err = n.poll(v)
 		n.m.noteAnswer(err)
 		n.logs.Start(*a, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
+		n.burnIn.Follow(a.BurnIn, n.certClient)
 		n.erasures.Start(a.Erasures, n.certClient)
 		if a.Patch != nil {
 			err = n.patch(*a.Patch, cmp.Or(a.Declaration, n.declared))

@@ -815,6 +815,28 @@ CREATE TABLE machine_erasures (
 CREATE UNIQUE INDEX machine_erasures_active ON machine_erasures (server_uuid) WHERE active;
 
 --
+-- Burn-in
+--
+
+-- The newest burn-in of each machine.
+CREATE TABLE burn_ins (
+    server_uuid  text PRIMARY KEY,
+    node_id      text NOT NULL, -- empty if the machine awaited setup
+    burn_in_id   text NOT NULL,
+    seconds      bigint NOT NULL,
+    model        text NOT NULL,
+    state        text NOT NULL CHECK (state IN ('pending', 'running', 'passed', 'failed', 'incomplete', 'canceled')),
+    requested_at bigint NOT NULL,
+    deadline     bigint,        -- NULL once it has ended
+    execution    text NOT NULL, -- api.BurnInReport.Execution
+    document     text NOT NULL  -- api.BurnIn
+);
+CREATE INDEX burn_ins_by_time ON burn_ins (requested_at, server_uuid);
+CREATE INDEX burn_ins_by_state ON burn_ins (state, model, requested_at);
+CREATE INDEX burn_ins_by_node ON burn_ins (node_id) WHERE deadline IS NOT NULL;
+CREATE INDEX burn_ins_by_deadline ON burn_ins (deadline) WHERE deadline IS NOT NULL;
+
+--
 -- Delivery to nodes
 --
 

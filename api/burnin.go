@@ -1,0 +1,188 @@
+package api
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// BurnInService tests the memory and disks of machines under load. It keeps each machine's newest burn-in.
+type BurnInService interface {
+	// StartBurnIn starts a burn-in of a machine that awaits setup, or whose node is drained. It returns
+	// the machine's open burn-in if that has the requested duration.
+	StartBurnIn(ctx context.Context, serverUUID string, r BurnInRequest) (BurnIn, error)
+	// CancelBurnIn ends a machine's burn-in, unless it has ended.
+	CancelBurnIn(ctx context.Context, serverUUID string) (BurnIn, error)
+	// BurnIn returns a machine's newest burn-in.
+	BurnIn(ctx context.Context, serverUUID string) (BurnIn, error)
+	// BurnIns returns one page of the machines' newest burn-ins, newest first.
+	BurnIns(ctx context.Context, f BurnInFilter) (Page[BurnIn], error)
+}
+
+// The operations of BurnInService.
+var (
+	OpStartBurnIn = &Operation{
+		Route: "POST /v1/burn-ins/{uuid}", Actions: []Action{ActNodeMaintain}, DryRun: true,
+		ID: "start-burn-in", Summary: "Test the memory and disks of a machine that awaits setup or is drained",
+		Limited: LimitedToMachine,
+	}
+	OpCancelBurnIn = &Operation{
+		Route: "POST /v1/burn-ins/{uuid}/cancel", Actions: []Action{ActNodeMaintain}, DryRun: true,
+		ID: "cancel-burn-in", Summary: "Cancel a machine's burn-in",
+		Limited: LimitedToMachine,
+	}
+	OpBurnIn = &Operation{
+		Route: "GET /v1/burn-ins/{uuid}", Actions: []Action{ActMachineRead},
+		ID: "get-burn-in", Summary: "Get a machine's newest burn-in",
+		Limited: LimitedToMachine,
+	}
+	OpBurnIns = &Operation{
+		Route: "GET /v1/burn-ins", Actions: []Action{ActMachineRead},
+		ID: "list-burn-ins", Summary: "List the newest burn-in of each machine",
+		Limited: LimitedFiltered,
+	}
+)
+
+// A BurnInState is the state of a BurnIn or of a BurnInCheck.
+type BurnInState string
+
+const (
+	BurnInPending    BurnInState = "pending" // the machine has not reported yet
+	BurnInRunning    BurnInState = "running"
+	BurnInPassed     BurnInState = "passed"
+	BurnInFailed     BurnInState = "failed"     // a test found a fault
+	BurnInIncomplete BurnInState = "incomplete" // a test could not run, or was cut short
+	BurnInCanceled   BurnInState = "canceled"
+	// BurnInSkipped is for the check of a disk that is not part of the machine.
+	BurnInSkipped BurnInState = "skipped"
+)
+
+// BurnInStates lists every state of a BurnIn.
+var BurnInStates = []BurnInState{
+	BurnInPending, BurnInRunning, BurnInPassed, BurnInFailed, BurnInIncomplete, BurnInCanceled,
+}
+
+// IsOpen reports whether the state is not final.
+func (s BurnInState) IsOpen() bool { return s == BurnInPending || s == BurnInRunning }
+
+// The duration of a burn-in.
+const (
+	DefaultBurnInDuration = time.Hour
+	MaxBurnInDuration     = 14 * 24 * time.Hour
+)
+
+// BurnInSilence is how long a burn-in survives without contact between the machine and the control plane.
+const BurnInSilence = 15 * time.Minute
+
+// CheckBurnInSeconds returns a CodeInvalid problem for a field unless seconds is 0 or a valid duration.
+func CheckBurnInSeconds(field string, seconds int) error {
+	if seconds < 0 || seconds > int(MaxBurnInDuration/time.Second) {
+		return Invalid(field, "a burn-in may last from 1 second to %d days", MaxBurnInDuration/(24*time.Hour))
+	}
+	return nil
+}
+
+// A BurnInRequest starts a burn-in.
+type BurnInRequest struct {
+	// Seconds is the duration. 0 means that of the boot policy, or else DefaultBurnInDuration.
+	Seconds int `json:"duration_seconds,omitempty"`
+}
+
+// A BurnInOrder is what a machine is asked to do. The zero value asks it to stop.
+type BurnInOrder struct {
+	ID      string `json:"burn_in_id"`
+	Seconds int    `json:"duration_seconds"` // of each check; they all run at once
+}
+
+// Duration returns how long each check must run.
+func (o BurnInOrder) Duration() time.Duration { return time.Duration(o.Seconds) * time.Second }
+
+// ReportInterval returns the time between two reports of the machine.
+func (o BurnInOrder) ReportInterval() time.Duration {
+	return min(max(o.Duration()/100, 500*time.Millisecond), 30*time.Second)
+}
+
+// A BurnIn is one test of a machine under load. The texts of its checks come from the machine, and are untrusted.
+type BurnIn struct {
+	BurnInOrder
+	ServerUUID string `json:"server_uuid"`
+	NodeID     string `json:"node_id,omitempty"` // empty if the machine awaited setup
+	// Name is the machine's present hostname, or else its serial number or UUID.
+	Name        string      `json:"name"`
+	Model       string      `json:"model,omitempty"` // vendor and product; machines without one are not compared
+	State       BurnInState `json:"state"`
+	RequestedBy string      `json:"requested_by"`
+	RequestedAt time.Time   `json:"requested_at"`
+	// Deadline is when it ends as incomplete unless the machine reports. It is nil once it has ended.
+	Deadline *time.Time    `json:"deadline,omitempty"`
+	EndedAt  *time.Time    `json:"ended_at,omitempty"`
+	Percent  int           `json:"percent"`
+	Checks   []BurnInCheck `json:"checks,omitempty"`
+	Problem  string        `json:"problem,omitempty"` // why it did not pass
+}
+
+// IsSlow reports whether any part of the machine is much slower than its peers.
+func (b BurnIn) IsSlow() bool {
+	return slices.ContainsFunc(b.Checks, func(c BurnInCheck) bool { return c.Slow })
+}
+
+// BurnInMemory is the Part of the check of a machine's memory and processors.
+const BurnInMemory = "memory"
+
+// MaxBurnInChecks limits the checks of one burn-in.
+const MaxBurnInChecks = 256
+
+// A BurnInCheck is the test of one part of a machine.
+type BurnInCheck struct {
+	// Part is BurnInMemory, or "disk/" and the disk's serial number or else its path.
+	Part string `json:"part"`
+	// Kind is equal for parts that should be equally fast: a disk's model, or the number of processors.
+	Kind    string      `json:"kind,omitempty"`
+	State   BurnInState `json:"state"`
+	Problem string      `json:"problem,omitempty"`
+	// Bytes is how much of the part was tested, and Size is the whole.
+	Bytes int64 `json:"bytes,omitempty"`
+	Size  int64 `json:"size,omitempty"`
+	// Seconds is how long the tool ran, by its own account. Speed is in bytes per second.
+	Seconds float64 `json:"seconds,omitempty"`
+	Speed   int64   `json:"speed,omitempty"`
+	// PeerSpeed is the median of other machines of the model, or 0 while too few have been tested. The control
+	// plane sets it, and Slow.
+	PeerSpeed int64 `json:"peer_speed,omitempty"`
+	Slow      bool  `json:"slow,omitempty"`
+}
+
+// A BurnInFilter selects burn-ins.
+type BurnInFilter struct {
+	Paging
+	State BurnInState `query:"state" enum:"pending,running,passed,failed,incomplete,canceled" doc:"State"`
+}
+
+// A BurnInReport is all that a machine knows about its burn-in.
+type BurnInReport struct {
+	ID string `json:"burn_in_id" maxLength:"64"`
+	// Execution is chosen at random when the tests start, so it changes if the agent has restarted.
+	Execution string        `json:"execution" maxLength:"64"`
+	Percent   int           `json:"percent"`
+	Checks    []BurnInCheck `json:"checks,omitempty"`
+	Done      bool          `json:"done,omitempty"`
+	Problem   string        `json:"problem,omitempty"` // why the tests did not start
+}
+
+// A BusBurnIn is an open burn-in of a machine on the boot bus.
+type BusBurnIn struct {
+	BurnInOrder
+	Session string `json:"session"`
+}
+
+// A BusBurnInReport is a report that a booter has fetched over a session of the boot bus.
+type BusBurnInReport struct {
+	Session string       `json:"session"`
+	Report  BurnInReport `json:"report"`
+}
+
+// AwaitsBurnInWarning is in the plan of a machine that lacks the burn-in which the boot policy asks for.
+const AwaitsBurnInWarning = "the boot policy asks for a burn-in, and the machine has not passed one"
+
+// AwaitsBurnIn reports whether the machine may be approved only by itself, with its serial number.
+func (p SetupPlan) AwaitsBurnIn() bool { return slices.Contains(p.Warnings, AwaitsBurnInWarning) }

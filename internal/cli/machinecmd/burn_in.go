@@ -1,0 +1,240 @@
+package machinecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/burnin"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/status"
+)
+
+func machineBurnIn(a *cmdutil.App) *cobra.Command {
+	return cmdutil.Group("burn-in", "Test the memory and disks of idle machines under load",
+		`A burn-in loads a machine's memory and processors with stressapptest, and reads all its
+disks with fio. It never writes to a disk. The machine must await setup, or be drained.
+
+Only a run that lasts its whole duration can pass. A fault, or a part that is much slower
+than in other machines of the model, becomes a condition of the machine. To test every new
+machine, use "muster boot policy set --burn-in".`,
+		burnInStart(a), burnInLs(a), burnInShow(a), a.WithTargets(burnInCancel(a), "MACHINE", find.Registrations.Finder()))
+}
+
+func burnInStart(a *cmdutil.App) *cobra.Command {
+	var selector string
+	var duration cmdutil.DurationFlag
+	c := &cobra.Command{
+		Use:   "start [MACHINE...]",
+		Short: "Start a burn-in",
+		Long: `Start a burn-in on all the machines at once. It replaces each machine's last result.
+Approving, uncordoning, rebooting or patching a machine cancels its burn-in.
+
+With --wait, the exit code is 1 unless every machine passes. A slow machine passes.`,
+		Example: `  muster machine burn-in start 8CX2P53 --duration 8h
+  muster machine burn-in start --selector status=awaiting_setup --wait`,
+		Annotations: trait.Set(trait.Previewable | trait.Async),
+		Args: func(_ *cobra.Command, args []string) error {
+			if (selector == "") == (len(args) == 0) {
+				return cmdutil.Usagef("specify either machines or --selector")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			finder := find.Registrations.Finder()
+			targets, err := finder.Named(c.Context(), f, args)
+			if selector != "" {
+				targets, err = a.SelectTargets(c, "MACHINE", selector, finder.BySelector)
+			}
+			if err != nil {
+				return err
+			}
+			change := cmdutil.Change{Action: "start a burn-in of " + api.Count(len(targets), "machine")}
+			runs, refused := cmdutil.Perform(a, c, &change, func(ctx context.Context) ([]api.BurnIn, error) {
+				return startBurnIns(ctx, f, targets, api.BurnInRequest{Seconds: int(duration)})
+			})
+			if len(runs) == 0 {
+				return refused
+			}
+			if refused != nil && a.Flags.Wait { // the wait may take hours
+				a.Warn(a.Stderr, "%v", refused)
+			}
+			if a.Flags.Wait {
+				if err := awaitBurnIns(c.Context(), a, f, runs); err != nil {
+					return err
+				}
+			}
+			err = a.PrintResult(runs, func(w io.Writer) {
+				var rows [][]any
+				for _, b := range runs {
+					rows = append(rows, burnInRow(b))
+				}
+				a.PrintTable(w, burnInColumns, rows)
+			})
+			if err == nil && a.Flags.Wait {
+				err = checkPassed(runs)
+			}
+			return errors.Join(err, refused)
+		}),
+	}
+	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
+	cmdutil.DurationVar(c.Flags(), &duration, "duration", time.Second, api.MaxBurnInDuration,
+		"how long the tests run (default: that of the boot policy, or 1h)")
+	return c
+}
+
+// startBurnIns returns the burn-ins that it started, and why it could not start the others.
+func startBurnIns(ctx context.Context, f cmdutil.Fleet, targets []cmdutil.Target, r api.BurnInRequest) ([]api.BurnIn, error) {
+	var runs []api.BurnIn
+	var refusals []error
+	for _, t := range targets {
+		if b, err := f.StartBurnIn(ctx, t.ID, r); err == nil {
+			runs = append(runs, b)
+		} else if !errors.Is(err, api.ErrDryRun) {
+			refusals = append(refusals, err)
+		}
+	}
+	switch {
+	case len(refusals) > 0 && len(targets) == 1:
+		return nil, refusals[0]
+	case len(refusals) > 0: // wrapping a problem would print only that one
+		return runs, fmt.Errorf("%d of %d did not start:\n%v", len(refusals), len(targets), errors.Join(refusals...))
+	case api.IsDryRun(ctx):
+		return nil, api.ErrDryRun
+	}
+	return runs, nil
+}
+
+// awaitBurnIns waits until all runs have ended, and updates them.
+func awaitBurnIns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []api.BurnIn) error {
+	var conditions []cmdutil.Condition
+	for i, was := range runs {
+		conditions = append(conditions, func(ctx context.Context) (string, error) {
+			b, err := f.BurnIn(ctx, was.ServerUUID)
+			switch {
+			case err != nil:
+				return "", err
+			case b.ID != was.ID:
+				return "", fmt.Errorf("stopped waiting for %s: a newer burn-in has replaced this one", display.Clean(b.Name))
+			case b.State.IsOpen():
+				return "the burn-in of " + b.Name + ": " + burnin.Summary(b), nil
+			}
+			runs[i] = b
+			return "", nil
+		})
+	}
+	// The second round reads the comparisons that had to wait for later machines.
+	return a.WaitUntil(ctx, cmdutil.WaitForAll(append(conditions, conditions[:len(runs)-1]...)))
+}
+
+// checkPassed returns an error unless all runs have passed.
+func checkPassed(runs []api.BurnIn) error {
+	var names []string
+	var first api.BurnIn
+	for _, b := range runs {
+		if b.State == api.BurnInPassed {
+			continue
+		}
+		if names = append(names, display.Clean(b.Name)); len(names) == 1 {
+			first = b
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return cmdutil.WithHint(fmt.Errorf("the burn-in of %s did not pass", api.ListSome(names)),
+		"muster machine burn-in show "+status.CommandArgument(first.Name, first.ServerUUID))
+}
+
+var burnInColumns = []string{"MACHINE", "STATE", "REQUESTED", "DETAIL"}
+
+func burnInRow(b api.BurnIn) []any {
+	return []any{b.Name, burnin.Label(b), b.RequestedAt, burnin.Summary(b)}
+}
+
+func burnInLs(a *cmdutil.App) *cobra.Command {
+	var filter api.BurnInFilter
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List the newest burn-in of each machine",
+		Example: `  muster machine burn-in ls --watch
+  muster machine burn-in ls --state failed`,
+		RunE: cmdutil.List[api.BurnIn]{
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.BurnIn, error) {
+				return api.All(ctx, f.BurnIns, filter)
+			},
+			Columns: burnInColumns,
+			Row:     burnInRow,
+			Name:    func(b api.BurnIn) string { return b.ServerUUID },
+			Empty:   "no burn-ins found",
+		}.Run(a),
+	}
+	cmdutil.ChoiceVar(c, &filter.State, "state", "", "filter by state", api.BurnInStates...)
+	return c
+}
+
+func burnInShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show MACHINE",
+		Short: "Show the progress or the result of a machine's burn-in",
+		Long:  "Show a machine's newest burn-in, part by part. With --wait, the exit code is 1 unless it passes.",
+		Example: `  muster machine burn-in show 8CX2P53
+  muster machine burn-in show 8CX2P53 --wait`,
+		Annotations: trait.Set(trait.Async | trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.Registrations.ID, func(c *cobra.Command, f cmdutil.Fleet, uuid string) error {
+			b, err := f.BurnIn(c.Context(), uuid)
+			runs := []api.BurnIn{b}
+			if err == nil && a.Flags.Wait {
+				err = awaitBurnIns(c.Context(), a, f, runs)
+			}
+			if err == nil {
+				err = a.PrintResult(runs[0], func(w io.Writer) { printBurnIn(a, w, runs[0]) })
+			}
+			if err == nil && a.Flags.Wait {
+				err = checkPassed(runs)
+			}
+			return err
+		}),
+	}
+}
+
+func printBurnIn(a *cmdutil.App, w io.Writer, b api.BurnIn) {
+	a.PrintFields(w, "machine", b.Name, "state", burnin.Label(b), "detail", burnin.Summary(b),
+		"requested", a.RelativeTime(&b.RequestedAt)+" by "+b.RequestedBy)
+	var rows [][]any
+	for _, c := range b.Checks {
+		rows = append(rows, []any{c.Part, burnin.CheckLabel(c), burnin.Coverage(c), burnin.Detail(c)})
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		a.PrintTable(w, []string{"PART", "STATE", "TESTED", "DETAIL"}, rows)
+	}
+}
+
+func burnInCancel(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:         "cancel MACHINE...",
+		Short:       "Cancel a burn-in",
+		Long:        "Cancel a burn-in. It does not pass, and a fault that it has found still counts.",
+		Example:     "  muster machine burn-in cancel 8CX2P53",
+		Annotations: trait.Set(trait.Previewable),
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			change := cmdutil.Change{Action: "cancel the burn-in of machine " + cmdutil.MachineRef(r)}
+			b, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BurnIn, error) {
+				return f.CancelBurnIn(ctx, r.ServerUUID)
+			})
+			if err != nil {
+				return err
+			}
+			return a.PrintResultf(b, "the burn-in of %s has ended: %s", b.Name, burnin.Summary(b))
+		}),
+	}
+}

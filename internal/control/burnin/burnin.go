@@ -1,0 +1,224 @@
+package burnin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const actionRequest = "request_burn_in"
+
+var (
+	burnInList = db.DefineList(&db.List{
+		Name: "burn-ins/list", Key: []db.Key{db.IntKey("requested_at"), db.TextKey("server_uuid")}, Descending: true,
+		Within: store.OfLimitedMachines, Select: store.SelectBurnIns,
+	})
+	untestedQuery = db.Define("burn-ins/untested", `
+SELECT server_uuid FROM registrations r WHERE state = 'awaiting_setup' AND session <> '' AND surveyed_at IS NOT NULL
+ AND NOT EXISTS (SELECT 1 FROM burn_ins b WHERE b.server_uuid = r.server_uuid) ORDER BY server_uuid`)
+	waitingStatesQuery = db.Define("burn-ins/of-waiting", `
+SELECT r.server_uuid, b.state FROM registrations r JOIN burn_ins b ON b.server_uuid = r.server_uuid
+WHERE r.state = 'awaiting_setup'`)
+)
+
+func (op Operations) StartBurnIn(ctx context.Context, serverUUID string, r api.BurnInRequest) (out api.BurnIn, err error) {
+	if err := cmp.Or(api.CheckBurnInSeconds("duration_seconds", r.Seconds), op.History.CheckNotRecovering(ctx)); err != nil {
+		return out, err
+	}
+	err = op.Write(ctx, "starting a burn-in", op.Now(), op.by, func(t *store.Tx) error {
+		m, b, err := find(t, serverUUID)
+		if err != nil {
+			return err
+		}
+		policy, err := store.FindBootPolicy(t)
+		if err != nil {
+			return err
+		}
+		seconds := cmp.Or(r.Seconds, policy.BurnInSeconds, int(api.DefaultBurnInDuration/time.Second))
+		switch {
+		case m.StoredState == api.AwaitingSetup && seconds < policy.BurnInSeconds:
+			return api.Invalid("duration_seconds", "the boot policy asks for a burn-in of %s; choose that or more",
+				display.ExactDuration(time.Duration(policy.BurnInSeconds)*time.Second))
+		case b == nil || !b.State.IsOpen():
+			if b, err = start(t, m, seconds); err != nil {
+				return err
+			}
+		case b.Seconds != seconds:
+			return refuse(m, "one of %s has not ended; see muster machine burn-in show %s",
+				display.ExactDuration(b.Duration()), m.UUID)
+		}
+		out = b.BurnIn
+		return nil
+	})
+	return out, err
+}
+
+// find returns a registered machine, and its newest burn-in or nil.
+func find(from db.Querier, serverUUID string) (*store.Machine, *store.BurnIn, error) {
+	uuid, err := core.ParseMachineUUID(serverUUID)
+	if err != nil {
+		return nil, nil, err
+	}
+	m, err := store.FindMachine(from, uuid)
+	if err != nil {
+		return nil, nil, err
+	}
+	if m.StoredState == lifecycle.NoRegistration {
+		return nil, nil, store.RegistrationNotFound(uuid)
+	}
+	b, err := store.FindBurnIn(from, m.UUID)
+	return m, b, err
+}
+
+// findExisting is like find, but fails if there is no burn-in.
+func findExisting(from db.Querier, serverUUID string) (*store.BurnIn, error) {
+	m, b, err := find(from, serverUUID)
+	if err == nil && b == nil {
+		err = api.Problemf(api.CodeNotFound, "machine %s has had no burn-in; run muster machine burn-in start %s",
+			nameOf(m), m.UUID)
+	}
+	return b, err
+}
+
+func nameOf(m *store.Machine) string {
+	return cmp.Or(m.Registration.Hostname, m.Registration.Serial, m.UUID)
+}
+
+func refuse(m *store.Machine, format string, args ...any) error {
+	return api.Problemf(api.CodeConflict, "cannot start a burn-in of machine %s: %s", nameOf(m), fmt.Sprintf(format, args...))
+}
+
+// checkIdle returns a conflict unless m is free for a burn-in. The store ends the burn-in when that changes.
+func checkIdle(from db.Querier, m *store.Machine) error {
+	switch idle := store.IsIdle(m.State()); {
+	case !idle && m.StoredState == api.Approved:
+		return refuse(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.ID)
+	case !idle:
+		return refuse(m, "its registration is %s, and it must await setup or be a drained node", m.StoredState)
+	case m.StoredState == api.AwaitingSetup && m.Registration.SessionID == "":
+		return refuse(m, "it is disconnected (%s); restart it", m.Registration.UnreachableReason())
+	case m.StoredState == api.AwaitingSetup:
+		return nil
+	}
+	commands, err := store.FindCommands(from, store.NodeCommandsQuery, m.Node.ID)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(commands, func(c api.NodeCommand) bool { return store.ExcludesBurnIn(c.Kind) }); i >= 0 {
+		return refuse(m, "its agent was asked to %s; wait for that", commands[i].Kind.Describe())
+	}
+	erasures, err := store.FindOpenErasures(from, m.Node.ID)
+	if len(erasures) > 0 {
+		return refuse(m, "disk %s is to be erased; wait for that", erasures[0].Disk.Describe())
+	}
+	return err
+}
+
+func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
+	if err := checkIdle(t, m); err != nil {
+		return nil, err
+	}
+	id, err := t.Store.NewUUID(t.Now.UnixMilli())
+	if err != nil {
+		return nil, err
+	}
+	r := m.Registration
+	b := &store.BurnIn{BurnIn: api.BurnIn{
+		BurnInOrder: api.BurnInOrder{ID: id, Seconds: seconds}, ServerUUID: m.UUID, Name: nameOf(m),
+		State: api.BurnInPending, RequestedBy: t.Caller.String(), RequestedAt: t.Now.UTC(),
+	}}
+	if r.Product != "" {
+		b.Model = strings.TrimSpace(r.Manufacturer + " " + r.Product)
+	}
+	if m.StoredState == api.Approved {
+		b.NodeID = m.Node.ID
+	}
+	if err := t.AuditBurnIn(actionRequest, b); err != nil {
+		return nil, err
+	}
+	return b, t.PutBurnIn(b)
+}
+
+// StartPolicyBurnIns starts the burn-in that the boot policy asks for on each waiting machine that has had
+// none. It repeats none, because a machine that crashes under load would otherwise do so forever.
+func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
+	var policy api.BootPolicy
+	untested, err := db.Load(ctx, s.Read, "finding untested machines", func(r *db.ReadTx) (_ []string, err error) {
+		if policy, err = store.FindBootPolicy(r); err != nil || policy.BurnInSeconds == 0 {
+			return nil, err
+		}
+		return db.Column[string](r, untestedQuery, nil)
+	})
+	for _, uuid := range untested {
+		failure := s.Write(ctx, "starting a burn-in", now, api.SystemCaller, func(t *store.Tx) error {
+			m, b, err := find(t, uuid)
+			if err == nil && b == nil && m.StoredState == api.AwaitingSetup {
+				_, err = start(t, m, policy.BurnInSeconds)
+			}
+			return err
+		})
+		if !api.IsCode(failure, api.CodeConflict) && !api.IsCode(failure, api.CodeNotFound) { // the machine has just left
+			err = errors.Join(err, failure)
+		}
+	}
+	return err
+}
+
+func (op Operations) CancelBurnIn(ctx context.Context, serverUUID string) (out api.BurnIn, err error) {
+	err = op.Write(ctx, "canceling a burn-in", op.Now(), op.by, func(t *store.Tx) error {
+		b, err := findExisting(t, serverUUID)
+		if err == nil {
+			err = t.EndBurnIn(b, lifecycle.CancelBurnIn, "canceled by "+op.by.String())
+			out = b.BurnIn
+		}
+		return err
+	})
+	return out, err
+}
+
+func (op Operations) BurnIn(ctx context.Context, serverUUID string) (out api.BurnIn, err error) {
+	err = op.Snapshot(ctx, "reading a burn-in", func(r *db.ReadTx) error {
+		b, err := findExisting(r, serverUUID)
+		if err == nil {
+			out = b.BurnIn
+		}
+		return err
+	})
+	return out, err
+}
+
+func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[api.BurnIn], error) {
+	q := burnInList.Page(f.Paging)
+	db.EqualOneOf(q, "state", "state", f.State, api.BurnInStates)
+	return db.QueryPage(ctx, op.DB, "listing burn-ins", q, func(scan func(...any) error) (api.BurnIn, error) {
+		b, err := store.ScanBurnIn(scan)
+		if err != nil {
+			return api.BurnIn{}, err
+		}
+		return b.BurnIn, nil
+	})
+}
+
+// WaitingStates returns the states of the burn-ins of the machines that await setup, by their UUIDs.
+func (s *Service) WaitingStates(ctx context.Context) (map[string]api.BurnInState, error) {
+	return db.Load(ctx, s.Read, "reading the states of burn-ins", func(r *db.ReadTx) (map[string]api.BurnInState, error) {
+		states := map[string]api.BurnInState{}
+		return states, r.Each(waitingStatesQuery, nil, func(scan func(...any) error) error {
+			var uuid, state string
+			err := scan(&uuid, &state)
+			states[uuid] = api.BurnInState(state)
+			return err
+		})
+	})
+}

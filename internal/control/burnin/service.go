@@ -1,0 +1,59 @@
+// Package burnin starts and follows the tests of machines under load, and compares their speeds.
+package burnin
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/task"
+	"muster.internal/internal/sys/metrics"
+)
+
+// A Service is the feature on one replica. It is safe for concurrent use.
+type Service struct {
+	*core.Core
+	netboot *netboot.Service
+}
+
+// New returns the service, and adds its tasks to c.
+func New(c *core.Core, netboot *netboot.Service) *Service {
+	s := &Service{Core: c, netboot: netboot}
+	s.Collect(s.collectBurnIns)
+	s.Tasks.Add(task.Task{
+		Name: "burn-in-policy", Interval: task.Tick, Run: s.AtNow(s.StartPolicyBurnIns),
+		Failure: "cannot start the burn-ins that the boot policy asks for; will retry",
+	})
+	return s
+}
+
+// Operations are the operations of the service, on behalf of one caller.
+type Operations struct {
+	*Service
+	by api.Caller
+}
+
+// As returns the operations for a caller who has been authorized.
+func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
+
+var (
+	burnInsGauge = metrics.Gauge("muster_burn_ins", "Machines by the state of their newest burn-in.", "state")
+	countQuery   = db.Define("burn-ins/count", `SELECT state, COUNT(*) FROM burn_ins GROUP BY state`)
+)
+
+func (s *Service) collectBurnIns(ctx context.Context, scrape metrics.Scrape) {
+	counts := map[string]int{}
+	err := s.Read(ctx, "counting burn-ins", func(r *db.ReadTx) error {
+		return r.Each(countQuery, nil, func(scan func(...any) error) error {
+			state, n := "", 0
+			err := scan(&state, &n)
+			counts[state] = n
+			return err
+		})
+	})
+	if err == nil { // muster_database_up reports a failure
+		metrics.AddCounts(scrape, burnInsGauge, counts, api.BurnInStates...)
+	}
+}

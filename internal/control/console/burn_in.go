@@ -1,0 +1,102 @@
+package console
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/burnin"
+	"muster.internal/internal/domain/display"
+)
+
+var burnInActions = []machineAction{
+	{
+		action: action{ID: "burn-in-start", Label: "Start burn-in", Operation: api.OpStartBurnIn, DryRun: true},
+		Blocker: func(m api.MachineView) string {
+			if m.Registration != api.AwaitingSetup && (m.NodePolicy != api.PolicyQuiesce || m.NodeState != api.NodeQuiesced) {
+				return "The machine must await setup, or be drained."
+			}
+			return ""
+		},
+		Many: func(r *request, d *dialog, s machineSelection) error {
+			d.Text = "The machine tests its memory under load and reads its disks. Nothing is written to a disk. " +
+				"Approving, uncordoning, rebooting or patching it cancels the burn-in."
+			seconds := d.duration(field{Name: "duration_seconds", Label: "Duration",
+				Help: "By default that of the boot policy, or else 1h."})
+			s.setCommand(func(m api.MachineDetail) []string {
+				return []string{"machine", "burn-in", "start", m.ServerUUID, option("duration", formatSeconds(seconds))}
+			})
+			s.setRun("Started the burn-in of", func(ctx context.Context, m api.MachineDetail) error {
+				return errorOf(r.api.StartBurnIn(ctx, m.ServerUUID, api.BurnInRequest{Seconds: seconds}))
+			})
+			return nil
+		},
+	}, {
+		action: action{ID: "burn-in-cancel", Label: "Cancel burn-in", Operation: api.OpCancelBurnIn, DryRun: true},
+		Blocker: func(m api.MachineView) string {
+			if m.ServerUUID == "" {
+				return "The machine has not registered."
+			}
+			return ""
+		},
+		Many: func(r *request, d *dialog, s machineSelection) error {
+			d.Text = "The burn-in does not pass. A fault that it has found still counts."
+			s.setCommand(func(m api.MachineDetail) []string { return []string{"machine", "burn-in", "cancel", m.ServerUUID} })
+			s.setRun("Canceled the burn-in of", func(ctx context.Context, m api.MachineDetail) error {
+				return errorOf(r.api.CancelBurnIn(ctx, m.ServerUUID))
+			})
+			return nil
+		},
+	},
+}
+
+func machineBurnInTab(r *request, p *page, m api.MachineDetail) (err error) {
+	var b api.BurnIn
+	if m.ServerUUID != "" {
+		if b, err = r.api.BurnIn(r.ctx, m.ServerUUID); err != nil && !api.IsCode(err, api.CodeNotFound) {
+			return err
+		}
+	}
+	next := machineButton(r, "burn-in-start", m.MachineView)
+	if b.ID == "" {
+		p.add(newCard("Burn-in", empty{Title: "The machine has had no burn-in", Buttons: []button{next},
+			Text: "A burn-in tests the memory and reads the disks of a machine that awaits setup or is drained."}))
+		return nil
+	}
+	if b.State.IsOpen() {
+		next = machineButton(r, "burn-in-cancel", m.MachineView)
+	}
+	parts := newTable(empty{Title: "No test has started"}, "Part", "State", "Tested", "Detail")
+	for _, c := range b.Checks {
+		parts.add("", mono(c.Part), labelBadge(burnin.CheckLabel(c)), text(burnin.Coverage(c)), text(burnin.Detail(c)))
+	}
+	p.add(card{Title: "Burn-in", Buttons: []button{next}, More: link("All burn-ins", "/burn-ins"), Body: []component{properties{
+		{"State", labelBadge(burnin.Label(b))},
+		{"Detail", burnInDetail(b)},
+		{"Requested", at(b.RequestedAt)},
+		{"Requested by", text(actorName(b.RequestedBy))},
+	}}}, newCard("Parts", parts))
+	return nil
+}
+
+func burnInDetail(b api.BurnIn) value {
+	if b.State == api.BurnInRunning {
+		return progress(b.Percent, 100, display.Busy, burnin.Summary(b))
+	}
+	return text(burnin.Summary(b))
+}
+
+func burnInsPage(r *request) (*page, error) {
+	p := &page{Parent: link("Machines", "/machines"), Title: "Burn-ins"}
+	p.add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.BurnInStates...)}))
+	found, err := r.api.BurnIns(r.ctx, api.BurnInFilter{Paging: r.paging(), State: api.BurnInState(r.query("state"))})
+	if err != nil {
+		return p, err
+	}
+	none := empty{Title: "No burn-ins yet", Text: "You can test a machine that awaits setup or is drained."}
+	t := newTable(r.emptyUnlessFiltered(none, "state"), "Machine", "State", "Detail", "Requested")
+	for _, b := range found.Items {
+		t.add(b.ServerUUID, link(b.Name, href("/machines", b.ServerUUID, "burn-in")), labelBadge(burnin.Label(b)),
+			burnInDetail(b), changedBy(b.RequestedAt, b.RequestedBy))
+	}
+	return p.add(newCard("", t.paginate(r, found.Next))), nil
+}

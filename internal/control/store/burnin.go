@@ -1,0 +1,171 @@
+package store
+
+import (
+	"encoding/json"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/burnin"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// SelectBurnIns begins a query for ScanBurnIn.
+const SelectBurnIns = `SELECT document, execution, COALESCE((SELECT COALESCE(NULLIF(r.hostname, ''), NULLIF(r.serial, ''))
+ FROM registrations r WHERE r.server_uuid = burn_ins.server_uuid), server_uuid) FROM burn_ins`
+
+var (
+	burnInQuery      = db.Define("burn-ins/get", SelectBurnIns+` WHERE server_uuid = $1`)
+	nodeBurnInQuery  = db.Define("burn-ins/of-node", SelectBurnIns+` WHERE node_id = $1 AND deadline IS NOT NULL`)
+	openBurnInsQuery = db.Define("burn-ins/open", SelectBurnIns+` WHERE deadline >= 0 ORDER BY deadline`)
+	dropBurnInQuery  = db.Define("burn-ins/drop", `DELETE FROM burn_ins WHERE server_uuid = $1`)
+	putBurnInQuery   = db.Define("burn-ins/put", `
+INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution, document)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
+ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds = $4, model = $5, state = $6,
+ requested_at = $7, deadline = $8, execution = $9, document = $10`)
+)
+
+// A BurnIn is a machine's newest burn-in.
+type BurnIn struct {
+	api.BurnIn
+	Execution string // of its first report
+}
+
+// ScanBurnIn reads a row of SelectBurnIns.
+func ScanBurnIn(scan func(...any) error) (*BurnIn, error) {
+	b, document, name := new(BurnIn), "", ""
+	if err := scan(&document, &b.Execution, &name); err != nil {
+		return nil, err
+	}
+	err := json.Unmarshal([]byte(document), &b.BurnIn)
+	b.Name = name
+	return b, err
+}
+
+func findOneBurnIn(from db.Querier, q *db.Query, id string) (*BurnIn, error) {
+	all, err := db.Collect(from, q, []any{id}, ScanBurnIn)
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+	return all[0], nil
+}
+
+// FindBurnIn returns a machine's newest burn-in, or nil.
+func FindBurnIn(from db.Querier, uuid string) (*BurnIn, error) {
+	return findOneBurnIn(from, burnInQuery, uuid)
+}
+
+// FindOpenBurnIn returns the burn-in of a node that has not ended, or nil.
+func FindOpenBurnIn(from db.Querier, nodeID string) (*BurnIn, error) {
+	return findOneBurnIn(from, nodeBurnInQuery, nodeID)
+}
+
+// PutBurnIn saves b in place of its machine's earlier burn-in, and restarts its timeout.
+func (t *Tx) PutBurnIn(b *BurnIn) error {
+	b.Deadline = burnin.Deadline(&b.BurnIn, t.Now)
+	document, err := json.Marshal(b.BurnIn)
+	if err == nil {
+		_, err = t.Exec(putBurnInQuery, b.ServerUUID, b.NodeID, b.ID, int64(b.Seconds), b.Model, string(b.State),
+			db.Micros(b.RequestedAt), db.NullableMicros(b.Deadline), b.Execution, string(document))
+	}
+	return err
+}
+
+// IsBurnInAction reports whether an audit action is about a burn-in.
+func IsBurnInAction(action string) bool { return strings.HasSuffix(action, "_burn_in") }
+
+// AuditBurnIn records an action on b.
+func (t *Tx) AuditBurnIn(action string, b *BurnIn) error {
+	subject := RegistrationSubject(b.ServerUUID)
+	if b.NodeID != "" {
+		subject = NodeSubject(b.NodeID)
+	}
+	detail := db.Detail{"burn_in_id": b.ID, "duration_seconds": b.Seconds}
+	if b.Problem != "" {
+		detail["problem"] = b.Problem
+	}
+	_, err := t.Audit(action, subject, detail)
+	return err
+}
+
+// EndBurnIn ends b, if it is open, and updates its machine's conditions. b may be nil.
+func (t *Tx) EndBurnIn(b *BurnIn, e api.Event, problem string) error {
+	if b == nil || !b.State.IsOpen() {
+		return nil
+	}
+	e, err := burnin.End(&b.BurnIn, e, problem, t.Now)
+	if err != nil {
+		return err
+	}
+	if e != lifecycle.CancelBurnIn && e != lifecycle.WithdrawBurnIn {
+		defer t.ActFor(api.Cause{By: b.RequestedBy})()
+	}
+	if err := t.AuditBurnIn(string(e), b); err != nil {
+		return err
+	}
+	return t.PutBurnInResult(b)
+}
+
+// PutBurnInResult saves a burn-in that has ended, with the conditions that follow from it.
+func (t *Tx) PutBurnInResult(b *BurnIn) error {
+	if err := t.PutBurnIn(b); err != nil {
+		return err
+	}
+	return t.ReportConditions(b.ServerUUID, burnin.Conditions(&b.BurnIn))
+}
+
+// IsIdle reports whether a machine in state s awaits setup or is drained, and so can have a burn-in.
+func IsIdle(s lifecycle.State) bool {
+	return s.Registration == api.AwaitingSetup ||
+		s.Registration == api.Approved && s.NodePolicy == api.PolicyQuiesce && s.NodeState == api.NodeQuiesced
+}
+
+// syncBurnIn ends a machine's burn-in when its state changes. A reset also forgets the result, so that the
+// boot policy asks for a new one.
+func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
+	forget := old.Registration != next.Registration && (next.Registration == lifecycle.NoRegistration ||
+		next.Registration == api.AwaitingSetup && old.Registration != api.SettingUp)
+	if !forget && (!IsIdle(old) || IsIdle(next)) {
+		return nil
+	}
+	b, err := FindBurnIn(t, m.UUID)
+	if err != nil || b == nil {
+		return err
+	}
+	problem := "the machine was disabled, reset or removed"
+	switch next.Registration {
+	case api.SettingUp:
+		problem = "the machine's setup was approved"
+	case api.Approved:
+		problem = "the node's drain ended"
+	}
+	if err := t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem); err != nil || !forget {
+		return err
+	}
+	_, err = t.Exec(dropBurnInQuery, m.UUID)
+	return err
+}
+
+// withdrawNodeBurnIn ends a node's open burn-in, to make way for other work.
+func (t *Tx) withdrawNodeBurnIn(nodeID, problem string) error {
+	b, err := FindOpenBurnIn(t, nodeID)
+	if err != nil {
+		return err
+	}
+	return t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
+}
+
+// ExcludesBurnIn reports whether an agent cannot carry out a command during a burn-in.
+func ExcludesBurnIn(kind api.CommandKind) bool {
+	return kind != api.CommandReportNow && kind != api.CommandRekey
+}
+
+// WithdrawBurnIns ends every open burn-in.
+func (t *Tx) WithdrawBurnIns(problem string) error {
+	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
+	for i := 0; i < len(open) && err == nil; i++ {
+		err = t.EndBurnIn(open[i], lifecycle.WithdrawBurnIn, problem)
+	}
+	return err
+}

@@ -1,0 +1,216 @@
+// Package burnin holds the rules of a burn-in: what counts as a pass, when a part is slow, and which
+// conditions follow.
+package burnin
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const (
+	// overtime is how much longer than its duration a burn-in may take, to load its tools and fill the memory.
+	overtime = time.Hour
+	// tolerance allows for clocks that differ, and for tools that round.
+	tolerance = 0.99
+
+	maxName, maxProblem = 80, 300
+	maxSpeed            = 1 << 50
+)
+
+// Deadline returns when b expires unless its machine reports again, or nil if it has ended.
+func Deadline(b *api.BurnIn, now time.Time) *time.Time {
+	if !b.State.IsOpen() {
+		return nil
+	}
+	left := b.RequestedAt.Add(b.Duration() + overtime).Sub(now)
+	return new(now.Add(min(left, lifecycle.BurnInTimeout(b.State))).UTC())
+}
+
+// Observe copies a machine's report into b. If the report is the last, it returns the event that ends b
+// and, unless that is a pass, the reason.
+func Observe(b *api.BurnIn, r api.BurnInReport, now time.Time) (end api.Event, problem string) {
+	if len(r.Checks) > api.MaxBurnInChecks {
+		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine has more than %d disks", api.MaxBurnInChecks-1)
+	}
+	if r.Problem != "" && len(r.Checks) == 0 { // the checks of earlier reports still count
+		return lifecycle.InterruptBurnIn, clean(r.Problem, maxProblem)
+	}
+	b.Percent, b.Checks = min(max(r.Percent, 0), 99), nil
+	for _, c := range r.Checks {
+		b.Checks = append(b.Checks, verify(c, b.Duration()))
+	}
+	if !r.Done {
+		return "", ""
+	}
+	unfinished := func(c api.BurnInCheck) bool { return c.State != api.BurnInPassed && c.State != api.BurnInSkipped }
+	testsMemory := func(c api.BurnInCheck) bool { return c.Part == api.BurnInMemory && c.State == api.BurnInPassed }
+	switch elapsed := now.Sub(b.RequestedAt); {
+	case slices.ContainsFunc(b.Checks, unfinished):
+		return lifecycle.InterruptBurnIn, describe(b.Checks, unfinished)
+	case !slices.ContainsFunc(b.Checks, testsMemory):
+		return lifecycle.InterruptBurnIn, "the machine did not test its memory"
+	case elapsed.Seconds() < tolerance*b.Duration().Seconds():
+		return lifecycle.InterruptBurnIn, "the machine reported a pass after only " + display.Duration(elapsed)
+	}
+	return lifecycle.PassBurnIn, ""
+}
+
+// verify bounds a reported check, and withdraws a pass that took less than the duration: the tools
+// report success after a signal.
+func verify(c api.BurnInCheck, duration time.Duration) api.BurnInCheck {
+	c.Part, c.Kind, c.Problem = clean(c.Part, maxName), clean(c.Kind, maxName), clean(c.Problem, maxProblem)
+	c.Size, c.Speed, c.PeerSpeed, c.Slow = max(c.Size, 0), min(max(c.Speed, 0), maxSpeed), 0, false
+	c.Bytes = min(max(c.Bytes, 0), c.Size)
+	switch c.State {
+	case api.BurnInRunning, api.BurnInFailed, api.BurnInIncomplete, api.BurnInSkipped:
+	case api.BurnInPassed:
+		if c.Seconds < tolerance*duration.Seconds() {
+			c.State = api.BurnInIncomplete
+			c.Problem = fmt.Sprintf("the test stopped after %.0f of %.0f seconds", max(c.Seconds, 0), duration.Seconds())
+		}
+	default:
+		c.State, c.Problem = api.BurnInIncomplete, "the machine reported an unknown state"
+	}
+	return c
+}
+
+func clean(s string, limit int) string {
+	if s = api.OneLine(s); len(s) > limit {
+		return strings.ToValidUTF8(s[:limit-3], "") + "..."
+	}
+	return s
+}
+
+// describe names the first check that matches, and counts the others.
+func describe(checks []api.BurnInCheck, matches func(api.BurnInCheck) bool) string {
+	found := slices.DeleteFunc(slices.Clone(checks), func(c api.BurnInCheck) bool { return !matches(c) })
+	text := found[0].Part + ": " + cmp.Or(found[0].Problem, "the test did not finish")
+	if len(found) > 1 {
+		text += " (and " + api.Count(len(found)-1, "other part") + ")"
+	}
+	return text
+}
+
+// End ends the open burn-in b, and returns the event that took effect: a fault that was found
+// outranks whatever else ends the run.
+func End(b *api.BurnIn, e api.Event, problem string, now time.Time) (api.Event, error) {
+	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
+	if slices.ContainsFunc(b.Checks, failed) {
+		e, problem = lifecycle.FailBurnIn, describe(b.Checks, failed)
+	}
+	next, allowed := lifecycle.ApplyBurnIn(b.State, e)
+	if !allowed {
+		return e, api.Problemf(api.CodeConflict, "cannot apply %s to burn-in %s: its state is %s", e, b.ID, b.State)
+	}
+	b.State, b.Problem, b.EndedAt = next, problem, new(now.UTC())
+	if next == api.BurnInPassed {
+		b.Percent = 100
+	}
+	for i := range b.Checks {
+		if c := &b.Checks[i]; c.State == api.BurnInRunning {
+			c.State, c.Problem = api.BurnInIncomplete, "the test was cut short"
+		}
+	}
+	return e, nil
+}
+
+// Conditions returns what a burn-in that has ended says about its machine. Only a run that
+// finished every test ends the conditions of earlier ones.
+func Conditions(b *api.BurnIn) condition.Report {
+	r := condition.Report{Source: api.SourceBurnIn}
+	add := func(key string, severity api.Severity, message, remedy string) {
+		r.Findings = append(r.Findings, condition.Finding{
+			Key: key, Severity: severity, Message: message, Remedy: remedy + ", and repeat the burn-in", Occurrence: b.ID,
+		})
+	}
+	finished := b.State == api.BurnInPassed || b.State == api.BurnInFailed
+	for _, c := range b.Checks {
+		repair, inspect := "replace the disk or its cable", "check the disk, its cable and its controller"
+		if c.Part == api.BurnInMemory {
+			repair, inspect = "replace the faulty DIMM or processor", "check the DIMMs, the cooling and the BIOS settings"
+		}
+		switch {
+		case c.State == api.BurnInFailed:
+			add(c.Part, api.SeverityCritical, c.Part+" failed its burn-in: "+c.Problem, repair)
+		case c.State == api.BurnInIncomplete:
+			finished = false
+		case c.Slow:
+			add(c.Part+"/slow", api.SeverityWarning, c.Part+" is slow: "+Detail(c), inspect)
+		}
+	}
+	if b.State == api.BurnInIncomplete {
+		add("incomplete", api.SeverityWarning, "the burn-in did not finish: "+b.Problem, "remove the cause")
+	}
+	if !finished {
+		r.Unchecked = map[string]string{"": "the last burn-in did not finish"}
+	}
+	return r
+}
+
+// Label returns the state of b for display.
+func Label(b api.BurnIn) display.Label { return label(b.State, b.IsSlow()) }
+
+// CheckLabel returns the state of c for display.
+func CheckLabel(c api.BurnInCheck) display.Label { return label(c.State, c.Slow) }
+
+func label(s api.BurnInState, slow bool) display.Label {
+	switch {
+	case s == api.BurnInPassed && slow:
+		return display.Label{Text: "slow", Severity: display.Warning}
+	case s.IsOpen():
+		return display.Label{Text: string(s), Severity: display.Busy}
+	}
+	return display.State(s)
+}
+
+// Summary describes the progress or the outcome of b in one line.
+func Summary(b api.BurnIn) string {
+	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
+	progress := fmt.Sprintf("%d%% of %s", b.Percent, display.ExactDuration(b.Duration()))
+	switch i := slices.IndexFunc(b.Checks, func(c api.BurnInCheck) bool { return c.Slow }); {
+	case b.State == api.BurnInPending:
+		return "the machine has not started yet"
+	case b.State == api.BurnInRunning && len(b.Checks) == 0:
+		return "the machine is preparing the tests"
+	case b.State == api.BurnInRunning && slices.ContainsFunc(b.Checks, failed):
+		return progress + "; " + describe(b.Checks, failed)
+	case b.State == api.BurnInRunning:
+		return progress
+	case b.State != api.BurnInPassed:
+		return b.Problem
+	case i >= 0:
+		return b.Checks[i].Part + ": " + Detail(b.Checks[i])
+	}
+	return "no fault in " + display.ExactDuration(b.Duration())
+}
+
+// Detail returns the speed of a check that has passed, and otherwise its problem.
+func Detail(c api.BurnInCheck) string {
+	switch speed := display.Size(c.Speed) + "/s"; {
+	case c.State != api.BurnInPassed:
+		return c.Problem
+	case c.PeerSpeed == 0:
+		return speed + ", too few peers to compare"
+	default:
+		return speed + ", against a median of " + display.Size(c.PeerSpeed) + "/s for this model"
+	}
+}
+
+// Coverage says how much of its part a check has tested, or returns "".
+func Coverage(c api.BurnInCheck) string {
+	switch {
+	case c.State != api.BurnInPassed:
+		return ""
+	case c.Part == api.BurnInMemory:
+		return display.BinarySize(c.Bytes) + " of " + display.BinarySize(c.Size)
+	}
+	return display.Size(c.Bytes) + " of " + display.Size(c.Size)
+}

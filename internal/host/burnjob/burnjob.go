@@ -1,0 +1,226 @@
+// Package burnjob runs a machine's burn-in in the background.
+//
+// A job keeps no record. If the agent restarts, it receives the order again and reports another
+// execution, from which the control plane learns that the first was cut short.
+package burnjob
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/proto/setup"
+)
+
+// A Machine carries out the tests, all at once. A test returns soon after its context ends.
+type Machine interface {
+	// Prepare makes the tools available until release is called, and returns the attached disks.
+	Prepare(ctx context.Context) (disks []api.Disk, release func(), err error)
+	TestMemory(ctx context.Context, duration time.Duration) api.BurnInCheck
+	// TestDisk only reads. The caller sets the result's Part, Kind and Size.
+	TestDisk(ctx context.Context, d api.Disk, duration time.Duration) api.BurnInCheck
+}
+
+// A ControlPlane receives reports. See api.LinkService.
+type ControlPlane interface {
+	LinkBurnIn(ctx context.Context, r api.BurnInReport) error
+}
+
+// A Runner runs one burn-in at a time. It is safe for concurrent use.
+type Runner struct {
+	ctx     context.Context
+	machine Machine
+	log     func(string)
+	plane   atomic.Pointer[ControlPlane]
+
+	mu  sync.Mutex
+	job *job // of the last order; nil if that was to stop
+}
+
+// NewRunner returns a Runner that works until ctx ends.
+func NewRunner(ctx context.Context, m Machine, log func(string)) *Runner {
+	return &Runner{ctx: ctx, machine: m, log: log}
+}
+
+// Current returns the value of api.LinkPoll.BurnIn.
+func (r *Runner) Current() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.job == nil {
+		return ""
+	}
+	return r.job.order.ID
+}
+
+// Stop ends the tests, and returns once they have released the memory and the disks. Their order
+// does not start them again.
+func (r *Runner) Stop() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.job.stop()
+}
+
+// Follow carries out the order in a node's poll, if there is one, and sends all later reports to plane.
+// Call it before acting on the rest of the response, which may need what the tests occupy.
+func (r *Runner) Follow(order *api.BurnInOrder, plane ControlPlane) {
+	r.plane.Store(&plane)
+	if order != nil {
+		r.set(*order, r.sendReports)
+	}
+}
+
+// Answer carries out the order in the environment of a setup.BurnInScript, and returns that script's output.
+func (r *Runner) Answer(env map[string]string) string {
+	j := r.set(setup.ParseBurnIn(env), func(context.Context, *job) {})
+	if j == nil {
+		return "{}"
+	}
+	j.lease.Reset(api.BurnInSilence)
+	text, _ := json.Marshal(j.report()) // its numbers are finite
+	return string(text)
+}
+
+// set returns the job of an order, or nil for the order to stop. If the job is new, it starts that and follow.
+func (r *Runner) set(order api.BurnInOrder, follow func(context.Context, *job)) *job {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.job != nil && r.job.order.ID == order.ID {
+		return r.job
+	}
+	if r.job.stop(); order.ID == "" {
+		r.job = nil
+		return nil
+	}
+	ctx, cancel := context.WithCancel(r.ctx)
+	testing, interrupt := context.WithCancelCause(ctx)
+	j := &job{order: order, execution: rand.Text(), cancel: cancel, done: make(chan struct{})}
+	j.lease = time.AfterFunc(api.BurnInSilence, func() { interrupt(errors.New("the control plane did not answer")) })
+	j.running.Go(func() {
+		defer close(j.done)
+		r.log("burn-in " + order.ID + " started; it tests the memory and reads the disks for " + order.Duration().String())
+		j.run(testing, r.machine)
+		r.log("burn-in " + order.ID + " ended")
+	})
+	j.running.Go(func() { follow(ctx, j) })
+	r.job = j
+	return j
+}
+
+// sendReports reports on j until the control plane has its result.
+func (r *Runner) sendReports(ctx context.Context, j *job) {
+	for done := j.done; ctx.Err() == nil; {
+		report := j.report()
+		if err := (*r.plane.Load()).LinkBurnIn(ctx, report); err == nil && report.Done {
+			return
+		} else if err == nil {
+			j.lease.Reset(api.BurnInSilence)
+		} else if ctx.Err() == nil {
+			r.log("cannot report on the burn-in; will retry: " + err.Error())
+		}
+		select {
+		case <-done:
+			done = nil
+		case <-time.After(j.order.ReportInterval()):
+		case <-ctx.Done():
+		}
+	}
+}
+
+type job struct {
+	order     api.BurnInOrder
+	execution string
+	cancel    func()
+	lease     *time.Timer   // ends the tests once nobody follows them
+	done      chan struct{} // closed when the tests have ended
+	running   sync.WaitGroup
+
+	mu      sync.Mutex
+	started time.Time // zero until the tools are ready
+	checks  []api.BurnInCheck
+	problem string
+}
+
+// stop ends j, which may be nil, and waits for it.
+func (j *job) stop() {
+	if j != nil {
+		j.cancel()
+		j.running.Wait()
+		j.lease.Stop()
+	}
+}
+
+func (j *job) report() api.BurnInReport {
+	r := api.BurnInReport{ID: j.order.ID, Execution: j.execution}
+	select {
+	case <-j.done:
+		r.Done = true
+	default:
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if r.Checks, r.Problem = slices.Clone(j.checks), j.problem; !j.started.IsZero() {
+		r.Percent = int(min(time.Since(j.started)*100/max(j.order.Duration(), time.Second), 100))
+	}
+	return r
+}
+
+func (j *job) run(ctx context.Context, m Machine) {
+	disks, release, err := m.Prepare(ctx)
+	if err == nil {
+		defer release()
+	}
+	var tests sync.WaitGroup
+	defer tests.Wait()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if err != nil {
+		j.problem = err.Error()
+		return
+	}
+	begin := func(c api.BurnInCheck, test func() api.BurnInCheck) {
+		i := len(j.checks)
+		c.State = api.BurnInRunning
+		j.checks = append(j.checks, c)
+		tests.Go(func() {
+			result := test()
+			result.Part, result.Kind, result.Size = c.Part, cmp.Or(c.Kind, result.Kind), cmp.Or(c.Size, result.Size)
+			if ctx.Err() != nil && result.State != api.BurnInFailed {
+				result.State, result.Problem = api.BurnInIncomplete, "the test was stopped: "+context.Cause(ctx).Error()
+			}
+			j.mu.Lock()
+			defer j.mu.Unlock()
+			j.checks[i] = result
+		})
+	}
+	duration := j.order.Duration()
+	j.started = time.Now()
+	begin(api.BurnInCheck{Part: api.BurnInMemory}, func() api.BurnInCheck { return m.TestMemory(ctx, duration) })
+	for _, d := range disks {
+		if c := describeDisk(d); c.State == api.BurnInSkipped {
+			j.checks = append(j.checks, c)
+		} else {
+			begin(c, func() api.BurnInCheck { return m.TestDisk(ctx, d, duration) })
+		}
+	}
+}
+
+// describeDisk returns the check of d before its test.
+func describeDisk(d api.Disk) api.BurnInCheck {
+	c := api.BurnInCheck{Part: "disk/" + cmp.Or(strings.TrimSpace(d.Serial), strings.TrimPrefix(d.Path, "/dev/")), Size: d.Size}
+	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
+	switch {
+	case d.Remote:
+		c.State, c.Problem = api.BurnInSkipped, "it is on a storage network, and other machines may use it"
+	case d.Removable:
+		c.State, c.Problem = api.BurnInSkipped, "it is removable"
+	}
+	return c
+}

@@ -1,0 +1,156 @@
+package burnjob
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
+)
+
+// realTools returns tools that test 17 MiB of memory. They call interfere every few milliseconds while one runs,
+// until it returns true.
+func realTools(t *testing.T, program string, interfere func(pid int) bool) *Tools {
+	t.Parallel()
+	if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") != "" {
+		t.Fatal(err)
+	} else if err != nil {
+		t.Skip("needs the package ", program)
+	}
+	return &Tools{Memory: func() (int64, int64) { return 64 << 20, 21 << 20 }, started: func(pid int) {
+		go func() {
+			for interfere != nil && ctxtime.Sleep(t.Context(), 20*time.Millisecond) == nil && !interfere(pid) {
+			}
+		}()
+	}}
+}
+
+func want(t *testing.T, c api.BurnInCheck, state api.BurnInState, problem string) {
+	t.Helper()
+	if t.Logf("%+v", c); c.State != state || !strings.Contains(c.Problem, problem) {
+		t.Errorf("want %s (%s)", state, problem)
+	}
+}
+
+// counter returns a number from a file in the process's directory in /proc.
+func counter(pid int, file, name string) (n int64) {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
+	_, rest, _ := strings.Cut(string(text), name)
+	fmt.Sscan(rest, &n)
+	return n
+}
+
+func TestMemoryPasses(t *testing.T) {
+	c := realTools(t, "stressapptest", nil).TestMemory(t.Context(), time.Second)
+	if want(t, c, api.BurnInPassed, ""); c.Seconds < 1 || c.Speed < 1<<20 || c.Bytes != 17<<20 {
+		t.Error("the figures are wrong")
+	}
+}
+
+func TestMemoryFailsOnFlippedBits(t *testing.T) {
+	flip := func(pid int) bool {
+		maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
+		memory, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", pid), os.O_RDWR, 0)
+		if err != nil {
+			return true
+		}
+		defer memory.Close()
+		for line := range strings.Lines(string(maps)) {
+			var from, to int64
+			if fmt.Sscanf(line, "%x-%x", &from, &to); to-from < 17<<20 || !strings.Contains(line, " rw") {
+				continue
+			}
+			for b, at := []byte{0}, to-15<<20; at < to-2<<20; at += 1 << 20 { // a thread's stack may precede it
+				memory.ReadAt(b, at)
+				memory.WriteAt([]byte{b[0] ^ 1}, at)
+			}
+		}
+		return false
+	}
+	want(t, realTools(t, "stressapptest", flip).TestMemory(t.Context(), testbed.Patience), api.BurnInFailed, "miscompare")
+}
+
+func TestMemoryDoesNotPassAfterSIGTERM(t *testing.T) {
+	terminate := func(pid int) bool {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		var blocked uint64 // it blocks the signal, and then takes it between two steps
+		_, mask, _ := strings.Cut(string(status), "SigBlk:")
+		fmt.Sscanf(strings.TrimSpace(mask), "%x", &blocked)
+		return blocked == 1<<(syscall.SIGTERM-1)|1<<(syscall.SIGINT-1) && syscall.Kill(pid, syscall.SIGTERM) == nil
+	}
+	want(t, realTools(t, "stressapptest", terminate).TestMemory(t.Context(), testbed.Patience), api.BurnInIncomplete, "stopped by a signal")
+}
+
+// newDisk returns a file of random data on a file system that has direct I/O, which tmpfs may lack.
+func newDisk(t *testing.T) (api.Disk, []byte) {
+	dir, err := os.MkdirTemp("/var/tmp", "burnjob")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	d, data := api.Disk{Path: filepath.Join(dir, "pci-0000:00")}, make([]byte, 8<<20)
+	rand.Read(data)
+	if err := os.WriteFile(d.Path, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return d, data
+}
+
+func isReading(pid int) bool { return counter(pid, "io", "rchar:") > 16<<20 }
+
+func TestDiskPassesUnchanged(t *testing.T) {
+	d, data := newDisk(t)
+	c := realTools(t, "fio", nil).TestDisk(t.Context(), d, time.Second)
+	if want(t, c, api.BurnInPassed, ""); c.Seconds < 1 || c.Speed == 0 || c.Bytes == 0 {
+		t.Error("the figures are wrong")
+	}
+	if after, _ := os.ReadFile(d.Path); !bytes.Equal(after, data) {
+		t.Error("the disk has changed")
+	}
+}
+
+// The kernel sets the size of a dead NVMe drive to zero.
+func TestDiskFailsOnReadError(t *testing.T) {
+	d, _ := newDisk(t)
+	die := func(pid int) bool { return isReading(pid) && os.Truncate(d.Path, 0) == nil }
+	want(t, realTools(t, "fio", die).TestDisk(t.Context(), d, testbed.Patience), api.BurnInFailed, "input/output error")
+}
+
+func TestDiskDoesNotPassAfterSIGTERM(t *testing.T) {
+	d, _ := newDisk(t)
+	terminate := func(pid int) bool { return isReading(pid) && syscall.Kill(pid, syscall.SIGTERM) == nil }
+	want(t, realTools(t, "fio", terminate).TestDisk(t.Context(), d, testbed.Patience), api.BurnInIncomplete, "stopped by a signal")
+}
+
+func TestCancelKillsTheTool(t *testing.T) {
+	d, _ := newDisk(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stop := func(pid int) bool { cancel(); return true }
+	want(t, realTools(t, "fio", stop).TestDisk(ctx, d, time.Hour), api.BurnInIncomplete, "canceled")
+}
+
+func TestMissingDiskIsNotCreated(t *testing.T) {
+	d := api.Disk{Path: filepath.Join(t.TempDir(), "sdz")}
+	want(t, realTools(t, "fio", nil).TestDisk(t.Context(), d, time.Second), api.BurnInIncomplete, "fio")
+	if _, err := os.Stat(d.Path); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the file exists: %v", err)
+	}
+}
+
+func TestMissingToolIsReported(t *testing.T) {
+	tools := &Tools{root: t.TempDir(), Memory: func() (int64, int64) { return 1 << 30, 1 << 30 }}
+	want(t, tools.TestMemory(t.Context(), time.Second), api.BurnInIncomplete, "install the package stressapptest")
+	want(t, tools.TestDisk(t.Context(), api.Disk{}, time.Second), api.BurnInIncomplete, "install the package fio")
+}
