@@ -40,7 +40,7 @@ Approving, uncordoning, rebooting or patching a machine cancels its burn-in.
 
 With --wait, the exit code is 1 unless every machine passes. A slow machine passes.`,
 		Example: `  muster machine burn-in start 8CX2P53 --duration 8h
-  muster machine burn-in start --selector status=awaiting_setup --wait`,
+  muster machine burn-in start --selector registration=awaiting_setup --wait`,
 		Annotations: trait.Set(trait.Previewable | trait.Async),
 		Args: func(_ *cobra.Command, args []string) error {
 			if (selector == "") == (len(args) == 0) {

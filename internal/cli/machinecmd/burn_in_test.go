@@ -53,7 +53,7 @@ func TestBurnInHowTo(t *testing.T) {
 	f.Succeed("machine burn-in start web2")
 	f.Eventually("machine burn-in show web2", `memory +running`)
 	f.Succeed("machine reboot web2 --yes" + clitest.Wait)
-	f.Succeed("machine burn-in ls --state canceled", `web2 .* reboot`)
+	f.Succeed("machine burn-in ls --state canceled", `web2 .* restart the machine`)
 
 	// A machine that loses power reports another execution after its boot.
 	f.Succeed("machine burn-in start SIM00003")

@@ -167,9 +167,11 @@ func TestCutShortIsNotAPass(t *testing.T) {
 				MustSucceed(t, ErrorOf(m.admin().TransitionRegistration(ctx, m.machine.UUID, lifecycle.Disable)))
 			}, api.BurnInCanceled, "disabled"},
 			{drained, func(m *subject) {
-				MustSucceed(t, ErrorOf(s.Delivery.EnqueueCommand(ctx, m.now, Ada, m.node, api.CommandRebootDrained)))
-				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "reboot")
-			}, api.BurnInCanceled, "reboot"},
+				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error {
+					return tx.QueueCommand(m.node, api.CommandRebootDrained, api.PolicyQuiesce)
+				}))
+				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "restart the machine")
+			}, api.BurnInCanceled, "restart the machine"},
 			{drained, func(m *subject) {
 				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error {
 					return tx.AddErasure(&api.Erasure{ID: "e1", State: api.ErasurePending, ErasurePlan: api.ErasurePlan{NodeID: m.node}})

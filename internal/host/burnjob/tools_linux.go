@@ -87,7 +87,7 @@ func (t *Tools) TestMemory(ctx context.Context, duration time.Duration) api.Burn
 // number returns the first group of a pattern in text, or 0.
 func number(pattern *regexp.Regexp, text string) (n float64) {
 	if m := pattern.FindStringSubmatch(text); m != nil {
-		n, _ = strconv.ParseFloat(m[1], 32)
+		n, _ = strconv.ParseFloat(m[1], 64)
 	}
 	return min(n, 1<<32)
 }

@@ -16,7 +16,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sys/ctxtime"
-	"muster.internal/internal/testbed"
 )
 
 // realTools returns tools that test 17 MiB of memory. They call interfere every few milliseconds while one runs,
@@ -78,18 +77,18 @@ func TestMemoryFailsOnFlippedBits(t *testing.T) {
 		}
 		return false
 	}
-	want(t, realTools(t, "stressapptest", flip).TestMemory(t.Context(), testbed.Patience), api.BurnInFailed, "miscompare")
+	want(t, realTools(t, "stressapptest", flip).TestMemory(t.Context(), time.Minute), api.BurnInFailed, "miscompare")
 }
 
 func TestMemoryDoesNotPassAfterSIGTERM(t *testing.T) {
 	terminate := func(pid int) bool {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		var blocked uint64 // it blocks the signal, and then takes it between two steps
-		_, mask, _ := strings.Cut(string(status), "SigBlk:")
-		fmt.Sscanf(strings.TrimSpace(mask), "%x", &blocked)
-		return blocked == 1<<(syscall.SIGTERM-1)|1<<(syscall.SIGINT-1) && syscall.Kill(pid, syscall.SIGTERM) == nil
+		var caught uint64 // without its handler, it would just die
+		_, mask, _ := strings.Cut(string(status), "SigCgt:")
+		fmt.Sscanf(strings.TrimSpace(mask), "%x", &caught)
+		return caught&(1<<(syscall.SIGTERM-1)) != 0 && syscall.Kill(pid, syscall.SIGTERM) == nil
 	}
-	want(t, realTools(t, "stressapptest", terminate).TestMemory(t.Context(), testbed.Patience), api.BurnInIncomplete, "stopped by a signal")
+	want(t, realTools(t, "stressapptest", terminate).TestMemory(t.Context(), time.Minute), api.BurnInIncomplete, "stopped by a signal")
 }
 
 // newDisk returns a file of random data on a file system that has direct I/O, which tmpfs may lack.
@@ -124,13 +123,13 @@ func TestDiskPassesUnchanged(t *testing.T) {
 func TestDiskFailsOnReadError(t *testing.T) {
 	d, _ := newDisk(t)
 	die := func(pid int) bool { return isReading(pid) && os.Truncate(d.Path, 0) == nil }
-	want(t, realTools(t, "fio", die).TestDisk(t.Context(), d, testbed.Patience), api.BurnInFailed, "input/output error")
+	want(t, realTools(t, "fio", die).TestDisk(t.Context(), d, time.Minute), api.BurnInFailed, "input/output error")
 }
 
 func TestDiskDoesNotPassAfterSIGTERM(t *testing.T) {
 	d, _ := newDisk(t)
 	terminate := func(pid int) bool { return isReading(pid) && syscall.Kill(pid, syscall.SIGTERM) == nil }
-	want(t, realTools(t, "fio", terminate).TestDisk(t.Context(), d, testbed.Patience), api.BurnInIncomplete, "stopped by a signal")
+	want(t, realTools(t, "fio", terminate).TestDisk(t.Context(), d, time.Minute), api.BurnInIncomplete, "stopped by a signal")
 }
 
 func TestCancelKillsTheTool(t *testing.T) {
