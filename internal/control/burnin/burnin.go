@@ -154,7 +154,7 @@ func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
 // none. It repeats none, because a machine that crashes under load would otherwise do so forever.
 func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 	var policy api.BootPolicy
-	untested, err := db.Load(ctx, s.Read, "finding untested machines", func(r *db.ReadTx) (_ []string, err error) {
+	untested, err := db.Load(ctx, s.Snapshot, "finding untested machines", func(r *db.ReadTx) (_ []string, err error) {
 		if policy, err = store.FindBootPolicy(r); err != nil || policy.BurnInSeconds == 0 {
 			return nil, err
 		}

@@ -25,7 +25,7 @@ images/users images/of-all-machines images/assigned images/insecure providers/al
 views/registrations views/machines views/boot-records views/nodes views/expected views/collections
 fleet/addresses fleet/images fleet/assigned-images fleet/registrations fleet/reports fleet/mirrors fleet/generations delivery-failures/all
 expected/list fleet/secrets secret-holders/secrets fleet/own-declarations own-declarations/active secret-versions/unpinned rollouts/list impact/nodes
-erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
+burn-ins/count erasures/count serial/count serial/expire log-streams/count log-streams/expire expiry/windows expiry/windows-old traces/most
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
 webhooks/list webhooks/list-all hooks/health webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
