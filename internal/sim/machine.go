@@ -114,6 +114,7 @@ const (
 	DiskWorn     DiskFault = "worn"     // it has pending sectors
 	DiskCorrupt  DiskFault = "corrupt"  // its pool has found and repaired wrong data on it
 	DiskUnusable DiskFault = "unusable" // it reports no capacity
+	DiskSlow    DiskFault = "slow" // only a burn-in notices it
 )
 
 // DiskFaults lists every fault.

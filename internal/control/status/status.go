@@ -123,6 +123,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Conditions, err = c.hardware.FleetConditions(ctx); err != nil {
 		return nil, err
 	}
+	if f.BurnIns, err = c.burnin.WaitingStates(ctx); err != nil {
+		return nil, err
+	}
 	if f.Revocations, err = c.grants.Revocations(ctx); err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ var (
 	machineSizeQuery = db.Define("unapproved-storage/measure", `
 SELECT CAST(4 * (octet_length(macs) + octet_length(disks))
  + coalesce((SELECT octet_length(document) FROM sysinfos WHERE server_uuid = $1), 0)
+ + coalesce((SELECT octet_length(document) FROM burn_ins WHERE server_uuid = $1), 0)
  + coalesce((SELECT sum(octet_length(document)) FROM collections WHERE server_uuid = $1), 0)
  + coalesce((SELECT sum(octet_length(m.own) + octet_length(s.document))
    FROM machine_settings m JOIN setting_sets s ON s.set_id = m.set_id WHERE m.server_uuid = $1), 0)
