@@ -370,6 +370,24 @@ func (c *Client) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (a
 	return fetch[api.Claim](ctx, c, k)
 }
 
+// CompareModels implements [api.ComparisonService].
+func (c *Client) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
+	k := newCall(api.OpCompareModels)
+	return fetchList[api.ModelComparison](ctx, c, k)
+}
+
+// CompareMachine implements [api.ComparisonService].
+func (c *Client) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
+	k := newCall(api.OpCompareMachine).withPath("id", nodeID)
+	return fetch[api.MachineComparison](ctx, c, k)
+}
+
+// AcceptDifferences implements [api.ComparisonService].
+func (c *Client) AcceptDifferences(ctx context.Context, nodeID string, arg api.AcceptanceChange) error {
+	k := newCall(api.OpAcceptDifferences).withPath("id", nodeID).withBody(arg)
+	return c.do(ctx, k)
+}
+
 // Conditions implements [api.ConditionService].
 func (c *Client) Conditions(ctx context.Context, f api.ConditionFilter) (api.Page[api.MachineCondition], error) {
 	k := newCall(api.OpConditions).withFilter(f)

@@ -114,11 +114,11 @@ const (
 	DiskWorn     DiskFault = "worn"     // it has pending sectors
 	DiskCorrupt  DiskFault = "corrupt"  // its pool has found and repaired wrong data on it
 	DiskUnusable DiskFault = "unusable" // it reports no capacity
-	DiskSlow    DiskFault = "slow" // only a burn-in notices it
+	DiskSlow     DiskFault = "slow"     // only a burn-in notices it
 )
 
 // DiskFaults lists every fault.
-var DiskFaults = []DiskFault{DiskFailing, DiskWorn, DiskCorrupt, DiskUnusable, DiskRemoved}
+var DiskFaults = []DiskFault{DiskFailing, DiskWorn, DiskSlow, DiskCorrupt, DiskUnusable, DiskRemoved}
 
 // ErrPower is returned by every change attempted after a power cut.
 var ErrPower = errors.New("power lost")

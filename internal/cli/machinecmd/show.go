@@ -26,7 +26,7 @@ type wholeMachine struct {
 	Node       *api.NodeDetail     `json:"node,omitempty"`
 	Software   api.SoftwareSummary `json:"software,omitzero"`
 	Conditions []api.Condition     `json:"conditions,omitempty"`
-	BurnIn   *api.BurnIn         `json:"burn_in,omitempty"`
+	BurnIn     *api.BurnIn         `json:"burn_in,omitempty"`
 }
 
 func machineShow(a *cmdutil.App) *cobra.Command {

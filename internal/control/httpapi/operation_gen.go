@@ -75,6 +75,9 @@ func bindOperations(a *API) {
 	bindRenewClaim(a, api.OpRenewClaim)
 	bindReleaseClaim(a, api.OpReleaseClaim)
 	bindBreakClaim(a, api.OpBreakClaim)
+	bindCompareModels(a, api.OpCompareModels)
+	bindCompareMachine(a, api.OpCompareMachine)
+	bindAcceptDifferences(a, api.OpAcceptDifferences)
 	bindConditions(a, api.OpConditions)
 	bindMachineConditions(a, api.OpMachineConditions)
 	bindAcknowledgeConditions(a, api.OpAcknowledgeConditions)
@@ -826,6 +829,32 @@ func bindBreakClaim(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Claim, error) {
 		return s.BreakClaim(ctx, in.Id, in.Body)
+	})
+}
+
+func bindCompareModels(a *API, o *api.Operation) {
+	type input struct{}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.ModelComparison], error) {
+		return newList(s.CompareModels(ctx))
+	})
+}
+
+func bindCompareMachine(a *API, o *api.Operation) {
+	type input struct {
+		NodeID string `path:"id" maxLength:"64" doc:"Node ID, or the server UUID of any machine"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachineComparison, error) {
+		return s.CompareMachine(ctx, in.NodeID)
+	})
+}
+
+func bindAcceptDifferences(a *API, o *api.Operation) {
+	type input struct {
+		NodeID string `path:"id" maxLength:"64" doc:"Node ID, or the server UUID of any machine"`
+		Body   api.AcceptanceChange
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.AcceptDifferences(ctx, in.NodeID, in.Body)
 	})
 }
 

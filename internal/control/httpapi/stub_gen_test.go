@@ -263,6 +263,18 @@ func (stub stub) BreakClaim(ctx context.Context, id string, b api.ClaimBreak) (a
 	return fakeResult[api.Claim](stub.fake, "BreakClaim", id, b)
 }
 
+func (stub stub) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
+	return fakeResult[[]api.ModelComparison](stub.fake, "CompareModels")
+}
+
+func (stub stub) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
+	return fakeResult[api.MachineComparison](stub.fake, "CompareMachine", nodeID)
+}
+
+func (stub stub) AcceptDifferences(ctx context.Context, nodeID string, arg api.AcceptanceChange) error {
+	return stub.fake.recordCall("AcceptDifferences", nodeID, arg)
+}
+
 func (stub stub) Conditions(ctx context.Context, f api.ConditionFilter) (api.Page[api.MachineCondition], error) {
 	return fakeResult[api.Page[api.MachineCondition]](stub.fake, "Conditions", f)
 }

@@ -27,7 +27,7 @@ type Fleet struct {
 	Target   *api.Blueprint // nil if there is none
 
 	// Conditions holds those that have not ended, by server UUID and most urgent first.
-	Conditions map[string][]api.Condition
+	Conditions  map[string][]api.Condition
 	Comparisons map[string]comparison.Summary // by server UUID
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
