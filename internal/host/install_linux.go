@@ -226,9 +226,13 @@ func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]b
 
 // firstBoot returns nil, unless the machine runs a cloud image.
 func (e *env) firstBoot() *api.FirstBoot {
-	b := cloudinit.Result(e.linuxMachine().Root)
+	m, ok := e.machine.(linuxSystem)
+	if !ok {
+		return nil
+	}
+	b := cloudinit.Result(m.Root)
 	if b != nil {
-		b.Mounts = e.linuxMachine().BootMounts()
+		b.Mounts = m.BootMounts()
 	}
 	return b
 }
