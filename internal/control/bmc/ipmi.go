@@ -13,7 +13,9 @@ import (
 	"time"
 
 	ipmi "github.com/bougou/go-ipmi/pkg/client"
+	"github.com/bougou/go-ipmi/pkg/command/app"
 	"github.com/bougou/go-ipmi/pkg/command/chassis"
+	"github.com/bougou/go-ipmi/pkg/command/storage"
 	"github.com/bougou/go-ipmi/pkg/command/transport"
 	"github.com/bougou/go-ipmi/pkg/types"
 	"github.com/google/uuid"
@@ -87,6 +89,11 @@ func connectIPMI(ctx context.Context, c *caller, address string, identity identi
 // query sends a command that changes nothing.
 func (d *ipmiDriver) query(ctx context.Context, command func(context.Context) error) error {
 	return d.read(ctx, func(ctx context.Context) error { return d.send(ctx, command) })
+}
+
+// exchange is query for a single request.
+func (d *ipmiDriver) exchange(ctx context.Context, request types.Request, response types.Response) error {
+	return d.query(ctx, func(ctx context.Context) error { return d.client.Exchange(ctx, request, response) })
 }
 
 // change checks the machine's identity, and sends a command that changes something.
@@ -264,21 +271,15 @@ func (d *ipmiDriver) verify(ctx context.Context) error {
 			return fmt.Errorf("the account needs the Administrator privilege: %w", err)
 		}
 	}
-	var guid [16]byte
-	if err := d.query(ctx, func(ctx context.Context) error {
-		r, err := d.client.GetSystemGUID(ctx)
-		if err == nil {
-			guid = r.GUID
-		}
-		return err
-	}); isTemporary(err) {
+	var guid app.GetSystemGUIDResponse
+	if err := d.exchange(ctx, &app.GetSystemGUIDRequest{}, &guid); isTemporary(err) {
 		return err
 	}
 	found := Info{Dialect: d.found.Dialect}
 	if err := d.readProduct(ctx, &found); isTemporary(err) {
 		return err
 	}
-	smbios, reversed := guidOrders(guid)
+	smbios, reversed := guidOrders(guid.GUID)
 	s, err := d.identity.checkIPMI(ctx, system{name: "ipmi", Identity: Identity{smbios, found.Serial}},
 		system{name: "ipmi", Identity: Identity{reversed, found.Serial}})
 	if d.verified = err == nil; d.verified {
@@ -336,20 +337,16 @@ func (d *ipmiDriver) readProduct(ctx context.Context, info *Info) error {
 // readFRU reads in pieces that are small enough for every BMC.
 func (d *ipmiDriver) readFRU(ctx context.Context, offset, length int) (data []byte, _ error) {
 	for len(data) < length {
-		var piece []byte
-		if err := d.query(ctx, func(ctx context.Context) error {
-			r, err := d.client.ReadFRUData(ctx, 0, uint16(offset+len(data)), uint8(min(length-len(data), 16)))
-			if err == nil {
-				piece = r.Data
-			}
-			return err
-		}); err != nil {
+		var piece storage.ReadFRUDataResponse
+		if err := d.exchange(ctx, &storage.ReadFRUDataRequest{
+			ReadOffset: uint16(offset + len(data)), ReadCount: uint8(min(length-len(data), 16)),
+		}, &piece); err != nil {
 			return nil, err
 		}
-		if len(piece) == 0 {
+		if len(piece.Data) == 0 {
 			return nil, io.ErrUnexpectedEOF
 		}
-		data = append(data, piece...)
+		data = append(data, piece.Data...)
 	}
 	return data, nil
 }

@@ -142,11 +142,6 @@ func (d *ipmiDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	}
 }
 
-// exchange sends a command that go-ipmi has no plain method for: its own make several requests.
-func (d *ipmiDriver) exchange(ctx context.Context, request types.Request, response types.Response) error {
-	return d.query(ctx, func(ctx context.Context) error { return d.client.Exchange(ctx, request, response) })
-}
-
 func (d *ipmiDriver) listSensors(ctx context.Context) (all []sensor, _ error) {
 	for id, n := uint16(0), 0; id != lastRecord; n++ {
 		if n == maxSensorRecords {
@@ -175,15 +170,11 @@ func (d *ipmiDriver) readSensorRecord(ctx context.Context, id uint16) (record []
 	if err == nil || !errors.As(err, new(completionError)) || hasCode(err, codeNotPresent) {
 		return r.RecordData, r.NextRecordID, err
 	}
-	if err := d.query(ctx, func(ctx context.Context) error {
-		reservation, err := d.client.ReserveSDRRepo(ctx)
-		if err == nil {
-			request.ReservationID = reservation.ReservationID
-		}
-		return err
-	}); err != nil {
+	var reservation storage.ReserveSDRRepoResponse
+	if err := d.exchange(ctx, &storage.ReserveSDRRepoRequest{}, &reservation); err != nil {
 		return nil, 0, err
 	}
+	request.ReservationID = reservation.ReservationID
 	for size := headerSize; len(record) < size; {
 		request.ReadOffset, request.ReadBytes = uint8(len(record)), uint8(min(size-len(record), pieceSize))
 		if err := d.exchange(ctx, request, &r); err != nil {

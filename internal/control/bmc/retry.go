@@ -80,7 +80,7 @@ func (c *caller) persist(ctx context.Context, try func(context.Context) error) e
 	ctx, cancel := context.WithTimeout(ctx, c.ActionTimeout)
 	defer cancel()
 	var firstFailure time.Time
-	return c.repeat(ctx, try, func(error) bool {
+	return c.repeat(ctx, try, func(int, error) bool {
 		firstFailure = cmp.Or(firstFailure, time.Now())
 		return c.answered || time.Since(firstFailure) < c.scaled(silenceLimit)
 	})
@@ -89,9 +89,7 @@ func (c *caller) persist(ctx context.Context, try func(context.Context) error) e
 // read sends a request that changes nothing. It repeats that a few times, so that an operation
 // of several requests gets through a BMC that fails every other one.
 func (c *caller) read(ctx context.Context, send func(context.Context) error) error {
-	attempts := 0
-	return c.repeat(ctx, send, func(err error) bool {
-		attempts++
+	return c.repeat(ctx, send, func(attempts int, err error) bool {
 		return attempts < requestAttempts && !errors.Is(err, ErrUnreachable)
 	})
 }
@@ -99,7 +97,6 @@ func (c *caller) read(ctx context.Context, send func(context.Context) error) err
 // write sends a request that changes something, if BeforeRequest still allows it. It repeats only a
 // request that was not carried out. After any other failure, the operation reads the state again.
 func (c *caller) write(ctx context.Context, send func(context.Context) error) error {
-	attempts := 0
 	return c.repeat(ctx, func(ctx context.Context) error {
 		if c.BeforeRequest != nil {
 			if err := c.BeforeRequest(ctx); err != nil {
@@ -109,25 +106,22 @@ func (c *caller) write(ctx context.Context, send func(context.Context) error) er
 		err := send(ctx)
 		c.mayHaveWritten = c.mayHaveWritten || err == nil || errors.Is(err, ErrUnreachable)
 		return err
-	}, func(err error) bool {
-		attempts++
-		return attempts < requestAttempts && errors.Is(err, errBusy)
-	})
+	}, func(attempts int, err error) bool { return attempts < requestAttempts && errors.Is(err, errBusy) })
 }
 
 var errWithdrawn = errors.New("the request was withdrawn")
 
-// repeat calls try again while its error is temporary and again agrees. If the end of ctx cuts an
-// attempt short, it returns the error of the one before, which has the real cause.
-func (c *caller) repeat(ctx context.Context, try func(context.Context) error, again func(error) bool) error {
+// repeat calls try again while its error is temporary and again, given the attempts so far, agrees. If the
+// end of ctx cuts an attempt short, it returns the error of the one before, which has the real cause.
+func (c *caller) repeat(ctx context.Context, try func(context.Context) error, again func(int, error) bool) error {
 	var last error
-	for pause := firstPause; ; pause = backoff.Next(pause, firstPause, maxPause) {
+	for n, pause := 1, firstPause; ; n, pause = n+1, backoff.Next(pause, firstPause, maxPause) {
 		err := try(ctx)
 		if err != nil && last != nil && ctx.Err() != nil {
 			return last
 		}
 		var temporary *temporaryError
-		if !errors.As(err, &temporary) || !again(err) {
+		if !errors.As(err, &temporary) || !again(n, err) {
 			return err
 		}
 		last = err
