@@ -22,13 +22,6 @@ const lastReadingTimeout = 30 * time.Second
 // one that hangs holds up nothing but itself.
 func (s *Service) callDueBMCs(ctx context.Context) error {
 	leases, err := s.LeaseBMCs(ctx, s.Now(), s.MarkConnected)
-	var acting []string
-	for _, l := range leases {
-		if l.Run != nil {
-			acting = append(acting, l.ID)
-		}
-	}
-	s.polls.stop(acting)
 	for _, l := range leases {
 		s.Tasks.Go(func() { s.useBMCLease(ctx, l) })
 	}
@@ -67,7 +60,7 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 	h := &heldLease{current: l}
 	callCtx, stop := context.WithCancel(ctx)
 	if l.Run == nil {
-		defer s.polls.add(l.ID, stop)()
+		defer s.addPoll(l.ID, stop)()
 	}
 	var renewal sync.WaitGroup
 	renewal.Go(func() { s.renewBMCLease(callCtx, h, stop) })

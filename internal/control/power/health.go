@@ -124,7 +124,7 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) error {
 	}
 	calls, stop := context.WithCancel(ctx)
 	defer stop()
-	defer s.polls.add(c.ID, stop)()
+	defer s.addPoll(c.ID, stop)()
 	health, found := s.readHealth(calls, c)
 	if calls.Err() != nil { // it gave way to an operation, which says nothing about the BMC
 		return nil

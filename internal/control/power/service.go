@@ -5,6 +5,7 @@ package power
 import (
 	"context"
 	"net/netip"
+	"sync"
 	"sync/atomic"
 
 	"muster.internal/api"
@@ -24,7 +25,7 @@ type Service struct {
 	registration *registration.Service
 
 	allow         []netip.Prefix
-	polls         runningPolls
+	polls         sync.Map // BMC IDs by *context.CancelFunc; see addPoll
 	runningChecks atomic.Int32
 }
 
