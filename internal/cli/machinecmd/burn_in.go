@@ -73,11 +73,7 @@ With --wait, the exit code is 1 unless every machine passes. A slow machine pass
 				}
 			}
 			err = a.PrintResult(runs, func(w io.Writer) {
-				var rows [][]any
-				for _, b := range runs {
-					rows = append(rows, burnInRow(b))
-				}
-				a.PrintTable(w, burnInColumns, rows)
+				a.PrintTable(w, burnInColumns, cmdutil.Rows(runs, burnInRow))
 			})
 			if err == nil && a.Flags.Wait {
 				err = checkPassed(runs)
@@ -92,7 +88,9 @@ With --wait, the exit code is 1 unless every machine passes. A slow machine pass
 }
 
 // startBurnIns returns the burn-ins that it started, and why it could not start the others.
-func startBurnIns(ctx context.Context, f cmdutil.Fleet, targets []cmdutil.Target, r api.BurnInRequest) ([]api.BurnIn, error) {
+func startBurnIns(
+	ctx context.Context, f cmdutil.Fleet, targets []cmdutil.Target, r api.BurnInRequest,
+) ([]api.BurnIn, error) {
 	var runs []api.BurnIn
 	var refusals []error
 	for _, t := range targets {
@@ -209,14 +207,10 @@ func burnInShow(a *cmdutil.App) *cobra.Command {
 func printBurnIn(a *cmdutil.App, w io.Writer, b api.BurnIn) {
 	a.PrintFields(w, "machine", b.Name, "state", burnin.Label(b), "detail", burnin.Summary(b),
 		"requested", a.RelativeTime(&b.RequestedAt)+" by "+b.RequestedBy)
-	var rows [][]any
-	for _, c := range b.Checks {
-		rows = append(rows, []any{c.Part, burnin.CheckLabel(c), burnin.Coverage(c), burnin.Detail(c)})
-	}
-	if len(rows) > 0 {
-		fmt.Fprintln(w)
-		a.PrintTable(w, []string{"PART", "STATE", "TESTED", "DETAIL"}, rows)
-	}
+	rows := cmdutil.Rows(b.Checks, func(c api.BurnInCheck) []any {
+		return []any{c.Part, burnin.CheckLabel(c), burnin.Coverage(c), burnin.Detail(c)}
+	})
+	a.PrintSection(w, []string{"PART", "STATE", "TESTED", "DETAIL"}, rows)
 }
 
 func burnInCancel(a *cmdutil.App) *cobra.Command {

@@ -61,7 +61,8 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 	}
 	var rows [][]any
 	for _, m := range models {
-		rows = append(rows, []any{cmp.Or(m.Model, "(unknown)"), m.Nodes, m.Waiting, display.ModelVerdict(m), display.Unread(m)})
+		rows = append(rows, []any{cmp.Or(m.Model, "(unknown)"), m.Nodes, m.Waiting,
+			display.ModelVerdict(m), display.Unread(m)})
 	}
 	a.PrintTable(w, []string{"MODEL", "NODES", "WAITING", "RESULT", "NOT REPORTED"}, rows)
 	for _, m := range models {
@@ -102,7 +103,8 @@ func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
 		summary = append(summary, fmt.Sprint(counts[v], " ", v))
 	}
-	a.PrintFields(w, "machine", m.Name, "model", m.Model, "compared with", api.Count(m.Peers, "machine"), "properties", strings.Join(summary, ", "))
+	a.PrintFields(w, "machine", m.Name, "model", m.Model, "compared with", api.Count(m.Peers, "machine"),
+		"properties", strings.Join(summary, ", "))
 	a.PrintSection(w, []string{"PROPERTY", "VALUE", "USUAL", "VERDICT", "NOTE"}, rows)
 	if m.Unchecked != "" {
 		a.Warn(w, "the machine is unchecked: %s", m.Unchecked)

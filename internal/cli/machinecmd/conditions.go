@@ -65,7 +65,8 @@ func printFleetConditions(a *cmdutil.App, all []api.MachineCondition) error {
 		Columns: []string{"MACHINE", "SOURCE", "SEVERITY", "SINCE", "MESSAGE"},
 		Wide:    []string{"CONDITION", "OBSERVED", "REMEDY"},
 		Row: func(c api.MachineCondition) []any {
-			return []any{c.Machine, c.Source, display.Condition(c.Condition), c.Since, c.Message, c.Name(), c.ObservedAt, c.Remedy}
+			return []any{c.Machine, c.Source, display.Condition(c.Condition), c.Since, c.Message,
+				c.Name(), c.ObservedAt, c.Remedy}
 		},
 		Name:  func(c api.MachineCondition) string { return c.ServerUUID },
 		Empty: "No conditions. To see what was not checked, name a machine.",
@@ -81,8 +82,8 @@ func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions
 		if k := c.Acknowledged; k != nil {
 			acknowledged = strings.TrimSuffix(a.RelativeTime(&k.At)+" by "+k.By+": "+k.Reason, ": ")
 		}
-		a.PrintFields(w, "condition", c.Name(), "severity", display.State(c.Severity), "message", c.Message, "remedy", c.Remedy,
-			"since", c.Since, "observed", c.ObservedAt, "ends", ends, "acknowledged", acknowledged)
+		a.PrintFields(w, "condition", c.Name(), "severity", display.State(c.Severity), "message", c.Message,
+			"remedy", c.Remedy, "since", c.Since, "observed", c.ObservedAt, "ends", ends, "acknowledged", acknowledged)
 		fmt.Fprintln(w)
 	}
 	a.PrintTable(w, []string{"SOURCE", "CHECKED", "RESULT"}, cmdutil.Rows(m.Checks, func(c api.ConditionCheck) []any {

@@ -32,12 +32,13 @@ SELECT r.server_uuid, b.state FROM registrations r JOIN burn_ins b ON b.server_u
 WHERE r.state = 'awaiting_setup'`)
 )
 
-func (op Operations) StartBurnIn(ctx context.Context, serverUUID string, r api.BurnInRequest) (out api.BurnIn, err error) {
-	if err := cmp.Or(api.CheckBurnInSeconds("duration_seconds", r.Seconds), op.History.CheckNotRecovering(ctx)); err != nil {
+func (op Operations) StartBurnIn(ctx context.Context, uuid string, r api.BurnInRequest) (out api.BurnIn, err error) {
+	err = cmp.Or(api.CheckBurnInSeconds("duration_seconds", r.Seconds), op.History.CheckNotRecovering(ctx))
+	if err != nil {
 		return out, err
 	}
 	err = op.Write(ctx, "starting a burn-in", op.Now(), op.by, func(t *store.Tx) error {
-		m, b, err := find(t, serverUUID)
+		m, b, err := find(t, uuid)
 		if err != nil {
 			return err
 		}
@@ -96,7 +97,8 @@ func nameOf(m *store.Machine) string {
 }
 
 func refuse(m *store.Machine, format string, args ...any) error {
-	return api.Problemf(api.CodeConflict, "cannot start a burn-in of machine %s: %s", nameOf(m), fmt.Sprintf(format, args...))
+	return api.Problemf(api.CodeConflict, "cannot start a burn-in of machine %s: %s",
+		nameOf(m), fmt.Sprintf(format, args...))
 }
 
 // checkIdle returns a conflict unless m is free for a burn-in. The store ends the burn-in when that changes.
@@ -212,13 +214,7 @@ func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[
 
 // WaitingStates returns the states of the burn-ins of the machines that await setup, by their UUIDs.
 func (s *Service) WaitingStates(ctx context.Context) (map[string]api.BurnInState, error) {
-	return db.Load(ctx, s.Read, "reading the states of burn-ins", func(r *db.ReadTx) (map[string]api.BurnInState, error) {
-		states := map[string]api.BurnInState{}
-		return states, r.Each(waitingStatesQuery, nil, func(scan func(...any) error) error {
-			var uuid, state string
-			err := scan(&uuid, &state)
-			states[uuid] = api.BurnInState(state)
-			return err
-		})
+	return db.Load(ctx, s.Read, "reading burn-in states", func(r *db.ReadTx) (map[string]api.BurnInState, error) {
+		return db.Map[string, api.BurnInState](r, waitingStatesQuery, nil)
 	})
 }

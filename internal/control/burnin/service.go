@@ -44,14 +44,8 @@ var (
 )
 
 func (s *Service) collectBurnIns(ctx context.Context, scrape metrics.Scrape) {
-	counts := map[string]int{}
-	err := s.Read(ctx, "counting burn-ins", func(r *db.ReadTx) error {
-		return r.Each(countQuery, nil, func(scan func(...any) error) error {
-			state, n := "", 0
-			err := scan(&state, &n)
-			counts[state] = n
-			return err
-		})
+	counts, err := db.Load(ctx, s.Read, "counting burn-ins", func(r *db.ReadTx) (map[string]int, error) {
+		return db.Map[string, int](r, countQuery, nil)
 	})
 	if err == nil { // muster_database_up reports a failure
 		metrics.AddCounts(scrape, burnInsGauge, counts, api.BurnInStates...)

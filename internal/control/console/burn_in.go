@@ -31,13 +31,8 @@ var burnInActions = []machineAction{
 			return nil
 		},
 	}, {
-		action: action{ID: "burn-in-cancel", Label: "Cancel burn-in", Operation: api.OpCancelBurnIn, DryRun: true},
-		Blocker: func(m api.MachineView) string {
-			if m.ServerUUID == "" {
-				return "The machine has not registered."
-			}
-			return ""
-		},
+		action:  action{ID: "burn-in-cancel", Label: "Cancel burn-in", Operation: api.OpCancelBurnIn, DryRun: true},
+		Blocker: requireRegistration,
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "The burn-in does not pass. A fault that it has found still counts."
 			s.setCommand(func(m api.MachineDetail) []string { return []string{"machine", "burn-in", "cancel", m.ServerUUID} })

@@ -16,8 +16,10 @@ func comparisonPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	summary := newTable(empty{Title: "No machine has reported its hardware"}, "Model", "Nodes", "Waiting", "Result", "Not reported")
-	differences := newTable(empty{Title: "No differences were found"}, "Property", "Machines", "Value", "Usual value", "Verdict")
+	summary := newTable(empty{Title: "No machine has reported its hardware"},
+		"Model", "Nodes", "Waiting", "Result", "Not reported")
+	differences := newTable(empty{Title: "No differences were found"},
+		"Property", "Machines", "Value", "Usual value", "Verdict")
 	type difference struct {
 		model string
 		api.HardwareDifference
@@ -45,8 +47,8 @@ func comparisonPage(r *request) (*page, error) {
 			d.Machines, d.MachineTotal = d.Machines[1:], d.MachineTotal-1
 			machines.Detail = display.DifferingMachines(d.HardwareDifference)
 		}
-		differences.add(fmt.Sprint(d.model, d.Property, first.ServerUUID),
-			text(d.Property).withDetail(d.model), machines, mono(d.Value), usualValue(d.ComparedProperty), verdictBadge(d.Verdict))
+		differences.add(fmt.Sprint(d.model, d.Property, first.ServerUUID), text(d.Property).withDetail(d.model),
+			machines, mono(d.Value), usualValue(d.ComparedProperty), verdictBadge(d.Verdict))
 	}
 	return p.add(newCard("Differences", differences), newCard("Models", summary)), nil
 }
@@ -74,11 +76,15 @@ func addComparison(r *request, p *page, m api.MachineDetail) error {
 	}
 	shown := c.Properties
 	if r.query("settings") != "all" {
-		shown = slices.DeleteFunc(slices.Clone(shown), func(p api.ComparedProperty) bool { return p.Setting && !display.IsNotable(c, p) })
+		shown = slices.DeleteFunc(slices.Clone(shown), func(p api.ComparedProperty) bool {
+			return p.Setting && !display.IsNotable(c, p)
+		})
 	}
-	t := newTable(empty{Title: "Not compared", Text: sentence(c.Unchecked)}, "Property", "This machine", "Usual value", "Verdict")
+	t := newTable(empty{Title: "Not compared", Text: sentence(c.Unchecked)},
+		"Property", "This machine", "Usual value", "Verdict")
 	for _, v := range pageOf(r, t, shown) {
-		row := t.add(v.Property, text(v.Property), mono(v.Value), usualValue(v), verdictBadge(v.Verdict).withDetail(display.ComparisonNote(v)))
+		row := t.add(v.Property, text(v.Property), mono(v.Value), usualValue(v),
+			verdictBadge(v.Verdict).withDetail(display.ComparisonNote(v)))
 		switch v.Verdict {
 		case api.ComparedDiffers:
 			row.withMenu(r.button("difference-accept", "id", m.ServerUUID, "property", v.Property, "value", v.Value))

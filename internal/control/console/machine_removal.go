@@ -47,13 +47,8 @@ const removalText = "Nothing changes yet. The next step shows the effect."
 // removalAction changes nothing itself. Each answer opens the dialog of one operation, which has
 // its own permission, preview and confirmation.
 var removalAction = machineAction{
-	action: action{ID: "machine-removal", Label: "Remove or reset", Operation: api.OpTransitionRegistration},
-	Blocker: func(m api.MachineView) string {
-		if m.ServerUUID == "" {
-			return "The machine has not registered."
-		}
-		return ""
-	},
+	action:  action{ID: "machine-removal", Label: "Remove or reset", Operation: api.OpTransitionRegistration},
+	Blocker: requireRegistration,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		d.Title, d.ReadOnly, d.Text = "What happened to", true, removalText
 		var ways answers

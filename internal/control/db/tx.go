@@ -415,6 +415,18 @@ func Collect[T any](from Querier, q *Query, args []any, scanRow func(scan func(.
 	return all, err
 }
 
+// Map returns the rows of a query that selects a key and a value.
+func Map[K comparable, V any](from Querier, q *Query, args []any) (map[K]V, error) {
+	all := map[K]V{}
+	return all, from.Each(q, args, func(scan func(...any) error) error {
+		var key K
+		var value V
+		err := scan(&key, &value)
+		all[key] = value
+		return err
+	})
+}
+
 // Column is Collect for a query that selects one column.
 func Column[T any](from Querier, q *Query, args []any) ([]T, error) {
 	return Collect(from, q, args, func(scan func(...any) error) (v T, err error) {

@@ -283,16 +283,8 @@ func (s *Service) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[a
 }
 
 // countErasures returns the number of erasures in each state.
-func (s *Service) countErasures(ctx context.Context) (counts map[string]int, err error) {
-	err = s.Read(ctx, "counting erasures", func(r *db.ReadTx) error {
-		counts = map[string]int{}
-		return r.Each(countErasuresQuery, nil, func(scan func(...any) error) error {
-			var state string
-			var n int
-			err := scan(&state, &n)
-			counts[state] = n
-			return err
-		})
+func (s *Service) countErasures(ctx context.Context) (map[string]int, error) {
+	return db.Load(ctx, s.Read, "counting erasures", func(r *db.ReadTx) (map[string]int, error) {
+		return db.Map[string, int](r, countErasuresQuery, nil)
 	})
-	return counts, err
 }

@@ -22,7 +22,8 @@ ON CONFLICT (server_uuid, property) DO UPDATE SET value = $3, accepted_at = $4, 
 	dropAcceptanceQuery = db.Define("accepted-differences/drop-one",
 		`DELETE FROM accepted_differences WHERE server_uuid = $1 AND property = $2`)
 
-	missingPartsQuery    = db.Define("missing-parts/get", `SELECT node_id, document FROM missing_parts WHERE server_uuid = $1`)
+	missingPartsQuery = db.Define("missing-parts/get",
+		`SELECT node_id, document FROM missing_parts WHERE server_uuid = $1`)
 	putMissingPartsQuery = db.Define("missing-parts/put", `
 INSERT INTO missing_parts (server_uuid, node_id, document) VALUES ($1, $2, $3)
 ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, document = $3`)
@@ -46,12 +47,6 @@ func (s *Service) CompareModels(ctx context.Context) ([]api.ModelComparison, err
 }
 
 func (s *Service) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
-	return s.compareMachine(ctx, nodeID, s.comparisonWith)
-}
-
-func (s *Service) compareMachine(
-	ctx context.Context, nodeID string, read func(context.Context, string) (*comparison.Fleet, error),
-) (api.MachineComparison, error) {
 	target, err := db.Load(ctx, s.Snapshot, "finding a machine", func(r *db.ReadTx) (inventoryTarget, error) {
 		target, err := findInventoryTarget(r, nodeID)
 		if err != nil {
@@ -66,13 +61,14 @@ func (s *Service) compareMachine(
 	if err != nil {
 		return api.MachineComparison{}, err
 	}
-	f, err := read(ctx, target.uuid)
+	f, err := s.comparisonWith(ctx, target.uuid)
 	if err != nil {
 		return api.MachineComparison{}, err
 	}
 	c, found := f.Machine(target.uuid)
 	if !found {
-		return c, api.Problemf(api.CodeNotFound, "%s is not compared: it has no inventory, is disabled, or has left the fleet", target.title)
+		return c, api.Problemf(api.CodeNotFound,
+			"%s is not compared: it has no inventory, is disabled, or has left the fleet", target.title)
 	}
 	return c, nil
 }
@@ -85,7 +81,8 @@ func (s *Service) DescribeDifferences(ctx context.Context, uuid string) ([]strin
 	}
 	all := f.Differences(uuid)
 	if more := len(all) - maxPlanDifferences; more > 0 {
-		all = append(all[:maxPlanDifferences], fmt.Sprintf("%s: see muster machine compare %s", api.Count(more, "more difference"), uuid))
+		all = append(all[:maxPlanDifferences],
+			fmt.Sprintf("%s: see muster machine compare %s", api.Count(more, "more difference"), uuid))
 	}
 	return all, nil
 }
@@ -95,17 +92,18 @@ func (op Operations) AcceptDifferences(ctx context.Context, nodeID string, c api
 		return api.Invalid("accept", "name a property to accept or to withdraw")
 	}
 	// The operator has seen the values, so they are accepted even if they change before the transaction.
-	current, err := op.compareMachine(ctx, nodeID, func(ctx context.Context, uuid string) (*comparison.Fleet, error) {
-		return op.compare(ctx, func(*comparison.Fleet) bool { return false })
-	})
+	op.comparisons.forget()
+	current, err := op.CompareMachine(ctx, nodeID)
 	if err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
 		if !slices.ContainsFunc(current.Properties, func(p api.ComparedProperty) bool {
-			return p.Property == name && p.Value == c.Accept[name] && (p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted)
+			return p.Property == name && p.Value == c.Accept[name] &&
+				(p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted)
 		}) {
-			return api.Problemf(api.CodeConflict, "machine %s does not differ by %.200q being %.200q; see muster machine compare %s",
+			return api.Problemf(api.CodeConflict,
+				"machine %s does not differ by %.200q being %.200q; see muster machine compare %s",
 				current.Name, name, c.Accept[name], current.ServerUUID)
 		}
 	}
@@ -144,7 +142,8 @@ func acceptDifferences(t *store.Tx, m *store.Machine, c api.AcceptanceChange) er
 	still := missing
 	var accepted []string
 	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
-		if _, err := t.Exec(putAcceptanceQuery, m.UUID, name, c.Accept[name], db.Micros(t.Now), t.Caller.String()); err != nil {
+		_, err := t.Exec(putAcceptanceQuery, m.UUID, name, c.Accept[name], db.Micros(t.Now), t.Caller.String())
+		if err != nil {
 			return err
 		}
 		still, accepted = comparison.ForgetMissing(still, name), append(accepted, name+"="+c.Accept[name])

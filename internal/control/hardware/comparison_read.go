@@ -16,7 +16,8 @@ import (
 var (
 	// Disabled and expunged machines are left out. One that is being set up is not trusted yet.
 	comparedMachinesQuery = db.Define("comparison/machines", `
-SELECT r.server_uuid, r.serial, COALESCE(n.hostname, ''), n.node_id IS NOT NULL AND r.state = 'approved', COALESCE(p.document, ''),
+SELECT r.server_uuid, r.serial, COALESCE(n.hostname, ''), n.node_id IS NOT NULL AND r.state = 'approved',
+ COALESCE(p.document, ''),
  (SELECT c.digest FROM collections c WHERE c.server_uuid = r.server_uuid ORDER BY c.number DESC LIMIT 1),
  (SELECT c.source FROM collections c WHERE c.server_uuid = r.server_uuid ORDER BY c.number DESC LIMIT 1)
 FROM registrations r
@@ -26,7 +27,8 @@ WHERE r.state <> 'disabled' AND COALESCE(n.policy, '') <> 'expunged' ORDER BY r.
 	// What a BMC reported counts only while the machine has one.
 	comparedSettingsQuery = db.Define("comparison/settings", `
 SELECT m.server_uuid, m.kind, m.set_id, m.own FROM machine_settings m
-WHERE m.kind = 'agent_settings' OR EXISTS (SELECT 1 FROM bmcs b WHERE b.server_uuid = m.server_uuid AND b.server_uuid <> '')
+WHERE m.kind = 'agent_settings'
+ OR EXISTS (SELECT 1 FROM bmcs b WHERE b.server_uuid = m.server_uuid AND b.server_uuid <> '')
 ORDER BY m.server_uuid, m.kind DESC`)
 	allAcceptancesQuery = db.Define("comparison/acceptances",
 		`SELECT server_uuid, property, value, accepted_at, accepted_by FROM accepted_differences`)
@@ -40,12 +42,6 @@ const (
 	smallFleetAge = time.Second
 	largeFleetAge = 10 * time.Second
 )
-
-var listSources = map[store.SettingsKind]comparison.Source{
-	store.AgentSettings: comparison.AgentSettings,
-	store.BMCSettings:   comparison.BMCSettings,
-	store.BMCFirmware:   comparison.BMCFirmware,
-}
 
 // A comparisonCache holds the last comparison, and what was decoded for it.
 type comparisonCache struct {
@@ -67,16 +63,11 @@ type decodedHardware map[string]*comparison.Set
 
 // Comparison compares all machines. It is as recent as api.ComparisonService promises.
 func (s *Service) Comparison(ctx context.Context) (*comparison.Fleet, error) {
-	return s.compare(ctx, func(*comparison.Fleet) bool { return true })
+	return s.comparisonWith(ctx, "")
 }
 
-// comparisonWith is like Comparison, but includes a machine that has just arrived.
-func (s *Service) comparisonWith(ctx context.Context, uuid string) (*comparison.Fleet, error) {
-	return s.compare(ctx, func(f *comparison.Fleet) bool { return f.Has(uuid) })
-}
-
-// compare returns a comparison that misses recent changes only if the fleet is large and mayLag allows it.
-func (s *Service) compare(ctx context.Context, mayLag func(*comparison.Fleet) bool) (_ *comparison.Fleet, err error) {
+// comparisonWith is like Comparison, but includes the machine with uuid, if given, even if it has just arrived.
+func (s *Service) comparisonWith(ctx context.Context, uuid string) (_ *comparison.Fleet, err error) {
 	ctx = db.WithLimit(ctx, nil) // the result is shared
 	c := &s.comparisons
 	c.mu.Lock()
@@ -85,9 +76,11 @@ func (s *Service) compare(ctx context.Context, mayLag func(*comparison.Fleet) bo
 	if version.head, err = s.ChangeHead(ctx); err != nil {
 		return nil, err
 	}
-	if age := now.Sub(c.readAt).Abs(); c.fleet != nil &&
-		(version == c.version && age < smallFleetAge || c.fleet.Len() > smallFleet && age < largeFleetAge && mayLag(c.fleet)) {
-		return c.fleet, nil
+	if age := now.Sub(c.readAt).Abs(); c.fleet != nil {
+		mayLag := c.fleet.Len() > smallFleet && (uuid == "" || c.fleet.Has(uuid))
+		if version == c.version && age < smallFleetAge || mayLag && age < largeFleetAge {
+			return c.fleet, nil
+		}
 	}
 	var machines []comparison.Machine
 	if err := s.Snapshot(ctx, "reading the hardware of all machines", func(r *db.ReadTx) (err error) {
@@ -201,7 +194,7 @@ func describeLatest(r *db.ReadTx, uuid string) (*comparison.Set, error) {
 
 func readLists(r *db.ReadTx, machines map[string]*comparison.Machine) error {
 	type setKey struct {
-		kind store.SettingsKind
+		kind comparison.Source
 		id   string
 	}
 	type row struct {
@@ -226,7 +219,7 @@ func readLists(r *db.ReadTx, machines map[string]*comparison.Machine) error {
 			if err != nil {
 				return err
 			}
-			sets[v.set] = comparison.NewList(listSources[v.set.kind], values)
+			sets[v.set] = comparison.NewList(v.set.kind, values)
 		}
 		l := comparison.List{Shared: sets[v.set]}
 		if err := json.Unmarshal([]byte(v.own), &l.Own); err != nil {

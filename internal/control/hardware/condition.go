@@ -88,13 +88,16 @@ func findMachineConditions(from db.Querier, uuid string, now time.Time) (m api.M
 	if err != nil {
 		return m, err
 	}
-	checks, err := db.Collect(from, machineChecksQuery, []any{uuid}, func(scan func(...any) error) (c api.ConditionCheck, err error) {
-		var at int64
-		err = scan(&c.Source, &at, &c.Unchecked)
-		c.CheckedAt = db.FromMicros(at)
-		return c, err
-	})
-	return api.MachineConditions{ServerUUID: uuid, Conditions: condition.Current(records), Checks: condition.Checks(checks, now)}, err
+	checks, err := db.Collect(from, machineChecksQuery, []any{uuid}, scanCheck)
+	m.ServerUUID, m.Conditions, m.Checks = uuid, condition.Current(records), condition.Checks(checks, now)
+	return m, err
+}
+
+func scanCheck(scan func(...any) error) (c api.ConditionCheck, err error) {
+	var at int64
+	err = scan(&c.Source, &at, &c.Unchecked)
+	c.CheckedAt = db.FromMicros(at)
+	return c, err
 }
 
 // AcknowledgeConditions implements api.ConditionService.

@@ -158,17 +158,10 @@ func (s *Service) ExpireDiskVerdicts(ctx context.Context, now time.Time) error {
 }
 
 // CountDiskHealth counts the adopted disks by condition, without decommissioned and expunged ones.
-func (s *Service) CountDiskHealth(ctx context.Context) (counts map[string]int, err error) {
-	err = s.Read(ctx, "counting disks by health", func(r *db.ReadTx) error {
-		counts = map[string]int{}
-		return r.Each(countDiskHealthQuery, nil, func(scan func(...any) error) error {
-			condition, n := "", 0
-			err := scan(&condition, &n)
-			counts[condition] = n
-			return err
-		})
+func (s *Service) CountDiskHealth(ctx context.Context) (map[string]int, error) {
+	return db.Load(ctx, s.Read, "counting disks by health", func(r *db.ReadTx) (map[string]int, error) {
+		return db.Map[string, int](r, countDiskHealthQuery, nil)
 	})
-	return counts, err
 }
 
 // FaultyStorage returns all disks of the given nodes, and of those that have a failing disk or one

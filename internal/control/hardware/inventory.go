@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -236,7 +237,7 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 		return nil
 	}
 	if from != api.SourceSurvey {
-		if err := t.SaveSettings(m.UUID, store.AgentSettings, h.Settings); err != nil {
+		if err := t.SaveSettings(m.UUID, comparison.AgentSettings, h.Settings); err != nil {
 			return err
 		}
 	}

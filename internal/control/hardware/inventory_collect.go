@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -58,7 +59,7 @@ func (op Operations) saveInventory(ctx context.Context, report api.Hardware) err
 		if same = last.Repeats(op.by.NodeID, api.SourceHost, digest); err != nil || !same {
 			return err
 		}
-		changed, err := store.SettingsDiffer(r, n.ServerUUID, store.AgentSettings, h.Settings)
+		changed, err := store.SettingsDiffer(r, n.ServerUUID, comparison.AgentSettings, h.Settings)
 		if same = !changed; err != nil || changed {
 			return err
 		}

@@ -269,12 +269,5 @@ func (op Operations) LinkPackageFile(ctx context.Context, ref api.PackageRef) (i
 
 // PackageBlobs returns the digests of the agent's packages, each with a file name.
 func PackageBlobs(from db.Querier) (map[string]string, error) {
-	used := map[string]string{}
-	err := from.Each(packageBlobsQuery, nil, func(scan func(...any) error) error {
-		var digest, name string
-		err := scan(&digest, &name)
-		used[digest] = name
-		return err
-	})
-	return used, err
+	return db.Map[string, string](from, packageBlobsQuery, nil)
 }

@@ -392,18 +392,10 @@ func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (tar
 }
 
 // generations returns the generation of each node's latest declaration.
-func (s *Service) generations(ctx context.Context) (all map[string]int64, err error) {
-	err = s.Read(ctx, "reading generations", func(r *db.ReadTx) error {
-		all = map[string]int64{}
-		return r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
-			var id string
-			var n int64
-			err := scan(&id, &n)
-			all[id] = n
-			return err
-		})
+func (s *Service) generations(ctx context.Context) (map[string]int64, error) {
+	return db.Load(ctx, s.Read, "reading generations", func(r *db.ReadTx) (map[string]int64, error) {
+		return db.Map[string, int64](r, fleetGenerationsQuery, nil)
 	})
-	return all, err
 }
 
 // PruneBlueprints deletes all blueprints except the target and its most recent

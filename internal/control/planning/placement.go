@@ -401,15 +401,7 @@ type heldNodes map[string]api.RegistrationState
 // findHeldNodes returns the nodes whose registration is pending or disabled, with that
 // state.
 func findHeldNodes(from db.Querier) (heldNodes, error) {
-	all := heldNodes{}
-	err := from.Each(heldNodesQuery, nil, func(scan func(...any) error) error {
-		var id string
-		var state api.RegistrationState
-		err := scan(&id, &state)
-		all[id] = state
-		return err
-	})
-	return all, err
+	return db.Map[string, api.RegistrationState](from, heldNodesQuery, nil)
 }
 
 // mark sets NodeHeld on a placement that has not ended.

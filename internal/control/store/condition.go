@@ -25,7 +25,8 @@ var (
 	machineConditionsQuery = db.Define("conditions/of-machine",
 		`SELECT `+ConditionColumns+` FROM conditions WHERE server_uuid = $1 ORDER BY source, condition_key`)
 	putConditionQuery = db.Define("conditions/put", `
-INSERT INTO conditions (server_uuid, `+ConditionColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
+INSERT INTO conditions (server_uuid, `+ConditionColumns+`)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
 ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, one_time = $5, message = $6, remedy = $7,
  occurrence = $8, since = $9, observed_at = $10, acknowledged_at = $11, acknowledged_by = $12, reason = $13`)
 	dropConditionQuery = db.Define("conditions/drop",
@@ -40,7 +41,8 @@ LEFT JOIN condition_checks c ON c.server_uuid = r.server_uuid AND c.source = $2 
 	putCheckQuery = db.Define("condition-checks/put", `
 INSERT INTO condition_checks (server_uuid, source, checked_at, unchecked) VALUES ($1, $2, $3, $4)
 ON CONFLICT (server_uuid, source) DO UPDATE SET checked_at = $3, unchecked = $4`)
-	dropCheckQuery = db.Define("condition-checks/drop", `DELETE FROM condition_checks WHERE server_uuid = $1 AND source = $2`)
+	dropCheckQuery = db.Define("condition-checks/drop",
+		`DELETE FROM condition_checks WHERE server_uuid = $1 AND source = $2`)
 )
 
 // ConditionSubject returns the audit subject of a machine's conditions.
@@ -80,13 +82,7 @@ func (t *Tx) ForgetConditions(uuid string, sources ...api.ConditionSource) error
 		if _, err := t.Exec(dropCheckQuery, uuid, string(source)); err != nil {
 			return err
 		}
-		u := condition.Update{Drop: s.Records}
-		for _, c := range s.Records {
-			if !c.Ended() {
-				u.Cleared = append(u.Cleared, c)
-			}
-		}
-		if err := t.saveConditions(uuid, u); err != nil {
+		if err := t.saveConditions(uuid, condition.Update{Drop: s.Records}); err != nil {
 			return err
 		}
 	}
@@ -128,7 +124,9 @@ func findConditionUpdate(from db.Querier, uuid string, r condition.Report, now t
 	return condition.Apply(s, r, now), nil
 }
 
-func findConditionState(from db.Querier, uuid string, source api.ConditionSource) (s condition.State, registered bool, err error) {
+func findConditionState(
+	from db.Querier, uuid string, source api.ConditionSource,
+) (s condition.State, registered bool, err error) {
 	var checked *int64
 	args := []any{uuid, string(source)}
 	if registered, err = from.Get(sourceCheckQuery, args, &checked, &s.Check.Unchecked); err != nil || checked == nil {
@@ -167,7 +165,7 @@ func (t *Tx) putCondition(uuid string, c condition.Record) error {
 }
 
 func (t *Tx) saveConditions(uuid string, u condition.Update) error {
-	if len(u.Raised)+len(u.Cleared) > 0 {
+	if len(u.Raised)+len(u.Cleared()) > 0 {
 		t.LastSeenOnly = false // the planner must see this
 	}
 	for _, c := range u.Put {
@@ -187,7 +185,7 @@ func (t *Tx) saveConditions(uuid string, u condition.Update) error {
 			return err
 		}
 	}
-	for _, c := range u.Cleared {
+	for _, c := range u.Cleared() {
 		if err := t.AuditNotice(actionConditionCleared, ConditionSubject(uuid), conditionDetail(c)); err != nil {
 			return err
 		}

@@ -45,9 +45,10 @@ func FindDiskConditions(from db.Querier, nodeID string, pool *inventory.Pool) (u
 			delete(rows, DiskKey{nodeID, d.Disk.Identity()})
 		}
 	}
-	for _, key := range slices.SortedFunc(maps.Keys(rows), func(a, b DiskKey) int { return cmp.Compare(a.Identity, b.Identity) }) {
-		s.Unused = append(s.Unused, condition.UnusedDisk{Identity: key.Identity, Slot: rows[key].Slot, Health: rows[key].DiskHealth})
+	for key, row := range rows {
+		s.Unused = append(s.Unused, condition.UnusedDisk{Identity: key.Identity, Slot: row.Slot, Health: row.DiskHealth})
 	}
+	slices.SortFunc(s.Unused, func(a, b condition.UnusedDisk) int { return cmp.Compare(a.Identity, b.Identity) })
 	if pool == nil && s.HasPool { // the system disk of a cloud image counts as a member
 		reg, err := FindRegistration(from, uuid)
 		if err != nil {

@@ -9,16 +9,8 @@ import (
 	"slices"
 
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/inventory"
-)
-
-// A SettingsKind is one of the lists of names and values that are stored about a machine.
-type SettingsKind string
-
-const (
-	AgentSettings SettingsKind = "agent_settings" // BIOS settings, from sysfs
-	BMCSettings   SettingsKind = "bmc_settings"   // BIOS settings, from Redfish
-	BMCFirmware   SettingsKind = "bmc_firmware"   // firmware versions, from Redfish
 )
 
 var (
@@ -35,7 +27,8 @@ LEFT JOIN machine_settings m ON m.server_uuid = r.server_uuid AND m.kind = $2 WH
 	putSettingsQuery = db.Define("machine-settings/put", `
 INSERT INTO machine_settings (server_uuid, kind, set_id, digest, own) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (server_uuid, kind) DO UPDATE SET set_id = $3, digest = $4, own = $5`)
-	dropSettingsQuery = db.Define("machine-settings/drop", `DELETE FROM machine_settings WHERE server_uuid = $1 AND kind = $2`)
+	dropSettingsQuery = db.Define("machine-settings/drop",
+		`DELETE FROM machine_settings WHERE server_uuid = $1 AND kind = $2`)
 )
 
 // SaveBMCInventory stores the BIOS settings and firmware versions that a machine's BMC reports, without
@@ -43,14 +36,14 @@ ON CONFLICT (server_uuid, kind) DO UPDATE SET set_id = $3, digest = $4, own = $5
 // if they are unchanged, or if the machine has no registration.
 func (t *Tx) SaveBMCInventory(uuid string, settings map[string]string, firmware []inventory.Firmware) error {
 	if settings != nil {
-		if err := t.SaveSettings(uuid, BMCSettings, inventory.CleanSettings(settings)); err != nil {
+		if err := t.SaveSettings(uuid, comparison.BMCSettings, inventory.CleanSettings(settings)); err != nil {
 			return err
 		}
 	}
 	if firmware == nil {
 		return nil
 	}
-	return t.SaveSettings(uuid, BMCFirmware, inventory.FirmwareVersions(firmware))
+	return t.SaveSettings(uuid, comparison.BMCFirmware, inventory.FirmwareVersions(firmware))
 }
 
 // SaveSettings replaces a list of a machine's values, which have passed inventory.CleanSettings.
@@ -58,7 +51,7 @@ func (t *Tx) SaveBMCInventory(uuid string, settings map[string]string, firmware 
 // Machines that have the same names share one set, which has the values of the first of them, and store
 // only the values in which they differ from it. Sharing only equal lists would save nothing, because
 // most contain a serial number.
-func (t *Tx) SaveSettings(uuid string, kind SettingsKind, values map[string]string) error {
+func (t *Tx) SaveSettings(uuid string, kind comparison.Source, values map[string]string) error {
 	var previousSet, previousDigest string
 	digest := settingsDigest(values)
 	registered, err := t.Get(settingsDigestQuery, []any{uuid, string(kind)}, &previousSet, &previousDigest)
@@ -76,7 +69,7 @@ func (t *Tx) SaveSettings(uuid string, kind SettingsKind, values map[string]stri
 	return err
 }
 
-func (t *Tx) putSettings(uuid string, kind SettingsKind, digest string, values map[string]string) error {
+func (t *Tx) putSettings(uuid string, kind comparison.Source, digest string, values map[string]string) error {
 	id := digestOfJSON(slices.Sorted(maps.Keys(values)))
 	shared, err := FindSettingSet(t, id)
 	if err != nil {
@@ -95,7 +88,7 @@ func (t *Tx) putSettings(uuid string, kind SettingsKind, digest string, values m
 }
 
 // SettingsDiffer reports whether SaveSettings would write anything.
-func SettingsDiffer(from db.Querier, uuid string, kind SettingsKind, values map[string]string) (bool, error) {
+func SettingsDiffer(from db.Querier, uuid string, kind comparison.Source, values map[string]string) (bool, error) {
 	var digest string
 	registered, err := from.Get(settingsDigestQuery, []any{uuid, string(kind)}, new(string), &digest)
 	return registered && digest != settingsDigest(values), err
@@ -115,7 +108,7 @@ func FindSettingSet(from db.Querier, id string) (values map[string]string, err e
 
 // dropSettings deletes all lists of a machine that still has its registration.
 func (t *Tx) dropSettings(uuid string) error {
-	for _, kind := range []SettingsKind{AgentSettings, BMCSettings, BMCFirmware} {
+	for _, kind := range comparison.Sources {
 		if err := t.SaveSettings(uuid, kind, nil); err != nil {
 			return err
 		}

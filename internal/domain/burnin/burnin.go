@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -41,7 +40,7 @@ func Observe(b *api.BurnIn, r api.BurnInReport, now time.Time) (end api.Event, p
 		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine has more than %d disks", api.MaxBurnInChecks-1)
 	}
 	if r.Problem != "" && len(r.Checks) == 0 { // the checks of earlier reports still count
-		return lifecycle.InterruptBurnIn, clean(r.Problem, maxProblem)
+		return lifecycle.InterruptBurnIn, condition.CleanText(r.Problem, maxProblem)
 	}
 	b.Percent, b.Checks = min(max(r.Percent, 0), 99), nil
 	for _, c := range r.Checks {
@@ -66,7 +65,8 @@ func Observe(b *api.BurnIn, r api.BurnInReport, now time.Time) (end api.Event, p
 // verify bounds a reported check, and withdraws a pass that took less than the duration: the tools
 // report success after a signal.
 func verify(c api.BurnInCheck, duration time.Duration) api.BurnInCheck {
-	c.Part, c.Kind, c.Problem = clean(c.Part, maxName), clean(c.Kind, maxName), clean(c.Problem, maxProblem)
+	c.Part, c.Kind = condition.CleanText(c.Part, maxName), condition.CleanText(c.Kind, maxName)
+	c.Problem = condition.CleanText(c.Problem, maxProblem)
 	c.Size, c.Speed, c.PeerSpeed, c.Slow = max(c.Size, 0), min(max(c.Speed, 0), maxSpeed), 0, false
 	c.Bytes = min(max(c.Bytes, 0), c.Size)
 	switch c.State {
@@ -82,13 +82,6 @@ func verify(c api.BurnInCheck, duration time.Duration) api.BurnInCheck {
 	return c
 }
 
-func clean(s string, limit int) string {
-	if s = api.OneLine(s); len(s) > limit {
-		return strings.ToValidUTF8(s[:limit-3], "") + "..."
-	}
-	return s
-}
-
 // describe names the first check that matches, and counts the others.
 func describe(checks []api.BurnInCheck, matches func(api.BurnInCheck) bool) string {
 	found := slices.DeleteFunc(slices.Clone(checks), func(c api.BurnInCheck) bool { return !matches(c) })
@@ -99,10 +92,11 @@ func describe(checks []api.BurnInCheck, matches func(api.BurnInCheck) bool) stri
 	return text
 }
 
+func failed(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
+
 // End ends the open burn-in b, and returns the event that took effect: a fault that was found
 // outranks whatever else ends the run.
 func End(b *api.BurnIn, e api.Event, problem string, now time.Time) (api.Event, error) {
-	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
 	if slices.ContainsFunc(b.Checks, failed) {
 		e, problem = lifecycle.FailBurnIn, describe(b.Checks, failed)
 	}
@@ -173,7 +167,6 @@ func label(s api.BurnInState, slow bool) display.Label {
 
 // Summary describes the progress or the outcome of b in one line.
 func Summary(b api.BurnIn) string {
-	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
 	progress := fmt.Sprintf("%d%% of %s", b.Percent, display.ExactDuration(b.Duration()))
 	switch i := slices.IndexFunc(b.Checks, func(c api.BurnInCheck) bool { return c.Slow }); {
 	case b.State == api.BurnInPending:

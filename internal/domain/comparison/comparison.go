@@ -174,8 +174,11 @@ func (r *result) find(odd map[*Set][]*entry) {
 		}
 	}
 	listed := r.findings[parts:]
-	slices.SortFunc(listed, func(a, b finding) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.given, b.given)) })
-	listed = slices.CompactFunc(listed, func(a, b finding) bool { return a.name == b.name }) // the agent and the BMC agree
+	// Of a setting that both the agent and the BMC report, only the BMC's finding is kept.
+	slices.SortFunc(listed, func(a, b finding) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(b.given, a.given))
+	})
+	listed = slices.CompactFunc(listed, func(a, b finding) bool { return a.name == b.name })
 	r.findings = r.findings[:parts+len(listed)]
 	for i := range listed {
 		if k := slices.IndexFunc(r.findings[:parts], listed[i].mayFollowFrom); k >= 0 {
@@ -192,7 +195,8 @@ func (f finding) mayFollowFrom(part finding) bool {
 		return strings.ContainsAny(f.value, "0123456789")
 	}
 	// A BMC has its own names for the parts whose firmware the agent reads.
-	return !f.setting && part.isFirmware && slices.ContainsFunc(strings.Fields(strings.ReplaceAll(part.value, ",", " ")), func(version string) bool {
+	versions := strings.Fields(strings.ReplaceAll(part.value, ",", " "))
+	return !f.setting && part.isFirmware && slices.ContainsFunc(versions, func(version string) bool {
 		return strings.Contains(f.value, version) && !strings.Contains(f.tally.usual, version)
 	})
 }

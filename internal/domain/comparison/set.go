@@ -3,7 +3,6 @@ package comparison
 import (
 	"cmp"
 	"fmt"
-	"hash/fnv"
 	"maps"
 	"math/bits"
 	"slices"
@@ -12,13 +11,14 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/inventory"
 )
 
 // A Set holds values of properties. It is immutable, and machines should share equal ones.
 type Set struct {
 	entries []*entry
 	byName  map[string]*entry // by sourceName
-	source  Source            // 0 for parts
+	source  Source            // empty for parts
 
 	// These are only for parts.
 	model     string
@@ -72,13 +72,16 @@ func (s *Set) Key() string {
 
 // A Source is where a List comes from. Sources name and format values in their own ways, so
 // only values from the same one are compared.
-type Source int
+type Source string
 
 const (
-	BMCSettings Source = iota + 1
-	AgentSettings
-	BMCFirmware
+	AgentSettings Source = "agent_settings" // BIOS settings, from sysfs
+	BMCSettings   Source = "bmc_settings"   // BIOS settings, from Redfish
+	BMCFirmware   Source = "bmc_firmware"   // firmware versions, from Redfish
 )
+
+// Sources lists every source.
+var Sources = []Source{AgentSettings, BMCSettings, BMCFirmware}
 
 // Settings that end in one of ownSuffixes name the machine. Those that contain one of ownWords change as it boots. Most
 // such settings are found from their values, but not while only one or two machines have a value of their own.
@@ -91,7 +94,7 @@ var (
 func NewList(from Source, values map[string]string) *Set {
 	s := &Set{source: from, byName: make(map[string]*entry, len(values))}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		e := entry{key: key{"firmware of " + name, strconv.Itoa(int(from))}, value: values[name], sourceName: name}
+		e := entry{key: key{"firmware of " + name, string(from)}, value: values[name], sourceName: name}
 		if from != BMCFirmware {
 			lower := strings.ToLower(name)
 			e.name, e.setting = "BIOS setting "+name, true
@@ -146,15 +149,10 @@ const maxValue = 400
 
 // addValue adds a property unless its value is empty, and returns the value.
 func (s *Set) addValue(e entry, value string) string {
-	if len(value) > maxValue {
-		sum := fnv.New32a()
-		sum.Write([]byte(value))
-		value = fmt.Sprintf("%s...%08x", strings.ToValidUTF8(value[:maxValue-11], ""), sum.Sum32())
-	}
-	if e.value = value; value != "" {
+	if e.value = inventory.Shorten(value, maxValue); value != "" {
 		s.add(e)
 	}
-	return value
+	return e.value
 }
 
 func countProperty(noun string) string { return noun + "s" }
@@ -265,7 +263,8 @@ func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
 		s.unread = append(s.unread, "disks")
 		return
 	}
-	count := s.addValue(entry{key: key{"disks", controllers}, noun: "disk", restatedBy: diskWords}, strconv.Itoa(len(disks)))
+	count := s.addValue(entry{key: key{"disks", controllers}, noun: "disk", restatedBy: diskWords},
+		strconv.Itoa(len(disks)))
 	// Vendors fill one order with drives from several makers, so their models are not compared.
 	s.addValue(entry{key: key{"disk sizes", controllers + "/" + count}, restatedBy: diskWords}, composition(disks, func(d api.HardwareDisk) string {
 		if d.SSD {

@@ -4,13 +4,13 @@ package condition
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 )
 
 // Limits on what one source stores about one machine.
@@ -70,9 +70,11 @@ type State struct {
 type Update struct {
 	Check     *api.ConditionCheck // nil if it stays
 	Put, Drop []Record
-	// Raised has those of Put that are new or worse, and Cleared those of Drop that had not ended.
-	Raised, Cleared []Record
+	Raised    []Record // those of Put that are new or worse
 }
+
+// Cleared returns those of Drop that had not ended.
+func (u Update) Cleared() []Record { return slices.DeleteFunc(slices.Clone(u.Drop), Record.Ended) }
 
 // IsEmpty reports whether there is nothing to store.
 func (u Update) IsEmpty() bool { return u.Check == nil && len(u.Put)+len(u.Drop) == 0 }
@@ -88,11 +90,12 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 		gaps = append(gaps, cmp.Or(r.Unchecked[prefix], "no reason was given"))
 	}
 	if extra := len(findings) - MaxPerSource; extra > 0 {
-		gaps, findings = append(gaps, api.Count(extra, "further condition")+" did not fit in the list"), findings[:MaxPerSource]
+		gaps = append(gaps, api.Count(extra, "further condition")+" did not fit in the list")
+		findings = findings[:MaxPerSource]
 	}
-	check := api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: cleanText(strings.Join(slices.Compact(gaps), "; "))}
-	if !r.Restated && (check.Unchecked != s.Check.Unchecked || now.Sub(s.Check.CheckedAt) >= checkStep) {
-		u.Check = &check
+	unchecked := cleanText(strings.Join(slices.Compact(gaps), "; "))
+	if !r.Restated && (unchecked != s.Check.Unchecked || now.Sub(s.Check.CheckedAt) >= checkStep) {
+		u.Check = &api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: unchecked}
 	}
 
 	unreported := map[string]Record{}
@@ -118,10 +121,8 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	for _, old := range slices.SortedFunc(maps.Values(unreported), byImportance) {
 		if stays := old.OneTime && !old.Ended() || r.skips(old.Key); stays && kept < MaxPerSource {
 			kept++
-			continue
-		}
-		if u.Drop = append(u.Drop, old); !old.Ended() {
-			u.Cleared = append(u.Cleared, old)
+		} else {
+			u.Drop = append(u.Drop, old)
 		}
 	}
 	return u
@@ -196,19 +197,15 @@ func cleanKey(key string) string {
 		}
 		return '-'
 	}, key)
-	if len(key) <= maxKey {
-		return key
-	}
-	var sum uint32 // keeps apart long keys that differ only at their ends
-	for _, b := range []byte(key) {
-		sum = sum*31 + uint32(b)
-	}
-	return fmt.Sprintf("%s-%08x", key[:maxKey-9], sum)
+	return inventory.Shorten(key, maxKey)
 }
 
-func cleanText(s string) string {
-	if s = strings.TrimSpace(api.OneLine(s)); len(s) > maxText {
-		return strings.ToValidUTF8(s[:maxText-3], "") + "..."
+func cleanText(s string) string { return CleanText(s, maxText) }
+
+// CleanText returns a machine's text on one line of at most limit bytes.
+func CleanText(s string, limit int) string {
+	if s = strings.TrimSpace(api.OneLine(s)); len(s) > limit {
+		return strings.ToValidUTF8(s[:limit-3], "") + "..."
 	}
 	return s
 }

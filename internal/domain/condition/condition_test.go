@@ -35,7 +35,7 @@ func (m *machine) report(r Report) string {
 		m.Records = slices.DeleteFunc(m.Records, func(o Record) bool { return o.Key == c.Key })
 	}
 	m.Records = append(m.Records, u.Put...)
-	text := strings.Repeat("raised ", len(u.Raised)) + strings.Repeat("cleared ", len(u.Cleared))
+	text := strings.Repeat("raised ", len(u.Raised)) + strings.Repeat("cleared ", len(u.Cleared()))
 	for _, c := range Current(m.Records) {
 		if text += string(c.Severity) + " "; c.Acknowledged != nil {
 			text += "acknowledged "

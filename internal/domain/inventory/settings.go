@@ -41,11 +41,17 @@ func cleanSetting(s string) string {
 	if s = strings.TrimSpace(printable(s)); len(s) >= len("MAC001122334455") {
 		s = macInSetting.ReplaceAllString(s, "MAC")
 	}
-	if len(s) > maxSettingText { // the digest keeps different values different
-		sum := sha256.Sum256([]byte(s))
-		s = fmt.Sprintf("%s...%x", strings.ToValidUTF8(s[:maxSettingText-11], ""), sum[:4])
+	return Shorten(s, maxSettingText)
+}
+
+// Shorten limits s to a number of bytes. A text that was cut ends in a digest, so that different ones stay different.
+func Shorten(s string, limit int) string {
+	if len(s) <= limit {
+		return s
 	}
-	return s
+	sum := sha256.Sum256([]byte(s))
+	suffix := fmt.Sprintf("...%x", sum[:4])
+	return strings.ToValidUTF8(s[:limit-len(suffix)], "") + suffix
 }
 
 // A Firmware is the running firmware of one component, as a BMC lists it.

@@ -1,10 +1,6 @@
 package status
 
-import (
-	"cmp"
-
-	"muster.internal/api"
-)
+import "muster.internal/api"
 
 // checkComparison lists a machine that differs from others of its model.
 func (f *fleetFacts) checkComparison(l *itemList, s *server, v *api.MachineView) {
@@ -12,12 +8,8 @@ func (f *fleetFacts) checkComparison(l *itemList, s *server, v *api.MachineView)
 	if c.Message == "" || s.identity.State == api.MachineConflict {
 		return
 	}
-	ref := Argument(v, cmp.Or(s.node.Hostname, s.registration.Serial))
-	about := newSubject("machine "+v.Name, api.RefMachine, v.ID)
-	if inFleet(v) {
-		about = newSubject("node "+ref, api.RefNode, v.NodeID)
-	}
-	l.add(api.AttentionHardwareDiffers, about, c.Message, "machine compare "+ref)
+	about, name := hardwareSubject(s, v)
+	l.add(api.AttentionHardwareDiffers, about, c.Message, "machine compare "+name)
 }
 
 // CountComparisons counts the machines by api.ComparisonVerdict.

@@ -23,12 +23,9 @@ func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView)
 		return
 	}
 	worst, kind := open[0], api.AttentionHardwareWarning
-	about, name := newSubject("machine "+v.Name, api.RefMachine, v.ID), Argument(v, s.registration.Serial)
-	if inFleet(v) { // nothing runs on any other machine, so its fault is not urgent
-		name = argumentOr(v, s.node.Hostname, s.node.ID)
-		if about = newSubject("node "+name, api.RefNode, v.NodeID); worst.Severity == api.SeverityCritical {
-			kind = api.AttentionHardwareCritical
-		}
+	about, name := hardwareSubject(s, v)
+	if inFleet(v) && worst.Severity == api.SeverityCritical { // nothing runs on any other machine
+		kind = api.AttentionHardwareCritical
 	}
 	message := worst.Message
 	if worst.Remedy != "" {
@@ -38,6 +35,15 @@ func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView)
 		message += " (and " + api.Count(len(open)-1, "more condition") + ")"
 	}
 	l.add(kind, about, message, "machine conditions "+name)
+}
+
+// hardwareSubject returns the subject of an item about a server's hardware, and the server's name in a command.
+func hardwareSubject(s *server, v *api.MachineView) (_ subject, name string) {
+	if !inFleet(v) {
+		return newSubject("machine "+v.Name, api.RefMachine, v.ID), Argument(v, s.registration.Serial)
+	}
+	name = argumentOr(v, s.node.Hostname, s.node.ID)
+	return newSubject("node "+name, api.RefNode, v.NodeID), name
 }
 
 // dropAcknowledgedWarnings removes the items for disks whose warning was acknowledged. A drive's counters

@@ -29,7 +29,9 @@ func (b burningMachine) TestMemory(ctx context.Context, duration time.Duration) 
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	size := int64(b.m.hw.MemoryMiB) << 20
-	return api.BurnInCheck{State: api.BurnInPassed, Seconds: duration.Seconds(), Speed: memorySpeed, Bytes: size / 5 * 4, Size: size}
+	return api.BurnInCheck{
+		State: api.BurnInPassed, Seconds: duration.Seconds(), Speed: memorySpeed, Bytes: size / 5 * 4, Size: size,
+	}
 }
 
 func (b burningMachine) TestDisk(ctx context.Context, d api.Disk, duration time.Duration) api.BurnInCheck {
