@@ -49,6 +49,7 @@ const waitTimeout = 3 * time.Minute
 type fleet struct {
 	*dev.Dev
 	t         *testing.T
+	dir       string
 	password  string // of the operator admin
 	transport *http.Transport
 	admin     *client.Client
@@ -75,7 +76,7 @@ func startFleet(t *testing.T, network byte, cfg dev.Config) *fleet {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(read("ca.pem"))
-	f := &fleet{Dev: d, t: t, password: strings.TrimSpace(string(read("admin.password"))), transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
+	f := &fleet{Dev: d, t: t, dir: cfg.Dir, password: strings.TrimSpace(string(read("admin.password"))), transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	t.Cleanup(func() {
 		f.transport.CloseIdleConnections()
 		cancel()

@@ -1,0 +1,36 @@
+package console_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestAcknowledgeDialog(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 186, dev.Config{Machines: 1, Auto: true})
+	v := f.signIn(f.URL(), "alice", api.Maintainer)
+	m := f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	check(t, os.WriteFile(filepath.Join(f.dir, "memory-faults"), []byte("SIM00001 uncorrected"), 0o600))
+	shows := func(page, text string) bool { return strings.Contains(textOf(v.get(page).root), text) }
+	const message = "had 1 uncorrectable error"
+	tab := "/machines/" + m.ID + "/conditions"
+	for _, page := range []string{"/", "/conditions", "/machines/" + m.ID, tab} {
+		waitFor(t, page+" to show the condition", func() bool { return shows(page, message) })
+	}
+	if !shows(tab, "Unchecked: no confirmed BMC") {
+		t.Error("the tab does not say what was not checked")
+	}
+
+	dialog := "/actions/machine-acknowledge?id=" + m.ServerUUID // as the list names it
+	if r := v.post(dialog, v.get(dialog).form("reason", "replaced")); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	if shows("/conditions", message) || shows(tab, message) {
+		t.Error("the event has not ended")
+	}
+}
