@@ -84,7 +84,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 	removed := addNode("SIM00004", "removed-one", "a")
 	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
 
-	f.Eventually("machine burn-in start SIM00001", "SIM00001")
+	f.Eventually("machine burn-in start SIM00001", "earlier-life +(pending|running)")
 	w.mine = addNode("SIM00001", "mine", "a", "--rebuild")
 	addModule("app", "replicas: 1") // a drain would move it to the other node
 	w.theirs = addNode("SIM00002", "theirs", "their-team")

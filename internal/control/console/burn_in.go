@@ -56,10 +56,12 @@ func machineBurnInTab(r *request, p *page, m api.MachineDetail) (err error) {
 			return err
 		}
 	}
-	next := machineButton(r, "burn-in-start", m.MachineView)
+	next, all := machineButton(r, "burn-in-start", m.MachineView), link("All burn-ins", "/burn-ins")
 	if b.ID == "" {
-		p.add(newCard("Burn-in", empty{Title: "The machine has had no burn-in", Buttons: []button{next},
-			Text: "A burn-in tests the memory and reads the disks of a machine that awaits setup or is drained."}))
+		p.add(card{Title: "Burn-in", More: all, Body: []component{empty{
+			Title: "The machine has had no burn-in", Buttons: []button{next},
+			Text: "A burn-in tests the memory and reads the disks of a machine that awaits setup or is drained.",
+		}}})
 		return nil
 	}
 	if b.State.IsOpen() {
@@ -69,7 +71,7 @@ func machineBurnInTab(r *request, p *page, m api.MachineDetail) (err error) {
 	for _, c := range b.Checks {
 		parts.add("", mono(c.Part), labelBadge(burnin.CheckLabel(c)), text(burnin.Coverage(c)), text(burnin.Detail(c)))
 	}
-	p.add(card{Title: "Burn-in", Buttons: []button{next}, More: link("All burn-ins", "/burn-ins"), Body: []component{properties{
+	p.add(card{Title: "Burn-in", Buttons: []button{next}, More: all, Body: []component{properties{
 		{"State", labelBadge(burnin.Label(b))},
 		{"Detail", burnInDetail(b)},
 		{"Requested", at(b.RequestedAt)},
