@@ -105,7 +105,7 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 			return err
 		}
 		if action := c.action(); action != "" {
-			if err := emitHealthEvent(t, nodeID, action, c); err != nil {
+			if err := emitDiskHealthEvent(t, nodeID, action, c); err != nil {
 				return err
 			}
 		}
@@ -127,7 +127,7 @@ func (c healthChange) action() string {
 	return ""
 }
 
-func emitHealthEvent(t *store.Tx, nodeID, action string, c healthChange) error {
+func emitDiskHealthEvent(t *store.Tx, nodeID, action string, c healthChange) error {
 	d := c.disk
 	detail := db.Detail{"node_id": nodeID, "serial": d.Serial, "disk": d.Describe(), "path": d.Path, "slot": d.Slot}
 	if c.is.Faulty() {

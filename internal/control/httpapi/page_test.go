@@ -16,6 +16,7 @@ var unpagedLists = map[string]string{
 	"/v1/boot-networks":          "one for each boot network",
 	"/v1/discovery-quotas":       "one for each boot network",
 	"/v1/firmware-minimums":      "written by hand, one for each hardware model",
+	"/v1/comparisons":            "one for each hardware model",
 	"/v1/operators":              "one for each person",
 	"/v1/replicas":               "one for each musterd",
 	"/v1/providers":              "one for each external database",

@@ -76,16 +76,16 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 func IsBurnInAction(action string) bool { return strings.HasSuffix(action, "_burn_in") }
 
 // AuditBurnIn records an action on b.
-func (t *Tx) AuditBurnIn(action string, b *BurnIn) error {
-	subject := RegistrationSubject(b.ServerUUID)
-	if b.NodeID != "" {
-		subject = NodeSubject(b.NodeID)
-	}
+func (t *Tx) AuditBurnIn(action string, b *BurnIn) (err error) {
 	detail := db.Detail{"burn_in_id": b.ID, "duration_seconds": b.Seconds}
 	if b.Problem != "" {
 		detail["problem"] = b.Problem
 	}
-	_, err := t.Audit(action, subject, detail)
+	if b.NodeID != "" {
+		_, err = t.Audit(action, NodeSubject(b.NodeID), detail)
+	} else {
+		_, err = t.Audit(action, RegistrationSubject(b.ServerUUID), detail)
+	}
 	return err
 }
 
