@@ -7,12 +7,16 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
 
 // burnInTimeout is how long a machine under full load gets to answer, and the control plane to take that answer.
 const burnInTimeout = 2 * time.Minute
+
+// firstBurnInPause doubles up to the order's interval, so that an operator soon sees whether the tests have started.
+const firstBurnInPause = 500 * time.Millisecond
 
 // followBurnIns starts relayBurnIn for each connection whose machine has an open burn-in.
 func (b *Bus) followBurnIns(ctx context.Context) {
@@ -47,8 +51,12 @@ func (b *Bus) followBurnIns(ctx context.Context) {
 // relayBurnIn keeps passing the current order to the machine, and its report to the control plane, until it has
 // passed on the order to stop. Both are complete each time, so a lost message or a restart needs no care.
 func (c *busConn) relayBurnIn(ctx context.Context) {
-	for {
+	var last api.BurnInOrder
+	for n := 0; ; n++ {
 		order := c.bus.o.Machines.openBurnIns()[c.session]
+		if order != last {
+			last, n = order, 0
+		}
 		err := c.exchangeBurnIn(ctx, order)
 		if order.ID == "" || ctx.Err() != nil {
 			return
@@ -56,12 +64,28 @@ func (c *busConn) relayBurnIn(ctx context.Context) {
 		if err != nil {
 			c.bus.logRejection(c.source, c.uuid, c.mac, "cannot report on the machine's burn-in yet: "+err.Error())
 		}
+		if !c.awaitOtherOrder(ctx, order, backoff.Delay(firstBurnInPause, order.ReportInterval(), n)) {
+			return
+		}
+	}
+}
+
+// awaitOtherOrder waits until the machine's order changes, or at most for pause. It returns false if the
+// connection or ctx has ended.
+func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BurnInOrder, pause time.Duration) bool {
+	for due := time.After(pause); ; {
+		changed := c.bus.o.Machines.Changed()
+		if c.bus.o.Machines.openBurnIns()[c.session] != order {
+			return true
+		}
 		select {
-		case <-time.After(order.ReportInterval()):
+		case <-changed:
+		case <-due:
+			return true
 		case <-c.closed:
-			return
+			return false
 		case <-ctx.Done():
-			return
+			return false
 		}
 	}
 }

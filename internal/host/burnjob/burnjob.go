@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -114,9 +115,12 @@ func (r *Runner) set(order api.BurnInOrder, follow func(context.Context, *job)) 
 	return j
 }
 
+// firstPause doubles up to the order's interval, so that an operator soon sees whether the tests have started.
+const firstPause = 500 * time.Millisecond
+
 // sendReports reports on j until the control plane has its result.
 func (r *Runner) sendReports(ctx context.Context, j *job) {
-	for done := j.done; ctx.Err() == nil; {
+	for n, done := 0, j.done; ctx.Err() == nil; n++ {
 		report := j.report()
 		if err := (*r.plane.Load()).LinkBurnIn(ctx, report); err == nil && report.Done {
 			return
@@ -128,7 +132,7 @@ func (r *Runner) sendReports(ctx context.Context, j *job) {
 		select {
 		case <-done:
 			done = nil
-		case <-time.After(j.order.ReportInterval()):
+		case <-time.After(backoff.Delay(firstPause, j.order.ReportInterval(), n)):
 		case <-ctx.Done():
 		}
 	}

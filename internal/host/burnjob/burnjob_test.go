@@ -66,7 +66,7 @@ func TestNodeReportsThroughAnOutage(t *testing.T) {
 			r := NewRunner(t.Context(), m, func(string) {})
 			defer r.Stop()
 			r.Follow(&order, p)
-			time.Sleep(30*time.Minute + time.Second)
+			time.Sleep(30*time.Minute + 30*time.Second)
 			if got := p.last.Load(); got.Percent != 50 || got.Done {
 				t.Errorf("halfway: %+v", got)
 			}
