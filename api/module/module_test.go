@@ -151,7 +151,7 @@ moves: fly
 func TestNeedNames(t *testing.T) {
 	var names []string
 	for f := range reflect.TypeFor[inventory.Profile]().Fields() {
-		if f.Type.Kind() == reflect.Pointer {
+		if f.Type.Kind() == reflect.Pointer || f.Type.Kind() == reflect.Map {
 			continue // not a simple value
 		}
 		if f.Tag.Get("json") == "-" {
