@@ -1,6 +1,7 @@
 package cmdutil
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -153,6 +154,8 @@ func (l *OptionalDuration) Set(s string) error {
 	}
 	return l.DurationFlag.Set(s)
 }
+
+func (l *OptionalDuration) String() string { return cmp.Or(l.DurationFlag.String(), "0") }
 
 // A boundedDuration is a DurationFlag with limits.
 type boundedDuration struct {

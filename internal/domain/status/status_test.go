@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/lag"
 )
@@ -266,6 +267,9 @@ func TestAttention(t *testing.T) {
 			"quorum_waiting|node n1|m001-id|node web01: no label|muster disk encryption status"},
 		{func(f *Fleet, _ *Records) { f.KeyExposedTo = []string{"cp1", "cp2"} },
 			"master_key_exposed|control_plane ||control plane: its master key is known to cp1, cp2, which it no longer trusts|muster admin master-key rotate"},
+		{func(f *Fleet, _ *Records) {
+			f.Comparisons = map[string]comparison.Summary{uuidOf(1): {Message: "it has 15 DIMMs"}}
+		}, "hardware_differs|node n1|m001-id|node web01: it has 15 DIMMs|muster machine compare web01"},
 		{withConditions(hotCPU, hotCPU), "hardware_critical|node n1|m001-id|node web01: " +
 			"CPU1 is hot; check the fans (and 1 more condition)|muster machine conditions web01"},
 		{withConditions(api.Condition{Source: api.SourceMemory, Severity: api.SeverityWarning, Message: "errors"}),
