@@ -129,6 +129,12 @@ func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
 		if !u.Removable && slices.ContainsFunc(u.Contents, func(c api.Content) bool { return c.Kind == ContentHidden }) {
 			all = append(all, api.UncheckedPrefix+"whether "+describe(u.Disk)+", which cannot be read, has the image's labels or UUIDs")
 		}
+		// The survey does not look inside these, but the new system assembles them before it looks for its root.
+		isNested := func(c api.Content) bool { return c.Kind == "md" || c.Kind == "lvm" }
+		if FateOf(p, u.Disk) == Untouched && slices.ContainsFunc(u.Contents, isNested) {
+			all = append(all, api.UncheckedPrefix+"whether an md array or logical volume on "+describe(u.Disk)+
+				" has the image's labels or UUIDs; if it holds an earlier system, erase or remove the disk first")
+		}
 	}
 	return all
 }

@@ -96,6 +96,9 @@ func clearBlocker(d Identified, disks []Identified, excluded map[string]bool, re
 	if excluded[d.Path] {
 		return "it is excluded; remove the disk, or name it in --clear instead"
 	}
+	if d.Remote {
+		return "it is on a storage network, where other machines may use it; unmap it from this machine"
+	}
 	sound := d.Disk
 	sound.Failing, sound.Removable = "", false
 	reason := cmp.Or(reservation(d.Disk, reserved), d.Problem, unusableReason(sound),

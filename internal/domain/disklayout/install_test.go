@@ -104,12 +104,19 @@ func TestInstallBesideConflictingDisk(t *testing.T) {
 	if p, err := plan(harmless, api.SetupRequest{}); err != "<nil>" || DestroysData(p) {
 		t.Errorf("an unrelated disk: %s", err)
 	}
+	for _, c := range []api.Content{{Kind: "md", Name: "host:0"}, {Kind: "lvm", Name: "vg0"}} {
+		p, err := plan(api.Disk{Contents: contents{c}}, api.SetupRequest{})
+		if !strings.Contains(fmt.Sprint(p.Warnings), "unchecked: whether an md array or logical volume on /dev/sdb") {
+			t.Errorf("beside %s: %q, %s", c.Kind, p.Warnings, err)
+		}
+	}
 	oldRoot := api.Disk{Contents: image.Contents}
 	refusal := func(_ api.SetupPlan, err string) string { return err }
 	for want, got := range map[string]string{
 		"nothing that conflicts": refusal(plan(harmless, clearing)),
 		"is written to disk":     refusal(plan(harmless, api.SetupRequest{Clear: []string{"SERIAL-A"}})),
 		"it is excluded":         refusal(plan(oldRoot, api.SetupRequest{Clear: clearing.Clear, Exclude: clearing.Clear})),
+		"on a storage network":   refusal(plan(api.Disk{Contents: image.Contents, Remote: true}, clearing)),
 		"cleared: of node db1":   refusal(plan(oldRoot, clearing, api.UnusedDisk{Disk: api.Disk{Path: "/dev/sdb"}, Reason: "of node db1"})),
 		"belongs to a pool":      refusal(plan(api.Disk{Contents: append(contents{{Kind: ContentPool, Name: "tank"}}, image.Contents...)}, clearing)),
 	} {
