@@ -157,7 +157,7 @@ func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOv
 // volumeNames matches the vendors and models under which RAID controllers, storage arrays and
 // hypervisors present their volumes.
 var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|` +
-	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|` +
+	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|rm?s[23]\w{5}|msa|md3\d\w+|me[45]|inf-01-00|` +
 	`qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
 
 // IsVolume reports whether d is known not to be a physical drive.
@@ -175,8 +175,9 @@ func (d Drive) Limits(p Plan) (notes []string) {
 		}
 	}
 	overwrite, transport := p.Method == api.ErasureOverwrite, d.Disk.Transport
-	// An ATA or NVMe drive is asked for its serial number. A SCSI device could be anything.
-	confirmed := d.Unknown == "" && transport != "SCSI" || d.Rotates || len(d.Supports[api.ErasureSCSISanitize]) > 0
+	// An ATA or NVMe drive is asked for its serial number. A SCSI device could be anything: volumes
+	// and bridges report a rotation rate too.
+	confirmed := d.Unknown == "" && transport != "SCSI" || len(d.Supports[api.ErasureSCSISanitize]) > 0
 	add(IsVolume(d.Disk), "this is a RAID volume or a virtual disk, not a physical drive; %s", beyondVolume)
 	add(!IsVolume(d.Disk) && !confirmed,
 		"the device was not confirmed to be a physical drive; if it is a RAID volume or a virtual disk, %s", beyondVolume)

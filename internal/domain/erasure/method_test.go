@@ -1,0 +1,30 @@
+package erasure
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+func TestRotationRateDoesNotConfirmADrive(t *testing.T) {
+	d := Drive{Disk: api.Disk{Transport: "SCSI", Vendor: "ACME", Model: "Array"}, Rotates: true}
+	notes := fmt.Sprint(d.Limits(Plan{Method: api.ErasureOverwrite, Technique: WriteZeros}))
+	for _, want := range []string{"not confirmed to be a physical drive", "not checked for " + ProtectedArea} {
+		if !strings.Contains(notes, want) {
+			t.Errorf("got %s, want %q", notes, want)
+		}
+	}
+}
+
+func TestVolumeNames(t *testing.T) {
+	for model, want := range map[string]bool{
+		"RS3DC080": true, "RMS3CC080": true, "MSA 2040 SAS": true, "MD34xx": true, "ME4": true, "INF-01-00": true,
+		"ST4000NM0023": false, "SSDSC2KB480G8": false, "MG04SCA40EE": false, "TOSHIBA MD04ACA400": false,
+	} {
+		if IsVolume(api.Disk{Model: model}) != want {
+			t.Errorf("%s: want %v", model, want)
+		}
+	}
+}
