@@ -1,7 +1,9 @@
 package installcheck
 
 import (
+	"errors"
 	"fmt"
+	"io"
 	"path"
 	"regexp"
 	"slices"
@@ -57,6 +59,10 @@ func contains(directory, name string) bool {
 var (
 	identifySetting = regexp.MustCompile(`(?m)^(policy|datasource): *["']?(\w+)`)
 	kernelArgument  = regexp.MustCompile(`(?m)^\s*(?:linux\w*|options|set kernelopts=)[^#\n]*[\s"'](cloud-init=disabled|(?:ci\.)?ds=\w+)`)
+	// A seed from elsewhere replaces the user data and the vendor data of muster's.
+	seedArgument = regexp.MustCompile(`(?m)^\s*(?:linux\w*|options|set kernelopts=)[^#\n]*ds=nocloud\S*;(?:s|seedfrom)=`)
+	// deviceName matches the names that the kernel gives to disks in the order in which it finds them.
+	deviceName = regexp.MustCompile(`^/dev/(?:(?:[shv]|xv)d[a-z]+|nvme\d+n\d+p?)\d*$`)
 )
 
 // Describe adds what the settings imply to the description of their image.
@@ -77,6 +83,7 @@ func (s Settings) Describe(system *api.ImageSystem) {
 			"datasource_list": config["datasource_list"], "vendor_data": config["vendor_data"],
 			"enabled": vendorData["enabled"], "disabled_handlers": vendorData["disabled_handlers"],
 			"fs_label": mapping(mapping(config["datasource"])["NoCloud"])["fs_label"],
+			"seedfrom": mapping(mapping(config["datasource"])["NoCloud"])["seedfrom"],
 			"network":  mapping(config["network"])["config"],
 		} {
 			if value != nil {
@@ -90,6 +97,9 @@ func (s Settings) Describe(system *api.ImageSystem) {
 	}
 	if v := last["fs_label"]; v.Node != nil && !strings.EqualFold(v.Value, "cidata") {
 		obstacle("fs_label in %s is not cidata, so cloud-init would not find muster's seed; remove that key", v.file)
+	}
+	if v := last["seedfrom"]; v.Node != nil && v.Value != "" && v.Tag != "!!null" {
+		obstacle("seedfrom in %s replaces muster's seed; remove that key", v.file)
 	}
 	for _, name := range []string{"vendor_data", "enabled", "disabled_handlers"} {
 		if v := last[name]; v.Node != nil && vendorDataSwitches[name](v.Node) {
@@ -111,6 +121,16 @@ func (s Settings) Describe(system *api.ImageSystem) {
 			!strings.HasSuffix(strings.ToLower(m[1]), "ds=nocloud") {
 			obstacle("the kernel argument %.40s in %s keeps cloud-init from reading muster's seed; remove it", m[1], f.Path)
 			break
+		}
+		if seedArgument.MatchString(f.Text) {
+			obstacle("the kernel argument ds=nocloud in %s names a seed that replaces muster's; remove it", f.Path)
+			break
+		}
+	}
+	for _, m := range s.Mounts {
+		if deviceName.MatchString(m.Source) && !slices.Contains(m.Options, "nofail") && !slices.Contains(m.Options, "noauto") {
+			system.Unchecked = append(system.Unchecked, fmt.Sprintf(
+				"whether %s, which the image mounts at %s, will be on the system disk; use a UUID in /etc/fstab", m.Source, m.Path))
 		}
 	}
 	for _, p := range programPaths {
@@ -171,7 +191,8 @@ func disablesVendorData(value *yaml.Node) bool {
 // parseYAML returns the root of a document. Its error quotes nothing.
 func parseYAML(text string) (*yaml.Node, error) {
 	var document yaml.Node
-	if err := yaml.Unmarshal([]byte(text), &document); err != nil {
+	decoder := yaml.NewDecoder(strings.NewReader(text))
+	if err := decoder.Decode(&document); err != nil && err != io.EOF {
 		line := 0
 		fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
 		return nil, fmt.Errorf("is not valid YAML at or after line %d; check it with cloud-init schema --config-file",
@@ -179,6 +200,9 @@ func parseYAML(text string) (*yaml.Node, error) {
 	}
 	if len(document.Content) == 0 {
 		return &yaml.Node{Tag: "!!null"}, nil
+	}
+	if decoder.Decode(new(yaml.Node)) != io.EOF {
+		return nil, errors.New("has several YAML documents, so cloud-init would ignore all of it; remove the --- between them")
 	}
 	return document.Content[0], nil
 }

@@ -249,6 +249,10 @@ func (c *userDataCheck) cloudConfig(text string) error {
 		return errors.New(`"autoinstall" is for Ubuntu's installer, and a cloud image ignores it; ` +
 			"move the settings of its user-data key to the top level")
 	}
+	if len(config.get("disk_setup").Content)+len(config.get("fs_setup").Content) > 0 {
+		c.warn("the user data has disk_setup or fs_setup, which can overwrite disks that this plan leaves untouched; " +
+			"name them by /dev/disk/by-id, because other paths can change with the kernel")
+	}
 	if users := config.get("users"); users.Kind == yaml.SequenceNode {
 		c.replacesUsers = true
 		first := users.Content[:min(len(users.Content), maxParts)] // each can be an alias of a huge mapping

@@ -106,6 +106,14 @@ func (in *inspection) findCloudInit() {
 	if in.has("/etc/cloud/cloud-init.disabled") {
 		in.Obstacles = append(in.Obstacles, "/etc/cloud/cloud-init.disabled turns cloud-init off; remove that file")
 	}
+	units, _ := in.list("/etc/systemd/system") // without it, nothing is masked
+	for _, name := range slices.Sorted(maps.Keys(units)) {
+		if strings.HasPrefix(name, "cloud-") && units[name] == fs.ModeSymlink { // the readers cannot follow a link
+			in.Unchecked = append(in.Unchecked, "whether cloud-init will run: /etc/systemd/system/"+name+
+				" is a link, as it is for a masked unit; unmask it")
+			break
+		}
+	}
 	var failure error
 	for _, dir := range []string{"/usr/bin", "/usr/local/bin", "/usr/sbin", "/bin", "/sbin"} {
 		if in.has(dir + "/cloud-init") {

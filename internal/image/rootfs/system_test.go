@@ -229,6 +229,7 @@ func TestObstaclesAndUncheckedParts(t *testing.T) {
 		{"cloud-init: the volume for /usr was not found", false, func(f files) { f["etc/fstab"] = "/dev/sdb /usr ext4 ro 0 2\n" }},
 		{"system disk: muster cannot read its format", false, func(f files) { f["boot/initrd.img-"+release] = "\x02\x21\x4c\x18" }},
 		{"no kernel modules", false, func(f files) { moved(f, "usr/lib/modules/", "") }},
+		{"masked unit", false, func(f files) { f["etc/systemd/system/cloud-init.service"] = "->/dev/null" }},
 		{"OSTree", false, func(f files) { f["ostree/repo/config"] = "" }},
 	} {
 		all := ubuntu()
