@@ -222,7 +222,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	}
 	next.Disks = m.State().Disks
 	var disks []string
-	for _, d := range a.Plan.Members() {
+	for _, d := range slices.Concat(a.Plan.Members(), disklayout.ClearedDisks(a.Plan)) {
 		disks = append(disks, d.Path+" "+d.Describe())
 	}
 	detail := db.Detail{

@@ -41,15 +41,36 @@ func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.Setup
 			m.OtherModules = append(m.OtherModules, module)
 		}
 	}
-	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil || v.System == nil ||
-		v.System.NetworkDisabledBy == "" {
-		return warnings, err
+	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil {
+		return nil, err
+	}
+	if names := unknownNICNames(network, in.Drivers.NICs); len(names) > 0 {
+		warnings = append(warnings, api.UncheckedPrefix+"whether the image will have a NIC named "+strings.Join(names, " or ")+
+			", which the machine does not have now; match each NIC by macaddress")
+	}
+	if v.System == nil || v.System.NetworkDisabledBy == "" {
+		return warnings, nil
 	}
 	ignored := "the image's " + v.System.NetworkDisabledBy + " makes cloud-init ignore the planned network"
 	if q.Network != "" {
 		return nil, api.Invalid("network", "%s; remove that setting and import the image again", ignored)
 	}
 	return append(warnings, ignored+", so the node connects only if the image configures one itself"), nil
+}
+
+// unknownNICNames returns the names by which a network selects NICs, and that none of nics has. They are no
+// reason to refuse it, because the image may name the NICs in another way.
+func unknownNICNames(network *resource.Network, nics []api.NIC) (names []string) {
+	for id, e := range network.Ethernets {
+		match := network.MatchOf(id)
+		hasName := func(n api.NIC) bool { is, _ := path.Match(match.Name, n.Name); return is }
+		if match.Name != "" && match.MACAddress == "" && !bool(e.Optional) && !network.IsLoopback(id) &&
+			!slices.ContainsFunc(nics, hasName) {
+			names = append(names, match.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // neededNICs returns the MAC addresses of the NICs that a network is known to use, or else that of the boot NIC.

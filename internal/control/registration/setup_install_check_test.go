@@ -63,6 +63,29 @@ func TestImageIsComparedWithTheMachine(t *testing.T) {
 	p.OK(approve(with("e1000e virtio_blk"), api.SetupRequest{}))
 }
 
+func TestClearedDisksAndUnknownNICsAreNamed(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	addCloudImage(p, p.AddBootImage(), "noble", "amd64", 1<<30, "uefi")
+	m := p.NewBareMachine(1)
+	m.InstallArch, m.Disks[1].Contents = "amd64", []api.Content{{Kind: "iso9660", Name: "config-2"}}
+	m.Revisions = &inventory.Revisions{NICs: []api.NIC{{Name: "eth0", MAC: m.MAC}}}
+	m.ReadyForApproval()
+	grant, err := approveInstall(m, api.SetupRequest{Image: "noble", Disks: []string{"D1-0"}, Clear: []string{"D1-1"},
+		Network: "ethernets: {eth0: {dhcp4: true}, eth8: {optional: true}, eth9: {dhcp4: true}}"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := fmt.Sprint(grant.Registration.DiskLayout.Warnings); !strings.Contains(got, "a NIC named eth9, which") {
+		t.Errorf("warnings: %s", got)
+	}
+	audit, err := p.Admin.Audit(t.Context(), api.AuditFilter{Search: "setup_deadline"})
+	p.OK(err)
+	if text, _ := json.Marshal(audit); !strings.Contains(string(text), "D1-1") {
+		t.Errorf("the audit log does not name the cleared disk: %s", text)
+	}
+}
+
 func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		addCloudImage(p, p.AddBootImage(), "noble", "amd64", 1<<30, "uefi")
