@@ -241,22 +241,15 @@ func readSCSISerial(sys fs.FS, name string) string {
 // uses them.
 func readDeviceUsers(proc fs.FS) map[string]api.Content {
 	all := map[string]api.Content{}
-	b, _ := fs.ReadFile(proc, "self/mountinfo")
-	for line := range strings.Lines(string(b)) {
-		f := strings.Fields(line)
-		if len(f) > 4 {
-			if _, known := all[f[2]]; !known {
-				all[f[2]] = api.Content{Kind: disklayout.ContentMounted, Name: f[4]}
-			}
-			// btrfs uses its own device numbers, so match the mount source too.
-			if i := slices.Index(f, "-"); i > 0 && i+2 < len(f) && strings.HasPrefix(f[i+2], "/dev/") {
-				if name := path.Base(f[i+2]); all[name].Kind == "" {
-					all[name] = api.Content{Kind: disklayout.ContentMounted, Name: f[4]}
-				}
-			}
+	mounts, _ := ReadMounts(proc)
+	for _, m := range mounts {
+		mounted := api.Content{Kind: disklayout.ContentMounted, Name: m.Path}
+		all[m.Device] = cmp.Or(all[m.Device], mounted)
+		if name := path.Base(m.Source); strings.HasPrefix(m.Source, "/dev/") { // btrfs uses its own device numbers
+			all[name] = cmp.Or(all[name], mounted)
 		}
 	}
-	b, _ = fs.ReadFile(proc, "swaps")
+	b, _ := fs.ReadFile(proc, "swaps")
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 1 && f[1] == "partition" {
 			all[path.Base(f[0])] = api.Content{Kind: disklayout.ContentInUse, Name: "swap"}

@@ -10,13 +10,28 @@ import (
 	"muster.internal/api"
 )
 
+// A Mount is one line of the kernel's mount table (proc_pid_mountinfo(5)). Its paths are escaped as they are there.
+type Mount struct{ Device, Root, Path, Filesystem, Source string }
+
+// ReadMounts returns the mount table. Of two mounts at one path, the later hides the earlier.
+func ReadMounts(proc fs.FS) (all []Mount, err error) {
+	text, err := fs.ReadFile(proc, "self/mountinfo")
+	for line := range strings.Lines(string(text)) {
+		f := strings.Fields(line)
+		if i := slices.Index(f, "-"); i >= 5 && i+2 < len(f) {
+			all = append(all, Mount{Device: f[2], Root: f[3], Path: f[4], Filesystem: f[i+1], Source: f[i+2]})
+		}
+	}
+	return all, err
+}
+
 // BootMounts returns the disks that hold the root and boot file systems. It opens no disk.
 func (m *System) BootMounts() (all []api.MountedDisks) {
 	disks, _ := ReadDisks(m.Sys, m.Proc, m.Dev) // the control plane reports a missing root as unchecked
-	mountinfo, _ := fs.ReadFile(m.Proc, "self/mountinfo")
+	mounts, _ := ReadMounts(m.Proc)
 	for _, point := range []string{"/", "/boot", "/boot/efi"} {
 		mounted := api.MountedDisks{Path: point}
-		names := disksBelow(m.Sys, mountedDevice(m.Sys, string(mountinfo), point))
+		names := disksBelow(m.Sys, mountedDevice(m.Sys, mounts, point))
 		for _, d := range disks {
 			if d.Contents = nil; slices.Contains(names, path.Base(d.Path)) {
 				mounted.Disks = append(mounted.Disks, d)
@@ -30,16 +45,14 @@ func (m *System) BootMounts() (all []api.MountedDisks) {
 }
 
 // mountedDevice returns the kernel's name of the block device at a mount point, or "".
-func mountedDevice(sys fs.FS, mountinfo, point string) (name string) {
-	for line := range strings.Lines(mountinfo) {
-		f := strings.Fields(line)
-		i := slices.Index(f, "-")
-		if i < 5 || i+2 >= len(f) || f[4] != point {
+func mountedDevice(sys fs.FS, mounts []Mount, point string) (name string) {
+	for _, m := range mounts {
+		if m.Path != point {
 			continue
 		}
-		target, err := fs.ReadLink(sys, "dev/block/"+f[2])
+		target, err := fs.ReadLink(sys, "dev/block/"+m.Device)
 		if err != nil { // btrfs has device numbers of its own
-			target, _ = filepath.EvalSymlinks(f[i+2])
+			target, _ = filepath.EvalSymlinks(m.Source)
 		}
 		name = target[strings.LastIndex(target, "/")+1:]
 	}

@@ -52,20 +52,11 @@ func NewDiskDriver(m *DataDisks, stateDir string) *DiskDriver {
 // agent's state, or "".
 func (k *DiskDriver) StateOn() string { return k.stateOn }
 
-// A mountLine is one line of the kernel's mount table (proc_pid_mountinfo(5)).
-type mountLine struct{ device, root, path, filesystem, source string }
-
 // mountsAt returns the mounts at a path, topmost last.
-func (m *DataDisks) mountsAt(at string) (all []mountLine, err error) {
-	text, err := fs.ReadFile(m.Proc, "self/mountinfo")
-	for line := range strings.Lines(string(text)) {
-		f := strings.Fields(line)
-		i := slices.Index(f, "-")
-		if len(f) > 4 && f[4] == escapeMount(at) && i > 0 && i+2 < len(f) {
-			all = append(all, mountLine{f[2], f[3], f[4], f[i+1], f[i+2]})
-		}
-	}
-	return all, err
+func (m *DataDisks) mountsAt(at string) ([]hardware.Mount, error) {
+	all, err := hardware.ReadMounts(m.Proc)
+	at = escapeMount(at)
+	return slices.DeleteFunc(all, func(on hardware.Mount) bool { return on.Path != at }), err
 }
 
 // escapeMount escapes a path as the kernel's mount tables do.
@@ -137,9 +128,9 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 	}
 	on := all[len(all)-1]
 	if holdsDevice(on) {
-		on.filesystem = resource.BlueStore
+		on.Filesystem = resource.BlueStore
 	}
-	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
+	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.Filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
 	p, encrypted := m.mappingOf(on)
 	if encrypted {
 		_, err := os.Stat(m.mountedMark(p.ID))
@@ -149,7 +140,7 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		device := d.Path
 		if encrypted && m.isMappedBy(d, p) {
 			device = path.Join(m.Dev, p.Device)
-		} else if m.deviceNumber(d) != on.device && d.Path != on.source { // btrfs uses its own device numbers
+		} else if m.deviceNumber(d) != on.Device && d.Path != on.Source { // btrfs uses its own device numbers
 			continue
 		}
 		s[resource.FieldIdentity] = d.Identity()
@@ -159,12 +150,12 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		}
 		defer f.Close()
 		_, s[resource.FieldID], err = ondisk.ReadSuperblock(f)
-		if on.filesystem == resource.BlueStore && err == nil && !providesDevice(at, s[resource.FieldID], f) {
+		if on.Filesystem == resource.BlueStore && err == nil && !providesDevice(at, s[resource.FieldID], f) {
 			s[resource.FieldID] = resource.Gone
 		}
 		return s, d, err
 	}
-	if !strings.HasPrefix(on.source, m.Dev+"/") { // the mount was never backed by a disk
+	if !strings.HasPrefix(on.Source, m.Dev+"/") { // the mount was never backed by a disk
 		s[resource.FieldID] = ""
 	}
 	return s, api.Disk{}, nil
@@ -402,7 +393,7 @@ func (k *DiskDriver) unmount(at string, how int) error {
 	if err != nil || len(mounts) == 0 {
 		return err
 	}
-	if mounts[len(mounts)-1].filesystem == "btrfs" {
+	if mounts[len(mounts)-1].Filesystem == "btrfs" {
 		interruptScrub(at)
 	}
 	// This comes first, because nothing would lead to the volume after an interruption.

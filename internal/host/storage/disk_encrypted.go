@@ -33,9 +33,9 @@ func (m *DataDisks) findMapping(matches func(hardware.Mapping) bool) (hardware.M
 }
 
 // mappingOf returns the volume that a mount is on.
-func (m *DataDisks) mappingOf(on mountLine) (hardware.Mapping, bool) {
+func (m *DataDisks) mappingOf(on hardware.Mount) (hardware.Mapping, bool) {
 	return m.findMapping(func(p hardware.Mapping) bool {
-		return p.Number == on.device || on.source == m.mappingPath(p.ID) || on.source == path.Join(m.Dev, p.Device)
+		return p.Number == on.Device || on.Source == m.mappingPath(p.ID) || on.Source == path.Join(m.Dev, p.Device)
 	})
 }
 

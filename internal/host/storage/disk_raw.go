@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/ondisk"
 )
 
@@ -21,8 +22,8 @@ const (
 	idFile     = "id" // written last
 )
 
-func holdsDevice(on mountLine) bool {
-	return on.filesystem == "tmpfs" && strings.HasPrefix(on.source, "/")
+func holdsDevice(on hardware.Mount) bool {
+	return on.Filesystem == "tmpfs" && strings.HasPrefix(on.Source, "/")
 }
 
 // labelDevice marks a blank disk as that of the OSD with this UUID. Ceph keeps the text when it

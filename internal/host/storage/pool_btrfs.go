@@ -16,6 +16,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/ondisk"
 	"muster.internal/internal/sys/atomicfile"
 )
@@ -44,15 +45,10 @@ func (b *btrfs) mountPoint() string { return filepath.Join(b.m.Root, api.PoolNam
 
 // isMounted reports whether a btrfs file system is mounted at the pool directory.
 func (b *btrfs) isMounted() bool {
-	text, _ := fs.ReadFile(b.m.Proc, "self/mountinfo")
-	for line := range strings.Lines(string(text)) {
-		f := strings.Fields(line)
-		i := slices.Index(f, "-")
-		if len(f) > 4 && f[4] == b.mountPoint() && i > 0 && i+1 < len(f) && f[i+1] == "btrfs" {
-			return true
-		}
-	}
-	return false
+	all, _ := hardware.ReadMounts(b.m.Proc)
+	return slices.ContainsFunc(all, func(m hardware.Mount) bool {
+		return m.Path == b.mountPoint() && m.Filesystem == "btrfs"
+	})
 }
 
 // btrfsCompress maps the compression names of a setup plan to those of btrfs.

@@ -48,7 +48,7 @@ func (d btrfsDataDisk) scrubFile(guid string) string {
 
 func (d btrfsDataDisk) status() (*inventory.Pool, error) {
 	mounts, err := d.disks.mountsAt(d.at)
-	if err != nil || len(mounts) == 0 || mounts[len(mounts)-1].filesystem != "btrfs" {
+	if err != nil || len(mounts) == 0 || mounts[len(mounts)-1].Filesystem != "btrfs" {
 		return nil, err
 	}
 	_, disk, err := d.disks.mountedAt(d.at)
