@@ -53,21 +53,25 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 	}
 	switch {
 	case sectors > uint64(disk.Size()/b.sectorSize):
-		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; download it again", int64(sectors)*b.sectorSize, disk.Size())
+		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; "+
+			"download it again", int64(sectors)*b.sectorSize, disk.Size())
 	case disk.Size()%b.sectorSize != 0:
-		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; download it again", disk.Size(), b.sectorSize)
+		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; download it again",
+			disk.Size(), b.sectorSize)
 	}
 	if hasBootCode(head) && b.sectorSize == sectorSize { // a BIOS cannot boot from larger sectors
 		b.firmware = []string{"bios"}
 	}
 	if i := slices.IndexFunc(partitions, func(p partition) bool { return p.efiSystem }); i >= 0 {
 		p := partitions[i]
-		if err := b.inspectEFI(io.NewSectionReader(disk, int64(p.start)*b.sectorSize, int64(p.end-p.start)*b.sectorSize)); err != nil {
+		esp := io.NewSectionReader(disk, int64(p.start)*b.sectorSize, int64(p.end-p.start)*b.sectorSize)
+		if err := b.inspectEFI(esp); err != nil {
 			return b, err
 		}
 	}
 	if len(b.firmware) == 0 && b.sectorSize != sectorSize {
-		return b, errors.New(`it has 4096-byte sectors, from which only UEFI boots, but no loader in \EFI\BOOT on an EFI system partition`)
+		return b, errors.New(`it has 4096-byte sectors, from which only UEFI boots, ` +
+			`but no loader in \EFI\BOOT on an EFI system partition`)
 	}
 	if len(b.firmware) == 0 {
 		return b, errors.New(`it has no boot loader, neither in its first sector nor in \EFI\BOOT on an EFI system partition; use an image that boots by itself`)

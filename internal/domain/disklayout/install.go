@@ -11,7 +11,8 @@ import (
 )
 
 // RealizeInstall is Realize for a cloud image. The plan has one disk, and the caller adds the image.
-func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, image api.DiskImage, reserved ...api.UnusedDisk) (api.SetupPlan, error) {
+func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, image api.DiskImage,
+	reserved ...api.UnusedDisk) (api.SetupPlan, error) {
 	if err := checkInstallRequest(q); err != nil {
 		return api.SetupPlan{}, err
 	}
@@ -34,7 +35,8 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 	}
 	for _, d := range candidates {
 		if d.Path != target.Path {
-			unused = append(unused, api.UnusedDisk{Disk: d, Reason: cmp.Or(misfit(d, image), "the image is written to one disk only")})
+			reason := cmp.Or(misfit(d, image), "the image is written to one disk only")
+			unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
 		}
 	}
 	if err := resolveConflicts(unused, identified, q, image, reserved); err != nil {
@@ -85,7 +87,8 @@ func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (a
 		for _, d := range candidates {
 			misfits = append(misfits, api.UnusedDisk{Disk: d, Reason: misfit(d, image)})
 		}
-		return api.Disk{}, api.Invalid("disks", "the image fits no disk%s; use another disk, or an image that fits", describeLeftOut(misfits))
+		return api.Disk{}, api.Invalid("disks", "the image fits no disk%s; use another disk, or an image that fits",
+			describeLeftOut(misfits))
 	}
 	if (len(candidates) > 1 || hasOthers) && slices.ContainsFunc(candidates, func(d api.Disk) bool { return len(d.Contents) > 0 }) {
 		var choices []string
@@ -108,9 +111,11 @@ func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (a
 func misfit(d api.Disk, image api.DiskImage) string {
 	switch need := image.Size + api.InstallOverhead; {
 	case SectorSize(d.SectorSize) != SectorSize(image.SectorSize):
-		return fmt.Sprintf("it has %d-byte sectors, and the image is made for %d-byte sectors", SectorSize(d.SectorSize), SectorSize(image.SectorSize))
+		return fmt.Sprintf("it has %d-byte sectors, and the image is made for %d-byte sectors",
+			SectorSize(d.SectorSize), SectorSize(image.SectorSize))
 	case d.Size < need:
-		return fmt.Sprintf("it is too small: it has %d MiB, and the image needs %d MiB with cloud-init's seed", d.Size>>20, (need+1<<20-1)>>20)
+		return fmt.Sprintf("it is too small: it has %d MiB, and the image needs %d MiB with cloud-init's seed",
+			d.Size>>20, (need+1<<20-1)>>20)
 	}
 	return ""
 }

@@ -132,7 +132,8 @@ func (c *userDataCheck) part(mediaType, text string) error {
 	case "part-handler":
 		c.hasHandler = true
 		c.warn(api.UncheckedPrefix + "what the part handler in the user data does")
-	case "cloud-boothook", "x-shellscript", "x-shellscript-per-boot", "x-shellscript-per-instance", "x-shellscript-per-once":
+	case "cloud-boothook", "x-shellscript",
+		"x-shellscript-per-boot", "x-shellscript-per-instance", "x-shellscript-per-once":
 	default:
 		if !c.hasHandler && (c.parts == 1 || strings.TrimSpace(text) != "") {
 			return errors.New("cloud-init would ignore it; it must begin with #cloud-config, #! and an interpreter, " +
@@ -296,11 +297,13 @@ func (c *userDataCheck) template(text string) error {
 	case "text/x-shellscript", "text/cloud-boothook":
 	default:
 		if !strings.HasPrefix(strings.TrimSpace(outline), placeholder) {
-			return errors.New("cloud-init would ignore it; a Jinja template must produce a #cloud-config, a script or a boot hook")
+			return errors.New("cloud-init would ignore it; " +
+				"a Jinja template must produce a #cloud-config, a script or a boot hook")
 		}
 	}
 	if isDynamic {
-		c.warn(api.UncheckedPrefix + "the expressions of the Jinja template in the user data; the node reports if cloud-init cannot render it")
+		c.warn(api.UncheckedPrefix + "the expressions of the Jinja template in the user data; " +
+			"the node reports if cloud-init cannot render it")
 	}
 	return err
 }

@@ -60,13 +60,15 @@ func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
 		return Layout{}, fmt.Errorf("the disk is too small: it has %d MiB, but the image and its cloud-init seed need %d MiB; choose a larger disk", diskSize/mib, need/mib)
 	}
 	head = slices.Clone(head)
-	f := fitting{head: head, sector: sector, image: uint64(imageSize / sector), disk: uint64(diskSize / sector), seed: uint64(seedSize / sector)}
+	f := fitting{head: head, sector: sector,
+		image: uint64(imageSize / sector), disk: uint64(diskSize / sector), seed: uint64(seedSize / sector)}
 	table, err := gpt.Read(bytes.NewReader(head))
 	switch {
 	case err == nil && table.SectorSize == sector:
 		err = f.fitGPT(table)
 	case err == nil:
-		err = fmt.Errorf("the image is made for %d-byte sectors, but its manifest says %d; import it again", table.SectorSize, sector)
+		err = fmt.Errorf("the image is made for %d-byte sectors, but its manifest says %d; import it again",
+			table.SectorSize, sector)
 	case le.Uint16(head[510:]) == 0xaa55:
 		err = f.fitMBR()
 	default:
