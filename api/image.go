@@ -173,9 +173,17 @@ type ImageSystem struct {
 	Obstacles []string `json:"obstacles,omitempty"`
 	// NetworkDisabledBy is the file that makes cloud-init ignore the network of a setup, if any.
 	NetworkDisabledBy string `json:"network_disabled_by,omitempty"`
+	// Netplan is set if netplan was found. cloud-init then hands it the network of a setup unchanged.
+	Netplan bool `json:"netplan,omitempty"`
 	// Unchecked says what the import could not read, and why.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
+
+// The limits on the obstacles and on the unchecked parts of an ImageSystem, and on the bytes of each text.
+const (
+	MaxImageNotes      = 16
+	MaxImageNoteLength = 400
+)
 
 // An ImageKernel lists a kernel's drivers. It leaves out those that no installation needs, such as
 // sound. Each list has module names with underscores, separated by spaces, because it can have thousands.

@@ -14,12 +14,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
-	"muster.internal/internal/image/rootfs"
 )
 
 // DiskRole is the role of a cloud image's only file.
@@ -37,17 +35,21 @@ type CloudSource struct {
 	Progress func(step string, done, total int64)
 }
 
+// A Describer is rootfs.Describe. It is passed in so that programs which only verify images, such as the
+// booter, do not link the readers of file systems.
+type Describer func(context.Context, *io.SectionReader) (*api.ImageSystem, error)
+
 // ImportCloud creates an image directory from a cloud image. It stores the raw disk,
 // compressed with zstd, so that machines never parse qcow2.
-func ImportCloud(ctx context.Context, s CloudSource) (api.Image, error) {
-	i, err := s.importImage(ctx)
+func ImportCloud(ctx context.Context, s CloudSource, describe Describer) (api.Image, error) {
+	i, err := s.importImage(ctx, describe)
 	if err != nil {
 		return api.Image{}, fmt.Errorf("cannot import %s: %w", describeSource(s.From), err)
 	}
 	return i, nil
 }
 
-func (s CloudSource) importImage(ctx context.Context) (i api.Image, err error) {
+func (s CloudSource) importImage(ctx context.Context, describe Describer) (i api.Image, err error) {
 	i = api.Image{Name: cmp.Or(s.Name, defaultCloudName(s.From)), Kind: api.CloudImage}
 	if !api.ValidStamp(i.Name) {
 		return i, fmt.Errorf("%.80q is not an image name; use --name with at most 64 letters, digits, dots, hyphens and underscores", i.Name)
@@ -84,7 +86,7 @@ func (s CloudSource) importImage(ctx context.Context) (i api.Image, err error) {
 	if v.Disk.Contents, err = listContents(disk); err != nil {
 		return i, err
 	}
-	if v.System, err = rootfs.Describe(ctx, disk); err != nil {
+	if v.System, err = describe(ctx, disk); err != nil {
 		return i, err
 	}
 	compressed, err := s.compress(ctx, disk, v.Disk)
@@ -205,7 +207,8 @@ func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
 	}):
 		return api.Invalid(field+".disk.contents", "must have at most %d entries, with short printable texts", maxContents)
 	case v.System != nil && !isBounded(*v.System):
-		return api.Invalid(field+".system", "must have short printable texts, and at most %d obstacles and unchecked parts", rootfs.MaxNotes)
+		return api.Invalid(field+".system",
+			"must have short printable texts, and at most %d obstacles and unchecked parts", api.MaxImageNotes)
 	case len(v.Args) > 0 || v.ZFS != nil:
 		return api.Invalid(field, "a cloud image has neither args nor zfs")
 	case d.Size <= 0 || d.Size%sectorSize != 0 || d.Size > maxDiskSize:
@@ -221,12 +224,11 @@ func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
 }
 
 func isBounded(s api.ImageSystem) bool {
-	return max(len(s.Obstacles), len(s.Unchecked)) <= rootfs.MaxNotes && areShortLines(s.Obstacles...) && areShortLines(s.Unchecked...) &&
+	return max(len(s.Obstacles), len(s.Unchecked)) <= api.MaxImageNotes &&
+		areShortLines(s.Obstacles...) && areShortLines(s.Unchecked...) &&
 		areShortLines(s.OS, s.NetworkDisabledBy, cmp.Or(s.Kernel, new(api.ImageKernel)).Release)
 }
 
 func areShortLines(texts ...string) bool {
-	return !slices.ContainsFunc(texts, func(s string) bool {
-		return len(s) > rootfs.MaxNoteLength || strings.ContainsFunc(s, unicode.IsControl)
-	})
+	return !slices.ContainsFunc(texts, func(s string) bool { return len(s) > api.MaxImageNoteLength || !api.Printable(s) })
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
+	"muster.internal/internal/image/rootfs"
 	"muster.internal/internal/proto/gpt"
 	"muster.internal/internal/testbed"
 )
@@ -32,7 +33,7 @@ func importBytes(t *testing.T, content []byte, s CloudSource) (api.Image, []byte
 			t.Fatal(err)
 		}
 	}
-	_, importErr := ImportCloud(t.Context(), s)
+	_, importErr := ImportCloud(t.Context(), s, rootfs.Describe)
 	i, blobs, err := ReadDir(s.Out)
 	if importErr != nil {
 		if left, _ := filepath.Glob(filepath.Join(s.Out, blobsName, "*")); err == nil || len(left) > 0 {

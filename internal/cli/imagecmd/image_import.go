@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
+	"muster.internal/internal/image/rootfs"
 )
 
 type importFlags struct {
@@ -117,7 +118,8 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 	}
 	bar := cmdutil.NewProgressBar(a)
 	defer bar.Finish()
-	return image.ImportCloud(ctx, image.CloudSource{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.Show})
+	s := image.CloudSource{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.Show}
+	return image.ImportCloud(ctx, s, rootfs.Describe)
 }
 
 func importPlatform(a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {

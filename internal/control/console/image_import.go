@@ -17,6 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
+	"muster.internal/internal/image/rootfs"
 )
 
 // An import has two requests. The dialog checks the input, and the browser then sends the file to
@@ -228,7 +229,8 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 // convert writes an image directory.
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
 	if !image.IsPlatform(source) {
-		return errorOf(image.ImportCloud(ctx, image.CloudSource{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum, Progress: progress}))
+		s := image.CloudSource{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum, Progress: progress}
+		return errorOf(image.ImportCloud(ctx, s, rootfs.Describe))
 	}
 	if in.checksum != "" || in.arch != "" {
 		return fmt.Errorf("cannot import %s: it is a tar file, and a checksum and an architecture apply only to a cloud image", source)

@@ -47,12 +47,14 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	if err != nil {
 		return p, err
 	}
-	if err := s.Read(ctx, "checking an installation", func(from *db.ReadTx) error { return checkAgainstFleet(from, p, in, userData) }); err != nil {
+	if err := s.Read(ctx, "checking an installation", func(from *db.ReadTx) error {
+		return checkAgainstFleet(from, p, in, userData)
+	}); err != nil {
 		return p, err
 	}
-	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData), userData.Warnings, imageWarnings)
+	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData),
+		userData.Warnings, imageWarnings, networkWarnings(q.Network))
 	p.Labels = q.Labels
-	p.Warnings = append(p.Warnings, networkWarnings(q.Network)...)
 	p.Digest = setup.PlanDigest(p)
 	return p, nil
 }
@@ -61,7 +63,8 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 func installWarnings(p api.SetupPlan, in SetupInputs, userData installcheck.UserData) (all []string) {
 	for _, name := range userData.Hostnames {
 		if name != inventory.Hostname(p.Hostname) {
-			all = append(all, fmt.Sprintf("the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name, p.Hostname))
+			all = append(all, fmt.Sprintf(
+				"the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name, p.Hostname))
 		}
 	}
 	switch hasKeys := len(p.Install.SSHKeys) > 0; {
@@ -197,19 +200,7 @@ func networkWarnings(text string) (all []string) {
 	for _, e := range file.Unsupported {
 		all = append(all, fmt.Sprintf("a network resource would refuse %s: %s", place(e), e.Message))
 	}
-	if slices.ContainsFunc(file.Links(), needsNetplan) {
-		all = append(all, "the network needs netplan: on an image without it, such as Rocky's, cloud-init drops "+
-			"routing-policy, a route's from and table, and most DHCP overrides; declare a network resource afterwards")
-	}
 	return all
-}
-
-// needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
-func needsNetplan(l resource.Link) bool {
-	l.DHCP4Overrides.RouteMetric, l.DHCP6Overrides.RouteMetric = nil, nil
-	var none resource.DHCPOverrides
-	return len(l.RoutingPolicy) > 0 || l.DHCP4Overrides != none || l.DHCP6Overrides != none ||
-		slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return r.From != "" || r.Table != 0 })
 }
 
 // bootNICSettings makes an address from the booter static, so that the node starts while the

@@ -33,13 +33,9 @@ func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.Setup
 	if err != nil {
 		return nil, err
 	}
-	m := installcheck.Machine{Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules,
-		Needed: neededNICs(network, in)}
-	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q", resource.LinkBridge: "bridge"}
-	for _, l := range network.Links() {
-		if module := modules[l.Type]; module != "" {
-			m.OtherModules = append(m.OtherModules, module)
-		}
+	m := installcheck.Machine{
+		Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules,
+		Needed: neededNICs(network, in), Links: network.Links(),
 	}
 	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil || v.System == nil ||
 		v.System.NetworkDisabledBy == "" {

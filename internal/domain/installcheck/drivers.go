@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 // A Machine is the hardware that an image must drive.
@@ -18,8 +19,7 @@ type Machine struct {
 	// Modules holds the kernel modules that the enrollment image loaded for each disk and NIC, by path
 	// or MAC address.
 	Modules map[string][]string
-	// OtherModules are those that the planned network needs, such as bonding.
-	OtherModules []string
+	Links   []resource.Link // of the planned network
 }
 
 // CheckImage returns an invalid problem if an image would not start on the machine and connect. The
@@ -30,6 +30,11 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 		unchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
 	}
 	s := v.System
+	if (s == nil || !s.Netplan) && slices.ContainsFunc(m.Links, needsNetplan) {
+		warnings = append(warnings, "the network needs netplan, which muster did not find in the image; without it, "+
+			"cloud-init drops routing-policy, a route's from and table, and most DHCP overrides; "+
+			"declare a network resource afterwards")
+	}
 	if s == nil {
 		unchecked("the image's cloud-init and drivers, which its manifest does not describe; import it with muster image add")
 		return warnings, nil
@@ -46,13 +51,10 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 	}
 	k := kernel{*s.Kernel}
 	var faults []string
-	switch modules := diskModules(m); {
-	case len(modules) == 0:
+	if modules := diskModules(m); len(modules) == 0 {
 		unchecked("the driver of the system disk, which the machine did not report")
-	default:
-		if fault := k.diskFault(modules); fault != "" {
-			faults = append(faults, fault+", for the system disk "+m.Disk.Path)
-		}
+	} else if fault := k.diskFault(modules); fault != "" {
+		faults = append(faults, fault+", for the system disk "+m.Disk.Path)
 	}
 	for _, mac := range m.Needed {
 		if !slices.ContainsFunc(m.NICs, func(n api.NIC) bool { return n.MAC == mac }) {
@@ -70,7 +72,7 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 			warnings = append(warnings, fmt.Sprintf("NIC %s will not work: the image %s", n.MAC, fault))
 		}
 	}
-	if fault := k.fault(m.OtherModules); fault != "" {
+	if fault := k.fault(linkModules(m.Links)); fault != "" {
 		faults = append(faults, fault+", for the planned network")
 	}
 	if len(faults) > 0 {
@@ -80,6 +82,14 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 			name, k.Release, strings.Join(faults, "; it "))
 	}
 	return warnings, nil
+}
+
+// needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
+func needsNetplan(l resource.Link) bool {
+	l.DHCP4Overrides.RouteMetric, l.DHCP6Overrides.RouteMetric = nil, nil
+	var none resource.DHCPOverrides
+	return len(l.RoutingPolicy) > 0 || l.DHCP4Overrides != none || l.DHCP6Overrides != none ||
+		slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return r.From != "" || r.Table != 0 })
 }
 
 // ModuleName returns the name by which the kernel knows a module, for which hyphens and underscores are alike.
@@ -97,6 +107,16 @@ func nicModules(m Machine, n api.NIC) []string {
 		return modules
 	}
 	return []string{ModuleName(n.Driver)}
+}
+
+func linkModules(links []resource.Link) (all []string) {
+	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q", resource.LinkBridge: "bridge"}
+	for _, l := range links {
+		if module := modules[l.Type]; module != "" {
+			all = append(all, module)
+		}
+	}
+	return all
 }
 
 type kernel struct{ api.ImageKernel }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 func TestSettings(t *testing.T) {
@@ -61,7 +62,7 @@ func TestCheckImage(t *testing.T) {
 		"unchecked: the driver of the system":    func(_ *api.ImageVariant, m *Machine) { m.Disk.Transport = "SCSI" },
 		"lacks the driver vmd, for the system":   func(_ *api.ImageVariant, m *Machine) { m.Modules["/dev/d"] = []string{"nvme", "vmd"} },
 		"driver hpsa in its initramfs":           func(_ *api.ImageVariant, m *Machine) { m.Modules["/dev/d"] = []string{"hpsa"} },
-		"lacks the driver bonding":               func(_ *api.ImageVariant, m *Machine) { m.OtherModules = []string{"bonding"} },
+		"lacks the driver bonding":               func(_ *api.ImageVariant, m *Machine) { m.Links = []resource.Link{{Type: resource.LinkBond}} },
 		"would never connect: no cloud-init":     func(v *api.ImageVariant, _ *Machine) { v.System.Obstacles = []string{"no cloud-init"} },
 		"[unchecked: all] <nil>":                 func(v *api.ImageVariant, _ *Machine) { v.System = &api.ImageSystem{Unchecked: []string{"all"}} },
 		"unchecked: the image's cloud-init":      func(v *api.ImageVariant, _ *Machine) { v.System = nil },
@@ -75,6 +76,16 @@ func TestCheckImage(t *testing.T) {
 		change(&v, &m)
 		if got := fmt.Sprint(CheckImage("noble", v, m)); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)
+		}
+	}
+}
+
+func TestNetplanWarning(t *testing.T) {
+	m := Machine{Links: []resource.Link{{LinkSettings: resource.LinkSettings{Routes: []resource.Route{{Table: 7}}}}}}
+	for system, want := range map[*api.ImageSystem]bool{nil: true, {}: true, {Netplan: true}: false} {
+		got := fmt.Sprint(CheckImage("noble", api.ImageVariant{Disk: new(api.DiskImage), System: system}, m))
+		if strings.Contains(got, "needs netplan") != want {
+			t.Errorf("%+v: got %s", system, got)
 		}
 	}
 }

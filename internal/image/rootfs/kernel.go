@@ -30,20 +30,16 @@ type moduleSet map[string]bool
 
 func (s moduleSet) String() string { return strings.Join(slices.Sorted(maps.Keys(s)), " ") }
 
-// moduleFilter matches the paths of modules, and of those among them that no disk, NIC or seed depends on.
-type moduleFilter struct{ module, irrelevant *regexp.Regexp }
+var (
+	moduleFile = regexp.MustCompile(`([\w-]+)\.ko(\.\w+)?$`)
+	// irrelevantModule matches the paths of the modules that no disk, NIC or seed depends on.
+	irrelevantModule = regexp.MustCompile(`kernel/(sound|arch|crypto|lib|net/(netfilter|sched|ipv[46])|` +
+		`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|power|mtd|net/(wireless|can)))/`)
+)
 
-func newModuleFilter() moduleFilter {
-	return moduleFilter{
-		regexp.MustCompile(`([\w-]+)\.ko(\.\w+)?$`),
-		regexp.MustCompile(`kernel/(sound|arch|crypto|lib|net/(netfilter|sched|ipv[46])|` +
-			`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|power|mtd|net/(wireless|can)))/`),
-	}
-}
-
-// add adds the module with this path to s, if it is one that matters.
-func (f moduleFilter) add(s moduleSet, file string) {
-	if m := f.module.FindStringSubmatch(file); m != nil && !f.irrelevant.MatchString(file) {
+// add adds the module with this path, if it is one that matters.
+func (s moduleSet) add(file string) {
+	if m := moduleFile.FindStringSubmatch(file); m != nil && !irrelevantModule.MatchString(file) {
 		s[installcheck.ModuleName(m[1])] = true
 	}
 }
@@ -54,7 +50,7 @@ func (in *inspection) describeKernel() error {
 	if err != nil {
 		return err
 	}
-	dir, filter := path.Join(lib, "modules", release), newModuleFilter()
+	dir := path.Join(lib, "modules", release)
 	files, err := in.moduleFiles(dir)
 	if err != nil {
 		return err
@@ -65,12 +61,12 @@ func (in *inspection) describeKernel() error {
 	}
 	all, early, ethernet, unusable := moduleSet{}, moduleSet{}, moduleSet{}, moduleSet{}
 	for file := range strings.FieldsSeq(builtIn) {
-		filter.add(all, file)
-		filter.add(early, file)
+		all.add(file)
+		early.add(file)
 	}
 	for _, file := range files {
-		if filter.add(all, file); strings.Contains(file, "/net/ethernet/") {
-			filter.add(ethernet, file)
+		if all.add(file); strings.Contains(file, "/net/ethernet/") {
+			ethernet.add(file)
 		}
 	}
 	if len(all) == 0 {
@@ -84,7 +80,7 @@ func (in *inspection) describeKernel() error {
 	aliases, _ := in.read(dir + "/modules.alias") // without it, the names of the drivers decide
 	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(),
 		NICs: nicDevices(aliases, ethernet)}
-	if err := in.readInitramfs(release, func(file string) { filter.add(early, file) }); err != nil {
+	if err := in.readInitramfs(release, early.add); err != nil {
 		in.Unchecked = append(in.Unchecked, "whether the image's initramfs has the driver of the system disk: "+err.Error())
 	} else {
 		in.Kernel.Early = early.String()

@@ -17,12 +17,6 @@ import (
 	"muster.internal/internal/ondisk"
 )
 
-// The limits on the obstacles and on the unchecked parts of a description, and on each of its texts.
-const (
-	MaxNotes      = 16
-	MaxNoteLength = 400
-)
-
 func unreadable(reason error) *api.ImageSystem {
 	return &api.ImageSystem{Unchecked: cleanNotes([]string{"the image's cloud-init and drivers: " + reason.Error()})}
 }
@@ -30,10 +24,10 @@ func unreadable(reason error) *api.ImageSystem {
 func cleanNotes(notes []string) []string {
 	for i, note := range notes {
 		note = api.OneLine(note)
-		notes[i] = strings.ToValidUTF8(note[:min(len(note), MaxNoteLength)], "")
+		notes[i] = strings.ToValidUTF8(note[:min(len(note), api.MaxImageNoteLength)], "")
 	}
-	if len(notes) > MaxNotes {
-		notes = append(notes[:MaxNotes-1], fmt.Sprintf("%d more", len(notes)-MaxNotes+1))
+	if len(notes) > api.MaxImageNotes {
+		notes = append(notes[:api.MaxImageNotes-1], fmt.Sprintf("%d more", len(notes)-api.MaxImageNotes+1))
 	}
 	return notes
 }
@@ -63,6 +57,7 @@ func describe(disk *io.SectionReader) *api.ImageSystem {
 		}
 	}
 	in.findCloudInit()
+	in.Netplan = in.has("/usr/sbin/netplan")
 	settings.Configs = append([]installcheck.File{in.file("/etc/cloud/cloud.cfg")},
 		in.files("/etc/cloud/cloud.cfg.d", ".cfg")...)
 	settings.Identify = in.file("/etc/cloud/ds-identify.cfg")

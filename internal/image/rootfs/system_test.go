@@ -44,6 +44,7 @@ func ubuntu() files {
 	all := files{
 		"lib": "->usr/lib", "bin": "->usr/bin", "etc/os-release": "->../usr/lib/os-release",
 		"usr/lib/os-release": "PRETTY_NAME=\"Ubuntu 24.04\"\n", "usr/bin/cloud-init": "#!/usr/bin/python3\n",
+		"usr/sbin/netplan":    "->../share/netplan/netplan.script",
 		"etc/cloud/cloud.cfg": "datasource_list: [Ec2]\n", "etc/cloud/cloud.cfg.d/90_dpkg.cfg": "datasource_list: [NoCloud]\n",
 		"boot/initrd.img-" + release: cpio("kernel/x86/microcode/GenuineIntel.bin") + strings.Repeat("\x00", 100) + initrd.String(),
 
@@ -60,7 +61,7 @@ func ubuntu() files {
 	return all
 }
 
-var sampleSystem = &api.ImageSystem{OS: "Ubuntu 24.04", Kernel: &api.ImageKernel{
+var sampleSystem = &api.ImageSystem{OS: "Ubuntu 24.04", Netplan: true, Kernel: &api.ImageKernel{
 	Release: release, Modules: "bnx2x ice my_nic nvme sd_mod", Early: "nvme sd_mod", WithoutFirmware: "bnx2x",
 	NICs: map[string]string{"ice": "8086:159b"},
 }}
