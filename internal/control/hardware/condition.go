@@ -166,7 +166,7 @@ func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSourc
 // and verdicts have been saved. memory may be nil.
 func (op Operations) saveNodeConditions(ctx context.Context, memory *api.MemoryErrors) error {
 	forEachReport := func(from db.Querier, do func(uuid string, r condition.Report) error) error {
-		pool, _, err := FindPool(from, op.by.NodeID)
+		pool, err := findReportedPool(from, op.by.NodeID) // an agent reports before its first poll, when it has no link yet
 		if err != nil {
 			return err
 		}

@@ -26,18 +26,23 @@ func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 	if link == nil {
 		return nil, "the pool status is unknown: the agent has never connected", nil
 	}
-	document := ""
-	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
-		return nil, "", err
-	}
-	var profile api.Profile
-	if json.Unmarshal([]byte(document), &profile) == nil {
-		p = PoolFromProfile(profile)
-	}
-	if p == nil {
+	if p, err = findReportedPool(from, nodeID); err == nil && p == nil {
 		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
 	}
-	return p, "", nil
+	return p, "", err
+}
+
+// findReportedPool returns the pool in a node's stored profile, or nil.
+func findReportedPool(from db.Querier, nodeID string) (*inventory.Pool, error) {
+	document := ""
+	if _, err := from.Get(store.MirrorQuery, []any{nodeID, store.ProfileMirror}, new(int64), new([]byte), &document); err != nil {
+		return nil, err
+	}
+	var profile api.Profile
+	if json.Unmarshal([]byte(document), &profile) != nil {
+		return nil, nil
+	}
+	return PoolFromProfile(profile), nil
 }
 
 func hasCloudImage(from db.Querier, nodeID string) (bool, error) {
