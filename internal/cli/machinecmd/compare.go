@@ -64,6 +64,9 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 		rows = append(rows, []any{cmp.Or(m.Model, "(unknown)"), m.Nodes, m.Waiting, display.ModelVerdict(m), display.Unread(m)})
 	}
 	a.PrintTable(w, []string{"MODEL", "NODES", "WAITING", "RESULT", "NOT REPORTED"}, rows)
+	if slices.ContainsFunc(models, func(m api.ModelComparison) bool { return m.Model == "" }) {
+		fmt.Fprintln(w, "(unknown) counts the machines that report too little to be compared; name one to see why")
+	}
 	for _, m := range models {
 		if len(m.Differences) > 0 {
 			fmt.Fprintf(w, "\n%s:\n", display.Clean(cmp.Or(m.Model, "(unknown)")))

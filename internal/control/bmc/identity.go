@@ -87,7 +87,7 @@ func (c claim) refuse(reported ...system) error {
 	for _, s := range reported[:min(len(reported), 4)] {
 		values = append(values, strconv.Quote(s.String()))
 	}
-	const accept = "confirm it with --accept-identity and the value that is this machine"
+	const accept = "confirm it with --accept-identity and the quoted value that stands for this machine"
 	found := api.JoinList(values)
 	switch {
 	case c.accepted != "":

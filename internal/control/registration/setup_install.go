@@ -141,7 +141,7 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 			"boot0": {Match: &resource.NICMatch{MACAddress: in.MAC}, LinkSettings: bootNICSettings(in)},
 		}}}, nil
 	}
-	n, err := resource.ParseNetwork("the configuration", []byte(text))
+	n, err := resource.ParseNetwork("netplan file", []byte(text))
 	if err != nil {
 		return nil, api.Invalid("network", "%v", err)
 	}
@@ -173,7 +173,7 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 
 // networkWarnings names the parts of the operator's network that only the image's netplan will check.
 func networkWarnings(text string) (all []string) {
-	file, err := resource.ParseNetwork("the configuration", []byte(text))
+	file, err := resource.ParseNetwork("netplan file", []byte(text))
 	if err != nil { // there is none; installNetwork refuses one that is not valid
 		return nil
 	}

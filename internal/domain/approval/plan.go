@@ -86,7 +86,7 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 }
 
 func hasFixedAddress(netplan string) bool {
-	n, err := resource.ParseNetwork("the configuration", []byte(netplan))
+	n, err := resource.ParseNetwork("netplan file", []byte(netplan))
 	return err == nil && slices.ContainsFunc(n.Links(), func(l resource.Link) bool { return len(l.Addresses) > 0 })
 }
 

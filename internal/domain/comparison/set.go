@@ -268,7 +268,9 @@ func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
 	count := s.addValue(entry{key: key{"disks", controllers}, noun: "disk", restatedBy: diskWords}, strconv.Itoa(len(disks)))
 	// Vendors fill one order with drives from several makers, so their models are not compared.
 	s.addValue(entry{key: key{"disk sizes", controllers + "/" + count}, restatedBy: diskWords}, composition(disks, func(d api.HardwareDisk) string {
-		if d.SSD {
+		if d.Unusable != "" {
+			return "unusable drive"
+		} else if d.SSD {
 			return display.Size(d.Size) + " SSD"
 		}
 		return display.Size(d.Size) + " HDD"

@@ -3,6 +3,7 @@ package condition
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -58,6 +59,7 @@ func Current(records []Record) []api.Condition {
 }
 
 // ByUrgency orders unacknowledged conditions first, and among those the critical ones and then the oldest.
+// A BMC's overall rating follows the others, which name the part.
 func ByUrgency(a, b api.Condition) int {
 	urgency := func(c api.Condition) int {
 		if c.Acknowledged != nil {
@@ -65,5 +67,11 @@ func ByUrgency(a, b api.Condition) int {
 		}
 		return rank(c.Severity)
 	}
-	return cmp.Or(urgency(a)-urgency(b), a.Since.Compare(b.Since), cmp.Compare(a.Name(), b.Name()))
+	vagueness := func(c api.Condition) int {
+		if c.Source == api.SourceBMC && strings.HasPrefix(c.Key, "health/") {
+			return 1
+		}
+		return 0
+	}
+	return cmp.Or(urgency(a)-urgency(b), vagueness(a)-vagueness(b), a.Since.Compare(b.Since), cmp.Compare(a.Name(), b.Name()))
 }
