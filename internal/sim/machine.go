@@ -183,6 +183,9 @@ func (m *Machine) Sysinfo(version string) json.RawMessage {
 func (m *Machine) LogicalCPUs() int64 { return cmp.Or(m.CPUs, 8) }
 
 func (m *Machine) inventoryFacts() inventory.Facts {
+	if m.Faults.Memory == MemoryRemoved && m.Parts != nil {
+		m = m.withoutLastDIMM()
+	}
 	disks, _ := m.Survey()
 	revisions := inventory.Revisions{Modules: m.deviceModules()}
 	if m.SecureBoot {

@@ -2,13 +2,17 @@ package sim
 
 import "muster.internal/api"
 
-// A MemoryFault is a lasting fault of a DIMM. It causes errors in every boot.
+// A MemoryFault is a lasting fault of a DIMM. Its errors return in every boot.
 type MemoryFault string
 
 const (
 	MemoryCorrected   MemoryFault = "corrected"
 	MemoryUncorrected MemoryFault = "uncorrected"
+	MemoryRemoved     MemoryFault = "removed" // the last DIMM of a machine with Parts is gone
 )
+
+// MemoryFaults lists every fault.
+var MemoryFaults = []MemoryFault{MemoryCorrected, MemoryUncorrected, MemoryRemoved}
 
 // memoryErrors returns what the machine's kernel has counted in this boot.
 func (m *Machine) memoryErrors() *api.MemoryErrors {

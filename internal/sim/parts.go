@@ -69,6 +69,14 @@ func (m *Machine) RemoveDIMM(slot string) {
 	m.Parts.DIMMs = slices.Delete(m.Parts.DIMMs, i, i+1)
 }
 
+// withoutLastDIMM returns a copy of the machine that lacks a module.
+func (m *Machine) withoutLastDIMM() *Machine {
+	machine, parts := *m, *m.Parts
+	machine.Parts, parts.DIMMs = &parts, slices.Clone(parts.DIMMs)
+	machine.RemoveDIMM(parts.DIMMs[len(parts.DIMMs)-1].Slot)
+	return &machine
+}
+
 // addParts adds the machine's parts to what it reports, if it has them.
 func (m *Machine) addParts(r *inventory.Revisions) {
 	p := m.Parts

@@ -35,12 +35,13 @@ run this in another shell:
   muster machine ls
   muster machine approve SIM00001
 
-Each machine has a Redfish BMC for "muster machine bmc confirm". Its address is in DIR/bmcs, and
-the password of its user admin is in DIR/bmc.password.
+Each machine has a Redfish BMC for "muster machine bmc confirm". Its address is in
+DIR/bmcs/NAME, where NAME is m01 for SIM00001. The password of its user admin is in DIR/bmc.password.
 
 With --demo, the fleet is already in use: three racks with 18 nodes, five modules,
 three machines that await approval, and one unhealthy replica to diagnose. The nodes' BMCs
-are confirmed, and each storage node has a spare disk. Events go to DIR/events.log.
+are confirmed, and each storage node has a spare disk. Only these nodes report the parts that
+"muster machine compare" needs. Events go to DIR/events.log.
 
 Simulated nodes apply their declarations, and placements become healthy immediately,
 so you can try modules, plans and removals. To make a module version fail, set the path
@@ -50,10 +51,13 @@ on a VLAN. To try disk adoption, keep a disk out of the pool with machine approv
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing", "worn", "slow", "corrupt", "unusable" or "removed". Only a burn-in notices
 a slow disk. The last three degrade the pool of a member. Delete a line to undo it.
-In DIR/memory-faults, follow a machine's serial number with "corrected" or "uncorrected".
+A setup plan shows the disks as they were when the machine booted.
+In DIR/memory-faults, follow a machine's serial number with "corrected" or "uncorrected",
+or, for a node of the demo, with "removed" to make a DIMM disappear.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
-While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next check.
+While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next check, within
+five minutes or when you confirm it. While DIR/bmcs/NAME.board exists, it reports another identity.
 
 State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev

@@ -35,4 +35,11 @@ func TestFindTheOddServerHowTo(t *testing.T) {
 	f.Succeed("machine history SIM00006", "hardware difference accepted: BIOS setting LogicalProc=Disabled", "licensed per thread")
 	f.Succeed("machine inventory SIM00006", `0000:31:00.0 +network +15b3:101f +mlx5_core +x4, 16 GT/s +x8, 16 GT/s`, "3200 MT/s", "25 Gb/s")
 	f.Succeed("status", `machine SIM00006: 5 of 6 have network card .* has x4; 1 more difference\s+muster machine compare SIM00006`)
+
+	f.Succeed("machine approve SIM00001 --hostname web1 --yes --serial SIM00001 --wait")
+	f.Eventually("machine conditions web1", `comparison +.* ok\n`)
+	f.WriteFile("dev/memory-faults", "SIM00001 removed")
+	f.Eventually("machine conditions", `web1 +comparison +critical .*DIMM B8 \(4 GiB\) has disappeared`)
+	f.WriteFile("dev/memory-faults", "")
+	f.Eventually("machine conditions", "No conditions")
 }

@@ -23,8 +23,8 @@ func machineConditions(a *cmdutil.App) *cobra.Command {
 		Use:   "conditions [MACHINE]",
 		Short: "List the faults in machines' hardware",
 		Long: `List the faults that muster has found in disks and memory, through BMCs, by comparing
-inventories, and in burn-ins. For one machine, it also shows each remedy, and what was
-not checked.
+inventories, in burn-ins, and at the first boot of a cloud image. For one machine, it also
+shows each remedy, and what was not checked.
 
 A node with an unacknowledged critical condition gets no new placements. What runs on it
 stays: muster never drains or expunges a machine by itself.`,

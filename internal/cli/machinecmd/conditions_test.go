@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/testbed"
 )
 
 func TestHandleHardwareFaultsHowTo(t *testing.T) {
 	t.Parallel()
 	page, f := clitest.ReadPage(t, "how-to/handle-hardware-faults.md"), clitest.StartNodes(t, 3)
+	f.Eventually("machine conditions web3", `disk +.* ok\n`) // from the agent's first reports
 	f.WriteFile("motd.yaml", page.Blocks("yaml")[0])
 	injection, faults := regexp.MustCompile(`^\$ echo '(.*)' >> muster-dev/memory-faults\n`), ""
 	change := regexp.MustCompile(`\b(acknowledge|add|set)\b`)
@@ -41,4 +43,17 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 	if status := f.Succeed("status"); strings.Count(status, "Reallocated_Sector_Ct") != 1 {
 		t.Errorf("the status must show the disk once:\n%s", status)
 	}
+}
+
+// TestSimulatedBMCFaults uses the files that "muster dev" offers for a BMC's identity and sensors.
+func TestSimulatedBMCFaults(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.WriteFile("dev/bmcs/m01.board", "")
+	f.WriteFile("dev/bmcs/m01.hot", "")
+	_, address := f.Dev.BMC(1)
+	confirm := "machine bmc confirm web1 --username admin --yes --address " + address + " --password-file " + f.Dev.BMCPasswordFile()
+	f.Expect(cmdutil.ExitFailed, "", confirm, `reports "1/BOARD-SIM00001"`)
+	f.Succeed(confirm+" --accept-identity 1/BOARD-SIM00001", "is pinned")
+	f.Eventually("status", `node web1: "CPU1 Temp" is critical at 95 C; .*\(and 1 more condition\)`)
 }

@@ -42,12 +42,15 @@ func (d *Dev) openBMC(m *machine) error {
 		return err
 	}
 	file := filepath.Join(d.cfg.Dir, "bmcs", m.hw.Name)
+	while := func(suffix string) func() bool {
+		return func() bool {
+			_, err := os.Stat(file + suffix)
+			return err == nil
+		}
+	}
 	m.bmc = redfish.New(redfish.Config{
 		UUID: m.hw.UUID, Serial: m.hw.Serial, Username: BMCUser, Password: password, Machine: &m.power, IPMIPort: ipmiPort,
-		IsHot: func() bool {
-			_, err := os.Stat(file + ".hot")
-			return err == nil
-		},
+		IsHot: while(".hot"), ReportsBoard: while(".board"),
 	})
 	m.bmcServer = httptest.NewUnstartedServer(m.bmc)
 	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0) // a probe ends after the handshake

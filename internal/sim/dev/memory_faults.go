@@ -6,10 +6,11 @@ import (
 	"strings"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/sim"
 )
 
-// memoryFaultsFile has a line for each machine with a bad DIMM: its serial number, and "corrected" or "uncorrected".
+// memoryFaultsFile has a line for each machine with a bad DIMM: its serial number, and one of sim.MemoryFaults.
 const memoryFaultsFile = "memory-faults"
 
 func (d *Dev) setMemoryFaults(text string) {
@@ -19,10 +20,11 @@ func (d *Dev) setMemoryFaults(text string) {
 	faults := map[string]sim.MemoryFault{}
 	for line := range strings.Lines(text) {
 		switch f := strings.Fields(line); {
-		case len(f) == 2 && slices.Contains([]sim.MemoryFault{sim.MemoryCorrected, sim.MemoryUncorrected}, sim.MemoryFault(f[1])):
+		case len(f) == 2 && slices.Contains(sim.MemoryFaults, sim.MemoryFault(f[1])):
 			faults[f[0]] = sim.MemoryFault(f[1])
 		case len(f) > 0:
-			complain("ignoring %q; write a machine's serial number, then corrected or uncorrected", strings.TrimSpace(line))
+			complain("ignoring %q; write a machine's serial number, then one of %s",
+				strings.TrimSpace(line), api.JoinList(sim.MemoryFaults))
 		}
 	}
 	for _, m := range d.machines {

@@ -41,6 +41,8 @@ type Config struct {
 	IPMIPort           int // the port that it names for IPMI, if any
 	// IsHot, if set, says whether the processor is too hot.
 	IsHot func() bool
+	// ReportsBoard, if set, says whether it reports only the serial number of its board.
+	ReportsBoard func() bool
 	// Recording, if set, is served in place of the simulator's own resources and identity. Machine is
 	// then the system at the path System.
 	Recording Recording

@@ -263,6 +263,9 @@ func (s *Server) system() object {
 	if traits.SerialInSKU {
 		doc["SerialNumber"], doc["SKU"] = "BOARD-"+s.config.Serial, s.config.Serial
 	}
+	if s.config.ReportsBoard != nil && s.config.ReportsBoard() {
+		doc["UUID"], doc["SerialNumber"] = nil, "BOARD-"+s.config.Serial
+	}
 	if traits.Settings {
 		doc["@Redfish.Settings"] = object{"SettingsObject": link(settingsPath)}
 	}
