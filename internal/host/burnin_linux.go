@@ -20,7 +20,7 @@ import (
 func (e *env) burnInTools() *burnjob.Tools {
 	m := e.linuxMachine()
 	return &burnjob.Tools{
-		Disks:  func() ([]api.Disk, error) { return hardware.ReadDisks(m.Sys, m.Proc, m.Dev) },
+		Disks:  func() ([]api.Disk, error) { return hardware.ReadAllDisks(m.Sys, m.Proc, m.Dev) },
 		Memory: func() (total, available int64) { return hardware.ReadMemory(m.Proc) },
 	}
 }

@@ -208,7 +208,7 @@ func (j *job) run(ctx context.Context, m Machine) {
 	j.started = time.Now()
 	begin(api.BurnInCheck{Part: api.BurnInMemory}, func() api.BurnInCheck { return m.TestMemory(ctx, duration) })
 	for _, d := range disks {
-		if c := describeDisk(d); c.State == api.BurnInSkipped {
+		if c := describeDisk(d); c.State != "" {
 			j.checks = append(j.checks, c)
 		} else {
 			begin(c, func() api.BurnInCheck { return m.TestDisk(ctx, d, duration) })
@@ -216,7 +216,7 @@ func (j *job) run(ctx context.Context, m Machine) {
 	}
 }
 
-// describeDisk returns the check of d before its test.
+// describeDisk returns the check of d before its test. That has a state if d gets no test.
 func describeDisk(d api.Disk) api.BurnInCheck {
 	c := api.BurnInCheck{Part: "disk/" + cmp.Or(strings.TrimSpace(d.Serial), strings.TrimPrefix(d.Path, "/dev/")), Size: d.Size}
 	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
@@ -225,6 +225,8 @@ func describeDisk(d api.Disk) api.BurnInCheck {
 		c.State, c.Problem = api.BurnInSkipped, "it is on a storage network, and other machines may use it"
 	case d.Removable:
 		c.State, c.Problem = api.BurnInSkipped, "it is removable"
+	case d.Unusable != "":
+		c.State, c.Problem = api.BurnInIncomplete, d.Unusable
 	}
 	return c
 }

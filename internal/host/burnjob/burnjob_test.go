@@ -110,3 +110,10 @@ func TestStoppedOrderDoesNotStartAgain(t *testing.T) {
 		}
 	})
 }
+
+func TestUnusableDriveIsNoPass(t *testing.T) {
+	c := describeDisk(api.Disk{Serial: "DEAD", Unusable: "it reports no capacity"})
+	if c.State != api.BurnInIncomplete || c.Problem != "it reports no capacity" {
+		t.Errorf("got %+v", c)
+	}
+}
