@@ -26,7 +26,8 @@ var (
 	})
 	untestedQuery = db.Define("burn-ins/untested", `
 SELECT server_uuid FROM registrations r WHERE state = 'awaiting_setup' AND session <> '' AND surveyed_at IS NOT NULL
- AND NOT EXISTS (SELECT 1 FROM burn_ins b WHERE b.server_uuid = r.server_uuid) ORDER BY server_uuid`)
+ AND NOT EXISTS (SELECT 1 FROM burn_ins b WHERE b.server_uuid = r.server_uuid AND (b.state <> 'passed' OR b.seconds >= $1))
+ORDER BY server_uuid`)
 	waitingStatesQuery = db.Define("burn-ins/of-waiting", `
 SELECT r.server_uuid, b.state FROM registrations r JOIN burn_ins b ON b.server_uuid = r.server_uuid
 WHERE r.state = 'awaiting_setup'`)
@@ -153,19 +154,21 @@ func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
 }
 
 // StartPolicyBurnIns starts the burn-in that the boot policy asks for on each waiting machine that has had
-// none. It repeats none, because a machine that crashes under load would otherwise do so forever.
+// none, or has passed only a shorter one. It repeats no other, because a machine that crashes under load
+// would otherwise do so forever.
 func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 	var policy api.BootPolicy
 	untested, err := db.Load(ctx, s.Snapshot, "finding untested machines", func(r *db.ReadTx) (_ []string, err error) {
 		if policy, err = store.FindBootPolicy(r); err != nil || policy.BurnInSeconds == 0 {
 			return nil, err
 		}
-		return db.Column[string](r, untestedQuery, nil)
+		return db.Column[string](r, untestedQuery, []any{int64(policy.BurnInSeconds)})
 	})
 	for _, uuid := range untested {
 		failure := s.Write(ctx, "starting a burn-in", now, api.SystemCaller, func(t *store.Tx) error {
 			m, b, err := find(t, uuid)
-			if err == nil && b == nil && m.StoredState == api.AwaitingSetup {
+			due := b == nil || b.State == api.BurnInPassed && b.Seconds < policy.BurnInSeconds
+			if err == nil && due && m.StoredState == api.AwaitingSetup {
 				_, err = start(t, m, policy.BurnInSeconds)
 			}
 			return err

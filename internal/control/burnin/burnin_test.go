@@ -269,6 +269,19 @@ func TestPolicy(t *testing.T) {
 		r := result(api.BurnInPassed, 1)
 		r.ID = b.ID
 		p.OK(p.Enroll.ReportBurnIn(ctx, good.UUID, api.BusBurnInReport{Session: good.Session, Report: r}))
+
+		// A pass that is shorter than the policy does not count.
+		policy = MustCall(p, p.Admin.BootPolicy)
+		policy.BurnInSeconds = 61
+		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
+		p.WantErrorText(approve(good, ""), api.AwaitsBurnInWarning)
+		p.PollUntil("the policy starts a longer one", func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
+		p.Advance(61 * time.Second)
+		_, err = good.Announce()
+		p.OK(err)
+		p.OK(good.Survey())
+		r.ID = b.ID
+		p.OK(p.Enroll.ReportBurnIn(ctx, good.UUID, api.BusBurnInReport{Session: good.Session, Report: r}))
 		p.OK(approve(good, ""))
 	})
 }

@@ -109,7 +109,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 // warnOfBurnIn adds a warning if the machine has not passed the burn-in that the policy asks for, or that it began.
 func (g *SetupInputs) warnOfBurnIn(r *db.ReadTx) error {
 	b, err := store.FindBurnIn(r, g.Registration.ServerUUID)
-	if g.Policy.BurnInSeconds > 0 && (b == nil || b.State != api.BurnInPassed) {
+	if g.Policy.BurnInSeconds > 0 && (b == nil || b.State != api.BurnInPassed || b.Seconds < g.Policy.BurnInSeconds) {
 		g.Warnings = append(g.Warnings, api.AwaitsBurnInWarning)
 	}
 	switch {
