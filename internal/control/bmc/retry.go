@@ -23,9 +23,10 @@ const (
 	silenceLimit = 15 * time.Second
 	// resendInterval is how long an accepted request has to take effect before it is sent again.
 	resendInterval = 5 * time.Second
-	// loginPause precedes the repetition of a refused login.
-	loginPause = 10 * time.Second
 
+	// LoginPause precedes the repetition of a refused login. That is the last attempt, so it is as late
+	// as a fence can afford.
+	LoginPause = 20 * time.Second
 	// MaxRefusedLogins is one less than the fewest failures after which a vendor locks an account.
 	MaxRefusedLogins = 2
 	// LockoutWindow is longer than the time for which BMCs count failed logins by default.
@@ -35,7 +36,7 @@ const (
 // A LoginRecord counts a BMC's refused logins across all connections and replicas.
 type LoginRecord interface {
 	// Check returns an error if another refusal could lock the account: the last MaxRefusedLogins
-	// were refused, the last of them within LockoutWindow.
+	// were refused, the last of them within LockoutWindow. It may wait, after another caller was refused.
 	Check(ctx context.Context) error
 	// Save records the outcome of a login.
 	Save(ctx context.Context, accepted bool) error
@@ -169,7 +170,7 @@ func (c *caller) withPassword(ctx context.Context, send func() error) error {
 		}
 	}
 	if refused && workedBefore && c.refusals < MaxRefusedLogins {
-		return &temporaryError{err, loginPause}
+		return &temporaryError{err, LoginPause}
 	}
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/testbed"
@@ -118,6 +119,25 @@ func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
 			p.Errorf("after the pause: %q", failure)
 		}
 	})
+}
+
+var refusalsQuery = db.Define("test/refusals", `SELECT CAST(refusals AS text) FROM bmcs WHERE server_uuid = $1`)
+
+func TestFenceOutlastsABriefRefusal(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	r.Advance(time.Minute)
+	r.waitFor("a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
+
+	const rest = 3 * time.Second // of the pause
+	r.Advance(bmc.LoginPause - rest)
+	time.AfterFunc(rest-time.Second, func() { r.bmc.SetPassword("secret") })
+	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 1 {
+		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	}
 }
 
 func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {

@@ -87,13 +87,13 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 
 // callBMC carries out the lease's operation, if it has one, and then reads the power state.
 func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerObservation, error) {
-	timeout := powerPollTimeout
+	timeout, reserve := powerPollTimeout, forPoll
 	if l.Run != nil {
-		timeout = powerActionTimeout
+		timeout, reserve = powerActionTimeout, forPerson
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	controller, err := s.connectBMC(ctx, l.BMC, l.LegacyBoot)
+	controller, err := s.connectBMC(ctx, l.BMC, l.LegacyBoot, reserve)
 	if err != nil {
 		return PowerObservation{State: api.PowerUnknown, At: s.Now()}, err
 	}

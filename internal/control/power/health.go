@@ -136,7 +136,7 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) error {
 func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *bmc.Inventory) {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
-	controller, err := s.connectBMC(ctx, c.BMC, false)
+	controller, err := s.connectBMC(ctx, c.BMC, false, forHealthCheck)
 	if err != nil {
 		return bmc.Unchecked(c.logCursor, describeBMCError(err)), nil
 	}

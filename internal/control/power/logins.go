@@ -9,6 +9,7 @@ import (
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/sys/ctxtime"
 )
 
 var (
@@ -18,32 +19,56 @@ var (
 	clearRefusalsQuery = db.Define("bmcs/clear-refusals", `UPDATE bmcs SET refusals = 0 WHERE bmc_id = $1`)
 )
 
+// A loginReserve is how long after a refused login a caller leaves the last attempt to those that a person
+// or a fence waits for. Otherwise a BMC that refuses the right password for a moment would use up both attempts.
+type loginReserve time.Duration
+
+const (
+	forPerson      loginReserve = 0
+	forPoll                     = loginReserve(powerPollInterval)
+	forHealthCheck              = loginReserve(bmc.LockoutWindow) // it could coincide with a poll
+)
+
 // A loginRecord is the bmc.LoginRecord of one connection. Polls, actions and consoles on all replicas
 // share its count, so that together they cannot lock the account. A new confirmation starts at zero.
 type loginRecord struct {
 	s        *Service
 	bmc      *store.BMC
-	refusals int // as Check last read it
+	reserve  loginReserve
+	refusals int  // as Check last read it
+	paused   bool // since the last refusal, by Check or by the retry policy
 }
 
 func (l *loginRecord) Check(ctx context.Context) error {
-	var at int64
+	var micros int64
 	if err := l.s.Read(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) error {
-		_, err := r.Get(refusalsQuery, []any{l.bmc.ID}, &l.refusals, &at)
+		_, err := r.Get(refusalsQuery, []any{l.bmc.ID}, &l.refusals, &micros)
 		return err
 	}); err != nil {
 		return bmc.Temporary(err)
 	}
-	next := db.FromMicros(at).Add(bmc.LockoutWindow)
-	if l.refusals >= bmc.MaxRefusedLogins && l.s.Now().Before(next) {
+	at := db.FromMicros(micros)
+	switch age := max(l.s.Now().Sub(at), 0); {
+	case l.refusals == 0:
+	case l.refusals >= bmc.MaxRefusedLogins && age < bmc.LockoutWindow:
 		return fmt.Errorf("%w, so muster does not log in before %s, to keep the account from being locked; "+
-			"run muster machine bmc confirm %s", bmc.ErrCredentials, next.UTC().Format(time.RFC3339), l.bmc.MachineID())
+			"run muster machine bmc confirm %s",
+			bmc.ErrCredentials, at.Add(bmc.LockoutWindow).UTC().Format(time.RFC3339), l.bmc.MachineID())
+	case age < time.Duration(l.reserve):
+		return fmt.Errorf("%w; muster tries once more, and if they have changed, run muster machine bmc confirm %s",
+			bmc.ErrCredentials, l.bmc.MachineID())
+	case age < bmc.LoginPause && !l.paused:
+		if err := ctxtime.Sleep(ctx, bmc.LoginPause-age); err != nil {
+			return err
+		}
+		l.paused = true
+		return l.Check(ctx)
 	}
 	return nil
 }
 
 func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
-	if accepted && l.refusals == 0 {
+	if l.paused = !accepted; accepted && l.refusals == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
