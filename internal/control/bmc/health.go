@@ -110,6 +110,13 @@ type event struct {
 	ends     bool // the entry says that the fault is over
 }
 
+// mayCorrupt reports whether the fault is of a kind that may have corrupted data.
+func (e event) mayCorrupt() bool {
+	return e.kind == kindMemory || e.kind == kindProcessor || e.kind == kindBus
+}
+
+func (e event) isCritical() bool { return e.mayCorrupt() && e.severity == api.SeverityCritical }
+
 // addEvents reports the newest event of each key. events are in the order in which they happened.
 //
 // An event is critical only if it may have corrupted data. Any other fault that lasts is also shown by a
@@ -118,14 +125,13 @@ func (h *healthCheck) addEvents(events []event) {
 	seen := map[string]bool{}
 	for i := len(events) - 1; i >= 0; i-- {
 		e := events[i]
-		corrupts := e.kind == kindMemory || e.kind == kindProcessor || e.kind == kindBus
-		if seen[e.key] || e.ends && corrupts {
+		if seen[e.key] || e.ends && e.mayCorrupt() {
 			continue
 		}
 		if seen[e.key] = true; e.ends {
 			continue
 		}
-		if !corrupts {
+		if !e.isCritical() {
 			e.severity = api.SeverityWarning
 		}
 		h.add(condition.Finding{

@@ -66,6 +66,35 @@ func TestRedfishHealth(t *testing.T) {
 	}
 }
 
+func TestFloodOfEventsHidesNoFault(t *testing.T) {
+	server, _ := newServer(redfish.Traits{})
+	c, cursor := connect(t, listen(t, server)), ""
+	after := func(dimm string, flood int) Health {
+		if dimm != "" {
+			server.Log("Critical", "Uncorrectable ECC error in DIMM "+dimm)
+		}
+		for range flood {
+			server.Log("OK", "A user has logged in")
+		}
+		h := c.Health(t.Context(), cursor)
+		cursor = h.LogCursor
+		return h
+	}
+	wantHealth(t, after("A1", 250), `critical log/memory/.*DIMM A1.*`)
+	wantHealth(t, after("", 0))
+	wantHealth(t, after("B2", 130), `critical log/memory/.*DIMM B2.*`)
+	wantHealth(t, after("", 130))
+	wantHealth(t, after("C3", maxNewLogEntries+200), `warning log/missed: .*`)
+	wantHealth(t, after("", 0))
+}
+
+func TestPartThatIsRatedWorseThanItsSystem(t *testing.T) {
+	h := &healthCheck{redact: func(s string) string { return s }}
+	h.addWorseRating("memory", "the memory", status{HealthRollup: "Critical"}, status{Health: "OK"})
+	h.addWorseRating("processors", "the processors", status{Health: "Warning"}, status{Health: "Critical"})
+	wantHealth(t, h.Health, "critical health/memory: the BMC rates the memory as critical")
+}
+
 func TestUnreadPartsAreUnchecked(t *testing.T) {
 	server, _ := newServer(redfish.Traits{})
 	c := connect(t, listen(t, server))

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"strings"
 
 	ipmi "github.com/bougou/go-ipmi/pkg/client"
@@ -231,7 +232,7 @@ func (d *ipmiDriver) checkSensors(ctx context.Context, h *healthCheck, sensors [
 		})
 		if err != nil && !errors.As(err, new(completionError)) {
 			return err
-		} else if isTemporary(err) { // other codes stand for a part that is absent or off
+		} else if err != nil && !isAbsent(err) {
 			failure = err
 		}
 		if severity, message := s.judge(value, active); severity != "" {
@@ -239,6 +240,13 @@ func (d *ipmiDriver) checkSensors(ctx context.Context, h *healthCheck, sensors [
 		}
 	}
 	return failure
+}
+
+// isAbsent reports whether a BMC refused a reading because the part is absent or off, or the sensor has none.
+func isAbsent(err error) bool {
+	const invalidData, illegalForSensor, notInThisState = 0xcc, 0xcd, 0xd5
+	codes := []completionError{codeNotPresent, invalidData, illegalForSensor, notInThisState}
+	return slices.ContainsFunc(codes, func(code completionError) bool { return hasCode(err, code) })
 }
 
 func (s sensor) judge(value uint8, active uint16) (_ api.Severity, message string) {

@@ -83,6 +83,13 @@ func (h *healthCheck) addRating(key, what string, s status, causes []string) {
 	h.add(f)
 }
 
+// addWorseRating reports a part whose fault the rating of its system does not include.
+func (h *healthCheck) addWorseRating(key, what string, s, system status) {
+	if s.severity() != "" && s.isInUse() && s.severity() != system.severity() && system.severity() != api.SeverityCritical {
+		h.addRating(key, what, s, nil)
+	}
+}
+
 func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	w, err := d.startWalk(ctx)
 	var system ratedSystem
@@ -98,6 +105,8 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	} else if system.Status.Health == "" && system.Status.HealthRollup == "" {
 		h.skip(keyHealth+"system", "the system's health", errNotOffered)
 	}
+	h.addWorseRating("memory", "the memory", system.MemorySummary.Status, system.Status)
+	h.addWorseRating("processors", "the processors", system.ProcessorSummary.Status, system.Status)
 	w.checkLogs(h, system.LogServices) // first, because the sensors can take up all requests
 	all, err := w.members(w.root.Chassis, nil)
 	if err != nil {
@@ -106,11 +115,8 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	}
 	hasSensors := false
 	for _, chassis := range slices.DeleteFunc(all, w.belongsToOtherHost) {
-		name, s := baseName(chassis.Path), chassis.Status.severity()
-		if s != "" && chassis.Status.isInUse() && s != system.Status.severity() &&
-			system.Status.severity() != api.SeverityCritical {
-			h.addRating("chassis/"+name, fmt.Sprintf("chassis %q", name), chassis.Status, nil)
-		}
+		name := baseName(chassis.Path)
+		h.addWorseRating("chassis/"+name, fmt.Sprintf("chassis %q", name), chassis.Status, system.Status)
 		c := &sensorCheck{walk: w, h: h, chassis: name, names: map[string]int{}}
 		c.checkChassis(chassis)
 		hasSensors = hasSensors || len(c.names) > 0 || h.Unchecked[keySensor+name+"/"] != ""

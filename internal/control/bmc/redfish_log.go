@@ -5,15 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/condition"
 )
 
-// Only the newest entries of a log are read. An event stays a condition after it has left them.
+// Each check reads the newest entries of a log. An event stays a condition after it has left them.
+// Older entries, up to maxNewLogEntries, are read once, so that a flood cannot hide a critical event.
 const (
 	logWindow        = 100
 	maxLinkedEntries = 32 // of a log that takes a request for each
@@ -56,8 +59,17 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	}
 	var events []event
 	failures := []error{err, managerErr}
+	cursor, _ := url.ParseQuery(h.LogCursor) // has the newest entry that was read of each log
 	for _, service := range services {
-		entries, count, err := w.newestEntries(service.Entries.Path)
+		path := service.Entries.Path
+		entries, count, err := w.newestEntries(path)
+		if name := fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(path))); err == nil && len(entries) > 0 {
+			var older []event
+			if older, err = w.olderEvents(h, path, entries, count, cursor.Get(name)); err == nil {
+				cursor.Set(name, fmt.Sprint(entries[len(entries)-1].number()))
+			}
+			events = append(events, older...)
+		}
 		if errors.Is(err, errTooLarge) {
 			err = errors.New("it is larger than 1 MiB; save it, and clear it in the BMC's console")
 		}
@@ -70,6 +82,7 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 		events = append(events, w.findEvents(entries)...)
 	}
 	h.addEvents(events)
+	h.LogCursor = cursor.Encode()
 	for _, err := range failures {
 		if err != nil && !errors.Is(err, errNotOffered) {
 			h.skip(keyLog, "the event log", err)
@@ -123,6 +136,66 @@ func (w *walk) newestEntries(path string) (_ []logEntry, count int, err error) {
 		}
 	}
 	return entries, count, nil
+}
+
+// olderEvents returns the critical events between the entry with the number last, if there is one, and the
+// newest entries. If the BMC does not list them all, it adds a warning, and does not ask again.
+func (w *walk) olderEvents(h *healthCheck, path string, newest []logEntry, count int, last string) ([]event, error) {
+	var first uint64
+	if n, err := strconv.ParseUint(last, 10, 64); err == nil && n <= newest[len(newest)-1].number() { // or it was cleared
+		first = n + 1
+	}
+	before := newest[0].number()
+	if count <= len(newest) || before <= first {
+		return nil, nil
+	}
+	older, complete := w.entriesBetween(path, count, first, before)
+	if w.failure != nil {
+		return nil, w.failure
+	}
+	if !complete && last != "" {
+		h.add(condition.Finding{
+			Key: keyLog + "missed", Severity: api.SeverityWarning, OneTime: true, Occurrence: last,
+			Message: "the BMC logged more events than muster could read", Remedy: "look for faults in the BMC's event log",
+		})
+	}
+	return slices.DeleteFunc(w.findEvents(older), func(e event) bool { return !e.isCritical() }), nil
+}
+
+// entriesBetween returns the entries from one number and before another, oldest first, and whether those are all.
+func (w *walk) entriesBetween(path string, count int, first, before uint64) (found []logEntry, complete bool) {
+	seen := map[uint64]bool{}
+	var page logPage
+	if w.load(path, &page) != nil || len(page.Members) == 0 {
+		return nil, false
+	}
+	size := len(page.Members)
+	ascending := page.Members[0].number() <= page.Members[size-1].number()
+	// Pages are read from the newest to the oldest. The first one is at hand.
+	for read := 0; read < min(count, maxNewLogEntries) && !complete; read += size {
+		skip, members := read, page.Members
+		if ascending {
+			skip = max(count-read-size, 0)
+		}
+		if skip > 0 {
+			var next logPage
+			if w.load(fmt.Sprintf("%s?$skip=%d", path, skip), &next) != nil {
+				break
+			}
+			members = next.Members
+		}
+		for _, e := range members {
+			n := e.number()
+			if first <= n && n < before && !seen[n] {
+				found = append(found, e)
+			}
+			seen[n], complete = true, complete || n <= first
+		}
+	}
+	complete = complete || len(seen) >= count
+	slices.SortFunc(found, func(a, b logEntry) int { return cmp.Compare(a.number(), b.number()) })
+	// A log that only links its entries would take a request for each.
+	return found, complete && !slices.ContainsFunc(found, func(e logEntry) bool { return e.ID == "" && e.Message == "" })
 }
 
 var (
