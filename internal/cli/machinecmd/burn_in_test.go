@@ -43,7 +43,8 @@ func TestBurnInHowTo(t *testing.T) {
 	f.Eventually("machine burn-in show SIM00002", `disk/SIM00002-1 +running`)
 	f.Succeed("machine show SIM00002", `burn-in +running: \d+% of 8 h`)
 	f.Succeed("status", "burn-in: running")
-	f.Expect(cmdutil.ExitFailed, "", "machine approve SIM00002 SIM00004 --dry-run", `SIM00002.* has not passed one`)
+	f.Expect(cmdutil.ExitConflict, "", "machine approve SIM00002 SIM00004 --dry-run",
+		`SIM00002.* has not passed one`, `SIM00004.* has not passed one`) // its pass was shorter than the policy
 	f.AddNode("SIM00002", "web2")
 	f.Expect(cmdutil.ExitFailed, "", "machine burn-in show web2 --wait", "canceled", "setup was approved")
 	f.Expect(cmdutil.ExitConflict, "", "machine burn-in start web2", "not drained")
