@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 )
 
 func TestSettings(t *testing.T) {
@@ -32,7 +33,12 @@ func TestSettings(t *testing.T) {
 		{configs("a: ["), "Unchecked:[cloud-init's settings in 0.cfg"},
 		{Settings{Identify: File{"id.cfg", "datasource: Azure\n"}}, `"datasource" in id.cfg`},
 		{Settings{Identify: File{"id.cfg", "policy: enabled\n"}}, ""},
-		{arguments("\tlinux /vmlinuz ro ds=nocloud;s=/seed rootflags=ds=x\n# linux ds=ec2"), ""},
+		{arguments("\tlinux /vmlinuz ro ds=nocloud;h=web rootflags=ds=x\n# linux ds=ec2"), ""},
+		{arguments("\tlinux /vmlinuz ro ds=nocloud-net\\;s=http://packer/"), "names a seed that replaces"},
+		{configs("datasource: {NoCloud: {seedfrom: 'http://packer/'}}"), "seedfrom in 0.cfg"},
+		{configs("datasource: {NoCloud: {seedfrom: /seed/}}", "datasource: {NoCloud: {seedfrom: null}}"), ""},
+		{fstab("/dev/vda15 /boot/efi vfat defaults"), "Unchecked:[whether /dev/vda15"},
+		{fstab("/dev/xvdb /mnt auto defaults,nofail\n/dev/vg/home /home xfs defaults"), ""},
 		{arguments("\tlinux /vmlinuz ro cloud-init=disabled\n"), "argument cloud-init=disabled"},
 		{arguments("options root=LABEL=root ds=openstack\n"), "argument ds=openstack"},
 		{fstab("a /var/tmp xfs noexec\nb /var/log xfs noexec\n#c /var xfs noexec\nd /usr xfs noexec,exec"), ""},
@@ -61,7 +67,7 @@ func TestCheckImage(t *testing.T) {
 		"unchecked: the driver of the system":    func(_ *api.ImageVariant, m *Machine) { m.Disk.Transport = "SCSI" },
 		"lacks the driver vmd, for the system":   func(_ *api.ImageVariant, m *Machine) { m.Modules["/dev/d"] = []string{"nvme", "vmd"} },
 		"driver hpsa in its initramfs":           func(_ *api.ImageVariant, m *Machine) { m.Modules["/dev/d"] = []string{"hpsa"} },
-		"lacks the driver bonding":               func(_ *api.ImageVariant, m *Machine) { m.OtherModules = []string{"bonding"} },
+		"lacks the driver bonding":               func(_ *api.ImageVariant, m *Machine) { m.Links = []resource.Link{{Type: resource.LinkBond}} },
 		"would never connect: no cloud-init":     func(v *api.ImageVariant, _ *Machine) { v.System.Obstacles = []string{"no cloud-init"} },
 		"[unchecked: all] <nil>":                 func(v *api.ImageVariant, _ *Machine) { v.System = &api.ImageSystem{Unchecked: []string{"all"}} },
 		"unchecked: the image's cloud-init":      func(v *api.ImageVariant, _ *Machine) { v.System = nil },
@@ -75,6 +81,16 @@ func TestCheckImage(t *testing.T) {
 		change(&v, &m)
 		if got := fmt.Sprint(CheckImage("noble", v, m)); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)
+		}
+	}
+}
+
+func TestNetplanWarning(t *testing.T) {
+	m := Machine{Links: []resource.Link{{LinkSettings: resource.LinkSettings{Routes: []resource.Route{{Table: 7}}}}}}
+	for system, want := range map[*api.ImageSystem]bool{nil: true, {}: true, {Netplan: true}: false} {
+		got := fmt.Sprint(CheckImage("noble", api.ImageVariant{Disk: new(api.DiskImage), System: system}, m))
+		if strings.Contains(got, "needs netplan") != want {
+			t.Errorf("%+v: got %s", system, got)
 		}
 	}
 }
