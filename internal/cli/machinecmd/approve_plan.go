@@ -152,7 +152,11 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 	}
 	a.PrintTable(w, header, rows)
 	for _, u := range p.Unused {
-		fmt.Fprintf(w, "%s is unused: %s\n", diskcmd.DiskPaths(u.Disk), display.Clean(u.Reason))
+		verdict := " is unused"
+		if u.Clear {
+			verdict = "" // the reason says that it is cleared
+		}
+		fmt.Fprintf(w, "%s%s: %s\n", diskcmd.DiskPaths(u.Disk), verdict, display.Clean(u.Reason))
 	}
 	if p.Rebuild {
 		a.Warn(w, "this machine's existing pool would be replaced")
