@@ -216,7 +216,7 @@ func (g *erasureGuest) powerOn(swapped bool) {
 	}
 	must[lab.Line](g.t)(g.WaitFor(g.ctx, mark, regexp.MustCompile("job control turned off")))
 	g.run("export PATH=/bin:/sbin PS1=; mount -t devtmpfs dev /dev; mount -t proc proc /proc; mount -t sysfs sys /sys; stty cols 500")
-	g.run("modprobe -a virtio_pci virtio_blk ata_piix sd_mod btrfs && until [ -e /dev/sda ]; do sleep 1; done")
+	g.run("modprobe -a virtio_blk ata_piix sd_mod btrfs && until [ -e /dev/sda ]; do sleep 1; done")
 	g.run(`disk() { echo /dev/$(grep -lx $1 /sys/block/*/serial | cut -d/ -f4); }`)
 	g.run(`namespace() { echo /dev/$(grep -l $1 /sys/block/nvme?n$2/device/serial | cut -d/ -f4); }`)
 }
