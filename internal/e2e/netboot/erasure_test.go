@@ -119,7 +119,7 @@ func TestLabErasure(t *testing.T) {
 func (g *erasureGuest) checkHolders() {
 	const lvm = "lvm %s --config 'activation{udev_sync=0 udev_rules=0} devices{obtain_device_list_from_udev=0}' -qq"
 	refused := func(holder string) { g.t.Helper(); g.fails("$a", api.ErasureReasonInUse, holder) }
-	g.run("a=$(disk STACKED); b=$(disk PARTNER); export DM_DISABLE_UDEV=1 MDADM_NO_UDEV=1; modprobe -a raid1 dm-crypt")
+	g.run("a=$(disk STACKED); b=$(disk PARTNER); export DM_DISABLE_UDEV=1 MDADM_NO_UDEV=1; modprobe -a raid1 dm-crypt crypto_null")
 	g.run("echo , | sfdisk -q $a && mdadm -q --create /dev/md0 --run --assume-clean -e1.2 -l1 -n2 ${a}1 $b")
 	refused("/dev/md0, which also uses /dev/vd")
 	g.run("mdadm -q --stop /dev/md0 && mdadm --zero-superblock ${a}1 $b")
@@ -183,7 +183,10 @@ func (g *erasureGuest) buildImage() {
 	c := exec.CommandContext(g.ctx, "sh", append([]string{"-c", script, g.Dir}, guestTools...)...)
 	c.Stderr = t.Output()
 	initrd := must[[]byte](t)(c.Output())
-	dir := must[string](t)(image.Build(g.ctx, image.Options{Name: "erasure", InitrdOnly: true, Out: g.Path("image"), Cache: labCache(), Host: g.Path("erase")}))
+	dir := must[string](t)(image.Build(g.ctx, image.Options{
+		Name: "erasure", InitrdOnly: true, Modules: []string{"crypto_null"},
+		Out: g.Path("image"), Cache: labCache(), Host: g.Path("erase"),
+	}))
 	built, blobs, err := image.ReadDir(dir)
 	if err != nil {
 		t.Fatal(err)
