@@ -221,7 +221,9 @@ func (g *erasureGuest) powerOn(swapped bool) {
 	g.run("export PATH=/bin:/sbin PS1=; mount -t devtmpfs dev /dev; mount -t proc proc /proc; mount -t sysfs sys /sys; stty cols 500")
 	g.run("modprobe -a virtio_blk ata_piix sd_mod btrfs && until [ -e /dev/sda ]; do sleep 1; done")
 	g.run(`disk() { echo /dev/$(grep -lx $1 /sys/block/*/serial | cut -d/ -f4); }`)
-	g.run(`namespace() { echo /dev/$(grep -l $1 /sys/block/nvme?n$2/device/serial | cut -d/ -f4); }`)
+	// Linux scans namespaces in parallel, so the number in a device's name need not be the namespace's ID.
+	g.run(`namespace() { for d in /sys/block/nvme?n?; do ` +
+		`grep -q $1 $d/device/serial && grep -qx $2 $d/nsid && echo /dev/${d##*/}; done; }`)
 }
 
 // run runs a command that must succeed, and returns its output.
