@@ -40,8 +40,8 @@ DIR/bmcs/NAME, where NAME is m01 for SIM00001. The password of its user admin is
 
 With --demo, the fleet is already in use: three racks with 18 nodes, five modules,
 three machines that await approval, and one unhealthy replica to diagnose. The nodes' BMCs
-are confirmed, and each storage node has a spare disk. Only these nodes report the parts that
-"muster machine compare" needs. Events go to DIR/events.log.
+are confirmed, each storage node has a spare disk, one node has a condition, and two machines
+differ from their peers. Events go to DIR/events.log.
 
 Simulated nodes apply their declarations, and placements become healthy immediately,
 so you can try modules, plans and removals. To make a module version fail, set the path
@@ -53,7 +53,7 @@ by "failing", "worn", "slow", "corrupt", "unusable" or "removed". Only a burn-in
 a slow disk. The last three degrade the pool of a member. Delete a line to undo it.
 A setup plan shows the disks as they were when the machine booted.
 In DIR/memory-faults, follow a machine's serial number with "corrected" or "uncorrected",
-or, for a node of the demo, with "removed" to make a DIMM disappear.
+or with "removed" to make a DIMM disappear. SIM00011 and SIM00013 differ from their peers.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
 While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next check, within

@@ -31,6 +31,7 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 	if verbose {
 		level = slog.LevelDebug
 	}
+	cfg.Hardware = dev.Hardware
 	cfg.Linked, cfg.SecurityUpdates = true, !cfg.Demo // the demo has one problem, which its tutorial follows
 	cfg.Log = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: level}))
 	screen := newDevScreen(a)

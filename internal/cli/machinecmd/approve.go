@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/approval"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/explain"
 )
 
 const approveLong = `Approve machines that await setup, which destroys the data on the planned disks. With
@@ -25,8 +26,9 @@ const approveLong = `Approve machines that await setup, which destroys the data 
 For one machine, it shows every disk and asks you to type the serial number (or the
 UUID, if there is none). For several, or with --selector, it groups equal plans and
 asks once for all machines whose disks are empty. A machine with data, or with a disk
-that could not be read, still needs its own serial number. A failure of one machine
-does not stop the others.
+that could not be read, still needs its own serial number. One with a critical
+condition, such as a failed burn-in, is left out. A failure of one machine does not
+stop the others.
 
 An approval is bound to the disks that were planned. If one has changed by the time
 setup starts, the machine refuses to install. In a script, pass the digest of a dry
@@ -242,7 +244,11 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		}
 		return o.PrintResult(p, func(w io.Writer) {
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
-			printConfirmHint(w, p.Digest, len(withData))
+			serials := len(withData)
+			if explain.Hold(p) != "" {
+				serials = 1
+			}
+			printConfirmHint(w, p.Digest, serials)
 		})
 	}
 	if r.DisconnectReason != "" {

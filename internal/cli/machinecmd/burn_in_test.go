@@ -7,7 +7,6 @@ import (
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )
@@ -16,15 +15,8 @@ import (
 func TestBurnInHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/burn-in-a-machine.md")
-	f := clitest.Start(t, 6, func(cfg *dev.Config) {
-		cfg.Hardware = func(n int) *sim.Machine {
-			m := sim.Hardware(n)
-			m.Disks = nil
-			m.AddDisks(2, 960e9, true)
-			return m
-		}
-	})
-	for _, n := range "123456" {
+	f := clitest.Start(t, 9, func(cfg *dev.Config) { cfg.Hardware = dev.Hardware })
+	for _, n := range "123456789" {
 		f.Eventually("machine approve --dry-run SIM0000"+string(n), "dry run")
 	}
 	injection := regexp.MustCompile(`^\$ printf '(.*)' > muster-dev/disk-faults\n`)
@@ -38,13 +30,15 @@ func TestBurnInHowTo(t *testing.T) {
 		}
 	}
 
+	f.Succeed("machine history SIM00002", `critical condition: disk/SIM00002-1 failed .*\(input/output error\)\n`)
+	f.Succeed("machine approve SIM00002 --dry-run", "--serial SERIAL")
 	f.Expect(cmdutil.ExitFailed, "", "machine burn-in start SIM00002 SIM00003 --duration 1s --dry-run", "2 of 2 did not start", "boot policy")
 	f.Succeed("machine burn-in start SIM00002 SIM00003")
 	f.Eventually("machine burn-in show SIM00002", `disk/SIM00002-1 +running`)
 	f.Succeed("machine show SIM00002", `burn-in +running: \d+% of 8 h`)
 	f.Succeed("status", "burn-in: running")
 	f.Expect(cmdutil.ExitConflict, "", "machine approve SIM00002 SIM00004 --dry-run",
-		`SIM00002.* has not passed one`, `SIM00004.* has not passed one`) // its pass was shorter than the policy
+		`SIM00002.* critical condition`, `SIM00004.* has not passed one`) // its pass was shorter than the policy
 	f.AddNode("SIM00002", "web2")
 	f.Expect(cmdutil.ExitFailed, "", "machine burn-in show web2 --wait", "canceled", "setup was approved")
 	f.Expect(cmdutil.ExitConflict, "", "machine burn-in start web2", "not drained")

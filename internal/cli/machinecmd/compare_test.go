@@ -5,26 +5,12 @@ import (
 	"testing"
 
 	"muster.internal/internal/cli/clitest"
-	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 )
 
 func TestFindTheOddServerHowTo(t *testing.T) {
 	t.Parallel()
-	f := clitest.Start(t, 6, func(c *dev.Config) {
-		c.Hardware = func(n int) *sim.Machine {
-			m := sim.Hardware(n)
-			m.Disks = nil
-			m.AddDisks(2, 960e9, true)
-			switch m.Equip(0); n {
-			case 4:
-				m.RemoveDIMM("A7")
-			case 6:
-				m.Parts.PCI[1].Link.Width, m.Parts.Settings["LogicalProc"] = 4, "Disabled"
-			}
-			return m
-		}
-	})
+	f := clitest.Start(t, 13, func(c *dev.Config) { c.Hardware = dev.Hardware })
 	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/find-the-odd-server.md")) {
 		if strings.HasPrefix(step.Command, "machine accept-difference") {
 			f.Type(step)
@@ -32,9 +18,9 @@ func TestFindTheOddServerHowTo(t *testing.T) {
 			f.Await(step) // the machines boot in the background
 		}
 	}
-	f.Succeed("machine history SIM00006", "hardware difference accepted: BIOS setting LogicalProc=Disabled", "licensed per thread")
-	f.Succeed("machine inventory SIM00006", `0000:31:00.0 +network +15b3:101f +mlx5_core +x4, 16 GT/s +x8, 16 GT/s`, "3200 MT/s", "25 Gb/s")
-	f.Succeed("status", `machine SIM00006: 5 of 6 have network card .* has x4; 1 more difference\s+muster machine compare SIM00006`)
+	f.Succeed("machine history SIM00013", "hardware difference accepted: BIOS setting LogicalProc=Disabled", "licensed per thread")
+	f.Succeed("machine inventory SIM00013", `0000:31:00.0 +network +15b3:101f +mlx5_core +x4, 16 GT/s +x8, 16 GT/s`, "3200 MT/s", "25 Gb/s")
+	f.Succeed("status", `machine SIM00013: 6 of 7 have network card .* has x4; 1 more difference\s+muster machine compare SIM00013`)
 
 	f.Succeed("machine approve SIM00001 --hostname web1 --yes --serial SIM00001 --wait")
 	f.Eventually("machine conditions web1", `comparison +.* ok\n`)

@@ -34,6 +34,7 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 	f.Eventually("module placements --node web1", `motd.* placed`)
 	f.Succeed("machine history web1", "critical condition: DIMM A2 had", "acknowledged by .*DIMM replaced")
 	f.Succeed("machine show web2", `memory/mc0/dimm1/uncorrected +critical`)
+	f.Succeed("machine explain web2", "gets no new placements until", "muster machine acknowledge")
 	f.Succeed("audit ls --kind condition", "raised +condition/web2")
 	f.Succeed("machine acknowledge web1 web2 --yes", "SIM00001 has nothing to acknowledge", "acknowledged 1 condition")
 
@@ -52,8 +53,11 @@ func TestSimulatedBMCFaults(t *testing.T) {
 	f.WriteFile("dev/bmcs/m01.board", "")
 	f.WriteFile("dev/bmcs/m01.hot", "")
 	_, address := f.Dev.BMC(1)
-	confirm := "machine bmc confirm web1 --username admin --yes --address " + address + " --password-file " + f.Dev.BMCPasswordFile()
+	page := clitest.ReadPage(t, "how-to/control-power.md")
+	example := regexp.MustCompile(`muster (machine bmc confirm .*)bmc.password( --accept-identity .*)`).
+		FindStringSubmatch(page.Text)
+	confirm := example[1] + f.Dev.BMCPasswordFile() + " --yes --address " + address
 	f.Expect(cmdutil.ExitFailed, "", confirm, `reports "1/BOARD-SIM00001"`)
-	f.Succeed(confirm+" --accept-identity 1/BOARD-SIM00001", "is pinned")
+	f.Succeed(confirm+example[2], "is pinned")
 	f.Eventually("status", `node web1: "CPU1 Temp" is critical at 95 C; .*\(and 1 more condition\)`)
 }

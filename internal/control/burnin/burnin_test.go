@@ -13,8 +13,10 @@ import (
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -147,6 +149,36 @@ func TestOnlyAFinishedRunEndsACondition(t *testing.T) {
 	})
 }
 
+func TestFaultyMachineNeedsItsSerialNumber(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		m, ctx := waiting(t, s, 1), t.Context()
+		wantHold := func(want string) {
+			t.Helper()
+			in := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, m.machine.UUID))
+			hold := explain.Hold(api.SetupPlan{Warnings: in.Warnings})
+			if reason, _, _ := strings.Cut(hold, ";"); reason != want {
+				t.Errorf("got %q, want %q", hold, want)
+			}
+			x := Must[api.Explanation](t)(m.admin().Explain(ctx, api.SubjectMachine, m.machine.UUID))
+			if hold != "" && !slices.Contains(x.Waits, api.PlanLine{Text: hold}) {
+				t.Errorf("the explanation lacks %q: %+v", hold, x)
+			}
+		}
+		m.start()
+		wantHold("")
+		partial := result(api.BurnInFailed, 0)
+		partial.Done = false
+		m.report(partial)
+		wantHold("the machine's burn-in has found a fault")
+		MustSucceed(t, ErrorOf(m.admin().CancelBurnIn(api.WithReason(ctx, "enough"), m.machine.UUID)))
+		wantHold("the machine has the critical condition burn-in/memory")
+		request := api.AcknowledgeRequest{Conditions: []string{"burn-in/memory"}}
+		MustSucceed(t, ErrorOf(m.admin().AcknowledgeConditions(ctx, m.machine.UUID, request)))
+		wantHold("")
+	})
+}
+
 func TestCutShortIsNotAPass(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		SetUpSite(t, s)
@@ -257,7 +289,7 @@ func TestPolicy(t *testing.T) {
 		for _, m := range []*BareMachine{hurried, good} {
 			m.ReadyForApproval()
 			p.PollUntil("the policy starts a burn-in", func() bool { b, _ = p.Admin.BurnIn(ctx, m.UUID); return b.Seconds == 60 })
-			p.WantErrorText(approve(m, ""), api.AwaitsBurnInWarning)
+			p.WantErrorText(approve(m, ""), "has not passed one")
 		}
 		p.WantProblem(ErrorOf(p.Admin.StartBurnIn(ctx, good.UUID, api.BurnInRequest{Seconds: 1})), api.CodeInvalid)
 		p.OK(approve(hurried, hurried.Serial))
@@ -274,7 +306,7 @@ func TestPolicy(t *testing.T) {
 		policy = MustCall(p, p.Admin.BootPolicy)
 		policy.BurnInSeconds = 61
 		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
-		p.WantErrorText(approve(good, ""), api.AwaitsBurnInWarning)
+		p.WantErrorText(approve(good, ""), "has not passed one")
 		p.PollUntil("the policy starts a longer one", func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
 		p.Advance(61 * time.Second)
 		_, err = good.Announce()

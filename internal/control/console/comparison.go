@@ -41,14 +41,17 @@ func comparisonPage(r *request) (*page, error) {
 		}
 	}
 	for _, d := range pageOf(r, differences, all) {
-		first := d.Machines[0]
+		first, alone := d.Machines[0], d.MachineTotal == 1
 		machines := link(first.Name, href("/machines", first.ServerUUID, "hardware"))
-		if d.MachineTotal > 1 {
+		if !alone {
 			d.Machines, d.MachineTotal = d.Machines[1:], d.MachineTotal-1
 			machines.Detail = display.DifferingMachines(d.HardwareDifference)
 		}
-		differences.add(fmt.Sprint(d.model, d.Property, first.ServerUUID), text(d.Property).withDetail(d.model),
+		row := differences.add(fmt.Sprint(d.model, d.Property, first.ServerUUID), text(d.Property).withDetail(d.model),
 			machines, mono(d.Value), usualValue(d.ComparedProperty), verdictBadge(d.Verdict))
+		if alone {
+			row.withMenu(acceptanceButtons(r, first.ServerUUID, d.ComparedProperty)...)
+		}
 	}
 	return p.add(newCard("Differences", differences), newCard("Models", summary)), nil
 }
@@ -83,14 +86,8 @@ func addComparison(r *request, p *page, m api.MachineDetail) error {
 	t := newTable(empty{Title: "Not compared", Text: sentence(c.Unchecked)},
 		"Property", "This machine", "Usual value", "Verdict")
 	for _, v := range pageOf(r, t, shown) {
-		row := t.add(v.Property, text(v.Property), mono(v.Value), usualValue(v),
-			verdictBadge(v.Verdict).withDetail(display.ComparisonNote(v)))
-		switch v.Verdict {
-		case api.ComparedDiffers:
-			row.withMenu(r.button("difference-accept", "id", m.ServerUUID, "property", v.Property, "value", v.Value))
-		case api.ComparedAccepted:
-			row.withMenu(r.button("difference-withdraw", "id", m.ServerUUID, "property", v.Property))
-		}
+		t.add(v.Property, text(v.Property), mono(v.Value), usualValue(v),
+			verdictBadge(v.Verdict).withDetail(display.ComparisonNote(v))).withMenu(acceptanceButtons(r, m.ServerUUID, v)...)
 	}
 	box := card{Title: "Comparison", Body: []component{t}}
 	if len(shown) > 0 {
@@ -100,6 +97,16 @@ func addComparison(r *request, p *page, m api.MachineDetail) error {
 		box.More = link("All BIOS settings", r.changeQuery("settings", "all"))
 	}
 	p.add(box)
+	return nil
+}
+
+func acceptanceButtons(r *request, uuid string, p api.ComparedProperty) []button {
+	switch p.Verdict {
+	case api.ComparedDiffers:
+		return []button{r.button("difference-accept", "id", uuid, "property", p.Property, "value", p.Value)}
+	case api.ComparedAccepted:
+		return []button{r.button("difference-withdraw", "id", uuid, "property", p.Property)}
+	}
 	return nil
 }
 

@@ -67,7 +67,11 @@ func machineConditionsTab(r *request, p *page, m api.MachineDetail) error {
 	checks := newTable(empty{}, "Source", "Result", "Checked")
 	for _, c := range found.Checks {
 		result := display.ConditionCheck(c, found.Conditions)
-		checks.add(string(c.Source), text(c.Source), text(sentenceCase(result.Text)), at(c.CheckedAt))
+		cell := text(sentenceCase(result.Text))
+		if result.Severity == display.Good {
+			cell = value{Text: "OK", Badge: display.Good}
+		}
+		checks.add(string(c.Source), text(c.Source), cell, at(c.CheckedAt))
 	}
 	all := machineButton(r, "machine-acknowledge", m.MachineView).labeled("Acknowledge all").
 		disabledIf(len(found.Unacknowledged()) == 0, "There is nothing to acknowledge.")
@@ -102,7 +106,8 @@ var acknowledgeAction = machineAction{
 			d.Revision += fmt.Sprint(" ", c.Name(), " ", c.Severity) // what is accepted must be what was shown
 		}
 		d.Title, d.Details = "Acknowledge conditions of", append(d.Details, t)
-		d.Text = "An acknowledged condition no longer keeps new placements away. It is raised again if it gets worse or returns."
+		d.Text = "An acknowledged condition no longer keeps new placements away. " +
+			"It is raised again if it gets worse, or happens again."
 		d.Command = command("machine", "acknowledge", m.ServerUUID, option("condition", only))
 		d.Done = "Acknowledged " + api.Count(len(open), "condition") + " of " + m.Name
 		d.Run = func(ctx context.Context) error {

@@ -34,3 +34,28 @@ func TestAcknowledgeDialog(t *testing.T) {
 		t.Error("the event has not ended")
 	}
 }
+
+func TestRefusedIdentityLeadsToItsField(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 188, dev.Config{Machines: 1, Auto: true})
+	v := f.signIn(f.URL(), "alice", api.Admin)
+	m := f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	check(t, os.WriteFile(filepath.Join(f.dir, "bmcs", "m01.board"), nil, 0o600))
+	read := func(name string) string {
+		text, err := os.ReadFile(filepath.Join(f.dir, name))
+		check(t, err)
+		return strings.TrimSpace(string(text))
+	}
+	certificate, err := f.admin.ProbeBMC(t.Context(), api.ProbeBMCRequest{Address: read("bmcs/m01")})
+	check(t, err)
+	dialog := "/actions/bmc-confirm?id=" + m.ServerUUID
+	form := v.get(dialog).form("address", read("bmcs/m01"), "username", dev.BMCUser, "password", read("bmc.password"),
+		"fingerprint", certificate.Fingerprint)
+	if r := v.post(dialog, form); r.succeeded() || !strings.Contains(textOf(r.root), "confirm it with this field") {
+		t.Fatal(textOf(r.root))
+	}
+	form.Set("accept_identity", "1/BOARD-SIM00001")
+	if r := v.post(dialog, form); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+}

@@ -72,7 +72,7 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 		field{Name: "search", Label: "Search", Placeholder: "Name, serial, address, note"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as rack=r1"},
 		field{Name: "status", Label: "Status", Placeholder: "Any status", Options: statuses, Kind: "select"},
-		field{Name: "attention", Label: "Attention", Placeholder: "Any condition", Options: []choice{{"true", "Needs attention"}}},
+		field{Name: "attention", Label: "Attention", Placeholder: "All machines", Options: []choice{{"true", "Needs attention"}}},
 	)
 	f.Views = []tab{{"List", r.changeQuery("view", ""), !racks}, {"Racks", r.changeQuery("view", "racks"), racks}}
 	return f

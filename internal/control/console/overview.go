@@ -115,6 +115,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("View disks", href("/machines", a.Machine, "disks"))}
 	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning:
 		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}
+	case strings.Contains(a.Command, "machine burn-in show"):
+		i.Buttons = []button{linkButton("View burn-in", href("/machines", a.Machine, "burn-in"))}
 	case a.Kind == api.AttentionFaultyLimit:
 		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionHardwareDiffers:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -194,7 +195,12 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 		option("accept-identity", q.AcceptIdentity))
 	d.Run = func(ctx context.Context) error {
 		if q.Protocol != api.BMCRedfish || q.Fingerprint != "" {
-			return errorOf(r.api.ConfirmBMC(ctx, power.ID, q))
+			_, err := r.api.ConfirmBMC(ctx, power.ID, q)
+			const flag = "with --accept-identity"
+			if err != nil && strings.Contains(err.Error(), flag) { // the field may be out of view
+				return api.Invalid("accept_identity", "%s", strings.Replace(err.Error(), flag, "with this field", 1))
+			}
+			return err
 		}
 		certificate, err := r.api.ProbeBMC(ctx, api.ProbeBMCRequest{Address: q.Address})
 		if err != nil {

@@ -135,7 +135,7 @@ func withdrawAcceptances(t *store.Tx, m *store.Machine, c api.AcceptanceChange) 
 }
 
 func acceptDifferences(t *store.Tx, m *store.Machine, c api.AcceptanceChange) error {
-	missing, err := findMissingParts(t, m)
+	missing, err := findMissingParts(t, m.UUID, m.Node.ID)
 	if err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func updateMissingParts(t *store.Tx, m *store.Machine, last store.Collection, h 
 		if err != nil {
 			return fmt.Errorf("inventory of %s: %w", m.UUID, err)
 		}
-		if missing, err = findMissingParts(t, m); err != nil {
+		if missing, err = findMissingParts(t, m.UUID, m.Node.ID); err != nil {
 			return err
 		}
 		missing = comparison.TrackMissing(missing, was, h)
@@ -187,12 +187,12 @@ func updateMissingParts(t *store.Tx, m *store.Machine, last store.Collection, h 
 }
 
 // findMissingParts returns the parts that have disappeared since the machine became its present node.
-func findMissingParts(from db.Querier, m *store.Machine) ([]comparison.Part, error) {
+func findMissingParts(from db.Querier, uuid, nodeID string) ([]comparison.Part, error) {
 	var node, document string
-	if _, err := from.Get(missingPartsQuery, []any{m.UUID}, &node, &document); err != nil || node != m.Node.ID {
+	if _, err := from.Get(missingPartsQuery, []any{uuid}, &node, &document); err != nil || node != nodeID {
 		return nil, err
 	}
-	return decodeMissingParts(m.UUID, document)
+	return decodeMissingParts(uuid, document)
 }
 
 func saveMissingParts(t *store.Tx, m *store.Machine, h api.Hardware, missing []comparison.Part) (err error) {

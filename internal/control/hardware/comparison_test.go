@@ -8,9 +8,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sim"
 )
@@ -138,9 +136,7 @@ func TestPartThatDisappears(t *testing.T) {
 		wantConditions := func(want ...string) {
 			t.Helper()
 			var got []string
-			for _, c := range Must[[]condition.Record](t)(db.Load(ctx, s.Read, "looking", func(r *db.ReadTx) ([]condition.Record, error) {
-				return store.FindConditions(r, whole.UUID)
-			})) {
+			for _, c := range Must[api.MachineConditions](t)(s.Hardware.MachineConditions(ctx, whole.UUID)).Conditions {
 				got = append(got, c.Message)
 			}
 			if !slices.Equal(got, want) {

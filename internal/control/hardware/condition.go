@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/condition"
 )
 
@@ -20,7 +21,7 @@ const ofPresentMachine = `NOT EXISTS (SELECT 1 FROM tombstones t WHERE t.server_
   OR EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = conditions.server_uuid
    AND r.state IN ('pending', 'awaiting_setup', 'setting_up')))`
 
-const isListed = `NOT (one_time AND acknowledged_at IS NOT NULL) AND ` + ofPresentMachine
+const isListed = `phase <> 'gone' AND NOT (one_time AND acknowledged_at IS NOT NULL) AND ` + ofPresentMachine
 
 const liveNodeOfCondition = `FROM nodes n WHERE n.server_uuid = conditions.server_uuid AND n.state <> 'decommissioned'`
 
@@ -167,7 +168,7 @@ func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSourc
 
 // saveNodeConditions stores the conditions that follow from a report of the caller's agent, whose inventory
 // and verdicts have been saved. memory may be nil.
-func (op Operations) saveNodeConditions(ctx context.Context, memory *api.MemoryErrors) error {
+func (op Operations) saveNodeConditions(ctx context.Context, h api.Hardware, memory *api.MemoryErrors) error {
 	forEachReport := func(from db.Querier, do func(uuid string, r condition.Report) error) error {
 		pool, err := findReportedPool(from, op.by.NodeID) // an agent reports before its first poll, when it has no link yet
 		if err != nil {
@@ -175,6 +176,13 @@ func (op Operations) saveNodeConditions(ctx context.Context, memory *api.MemoryE
 		}
 		uuid, disks, err := store.FindDiskConditions(from, op.by.NodeID, pool)
 		if err != nil || uuid == "" {
+			return err
+		}
+		missing, err := findMissingParts(from, uuid, op.by.NodeID)
+		if err != nil {
+			return err
+		}
+		if err := do(uuid, comparison.ConditionsOf(h, missing)); err != nil {
 			return err
 		}
 		if err := do(uuid, disks); err != nil || memory == nil {

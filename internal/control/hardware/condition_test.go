@@ -182,3 +182,45 @@ func TestConditionsOfAMachineThatIsNoNode(t *testing.T) {
 		}
 	})
 }
+
+func TestFlappingConditionIsDamped(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		NewDiskFixture(t, s)
+		uuid, now := MachineNo(1).UUID, StartTime
+		report := func(findings ...condition.Finding) {
+			now = now.Add(5 * time.Minute)
+			MustSucceed(t, s.Write(t.Context(), "reporting", now, api.SystemCaller, func(t *store.Tx) error {
+				return t.ReportConditions(uuid, condition.Report{Source: api.SourceBMC, Findings: findings})
+			}))
+		}
+		wantListed := func(want int) {
+			t.Helper()
+			faulty := Must[api.BudgetStatus](t)(s.Planning.Budget(t.Context())).Faulty
+			if listed := listConditions(t, s, api.ConditionFilter{}); len(listed) != want || len(faulty) != want {
+				t.Errorf("listed: %+v; faulty: %+v; want %d", listed, faulty, want)
+			}
+		}
+		hot := condition.Finding{Key: "sensor/a", Severity: api.SeverityCritical}
+		for _, held := range []int{0, 0, 1} {
+			report(hot)
+			wantListed(1)
+			report()
+			wantListed(held)
+		}
+		MustSucceed(t, acknowledge(t, s, uuid, "bmc/sensor/a"))
+		for range 20 {
+			report(hot)
+			report()
+		}
+		wantConditions(t, s, uuid, "bmc critical acknowledged")
+		for range 3 {
+			report()
+		}
+		wantListed(0)
+		for _, action := range []api.Event{"raised", "cleared"} {
+			if n := CountAuditEntries(t, s, store.ConditionSubject(uuid), action); n != 3 {
+				t.Errorf("%d entries of %s", n, action)
+			}
+		}
+	})
+}

@@ -37,7 +37,7 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 	if err := op.saveInventory(ctx, report); err != nil {
 		return err
 	}
-	return op.saveNodeConditions(ctx, memory)
+	return op.saveNodeConditions(ctx, report, memory)
 }
 
 func (op Operations) saveInventory(ctx context.Context, report api.Hardware) error {

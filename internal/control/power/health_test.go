@@ -18,7 +18,7 @@ import (
 var (
 	// bmcConditionsQuery lists a machine's conditions from its BMC, and then what the last check left out.
 	bmcConditionsQuery = db.Define("test/bmc-conditions", `
-SELECT severity || ' ' || condition_key FROM conditions WHERE server_uuid = $1 AND source = 'bmc'
+SELECT severity || ' ' || condition_key FROM conditions WHERE server_uuid = $1 AND source = 'bmc' AND phase <> 'gone'
 UNION ALL SELECT '~' || unchecked FROM condition_checks WHERE server_uuid = $1 AND source = 'bmc'`)
 	bmcFirmwareQuery = db.Define("test/bmc-firmware", `
 SELECT s.document || m.own FROM machine_settings m JOIN setting_sets s ON s.set_id = m.set_id

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/burnin"
 	"muster.internal/internal/domain/disklayout"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/proto/setup"
@@ -89,9 +89,11 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		if g.Reserved, err = findReservedDisks(r, m); err != nil {
 			return err
 		}
-		if err := g.warnOfBurnIn(r); err != nil {
+		fitness, err := store.FindFitness(r, m.UUID)
+		if err != nil {
 			return err
 		}
+		g.Warnings = append(g.Warnings, fitness.SetupWarnings()...)
 		var sysinfo string
 		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 			return err
@@ -104,22 +106,6 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		return g.loadImportAndWarnings(r)
 	})
 	return g, err
-}
-
-// warnOfBurnIn adds a warning if the machine has not passed the burn-in that the policy asks for, or that it began.
-func (g *SetupInputs) warnOfBurnIn(r *db.ReadTx) error {
-	b, err := store.FindBurnIn(r, g.Registration.ServerUUID)
-	if g.Policy.BurnInSeconds > 0 && (b == nil || b.State != api.BurnInPassed || b.Seconds < g.Policy.BurnInSeconds) {
-		g.Warnings = append(g.Warnings, api.AwaitsBurnInWarning)
-	}
-	switch {
-	case b == nil, b.State == api.BurnInPassed && !b.IsSlow():
-	case b.State.IsOpen():
-		g.Warnings = append(g.Warnings, "the machine's burn-in has not ended; approving the setup cancels it")
-	default:
-		g.Warnings = append(g.Warnings, "burn-in: "+burnin.Label(b.BurnIn).Text+": "+burnin.Summary(b.BurnIn))
-	}
-	return err
 }
 
 // loadImportAndWarnings adds the machine's imported row and its warnings.
@@ -259,9 +245,8 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
-	if p.plan.AwaitsBurnIn() && strings.TrimSpace(a.Confirm) == "" {
-		return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %s; "+
-			"wait for a pass, or approve it by itself with its serial number", uuid, api.AwaitsBurnInWarning)
+	if hold := explain.Hold(p.plan); hold != "" && strings.TrimSpace(a.Confirm) == "" {
+		return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %s", uuid, hold)
 	}
 	if p.Session.ID != "" && p.Session.PublicKey == "" {
 		if err := op.checkUnsealed(ctx, p.SetupInputs, p.image); err != nil {

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/planner"
 )
@@ -27,6 +29,12 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 	}
 	_, k.Preview = planner.Plan(in)
 	k.Last = op.planning.LastRun()
+	if k.Fitness, err = op.loadFitness(ctx, k.Node.ServerUUID); err == nil && k.Fitness.Critical() != nil {
+		k.Budget, err = op.planning.Budget(ctx)
+	}
+	if err != nil {
+		return api.Explanation{}, err
+	}
 	if k.Target, _, err = op.planning.LoadTarget(ctx); err != nil {
 		return api.Explanation{}, err
 	}
@@ -137,7 +145,16 @@ func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (k ex
 	if err != nil {
 		return k, err
 	}
+	if k.Fitness, err = s.loadFitness(ctx, r.ServerUUID); err != nil {
+		return k, err
+	}
 	m, err := s.registration.Machine(ctx, machineID)
 	k.ID, k.Registration, k.Evidence = r.ServerUUID, &r, &m
 	return k, err
+}
+
+func (s *Service) loadFitness(ctx context.Context, uuid string) (explain.Fitness, error) {
+	return db.Load(ctx, s.Snapshot, "reading conditions", func(r *db.ReadTx) (explain.Fitness, error) {
+		return store.FindFitness(r, uuid)
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/domain/explain"
 )
 
 // Audit actions of the subject ConditionSubject.
@@ -17,7 +18,10 @@ const (
 
 // ConditionColumns are the columns that ScanCondition reads.
 const ConditionColumns = `source, condition_key, severity, one_time, message, remedy, occurrence, since, observed_at,
- acknowledged_at, acknowledged_by, reason`
+ acknowledged_at, acknowledged_by, reason, phase, phase_since, return_count`
+
+// IsOpenCritical is true of a row of conditions that is critical, has not ended and is not acknowledged.
+const IsOpenCritical = `severity = 'critical' AND acknowledged_at IS NULL AND phase <> 'gone'`
 
 var (
 	sourceConditionsQuery = db.Define("conditions/of-source",
@@ -26,9 +30,10 @@ var (
 		`SELECT `+ConditionColumns+` FROM conditions WHERE server_uuid = $1 ORDER BY source, condition_key`)
 	putConditionQuery = db.Define("conditions/put", `
 INSERT INTO conditions (server_uuid, `+ConditionColumns+`)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)
 ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, one_time = $5, message = $6, remedy = $7,
- occurrence = $8, since = $9, observed_at = $10, acknowledged_at = $11, acknowledged_by = $12, reason = $13`)
+ occurrence = $8, since = $9, observed_at = $10, acknowledged_at = $11, acknowledged_by = $12, reason = $13,
+ phase = $14, phase_since = $15, return_count = $16`)
 	dropConditionQuery = db.Define("conditions/drop",
 		`DELETE FROM conditions WHERE server_uuid = $1 AND source = $2 AND condition_key = $3`)
 	withdrawAcknowledgementsQuery = db.Define("conditions/withdraw", `
@@ -51,6 +56,7 @@ func ConditionSubject(uuid string) string { return "condition/" + uuid }
 // ReportConditions replaces what one source says about a machine, and emits an event for each condition
 // that begins, gets worse or ends. It writes nothing if the report is no news, or if the machine has no registration.
 func (t *Tx) ReportConditions(uuid string, r condition.Report) error {
+	r.Deliberate = t.Caller.Operator != ""
 	u, err := findConditionUpdate(t, uuid, r, t.Now)
 	if err != nil {
 		return err
@@ -82,7 +88,7 @@ func (t *Tx) ForgetConditions(uuid string, sources ...api.ConditionSource) error
 		if _, err := t.Exec(dropCheckQuery, uuid, string(source)); err != nil {
 			return err
 		}
-		if err := t.saveConditions(uuid, condition.Update{Drop: s.Records}); err != nil {
+		if err := t.saveConditions(uuid, s.Forget()); err != nil {
 			return err
 		}
 	}
@@ -116,6 +122,24 @@ func FindConditions(from db.Querier, uuid string) ([]condition.Record, error) {
 	return db.Collect(from, machineConditionsQuery, []any{uuid}, scanCondition)
 }
 
+// FindFitness returns a machine's conditions and burn-in, with the burn-in that the boot policy asks for.
+func FindFitness(from db.Querier, uuid string) (f explain.Fitness, err error) {
+	records, err := FindConditions(from, uuid)
+	if err != nil {
+		return f, err
+	}
+	policy, err := FindBootPolicy(from)
+	if err != nil {
+		return f, err
+	}
+	f = explain.Fitness{ServerUUID: uuid, Conditions: condition.Current(records), PolicySeconds: policy.BurnInSeconds}
+	b, err := FindBurnIn(from, uuid)
+	if b != nil {
+		f.BurnIn = &b.BurnIn
+	}
+	return f, err
+}
+
 func findConditionUpdate(from db.Querier, uuid string, r condition.Report, now time.Time) (condition.Update, error) {
 	s, registered, err := findConditionState(from, uuid, r.Source)
 	if err != nil || !registered {
@@ -141,12 +165,12 @@ func scanCondition(scan func(...any) error) (condition.Record, error) { return S
 
 // ScanCondition reads a row that has the columns for before, and then ConditionColumns.
 func ScanCondition(scan func(...any) error, before ...any) (c condition.Record, err error) {
-	var since, observed int64
+	var since, observed, phaseSince int64
 	var acknowledged *int64
 	var a api.Acknowledgement
 	err = scan(append(before, &c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
-		&since, &observed, &acknowledged, &a.By, &a.Reason)...)
-	c.Since, c.ObservedAt = db.FromMicros(since), db.FromMicros(observed)
+		&since, &observed, &acknowledged, &a.By, &a.Reason, &c.Phase, &phaseSince, &c.Returns)...)
+	c.Since, c.ObservedAt, c.PhaseSince = db.FromMicros(since), db.FromMicros(observed), db.FromMicros(phaseSince)
 	if acknowledged != nil {
 		a.At, c.Acknowledged = db.FromMicros(*acknowledged), &a
 	}
@@ -159,13 +183,15 @@ func (t *Tx) putCondition(uuid string, c condition.Record) error {
 	if c.Acknowledged != nil {
 		a, at = *c.Acknowledged, db.Micros(c.Acknowledged.At)
 	}
-	_, err := t.Exec(putConditionQuery, uuid, string(c.Source), c.Key, string(c.Severity), c.OneTime, c.Message, c.Remedy,
-		c.Occurrence, db.Micros(c.Since), db.Micros(c.ObservedAt), at, a.By, a.Reason)
+	_, err := t.Exec(putConditionQuery, uuid, string(c.Source), c.Key, string(c.Severity), c.OneTime,
+		c.Message, c.Remedy, c.Occurrence, db.Micros(c.Since), db.Micros(c.ObservedAt), at, a.By, a.Reason,
+		string(c.Phase), db.Micros(c.PhaseSince), int64(c.Returns))
 	return err
 }
 
 func (t *Tx) saveConditions(uuid string, u condition.Update) error {
-	if len(u.Raised)+len(u.Cleared()) > 0 {
+	defer t.ActFor(api.Cause{})() // nobody asks for a fault
+	if len(u.Raised)+len(u.Cleared) > 0 {
 		t.LastSeenOnly = false // the planner must see this
 	}
 	for _, c := range u.Put {
@@ -185,7 +211,7 @@ func (t *Tx) saveConditions(uuid string, u condition.Update) error {
 			return err
 		}
 	}
-	for _, c := range u.Cleared() {
+	for _, c := range u.Cleared {
 		if err := t.AuditNotice(actionConditionCleared, ConditionSubject(uuid), conditionDetail(c)); err != nil {
 			return err
 		}

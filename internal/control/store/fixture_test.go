@@ -250,7 +250,8 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	b.Rollouts = []api.Rollout{{ID: "r1", Kind: api.RolloutModule, State: api.RolloutCompleted, Module: "web", To: api.Revision{Version: 1}, StartedAt: StartTime, ProgressAt: StartTime}}
 	s.MustSetTarget(t, b)
 	ExecSQL(t, s, "INSERT INTO condition_checks VALUES ('"+MachineNo(1).UUID+"', 'burn-in', 1, '')")
-	ExecSQL(t, s, "INSERT INTO conditions VALUES ('"+MachineNo(1).UUID+"', 'burn-in', 'slow', 'warning', FALSE, 'm', 'r', '', 1, 1, NULL, '', '')")
+	ExecSQL(t, s, "INSERT INTO conditions VALUES ('"+MachineNo(1).UUID+
+		"', 'burn-in', 'slow', 'warning', FALSE, 'm', 'r', '', 1, 1, NULL, '', '', 'found', 1, 0)")
 	ExecSQL(t, s, "INSERT INTO secret_holders VALUES ('"+node+"', 'key', TRUE, 1)")
 	ExecSQL(t, s, "INSERT INTO secret_pins VALUES ('"+node+"', 'key', 1)")
 	Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "a newer secret"}))

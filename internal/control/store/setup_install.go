@@ -46,7 +46,7 @@ func (t *Tx) UserData(m *Machine) ([]byte, error) {
 // SelectFirstBootWaits selects the server_uuid of each machine whose node gets no work yet, and the reason.
 // Acknowledging a condition lets an operator accept a node whose first boot went wrong.
 const SelectFirstBootWaits = `SELECT server_uuid, 'cloud-init has not finished' AS reason FROM registrations WHERE awaits_cloud_init
-UNION ALL SELECT server_uuid, message FROM conditions WHERE severity = 'critical' AND acknowledged_at IS NULL AND source = 'install'`
+UNION ALL SELECT server_uuid, message FROM conditions WHERE source = 'install' AND ` + IsOpenCritical
 
 var (
 	firstBootWaitsQuery = db.Define("registrations/first-boot-waits", `SELECT n.node_id, w.reason FROM (`+SelectFirstBootWaits+`) w

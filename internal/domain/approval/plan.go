@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -70,8 +71,8 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 		if r := m.RegistrationRecord; err == nil && r != nil && r.DisconnectReason != "" {
 			err = api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
 		}
-		if err == nil && p.AwaitsBurnIn() {
-			err = api.Problemf(api.CodeConflict, "%s; wait for a pass, or approve it by itself", api.AwaitsBurnInWarning)
+		if hold := explain.Hold(p); err == nil && hold != "" {
+			err = api.Problemf(api.CodeConflict, "%s", hold)
 		}
 		switch {
 		case err == nil:

@@ -194,7 +194,9 @@ func sentences(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 		add(change.phrase(), change.Cause)
 	}
 	c := CauseOf(e)
-	if c.By == e.Actor && isReport(e) {
+	if typeOf(e) == "condition" && e.Action != "acknowledged" { // an operator's action may reveal a fault, but is no cause
+		c = api.Cause{}
+	} else if c.By == e.Actor && isReport(e) {
 		c.By = ""
 	}
 	if phrase, notable := describe(e, c); len(rows) == 0 && (notable || all) {

@@ -36,6 +36,8 @@ type Report struct {
 	Unchecked map[string]string
 	// Restated marks conclusions from earlier observations. They renew no times, and need an earlier report.
 	Restated bool
+	// Deliberate marks the result of a person's action. What it lacks ends at once, even if that keeps returning.
+	Deliberate bool
 }
 
 // A Finding is a condition as its source sees it. See api.Condition for the fields.
@@ -55,10 +57,11 @@ type Finding struct {
 type Record struct {
 	api.Condition
 	Occurrence string
+	Damping
 }
 
-// Ended reports whether r is kept only so that it is not raised again while its source still reports it.
-func (r Record) Ended() bool { return r.OneTime && r.Acknowledged != nil }
+// Ended reports whether r is kept only so that it is recognized when its source reports it again.
+func (r Record) Ended() bool { return r.Phase == Gone || r.OneTime && r.Acknowledged != nil }
 
 // A State is what is stored about one source and one machine.
 type State struct {
@@ -71,10 +74,13 @@ type Update struct {
 	Check     *api.ConditionCheck // nil if it stays
 	Put, Drop []Record
 	Raised    []Record // those of Put that are new or worse
+	Cleared   []Record // those of Put and Drop that end now
 }
 
-// Cleared returns those of Drop that had not ended.
-func (u Update) Cleared() []Record { return slices.DeleteFunc(slices.Clone(u.Drop), Record.Ended) }
+// Forget returns the update that drops all records.
+func (s State) Forget() Update {
+	return Update{Drop: s.Records, Cleared: slices.DeleteFunc(slices.Clone(s.Records), Record.Ended)}
+}
 
 // IsEmpty reports whether there is nothing to store.
 func (u Update) IsEmpty() bool { return u.Check == nil && len(u.Put)+len(u.Drop) == 0 }
@@ -94,10 +100,8 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 		findings = findings[:MaxPerSource]
 	}
 	unchecked := cleanText(strings.Join(slices.Compact(gaps), "; "))
-	if !r.Restated && (unchecked != s.Check.Unchecked || now.Sub(s.Check.CheckedAt) >= checkStep) {
-		u.Check = &api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: unchecked}
-	}
 
+	damped := IsPeriodic(r.Source) && !r.Deliberate // only a later report can end a hold
 	unreported := map[string]Record{}
 	for _, old := range s.Records {
 		unreported[old.Key] = old
@@ -105,6 +109,10 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	for _, f := range findings {
 		old, found := unreported[f.Key]
 		delete(unreported, f.Key)
+		if held, stays := old.hold(now); stays && damped && rank(f.Severity) > rank(old.Severity) {
+			u.put(old, held)
+			continue
+		}
 		next, raised := observe(old, found, r.Source, f, now)
 		if raised {
 			u.Raised = append(u.Raised, next)
@@ -112,20 +120,48 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 		if r.Restated || old.Ended() || now.Sub(old.ObservedAt) < observationStep {
 			old.ObservedAt = now // not worth a write by itself
 		}
-		if next != old {
-			u.Put = append(u.Put, next)
-		}
+		u.put(old, next)
 	}
 
 	kept := 0
 	for _, old := range slices.SortedFunc(maps.Values(unreported), byImportance) {
-		if stays := old.OneTime && !old.Ended() || r.skips(old.Key); stays && kept < MaxPerSource {
+		next, keep := old, true
+		if !r.skips(old.Key) {
+			next, keep = miss(old, damped, now)
+		}
+		if keep = keep && kept < MaxPerSource; keep {
 			kept++
+			u.put(old, next)
 		} else {
 			u.Drop = append(u.Drop, old)
 		}
+		if !old.Ended() && (!keep || next.Ended()) {
+			u.Cleared = append(u.Cleared, old)
+		}
+	}
+	news := len(u.Raised)+len(u.Cleared) > 0 || unchecked != s.Check.Unchecked
+	if !r.Restated && (news || now.Sub(s.Check.CheckedAt) >= checkStep) {
+		u.Check = &api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: unchecked}
 	}
 	return u
+}
+
+func (u *Update) put(old, next Record) {
+	if next != old {
+		u.Put = append(u.Put, next)
+	}
+}
+
+// miss returns the record for a condition that its source no longer finds, and whether to keep it.
+func miss(old Record, damped bool, now time.Time) (next Record, keep bool) {
+	switch held, stays := old.hold(now); {
+	case old.OneTime:
+		return old, !old.Ended()
+	case stays:
+		return held, damped
+	}
+	old.Damping = old.enter(Gone, now)
+	return old, damped && old.isRecent(now)
 }
 
 // observe returns the record for a finding, and whether it needs a person's attention anew.
@@ -133,15 +169,33 @@ func observe(old Record, found bool, source api.ConditionSource, f Finding, now 
 	next = Record{Occurrence: f.Occurrence, Condition: api.Condition{
 		Source: source, Key: f.Key, Severity: f.Severity, OneTime: f.OneTime, Message: f.Message, Remedy: f.Remedy,
 		Since: now, ObservedAt: now,
-	}}
+	}, Damping: Damping{Phase: Found, PhaseSince: now}}
 	worse, again := rank(f.Severity) < rank(old.Severity), f.Occurrence != old.Occurrence
+	milder := rank(f.Severity) > rank(old.Severity)
 	switch {
-	case !found, old.Ended() && (worse || again || !f.OneTime):
+	case !found:
+		return next, true
+	case f.OneTime:
+		next.Damping = Damping{Phase: Found, PhaseSince: old.PhaseSince}
+	case old.Phase != Gone && (milder || old.Phase == Eased && !worse):
+		next.Damping = old.enter(Eased, now)
+	default:
+		if next.Damping = old.enter(Found, now); next.Returns >= firstHeldReturn && next.isRecent(now) {
+			next.Message += intermittentNote
+		}
+	}
+	switch {
+	case old.Phase == Gone:
+		if !worse && !again && !f.OneTime && now.Sub(old.PhaseSince) < acknowledgementGrace {
+			next.Acknowledged = old.Acknowledged
+		}
+		return next, true
+	case old.Ended() && (worse || again || !f.OneTime):
 		return next, true
 	case old.Ended():
 		old.ObservedAt = now
 		return old, false
-	case old.OneTime && rank(f.Severity) > rank(old.Severity): // a milder event must not hide one that nobody has seen
+	case old.OneTime && milder: // a milder event must not hide one that nobody has seen
 		next.Severity, next.Message, next.Remedy = old.Severity, old.Message, old.Remedy
 	}
 	next.Since = old.Since
@@ -169,7 +223,13 @@ func rank(s api.Severity) int {
 }
 
 func byImportance(a, b Record) int {
-	return cmp.Or(rank(a.Severity)-rank(b.Severity), b.Since.Compare(a.Since), cmp.Compare(a.Key, b.Key))
+	weight := func(r Record) int {
+		if r.Phase == Gone {
+			return 2
+		}
+		return rank(r.Severity)
+	}
+	return cmp.Or(weight(a)-weight(b), b.Since.Compare(a.Since), cmp.Compare(a.Key, b.Key))
 }
 
 // normalize returns findings that are safe to store and show, one for each key, the critical ones first.

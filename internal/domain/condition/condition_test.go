@@ -35,7 +35,7 @@ func (m *machine) report(r Report) string {
 		m.Records = slices.DeleteFunc(m.Records, func(o Record) bool { return o.Key == c.Key })
 	}
 	m.Records = append(m.Records, u.Put...)
-	text := strings.Repeat("raised ", len(u.Raised)) + strings.Repeat("cleared ", len(u.Cleared()))
+	text := strings.Repeat("raised ", len(u.Raised)) + strings.Repeat("cleared ", len(u.Cleared))
 	for _, c := range Current(m.Records) {
 		if text += string(c.Severity) + " "; c.Acknowledged != nil {
 			text += "acknowledged "
@@ -70,10 +70,19 @@ func TestLifeOfACondition(t *testing.T) {
 		want        string
 	}
 	for name, steps := range map[string][]step{
-		"a state ends by itself, and returns unacknowledged": {
+		"a state ends by itself, and soon returns": {
 			{false, state(critical, ""), "raised critical"},
 			{true, state(critical, ""), "critical acknowledged"},
 			{false, found(), "cleared"},
+			{false, state(critical, ""), "raised critical acknowledged"},
+			{false, found(), "cleared"},
+			{false, state(critical, "other"), "raised critical"},
+			{false, found(), "critical"},
+			{false, Report{Deliberate: true}, "cleared"},
+		},
+		"a state returns worse": {
+			{false, state(warning, ""), "raised warning"},
+			{true, found(), "cleared"},
 			{false, state(critical, ""), "raised critical"},
 		},
 		"a state gets worse": {
@@ -128,11 +137,100 @@ func TestLifeOfACondition(t *testing.T) {
 	}
 }
 
+var (
+	hot  = found(Finding{Key: "sensor/a", Severity: critical, Message: "hot"})
+	warm = found(Finding{Key: "sensor/a", Severity: warning, Message: "warm"})
+	cool = found()
+)
+
+// alternate sends a report every five minutes: a for one of them, and then b for the gap. It acknowledges
+// whatever is raised, and counts the events and the acknowledgements that this takes.
+func (m *machine) alternate(a, b Report, gap, total time.Duration) (events, acknowledgements int) {
+	const interval = 5 * time.Minute
+	for at := time.Duration(0); at < total; at += interval {
+		r := b
+		if at%(interval+gap) == 0 {
+			r = a
+		}
+		m.now = m.now.Add(interval - time.Minute)
+		got := m.report(r)
+		events += strings.Count(got, "raised") + strings.Count(got, "cleared")
+		if len(Current(m.Records)) > 0 && !strings.Contains(got, "acknowledged") {
+			m.acknowledge()
+			acknowledgements++
+		}
+	}
+	return events, acknowledgements
+}
+
+func TestFlappingIsDamped(t *testing.T) {
+	for name, c := range map[string]struct {
+		between                  Report
+		gap                      time.Duration
+		events, acknowledgements int
+	}{
+		"at every check":      {cool, 5 * time.Minute, 5, 1},
+		"around a threshold":  {warm, 5 * time.Minute, 3, 3},
+		"every 45 minutes":    {cool, 40 * time.Minute, 9, 1},
+		"with hourly reports": {cool, time.Hour, 9, 3},
+		"every three hours":   {cool, 3 * time.Hour, 13, 7},
+	} {
+		m := newMachine()
+		events, acknowledgements := m.alternate(hot, c.between, c.gap, 7*24*time.Hour)
+		if events != c.events || acknowledgements != c.acknowledgements {
+			t.Errorf("%s: %d events and %d acknowledgements in a week, want %d and %d",
+				name, events, acknowledgements, c.events, c.acknowledgements)
+		}
+		if all := Current(m.Records); len(all) != 1 || all[0].Severity != critical ||
+			!strings.HasPrefix(all[0].Message, "hot (comes and goes") {
+			t.Errorf("%s: %+v", name, all)
+		}
+	}
+}
+
+func TestRepairOfAFlappingCondition(t *testing.T) {
+	flapping := func() *machine {
+		m := newMachine()
+		m.alternate(hot, cool, 5*time.Minute, 24*time.Hour+5*time.Minute)
+		return m
+	}
+	m := flapping()
+	if m.report(cool); m.Records[0].Message != "hot (comes and goes; not at the last check)" {
+		t.Errorf("at once: %+v", m.Records)
+	}
+	for _, step := range []struct {
+		after  time.Duration
+		report Report
+		want   string
+	}{
+		{13 * time.Minute, cool, "critical acknowledged"},
+		{0, cool, "cleared"},
+		{time.Hour, hot, "raised critical"},
+		{recall, hot, "critical"},
+		{0, cool, "cleared"}, // it had become steady
+		{recall, cool, ""},
+	} {
+		m.now = m.now.Add(step.after)
+		if got := m.report(step.report); got != step.want {
+			t.Fatalf("got %q for %+v", got, step)
+		}
+	}
+	if len(m.Records) > 0 {
+		t.Errorf("still stored: %+v", m.Records)
+	}
+	if got := flapping().report(Report{Source: api.SourceBurnIn}); got != "cleared" {
+		t.Errorf("a source that may never report again: %q", got)
+	}
+}
+
 func TestRepeatedReportOnlyRenewsTimes(t *testing.T) {
 	m, r := newMachine(), found(Finding{Key: "fan", Message: "fan 2 has stopped"})
 	m.report(r)
 	if u := Apply(m.State, r, m.now.Add(4*time.Minute)); !u.IsEmpty() {
 		t.Errorf("after four minutes: %+v", u)
+	}
+	if u := Apply(m.State, found(), m.now.Add(time.Minute)); u.Check == nil {
+		t.Error("a check that ends a condition must not look older than that")
 	}
 	later := m.now.Add(time.Hour)
 	u := Apply(m.State, r, later)

@@ -20,6 +20,8 @@ type FleetInput struct {
 	Reverted       string                // what the agent has reverted, if anything
 	OwnResources   int                   // the number of resources in the node's own declaration
 	Power          api.MachinePower      // of the node's machine
+	Fitness        Fitness               // likewise
+	Budget         api.BudgetStatus      // needed only if Fitness has a critical condition
 	Target         api.BlueprintTarget
 	Preview        api.PlanReport       // report of a plan preview made now
 	Last           *api.PlanRun         // the last real planning run, or nil
@@ -64,6 +66,9 @@ func Fleet(k FleetInput) api.Explanation {
 	}
 	if k.neverConnected() && k.Node.ImageProblem() == "" {
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.neverConnectedAdvice()})
+	}
+	if x.Kind == api.SubjectNode && k.Node.State != api.NodeDecommissioned {
+		k.describeFitness(&x)
 	}
 	return x
 }

@@ -22,6 +22,7 @@ type MachineInput struct {
 	History      []api.Period
 	Evidence     *api.Machine
 	Expected     *api.ExpectedMachine // set if the machine is expected and has not appeared
+	Fitness      Fitness
 }
 
 // A machineExplainer builds the explanation of a machine.
@@ -43,6 +44,7 @@ func Machine(k MachineInput) api.Explanation {
 		s.addWait("waiting for an operator; it will be deleted at %s unless it is seen again", formatTime(k.Evidence.LastSeen.Add(lifecycle.ConflictDeadline)))
 	default:
 		s.describeState()
+		k.Fitness.describe(&s.x)
 		s.describeRegistration()
 	}
 	s.describeEvidence()
@@ -57,7 +59,13 @@ func JoinNode(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
 		status = status[min(1, len(status)):]
 		actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool { return s.Effect == disableEffect })
 	}
-	ofNode.Status = append(ofNode.Status, slices.DeleteFunc(status, func(line string) bool { return line == nodeIsHeld(n.Held) })...)
+	status = slices.DeleteFunc(status, func(line string) bool {
+		return line == nodeIsHeld(n.Held) || slices.Contains(ofNode.Status, line)
+	})
+	actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool {
+		return slices.Contains(ofNode.SuggestedActions, s)
+	})
+	ofNode.Status = append(ofNode.Status, status...)
 	ofNode.Waits = append(ofNode.Waits, ofMachine.Waits...)
 	ofNode.SuggestedActions = append(ofNode.SuggestedActions, actions...)
 	return ofNode
@@ -192,6 +200,9 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 		s.suggest("boot explain "+s.ID, "shows its boot progress")
 	default:
 		s.addWait("waiting for an admin to approve its setup; nothing is written to its disks until then")
+		if hold := s.Fitness.hold(); hold != "" {
+			s.addWait("%s", hold)
+		}
 		s.suggestVerb("approve --dry-run", "previews the pool without changing anything")
 		s.suggestVerb("approve", "installs it, destroying the data on the planned disks")
 	}

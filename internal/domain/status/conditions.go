@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// checkConditions adds one item for a server's unacknowledged conditions. Those of disks have items of their
-// own, with the command that repairs each.
+// checkConditions adds one item for a server's unacknowledged conditions. A present fault of a disk has an
+// item of its own, with the command that repairs it.
 func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView) {
 	all := f.Conditions[v.ServerUUID]
 	if len(all) == 0 {
@@ -17,7 +17,7 @@ func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView)
 	}
 	f.dropAcknowledgedWarnings(l, v.NodeID, all)
 	open := slices.DeleteFunc(slices.Clone(all), func(c api.Condition) bool {
-		return c.Acknowledged != nil || c.Source == api.SourceDisk
+		return c.Acknowledged != nil || c.Source == api.SourceDisk && !condition.IsHeld(c)
 	})
 	if len(open) == 0 {
 		return

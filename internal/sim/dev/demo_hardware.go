@@ -6,10 +6,35 @@ import (
 	"muster.internal/internal/sim"
 )
 
+// Hardware returns machine n of "muster dev", with the parts that a comparison needs. Machines with other disks
+// are of another model, so that only SIM00011 and SIM00013 differ from their peers.
+func Hardware(n int) *sim.Machine {
+	m := sim.Hardware(n)
+	m.Equip(0)
+	switch {
+	case n%4 == 0:
+		m.Product = "Simulated Edge"
+	case n%4 == 2:
+		m.Product = "Simulated 2U"
+	case n == 11:
+		m.RemoveDIMM("A7")
+	case n == 13:
+		misconfigure(m)
+	}
+	return m
+}
+
+func misconfigure(m *sim.Machine) {
+	m.Parts.Settings["LogicalProc"], m.Parts.PCI[1].Link.Width = "Disabled", 4
+}
+
 const demoRacks = 3
 
 // DemoOddNode differs from the others of its model.
 const DemoOddNode = "r3-n02"
+
+// demoWornNode has a DIMM with corrected errors, which is a condition.
+const demoWornNode = "r1-n03"
 
 // A demoModel is the hardware that the demo fleet uses for one role.
 type demoModel struct {
@@ -38,8 +63,8 @@ type demoMachine struct {
 }
 
 // demoMachines returns the demo fleet. The last slot of each rack has a new machine.
-// These are the first three of sim.Hardware, which the documentation refers to, and the
-// third has old data on a disk.
+// These are the first three of sim.Hardware, which the documentation refers to. The second
+// differs by its disks, and the third has old data on one.
 func demoMachines() (all []demoMachine) {
 	for rack := 1; rack <= demoRacks; rack++ {
 		name := func(slot int) string { return fmt.Sprintf("r%d-n%02d", rack, slot) }
@@ -49,9 +74,11 @@ func demoMachines() (all []demoMachine) {
 			hw.Cable(rack, i+1)
 			hw.AddDisks(model.disks, model.diskBytes, model.ssd)
 			hw.Equip(0)
-			if hw.Name == DemoOddNode {
-				hw.Parts.Settings["LogicalProc"] = "Disabled"
-				hw.Parts.PCI[1].Link.Width = 4
+			switch hw.Name {
+			case DemoOddNode:
+				misconfigure(hw)
+			case demoWornNode:
+				hw.Faults.Memory = sim.MemoryCorrected
 			}
 			machine := demoMachine{hw: hw, labels: map[string]string{"rack": fmt.Sprint("r", rack), "role": model.role}}
 			if model.role == "storage" {
@@ -63,6 +90,7 @@ func demoMachines() (all []demoMachine) {
 		hw := sim.Hardware(rack)
 		hw.Name = name(len(demoRack) + 1)
 		hw.Cable(rack, len(demoRack)+1)
+		hw.Equip(0)
 		all = append(all, demoMachine{hw: hw})
 	}
 	return all

@@ -418,8 +418,10 @@ func (d *Dev) Run(ctx context.Context) error {
 	})
 	work.Go(func() { d.watchAudit(ctx) })
 	work.Go(func() { d.renewEnv(ctx) })
-	work.Go(func() { d.followFaults(ctx, diskFaultsFile, d.setDiskFaults) })
-	work.Go(func() { d.followFaults(ctx, memoryFaultsFile, d.setMemoryFaults) })
+	work.Go(func() { followFaults(ctx, d, diskFaultsFile, "disk", sim.DiskFaults, (*machine).takeDiskFaults) })
+	work.Go(func() {
+		followFaults(ctx, d, memoryFaultsFile, "machine", sim.MemoryFaults, (*machine).takeMemoryFault)
+	})
 	if d.demo != nil {
 		work.Go(func() { d.demo.run(ctx) })
 	}

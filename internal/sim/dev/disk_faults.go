@@ -15,50 +15,60 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// diskFaultsFile has a line for each faulty disk: its serial number, and one of sim.DiskFaults.
-const diskFaultsFile = "disk-faults"
+// Each line of these files has a serial number and a fault.
+const (
+	diskFaultsFile   = "disk-faults"   // that of a disk, and one of sim.DiskFaults
+	memoryFaultsFile = "memory-faults" // that of a machine, and one of sim.MemoryFaults
+)
 
-const diskFaultsInterval = 250 * time.Millisecond
+const faultsInterval = 250 * time.Millisecond
 
-// followFaults calls set with each new text of a file of faults, until ctx is done.
-func (d *Dev) followFaults(ctx context.Context, file string, set func(text string)) {
+// followFaults gives the machines the faults that a file lists for a kind of part, until ctx is done.
+// take removes those of one machine from the map, with machine.mu held.
+func followFaults[F ~string](
+	ctx context.Context, d *Dev, file, part string, known []F, take func(*machine, map[string]F),
+) {
+	complain := func(format string, args ...any) {
+		d.emitEvent(Event{At: time.Now(), Stage: StageControl, Text: file + ": " + fmt.Sprintf(format, args...)})
+	}
 	applied, last := "", ""
-	for ctxtime.Sleep(ctx, diskFaultsInterval) == nil {
+	for ctxtime.Sleep(ctx, faultsInterval) == nil {
 		text, _ := os.ReadFile(filepath.Join(d.cfg.Dir, file))
 		settled := string(text) == last // a file that is being rewritten is empty for a moment
-		if last = string(text); settled && last != applied {
-			applied = last
-			set(applied)
+		if last = string(text); !settled || last == applied {
+			continue
+		}
+		applied = last
+		faults := map[string]F{}
+		for line := range strings.Lines(applied) {
+			switch f := strings.Fields(line); {
+			case len(f) == 2 && slices.Contains(known, F(f[1])):
+				faults[f[0]] = F(f[1])
+			case len(f) > 0:
+				complain("ignoring %q; write a %s's serial number, then one of %s",
+					strings.TrimSpace(line), part, api.JoinList(known))
+			}
+		}
+		for _, m := range d.machines {
+			m.mu.Lock()
+			take(m, faults)
+			m.mu.Unlock()
+		}
+		for serial := range faults {
+			complain("no %s has the serial number %q; see muster %[1]s ls", part, serial)
 		}
 	}
 }
 
-func (d *Dev) setDiskFaults(text string) {
-	complain := func(format string, args ...any) {
-		d.emitEvent(Event{At: time.Now(), Stage: StageControl, Text: diskFaultsFile + ": " + fmt.Sprintf(format, args...)})
+func (m *machine) takeMemoryFault(all map[string]sim.MemoryFault) {
+	if fault := all[m.hw.Serial]; fault != m.hw.Faults.Memory {
+		m.hw.Faults.Memory = fault
+		m.noteNewFaults()
 	}
-	faults := map[string]sim.DiskFault{}
-	for line := range strings.Lines(text) {
-		switch f := strings.Fields(line); {
-		case len(f) == 2 && slices.Contains(sim.DiskFaults, sim.DiskFault(f[1])):
-			faults[f[0]] = sim.DiskFault(f[1])
-		case len(f) > 0:
-			complain("ignoring %q; write a disk's serial number, then one of %s",
-				strings.TrimSpace(line), api.JoinList(sim.DiskFaults))
-		}
-	}
-	for _, m := range d.machines {
-		m.takeDiskFaults(faults)
-	}
-	for serial := range faults {
-		complain("no machine has a disk with the serial number %q; see muster disk ls", serial)
-	}
+	delete(all, m.hw.Serial)
 }
 
-// takeDiskFaults moves the faults of the machine's disks from all to the machine.
 func (m *machine) takeDiskFaults(all map[string]sim.DiskFault) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	own := map[string]sim.DiskFault{}
 	for _, d := range m.hw.Disks {
 		if fault, found := all[d.Serial]; found {

@@ -664,6 +664,9 @@ CREATE TABLE conditions (
     acknowledged_at bigint,
     acknowledged_by text NOT NULL,
     reason          text NOT NULL,    -- of the acknowledgement
+    phase           text NOT NULL CHECK (phase IN ('found', 'held', 'eased', 'gone')), -- if gone, it has ended
+    phase_since     bigint NOT NULL,
+    return_count    bigint NOT NULL,
     PRIMARY KEY (server_uuid, source, condition_key)
 );
 CREATE INDEX conditions_open ON conditions (severity, server_uuid) WHERE acknowledged_at IS NULL;

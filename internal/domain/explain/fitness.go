@@ -1,0 +1,116 @@
+package explain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/burnin"
+	"muster.internal/internal/domain/display"
+)
+
+// Fitness is what is known about whether a machine's hardware is fit for work.
+type Fitness struct {
+	ServerUUID    string
+	Conditions    []api.Condition // most urgent first
+	BurnIn        *api.BurnIn     // the newest, or nil
+	PolicySeconds int             // the burn-in that the boot policy asks for before a setup
+}
+
+// maxExplainedConditions is how many conditions an explanation quotes.
+const maxExplainedConditions = 3
+
+const holdSuffix = "; it can be approved only by itself, with its serial number"
+
+// Hold returns the warning of a plan that keeps its machine out of an approval of several, or "".
+func Hold(p api.SetupPlan) string {
+	if i := slices.IndexFunc(p.Warnings, func(w string) bool { return strings.HasSuffix(w, holdSuffix) }); i >= 0 {
+		return p.Warnings[i]
+	}
+	return ""
+}
+
+// hold quotes no readings and no progress, because a plan's digest covers its warnings.
+func (f Fitness) hold() string {
+	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
+	switch b, critical := f.BurnIn, f.Critical(); {
+	case critical != nil:
+		return "the machine has the critical condition " + critical.Name() + holdSuffix
+	case b != nil && b.State.IsOpen() && slices.ContainsFunc(b.Checks, failed):
+		return "the machine's burn-in has found a fault" + holdSuffix
+	case f.PolicySeconds > 0 && (b == nil || b.State != api.BurnInPassed || b.Seconds < f.PolicySeconds):
+		return "the boot policy asks for a burn-in, and the machine has not passed one" + holdSuffix
+	}
+	return ""
+}
+
+// Critical returns the most urgent of the critical conditions that nobody has acknowledged, or nil.
+func (f Fitness) Critical() *api.Condition {
+	if all := f.Conditions; len(all) > 0 && all[0].Severity == api.SeverityCritical && all[0].Acknowledged == nil {
+		return &all[0]
+	}
+	return nil
+}
+
+// SetupWarnings returns the warnings for the plan of the machine's setup.
+func (f Fitness) SetupWarnings() (all []string) {
+	switch b := f.BurnIn; {
+	case b == nil, b.State == api.BurnInPassed && !b.IsSlow():
+	case b.State.IsOpen():
+		all = append(all, "the machine's burn-in has not ended; approving the setup cancels it")
+	default:
+		all = append(all, describeBurnIn(*b))
+	}
+	if hold := f.hold(); hold != "" {
+		all = append(all, hold)
+	}
+	return all
+}
+
+func describeBurnIn(b api.BurnIn) string {
+	return "burn-in: " + burnin.Label(b).Text + ": " + burnin.Summary(b)
+}
+
+// describe adds the machine's burn-in and conditions to an explanation of it, or of its node.
+func (f Fitness) describe(x *api.Explanation) {
+	suggest := func(verb, effect string) {
+		command := "muster machine " + verb + " " + f.ServerUUID
+		x.SuggestedActions = append(x.SuggestedActions, api.SuggestedAction{Command: command, Effect: effect})
+	}
+	if b := f.BurnIn; b != nil && (b.State.IsOpen() || x.Kind == api.SubjectMachine) {
+		x.Status = append(x.Status, describeBurnIn(*b))
+		if b.State.IsOpen() {
+			suggest("burn-in show --wait", "follows the burn-in; an approval, uncordon, reboot or patch would cancel it")
+		}
+	}
+	shown := f.Conditions[:min(len(f.Conditions), maxExplainedConditions)]
+	for _, c := range shown {
+		x.Status = append(x.Status,
+			fmt.Sprintf("condition since %s, %s: %s", formatTime(c.Since), display.Condition(c).Text, c.Message))
+	}
+	if more := len(f.Conditions) - len(shown); more > 0 {
+		x.Status = append(x.Status, "it has "+api.Count(more, "more condition"))
+	}
+	if len(shown) > 0 {
+		suggest("conditions", "lists its conditions and their remedies")
+	}
+	if f.Critical() != nil {
+		suggest("acknowledge", "accepts its conditions, so that it gets work like any other machine")
+	}
+}
+
+// describeFitness says what the conditions of a node mean for its placements.
+func (k *FleetInput) describeFitness(x *api.Explanation) {
+	k.Fitness.describe(x)
+	i := slices.IndexFunc(k.Budget.Faulty, func(n api.FaultyNode) bool { return n.ID == k.Node.ID })
+	switch {
+	case i < 0:
+	case k.Budget.Faulty[i].Avoided:
+		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: "node " + k.Node.Title() +
+			" gets no new placements until its critical conditions end or are acknowledged; what runs there stays"})
+	default:
+		x.Status = append(x.Status, "it still gets new placements, because the planner already avoids as many "+
+			"faulty nodes as it may (muster rollout budget show)")
+	}
+}
