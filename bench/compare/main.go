@@ -47,13 +47,15 @@ func run(ctx context.Context, machines, rounds int) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	s, err := store.Open(ctx, store.Options{URL: filepath.Join(dir, "muster.db"), MasterKey: make([]byte, 32)}, selfhost.Guard{})
+	s, err := store.Open(ctx, store.Options{URL: filepath.Join(dir, "muster.db"), MasterKey: make([]byte, 32)},
+		selfhost.Guard{})
 	if err != nil {
 		return err
 	}
 	defer s.Close()
 
-	fmt.Printf("median CPU time of %d rounds\nmachines  first us/machine  later us/machine  settings bytes/machine\n", rounds)
+	fmt.Printf("median CPU time of %d rounds\nmachines  first us/machine  later us/machine  settings bytes/machine\n",
+		rounds)
 	var results []result
 	writer, enrolled := control.NewFeatures(s, control.Config{}), 0
 	for _, size := range []int{machines / 10, machines} {
@@ -134,6 +136,7 @@ func measureFleet(ctx context.Context, s *store.Store, size, rounds int) (r resu
 		}
 	}
 	err = s.ReadPool().QueryRowContext(ctx,
-		`SELECT (SELECT sum(length(own)) FROM machine_settings) + (SELECT sum(length(document)) FROM setting_sets)`).Scan(&r.stored)
+		`SELECT (SELECT sum(length(own)) FROM machine_settings)
+ + (SELECT sum(length(document)) FROM setting_sets)`).Scan(&r.stored)
 	return result{measure.Median(first), measure.Median(later), r.stored / int64(size)}, err
 }

@@ -26,21 +26,26 @@ type Parts struct {
 func (m *Machine) Equip(gpus int) {
 	gen4 := func(width int64) api.PCIeLink { return api.PCIeLink{Width: width, SpeedMTs: 16000} }
 	p := &Parts{BIOSVersion: "2.8.1", BMCFirmware: "7.10", DiskFirmware: "F310", PCI: []api.PCIDevice{
-		{Kind: api.PCIStorage, Address: "0000:18:00.0", Part: "1000:00e6", Driver: "mpt3sas", Link: gen4(8), MaxLink: gen4(8)},
-		{Kind: api.PCINetwork, Address: "0000:31:00.0", Part: "15b3:101f", Driver: "mlx5_core", Link: gen4(8), MaxLink: gen4(8)},
+		{Kind: api.PCIStorage, Address: "0000:18:00.0", Part: "1000:00e6", Driver: "mpt3sas", Link: gen4(8),
+			MaxLink: gen4(8)},
+		{Kind: api.PCINetwork, Address: "0000:31:00.0", Part: "15b3:101f", Driver: "mlx5_core", Link: gen4(8),
+			MaxLink: gen4(8)},
 	}}
 	for socket := range 2 {
 		threads := m.LogicalCPUs() / 2
-		p.CPUs = append(p.CPUs, api.CPU{Socket: fmt.Sprint("CPU", socket+1), Model: "Simulated CPU", Cores: threads / 2, Threads: threads})
+		p.CPUs = append(p.CPUs, api.CPU{Socket: fmt.Sprint("CPU", socket+1), Model: "Simulated CPU", Cores: threads / 2,
+			Threads: threads})
 		for n := 1; n <= 8; n++ {
 			slot := fmt.Sprintf("%c%d", 'A'+socket, n)
 			p.DIMMs = append(p.DIMMs, api.DIMM{
-				Slot: slot, SizeMiB: m.MemoryMiB / 16, SpeedMTs: 3200, Vendor: "SIMRAM", Part: "R3200", Serial: m.Serial + "-" + slot,
+				Slot: slot, SizeMiB: m.MemoryMiB / 16, SpeedMTs: 3200, Vendor: "SIMRAM", Part: "R3200",
+				Serial: m.Serial + "-" + slot,
 			})
 		}
 	}
 	for i := range gpus {
-		gpu := api.PCIDevice{Kind: api.PCIGPU, Address: fmt.Sprintf("0000:%02x:00.0", 0x81+i), Part: "10de:20b5", Driver: "nvidia"}
+		gpu := api.PCIDevice{Kind: api.PCIGPU, Address: fmt.Sprintf("0000:%02x:00.0", 0x81+i), Part: "10de:20b5",
+			Driver: "nvidia"}
 		if gpu.Link, gpu.MaxLink = gen4(16), gen4(16); (int(m.Serial[len(m.Serial)-1])+i)%5 == 0 {
 			gpu.Link.SpeedMTs = 2500
 		}

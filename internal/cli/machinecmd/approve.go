@@ -263,7 +263,8 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 	case byDigest:
 		a.Review = p.Digest
 	default:
-		a.Confirm, err = o.ConfirmSerial(ctx, *target, "All data on "+theseDisks(len(p.Members())+len(disklayout.ClearedDisks(p)))+" will be destroyed.")
+		a.Confirm, err = o.ConfirmSerial(ctx, *target,
+			"All data on "+theseDisks(len(p.Members())+len(disklayout.ClearedDisks(p)))+" will be destroyed.")
 	}
 	if err != nil {
 		return err

@@ -32,7 +32,8 @@ func TestBurnInHowTo(t *testing.T) {
 
 	f.Succeed("machine history SIM00002", `critical condition: disk/SIM00002-1 failed .*\(input/output error\)\n`)
 	f.Succeed("machine approve SIM00002 --dry-run", "--serial SERIAL")
-	f.Expect(cmdutil.ExitFailed, "", "machine burn-in start SIM00002 SIM00003 --duration 1s --dry-run", "2 of 2 did not start", "boot policy")
+	f.Expect(cmdutil.ExitFailed, "", "machine burn-in start SIM00002 SIM00003 --duration 1s --dry-run",
+		"2 of 2 did not start", "boot policy")
 	f.Succeed("machine burn-in start SIM00002 SIM00003")
 	f.Eventually("machine burn-in show SIM00002", `disk/SIM00002-1 +running`)
 	f.Succeed("machine show SIM00002", `burn-in +running: \d+% of 8 h`)
@@ -54,7 +55,8 @@ func TestBurnInHowTo(t *testing.T) {
 	f.Succeed("machine burn-in start SIM00003")
 	f.Eventually("machine burn-in show SIM00003", `memory +running`)
 	_, bmc := f.Dev.BMC(3)
-	f.Succeed("machine bmc confirm SIM00003 --yes --username admin --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine bmc confirm SIM00003 --yes --username admin --address " + bmc + " --password-file " +
+		f.Dev.BMCPasswordFile())
 	f.Succeed("machine power cycle SIM00003 --yes --reason test")
 	f.Expect(cmdutil.ExitFailed, "", "machine burn-in show SIM00003"+clitest.Wait, "incomplete", "restarted")
 	f.Succeed("boot policy set --burn-in 0")

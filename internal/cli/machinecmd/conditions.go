@@ -60,7 +60,8 @@ stays: muster never drains or expunges a machine by itself.`,
 }
 
 func printFleetConditions(a *cmdutil.App, all []api.MachineCondition) error {
-	slices.SortStableFunc(all, func(x, y api.MachineCondition) int { return condition.ByUrgency(x.Condition, y.Condition) })
+	slices.SortStableFunc(all,
+		func(x, y api.MachineCondition) int { return condition.ByUrgency(x.Condition, y.Condition) })
 	return cmdutil.List[api.MachineCondition]{
 		Columns: []string{"MACHINE", "SOURCE", "SEVERITY", "SINCE", "MESSAGE"},
 		Wide:    []string{"CONDITION", "OBSERVED", "REMEDY"},
@@ -97,9 +98,10 @@ func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions
 
 // printConditionSummary prints a line for each of a machine's conditions.
 func printConditionSummary(a *cmdutil.App, w io.Writer, all []api.Condition) {
-	a.PrintSection(w, []string{"CONDITION", "SEVERITY", "SINCE", "MESSAGE"}, cmdutil.Rows(all, func(c api.Condition) []any {
-		return []any{c.Name(), display.Condition(c), c.Since, c.Message}
-	}))
+	a.PrintSection(w, []string{"CONDITION", "SEVERITY", "SINCE", "MESSAGE"},
+		cmdutil.Rows(all, func(c api.Condition) []any {
+			return []any{c.Name(), display.Condition(c), c.Since, c.Message}
+		}))
 }
 
 func machineAcknowledge(a *cmdutil.App) *cobra.Command {

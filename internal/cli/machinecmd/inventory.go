@@ -124,7 +124,8 @@ func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 	}
 	var rows [][]any
 	for _, d := range h.DIMMs {
-		rows = append(rows, []any{d.Slot, formatMemory(d.SizeMiB), display.MemorySpeed(d.SpeedMTs), d.Vendor, d.Part, d.Serial})
+		rows = append(rows, []any{d.Slot, formatMemory(d.SizeMiB), display.MemorySpeed(d.SpeedMTs), d.Vendor, d.Part,
+			d.Serial})
 	}
 	a.PrintSection(w, []string{"MEMORY SLOT", "SIZE", "SPEED", "VENDOR", "PART", "SERIAL"}, rows)
 	rows = nil
@@ -135,7 +136,8 @@ func printInventory(a *cmdutil.App, w io.Writer, c api.Collection) {
 	rows = nil
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
-		rows = append(rows, []any{n.MAC, n.Name, n.Part, n.Driver, n.Firmware, display.LinkSpeed(n.SpeedMbps), strings.Join(n.Tags, " "), device, port})
+		rows = append(rows, []any{n.MAC, n.Name, n.Part, n.Driver, n.Firmware, display.LinkSpeed(n.SpeedMbps),
+			strings.Join(n.Tags, " "), device, port})
 	}
 	a.PrintSection(w, []string{"NIC", "INTERFACE", "PART", "DRIVER", "FIRMWARE", "SPEED", "TAGS", "SWITCH", "PORT"}, rows)
 	rows = nil

@@ -68,12 +68,14 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
 	}
 	a.PrintSection(w, []string{"NODE", "DOMAIN", "REASON"}, rows)
-	a.PrintSection(w, []string{"FAULTY NODE", "SINCE", "NEW PLACEMENTS"}, cmdutil.Rows(s.Faulty, func(n api.FaultyNode) []any {
-		if n.Avoided {
-			return []any{n.Node, n.Since, "none"}
-		}
-		return []any{n.Node, n.Since, display.Label{Text: fmt.Sprint("allowed: beyond the limit of ", s.FaultyLimit), Severity: display.Danger}}
-	}))
+	a.PrintSection(w, []string{"FAULTY NODE", "SINCE", "NEW PLACEMENTS"},
+		cmdutil.Rows(s.Faulty, func(n api.FaultyNode) []any {
+			if n.Avoided {
+				return []any{n.Node, n.Since, "none"}
+			}
+			return []any{n.Node, n.Since,
+				display.Label{Text: fmt.Sprint("allowed: beyond the limit of ", s.FaultyLimit), Severity: display.Danger}}
+		}))
 	rows = nil
 	for _, m := range s.Modules {
 		available := display.Label{Text: fmt.Sprint(m.Available)}
@@ -145,7 +147,8 @@ With --patch, each window installs the security updates of the selected nodes.
 				change.PatchSelector = &patch
 			}
 			if change == (api.BudgetChange{}) {
-				return cmdutil.Usagef("nothing to change: use --max-unavailable, --max-faulty, --domain, --min-healthy, --window or --patch")
+				return cmdutil.Usagef("nothing to change: " +
+					"use --max-unavailable, --max-faulty, --domain, --min-healthy, --window or --patch")
 			}
 			return nil
 		},
@@ -161,7 +164,8 @@ With --patch, each window installs the security updates of the selected nodes.
 		}),
 	}
 	c.Flags().StringVar(&maxUnavailable, "max-unavailable", "", "nodes that may be unavailable at once: a count, or a percentage such as 10%")
-	c.Flags().StringVar(&maxFaulty, "max-faulty", "", "nodes with a critical condition that the planner avoids: a count, or a percentage")
+	c.Flags().StringVar(&maxFaulty, "max-faulty", "",
+		"nodes with a critical condition that the planner avoids: a count, or a percentage")
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)

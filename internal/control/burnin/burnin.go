@@ -26,7 +26,8 @@ var (
 	})
 	untestedQuery = db.Define("burn-ins/untested", `
 SELECT server_uuid FROM registrations r WHERE state = 'awaiting_setup' AND session <> '' AND surveyed_at IS NOT NULL
- AND NOT EXISTS (SELECT 1 FROM burn_ins b WHERE b.server_uuid = r.server_uuid AND (b.state <> 'passed' OR b.seconds >= $1))
+ AND NOT EXISTS (SELECT 1 FROM burn_ins b WHERE b.server_uuid = r.server_uuid
+  AND (b.state <> 'passed' OR b.seconds >= $1))
 ORDER BY server_uuid`)
 	waitingStatesQuery = db.Define("burn-ins/of-waiting", `
 SELECT r.server_uuid, b.state FROM registrations r JOIN burn_ins b ON b.server_uuid = r.server_uuid

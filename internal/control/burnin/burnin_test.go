@@ -65,7 +65,8 @@ func (m *subject) start() {
 	m.Helper()
 	MustSucceed(m, m.tryStart())
 	m.want(api.BurnInPending, "")
-	m.report(api.BurnInReport{Execution: "first", Checks: []api.BurnInCheck{{Part: api.BurnInMemory, State: api.BurnInRunning}}})
+	m.report(api.BurnInReport{Execution: "first",
+		Checks: []api.BurnInCheck{{Part: api.BurnInMemory, State: api.BurnInRunning}}})
 	m.want(api.BurnInRunning, "")
 }
 
@@ -81,7 +82,8 @@ func (m *subject) report(r api.BurnInReport) {
 func (m *subject) reportOnBus(session string, r api.BurnInReport) {
 	m.Helper()
 	r.ID = m.id
-	MustSucceed(m, m.s.At(m.now, BooterCaller).ReportBurnIn(m.Context(), m.machine.UUID, api.BusBurnInReport{Session: session, Report: r}))
+	MustSucceed(m, m.s.At(m.now, BooterCaller).ReportBurnIn(m.Context(), m.machine.UUID,
+		api.BusBurnInReport{Session: session, Report: r}))
 }
 
 func result(state api.BurnInState, speed int64) api.BurnInReport {
@@ -102,8 +104,10 @@ func (m *subject) want(state api.BurnInState, problem string) {
 	if b.State != state || !strings.Contains(b.Problem, problem) {
 		m.Fatalf("the burn-in is %s (%s), want %s (%s)", b.State, b.Problem, state, problem)
 	}
-	onBus := slices.Contains(Must[api.BooterFeed](m)(m.s.Netboot.BooterFeed(m.Context(), 0)).BurnIns, api.BusBurnIn{BurnInOrder: b.BurnInOrder, Session: "s1"})
-	onLink := m.node != "" && Must[delivery.PendingUpdates](m)(m.s.Delivery.PendingUpdates(m.Context(), m.node, 99)).BurnIn == b.BurnInOrder
+	onBus := slices.Contains(Must[api.BooterFeed](m)(m.s.Netboot.BooterFeed(m.Context(), 0)).BurnIns,
+		api.BusBurnIn{BurnInOrder: b.BurnInOrder, Session: "s1"})
+	onLink := m.node != "" &&
+		Must[delivery.PendingUpdates](m)(m.s.Delivery.PendingUpdates(m.Context(), m.node, 99)).BurnIn == b.BurnInOrder
 	if onBus != (state.IsOpen() && m.node == "") || onLink != (state.IsOpen() && m.node != "") {
 		m.Fatalf("in state %s, offered on the boot bus: %v, and to the node: %v", state, onBus, onLink)
 	}
@@ -112,9 +116,10 @@ func (m *subject) want(state api.BurnInState, problem string) {
 func (m *subject) wantConditions(want ...string) {
 	m.Helper()
 	var got []string
-	for _, c := range Must[[]condition.Record](m)(db.Load(m.Context(), m.s.Read, "test", func(r *db.ReadTx) ([]condition.Record, error) {
-		return store.FindConditions(r, m.machine.UUID)
-	})) {
+	for _, c := range Must[[]condition.Record](m)(db.Load(m.Context(), m.s.Read, "test",
+		func(r *db.ReadTx) ([]condition.Record, error) {
+			return store.FindConditions(r, m.machine.UUID)
+		})) {
 		if c.Source == api.SourceBurnIn {
 			got = append(got, string(c.Severity)+" "+c.Key)
 		}
@@ -206,14 +211,17 @@ func TestCutShortIsNotAPass(t *testing.T) {
 			}, api.BurnInCanceled, "restart the machine"},
 			{drained, func(m *subject) {
 				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error {
-					return tx.AddErasure(&api.Erasure{ID: "e1", State: api.ErasurePending, ErasurePlan: api.ErasurePlan{NodeID: m.node}})
+					return tx.AddErasure(&api.Erasure{ID: "e1", State: api.ErasurePending,
+						ErasurePlan: api.ErasurePlan{NodeID: m.node}})
 				}))
 				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "erased")
 			}, api.BurnInCanceled, "erasure"},
 			{drained, func(m *subject) { m.now = m.now.Add(api.BurnInSilence) }, api.BurnInIncomplete, "stopped reporting"},
-			{waiting, func(m *subject) { s.MustExpire(t, m.now.Add(api.BurnInSilence)) }, api.BurnInIncomplete, "stopped reporting"},
+			{waiting, func(m *subject) { s.MustExpire(t, m.now.Add(api.BurnInSilence)) }, api.BurnInIncomplete,
+				"stopped reporting"},
 			{drained, func(m *subject) {
-				MustSucceed(t, ErrorOf(s.Recovery.EnterRecovery(ctx, m.now, api.SystemCaller, recovery.Evidence{Cause: "restored"})))
+				MustSucceed(t, ErrorOf(s.Recovery.EnterRecovery(ctx, m.now, api.SystemCaller,
+					recovery.Evidence{Cause: "restored"})))
 			}, api.BurnInCanceled, "back in time"},
 		} {
 			m := c.subject(t, s, i+1)
@@ -276,19 +284,22 @@ func TestPolicy(t *testing.T) {
 		if r := p.MustRegister(); r.State != api.Pending {
 			p.Errorf("the window made a machine %s without a burn-in", r.State)
 		}
-		p.WantErrorText(ErrorOf(p.Admin.OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 60})), "burn-in")
+		p.WantErrorText(ErrorOf(p.Admin.OpenWindow(ctx, api.AutoApproveWindow, api.OpenWindowRequest{Duration: 60})),
+			"burn-in")
 
 		good, hurried := p.NewBareMachine(11), p.NewBareMachine(12)
 		approve := func(m *BareMachine, serial string) error {
 			plan := MustCall(p, func(ctx context.Context) (api.SetupPlan, error) {
 				return p.Admin.PlanSetup(ctx, m.UUID, api.SetupRequest{})
 			})
-			return ErrorOf(p.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{Plan: plan.Digest, Review: plan.Digest, Confirm: serial}))
+			return ErrorOf(p.Admin.ApproveSetup(ctx, m.UUID,
+				api.SetupApproval{Plan: plan.Digest, Review: plan.Digest, Confirm: serial}))
 		}
 		var b api.BurnIn
 		for _, m := range []*BareMachine{hurried, good} {
 			m.ReadyForApproval()
-			p.PollUntil("the policy starts a burn-in", func() bool { b, _ = p.Admin.BurnIn(ctx, m.UUID); return b.Seconds == 60 })
+			p.PollUntil("the policy starts a burn-in",
+				func() bool { b, _ = p.Admin.BurnIn(ctx, m.UUID); return b.Seconds == 60 })
 			p.WantErrorText(approve(m, ""), "has not passed one")
 		}
 		p.WantProblem(ErrorOf(p.Admin.StartBurnIn(ctx, good.UUID, api.BurnInRequest{Seconds: 1})), api.CodeInvalid)
@@ -307,7 +318,8 @@ func TestPolicy(t *testing.T) {
 		policy.BurnInSeconds = 61
 		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
 		p.WantErrorText(approve(good, ""), "has not passed one")
-		p.PollUntil("the policy starts a longer one", func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
+		p.PollUntil("the policy starts a longer one",
+			func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
 		p.Advance(61 * time.Second)
 		_, err = good.Announce()
 		p.OK(err)

@@ -97,9 +97,11 @@ var budgetActions = []*action{{
 		}
 		patch := d.text(field{Name: "patch_selector", Label: "Patch in each window", Value: b.PatchSelector, Placeholder: "state=in_service",
 			Help: "A selector. These nodes get their security updates whenever a window opens."})
-		faulty := module.Amount(d.text(field{Name: "max_faulty", Label: "Maximum faulty", Value: string(b.MaxFaulty), Placeholder: "10%",
-			Help: "How many nodes get no new placements because of a critical condition: a number, or a percentage."}))
-		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch), MaxFaulty: ifChanged(b.MaxFaulty, faulty),
+		faulty := module.Amount(d.text(field{Name: "max_faulty", Label: "Maximum faulty", Value: string(b.MaxFaulty),
+			Placeholder: "10%",
+			Help:        "How many nodes get no new placements because of a critical condition: a number, or a percentage."}))
+		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch),
+			MaxFaulty:      ifChanged(b.MaxFaulty, faulty),
 			MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
 		windowOption, patchOption := "", ""
 		if change.PatchSelector != nil {
@@ -108,7 +110,8 @@ var budgetActions = []*action{{
 		if windows.String() != b.Windows.String() {
 			change.Windows, windowOption = &windows, "--window="+windows.String()
 		}
-		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain, option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption, patchOption,
+		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain,
+			option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption, patchOption,
 			option("max-faulty", faulty))
 		d.Done = "Changed the disruption budget"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }

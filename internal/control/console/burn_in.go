@@ -84,7 +84,8 @@ func burnInDetail(b api.BurnIn) value {
 
 func burnInsPage(r *request) (*page, error) {
 	p := &page{Parent: link("Machines", "/machines"), Title: "Burn-ins"}
-	p.add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.BurnInStates...)}))
+	p.add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state",
+		Options: choicesOf(api.BurnInStates...)}))
 	found, err := r.api.BurnIns(r.ctx, api.BurnInFilter{Paging: r.paging(), State: api.BurnInState(r.query("state"))})
 	if err != nil {
 		return p, err

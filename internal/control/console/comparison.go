@@ -57,7 +57,8 @@ func comparisonPage(r *request) (*page, error) {
 }
 
 func verdictBadge(v api.ComparisonVerdict) value {
-	tones := map[api.ComparisonVerdict]display.Severity{api.ComparedSame: display.Good, api.ComparedDiffers: display.Warning}
+	tones := map[api.ComparisonVerdict]display.Severity{api.ComparedSame: display.Good,
+		api.ComparedDiffers: display.Warning}
 	return value{Text: stateLabel(v), Badge: cmp.Or(tones[v], display.Neutral)}
 }
 
@@ -119,7 +120,8 @@ var comparisonActions = []*action{{
 		return buildAcceptance(r, d, api.AcceptanceChange{Accept: map[string]string{property: value}})
 	},
 }, {
-	ID: "difference-withdraw", Label: "Withdraw acceptance", Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
+	ID: "difference-withdraw", Label: "Withdraw acceptance",
+	Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
 	Build: func(r *request, d *dialog) error {
 		property := r.query("property")
 		d.Title, d.Submit, d.Text = "Withdraw the acceptance for", "Withdraw", property+" is reported as a difference again."

@@ -12,7 +12,8 @@ import (
 func conditionsPage(r *request) (*page, error) {
 	p := (&page{Title: "Conditions"}).add(r.filters(
 		field{Name: "source", Label: "Source", Placeholder: "Any source", Options: literalChoices(api.ConditionSources...)},
-		field{Name: "severity", Label: "Severity", Placeholder: "Any severity", Options: choicesOf(api.ConditionSeverities...)}))
+		field{Name: "severity", Label: "Severity", Placeholder: "Any severity",
+			Options: choicesOf(api.ConditionSeverities...)}))
 	found, err := r.api.Conditions(r.ctx, api.ConditionFilter{
 		Paging: r.paging(), Source: api.ConditionSource(r.query("source")), Severity: api.Severity(r.query("severity")),
 	})
@@ -119,7 +120,8 @@ var acknowledgeAction = machineAction{
 
 // faultyNodesCard lists the nodes that count against the budget's limit for critical conditions.
 func faultyNodesCard(b api.BudgetStatus) card {
-	t := newTable(empty{Title: "No node in service has an unacknowledged critical condition"}, "Node", "Since", "New placements")
+	t := newTable(empty{Title: "No node in service has an unacknowledged critical condition"}, "Node", "Since",
+		"New placements")
 	for _, n := range b.Faulty[:min(len(b.Faulty), api.DefaultPageSize)] {
 		placements := value{Text: "Allowed: beyond the limit", Badge: display.Danger}
 		if n.Avoided {

@@ -42,7 +42,8 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	if err != nil {
 		return err
 	}
-	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Switch", "Port", "Speed", "Model", "Driver", "Firmware")
+	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Switch", "Port", "Speed",
+		"Model", "Driver", "Firmware")
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
 		nics.add("", text(n.Name), mono(n.MAC), text(device), text(port), text(display.LinkSpeed(n.SpeedMbps)),
@@ -50,10 +51,12 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {
-		disks.add("", mono(d.Disk.Name()).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)), text(d.Slot), text(d.Firmware),
+		disks.add("", mono(d.Disk.Name()).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)), text(d.Slot),
+			text(d.Firmware),
 			text(cmp.Or(prefixed("Unusable: ", d.Unusable), explain.DiskContents(d.Disk.Contents, m.ServerUUID))))
 	}
-	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history})
+	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now),
+		Body: []component{system.withoutEmpty()}}, history})
 	if err := addComparison(r, p, m); err != nil {
 		return err
 	}
@@ -61,7 +64,8 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	if len(h.PCI) > 0 {
 		devices := newTable(empty{}, "Address", "Kind", "Part", "Driver", "Link", "Best link")
 		for _, d := range h.PCI {
-			devices.add("", mono(d.Address), text(d.Kind), mono(d.Part), text(d.Driver), text(display.PCIeLink(d.Link)), text(display.PCIeLink(d.MaxLink)))
+			devices.add("", mono(d.Address), text(d.Kind), mono(d.Part), text(d.Driver), text(display.PCIeLink(d.Link)),
+				text(display.PCIeLink(d.MaxLink)))
 		}
 		p.add(newCard("PCI devices", devices))
 	}

@@ -111,7 +111,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("guest-start", "id", a.Object.ID)}
 	case a.Kind == api.AttentionDrainWaiting:
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
-	case a.Kind == api.AttentionUnusedDiskFailing, a.Kind == api.AttentionPoolUnhealthy, a.Kind == api.AttentionScrubOverdue:
+	case a.Kind == api.AttentionUnusedDiskFailing, a.Kind == api.AttentionPoolUnhealthy,
+		a.Kind == api.AttentionScrubOverdue:
 		i.Buttons = []button{linkButton("View disks", href("/machines", a.Machine, "disks"))}
 	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning:
 		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}

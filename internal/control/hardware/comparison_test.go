@@ -45,7 +45,8 @@ func reportParts(t *testing.T, s *Fixture, nodeID string, m *sim.Machine) {
 func announce(t *testing.T, s *Fixture, m *sim.Machine) error {
 	a := Machine{UUID: m.UUID, MAC: m.MACs[0]}.Announcement("s1")
 	a.Sysinfo, a.PublicKey = m.Sysinfo("1"), m.PublicKey()
-	Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1", []api.Sighting{{MAC: a.MAC, Arch: 7, At: StartTime}}))
+	Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1",
+		[]api.Sighting{{MAC: a.MAC, Arch: 7, At: StartTime}}))
 	_, err := s.Registration.SaveAnnouncement(t.Context(), StartTime, BooterCaller, a)
 	return err
 }
@@ -116,13 +117,15 @@ func TestTenDifferencesAmong200Machines(t *testing.T) {
 		"99 of 100 have 2 GPUs; SIM00165 has 1 (lacks 0000:82:00.0)",
 		"99 of 100 have DIMM speed 3200 MT/s; SIM00182 has 2933 MT/s",
 		"99 of 100 have NIC 15b3:101f firmware 26.39.1002; SIM00199 has 26.35.1012")
-	if n := Must[api.FleetStatus](t)(s.Status.FleetStatus(t.Context(), api.StatusFilter{})).AttentionTotals[string(api.AttentionHardwareDiffers)]; n != 10 {
+	if n := countDiffering(t, s); n != 10 {
 		t.Errorf("%d items in the status", n)
 	}
-	if sets, longest := queryNumber(t, s, "SELECT count(*) FROM setting_sets"), queryNumber(t, s, "SELECT max(length(own)) FROM machine_settings"); sets != 1 || longest > 200 {
+	sets := queryNumber(t, s, "SELECT count(*) FROM setting_sets")
+	if longest := queryNumber(t, s, "SELECT max(length(own)) FROM machine_settings"); sets != 1 || longest > 200 {
 		t.Errorf("%d sets of settings, and up to %d bytes of a machine's own", sets, longest)
 	}
-	if dump := DumpDB(t, s.ReadPool()); strings.Count(dump, "Option391") != 1 || strings.Contains(dump, "SetupPasswordSalt") {
+	if dump := DumpDB(t, s.ReadPool()); strings.Count(dump, "Option391") != 1 ||
+		strings.Contains(dump, "SetupPasswordSalt") {
 		t.Error("settings are stored more than once, or with a secret")
 	}
 }
@@ -154,16 +157,18 @@ func TestPartThatDisappears(t *testing.T) {
 		addNode(t, s, equipped(t, 5, nil))
 		reportParts(t, s, node, lacking)
 		wantDifferences(t, s, "2 of 3 have 16 DIMMs; n1 has 15 (lacks A7)")
-		if n := Must[api.FleetStatus](t)(s.Status.FleetStatus(ctx, api.StatusFilter{})).AttentionTotals[string(api.AttentionHardwareDiffers)]; n != 0 {
+		if n := countDiffering(t, s); n != 0 {
 			t.Error("the status repeats the condition")
 		}
-		if err := admin.AcceptDifferences(ctx, node, api.AcceptanceChange{Accept: map[string]string{"DIMMs": "14"}}); !api.IsCode(err, api.CodeConflict) {
+		wrong := api.AcceptanceChange{Accept: map[string]string{"DIMMs": "14"}}
+		if err := admin.AcceptDifferences(ctx, node, wrong); !api.IsCode(err, api.CodeConflict) {
 			t.Errorf("accepting another value: %v", err)
 		}
 		MustSucceed(t, admin.AcceptDifferences(ctx, node, api.AcceptanceChange{Accept: map[string]string{"DIMMs": "15"}}))
 		wantConditions()
 		wantDifferences(t, s)
-		if n := queryNumber(t, s, "SELECT count(*) FROM audit WHERE action = 'accept_difference' AND detail LIKE '%DIMMs=15%'"); n != 1 {
+		const entries = "SELECT count(*) FROM audit WHERE action = 'accept_difference' AND detail LIKE '%DIMMs=15%'"
+		if n := queryNumber(t, s, entries); n != 1 {
 			t.Errorf("%d audit entries", n)
 		}
 
@@ -184,7 +189,8 @@ func TestLinksAndSettingsAddNoCollection(t *testing.T) {
 		before := queryNumber(t, s, "SELECT count(*) FROM collections")
 		reportParts(t, s, node, equipped(t, 1, func(m *sim.Machine) { m.Parts.Settings["BootMode"] = "Bios" }))
 		wantDifferences(t, s, "2 of 3 have BIOS setting BootMode Uefi; n1 has Bios")
-		reportParts(t, s, node, equipped(t, 1, func(m *sim.Machine) { m.Parts.Ports[0].SpeedMbps, m.Parts.PCI[2].Link.SpeedMTs = 1000, 5000 }))
+		reportParts(t, s, node, equipped(t, 1,
+			func(m *sim.Machine) { m.Parts.Ports[0].SpeedMbps, m.Parts.PCI[2].Link.SpeedMTs = 1000, 5000 }))
 		wantDifferences(t, s, "2 of 3 have port 0000:31:00.0 link speed 25 Gb/s; n1 has 1 Gb/s")
 		if after := queryNumber(t, s, "SELECT count(*) FROM collections"); after != before {
 			t.Errorf("%d collections, and %d before", after, before)
@@ -208,7 +214,8 @@ func TestBMCValuesCountWhileItIsConfirmed(t *testing.T) {
 		}
 		wantDifferences(t, s, "2 of 3 have firmware of Backplane 1.1; n5 has 1.0")
 		ExecSQL(t, s, "DELETE FROM bmcs WHERE server_uuid = '"+last+"'")
-		if c := Must[api.MachineComparison](t)(s.At(StartTime, Ada).CompareMachine(t.Context(), last)); c.Properties[0].Verdict != api.ComparedSame {
+		c := Must[api.MachineComparison](t)(s.At(StartTime, Ada).CompareMachine(t.Context(), last))
+		if c.Properties[0].Verdict != api.ComparedSame {
 			t.Errorf("without its BMC: %+v", c.Properties[0])
 		}
 	})
@@ -220,14 +227,16 @@ func TestDifferencesBeforeApproval(t *testing.T) {
 		SetUpSite(t, s)
 		odd := equipped(t, 1, func(m *sim.Machine) { m.RemoveDIMM("A7") })
 		MustSucceed(t, announce(t, s, odd))
-		MustSucceed(t, s.Registration.RecordSurvey(ctx, StartTime, BooterCaller, odd.UUID, api.Survey{Session: "s1", Disks: odd.Disks}))
+		MustSucceed(t, s.Registration.RecordSurvey(ctx, StartTime, BooterCaller, odd.UUID,
+			api.Survey{Session: "s1", Disks: odd.Disks}))
 		alone := Must[api.SetupPlan](t)(s.Registration.PlanSetup(ctx, odd.UUID, api.SetupRequest{}))
 		others := []*sim.Machine{equipped(t, 3, nil), equipped(t, 5, nil)}
 		for _, m := range others {
 			MustSucceed(t, announce(t, s, m))
 		}
 		plan := Must[api.SetupPlan](t)(s.Registration.PlanSetup(ctx, odd.UUID, api.SetupRequest{}))
-		if want := "2 of 3 have 16 DIMMs; SIM00001 has 15 (lacks A7)"; len(alone.Differences) > 0 || !slices.Equal(plan.Differences, []string{want}) {
+		if want := "2 of 3 have 16 DIMMs; SIM00001 has 15 (lacks A7)"; len(alone.Differences) > 0 ||
+			!slices.Equal(plan.Differences, []string{want}) {
 			t.Errorf("differences: %q, and %q while it was alone", plan.Differences, alone.Differences)
 		}
 		if plan.Digest != alone.Digest {
@@ -240,10 +249,12 @@ func TestDifferencesBeforeApproval(t *testing.T) {
 			others[0].Parts.Settings[fmt.Sprint("Junk", i)] = strings.Repeat("x", 60)
 		}
 		MustSucceed(t, announce(t, s, others[0]))
-		if grown := queryNumber(t, s, "SELECT max(bytes) FROM unapproved_storage") - charged; grown < 100_000 || grown > 200_000 {
+		if grown := queryNumber(t, s, "SELECT max(bytes) FROM unapproved_storage") - charged; grown < 100_000 ||
+			grown > 200_000 {
 			t.Errorf("the charge grew by %d bytes", grown)
 		}
-		MustSucceed(t, s.Hardware.As(Ada).AcceptDifferences(ctx, odd.UUID, api.AcceptanceChange{Accept: map[string]string{"DIMMs": "15"}}))
+		MustSucceed(t, s.Hardware.As(Ada).AcceptDifferences(ctx, odd.UUID,
+			api.AcceptanceChange{Accept: map[string]string{"DIMMs": "15"}}))
 		for _, m := range append(others, odd) {
 			MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, m.UUID, ""))
 		}
@@ -253,4 +264,9 @@ func TestDifferencesBeforeApproval(t *testing.T) {
 			}
 		}
 	})
+}
+
+func countDiffering(t *testing.T, s *Fixture) int {
+	status := Must[api.FleetStatus](t)(s.Status.FleetStatus(t.Context(), api.StatusFilter{}))
+	return status.AttentionTotals[string(api.AttentionHardwareDiffers)]
 }

@@ -51,11 +51,12 @@ func (s *Service) Conditions(ctx context.Context, f api.ConditionFilter) (api.Pa
 	q.Where(isListed)
 	db.EqualOneOf(q, "source", "source", f.Source, api.ConditionSources)
 	db.EqualOneOf(q, "severity", "severity", f.Severity, api.ConditionSeverities)
-	return db.QueryPage(ctx, s.DB, "listing conditions", q, func(scan func(...any) error) (m api.MachineCondition, err error) {
-		c, err := store.ScanCondition(scan, &m.ServerUUID, &m.NodeID, &m.Machine)
-		m.Condition = c.Condition
-		return m, err
-	})
+	return db.QueryPage(ctx, s.DB, "listing conditions", q,
+		func(scan func(...any) error) (m api.MachineCondition, err error) {
+			c, err := store.ScanCondition(scan, &m.ServerUUID, &m.NodeID, &m.Machine)
+			m.Condition = c.Condition
+			return m, err
+		})
 }
 
 // MachineConditions implements api.ConditionService.

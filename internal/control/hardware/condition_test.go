@@ -30,7 +30,8 @@ func wantConditions(t *testing.T, s *Fixture, uuid, want string) api.MachineCond
 
 func reportCritical(t *testing.T, s *Fixture, uuid string, source api.ConditionSource) {
 	t.Helper()
-	r := condition.Report{Source: source, Findings: []condition.Finding{{Key: "fault", Severity: api.SeverityCritical, Message: "broken"}}}
+	r := condition.Report{Source: source,
+		Findings: []condition.Finding{{Key: "fault", Severity: api.SeverityCritical, Message: "broken"}}}
 	MustSucceed(t, s.Write(t.Context(), "reporting", StartTime, api.SystemCaller, func(t *store.Tx) error {
 		return t.ReportConditions(uuid, r)
 	}))
@@ -114,7 +115,8 @@ func TestConditionsFollowDisksAndThePool(t *testing.T) {
 		reportPool := func(second inventory.MemberState, busy string) {
 			members := []inventory.PoolMember{{Name: "a", State: inventory.MemberOnline}, {Name: "b", State: second}}
 			ReportProfile(t, s, g.Nodes[0], inventory.Profile{
-				Pool: &inventory.Pool{Busy: busy, Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: 1, Members: members}}},
+				Pool: &inventory.Pool{Busy: busy,
+					Groups: []inventory.PoolGroup{{Type: "mirror", FaultTolerance: 1, Members: members}}},
 			})
 		}
 		g.ReportDisks(0, disk)
@@ -151,7 +153,8 @@ func TestConditionsStayWithTheHardware(t *testing.T) {
 		MustSucceed(t, s.At(StartTime, Ada).RemoveBMC(ctx, uuid))
 		wantConditions(t, s, uuid, "disk critical burn-in critical acknowledged")
 
-		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, g.Nodes[0], api.ExpungeRequest{Confirm: uuid, Reason: "broken"}))
+		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, g.Nodes[0],
+			api.ExpungeRequest{Confirm: uuid, Reason: "broken"}))
 		wantConditions(t, s, uuid, "burn-in critical")
 		if listed := listConditions(t, s, api.ConditionFilter{}); len(listed) > 0 {
 			t.Errorf("an expunged machine is listed: %+v", listed)
@@ -176,7 +179,8 @@ func TestConditionsOfAMachineThatIsNoNode(t *testing.T) {
 		}
 		MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.Serial))
 		var rows int
-		MustSucceed(t, s.ReadPool().QueryRow("SELECT (SELECT count(*) FROM conditions) + (SELECT count(*) FROM condition_checks)").Scan(&rows))
+		const count = "SELECT (SELECT count(*) FROM conditions) + (SELECT count(*) FROM condition_checks)"
+		MustSucceed(t, s.ReadPool().QueryRow(count).Scan(&rows))
 		if rows != 0 {
 			t.Errorf("%d rows outlive the registration", rows)
 		}

@@ -35,16 +35,22 @@ var (
 	bootersGauge       = metrics.Gauge("muster_booters", "Booters by whether they report to the control plane. An offline booter reports, but has no working interface or address.", "status")
 	attentionGauge     = metrics.Gauge("muster_attention_items", "Items in `muster status` that need a person, by kind.", "kind", "severity")
 
-	conditionsGauge = metrics.Gauge("muster_conditions", "Faults in the hardware of machines, without those of machines that have left the fleet.", "source", "severity", "acknowledged")
-	uncheckedGauge  = metrics.Gauge("muster_unchecked_nodes", "Nodes that a source of conditions has not checked, or only in part, or too long ago.", "source")
-	faultyGauge     = metrics.Gauge("muster_faulty_nodes", "Nodes in service that have an unacknowledged critical condition.")
-	faultyLimit     = metrics.Gauge("muster_faulty_limit_nodes", "Faulty nodes that the planner may avoid. Any others still get new placements.")
+	conditionsGauge = metrics.Gauge("muster_conditions",
+		"Faults in the hardware of machines, without those of machines that have left the fleet.",
+		"source", "severity", "acknowledged")
+	uncheckedGauge = metrics.Gauge("muster_unchecked_nodes",
+		"Nodes that a source of conditions has not checked, or only in part, or too long ago.", "source")
+	faultyGauge = metrics.Gauge("muster_faulty_nodes",
+		"Nodes in service that have an unacknowledged critical condition.")
+	faultyLimit = metrics.Gauge("muster_faulty_limit_nodes",
+		"Faulty nodes that the planner may avoid. Any others still get new placements.")
 
 	securityGauge   = metrics.Gauge("muster_node_security_updates", "Nodes by whether they have pending security updates.", "pending")
 	rebootGauge     = metrics.Gauge("muster_node_reboot_needed", "Nodes by whether installed software waits for a reboot.", "needed")
 	staleListsGauge = metrics.Gauge("muster_nodes_with_stale_package_lists", "Nodes whose package lists are three days old, or have failed to refresh for six hours.")
 
-	comparisonGauge = metrics.Gauge("muster_machine_comparisons", "Nodes and machines that await approval, by how they compare with others of their model.", "verdict")
+	comparisonGauge = metrics.Gauge("muster_machine_comparisons",
+		"Nodes and machines that await approval, by how they compare with others of their model.", "verdict")
 
 	cpuCapacity    = metrics.Gauge("muster_capacity_cpus", "CPUs of the nodes: the total, and the parts reserved by reservoirs and allocated to placements.", "use")
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
@@ -89,7 +95,8 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 	metrics.AddCounts(scrape, securityGauge, software.SecurityUpdates, "yes", "no", "unknown")
 	metrics.AddCounts(scrape, rebootGauge, software.RebootNeeded, "yes", "no", "unknown")
 	scrape.Add(staleListsGauge, float64(software.Stale))
-	metrics.AddCounts(scrape, comparisonGauge, snapshot.CountComparisons(), api.ComparedSame, api.ComparedDiffers, api.ComparedAccepted, api.ComparedUnchecked)
+	metrics.AddCounts(scrape, comparisonGauge, snapshot.CountComparisons(),
+		api.ComparedSame, api.ComparedDiffers, api.ComparedAccepted, api.ComparedUnchecked)
 	scrape.Add(clockSkewGauge, snapshot.MaxClockSkew().Seconds())
 	metrics.AddCounts(scrape, disksGauge, fleet.Disks, "in_service", "missing", "graceful_remove", "expunged")
 	if health, err := s.hardware.CountDiskHealth(ctx); err == nil { // otherwise muster_database_up tells

@@ -11,7 +11,8 @@ import (
 )
 
 // SelectBurnIns begins a query for ScanBurnIn.
-const SelectBurnIns = `SELECT document, execution, COALESCE((SELECT COALESCE(NULLIF(r.hostname, ''), NULLIF(r.serial, ''))
+const SelectBurnIns = `SELECT document, execution,
+ COALESCE((SELECT COALESCE(NULLIF(r.hostname, ''), NULLIF(r.serial, ''))
  FROM registrations r WHERE r.server_uuid = burn_ins.server_uuid), server_uuid) FROM burn_ins`
 
 var (
@@ -20,7 +21,8 @@ var (
 	openBurnInsQuery = db.Define("burn-ins/open", SelectBurnIns+` WHERE deadline >= 0 ORDER BY deadline`)
 	dropBurnInQuery  = db.Define("burn-ins/drop", `DELETE FROM burn_ins WHERE server_uuid = $1`)
 	putBurnInQuery   = db.Define("burn-ins/put", `
-INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution, document)
+INSERT INTO burn_ins
+ (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution, document)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
 ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds = $4, model = $5, state = $6,
  requested_at = $7, deadline = $8, execution = $9, document = $10`)

@@ -37,7 +37,8 @@ ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, on
 	dropConditionQuery = db.Define("conditions/drop",
 		`DELETE FROM conditions WHERE server_uuid = $1 AND source = $2 AND condition_key = $3`)
 	withdrawAcknowledgementsQuery = db.Define("conditions/withdraw", `
-UPDATE conditions SET acknowledged_at = NULL, acknowledged_by = '', reason = '' WHERE server_uuid = $1 AND NOT one_time`)
+UPDATE conditions SET acknowledged_at = NULL, acknowledged_by = '', reason = ''
+WHERE server_uuid = $1 AND NOT one_time`)
 
 	// There is no row for a machine without a registration.
 	sourceCheckQuery = db.Define("condition-checks/get", `

@@ -24,7 +24,9 @@ SELECT server_uuid, pool_degraded FROM nodes WHERE node_id = $1 AND state <> 'de
 
 // FindDiskConditions derives the conditions of a node's disks. pool is nil if it is unknown, or if there is none.
 // uuid is the node's machine, or "" if the node has left the fleet.
-func FindDiskConditions(from db.Querier, nodeID string, pool *inventory.Pool) (uuid string, r condition.Report, err error) {
+func FindDiskConditions(
+	from db.Querier, nodeID string, pool *inventory.Pool,
+) (uuid string, r condition.Report, err error) {
 	s := condition.Storage{Pool: pool}
 	if found, err := from.Get(storageOwnerQuery, []any{nodeID}, &uuid, &s.Recovering); err != nil || !found {
 		return "", r, err

@@ -15,7 +15,8 @@ SELECT number, node_id, source, digest, document FROM collections WHERE server_u
 	// Keep the hardware snapshots of a former node as its history.
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
-	dropAcceptancesQuery   = db.Define("accepted-differences/drop", `DELETE FROM accepted_differences WHERE server_uuid = $1`)
+	dropAcceptancesQuery = db.Define("accepted-differences/drop",
+		`DELETE FROM accepted_differences WHERE server_uuid = $1`)
 	DropMissingPartsQuery  = db.Define("missing-parts/drop", `DELETE FROM missing_parts WHERE server_uuid = $1`)
 	dropDiskLocationsQuery = db.Define("disk-locations/drop", `DELETE FROM disk_locations WHERE server_uuid = $1`)
 )

@@ -150,8 +150,8 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 	switch e.Action {
 	case "quiesce", "quiesced", "resume", "no_provision":
 		notable = c.Rollout == "" // otherwise they are steps of a reboot
-	case "raised", "cleared":
-		notable = !strings.HasPrefix(d.text("condition"), string(api.SourceDisk)+"/") // disks and pools have their own entries
+	case "raised", "cleared": // disks and pools have their own entries
+		notable = !strings.HasPrefix(d.text("condition"), string(api.SourceDisk)+"/")
 	case "override_budget":
 		notable = d.text("operation") != string(api.CommandReboot)
 	case "read_logs", "issue_ticket", "close_serial_console", "adopt_disk", "machine_erasure_due":

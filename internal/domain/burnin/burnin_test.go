@@ -37,10 +37,12 @@ func TestOutcome(t *testing.T) {
 		unchecked  bool
 	}{
 		{"pass", checks{memory, disk}, time.Hour, api.BurnInPassed, "", "", false},
-		{"remote disk", checks{memory, with(disk, api.BurnInSkipped, 0, "remote")}, time.Hour, api.BurnInPassed, "", "", false},
+		{"remote disk", checks{memory, with(disk, api.BurnInSkipped, 0, "remote")}, time.Hour, api.BurnInPassed, "", "",
+			false},
 		{"success after a signal", checks{with(memory, api.BurnInPassed, 3000, ""), disk}, time.Hour,
 			api.BurnInIncomplete, "memory: the test stopped after 3000 of 3600 seconds", "warning incomplete", true},
-		{"too early", checks{memory, disk}, 30 * time.Minute, api.BurnInIncomplete, "after only 30 min", "warning incomplete", true},
+		{"too early", checks{memory, disk}, 30 * time.Minute, api.BurnInIncomplete, "after only 30 min",
+			"warning incomplete", true},
 		{"no checks", nil, time.Hour, api.BurnInIncomplete, "did not test its memory", "warning incomplete", true},
 		{"skipped memory", checks{with(memory, api.BurnInSkipped, 0, "")}, time.Hour,
 			api.BurnInIncomplete, "did not test its memory", "warning incomplete", true},
@@ -52,13 +54,15 @@ func TestOutcome(t *testing.T) {
 			api.BurnInIncomplete, "more than 255 disks", "warning incomplete", true},
 		{"fault", checks{memory, with(disk, api.BurnInFailed, 0, "EIO\x1b\n")}, time.Hour,
 			api.BurnInFailed, "disk/A: EIO", "critical disk/A", false},
-		{"fault and a missing tool", checks{with(memory, api.BurnInIncomplete, 0, "no tool"), with(disk, api.BurnInFailed, 0, "EIO")},
+		{"fault and a missing tool",
+			checks{with(memory, api.BurnInIncomplete, 0, "no tool"), with(disk, api.BurnInFailed, 0, "EIO")},
 			time.Minute, api.BurnInFailed, "disk/A: EIO", "critical disk/A", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b, now := running(), start.Add(c.after)
 			e, problem := Observe(b, api.BurnInReport{Done: true, Checks: c.checks}, now)
-			if _, err := End(b, e, problem, now); err != nil || b.State != c.state || !strings.Contains(b.Problem, c.problem) || !api.Printable(b.Problem) {
+			if _, err := End(b, e, problem, now); err != nil || b.State != c.state ||
+				!strings.Contains(b.Problem, c.problem) || !api.Printable(b.Problem) {
 				t.Fatalf("%s (%q), error %v", b.State, b.Problem, err)
 			}
 			r, found := Conditions(b), ""
@@ -77,13 +81,15 @@ func TestAFaultOutranksACancellation(t *testing.T) {
 	Observe(b, api.BurnInReport{Checks: []api.BurnInCheck{
 		{Part: api.BurnInMemory, State: api.BurnInRunning}, {Part: "disk/A", State: api.BurnInFailed, Problem: "EIO"},
 	}}, start)
-	if e, err := End(b, lifecycle.CancelBurnIn, "canceled", start); e != lifecycle.FailBurnIn || err != nil || b.Checks[0].State != api.BurnInIncomplete {
+	if e, err := End(b, lifecycle.CancelBurnIn, "canceled", start); e != lifecycle.FailBurnIn || err != nil ||
+		b.Checks[0].State != api.BurnInIncomplete {
 		t.Errorf("%s, %v, %+v", e, err, b)
 	}
 }
 
 func TestReportsCannotPostponeTheDeadlineForever(t *testing.T) {
-	for after, want := range map[time.Duration]time.Duration{time.Minute: 16 * time.Minute, 119 * time.Minute: 2 * time.Hour} {
+	for after, want := range map[time.Duration]time.Duration{time.Minute: 16 * time.Minute,
+		119 * time.Minute: 2 * time.Hour} {
 		if got := Deadline(running(), start.Add(after)).Sub(start); got != want {
 			t.Errorf("after %v, the deadline is at %v, want %v", after, got, want)
 		}
@@ -109,7 +115,8 @@ func TestCompare(t *testing.T) {
 		return all
 	}
 	// The first has slow memory, the second a slow disk, and the third is at the limit. The fourth claims many fast disks.
-	runs := []*api.BurnIn{machine(20000, 500), machine(40000, 500, 120, 500), machine(28000, 350), machine(40000, slices.Repeat([]int64{9000}, 100)...)}
+	runs := []*api.BurnIn{machine(20000, 500), machine(40000, 500, 120, 500), machine(28000, 350),
+		machine(40000, slices.Repeat([]int64{9000}, 100)...)}
 	if changed := Compare(runs); len(changed) > 0 {
 		t.Fatalf("compared with three peers: %+v", changed[0])
 	}

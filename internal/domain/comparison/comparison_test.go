@@ -89,13 +89,15 @@ func TestOneCauseGivesOneFinding(t *testing.T) {
 		"processor": {func(m *sim.Machine) {
 			m.Parts.CPUs, m.Parts.DIMMs, m.Parts.PCI, m.MemoryMiB = m.Parts.CPUs[:1], m.Parts.DIMMs[:8], m.Parts.PCI[:4], 256<<10
 		}, "2 processors; m6 has 1 (lacks CPU2)"},
-		"GPU":        {func(m *sim.Machine) { m.Parts.PCI = m.Parts.PCI[:5] }, "4 GPUs; m6 has 3 (lacks 0000:84:00.0)"},
-		"GPU driver": {func(m *sim.Machine) { m.Parts.PCI[2].Driver = "" }, "4 GPUs with a driver; m6 has 3 (lacks 0000:81:00.0)"},
+		"GPU": {func(m *sim.Machine) { m.Parts.PCI = m.Parts.PCI[:5] }, "4 GPUs; m6 has 3 (lacks 0000:84:00.0)"},
+		"GPU driver": {func(m *sim.Machine) { m.Parts.PCI[2].Driver = "" },
+			"4 GPUs with a driver; m6 has 3 (lacks 0000:81:00.0)"},
 		"network card": {func(m *sim.Machine) {
 			m.Parts.PCI, m.Parts.Ports = slices.Delete(m.Parts.PCI, 1, 2), nil
 		}, "1 network card; m6 has 0 (lacks 0000:31:00.0)"},
-		"controller": {func(m *sim.Machine) { m.Parts.PCI, m.Disks = m.Parts.PCI[1:], nil }, "1 storage controller; m6 has 0 (lacks 0000:18:00.0)"},
-		"disk":       {func(m *sim.Machine) { m.Disks = m.Disks[:1] }, "2 disks; m6 has 1"},
+		"controller": {func(m *sim.Machine) { m.Parts.PCI, m.Disks = m.Parts.PCI[1:], nil },
+			"1 storage controller; m6 has 0 (lacks 0000:18:00.0)"},
+		"disk": {func(m *sim.Machine) { m.Disks = m.Disks[:1] }, "2 disks; m6 has 1"},
 		"badly seated card": {func(m *sim.Machine) {
 			m.Parts.PCI[1].Link = api.PCIeLink{Width: 1, SpeedMTs: 2500}
 		}, "network card 0000:31:00.0 PCIe width x8; m6 has x1"},
@@ -104,8 +106,10 @@ func TestOneCauseGivesOneFinding(t *testing.T) {
 		}, "GPU 0000:81:00.0 PCIe speed 16 GT/s; m6 has 8 GT/s"},
 		"BIOS": {func(m *sim.Machine) { m.Parts.BIOSVersion = "2.6.0" }, "BIOS version 2.8.1; m6 has 2.6.0"},
 
-		"idle GPU":          {change: func(m *sim.Machine) { m.Parts.PCI[2].Link.SpeedMTs = 2500 }},
-		"suspended GPU":     {change: func(m *sim.Machine) { m.Parts.PCI[2].Link, m.Parts.PCI[2].MaxLink = api.PCIeLink{}, api.PCIeLink{} }},
+		"idle GPU": {change: func(m *sim.Machine) { m.Parts.PCI[2].Link.SpeedMTs = 2500 }},
+		"suspended GPU": {change: func(m *sim.Machine) {
+			m.Parts.PCI[2].Link, m.Parts.PCI[2].MaxLink = api.PCIeLink{}, api.PCIeLink{}
+		}},
 		"link down":         {change: func(m *sim.Machine) { m.Parts.Ports[1].SpeedMbps = 0 }},
 		"DIMMs not read":    {change: func(m *sim.Machine) { m.Parts.DIMMs = nil }},
 		"PCI bus not read":  {change: func(m *sim.Machine) { m.Parts.PCI = nil }},
@@ -137,14 +141,16 @@ func TestMissingPartHidesNoOtherDifference(t *testing.T) {
 	new(rack).add(5, true, nil).add(1, true, func(m *sim.Machine) {
 		lacksDIMM(m)
 		m.Parts.Settings["LogicalProc"] = "Disabled"
-	}).want(t, "5 of 6 have 16 DIMMs; m6 has 15 (lacks A7)", "5 of 6 have BIOS setting LogicalProc Enabled; m6 has Disabled")
+	}).want(t, "5 of 6 have 16 DIMMs; m6 has 15 (lacks A7)",
+		"5 of 6 have BIOS setting LogicalProc Enabled; m6 has Disabled")
 }
 
 func TestWhatIsUsual(t *testing.T) {
 	half := func(m *sim.Machine) { m.Parts.DIMMs, m.MemoryMiB = m.Parts.DIMMs[:8], 256<<10 }
 	new(rack).add(1, true, nil).add(1, true, lacksDIMM).want(t)
 	new(rack).add(2, true, nil).add(1, true, lacksDIMM).want(t, "2 of 3 have 16 DIMMs; m3 has 15 (lacks A7)")
-	new(rack).add(6, true, nil).add(5, true, half).add(1, true, lacksDIMM).want(t, "6 of 12 have 16 DIMMs; m12 has 15 (lacks A7)")
+	new(rack).add(6, true, nil).add(5, true, half).add(1, true, lacksDIMM).want(t,
+		"6 of 12 have 16 DIMMs; m12 has 15 (lacks A7)")
 	new(rack).add(6, true, nil).add(3, true, half).want(t, "6 of 9 have 16 DIMMs; 3 machines have 8")
 }
 
@@ -153,7 +159,8 @@ func TestWaitingMachinesDoNotOutvoteNodes(t *testing.T) {
 	new(rack).add(2, true, nil).add(20, false, lacksDIMM).want(t, "2 of 22 have 16 DIMMs; 20 machines have 15")
 	new(rack).add(1, true, nil).add(20, false, lacksDIMM).want(t, "1 of 21 has 16 DIMMs; 20 machines have 15")
 	// They can neither side with an odd node, nor pass a setting off as unique.
-	new(rack).add(2, true, nil).add(1, true, lacksDIMM).add(20, false, lacksDIMM).want(t, "2 of 23 have 16 DIMMs; 21 machines have 15")
+	new(rack).add(2, true, nil).add(1, true, lacksDIMM).add(20, false, lacksDIMM).want(t,
+		"2 of 23 have 16 DIMMs; 21 machines have 15")
 	r := new(rack).add(2, true, nil).add(1, true, func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = "Disabled" })
 	r.add(20, false, func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = m.Serial })
 	if got := comparison.Compare(*r).Differences("m3"); len(got) != 1 {
@@ -196,7 +203,8 @@ func TestUnreadIsUnchecked(t *testing.T) {
 	f := comparison.Compare(*r)
 	c, _ := f.Machine("m4")
 	for _, name := range []string{"DIMMs", "BIOS settings", "port 0000:31:00.0 link speed"} {
-		if !slices.ContainsFunc(c.Properties, func(p api.ComparedProperty) bool { return p.Property == name && p.Verdict == api.ComparedUnchecked }) {
+		if !slices.ContainsFunc(c.Properties,
+			func(p api.ComparedProperty) bool { return p.Property == name && p.Verdict == api.ComparedUnchecked }) {
 			t.Errorf("%s is not unchecked", name)
 		}
 	}
@@ -215,21 +223,25 @@ func TestBMCRepeatsNoFinding(t *testing.T) {
 			nic, supply, smt = "26.35.1012", "0.9", "Disabled"
 		}
 		h := inventoryOf(n, func(m *sim.Machine) {
-			m.Parts.Ports[0].Firmware, m.Parts.Ports[1].Firmware, m.Parts.Settings["LogicalProc"] = nic+" (MT_1)", nic+" (MT_1)", smt
+			m.Parts.Ports[0].Firmware, m.Parts.Ports[1].Firmware = nic+" (MT_1)", nic+" (MT_1)"
+			m.Parts.Settings["LogicalProc"] = smt
 		})
 		m := r.addInventory(true, h)
 		firmware := inventory.FirmwareVersions([]inventory.Firmware{
-			{Name: "ConnectX - " + h.NICs[0].MAC, Version: nic}, {Name: "ConnectX - " + h.NICs[1].MAC, Version: nic}, {Name: "Power supply", Version: supply},
+			{Name: "ConnectX - " + h.NICs[0].MAC, Version: nic}, {Name: "ConnectX - " + h.NICs[1].MAC, Version: nic},
+			{Name: "Power supply", Version: supply},
 		})
 		m.Lists = append(m.Lists, comparison.List{Shared: comparison.NewList(comparison.BMCSettings, h.Settings)},
 			comparison.List{Shared: comparison.NewList(comparison.BMCFirmware, firmware)})
 	}
 	r.want(t, "3 of 4 have NIC 15b3:101f firmware 26.39.1002 (MT_1); m4 has 26.35.1012 (MT_1)",
-		"3 of 4 have firmware of Power supply 1.0; m4 has 0.9", "3 of 4 have BIOS setting LogicalProc Enabled; m4 has Disabled")
+		"3 of 4 have firmware of Power supply 1.0; m4 has 0.9",
+		"3 of 4 have BIOS setting LogicalProc Enabled; m4 has Disabled")
 }
 
 func TestAcceptanceCoversOneMachineAndValue(t *testing.T) {
-	r := new(rack).add(6, true, nil).add(2, true, lacksDIMM).add(1, true, func(m *sim.Machine) { lacksDIMM(m); m.RemoveDIMM("B1") })
+	r := new(rack).add(6, true, nil).add(2, true, lacksDIMM).add(1, true,
+		func(m *sim.Machine) { lacksDIMM(m); m.RemoveDIMM("B1") })
 	(*r)[6].Accepted = map[string]comparison.Accepted{"DIMMs": {Value: "15"}}
 	(*r)[8].Accepted = (*r)[6].Accepted
 	r.want(t, "6 of 9 have 16 DIMMs; m9 has 14 (lacks A7, B1)", "6 of 9 have 16 DIMMs; m8 has 15 (lacks A7)")
@@ -274,7 +286,8 @@ func TestTrackMissing(t *testing.T) {
 
 // TestVendorsSettings gives five machines the settings of a real one, if MUSTER_HARDWARE_DATA has recordings.
 func TestVendorsSettings(t *testing.T) {
-	samples := map[string]map[string]string{"own": {"Turbo": "On", "AdminPassword": "hunter2", "Menu": strings.Repeat("x", 5000)}}
+	samples := map[string]map[string]string{"own": {"Turbo": "On", "AdminPassword": "hunter2",
+		"Menu": strings.Repeat("x", 5000)}}
 	var files []string
 	if dir := os.Getenv("MUSTER_HARDWARE_DATA"); dir != "" {
 		files, _ = filepath.Glob(filepath.Join(dir, "redfish", "*.json.gz"))
@@ -324,7 +337,8 @@ func readRecordedSettings(t *testing.T, file string) map[string]map[string]strin
 	all := map[string]map[string]string{}
 	for path, body := range resources {
 		var bios struct{ Attributes map[string]any }
-		if strings.HasSuffix(strings.ToLower(path), "/bios") && json.Unmarshal(body, &bios) == nil && len(bios.Attributes) > 0 {
+		if strings.HasSuffix(strings.ToLower(path), "/bios") && json.Unmarshal(body, &bios) == nil &&
+			len(bios.Attributes) > 0 {
 			all[path] = map[string]string{}
 			for name, value := range bios.Attributes {
 				all[path][name] = fmt.Sprint(value)

@@ -301,7 +301,8 @@ func (m *model) differences() (all []api.HardwareDifference) {
 		}
 	}
 	slices.SortFunc(groups, func(a, b *group) int {
-		return cmp.Or(a.rank-b.rank, cmp.Compare(a.name, b.name), cmp.Compare(a.value, b.value), cmp.Compare(a.given, b.given))
+		return cmp.Or(a.rank-b.rank, cmp.Compare(a.name, b.name), cmp.Compare(a.value, b.value),
+			cmp.Compare(a.given, b.given))
 	})
 	for _, g := range groups {
 		d := api.HardwareDifference{ComparedProperty: g.machines[0].report(g.finding), MachineTotal: len(g.machines)}

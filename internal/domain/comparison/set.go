@@ -203,7 +203,9 @@ func roundMemory(mib int64) int64 {
 }
 
 // addCards adds the PCI devices, and returns the models of each kind.
-func (s *Set) addCards(h api.Hardware, parts map[string][]Part, sockets string, fromNode bool) (models map[string]string) {
+func (s *Set) addCards(
+	h api.Hardware, parts map[string][]Part, sockets string, fromNode bool,
+) (models map[string]string) {
 	models = map[string]string{}
 	for _, kind := range []string{kindGPU, kindNetwork, kindStorage} {
 		count := s.addCount(kind, sockets, parts, cardWords)
@@ -266,14 +268,15 @@ func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
 	count := s.addValue(entry{key: key{"disks", controllers}, noun: "disk", restatedBy: diskWords},
 		strconv.Itoa(len(disks)))
 	// Vendors fill one order with drives from several makers, so their models are not compared.
-	s.addValue(entry{key: key{"disk sizes", controllers + "/" + count}, restatedBy: diskWords}, composition(disks, func(d api.HardwareDisk) string {
-		if d.Unusable != "" {
-			return "unusable drive"
-		} else if d.SSD {
-			return display.Size(d.Size) + " SSD"
-		}
-		return display.Size(d.Size) + " HDD"
-	}))
+	s.addValue(entry{key: key{"disk sizes", controllers + "/" + count}, restatedBy: diskWords},
+		composition(disks, func(d api.HardwareDisk) string {
+			if d.Unusable != "" {
+				return "unusable drive"
+			} else if d.SSD {
+				return display.Size(d.Size) + " SSD"
+			}
+			return display.Size(d.Size) + " HDD"
+		}))
 	for _, same := range groups(disks, func(d api.HardwareDisk) string { return d.Model }) {
 		s.addValue(entry{key: key{name: "disk " + same[0].Model + " firmware"}, isFirmware: true},
 			distinct(same, func(d api.HardwareDisk) string { return d.Firmware }))

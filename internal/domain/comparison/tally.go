@@ -42,7 +42,8 @@ func (t *tally) add(e *entry, value string, v votes) {
 	sum.add(v)
 	t.values[value] = sum
 	t.total.add(v)
-	if old := t.places[value]; e.places != nil && (v.nodes > old.nodes || v.nodes == old.nodes && v.waiting > old.waiting) {
+	if old := t.places[value]; e.places != nil &&
+		(v.nodes > old.nodes || v.nodes == old.nodes && v.waiting > old.waiting) {
 		if t.places == nil {
 			t.places = map[string]placesOf{}
 		}

@@ -248,7 +248,8 @@ func TestHostileSourceIsBounded(t *testing.T) {
 		var r Report
 		for i := range 500 {
 			key := fmt.Sprint(strings.Repeat("$(reboot) ", 20), round, "/", i)
-			r.Findings = append(r.Findings, Finding{Key: key, Severity: "odd", OneTime: true, Message: strings.Repeat("é\x1b\x00", 999)})
+			r.Findings = append(r.Findings,
+				Finding{Key: key, Severity: "odd", OneTime: true, Message: strings.Repeat("é\x1b\x00", 999)})
 		}
 		if round == 0 {
 			r.Findings[499].Severity = critical
@@ -292,14 +293,16 @@ func TestMissingAndOldChecksAreUnchecked(t *testing.T) {
 
 func TestOfStorage(t *testing.T) {
 	disk := func(member bool, c api.DiskCondition, missing *time.Time) Storage {
-		d := api.NodeDisk{Disk: api.Disk{Serial: "S4EVNX0R"}, Member: member, Health: api.DiskHealth{Condition: c}, MissingSince: missing}
+		d := api.NodeDisk{Disk: api.Disk{Serial: "S4EVNX0R"}, Member: member, Health: api.DiskHealth{Condition: c},
+			MissingSince: missing}
 		return Storage{Adopted: []api.NodeDisk{d}}
 	}
 	unused := func(c api.DiskCondition) Storage {
 		return Storage{Unused: []UnusedDisk{{Identity: "wwn 1", Health: api.DiskHealth{Condition: c}}}}
 	}
 	pool := func(s inventory.MemberState) *inventory.Pool {
-		return &inventory.Pool{Groups: []inventory.PoolGroup{{FaultTolerance: 1, Members: []inventory.PoolMember{{State: s}}}}}
+		return &inventory.Pool{Groups: []inventory.PoolGroup{{FaultTolerance: 1,
+			Members: []inventory.PoolMember{{State: s}}}}}
 	}
 	for name, c := range map[string]struct {
 		Storage

@@ -57,7 +57,9 @@ func OfStorage(s Storage) Report {
 		}
 	}
 	total := len(verdicts)
-	verdicts = slices.DeleteFunc(verdicts, func(h api.DiskHealth) bool { return h.Faulty() || h.Condition == api.DiskHealthy })
+	verdicts = slices.DeleteFunc(verdicts, func(h api.DiskHealth) bool {
+		return h.Faulty() || h.Condition == api.DiskHealthy
+	})
 	if len(verdicts) > 0 {
 		r.Unchecked["verdicts"] = fmt.Sprintf("no verdict on %d of %s: %s",
 			len(verdicts), api.Count(total, "disk"), cmp.Or(verdicts[0].Reason, "the first check has not ended"))
@@ -79,7 +81,8 @@ func OfStorage(s Storage) Report {
 
 func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
 	disk := "disk " + d.Disk.Describe() + inSlot(d.Slot)
-	f = Finding{Key: d.Disk.Identity(), Severity: api.SeverityWarning, Remedy: "replace it; muster status gives the command"}
+	f = Finding{Key: d.Disk.Identity(), Severity: api.SeverityWarning,
+		Remedy: "replace it; muster status gives the command"}
 	if d.Member && (d.MissingSince != nil || d.Health.Failing()) {
 		f.Severity = api.SeverityCritical
 	}

@@ -38,7 +38,8 @@ func Checks(stored []api.ConditionCheck, now time.Time) []api.ConditionCheck {
 			}
 		}
 	}
-	return slices.DeleteFunc(all, func(c api.ConditionCheck) bool { return c.CheckedAt.IsZero() && !AppliesToAll(c.Source) })
+	return slices.DeleteFunc(all,
+		func(c api.ConditionCheck) bool { return c.CheckedAt.IsZero() && !AppliesToAll(c.Source) })
 }
 
 // AppliesToAll reports whether a source should check every machine, so that its silence means unchecked.
@@ -71,5 +72,6 @@ func ByUrgency(a, b api.Condition) int {
 		}
 		return 0
 	}
-	return cmp.Or(urgency(a)-urgency(b), vagueness(a)-vagueness(b), a.Since.Compare(b.Since), cmp.Compare(a.Name(), b.Name()))
+	return cmp.Or(urgency(a)-urgency(b), vagueness(a)-vagueness(b), a.Since.Compare(b.Since),
+		cmp.Compare(a.Name(), b.Name()))
 }

@@ -16,7 +16,9 @@ const correctedLimit = 100
 func OfMemory(e api.MemoryErrors) Report {
 	r := Report{Source: api.SourceMemory}
 	if e.Controllers <= 0 {
-		r.Unchecked = map[string]string{"mc": "the kernel counts no memory errors: it has no EDAC driver, or the memory has no ECC"}
+		r.Unchecked = map[string]string{
+			"mc": "the kernel counts no memory errors: it has no EDAC driver, or the memory has no ECC",
+		}
 	}
 	add := func(key string, s api.Severity, step int64, message, remedy string) {
 		r.Findings = append(r.Findings, Finding{

@@ -46,7 +46,8 @@ type candidate struct {
 
 func (c candidate) compare(o candidate) int {
 	return cmp.Or(cmp.Compare(c.offline, o.offline), cmp.Compare(c.staying, o.staying), cmp.Compare(c.count, o.count),
-		cmp.Compare(c.faulty, o.faulty), cmp.Compare(c.failing, o.failing), cmp.Compare(c.total, o.total), cmp.Compare(c.node, o.node))
+		cmp.Compare(c.faulty, o.faulty), cmp.Compare(c.failing, o.failing), cmp.Compare(c.total, o.total),
+		cmp.Compare(c.node, o.node))
 }
 
 func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) string) *chooser {

@@ -128,7 +128,8 @@ func DescribeBudget(in Input) api.BudgetStatus {
 	}
 	s.FaultyLimit = p.maxFaulty()
 	for _, n := range p.faulty {
-		s.Faulty = append(s.Faulty, api.FaultyNode{ID: n.now.ID, Node: n.title(), Since: n.in.FaultySince, Avoided: n.avoided})
+		s.Faulty = append(s.Faulty,
+			api.FaultyNode{ID: n.now.ID, Node: n.title(), Since: n.in.FaultySince, Avoided: n.avoided})
 	}
 	for _, n := range p.unavailable {
 		reason := describePolicy(n.in.Policy)

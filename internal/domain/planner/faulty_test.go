@@ -12,7 +12,8 @@ import (
 )
 
 func simpleModule(name string, version int, rest string) string {
-	return fmt.Sprintf("module: %s\nversion: %d\n%s\nresources:\n- file: {path: /etc/%[1]s, content: v%[2]d}\n", name, version, rest)
+	return fmt.Sprintf("module: %s\nversion: %d\n%s\nresources:\n- file: {path: /etc/%[1]s, content: v%[2]d}\n", name,
+		version, rest)
 }
 
 func wantOn(f *fleet, module string, nodes ...string) {
@@ -45,7 +46,8 @@ func TestFaultyNodeGetsNothingNew(t *testing.T) {
 	if v := f.on("old", "a").Version; v != 2 {
 		t.Errorf("an existing placement has version %d", v)
 	}
-	for _, want := range []string{"daemon is pending on a", "its node is in critical condition", "1 in critical condition"} {
+	for _, want := range []string{"daemon is pending on a", "its node is in critical condition",
+		"1 in critical condition"} {
 		if !strings.Contains(f.lastReport(), want) {
 			t.Errorf("the report lacks %q:\n%s", want, f.lastReport())
 		}

@@ -268,7 +268,8 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	d := n.disk(disk)
 	ineligible := n.ineligibleReason(m)
 	later := ineligible == faultyReason || ineligible == describePolicy(api.PolicyQuiesce) && n.in.Seen != nil
-	if p.invalid.modules[k.name] || ineligible != "" && !later || p.unmetRequirement(n, m) != "" || d != nil && !n.diskUsable(d) {
+	if p.invalid.modules[k.name] || ineligible != "" && !later || p.unmetRequirement(n, m) != "" ||
+		d != nil && !n.diskUsable(d) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: disk, module: k.name}

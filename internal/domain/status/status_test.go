@@ -65,7 +65,8 @@ func spare(serial string, size int64) api.UnadoptedDisk {
 	return api.UnadoptedDisk{Name: serial, Disk: api.HardwareDisk{Disk: api.Disk{Serial: serial, Size: size}}}
 }
 
-var hotCPU = api.Condition{Source: api.SourceBMC, Severity: api.SeverityCritical, Message: "CPU1 is hot", Remedy: "check the fans"}
+var hotCPU = api.Condition{Source: api.SourceBMC, Severity: api.SeverityCritical, Message: "CPU1 is hot",
+	Remedy: "check the fans"}
 
 // withConditions gives the machine of node n1 conditions.
 func withConditions(all ...api.Condition) func(*Fleet, *Records) {

@@ -28,7 +28,8 @@ func TestLabBurnIn(t *testing.T) {
 	}
 	for n := range m.Disks {
 		ok(os.Truncate(m.Disk(n), 4<<30))
-		m.AttachDisks = append(m.AttachDisks, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw", n),
+		m.AttachDisks = append(m.AttachDisks, "-drive",
+			fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=disk%[1]d.raw", n),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n)))
 	}
 	cli := func(command string) {
@@ -65,7 +66,8 @@ func TestLabBurnIn(t *testing.T) {
 	// The machine returns with another disk, of which one sector cannot be read.
 	healthy := m.AttachDisks
 	ok(os.WriteFile(filepath.Join(m.Dir, "bad.raw"), make([]byte, 32<<20), 0o644))
-	ok(os.WriteFile(filepath.Join(m.Dir, "bad.conf"), []byte("[inject-error]\nevent = \"read_aio\"\nerrno = \"5\"\nsector = \"30000\"\n"), 0o644))
+	ok(os.WriteFile(filepath.Join(m.Dir, "bad.conf"),
+		[]byte("[inject-error]\nevent = \"read_aio\"\nerrno = \"5\"\nsector = \"30000\"\n"), 0o644))
 	m.AttachDisks = append(healthy, "-drive", "if=none,id=bad,format=raw,rerror=report,file=blkdebug:bad.conf:bad.raw",
 		"-device", "virtio-blk-pci,drive=bad,serial=BAD")
 	ok(m.PowerOn())
@@ -85,7 +87,8 @@ func TestLabBurnIn(t *testing.T) {
 	approved := time.Now()
 	cli(fmt.Sprintf("machine approve %s --hostname web1 --pool btrfs --layout mirror --disks %s,%s --yes --serial %[1]s",
 		m.Serial, m.DiskSerial(0), m.DiskSerial(1)))
-	if b := await("the approval ends the burn-in", func(api.BurnIn) bool { return true }); b.State.IsOpen() || b.State == api.BurnInPassed {
+	if b := await("the approval ends the burn-in", func(api.BurnIn) bool { return true }); b.State.IsOpen() ||
+		b.State == api.BurnInPassed {
 		t.Fatalf("after the approval: %+v", b)
 	}
 	awaitLinked(t, ctx, s, m, approved)

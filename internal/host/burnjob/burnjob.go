@@ -218,7 +218,8 @@ func (j *job) run(ctx context.Context, m Machine) {
 
 // describeDisk returns the check of d before its test. That has a state if d gets no test.
 func describeDisk(d api.Disk) api.BurnInCheck {
-	c := api.BurnInCheck{Part: "disk/" + cmp.Or(strings.TrimSpace(d.Serial), strings.TrimPrefix(d.Path, "/dev/")), Size: d.Size}
+	c := api.BurnInCheck{Part: "disk/" + cmp.Or(strings.TrimSpace(d.Serial), strings.TrimPrefix(d.Path, "/dev/")),
+		Size: d.Size}
 	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
 	switch {
 	case d.Remote:

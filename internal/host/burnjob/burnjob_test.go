@@ -100,7 +100,8 @@ func TestStoppedOrderDoesNotStartAgain(t *testing.T) {
 		if r.Stop(); m.loaded.Load() != 0 {
 			t.Error("Stop returned before the tests had ended")
 		}
-		if got := ask(r); !got.Done || strings.Contains(states(got), "passed") || got.Execution != first.Execution || m.started.Load() != 1 {
+		if got := ask(r); !got.Done || strings.Contains(states(got), "passed") || got.Execution != first.Execution ||
+			m.started.Load() != 1 {
 			t.Errorf("started %d times: %+v", m.started.Load(), got)
 		}
 		restarted := NewRunner(t.Context(), m, func(string) {})

@@ -148,7 +148,8 @@ func isReadError(err syscall.Errno) bool {
 func failure(err error, out string) string {
 	last := ""
 	for line := range strings.Lines(out) {
-		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "Log: ") && !strings.HasPrefix(line, "Stats: ") {
+		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "Log: ") &&
+			!strings.HasPrefix(line, "Stats: ") {
 			last = line
 		}
 	}

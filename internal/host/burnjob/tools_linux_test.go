@@ -88,7 +88,8 @@ func TestMemoryDoesNotPassAfterSIGTERM(t *testing.T) {
 		fmt.Sscanf(strings.TrimSpace(mask), "%x", &caught)
 		return caught&(1<<(syscall.SIGTERM-1)) != 0 && syscall.Kill(pid, syscall.SIGTERM) == nil
 	}
-	want(t, realTools(t, "stressapptest", terminate).TestMemory(t.Context(), time.Minute), api.BurnInIncomplete, "stopped by a signal")
+	want(t, realTools(t, "stressapptest", terminate).TestMemory(t.Context(), time.Minute), api.BurnInIncomplete,
+		"stopped by a signal")
 }
 
 // newDisk returns a file of random data on a file system that has direct I/O, which tmpfs may lack.
@@ -129,7 +130,8 @@ func TestDiskFailsOnReadError(t *testing.T) {
 func TestDiskDoesNotPassAfterSIGTERM(t *testing.T) {
 	d, _ := newDisk(t)
 	terminate := func(pid int) bool { return isReading(pid) && syscall.Kill(pid, syscall.SIGTERM) == nil }
-	want(t, realTools(t, "fio", terminate).TestDisk(t.Context(), d, time.Minute), api.BurnInIncomplete, "stopped by a signal")
+	want(t, realTools(t, "fio", terminate).TestDisk(t.Context(), d, time.Minute), api.BurnInIncomplete,
+		"stopped by a signal")
 }
 
 func TestCancelKillsTheTool(t *testing.T) {
