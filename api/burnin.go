@@ -180,9 +180,3 @@ type BusBurnInReport struct {
 	Session string       `json:"session"`
 	Report  BurnInReport `json:"report"`
 }
-
-// AwaitsBurnInWarning is in the plan of a machine that lacks the burn-in which the boot policy asks for.
-const AwaitsBurnInWarning = "the boot policy asks for a burn-in, and the machine has not passed one"
-
-// AwaitsBurnIn reports whether the machine may be approved only by itself, with its serial number.
-func (p SetupPlan) AwaitsBurnIn() bool { return slices.Contains(p.Warnings, AwaitsBurnInWarning) }

@@ -6,7 +6,7 @@ import (
 )
 
 // ConditionService lists the faults in machines' hardware. A node with an unacknowledged critical condition
-// gets no new placements, within Budget.MaxFaulty. Nothing else follows from a condition.
+// gets no new placements, within Budget.MaxFaulty, and a new machine with one is approved only with its serial number.
 type ConditionService interface {
 	// Conditions returns one page of the conditions of all machines, except those that have left the fleet.
 	Conditions(ctx context.Context, f ConditionFilter) (Page[MachineCondition], error)
@@ -49,7 +49,9 @@ const (
 )
 
 // ConditionSources lists every source.
-var ConditionSources = []ConditionSource{SourceDisk, SourceMemory, SourceBMC, SourceComparison, SourceBurnIn, SourceInstall}
+var ConditionSources = []ConditionSource{
+	SourceDisk, SourceMemory, SourceBMC, SourceComparison, SourceBurnIn, SourceInstall,
+}
 
 // ConditionSeverities lists the severities that a condition can have.
 var ConditionSeverities = []Severity{SeverityCritical, SeverityWarning}
@@ -61,7 +63,8 @@ type Condition struct {
 	Key      string   `json:"key"`
 	Severity Severity `json:"severity"` // critical or warning
 	// OneTime marks something that happened, such as an entry in an event log. It ends when it is
-	// acknowledged. Any other condition ends when its source no longer finds it.
+	// acknowledged. Any other condition ends when its source no longer finds it, or up to four hours
+	// later if it keeps returning.
 	OneTime bool   `json:"one_time,omitempty"`
 	Message string `json:"message"`
 	Remedy  string `json:"remedy"`

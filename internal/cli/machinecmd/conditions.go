@@ -114,7 +114,7 @@ new placements again.
 
 A one-time event, such as a memory error, ends with this. A lasting state, such as a hot
 sensor, stays in "muster machine conditions" until it is repaired. Either is raised again
-if it gets worse or returns.`,
+if it gets worse, or happens again.`,
 		Example: `  muster machine acknowledge web1 --reason "DIMM replaced"
   muster machine acknowledge web1 --condition memory/retired
   muster machine acknowledge --selector rack=r2`,

@@ -34,7 +34,9 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 	f.Eventually("module placements --node web1", `motd.* placed`)
 	f.Succeed("machine history web1", "critical condition: DIMM A2 had", "acknowledged by .*DIMM replaced")
 	f.Succeed("machine show web2", `memory/mc0/dimm1/uncorrected +critical`)
-	f.Succeed("machine explain web2", "gets no new placements until", "muster machine acknowledge")
+	if x := f.Succeed("machine explain web2", "muster machine acknowledge"); strings.Count(x, "DIMM A2") != 1 {
+		t.Errorf("the explanation must quote the condition once:\n%s", x)
+	}
 	f.Succeed("audit ls --kind condition", "raised +condition/web2")
 	f.Succeed("machine acknowledge web1 web2 --yes", "SIM00001 has nothing to acknowledge", "acknowledged 1 condition")
 
