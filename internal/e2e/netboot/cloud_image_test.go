@@ -77,8 +77,8 @@ type cloudLab struct {
 	data []byte
 }
 
-// TestCloudImageInVMWithBIOS goes from importing a cloud image to logging in by SSH key. A power
-// cut interrupts the first installation.
+// TestCloudImageInVMWithBIOS goes from importing a compressed cloud image to logging in by SSH key. A power
+// cut interrupts the first installation, and the second must clear another disk.
 func TestCloudImageInVMWithBIOS(t *testing.T) {
 	testbed.Part(t, "vm-cloud-bios")
 	l := newCloudLab(t, lab.BIOS)
@@ -88,8 +88,17 @@ func TestCloudImageInVMWithBIOS(t *testing.T) {
 	if head := l.readDisk(0, 1<<20); len(bytes.Trim(head, "\x00")) > 0 {
 		t.Fatal("the interrupted installation left a partition table")
 	}
+	const rootUUID = "7d1c5e52-3b0a-4c58-9f0e-6a2b8c4d1e07" // as in cloud-image.sh
+	must[[]byte](t)(exec.Command("mkfs.ext4", "-qF", "-U", rootUUID, l.m.Disk(1)).Output())
+	l.data = nil
 	l.powerOn()
-	l.install("cloud1", "--disks", l.m.DiskSerial(0))
+	_, err := l.CLIWithInput(l.ctx, l.m.Serial+"\n", "machine", "approve", l.m.Serial, "--image", "debian",
+		"--disks", l.m.DiskSerial(0))
+	if !strings.Contains(fmt.Sprint(err), "UUID "+rootUUID) {
+		t.Fatalf("got %v, want a refusal because the second disk has the UUID of the image's root", err)
+	}
+	l.install("cloud1", "--disks", l.m.DiskSerial(0), "--clear", l.m.DiskSerial(1))
+	l.expect("sudo blkid -p /dev/vdb || echo empty", `^empty`)
 }
 
 func TestCloudImageInVMWithUEFI(t *testing.T) {
@@ -129,11 +138,16 @@ func newCloudLab(t *testing.T, f lab.Firmware) *cloudLab {
 
 func newCloudLabWith(t *testing.T, f lab.Firmware, release, kernel string) *cloudLab {
 	ctx, s := newLabWith(t, f, installerImage)
-	for _, program := range []string{"mmdebstrap", "sfdisk", "mkfs.vfat", "mcopy", "ssh"} {
+	for _, program := range []string{"mmdebstrap", "sfdisk", "mkfs.vfat", "mcopy", "ssh", "zstd"} {
 		testbed.Program(t, program)
 	}
 	l := &cloudLab{T: t, Site: s, ctx: ctx, m: addMachine(t, ctx, s, 1, f), data: bytes.Repeat([]byte("data"), 1<<18)}
-	t.Log(must[string](t)(s.CLI(ctx, "image", "add", must[string](t)(cloudImage(release, kernel)), "--name", "debian")))
+	source := must[string](t)(cloudImage(release, kernel))
+	if f == lab.BIOS { // the other tests import it as it is
+		must[[]byte](t)(exec.Command("zstd", "-q1", source, "-o", l.file("disk.raw.zst")).Output())
+		source = l.file("disk.raw.zst")
+	}
+	t.Log(must[string](t)(s.CLI(ctx, "image", "add", source, "--name", "debian")))
 	must[[]byte](t)(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", l.file("key")).Output())
 	for _, err := range []error{
 		os.WriteFile(l.file("user-data"), []byte(cloudUserData), 0o600),
