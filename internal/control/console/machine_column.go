@@ -112,7 +112,8 @@ func machineNameCell(m *api.MachineView) value {
 
 func machineStatusCell(m *api.MachineView) value {
 	status := machineStatus(*m)
-	if m.Attention != nil && m.Attention.Kind != api.AttentionAwaitingApproval && m.Attention.Kind != api.AttentionSetupFailed {
+	if a := m.Attention; a != nil && a.Kind != api.AttentionAwaitingApproval &&
+		(a.Kind != api.AttentionSetupFailed || a.Object.Kind == api.RefNode) { // the status says the others
 		status.Warning = stateLabel(m.Attention.Kind)
 	}
 	return status

@@ -101,7 +101,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("master-key-rotate")}
 	case a.Kind == api.AttentionSecretExposed:
 		i.Buttons = []button{r.button("secret-set", "name", a.Object.ID).labeled("Change value")}
-	case a.Kind == api.AttentionSetupFailed:
+	case a.Kind == api.AttentionSetupFailed && a.Object.Kind == api.RefMachine:
 		i.Buttons = []button{linkButton("View log", href("/machines", a.Machine, "setup"))}
 	case a.Kind == api.AttentionFenceWaiting:
 		i.Buttons = []button{r.button("node-fence", "id", a.Object.ID)}
@@ -113,7 +113,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{r.button("machine-explain", "id", a.Machine), linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionUnusedDiskFailing, a.Kind == api.AttentionPoolUnhealthy, a.Kind == api.AttentionScrubOverdue:
 		i.Buttons = []button{linkButton("View disks", href("/machines", a.Machine, "disks"))}
-	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning:
+	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning,
+		a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}
 	case a.Kind == api.AttentionFaultyLimit:
 		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}

@@ -26,7 +26,7 @@ var Tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_re
 	"setting_sets", "machine_settings", "accepted_differences", "missing_parts",
 	"quorum_policy", "quorums", "quorum_members",
 	"conditions", "condition_checks",
-	"disk_health", "package_lists", "node_packages",
+	"declared_addresses", "disk_health", "package_lists", "node_packages",
 	"bmcs", "burn_ins", "machine_erasures", "machine_ownership", "serial_sessions",
 	"webhooks", "webhook_deliveries", "authorities", "idempotency_keys"}
 

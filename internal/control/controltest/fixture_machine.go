@@ -207,8 +207,14 @@ func (k *CapturedSecrets) Proof(b Machine, attempt int64) string {
 // CompleteSetup runs a machine's setup, from awaiting_setup to approved.
 func CompleteSetup(t testing.TB, s *Fixture, b Machine, now time.Time) CapturedSecrets {
 	t.Helper()
+	return CompleteSetupWith(t, s, b, now, BuildApproval(t.Context(), s, b, now))
+}
+
+// CompleteSetupWith is CompleteSetup with a given approval.
+func CompleteSetupWith(t testing.TB, s *Fixture, b Machine, now time.Time, a registration.Approval) CapturedSecrets {
+	t.Helper()
 	ctx := t.Context()
-	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, BuildApproval(t.Context(), s, b, now)))
+	g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, now, Ada, b.UUID, a))
 	var k CapturedSecrets
 	Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, now, BooterCaller, b.UUID, api.TakeRequest{Attempt: g.Attempt, Session: "s1"}, k.Seal))
 	if err := s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: g.Attempt, Proof: k.Proof(b, g.Attempt), MACs: []string{b.MAC}}); err != nil {

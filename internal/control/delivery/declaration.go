@@ -10,10 +10,12 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/installcheck"
 )
 
 func (op Operations) Declare(ctx context.Context, nodeID string, d resource.Declaration) (api.NodeDeclaration, error) {
@@ -76,6 +78,15 @@ func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.
 		}
 		if err := checkNoConflict(t, m.Node, d); err != nil {
 			return err
+		}
+		for _, at := range installcheck.StaticAddresses(d.Network()) {
+			err := netboot.CheckNotInstalled(t, at, m.UUID)
+			if api.IsCode(err, api.CodeConflict) && by.Selector != "" { // the machine may be somebody else's
+				err = api.Problemf(api.CodeConflict, "%s is a static address of another machine; choose another", at)
+			}
+			if err != nil {
+				return err
+			}
 		}
 		if err := t.PutOwnDeclaration(prev, d); err != nil {
 			return err
@@ -259,6 +270,12 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		if n.Generation, err = store.FindLatestGeneration(r, nodeID); err != nil || n.Generation <= agentGeneration {
 			return err
 		}
+		if agentGeneration == 0 { // an agent that has a declaration must get its corrections
+			if waits, err := awaitsFirstBoot(r, nodeID); err != nil || waits {
+				n.Generation = 0
+				return err
+			}
+		}
 		target, err := store.FindTarget(r)
 		if err != nil {
 			return err
@@ -268,6 +285,16 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		return err
 	})
 	return n, err
+}
+
+// awaitsFirstBoot reports whether a declaration could get in the way of cloud-init, or reach the wrong system.
+func awaitsFirstBoot(from db.Querier, nodeID string) (bool, error) {
+	n, err := store.FindNodeByID(from, nodeID)
+	if err != nil {
+		return false, err
+	}
+	wait, err := store.FindFirstBootWait(from, n.ServerUUID)
+	return wait != "", err
 }
 
 func findDueErasures(from db.Querier, nodeID string) (due []api.ErasureRequest, err error) {

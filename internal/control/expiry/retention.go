@@ -82,7 +82,8 @@ var RetentionRules = []retentionRule{
 	{"revoked_keys", "One per revoked agent key, until its registration is deleted. An expunged machine's are kept, to refuse it."},
 
 	{"nodes disks", "One per node or disk that was ever admitted. Decommissioned ones are kept as the record of their removal."},
-	{"node_links node_commands node_holds quorum_members delivery_failures secret_uses secret_pins", "Per node; new rows replace the old ones."},
+	{"node_links node_commands node_holds quorum_members delivery_failures secret_uses secret_pins declared_addresses",
+		"Per node; new rows replace the old ones."},
 	{"node_mirrors node_reports own_declarations log_excerpts", "Per node; new rows replace the old ones. " + ofFormerNodeRule},
 	{"node_packages package_lists", "One per node until it is decommissioned, and one per distinct list that a node has."},
 	{"quorums", "One per trust quorum that ever formed. A closed one is kept, because its certificate can recover disks."},

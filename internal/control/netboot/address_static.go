@@ -14,9 +14,15 @@ import (
 const selectStatic = `SELECT server_uuid, hostname, static_addresses FROM registrations
 WHERE static_addresses <> '' AND disk_layout IS NOT NULL AND state IN ('setting_up', 'approved', 'disabled')`
 
+// selectDeclared selects the same for each address in a node's network resource.
+const selectDeclared = `SELECT n.server_uuid, n.hostname, d.address FROM declared_addresses d
+JOIN nodes n ON n.node_id = d.node_id WHERE n.state <> 'decommissioned'`
+
 var (
-	staticAddressesQuery = db.Define("registrations/static-addresses", selectStatic)
-	staticHolderQuery    = db.Define("registrations/static-holder",
+	staticAddressesQuery = db.Define("registrations/static-addresses", selectStatic+` UNION ALL `+selectDeclared)
+	declaredHolderQuery  = db.Define("declared-addresses/holder",
+		selectDeclared+` AND d.address = $1 AND n.server_uuid <> $2 LIMIT 1`)
+	staticHolderQuery = db.Define("registrations/static-holder",
 		selectStatic+` AND static_addresses LIKE $1 AND server_uuid <> $2 LIMIT 1`)
 	setStaticQuery = db.Define("registrations/set-static",
 		`UPDATE registrations SET static_addresses = $2 WHERE server_uuid = $1`)
@@ -53,10 +59,25 @@ func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user Addre
 	} else if taken && !slices.Contains(user.MACs, mac) {
 		return api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, mac)
 	}
-	taken, err := from.Get(staticHolderQuery, []any{"% " + at.String() + " %", user.ServerUUID}, &uuid, &hostname,
+	if taken, err := from.Get(declaredHolderQuery, []any{at.String(), user.ServerUUID}, &uuid, &hostname,
+		new(string)); err != nil {
+		return err
+	} else if taken {
+		return api.Problemf(api.CodeConflict, "%s is in the network resource of machine %s (%s); choose another",
+			at, hostname, uuid)
+	}
+	return CheckNotInstalled(from, at, user.ServerUUID)
+}
+
+// CheckNotInstalled returns a conflict if a cloud image was installed with the address on another machine. It is
+// the only part of CheckAddressUnused that binds a node's own declaration, since a node may be a gateway or booter.
+func CheckNotInstalled(from db.Querier, at netip.Addr, serverUUID string) error {
+	var uuid, hostname string
+	taken, err := from.Get(staticHolderQuery, []any{"% " + at.String() + " %", serverUUID}, &uuid, &hostname,
 		new(string))
 	if err == nil && taken {
-		err = api.Problemf(api.CodeConflict, "%s is a static address of machine %s (%s); choose another", at, hostname, uuid)
+		err = api.Problemf(api.CodeConflict, "%s is a static address of machine %s (%s); choose another",
+			at, hostname, uuid)
 	}
 	return err
 }
@@ -75,7 +96,7 @@ func SaveStaticAddresses(t *store.Tx, user AddressUser, addresses []netip.Addr) 
 	return err
 }
 
-// addStaticAddresses adds those of all cloud images to a set.
+// addStaticAddresses adds those of all cloud images and network resources to a set.
 func addStaticAddresses(from db.Querier, set map[netip.Addr]bool) error {
 	return from.Each(staticAddressesQuery, nil, func(scan func(...any) error) error {
 		var list string

@@ -18,7 +18,7 @@ SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND
 UNION ALL
 SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND refreshed = TRUE AND policy IN ('in_service', 'no_provision') AND NOT `+store.AwaitsQuorumSQL+` AND EXISTS (
  SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)
- AND server_uuid NOT IN (SELECT server_uuid FROM (`+store.SelectFirstBootWaits+`) w)`)
+ AND server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)
 
 // AdvanceNodes moves each node's state toward its policy (the operator's intent) where
 // possible. A node that is still waiting for the target blueprint costs no transaction.

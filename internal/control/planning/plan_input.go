@@ -40,7 +40,8 @@ SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
 	fleetHoldsQuery  = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
 	fleetFaultsQuery = db.Define("fleet/faults", `
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid AND n.state <> 'decommissioned'
-WHERE c.severity = 'critical' AND c.acknowledged_at IS NULL`)
+WHERE c.severity = 'critical' AND c.acknowledged_at IS NULL
+ AND (c.source <> 'install' OR n.state <> 'initializing')`)  // failed installations must not use up the limit
 	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -164,7 +165,8 @@ type Approval struct {
 	Confirmed      bool   // see isConfirmed
 	Review         string // see api.SetupApproval
 	Deadline       time.Time
-	UserData       string // see api.SetupRequest
+	UserData       string       // see api.SetupRequest
+	Addresses      []netip.Addr // the static ones of a cloud image
 }
 
 // SaveApproval approves a setup. It is the only transition into setting_up. It
@@ -285,6 +287,7 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 		Review:         a.Review,
 		Deadline:       now.Add(api.SetupDeadline),
 		UserData:       a.UserData,
+		Addresses:      p.addresses,
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -18,45 +19,55 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// planInstall builds the plan of a setup that writes a cloud image to a disk.
-func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRequest) (p api.SetupPlan, err error) {
+// planInstall builds the plan of a setup that writes a cloud image to a disk, and returns its static addresses.
+func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRequest) (
+	p api.SetupPlan, addresses []netip.Addr, err error) {
 	r := in.Registration
 	image, err := s.images.Image(ctx, q.Image)
 	if api.IsCode(err, api.CodeNotFound) {
-		return p, api.Invalid("image", "there is no image %.80s; list images with muster image ls, or add one with muster image add", q.Image)
-	} else if err != nil {
-		return p, err
+		err = api.Invalid("image",
+			"there is no image %.80s; list images with muster image ls, or add one with muster image add", q.Image)
+	}
+	if err != nil {
+		return p, nil, err
 	}
 	variant, err := chooseVariant(image, in)
 	if err != nil {
-		return p, err
+		return p, nil, err
 	}
 	userData, err := installcheck.CheckUserData(q.UserData)
 	if err != nil {
-		return p, err
+		return p, nil, err
 	}
-	install, err := describeInstall(variant, in, q)
+	network, err := installNetwork(q.Network, in)
 	if err != nil {
-		return p, err
+		return p, nil, err
 	}
-	if p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk, in.Reserved...); err != nil {
-		return p, err
-	}
-	p.Install, p.Image, p.PublicKey = install, &api.ImageRef{Name: image.Name, Digest: image.Digest}, in.Session.PublicKey
-	imageWarnings, err := checkImage(p, variant, in, q)
+	install, err := describeInstall(variant, in, q, network)
 	if err != nil {
-		return p, err
+		return p, nil, err
 	}
+	p, err = disklayout.RealizeInstall(r.ServerUUID, r.Serial, r.Disks, q, install.Disk, in.Reserved...)
+	if err != nil {
+		return p, nil, err
+	}
+	p.Install, p.PublicKey = install, in.Session.PublicKey
+	p.Image = &api.ImageRef{Name: image.Name, Digest: image.Digest}
+	imageWarnings, err := checkImage(p, variant, in, network.Network, q.Network != "")
+	if err != nil {
+		return p, nil, err
+	}
+	addresses = installcheck.StaticAddresses(network.Network)
 	if err := s.Read(ctx, "checking an installation", func(from *db.ReadTx) error {
-		return checkAgainstFleet(from, p, in, userData)
+		return checkAgainstFleet(from, p, in, userData, addresses)
 	}); err != nil {
-		return p, err
+		return p, nil, err
 	}
 	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData),
-		userData.Warnings, imageWarnings, networkWarnings(q.Network))
+		userData.Warnings, imageWarnings, networkWarnings(network))
 	p.Labels = q.Labels
 	p.Digest = setup.PlanDigest(p)
-	return p, nil
+	return p, addresses, nil
 }
 
 // installWarnings returns the reasons why the installed system may be out of reach.
@@ -83,7 +94,8 @@ func installWarnings(p api.SetupPlan, in SetupInputs, userData installcheck.User
 }
 
 // describeInstall collects cloud-init's inputs.
-func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest) (_ *api.ImageInstall, err error) {
+func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest,
+	network *resource.NetworkFile) (_ *api.ImageInstall, err error) {
 	install := &api.ImageInstall{Arch: v.Arch, File: v.Files[0], Disk: *v.Disk, UserDataSize: len(q.UserData)}
 	if install.SSHKeys, err = netboot.CheckSSHKeys(q.SSHKeys); err != nil {
 		return nil, err
@@ -92,10 +104,6 @@ func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest) (_ 
 		if !slices.Contains(install.SSHKeys, key) {
 			install.SSHKeys = append(install.SSHKeys, key)
 		}
-	}
-	network, err := installNetwork(q.Network, in)
-	if err != nil {
-		return nil, err
 	}
 	install.NetworkConfig = string(network.Netplan())
 	return install, nil
@@ -175,11 +183,7 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 }
 
 // networkWarnings names the parts of the operator's network that only the image's netplan will check.
-func networkWarnings(text string) (all []string) {
-	file, err := resource.ParseNetwork("netplan file", []byte(text))
-	if err != nil { // there is none; installNetwork refuses one that is not valid
-		return nil
-	}
+func networkWarnings(file *resource.NetworkFile) (all []string) {
 	place := func(e resource.FieldError) string {
 		if e.Line == 0 {
 			return e.Field

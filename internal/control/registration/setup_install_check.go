@@ -14,25 +14,9 @@ import (
 	"muster.internal/internal/domain/installcheck"
 )
 
-// plannedNetwork returns the network of a setup, which is empty unless that installs a cloud image.
-func plannedNetwork(p api.SetupPlan) (*resource.Network, error) {
-	if p.Install == nil {
-		return new(resource.Network), nil
-	}
-	file, err := resource.ParseNetwork("the planned network", []byte(p.Install.NetworkConfig))
-	if err != nil {
-		return nil, err
-	}
-	return file.Network, nil
-}
-
 // checkImage compares the image with the machine's hardware and the planned network.
-func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest) (warnings []string,
-	err error) {
-	network, err := plannedNetwork(p)
-	if err != nil {
-		return nil, err
-	}
+func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, network *resource.Network,
+	isChosen bool) (warnings []string, err error) {
 	m := installcheck.Machine{
 		Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules,
 		Needed: neededNICs(network, in), Links: network.Links(),
@@ -48,7 +32,7 @@ func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.Setup
 		return warnings, nil
 	}
 	ignored := "the image's " + v.System.NetworkDisabledBy + " makes cloud-init ignore the planned network"
-	if q.Network != "" {
+	if isChosen {
 		return nil, api.Invalid("network", "%s; remove that setting and import the image again", ignored)
 	}
 	return append(warnings, ignored+", so the node connects only if the image configures one itself"), nil
@@ -87,31 +71,12 @@ func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
 	return slices.Compact(slices.Sorted(slices.Values(macs)))
 }
 
-// staticAddresses returns the addresses of a setup that no other machine may have. Host routes, link-local
-// addresses and those of the loopback or of a bridge without ports are commonly the same on many.
-func staticAddresses(p api.SetupPlan) (all []netip.Addr, err error) {
-	network, err := plannedNetwork(p)
-	if err != nil {
-		return nil, err
-	}
-	for _, l := range network.Links() {
-		if network.IsLoopback(l.ID) || l.Type == resource.LinkBridge && len(l.Lower) == 0 {
-			continue
-		}
-		for _, text := range l.Addresses {
-			if a, err := netip.ParsePrefix(text); err == nil && !a.IsSingleIP() && !a.Addr().IsLinkLocalUnicast() {
-				all = append(all, a.Addr())
-			}
-		}
-	}
-	return all, nil
-}
-
 var registeredFromQuery = db.Define("registrations/by-source",
 	`SELECT server_uuid, hostname FROM registrations WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
 
 // checkAgainstFleet returns a problem if the installed system would have the address or the name of another machine.
-func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userData installcheck.UserData) error {
+func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userData installcheck.UserData,
+	addresses []netip.Addr) error {
 	for _, name := range userData.Hostnames {
 		if owner, err := store.FindHostnameOwner(from, name, p.ServerUUID); err != nil {
 			return err
@@ -119,10 +84,6 @@ func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userDat
 			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname", name,
 				owner.Describe())
 		}
-	}
-	addresses, err := staticAddresses(p)
-	if err != nil {
-		return err
 	}
 	for _, at := range addresses {
 		if err := netboot.CheckAddressUnused(from, "network", at, addressUser(in.Registration, in.MAC)); err != nil {
@@ -149,15 +110,11 @@ func addressUser(r api.Registration, bootMAC string) netboot.AddressUser {
 // saveInstall replaces what an earlier setup left about its cloud image with that of an approval, if it has one.
 // Of two approvals with the same address, the second fails here.
 func saveInstall(t *store.Tx, m *store.Machine, a Approval) error {
-	addresses, err := staticAddresses(a.Plan)
-	if err != nil {
+	user := addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC)
+	if err := netboot.SaveStaticAddresses(t, user, a.Addresses); err != nil {
 		return err
 	}
-	if err := netboot.SaveStaticAddresses(t, addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC),
-		addresses); err != nil {
-		return err
-	}
-	if err := t.SaveFirstBoot(m, nil); err != nil {
+	if err := t.ResetFirstBoot(m); err != nil {
 		return err
 	}
 	return t.SaveUserData(m.UUID, a.UserData)

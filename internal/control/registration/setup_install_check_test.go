@@ -8,8 +8,10 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -112,41 +114,102 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 	})
 }
 
-func TestNodeWaitsForItsFirstBoot(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
-		SetUpSite(t, s)
-		b := MachineNo(1)
-		AnnounceAndSurvey(t, s, b, StartTime)
-		key := CompleteSetup(t, s, b, StartTime).APIKey
-		agent := s.At(StartTime, Must[api.Caller](t)(s.CallerOf(t.Context(), StartTime, key, "")))
-		_, m := LoadMachine(t, s, b.UUID)
-		plan := *m.Registration.DiskLayout
-		plan.Install = &api.ImageInstall{}
-		ExecSQL(t, s, fmt.Sprintf("UPDATE registrations SET disk_layout = '%s'", Must[[]byte](t)(json.Marshal(plan))))
-		approved, other := plan.Members()[0], api.Disk{Path: plan.Members()[0].Path, Serial: "OLD-DISK"}
-		for _, step := range []struct {
-			state api.CloudInitState
-			root  api.Disk
-			wait  string
-		}{
-			{api.CloudInitRunning, approved, "cloud-init has not finished"},
-			{api.CloudInitOverdue, approved, "long after the boot"},
-			{api.CloudInitFailed, approved, "cloud-init failed: it gave no reason"},
-			{api.CloudInitDone, other, "mounted / from serial OLD-DISK"},
-			{api.CloudInitDone, approved, ""},
-		} {
-			report := &api.FirstBoot{CloudInit: step.state, Mounts: []api.MountedDisks{{Path: "/", Disks: []api.Disk{step.root}}}}
-			Must[api.Registration](t)(agent.Refresh(t.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo(), FirstBoot: report}))
-			Must[int](t)(s.Nodes.AdvanceNodes(t.Context(), StartTime))
-			wait := ""
-			if err := s.Read(t.Context(), "reading", func(r *db.ReadTx) error {
-				return store.EachFirstBootWait(r, func(_, reason string) { wait += reason })
-			}); err != nil {
-				t.Fatal(err)
-			}
-			if state := CurrentNode(t, s, b.UUID).State; !strings.Contains(wait, step.wait) || (state == api.NodeInService) != (step.wait == "") {
-				t.Errorf("cloud-init is %s: the node is %s and waits for %q, want %q", step.state, state, wait, step.wait)
-			}
+func declareAddress(address string) resource.Declaration {
+	nic := resource.Ethernet{LinkSettings: resource.LinkSettings{Addresses: []string{address + "/24"}}}
+	network := &resource.Network{Ethernets: map[string]resource.Ethernet{"eth0": nic}}
+	return resource.Declaration{Resources: []resource.Resource{{Network: network}}}
+}
+
+func TestInstallationIsComparedWithNetworkResources(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		addCloudImage(p, p.AddBootImage(), "noble", "amd64", 1<<30, "uefi")
+		m, node := installable(p, 1), p.EnrollByToken(7, "db1", SampleSysinfo(7)).NodeID
+		declare := func(address string) error {
+			_, err := p.Admin.Declare(p.Context(), node, declareAddress(address))
+			return err
 		}
+		approve := func(address string) error {
+			_, err := approveInstall(m, api.SetupRequest{Image: "noble",
+				Network: `ethernets: {eth0: {addresses: ["` + address + `/24"]}}`})
+			return err
+		}
+		next := netip.MustParseAddr(m.Addr).Next().String() // the next that the booter would give out
+		p.OK(declare(next))
+		wantRefusal(p, "network resource of machine db1", approve(next))
+		_, err := p.Admin.SetBootRecord(p.Context(), m.MAC,
+			api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
+		wantRefusal(p, "network resource of machine db1", err)
+		if installable(p, 2).Addr == next {
+			p.Errorf("the booter gave out %s", next)
+		}
+		p.OK(declare("10.77.0.1")) // a node may be the gateway
+		p.OK(approve(next))
+		wantRefusal(p, "static address of machine bare", declare(next))
 	})
+}
+
+func TestNodeWaitsForItsFirstBoot(t *testing.T) {
+	type step struct {
+		report      api.CloudInitState // "" for an agent that reports no first boot
+		otherDisk   bool
+		acknowledge string // instead of a report
+		wait        string
+	}
+	running, done := step{report: api.CloudInitRunning, wait: "has not finished"}, step{report: api.CloudInitDone}
+	failed := step{report: api.CloudInitFailed, wait: "cloud-init failed: it gave no reason"}
+	for name, steps := range map[string][]step{
+		"success": {running, {report: api.CloudInitOverdue, wait: "long after the boot"}, failed,
+			{report: api.CloudInitDone, otherDisk: true, wait: "mounted / from serial OLD-DISK"}, done,
+			{report: api.CloudInitRunning}, {}},
+		"silence": {{wait: "reports no first boot"}, {wait: "reports no first boot"},
+			{acknowledge: "install/cloud-init/unreported"}, {}},
+		"rescue": {failed, {wait: failed.wait}, {acknowledge: "install/cloud-init/failed"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ForEachEngine(t, func(t *testing.T, s *Fixture) {
+				ctx, b := t.Context(), MachineNo(1)
+				SetUpSite(t, s)
+				AnnounceAndSurvey(t, s, b, StartTime)
+				approval := BuildApproval(ctx, s, b, StartTime)
+				approval.Plan.Install = &api.ImageInstall{}
+				key := CompleteSetupWith(t, s, b, StartTime, approval).APIKey
+				agent := s.At(StartTime, Must[api.Caller](t)(s.CallerOf(ctx, StartTime, key, "")))
+				id := CurrentNode(t, s, b.UUID).ID
+				Must[api.NodeDeclaration](t)(s.At(StartTime, Ada).Declare(ctx, id, declareAddress("192.0.2.7")))
+				expect := func(after any, want string) {
+					Must[int](t)(s.Nodes.AdvanceNodes(ctx, StartTime))
+					wait := ""
+					if err := s.Read(ctx, "reading", func(r *db.ReadTx) error {
+						return store.EachFirstBootWait(r, func(_, reason string) { wait += reason })
+					}); err != nil {
+						t.Fatal(err)
+					}
+					state := CurrentNode(t, s, b.UUID).State
+					sent := Must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, id, 0)).Declaration != nil
+					if free := want == ""; !strings.Contains(wait, want) || free != (wait == "") || free != sent ||
+						free != (state == api.NodeInService) {
+						t.Errorf("after %+v: %s, waiting for %q, declaration sent: %v", after, state, wait, sent)
+					}
+				}
+				expect("the setup", running.wait)
+				for _, step := range steps {
+					q, root := api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo()}, approval.Plan.Members()[0]
+					if step.otherDisk {
+						root = api.Disk{Path: root.Path, Serial: "OLD-DISK"}
+					}
+					if step.report != "" {
+						q.FirstBoot = &api.FirstBoot{CloudInit: step.report,
+							Mounts: []api.MountedDisks{{Path: "/", Disks: []api.Disk{root}}}}
+					}
+					if step.acknowledge == "" {
+						Must[api.Registration](t)(agent.Refresh(ctx, q))
+					} else {
+						Must[api.MachineConditions](t)(s.At(StartTime, Ada).AcknowledgeConditions(ctx, b.UUID,
+							api.AcknowledgeRequest{Conditions: []string{step.acknowledge}}))
+					}
+					expect(step, step.wait)
+				}
+			})
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
 
 	"muster.internal/api"
@@ -15,8 +16,9 @@ import (
 // A preparedSetup holds a setup plan and the inputs that its approval is bound to.
 type preparedSetup struct {
 	SetupInputs
-	plan  api.SetupPlan
-	image api.Image // the enrollment image
+	plan      api.SetupPlan
+	image     api.Image    // the enrollment image
+	addresses []netip.Addr // see Approval
 }
 
 // prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
@@ -44,7 +46,7 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		return p, err
 	}
 	if q.Image != "" {
-		p.plan, err = s.planInstall(ctx, p.SetupInputs, q)
+		p.plan, p.addresses, err = s.planInstall(ctx, p.SetupInputs, q)
 		return p, err
 	}
 	if err := checkPoolRequest(q); err != nil {

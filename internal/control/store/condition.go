@@ -98,13 +98,16 @@ func (t *Tx) AcknowledgeCondition(uuid string, c condition.Record) error {
 	if _, err := t.Audit(actionConditionAcknowledged, ConditionSubject(uuid), conditionDetail(c)); err != nil {
 		return err
 	}
-	return t.putCondition(uuid, c)
+	if err := t.putCondition(uuid, c); err != nil || c.Source != api.SourceInstall {
+		return err
+	}
+	return t.updateFirstBootWait(uuid, false)
 }
 
-// endNodeConditions is for a machine that leaves the fleet. Its disks' conditions belonged to its node. The
-// others stay with the hardware, and whoever takes that back decides anew whether to accept them.
+// endNodeConditions is for a machine that leaves the fleet. The conditions of its disks and first boot belonged to
+// its node. The others stay with the hardware, and whoever takes that back decides anew whether to accept them.
 func (t *Tx) endNodeConditions(uuid string) error {
-	if err := t.ForgetConditions(uuid, api.SourceDisk); err != nil {
+	if err := t.ForgetConditions(uuid, api.SourceDisk, api.SourceInstall); err != nil {
 		return err
 	}
 	_, err := t.Exec(withdrawAcknowledgementsQuery, uuid)

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/installcheck"
 )
 
 var (
@@ -194,6 +195,9 @@ func (t *Tx) PutDeclaration(
 	if err := t.saveSecretUses(nodeID, &d); err != nil {
 		return out, err
 	}
+	if err := t.saveDeclaredAddresses(nodeID, &d); err != nil {
+		return out, err
+	}
 	detail := declarationDetail(d, next)
 	if c.conflict != nil {
 		detail["omitted"] = c.conflict.Own
@@ -203,6 +207,26 @@ func (t *Tx) PutDeclaration(
 	}
 	_, err = t.Audit(ActionDeclare, NodeSubject(nodeID), detail)
 	return out, err
+}
+
+var (
+	dropDeclaredAddressesQuery = db.Define("declared-addresses/drop",
+		`DELETE FROM declared_addresses WHERE node_id = $1`)
+	addDeclaredAddressQuery = db.Define("declared-addresses/add",
+		`INSERT INTO declared_addresses (node_id, address) VALUES ($1, $2)`)
+)
+
+// saveDeclaredAddresses makes the addresses in a sealed declaration searchable.
+func (t *Tx) saveDeclaredAddresses(nodeID string, d *resource.Declaration) error {
+	if _, err := t.Exec(dropDeclaredAddressesQuery, nodeID); err != nil {
+		return err
+	}
+	for _, at := range installcheck.StaticAddresses(d.Network()) {
+		if _, err := t.Exec(addDeclaredAddressQuery, nodeID, at.String()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // CheckNodeActive returns an error if the machine's node is expunged or decommissioned, and so can

@@ -43,21 +43,26 @@ func (t *Tx) UserData(m *Machine) ([]byte, error) {
 	return t.Store.Vault.Open(sealed, userDataOwner+m.UUID)
 }
 
-// SelectFirstBootWaits selects the server_uuid of each machine whose node gets no work yet, and the reason.
-// Acknowledging a condition lets an operator accept a node whose first boot went wrong.
-const SelectFirstBootWaits = `SELECT server_uuid, 'cloud-init has not finished' AS reason FROM registrations WHERE awaits_cloud_init
-UNION ALL SELECT server_uuid, message FROM conditions WHERE severity = 'critical' AND acknowledged_at IS NULL AND source = 'install'`
+// SelectFirstBootWaits selects the server_uuid of each machine whose node gets no work yet.
+const SelectFirstBootWaits = `SELECT server_uuid FROM registrations WHERE first_boot_wait <> ''`
 
 var (
-	firstBootWaitsQuery = db.Define("registrations/first-boot-waits", `SELECT n.node_id, w.reason FROM (`+SelectFirstBootWaits+`) w
-JOIN nodes n ON n.server_uuid = w.server_uuid AND n.state = 'initializing' ORDER BY w.reason`)
-	firstBootWaitQuery      = db.Define("registrations/first-boot-wait", `SELECT 1 FROM (`+SelectFirstBootWaits+`) w WHERE server_uuid = $1`)
-	awaitsCloudInitQuery    = db.Define("registrations/awaits-cloud-init", `SELECT awaits_cloud_init FROM registrations WHERE server_uuid = $1`)
-	setAwaitsCloudInitQuery = db.Define("registrations/set-awaits-cloud-init",
-		`UPDATE registrations SET awaits_cloud_init = $2 WHERE server_uuid = $1`)
+	firstBootWaitsQuery = db.Define("registrations/first-boot-waits",
+		`SELECT node_id, first_boot_wait FROM registrations WHERE first_boot_wait <> ''`)
+	firstBootWaitQuery = db.Define("registrations/first-boot-wait",
+		`SELECT first_boot_wait FROM registrations WHERE server_uuid = $1`)
+	setFirstBootWaitQuery = db.Define("registrations/set-first-boot-wait",
+		`UPDATE registrations SET first_boot_wait = $2 WHERE server_uuid = $1 AND first_boot_wait <> $2`)
 )
 
-// EachFirstBootWait visits the reasons why new nodes get no work yet.
+// FindFirstBootWait returns why a machine's node gets neither placements nor a declaration, and does not enter
+// service, or "". The wait begins with the approval of a cloud image, and only another approval brings it back.
+func FindFirstBootWait(from db.Querier, uuid string) (reason string, err error) {
+	_, err = from.Get(firstBootWaitQuery, []any{uuid}, &reason)
+	return reason, err
+}
+
+// EachFirstBootWait is FindFirstBootWait for all nodes that wait.
 func EachFirstBootWait(from db.Querier, visit func(nodeID, reason string)) error {
 	return from.Each(firstBootWaitsQuery, nil, func(scan func(...any) error) error {
 		var id, reason string
@@ -67,28 +72,50 @@ func EachFirstBootWait(from db.Querier, visit func(nodeID, reason string)) error
 	})
 }
 
-// SaveFirstBoot stores what a machine says about its first boot. With nil, it forgets an earlier report.
-func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
-	var awaited bool
-	if _, err := t.Get(awaitsCloudInitQuery, []any{m.UUID}, &awaited); err != nil {
+// ResetFirstBoot forgets a machine's first boot. If the machine gets a cloud image, its node waits for the next.
+func (t *Tx) ResetFirstBoot(m *Machine) error {
+	wait := ""
+	if m.Registration.Install() != nil {
+		wait = installcheck.Unfinished
+	}
+	if _, err := t.Exec(setFirstBootWaitQuery, m.UUID, wait); err != nil {
 		return err
 	}
-	isInstalled := b != nil && m.Registration.Install() != nil
-	if awaits := isInstalled && b.CloudInit == api.CloudInitRunning; awaits != awaited {
-		if _, err := t.Exec(setAwaitsCloudInitQuery, m.UUID, awaits); err != nil {
+	return t.ForgetConditions(m.UUID, api.SourceInstall)
+}
+
+// SaveFirstBoot stores what a machine's agent says about its first boot, which is nil if it says nothing.
+func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
+	if m.Registration.Install() == nil {
+		return t.ResetFirstBoot(m)
+	}
+	if b == nil { // as in rescue mode, which must not replace an outcome
+		if wait, err := FindFirstBootWait(t, m.UUID); err != nil || wait != installcheck.Unfinished {
 			return err
 		}
 	}
-	if !isInstalled {
-		return t.ForgetConditions(m.UUID, api.SourceInstall)
+	report := installcheck.JudgeFirstBoot(b, m.Registration.DiskLayout.Members()[0])
+	if err := t.ReportConditions(m.UUID, report); err != nil {
+		return err
 	}
-	return t.ReportConditions(m.UUID, installcheck.JudgeFirstBoot(*b, m.Registration.DiskLayout.Members()[0]))
+	return t.updateFirstBootWait(m.UUID, b != nil && b.CloudInit == api.CloudInitDone)
+}
+
+func (t *Tx) updateFirstBootWait(uuid string, isDone bool) error {
+	if wait, err := FindFirstBootWait(t, uuid); err != nil || wait == "" {
+		return err
+	}
+	s, _, err := findConditionState(t, uuid, api.SourceInstall)
+	if err == nil {
+		_, err = t.Exec(setFirstBootWaitQuery, uuid, installcheck.FirstBootWait(s.Records, isDone))
+	}
+	return err
 }
 
 // MustWait reports whether an automatic transition of a node waits for its first boot or for its quorum.
 func MustWait(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	if e == lifecycle.Confirm && n.State == api.NodeInitializing {
-		if waits, err := from.Get(firstBootWaitQuery, []any{n.ServerUUID}, new(int)); err != nil || waits {
+		if wait, err := FindFirstBootWait(from, n.ServerUUID); err != nil || wait != "" {
 			return true, err
 		}
 	}

@@ -46,6 +46,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	}
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
+		f.checkFirstBoot(&l, s, v)
 		if len(l) == 0 && s.node.State != api.NodeQuiesced { // or the wait has a known cause
 			f.addLongWaits(&l, f.long[s.node.ID])
 		}

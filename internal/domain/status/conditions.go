@@ -8,8 +8,18 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// checkConditions adds one item for a server's unacknowledged conditions. Those of disks have items of their
-// own, with the command that repairs each.
+// checkFirstBoot adds an item for the unacknowledged conditions of a node's installation.
+func (f *fleetFacts) checkFirstBoot(l *itemList, s *server, v *api.MachineView) {
+	open := slices.DeleteFunc(slices.Clone(f.Conditions[v.ServerUUID]), func(c api.Condition) bool {
+		return c.Acknowledged != nil || c.Source != api.SourceInstall
+	})
+	if len(open) > 0 {
+		l.addConditions(api.AttentionSetupFailed, s, v, open)
+	}
+}
+
+// checkConditions adds one item for the unacknowledged conditions of a server's hardware. Those of disks have
+// items of their own, with the command that repairs each.
 func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView) {
 	all := f.Conditions[v.ServerUUID]
 	if len(all) == 0 {
@@ -17,16 +27,21 @@ func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView)
 	}
 	f.dropAcknowledgedWarnings(l, v.NodeID, all)
 	open := slices.DeleteFunc(slices.Clone(all), func(c api.Condition) bool {
-		return c.Acknowledged != nil || c.Source == api.SourceDisk
+		return c.Acknowledged != nil || c.Source == api.SourceDisk || c.Source == api.SourceInstall
 	})
 	if len(open) == 0 {
 		return
 	}
-	worst, kind := open[0], api.AttentionHardwareWarning
-	about, name := hardwareSubject(s, v)
-	if inFleet(v) && worst.Severity == api.SeverityCritical { // nothing runs on any other machine
+	kind := api.AttentionHardwareWarning
+	if inFleet(v) && open[0].Severity == api.SeverityCritical { // nothing runs on any other machine
 		kind = api.AttentionHardwareCritical
 	}
+	l.addConditions(kind, s, v, open)
+}
+
+func (l *itemList) addConditions(kind api.AttentionKind, s *server, v *api.MachineView, open []api.Condition) {
+	about, name := hardwareSubject(s, v)
+	worst := open[0]
 	message := worst.Message
 	if worst.Remedy != "" {
 		message += "; " + worst.Remedy

@@ -275,6 +275,8 @@ func TestAttention(t *testing.T) {
 		{withConditions(api.Condition{Source: api.SourceMemory, Severity: api.SeverityWarning, Message: "errors"}),
 			"hardware_warning|node n1|m001-id|node web01: errors|muster machine conditions web01"},
 		{withConditions(api.Condition{Source: api.SourceBMC, Acknowledged: new(api.Acknowledgement)}), ""},
+		{withConditions(api.Condition{Source: api.SourceInstall, Severity: api.SeverityCritical, Message: "it failed"}),
+			"setup_failed|node n1|m001-id|node web01: it failed|muster machine conditions web01"},
 		{withConditions(api.Condition{Source: api.SourceDisk, Severity: api.SeverityCritical}), ""},
 		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 1), 1 }, ""},
 		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 2), 1 },

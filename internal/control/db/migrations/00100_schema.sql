@@ -336,7 +336,7 @@ CREATE TABLE registrations (
     reported_hostname text NOT NULL DEFAULT '',
     user_data         bytea,                        -- sealed cloud-init user data, until the booter fetches the bundle
     static_addresses  text NOT NULL DEFAULT '',     -- of an approved cloud image, each between spaces
-    awaits_cloud_init boolean NOT NULL DEFAULT false, -- its agent reports that cloud-init's first run goes on
+    first_boot_wait   text NOT NULL DEFAULT '',     -- why the node of a cloud image gets no work yet
     CHECK ((console_port = 0) = (console_pin = '')),
     CHECK ((credential = '') = (key_id = '')),
     CHECK ((bundle = '') = (state <> 'setting_up'))
@@ -353,7 +353,7 @@ CREATE INDEX registrations_by_booter ON registrations (session_booter) WHERE ses
 CREATE INDEX registrations_undelivered ON registrations (state, server_uuid) WHERE credential = 'undelivered';
 CREATE INDEX registrations_by_boot_mac ON registrations (boot_mac) WHERE boot_mac <> '';
 CREATE INDEX registrations_static ON registrations (static_addresses) WHERE static_addresses <> '';
-CREATE INDEX registrations_awaiting_cloud_init ON registrations (server_uuid) WHERE awaits_cloud_init;
+CREATE INDEX registrations_first_boot ON registrations (server_uuid) WHERE first_boot_wait <> '';
 CREATE INDEX registrations_unadopted ON registrations (server_uuid) WHERE state NOT IN ('approved', 'disabled');
 
 -- A machine's description of itself. It is large and seldom read, so it has its own row.
@@ -1050,6 +1050,14 @@ CREATE TABLE secret_uses (
     PRIMARY KEY (node_id, name)
 );
 CREATE INDEX secret_uses_name ON secret_uses (name, node_id);
+
+-- The static addresses in the network resource of each node's newest declaration.
+CREATE TABLE declared_addresses (
+    node_id text NOT NULL REFERENCES nodes (node_id),
+    address text NOT NULL,
+    PRIMARY KEY (node_id, address)
+);
+CREATE INDEX declared_addresses_address ON declared_addresses (address, node_id);
 
 -- The secret versions that each node's newest declaration pins.
 CREATE TABLE secret_pins (
