@@ -122,8 +122,9 @@ var impureFuncs = map[string][]string{
 
 // mustNotLink lists the packages that a program must not link, even indirectly.
 var mustNotLink = map[string][]string{
-	"cmd/muster-host":   {"database/sql", "html/template", "net/http/pprof", "github.com/prometheus/client_golang/prometheus", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
-	"cmd/muster-booter": {"database/sql", module + "/" + control, module + "/" + control + "/store", module + "/internal/image/rootfs"},
+	"cmd/muster-host": {"database/sql", "html/template", "net/http/pprof", "github.com/prometheus/client_golang/prometheus", module + "/" + control, module + "/" + control + "/store", module + "/" + control + "/httpapi"},
+	"cmd/muster-booter": {"database/sql", module + "/" + control, module + "/" + control + "/store",
+		module + "/internal/image/cloud", "github.com/ulikunitz/xz"},
 }
 
 // A pkg describes a package. Its path is relative to the module.

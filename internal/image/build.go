@@ -288,20 +288,20 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 	if err := os.Remove(filepath.Join(o.Out, manifestName)); err != nil && !os.IsNotExist(err) {
 		return err
 	}
-	blobs, err := OpenBlobs(filepath.Join(o.Out, blobsName))
+	blobs, err := OpenBlobs(filepath.Join(o.Out, BlobsName))
 	if err != nil {
 		return err
 	}
 	i := api.Image{Name: o.Name, Kind: api.LinuxImage, Comment: packageSummary(all), Build: o.record()}
 	for _, v := range all {
 		v.Name = o.Name
-		made, err := v.write(blobs, filepath.Join(o.Out, blobsName, partial+"initrd"), logf)
+		made, err := v.write(blobs, filepath.Join(o.Out, BlobsName, partial+"initrd"), logf)
 		if err != nil {
 			return err
 		}
 		i.Variants = append(i.Variants, made)
 	}
-	if i, err = writeDir(o.Out, i); err != nil {
+	if i, err = WriteDir(o.Out, i); err != nil {
 		return err
 	}
 	files := Files(i)

@@ -15,7 +15,7 @@ import (
 // in blobs/. Build creates one, and `muster image add` reads one.
 const (
 	manifestName = "manifest.json"
-	blobsName    = "blobs"
+	BlobsName    = "blobs" // the directory of the blob store
 )
 
 // IsDir reports whether dir has the manifest of an image.
@@ -40,7 +40,7 @@ func ReadDir(dir string) (api.Image, *Blobs, error) {
 		return i, nil, fmt.Errorf("%s: %w", filepath.Join(dir, manifestName), err)
 	}
 	i.Digest = Digest(i)
-	b := &Blobs{filepath.Join(dir, blobsName)}
+	b := &Blobs{filepath.Join(dir, BlobsName)}
 	for _, f := range Files(i) {
 		p, err := b.Path(f.Digest)
 		if err != nil {
@@ -57,9 +57,9 @@ func ReadDir(dir string) (api.Image, *Blobs, error) {
 	return i, b, nil
 }
 
-// writeDir writes the manifest of an image directory that already holds the blobs. The
+// WriteDir writes the manifest of an image directory that already holds the blobs. The
 // manifest is written last, so a directory that has one is complete.
-func writeDir(dir string, i api.Image) (api.Image, error) {
+func WriteDir(dir string, i api.Image) (api.Image, error) {
 	if err := Verify(i); err != nil {
 		return i, err
 	}

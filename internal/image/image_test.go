@@ -168,7 +168,7 @@ func TestOpenBlobsRemovesPartialFiles(t *testing.T) {
 
 func TestImageDirectory(t *testing.T) {
 	dir := t.TempDir()
-	b, err := OpenBlobs(filepath.Join(dir, blobsName))
+	b, err := OpenBlobs(filepath.Join(dir, BlobsName))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +180,7 @@ func TestImageDirectory(t *testing.T) {
 	if _, _, err := ReadDir(dir); err == nil {
 		t.Error("ReadDir succeeded without a manifest")
 	}
-	made, err := writeDir(dir, sampleImage())
+	made, err := WriteDir(dir, sampleImage())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	if _, err := os.Lstat(filepath.Join(p.Out, manifestName)); !errors.Is(err, fs.ErrNotExist) {
 		return none, fmt.Errorf("%s already contains an image: choose another directory", p.Out)
 	}
-	blobs, err := OpenBlobs(filepath.Join(p.Out, blobsName))
+	blobs, err := OpenBlobs(filepath.Join(p.Out, BlobsName))
 	if err != nil {
 		return none, err
 	}
@@ -83,7 +83,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	if p.Name == "" {
 		p.Name = platformName(p.From, in.top)
 	}
-	return writeDir(p.Out, api.Image{Name: p.Name, Kind: api.SmartOSImage, Variants: []api.ImageVariant{v}})
+	return WriteDir(p.Out, api.Image{Name: p.Name, Kind: api.SmartOSImage, Variants: []api.ImageVariant{v}})
 }
 
 // platformName derives an image name from a build stamp, such as 20190228T233723Z, in
@@ -254,5 +254,5 @@ func IsPlatform(name string) bool {
 		src = z
 	}
 	first, err := tar.NewReader(src).Next()
-	return err == nil && !isDiskEntry(first)
+	return err == nil && !IsDiskEntry(first)
 }

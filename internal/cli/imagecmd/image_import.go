@@ -13,7 +13,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
-	"muster.internal/internal/image/rootfs"
+	"muster.internal/internal/image/cloud"
 )
 
 type importFlags struct {
@@ -56,7 +56,7 @@ With --out, a cloud image or a platform is written to an image directory, and no
   muster image add platform-20260115T001122Z.tgz --name smartos-lab --arg console=ttyb`,
 		RunE: func(c *cobra.Command, args []string) error {
 			source := args[0]
-			isBuilt := !image.IsURL(source) && image.IsDir(a.Abs(source))
+			isBuilt := !cloud.IsURL(source) && image.IsDir(a.Abs(source))
 			if isBuilt && o.arch+o.checksum+o.out+strings.Join(o.args, "") != "" {
 				return cmdutil.Usagef("%s is an image directory, which takes only --name and --replace", source)
 			}
@@ -105,21 +105,21 @@ func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source strin
 
 // importImage converts source to an image directory.
 func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
-	if !image.IsURL(source) {
+	if !cloud.IsURL(source) {
 		if source = a.Abs(source); image.IsPlatform(source) {
 			return importPlatform(a, source, dir, o)
 		}
 	}
 	if len(o.args) > 0 {
-		if _, err := os.Stat(source); err != nil && !image.IsURL(source) {
+		if _, err := os.Stat(source); err != nil && !cloud.IsURL(source) {
 			return api.Image{}, err
 		}
 		return api.Image{}, cmdutil.Usagef("--arg applies only to a SmartOS platform; a cloud image has its own kernel arguments")
 	}
 	bar := cmdutil.NewProgressBar(a)
 	defer bar.Finish()
-	s := image.CloudSource{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.Show}
-	return image.ImportCloud(ctx, s, rootfs.Describe)
+	s := cloud.Source{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.Show}
+	return cloud.Import(ctx, s)
 }
 
 func importPlatform(a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {

@@ -12,7 +12,7 @@ import (
 
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/draft"
-	"muster.internal/internal/image"
+	"muster.internal/internal/image/cloud"
 )
 
 func moduleInit(a *cmdutil.App) *cobra.Command {
@@ -86,7 +86,7 @@ func pinImage(ctx context.Context, a *cmdutil.App, d *draft.Module, checksum str
 		return err
 	}
 	bar := cmdutil.NewProgressBar(a)
-	d.SHA256, err = image.CloudSource{From: d.VM, Checksum: checksum, Progress: bar.Show}.SHA256(ctx)
+	d.SHA256, err = cloud.Source{From: d.VM, Checksum: checksum, Progress: bar.Show}.SHA256(ctx)
 	if bar.Finish(); checksum != "" {
 		return err
 	} else if err != nil {

@@ -17,7 +17,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
-	"muster.internal/internal/image/rootfs"
+	"muster.internal/internal/image/cloud"
 )
 
 // An import has two requests. The dialog checks the input, and the browser then sends the file to
@@ -115,7 +115,7 @@ func (in imageImport) problems() map[string]string {
 	if in.name != "" && !api.ValidStamp(in.name) {
 		found["name"] = "use at most 64 letters, digits, dots, hyphens and underscores"
 	}
-	if err := image.CheckChecksum(in.checksum); in.checksum != "" && err != nil {
+	if err := cloud.CheckChecksum(in.checksum); in.checksum != "" && err != nil {
 		found["checksum"] = err.Error()
 	}
 	return found
@@ -229,8 +229,8 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 // convert writes an image directory.
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
 	if !image.IsPlatform(source) {
-		s := image.CloudSource{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum, Progress: progress}
-		return errorOf(image.ImportCloud(ctx, s, rootfs.Describe))
+		s := cloud.Source{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum, Progress: progress}
+		return errorOf(cloud.Import(ctx, s))
 	}
 	if in.checksum != "" || in.arch != "" {
 		return fmt.Errorf("cannot import %s: it is a tar file, and a checksum and an architecture apply only to a cloud image", source)

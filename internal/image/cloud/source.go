@@ -1,4 +1,4 @@
-package image
+package cloud
 
 import (
 	"context"
@@ -16,6 +16,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"muster.internal/internal/image"
 )
 
 // IsURL reports whether the source of an import is to be downloaded.
@@ -35,9 +37,9 @@ func describeSource(source string) string {
 	return u.Scheme + "://" + u.Host + u.Path
 }
 
-func defaultCloudName(source string) string {
+func defaultName(source string) string {
 	name := path.Base(filepath.ToSlash(describeSource(source)))
-	for _, extension := range slices.Concat([]string{".xz", ".gz", ".zst", ".bz2", ".tar"}, diskExtensions) {
+	for _, extension := range slices.Concat([]string{".xz", ".gz", ".zst", ".bz2", ".tar"}, image.DiskExtensions) {
 		name = strings.TrimSuffix(name, extension)
 	}
 	return name
@@ -59,14 +61,14 @@ func parseChecksum(checksum string) (hash.Hash, string, error) {
 	return nil, "", fmt.Errorf("the checksum %.140q is neither SHA-256 (64 hex digits) nor SHA-512 (128)", checksum)
 }
 
-// CheckChecksum returns an error if checksum is not valid as CloudSource.Checksum.
+// CheckChecksum returns an error if checksum is not valid as Source.Checksum.
 func CheckChecksum(checksum string) error {
 	_, _, err := parseChecksum(checksum)
 	return err
 }
 
 // open returns the source file, downloaded if necessary, once its checksum has matched.
-func (s CloudSource) open(ctx context.Context) (f *os.File, size int64, release func(), err error) {
+func (s Source) open(ctx context.Context) (f *os.File, size int64, release func(), err error) {
 	var h hash.Hash
 	var want string
 	if s.Checksum != "" {
@@ -104,7 +106,7 @@ func (s CloudSource) open(ctx context.Context) (f *os.File, size int64, release 
 
 // SHA256 returns the SHA-256 hash of the file at the URL s.From, in hex. Unless that is s.Checksum,
 // it downloads the file. Without a checksum it trusts the server, so the URL must be https.
-func (s CloudSource) SHA256(ctx context.Context) (string, error) {
+func (s Source) SHA256(ctx context.Context) (string, error) {
 	sum, err := s.sha256(ctx)
 	if err != nil {
 		return "", fmt.Errorf("cannot compute the hash of %s: %w", describeSource(s.From), err)
@@ -112,7 +114,7 @@ func (s CloudSource) SHA256(ctx context.Context) (string, error) {
 	return sum, nil
 }
 
-func (s CloudSource) sha256(ctx context.Context) (string, error) {
+func (s Source) sha256(ctx context.Context) (string, error) {
 	sum := sha256.New()
 	if s.Checksum == "" {
 		if !strings.HasPrefix(s.From, "https://") {
@@ -138,7 +140,7 @@ func verifyHash(h hash.Hash, want string) error {
 	return nil
 }
 
-func (s CloudSource) download(ctx context.Context, to io.Writer) (int64, error) {
+func (s Source) download(ctx context.Context, to io.Writer) (int64, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.From, nil)
 	if err != nil {
 		return 0, withoutURL(err)

@@ -1,4 +1,4 @@
-package image
+package cloud
 
 import (
 	"archive/tar"
@@ -9,24 +9,17 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path"
 	"slices"
 
+	"muster.internal/internal/image"
 	"muster.internal/internal/proto/compressed"
 )
-
-// diskExtensions are those of raw and qcow2 files.
-var diskExtensions = []string{".qcow2", ".img", ".raw"}
-
-func isDiskEntry(h *tar.Header) bool {
-	return h.FileInfo().Mode().IsRegular() && slices.Contains(diskExtensions, path.Ext(h.Name))
-}
 
 func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) == "ustar" }
 
 // unpack returns a temporary file with the disk that file holds in compressed form or as the first entry of
 // a tar archive. The caller removes it. It returns nil if there is nothing to unpack.
-func (s CloudSource) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
+func (s Source) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
 	source := io.NewSectionReader(file, 0, size)
 	r := bufio.NewReaderSize(source, 1<<20)
 	head, _ := r.Peek(sectorSize) // openVirtualDisk explains a short file
@@ -50,7 +43,7 @@ func (s CloudSource) unpack(ctx context.Context, file io.ReaderAt, size int64) (
 	var content io.Reader = r
 	if head, _ := r.Peek(sectorSize); isTar(head) {
 		archive := tar.NewReader(r)
-		if h, err := archive.Next(); err != nil || !isDiskEntry(h) {
+		if h, err := archive.Next(); err != nil || !image.IsDiskEntry(h) {
 			return nil, errors.New("it is a tar archive that does not begin with a .raw, .img or .qcow2 file")
 		}
 		content = archive
@@ -90,7 +83,7 @@ type sparseFile struct {
 }
 
 func (f *sparseFile) Write(p []byte) (int, error) {
-	if f.size+int64(len(p)) > maxDiskSize {
+	if f.size+int64(len(p)) > image.MaxDiskSize {
 		return 0, errors.New("it expands to over 16 TiB")
 	}
 	for block := range slices.Chunk(p, 64<<10) {

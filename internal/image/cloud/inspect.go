@@ -1,4 +1,4 @@
-package image
+package cloud
 
 import (
 	"bufio"
@@ -11,18 +11,12 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/image"
 	"muster.internal/internal/ondisk"
 	"muster.internal/internal/proto/gpt"
 )
 
-const (
-	sectorSize  = 512
-	maxDiskSize = 16 << 40
-	// maxContents bounds the size of a setup plan, which has a copy.
-	maxContents = 32
-)
-
-var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
+const sectorSize = 512
 
 // A bootSupport describes the boot loaders on a disk.
 type bootSupport struct {
@@ -94,8 +88,8 @@ func listContents(disk *io.SectionReader) ([]api.Content, error) {
 			all = append(all, v.Content)
 		}
 	}
-	if len(all) > maxContents {
-		return nil, fmt.Errorf("it has %d file systems and volumes, but the limit is %d", len(all), maxContents)
+	if len(all) > image.MaxContents {
+		return nil, fmt.Errorf("it has %d file systems and volumes, but the limit is %d", len(all), image.MaxContents)
 	}
 	return all, err
 }
@@ -138,7 +132,7 @@ var errDamagedGPT = errors.New("its partition table is truncated or damaged; dow
 
 // gptPartitions returns the partitions of a GPT, and the number of sectors that it was made for.
 func gptPartitions(table *gpt.Table) (all []partition, sectors uint64, err error) {
-	maxSector := uint64(maxDiskSize / table.SectorSize)
+	maxSector := uint64(image.MaxDiskSize / table.SectorSize)
 	if !table.EntriesIntact() || table.BackupSector() >= maxSector {
 		return nil, 0, errDamagedGPT
 	}

@@ -1,4 +1,6 @@
-package image
+// Package cloud imports the cloud images of distributions. It is apart from package image, so that the booter
+// links no readers of archives and file systems.
+package cloud
 
 import (
 	"bytes"
@@ -9,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,13 +19,12 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api"
+	"muster.internal/internal/image"
+	"muster.internal/internal/image/rootfs"
 )
 
-// DiskRole is the role of a cloud image's only file.
-const DiskRole = "disk"
-
-// A CloudSource describes a distribution's cloud image to import.
-type CloudSource struct {
+// A Source describes a distribution's cloud image to import.
+type Source struct {
 	From string // a raw or qcow2 file, which may be compressed, or its http or https URL
 	Out  string // output image directory
 	Name string // default: the file's name without its extension
@@ -35,26 +35,22 @@ type CloudSource struct {
 	Progress func(step string, done, total int64)
 }
 
-// A Describer is rootfs.Describe. It is passed in so that programs which only verify images, such as the
-// booter, do not link the readers of file systems.
-type Describer func(context.Context, *io.SectionReader) (*api.ImageSystem, error)
-
-// ImportCloud creates an image directory from a cloud image. It stores the raw disk,
+// Import creates an image directory from a cloud image. It stores the raw disk,
 // compressed with zstd, so that machines never parse qcow2.
-func ImportCloud(ctx context.Context, s CloudSource, describe Describer) (api.Image, error) {
-	i, err := s.importImage(ctx, describe)
+func Import(ctx context.Context, s Source) (api.Image, error) {
+	i, err := s.importImage(ctx)
 	if err != nil {
 		return api.Image{}, fmt.Errorf("cannot import %s: %w", describeSource(s.From), err)
 	}
 	return i, nil
 }
 
-func (s CloudSource) importImage(ctx context.Context, describe Describer) (i api.Image, err error) {
-	i = api.Image{Name: cmp.Or(s.Name, defaultCloudName(s.From)), Kind: api.CloudImage}
+func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
+	i = api.Image{Name: cmp.Or(s.Name, defaultName(s.From)), Kind: api.CloudImage}
 	if !api.ValidStamp(i.Name) {
 		return i, fmt.Errorf("%.80q is not an image name; use --name with at most 64 letters, digits, dots, hyphens and underscores", i.Name)
 	}
-	if _, err := os.Lstat(filepath.Join(s.Out, manifestName)); !errors.Is(err, fs.ErrNotExist) {
+	if image.IsDir(s.Out) {
 		return i, fmt.Errorf("%s already contains an image; choose another directory", s.Out)
 	}
 	file, size, release, err := s.open(ctx)
@@ -86,7 +82,7 @@ func (s CloudSource) importImage(ctx context.Context, describe Describer) (i api
 	if v.Disk.Contents, err = listContents(disk); err != nil {
 		return i, err
 	}
-	if v.System, err = describe(ctx, disk); err != nil {
+	if v.System, err = rootfs.Describe(ctx, disk); err != nil {
 		return i, err
 	}
 	compressed, err := s.compress(ctx, disk, v.Disk)
@@ -95,16 +91,16 @@ func (s CloudSource) importImage(ctx context.Context, describe Describer) (i api
 	}
 	v.Files = []api.ImageFile{compressed}
 	i.Variants = []api.ImageVariant{v}
-	return writeDir(s.Out, i)
+	return image.WriteDir(s.Out, i)
 }
 
 // chooseArch returns an image's architecture, given the operator's choice and the
 // architectures for which the image has a boot loader.
 func chooseArch(chosen string, found []string) (string, error) {
-	supported := slices.DeleteFunc(slices.Clone(found), func(a string) bool { return !slices.Contains(Arches, a) })
+	supported := slices.DeleteFunc(slices.Clone(found), func(a string) bool { return !slices.Contains(image.Arches, a) })
 	switch names := strings.Join(found, " and "); {
 	case len(supported) == 0:
-		return "", fmt.Errorf("its boot loader is for %s; muster supports only %s", names, strings.Join(Arches, " and "))
+		return "", fmt.Errorf("its boot loader is for %s; muster supports only %s", names, strings.Join(image.Arches, " and "))
 	case chosen != "" && !slices.Contains(found, chosen):
 		return "", fmt.Errorf("its boot loader is for %s, not %s; download the %[2]s image, or leave out --arch", names, chosen)
 	case chosen != "":
@@ -116,12 +112,12 @@ func chooseArch(chosen string, found []string) (string, error) {
 }
 
 // compress stores a disk as a blob in the output directory, and sets raw.Digest.
-func (s CloudSource) compress(ctx context.Context, disk *io.SectionReader, raw *api.DiskImage) (f api.ImageFile, err error) {
-	blobs, err := OpenBlobs(filepath.Join(s.Out, blobsName))
+func (s Source) compress(ctx context.Context, disk *io.SectionReader, raw *api.DiskImage) (f api.ImageFile, err error) {
+	blobs, err := image.OpenBlobs(filepath.Join(s.Out, image.BlobsName))
 	if err != nil {
 		return f, err
 	}
-	tmp, err := os.CreateTemp(blobs.dir, partial)
+	tmp, err := os.CreateTemp(s.Out, "partial-")
 	if err != nil {
 		return f, err
 	}
@@ -138,7 +134,7 @@ func (s CloudSource) compress(ctx context.Context, disk *io.SectionReader, raw *
 		return f, err
 	}
 	raw.Digest = "sha256:" + hex.EncodeToString(rawHash.Sum(nil))
-	f = api.ImageFile{Role: DiskRole, Digest: "sha256:" + hex.EncodeToString(fileHash.Sum(nil))}
+	f = api.ImageFile{Role: image.DiskRole, Digest: "sha256:" + hex.EncodeToString(fileHash.Sum(nil))}
 	if f.Size, err = tmp.Seek(0, io.SeekCurrent); err != nil {
 		return f, err
 	}
@@ -150,7 +146,7 @@ func (s CloudSource) compress(ctx context.Context, disk *io.SectionReader, raw *
 }
 
 // copyStep copies src to dst, reports progress, and stops when ctx is done.
-func (s CloudSource) copyStep(ctx context.Context, step string, dst io.Writer, src io.Reader, total int64) (done int64, err error) {
+func (s Source) copyStep(ctx context.Context, step string, dst io.Writer, src io.Reader, total int64) (done int64, err error) {
 	buffer := make([]byte, 1<<20)
 	for {
 		n, err := io.CopyBuffer(struct{ io.Writer }{dst}, io.LimitReader(src, int64(len(buffer))), buffer)
@@ -188,47 +184,4 @@ func openVirtualDisk(file io.ReaderAt, size int64) (*io.SectionReader, error) {
 		return openQcow2(file, size, head)
 	}
 	return io.NewSectionReader(file, 0, size), nil
-}
-
-// verifyDisk validates the description of a variant's disk, which only a cloud image has.
-func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
-	d := v.Disk
-	switch {
-	case (d != nil) != (kind == api.CloudImage):
-		return api.Invalid(field+".disk", "must be set for a cloud image, and only for one")
-	case d == nil && v.System != nil:
-		return api.Invalid(field+".system", "must be set only for a cloud image")
-	case d == nil:
-		return nil
-	case d.SectorSize != 0 && (d.SectorSize != 4096 || d.Size%4096 != 0):
-		return api.Invalid(field+".disk.sector_size", "must be 4096 and divide the size, or be left out for 512")
-	case len(d.Contents) > maxContents || slices.ContainsFunc(d.Contents, func(c api.Content) bool {
-		return !areShortLines(c.Kind, c.Name, c.GUID, c.Stamp, c.Partition)
-	}):
-		return api.Invalid(field+".disk.contents", "must have at most %d entries, with short printable texts", maxContents)
-	case v.System != nil && !isBounded(*v.System):
-		return api.Invalid(field+".system",
-			"must have short printable texts, and at most %d obstacles and unchecked parts", api.MaxImageNotes)
-	case len(v.Args) > 0 || v.ZFS != nil:
-		return api.Invalid(field, "a cloud image has neither args nor zfs")
-	case d.Size <= 0 || d.Size%sectorSize != 0 || d.Size > maxDiskSize:
-		return api.Invalid(field+".disk.size", "must be a positive multiple of 512 bytes, and at most 16 TiB")
-	case !ValidDigest(d.Digest):
-		return api.Invalid(field+".disk.digest", "%q is not \"sha256:\" followed by 64 hex digits", d.Digest)
-	case !slices.Contains([]string{"bios", "uefi", "bios,uefi"}, strings.Join(d.Firmware, ",")):
-		return api.Invalid(field+".disk.firmware", "must list bios, uefi or both, in this order")
-	case d.EFIVolume != "" && !volumeSerial.MatchString(d.EFIVolume):
-		return api.Invalid(field+".disk.efi_volume", "%q is not a serial number such as 1A2B-3C4D", d.EFIVolume)
-	}
-	return nil
-}
-
-func isBounded(s api.ImageSystem) bool {
-	return max(len(s.Obstacles), len(s.Unchecked)) <= api.MaxImageNotes &&
-		areShortLines(s.Obstacles...) && areShortLines(s.Unchecked...) &&
-		areShortLines(s.OS, s.NetworkDisabledBy, cmp.Or(s.Kernel, new(api.ImageKernel)).Release)
-}
-
-func areShortLines(texts ...string) bool {
-	return !slices.ContainsFunc(texts, func(s string) bool { return len(s) > api.MaxImageNoteLength || !api.Printable(s) })
 }

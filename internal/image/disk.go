@@ -1,0 +1,74 @@
+package image
+
+import (
+	"archive/tar"
+	"cmp"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+const (
+	// DiskRole is the role of a cloud image's only file.
+	DiskRole = "disk"
+	// MaxDiskSize is in bytes.
+	MaxDiskSize = 16 << 40
+	// MaxContents bounds the size of a setup plan, which has a copy of a disk's contents.
+	MaxContents = 32
+)
+
+// DiskExtensions are those of raw and qcow2 files.
+var DiskExtensions = []string{".qcow2", ".img", ".raw"}
+
+// IsDiskEntry reports whether an entry of an archive is named like a cloud image.
+func IsDiskEntry(h *tar.Header) bool {
+	return h.FileInfo().Mode().IsRegular() && slices.Contains(DiskExtensions, path.Ext(h.Name))
+}
+
+var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
+
+// verifyDisk validates the description of a variant's disk, which only a cloud image has.
+func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
+	d := v.Disk
+	switch {
+	case (d != nil) != (kind == api.CloudImage):
+		return api.Invalid(field+".disk", "must be set for a cloud image, and only for one")
+	case d == nil && v.System != nil:
+		return api.Invalid(field+".system", "must be set only for a cloud image")
+	case d == nil:
+		return nil
+	case d.SectorSize != 0 && (d.SectorSize != 4096 || d.Size%4096 != 0):
+		return api.Invalid(field+".disk.sector_size", "must be 4096 and divide the size, or be left out for 512")
+	case len(d.Contents) > MaxContents || slices.ContainsFunc(d.Contents, func(c api.Content) bool {
+		return !areShortLines(c.Kind, c.Name, c.GUID, c.Stamp, c.Partition)
+	}):
+		return api.Invalid(field+".disk.contents", "must have at most %d entries, with short printable texts", MaxContents)
+	case v.System != nil && !isBounded(*v.System):
+		return api.Invalid(field+".system",
+			"must have short printable texts, and at most %d obstacles and unchecked parts", api.MaxImageNotes)
+	case len(v.Args) > 0 || v.ZFS != nil:
+		return api.Invalid(field, "a cloud image has neither args nor zfs")
+	case d.Size <= 0 || d.Size%512 != 0 || d.Size > MaxDiskSize:
+		return api.Invalid(field+".disk.size", "must be a positive multiple of 512 bytes, and at most 16 TiB")
+	case !ValidDigest(d.Digest):
+		return api.Invalid(field+".disk.digest", "%q is not \"sha256:\" followed by 64 hex digits", d.Digest)
+	case !slices.Contains([]string{"bios", "uefi", "bios,uefi"}, strings.Join(d.Firmware, ",")):
+		return api.Invalid(field+".disk.firmware", "must list bios, uefi or both, in this order")
+	case d.EFIVolume != "" && !volumeSerial.MatchString(d.EFIVolume):
+		return api.Invalid(field+".disk.efi_volume", "%q is not a serial number such as 1A2B-3C4D", d.EFIVolume)
+	}
+	return nil
+}
+
+func isBounded(s api.ImageSystem) bool {
+	return max(len(s.Obstacles), len(s.Unchecked)) <= api.MaxImageNotes &&
+		areShortLines(s.Obstacles...) && areShortLines(s.Unchecked...) &&
+		areShortLines(s.OS, s.NetworkDisabledBy, cmp.Or(s.Kernel, new(api.ImageKernel)).Release)
+}
+
+func areShortLines(texts ...string) bool {
+	return !slices.ContainsFunc(texts, func(s string) bool { return len(s) > api.MaxImageNoteLength || !api.Printable(s) })
+}
