@@ -129,6 +129,9 @@ func (v *arrival) pollNode(ctx context.Context, f api.Fleet, now time.Time) erro
 			"muster machine history "+v.registration.ServerUUID)
 	case m.Connected && m.NodeState != api.NodeInitializing:
 		v.stage = stageDone
+	case m.Connected && m.Attention != nil && m.Attention.Kind == api.AttentionSetupFailed: // it waits for a person
+		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: %s", v.name(),
+			display.Clean(m.Attention.Message)), display.Clean(m.Attention.Command))
 	case m.Connected && v.stage == stageConnecting:
 		v.stage = stageJoining
 	case v.stage == stageJoining && waited > blockerDelay:
