@@ -104,7 +104,15 @@ func TestCloudImageInVMWithBIOS(t *testing.T) {
 func TestCloudImageInVMWithUEFI(t *testing.T) {
 	testbed.Part(t, "vm-cloud-uefi")
 	l := newCloudLab(t, lab.UEFI)
-	l.install("cloud1", "--disks", l.m.DiskSerial(0))
+	network := fmt.Sprintf(`ethernets: {left: {match: {macaddress: %q}}}
+bonds: {bond0: {interfaces: [left], parameters: {mode: active-backup}, addresses: [%s/24]}}
+vlans: {storage: {id: 20, link: bond0, addresses: [10.20.0.11/24]}}`, l.m.MAC, firstAddress)
+	if err := os.WriteFile(l.file("network.yaml"), []byte(network), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	l.install("cloud1", "--disks", l.m.DiskSerial(0), "--network", l.file("network.yaml"))
+	l.expect("cat /sys/class/net/bond0/bonding/mode /sys/class/net/bond0/bonding/slaves", `^active-backup 1\nleft\n`)
+	l.expect("ip -d addr show storage", `(?s)storage@bond0.*802.1Q id 20 .*inet 10.20.0.11/24`)
 	must[lab.Line](t)(l.m.WaitFor(l.ctx, 0, regexp.MustCompile(`starting Boot\w+ "muster"`)))
 	// Shim's fallback put the disk first, and the agent has undone that.
 	l.expect(bootEntry("BootOrder"), `PXEv4`)
