@@ -17,8 +17,10 @@ resources:
       a:
         match: {macaddress: "{{ node.labels.mac }}"}
         addresses: ["{{ node.address }}/24", "{{ values.storage }}"]
-        routes: [{to: "::/0", via: "{{ node.labels.router }}"}, {to: default, via: 10.0.0.1, from: "{{ node.address }}"}]
-        routing-policy: [{from: "{{ node.address }}", table: 7}, {from: "fd00::/64", to: "{{ node.labels.router }}", table: 7}]
+        routes: [{to: "::/0", via: "{{ node.labels.router }}"},
+                 {to: default, via: 10.0.0.1, from: "{{ node.address }}"}]
+        routing-policy: [{from: "{{ node.address }}", table: 7},
+                         {from: "fd00::/64", to: "{{ node.labels.router }}", table: 7}]
 `
 	m, err := Parse("m", []byte(text))
 	if err != nil || !m.IsConfirmed() {
@@ -29,7 +31,8 @@ resources:
 	if err != nil || filled[0].Network.Validate() != nil || filled[0].Network.State()["a.addresses"] != "10.0.0.7/24, fd00::7/64" {
 		t.Errorf("%v: %+v", err, filled[0].Network)
 	}
-	if got := filled[0].Network.State()["a.routing_policy"]; got != "from 10.0.0.7/32 table 7, from fd00::/64 to fd00::1/128 table 7" {
+	if got := filled[0].Network.State()["a.routing_policy"]; got !=
+		"from 10.0.0.7/32 table 7, from fd00::/64 to fd00::1/128 table 7" {
 		t.Errorf("the rules are %s", got)
 	}
 	if !strings.Contains(m.Resources[0].Network.Ethernets["a"].Match.MACAddress, "node.labels.mac") {

@@ -28,7 +28,8 @@ network:
 `
 
 func TestUnsupportedKeysAreListedWithTypos(t *testing.T) {
-	text := strings.Replace(beyondResource, "critical: true", "critical: true, dhpc4: true, criticl: true, colour: red", 1)
+	text := strings.Replace(beyondResource, "critical: true",
+		"critical: true, dhpc4: true, criticl: true, colour: red", 1)
 	_, err := declareNetwork(text)
 	const at, key = "resources[0].network.", ": this netplan key is not supported in a network resource"
 	for _, want := range []string{
@@ -48,7 +49,8 @@ func TestUnsupportedKeysAreListedWithTypos(t *testing.T) {
 		}
 	}
 	_, err = ParseNetwork("n", []byte(text))
-	if got := fmt.Sprint(err); strings.Count(got, "n:13: network.vlans.eno1.20.") != 3 || strings.Count(got, "\n") != 2 {
+	if got := fmt.Sprint(err); strings.Count(got, "n:13: network.vlans.eno1.20.") != 3 ||
+		strings.Count(got, "\n") != 2 {
 		t.Errorf("an installation must refuse the three typos and nothing else:\n%v", err)
 	}
 }
@@ -59,8 +61,10 @@ func TestUnsupportedKeysArePassedOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	const want = `{"network":{"bridges":{"br0":{"interfaces":["vx0"],"parameters":{"priority":10,"stp":true}}},` +
-		`"ethernets":{"eno1":{"addresses":[{"192.0.2.10/24":{"lifetime":0}},"192.0.2.11/24"],"match":{"driver":["ice","i40e"]},` +
-		`"routes":[{"to":"10.0.0.0/8","type":"blackhole"}],"wakeonlan":true}},"tunnels":{"vx0":{"id":4000000,"mode":"vxlan"}},` +
+		`"ethernets":{"eno1":{"addresses":[{"192.0.2.10/24":{"lifetime":0}},"192.0.2.11/24"],` +
+		`"match":{"driver":["ice","i40e"]},` +
+		`"routes":[{"to":"10.0.0.0/8","type":"blackhole"}],"wakeonlan":true}},` +
+		`"tunnels":{"vx0":{"id":4000000,"mode":"vxlan"}},` +
 		`"version":2,"vlans":{"eno1.20":{"critical":true,"id":20,"link":"eno1"}}}}`
 	if diff := cmp.Diff(want, strings.Join(strings.Fields(string(f.Netplan())), "")); diff != "" {
 		t.Error(diff)

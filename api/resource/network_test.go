@@ -38,16 +38,19 @@ func TestNetworkState(t *testing.T) {
 	want := State{"type": "network", "content": got["content"], "a.member_of": "bond0", "eno2.member_of": "bond0",
 		"bond0.link": "up", "bond0.mode": "802.3ad", "bond0.lacp_partner": "yes", "bond0.mtu": "9000",
 		"bond0.addresses": "192.0.2.10/24, 2001:db8::10/64", "bond0.routes": "::/0 via 2001:db8::1 metric 50, 0.0.0.0/0 via 192.0.2.1",
-		"v20.link": "up", "v20.mtu": "9000", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up", "br0.dhcp4_lease": "yes",
+		"v20.link": "up", "v20.mtu": "9000", "v20.vlan": "20 on bond0", "v20.member_of": "br0", "br0.link": "up",
+		"br0.dhcp4_lease":  "yes",
 		"br0.dhcp4_routes": "metric 100"}
 	if !maps.Equal(got, want) {
 		t.Errorf("got %v\nwant %v", got, want)
 	}
 	again, err := ParseNetwork("netplan", n.Netplan())
-	if err != nil || !maps.Equal(again.State(), want) || *again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 || again.Bridges["br0"].LinkLocal == nil {
+	if err != nil || !maps.Equal(again.State(), want) || *again.Bonds["bond0"].Parameters.MIIMonitorInterval != 100 ||
+		again.Bridges["br0"].LinkLocal == nil {
 		t.Errorf("%v, after reading\n%s", err, n.Netplan())
 	}
-	with, same, without := &Declaration{Resources: []Resource{{Network: n.Network}}}, &Declaration{Resources: []Resource{{Network: again.Network}}}, &Declaration{}
+	with, without := &Declaration{Resources: []Resource{{Network: n.Network}}}, &Declaration{}
+	same := &Declaration{Resources: []Resource{{Network: again.Network}}}
 	if !with.ChangesNetwork(nil) || !without.ChangesNetwork(with) || same.ChangesNetwork(with) || without.ChangesNetwork(nil) {
 		t.Error("adding and removing a network must be changes, and spelling out its defaults must not")
 	}
@@ -66,7 +69,8 @@ func TestInvalidNetworks(t *testing.T) {
 		{"dhcp6: no", "dhcp6: maybe", "must be true or false"},
 		{"dhcp6: no", "dhcp6: yes", "link-local: must include ipv6"},
 		{"link-local: []", "link-local: [ipv5]", "must be ipv4 or ipv6"},
-		{"dhcp6: no, link-local: []", "dhcp6: yes, dhcp4-overrides: {use-dns: no}", "dhcp6-overrides: must equal dhcp4-overrides"},
+		{"dhcp6: no, link-local: []", "dhcp6: yes, dhcp4-overrides: {use-dns: no}",
+			"dhcp6-overrides: must equal dhcp4-overrides"},
 		{"dhcp6: no", `dhcp4-overrides: {hostname: "a\n[Network]"}`, "is not a host name"},
 		{"dhcp6: no", "dhcp4-overrides: {use-domains: maybe}", "must be true or false or route"},
 		{"dhcp6: no", "routing-policy: [{table: 1}]", "br0.routing-policy[0].from: a rule needs from or to"},
@@ -96,7 +100,8 @@ func TestInvalidNetworks(t *testing.T) {
 		{"br1: {}", "../x: {}", "not a valid name"},
 		{"br1: {}", "br1: {addresses: [192.0.2.10/32]}", "already has the address"},
 	} {
-		if _, err := declareNetwork(strings.Replace(bondedNetwork, c[0], c[1], 1)); !strings.Contains(fmt.Sprint(err), c[2]) {
+		_, err := declareNetwork(strings.Replace(bondedNetwork, c[0], c[1], 1))
+		if !strings.Contains(fmt.Sprint(err), c[2]) {
 			t.Errorf("%s: got %v, want %s", c[1], err, c[2])
 		}
 	}

@@ -75,7 +75,8 @@ func runWriter(url, sum, path string, size int64) error {
 		return err
 	}
 	open := func() (io.ReadCloser, error) { return diskimage.Download(url, time.Minute), nil }
-	if _, err = diskimage.Write(disk, size+api.InstallOverhead, diskimage.Image{Open: open, SHA256: sum, RawSize: size, SectorSize: 512}, seed, func(int64) {}); err != nil {
+	if _, err = diskimage.Write(disk, size+api.InstallOverhead,
+		diskimage.Image{Open: open, SHA256: sum, RawSize: size, SectorSize: 512}, seed, func(int64) {}); err != nil {
 		return err
 	}
 	status, err := os.ReadFile("/proc/self/status")

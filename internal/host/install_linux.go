@@ -69,7 +69,8 @@ func (m imageInstaller) CheckImage(i agent.Installation) error {
 	}
 	defer disk.Close()
 	if size, err := unix.IoctlGetUint32(int(disk.Fd()), unix.BLKSSZGET); err == nil && int64(size) != sectorSize(i) {
-		return fmt.Errorf("%s (%s) has %d-byte sectors, but the image needs %d-byte sectors; choose another disk, or reformat this one",
+		return fmt.Errorf("%s (%s) has %d-byte sectors, but the image needs %d-byte sectors; choose another disk, "+
+			"or reformat this one",
 			i.Target.Path, i.Target.Describe(), size, sectorSize(i))
 	}
 	image, err := booterImage(i)

@@ -45,7 +45,8 @@ func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
 	case len(d.Contents) > MaxContents || slices.ContainsFunc(d.Contents, func(c api.Content) bool {
 		return !areShortLines(c.Kind, c.Name, c.GUID, c.Stamp, c.Partition)
 	}):
-		return api.Invalid(field+".disk.contents", "must have at most %d entries, with short printable texts", MaxContents)
+		return api.Invalid(field+".disk.contents", "must have at most %d entries, with short printable texts",
+			MaxContents)
 	case v.System != nil && !isBounded(*v.System):
 		return api.Invalid(field+".system",
 			"must have short printable texts, and at most %d obstacles and unchecked parts", api.MaxImageNotes)
@@ -70,5 +71,6 @@ func isBounded(s api.ImageSystem) bool {
 }
 
 func areShortLines(texts ...string) bool {
-	return !slices.ContainsFunc(texts, func(s string) bool { return len(s) > api.MaxImageNoteLength || !api.Printable(s) })
+	return !slices.ContainsFunc(texts,
+		func(s string) bool { return len(s) > api.MaxImageNoteLength || !api.Printable(s) })
 }

@@ -43,7 +43,8 @@ var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciu
 
 // unrequestedUnits lists the units that these tools enable when they are installed. They
 // are disabled, so that a node runs them only if its declaration says so.
-var unrequestedUnits = strings.Fields(`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
+var unrequestedUnits = strings.Fields(
+	`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
 
 // rootZFS lists the pool tools for each ZFS option. Their services are masked, because
 // the initrd has already imported the pool and started the daemon.

@@ -27,11 +27,14 @@ func TestContentsOfRealTools(t *testing.T) {
 		args []string
 		want list
 	}{
-		{"ext4", "mkfs.ext4", []string{"-q", "-F", "-L", "home", "-U", id}, list{{Kind: "ext4", Name: "home", GUID: id}}},
+		{"ext4", "mkfs.ext4", []string{"-q", "-F", "-L", "home", "-U", id},
+			list{{Kind: "ext4", Name: "home", GUID: id}}},
 		{"ext2", "mkfs.ext2", []string{"-q", "-F", "-U", id}, list{{Kind: "ext2", GUID: id}}},
-		{"xfs", "mkfs.xfs", []string{"-q", "-f", "-L", "data", "-m", "uuid=" + id}, list{{Kind: "xfs", Name: "data", GUID: id}}},
+		{"xfs", "mkfs.xfs", []string{"-q", "-f", "-L", "data", "-m", "uuid=" + id},
+			list{{Kind: "xfs", Name: "data", GUID: id}}},
 		{"swap", "mkswap", []string{"-L", "sw", "-U", id}, list{{Kind: "swap", Name: "sw", GUID: id}}},
-		{"fat", "mkfs.vfat", []string{"-F", "32", "-n", "STICK", "-i", "1a2b3c4d"}, list{{Kind: "fat", Name: "STICK", GUID: "1A2B-3C4D"}}},
+		{"fat", "mkfs.vfat", []string{"-F", "32", "-n", "STICK", "-i", "1a2b3c4d"},
+			list{{Kind: "fat", Name: "STICK", GUID: "1A2B-3C4D"}}},
 		{"btrfs", "mkfs.btrfs", []string{"-q", "-L", "big", "-U", "01234567-89ab-cdef-0123-456789abcdef"}, list{{Kind: "btrfs", Name: "big", GUID: "01234567-89ab-cdef-0123-456789abcdef"}}},
 		{"our btrfs", "mkfs.btrfs", []string{"-q", "-L", BtrfsPoolLabel(serverUUID), "-U", "01234567-89ab-cdef-0123-456789abcdef"}, list{{Kind: "btrfs", Name: "zones", GUID: "01234567-89ab-cdef-0123-456789abcdef", Stamp: serverUUID}}},
 	} {
@@ -67,8 +70,10 @@ func TestContentsOfPartitions(t *testing.T) {
 		}
 		hosttest.MustRun(t, "mkfs.ext4", "-q", "-F", "-L", "inner", "-U", id, "-E", "offset=1048576", disk, "90M")
 		want := map[string][]api.Content{
-			"gpt": {{Kind: "partitions", Name: "gpt", GUID: serverUUID}, {Kind: "ext4", Name: "inner", GUID: id, Partition: id}},
-			"dos": {{Kind: "partitions", Name: "mbr", GUID: "04030201"}, {Kind: "ext4", Name: "inner", GUID: id, Partition: "04030201-01"}},
+			"gpt": {{Kind: "partitions", Name: "gpt", GUID: serverUUID},
+				{Kind: "ext4", Name: "inner", GUID: id, Partition: id}},
+			"dos": {{Kind: "partitions", Name: "mbr", GUID: "04030201"},
+				{Kind: "ext4", Name: "inner", GUID: id, Partition: "04030201-01"}},
 		}[label]
 		if got, err := ReadContents(disk, imageSize); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v, %v, want %+v", label, got, err, want)

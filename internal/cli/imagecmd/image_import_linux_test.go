@@ -64,7 +64,8 @@ func TestCloudImageHowTo(t *testing.T) {
 
 	follow(blocks[3])
 	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9 --disks sdb --clear sda", "cleared +/dev/sda")
-	f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb", "--clear SIM00001-1")
+	f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb",
+		"--clear SIM00001-1")
 	failing := strings.NewReplacer(local...).Replace(strings.TrimSpace(blocks[5])) + " --wait"
 	f.Expect(cmdutil.ExitFailed, "SIM00001\n", failing, "iso9660 'cidata': it will be destroyed",
 		"did not enter service: cloud-init failed")

@@ -45,7 +45,8 @@ func (s *setupFlags) addFlags(a *cmdutil.App, c *cobra.Command) {
 	f.StringArrayVar(&s.labels, "label", nil, "label for the new node, as KEY=VALUE (repeatable)")
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
 	f.StringVar(&s.req.Image, "image", "", "cloud image to write to one disk, instead of building a pool")
-	cmdutil.ListVar(f, &s.req.Clear, "clear", "with --image: other disks to wipe, because they have the image's labels or UUIDs, or another seed")
+	cmdutil.ListVar(f, &s.req.Clear, "clear",
+		"with --image: other disks to wipe, because they have the image's labels or UUIDs, or another seed")
 	f.StringArrayVar(&s.sshKeys, "ssh-key", nil, "with --image: file of SSH public keys for the image's default user (repeatable)")
 	f.StringVar(&s.userData, "user-data", "", "with --image: file of cloud-init user data")
 	f.StringVar(&s.network, "network", "", "with --image: netplan version 2 file (default: the boot NIC keeps its address)")

@@ -38,7 +38,8 @@ var imageImportAction = &action{
 	ID: "image-add", Label: "Add an image", Operation: api.OpAddImage,
 	Build: func(r *request, d *dialog) error {
 		d.Submit = "Upload and add"
-		d.Text = "Upload a distribution's cloud image, raw or qcow2 and perhaps compressed, or a SmartOS platform archive. " +
+		d.Text = "Upload a distribution's cloud image, raw or qcow2 and perhaps compressed, " +
+			"or a SmartOS platform archive. " +
 			"The Linux image that machines boot from the network is made with muster image build."
 		in := imageImport{
 			file: d.file(field{Name: "file", Label: "File", Required: true, Help: "At most " + display.BinarySize(maxImportBytes) + "."}),
@@ -229,7 +230,8 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 // convert writes an image directory.
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
 	if !image.IsPlatform(source) {
-		s := cloud.Source{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum, Progress: progress}
+		s := cloud.Source{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum,
+			Progress: progress}
 		return errorOf(cloud.Import(ctx, s))
 	}
 	if in.checksum != "" || in.arch != "" {

@@ -42,12 +42,13 @@ func TestImageImport(t *testing.T) {
 	}
 	url, _ := attribute(admin.post(dialog, admin.get(dialog).form("file", "noble.img", "checksum", image.DigestOf(disk))).element("upload"), "data-url")
 	for want, got := range map[string]string{
-		"another session":                    upload(admin, "wrong", url, disk[:512]),
-		"signed in as a viewer":              upload(viewer, viewer.get(dialog).form().Get("csrf"), url, disk[:512]),
-		"not a file name":                    upload(admin, csrf, "/images/upload?file=../../muster.db", disk[:512]),
-		"import noble.img: its checksum":     upload(admin, csrf, url, disk[:512]),
-		"import a.xz: it cannot be unpacked": upload(admin, csrf, "/images/upload?file=a.xz", append([]byte("\xfd7zXZ\x00"), disk[:512]...)),
-		"file is empty":                      upload(admin, csrf, url, nil),
+		"another session":                upload(admin, "wrong", url, disk[:512]),
+		"signed in as a viewer":          upload(viewer, viewer.get(dialog).form().Get("csrf"), url, disk[:512]),
+		"not a file name":                upload(admin, csrf, "/images/upload?file=../../muster.db", disk[:512]),
+		"import noble.img: its checksum": upload(admin, csrf, url, disk[:512]),
+		"import a.xz: it cannot be unpacked": upload(admin, csrf, "/images/upload?file=a.xz",
+			append([]byte("\xfd7zXZ\x00"), disk[:512]...)),
+		"file is empty": upload(admin, csrf, url, nil),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)

@@ -99,8 +99,9 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 			s.Disks = []string{disk}
 		}
 		if len(disks) > 1 {
-			s.Clear = d.checkboxes(field{Name: "clear", Label: "Clear these other disks, and lose their data", Options: disks,
-				Help: "Only for a disk that has the image's labels or UUIDs, or another cloud-init seed."})
+			s.Clear = d.checkboxes(field{Name: "clear", Options: disks,
+				Label: "Clear these other disks, and lose their data",
+				Help:  "Only for a disk that has the image's labels or UUIDs, or another cloud-init seed."})
 		}
 		args = append(args, option("disks", strings.Join(s.Disks, ",")), option("clear", strings.Join(s.Clear, ",")))
 		args = append(args, cloudInitFields(d, &s)...)

@@ -75,7 +75,8 @@ func installWarnings(p api.SetupPlan, in SetupInputs, userData installcheck.User
 	for _, name := range userData.Hostnames {
 		if name != inventory.Hostname(p.Hostname) {
 			all = append(all, fmt.Sprintf(
-				"the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name, p.Hostname))
+				"the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name,
+				p.Hostname))
 		}
 	}
 	switch hasKeys := len(p.Install.SSHKeys) > 0; {

@@ -25,8 +25,9 @@ func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, network *re
 		return nil, err
 	}
 	if names := unknownNICNames(network, in.Drivers.NICs); len(names) > 0 {
-		warnings = append(warnings, api.UncheckedPrefix+"whether the image will have a NIC named "+strings.Join(names, " or ")+
-			", which the machine does not have now; match each NIC by macaddress")
+		warnings = append(warnings,
+			api.UncheckedPrefix+"whether the image will have a NIC named "+strings.Join(names, " or ")+
+				", which the machine does not have now; match each NIC by macaddress")
 	}
 	if v.System == nil || v.System.NetworkDisabledBy == "" {
 		return warnings, nil
@@ -59,8 +60,8 @@ func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
 		match := network.MatchOf(id)
 		for _, n := range in.Drivers.NICs {
 			byName, _ := path.Match(match.Name, n.Name)
-			if !bool(e.Optional) && (strings.EqualFold(match.MACAddress, n.MAC) || match.MACAddress == "" && n.Name != "" &&
-				byName) {
+			byName = byName && match.MACAddress == "" && n.Name != ""
+			if !bool(e.Optional) && (byName || strings.EqualFold(match.MACAddress, n.MAC)) {
 				macs = append(macs, n.MAC)
 			}
 		}
@@ -72,7 +73,8 @@ func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
 }
 
 var registeredFromQuery = db.Define("registrations/by-source",
-	`SELECT server_uuid, hostname FROM registrations WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
+	`SELECT server_uuid, hostname FROM registrations
+WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
 
 // checkAgainstFleet returns a problem if the installed system would have the address or the name of another machine.
 func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userData installcheck.UserData,
@@ -81,8 +83,8 @@ func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userDat
 		if owner, err := store.FindHostnameOwner(from, name, p.ServerUUID); err != nil {
 			return err
 		} else if owner != nil {
-			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname", name,
-				owner.Describe())
+			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname",
+				name, owner.Describe())
 		}
 	}
 	for _, at := range addresses {

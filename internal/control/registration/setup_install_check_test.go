@@ -21,7 +21,8 @@ import (
 func installable(p *Server, n int) *BareMachine {
 	m := p.NewBareMachine(n)
 	m.InstallArch = "amd64"
-	m.Revisions = &inventory.Revisions{NICs: []api.NIC{{MAC: m.MAC, Driver: "e1000e"}}, Modules: map[string][]string{"/dev/vdc": {"hpsa"}}}
+	m.Revisions = &inventory.Revisions{NICs: []api.NIC{{MAC: m.MAC, Driver: "e1000e"}},
+		Modules: map[string][]string{"/dev/vdc": {"hpsa"}}}
 	m.ReadyForApproval()
 	return m
 }
@@ -29,7 +30,8 @@ func installable(p *Server, n int) *BareMachine {
 func approveInstall(m *BareMachine, q api.SetupRequest) (api.SetupGrant, error) {
 	p := m.Server
 	plan, _ := p.Admin.PlanSetup(p.Context(), m.UUID, q) // the approval must refuse by itself
-	return p.Admin.ApproveSetup(p.Context(), m.UUID, api.SetupApproval{SetupRequest: q, Plan: plan.Digest, Confirm: m.Serial})
+	return p.Admin.ApproveSetup(p.Context(), m.UUID,
+		api.SetupApproval{SetupRequest: q, Plan: plan.Digest, Confirm: m.Serial})
 }
 
 func wantRefusal(p *Server, want string, err error) {
@@ -55,12 +57,15 @@ func TestImageIsComparedWithTheMachine(t *testing.T) {
 	with := func(modules string) api.ImageSystem {
 		return api.ImageSystem{Kernel: &api.ImageKernel{Modules: modules}}
 	}
-	vlan := api.SetupRequest{Network: `{ethernets: {a: {match: {macaddress: "` + m.MAC + `"}}}, vlans: {v: {id: 5, link: a, dhcp4: true}}}`}
+	vlan := api.SetupRequest{Network: `{ethernets: {a: {match: {macaddress: "` + m.MAC +
+		`"}}}, vlans: {v: {id: 5, link: a, dhcp4: true}}}`}
 	wantRefusal(p, "lacks the driver e1000e, for NIC "+m.MAC, approve(with("virtio_blk"), api.SetupRequest{}))
-	wantRefusal(p, "lacks the driver hpsa", approve(with("e1000e virtio_blk"), api.SetupRequest{Disks: []string{"/dev/vdc"}}))
+	wantRefusal(p, "lacks the driver hpsa",
+		approve(with("e1000e virtio_blk"), api.SetupRequest{Disks: []string{"/dev/vdc"}}))
 	wantRefusal(p, "lacks the driver 8021q", approve(with("e1000e virtio_blk"), vlan))
 	wantRefusal(p, "99.cfg makes cloud-init ignore", approve(api.ImageSystem{NetworkDisabledBy: "99.cfg"}, vlan))
-	wantRefusal(p, "would never connect", approve(api.ImageSystem{Obstacles: []string{"it has no cloud-init"}}, api.SetupRequest{}))
+	wantRefusal(p, "would never connect",
+		approve(api.ImageSystem{Obstacles: []string{"it has no cloud-init"}}, api.SetupRequest{}))
 	wantRefusal(p, "printable", approve(api.ImageSystem{OS: "\x1b[2J"}, api.SetupRequest{}))
 	p.OK(approve(with("e1000e virtio_blk"), api.SetupRequest{}))
 }
@@ -94,7 +99,8 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 		first, second := installable(p, 1), installable(p, 2)
 		approve := func(m *BareMachine, address, userData string) error {
 			_, err := approveInstall(m, api.SetupRequest{Image: "noble", UserData: userData,
-				Network: fmt.Sprintf(`ethernets: {a: {match: {macaddress: %q}, addresses: ["%s/24"]}}`, m.MAC, address)})
+				Network: fmt.Sprintf(`ethernets: {a: {match: {macaddress: %q}, addresses: ["%s/24"]}}`, m.MAC,
+					address)})
 			return err
 		}
 		next := netip.MustParseAddr(second.Addr).Next().String() // the next that the booter would give out
@@ -103,7 +109,8 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 		p.OK(approve(first, next, ""))
 		wantRefusal(p, "static address of machine bare", approve(second, next, ""))
 		wantRefusal(p, "sets the hostname bare", approve(second, second.Addr, "#cloud-config\nfqdn: BARE.example.net"))
-		_, err := p.Admin.SetBootRecord(p.Context(), second.MAC, api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
+		_, err := p.Admin.SetBootRecord(p.Context(), second.MAC,
+			api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
 		wantRefusal(p, "static address of machine bare", err)
 		if third := installable(p, 3); third.Addr == next {
 			p.Errorf("the booter gave out %s", next)

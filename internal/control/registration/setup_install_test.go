@@ -109,7 +109,8 @@ func TestCloudImageNetworkIsPassedOn(t *testing.T) {
     routes: [{to: 10.9.0.0/16, type: blackhole}]
     routing-policy: [{from: 10.8.0.0/16, table: 7}]`}
 	plan := MustCall(p, func(ctx context.Context) (api.SetupPlan, error) { return p.Admin.PlanSetup(ctx, m.UUID, q) })
-	for _, want := range []string{`"wakeonlan": true`, `"type": "blackhole"`, `"dhcp-identifier": "mac"`, `"table": 7`} {
+	for _, want := range []string{`"wakeonlan": true`, `"type": "blackhole"`, `"dhcp-identifier": "mac"`,
+		`"table": 7`} {
 		if !strings.Contains(plan.Install.NetworkConfig, want) {
 			t.Errorf("no %s in %s", want, plan.Install.NetworkConfig)
 		}

@@ -71,7 +71,8 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 			err = api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
 		}
 		if err == nil && p.AwaitsBurnIn() {
-			err = api.Problemf(api.CodeConflict, "%s; wait for a pass, or approve it by itself", api.AwaitsBurnInWarning)
+			err = api.Problemf(api.CodeConflict, "%s; wait for a pass, or approve it by itself",
+				api.AwaitsBurnInWarning)
 		}
 		switch {
 		case err == nil:

@@ -126,13 +126,17 @@ func SectorSize(field int) int64 { return int64(cmp.Or(field, 512)) }
 // installWarnings names the other disks that may be a better choice, or may conflict with the image.
 func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
 	for _, u := range p.Unused {
-		if u.Reason == misfit(u.Disk, image) && u.Size >= image.Size+api.InstallOverhead && u.Size < p.Members()[0].Size {
-			all = append(all, fmt.Sprintf("the system goes on a larger disk than %s; to use that one, import an image for %d-byte sectors",
+		if u.Reason == misfit(u.Disk, image) && u.Size >= image.Size+api.InstallOverhead &&
+			u.Size < p.Members()[0].Size {
+			all = append(all, fmt.Sprintf("the system goes on a larger disk than %s; "+
+				"to use that one, import an image for %d-byte sectors",
 				describe(u.Disk), SectorSize(u.SectorSize)))
 		}
 		// The empty virtual drives of a BMC cannot be read either.
-		if !u.Removable && slices.ContainsFunc(u.Contents, func(c api.Content) bool { return c.Kind == ContentHidden }) {
-			all = append(all, api.UncheckedPrefix+"whether "+describe(u.Disk)+", which cannot be read, has the image's labels or UUIDs")
+		if !u.Removable &&
+			slices.ContainsFunc(u.Contents, func(c api.Content) bool { return c.Kind == ContentHidden }) {
+			all = append(all, api.UncheckedPrefix+"whether "+describe(u.Disk)+
+				", which cannot be read, has the image's labels or UUIDs")
 		}
 		// The survey does not look inside these, but the new system assembles them before it looks for its root.
 		isNested := func(c api.Content) bool { return c.Kind == "md" || c.Kind == "lvm" }

@@ -67,10 +67,13 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 		conflict, blocker := InstallConflict(d.Disk, image), clearBlocker(d, disks, excluded, reserved)
 		switch {
 		case cleared[d.Path] && i < 0:
-			return api.Invalid("clear", "the image is written to disk %s; select another with --disks, or leave out --clear",
+			return api.Invalid("clear",
+				"the image is written to disk %s; select another with --disks, or leave out --clear",
 				describe(d.Disk))
 		case cleared[d.Path] && conflict == "":
-			return api.Invalid("clear", "disk %s has nothing that conflicts with the image, so it stays untouched; leave it out", describe(d.Disk))
+			return api.Invalid("clear",
+				"disk %s has nothing that conflicts with the image, so it stays untouched; leave it out",
+				describe(d.Disk))
 		case i < 0 || conflict == "":
 		case blocker != "":
 			return api.Problemf(api.CodeConflict,
@@ -84,7 +87,8 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 	}
 	if len(conflicts) > 0 {
 		return api.Problemf(api.CodeConflict,
-			"%s; the new system could use that instead of its own; remove the disk, or destroy its data with --clear %s",
+			"%s; the new system could use that instead of its own; remove the disk, "+
+				"or destroy its data with --clear %s",
 			strings.Join(conflicts, "; "), strings.Join(toClear, ","))
 	}
 	return nil

@@ -36,7 +36,8 @@ func TestRealizeInstall(t *testing.T) {
 		{"selected", []api.Disk{disk("sda", 100, data), disk("sdb", 100)}, only("SERIAL-sda"), "/dev/sda"},
 		{"too small", []api.Disk{disk("sda", 4), disk("sdb", 100)}, only("/dev/sda"), "it has 4096 MiB, and the image needs 10240 MiB"},
 		{"a reinstall never moves to a larger disk", []api.Disk{disk("sda", 4, seed), disk("sdb", 100)}, only(), "too small"},
-		{"a second installation", []api.Disk{disk("sda", 100, seed), disk("sdb", 100)}, only("/dev/sdb"), "seed of an earlier installation"},
+		{"a second installation", []api.Disk{disk("sda", 100, seed), disk("sdb", 100)}, only("/dev/sdb"),
+			"seed of an earlier installation"},
 		{"a foreign pool", []api.Disk{disk("sda", 100, tank)}, only(), "belongs to a pool 'tank'"},
 		{"its own pool", []api.Disk{disk("sda", 100, own)}, only(), "--rebuild"},
 		{"a rebuild", []api.Disk{disk("sda", 100, own)}, api.SetupRequest{Rebuild: true}, "/dev/sda"},
@@ -56,12 +57,15 @@ func TestRealizeInstall(t *testing.T) {
 
 func TestInstallNamesTheReasonForEachUnusedDisk(t *testing.T) {
 	disks := []api.Disk{
-		{Path: "/dev/sda", Serial: "SERIAL-A", Size: 480e9, SectorSize: 4096}, {Path: "/dev/sdb", Serial: "SERIAL-B", Size: 15e12},
+		{Path: "/dev/sda", Serial: "SERIAL-A", Size: 480e9, SectorSize: 4096},
+		{Path: "/dev/sdb", Serial: "SERIAL-B", Size: 15e12},
 		{Path: "/dev/sdc", Serial: "SERIAL-C", Size: 4e9}, {Path: "/dev/sdd", Serial: "SERIAL-D", Size: 16e12},
 	}
 	const only512 = "it has 512-byte sectors, and the image is made for 4096"
-	for sectorSize, want := range map[int][]string{0: {"it has 4096-byte sectors", "it is too small", "one disk only"}, 4096: {only512, only512, only512}} {
-		p, err := RealizeInstall("u", "S", disks, api.SetupRequest{}, api.DiskImage{Size: 10 << 30, SectorSize: sectorSize})
+	for sectorSize, want := range map[int][]string{0: {"it has 4096-byte sectors", "it is too small", "one disk only"},
+		4096: {only512, only512, only512}} {
+		p, err := RealizeInstall("u", "S", disks, api.SetupRequest{},
+			api.DiskImage{Size: 10 << 30, SectorSize: sectorSize})
 		if err != nil || p.Members()[0].SectorSize != sectorSize || (len(p.Warnings) == 1) != (sectorSize == 0) {
 			t.Fatalf("got %+v, %v", p, err)
 		}
@@ -76,12 +80,14 @@ func TestInstallNamesTheReasonForEachUnusedDisk(t *testing.T) {
 func TestInstallBesideConflictingDisk(t *testing.T) {
 	type contents = []api.Content
 	image := api.DiskImage{Size: 1 << 30, Contents: contents{
-		{Kind: "partitions", Name: "gpt", GUID: "d1"}, {Kind: "ext4", Name: "cloudimg-rootfs", GUID: "f1", Partition: "b1"},
+		{Kind: "partitions", Name: "gpt", GUID: "d1"},
+		{Kind: "ext4", Name: "cloudimg-rootfs", GUID: "f1", Partition: "b1"},
 		{Kind: "fat", Name: "NO NAME", GUID: "0000-0000"}, {Kind: "lvm", Name: "rocky", GUID: "p1"},
 	}}
 	plan := func(other api.Disk, q api.SetupRequest, reserved ...api.UnusedDisk) (api.SetupPlan, string) {
 		other.Path, other.Serial, other.Size, q.Disks = "/dev/sdb", "SERIAL-B", 1e12, []string{"SERIAL-A"}
-		p, err := RealizeInstall("u", "S", []api.Disk{{Path: "/dev/sda", Serial: "SERIAL-A", Size: 1e12}, other}, q, image, reserved...)
+		p, err := RealizeInstall("u", "S", []api.Disk{{Path: "/dev/sda", Serial: "SERIAL-A", Size: 1e12}, other}, q,
+			image, reserved...)
 		return p, fmt.Sprint(err)
 	}
 	clearing := api.SetupRequest{Clear: []string{"SERIAL-B"}}
@@ -91,7 +97,8 @@ func TestInstallBesideConflictingDisk(t *testing.T) {
 		"volume group rocky": {Kind: "lvm", Name: "rocky"}, "(config-2)": {Kind: "iso9660", Name: "config-2"},
 	} {
 		other := api.Disk{Contents: contents{c}, Failing: "SMART"}
-		if _, err := plan(other, api.SetupRequest{}); !strings.Contains(err, want) || !strings.Contains(err, "--clear SERIAL-B") {
+		if _, err := plan(other, api.SetupRequest{}); !strings.Contains(err, want) ||
+			!strings.Contains(err, "--clear SERIAL-B") {
 			t.Errorf("got %s, want %q", err, want)
 		}
 		if p, err := plan(other, clearing); len(ClearedDisks(p)) != 1 || len(p.Members()) != 1 || !DestroysData(p) {
@@ -99,7 +106,8 @@ func TestInstallBesideConflictingDisk(t *testing.T) {
 		}
 	}
 	harmless := api.Disk{Contents: contents{
-		{Kind: "partitions", Name: "gpt"}, {Kind: "fat", Name: "NO NAME", GUID: "0000-0000"}, {Kind: "xfs", Name: "rocky"},
+		{Kind: "partitions", Name: "gpt"}, {Kind: "fat", Name: "NO NAME", GUID: "0000-0000"},
+		{Kind: "xfs", Name: "rocky"},
 	}}
 	if p, err := plan(harmless, api.SetupRequest{}); err != "<nil>" || DestroysData(p) {
 		t.Errorf("an unrelated disk: %s", err)
@@ -115,10 +123,13 @@ func TestInstallBesideConflictingDisk(t *testing.T) {
 	for want, got := range map[string]string{
 		"nothing that conflicts": refusal(plan(harmless, clearing)),
 		"is written to disk":     refusal(plan(harmless, api.SetupRequest{Clear: []string{"SERIAL-A"}})),
-		"it is excluded":         refusal(plan(oldRoot, api.SetupRequest{Clear: clearing.Clear, Exclude: clearing.Clear})),
-		"on a storage network":   refusal(plan(api.Disk{Contents: image.Contents, Remote: true}, clearing)),
-		"cleared: of node db1":   refusal(plan(oldRoot, clearing, api.UnusedDisk{Disk: api.Disk{Path: "/dev/sdb"}, Reason: "of node db1"})),
-		"belongs to a pool":      refusal(plan(api.Disk{Contents: append(contents{{Kind: ContentPool, Name: "tank"}}, image.Contents...)}, clearing)),
+		"it is excluded": refusal(plan(oldRoot,
+			api.SetupRequest{Clear: clearing.Clear, Exclude: clearing.Clear})),
+		"on a storage network": refusal(plan(api.Disk{Contents: image.Contents, Remote: true}, clearing)),
+		"cleared: of node db1": refusal(plan(oldRoot, clearing,
+			api.UnusedDisk{Disk: api.Disk{Path: "/dev/sdb"}, Reason: "of node db1"})),
+		"belongs to a pool": refusal(plan(api.Disk{Contents: append(contents{{Kind: ContentPool, Name: "tank"}},
+			image.Contents...)}, clearing)),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)

@@ -42,7 +42,9 @@ func ImageFacts(v api.ImageVariant) (all []InstallFact) {
 	}
 	add("sector size", fmt.Sprint(disklayout.SectorSize(v.Disk.SectorSize), " bytes"))
 	add("contents", DiskContents(v.Disk.Contents, ""))
-	s := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{"the image's cloud-init and drivers, which its manifest does not describe"}})
+	s := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{
+		"the image's cloud-init and drivers, which its manifest does not describe",
+	}})
 	add("system", s.OS)
 	if k := s.Kernel; k != nil {
 		add("kernel", k.Release+", with "+api.Count(len(strings.Fields(k.Modules)), "driver"))

@@ -36,11 +36,13 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 			"declare a network resource afterwards")
 	}
 	if s == nil {
-		unchecked("the image's cloud-init and drivers, which its manifest does not describe; import it with muster image add")
+		unchecked("the image's cloud-init and drivers, which its manifest does not describe; " +
+			"import it with muster image add")
 		return warnings, nil
 	}
 	if len(s.Obstacles) > 0 {
-		return nil, api.Invalid("image", "%s would never connect: %s; change the image and import it again, or use another",
+		return nil, api.Invalid("image",
+			"%s would never connect: %s; change the image and import it again, or use another",
 			name, strings.Join(s.Obstacles, "; also, "))
 	}
 	for _, what := range s.Unchecked {
@@ -78,7 +80,8 @@ func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, 
 	if len(faults) > 0 {
 		return nil, api.Invalid("image",
 			"%s, with kernel %s, would not work on this machine: it %s; use an image for real hardware, "+
-				"such as Debian's generic, or add a full kernel and its firmware (on Ubuntu, linux-generic) and import it again",
+				"such as Debian's generic, or add a full kernel and its firmware "+
+				"(on Ubuntu, linux-generic) and import it again",
 			name, k.Release, strings.Join(faults, "; it "))
 	}
 	return warnings, nil
@@ -110,7 +113,8 @@ func nicModules(m Machine, n api.NIC) []string {
 }
 
 func linkModules(links []resource.Link) (all []string) {
-	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q", resource.LinkBridge: "bridge"}
+	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q",
+		resource.LinkBridge: "bridge"}
 	for _, l := range links {
 		if module := modules[l.Type]; module != "" {
 			all = append(all, module)

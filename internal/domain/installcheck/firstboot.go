@@ -57,7 +57,8 @@ func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
 		if len(m.Disks) > 0 && !slices.ContainsFunc(m.Disks, approved.Matches) {
 			add("disk", "it mounted "+m.Path+" from "+m.Disks[0].Describe()+
 				", and not from the approved disk, "+approved.Describe(),
-				"remove or erase the other disk, and restart the machine; if you moved the system yourself, acknowledge this")
+				"remove or erase the other disk, and restart the machine; if you moved the system yourself, "+
+					"acknowledge this")
 			break
 		}
 	}

@@ -25,7 +25,8 @@ func TestSettings(t *testing.T) {
 		want     string
 	}{
 		{configs("", "datasource_list: [Ec2]", "datasource_list: [NoCloud, None]"), ""},
-		{configs("datasource_list: [NoCloud]", "datasource_list: [Ec2, None]"), "datasource_list in 1.cfg lacks NoCloud"},
+		{configs("datasource_list: [NoCloud]", "datasource_list: [Ec2, None]"),
+			"datasource_list in 1.cfg lacks NoCloud"},
 		{configs("vendor_data: {enabled: false}", "vendor_data: {prefix: x}"), "0.cfg turns vendor_data"},
 		{configs("vendor_data: {enabled: false}", "vendor_data: {enabled: true}"), ""},
 		{configs("datasource: {NoCloud: {fs_label: null}}"), "fs_label in 0.cfg"},
@@ -57,27 +58,58 @@ func TestSettings(t *testing.T) {
 
 func TestCheckImage(t *testing.T) {
 	for want, change := range map[string]func(*api.ImageVariant, *Machine){
-		"[] <nil>":                               func(*api.ImageVariant, *Machine) {},
-		"lacks the driver e1000e, for NIC a":     func(_ *api.ImageVariant, m *Machine) { m.NICs[0] = api.NIC{MAC: "a", Driver: "e1000e"} },
-		"too old for the device 8086:12d2":       func(_ *api.ImageVariant, m *Machine) { m.NICs[0].Part = "8086:12d2" },
-		"lacks the firmware of the driver bnx2x": func(_ *api.ImageVariant, m *Machine) { m.NICs[0] = api.NIC{MAC: "a", Driver: "bnx2x"} },
-		"] <nil>":                                func(_ *api.ImageVariant, m *Machine) { m.NICs[0].Driver = "renamed" },
-		"NIC b will not work":                    func(_ *api.ImageVariant, m *Machine) { m.NICs = append(m.NICs, api.NIC{MAC: "b", Driver: "tg3"}) },
-		"unchecked: the driver of NIC a":         func(_ *api.ImageVariant, m *Machine) { m.NICs = nil },
-		"unchecked: the driver of the system":    func(_ *api.ImageVariant, m *Machine) { m.Disk.Transport = "SCSI" },
-		"lacks the driver vmd, for the system":   func(_ *api.ImageVariant, m *Machine) { m.Modules["/dev/d"] = []string{"nvme", "vmd"} },
-		"driver hpsa in its initramfs":           func(_ *api.ImageVariant, m *Machine) { m.Modules["/dev/d"] = []string{"hpsa"} },
-		"lacks the driver bonding":               func(_ *api.ImageVariant, m *Machine) { m.Links = []resource.Link{{Type: resource.LinkBond}} },
-		"would never connect: no cloud-init":     func(v *api.ImageVariant, _ *Machine) { v.System.Obstacles = []string{"no cloud-init"} },
-		"[unchecked: all] <nil>":                 func(v *api.ImageVariant, _ *Machine) { v.System = &api.ImageSystem{Unchecked: []string{"all"}} },
-		"unchecked: the image's cloud-init":      func(v *api.ImageVariant, _ *Machine) { v.System = nil },
-		"unchecked: whether another disk":        func(v *api.ImageVariant, _ *Machine) { v.Disk.Contents = nil },
+		"[] <nil>": func(*api.ImageVariant, *Machine) {},
+		"lacks the driver e1000e, for NIC a": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs[0] = api.NIC{MAC: "a", Driver: "e1000e"}
+		},
+		"too old for the device 8086:12d2": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs[0].Part = "8086:12d2"
+		},
+		"lacks the firmware of the driver bnx2x": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs[0] = api.NIC{MAC: "a", Driver: "bnx2x"}
+		},
+		"] <nil>": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs[0].Driver = "renamed"
+		},
+		"NIC b will not work": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs = append(m.NICs, api.NIC{MAC: "b", Driver: "tg3"})
+		},
+		"unchecked: the driver of NIC a": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs = nil
+		},
+		"unchecked: the driver of the system": func(_ *api.ImageVariant, m *Machine) {
+			m.Disk.Transport = "SCSI"
+		},
+		"lacks the driver vmd, for the system": func(_ *api.ImageVariant, m *Machine) {
+			m.Modules["/dev/d"] = []string{"nvme", "vmd"}
+		},
+		"driver hpsa in its initramfs": func(_ *api.ImageVariant, m *Machine) {
+			m.Modules["/dev/d"] = []string{"hpsa"}
+		},
+		"lacks the driver bonding": func(_ *api.ImageVariant, m *Machine) {
+			m.Links = []resource.Link{{Type: resource.LinkBond}}
+		},
+		"would never connect: no cloud-init": func(v *api.ImageVariant, _ *Machine) {
+			v.System.Obstacles = []string{"no cloud-init"}
+		},
+		"[unchecked: all] <nil>": func(v *api.ImageVariant, _ *Machine) {
+			v.System = &api.ImageSystem{Unchecked: []string{"all"}}
+		},
+		"unchecked: the image's cloud-init": func(v *api.ImageVariant, _ *Machine) {
+			v.System = nil
+		},
+		"unchecked: whether another disk": func(v *api.ImageVariant, _ *Machine) {
+			v.Disk.Contents = nil
+		},
 	} {
-		v := api.ImageVariant{Disk: &api.DiskImage{Contents: []api.Content{{Kind: "ext4"}}}, System: &api.ImageSystem{Kernel: &api.ImageKernel{
-			Modules: "bnx2x e1000 hpsa ice nvme", Early: "nvme", WithoutFirmware: "bnx2x", NICs: map[string]string{"ice": "8086:1592 8086:159b"},
-		}}}
-		m := Machine{Disk: api.Disk{Path: "/dev/d", Transport: "NVMe"}, Needed: []string{"a"}, Modules: map[string][]string{},
-			NICs: []api.NIC{{MAC: "a", Driver: "ice", Part: "8086:159b"}}}
+		v := api.ImageVariant{Disk: &api.DiskImage{Contents: []api.Content{{Kind: "ext4"}}},
+			System: &api.ImageSystem{Kernel: &api.ImageKernel{
+				Modules: "bnx2x e1000 hpsa ice nvme", Early: "nvme", WithoutFirmware: "bnx2x",
+				NICs: map[string]string{"ice": "8086:1592 8086:159b"},
+			}}}
+		m := Machine{Disk: api.Disk{Path: "/dev/d", Transport: "NVMe"}, Needed: []string{"a"},
+			Modules: map[string][]string{},
+			NICs:    []api.NIC{{MAC: "a", Driver: "ice", Part: "8086:159b"}}}
 		change(&v, &m)
 		if got := fmt.Sprint(CheckImage("noble", v, m)); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)

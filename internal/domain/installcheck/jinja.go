@@ -19,7 +19,8 @@ var (
 	jinjaName    = regexp.MustCompile(`^\w*`)
 	jinjaEndRaw  = regexp.MustCompile(`\{%[-+]?\s*endraw\s*[-+]?%\}`)
 	// jinjaGoSyntax matches what only templates of Go have, such as {{json .Config}} or {{$x}}.
-	jinjaGoSyntax = regexp.MustCompile(`[$?@\\;#&^` + "`" + `]|^(json|range|index|printf?|println|len|template|with|if|join) +\.`)
+	jinjaGoSyntax = regexp.MustCompile(`[$?@\\;#&^` + "`" +
+		`]|^(json|range|index|printf?|println|len|template|with|if|join) +\.`)
 )
 
 var (
@@ -70,7 +71,8 @@ func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 		}
 		if !ok {
 			return "", false, fmt.Errorf("line %d is not valid Jinja, so cloud-init would drop the whole template; "+
-				"put text that is not meant for Jinja between {%% raw %%} and {%% endraw %%}", 2+strings.Count(text[:start], "\n"))
+				"put text that is not meant for Jinja between {%% raw %%} and {%% endraw %%}",
+				2+strings.Count(text[:start], "\n"))
 		}
 		rest = after
 	}

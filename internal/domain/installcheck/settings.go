@@ -56,11 +56,14 @@ func contains(directory, name string) bool {
 	return directory != "" && strings.HasPrefix(name+"/", strings.TrimSuffix(directory, "/")+"/")
 }
 
+// kernelLine matches the start of a boot loader's line with kernel arguments.
+const kernelLine = `(?m)^\s*(?:linux\w*|options|set kernelopts=)[^#\n]*`
+
 var (
 	identifySetting = regexp.MustCompile(`(?m)^(policy|datasource): *["']?(\w+)`)
-	kernelArgument  = regexp.MustCompile(`(?m)^\s*(?:linux\w*|options|set kernelopts=)[^#\n]*[\s"'](cloud-init=disabled|(?:ci\.)?ds=\w+)`)
+	kernelArgument  = regexp.MustCompile(kernelLine + `[\s"'](cloud-init=disabled|(?:ci\.)?ds=\w+)`)
 	// A seed from elsewhere replaces the user data and the vendor data of muster's.
-	seedArgument = regexp.MustCompile(`(?m)^\s*(?:linux\w*|options|set kernelopts=)[^#\n]*ds=nocloud\S*;(?:s|seedfrom)=`)
+	seedArgument = regexp.MustCompile(kernelLine + `ds=nocloud\S*;(?:s|seedfrom)=`)
 	// deviceName matches the names that the kernel gives to disks in the order in which it finds them.
 	deviceName = regexp.MustCompile(`^/dev/(?:(?:[shv]|xv)d[a-z]+|nvme\d+n\d+p?)\d*$`)
 )
@@ -93,7 +96,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 	}
 	if v := last["datasource_list"]; v.Node != nil &&
 		!slices.ContainsFunc(v.Content, func(n *yaml.Node) bool { return n.Value == "NoCloud" }) {
-		obstacle("datasource_list in %s lacks NoCloud, so cloud-init would not read muster's seed; add NoCloud to it", v.file)
+		obstacle("datasource_list in %s lacks NoCloud, so cloud-init would not read muster's seed; add NoCloud to it",
+			v.file)
 	}
 	if v := last["fs_label"]; v.Node != nil && !strings.EqualFold(v.Value, "cidata") {
 		obstacle("fs_label in %s is not cidata, so cloud-init would not find muster's seed; remove that key", v.file)
@@ -103,8 +107,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 	}
 	for _, name := range []string{"vendor_data", "enabled", "disabled_handlers"} {
 		if v := last[name]; v.Node != nil && vendorDataSwitches[name](v.Node) {
-			obstacle("%s turns vendor_data or its boot hooks off, through which muster installs its agent; remove that key",
-				v.file)
+			obstacle("%s turns vendor_data or its boot hooks off, through which muster installs its agent; "+
+				"remove that key", v.file)
 			break
 		}
 	}
@@ -119,7 +123,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 	for _, f := range s.BootEntries {
 		if m := kernelArgument.FindStringSubmatch(f.Text); m != nil &&
 			!strings.HasSuffix(strings.ToLower(m[1]), "ds=nocloud") {
-			obstacle("the kernel argument %.40s in %s keeps cloud-init from reading muster's seed; remove it", m[1], f.Path)
+			obstacle("the kernel argument %.40s in %s keeps cloud-init from reading muster's seed; remove it", m[1],
+				f.Path)
 			break
 		}
 		if seedArgument.MatchString(f.Text) {
@@ -128,14 +133,17 @@ func (s Settings) Describe(system *api.ImageSystem) {
 		}
 	}
 	for _, m := range s.Mounts {
-		if deviceName.MatchString(m.Source) && !slices.Contains(m.Options, "nofail") && !slices.Contains(m.Options, "noauto") {
+		if deviceName.MatchString(m.Source) && !slices.Contains(m.Options, "nofail") &&
+			!slices.Contains(m.Options, "noauto") {
 			system.Unchecked = append(system.Unchecked, fmt.Sprintf(
-				"whether %s, which the image mounts at %s, will be on the system disk; use a UUID in /etc/fstab", m.Source, m.Path))
+				"whether %s, which the image mounts at %s, will be on the system disk; use a UUID in /etc/fstab",
+				m.Source, m.Path))
 		}
 	}
 	for _, p := range programPaths {
 		if m := mountOf(s.Mounts, p); isNoExec(m) {
-			obstacle("/etc/fstab mounts %s with noexec, so the agent's installation could not run programs in %s; remove that option", m.Path, p)
+			obstacle("/etc/fstab mounts %s with noexec, so the agent's installation could not run programs in %s; "+
+				"remove that option", m.Path, p)
 		}
 	}
 }
@@ -202,7 +210,8 @@ func parseYAML(text string) (*yaml.Node, error) {
 		return &yaml.Node{Tag: "!!null"}, nil
 	}
 	if decoder.Decode(new(yaml.Node)) != io.EOF {
-		return nil, errors.New("has several YAML documents, so cloud-init would ignore all of it; remove the --- between them")
+		return nil, errors.New("has several YAML documents, so cloud-init would ignore all of it; " +
+			"remove the --- between them")
 	}
 	return document.Content[0], nil
 }

@@ -127,8 +127,8 @@ func (c *userDataCheck) part(mediaType, text string) error {
 			return errVendorData
 		}
 	case "x-include-url", "x-include-once-url":
-		c.warn(api.UncheckedPrefix + "what the user data includes from a URL; the agent is not installed if the machine " +
-			"cannot fetch it, or if it turns vendor_data off")
+		c.warn(api.UncheckedPrefix + "what the user data includes from a URL; " +
+			"the agent is not installed if the machine cannot fetch it, or if it turns vendor_data off")
 	case "part-handler":
 		c.hasHandler = true
 		c.warn(api.UncheckedPrefix + "what the part handler in the user data does")
@@ -157,8 +157,9 @@ var errMIME = errors.New("is not a valid MIME message; build it with cloud-init 
 func (c *userDataCheck) message(data string) error {
 	m, err := mail.ReadMessage(strings.NewReader(data))
 	if err != nil || m.Header.Get("MIME-Version")+m.Header.Get("Content-Type") == "" {
-		return errors.New(`cloud-init would take it for a MIME message, because it contains "MIME-Version:", but it does ` +
-			"not begin with MIME headers; encode that text, or build a message with cloud-init devel make-mime")
+		return errors.New(`cloud-init would take it for a MIME message, because it contains "MIME-Version:", ` +
+			"but it does not begin with MIME headers; encode that text, " +
+			"or build a message with cloud-init devel make-mime")
 	}
 	return c.entity(m.Header, m.Body)
 }
@@ -272,7 +273,8 @@ func (c *userDataCheck) cloudConfig(text string) error {
 		if fields := resolve(mount).Content; len(fields) > 1 {
 			if i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(fields[1].Value, p) }); i >= 0 &&
 				fields[1].Value != "/" {
-				c.warn("a mount in the user data covers " + agentPaths[i] + ", where the agent is installed before that; " +
+				c.warn("a mount in the user data covers " + agentPaths[i] +
+					", where the agent is installed before that; " +
 					"copy its files to the new file system, or the node will not connect")
 			}
 		}

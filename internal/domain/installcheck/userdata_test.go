@@ -10,7 +10,8 @@ import (
 )
 
 func multipartOf(headers, body string) string {
-	return "Content-Type: multipart/mixed; boundary=\"b\"\nMIME-Version: 1.0\n\n--b\nContent-Type: text/x-shellscript\n\n#!/bin/sh\n--b\n" +
+	return "Content-Type: multipart/mixed; boundary=\"b\"\nMIME-Version: 1.0\n\n" +
+		"--b\nContent-Type: text/x-shellscript\n\n#!/bin/sh\n--b\n" +
 		headers + "\n\n" + body + "\n--b--\n"
 }
 
@@ -19,7 +20,8 @@ func gzipped(text string) string {
 	z := gzip.NewWriter(&b)
 	z.Write([]byte(text))
 	z.Close()
-	return multipartOf("Content-Type: application/x-gzip\nContent-Transfer-Encoding: base64", base64.StdEncoding.EncodeToString(b.Bytes()))
+	return multipartOf("Content-Type: application/x-gzip\nContent-Transfer-Encoding: base64",
+		base64.StdEncoding.EncodeToString(b.Bytes()))
 }
 
 // wrappers put the YAML of a #cloud-config into each form that cloud-init unpacks.
@@ -30,10 +32,13 @@ var wrappers = map[string]func(yaml string) string{
 	"unclosed MIME": func(y string) string {
 		return strings.TrimSuffix(multipartOf("Content-Type: text/cloud-config", y), "--b--\n")
 	},
-	"mislabeled MIME": func(y string) string { return multipartOf("Content-Type: text/x-shellscript", "#cloud-config\n"+y) },
-	"gzip":            func(y string) string { return gzipped("#cloud-config\n" + y) },
+	"mislabeled MIME": func(y string) string {
+		return multipartOf("Content-Type: text/x-shellscript", "#cloud-config\n"+y)
+	},
+	"gzip": func(y string) string { return gzipped("#cloud-config\n" + y) },
 	"nested MIME": func(y string) string {
-		return multipartOf("Content-Type: multipart/mixed; boundary=c", "--c\nContent-Type: text/plain\n\n#cloud-config\n"+y+"\n--c--")
+		return multipartOf("Content-Type: multipart/mixed; boundary=c",
+			"--c\nContent-Type: text/plain\n\n#cloud-config\n"+y+"\n--c--")
 	},
 	"Jinja": func(y string) string { return "## template: jinja\n#cloud-config\nlocale: {{ v1.region }}\n" + y },
 	"Jinja branch": func(y string) string {

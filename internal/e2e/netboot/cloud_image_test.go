@@ -256,7 +256,8 @@ func (l *cloudLab) install(hostname string, flags ...string) (nodeID string) {
 		l.Fatal(err)
 	}
 	checks := must[api.MachineConditions](l.T)(l.Operator.MachineConditions(l.ctx, l.m.UUID)).Checks
-	if !slices.ContainsFunc(checks, func(c api.ConditionCheck) bool { return c.Source == api.SourceInstall && c.Unchecked == "" }) {
+	if !slices.ContainsFunc(checks,
+		func(c api.ConditionCheck) bool { return c.Source == api.SourceInstall && c.Unchecked == "" }) {
 		l.Errorf("the first boot was not verified: %+v", checks)
 	}
 	l.expect("hostname; cat /etc/declared /etc/from-user-data", `^`+hostname+`\n`+hostname+cloudSecret+`$`)

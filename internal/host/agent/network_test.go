@@ -15,7 +15,8 @@ import (
 func withNetwork(generation int64, mtu int) *resource.Declaration {
 	d := newDeclaration(generation, "")
 	if mtu != 0 {
-		d.Resources = append(d.Resources, resource.Resource{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{"eno1": {LinkSettings: resource.LinkSettings{MTU: resource.Number(mtu)}}}}})
+		nics := map[string]resource.Ethernet{"eno1": {LinkSettings: resource.LinkSettings{MTU: resource.Number(mtu)}}}
+		d.Resources = append(d.Resources, resource.Resource{Network: &resource.Network{Ethernets: nics}})
 	}
 	return d
 }

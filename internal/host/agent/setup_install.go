@@ -67,9 +67,11 @@ func (j *setupJob) checkImage() error {
 		return err
 	}
 	for _, d := range disks {
-		isWiped := slices.ContainsFunc(j.wipedDisks(), func(w api.Disk) bool { return slices.Contains(w.AllPaths(), d.Path) })
+		isWiped := slices.ContainsFunc(j.wipedDisks(),
+			func(w api.Disk) bool { return slices.Contains(w.AllPaths(), d.Path) })
 		if conflict := disklayout.InstallConflict(d, i.Disk); conflict != "" && !isWiped {
-			return fmt.Errorf("%s (%s) has %s, which the new system could use instead of its own; review the plan again", d.Path, d.Describe(), conflict)
+			return fmt.Errorf("%s (%s) has %s, which the new system could use instead of its own; "+
+				"review the plan again", d.Path, d.Describe(), conflict)
 		}
 	}
 	return driver.CheckImage(i)

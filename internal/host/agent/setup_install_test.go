@@ -33,16 +33,21 @@ func TestInstall(t *testing.T) {
 		change func(*machine)
 		want   string // the reason for a refusal
 	}{
-		"renamed disks":   {change: func(m *machine) { m.disks[0].Path, m.disks[1].Path = m.disks[1].Path, m.disks[0].Path }},
-		"replaced disk":   {func(m *machine) { m.disks[1].Serial = "C" }, "is missing"},
-		"unusable image":  {func(m *machine) { m.fail["check"] = errors.New("too small") }, "too small"},
-		"seed on another": {func(m *machine) { m.disks[0].Contents = seed }, "/dev/vdb (serial A) has the cloud-init seed of an earlier installation"},
-		"root on another": {func(m *machine) { m.disks[0].Contents = root }, "/dev/vdb (serial A) has the image's label cloudimg-rootfs"},
+		"renamed disks": {change: func(m *machine) {
+			m.disks[0].Path, m.disks[1].Path = m.disks[1].Path, m.disks[0].Path
+		}},
+		"replaced disk":  {func(m *machine) { m.disks[1].Serial = "C" }, "is missing"},
+		"unusable image": {func(m *machine) { m.fail["check"] = errors.New("too small") }, "too small"},
+		"seed on another": {func(m *machine) { m.disks[0].Contents = seed },
+			"/dev/vdb (serial A) has the cloud-init seed of an earlier installation"},
+		"root on another": {func(m *machine) { m.disks[0].Contents = root },
+			"/dev/vdb (serial A) has the image's label cloudimg-rootfs"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := &installingMachine{machine: newMachine(twoDisks()...)}
 			m.disks[1].Contents = seed
-			p := api.SetupPlan{ServerUUID: me, Hostname: "n1", VDevs: []api.VDev{{Disks: slices.Clone(m.disks[1:])}}, Install: &api.ImageInstall{UserDataSize: 4, Disk: api.DiskImage{Contents: root}}}
+			p := api.SetupPlan{ServerUUID: me, Hostname: "n1", VDevs: []api.VDev{{Disks: slices.Clone(m.disks[1:])}},
+				Install: &api.ImageInstall{UserDataSize: 4, Disk: api.DiskImage{Contents: root}}}
 			p.Digest = setup.PlanDigest(p)
 			sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: me, Attempt: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "key", UserData: []byte("data")})
 			if err != nil {
@@ -70,17 +75,20 @@ func TestInstallClearsOnlyTheApprovedDisk(t *testing.T) {
 	for _, isReplaced := range []bool{false, true} {
 		m := &installingMachine{machine: newMachine(twoDisks()...)}
 		m.disks[0].Contents = []api.Content{{Kind: "fat", Name: "config-2"}}
-		p := api.SetupPlan{ServerUUID: me, VDevs: []api.VDev{{Disks: slices.Clone(m.disks[1:])}}, Install: &api.ImageInstall{},
-			Unused: []api.UnusedDisk{{Disk: m.disks[0], Clear: true}}}
+		p := api.SetupPlan{ServerUUID: me, VDevs: []api.VDev{{Disks: slices.Clone(m.disks[1:])}},
+			Install: &api.ImageInstall{},
+			Unused:  []api.UnusedDisk{{Disk: m.disks[0], Clear: true}}}
 		p.Digest = setup.PlanDigest(p)
-		sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: me, Attempt: 1, Plan: p.Digest, ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "key"})
+		sealed, err := setup.Seal(m.public, setup.Bundle{ServerUUID: me, Attempt: 1, Plan: p.Digest,
+			ProofKey: bytes.Repeat([]byte{1}, 32), URL: "https://m", APIKey: "key"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if m.disks[0].Path, m.disks[1].Path = m.disks[1].Path, m.disks[0].Path; isReplaced {
 			m.disks[0].Serial = "C"
 		}
-		r := agent.Setup(setup.Order{ServerUUID: me, Attempt: 1, Time: time.Unix(1700000000, 0), Plan: p, Bundle: sealed}, m, func(agent.Progress) {})
+		r := agent.Setup(setup.Order{ServerUUID: me, Attempt: 1, Time: time.Unix(1700000000, 0), Plan: p,
+			Bundle: sealed}, m, func(agent.Progress) {})
 		if isCleared := len(m.disks[0].Contents) == 0; r.OK == isReplaced || isCleared == isReplaced {
 			t.Errorf("replaced %t: result %q, contents %v", isReplaced, r.Line, m.disks[0].Contents)
 		}

@@ -43,8 +43,9 @@ func newFATSeed(files map[string]io.Reader) (*Seed, error) {
 	boot := make([]byte, fatSector)
 	copy(boot, "\xeb\x3c\x90muster  ")
 	le.PutUint16(boot[11:], fatSector)
-	boot[13], boot[14], boot[16], boot[21] = 1, 1, 1, 0xf8 // sectors per cluster, reserved sectors, tables, a fixed disk
-	le.PutUint16(boot[17:], fatSector/32)                  // entries in the root
+	// sectors per cluster, reserved sectors, tables, a fixed disk
+	boot[13], boot[14], boot[16], boot[21] = 1, 1, 1, 0xf8
+	le.PutUint16(boot[17:], fatSector/32) // entries in the root
 	le.PutUint16(boot[19:], uint16(2+tableSectors+clusters))
 	le.PutUint16(boot[22:], uint16(tableSectors))
 	boot[24], boot[26], boot[36], boot[38] = 32, 64, 0x80, 0x29 // a geometry, a drive, and that the next fields exist

@@ -59,7 +59,8 @@ var encoder = must(zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
 
 func compress(raw []byte) Image {
 	b := encoder.EncodeAll(raw, nil)
-	return Image{Open: opener(b), SHA256: fmt.Sprintf("%x", sha256.Sum256(b)), RawSize: int64(len(raw)), SectorSize: sectorSize}
+	return Image{Open: opener(b), SHA256: fmt.Sprintf("%x", sha256.Sum256(b)), RawSize: int64(len(raw)),
+		SectorSize: sectorSize}
 }
 
 func opener(b []byte) func() (io.ReadCloser, error) {
@@ -97,7 +98,8 @@ func TestWrite(t *testing.T) {
 		want   []partition // by number
 		esp    Partition
 	}{
-		"GPT":            {gptScript, 64*mib + 3*sectorSize, []partition{{4096, 122880}, {126976, 2048}, {2048, 2048}}, gptESP},
+		"GPT": {gptScript, 64*mib + 3*sectorSize, []partition{{4096, 122880}, {126976, 2048}, {2048, 2048}},
+			gptESP},
 		"smallest disk":  {gptScript, 9 * mib, []partition{{4096, 10240}, {14336, 2048}, {2048, 2048}}, gptESP},
 		"swap is last":   {strings.Replace(gptScript, "linux", "swap", 1), 64 * mib, []partition{{4096, 6144}, {126976, 2048}, {2048, 2048}}, gptESP},
 		"GPT over 2 TiB": {gptScript, 3 << 40, []partition{{4096, 3<<31 - 8192}, {3<<31 - 4096, 2048}, {2048, 2048}}, gptESP},
@@ -170,7 +172,8 @@ func TestWrite4Kn(t *testing.T) {
 	disk, seed := usedDisk(t, 64*mib), must(NewSeed(readers, 4096))
 	l := must(Write(disk, 64*mib, image, seed, func(int64) {}))
 	table := strings.Fields(run("", "fdisk", "-b", "4096", "-l", "-o", "Start,Sectors", disk.Name()))
-	if got := strings.Join(table, " "); !strings.HasSuffix(got, "256 256 512 10240 10752 5376") || strings.Contains(got, "backup") || l.ESP.Start != 256 {
+	if got := strings.Join(table, " "); !strings.HasSuffix(got, "256 256 512 10240 10752 5376") ||
+		strings.Contains(got, "backup") || l.ESP.Start != 256 {
 		t.Errorf("the ESP is %+v, and fdisk prints %s", l.ESP, got)
 	}
 	partition := filepath.Join(t.TempDir(), "seed")
@@ -178,7 +181,8 @@ func TestWrite4Kn(t *testing.T) {
 		t.Fatal(err)
 	}
 	run("", "fsck.vfat", "-n", partition)
-	if got := run("", "blkid", "-p", partition); !strings.Contains(got, ` LABEL="cidata"`) || !strings.Contains(got, `BLOCK_SIZE="4096" TYPE="vfat"`) {
+	if got := run("", "blkid", "-p", partition); !strings.Contains(got, ` LABEL="cidata"`) ||
+		!strings.Contains(got, `BLOCK_SIZE="4096" TYPE="vfat"`) {
 		t.Errorf("blkid prints %s", got)
 	}
 	for name, content := range files {
@@ -224,7 +228,8 @@ func TestCheck(t *testing.T) {
 		disk int64
 		want string
 	}{
-		{gpt, 9*mib - sectorSize, "the disk is too small: it has 8 MiB, but the image and its cloud-init seed need 9 MiB"},
+		{gpt, 9*mib - sectorSize,
+			"the disk is too small: it has 8 MiB, but the image and its cloud-init seed need 9 MiB"},
 		{gpt[:4*mib], 64 * mib, "truncated: partition 1"},
 		{mbr[:4*mib], 64 * mib, "truncated: partition 2"},
 		{damaged, 64 * mib, "GPT is damaged"},

@@ -273,7 +273,8 @@ func (k kernel) addressedMACs() (all []string) {
 func (k kernel) generatedMACs() map[string]string {
 	all, addressed := map[string]string{}, k.addressedMACs()
 	for _, d := range k.interfaces {
-		isInherited := slices.ContainsFunc(k.interfaces, func(o *device) bool { return o.isNIC() && o.permanentMAC == d.mac })
+		isInherited := slices.ContainsFunc(k.interfaces,
+			func(o *device) bool { return o.isNIC() && o.permanentMAC == d.mac })
 		if d.isVirtual() && d.kind != resource.LinkVLAN && slices.Contains(addressed, d.mac) && !isInherited {
 			all[d.name] = d.mac
 		}

@@ -65,7 +65,8 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 	expect := func(pairs ...string) {
 		t.Helper()
 		for i := 0; i < len(pairs); i += 2 {
-			if out := hosttest.Run(t, exec.Command("sh", "-c", pairs[i])); !regexp.MustCompile(pairs[i+1]).MatchString(out) {
+			out := hosttest.Run(t, exec.Command("sh", "-c", pairs[i]))
+			if !regexp.MustCompile(pairs[i+1]).MatchString(out) {
 				t.Errorf("%s: want %s in\n%s", pairs[i], pairs[i+1], out)
 			}
 		}
@@ -75,7 +76,8 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 		err := h.Put(n)
 		if is, _ := h.Read(); err != nil || !is.Satisfies(n.State()) {
 			t.Fatalf("%v: %v\n%s", err, resource.Differences(is, n.State()),
-				hosttest.Run(t, exec.Command("sh", "-c", "ip address; ip route show table all; ip rule; tail -n 60 /run/log")))
+				hosttest.Run(t, exec.Command("sh", "-c",
+					"ip address; ip route show table all; ip rule; tail -n 60 /run/log")))
 		}
 	}
 	const (
@@ -96,7 +98,8 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 		"ip route get 203.0.113.1 from 198.51.100.10", "dev backup table 7",
 		"ip route get 10.7.0.1 mark 18 tos 0x10", "(?s)table 7 src 198.51.100.11.*mtu 1300",
 		"ip route show 10.5.0.1", "scope link", "ip route show 10.6.0.0/16", "scope host",
-		"ip link show backup", "ether 02:00:00:00:00:99", "cat /run/leases", " 01:02:00:00:00:00:01\n", ownRules, "^3\n")
+		"ip link show backup", "ether 02:00:00:00:00:99", "cat /run/leases", " 01:02:00:00:00:00:01\n", ownRules,
+		"^3\n")
 
 	hosttest.Sh(t, "ip rule delete priority 100")
 	if is, _ := h.Read(); is.Satisfies(network().State()) {
@@ -151,9 +154,12 @@ func startManager(t *testing.T, u unpacked, m *manager) *Host {
 		mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
 		rm -rf /etc/NetworkManager /etc/systemd/network
 		mkdir -p /etc/NetworkManager
-		printf '[main]\nno-auto-default=*\nrc-manager=unmanaged\nauth-polkit=false\n' >/etc/NetworkManager/NetworkManager.conf
-		echo '<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen><policy context="default"><allow user="*"/>
-			<allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>' >/run/bus.conf
+		printf '[main]\nno-auto-default=*\nrc-manager=unmanaged\nauth-polkit=false\n' \
+			>/etc/NetworkManager/NetworkManager.conf
+		echo '<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen>
+			<policy context="default"><allow user="*"/>
+			<allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/>
+			</policy></busconfig>' >/run/bus.conf
 		dbus-daemon --config-file /run/bus.conf --fork
 		ip link set lo up
 		ip netns add site

@@ -47,7 +47,8 @@ func (h *Host) dumpKernel() (k kernel, err error) {
 		k.interfaces, byIndex[l.Attrs().Index] = append(k.interfaces, d), d
 	}
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		if err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family), k.addRules(family)); err != nil {
+		if err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family),
+			k.addRules(family)); err != nil {
 			return k, err
 		}
 	}
@@ -154,8 +155,9 @@ func (k *kernel) addRules(family int) error {
 			continue
 		}
 		k.rules = append(k.rules, resource.RoutingRule{
-			From: prefix(r.Src), To: prefix(r.Dst), Table: resource.Number(r.Table), Priority: new(resource.Number(r.Priority)),
-			Mark: resource.Number(r.Mark), TypeOfService: resource.Number(r.Tos),
+			From: prefix(r.Src), To: prefix(r.Dst), Table: resource.Number(r.Table),
+			Priority: new(resource.Number(r.Priority)),
+			Mark:     resource.Number(r.Mark), TypeOfService: resource.Number(r.Tos),
 		})
 	}
 	return err

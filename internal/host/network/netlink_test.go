@@ -61,7 +61,8 @@ func TestReadKernel(t *testing.T) {
 			t.Errorf("no address %s with dynamic = %t in %+v", text, dynamic, nic.addresses)
 		}
 	}
-	if r, _ := k.findRule(resource.RoutingRule{From: "10.1.0.0/24", Mark: 18, TypeOfService: 16, Table: 1000}); r.Priority == nil || *r.Priority != 9 {
+	if r, _ := k.findRule(resource.RoutingRule{From: "10.1.0.0/24", Mark: 18, TypeOfService: 16,
+		Table: 1000}); r.Priority == nil || *r.Priority != 9 {
 		t.Errorf("the rules are %v", k.rules)
 	}
 	if r, found := k.findRule(resource.RoutingRule{From: "10.1.0.0/24", Table: 1000}); found {

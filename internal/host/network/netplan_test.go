@@ -56,7 +56,8 @@ func (u unpacked) generate(m *manager, file []byte) (map[string]string, error) {
 		file = regexp.MustCompile(`(?m)^  renderer: .*\n`).ReplaceAll(file, nil)
 		file = bytes.Replace(file, []byte("network:\n"), []byte("network:\n  renderer: NetworkManager\n"), 1)
 	}
-	if err := cmp.Or(os.MkdirAll(root+"/etc/netplan", 0o755), os.WriteFile(root+"/etc/netplan/a.yaml", file, 0o600)); err != nil {
+	if err := cmp.Or(os.MkdirAll(root+"/etc/netplan", 0o755),
+		os.WriteFile(root+"/etc/netplan/a.yaml", file, 0o600)); err != nil {
 		return nil, err
 	}
 	if out, err := u.command("/usr/libexec/netplan/generate", "--root-dir", root).CombinedOutput(); err != nil {
@@ -81,7 +82,8 @@ func settingsOf(files map[string]string) map[setting]string {
 			keys := map[string][]string{}
 			for line := range strings.Lines(body) {
 				if key, value, found := strings.Cut(strings.TrimSpace(line), "="); found {
-					keys[key] = append(keys[key], strings.FieldsFunc(value, func(r rune) bool { return r == ' ' || r == ';' })...)
+					keys[key] = append(keys[key],
+						strings.FieldsFunc(value, func(r rune) bool { return r == ' ' || r == ';' })...)
 				}
 			}
 			eachSetting(title, keys, func(key string, values ...string) {
@@ -183,7 +185,8 @@ func asNetwork(text string) string {
 }
 
 func respell(key, value string) string {
-	if strings.HasSuffix(key, "Sec") || slices.Contains([]string{"bond.miimon", "bond.updelay", "bond.downdelay"}, key) {
+	if strings.HasSuffix(key, "Sec") ||
+		slices.Contains([]string{"bond.miimon", "bond.updelay", "bond.downdelay"}, key) {
 		if strings.Trim(value, "0123456789") == "" {
 			value += map[bool]string{true: "s", false: "ms"}[strings.HasSuffix(key, "Sec")]
 		}
@@ -217,8 +220,10 @@ func always(mismatch) bool    { return true }
 
 // ownDefaults are the differences that an installation writes into its netplan file.
 var ownDefaults = []difference{
-	{"`dhcp-identifier`", `DHCP.ClientIdentifier`, func(m mismatch) bool { return m.l.DHCPIdentifier == "" && m.ours == "mac" }},
-	{"`dhcp-identifier`", `ipv4.dhcp-client-id`, func(m mismatch) bool { return m.ours == cmp.Or(m.l.DHCPIdentifier, "mac") }},
+	{"`dhcp-identifier`", `DHCP.ClientIdentifier`,
+		func(m mismatch) bool { return m.l.DHCPIdentifier == "" && m.ours == "mac" }},
+	{"`dhcp-identifier`", `ipv4.dhcp-client-id`,
+		func(m mismatch) bool { return m.ours == cmp.Or(m.l.DHCPIdentifier, "mac") }},
 	{"`mii-monitor-interval`", `Bond.MIIMonitorSec|bond.miimon`, func(m mismatch) bool {
 		p := m.n.Bonds[m.l.ID].Parameters
 		return p.MIIMonitorInterval == nil && p.ARPInterval == 0 && m.ours == "100ms"
@@ -242,32 +247,39 @@ var differences = []difference{
 	{"Wake-on-LAN", `udev.Link.WakeOnLan|ethernet.wake-on-lan`, omitted},
 	{"", `udev.Match.*|udev.Link.MTUBytes`, omitted}, // they repeat the .network file
 	{"", `Bridge.ForwardDelaySec|bridge.forward-delay`, func(m mismatch) bool { // the kernel's minimum
-		return hasSTP(m.n.WithDefaults(), m.l.ID) && slices.Contains([]string{"2 0", "2 1", "2s 0s", "2s 1s"}, m.ours+" "+m.theirs)
+		return hasSTP(m.n.WithDefaults(), m.l.ID) &&
+			slices.Contains([]string{"2 0", "2 1", "2s 0s", "2s 1s"}, m.ours+" "+m.theirs)
 	}},
 
 	// With NetworkManager, muster follows what netplan does with systemd-networkd.
-	{"Defaults", `ipv..route-metric`, func(m mismatch) bool { return added(m) && m.ours == fmt.Sprint(m.l.DHCP().RouteMetric) }},
+	{"Defaults", `ipv..route-metric`,
+		func(m mismatch) bool { return added(m) && m.ours == fmt.Sprint(m.l.DHCP().RouteMetric) }},
 	{"Defaults", `ipv6.(addr-gen-mode|ip6-privacy|dns-search)|bridge.stp`, added},
 	{"Defaults", `ipv4.method`, func(m mismatch) bool { return m.ours == "disabled" && m.theirs == "link-local" }},
-	{"Defaults", `ipv4.(dns|dns-search)`, func(m mismatch) bool { return omitted(m) && ipMethod(m.l, false) == "disabled" }},
+	{"Defaults", `ipv4.(dns|dns-search)`,
+		func(m mismatch) bool { return omitted(m) && ipMethod(m.l, false) == "disabled" }},
 	{"Defaults", `ipv6.method`, func(m mismatch) bool {
-		return m.theirs == "ignore" || m.l.AcceptRA != nil || len(ofVersion(m.l.Addresses, true)) == 0 && !bool(m.l.DHCP6)
+		return m.theirs == "ignore" || m.l.AcceptRA != nil ||
+			len(ofVersion(m.l.Addresses, true)) == 0 && !bool(m.l.DHCP6)
 	}},
 	{"Defaults", `ipv6.(dns|dns-search|ip6-privacy)`, func(m mismatch) bool {
 		return omitted(m) && slices.Contains([]string{"disabled", "link-local"}, ipMethod(m.l, true))
 	}},
 	{"Defaults", `ipv6.route`, func(m mismatch) bool { return added(m) && len(ofVersion(m.l.Addresses, true)) == 0 }},
-	{"Keys that netplan ignores", `ipv..(routing-rule|ignore-auto-dns|dhcp-hostname|dhcp-send-hostname)|hostname.from-dhcp`, added},
+	{"Keys that netplan ignores",
+		`ipv..(routing-rule|ignore-auto-dns|dhcp-hostname|dhcp-send-hostname)|hostname.from-dhcp`, added},
 	{"Keys that netplan ignores", `bond.(lacp_rate|min_links|primary|updelay|downdelay)`, func(m mismatch) bool {
 		p := m.n.WithDefaults().Bonds[m.l.ID].Parameters // NetworkManager refuses them in these modes
 		return omitted(m) && (p.Mode != resource.BondLACP || p.MIIMonitorInterval != nil && *p.MIIMonitorInterval == 0)
 	}},
 	{"`use-routes`", `ipv..never-default|ipv6.ignore-auto-routes`, omitted},
 	{"", `connection.(id|uuid|autoconnect-.*|multi-connect)`, always},
-	{"", `(connection|match).interface-name`, func(m mismatch) bool { return m.ours+m.theirs == m.n.MatchOf(m.l.ID).Name }},
+	{"", `(connection|match).interface-name`,
+		func(m mismatch) bool { return m.ours+m.theirs == m.n.MatchOf(m.l.ID).Name }},
 	{"", `bond.num_unsol_na`, omitted}, // another name of num_grat_arp
 	{"", `ipv..method`, func(m mismatch) bool { return omitted(m) && m.l.Master != "" }},
-	{"", `vlan.parent`, func(m mismatch) bool { return m.n.Ethernets[m.l.Lower[0]].Match != nil }}, // by name or by UUID
+	// by name or by UUID
+	{"", `vlan.parent`, func(m mismatch) bool { return m.n.Ethernets[m.l.Lower[0]].Match != nil }},
 }
 
 var keyPatterns = map[string]*regexp.Regexp{}
@@ -327,7 +339,8 @@ func (u unpacked) compare(t rapid.TB, text []byte, seen map[string]bool) {
 			t.Fatalf("%v\n%s", err, input)
 		}
 		if all := compareFiles(file.Network, m.render(r), theirs, allowed, seen); len(all) > 0 {
-			t.Errorf("with %s (installed: %t):\n%s\nfor\n%s", m.unit, !bytes.Equal(input, text), strings.Join(all, "\n"), text)
+			t.Errorf("with %s (installed: %t):\n%s\nfor\n%s", m.unit, !bytes.Equal(input, text),
+				strings.Join(all, "\n"), text)
 		}
 	}
 	check(&networkd, text, slices.Concat(ownDefaults, differences))
@@ -357,7 +370,8 @@ func TestSameAsNetplan(t *testing.T) {
 	page, _ := os.ReadFile("../../../docs/reference/declarations.md")
 	for _, d := range slices.Concat(ownDefaults, differences) {
 		if d.row != "" && (!seen[d.row] || !strings.Contains(string(page), "\n| "+d.row+" | ")) {
-			t.Errorf("the difference %s must occur in testdata/netplan (%t), and be in the reference", d.row, seen[d.row])
+			t.Errorf("the difference %s must occur in testdata/netplan (%t), and be in the reference", d.row,
+				seen[d.row])
 		}
 	}
 }
@@ -401,19 +415,23 @@ func drawFile(t *rapid.T) []byte {
 		if rapid.Bool().Draw(t, "static") {
 			options := func() string { return some("metric 0|7|300", "table 10|254|1000", "mtu 1300") }
 			rule := func() string { return some("table 10|1000", "priority 0|99", "mark 3", "type-of-service 8") }
-			text += `addresses: ["fd00:N::2/64", 10.N.0.2/24], ` + some("gateway4 10.N.0.254", `gateway6 "fd00:N::fe"`) + "routes: [" +
+			text += `addresses: ["fd00:N::2/64", 10.N.0.2/24], ` + some("gateway4 10.N.0.254",
+				`gateway6 "fd00:N::fe"`) + "routes: [" +
 				"{via: 10.N.0.1, to: " + pick("default", "10.99.0.0/16", "10.99.1.1", "10.99.1.1/8") + ", " +
 				some("from 10.N.0.2", "on-link"+flag, "scope global") + options() + "}, " +
 				"{to: 10.98.N.0/24, " + some("scope link|host", "from 10.N.0.2") + options() + "}, " +
-				`{via: "fd00:N::1", to: ` + pick("default", `"FD00:99::/32"`) + ", " + some(`from "fd00:N::2"`) + options() + "}], " +
-				"routing-policy: [{" + pick("from: 10.N.0.2, ", "to: 10.97.0.0/16, ", "from: 10.N.0.2/24, to: 0.0.0.0/0, ") + rule() + "}, " +
+				`{via: "fd00:N::1", to: ` + pick("default", `"FD00:99::/32"`) + ", " +
+				some(`from "fd00:N::2"`) + options() + "}], " +
+				"routing-policy: [{" +
+				pick("from: 10.N.0.2, ", "to: 10.97.0.0/16, ", "from: 10.N.0.2/24, to: 0.0.0.0/0, ") + rule() + "}, " +
 				`{from: "fd00:N::/64", ` + rule() + "}], "
 		}
 		return strings.ReplaceAll(text, "N", fmt.Sprint(i))
 	}
 	bond := some("mode 802.3ad|active-backup|balance-rr|balance-alb", `mii-monitor-interval 0|50|"200"|1s`,
 		"up-delay 0|200|2s",
-		"down-delay 200ms", "lacp-rate slow|fast", "min-links 1", "transmit-hash-policy layer2|encap3+4", "gratuitous-arp 2",
+		"down-delay 200ms", "lacp-rate slow|fast", "min-links 1", "transmit-hash-policy layer2|encap3+4",
+		"gratuitous-arp 2",
 		"ad-select count", "primary-reselect-policy better")
 	return fmt.Appendf(nil, `network:
   ethernets:
@@ -431,7 +449,8 @@ func drawFile(t *rapid.T) []byte {
 		some(`match {name: "enp*"}|{name: eth0}|{macaddress: "02:00:00:00:00:01"}`, "mtu 1400|9000")+settings(1),
 		some("optional"+flag), some("accept-ra false", "mtu 9000"), bond, some("mtu 9000")+settings(2),
 		pick("bond0", "eno1", "br0"), some("mtu 1400")+settings(3),
-		some("parameters {}|{stp: no}|{stp: yes, forward-delay: 4}|{forward-delay: 0}|{stp: off, forward-delay: 0}")+settings(4))
+		some("parameters {}|{stp: no}|{stp: yes, forward-delay: 4}|{forward-delay: 0}|{stp: off, forward-delay: 0}")+
+			settings(4))
 }
 
 // An installation accepts netplan's own examples, whatever their keys, and does not change what they mean.

@@ -74,7 +74,8 @@ type record struct {
 
 func newRecord(n *resource.Network) *record {
 	return &record{
-		Network: n.WithDefaults(), MACs: map[string]string{}, NICs: map[string]string{}, FormerMACs: map[string]string{},
+		Network: n.WithDefaults(), MACs: map[string]string{}, NICs: map[string]string{},
+		FormerMACs: map[string]string{},
 	}
 }
 
@@ -372,7 +373,8 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 			if (l.MTU != 0 || lostLeaseMTU) && now.MTU == 0 {
 				h.ip("link", "set", "dev", d.name, "mtu", strconv.Itoa(ethernetMTU))
 			}
-			if l.DHCP4 && (l.DHCPIdentifier != now.DHCPIdentifier || l.MACAddress != now.MACAddress) { // another client's lease
+			// another client's lease
+			if l.DHCP4 && (l.DHCPIdentifier != now.DHCPIdentifier || l.MACAddress != now.MACAddress) {
 				h.ip("-4", "address", "flush", "dev", d.name, "dynamic")
 			}
 			if hasSTP(was, l.ID) && !hasSTP(n, l.ID) { // until then, the kernel refuses a short forward delay
@@ -403,7 +405,8 @@ func (h *Host) restoreMACs(k kernel, old *record, n *resource.Network) (err erro
 	for id, e := range old.Network.Ethernets {
 		for _, d := range k.devices(old.Network, id) {
 			mac := old.FormerMACs[d.name]
-			if e.MACAddress == "" || isSet[d] || mac == "" || h.do("ip", "link", "set", "dev", d.name, "address", mac) == nil {
+			if e.MACAddress == "" || isSet[d] || mac == "" ||
+				h.do("ip", "link", "set", "dev", d.name, "address", mac) == nil {
 				continue
 			}
 			h.ip("link", "set", "dev", d.name, "down") // some drivers insist

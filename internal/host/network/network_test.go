@@ -66,7 +66,8 @@ func bondedKernel(edit *strings.Replacer) kernel {
 			},
 		},
 	}}
-	k.rules = []resource.RoutingRule{{From: "10.20.0.0/24", To: "0.0.0.0/0", Table: 9, Priority: new(resource.Number(32765))}}
+	k.rules = []resource.RoutingRule{{From: "10.20.0.0/24", To: "0.0.0.0/0", Table: 9,
+		Priority: new(resource.Number(32765))}}
 	for _, d := range k.interfaces {
 		d.isEthernet, d.up, d.carrier = true, true, true
 		d.mac = edit.Replace("52:54:00:77:00:01")
@@ -165,7 +166,8 @@ func TestKernelIsReadBack(t *testing.T) {
 		{", metric: 50", "", "storage.routes is 10.21.0.0/16 via 10.20.0.1 and"},
 		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.11/24, table: 9}]", "<nil>"},
 		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.11, table: 9}]", "storage.routing_policy is nothing"},
-		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.0/24, table: 9, priority: 5}]", "storage.routing_policy is nothing"},
+		{"id: 20", "id: 20\n    routing-policy: [{from: 10.20.0.0/24, table: 9, priority: 5}]",
+			"storage.routing_policy is nothing"},
 		{"id: 20", "id: 20\n    macaddress: 02:00:00:00:00:09", "storage.macaddress is 52:54:00:77:00:01 and"},
 		{"br0", "br1", "guests.member_of is br0 and should be br1"},
 		{"mtu: 9000,", "mtu: 9000, dhcp4: true,", "bond0 got no address by DHCP"},

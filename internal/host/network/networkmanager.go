@@ -37,11 +37,13 @@ func checkProfiles(n *resource.Network) error {
 			overrides := map[resource.Flag]string{true: ".dhcp4-overrides", false: ".dhcp6-overrides"}[l.DHCP4]
 			refuse(!o.UseMTU && l.MTU == 0 && bool(l.DHCP4), overrides+".use-mtu without mtu")
 			refuse(!o.UseNTP, overrides+".use-ntp")
-			refuse(o.UseDomains != "" && string(o.UseDomains) != fmt.Sprint(o.UseDNS), overrides+".use-domains unlike use-dns")
+			refuse(o.UseDomains != "" && string(o.UseDomains) != fmt.Sprint(o.UseDNS),
+				overrides+".use-domains unlike use-dns")
 		}
 		const without = " on an interface without an address of that IP version"
 		isOff := func(ipv6 bool) bool { return ipMethod(l, ipv6) == "disabled" }
-		refuse(slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return isOff(r.IsIPv6()) }), ".routes"+without)
+		refuse(slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return isOff(r.IsIPv6()) }),
+			".routes"+without)
 		refuse(slices.ContainsFunc(l.RoutingPolicy, func(r resource.RoutingRule) bool { return isOff(r.IsIPv6()) }),
 			".routing-policy"+without)
 	}

@@ -97,10 +97,12 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 // chooseArch returns an image's architecture, given the operator's choice and the
 // architectures for which the image has a boot loader.
 func chooseArch(chosen string, found []string) (string, error) {
-	supported := slices.DeleteFunc(slices.Clone(found), func(a string) bool { return !slices.Contains(image.Arches, a) })
+	supported := slices.DeleteFunc(slices.Clone(found),
+		func(a string) bool { return !slices.Contains(image.Arches, a) })
 	switch names := strings.Join(found, " and "); {
 	case len(supported) == 0:
-		return "", fmt.Errorf("its boot loader is for %s; muster supports only %s", names, strings.Join(image.Arches, " and "))
+		return "", fmt.Errorf("its boot loader is for %s; muster supports only %s", names,
+			strings.Join(image.Arches, " and "))
 	case chosen != "" && !slices.Contains(found, chosen):
 		return "", fmt.Errorf("its boot loader is for %s, not %s; download the %[2]s image, or leave out --arch", names, chosen)
 	case chosen != "":
@@ -146,7 +148,8 @@ func (s Source) compress(ctx context.Context, disk *io.SectionReader, raw *api.D
 }
 
 // copyStep copies src to dst, reports progress, and stops when ctx is done.
-func (s Source) copyStep(ctx context.Context, step string, dst io.Writer, src io.Reader, total int64) (done int64, err error) {
+func (s Source) copyStep(ctx context.Context, step string, dst io.Writer, src io.Reader,
+	total int64) (done int64, err error) {
 	buffer := make([]byte, 1<<20)
 	for {
 		n, err := io.CopyBuffer(struct{ io.Writer }{dst}, io.LimitReader(src, int64(len(buffer))), buffer)

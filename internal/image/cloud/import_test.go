@@ -81,7 +81,8 @@ func TestImportDescribesDisk(t *testing.T) {
 		}
 		want := &api.DiskImage{Size: 1 << 20, Digest: image.DigestOf(disk), Firmware: c.firmware, EFIVolume: c.volume,
 			Contents: []api.Content{{Kind: "partitions", Name: "gpt", GUID: "00000000-0000-0000-0000-000000000000"}}}
-		if s := i.Variants[0].System; len(s.Obstacles) > 0 || !strings.Contains(fmt.Sprint(s.Unchecked), "no root file system") {
+		if s := i.Variants[0].System; len(s.Obstacles) > 0 ||
+			!strings.Contains(fmt.Sprint(s.Unchecked), "no root file system") {
 			t.Errorf("a disk without a file system is described as %+v", s)
 		}
 		if v := i.Variants[0]; i.Name != "noble" || i.Kind != api.CloudImage || v.Arch != c.arch || !reflect.DeepEqual(v.Disk, want) || !bytes.Equal(raw, disk) {
@@ -103,7 +104,8 @@ func TestImportRefusals(t *testing.T) {
 		want    string
 	}{
 		{nil, Source{}, "has only 0 bytes"},
-		{good[:1<<19+4096], Source{}, "it is truncated: its partition table describes 1048576 bytes, but the disk has 528384"},
+		{good[:1<<19+4096], Source{},
+			"it is truncated: its partition table describes 1048576 bytes, but the disk has 528384"},
 		{good[:len(good)-1], Source{}, "it is truncated"},
 		{good[:1024], Source{}, "partition table is truncated or damaged"},
 		{with(1100, "x"), Source{}, "partition table is truncated or damaged"},
@@ -149,7 +151,8 @@ func TestImportQcow2(t *testing.T) {
 			t.Errorf("%q: the disk differs (%v)", options, err)
 		}
 		for _, size := range []int{600, len(content) / 2, len(content) - 1024} {
-			if _, _, err := importBytes(t, content[:size], Source{}); err == nil || !strings.Contains(err.Error(), "truncated") {
+			if _, _, err := importBytes(t, content[:size], Source{}); err == nil ||
+				!strings.Contains(err.Error(), "truncated") {
 				t.Errorf("%q, cut to %d of %d bytes: %v", options, size, len(content), err)
 			}
 		}
@@ -181,10 +184,12 @@ func TestImportCompressed(t *testing.T) {
 		if err != nil || image.IsPlatform(file) {
 			t.Fatalf("%s is unreadable, or passes for SmartOS: %v", name, err)
 		}
-		if i, raw, err := importBytes(t, nil, Source{From: file, Checksum: image.DigestOf(content)}); err != nil || i.Name != "noble" || !bytes.Equal(raw, disk) {
+		if i, raw, err := importBytes(t, nil, Source{From: file, Checksum: image.DigestOf(content)}); err != nil ||
+			i.Name != "noble" || !bytes.Equal(raw, disk) {
 			t.Errorf("%s: the image %q differs (%v)", name, i.Name, err)
 		}
-		if _, _, err := importBytes(t, content[:len(content)-3], Source{}); err == nil || !strings.Contains(err.Error(), "cannot be unpacked") {
+		if _, _, err := importBytes(t, content[:len(content)-3], Source{}); err == nil ||
+			!strings.Contains(err.Error(), "cannot be unpacked") {
 			t.Errorf("%s, truncated: %v", name, err)
 		}
 	}
@@ -200,7 +205,8 @@ func TestImport4Kn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := i.Variants[0].Disk; d.SectorSize != 4096 || !slices.Equal(d.Firmware, []string{"uefi"}) || d.EFIVolume != "1A2B-3C4D" {
+	if d := i.Variants[0].Disk; d.SectorSize != 4096 || !slices.Equal(d.Firmware, []string{"uefi"}) ||
+		d.EFIVolume != "1A2B-3C4D" {
 		t.Errorf("got %+v", d)
 	}
 }
@@ -220,7 +226,8 @@ func TestImportFromURL(t *testing.T) {
 	}))
 	defer server.Close()
 	done := map[string]int64{}
-	s := Source{From: server.URL + "/rocky-9.qcow2?token=hunter2", Checksum: fmt.Sprintf("%X", sha512.Sum512(disk)), Progress: func(step string, n, _ int64) { done[step] = n }}
+	s := Source{From: server.URL + "/rocky-9.qcow2?token=hunter2", Checksum: fmt.Sprintf("%X", sha512.Sum512(disk)),
+		Progress: func(step string, n, _ int64) { done[step] = n }}
 	i, raw, err := importBytes(t, nil, s)
 	if err != nil || i.Name != "rocky-9" || !bytes.Equal(raw, disk) || done["downloading"] != 1<<20 || done["converting"] != 1<<20 {
 		t.Errorf("image %q, progress %v: %v", i.Name, done, err)

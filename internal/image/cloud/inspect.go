@@ -50,8 +50,8 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; "+
 			"download it again", int64(sectors)*b.sectorSize, disk.Size())
 	case disk.Size()%b.sectorSize != 0:
-		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; download it again",
-			disk.Size(), b.sectorSize)
+		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; "+
+			"download it again", disk.Size(), b.sectorSize)
 	}
 	if hasBootCode(head) && b.sectorSize == sectorSize { // a BIOS cannot boot from larger sectors
 		b.firmware = []string{"bios"}
@@ -100,7 +100,8 @@ func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00"
 
 // readPartitionTable returns the partitions of a disk that starts with head, and the number
 // of sectors that a GPT was made for. It sets the sector size.
-func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (all []partition, sectors uint64, err error) {
+func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (
+	all []partition, sectors uint64, err error) {
 	switch table, err := gpt.Read(disk); {
 	case errors.Is(err, gpt.ErrNoTable):
 	case err != nil:

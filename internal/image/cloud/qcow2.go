@@ -43,7 +43,8 @@ func checkQcow2Header(head []byte, size int64) error {
 		return errors.New("it is encrypted; decrypt it with qemu-img convert")
 	case features&qcow2Corrupt != 0:
 		return errors.New("it is marked as corrupt; download it again")
-	case clusterBits < 9 || clusterBits > 21 || l1Entries > 4<<20 || be32(head[60:]) > 1<<16 || be64(head[24:]) > image.MaxDiskSize:
+	case clusterBits < 9 || clusterBits > 21 || l1Entries > 4<<20 || be32(head[60:]) > 1<<16 ||
+		be64(head[24:]) > image.MaxDiskSize:
 		return errors.New("its qcow2 header is damaged; download it again")
 	case be64(head[40:]) > uint64(size) || be64(head[40:])+8*uint64(l1Entries) > uint64(size):
 		return qcow2ReadError(io.ErrUnexpectedEOF)

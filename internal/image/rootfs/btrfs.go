@@ -192,7 +192,8 @@ func (b *btrfs) extent(item []byte) ([]byte, error) {
 	if item[20] == inline {
 		return expandExtent(item[21:], compression, size)
 	}
-	address, stored, offset, used := le.Uint64(item[21:]), le.Uint64(item[29:]), le.Uint64(item[37:]), le.Uint64(item[45:])
+	address, stored := le.Uint64(item[21:]), le.Uint64(item[29:])
+	offset, used := le.Uint64(item[37:]), le.Uint64(item[45:])
 	switch {
 	case item[20] != regular || address == 0:
 		return nil, nil

@@ -34,7 +34,8 @@ var (
 	moduleFile = regexp.MustCompile(`([\w-]+)\.ko(\.\w+)?$`)
 	// irrelevantModule matches the paths of the modules that no disk, NIC or seed depends on.
 	irrelevantModule = regexp.MustCompile(`kernel/(sound|arch|crypto|lib|net/(netfilter|sched|ipv[46])|` +
-		`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|power|mtd|net/(wireless|can)))/`)
+		`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|` +
+		`power|mtd|net/(wireless|can)))/`)
 )
 
 // add adds the module with this path, if it is one that matters.
@@ -81,7 +82,8 @@ func (in *inspection) describeKernel() error {
 	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(),
 		NICs: nicDevices(aliases, ethernet)}
 	if err := in.readInitramfs(release, early.add); err != nil {
-		in.Unchecked = append(in.Unchecked, "whether the image's initramfs has the driver of the system disk: "+err.Error())
+		in.Unchecked = append(in.Unchecked,
+			"whether the image's initramfs has the driver of the system disk: "+err.Error())
 	} else {
 		in.Kernel.Early = early.String()
 	}
@@ -97,7 +99,8 @@ func (in *inspection) findKernel() (lib, release string, err error) {
 		}
 		releases := slices.DeleteFunc(slices.Sorted(maps.Keys(entries)), func(name string) bool {
 			dir := path.Join(lib, "modules", name)
-			return len(name) > 64 || !in.has(dir+"/kernel") && !in.has(dir+"/modules.dep") && !in.has(dir+"/modules.builtin")
+			return len(name) > 64 ||
+				!in.has(dir+"/kernel") && !in.has(dir+"/modules.dep") && !in.has(dir+"/modules.builtin")
 		})
 		// A removed kernel can leave its directory behind.
 		if bootable := slices.DeleteFunc(slices.Clone(releases),

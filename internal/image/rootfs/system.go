@@ -115,7 +115,8 @@ func (in *inspection) findCloudInit() {
 			return
 		}
 		// The last three are usually links to the first.
-		if _, err := in.list(dir); err != nil && !errors.Is(err, fs.ErrNotExist) && (err != errLink || dir == "/usr/bin") {
+		if _, err := in.list(dir); err != nil && !errors.Is(err, fs.ErrNotExist) &&
+			(err != errLink || dir == "/usr/bin") {
 			failure = err
 		}
 	}

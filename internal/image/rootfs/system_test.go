@@ -44,15 +44,18 @@ func ubuntu() files {
 	all := files{
 		"lib": "->usr/lib", "bin": "->usr/bin", "etc/os-release": "->../usr/lib/os-release",
 		"usr/lib/os-release": "PRETTY_NAME=\"Ubuntu 24.04\"\n", "usr/bin/cloud-init": "#!/usr/bin/python3\n",
-		"usr/sbin/netplan":    "->../share/netplan/netplan.script",
-		"etc/cloud/cloud.cfg": "datasource_list: [Ec2]\n", "etc/cloud/cloud.cfg.d/90_dpkg.cfg": "datasource_list: [NoCloud]\n",
-		"boot/initrd.img-" + release: cpio("kernel/x86/microcode/GenuineIntel.bin") + strings.Repeat("\x00", 100) + initrd.String(),
+		"usr/sbin/netplan":                  "->../share/netplan/netplan.script",
+		"etc/cloud/cloud.cfg":               "datasource_list: [Ec2]\n",
+		"etc/cloud/cloud.cfg.d/90_dpkg.cfg": "datasource_list: [NoCloud]\n",
+		"boot/initrd.img-" + release: cpio("kernel/x86/microcode/GenuineIntel.bin") +
+			strings.Repeat("\x00", 100) + initrd.String(),
 
 		"usr/lib/modules/6.8.0-99-generic/modules.dep": "kernel/drivers/scsi/hpsa.ko:\n",
 		modules + "modules.builtin":                    "kernel/drivers/scsi/sd_mod.ko\n",
 		modules + "modules.alias":                      "alias pci:v00008086d0000159Bsv*sd*bc*sc*i* ice\n",
 		modules + "modules.dep": strings.Repeat("kernel/sound/core/snd.ko.zst: kernel/sound/soundcore.ko.zst\n", 5000) +
-			"kernel/drivers/net/ethernet/intel/ice/ice.ko.zst:\nkernel/drivers/nvme/host/nvme.ko.zst:\nupdates/dkms/my-nic.ko:\n" +
+			"kernel/drivers/net/ethernet/intel/ice/ice.ko.zst:\n" +
+			"kernel/drivers/nvme/host/nvme.ko.zst:\nupdates/dkms/my-nic.ko:\n" +
 			"kernel/drivers/net/ethernet/broadcom/bnx2x/bnx2x.ko.zst:\n",
 	}
 	for n := range 400 { // more than one block or node holds
@@ -97,7 +100,8 @@ func volume(t *testing.T, command string, all files) *io.SectionReader {
 	f := must(os.Create(filepath.Join(dir, "volume")))
 	t.Cleanup(func() { f.Close() })
 	must(0, f.Truncate(size))
-	if out, err := exec.Command(testbed.Program(t, words[0]), append(append(words[1:], source...), f.Name())...).CombinedOutput(); err != nil {
+	if out, err := exec.Command(testbed.Program(t, words[0]),
+		append(append(words[1:], source...), f.Name())...).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v: %s", command, err, out)
 	}
 	return io.NewSectionReader(f, 0, size)
@@ -166,7 +170,8 @@ segment2 { extent_count = %[1]d stripe_count = 1 stripes = ["pv0", 0] } } } }`, 
 	header := make([]byte, 8192)
 	copy(header[512:], "LABELONE")
 	copy(header[544:], strings.Repeat("a", 32))
-	for at, value := range map[int]int{532: 32, 584: mib, 616: 4096, 4096 + 32: mib - 4096, 4096 + 40: 512, 4096 + 48: len(text)} {
+	for at, value := range map[int]int{532: 32, 584: mib, 616: 4096, 4096 + 32: mib - 4096, 4096 + 40: 512,
+		4096 + 48: len(text)} {
 		binary.LittleEndian.PutUint32(header[at:], uint32(value))
 	}
 	copy(header[4096+512:], text)
@@ -224,11 +229,14 @@ func TestObstaclesAndUncheckedParts(t *testing.T) {
 	}{
 		{"it has no cloud-init", true, func(f files) { delete(f, "usr/bin/cloud-init") }},
 		{"turns cloud-init off", true, func(f files) { f["etc/cloud/cloud-init.disabled"] = "" }},
-		{"99_aws.cfg lacks NoCloud", true, func(f files) { f["etc/cloud/cloud.cfg.d/99_aws.cfg"] = "datasource_list: [Ec2]" }},
+		{"99_aws.cfg lacks NoCloud", true,
+			func(f files) { f["etc/cloud/cloud.cfg.d/99_aws.cfg"] = "datasource_list: [Ec2]" }},
 		{"mounts /var with noexec", true, func(f files) { f["etc/fstab"] = "LABEL=var /var ext4 noexec 0 2\n" }},
 		{"99.cfg: it is a symbolic link", false, func(f files) { f["etc/cloud/cloud.cfg.d/99.cfg"] = "->99.cfg" }},
-		{"cloud-init: the volume for /usr was not found", false, func(f files) { f["etc/fstab"] = "/dev/sdb /usr ext4 ro 0 2\n" }},
-		{"system disk: muster cannot read its format", false, func(f files) { f["boot/initrd.img-"+release] = "\x02\x21\x4c\x18" }},
+		{"cloud-init: the volume for /usr was not found", false,
+			func(f files) { f["etc/fstab"] = "/dev/sdb /usr ext4 ro 0 2\n" }},
+		{"system disk: muster cannot read its format", false,
+			func(f files) { f["boot/initrd.img-"+release] = "\x02\x21\x4c\x18" }},
 		{"no kernel modules", false, func(f files) { moved(f, "usr/lib/modules/", "") }},
 		{"masked unit", false, func(f files) { f["etc/systemd/system/cloud-init.service"] = "->/dev/null" }},
 		{"OSTree", false, func(f files) { f["ostree/repo/config"] = "" }},
