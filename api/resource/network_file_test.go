@@ -98,12 +98,13 @@ func TestNetworkFilesThatAreRefused(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                               "not a network configuration",
 		"version: 1\nconfig: [{a: b}]\n": "n:1: version: must be 2",
-		`{"ethernets": {"a": {"mtu": 1500, "mtu": 9000}}}`:                                 "appears more than once",
-		"ethernets: {a: {match: {name: a, wakeonlan: true}}}":                              "match.wakeonlan: unknown field",
-		"ethernets: {a: {nameservers: {addresses: [{b: c}]}}}":                             "must be a quoted string",
-		"ethernets: {a: {wakeonlan: true, addresses: [10.0.0.1]}}":                         "with a prefix length",
-		"ethernets: {a: {auth: {password: hunter2}}}":                                      "ethernets.a.auth.password: is a secret",
-		nic + "tunnels: {wg0: {key: " + key + "}}":                                         "n:2: tunnels.wg0.key: is a secret",
+		`{"ethernets": {"a": {"mtu": 1500, "mtu": 9000}}}`:         "appears more than once",
+		"ethernets: {a: {match: {name: a, wakeonlan: true}}}":      "match.wakeonlan: unknown field",
+		"ethernets: {a: {nameservers: {addresses: [{b: c}]}}}":     "must be a quoted string",
+		"ethernets: {a: {wakeonlan: true, addresses: [10.0.0.1]}}": "with a prefix length",
+		"ethernets: {a: {auth: {password: hunter2}}}":              "ethernets.a.auth.password: is a secret",
+		nic + "tunnels: {wg0: {key: " + key + "}}":                 "n:2: tunnels.wg0.key: is a secret",
+
 		nic + "tunnels: {wg0: {key: /etc/wg.key, peers: [{keys: {public: " + key + "}}]}}": "<nil>",
 	} {
 		_, err := ParseNetwork("n", []byte(text))

@@ -10,9 +10,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/delivery"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -185,11 +184,10 @@ func TestNodeWaitsForItsFirstBoot(t *testing.T) {
 				Must[api.NodeDeclaration](t)(s.At(StartTime, Ada).Declare(ctx, id, declareAddress("192.0.2.7")))
 				expect := func(after any, want string) {
 					Must[int](t)(s.Nodes.AdvanceNodes(ctx, StartTime))
-					wait := ""
-					if err := s.Read(ctx, "reading", func(r *db.ReadTx) error {
-						return store.EachFirstBootWait(r, func(_, reason string) { wait += reason })
-					}); err != nil {
-						t.Fatal(err)
+					node := Must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(ctx, StartTime)).Nodes[0]
+					wait := node.FirstBootWait
+					if !node.FaultySince.IsZero() {
+						t.Errorf("after %+v, the node counts toward the limit of faulty nodes", after)
 					}
 					state := CurrentNode(t, s, b.UUID).State
 					sent := Must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, id, 0)).Declaration != nil

@@ -111,9 +111,10 @@ func TestUserDataFormats(t *testing.T) {
 		"Content-Type: text/cloud-config\n\na": "would ignore it",
 
 		"#cloud-config-jsonp\n" + `[{"op": "add", "path": "/vendor_data", "value": {}}]`: "must not turn vendor_data",
-		multipartOf("Content-Type: text/yaml", "a: hunter2"):                             "part 2: cloud-init would ignore it",
-		gzipped("#!" + strings.Repeat(" ", 2<<20)):                                       "at most 1 MiB",
-		"#cloud-config-archive\n&a [*a]":                                                 clean,
+
+		multipartOf("Content-Type: text/yaml", "a: hunter2"): "part 2: cloud-init would ignore it",
+		gzipped("#!" + strings.Repeat(" ", 2<<20)):           "at most 1 MiB",
+		"#cloud-config-archive\n&a [*a]":                     clean,
 
 		script + "docker ps --format '{{.Names}}' hunter2":             "line 3 is not valid Jinja",
 		script + "\ndocker inspect -f '{{json .Config}}'":              "line 4 is not valid Jinja",
