@@ -59,7 +59,7 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	}
 	addresses = installcheck.StaticAddresses(network.Network)
 	if err := s.Read(ctx, "checking an installation", func(from *db.ReadTx) error {
-		return checkAgainstFleet(from, p, in, userData, addresses)
+		return checkAgainstFleet(from, in, userData, network.Links(), addresses)
 	}); err != nil {
 		return p, nil, err
 	}
@@ -163,6 +163,15 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 		return !n.IsLoopback(l.ID) && (len(l.Addresses) > 0 || bool(automatic))
 	}) {
 		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
+	}
+	for _, l := range n.Links() {
+		for _, text := range l.Addresses {
+			p, _ := netip.ParsePrefix(text) // ParseNetwork has validated it
+			if at := p.Addr(); at.Is4() && p.Bits() < 31 && (p == p.Masked() || at == netboot.BroadcastAddress(p)) {
+				return nil, api.Invalid("network",
+					"interface %s has %s, which is a network or broadcast address; give a host's address", l.ID, p)
+			}
+		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		e, macs := n.Ethernets[id], in.Registration.MACs

@@ -76,11 +76,29 @@ var registeredFromQuery = db.Define("registrations/by-source",
 	`SELECT server_uuid, hostname FROM registrations
 WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
 
-// checkAgainstFleet returns a problem if the installed system would have the address or the name of another machine.
-func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userData installcheck.UserData,
+var macOwnerQuery = db.Define("evidence/mac-owner", `SELECT r.server_uuid, r.hostname FROM evidence e
+JOIN machines m ON m.machine_id = e.machine_id JOIN registrations r ON r.server_uuid = m.server_uuid
+WHERE e.kind = 'mac' AND e.value = $1 AND r.server_uuid <> $2 AND r.state <> 'disabled' LIMIT 1`)
+
+// checkAgainstFleet returns a problem if the installed system would have an address or the name of another machine.
+func checkAgainstFleet(from db.Querier, in SetupInputs, userData installcheck.UserData, links []resource.Link,
 	addresses []netip.Addr) error {
+	self := in.Registration.ServerUUID
+	var uuid, hostname string
+	for _, l := range links {
+		mac := strings.ToLower(l.MACAddress)
+		if mac == "" {
+			continue
+		}
+		if found, err := from.Get(macOwnerQuery, []any{mac, self}, &uuid, &hostname); err != nil {
+			return err
+		} else if found {
+			return api.Problemf(api.CodeConflict, "interface %s would take the MAC address %s of machine %s (%s); "+
+				"remove its macaddress", l.ID, mac, hostname, uuid)
+		}
+	}
 	for _, name := range userData.Hostnames {
-		if owner, err := store.FindHostnameOwner(from, name, p.ServerUUID); err != nil {
+		if owner, err := store.FindHostnameOwner(from, name, self); err != nil {
 			return err
 		} else if owner != nil {
 			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname",
@@ -94,8 +112,7 @@ func checkAgainstFleet(from db.Querier, p api.SetupPlan, in SetupInputs, userDat
 		if in.BootRecord != nil && in.BootRecord.Address == at.String() {
 			continue // the machine has it now, whoever had it before
 		}
-		var uuid, hostname string
-		if found, err := from.Get(registeredFromQuery, []any{at.String(), p.ServerUUID}, &uuid, &hostname); err != nil {
+		if found, err := from.Get(registeredFromQuery, []any{at.String(), self}, &uuid, &hostname); err != nil {
 			return err
 		} else if found {
 			return api.Problemf(api.CodeConflict, "machine %s (%s) joined the fleet from %s; choose another address",

@@ -105,10 +105,15 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 		next := netip.MustParseAddr(second.Addr).Next().String() // the next that the booter would give out
 		wantRefusal(p, "reserved for NIC "+second.MAC, approve(first, second.Addr, ""))
 		wantRefusal(p, "used by a gateway", approve(first, "10.77.0.1", ""))
+		wantRefusal(p, "network or broadcast address", approve(first, "10.77.0.0", ""))
+		wantRefusal(p, "network or broadcast address", approve(first, "10.77.0.255", ""))
+		_, err := approveInstall(first, api.SetupRequest{Image: "noble",
+			Network: `ethernets: {a: {dhcp4: true, macaddress: "` + strings.ToUpper(second.MAC) + `"}}`})
+		wantRefusal(p, second.UUID, err)
 		p.OK(approve(first, next, ""))
 		wantRefusal(p, "static address of machine bare", approve(second, next, ""))
 		wantRefusal(p, "sets the hostname bare", approve(second, second.Addr, "#cloud-config\nfqdn: BARE.example.net"))
-		_, err := p.Admin.SetBootRecord(p.Context(), second.MAC,
+		_, err = p.Admin.SetBootRecord(p.Context(), second.MAC,
 			api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
 		wantRefusal(p, "static address of machine bare", err)
 		if third := installable(p, 3); third.Addr == next {
