@@ -76,10 +76,6 @@ var registeredFromQuery = db.Define("registrations/by-source",
 	`SELECT server_uuid, hostname FROM registrations
 WHERE state = 'approved' AND source = $1 AND server_uuid <> $2 LIMIT 1`)
 
-var macOwnerQuery = db.Define("evidence/mac-owner", `SELECT r.server_uuid, r.hostname FROM evidence e
-JOIN machines m ON m.machine_id = e.machine_id JOIN registrations r ON r.server_uuid = m.server_uuid
-WHERE e.kind = 'mac' AND e.value = $1 AND r.server_uuid <> $2 AND r.state <> 'disabled' LIMIT 1`)
-
 // checkAgainstFleet returns a problem if the installed system would have an address or the name of another machine.
 func checkAgainstFleet(from db.Querier, in SetupInputs, userData installcheck.UserData, links []resource.Link,
 	addresses []netip.Addr) error {
@@ -90,11 +86,11 @@ func checkAgainstFleet(from db.Querier, in SetupInputs, userData installcheck.Us
 		if mac == "" {
 			continue
 		}
-		if found, err := from.Get(macOwnerQuery, []any{mac, self}, &uuid, &hostname); err != nil {
+		if found, err := from.Get(machineByMACQuery, []any{self, mac}, &uuid); err != nil {
 			return err
 		} else if found {
-			return api.Problemf(api.CodeConflict, "interface %s would take the MAC address %s of machine %s (%s); "+
-				"remove its macaddress", l.ID, mac, hostname, uuid)
+			return api.Problemf(api.CodeConflict, "interface %s would take the MAC address %s of machine %s; "+
+				"remove its macaddress", l.ID, mac, uuid)
 		}
 	}
 	for _, name := range userData.Hostnames {

@@ -87,7 +87,8 @@ func changeNetworks(t *testing.T, h *Host, m *manager) {
 	)
 	if m == &networkd { // as on a machine that has booted from the network
 		hosttest.Sh(t, `mkdir -p /run/systemd/network
-			printf '[Match]\nName=uplink\n[Network]\nDHCP=ipv4\nKeepConfiguration=dhcp\n[DHCPv4]\nClientIdentifier=mac\n' \
+			printf '%s\n' '[Match]' Name=uplink '[Network]' DHCP=ipv4 KeepConfiguration=dhcp \
+			'[DHCPv4]' ClientIdentifier=mac \
 				>/run/systemd/network/zz-boot.network`)
 		h.Run("systemctl", "restart", m.unit)
 		expect(leaseRoute, "metric 1024")
