@@ -1,4 +1,4 @@
-package image
+package cloud
 
 import (
 	"bufio"
@@ -11,18 +11,12 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/image"
 	"muster.internal/internal/ondisk"
 	"muster.internal/internal/proto/gpt"
 )
 
-const (
-	sectorSize  = 512
-	maxDiskSize = 16 << 40
-	// maxContents bounds the size of a setup plan, which has a copy.
-	maxContents = 32
-)
-
-var volumeSerial = regexp.MustCompile(`^[0-9A-F]{4}-[0-9A-F]{4}$`)
+const sectorSize = 512
 
 // A bootSupport describes the boot loaders on a disk.
 type bootSupport struct {
@@ -56,8 +50,8 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 		return b, fmt.Errorf("it is truncated: its partition table describes %d bytes, but the disk has %d; "+
 			"download it again", int64(sectors)*b.sectorSize, disk.Size())
 	case disk.Size()%b.sectorSize != 0:
-		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; download it again",
-			disk.Size(), b.sectorSize)
+		return b, fmt.Errorf("its size of %d bytes is not a multiple of %d, so it is truncated or damaged; "+
+			"download it again", disk.Size(), b.sectorSize)
 	}
 	if hasBootCode(head) && b.sectorSize == sectorSize { // a BIOS cannot boot from larger sectors
 		b.firmware = []string{"bios"}
@@ -94,8 +88,8 @@ func listContents(disk *io.SectionReader) ([]api.Content, error) {
 			all = append(all, v.Content)
 		}
 	}
-	if len(all) > maxContents {
-		return nil, fmt.Errorf("it has %d file systems and volumes, but the limit is %d", len(all), maxContents)
+	if len(all) > image.MaxContents {
+		return nil, fmt.Errorf("it has %d file systems and volumes, but the limit is %d", len(all), image.MaxContents)
 	}
 	return all, err
 }
@@ -106,7 +100,8 @@ func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00"
 
 // readPartitionTable returns the partitions of a disk that starts with head, and the number
 // of sectors that a GPT was made for. It sets the sector size.
-func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (all []partition, sectors uint64, err error) {
+func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (
+	all []partition, sectors uint64, err error) {
 	switch table, err := gpt.Read(disk); {
 	case errors.Is(err, gpt.ErrNoTable):
 	case err != nil:
@@ -138,7 +133,7 @@ var errDamagedGPT = errors.New("its partition table is truncated or damaged; dow
 
 // gptPartitions returns the partitions of a GPT, and the number of sectors that it was made for.
 func gptPartitions(table *gpt.Table) (all []partition, sectors uint64, err error) {
-	maxSector := uint64(maxDiskSize / table.SectorSize)
+	maxSector := uint64(image.MaxDiskSize / table.SectorSize)
 	if !table.EntriesIntact() || table.BackupSector() >= maxSector {
 		return nil, 0, errDamagedGPT
 	}
