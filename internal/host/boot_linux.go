@@ -214,6 +214,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 				e.logf("waiting for approval before changing anything; run: muster machine approve %s", displayName(f))
 				output = true
 			}
+			f.Disks = machine.RelistDisks(f.Disks) // a change makes the control plane ask for a survey
 			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)
 			machine.UpdateLinkSpeeds(f.Revisions.NICs)
 			return f.Sysinfo(), nil

@@ -219,8 +219,8 @@ func (m *Machine) Hardware() (api.Hardware, error) {
 		v := api.DiskVerdict{Path: d.Path, Condition: api.DiskHealthy}
 		if d.Failing != "" {
 			v.Condition, v.Reason, d.Failing = api.DiskFailing, d.Failing, ""
-		} else if reason := cmp.Or(d.Unusable, d.Warning); reason != "" {
-			v.Condition, v.Reason, d.Warning = api.DiskWarning, reason, ""
+		} else if d.Warning != "" {
+			v.Condition, v.Reason, d.Warning = api.DiskWarning, d.Warning, ""
 		}
 		if pool != nil {
 			v.FileSystemErrors = pool.ErrorsOn(d).String()

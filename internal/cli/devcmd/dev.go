@@ -51,7 +51,7 @@ on a VLAN. To try disk adoption, keep a disk out of the pool with machine approv
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing", "worn", "slow", "corrupt", "unusable" or "removed". Only a burn-in notices
 a slow disk. The last three degrade the pool of a member. Delete a line to undo it.
-A setup plan shows the disks as they were when the machine booted.
+A setup plan notices within a minute that a disk is unusable or removed.
 In DIR/memory-faults, follow a machine's serial number with "corrected" or "uncorrected",
 or, for a node of the demo, with "removed" to make a DIMM disappear.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes

@@ -175,6 +175,9 @@ func diskPage(r *request) (*page, error) {
 		p.add(notice{Tone: display.Busy, Text: "The disk leaves the fleet once nothing depends on it.", Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)}})
 	case k.FoundIn != nil:
 		p.add(notice{Tone: display.Danger, Title: "This disk is in the wrong machine", Text: sentence(explain.Misplaced(*k.FoundIn, machine.Text))})
+	case display.WhyUnusable(k) != "":
+		p.add(notice{Tone: display.Danger, Title: "This disk is unusable",
+			Text: sentence(display.WhyUnusable(k)) + " If it has failed, replace or expunge it."})
 	case k.MissingSince != nil:
 		p.add(notice{Tone: display.Danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
 	case k.Health.Failing():

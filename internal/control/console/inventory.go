@@ -50,7 +50,8 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {
-		disks.add("", mono(d.Disk.Name()).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)), text(d.Slot), text(d.Firmware),
+		disks.add("", mono(d.Disk.Name()).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)),
+			text(d.Slot), text(d.Firmware),
 			text(cmp.Or(prefixed("Unusable: ", d.Unusable), explain.DiskContents(d.Disk.Contents, m.ServerUUID))))
 	}
 	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now), Body: []component{system.withoutEmpty()}}, history})

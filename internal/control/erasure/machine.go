@@ -166,7 +166,8 @@ func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Att
 	attached = disklayout.Recognize(h.Disks, records)
 	for _, r := range records {
 		wasInUse := r.State == api.DiskInService || m.HasLeft() && r.Policy == api.DiskPolicyExpunged
-		if wasInUse && !slices.ContainsFunc(attached, func(a disklayout.Attached) bool { return r.Disk.Matches(a.Disk) }) {
+		isThis := func(a disklayout.Attached) bool { return a.Record.ID == r.ID || r.Disk.Matches(a.Disk) }
+		if wasInUse && !slices.ContainsFunc(attached, isThis) {
 			missing = append(missing, r.Disk)
 		}
 	}

@@ -307,7 +307,8 @@ func TestMachineErasureFailsForUnusableDrive(t *testing.T) {
 		MustSucceed(t, g.expunge(g.approval()))
 		g.self.Disks = append(g.self.Disks, drive.Disk)
 		g.finish("key", g.boot("key")...)
-		if x := g.state(); x.IsOpen() || len(x.Skipped) != 1 || x.FailedSkip() == nil || x.Skipped[0].Reason != drive.Unusable {
+		x := g.state()
+		if x.IsOpen() || len(x.Skipped) != 1 || x.FailedSkip() == nil || x.Skipped[0].Reason != drive.Unusable {
 			t.Errorf("open %v, skipped %+v", x.IsOpen(), x.Skipped)
 		}
 	})

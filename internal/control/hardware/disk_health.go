@@ -116,7 +116,7 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 // action returns the event for a change, or "". A warning matters only on a disk that is in use.
 func (c healthChange) action() string {
 	switch is := c.is.Condition; {
-	case is == c.was.Condition:
+	case is == c.was.Condition, c.disk.Unusable != "": // that counts as missing, which has its own event
 	case is == api.DiskFailing:
 		return actionDiskFailing
 	case is == api.DiskWarning && (c.disk.InService() || c.was.Failing()):

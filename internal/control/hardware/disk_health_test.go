@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -65,7 +66,8 @@ func TestDiskVerdicts(t *testing.T) {
 				t.Errorf("verdict %d: %d disks count as failing", i, n)
 			}
 		}
-		if got := strings.Join(events(g, id), " "); got != "adopt_disk disk_failing disk_recovered disk_warning disk_recovered" {
+		const wantEvents = "adopt_disk disk_failing disk_recovered disk_warning disk_recovered"
+		if got := strings.Join(events(g, id), " "); got != wantEvents {
 			t.Errorf("events: %s", got)
 		}
 		if n := len(Must[[]api.Collection](t)(s.Hardware.NodeInventories(ctx, g.Nodes[0]))); n != inventories {
@@ -83,6 +85,37 @@ func TestDiskVerdicts(t *testing.T) {
 		}
 		CheckStore(t, s)
 	})
+}
+
+func TestUnusableDiskStaysAdopted(t *testing.T) {
+	for _, keepsWWN := range []bool{true, false} {
+		ForEachEngine(t, func(t *testing.T, s *Fixture) {
+			ctx, g, disk := t.Context(), NewDiskFixture(t, s), DiskInSlot("sdx", "X1")
+			disk.WWN = "0x5000c500a1b2c3d4"
+			g.ReportDisks(0, disk)
+			id := Must[api.AdoptedDisk](t)(g.Adopt(0, "X1")).ID
+			dead := disk
+			if dead.Size, dead.Unusable = 0, "it reports no capacity"; !keepsWWN {
+				dead.WWN = ""
+			}
+			for _, now := range [][]api.HardwareDisk{{dead}, nil, {dead}, {disk}} {
+				g.ReportDisks(0, now...)
+				want := ""
+				if len(now) > 0 {
+					want = now[0].Unusable
+				}
+				d := Must[[]api.NodeDisk](t)(api.All(ctx, s.Hardware.ListDisks, api.DiskFilter{Search: id}))[0]
+				others := Must[[]api.UnadoptedDisk](t)(api.All(ctx, s.Hardware.UnadoptedDisks, api.UnadoptedDiskFilter{}))
+				if got := display.WhyUnusable(d); got != want || len(others) > 0 {
+					t.Errorf("with %+v: unusable because %q; unadopted: %+v", now, got, others)
+				}
+			}
+			if got := strings.Join(events(g, id), " "); got != "adopt_disk disk_missing disk_returned" {
+				t.Errorf("events: %s", got)
+			}
+			CheckStore(t, s)
+		})
+	}
 }
 
 func TestOnlyAPersonAdoptsADoubtfulDisk(t *testing.T) {

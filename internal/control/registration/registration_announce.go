@@ -258,7 +258,7 @@ func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
 
 // saveAwaitingMachine stores the announcement of a machine that awaits setup. It
 // reports whether a disk survey is needed: a survey is valid only for the boot bus
-// session that it was made on.
+// session that it was made on, and while the machine announces the same disks.
 func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (survey bool, err error) {
 	r := m.Registration
 	isNew := m.StoredState == lifecycle.NoRegistration
@@ -269,7 +269,13 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	}
 	r.LastSeen, r.AnnouncedMAC, r.AnnouncedKey = t.Now, a.MAC, a.PublicKey
 	r.AttachSession(a)
-	if moved || r.SurveySession != a.Session { // it may have reconnected during a setup that then failed
+	stale := moved || r.SurveySession != a.Session // it may have reconnected during a setup that then failed
+	if !stale {
+		if stale, err = announcesOtherDisks(t, m.UUID, info); err != nil {
+			return false, err
+		}
+	}
+	if stale {
 		r.SurveyedAt, r.SurveySession = nil, ""
 	}
 	seq := r.Seq
@@ -291,6 +297,19 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 		return false, err
 	}
 	return r.SurveyedAt == nil, t.ChargeWaitingMachine(m)
+}
+
+// announcesOtherDisks compares an announcement with the last one. A survey describes disks more
+// exactly, so it could differ from every announcement.
+func announcesOtherDisks(t *store.Tx, uuid string, info store.Sysinfo) (bool, error) {
+	var last string
+	if _, err := t.Get(store.SysinfoQuery, []any{uuid}, &last); err != nil || last == string(info.Redacted) {
+		return false, err
+	}
+	// Both are read in their stored form, because redaction could change a serial number.
+	was, _ := inventory.Parse([]byte(last))
+	is, _ := inventory.Parse(info.Redacted)
+	return !slices.EqualFunc(was.Disks, is.Disks, disklayout.SameDevice), nil
 }
 
 // rebindSession records the new boot bus session of a machine that reconnected during

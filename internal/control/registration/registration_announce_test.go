@@ -10,6 +10,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -267,6 +268,38 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 		ok(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s2")))
 		ok(nil, s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "the script never came"}))
 		approve("s2")
+	})
+}
+
+func TestChangedDisksRequireNewSurvey(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, b := t.Context(), MachineNo(1)
+		SetUpSite(t, s)
+		facts := inventory.Facts{UUID: b.UUID, Serial: b.Serial, MACs: []string{b.MAC}, AdminMAC: b.MAC, Disks: b.Disks()}
+		for _, c := range []struct {
+			name   string
+			change func()
+			survey bool
+		}{
+			{"a new session", func() {}, true},
+			{"no change", func() {}, false},
+			{"another fact", func() { facts.MemoryMiB = 4096 }, false},
+			{"an unusable drive", func() { facts.Disks[0].Size, facts.Disks[0].Unusable = 0, "dead" }, true},
+			{"still unusable", func() {}, false},
+			{"a replaced drive", func() { facts.Disks[1].Serial = "NEW" }, true},
+			{"a pulled drive", func() { facts.Disks = facts.Disks[1:] }, true},
+		} {
+			c.change()
+			a := b.Announcement("s1")
+			a.Sysinfo = facts.Sysinfo()
+			got := Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a))
+			_, m := LoadMachine(t, s, b.UUID)
+			if got.Survey != c.survey || c.survey != (m.Registration.SurveyedAt == nil) {
+				t.Errorf("%s: survey requested: %v; surveyed at %v", c.name, got.Survey, m.Registration.SurveyedAt)
+			}
+			survey := api.Survey{Session: "s1", Disks: facts.Disks}
+			MustSucceed(t, s.Registration.RecordSurvey(ctx, StartTime, BooterCaller, b.UUID, survey))
+		}
 	})
 }
 

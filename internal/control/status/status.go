@@ -219,7 +219,8 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n)
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
-				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software}
+				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software,
+				DiskScrubs: n.System.DiskScrubs}
 			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
 				facts.Load = new(*load)
 				facts.Load.Filesystems = nil

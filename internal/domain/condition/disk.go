@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -84,6 +85,8 @@ func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
 		f.Severity = api.SeverityCritical
 	}
 	switch {
+	case display.WhyUnusable(d) != "":
+		f.Message, f.Occurrence = disk+" is unusable: "+display.WhyUnusable(d), "missing"
 	case d.MissingSince != nil:
 		f.Message, f.Remedy, f.Occurrence = disk+" is missing", "reconnect or "+f.Remedy, "missing"
 	case d.Health.Failing():

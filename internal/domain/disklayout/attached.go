@@ -23,8 +23,10 @@ func (d Attached) Hardware() api.HardwareDisk {
 	return api.HardwareDisk{Disk: d.Disk, Firmware: d.Firmware, Slot: d.Slot}
 }
 
-// InService reports whether the disk is known to be one that is in service on its node.
-func (d Attached) InService() bool { return d.Record.State == api.DiskInService && d.Problem == "" }
+// InService reports whether the disk is known to be one that is in service on its node. It may be unusable.
+func (d Attached) InService() bool {
+	return d.Record.State == api.DiskInService && d.Problem == d.Unusable
+}
 
 // Recognize identifies the disks that a node reports, and matches them with the node's
 // records, which are ordered oldest first. A disk in service keeps the identity that it was
@@ -54,11 +56,24 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 				d.Disk = d.WithIdentity(d.PreciseIdentity())
 			}
 		}
-		if r.State == api.DiskInService {
-			assignIdentity(r, matches)
+		if r.State != api.DiskInService {
+			continue
 		}
+		if len(matches) == 0 {
+			if i := slices.IndexFunc(all, func(d Attached) bool { return d.isRemnantOf(r.Disk) }); i >= 0 {
+				all[i].Record, matches = r, []*Attached{&all[i]}
+			}
+		}
+		assignIdentity(r, matches)
 	}
 	return all
+}
+
+// isRemnantOf reports whether d is what is left of a disk that has lost its WWN with its capacity, as an
+// NVMe drive does with its namespace.
+func (d Attached) isRemnantOf(was api.Disk) bool {
+	return d.Unusable != "" && d.RealWWN() == "" && d.Record.State != api.DiskInService &&
+		d.RealSerial() != "" && serialIdentity(d.Disk) == serialIdentity(was)
 }
 
 // assignIdentity gives the identity of a record to the disk that matches it. If several

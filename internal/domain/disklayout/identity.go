@@ -35,6 +35,11 @@ func Mismatch(planned, found api.Disk) string {
 	return ""
 }
 
+// SameDevice reports whether two listings show one disk at the same path and with the same size.
+func SameDevice(a, b api.Disk) bool {
+	return a.Path == b.Path && a.Size == b.Size && a.PreciseIdentity() == b.PreciseIdentity()
+}
+
 // DescribeContent returns a description of something found on a disk.
 func DescribeContent(c api.Content) string {
 	s := c.Kind

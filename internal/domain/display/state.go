@@ -125,6 +125,15 @@ func DiskFault(d api.NodeDisk) Label {
 	return Label{}
 }
 
+// WhyUnusable returns the reason why a disk counts as missing although it is attached, or "". A disk
+// that is not attached has no warning.
+func WhyUnusable(d api.NodeDisk) string {
+	if d.MissingSince != nil && d.Health.Condition == api.DiskWarning {
+		return d.Health.Reason
+	}
+	return ""
+}
+
 // Rollout returns the state of r, and whether it was forced.
 func Rollout(r api.Rollout) Label {
 	l := State(r.State)

@@ -47,6 +47,9 @@ type Drive struct {
 	// Rotates is set if the drive itself reports a rotation rate. The kernel assumes one if the
 	// drive or its controller says nothing.
 	Rotates bool
+	// Physical is set if the device itself has reported something that only a drive has, such as a list of
+	// defects. Accepting a command is no such evidence: a RAID controller may do that for a volume.
+	Physical bool
 }
 
 // A Plan is one way to erase a disk.
@@ -143,7 +146,7 @@ func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 	switch {
 	case m == api.ErasureOverwrite, t == NormalErase, t.overwrites() && !d.Rotates:
 		return api.ErasureClear
-	case IsVolume(d.Disk), len(d.Siblings) > 0, d.HiddenBytes > 0, d.OverlayBytes > 0:
+	case !d.Physical, IsVolume(d.Disk), len(d.Siblings) > 0, d.HiddenBytes > 0, d.OverlayBytes > 0:
 		return api.ErasureClear
 	case m == api.ErasureNVMeFormat && d.UnallocatedBytes > 0:
 		return api.ErasureClear
@@ -155,7 +158,7 @@ func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOverwrite }
 
 // volumeNames matches the vendors and models under which RAID controllers, storage arrays and
-// hypervisors present their volumes.
+// hypervisors present their volumes. Some of them imitate what makes a Drive Physical.
 var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|` +
 	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|rm?s[23]\w{5}|msa|md3\d\w+|me[45]|inf-01-00|` +
 	`qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
@@ -175,12 +178,9 @@ func (d Drive) Limits(p Plan) (notes []string) {
 		}
 	}
 	overwrite, transport := p.Method == api.ErasureOverwrite, d.Disk.Transport
-	// An ATA or NVMe drive is asked for its serial number. A SCSI device could be anything: volumes
-	// and bridges report a rotation rate too.
-	confirmed := d.Unknown == "" && transport != "SCSI" || len(d.Supports[api.ErasureSCSISanitize]) > 0
 	add(IsVolume(d.Disk), "this is a RAID volume or a virtual disk, not a physical drive; %s", beyondVolume)
-	add(!IsVolume(d.Disk) && !confirmed,
-		"the device was not confirmed to be a physical drive; if it is a RAID volume or a virtual disk, %s", beyondVolume)
+	add(!IsVolume(d.Disk) && !d.Physical && transport != "MMC", "the device was not confirmed to be a physical drive; "+
+		"if it is a RAID volume or a virtual disk, %s", beyondVolume)
 	add(overwrite, "an overwrite does not reach spare or remapped blocks")
 	add(p.Technique.overwrites() && !d.Rotates,
 		"the drive does not report rotating media, and on flash memory this command may miss spare blocks")
@@ -197,7 +197,7 @@ func (d Drive) Limits(p Plan) (notes []string) {
 	switch {
 	case IsVolume(d.Disk):
 		unchecked = nil
-	case transport == "ATA" && d.Unknown != "", transport == "SCSI" && !confirmed: // perhaps ATA behind a bridge
+	case transport == "ATA" && d.Unknown != "", transport == "SCSI" && !d.Physical: // perhaps ATA behind a bridge
 		unchecked = []string{ProtectedArea, Overlay}
 	case transport == "NVMe" && d.Unknown != "":
 		unchecked = []string{"other namespaces"}

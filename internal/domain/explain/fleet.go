@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // A FleetInput is the input for explaining a node, disk or placement.
@@ -318,7 +319,9 @@ func (k *FleetInput) describeDisk() (is []string) {
 	if d.FoundIn != nil {
 		is = append(is, Misplaced(*d.FoundIn, "node "+k.Node.Title()))
 	}
-	if d.Health.Failing() {
+	if reason := display.WhyUnusable(*d); reason != "" {
+		is = append(is, "it is unusable ("+reason+"), and counts as missing")
+	} else if d.Health.Failing() {
 		is = append(is, "it is failing ("+d.Health.Reason+"), so nothing new is placed on it")
 	} else if d.Health.Faulty() {
 		is = append(is, "it has a warning ("+d.Health.Reason+"), and is still used")

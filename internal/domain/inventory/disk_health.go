@@ -20,6 +20,9 @@ var conditionsByWeight = []api.DiskCondition{
 // VerdictOn returns the verdict among an agent's that applies to a disk. It ignores conditions
 // that it does not know.
 func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
+	if d.Unusable != "" {
+		return api.DiskVerdict{Condition: api.DiskWarning, Reason: d.Unusable}
+	}
 	best, weight := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict"}, -1
 	counted := ""
 	for _, v := range all {

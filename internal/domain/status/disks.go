@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -34,23 +35,31 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 		} else if i := slices.IndexFunc(s.Disks, r.hasPoolErrors); i >= 0 {
 			d := s.Disks[i]
 			advice, replace := r.advise(d)
-			message, command = message+"; the errors are on "+diskSubject(d.Disk, d.ID, "").text+inSlot(d.Slot)+advice, replace
+			message += "; the errors are on " + diskSubject(d.Disk, d.ID, "").text + inSlot(d.Slot) + advice
+			command = replace
 		}
 		l.add(api.AttentionPoolUnhealthy, node, message, command)
 	}
-	if scrub := f.Health.Nodes[n.ID].Scrub; connected && inventory.ScrubOverdue(scrub, f.AsOf) {
-		l.add(api.AttentionScrubOverdue, node, "the scrub of its pool is overdue: "+inventory.DescribeScrub(*scrub),
-			"machine inventory --profile "+name)
+	if overdue := f.overdueScrubs(n.ID); connected && len(overdue) > 0 {
+		message := overdue[0]
+		if len(overdue) > 1 {
+			message += " (and " + api.Count(len(overdue)-1, "more overdue scrub") + ")"
+		}
+		l.add(api.AttentionScrubOverdue, node, message, "machine inventory --profile "+name)
 	}
 	for _, d := range s.Disks {
 		disk, where := diskSubject(d.Disk, d.ID, d.ID), "node "+name+inSlot(d.Slot)
+		missing := "no longer visible to " + where
+		if reason := display.WhyUnusable(d); reason != "" {
+			missing = "unusable in " + where + ": " + reason
+		}
 		switch {
 		case d.State != api.DiskInService || d.Policy == api.DiskPolicyExpunged:
 		case diskStatus(d) == diskMissing && d.Member:
 			advice, command := r.advise(d)
-			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where+advice, command)
+			l.add(api.AttentionDiskMissing, disk, missing+advice, command)
 		case diskStatus(d) == diskMissing:
-			l.add(api.AttentionDiskMissing, disk, "no longer visible to "+where, "disk explain "+d.ID)
+			l.add(api.AttentionDiskMissing, disk, missing, "disk explain "+d.ID)
 		case d.Health.Failing():
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskFailing, disk, describeFailure(where, d.Health)+advice, command)
@@ -70,6 +79,21 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			l.add(api.AttentionUnusedDiskFailing, disk, describeFailure("node "+name+inSlot(u.Disk.Slot), u.Health)+"; "+advice, command)
 		}
 	}
+}
+
+// overdueScrubs describes the overdue scrubs of a node's pool and data disks, in that order.
+func (f *fleetFacts) overdueScrubs(nodeID string) (all []string) {
+	check := func(what string, s *api.Scrub) {
+		if inventory.ScrubOverdue(s, f.AsOf) {
+			all = append(all, fmt.Sprintf("the scrub of %.200s is overdue: %.500s", what, inventory.DescribeScrub(*s)))
+		}
+	}
+	check("its pool", f.Health.Nodes[nodeID].Scrub)
+	disks := f.Nodes[nodeID].DiskScrubs
+	for _, at := range slices.Sorted(maps.Keys(disks)) {
+		check(at, new(disks[at]))
+	}
+	return all
 }
 
 func diskSubject(d api.Disk, otherName, id string) subject {

@@ -74,6 +74,7 @@ type Revocation struct {
 type NodeFacts struct {
 	Capacity        module.Capacity
 	Disks           []api.NodeDisk
+	DiskScrubs      map[string]api.Scrub // see inventory.Profile
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
 	QuorumObstacle string

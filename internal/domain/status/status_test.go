@@ -136,11 +136,18 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Storage = failingDisk(false)
 			f.Storage["n1"].Disks[0].Health.Condition = api.DiskWarning
-		}, "disk_warning|disk d1|m001-id|disk S1: warning in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk remove d1"},
+		}, "disk_warning|disk d1|m001-id|disk S1: warning in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: " +
+			"worn|muster disk remove d1"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Scrub: &api.Scrub{DueAt: now.AddDate(0, -1, 0), Problem: "it is paused"}}
 		}, "scrub_overdue|node n1|m001-id|node web01: the scrub of its pool is overdue: none has finished yet; " +
 			"the one due 2026-04-04 waits: it is paused|muster machine inventory --profile web01"},
+		{func(f *Fleet, _ *Records) {
+			late, facts := api.Scrub{DueAt: now.AddDate(0, -1, 0), Running: true}, f.Nodes["n1"]
+			facts.DiskScrubs = map[string]api.Scrub{"/srv/a": {DueAt: now}, "/srv/b": late, "/srv/c": late}
+			f.Nodes["n1"] = facts
+		}, "scrub_overdue|node n1|m001-id|node web01: the scrub of /srv/b is overdue: none has finished yet; " +
+			"one is running (and 1 more overdue scrub)|muster machine inventory --profile web01"},
 		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(false) },
 			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk remove d1"},
 		{func(f *Fleet, _ *Records) {

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"bytes"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -10,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -25,20 +25,47 @@ import (
 // erasedDiskSize is large enough to kill the agent during the overwrite.
 const erasedDiskSize = 6 << 30
 
-// An erasureSite runs musterd, muster-host and muster as processes, and logs a transcript.
-type erasureSite struct {
+// A processSite runs musterd, muster-host and muster as processes, and logs a transcript.
+type processSite struct {
 	*testing.T
 	dir string
 }
 
-func (s erasureSite) command(line string) *exec.Cmd {
+// newProcessSite builds the programs. The test must be inNamespace.
+func newProcessSite(t *testing.T) processSite {
+	s := processSite{t, t.TempDir()}
+	hosttest.Run(t, exec.Command("go", "build", "-o", s.dir+"/bin/",
+		"../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-host"))
+	hosttest.Run(t, exec.Command("ip", "link", "set", "lo", "up"))
+	hosttest.Run(t, exec.Command("mount", "--make-rprivate", "/"))
+	return s
+}
+
+// startControlPlane starts musterd, logs in, and writes an enrollment token to the file "token".
+func (s processSite) startControlPlane() (stop func()) {
+	stop = s.start("musterd --dir control --listen 127.0.0.1:8443", nil)
+	s.waitFor("cat "+control.FirstLoginFile("control"), json.Valid)
+	first, err := control.ReadFirstLogin(s.dir + "/control")
+	if err != nil || os.WriteFile(s.dir+"/password", []byte(first.Password+"\n"), 0o600) != nil {
+		s.Fatal(err)
+	}
+	s.await("muster auth login --url https://127.0.0.1:8443 --ca control/tls/ca.pem <password", "")
+	var token struct{ Token string }
+	s.waitFor("muster auth token issue -o json", func(out []byte) bool { return json.Unmarshal(out, &token) == nil })
+	if err := os.WriteFile(s.dir+"/token", []byte(token.Token), 0o600); err != nil {
+		s.Fatal(err)
+	}
+	return stop
+}
+
+func (s processSite) command(line string) *exec.Cmd {
 	c := exec.Command("sh", "-c", "exec "+line)
 	c.Dir, c.Env = s.dir, append(os.Environ(), "PATH="+s.dir+"/bin:"+os.Getenv("PATH"), "HOME="+s.dir, "XDG_CONFIG_HOME="+s.dir)
 	return c
 }
 
 // run runs a command line, which must succeed or fail as expected and print want.
-func (s erasureSite) run(succeeds bool, line, want string) {
+func (s processSite) run(succeeds bool, line, want string) {
 	s.Helper()
 	out, err := s.command(line).CombinedOutput()
 	fmt.Fprintf(s.Output(), "$ %s\n%s", line, out)
@@ -48,7 +75,7 @@ func (s erasureSite) run(succeeds bool, line, want string) {
 }
 
 // start runs a command line in the background, and returns a function that kills it.
-func (s erasureSite) start(line string, log io.Writer) (kill func()) {
+func (s processSite) start(line string, log io.Writer) (kill func()) {
 	c := s.command(line)
 	c.Stdout, c.Stderr = log, log
 	if err := c.Start(); err != nil {
@@ -60,7 +87,7 @@ func (s erasureSite) start(line string, log io.Writer) (kill func()) {
 	return kill
 }
 
-func (s erasureSite) waitFor(line string, done func(out []byte) bool) {
+func (s processSite) waitFor(line string, done func(out []byte) bool) {
 	s.Helper()
 	for deadline := time.Now().Add(3 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
 		out, err := s.command(line).CombinedOutput()
@@ -73,9 +100,21 @@ func (s erasureSite) waitFor(line string, done func(out []byte) bool) {
 	}
 }
 
+// await repeats a command line until its output matches a regular expression.
+func (s processSite) await(line, pattern string) {
+	s.Helper()
+	s.waitFor(line, func(out []byte) bool {
+		matches := regexp.MustCompile(pattern).Match(out)
+		if matches {
+			fmt.Fprintf(s.Output(), "$ %s\n%s", line, out)
+		}
+		return matches
+	})
+}
+
 // plugDisk makes a loop device with a file system and random data appear in block, which stands in
 // for /sys/block.
-func (s erasureSite) plugDisk(block, serial string, size int64) (device string) {
+func (s processSite) plugDisk(block, serial string, size int64) (device string) {
 	file := filepath.Join(s.dir, serial)
 	hosttest.Run(s.T, exec.Command("truncate", "-s", fmt.Sprint(size), file))
 	hosttest.Run(s.T, exec.Command("mkfs.ext4", "-q", "-L", "old-data", file))
@@ -106,33 +145,20 @@ func TestErasureForReal(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	s := erasureSite{t, t.TempDir()}
-	hosttest.Run(t, exec.Command("go", "build", "-o", s.dir+"/bin/", "../../../cmd/musterd", "../../../cmd/muster", "../../../cmd/muster-host"))
-	hosttest.Run(t, exec.Command("ip", "link", "set", "lo", "up"))
+	s := newProcessSite(t)
 	block := t.TempDir()
 	device, other := s.plugDisk(block, "LAB7X1", erasedDiskSize), s.plugDisk(block, "LAB7X2", 64<<20)
-	if err := errors.Join(unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), unix.Mount(block, "/sys/block", "", unix.MS_BIND, "")); err != nil {
+	if err := unix.Mount(block, "/sys/block", "", unix.MS_BIND, ""); err != nil {
 		t.Fatal(err)
 	}
 	otherData := hosttest.Run(t, exec.Command("sha256sum", other))
 
-	stopControlPlane := s.start("musterd --dir control --listen 127.0.0.1:8443", nil)
-	s.waitFor("cat "+control.FirstLoginFile("control"), json.Valid)
-	first, err := control.ReadFirstLogin(s.dir + "/control")
-	if err != nil || os.WriteFile(s.dir+"/password", []byte(first.Password+"\n"), 0o600) != nil {
-		t.Fatal(err)
-	}
-	s.waitFor("muster auth login --url https://127.0.0.1:8443 --ca control/tls/ca.pem <password", func([]byte) bool { return true })
-	var token struct{ Token string }
-	s.waitFor("muster auth token issue -o json", func(out []byte) bool { return json.Unmarshal(out, &token) == nil })
-	if err := os.WriteFile(s.dir+"/token", []byte(token.Token), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	stopControlPlane := s.startControlPlane()
 	const node = "5ca1ab1e-0000-4000-8000-000000000001"
 	s.run(true, "muster-host enroll --state agent --token @token --uuid "+node, "")
 	killAgent := s.start("muster-host run --state agent", t.Output())
-	s.waitFor("muster disk ls --unadopted", func(out []byte) bool { return bytes.Contains(out, []byte("LAB7X1")) })
-	s.waitFor("muster machine ls", func(out []byte) bool { return bytes.Contains(out, []byte(" connected")) })
+	s.await("muster disk ls --unadopted", "LAB7X1")
+	s.await("muster machine ls", " connected")
 	s.run(true, "muster disk ls --unadopted", "cannot adopt: it contains ext4")
 
 	s.run(false, "muster disk erase "+node+" LAB7X1 --yes --serial LAB7X1", "shared")

@@ -95,6 +95,7 @@ func (a *ata) probe(ctx context.Context, d *erasure.Drive) error {
 		d.Supports[api.ErasureATASecureErase] = append(d.Supports[api.ErasureATASecureErase], erasure.NormalErase)
 	}
 	d.Rotates = isRotationRate(id.word(217)) && !a.disk.SSD
+	d.Physical = id.has(82, 0) && id.word(217) != 0 // it has SMART, and says what its medium is
 	if id.has(59, 12) {
 		if err := a.probeSanitize(ctx, id, d); err != nil {
 			return err

@@ -23,6 +23,7 @@ type fakeDrive struct {
 	skipTo    int
 	rejects   string // commands that contain this fail
 	noTools   bool
+	volume    bool                       // it accepts the commands, but has no medium to report on
 	afterCall func(command string) error // an error means that the power was cut
 
 	// NVMe and SCSI.
@@ -114,6 +115,10 @@ func (f *fakeDrive) nvme(command string) ([]byte, error) {
 	case "id-ctrl":
 		copy(b[4:], fmt.Sprintf("%-20s", f.serial))
 		b[256], b[296], b[328], b[516], b[524] = 0x0a, f.unallocated, f.sanicap, 32, f.fna
+	case "smart-log":
+		if !f.volume {
+			b[1], b[2], b[3] = 0x34, 0x01, 100
+		}
 	case "id-ns":
 		b[26], b[29] = 0x12, 0x09
 	case "list-ns":
@@ -145,6 +150,9 @@ func (f *fakeDrive) sg(command string) ([]byte, error) {
 			return nil, errRejected
 		}
 		b := []byte{0, 0, 0, 0, 0x12, 0, 0, 0, 0, 0, 0, 6}
+		if !f.volume {
+			b = append(b, 0xb7, 0, 0, 0, 0, 0, 0, 12)
+		}
 		for _, action := range f.scsiActions {
 			b = append(b, 0x48, 0, 0, action, 0, 1, 0, 10)
 		}
@@ -187,6 +195,9 @@ func (f *fakeDrive) hdparm(command string) ([]byte, error) {
 		copy(id[20:], fmt.Sprintf("%20s", f.serial))
 		for word, value := range map[int]uint16{59: f.sanitizeBits, 83: 1 << 11, 217: cmp.Or(f.rotation, 7200)} {
 			binary.BigEndian.PutUint16(id[2*word:], value)
+		}
+		if !f.volume {
+			id[2*82+1] = 1
 		}
 		if id[257] = f.security; f.password != "" {
 			id[257] |= ataEnabled

@@ -18,7 +18,8 @@ type scsi struct {
 	sanitizes bool
 }
 
-const scsiSanitize = 0x48
+// Operation codes.
+const scsiSanitize, readDefectData10, readDefectData12 = 0x48, 0x37, 0xb7
 
 // scsiActions lists the service actions of SANITIZE, best first.
 var scsiActions = []struct {
@@ -45,8 +46,13 @@ func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
 	if err != nil {
 		return err
 	}
+	commands := slices.Collect(slices.Chunk(list[4:], 8)) // REPORT SUPPORTED OPERATION CODES
+	// Only a medium has defects. Volumes and bridges report a rotation rate too.
+	d.Physical = slices.ContainsFunc(commands, func(c []byte) bool {
+		return c[0] == readDefectData10 || c[0] == readDefectData12
+	})
 	for _, action := range scsiActions {
-		for command := range slices.Chunk(list[4:], 8) { // REPORT SUPPORTED OPERATION CODES
+		for _, command := range commands {
 			if len(command) == 8 && command[0] == scsiSanitize && command[3] == action.code {
 				d.Supports[api.ErasureSCSISanitize] = append(d.Supports[api.ErasureSCSISanitize], action.technique)
 				s.sanitizes = true

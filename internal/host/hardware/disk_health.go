@@ -66,6 +66,9 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 	known := c.disks
 	c.disks = map[string]*diskCheck{}
 	for _, d := range disks {
+		if d.Unusable != "" { // forget it, so that it is checked as soon as it recovers
+			continue
+		}
 		k := cmp.Or(known[deviceKey(d)], &diskCheck{condition: api.DiskPending})
 		c.disks[deviceKey(d)] = k
 		due := d.Transport == "NVMe" || k.at.IsZero() || k.reason == timeoutReason || time.Since(k.askedAt) >= smartInterval
@@ -136,7 +139,7 @@ func (m *System) MarkFaults(disks []api.Disk) {
 	for i, d := range disks {
 		if v := c.Verdict(d); v.Condition == api.DiskFailing {
 			disks[i].Failing = v.Reason
-		} else if v.Condition == api.DiskWarning && d.Unusable == "" {
+		} else if v.Condition == api.DiskWarning {
 			disks[i].Warning = v.Reason
 		}
 	}
@@ -145,9 +148,6 @@ func (m *System) MarkFaults(disks []api.Disk) {
 func (m *System) checkDisk(ctx context.Context, d api.Disk) (api.DiskCondition, string) {
 	if m.IsErasing != nil && m.IsErasing(d) {
 		return api.DiskUnknown, "it is being erased"
-	}
-	if d.Unusable != "" {
-		return api.DiskWarning, d.Unusable
 	}
 	if d.Transport != "NVMe" {
 		return runSmartctl(ctx, d)

@@ -109,6 +109,13 @@ func TestWarningOutlastsSleep(t *testing.T) {
 			t.Errorf("after %s: %+v", condition, c.Verdict(d))
 		}
 	}
+	dead := d
+	dead.Unusable, condition = noCapacity, api.DiskWarning
+	c.Start(t.Context(), []api.Disk{dead}, true)()
+	condition = api.DiskUnknown
+	if c.Start(t.Context(), []api.Disk{d}, false)(); c.Verdict(d).Condition != api.DiskUnknown {
+		t.Errorf("after it was unusable: %+v", c.Verdict(d))
+	}
 }
 
 func TestUnwrittenHardDiskIsNotReadAgain(t *testing.T) {

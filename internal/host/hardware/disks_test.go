@@ -138,6 +138,15 @@ func TestUnusableDrives(t *testing.T) {
 	if err != nil || !maps.Equal(got, want) {
 		t.Errorf("the plan leaves out %q, %v", got, err)
 	}
+	m := &System{Sys: sys, Proc: fstest.MapFS{}, Dev: "/dev"}
+	all[0].Contents = []api.Content{{Kind: "xfs"}}
+	if d := m.RelistDisks(all)[0]; d.Path != "/dev/sda" || len(d.Contents) != 1 {
+		t.Errorf("unchanged: %+v", d)
+	}
+	sys["block/sda/size"].Data = []byte("0")
+	if d := m.RelistDisks(all)[0]; d.Unusable != noCapacity || len(d.Contents) != 0 {
+		t.Errorf("after it lost its capacity: %+v", d)
+	}
 }
 
 func TestNoDisksIsNoError(t *testing.T) {

@@ -22,7 +22,8 @@ func (m *System) MemoryErrors() api.MemoryErrors {
 		dir := path.Join(edacControllers, location)
 		corrected, err1 := strconv.ParseInt(text(m.Sys, dir+"/"+prefix+"ce_count"), 10, 64)
 		uncorrected, err2 := strconv.ParseInt(text(m.Sys, dir+"/"+prefix+"ue_count"), 10, 64)
-		return api.MemoryCounter{Location: location, Corrected: corrected, Uncorrected: uncorrected}, err1 == nil && err2 == nil
+		c = api.MemoryCounter{Location: location, Corrected: corrected, Uncorrected: uncorrected}
+		return c, err1 == nil && err2 == nil
 	}
 	e := api.MemoryErrors{BootID: text(m.Proc, "sys/kernel/random/boot_id")}
 	controllers, _ := fs.ReadDir(m.Sys, edacControllers)

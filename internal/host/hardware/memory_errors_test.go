@@ -32,7 +32,8 @@ func TestMemoryErrors(t *testing.T) {
 	if got := (&System{Sys: sys, Proc: proc}).MemoryErrors(); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	if got := (&System{Sys: fstest.MapFS{}, Proc: fstest.MapFS{}}).MemoryErrors(); !reflect.DeepEqual(got, api.MemoryErrors{}) {
+	withoutEDAC := &System{Sys: fstest.MapFS{}, Proc: fstest.MapFS{}}
+	if got := withoutEDAC.MemoryErrors(); !reflect.DeepEqual(got, api.MemoryErrors{}) {
 		t.Errorf("without EDAC: %+v", got)
 	}
 }

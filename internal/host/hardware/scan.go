@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"path"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -13,6 +14,21 @@ import (
 
 // ScanDisks reads every disk and its contents without opening any pool.
 func (m *System) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
+
+// RelistDisks returns the disks that are attached now. Those in known keep their contents. It opens no
+// disk, so it is safe during a setup.
+func (m *System) RelistDisks(known []api.Disk) []api.Disk {
+	disks, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)
+	if err != nil {
+		return known
+	}
+	for i, d := range disks {
+		if k := slices.IndexFunc(known, func(o api.Disk) bool { return disklayout.SameDevice(d, o) }); k >= 0 {
+			disks[i] = known[k]
+		}
+	}
+	return disks
+}
 
 func (m *System) scanDisks(cache ContentCache) ([]api.Disk, error) {
 	disks, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)

@@ -130,7 +130,8 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 	if holdsDevice(on) {
 		on.Filesystem = resource.BlueStore
 	}
-	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.Filesystem, resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
+	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.Filesystem,
+		resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
 	p, encrypted := m.mappingOf(on)
 	if encrypted {
 		_, err := os.Stat(m.mountedMark(p.ID))

@@ -154,10 +154,12 @@ func TestSpareInUse(t *testing.T) {
 		removable := slices.DeleteFunc([]string{"old", "hot", "other"}, func(id string) bool {
 			return p.RemovalBlocker(id, nil) != ""
 		})
-		if !strings.HasPrefix(p.Health(), c.health) || (p.Busy != "") != c.busy || strings.Join(removable, " ") != c.removable {
+		if !strings.HasPrefix(p.Health(), c.health) || (p.Busy != "") != c.busy ||
+			strings.Join(removable, " ") != c.removable {
 			t.Errorf("%+v: %s, removable: %s", c, p.Health(), removable)
 		}
-		if blocker := p.ReplacementBlocker("old") + p.ReplacementBlocker("other"); (blocker == "") != (c.health == "degraded") {
+		blocker := p.ReplacementBlocker("old") + p.ReplacementBlocker("other")
+		if (blocker == "") != (c.health == "degraded") {
 			t.Errorf("%+v: replacing: %q", c, blocker)
 		}
 	}

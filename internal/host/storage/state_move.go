@@ -113,7 +113,8 @@ func (m *DataDisks) planMove(state, at string) (*stateMove, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(mounts) != 1 || mounts[0].Root != "/" || current[resource.FieldIdentity] == "" { // the state could not be found again after a reboot
+	// The state could not be found again after a reboot.
+	if len(mounts) != 1 || mounts[0].Root != "/" || current[resource.FieldIdentity] == "" {
 		return nil, byAnotherMount(state)
 	}
 	v, err := openMove(state, at)

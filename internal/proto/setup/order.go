@@ -29,7 +29,7 @@ const (
 // KiB.
 const maxEnv = 120 << 10
 
-var originPattern = regexp.MustCompile(`^https://[A-Za-z0-9.:\[\]-]{1,300}$`)
+var originPattern = regexp.MustCompile(`^https://[A-Za-z0-9.:\[\]-]+$`)
 
 // An Order holds the machine-specific parameters of one approved setup.
 type Order struct {
@@ -102,7 +102,7 @@ func ParseOrder(env map[string]string) (Order, error) {
 		return Order{}, fmt.Errorf("%s is not base64", EnvBundle)
 	}
 	for _, address := range strings.Fields(env[EnvOtherURLs]) {
-		if !originPattern.MatchString(address) {
+		if len(address) > 300 || !originPattern.MatchString(address) {
 			return Order{}, fmt.Errorf("%s is not a list of https://HOST:PORT", EnvOtherURLs)
 		}
 		o.OtherURLs = append(o.OtherURLs, address)
