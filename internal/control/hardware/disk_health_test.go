@@ -88,12 +88,13 @@ func TestDiskVerdicts(t *testing.T) {
 }
 
 func TestUnusableDiskStaysAdopted(t *testing.T) {
-	for _, keepsWWN := range []bool{true, false} {
-		ForEachEngine(t, func(t *testing.T, s *Fixture) {
-			ctx, g, disk := t.Context(), NewDiskFixture(t, s), DiskInSlot("sdx", "X1")
-			disk.WWN = "0x5000c500a1b2c3d4"
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, g := t.Context(), NewDiskFixture(t, s)
+		for serial, keepsWWN := range map[string]bool{"A1": true, "B2": false} {
+			disk := DiskInSlot("sdx", serial)
+			disk.WWN = "0x5000c500a1b2c3" + serial
 			g.ReportDisks(0, disk)
-			id := Must[api.AdoptedDisk](t)(g.Adopt(0, "X1")).ID
+			id := Must[api.AdoptedDisk](t)(g.Adopt(0, serial)).ID
 			dead := disk
 			if dead.Size, dead.Unusable = 0, "it reports no capacity"; !keepsWWN {
 				dead.WWN = ""
@@ -113,9 +114,9 @@ func TestUnusableDiskStaysAdopted(t *testing.T) {
 			if got := strings.Join(events(g, id), " "); got != "adopt_disk disk_missing disk_returned" {
 				t.Errorf("events: %s", got)
 			}
-			CheckStore(t, s)
-		})
-	}
+		}
+		CheckStore(t, s)
+	})
 }
 
 func TestOnlyAPersonAdoptsADoubtfulDisk(t *testing.T) {

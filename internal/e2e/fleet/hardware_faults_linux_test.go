@@ -33,7 +33,7 @@ const btrfsDiskModule = `
 module: volume
 place: {each_disk: true}
 resources:
-- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: /srv/data, filesystem: btrfs, disposable: true}
+- disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: "/srv/{{ disk.id }}", filesystem: btrfs}
 `
 
 func (s processSite) write(name, text string) {
@@ -97,18 +97,17 @@ func TestHardwareFaultsForReal(t *testing.T) {
 	s.await(conditions, "disk/pool\nseverity +critical")
 	sh("btrfs device stats --reset zones")
 	report()
-	s.await(conditions, "disk .* (ok|unchecked: no verdict)")
-	s.run(true, "muster audit ls", "pool_recovered")
+	s.await("muster audit ls", "(?s)pool_recovered.* cleared .*disk/pool")
 
 	s.run(true, "muster machine set "+node+" --ownership fleet", "")
 	s.run(true, "muster disk adopt "+node+" LAB3", "adopted")
 	s.run(true, "muster module add volume.yaml --yes", "")
-	s.await("muster machine inventory --profile "+node, "scrub +/srv/data: none has finished")
+	s.await("muster machine inventory --profile "+node, `scrub +/srv/\S+: none has finished`)
 	guid := sh("blkid -p -o value -s UUID %s", data)
 	s.write("agent/scrubs/"+guid+".json",
 		fmt.Sprintf(`{"guid": %q, "first_seen": %q}`, guid, time.Now().AddDate(0, -3, 0).Format(time.RFC3339)))
 	report()
-	s.await("muster status", "the scrub of /srv/data is overdue")
+	s.await("muster status", `the scrub of /srv/\S+ is overdue`)
 
 	countMemoryErrors(250, 1)
 	report()
