@@ -3,6 +3,7 @@ package cmdutil
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -24,6 +25,20 @@ const (
 // A Condition returns what a change is still waiting for, or "" once it has
 // taken effect. It returns an error if the change failed.
 type Condition func(ctx context.Context) (pending string, err error)
+
+// passingTime is how long a wait tolerates a failure that may pass.
+const passingTime = 2 * time.Minute
+
+// MayPass marks err as a failure of a Condition that can end without a person, such as when an agent
+// reconnects. WaitUntil reports pending in its place, until such failures have lasted for two minutes.
+func MayPass(pending string, err error) error { return &passingError{err, pending} }
+
+type passingError struct {
+	error
+	pending string
+}
+
+func (e *passingError) Unwrap() error { return e.error }
 
 // WaitForAll waits for each condition in turn. One that has been met is not checked again.
 func WaitForAll(conditions []Condition) Condition {
@@ -61,9 +76,15 @@ func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 		limited, cancel = context.WithTimeout(ctx, time.Duration(a.Flags.timeout)*time.Second)
 		defer cancel()
 	}
-	last := ""
+	var last string
+	var failingSince time.Time
 	for interval := minWaitInterval; limited.Err() == nil; interval = backoff.Next(interval, minWaitInterval, maxWaitInterval) {
 		pending, err := done(limited)
+		if passing, ok := errors.AsType[*passingError](err); !ok {
+			failingSince = time.Time{}
+		} else if failingSince = cmp.Or(failingSince, time.Now()); time.Since(failingSince) < passingTime {
+			pending, err = passing.pending, nil
+		}
 		switch {
 		case err != nil && limited.Err() != nil:
 			continue

@@ -57,7 +57,8 @@ or, for a node of the demo, with "removed" to make a DIMM disappear.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
 While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next check, within
-five minutes or when you confirm it. While DIR/bmcs/NAME.board exists, it reports another identity.
+five minutes or when you confirm it. With NAME.drive, it reports a failing drive behind a RAID
+controller, and with NAME.board another identity.
 
 State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev

@@ -32,6 +32,9 @@ var (
 		usual: func(v api.MachineView) bool { return v.NodeID != "" && v.NodeState != api.NodeDecommissioned }}
 	// Registrations have the machine's UUID as their ID.
 	Registrations = Record{id: serverUUID, lack: "has no registration"}
+	// Conditions are those of a registration.
+	Conditions = Record{id: serverUUID,
+		lack: "has not registered, so its hardware is unchecked; until then muster reads no health from its BMC"}
 	// RegistrationsOrDeleted is for what outlives a registration, such as a tombstone.
 	RegistrationsOrDeleted = Record{id: serverUUID, lack: Registrations.lack, deleted: true}
 	// Imports are the rows of imported machines.

@@ -43,7 +43,7 @@ stays: muster never drains or expunges a machine by itself.`,
 			if filter != (api.ConditionFilter{}) {
 				return cmdutil.Usagef("--source and --severity filter the list of all machines; omit them or the machine")
 			}
-			uuid, err := find.Registrations.ID(c.Context(), f, args[0])
+			uuid, err := find.Conditions.ID(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}

@@ -49,6 +49,10 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 func TestSimulatedBMCFaults(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1)
+	f.WriteFile("new.csv", "serial,hostname\nNEW12345,new1\n")
+	f.Succeed("machine import new.csv --yes")
+	f.Succeed("machine show new1", "hardware is unchecked until it registers")
+	f.Expect(cmdutil.ExitNotFound, "", "machine conditions new1", "reads no health from its BMC")
 	f.WriteFile("dev/bmcs/m01.board", "")
 	f.WriteFile("dev/bmcs/m01.hot", "")
 	_, address := f.Dev.BMC(1)
@@ -56,4 +60,7 @@ func TestSimulatedBMCFaults(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "", confirm, `reports "1/BOARD-SIM00001"`)
 	f.Succeed(confirm+" --accept-identity 1/BOARD-SIM00001", "is pinned")
 	f.Eventually("status", `node web1: "CPU1 Temp" is critical at 95 C; .*\(and 1 more condition\)`)
+	f.WriteFile("dev/bmcs/m01.drive", "")
+	f.Succeed(confirm + " --accept-identity 1/BOARD-SIM00001")
+	f.Eventually("machine conditions web1", `drive "Bay 1" predicts its failure`)
 }

@@ -127,6 +127,9 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 		fmt.Fprintln(w)
 		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),
 			"pool", strings.TrimSpace(string(x.Pool)+" "+x.Layout), "note", x.Note)
+		if x.ServerUUID == "" {
+			fmt.Fprintln(w, "\nits hardware is unchecked until it registers, even if its BMC is confirmed")
+		}
 	}
 	printConditionSummary(a, w, v.Conditions)
 	printInventoryWarnings(a, w, r.Warnings)

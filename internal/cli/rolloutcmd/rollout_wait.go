@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
@@ -21,7 +20,7 @@ import (
 // unhealthy. Placements on disconnected or drained nodes cause only a warning.
 func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdutil.Condition {
 	left, started := maps.Clone(versions), map[string]bool{}
-	return withFencePatience(time.Now, func(ctx context.Context) (string, error) {
+	return func(ctx context.Context) (string, error) {
 		if len(left) == 0 {
 			return "", nil
 		}
@@ -48,43 +47,19 @@ func WaitForModules(a *cmdutil.App, f api.Fleet, versions map[string]int64) cmdu
 			first = cmp.Or(first, pending)
 		}
 		return first, nil
-	})
+	}
 }
 
 // WaitForRollout returns the condition that the rollout *r has succeeded, and keeps *r
 // up to date.
 func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Condition {
-	return withFencePatience(time.Now, func(ctx context.Context) (string, error) {
+	return func(ctx context.Context) (string, error) {
 		d, err := f.Rollout(ctx, r.ID)
 		if err != nil {
 			return "", err
 		}
 		*r = d.Rollout
 		return checkRollout(a, d)
-	})
-}
-
-// fencePatience is how long a wait for a fence may last before it fails a command. It ends without a
-// person if the agent reconnects, as after a restore, or if a BMC reports that the machine is off.
-const fencePatience = 2 * time.Minute
-
-// A needError is a wait of the planner that needs a person.
-type needError api.PlanLine
-
-func (e needError) Error() string { return e.Text }
-
-// withFencePatience returns a condition that is pending during the first fencePatience in which check
-// fails for lack of a fence.
-func withFencePatience(now func() time.Time, check cmdutil.Condition) cmdutil.Condition {
-	var since time.Time
-	return func(ctx context.Context) (string, error) {
-		pending, err := check(ctx)
-		if need, _ := errors.AsType[needError](err); need.Attention != api.AttentionFenceWaiting {
-			since = time.Time{}
-		} else if since = cmp.Or(since, now()); now().Sub(since) < fencePatience {
-			return "another node: " + need.Text, nil
-		}
-		return pending, err
 	}
 }
 
@@ -164,7 +139,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 }
 
 // blockingNeed returns what a person must do for a rollout that has nothing else to do, or nil.
-func blockingNeed(d api.RolloutDetail) error {
+func blockingNeed(d api.RolloutDetail) (need error) {
 	isBusy := func(p api.RolloutPlacement) bool {
 		return p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying
 	}
@@ -173,11 +148,13 @@ func blockingNeed(d api.RolloutDetail) error {
 	}
 	for _, l := range d.Waits {
 		switch l.Attention {
-		case api.AttentionDataWaiting, api.AttentionFenceWaiting, api.AttentionApplyFailed:
-			return needError(l)
+		case api.AttentionFenceWaiting: // the agent may reconnect, or a BMC may report that the machine is off
+			return cmdutil.MayPass("another node: "+l.Text, errors.New(l.Text))
+		case api.AttentionDataWaiting, api.AttentionApplyFailed:
+			need = cmp.Or(need, errors.New(l.Text))
 		}
 	}
-	return nil
+	return need
 }
 
 // checkCompletedRollout checks that the placements of a completed rollout are healthy
@@ -201,7 +178,8 @@ func checkCompletedRollout(a *cmdutil.App, d api.RolloutDetail) (pending string,
 		return pending, nil
 	}
 	if len(deferred) > 0 && len(deferred) == len(d.Placements) {
-		return "", unhealthyPlacementError(d, deferred[0])
+		p := deferred[0] // its node may be rebooting, or reconnecting after a restore
+		return "", cmdutil.MayPass(fmt.Sprintf("%s on %s: %s", p.Name, p.Node, p.Reason), unhealthyPlacementError(d, p))
 	}
 	for _, p := range append(deferred, stopped...) {
 		a.Warn(a.Stderr, "%s on %s was not verified: %s", p.Name, p.Node, p.Reason)

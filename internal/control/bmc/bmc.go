@@ -42,6 +42,9 @@ type Endpoint struct {
 	// is sent, and the action ends unless the error is Temporary. This lets the caller cancel an
 	// action that a busy BMC has delayed.
 	BeforeRequest func(context.Context) error
+	// BeforeRead, if set, is called before each request that only reads. It may call Controller.Power, so
+	// that the power state stays current during a long check.
+	BeforeRead func(context.Context)
 	// RequestTimeout bounds one request, and ActionTimeout one call of this package with all its
 	// repetitions. Zero selects 30 seconds and 2 minutes.
 	RequestTimeout, ActionTimeout time.Duration
@@ -83,7 +86,7 @@ type Controller interface {
 	SetNextBoot(ctx context.Context, device api.BootDevice) error
 	// SetIdentify switches the identify light.
 	SetIdentify(ctx context.Context, on bool) error
-	// Health reads the BMC's ratings, sensors and event log. What it cannot read is reported as
+	// Health reads the BMC's ratings, sensors, drives and event log. What it cannot read is reported as
 	// unchecked. logCursor is from the last Health that was stored, or empty.
 	Health(ctx context.Context, logCursor string) Health
 	// Inventory reads the BIOS settings and the versions of the firmware.

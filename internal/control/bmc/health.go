@@ -16,6 +16,7 @@ import (
 const (
 	keyHealth = "health/"
 	keySensor = "sensor/"
+	keyDrive  = "drive/"
 	keyLog    = "log/"
 )
 

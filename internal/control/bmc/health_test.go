@@ -1,13 +1,16 @@
 package bmc
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/sim/redfish"
 )
 
@@ -93,6 +96,54 @@ func TestPartThatIsRatedWorseThanItsSystem(t *testing.T) {
 	h.addWorseRating("memory", "the memory", status{HealthRollup: "Critical"}, status{Health: "OK"})
 	h.addWorseRating("processors", "the processors", status{Health: "Warning"}, status{Health: "Critical"})
 	wantHealth(t, h.Health, "critical health/memory: the BMC rates the memory as critical")
+}
+
+func TestDriveBehindARAIDController(t *testing.T) {
+	server := redfish.New(redfish.Config{
+		UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: &redfish.Switch{},
+		DriveFails: func() bool { return true },
+	})
+	c := connect(t, listen(t, server))
+	first := c.Health(t.Context(), "")
+	wantHealth(t, first,
+		`warning drive/RAID/1/health: drive "Bay 1" predicts its failure; its serial number is "S123456-R1"`)
+
+	// A BMC that becomes busy at any request does not end the condition.
+	stored := condition.State{Records: condition.Apply(condition.State{}, first.Report, time.Now()).Put}
+	for answered, requests := 0, 1; answered < requests; answered++ {
+		requests = 0
+		server.SetFaults(redfish.Faults{Intercept: func(*http.Request) *redfish.Answer {
+			if requests++; requests > answered {
+				return &redfish.Answer{Status: 503}
+			}
+			return nil
+		}})
+		h := c.Health(t.Context(), "")
+		if server.SetFaults(redfish.Faults{}); len(condition.Apply(stored, h.Report, time.Now()).Drop) > 0 {
+			t.Errorf("it ended after %d answers:\n%s", answered, summarize(h))
+		}
+	}
+}
+
+func TestDrivesTakeBoundedRequests(t *testing.T) {
+	server, _ := newServer(redfish.Traits{})
+	mux, reads := http.NewServeMux(), atomic.Int32{}
+	mux.Handle("/", server)
+	mux.HandleFunc(systemsPath+"/1/Storage/RAID", func(w http.ResponseWriter, _ *http.Request) {
+		var links []link
+		for i := range 4 * maxDrives {
+			links = append(links, link{fmt.Sprint("/drives/", i/2)})
+		}
+		json.NewEncoder(w).Encode(map[string]any{"Drives": links})
+	})
+	mux.HandleFunc("/drives/", func(w http.ResponseWriter, _ *http.Request) {
+		reads.Add(1)
+		fmt.Fprint(w, `{"FailurePredicted": false}`)
+	})
+	wantHealth(t, connect(t, listen(t, mux)).Health(t.Context(), ""), "unchecked drive/RAID/: .*more than 128")
+	if reads.Load() != maxDrives {
+		t.Errorf("%d drives were read", reads.Load())
+	}
 }
 
 func TestUnreadPartsAreUnchecked(t *testing.T) {

@@ -22,6 +22,7 @@ import (
 
 const (
 	maxResponseSize = 1 << 20
+	maxValues       = maxResponseSize / 20 // because each can become a whole resource in memory
 	maxRedirects    = 3
 )
 
@@ -243,7 +244,8 @@ func (t *pinnedTransport) send(ctx context.Context, r request) (response, error)
 	return response{}, errors.New("the BMC redirects too often; reset it")
 }
 
-var errTooLarge = errors.New("the BMC's response is larger than 1 MiB; check that the address is a BMC's")
+var errTooLarge = errors.New(
+	"the BMC's response is larger than 1 MiB, or has too many values; check that the address is a BMC's")
 
 func (t *pinnedTransport) exchange(req *http.Request) (*http.Response, []byte, error) {
 	resp, err := t.next.RoundTrip(req)
@@ -261,7 +263,7 @@ func (t *pinnedTransport) exchange(req *http.Request) (*http.Response, []byte, e
 	if err != nil {
 		return nil, nil, Temporary(unreachable(err))
 	}
-	if len(body) > maxResponseSize {
+	if len(body) > maxResponseSize || bytes.Count(body, []byte(",")) > maxValues {
 		return nil, nil, errTooLarge
 	}
 	return resp, body, nil

@@ -134,7 +134,7 @@ func (d *ipmiDriver) openSession(ctx context.Context) error {
 	}
 	var silent bool // to a suite that has worked before
 	for _, suite := range suites {
-		err := d.withPassword(ctx, func() error { return d.logIn(ctx, suite) })
+		err := d.withPassword(ctx, func(bool) error { return d.logIn(ctx, suite) })
 		if !errors.Is(err, errCipherSuite) {
 			return err
 		}

@@ -86,7 +86,9 @@ func TestMalformedSensorRecords(t *testing.T) {
 }
 
 func TestOnlyAnAbsentSensorNeedsNoReading(t *testing.T) {
-	for code, want := range map[completionError]bool{codeNotPresent: true, 0xd5: true, codeNoPrivilege: false, 0xff: false} {
+	for code, want := range map[completionError]bool{
+		codeNotPresent: true, 0xd5: true, codeNoPrivilege: false, 0xff: false,
+	} {
 		if isAbsent(code) != want {
 			t.Errorf("%v: want %v", code, want)
 		}

@@ -123,7 +123,9 @@ func TestIPMIConsoleWithSlowReader(t *testing.T) {
 	check(t, err)
 	defer l.Close()
 	sim := ipmisim.Start(t, ipmisim.Config{UUID: machine.UUID, Serial: machine.Serial, Username: "admin", Password: password, Machine: &redfish.Switch{}, SerialPort: l.Addr().String()})
-	console, err := connect(t, Endpoint{Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password, AllowCipherSuite3: true}).Console(t.Context())
+	console, err := connect(t, Endpoint{
+		Protocol: api.BMCIPMI, Address: sim.Address, Username: "admin", Password: password, AllowCipherSuite3: true,
+	}).Console(t.Context())
 	check(t, err)
 	port, err := l.Accept()
 	check(t, err)

@@ -153,9 +153,10 @@ func TestRecordings(t *testing.T) {
 	check(t, err)
 	want := string(page) + `
 | example-server | matches | on, off, cycle, shutdown | ` + "critical `health/system`, critical `sensor/1/PSU-2`, " +
-		"critical `sensor/GPU/Cold-plate`, warning `sensor/1/12V`" + ` |  | 3 | 2 |
-| example-two-nodes A | accepted | on, off, cycle | none | health, log, sensor | 0 | 0 |
-| example-two-nodes B | accepted | on, off, cycle, network, disk | none | health, log, sensor | 0 | 0 |
+		"critical `sensor/GPU/Cold-plate`, critical `drive/B/1/health`, warning `sensor/1/12V`, " +
+		"warning `drive/A/controller`" + ` |  | 3 | 2 |
+| example-two-nodes A | accepted | on, off, cycle | none | drive, health, log, sensor | 0 | 0 |
+| example-two-nodes B | accepted | on, off, cycle, network, disk | none | drive, health, log, sensor | 0 | 0 |
 `
 	for _, r := range replays(t) {
 		t.Run(r.name, func(t *testing.T) {

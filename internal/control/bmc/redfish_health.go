@@ -15,8 +15,7 @@ import (
 
 // A ratedSystem is a ComputerSystem, with the ratings of its subsystems.
 type ratedSystem struct {
-	Status                          status
-	LogServices                     link
+	resource
 	ProcessorSummary, MemorySummary struct{ Status status }
 	Oem                             struct {
 		Hpe struct {
@@ -85,7 +84,8 @@ func (h *healthCheck) addRating(key, what string, s status, causes []string) {
 
 // addWorseRating reports a part whose fault the rating of its system does not include.
 func (h *healthCheck) addWorseRating(key, what string, s, system status) {
-	if s.severity() != "" && s.isInUse() && s.severity() != system.severity() && system.severity() != api.SeverityCritical {
+	own, overall := s.severity(), system.severity()
+	if own != "" && s.isInUse() && own != overall && overall != api.SeverityCritical {
 		h.addRating(key, what, s, nil)
 	}
 }
@@ -94,7 +94,7 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	w, err := d.startWalk(ctx)
 	var system ratedSystem
 	if err == nil {
-		err = w.load(d.found.path, &system)
+		err = w.load(d.found.Path, &system)
 	}
 	if err != nil {
 		h.skip("", "the BMC", err)
@@ -124,13 +124,14 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 	if !hasSensors {
 		h.skip(keySensor, "the sensors", errNotOffered)
 	}
+	w.checkDrives(h, system.resource)
 }
 
-func (w *walk) belongsToOtherHost(chassis part) bool {
+func (w *walk) belongsToOtherHost(chassis resource) bool {
 	links := func(system string) bool {
 		return slices.ContainsFunc(chassis.Links.ComputerSystems, func(l link) bool { return samePath(l.Path, system) })
 	}
-	return !links(w.found.path) && (slices.ContainsFunc(w.otherHosts, links) || w.namesOtherHost(baseName(chassis.Path)))
+	return !links(w.found.Path) && (slices.ContainsFunc(w.otherHosts, links) || w.namesOtherHost(baseName(chassis.Path)))
 }
 
 // A sensorCheck reads the sensors, fans and power supplies of one chassis.
@@ -141,7 +142,7 @@ type sensorCheck struct {
 	names   map[string]int // how often each was seen; HPE gives all power supplies one name
 }
 
-func (c *sensorCheck) checkChassis(chassis part) {
+func (c *sensorCheck) checkChassis(chassis resource) {
 	// The older resources have everything in one response each, so they are preferred.
 	if thermal, ok := c.follow(chassis.Thermal); ok {
 		c.judge(kindTemperature, thermal.Temperatures)
@@ -175,12 +176,12 @@ func (c *sensorCheck) checkChassis(chassis part) {
 }
 
 // follow reads a resource that the BMC need not have.
-func (c *sensorCheck) follow(l link) (part, bool) {
-	p, err := c.part(l)
+func (c *sensorCheck) follow(l link) (resource, bool) {
+	p, err := c.resolve(l)
 	return p, c.wasRead(l, err)
 }
 
-func (c *sensorCheck) list(collection link) []part {
+func (c *sensorCheck) list(collection link) []resource {
 	all, err := c.members(collection, nil)
 	c.wasRead(collection, err)
 	return all
@@ -197,7 +198,7 @@ var readingKinds = map[string]partKind{
 	"Temperature": kindTemperature, "Rotational": kindFan, "Voltage": kindPower, "Current": kindPower, "Power": kindPower,
 }
 
-func (c *sensorCheck) judge(kind partKind, parts []part) {
+func (c *sensorCheck) judge(kind partKind, parts []resource) {
 	for _, p := range parts {
 		name := cleanText(cmp.Or(p.Name, p.FanName, p.ID, p.MemberID, string(kind)))
 		seen := string(kind) + name // a fan and its sensor may have one name, and are one condition
@@ -214,7 +215,7 @@ func (c *sensorCheck) judge(kind partKind, parts []part) {
 
 // rate returns how bad the state of a sensor or part is, or "". The BMC's own rating outranks a threshold,
 // which counts only where there is none.
-func (p part) rate(kind partKind, machineIsOn bool) api.Severity {
+func (p resource) rate(kind partKind, machineIsOn bool) api.Severity {
 	reading := cmp.Or(p.Reading, p.ReadingCelsius, p.ReadingVolts)
 	upper := cmp.Or(p.UpperThresholdCritical, p.Thresholds.UpperCritical.Reading)
 	lower := cmp.Or(p.LowerThresholdCritical, p.Thresholds.LowerCritical.Reading)
@@ -229,7 +230,7 @@ func (p part) rate(kind partKind, machineIsOn bool) api.Severity {
 	return ""
 }
 
-func (p part) describeReading() string {
+func (p resource) describeReading() string {
 	switch {
 	case p.ReadingCelsius != nil:
 		return fmt.Sprintf("%g C", *p.ReadingCelsius)

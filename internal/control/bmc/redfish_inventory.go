@@ -15,9 +15,9 @@ import (
 
 func (d *redfishDriver) inventory(ctx context.Context) Inventory {
 	w, err := d.startWalk(ctx)
-	var system part
+	var system resource
 	if err == nil {
-		system, err = w.part(link{d.found.path})
+		system, err = w.resolve(link{d.found.Path})
 	}
 	if err != nil {
 		return Inventory{}
@@ -31,8 +31,8 @@ func isMissing(err error) bool {
 		statusOf(err) != nil && statusOf(err).mentions("License")
 }
 
-func (w *walk) readSettings(system part) map[string]string {
-	bios, err := w.part(system.Bios)
+func (w *walk) readSettings(system resource) map[string]string {
+	bios, err := w.resolve(system.Bios)
 	if err != nil && !isMissing(err) {
 		return nil
 	}
@@ -65,9 +65,9 @@ var (
 	versionHash = regexp.MustCompile(`^[0-9a-f]{8}$`)
 )
 
-func (w *walk) readFirmware(system part) []inventory.Firmware {
-	var members []part
-	service, err := w.part(w.root.UpdateService)
+func (w *walk) readFirmware(system resource) []inventory.Firmware {
+	var members []resource
+	service, err := w.resolve(w.root.UpdateService)
 	if err == nil {
 		members, err = w.members(service.FirmwareInventory, nil)
 	}
@@ -87,7 +87,7 @@ func (w *walk) readFirmware(system part) []inventory.Firmware {
 			name = id
 		}
 		// The nodes of one board are comparable without their own names.
-		all = append(all, inventory.Firmware{Name: strings.TrimPrefix(name, baseName(w.found.path)+"."), Version: m.Version})
+		all = append(all, inventory.Firmware{Name: strings.TrimPrefix(name, baseName(w.found.Path)+"."), Version: m.Version})
 	}
 	if len(members) > 0 {
 		return all

@@ -53,7 +53,7 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	services, err := w.logServices(ofSystem, systemLogs)
 	manager, managerErr := w.manager()
 	if managerErr == nil {
-		var more []part
+		var more []resource
 		more, managerErr = w.logServices(manager.LogServices, managerLogs)
 		services = append(services, more...)
 	}
@@ -94,11 +94,11 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 }
 
 // logServices returns the logs with one of the names. Lenovo's SEL has no entries in Redfish.
-func (w *walk) logServices(collection link, names []string) ([]part, error) {
+func (w *walk) logServices(collection link, names []string) ([]resource, error) {
 	all, err := w.members(collection, func(path string) bool {
 		return slices.Contains(names, strings.ToLower(baseName(path)))
 	})
-	return slices.DeleteFunc(all, func(p part) bool { return p.Entries.Path == "" }), err
+	return slices.DeleteFunc(all, func(p resource) bool { return p.Entries.Path == "" }), err
 }
 
 // newestEntries returns the end of a log, oldest first, and the length of the log. A BMC may list the

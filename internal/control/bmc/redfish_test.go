@@ -173,7 +173,9 @@ func TestRedfishUnsupported(t *testing.T) {
 }
 
 func TestWrongMachineAdvice(t *testing.T) {
-	for reported, want := range map[Identity]string{{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "if its address is right"} {
+	for reported, want := range map[Identity]string{
+		{UUID: otherUUID}: "nothing to compare", {Serial: "S654321"}: "if its address is right",
+	} {
 		err := claim{machine: Identity{Serial: machine.Serial}}.refuse(system{Identity: reported})
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
@@ -281,6 +283,9 @@ func TestRedfishHostileResponses(t *testing.T) {
 		{"larger than 1 MiB", func(w http.ResponseWriter, _ *http.Request) {
 			for err := error(nil); err == nil; _, err = w.Write(make([]byte, 1<<16)) {
 			}
+		}},
+		{"too many values", func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `{"Members":[%s0]}`, strings.Repeat("0,", maxValues+1))
 		}},
 		{"not valid Redfish", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "<html>") }},
 		{"HTTP 500;", func(w http.ResponseWriter, r *http.Request) {

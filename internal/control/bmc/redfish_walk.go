@@ -3,76 +3,14 @@ package bmc
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 )
 
 // maxWalkRequests limits one walk. It is enough for a server with eight GPUs and no $expand.
 const maxWalkRequests = 800
-
-// A part holds what a health check or an inventory reads from any resource, or from an item of the
-// older Thermal and Power resources.
-type part struct {
-	link
-	ID, MemberID, Name, Description string
-	Status                          status
-
-	// Of a sensor.
-	Reading, ReadingCelsius, ReadingVolts *float64
-	ReadingType, ReadingUnits             string
-	Thresholds                            struct{ UpperCritical, LowerCritical struct{ Reading *float64 } }
-	UpperThresholdCritical                *float64
-	LowerThresholdCritical                *float64
-	FanName                               string
-
-	// Of a chassis and its subsystems. Fans and PowerSupplies are lists in the older resources, and links in the newer.
-	Thermal, Power, Sensors, ThermalSubsystem, PowerSubsystem link
-	LeakDetection, LeakDetectors                              link
-	Temperatures, Voltages, Redundancy                        []part
-	Fans, PowerSupplies                                       partsOrLink
-	Links                                                     struct{ ComputerSystems []link }
-
-	// Of the service root, a system or a manager.
-	Chassis, Managers, UpdateService, FirmwareInventory link
-	LogServices, Bios                                   link
-	ProtocolFeaturesSupported                           struct{ ExpandQuery struct{ NoLinks bool } }
-	BiosVersion, FirmwareVersion, Version, ManagerType  string
-	Attributes                                          map[string]json.RawMessage
-
-	// Of a log.
-	Entries            link
-	Overflow           bool
-	OverWritePolicy    string
-	MaxNumberOfRecords int
-
-	Members []part
-	Next    string `json:"Members@odata.nextLink"`
-}
-
-type status struct {
-	State, Health, HealthRollup string
-	Conditions                  []struct{ Message string }
-}
-
-type partsOrLink struct {
-	link
-	items []part
-}
-
-func (p *partsOrLink) UnmarshalJSON(data []byte) error {
-	decode(data, &p.link)
-	return decode(data, &p.items)
-}
-
-func baseName(p string) string { return cleanText(path.Base(p)) }
-
-func samePath(a, b string) bool {
-	return strings.EqualFold(strings.TrimSuffix(a, "/"), strings.TrimSuffix(b, "/"))
-}
 
 // A walk reads many resources of a BMC. It gives up on the BMC after a failure that concerns them all.
 type walk struct {
@@ -81,13 +19,16 @@ type walk struct {
 	requests int
 	failure  error
 
-	root       part
+	root       resource
 	expands    bool     // a collection can include its members
 	otherHosts []string // the paths of the BMC's other systems that are machines
 }
 
+func (d *redfishDriver) newWalk(ctx context.Context) *walk { return &walk{redfishDriver: d, ctx: ctx} }
+
+// startWalk returns a walk that knows the service root and the BMC's other machines.
 func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
-	w := &walk{redfishDriver: d, ctx: ctx}
+	w := d.newWalk(ctx)
 	if err := w.load(rootPath, &w.root); err != nil {
 		return nil, err
 	}
@@ -98,7 +39,7 @@ func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
 	}
 	for _, m := range systems.Members[:min(len(systems.Members), maxSystems)] {
 		var other resource
-		if !samePath(m.Path, d.found.path) && w.load(m.Path, &other) == nil && other.Actions.Reset.Target != "" {
+		if !samePath(m.Path, d.found.Path) && w.load(m.Path, &other) == nil && other.Actions.Reset.Target != "" {
 			w.otherHosts = append(w.otherHosts, m.Path)
 		}
 	}
@@ -126,19 +67,19 @@ func (w *walk) load(path string, into any) error {
 	return err
 }
 
-func (w *walk) part(l link) (p part, err error) {
-	err = w.load(l.Path, &p)
-	p.link = l
-	return p, err
+func (w *walk) resolve(l link) (r resource, err error) {
+	err = w.load(l.Path, &r)
+	r.link = l
+	return r, err
 }
 
 // members returns the members of a collection that wanted selects by their path. With an error, it
 // still returns those that it could read.
-func (w *walk) members(collection link, wanted func(path string) bool) (all []part, err error) {
-	var page part
+func (w *walk) members(collection link, wanted func(path string) bool) (all []resource, err error) {
+	var page resource
 	// Expanding pays only if all members are wanted.
 	if !w.expands || wanted != nil || collection.Path == "" || w.load(collection.Path+"?$expand=.", &page) != nil {
-		page, err = w.part(collection)
+		page, err = w.resolve(collection)
 	}
 	for {
 		for _, m := range page.Members {
@@ -147,7 +88,7 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []pa
 			}
 			var unread error
 			if m.ID == "" && m.Name == "" {
-				m, unread = w.part(m.link)
+				m, unread = w.resolve(m.link)
 			}
 			if unread == nil {
 				all = append(all, m)
@@ -158,7 +99,7 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []pa
 		if page.Next == "" {
 			return all, err
 		}
-		next, unread := w.part(link{page.Next})
+		next, unread := w.resolve(link{page.Next})
 		if unread == nil && next.Next == page.Next {
 			unread = errors.New("the BMC repeats one page of a list")
 		}
@@ -178,15 +119,18 @@ func (w *walk) namesOtherHost(text string) bool {
 }
 
 // manager returns the BMC's own resource. A system need not link to it.
-func (w *walk) manager() (part, error) {
+func (w *walk) manager() (resource, error) {
 	if links := w.found.Links.ManagedBy; len(links) > 0 {
-		return w.part(links[0])
+		return w.resolve(links[0])
 	}
-	managers, err := w.members(w.root.Managers, nil)
+	managers, err := w.members(link{managersPath}, nil)
+	if isMissing(err) {
+		err = nil
+	}
 	for _, m := range managers {
 		if m.ManagerType != "AuxiliaryController" {
 			return m, nil
 		}
 	}
-	return part{}, cmp.Or(err, errNotOffered)
+	return resource{}, cmp.Or(err, errNotOffered)
 }

@@ -27,6 +27,8 @@ const (
 	// LoginPause precedes the repetition of a refused login. That is the last attempt, so it is as late
 	// as a fence can afford.
 	LoginPause = 20 * time.Second
+	// StartTime is how long after a refused login the last attempt waits for a BMC that is evidently starting.
+	StartTime = 100 * time.Second
 	// MaxRefusedLogins is one less than the fewest failures after which a vendor locks an account.
 	MaxRefusedLogins = 2
 	// LockoutWindow is longer than the time for which BMCs count failed logins by default.
@@ -35,9 +37,9 @@ const (
 
 // A LoginRecord counts a BMC's refused logins across all connections and replicas.
 type LoginRecord interface {
-	// Check returns an error if another refusal could lock the account: the last MaxRefusedLogins
-	// were refused, the last of them within LockoutWindow. It may wait, after another caller was refused.
-	Check(ctx context.Context) error
+	// Check returns an error if this caller may not risk another refusal. It waits for LoginPause after
+	// a refusal. justRefused says that the last login was refused within StartTime.
+	Check(ctx context.Context) (justRefused bool, err error)
 	// Save records the outcome of a login.
 	Save(ctx context.Context, accepted bool) error
 }
@@ -90,9 +92,14 @@ func (c *caller) persist(ctx context.Context, try func(context.Context) error) e
 // read sends a request that changes nothing. It repeats that a few times, so that an operation
 // of several requests gets through a BMC that fails every other one.
 func (c *caller) read(ctx context.Context, send func(context.Context) error) error {
-	return c.repeat(ctx, send, func(attempts int, err error) bool {
-		return attempts < requestAttempts && !errors.Is(err, ErrUnreachable)
-	})
+	if c.BeforeRead != nil {
+		c.BeforeRead(ctx)
+	}
+	return c.repeat(ctx, send, mayResend)
+}
+
+func mayResend(attempts int, err error) bool {
+	return attempts < requestAttempts && !errors.Is(err, ErrUnreachable)
 }
 
 // write sends a request that changes something, if BeforeRequest still allows it. It repeats only a
@@ -143,16 +150,18 @@ func (c *caller) notConnected(err error) error {
 
 // withPassword sends a request that uses the password, unless a refusal could lock the account. A
 // busy BMC can refuse the right password, so one that has worked before gets a second attempt.
-func (c *caller) withPassword(ctx context.Context, send func() error) error {
+func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) error) error {
 	if c.refusals >= MaxRefusedLogins {
 		return errRefusedAgain
 	}
+	var justRefused bool
+	var err error
 	if c.Logins != nil && !c.loggedIn {
-		if err := c.Logins.Check(ctx); err != nil {
+		if justRefused, err = c.Logins.Check(ctx); err != nil {
 			return err
 		}
 	}
-	err := send()
+	err = send(justRefused)
 	refused := errors.Is(err, ErrCredentials)
 	if !refused && (err != nil || c.loggedIn) {
 		return err
@@ -169,10 +178,13 @@ func (c *caller) withPassword(ctx context.Context, send func() error) error {
 			return err
 		}
 	}
-	if refused && workedBefore && c.refusals < MaxRefusedLogins {
-		return &temporaryError{err, LoginPause}
+	switch {
+	case !refused || !workedBefore || c.refusals >= MaxRefusedLogins:
+		return err
+	case c.Logins != nil: // it decides whether and when
+		return Temporary(err)
 	}
-	return err
+	return &temporaryError{err, LoginPause}
 }
 
 var errRefusedAgain = fmt.Errorf("%w twice; check them, and confirm the BMC again", ErrCredentials)

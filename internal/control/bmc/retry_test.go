@@ -27,11 +27,11 @@ import (
 // memoryLogins is a LoginRecord whose window never ends.
 type memoryLogins struct{ refusals int }
 
-func (l *memoryLogins) Check(context.Context) error {
+func (l *memoryLogins) Check(context.Context) (bool, error) {
 	if l.refusals >= MaxRefusedLogins {
-		return ErrCredentials
+		return false, ErrCredentials
 	}
-	return nil
+	return l.refusals > 0, nil
 }
 
 func (l *memoryLogins) Save(_ context.Context, accepted bool) error {
@@ -203,6 +203,52 @@ func TestChangedPasswordDoesNotLockTheAccount(t *testing.T) {
 			t.Errorf("%s: %+v", name, s)
 		}
 	}
+}
+
+func TestRefusalWithAnotherStatusIsCounted(t *testing.T) {
+	for _, status := range []int{http.StatusBadRequest, http.StatusForbidden} {
+		server, _ := newServer(redfish.Traits{SessionsOnly: true, LoginRefusal: status, LockAfter: 3})
+		e := confirmed(t, server)
+		e.ActionTimeout = 10 * time.Second
+		server.SetPassword("changed")
+		for range 3 {
+			wantError(t, errorOf(Connect(t.Context(), e, machine)), ErrCredentials)
+		}
+		if s := server.State(); s.FailedLogins != 2 {
+			t.Errorf("HTTP %d: %+v", status, s)
+		}
+	}
+}
+
+func TestLastAttemptWaitsForABMCThatStarts(t *testing.T) {
+	for name, traits := range redfish.Vendors {
+		server, power := newServer(traits)
+		e, requests, logins := confirmed(t, server), 0, 0
+		server.SetFaults(redfish.Faults{Intercept: func(r *http.Request) *redfish.Answer {
+			if requests++; requests > 12 {
+				return nil
+			} else if r.URL.Path != rootPath {
+				logins++
+			}
+			return &redfish.Answer{Status: 401}
+		}})
+		if everyAction(t, e, server, power); logins != 1 {
+			t.Errorf("%s: %d logins were refused", name, logins)
+		}
+	}
+}
+
+func TestFullBMCIsWaitedFor(t *testing.T) {
+	server, power := newServer(redfish.Traits{SessionsOnly: true})
+	e, logins := confirmed(t, server), 0
+	server.SetFaults(redfish.Faults{Intercept: func(r *http.Request) *redfish.Answer {
+		if r.Method == http.MethodPost && logins < 5 {
+			logins++
+			return &redfish.Answer{Status: 400, MessageID: "Base.1.0.CreateLimitReachedForResource"}
+		}
+		return nil
+	}})
+	everyAction(t, e, server, power)
 }
 
 func TestBootModeThatCannotChange(t *testing.T) {

@@ -18,6 +18,7 @@ type statusError struct {
 	code        int
 	messageID   string
 	offersBasic bool
+	isLogin     bool // the request was to open a session
 }
 
 // messageID matches Redfish message IDs such as Base.1.8.PropertyNotWritable.
@@ -87,7 +88,7 @@ func (e *statusError) Error() string {
 		return fmt.Sprintf("the BMC is in lockdown mode (%s); turn that off", status)
 	case e.Is(errBusy):
 		return fmt.Sprintf("%v (%s); try again, and reset it if this persists", errBusy, status)
-	case e.code == http.StatusUnauthorized:
+	case e.Is(ErrCredentials):
 		return fmt.Sprintf("%v (%s); check them, and confirm the BMC again", ErrCredentials, status)
 	case e.mentions("Privilege") || e.code == http.StatusForbidden && (e.messageID == "" || e.mentions("GeneralError")):
 		return fmt.Sprintf("the BMC's account lacks a privilege (%s); give it the Operator role", status)
@@ -98,8 +99,12 @@ func (e *statusError) Error() string {
 
 func (e *statusError) Is(target error) bool {
 	isBusy := e.code == http.StatusTooManyRequests || e.code == http.StatusServiceUnavailable ||
-		e.mentions("SessionLimitExceeded", "MaximumSessions", "TemporarilyUnavailable")
-	return target == errBusy && isBusy || target == ErrCredentials && e.code == http.StatusUnauthorized && !isBusy
+		e.mentions("SessionLimitExceeded", "MaximumSessions", "CreateLimitReached", "TemporarilyUnavailable")
+	// Some BMCs refuse a password with another status. If that were not counted, it would lock the account.
+	isRefused := e.code == http.StatusUnauthorized ||
+		e.isLogin && (e.code == http.StatusBadRequest || e.code == http.StatusForbidden) &&
+			!e.mentions("PasswordChangeRequired", "License", "Privilege")
+	return target == errBusy && isBusy || target == ErrCredentials && isRefused && !isBusy
 }
 
 func (e *statusError) concernsETag() bool {

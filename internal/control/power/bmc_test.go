@@ -121,7 +121,10 @@ func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
 	})
 }
 
-var refusalsQuery = db.Define("test/refusals", `SELECT CAST(refusals AS text) FROM bmcs WHERE server_uuid = $1`)
+var (
+	refusalsQuery  = db.Define("test/refusals", `SELECT CAST(refusals AS text) FROM bmcs WHERE server_uuid = $1`)
+	refusedAtQuery = db.Define("test/refused-at", `SELECT CAST(refused_at AS text) FROM bmcs WHERE server_uuid = $1`)
+)
 
 func TestFenceOutlastsABriefRefusal(t *testing.T) {
 	t.Parallel()
@@ -140,6 +143,53 @@ func TestFenceOutlastsABriefRefusal(t *testing.T) {
 	}
 }
 
+func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	r.Advance(2 * power.HealthInterval) // a poll and a health check are due at once
+	r.waitForCheck("~.*keeps the last attempt.*")
+	r.Advance(bmc.LockoutWindow - time.Minute)
+	r.waitFor("another poll", func() bool {
+		m := Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))
+		return r.Control.Core.Now().Sub(m.ObservedAt) < time.Minute
+	})
+	if n := r.bmc.State().FailedLogins; n != 1 {
+		t.Fatalf("%d logins were refused", n)
+	}
+
+	// After the window, a poll has the first attempt again, and only that.
+	first := r.query(refusedAtQuery)
+	r.Advance(bmc.LockoutWindow)
+	r.waitFor("a second refusal", func() bool { return r.query(refusedAtQuery) != first })
+	r.bmc.SetPassword("secret")
+	r.Advance(bmc.LoginPause)
+	r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+	r.waitFor("the power-off", func() bool { return !r.power.PoweredOn() })
+	if s := r.bmc.State(); s.FailedLogins != 2 || s.Locked {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestNewPasswordEndsTheWait(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	r.Advance(time.Minute)
+	r.waitFor("a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
+	r.Advance(bmc.LoginPause)
+	r.powerOff()
+	r.request.Password = "changed"
+	r.OK(r.confirm())
+	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 2 {
+		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	}
+}
+
 func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		SetUpSite(t, s)
@@ -147,7 +197,8 @@ func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {
 		now := StartTime.Add(time.Minute)
 		poll := LeaseBMCs(t, s, now, 1)[0]
 		r := api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff, Force: true}
-		MustSucceed(t, ErrorOf(s.Power.QueueRequest(t.Context(), now, Ada, r, nil, func([]string) []api.Impact { return nil })))
+		noImpacts := func([]string) []api.Impact { return nil }
+		MustSucceed(t, ErrorOf(s.Power.QueueRequest(t.Context(), now, Ada, r, nil, noImpacts)))
 		LeaseBMCs(t, s, now, 1)
 		MustSucceed(t, s.Power.ReleaseBMC(t.Context(), now, poll, power.PowerObservation{State: api.PowerOff, At: now}, ""))
 		if b := StoredBMC(t, s, uuid); b.State == api.PowerOff || !b.LeasedUntil.After(now) {

@@ -87,14 +87,17 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 
 // callBMC carries out the lease's operation, if it has one, and then reads the power state.
 func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerObservation, error) {
-	timeout, reserve := powerPollTimeout, forPoll
+	timeout := powerPollTimeout
 	if l.Run != nil {
-		timeout, reserve = powerActionTimeout, forPerson
+		timeout = powerActionTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	controller, err := s.connectBMC(ctx, l.BMC, l.LegacyBoot, reserve)
+	controller, err := s.connectBMC(ctx, l.BMC, bmcUse{isPoll: l.Run == nil, legacyBoot: l.LegacyBoot})
 	if err != nil {
+		if l.Run != nil && !l.Run.OffAt.IsZero() { // another replica began the cycle
+			err = fmt.Errorf("%w: %w", errLeftOff, err)
+		}
 		return PowerObservation{State: api.PowerUnknown, At: s.Now()}, err
 	}
 	defer controller.Close()
@@ -134,6 +137,8 @@ func (s *Service) runPowerAction(ctx context.Context, controller bmc.Controller,
 	return fmt.Errorf("this version of musterd does not know the action %s; upgrade every musterd replica", l.Run.Action)
 }
 
+var errLeftOff = errors.New("the machine was powered off and may still be off")
+
 // cyclePower powers the machine off and on. In between it checks that the cycle is still
 // allowed, because the machine may have been expunged meanwhile. It does not use the protocols'
 // own cycle commands: several vendors lack them, and their off phase can pass between two readings.
@@ -152,7 +157,7 @@ func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l B
 		}
 	}
 	if err := controller.SetPower(ctx, api.PowerOn); err != nil {
-		return fmt.Errorf("the machine was powered off and may still be off: %w", err)
+		return fmt.Errorf("%w: %w", errLeftOff, err)
 	}
 	return nil
 }

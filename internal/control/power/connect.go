@@ -47,19 +47,24 @@ func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.I
 	return bmc.Connect(ctx, e, id)
 }
 
+// A bmcUse says what a connection is for. The zero value is for an action or a console.
+type bmcUse struct {
+	isPoll     bool // or a health check
+	legacyBoot bool // matters only to SetNextBoot
+	beforeRead func(context.Context)
+}
+
 // connectBMC logs in to a confirmed BMC and checks that it still belongs to its machine. b comes
-// from a lease or a serial session. legacyBoot matters only to SetNextBoot. The
-// controller refuses every action unless b's operation is still pending.
-func (s *Service) connectBMC(
-	ctx context.Context, b *store.BMC, legacyBoot bool, reserve loginReserve,
-) (bmc.Controller, error) {
+// from a lease or a serial session. The controller refuses every action unless b's operation is still pending.
+func (s *Service) connectBMC(ctx context.Context, b *store.BMC, use bmcUse) (bmc.Controller, error) {
 	credentials, err := s.bmcCredentials(b)
 	if err != nil {
 		return nil, err
 	}
 	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) {
 		e.Dialect = bmc.Dialect{CipherSuite: b.CipherSuite, SystemPath: b.SystemPath, Sessions: b.Sessions}
-		e.LegacyBoot, e.Logins = legacyBoot, &loginRecord{s: s, bmc: b, reserve: reserve}
+		e.LegacyBoot, e.BeforeRead = use.legacyBoot, use.beforeRead
+		e.Logins = &loginRecord{s: s, bmc: b, isPoll: use.isPoll}
 		e.BeforeRequest = func(ctx context.Context) error { return s.CheckPowerAction(ctx, b, s.MarkConnected) }
 	})
 }

@@ -1,6 +1,7 @@
 package power
 
 import (
+	"cmp"
 	"context"
 	"hash/fnv"
 	"time"
@@ -14,7 +15,7 @@ import (
 const (
 	// HealthInterval is how often a BMC is asked for its machine's health, sensors and event log.
 	HealthInterval = 5 * time.Minute
-	// healthTimeout is shorter, so that two checks of one BMC never overlap, and need no lease.
+	// healthTimeout is shorter, so that two checks of one BMC never overlap. It is also the term of a check's lease.
 	healthTimeout = 4 * time.Minute
 
 	// BIOS settings and firmware versions are read as part of a check.
@@ -30,16 +31,16 @@ const (
 var (
 	dueChecksQuery = db.Define("bmcs/due-checks", `
 SELECT bmc_id, log_cursor, inventory_due_at FROM bmcs WHERE server_uuid <> '' AND check_due_at <= $1
-ORDER BY check_due_at LIMIT $2`)
+AND leased_until <= $1 ORDER BY check_due_at LIMIT $2`)
 	scheduleCheckQuery = db.Define("bmcs/schedule-check", `UPDATE bmcs SET check_due_at = $2 WHERE bmc_id = $1`)
 	saveCheckQuery     = db.Define("bmcs/save-check",
 		`UPDATE bmcs SET log_cursor = $2, inventory_due_at = $3 WHERE bmc_id = $1`)
 	logCursorQuery = db.Define("bmcs/log-cursor", `SELECT log_cursor FROM bmcs WHERE bmc_id = $1`)
 )
 
-// A HealthCheck is one replica's turn to read a BMC. It holds no lease, so no operation waits for it.
+// A HealthCheck is one replica's turn to read a BMC. Its lease is a poll's, so no operation waits for it.
 type HealthCheck struct {
-	*store.BMC
+	BMCLease
 	logCursor      string
 	inventoryDueAt time.Time
 }
@@ -47,7 +48,7 @@ type HealthCheck struct {
 func findDueChecks(from db.Querier, now time.Time, limit int) ([]HealthCheck, error) {
 	args := []any{db.Micros(now), limit}
 	return db.Collect(from, dueChecksQuery, args, func(scan func(...any) error) (HealthCheck, error) {
-		c, inventoryDue := HealthCheck{BMC: &store.BMC{}}, int64(0)
+		c, inventoryDue := HealthCheck{BMCLease: BMCLease{BMC: &store.BMC{}}}, int64(0)
 		err := scan(&c.ID, &c.logCursor, &inventoryDue)
 		c.inventoryDueAt = db.FromMicros(inventoryDue)
 		return c, err
@@ -64,7 +65,7 @@ func nextCheck(bmcID string, now time.Time) time.Time {
 }
 
 // ClaimHealthChecks returns at most limit checks that are due, and schedules the next ones. If the replica
-// crashes, they are left out.
+// crashes, they are left out, and their leases expire.
 func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit int) (checks []HealthCheck, err error) {
 	var due []HealthCheck
 	if err := s.Read(ctx, "looking for BMCs to check", func(r *db.ReadTx) (err error) {
@@ -88,6 +89,10 @@ func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit in
 			if c.Operation.IsPending() {
 				next = t.Now.Add(powerPollInterval)
 			} else if c.Controllable() {
+				c.LeasedUntil, c.Polling = t.Now.Add(healthTimeout).Truncate(time.Microsecond), true
+				if err := t.PutBMC(c.BMC); err != nil {
+					return err
+				}
 				checks = append(checks, c)
 			}
 			if _, err := t.Exec(scheduleCheckQuery, c.ID, db.Micros(next)); err != nil {
@@ -117,7 +122,12 @@ func (s *Service) checkDueBMCs(ctx context.Context) error {
 	return err
 }
 
-func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) error {
+func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error) {
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
+		defer cancel()
+		err = cmp.Or(err, s.AbandonBMC(ctx, s.Now(), c.BMCLease))
+	}()
 	// A BMC that fails its power polls is left to them. Dead BMCs then take up no check's place.
 	if c.Failures > 1 {
 		return s.saveHealthCheck(ctx, c, bmc.Unchecked(c.logCursor, c.Error), nil)
@@ -136,7 +146,15 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) error {
 func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *bmc.Inventory) {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
-	controller, err := s.connectBMC(ctx, c.BMC, false, forHealthCheck)
+	var controller bmc.Controller
+	polledAt := c.ObservedAt
+	poll := func(ctx context.Context) { // in place of those that wait for the lease
+		if controller != nil && s.Now().Sub(polledAt) >= powerPollInterval {
+			polledAt = s.Now()
+			s.pollDuringCheck(ctx, controller, c.BMCLease)
+		}
+	}
+	controller, err := s.connectBMC(ctx, c.BMC, bmcUse{isPoll: true, beforeRead: poll})
 	if err != nil {
 		return bmc.Unchecked(c.logCursor, describeBMCError(err)), nil
 	}
@@ -147,6 +165,18 @@ func (s *Service) readHealth(ctx context.Context, c HealthCheck) (bmc.Health, *b
 	}
 	found := controller.Inventory(ctx)
 	return health, &found
+}
+
+// pollDuringCheck saves the power state. It leaves a failure to the next poll, which finds it again.
+func (s *Service) pollDuringCheck(ctx context.Context, controller bmc.Controller, l BMCLease) {
+	ctx, cancel := context.WithTimeout(ctx, lastReadingTimeout)
+	defer cancel()
+	if seen, err := s.observePower(ctx, controller); err == nil {
+		_ = s.updateLeased(ctx, s.Now(), l, func(_ *store.Tx, b *store.BMC, _ bool) error {
+			b.State, b.ObservedAt = seen.State, seen.At
+			return nil
+		})
+	}
 }
 
 // saveHealthCheck writes only if there is news. found may be nil.

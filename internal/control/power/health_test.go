@@ -80,6 +80,44 @@ func TestUnreachableBMCIsUnchecked(t *testing.T) {
 	r.waitForCheck("~.*does not answer.*")
 }
 
+func TestCheckAndPollTakeTurns(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		poweredNode(t, s, 1)
+		now := StartTime.Add(time.Minute)
+		claim := func() []power.HealthCheck {
+			return Must[[]power.HealthCheck](t)(s.Power.ClaimHealthChecks(t.Context(), now, 1))
+		}
+		poll := LeaseBMCs(t, s, now, 1)[0]
+		if len(claim()) != 0 {
+			t.Fatal("a check began during a poll")
+		}
+		MustSucceed(t, s.Power.AbandonBMC(t.Context(), now, poll))
+		check := claim()[0]
+		LeaseBMCs(t, s, now, 0)
+		MustSucceed(t, s.Power.AbandonBMC(t.Context(), now, check.BMCLease))
+		LeaseBMCs(t, s, now, 1)
+	})
+}
+
+func TestLongCheckReadsThePower(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
+	r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
+		if strings.HasSuffix(req.URL.Path, "/Thermal") {
+			r.power.PowerOff()
+			r.Advance(2 * time.Minute)
+		} else if strings.HasSuffix(req.URL.Path, "/Storage") {
+			if m, _ := r.Admin.MachinePower(req.Context(), r.uuid); m.State != api.PowerOff {
+				t.Errorf("during the check, the power is %s", m.State)
+			}
+		}
+		return nil
+	}})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+}
+
 func TestHealthChecksAreExclusiveAndSpreadOut(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		SetUpSite(t, s)

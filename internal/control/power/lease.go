@@ -319,7 +319,7 @@ func powerPollDelay(failures int) time.Duration {
 	return backoff.Delay(powerPollInterval, maxPowerBackoff, failures-1)
 }
 
-// AbandonBMC ends a lease whose calls were interrupted, such as by musterd stopping. Its
+// AbandonBMC ends a lease without a result, such as when musterd stops. Its
 // operation stays pending, for another replica or the next start.
 func (s *Service) AbandonBMC(ctx context.Context, now time.Time, l BMCLease) error {
 	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, _ bool) error {

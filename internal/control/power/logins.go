@@ -2,6 +2,7 @@ package power
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -14,61 +15,59 @@ import (
 
 var (
 	refusalsQuery     = db.Define("bmcs/refusals", `SELECT refusals, refused_at FROM bmcs WHERE bmc_id = $1`)
-	countRefusalQuery = db.Define("bmcs/count-refusal",
-		`UPDATE bmcs SET refusals = refusals + 1, refused_at = $2 WHERE bmc_id = $1`)
+	countRefusalQuery = db.Define("bmcs/count-refusal", `
+UPDATE bmcs SET refusals = CASE WHEN refused_at > $3 THEN refusals + 1 ELSE 1 END, refused_at = $2 WHERE bmc_id = $1`)
 	clearRefusalsQuery = db.Define("bmcs/clear-refusals", `UPDATE bmcs SET refusals = 0 WHERE bmc_id = $1`)
 )
 
-// A loginReserve is how long after a refused login a caller leaves the last attempt to those that a person
-// or a fence waits for. Otherwise a BMC that refuses the right password for a moment would use up both attempts.
-type loginReserve time.Duration
-
-const (
-	forPerson      loginReserve = 0
-	forPoll                     = loginReserve(powerPollInterval)
-	forHealthCheck              = loginReserve(bmc.LockoutWindow) // it could coincide with a poll
-)
-
 // A loginRecord is the bmc.LoginRecord of one connection. Polls, actions and consoles on all replicas
-// share its count, so that together they cannot lock the account. A new confirmation starts at zero.
+// share its count, so that together they cannot lock the account. The count starts at zero after an accepted
+// login, a new confirmation, or bmc.LockoutWindow without a refusal.
+//
+// Polls and health checks get only the first attempt, so that they never use up the one that a fence needs. They
+// take the same lease, and so cannot both be refused at once.
 type loginRecord struct {
 	s        *Service
 	bmc      *store.BMC
-	reserve  loginReserve
+	isPoll   bool
 	refusals int  // as Check last read it
-	paused   bool // since the last refusal, by Check or by the retry policy
+	paused   bool // since the last refusal
 }
 
-func (l *loginRecord) Check(ctx context.Context) error {
+func (l *loginRecord) Check(ctx context.Context) (justRefused bool, _ error) {
 	var micros int64
-	if err := l.s.Read(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) error {
-		_, err := r.Get(refusalsQuery, []any{l.bmc.ID}, &l.refusals, &micros)
+	var exists bool
+	if err := l.s.Read(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) (err error) {
+		exists, err = r.Get(refusalsQuery, []any{l.bmc.ID}, &l.refusals, &micros)
 		return err
 	}); err != nil {
-		return bmc.Temporary(err)
+		return false, bmc.Temporary(err)
 	}
 	at := db.FromMicros(micros)
-	switch age := max(l.s.Now().Sub(at), 0); {
-	case l.refusals == 0:
-	case l.refusals >= bmc.MaxRefusedLogins && age < bmc.LockoutWindow:
-		return fmt.Errorf("%w, so muster does not log in before %s, to keep the account from being locked; "+
-			"run muster machine bmc confirm %s",
-			bmc.ErrCredentials, at.Add(bmc.LockoutWindow).UTC().Format(time.RFC3339), l.bmc.MachineID())
-	case age < time.Duration(l.reserve):
-		return fmt.Errorf("%w; muster tries once more, and if they have changed, run muster machine bmc confirm %s",
-			bmc.ErrCredentials, l.bmc.MachineID())
+	age, until := max(l.s.Now().Sub(at), 0), at.Add(bmc.LockoutWindow).UTC().Format(time.RFC3339)
+	switch {
+	case !exists: // its password may be outdated, and a refusal could not be counted
+		return false, errors.New("the BMC was removed or confirmed again meanwhile")
+	case l.refusals == 0 || age >= bmc.LockoutWindow:
+		return false, nil
+	case l.refusals >= bmc.MaxRefusedLogins:
+		return false, fmt.Errorf("%w, so muster does not log in before %s, to keep the account from being locked; "+
+			"run muster machine bmc confirm %s", bmc.ErrCredentials, until, l.bmc.MachineID())
+	case l.isPoll:
+		return false, fmt.Errorf("%w, so until %s muster keeps the last attempt for an action or a fence; "+
+			"to end that, run muster machine bmc confirm %s", bmc.ErrCredentials, until, l.bmc.MachineID())
 	case age < bmc.LoginPause && !l.paused:
 		if err := ctxtime.Sleep(ctx, bmc.LoginPause-age); err != nil {
-			return err
+			return false, err
 		}
 		l.paused = true
 		return l.Check(ctx)
 	}
-	return nil
+	return age < bmc.StartTime, nil
 }
 
 func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
-	if l.paused = !accepted; accepted && l.refusals == 0 {
+	if l.paused = false; accepted && l.refusals == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
@@ -77,7 +76,7 @@ func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 		if accepted {
 			_, err = t.Exec(clearRefusalsQuery, l.bmc.ID)
 		} else {
-			_, err = t.Exec(countRefusalQuery, l.bmc.ID, db.Micros(t.Now))
+			_, err = t.Exec(countRefusalQuery, l.bmc.ID, db.Micros(t.Now), db.Micros(t.Now.Add(-bmc.LockoutWindow)))
 		}
 		return err
 	})

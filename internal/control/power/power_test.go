@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/store"
@@ -78,6 +79,27 @@ func TestExpectedMachineKeepsItsBMC(t *testing.T) {
 	Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(ctx, registered.UUID, api.OwnershipRequest{Ownership: api.FleetOwned}))
 	MustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{registered.UUID}, Action: api.PowerActionOff}))
 }
+
+func TestImportedMachineIsCheckedOnceItRegisters(t *testing.T) {
+	s, m := NewFixture(t, SQLiteURL(t)), MachineNo(1)
+	SetUpSite(t, s)
+	MustImport(t, s, api.ExpectedRow{Serial: m.Serial, Hostname: "a"})
+	ConfirmBMC(t, s, ExpectedByHostname(t, s, "a").ID)
+	checks := func() int {
+		return len(Must[[]power.HealthCheck](t)(s.Power.ClaimHealthChecks(t.Context(), StartTime, 1)))
+	}
+	before := checks()
+	// It may have been checked under a registration that has expired.
+	MustSucceed(t, s.Power.Write(t.Context(), "testing", StartTime, Ada, func(t *store.Tx) error {
+		return ErrorOf(t.Exec(postponeChecksQuery, db.Micros(StartTime.Add(time.Hour))))
+	}))
+	AnnounceAndSurvey(t, s, m, StartTime)
+	if after := checks(); before != 0 || after != 1 {
+		t.Errorf("%d checks before the registration, and %d after it", before, after)
+	}
+}
+
+var postponeChecksQuery = db.Define("test/postpone-checks", `UPDATE bmcs SET check_due_at = $1`)
 
 func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {

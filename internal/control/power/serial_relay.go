@@ -50,7 +50,7 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 		stop(serialProblem(serial, errors.New("its BMC did not answer in time; check that IPMI over LAN is enabled")))
 	})
 	defer slow.Stop()
-	controller, err := op.connectBMC(relay, serial.BMC, false, forPerson)
+	controller, err := op.connectBMC(relay, serial.BMC, bmcUse{})
 	var console io.ReadWriteCloser
 	if err == nil {
 		defer controller.Close()

@@ -29,14 +29,17 @@ var (
 	bmcOfMachineQuery  = db.Define("bmcs/of-machine", SelectBMCs+` WHERE server_uuid = $1 AND server_uuid <> ''`)
 	bmcOfExpectedQuery = db.Define("bmcs/of-expected", SelectBMCs+` WHERE expected_id = $1 AND expected_id <> ''`)
 	putBMCQuery        = db.Define("bmcs/put", `
-INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, pending, due_at, leased_until,
- polling)
+INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation,
+ pending, due_at, leased_until, polling)
 VALUES (`+Placeholders(1, 14)+`)
 ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
  operation = $10, pending = $11, due_at = $12, leased_until = $13, polling = $14`)
-	DeleteBMCQuery         = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
-	dropOwnershipQuery     = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
-	openFenceQuery         = db.Define("fences/open", `UPDATE nodes SET fence = 'pending', fence_since = $2 WHERE node_id = $1`)
+	DeleteBMCQuery     = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
+	dropOwnershipQuery = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
+	openFenceQuery     = db.Define("fences/open",
+		`UPDATE nodes SET fence = 'pending', fence_since = $2 WHERE node_id = $1`)
+	restartChecksQuery = db.Define("bmcs/restart-checks",
+		`UPDATE bmcs SET check_due_at = 0, inventory_due_at = 0, log_cursor = '' WHERE bmc_id = $1`)
 	detachRevokedKeysQuery = db.Define("revoked-keys/detach", `UPDATE revoked_keys SET node_id = '' WHERE server_uuid = $1`)
 )
 
@@ -98,8 +101,8 @@ func ScanBMC(scan func(...any) error) (*BMC, error) {
 	b := new(BMC)
 	var document, operation string
 	var observed, due, leased int64
-	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed, &b.Error, &b.Failures, &operation, &due, &leased,
-		&b.Polling, &b.Ownership, &b.Hostname); err != nil {
+	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed,
+		&b.Error, &b.Failures, &operation, &due, &leased, &b.Polling, &b.Ownership, &b.Hostname); err != nil {
 		return nil, err
 	}
 	b.ObservedAt, b.DueAt, b.LeasedUntil = db.FromMicros(observed), db.FromMicros(due), db.FromMicros(leased)
@@ -206,6 +209,10 @@ func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 	}
 	if own, err := FindBMC(t, r.ServerUUID); err != nil || own != nil {
 		return cmp.Or(err, t.RemoveBMC(b, "its machine already has a BMC"))
+	}
+	// The conditions of an earlier registration were deleted with it, so the event log is read anew.
+	if _, err := t.Exec(restartChecksQuery, b.ID); err != nil {
+		return err
 	}
 	b.ServerUUID = r.ServerUUID
 	return t.PutBMC(b)

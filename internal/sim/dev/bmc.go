@@ -50,7 +50,7 @@ func (d *Dev) openBMC(m *machine) error {
 	}
 	m.bmc = redfish.New(redfish.Config{
 		UUID: m.hw.UUID, Serial: m.hw.Serial, Username: BMCUser, Password: password, Machine: &m.power, IPMIPort: ipmiPort,
-		IsHot: while(".hot"), ReportsBoard: while(".board"),
+		IsHot: while(".hot"), DriveFails: while(".drive"), ReportsBoard: while(".board"),
 	})
 	m.bmcServer = httptest.NewUnstartedServer(m.bmc)
 	m.bmcServer.Config.ErrorLog = log.New(io.Discard, "", 0) // a probe ends after the handshake

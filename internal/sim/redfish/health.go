@@ -12,6 +12,8 @@ import (
 const (
 	chassisListPath = rootPath + "/Chassis"
 	thermalPath     = chassisPath + "/Thermal"
+	storagePath     = systemPath + "/Storage"
+	raidPath        = storagePath + "/RAID"
 	// criticalCelsius is the upper critical threshold of the processor's sensor.
 	criticalCelsius = 90
 )
@@ -46,7 +48,7 @@ func (s *Server) health() object {
 	return object{"State": "Enabled", "Health": "OK"}
 }
 
-// healthDocument returns a resource with sensors or logs, or nil.
+// healthDocument returns a resource with sensors, drives or logs, or nil.
 func (s *Server) healthDocument(path string, query url.Values) object {
 	switch log := s.logPath(); path {
 	case chassisListPath:
@@ -57,6 +59,17 @@ func (s *Server) healthDocument(path string, query url.Values) object {
 			"Name": "CPU1 Temp", "ReadingCelsius": s.celsius(), "UpperThresholdCritical": criticalCelsius,
 			"Status": s.health(),
 		}}}
+	case storagePath:
+		return object{"Members": []object{link(raidPath)}}
+	case raidPath:
+		return object{"Name": "RAID controller", "Drives": []object{link(raidPath + "/0"), link(raidPath + "/1")}}
+	case raidPath + "/0", raidPath + "/1":
+		bay := path[len(path)-1:]
+		return object{
+			"Name": "Bay " + bay, "SerialNumber": s.config.Serial + "-R" + bay,
+			"Status":           object{"State": "Enabled", "Health": "OK"},
+			"FailurePredicted": bay == "1" && s.config.DriveFails != nil && s.config.DriveFails(),
+		}
 	case systemPath + "/LogServices", managerPath + "/LogServices":
 		if !strings.HasPrefix(log, path) {
 			return object{"Members": []object{}}

@@ -41,6 +41,8 @@ type Config struct {
 	IPMIPort           int // the port that it names for IPMI, if any
 	// IsHot, if set, says whether the processor is too hot.
 	IsHot func() bool
+	// DriveFails, if set, says whether the second of the two drives behind a RAID controller predicts its failure.
+	DriveFails func() bool
 	// ReportsBoard, if set, says whether it reports only the serial number of its board.
 	ReportsBoard func() bool
 	// Recording, if set, is served in place of the simulator's own resources and identity. Machine is
@@ -65,6 +67,8 @@ type Traits struct {
 	Dell           bool     // the manufacturer is Dell, whose IndicatorLED is Lit when idle
 	ChassisLight   bool     // the light belongs to the chassis
 	SessionsOnly   bool     // no Basic authentication
+	LoginRefusal   int      // the status for a wrong password when opening a session; 0 for 401
+	SessionByName  bool     // a session's Location has the BMC's host name
 	HiddenBasic    bool     // Basic authentication works, but a refusal does not offer it
 	RefusesIfMatch bool     // it sends an ETag, and refuses every PATCH with If-Match
 	BootMode       string   // BootSourceOverrideMode at first; empty if there is no such property
@@ -84,13 +88,14 @@ var Vendors = map[string]Traits{
 	"dell": {SerialInSKU: true, Dell: true, IndicatorLED: "Blinking", Transition: 2, BootMode: "UEFI", HiddenBasic: true,
 		Log: "manager/Sel", NewestFirst: true},
 	"hpe": {ResetTypes: []string{"On", "ForceOff", "PushPowerButton"}, IndicatorLED: "Lit", SessionsOnly: true,
-		BootMode: "UEFI", FixedBootMode: true, Log: "system/IML"},
+		BootMode: "UEFI", FixedBootMode: true, Log: "system/IML", SessionByName: true},
 	"lenovo": {ResetTypes: []string{"On", "ForceOn", "ForceOff"}, Settings: true, ETags: true, IndicatorLED: "Blinking",
 		Log: "system/PlatformLog"},
 	"supermicro": {ActionInfo: true, SwappedUUID: true, IndicatorLED: "Blinking", ChassisLight: true,
 		BootMode: "Legacy", LockAfter: 3, Log: "system/Log1"},
 	"asrock": {BootMode: "UEFI", NeedsBootMode: true, RefusesIfMatch: true},
-	"dgx":    {ResetTypes: []string{"ForceOn", "ForceOff"}, ActionInfo: true, GPUBoard: true, Settings: true, BootInSettings: true, ETags: true, StrongETags: true},
+	"dgx": {ResetTypes: []string{"ForceOn", "ForceOff"}, ActionInfo: true, GPUBoard: true, Settings: true,
+		BootInSettings: true, ETags: true, StrongETags: true},
 }
 
 // Faults are the ways in which a BMC fails.

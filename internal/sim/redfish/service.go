@@ -179,14 +179,16 @@ func (s *Server) authenticate(r *http.Request) bool {
 func (s *Server) logIn(w http.ResponseWriter, body request) *Answer {
 	const maxSessions = 4
 	if !s.checkPassword(body.UserName, body.Password) {
-		return refuse(http.StatusUnauthorized, "NoValidSession")
+		return refuse(cmp.Or(s.config.Traits.LoginRefusal, http.StatusUnauthorized), "NoValidSession")
 	}
 	if len(s.sessions) == maxSessions {
 		return refuse(http.StatusServiceUnavailable, "SessionLimitExceeded")
 	}
 	path := fmt.Sprintf("%s/%d", sessionsPath, s.state.Requests)
 	s.sessions[path] = rand.Text()
-	w.Header().Set("Location", path)
+	if w.Header().Set("Location", path); s.config.Traits.SessionByName {
+		w.Header().Set("Location", "https://bmc.invalid"+path)
+	}
 	w.Header().Set("X-Auth-Token", s.sessions[path])
 	w.WriteHeader(http.StatusCreated)
 	return nil
@@ -252,7 +254,8 @@ func (s *Server) system() object {
 	doc := object{
 		"UUID": s.config.UUID, "SerialNumber": s.config.Serial, "Manufacturer": "muster", "Model": "simulated server",
 		"PowerState": s.powerState(), "Boot": boot, "Status": s.health(), "LogServices": link(systemPath + "/LogServices"),
-		"Actions": object{"#ComputerSystem.Reset": reset}, "Links": object{"Chassis": []object{link(chassisPath)}, "ManagedBy": []object{link(managerPath)}},
+		"Actions": object{"#ComputerSystem.Reset": reset}, "Storage": link(storagePath),
+		"Links": object{"Chassis": []object{link(chassisPath)}, "ManagedBy": []object{link(managerPath)}},
 	}
 	if traits.SwappedUUID {
 		doc["UUID"] = strings.ToUpper(api.SwapUUID(s.config.UUID))

@@ -1,0 +1,250 @@
+package bmc
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+func (d *redfishDriver) isDell() bool { return strings.HasPrefix(d.found.Manufacturer, "Dell") }
+
+func (d *redfishDriver) power(ctx context.Context) (api.PowerState, error) {
+	system, err := d.system(ctx)
+	if err != nil {
+		return api.PowerUnknown, err
+	}
+	switch strings.ToLower(system.PowerState) {
+	case "on":
+		return api.PowerOn, nil
+	case "off":
+		return api.PowerOff, nil
+	case "poweringon", "poweringoff", "reset":
+		return api.PowerTransitioning, nil
+	}
+	return api.PowerUnknown, mismatchf(
+		"the BMC reports the power state as %q, which is neither on nor off; check the machine", cleanText(system.PowerState))
+}
+
+// redfishResets lacks PushPowerButton: it toggles, so a repeated request would undo itself.
+var redfishResets = map[powerRequest][]string{
+	powerOn:  {"On", "ForceOn"},
+	powerOff: {"ForceOff"},
+	shutDown: {"GracefulShutdown"},
+}
+
+// allows reports whether a list of allowable values, which may be missing, has value.
+func allows(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
+
+func (d *redfishDriver) requestPower(ctx context.Context, r powerRequest) error {
+	system, err := d.system(ctx)
+	if err != nil {
+		return err
+	}
+	allowed, target := d.resetTypes(ctx, system), system.Actions.Reset.Target
+	err = fmt.Errorf("reset type %s is %w by this BMC; use IPMI", redfishResets[r][0], ErrUnsupported)
+	for _, kind := range redfishResets[r] {
+		if target == "" || !allows(allowed, kind) {
+			continue
+		}
+		err = d.change(ctx, request{method: http.MethodPost, path: target, body: map[string]string{"ResetType": kind}})
+		if isTemporary(err) || !isRefusal(err) {
+			break
+		}
+	}
+	return err
+}
+
+// resetTypes returns the reset types that a system allows, or nil if it does not say.
+// Supermicro and NVIDIA list them only in a separate ActionInfo.
+func (d *redfishDriver) resetTypes(ctx context.Context, system *resource) []string {
+	reset := system.Actions.Reset
+	if len(reset.Allowed) > 0 || reset.ActionInfo == "" {
+		return reset.Allowed
+	}
+	if info, err := d.get(ctx, reset.ActionInfo); err == nil {
+		for _, p := range info.Parameters {
+			if p.Name == "ResetType" {
+				return p.AllowableValues
+			}
+		}
+	}
+	return nil
+}
+
+// A patch is one way to ask for a change of a resource that was just read.
+type patch struct {
+	resource *resource
+	change   map[string]any
+}
+
+// patchAny sends the patches until the BMC accepts one, and returns that. If it refuses all, the error
+// is that of a refusal that may pass, or else of the first.
+func (d *redfishDriver) patchAny(ctx context.Context, patches []patch) (_ patch, refusal error) {
+	for _, p := range patches {
+		err := d.patch(ctx, p)
+		if !isRefusal(err) {
+			return p, err
+		}
+		if refusal == nil || isTemporary(err) && !isTemporary(refusal) {
+			refusal = err
+		}
+	}
+	return patch{}, refusal
+}
+
+// patch tries each form of If-Match. Some BMCs require the ETag, some refuse the weak one that they
+// sent themselves, and some refuse the header.
+func (d *redfishDriver) patch(ctx context.Context, p patch) (err error) {
+	etags := []string{"", "*"}
+	if etag := p.resource.ETag; etag != "" {
+		etags = slices.Compact([]string{etag, strings.TrimPrefix(etag, "W/"), "*", ""})
+	}
+	for _, etag := range etags {
+		r := request{method: http.MethodPatch, path: p.resource.Path, body: p.change}
+		if etag != "" {
+			r.header = http.Header{"If-Match": {etag}}
+		}
+		if err = d.change(ctx, r); statusOf(err) == nil || !statusOf(err).concernsETag() {
+			break
+		}
+	}
+	return err
+}
+
+var redfishBootTargets = map[api.BootDevice]string{
+	api.BootDeviceNetwork: "Pxe", api.BootDeviceDisk: "Hdd", api.BootDeviceSetup: "BiosSetup",
+}
+
+// bootPlaces returns the resources that may take a boot override. A system with pending settings
+// takes it either there (DGX) or directly (Lenovo). The settings come first if they have the property.
+func (d *redfishDriver) bootPlaces(ctx context.Context, system *resource) ([]*resource, error) {
+	path := system.Settings.SettingsObject.Path
+	if path == "" {
+		return []*resource{system}, nil
+	}
+	switch settings, err := d.get(ctx, path); {
+	case isTemporary(err):
+		return nil, err
+	case err != nil:
+		return []*resource{system}, nil
+	case settings.Boot.Target != nil:
+		return []*resource{settings, system}, nil
+	default:
+		return []*resource{system, settings}, nil
+	}
+}
+
+// bootMode returns the mode in which the override must boot.
+func (d *redfishDriver) bootMode(place, system *resource) string {
+	want, current := "UEFI", cmp.Or(place.Boot.Mode, system.Boot.Mode)
+	if d.LegacyBoot {
+		want = "Legacy"
+	}
+	// On a Dell the property is the BIOS setting itself, and a change would outlast the next boot.
+	if current != "" && (d.isDell() || !allows(place.Boot.AllowedModes, want)) {
+		return current
+	}
+	return want
+}
+
+func (d *redfishDriver) requestNextBoot(ctx context.Context, device api.BootDevice) (readBack, error) {
+	system, err := d.system(ctx)
+	if err != nil {
+		return nil, err
+	}
+	places, err := d.bootPlaces(ctx, system)
+	if err != nil {
+		return nil, err
+	}
+	first, target := places[0], redfishBootTargets[device]
+	allowed := first.Boot.Allowed
+	if len(allowed) == 0 {
+		allowed = system.Boot.Allowed
+	}
+	if first.Boot.Target == nil && first.Boot.Enabled == "" && len(allowed) == 0 || !allows(allowed, target) {
+		return nil, fmt.Errorf("boot target %s is %w by this BMC; change the boot order in the firmware", target, ErrUnsupported)
+	}
+	// Some BMCs refuse a request that names the mode, and others one that does not.
+	plain := map[string]string{"BootSourceOverrideTarget": target, "BootSourceOverrideEnabled": "Once"}
+	withMode, mode := maps.Clone(plain), d.bootMode(first, system)
+	withMode["BootSourceOverrideMode"] = mode
+	forms, current := []map[string]string{plain, withMode}, cmp.Or(first.Boot.Mode, system.Boot.Mode)
+	changesMode := current != "" && current != mode
+	if changesMode {
+		forms = forms[1:]
+	}
+	var patches []patch
+	for _, place := range places {
+		for _, form := range forms {
+			patches = append(patches, patch{place, map[string]any{"Boot": form}})
+		}
+	}
+	accepted, err := d.patchAny(ctx, patches)
+	if changesMode && isRefusal(err) && !isTemporary(err) {
+		return nil, fmt.Errorf("the BMC's boot mode is %q, and it refuses %s (%s); change the mode in the firmware",
+			cleanText(current), mode, statusOf(err).status())
+	}
+	return func(ctx context.Context) error {
+		r, err := d.get(ctx, accepted.resource.Path)
+		if err != nil {
+			return d.whileStarting(err)
+		}
+		b, got := r.Boot, strings.Trim(string(r.Boot.Target), `"`)
+		if got != target || b.Enabled != "Once" || b.Mode != "" && b.Mode != mode {
+			return mismatchf("the boot override is %q", cleanText(got+" "+b.Enabled+" "+b.Mode))
+		}
+		return nil
+	}, err
+}
+
+// requestIdentify uses the system's light, or else that of its chassis. IndicatorLED is the
+// older property, and vendors accept only one of its two values for on.
+func (d *redfishDriver) requestIdentify(ctx context.Context, on bool) (readBack, error) {
+	r, err := d.system(ctx)
+	if err == nil && r.LocationIndicatorActive == nil && r.IndicatorLED == "" && len(r.Links.Chassis) > 0 {
+		r, err = d.get(ctx, r.Links.Chassis[0].Path)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var patches []patch
+	add := func(property string, value any) { patches = append(patches, patch{r, map[string]any{property: value}}) }
+	if r.LocationIndicatorActive != nil {
+		add("LocationIndicatorActive", on)
+	}
+	if r.IndicatorLED != "" && on {
+		add("IndicatorLED", "Blinking")
+		add("IndicatorLED", "Lit")
+	} else if r.IndicatorLED != "" {
+		add("IndicatorLED", "Off")
+	}
+	if len(patches) == 0 {
+		return nil, fmt.Errorf("an identify light is %w by this BMC", ErrUnsupported)
+	}
+	accepted, err := d.patchAny(ctx, patches)
+	return func(ctx context.Context) error {
+		now, err := d.get(ctx, r.Path)
+		if err != nil {
+			return d.whileStarting(err)
+		}
+		done := now.IndicatorLED == accepted.change["IndicatorLED"]
+		if !on && d.isDell() {
+			done = done || now.IndicatorLED == "Lit" // a steady light is Dell's normal state
+		}
+		if accepted.change["LocationIndicatorActive"] != nil {
+			done = now.LocationIndicatorActive != nil && *now.LocationIndicatorActive == on
+		}
+		if !done {
+			return errLightUnchanged
+		}
+		return nil
+	}, err
+}
+
+const errLightUnchanged = mismatch("the light has not changed")

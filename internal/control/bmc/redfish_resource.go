@@ -1,0 +1,123 @@
+package bmc
+
+import (
+	"encoding/json"
+	"errors"
+	"path"
+	"strings"
+)
+
+type link struct {
+	Path string `json:"@odata.id"`
+}
+
+// A resource holds the properties that muster reads from any Redfish resource, or from an item of one.
+type resource struct {
+	link
+	ETag                                         string `json:"@odata.etag"`
+	ID, MemberID, Name, Description              string
+	UUID, SerialNumber, SKU, Manufacturer, Model string
+	Status                                       status
+	Links                                        struct {
+		Chassis, ManagedBy, ComputerSystems []link
+		Sessions                            link
+	}
+
+	// Of a collection.
+	Members []resource
+	Next    string `json:"Members@odata.nextLink"`
+
+	// Of a system, its pending settings, or the ActionInfo of its reset.
+	PowerState              string
+	LocationIndicatorActive *bool
+	IndicatorLED            string
+	Boot                    struct {
+		Target       json.RawMessage `json:"BootSourceOverrideTarget"`
+		Enabled      string          `json:"BootSourceOverrideEnabled"`
+		Mode         string          `json:"BootSourceOverrideMode"`
+		Allowed      []string        `json:"BootSourceOverrideTarget@Redfish.AllowableValues"`
+		AllowedModes []string        `json:"BootSourceOverrideMode@Redfish.AllowableValues"`
+	}
+	Actions struct {
+		Reset struct {
+			Target     string
+			Allowed    []string `json:"ResetType@Redfish.AllowableValues"`
+			ActionInfo string   `json:"@Redfish.ActionInfo"`
+		} `json:"#ComputerSystem.Reset"`
+	}
+	Settings   struct{ SettingsObject link } `json:"@Redfish.Settings"`
+	Parameters []struct {
+		Name            string
+		AllowableValues []string
+	}
+
+	// Of the service root, a system, a manager, or what they link to.
+	UpdateService, FirmwareInventory, NetworkProtocol  link
+	Chassis, LogServices, Bios, Storage, SimpleStorage link
+	ProtocolFeaturesSupported                          struct{ ExpandQuery struct{ NoLinks bool } }
+	BiosVersion, FirmwareVersion, Version              string
+	ManagerType, DateTime                              string
+	Attributes                                         map[string]json.RawMessage
+	IPMI                                               struct{ Port uint16 }
+
+	// Of a sensor.
+	Reading, ReadingCelsius, ReadingVolts *float64
+	ReadingType, ReadingUnits             string
+	Thresholds                            struct{ UpperCritical, LowerCritical struct{ Reading *float64 } }
+	UpperThresholdCritical                *float64
+	LowerThresholdCritical                *float64
+	FanName                               string
+
+	// Of a chassis and its subsystems. Fans and PowerSupplies are lists in older resources, and links in newer ones.
+	Thermal, Power, Sensors, ThermalSubsystem, PowerSubsystem link
+	LeakDetection, LeakDetectors                              link
+	Temperatures, Voltages, Redundancy                        []resource
+	Fans, PowerSupplies                                       itemsOrLink
+
+	// Of a storage subsystem or a drive.
+	Drives           []link
+	Devices          []resource
+	FailurePredicted *bool
+	PhysicalLocation struct{ PartLocation struct{ ServiceLabel string } }
+
+	// Of a log.
+	Entries            link
+	Overflow           bool
+	OverWritePolicy    string
+	MaxNumberOfRecords int
+}
+
+func (r *resource) asSystem() system {
+	return system{baseName(r.Path), Identity{cleanText(r.UUID), cleanText(r.SerialNumber)}, r.SKU}
+}
+
+type status struct {
+	State, Health, HealthRollup string
+	Conditions                  []struct{ Message string }
+}
+
+type itemsOrLink struct {
+	link
+	items []resource
+}
+
+func (p *itemsOrLink) UnmarshalJSON(data []byte) error {
+	decode(data, &p.link)
+	return decode(data, &p.items)
+}
+
+func baseName(p string) string { return cleanText(path.Base(p)) }
+
+func samePath(a, b string) bool {
+	return strings.EqualFold(strings.TrimSuffix(a, "/"), strings.TrimSuffix(b, "/"))
+}
+
+var errNotRedfish = errors.New("the response is not valid Redfish; check the address and the protocol")
+
+// decode leaves a property of the wrong type empty, and still decodes the others.
+func decode(body []byte, into any) error {
+	if err := json.Unmarshal(body, into); err != nil && !errors.As(err, new(*json.UnmarshalTypeError)) {
+		return errNotRedfish
+	}
+	return nil
+}

@@ -1,0 +1,146 @@
+package bmc
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+)
+
+// send makes one attempt at a request, with the password or in a session.
+func (d *redfishDriver) send(ctx context.Context, r request) (resp response, err error) {
+	header := http.Header{}
+	maps.Copy(header, r.header)
+	r.header = header
+	if d.useSessions {
+		return d.sendInSession(ctx, r)
+	}
+	header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(d.Username+":"+d.Password)))
+	resp, err = d.sendPassword(ctx, r)
+	if s := statusOf(err); errors.Is(err, ErrCredentials) && s != nil && !s.offersBasic {
+		// The BMC may have only sessions. Trying one is the second attempt that the policy allows.
+		d.useSessions = true
+		if d.Logins == nil && !isTemporary(err) {
+			header.Del("Authorization")
+			return d.sendInSession(ctx, r)
+		}
+	}
+	return resp, err
+}
+
+// sendPassword sends a request that has the password. After a refusal it first asks for the service root,
+// which needs none: a BMC that refuses even that is starting, and would waste the last attempt.
+func (d *redfishDriver) sendPassword(ctx context.Context, r request) (resp response, err error) {
+	err = d.withPassword(ctx, func(justRefused bool) (err error) {
+		if justRefused {
+			_, err := d.transport.send(ctx, request{method: http.MethodGet, path: rootPath})
+			if errors.Is(err, ErrCredentials) {
+				return Temporary(fmt.Errorf("%w: it refuses every request, as one does while it starts", errBusy))
+			} else if isTemporary(err) {
+				return err
+			}
+		}
+		resp, err = d.transport.send(ctx, r)
+		if s := statusOf(err); s != nil {
+			s.isLogin = d.useSessions
+		}
+		return err
+	})
+	return resp, err
+}
+
+func (d *redfishDriver) sendInSession(ctx context.Context, r request) (response, error) {
+	if d.token == "" {
+		if err := d.openSession(ctx); err != nil {
+			return response{}, err
+		}
+	}
+	r.header.Set("X-Auth-Token", d.token)
+	resp, err := d.transport.send(ctx, r)
+	if errors.Is(err, ErrCredentials) {
+		d.closeSession(ctx) // in case it still exists
+		return resp, Temporary(fmt.Errorf("%w: it has ended muster's session (%s)", errBusy, statusOf(err).status()))
+	}
+	return resp, err
+}
+
+func (d *redfishDriver) openSession(ctx context.Context) error {
+	resp, err := d.transport.send(ctx, request{method: http.MethodGet, path: rootPath})
+	var root resource
+	if isTemporary(err) {
+		return err
+	} else if err == nil && decode(resp.body, &root) == nil && root.Links.Sessions.Path == "" {
+		d.useSessions = false
+		return Temporary(fmt.Errorf("%w; check them, and confirm the BMC again", ErrCredentials))
+	}
+	login := request{
+		method: http.MethodPost, path: cmp.Or(root.Links.Sessions.Path, rootPath+"SessionService/Sessions"),
+		body: map[string]string{"UserName": d.Username, "Password": d.Password},
+	}
+	if resp, err = d.sendPassword(ctx, login); err != nil {
+		return err
+	}
+	// Sessions that are never deleted would leave none for a fence. Location may be missing, or have the BMC's name.
+	var session link
+	decode(resp.body, &session)
+	if u, err := url.Parse(cmp.Or(resp.header.Get("Location"), session.Path)); err == nil {
+		d.sessionPath = u.EscapedPath()
+	}
+	if d.token = resp.header.Get("X-Auth-Token"); d.token == "" {
+		return errNotRedfish
+	}
+	return nil
+}
+
+func (d *redfishDriver) closeSession(ctx context.Context) error {
+	r := request{method: http.MethodDelete, path: d.sessionPath, header: http.Header{"X-Auth-Token": {d.token}}}
+	if d.sessionPath, d.token = "", ""; r.path == "" {
+		return nil
+	}
+	// This is no read, whose BeforeRead could open another session.
+	return d.repeat(ctx, func(ctx context.Context) error { return errorOf(d.transport.send(ctx, r)) }, mayResend)
+}
+
+// fetch reads the resource at path into a struct, and returns the ETag of the response.
+func (d *redfishDriver) fetch(ctx context.Context, path string, into any) (etag string, _ error) {
+	var resp response
+	if err := d.read(ctx, func(ctx context.Context) (err error) {
+		resp, err = d.send(ctx, request{method: http.MethodGet, path: path})
+		return err
+	}); err != nil {
+		return "", err
+	}
+	return resp.header.Get("ETag"), decode(resp.body, into)
+}
+
+func (d *redfishDriver) get(ctx context.Context, path string) (*resource, error) {
+	r := new(resource)
+	etag, err := d.fetch(ctx, path, r)
+	if err != nil {
+		return nil, err
+	}
+	r.Path, r.ETag = path, cmp.Or(etag, r.ETag)
+	return r, nil
+}
+
+// change sends a request that changes something. A BMC that is in the wrong state refuses that with
+// all kinds of statuses, so a refusal is final only if it names a fault of the request.
+func (d *redfishDriver) change(ctx context.Context, r request) error {
+	err := d.write(ctx, func(ctx context.Context) error { return errorOf(d.send(ctx, r)) })
+	if s := statusOf(err); s != nil && s.mayDependOnState() {
+		return Temporary(err)
+	}
+	return err
+}
+
+func (d *redfishDriver) close(ctx context.Context) error {
+	defer d.transport.next.CloseIdleConnections()
+	if d.ipmi != nil {
+		logOut(d.ipmi)
+	}
+	return d.closeSession(ctx)
+}
