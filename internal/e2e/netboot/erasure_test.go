@@ -119,7 +119,7 @@ func TestLabErasure(t *testing.T) {
 func (g *erasureGuest) checkHolders() {
 	const lvm = "lvm %s --config 'activation{udev_sync=0 udev_rules=0} devices{obtain_device_list_from_udev=0}' -qq"
 	refused := func(holder string) { g.t.Helper(); g.fails("$a", api.ErasureReasonInUse, holder) }
-	g.run("a=$(disk STACKED); b=$(disk PARTNER); export DM_DISABLE_UDEV=1 MDADM_NO_UDEV=1; modprobe -a raid1 dm-crypt")
+	g.run("a=$(disk STACKED); b=$(disk PARTNER); export DM_DISABLE_UDEV=1 MDADM_NO_UDEV=1; modprobe -a raid1 dm-crypt crypto_null")
 	g.run("echo , | sfdisk -q $a && mdadm -q --create /dev/md0 --run --assume-clean -e1.2 -l1 -n2 ${a}1 $b")
 	refused("/dev/md0, which also uses /dev/vd")
 	g.run("mdadm -q --stop /dev/md0 && mdadm --zero-superblock ${a}1 $b")
@@ -183,7 +183,10 @@ func (g *erasureGuest) buildImage() {
 	c := exec.CommandContext(g.ctx, "sh", append([]string{"-c", script, g.Dir}, guestTools...)...)
 	c.Stderr = t.Output()
 	initrd := must[[]byte](t)(c.Output())
-	dir := must[string](t)(image.Build(g.ctx, image.Options{Name: "erasure", InitrdOnly: true, Out: g.Path("image"), Cache: labCache(), Host: g.Path("erase")}))
+	dir := must[string](t)(image.Build(g.ctx, image.Options{
+		Name: "erasure", InitrdOnly: true, Modules: []string{"crypto_null"},
+		Out: g.Path("image"), Cache: labCache(), Host: g.Path("erase"),
+	}))
 	built, blobs, err := image.ReadDir(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -218,7 +221,9 @@ func (g *erasureGuest) powerOn(swapped bool) {
 	g.run("export PATH=/bin:/sbin PS1=; mount -t devtmpfs dev /dev; mount -t proc proc /proc; mount -t sysfs sys /sys; stty cols 500")
 	g.run("modprobe -a virtio_blk ata_piix sd_mod btrfs && until [ -e /dev/sda ]; do sleep 1; done")
 	g.run(`disk() { echo /dev/$(grep -lx $1 /sys/block/*/serial | cut -d/ -f4); }`)
-	g.run(`namespace() { echo /dev/$(grep -l $1 /sys/block/nvme?n$2/device/serial | cut -d/ -f4); }`)
+	// Linux scans namespaces in parallel, so the number in a device's name need not be the namespace's ID.
+	g.run(`namespace() { for d in /sys/block/nvme?n?; do ` +
+		`grep -q $1 $d/device/serial && grep -qx $2 $d/nsid && echo /dev/${d##*/}; done; }`)
 }
 
 // run runs a command that must succeed, and returns its output.
