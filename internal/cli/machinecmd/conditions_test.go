@@ -49,8 +49,7 @@ func TestHandleHardwareFaultsHowTo(t *testing.T) {
 func TestSimulatedBMCFaults(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1)
-	f.WriteFile("new.csv", "serial,hostname\nNEW12345,new1\n")
-	f.Succeed("machine import new.csv --yes")
+	f.Succeed("machine import --yes " + f.WriteFile("new.csv", "serial,hostname\nNEW12345,new1\n"))
 	f.Succeed("machine show new1", "hardware is unchecked until it registers")
 	f.Expect(cmdutil.ExitNotFound, "", "machine conditions new1", "reads no health from its BMC")
 	f.WriteFile("dev/bmcs/m01.board", "")
