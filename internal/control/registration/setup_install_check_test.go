@@ -8,9 +8,10 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -19,7 +20,8 @@ import (
 func installable(p *Server, n int) *BareMachine {
 	m := p.NewBareMachine(n)
 	m.InstallArch = "amd64"
-	m.Revisions = &inventory.Revisions{NICs: []api.NIC{{MAC: m.MAC, Driver: "e1000e"}}, Modules: map[string][]string{"/dev/vdc": {"hpsa"}}}
+	m.Revisions = &inventory.Revisions{NICs: []api.NIC{{MAC: m.MAC, Driver: "e1000e"}},
+		Modules: map[string][]string{"/dev/vdc": {"hpsa"}}}
 	m.ReadyForApproval()
 	return m
 }
@@ -27,7 +29,8 @@ func installable(p *Server, n int) *BareMachine {
 func approveInstall(m *BareMachine, q api.SetupRequest) (api.SetupGrant, error) {
 	p := m.Server
 	plan, _ := p.Admin.PlanSetup(p.Context(), m.UUID, q) // the approval must refuse by itself
-	return p.Admin.ApproveSetup(p.Context(), m.UUID, api.SetupApproval{SetupRequest: q, Plan: plan.Digest, Confirm: m.Serial})
+	return p.Admin.ApproveSetup(p.Context(), m.UUID,
+		api.SetupApproval{SetupRequest: q, Plan: plan.Digest, Confirm: m.Serial})
 }
 
 func wantRefusal(p *Server, want string, err error) {
@@ -53,12 +56,15 @@ func TestImageIsComparedWithTheMachine(t *testing.T) {
 	with := func(modules string) api.ImageSystem {
 		return api.ImageSystem{Kernel: &api.ImageKernel{Modules: modules}}
 	}
-	vlan := api.SetupRequest{Network: `{ethernets: {a: {match: {macaddress: "` + m.MAC + `"}}}, vlans: {v: {id: 5, link: a, dhcp4: true}}}`}
+	vlan := api.SetupRequest{Network: `{ethernets: {a: {match: {macaddress: "` + m.MAC +
+		`"}}}, vlans: {v: {id: 5, link: a, dhcp4: true}}}`}
 	wantRefusal(p, "lacks the driver e1000e, for NIC "+m.MAC, approve(with("virtio_blk"), api.SetupRequest{}))
-	wantRefusal(p, "lacks the driver hpsa", approve(with("e1000e virtio_blk"), api.SetupRequest{Disks: []string{"/dev/vdc"}}))
+	wantRefusal(p, "lacks the driver hpsa",
+		approve(with("e1000e virtio_blk"), api.SetupRequest{Disks: []string{"/dev/vdc"}}))
 	wantRefusal(p, "lacks the driver 8021q", approve(with("e1000e virtio_blk"), vlan))
 	wantRefusal(p, "99.cfg makes cloud-init ignore", approve(api.ImageSystem{NetworkDisabledBy: "99.cfg"}, vlan))
-	wantRefusal(p, "would never connect", approve(api.ImageSystem{Obstacles: []string{"it has no cloud-init"}}, api.SetupRequest{}))
+	wantRefusal(p, "would never connect",
+		approve(api.ImageSystem{Obstacles: []string{"it has no cloud-init"}}, api.SetupRequest{}))
 	wantRefusal(p, "printable", approve(api.ImageSystem{OS: "\x1b[2J"}, api.SetupRequest{}))
 	p.OK(approve(with("e1000e virtio_blk"), api.SetupRequest{}))
 }
@@ -92,16 +98,23 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 		first, second := installable(p, 1), installable(p, 2)
 		approve := func(m *BareMachine, address, userData string) error {
 			_, err := approveInstall(m, api.SetupRequest{Image: "noble", UserData: userData,
-				Network: fmt.Sprintf(`ethernets: {a: {match: {macaddress: %q}, addresses: ["%s/24"]}}`, m.MAC, address)})
+				Network: fmt.Sprintf(`ethernets: {a: {match: {macaddress: %q}, addresses: ["%s/24"]}}`, m.MAC,
+					address)})
 			return err
 		}
 		next := netip.MustParseAddr(second.Addr).Next().String() // the next that the booter would give out
 		wantRefusal(p, "reserved for NIC "+second.MAC, approve(first, second.Addr, ""))
 		wantRefusal(p, "used by a gateway", approve(first, "10.77.0.1", ""))
+		wantRefusal(p, "network or broadcast address", approve(first, "10.77.0.0", ""))
+		wantRefusal(p, "network or broadcast address", approve(first, "10.77.0.255", ""))
+		_, err := approveInstall(first, api.SetupRequest{Image: "noble",
+			Network: `ethernets: {a: {dhcp4: true, macaddress: "` + strings.ToUpper(second.MAC) + `"}}`})
+		wantRefusal(p, second.UUID, err)
 		p.OK(approve(first, next, ""))
 		wantRefusal(p, "static address of machine bare", approve(second, next, ""))
 		wantRefusal(p, "sets the hostname bare", approve(second, second.Addr, "#cloud-config\nfqdn: BARE.example.net"))
-		_, err := p.Admin.SetBootRecord(p.Context(), second.MAC, api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
+		_, err = p.Admin.SetBootRecord(p.Context(), second.MAC,
+			api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
 		wantRefusal(p, "static address of machine bare", err)
 		if third := installable(p, 3); third.Addr == next {
 			p.Errorf("the booter gave out %s", next)
@@ -112,41 +125,101 @@ func TestInstallationIsComparedWithTheFleet(t *testing.T) {
 	})
 }
 
-func TestNodeWaitsForItsFirstBoot(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
-		SetUpSite(t, s)
-		b := MachineNo(1)
-		AnnounceAndSurvey(t, s, b, StartTime)
-		key := CompleteSetup(t, s, b, StartTime).APIKey
-		agent := s.At(StartTime, Must[api.Caller](t)(s.CallerOf(t.Context(), StartTime, key, "")))
-		_, m := LoadMachine(t, s, b.UUID)
-		plan := *m.Registration.DiskLayout
-		plan.Install = &api.ImageInstall{}
-		ExecSQL(t, s, fmt.Sprintf("UPDATE registrations SET disk_layout = '%s'", Must[[]byte](t)(json.Marshal(plan))))
-		approved, other := plan.Members()[0], api.Disk{Path: plan.Members()[0].Path, Serial: "OLD-DISK"}
-		for _, step := range []struct {
-			state api.CloudInitState
-			root  api.Disk
-			wait  string
-		}{
-			{api.CloudInitRunning, approved, "cloud-init has not finished"},
-			{api.CloudInitOverdue, approved, "long after the boot"},
-			{api.CloudInitFailed, approved, "cloud-init failed: it gave no reason"},
-			{api.CloudInitDone, other, "mounted / from serial OLD-DISK"},
-			{api.CloudInitDone, approved, ""},
-		} {
-			report := &api.FirstBoot{CloudInit: step.state, Mounts: []api.MountedDisks{{Path: "/", Disks: []api.Disk{step.root}}}}
-			Must[api.Registration](t)(agent.Refresh(t.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo(), FirstBoot: report}))
-			Must[int](t)(s.Nodes.AdvanceNodes(t.Context(), StartTime))
-			wait := ""
-			if err := s.Read(t.Context(), "reading", func(r *db.ReadTx) error {
-				return store.EachFirstBootWait(r, func(_, reason string) { wait += reason })
-			}); err != nil {
-				t.Fatal(err)
-			}
-			if state := CurrentNode(t, s, b.UUID).State; !strings.Contains(wait, step.wait) || (state == api.NodeInService) != (step.wait == "") {
-				t.Errorf("cloud-init is %s: the node is %s and waits for %q, want %q", step.state, state, wait, step.wait)
-			}
+func declareAddress(address string) resource.Declaration {
+	nic := resource.Ethernet{LinkSettings: resource.LinkSettings{Addresses: []string{address + "/24"}}}
+	network := &resource.Network{Ethernets: map[string]resource.Ethernet{"eth0": nic}}
+	return resource.Declaration{Resources: []resource.Resource{{Network: network}}}
+}
+
+func TestInstallationIsComparedWithNetworkResources(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		addCloudImage(p, p.AddBootImage(), "noble", "amd64", 1<<30, "uefi")
+		m, node := installable(p, 1), p.EnrollByToken(7, "db1", SampleSysinfo(7)).NodeID
+		declare := func(address string) error {
+			_, err := p.Admin.Declare(p.Context(), node, declareAddress(address))
+			return err
 		}
+		approve := func(address string) error {
+			_, err := approveInstall(m, api.SetupRequest{Image: "noble",
+				Network: `ethernets: {eth0: {addresses: ["` + address + `/24"]}}`})
+			return err
+		}
+		next := netip.MustParseAddr(m.Addr).Next().String() // the next that the booter would give out
+		p.OK(declare(next))
+		wantRefusal(p, "network resource of machine db1", approve(next))
+		_, err := p.Admin.SetBootRecord(p.Context(), m.MAC,
+			api.BootChange{Networking: &api.Networking{Address: next + "/24"}})
+		wantRefusal(p, "network resource of machine db1", err)
+		if installable(p, 2).Addr == next {
+			p.Errorf("the booter gave out %s", next)
+		}
+		p.OK(declare("10.77.0.1")) // a node may be the gateway
+		p.OK(approve(next))
+		wantRefusal(p, "static address of machine bare", declare(next))
 	})
+}
+
+func TestNodeWaitsForItsFirstBoot(t *testing.T) {
+	type step struct {
+		report      api.CloudInitState // "" for an agent that reports no first boot
+		otherDisk   bool
+		acknowledge string // instead of a report
+		wait        string
+	}
+	running, done := step{report: api.CloudInitRunning, wait: "has not finished"}, step{report: api.CloudInitDone}
+	failed := step{report: api.CloudInitFailed, wait: "cloud-init failed: it gave no reason"}
+	for name, steps := range map[string][]step{
+		"success": {running, {report: api.CloudInitOverdue, wait: "long after the boot"}, failed,
+			{report: api.CloudInitDone, otherDisk: true, wait: "mounted / from serial OLD-DISK"}, done,
+			{report: api.CloudInitRunning}, {}},
+		"silence": {{wait: "reports no first boot"}, {wait: "reports no first boot"},
+			{acknowledge: "install/cloud-init/unreported"}, {}},
+		"rescue": {failed, {wait: failed.wait}, {acknowledge: "install/cloud-init/failed"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ForEachEngine(t, func(t *testing.T, s *Fixture) {
+				ctx, b := t.Context(), MachineNo(1)
+				SetUpSite(t, s)
+				AnnounceAndSurvey(t, s, b, StartTime)
+				approval := BuildApproval(ctx, s, b, StartTime)
+				approval.Plan.Install = &api.ImageInstall{}
+				key := CompleteSetupWith(t, s, b, StartTime, approval).APIKey
+				agent := s.At(StartTime, Must[api.Caller](t)(s.CallerOf(ctx, StartTime, key, "")))
+				id := CurrentNode(t, s, b.UUID).ID
+				Must[api.NodeDeclaration](t)(s.At(StartTime, Ada).Declare(ctx, id, declareAddress("192.0.2.7")))
+				expect := func(after any, want string) {
+					Must[int](t)(s.Nodes.AdvanceNodes(ctx, StartTime))
+					node := Must[planning.FleetState](t)(s.Planning.NewFleetReader().ReadAll(ctx, StartTime)).Nodes[0]
+					wait := node.FirstBootWait
+					if !node.FaultySince.IsZero() {
+						t.Errorf("after %+v, the node counts toward the limit of faulty nodes", after)
+					}
+					state := CurrentNode(t, s, b.UUID).State
+					sent := Must[delivery.PendingUpdates](t)(s.Delivery.PendingUpdates(ctx, id, 0)).Declaration != nil
+					if free := want == ""; !strings.Contains(wait, want) || free != (wait == "") || free != sent ||
+						free != (state == api.NodeInService) {
+						t.Errorf("after %+v: %s, waiting for %q, declaration sent: %v", after, state, wait, sent)
+					}
+				}
+				expect("the setup", running.wait)
+				for _, step := range steps {
+					q, root := api.RefreshRequest{Attempt: 1, Sysinfo: b.Sysinfo()}, approval.Plan.Members()[0]
+					if step.otherDisk {
+						root = api.Disk{Path: root.Path, Serial: "OLD-DISK"}
+					}
+					if step.report != "" {
+						q.FirstBoot = &api.FirstBoot{CloudInit: step.report,
+							Mounts: []api.MountedDisks{{Path: "/", Disks: []api.Disk{root}}}}
+					}
+					if step.acknowledge == "" {
+						Must[api.Registration](t)(agent.Refresh(ctx, q))
+					} else {
+						Must[api.MachineConditions](t)(s.At(StartTime, Ada).AcknowledgeConditions(ctx, b.UUID,
+							api.AcknowledgeRequest{Conditions: []string{step.acknowledge}}))
+					}
+					expect(step, step.wait)
+				}
+			})
+		})
+	}
 }
