@@ -168,7 +168,8 @@ func (d *redfishDriver) requestNextBoot(ctx context.Context, device api.BootDevi
 		allowed = system.Boot.Allowed
 	}
 	if first.Boot.Target == nil && first.Boot.Enabled == "" && len(allowed) == 0 || !allows(allowed, target) {
-		return nil, fmt.Errorf("boot target %s is %w by this BMC; change the boot order in the firmware", target, ErrUnsupported)
+		return nil, fmt.Errorf("boot target %s is %w by this BMC; change the boot order in the firmware",
+			target, ErrUnsupported)
 	}
 	// Some BMCs refuse a request that names the mode, and others one that does not.
 	plain := map[string]string{"BootSourceOverrideTarget": target, "BootSourceOverrideEnabled": "Once"}
