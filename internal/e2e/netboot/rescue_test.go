@@ -71,7 +71,8 @@ func (l *rescueLab) checkBootNIC() {
 	l.expect("/lib/systemd/systemd-networkd-wait-online --timeout=300; networkctl --no-legend",
 		`enx525400770001 +ether +routable +configured`, `ens\d+ +ether +off +unmanaged`)
 	l.expect("ip link show enx525400770001", `altname enp0s\d+`)
-	if log := l.expect("journalctl -b -u systemd-networkd -u systemd-udevd", "Gained carrier"); regexp.MustCompile(`Link DOWN|Lost carrier|rename`).MatchString(log) {
+	log := l.expect("journalctl -b -u systemd-networkd -u systemd-udevd", "Gained carrier")
+	if regexp.MustCompile(`Link DOWN|Lost carrier|enx525400770001.*rename`).MatchString(log) { // the other NIC is renamed
 		l.Errorf("the boot NIC went down or was to be renamed:\n%s", log)
 	}
 	l.checkClock()
@@ -238,7 +239,7 @@ func (l *rescueLab) runBlock(block string) {
 func (l *rescueLab) ssh(user, command string) (string, error) {
 	out, err := exec.CommandContext(l.ctx, "ssh", "-tt", "-F", "none", "-i", l.key(user), "-p", l.port, "-o", "IdentitiesOnly=yes", "-o", "BatchMode=yes",
 		"-o", "LogLevel=error", "-o", "ServerAliveInterval=30", "-o", "StrictHostKeyChecking=accept-new", "-o", "UserKnownHostsFile="+l.key("known_hosts"),
-		"root@127.0.0.1", "export SYSTEMD_PAGER= SYSTEMD_COLORS=0 TERM=dumb; "+command).CombinedOutput()
+		"root@127.0.0.1", "export SYSTEMD_PAGER= SYSTEMD_COLORS=0 NO_COLOR=1 TERM=dumb; "+command).CombinedOutput()
 	return strings.ReplaceAll(string(out), "\r", ""), err
 }
 
