@@ -48,7 +48,7 @@ type Drive struct {
 	// drive or its controller says nothing.
 	Rotates bool
 	// Physical is set if the device itself has reported something that only a drive has, such as a list of
-	// defects. Accepting a command is no such evidence: a RAID controller may do that for a volume.
+	// defects. The standards do not require that of a drive, so its absence is noted and leaves the category.
 	Physical bool
 }
 
@@ -146,7 +146,7 @@ func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 	switch {
 	case m == api.ErasureOverwrite, t == NormalErase, t.overwrites() && !d.Rotates:
 		return api.ErasureClear
-	case !d.Physical, IsVolume(d.Disk), len(d.Siblings) > 0, d.HiddenBytes > 0, d.OverlayBytes > 0:
+	case IsVolume(d.Disk), len(d.Siblings) > 0, d.HiddenBytes > 0, d.OverlayBytes > 0:
 		return api.ErasureClear
 	case m == api.ErasureNVMeFormat && d.UnallocatedBytes > 0:
 		return api.ErasureClear

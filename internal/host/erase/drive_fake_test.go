@@ -117,7 +117,7 @@ func (f *fakeDrive) nvme(command string) ([]byte, error) {
 		b[256], b[296], b[328], b[516], b[524] = 0x0a, f.unallocated, f.sanicap, 32, f.fna
 	case "smart-log":
 		if !f.volume {
-			b[1], b[2], b[3] = 0x34, 0x01, 100
+			b[1], b[2] = 0x34, 0x01
 		}
 	case "id-ns":
 		b[26], b[29] = 0x12, 0x09

@@ -35,9 +35,7 @@ const (
 	nvmeFLBAS = 26
 	nvmeDPS   = 29
 
-	// In the health log.
-	nvmeTemperature = 1 // in kelvins
-	nvmeSpare       = 3 // the percentage of spare blocks that is left
+	nvmeTemperature = 1 // in the health log; in kelvins
 )
 
 func (n *nvme) probe(ctx context.Context, d *erasure.Drive) error {
@@ -63,8 +61,8 @@ func (n *nvme) probe(ctx context.Context, d *erasure.Drive) error {
 	offer(formats && id[nvmeFNA]&4 != 0, api.ErasureNVMeFormat, erasure.CryptoErase)
 	n.sanitizes, d.FormatsAll = id[nvmeSANICAP]&3 != 0, id[nvmeFNA]&3 != 0
 	d.UnallocatedBytes = int64(binary.LittleEndian.Uint64(id[nvmeUNVMCAP:]))
-	if log, err := n.query(ctx, nvmeSpare+1, "nvme", "smart-log", "--output-format=binary"); err == nil {
-		d.Physical = binary.LittleEndian.Uint16(log[nvmeTemperature:]) != 0 && log[nvmeSpare] != 0
+	if log, err := n.query(ctx, nvmeTemperature+2, "nvme", "smart-log", "--output-format=binary"); err == nil {
+		d.Physical = binary.LittleEndian.Uint16(log[nvmeTemperature:]) != 0
 	}
 	if binary.LittleEndian.Uint32(id[nvmeNN:]) != 1 && len(d.Siblings) == 0 {
 		d.Siblings = n.otherNamespaces(ctx, id)
