@@ -51,13 +51,14 @@ on a VLAN. To try disk adoption, keep a disk out of the pool with machine approv
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing", "worn", "slow", "corrupt", "unusable" or "removed". Only a burn-in notices
 a slow disk. The last three degrade the pool of a member. Delete a line to undo it.
-A setup plan shows the disks as they were when the machine booted.
+A setup plan notices within a minute that a disk is unusable or removed.
 In DIR/memory-faults, follow a machine's serial number with "corrected" or "uncorrected",
 or with "removed" to make a DIMM disappear. SIM00011 and SIM00013 differ from their peers.
 While the file DIR/netboot-down exists, no machine can boot from the network, and nodes
 with EFI partitions boot from their disks. While DIR/mirror-down exists, a patch halts.
 While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next check, within
-five minutes or when you confirm it. While DIR/bmcs/NAME.board exists, it reports another identity.
+five minutes or when you confirm it. With NAME.drive, it reports a failing drive behind a RAID
+controller, and with NAME.board another identity.
 
 State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 		Example: `  muster dev

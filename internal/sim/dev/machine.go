@@ -78,7 +78,7 @@ type machine struct {
 
 	mu sync.Mutex // guards hw, because scripts run concurrently with the bus client
 	hw *sim.Machine
-	// These are guarded by mu too. See takeDiskFaults.
+	// These are guarded by mu too. See noteNewFaults.
 	hardwareSentAt time.Time
 	faultsChanged  bool // since the agent last looked
 	interruptPoll  func()

@@ -212,6 +212,7 @@ async function submitDialog() {
     const invalid = dialog.querySelector("[aria-invalid], #dialog-impacts input");
     invalid?.closest("details")?.setAttribute("open", "");
     invalid?.focus();
+    invalid?.closest(".field")?.scrollIntoView({ block: "nearest" }); // its error may be below the edge
   } else if (done.dataset.location) {
     leaveFor(done.dataset.location, done.dataset.message);
   } else if (document.getElementById("upload")) {
