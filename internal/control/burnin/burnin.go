@@ -114,6 +114,11 @@ func checkIdle(from db.Querier, m *store.Machine) error {
 	case m.StoredState == api.AwaitingSetup:
 		return nil
 	}
+	if held, err := store.MayRunLostDeclaration(from, m.Node.ID); err != nil {
+		return err
+	} else if held {
+		return refuse(m, "it may run workloads that the database has lost; see muster admin recovery show")
+	}
 	commands, err := store.FindCommands(from, store.NodeCommandsQuery, m.Node.ID)
 	if err != nil {
 		return err

@@ -83,8 +83,10 @@ func (m *subject) reportOnBus(session string, r api.BurnInReport) {
 }
 
 func result(state api.BurnInState, speed int64) api.BurnInReport {
-	return api.BurnInReport{Execution: "first", Done: true,
-		Checks: []api.BurnInCheck{{Part: api.BurnInMemory, State: state, Seconds: 600, Speed: speed}}}
+	return api.BurnInReport{Execution: "first", Done: true, Checks: []api.BurnInCheck{
+		{Part: api.BurnInMemory, State: state, Seconds: 600, Speed: speed},
+		{Part: "disk/B", State: api.BurnInPassed, Seconds: 600}, {Part: "disk/C", State: api.BurnInPassed, Seconds: 600},
+	}}
 }
 
 func (m *subject) finish(state api.BurnInState, speed int64) {
@@ -178,6 +180,21 @@ func TestCutShortIsNotAPass(t *testing.T) {
 				}))
 				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "erased")
 			}, api.BurnInCanceled, "erasure"},
+			{drained, func(m *subject) {
+				ConfirmBMC(t, s, m.machine.UUID)
+				MustSucceed(t, ErrorOf(m.admin().RequestPower(ctx,
+					api.PowerRequest{Machines: []string{m.machine.UUID}, Action: api.PowerActionOff})))
+			}, api.BurnInCanceled, "power off"},
+			{drained, func(m *subject) { // other hardware becomes the node, and must not finish the old one's test
+				token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.node})
+				q := MachineNo(100).EnrollRequest(token, secret, 1)
+				MustSucceed(t, ErrorOf(s.Registration.RedeemToken(ctx, m.now, Anonymous, q)))
+			}, api.BurnInCanceled, "left the fleet"},
+			{waiting, func(m *subject) {
+				r := result(api.BurnInPassed, 100)
+				m.now, r.Checks[2].State = m.now.Add(10*time.Minute), api.BurnInSkipped
+				m.report(r)
+			}, api.BurnInIncomplete, "tested 1 of its 2 disks"},
 			{drained, func(m *subject) { m.now = m.now.Add(api.BurnInSilence) }, api.BurnInIncomplete, "stopped reporting"},
 			{waiting, func(m *subject) { s.MustExpire(t, m.now.Add(api.BurnInSilence)) }, api.BurnInIncomplete, "stopped reporting"},
 			{drained, func(m *subject) {
@@ -229,6 +246,85 @@ func TestSlowMachineIsFlaggedOnceItHasPeers(t *testing.T) {
 		}
 		all[0].want(api.BurnInPassed, "")
 		all[0].wantConditions("warning memory/slow")
+	})
+}
+
+func TestInventedMachinesDoNotJudgeANode(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		node := drained(t, s, 1)
+		run := func(m *subject, speed int64) {
+			m.start()
+			m.finish(api.BurnInPassed, speed)
+		}
+		run(node, 40e9)
+		for i := range 5 {
+			run(waiting(t, s, 10+i), 900e9)
+		}
+		node.wantConditions()
+		for i := range 4 {
+			run(drained(t, s, 20+i), 80e9)
+		}
+		node.wantConditions("warning memory/slow")
+	})
+}
+
+func TestPassCountsOnlyForTheTestedParts(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		ctx, m := t.Context(), waiting(t, s, 1)
+		m.start()
+		m.finish(api.BurnInPassed, 1)
+		reboot := func(session string, disks ...api.Disk) {
+			MustSucceed(t, ErrorOf(s.Registration.SaveAnnouncement(ctx, m.now, BooterCaller, m.machine.Announcement(session))))
+			v := api.Survey{Session: session, Disks: disks}
+			MustSucceed(t, s.Registration.RecordSurvey(ctx, m.now, BooterCaller, m.machine.UUID, v))
+		}
+		b, c := m.machine.Disks()[0], m.machine.Disks()[1]
+		b.Path, c.Path = c.Path, b.Path
+		reboot("s2", c, b, api.Disk{Path: "/dev/sda", Serial: "STICK", Size: 1 << 30, Removable: true})
+		m.want(api.BurnInPassed, "")
+		b.Serial = "SPARE"
+		reboot("s3", c, b)
+		WantCode(t, ErrorOf(m.admin().BurnIn(ctx, m.machine.UUID)), api.CodeNotFound)
+	})
+}
+
+func TestRestore(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		ctx, bare, node := t.Context(), waiting(t, s, 1), drained(t, s, 2)
+		policy := Must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
+		policy.BurnInSeconds = 600
+		MustSucceed(t, ErrorOf(bare.admin().SetBootPolicy(ctx, policy)))
+		MustSucceed(t, s.BurnIn.StartPolicyBurnIns(ctx, StartTime))
+		MustSucceed(t, ErrorOf(s.Recovery.EnterRecovery(ctx, StartTime, api.SystemCaller, recovery.Evidence{Cause: "restored"})))
+		MustSucceed(t, s.Recovery.SaveResumption(ctx, StartTime, Ada))
+
+		MustSucceed(t, s.BurnIn.StartPolicyBurnIns(ctx, StartTime))
+		bare.want(api.BurnInPending, "")
+		WantErrorText(t, node.tryStart(), "the database has lost") // it may have been uncordoned since the backup
+	})
+}
+
+func TestPreviewNamesTheBurnInAndItsFaults(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		m := drained(t, s, 1)
+		want := func(e api.Event, text string) {
+			t.Helper()
+			p := Must[api.PlanPreview](t)(m.admin().Plan(t.Context(), api.WhatIf{Event: e, Nodes: []string{m.node}}))
+			if got := strings.Join(p.Impact.Nodes[0].Other, "; "); !strings.HasPrefix(got, text) || text == "" && got != "" {
+				t.Errorf("%s: %q, want %q", e, got, text)
+			}
+		}
+		m.start()
+		want(lifecycle.Quiesce, "")
+		want(api.WhatIfReboot, "its burn-in")
+		want(lifecycle.Resume, "its burn-in")
+		m.finish(api.BurnInFailed, 0)
+		want(api.WhatIfReboot, "")
+		want(lifecycle.Resume, "has a critical condition")
 	})
 }
 

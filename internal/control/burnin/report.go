@@ -74,7 +74,18 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	if r.Execution != b.Execution && r.Execution != "" { // a booter's own report has none
 		return t.EndBurnIn(b, lifecycle.InterruptBurnIn, "the machine or its agent restarted during the tests")
 	}
-	end, problem := burnin.Observe(&b.BurnIn, r, t.Now)
+	var parts burnin.Parts
+	if r.Done {
+		registration, err := store.FindRegistration(t, b.ServerUUID) // deleting it ends the burn-in
+		if err != nil {
+			return err
+		}
+		if parts, err = store.FindBurnInParts(t, registration); err != nil {
+			return err
+		}
+		b.Parts = parts.Digest
+	}
+	end, problem := burnin.Observe(&b.BurnIn, r, parts.Disks, t.Now)
 	if end == "" {
 		t.LastSeenOnly = !first
 		return t.PutBurnIn(b)
@@ -96,10 +107,11 @@ func compareWithPeers(t *store.Tx, b *store.BurnIn) error {
 	}
 	all = append(all, b)
 	var runs []*api.BurnIn
+	approved := map[*api.BurnIn]bool{}
 	for _, b := range all {
-		runs = append(runs, &b.BurnIn)
+		runs, approved[&b.BurnIn] = append(runs, &b.BurnIn), b.Approved
 	}
-	for _, changed := range burnin.Compare(runs) {
+	for _, changed := range burnin.Compare(runs, approved) {
 		if err := t.PutBurnInResult(all[slices.Index(runs, changed)]); err != nil {
 			return err
 		}

@@ -70,7 +70,7 @@ var RetentionRules = []retentionRule{
 	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 20,000."},
 	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.", hardware.MaxCollections, hardware.MaxUnadoptedCollections)},
 	{"machine_settings setting_sets", fmt.Sprintf("Up to three lists of %d values per machine, until its registration is deleted. Machines share the values that they have in common.", inventory.MaxSettings)},
-	{"accepted_differences missing_parts", "Per machine, until its registration is deleted: one per accepted property, and one for the parts that have disappeared."},
+	{"accepted_differences missing_parts", "One per accepted property, until the machine's registration is deleted, and one per node for the parts that have disappeared."},
 	{"unapproved_storage unapproved_totals", "One per unapproved or conflicting machine, and one per source of such machines."},
 	{"disk_locations", "One per disk and machine, until " + days(HistoryRetention) + " after the disk left it. At most 1024 former disks per machine."},
 	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},

@@ -24,12 +24,8 @@ FROM registrations r
 LEFT JOIN nodes n ON n.server_uuid = r.server_uuid AND n.state <> 'decommissioned'
 LEFT JOIN missing_parts p ON p.server_uuid = r.server_uuid AND p.node_id = n.node_id
 WHERE r.state <> 'disabled' AND COALESCE(n.policy, '') <> 'expunged' ORDER BY r.server_uuid`)
-	// What a BMC reported counts only while the machine has one.
 	comparedSettingsQuery = db.Define("comparison/settings", `
-SELECT m.server_uuid, m.kind, m.set_id, m.own FROM machine_settings m
-WHERE m.kind = 'agent_settings'
- OR EXISTS (SELECT 1 FROM bmcs b WHERE b.server_uuid = m.server_uuid AND b.server_uuid <> '')
-ORDER BY m.server_uuid, m.kind DESC`)
+SELECT m.server_uuid, m.kind, m.set_id, m.own FROM machine_settings m ORDER BY m.server_uuid, m.kind DESC`)
 	allAcceptancesQuery = db.Define("comparison/acceptances",
 		`SELECT server_uuid, property, value, accepted_at, accepted_by FROM accepted_differences`)
 )
@@ -152,7 +148,11 @@ func (d decodedHardware) readMachines(r *db.ReadTx, old decodedHardware) (machin
 		return nil, err
 	}
 	var shared map[string]*comparison.Set // by Key
+	var allowance comparison.Allowance
 	for i, id := range inventories {
+		if !allowance.Admits(&machines[i]) {
+			continue
+		}
 		parts := cmp.Or(d[id], old[id])
 		if parts == nil {
 			if shared == nil {
@@ -166,6 +166,7 @@ func (d decodedHardware) readMachines(r *db.ReadTx, old decodedHardware) (machin
 			shared[key] = parts
 		}
 		machines[i].Parts, d[id] = parts, parts
+		allowance.SpendOnSet(&machines[i], parts)
 	}
 	return machines, nil
 }
@@ -201,17 +202,23 @@ func readLists(r *db.ReadTx, machines map[string]*comparison.Machine) error {
 		uuid, own string
 		set       setKey
 	}
-	sets := map[setKey]*comparison.Set{}
-	rows, err := db.Collect(r, comparedSettingsQuery, nil, func(scan func(...any) error) (v row, err error) {
-		err = scan(&v.uuid, &v.set.kind, &v.set.id, &v.own)
-		return v, err
-	})
-	if err != nil {
+	var rows []row
+	var forText, forSets comparison.Allowance
+	if err := r.Each(comparedSettingsQuery, nil, func(scan func(...any) error) error {
+		var v row
+		err := scan(&v.uuid, &v.set.kind, &v.set.id, &v.own)
+		if m := machines[v.uuid]; m != nil && forText.Admits(m) {
+			rows = append(rows, v)
+			forText.SpendOnText(m, v.own)
+		}
+		return err
+	}); err != nil {
 		return err
 	}
+	sets := map[setKey]*comparison.Set{}
 	for _, v := range rows {
 		m := machines[v.uuid]
-		if m == nil {
+		if !forSets.Admits(m) {
 			continue
 		}
 		if sets[v.set] == nil {
@@ -226,6 +233,7 @@ func readLists(r *db.ReadTx, machines map[string]*comparison.Machine) error {
 			return fmt.Errorf("settings of %s: %w", v.uuid, err)
 		}
 		m.Lists = append(m.Lists, l)
+		forSets.SpendOnSet(m, l.Shared)
 	}
 	return nil
 }

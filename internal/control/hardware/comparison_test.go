@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim"
 )
 
@@ -176,7 +177,41 @@ func TestPartThatDisappears(t *testing.T) {
 		reportParts(t, s, node, lacking)
 		wantConditions(gone)
 		wantDifferences(t, s, "2 of 3 have 16 DIMMs; n1 has 15 (lacks A7)")
+
+		// Nothing would notice a repair while the machine awaits its next setup.
+		MustSucceed(t, ErrorOf(s.At(StartTime, Ada).TransitionRegistration(ctx, whole.UUID, lifecycle.FactoryReset)))
+		if wantConditions(); queryNumber(t, s, "SELECT count(*) FROM missing_parts") != 0 {
+			t.Error("the missing parts outlast the node")
+		}
 	})
+}
+
+func TestInventedMachinesHaveABoundedCost(t *testing.T) {
+	t.Parallel()
+	s := NewFixture(t, SQLiteURL(t))
+	SetUpSite(t, s)
+	const invented = 24
+	for n := 1; n < 2*invented; n += 2 {
+		MustSucceed(t, announce(t, s, equipped(t, n, func(m *sim.Machine) {
+			for i := range inventory.MaxSettings {
+				m.Parts.Settings[fmt.Sprint("A", n, "-", i)] = "x"
+			}
+		})))
+	}
+	addNode(t, s, equipped(t, 101, nil))
+	addNode(t, s, equipped(t, 103, nil))
+	odd := addNode(t, s, equipped(t, 105, func(m *sim.Machine) { m.Parts.Settings["BootMode"] = "Bios" }))
+	models := Must[[]api.ModelComparison](t)(s.Hardware.CompareModels(t.Context()))
+	if len(models) != 2 || models[0].Model != "" || models[0].Nodes != 0 || models[1].Waiting != 16 {
+		t.Errorf("want 16 waiting machines and every node compared, got %+v", models)
+	}
+	if c := Must[api.MachineComparison](t)(s.Hardware.CompareMachine(t.Context(), odd)); c.Properties[0].Value != "Bios" {
+		t.Errorf("the odd node: %+v", c.Properties[0])
+	}
+	last := equipped(t, 2*invented-1, nil).UUID
+	if c := Must[api.MachineComparison](t)(s.Hardware.CompareMachine(t.Context(), last)); !strings.Contains(c.Unchecked, "too much") {
+		t.Errorf("a machine that was left out is unchecked because %q", c.Unchecked)
+	}
 }
 
 func TestLinksAndSettingsAddNoCollection(t *testing.T) {
@@ -211,9 +246,9 @@ func TestBMCValuesCountWhileItIsConfirmed(t *testing.T) {
 			last = m.UUID
 		}
 		wantDifferences(t, s, "2 of 3 have firmware of Backplane 1.1; n5 has 1.0")
-		ExecSQL(t, s, "DELETE FROM bmcs WHERE server_uuid = '"+last+"'")
+		ConfirmBMC(t, s, last) // with IPMI, which reports none
 		if c := Must[api.MachineComparison](t)(s.At(StartTime, Ada).CompareMachine(t.Context(), last)); c.Properties[0].Verdict != api.ComparedSame {
-			t.Errorf("without its BMC: %+v", c.Properties[0])
+			t.Errorf("with another BMC: %+v", c.Properties[0])
 		}
 	})
 }

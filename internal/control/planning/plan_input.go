@@ -37,7 +37,7 @@ WHERE state <> 'decommissioned' AND %s ORDER BY node_id, disk_id`)
 	fleetMirrorsQuery     = defineNodeQuery("fleet/mirrors", "node_id", `SELECT node_id, kind, digest FROM node_mirrors WHERE %s`)
 	fleetGenerationsQuery = defineNodeQuery("fleet/generations", "node_id", `
 SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
-	fleetHoldsQuery  = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE generation >= 0 OR restored AND NOT accepted`)
+	fleetHoldsQuery  = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE `+store.IsUnsettledHold)
 	fleetFaultsQuery = db.Define("fleet/faults", `
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid AND n.state <> 'decommissioned'
 WHERE c.severity = 'critical' AND c.acknowledged_at IS NULL`)

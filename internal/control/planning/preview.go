@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
@@ -48,6 +49,9 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 			return d, err
 		}
 	}
+	if err := op.addHardwareWarnings(ctx, d.Impact.Nodes, in, w.Event); err != nil {
+		return d, err
+	}
 	d.Last, d.DeliveryFailures = op.LastRun(), undelivered
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
@@ -60,6 +64,32 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 	}
 	return d, nil
 }
+
+// addHardwareWarnings adds the burn-ins that an event cuts short, and the faults of nodes that it returns to service.
+func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpact, in planner.Input, e api.Event) error {
+	if e == "" || e == lifecycle.Quiesce || e == api.WhatIfUnserve || e == api.WhatIfRevoke {
+		return nil
+	}
+	burning, err := db.Load(ctx, s.Read, "reading open burn-ins", func(r *db.ReadTx) (map[string]bool, error) {
+		return db.Map[string, bool](r, burningNodesQuery, nil)
+	})
+	faulty := map[string]bool{}
+	for i := range in.Nodes {
+		faulty[in.Nodes[i].ID] = !in.Nodes[i].FaultySince.IsZero()
+	}
+	for i := range nodes {
+		n := &nodes[i]
+		if burning[n.ID] {
+			n.Other = append(n.Other, "its burn-in has not ended; this cancels it")
+		}
+		if faulty[n.ID] && e == lifecycle.Resume {
+			n.Other = append(n.Other, "has a critical condition (see muster machine conditions); what the drain stopped starts again")
+		}
+	}
+	return err
+}
+
+var burningNodesQuery = db.Define("burn-ins/of-nodes", `SELECT node_id, TRUE FROM burn_ins WHERE deadline >= 0`)
 
 // addExposures adds what must be changed after the expunge of each node.
 func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) error {

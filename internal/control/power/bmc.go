@@ -114,10 +114,13 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 			if old.Operation.IsPending() && old.LeasedUntil.After(t.Now) && old.Operation.Action.PowersOn() {
 				return api.Problemf(api.CodeConflict, "cannot replace the BMC of machine %s while it powers the machine on; try again when muster machine power status shows the result", p.name)
 			}
-			if _, err := t.Get(logCursorQuery, []any{old.ID}, &logCursor); err != nil {
-				return err
+			if !isSameSystem(old.BMC, b.BMC) {
+				// A restore repeats a removal. Otherwise it would bring back a binding to the wrong server.
+				err = t.RemoveBMC(old, "an operator confirmed another one")
+			} else if _, err = t.Get(logCursorQuery, []any{old.ID}, &logCursor); err == nil {
+				err = t.DeleteBMC(old)
 			}
-			if err := t.UpdateOne(store.DeleteBMCQuery, old.ID); err != nil {
+			if err != nil {
 				return err
 			}
 			b.ExpectedID = old.ExpectedID
@@ -138,6 +141,13 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		return err
 	})
 	return out, err
+}
+
+// isSameSystem reports whether two confirmations for one machine are known to be of the same hardware. An accepted
+// identity need not be unique, so its address counts too.
+func isSameSystem(a, b api.BMC) bool {
+	return strings.EqualFold(a.Serial, b.Serial) && a.AcceptedIdentity == b.AcceptedIdentity &&
+		(a.AcceptedIdentity == "" || a.Address == b.Address)
 }
 
 var otherBMCsQuery = db.Define("bmcs/all", store.SelectBMCs+` ORDER BY bmc_id`)

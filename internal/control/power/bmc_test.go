@@ -99,6 +99,17 @@ func TestAcceptedIdentity(t *testing.T) {
 		if failure := r.powerOff(); failure != "" || r.power.PoweredOn() {
 			p.Errorf("with the accepted board: %q", failure)
 		}
+
+		// Only another identity counts as a removal, which a restore repeats.
+		for want, board := range []string{"BOARD77", "BOARD78"} {
+			r.bmc.SetIdentity("", board)
+			r.request.AcceptIdentity = "1/" + board
+			p.OK(r.confirm())
+			entries = ToJSON(p, Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(p.Context(), api.AuditFilter{})))
+			if n := strings.Count(entries, `"remove_bmc"`); n != want {
+				p.Errorf("%d removals were audited after confirming %s", n, board)
+			}
+		}
 	})
 }
 

@@ -290,6 +290,11 @@ func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	if _, err := t.Audit(store.ActionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
 		return err
 	}
+	if o.Action.CutsPower() {
+		if err := t.WithdrawBurnIn(b.ServerUUID, "power "+string(o.Action)+" was requested"); err != nil {
+			return err
+		}
+	}
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
 	b.Operation, b.DueAt = &o, o.StartAt
 	if b.Polling { // an operation never waits for a poll, whose result is then discarded

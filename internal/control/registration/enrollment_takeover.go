@@ -17,6 +17,11 @@ var transferNodeQuery = db.Define("nodes/transfer", `
 UPDATE nodes SET server_uuid = $2, state = $4, seq = $5, joined_seq = $5
 WHERE node_id = $1 AND server_uuid = $3 AND state <> 'decommissioned'`)
 
+// The static addresses of a cloud image are on the disk that moves with the node.
+var inheritAddressesQuery = db.Define("registrations/inherit-static", `
+UPDATE registrations SET static_addresses = (SELECT r.static_addresses FROM registrations r WHERE r.server_uuid = $2)
+WHERE server_uuid = $1`)
+
 // takeOver enrolls different hardware as the node that its token names. The old machine
 // is removed in the same transaction, so the two are never both that node. A rejection
 // is returned separately from err when its side effects must be committed.
@@ -64,6 +69,9 @@ func takeOver(t *store.Tx, old, m *store.Machine, sh *inventory.Shared, e enroll
 	m.Node, m.Disks = n, nil // the disks move with their node, unchanged
 	m.Registration.NodeID, m.Registration.DiskLayout, m.Registration.RefreshedAt = n.ID, layout, nil
 	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.TakeOver, token: e, request: q, info: info, outcome: outcome, replaces: prev})
+	if err == nil {
+		_, err = t.Exec(inheritAddressesQuery, m.UUID, prev)
+	}
 	return reply, nil, err
 }
 
@@ -90,7 +98,7 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	if err := t.UpdateOne(store.CountTakeoverQuery, old.Node.ID, db.Micros(t.Now)); err != nil {
 		return err
 	}
-	if _, err := t.Exec(store.DeleteRootPasswordQuery, old.UUID); err != nil {
+	if err := t.EndMembership(old.UUID); err != nil {
 		return err
 	}
 	if err := selfhost.EndKeyHolder(t, old.Node.ID); err != nil { // the admin chose the old machine

@@ -1,6 +1,7 @@
 package registration_test
 
 import (
+	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -239,5 +241,22 @@ func TestConcurrentTakeovers(t *testing.T) {
 			t.Errorf("%d live keys, %d nodes", live, len(ns))
 		}
 		CheckStore(t, s)
+	})
+}
+
+func TestTakeoverKeepsStaticAddresses(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, at := t.Context(), netip.MustParseAddr("192.0.2.7")
+		SetUpSite(t, s)
+		a, b := MachineNo(1), MachineNo(2)
+		SetUpNode(t, s, a, StartTime)
+		MustSucceed(t, s.Write(ctx, "test", StartTime, Ada, func(tx *store.Tx) error {
+			return netboot.SaveStaticAddresses(tx, netboot.AddressUser{ServerUUID: a.UUID}, []netip.Addr{at})
+		}))
+		token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: CurrentNode(t, s, a.UUID).ID})
+		Must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, StartTime, Anonymous, b.EnrollRequest(token, secret, 1)))
+		WantErrorText(t, s.Write(ctx, "test", StartTime, Ada, func(tx *store.Tx) error {
+			return netboot.CheckAddressUnused(tx, "network", at, netboot.AddressUser{})
+		}), b.UUID)
 	})
 }

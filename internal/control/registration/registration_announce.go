@@ -382,6 +382,9 @@ func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller
 		if err := saveSurvey(t, m, v.Disks); err != nil {
 			return err
 		}
+		if err := t.ForgetOutdatedBurnIn(m.Registration); err != nil {
+			return err
+		}
 		return t.ChargeWaitingMachine(m)
 	})
 }

@@ -11,7 +11,9 @@ import (
 )
 
 // SelectBurnIns begins a query for ScanBurnIn.
-const SelectBurnIns = `SELECT document, execution, COALESCE((SELECT COALESCE(NULLIF(r.hostname, ''), NULLIF(r.serial, ''))
+const SelectBurnIns = `SELECT document, execution, parts,
+ EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = burn_ins.server_uuid AND r.state = 'approved'),
+ COALESCE((SELECT COALESCE(NULLIF(r.hostname, ''), NULLIF(r.serial, ''))
  FROM registrations r WHERE r.server_uuid = burn_ins.server_uuid), server_uuid) FROM burn_ins`
 
 var (
@@ -20,22 +22,25 @@ var (
 	openBurnInsQuery = db.Define("burn-ins/open", SelectBurnIns+` WHERE deadline >= 0 ORDER BY deadline`)
 	dropBurnInQuery  = db.Define("burn-ins/drop", `DELETE FROM burn_ins WHERE server_uuid = $1`)
 	putBurnInQuery   = db.Define("burn-ins/put", `
-INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution, document)
-VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
+INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution, document,
+ parts)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
 ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds = $4, model = $5, state = $6,
- requested_at = $7, deadline = $8, execution = $9, document = $10`)
+ requested_at = $7, deadline = $8, execution = $9, document = $10, parts = $11`)
 )
 
 // A BurnIn is a machine's newest burn-in.
 type BurnIn struct {
 	api.BurnIn
 	Execution string // of its first report
+	Parts     string // burnin.Parts.Digest at its last report
+	Approved  bool   // whether its machine is now; this is not saved
 }
 
 // ScanBurnIn reads a row of SelectBurnIns.
 func ScanBurnIn(scan func(...any) error) (*BurnIn, error) {
 	b, document, name := new(BurnIn), "", ""
-	if err := scan(&document, &b.Execution, &name); err != nil {
+	if err := scan(&document, &b.Execution, &b.Parts, &b.Approved, &name); err != nil {
 		return nil, err
 	}
 	err := json.Unmarshal([]byte(document), &b.BurnIn)
@@ -67,7 +72,7 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 	document, err := json.Marshal(b.BurnIn)
 	if err == nil {
 		_, err = t.Exec(putBurnInQuery, b.ServerUUID, b.NodeID, b.ID, int64(b.Seconds), b.Model, string(b.State),
-			db.Micros(b.RequestedAt), db.NullableMicros(b.Deadline), b.Execution, string(document))
+			db.Micros(b.RequestedAt), db.NullableMicros(b.Deadline), b.Execution, string(document), b.Parts)
 	}
 	return err
 }
@@ -115,6 +120,42 @@ func (t *Tx) PutBurnInResult(b *BurnIn) error {
 	return t.ReportConditions(b.ServerUUID, burnin.Conditions(&b.BurnIn))
 }
 
+// FindBurnInParts returns the parts that a burn-in of a machine tests.
+func FindBurnInParts(from db.Querier, r *Registration) (burnin.Parts, error) {
+	last, err := FindLatestCollection(from, r.ServerUUID)
+	if err != nil {
+		return burnin.Parts{}, err
+	}
+	h, err := last.Hardware()
+	disks := r.Disks // from the survey, which is more exact than an announcement
+	if r.State == api.Approved && last.Source == api.SourceHost {
+		disks = nil
+		for _, d := range h.Disks {
+			disks = append(disks, d.Disk)
+		}
+	}
+	return burnin.PartsOf(h, disks), err
+}
+
+// ForgetOutdatedBurnIn forgets the pass of a machine that has just been surveyed, if that was a test of other parts.
+func (t *Tx) ForgetOutdatedBurnIn(r *Registration) error {
+	b, err := FindBurnIn(t, r.ServerUUID)
+	if err != nil || b == nil || b.State != api.BurnInPassed {
+		return err
+	}
+	if parts, err := FindBurnInParts(t, r); err != nil || parts.Digest == b.Parts {
+		return err
+	}
+	b.Problem = "the machine's parts have changed since it passed"
+	if err := t.AuditBurnIn(string(lifecycle.WithdrawBurnIn), b); err != nil {
+		return err
+	}
+	if _, err := t.Exec(dropBurnInQuery, r.ServerUUID); err != nil {
+		return err
+	}
+	return t.ForgetConditions(r.ServerUUID, api.SourceBurnIn)
+}
+
 // IsIdle reports whether a machine in state s awaits setup or is drained, and so can have a burn-in.
 func IsIdle(s lifecycle.State) bool {
 	return s.Registration == api.AwaitingSetup ||
@@ -147,7 +188,16 @@ func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
 	return err
 }
 
-// withdrawNodeBurnIn ends a node's open burn-in, to make way for other work.
+// WithdrawBurnIn ends a machine's open burn-in, to make way for other work.
+func (t *Tx) WithdrawBurnIn(uuid, problem string) error {
+	b, err := FindBurnIn(t, uuid)
+	if err != nil {
+		return err
+	}
+	return t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
+}
+
+// withdrawNodeBurnIn is WithdrawBurnIn for a node.
 func (t *Tx) withdrawNodeBurnIn(nodeID, problem string) error {
 	b, err := FindOpenBurnIn(t, nodeID)
 	if err != nil {
@@ -161,11 +211,16 @@ func ExcludesBurnIn(kind api.CommandKind) bool {
 	return kind != api.CommandReportNow && kind != api.CommandRekey
 }
 
-// WithdrawBurnIns ends every open burn-in.
+// WithdrawBurnIns ends every open burn-in. It forgets those of the boot policy that have found no fault, so
+// that the policy starts them again.
 func (t *Tx) WithdrawBurnIns(problem string) error {
 	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
 	for i := 0; i < len(open) && err == nil; i++ {
-		err = t.EndBurnIn(open[i], lifecycle.WithdrawBurnIn, problem)
+		b := open[i]
+		err = t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
+		if err == nil && b.State == api.BurnInCanceled && b.RequestedBy == api.SystemCaller.String() {
+			_, err = t.Exec(dropBurnInQuery, b.ServerUUID)
+		}
 	}
 	return err
 }

@@ -16,7 +16,17 @@ var (
 	restoredHoldsQuery      = db.Define("node-holds/restored", `
 SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'decommissioned' OR n.policy = 'expunged'
 FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE h.restored`)
+	unsettledHoldQuery = db.Define("node-holds/unsettled",
+		`SELECT 1 FROM node_holds WHERE node_id = $1 AND (`+IsUnsettledHold+`)`)
 )
+
+// IsUnsettledHold is true of a row of node_holds whose node is held, or has not reported since a restore.
+const IsUnsettledHold = `generation >= 0 OR restored AND NOT accepted`
+
+// MayRunLostDeclaration reports whether a node's state in the database proves nothing about what it runs.
+func MayRunLostDeclaration(from db.Querier, nodeID string) (bool, error) {
+	return from.Get(unsettledHoldQuery, []any{nodeID}, new(int))
+}
 
 // DigestsOwner returns the owner for which the digests of a held node's declaration are sealed.
 func DigestsOwner(nodeID string) string { return "digests " + nodeID }

@@ -170,10 +170,7 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		return err
 	}
 	if endsMembership(old, next) {
-		if _, err := t.Exec(DeleteRootPasswordQuery, m.UUID); err != nil {
-			return err
-		}
-		if err := t.endNodeConditions(m.UUID); err != nil {
+		if err := t.EndMembership(m.UUID); err != nil {
 			return err
 		}
 	}
@@ -207,8 +204,23 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncInstallLog(m, prev, next.Registration)
 }
 
-// endsMembership reports whether a transition ends the machine's membership in the fleet. If
-// the machine returns, it must not inherit its old root password.
+// EndMembership ends what a machine had only as a part of the fleet, so that it inherits none of it if it returns.
+func (t *Tx) EndMembership(uuid string) error {
+	if err := t.WithdrawBurnIn(uuid, "the machine left the fleet"); err != nil {
+		return err
+	}
+	for _, q := range []*db.Query{DeleteRootPasswordQuery, DropMissingPartsQuery} {
+		if _, err := t.Exec(q, uuid); err != nil {
+			return err
+		}
+	}
+	if err := t.ForgetConditions(uuid, api.SourceComparison); err != nil { // only a node's agent could end them
+		return err
+	}
+	return t.endNodeConditions(uuid)
+}
+
+// endsMembership reports whether a transition ends the machine's membership in the fleet.
 func endsMembership(old, next lifecycle.State) bool {
 	return next.Registration == lifecycle.NoRegistration ||
 		next.Registration == api.AwaitingSetup && (old.Registration == api.Approved || old.Registration == api.Disabled) ||
@@ -271,7 +283,7 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		}
 		for _, q := range []*db.Query{
 			dropForeignWorkloadsQuery, dropRevokedKeysQuery, dropCollectionsQuery, dropDiskLocationsQuery,
-			dropAcceptancesQuery, DropMissingPartsQuery,
+			dropAcceptancesQuery,
 		} {
 			if _, err := t.Exec(q, m.UUID); err != nil {
 				return err

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -34,7 +35,7 @@ INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, obs
 VALUES (`+Placeholders(1, 14)+`)
 ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
  operation = $10, pending = $11, due_at = $12, leased_until = $13, polling = $14`)
-	DeleteBMCQuery         = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
+	deleteBMCQuery         = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
 	dropOwnershipQuery     = db.Define("ownership/drop", `DELETE FROM machine_ownership WHERE server_uuid = $1`)
 	openFenceQuery         = db.Define("fences/open", `UPDATE nodes SET fence = 'pending', fence_since = $2 WHERE node_id = $1`)
 	detachRevokedKeysQuery = db.Define("revoked-keys/detach", `UPDATE revoked_keys SET node_id = '' WHERE server_uuid = $1`)
@@ -158,7 +159,15 @@ func (t *Tx) RemoveBMC(b *BMC, reason string) error {
 	if err := t.ForgetConditions(b.ServerUUID, api.SourceBMC); err != nil {
 		return err
 	}
-	return t.UpdateOne(DeleteBMCQuery, b.ID)
+	return t.DeleteBMC(b)
+}
+
+// DeleteBMC deletes the row of b, and the BIOS settings and firmware versions that it has reported.
+func (t *Tx) DeleteBMC(b *BMC) error {
+	if err := t.SaveBMCInventory(b.ServerUUID, map[string]string{}, []inventory.Firmware{}); err != nil {
+		return err
+	}
+	return t.UpdateOne(deleteBMCQuery, b.ID)
 }
 
 // ActionRequestPower is the audit action for a queued power operation.

@@ -4,8 +4,10 @@ package burnin
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -33,9 +35,34 @@ func Deadline(b *api.BurnIn, now time.Time) *time.Time {
 	return new(now.Add(min(left, lifecycle.BurnInTimeout(b.State))).UTC())
 }
 
+// Parts identifies what a burn-in of a machine tests.
+type Parts struct {
+	Disks  int    // without removable and remote ones
+	Digest string // changes when a board, processor, DIMM or one of those disks is added, removed or replaced
+}
+
+// PartsOf returns the parts of a machine with the inventory h, whose own list of disks is ignored.
+func PartsOf(h api.Hardware, disks []api.Disk) (p Parts) {
+	all := []string{h.Serial}
+	for _, c := range h.CPUs {
+		all = append(all, c.Socket+" "+c.Model)
+	}
+	for _, d := range h.DIMMs {
+		all = append(all, fmt.Sprint(d.Slot, " ", d.SizeMiB, " ", d.Serial))
+	}
+	for _, d := range disks {
+		if !d.Removable && !d.Remote {
+			all, p.Disks = append(all, fmt.Sprint(d.Identity(), " ", d.Size)), p.Disks+1
+		}
+	}
+	slices.Sort(all) // the order of disks can change with each boot
+	p.Digest = fmt.Sprintf("%.16x", sha256.Sum256([]byte(strings.Join(all, "\n"))))
+	return p
+}
+
 // Observe copies a machine's report into b. If the report is the last, it returns the event that ends b
-// and, unless that is a pass, the reason.
-func Observe(b *api.BurnIn, r api.BurnInReport, now time.Time) (end api.Event, problem string) {
+// and, unless that is a pass, the reason. A pass must cover the number of disks that the machine is known to have.
+func Observe(b *api.BurnIn, r api.BurnInReport, disks int, now time.Time) (end api.Event, problem string) {
 	if len(r.Checks) > api.MaxBurnInChecks {
 		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine has more than %d disks", api.MaxBurnInChecks-1)
 	}
@@ -51,11 +78,19 @@ func Observe(b *api.BurnIn, r api.BurnInReport, now time.Time) (end api.Event, p
 	}
 	unfinished := func(c api.BurnInCheck) bool { return c.State != api.BurnInPassed && c.State != api.BurnInSkipped }
 	testsMemory := func(c api.BurnInCheck) bool { return c.Part == api.BurnInMemory && c.State == api.BurnInPassed }
+	tested := 0
+	for _, c := range b.Checks {
+		if c.Part != api.BurnInMemory && c.State == api.BurnInPassed {
+			tested++
+		}
+	}
 	switch elapsed := now.Sub(b.RequestedAt); {
 	case slices.ContainsFunc(b.Checks, unfinished):
 		return lifecycle.InterruptBurnIn, describe(b.Checks, unfinished)
 	case !slices.ContainsFunc(b.Checks, testsMemory):
 		return lifecycle.InterruptBurnIn, "the machine did not test its memory"
+	case tested < disks:
+		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine tested %d of its %s", tested, api.Count(disks, "disk"))
 	case elapsed.Seconds() < tolerance*b.Duration().Seconds():
 		return lifecycle.InterruptBurnIn, "the machine reported a pass after only " + display.Duration(elapsed)
 	}

@@ -37,7 +37,7 @@ func TestOutcome(t *testing.T) {
 		unchecked  bool
 	}{
 		{"pass", checks{memory, disk}, time.Hour, api.BurnInPassed, "", "", false},
-		{"remote disk", checks{memory, with(disk, api.BurnInSkipped, 0, "remote")}, time.Hour, api.BurnInPassed, "", "", false},
+		{"remote disk", checks{memory, disk, with(disk, api.BurnInSkipped, 0, "remote")}, time.Hour, api.BurnInPassed, "", "", false},
 		{"success after a signal", checks{with(memory, api.BurnInPassed, 3000, ""), disk}, time.Hour,
 			api.BurnInIncomplete, "memory: the test stopped after 3000 of 3600 seconds", "warning incomplete", true},
 		{"too early", checks{memory, disk}, 30 * time.Minute, api.BurnInIncomplete, "after only 30 min", "warning incomplete", true},
@@ -50,6 +50,8 @@ func TestOutcome(t *testing.T) {
 			api.BurnInIncomplete, "unknown state", "warning incomplete", true},
 		{"too many", slices.Repeat(checks{memory}, api.MaxBurnInChecks+1), time.Hour,
 			api.BurnInIncomplete, "more than 255 disks", "warning incomplete", true},
+		{"a disk is left out", checks{memory}, time.Hour,
+			api.BurnInIncomplete, "tested 0 of its 1 disk", "warning incomplete", true},
 		{"fault", checks{memory, with(disk, api.BurnInFailed, 0, "EIO\x1b\n")}, time.Hour,
 			api.BurnInFailed, "disk/A: EIO", "critical disk/A", false},
 		{"fault and a missing tool", checks{with(memory, api.BurnInIncomplete, 0, "no tool"), with(disk, api.BurnInFailed, 0, "EIO")},
@@ -57,7 +59,7 @@ func TestOutcome(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b, now := running(), start.Add(c.after)
-			e, problem := Observe(b, api.BurnInReport{Done: true, Checks: c.checks}, now)
+			e, problem := Observe(b, api.BurnInReport{Done: true, Checks: c.checks}, 1, now)
 			if _, err := End(b, e, problem, now); err != nil || b.State != c.state || !strings.Contains(b.Problem, c.problem) || !api.Printable(b.Problem) {
 				t.Fatalf("%s (%q), error %v", b.State, b.Problem, err)
 			}
@@ -76,7 +78,7 @@ func TestAFaultOutranksACancellation(t *testing.T) {
 	b := running()
 	Observe(b, api.BurnInReport{Checks: []api.BurnInCheck{
 		{Part: api.BurnInMemory, State: api.BurnInRunning}, {Part: "disk/A", State: api.BurnInFailed, Problem: "EIO"},
-	}}, start)
+	}}, 1, start)
 	if e, err := End(b, lifecycle.CancelBurnIn, "canceled", start); e != lifecycle.FailBurnIn || err != nil || b.Checks[0].State != api.BurnInIncomplete {
 		t.Errorf("%s, %v, %+v", e, err, b)
 	}
@@ -110,20 +112,20 @@ func TestCompare(t *testing.T) {
 	}
 	// The first has slow memory, the second a slow disk, and the third is at the limit. The fourth claims many fast disks.
 	runs := []*api.BurnIn{machine(20000, 500), machine(40000, 500, 120, 500), machine(28000, 350), machine(40000, slices.Repeat([]int64{9000}, 100)...)}
-	if changed := Compare(runs); len(changed) > 0 {
+	if changed := Compare(runs, nil); len(changed) > 0 {
 		t.Fatalf("compared with three peers: %+v", changed[0])
 	}
 	other := machine(100, 1)
 	other.Checks[0].Kind, other.Checks[1].Kind = "fewer CPUs", "another model"
 	runs = append(runs, machine(40000, 500), other)
-	if changed := Compare(runs); len(changed) != 5 || !slices.Equal(slowParts(runs), [][2]int{{0, 0}, {1, 2}}) {
+	if changed := Compare(runs, nil); len(changed) != 5 || !slices.Equal(slowParts(runs), [][2]int{{0, 0}, {1, 2}}) {
 		t.Fatalf("%d changed, and these are slow: %v", len(changed), slowParts(runs))
 	}
 	if got := Conditions(runs[1]).Findings; len(got) != 1 || got[0].Severity != api.SeverityWarning ||
 		got[0].Message != "disk/A is slow: 120 B/s, against a median of 500 B/s for this model" {
 		t.Errorf("conditions: %+v", got)
 	}
-	if changed := Compare(runs); len(changed) > 0 {
+	if changed := Compare(runs, nil); len(changed) > 0 {
 		t.Errorf("a verdict changed: %+v", changed[0])
 	}
 }

@@ -26,8 +26,9 @@ func isMeasured(c api.BurnInCheck) bool { return c.State == api.BurnInPassed && 
 
 // Compare compares the burn-ins of machines of one model with each other, and returns those that it changed.
 // A check keeps its first verdict, so the first machines of a rack are judged as soon as enough others have
-// finished. Each machine has one vote, however many disks it reports.
-func Compare(runs []*api.BurnIn) (changed []*api.BurnIn) {
+// finished. Each machine has one vote, however many disks it reports. Anyone on the boot network can invent
+// machines, so only approved ones judge an approved one.
+func Compare(runs []*api.BurnIn, approved map[*api.BurnIn]bool) (changed []*api.BurnIn) {
 	votes := map[kind]map[*api.BurnIn]int64{}
 	for _, b := range runs {
 		speeds := map[kind][]int64{}
@@ -47,17 +48,19 @@ func Compare(runs []*api.BurnIn) (changed []*api.BurnIn) {
 		compared := false
 		for i := range b.Checks {
 			c := &b.Checks[i]
-			if !isMeasured(*c) || c.PeerSpeed != 0 || len(votes[kindOf(*c)]) <= minPeers {
+			if !isMeasured(*c) || c.PeerSpeed != 0 {
 				continue
 			}
 			var peers []int64
 			for voter, speed := range votes[kindOf(*c)] {
-				if voter != b {
+				if voter != b && (approved[voter] || !approved[b]) {
 					peers = append(peers, speed)
 				}
 			}
-			c.PeerSpeed, compared = median(peers), true
-			c.Slow = c.Speed*100 < c.PeerSpeed*slowPercent
+			if len(peers) >= minPeers {
+				c.PeerSpeed, compared = median(peers), true
+				c.Slow = c.Speed*100 < c.PeerSpeed*slowPercent
+			}
 		}
 		if compared {
 			changed = append(changed, b)

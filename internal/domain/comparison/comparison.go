@@ -220,3 +220,48 @@ func (f *Fleet) Has(uuid string) bool { return f.machines[uuid] != nil }
 func (f *Fleet) sortedModels() []*model {
 	return slices.SortedFunc(maps.Values(f.models), func(a, b *model) int { return cmp.Compare(a.name, b.name) })
 }
+
+// An Allowance bounds the memory and time that machines which await approval can add to a comparison, because
+// anyone on the boot network can invent thousands of them, with thousands of values each. Nodes need none.
+type Allowance struct {
+	spent int
+	seen  map[*Set]bool
+}
+
+const (
+	// maxSpent suffices for 2,000 machines with 500 settings each. It bounds the memory to about 50 MB.
+	maxSpent = 1 << 20
+	// newValueCost is for a value that needs a tally of its own. That of a shared set costs 1.
+	newValueCost = 32
+)
+
+var leftOut = &Set{unchecked: "the machines that await approval report too much to compare them all"}
+
+// Admits reports whether more may be read about m. If not, it makes m unchecked.
+func (a *Allowance) Admits(m *Machine) bool {
+	if !m.IsNode && (a.spent >= maxSpent || m.Parts == leftOut) {
+		m.Parts, m.Lists = leftOut, nil
+		return false
+	}
+	return true
+}
+
+// SpendOnText records that some bytes of m's own values were read.
+func (a *Allowance) SpendOnText(m *Machine, text string) {
+	if !m.IsNode {
+		a.spent += len(text)
+	}
+}
+
+// SpendOnSet records that m has s.
+func (a *Allowance) SpendOnSet(m *Machine, s *Set) {
+	if m.IsNode {
+		return
+	}
+	if a.spent += len(s.entries); !a.seen[s] {
+		if a.seen == nil {
+			a.seen = map[*Set]bool{}
+		}
+		a.spent, a.seen[s] = a.spent+newValueCost*len(s.entries), true
+	}
+}

@@ -873,7 +873,8 @@ CREATE TABLE burn_ins (
     requested_at bigint NOT NULL,
     deadline     bigint,        -- NULL once it has ended
     execution    text NOT NULL, -- api.BurnInReport.Execution
-    document     text NOT NULL  -- api.BurnIn
+    document     text NOT NULL, -- api.BurnIn
+    parts        text NOT NULL DEFAULT '' -- burnin.Parts.Digest, once the machine has finished
 );
 CREATE INDEX burn_ins_by_time ON burn_ins (requested_at, server_uuid);
 CREATE INDEX burn_ins_by_state ON burn_ins (state, model, requested_at);
