@@ -1,6 +1,8 @@
 package machinecmd_test
 
 import (
+	"net/http/httptest"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -59,9 +61,25 @@ func TestBurnInHowTo(t *testing.T) {
 	// A machine that loses power reports another execution after its boot.
 	f.Succeed("machine burn-in start SIM00003")
 	f.Eventually("machine burn-in show SIM00003", `memory +running`)
-	_, bmc := f.Dev.BMC(3)
-	f.Succeed("machine bmc confirm SIM00003 --yes --username admin --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
-	f.Succeed("machine power cycle SIM00003 --yes --reason test")
+	bmc, address := f.Dev.BMC(3)
+	password, err := os.ReadFile(f.Dev.BMCPasswordFile())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cycle := httptest.NewRequest("POST", "/redfish/v1/Systems/1/Actions/ComputerSystem.Reset",
+		strings.NewReader(`{"ResetType": "PowerCycle"}`))
+	cycle.Header.Set("Content-Type", "application/json")
+	cycle.SetBasicAuth("admin", strings.TrimSpace(string(password)))
+	answer := httptest.NewRecorder()
+	if bmc.ServeHTTP(answer, cycle); answer.Code >= 300 {
+		t.Fatalf("the BMC answered %d: %s", answer.Code, answer.Body)
+	}
 	f.Expect(cmdutil.ExitFailed, "", "machine burn-in show SIM00003"+clitest.Wait, "incomplete", "restarted")
+
+	// A power cut that muster makes is no fault of the machine.
+	f.Succeed("machine burn-in start SIM00003")
+	f.Succeed("machine bmc confirm SIM00003 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine power cycle SIM00003 --yes --reason test")
+	f.Succeed("machine burn-in ls --state canceled", `SIM00003 .* power cycle`)
 	f.Succeed("boot policy set --burn-in 0")
 }

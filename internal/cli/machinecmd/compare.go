@@ -66,7 +66,7 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 	}
 	a.PrintTable(w, []string{"MODEL", "NODES", "WAITING", "RESULT", "NOT REPORTED"}, rows)
 	if slices.ContainsFunc(models, func(m api.ModelComparison) bool { return m.Model == "" }) {
-		fmt.Fprintln(w, "(unknown) counts the machines that report too little to be compared; name one to see why")
+		fmt.Fprintln(w, "(unknown) counts the machines that could not be compared; name one to see why")
 	}
 	for _, m := range models {
 		if len(m.Differences) > 0 {
