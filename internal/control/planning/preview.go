@@ -83,7 +83,8 @@ func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpac
 			n.Other = append(n.Other, "its burn-in has not ended; this cancels it")
 		}
 		if faulty[n.ID] && e == lifecycle.Resume {
-			n.Other = append(n.Other, "has a critical condition (see muster machine conditions); what the drain stopped starts again")
+			n.Other = append(n.Other,
+				"has a critical condition (see muster machine conditions); what the drain stopped starts again")
 		}
 	}
 	return err

@@ -22,8 +22,8 @@ var (
 	openBurnInsQuery = db.Define("burn-ins/open", SelectBurnIns+` WHERE deadline >= 0 ORDER BY deadline`)
 	dropBurnInQuery  = db.Define("burn-ins/drop", `DELETE FROM burn_ins WHERE server_uuid = $1`)
 	putBurnInQuery   = db.Define("burn-ins/put", `
-INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution, document,
- parts)
+INSERT INTO burn_ins (server_uuid, node_id, burn_in_id, seconds, model, state, requested_at, deadline, execution,
+ document, parts)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
 ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds = $4, model = $5, state = $6,
  requested_at = $7, deadline = $8, execution = $9, document = $10, parts = $11`)
