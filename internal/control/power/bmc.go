@@ -195,8 +195,8 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 	for _, uuid := range claimants {
 		if m, err := store.FindMachine(from, uuid); err != nil {
 			return "", err
-		} else if uuid != p.id && m.StoredState != lifecycle.NoRegistration {
-			return uuid, nil
+		} else if m.UUID != p.id && m.StoredState != lifecycle.NoRegistration { // it is found in either byte order
+			return m.UUID, nil
 		}
 	}
 	return "", nil

@@ -110,6 +110,9 @@ func TestAcceptedIdentity(t *testing.T) {
 				p.Errorf("%d removals were audited after confirming %s", n, board)
 			}
 		}
+		r.bmc.SetIdentity(r.uuid, "BOARD79") // its own UUID is no other machine's
+		r.request.AcceptIdentity = "1/" + r.uuid + "/BOARD79"
+		p.OK(r.confirm())
 	})
 }
 

@@ -104,10 +104,11 @@ func (t *Tx) AcknowledgeCondition(uuid string, c condition.Record) error {
 	return t.updateFirstBootWait(uuid, false)
 }
 
-// endNodeConditions is for a machine that leaves the fleet. The conditions of its disks and first boot belonged to
-// its node. The others stay with the hardware, and whoever takes that back decides anew whether to accept them.
+// endNodeConditions is for a machine that leaves the fleet. Only its node's agent could end the conditions of its
+// disks, first boot and missing parts. The others stay with the hardware, and whoever takes that back decides anew
+// whether to accept them.
 func (t *Tx) endNodeConditions(uuid string) error {
-	if err := t.ForgetConditions(uuid, api.SourceDisk, api.SourceInstall); err != nil {
+	if err := t.ForgetConditions(uuid, api.SourceDisk, api.SourceInstall, api.SourceComparison); err != nil {
 		return err
 	}
 	_, err := t.Exec(withdrawAcknowledgementsQuery, uuid)

@@ -214,9 +214,6 @@ func (t *Tx) EndMembership(uuid string) error {
 			return err
 		}
 	}
-	if err := t.ForgetConditions(uuid, api.SourceComparison); err != nil { // only a node's agent could end them
-		return err
-	}
 	return t.endNodeConditions(uuid)
 }
 
