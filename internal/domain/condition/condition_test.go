@@ -218,8 +218,18 @@ func TestRepairOfAFlappingCondition(t *testing.T) {
 	if len(m.Records) > 0 {
 		t.Errorf("still stored: %+v", m.Records)
 	}
-	if got := flapping().report(Report{Source: api.SourceBurnIn}); got != "cleared" {
-		t.Errorf("a source that may never report again: %q", got)
+	for _, source := range []api.ConditionSource{api.SourceBurnIn, api.SourceInstall} {
+		if got := flapping().report(Report{Source: source}); got != "cleared" {
+			t.Errorf("%s, which may never report again: %q", source, got)
+		}
+	}
+}
+
+// An agent reports its first boot again only if that has changed.
+func TestCheckOfAFirstBootDoesNotExpire(t *testing.T) {
+	check := api.ConditionCheck{Source: api.SourceInstall, CheckedAt: newMachine().now}
+	if all := Checks([]api.ConditionCheck{check}, check.CheckedAt.Add(10*CheckTTL)); !slices.Contains(all, check) {
+		t.Errorf("got %+v", all)
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 // CheckTTL is the age at which a periodic check no longer counts.
 const CheckTTL = 3 * time.Hour
 
-// IsPeriodic reports whether a source repeats its check at least hourly.
-func IsPeriodic(s api.ConditionSource) bool { return s != api.SourceBurnIn }
+// IsPeriodic reports whether a source repeats its check at least hourly. The others report when something happens.
+func IsPeriodic(s api.ConditionSource) bool { return s != api.SourceBurnIn && s != api.SourceInstall }
 
 // neverChecked says why a source may have no report on a machine.
 var neverChecked = map[api.ConditionSource]string{
