@@ -47,7 +47,7 @@ var ErrNotPlatform = errors.New("not a SmartOS platform")
 // must match its hash file, which detects corruption but does not prove authenticity.
 func ImportPlatform(p Platform) (api.Image, error) {
 	none := api.Image{}
-	if _, err := os.Lstat(filepath.Join(p.Out, manifestName)); !errors.Is(err, fs.ErrNotExist) {
+	if IsDir(p.Out) {
 		return none, fmt.Errorf("%s already contains an image: choose another directory", p.Out)
 	}
 	blobs, err := OpenBlobs(filepath.Join(p.Out, BlobsName))

@@ -87,9 +87,9 @@ func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
 	if d.Member && (d.MissingSince != nil || d.Health.Failing()) {
 		f.Severity = api.SeverityCritical
 	}
-	switch {
-	case display.WhyUnusable(d) != "":
-		f.Message, f.Occurrence = disk+" is unusable: "+display.WhyUnusable(d), "missing"
+	switch unusable := display.WhyUnusable(d); {
+	case unusable != "":
+		f.Message, f.Occurrence = disk+" is unusable: "+unusable, "missing"
 	case d.MissingSince != nil:
 		f.Message, f.Remedy, f.Occurrence = disk+" is missing", "reconnect or "+f.Remedy, "missing"
 	case d.Health.Failing():
