@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,6 +20,7 @@ func (m *Machine) PoolStatus() *inventory.Pool {
 	status := &inventory.Pool{Kind: p.Kind, GUID: p.GUID, Scrub: m.lastScrub(p.GUID)}
 	for _, v := range p.VDevs {
 		g := inventory.PoolGroup{Type: v.Type, FaultTolerance: map[string]int{"mirror": len(v.Disks) - 1, "raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]}
+		g.Type = cmp.Or(g.Type, "disk") // a plan gives a single disk no type
 		if p.Kind == api.Btrfs {
 			g.FaultTolerance = min(g.FaultTolerance, 1) // btrfs keeps two copies regardless of the number of disks
 		}

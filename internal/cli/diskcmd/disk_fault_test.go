@@ -63,6 +63,28 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.Succeed(remove + " --yes --wait --timeout 5m")
 }
 
+// The system disk of a cloud image cannot be replaced, even if the machine has a blank disk that fits.
+func TestFailingSystemDisk(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	f.Eventually("machine approve --dry-run SIM00001 --image simulated-cloud", "dry run")
+	f.Succeed("machine approve SIM00001 --image simulated-cloud --hostname web1 --yes --serial SIM00001 --wait")
+	f.WriteFile("dev/disk-faults", "SIM00001-1 failing")
+	command := attentionCommand(f, api.AttentionDiskFailing)
+	f.Succeed("status", "SIM00001-1: failing .* reinstall it on another disk")
+	f.Succeed("disk ls", "SIM00001-1 .* is failing .*; muster status says how to replace it")
+	f.Succeed(command)
+}
+
+func TestErrorsOnTheOnlyDisk(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	f.Eventually("machine approve --dry-run SIM00001", "dry run")
+	f.Succeed("machine approve SIM00001 --disks SIM00001-1 --yes --serial SIM00001 --wait")
+	f.WriteFile("dev/disk-faults", "SIM00001-1 corrupt")
+	f.Eventually("status", "/dev/sda in its disk has 7680 checksum errors")
+}
+
 // A drive that becomes unusable leaves the setup plan. A member counts as missing, and the erasure of
 // its machine fails.
 func TestUnusableDrive(t *testing.T) {

@@ -117,13 +117,17 @@ func formatDiskHealth(a *cmdutil.App, h api.DiskHealth) string {
 	return cmdutil.OrDash(text)
 }
 
-// WarnFailingDisk prints the command that replaces d, if it is failing or has a warning.
+// WarnFailingDisk says how to take d out of use, if it is failing or has a warning.
 func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
-	if d.Health.Failing() {
-		a.Warn(w, "disk %s is %s; run muster %s", d.Title(), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
-	} else if d.Health.Faulty() {
-		a.Warn(w, "disk %s has a %s; to take it out of use, run muster %s",
-			d.Title(), formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk))
+	health, command := formatDiskHealth(a, d.Health), explain.ReplacementCommand(d, explain.NewDisk)
+	switch {
+	case d.Health.Failing() && strings.HasSuffix(command, explain.NewDisk):
+		// Only the status knows whether it can be replaced, and by which disk.
+		a.Warn(w, "disk %s is %s; muster status says how to replace it", d.Title(), health)
+	case d.Health.Failing():
+		a.Warn(w, "disk %s is %s; run muster %s", d.Title(), health, command)
+	case d.Health.Faulty():
+		a.Warn(w, "disk %s has a %s; to take it out of use, run muster %s", d.Title(), health, command)
 	}
 }
 

@@ -195,6 +195,9 @@ func findStorage(r *db.ReadTx, nodeID string) (s status.Storage, err error) {
 	if err := AddDiskHealth(r, s.Disks); err != nil {
 		return s, err
 	}
+	if s.CloudImage, err = hasCloudImage(r, nodeID); err != nil {
+		return s, err
+	}
 	q := inventoryList.Page(api.Paging{Limit: 1})
 	q.Equal("node_id", nodeID)
 	node, err := db.ReadPage(r, q, scanNodeInventory)

@@ -20,7 +20,7 @@ var neverChecked = map[api.ConditionSource]string{
 	api.SourceDisk:       "no agent has reported on its disks",
 	api.SourceMemory:     "no agent has reported its kernel's error counters",
 	api.SourceBMC:        "no confirmed BMC has been read",
-	api.SourceComparison: "no inventories have been compared",
+	api.SourceComparison: "only an agent notices that a part has disappeared, and none has reported",
 	api.SourceBurnIn:     "it has had no burn-in",
 }
 

@@ -18,6 +18,8 @@ type Storage struct {
 	Pool      *inventory.Pool // nil if it is unknown
 	Disks     []api.NodeDisk  // including decommissioned ones, whose places the pool may keep
 	Unadopted []api.UnadoptedDisk
+	// CloudImage is set if the node runs one. Its system disk then counts as a member, but there is no pool.
+	CloudImage bool
 }
 
 // checkDisks adds the items for a node's pool and disks. name is the node's.
@@ -26,7 +28,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 	if !found {
 		s.Disks = f.Nodes[n.ID].Disks
 	}
-	r := repairs{Storage: s, spares: map[string]string{}}
+	r := repairs{Storage: s, node: name, leaving: n.Policy == api.PolicyGracefulRemove, spares: map[string]string{}}
 	if pool := f.Health.Nodes[n.ID].Pool; connected && pool != "" && pool != "healthy" {
 		message, command := "its pool is "+pool, "machine inventory --profile "+name
 		if d, lacks := r.firstLackedMember(); lacks {
@@ -115,7 +117,9 @@ func describeFailure(where string, h api.DiskHealth) string {
 // repairs chooses the commands for the faulty disks of one node.
 type repairs struct {
 	Storage
-	spares map[string]string // the ID of the disk that each proposed spare would replace
+	node    string            // its name in a command
+	leaving bool              // the node is being removed
+	spares  map[string]string // the ID of the disk that each proposed spare would replace
 }
 
 // firstLackedMember returns a member that the pool lacks, preferring one in service and then
@@ -137,8 +141,14 @@ func (r *repairs) hasPoolErrors(d api.NodeDisk) bool {
 // advise returns the command that takes d out of use, and what to add to the message.
 func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
 	command = explain.ReplacementCommand(d, explain.NewDisk)
-	if !strings.HasSuffix(command, explain.NewDisk) {
+	switch {
+	case !strings.HasSuffix(command, explain.NewDisk):
 		return "", command
+	case r.leaving:
+		return "; the node is being removed, so the disk cannot be replaced", "machine explain " + r.node
+	case r.CloudImage:
+		return "; it is the system disk of a cloud image, so drain the node and reinstall it on another disk",
+			"machine drain " + r.node
 	}
 	if r.Pool != nil {
 		if g, _ := r.Pool.Find(d.Disk.Identity()); g != nil && (g.Type == "cache" || g.Type == "spare") {

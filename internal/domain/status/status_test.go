@@ -156,6 +156,10 @@ func TestAttention(t *testing.T) {
 		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk replace d1 --by fits"},
 		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(true, spare("small", 1e9)) },
 			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn; attach a blank disk at least as large (2 GB)|muster disk replace d1 --by NEW_DISK"},
+		{func(f *Fleet, r *Records) {
+			f.Storage, r.Nodes[0].Policy = failingDisk(true, spare("fits", 3e9)), api.PolicyGracefulRemove
+		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: " +
+			"worn; the node is being removed, so the disk cannot be replaced|muster machine explain web01"},
 		{func(f *Fleet, _ *Records) {
 			u := spare("U", 1e9)
 			u.Health = worn
