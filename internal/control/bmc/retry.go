@@ -35,8 +35,10 @@ const (
 	LockoutWindow = 16 * time.Minute
 )
 
-// A LoginRecord counts a BMC's refused logins across all connections and replicas.
+// A LoginRecord counts an account's refused logins across all connections and replicas.
 type LoginRecord interface {
+	// Lock waits for the caller's turn, so that logins that start together are not all refused.
+	Lock(ctx context.Context) (unlock func(), err error)
 	// Check returns an error if this caller may not risk another refusal. It waits for LoginPause after
 	// a refusal. justRefused says that the last login was refused within StartTime.
 	Check(ctx context.Context) (justRefused bool, err error)
@@ -155,13 +157,17 @@ func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) e
 		return errRefusedAgain
 	}
 	var justRefused bool
-	var err error
 	if c.Logins != nil && !c.loggedIn {
+		unlock, err := c.Logins.Lock(ctx)
+		if err != nil {
+			return err
+		}
+		defer unlock()
 		if justRefused, err = c.Logins.Check(ctx); err != nil {
 			return err
 		}
 	}
-	err = send(justRefused)
+	err := send(justRefused)
 	refused := errors.Is(err, ErrCredentials)
 	if !refused && (err != nil || c.loggedIn) {
 		return err

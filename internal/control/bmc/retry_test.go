@@ -27,6 +27,8 @@ import (
 // memoryLogins is a LoginRecord whose window never ends.
 type memoryLogins struct{ refusals int }
 
+func (l *memoryLogins) Lock(context.Context) (func(), error) { return func() {}, nil }
+
 func (l *memoryLogins) Check(context.Context) (bool, error) {
 	if l.refusals >= MaxRefusedLogins {
 		return false, ErrCredentials

@@ -134,6 +134,9 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		if err := t.PutBMC(b); err != nil {
 			return err
 		}
+		if _, err := t.Exec(clearRefusalsQuery, b.Account()); err != nil {
+			return err
+		}
 		if _, err := t.Exec(saveCheckQuery, b.ID, logCursor, 0); err != nil {
 			return err
 		}

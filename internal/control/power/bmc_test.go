@@ -187,6 +187,40 @@ func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
 	}
 }
 
+func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		enclosure := newRack(p, 1, redfish.Traits{LockAfter: 3})
+		racks := []*rack{enclosure}
+		for n := 2; n <= 4; n++ {
+			r := newRack(p, n, redfish.Traits{})
+			r.request, racks = enclosure.request, append(racks, r)
+		}
+		var machines []string
+		for _, r := range racks {
+			enclosure.bmc.SetIdentity(r.uuid, "")
+			p.OK(r.confirm())
+			r.waitForCheck("~")
+			machines = append(machines, r.uuid)
+		}
+		enclosure.bmc.SetPassword("changed")
+		p.Advance(2 * power.HealthInterval)
+		for _, r := range racks {
+			r.waitForCheck("~.*keeps the last attempt.*")
+		}
+		p.Advance(bmc.LoginPause)
+		request := api.PowerRequest{Machines: machines, Action: api.PowerActionOff, Force: true}
+		p.OK(ErrorOf(p.Admin.RequestPower(p.Context(), request)))
+		for _, r := range racks {
+			r.waitFor("the power-off to fail", func() bool {
+				return !Must[api.MachinePower](p)(p.Admin.MachinePower(p.Context(), r.uuid)).Operation.IsPending()
+			})
+		}
+		if s := enclosure.bmc.State(); s.FailedLogins != 2 || s.Locked {
+			p.Errorf("%+v", s)
+		}
+	})
+}
+
 func TestNewPasswordEndsTheWait(t *testing.T) {
 	t.Parallel()
 	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})

@@ -16,22 +16,38 @@ import (
 var (
 	refusalsQuery     = db.Define("bmcs/refusals", `SELECT refusals, refused_at FROM bmcs WHERE bmc_id = $1`)
 	countRefusalQuery = db.Define("bmcs/count-refusal", `
-UPDATE bmcs SET refusals = CASE WHEN refused_at > $3 THEN refusals + 1 ELSE 1 END, refused_at = $2 WHERE bmc_id = $1`)
-	clearRefusalsQuery = db.Define("bmcs/clear-refusals", `UPDATE bmcs SET refusals = 0 WHERE bmc_id = $1`)
+UPDATE bmcs SET refusals = CASE WHEN refused_at > $3 THEN refusals + 1 ELSE 1 END, refused_at = $2 WHERE account = $1`)
+	clearRefusalsQuery = db.Define("bmcs/clear-refusals", `UPDATE bmcs SET refusals = 0 WHERE account = $1`)
 )
 
-// A loginRecord is the bmc.LoginRecord of one connection. Polls, actions and consoles on all replicas
-// share its count, so that together they cannot lock the account. The count starts at zero after an accepted
-// login, a new confirmation, or bmc.LockoutWindow without a refusal.
+// A loginRecord is the bmc.LoginRecord of one connection. Polls, actions and consoles on all replicas,
+// and for all machines that use the account, share its count, so that together they cannot lock it. The count starts
+// at zero after an accepted login, a new confirmation, or bmc.LockoutWindow without a refusal.
 //
-// Polls and health checks get only the first attempt, so that they never use up the one that a fence needs. They
-// take the same lease, and so cannot both be refused at once.
+// Polls and health checks get only the first attempt, so that they never use up the one that a fence needs.
 type loginRecord struct {
 	s        *Service
 	bmc      *store.BMC
 	isPoll   bool
 	refusals int  // as Check last read it
 	paused   bool // since the last refusal
+}
+
+// A loginQueue names the logins that take turns on one replica. Polls have their own, so that no fence waits for one.
+type loginQueue struct {
+	account string
+	isPoll  bool
+}
+
+func (l *loginRecord) Lock(ctx context.Context) (unlock func(), _ error) {
+	stored, _ := l.s.loginTurns.LoadOrStore(loginQueue{l.bmc.Account(), l.isPoll}, make(chan struct{}, 1))
+	turn := stored.(chan struct{})
+	select {
+	case turn <- struct{}{}:
+		return func() { <-turn }, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("waiting for another login to the same BMC: %w", ctx.Err())
+	}
 }
 
 func (l *loginRecord) Check(ctx context.Context) (justRefused bool, _ error) {
@@ -74,9 +90,9 @@ func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	defer cancel()
 	return l.s.Write(ctx, "saving a BMC's login", l.s.Now(), api.SystemCaller, func(t *store.Tx) (err error) {
 		if accepted {
-			_, err = t.Exec(clearRefusalsQuery, l.bmc.ID)
+			_, err = t.Exec(clearRefusalsQuery, l.bmc.Account())
 		} else {
-			_, err = t.Exec(countRefusalQuery, l.bmc.ID, db.Micros(t.Now), db.Micros(t.Now.Add(-bmc.LockoutWindow)))
+			_, err = t.Exec(countRefusalQuery, l.bmc.Account(), db.Micros(t.Now), db.Micros(t.Now.Add(-bmc.LockoutWindow)))
 		}
 		return err
 	})

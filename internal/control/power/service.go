@@ -26,6 +26,7 @@ type Service struct {
 
 	allow         []netip.Prefix
 	polls         sync.Map // BMC IDs by *context.CancelFunc; see addPoll
+	loginTurns    sync.Map // a chan struct{} by loginQueue
 	runningChecks atomic.Int32
 }
 

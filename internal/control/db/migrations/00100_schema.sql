@@ -800,7 +800,8 @@ CREATE TABLE bmcs (
     due_at       bigint NOT NULL,  -- of the pending operation, or else of the next poll
     leased_until bigint NOT NULL,  -- while a replica calls the BMC
     polling      boolean NOT NULL DEFAULT FALSE, -- that lease is a poll's, which an operation ends
-    refusals     bigint NOT NULL DEFAULT 0,      -- of the password, in a row
+    account      text NOT NULL DEFAULT '',       -- the machines of one enclosure may share it
+    refusals     bigint NOT NULL DEFAULT 0,      -- of that account's password, in a row
     refused_at   bigint NOT NULL DEFAULT 0,
     check_due_at     bigint NOT NULL DEFAULT 0, -- of the next check of the machine's health
     inventory_due_at bigint NOT NULL DEFAULT 0, -- of its BIOS settings and firmware versions
@@ -809,6 +810,7 @@ CREATE TABLE bmcs (
 );
 CREATE UNIQUE INDEX bmcs_of_machine ON bmcs (server_uuid) WHERE server_uuid <> '';
 CREATE UNIQUE INDEX bmcs_of_expected ON bmcs (expected_id) WHERE expected_id <> '';
+CREATE INDEX bmcs_of_account ON bmcs (account);
 CREATE INDEX bmcs_due ON bmcs (pending, due_at);
 CREATE INDEX bmcs_checks_due ON bmcs (check_due_at) WHERE server_uuid <> '';
 
