@@ -140,14 +140,35 @@ var (
 	refusedAtQuery = db.Define("test/refused-at", `SELECT CAST(refused_at AS text) FROM bmcs WHERE server_uuid = $1`)
 )
 
-func TestFenceOutlastsABriefRefusal(t *testing.T) {
-	t.Parallel()
+// newRefusingRack returns a rack whose BMC has another password now, and has refused one poll.
+func newRefusingRack(t *testing.T) *rack {
 	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
 	r.OK(r.confirm())
 	r.waitForCheck("~")
 	r.bmc.SetPassword("changed")
 	r.Advance(time.Minute)
 	r.waitFor("a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
+	return r
+}
+
+func TestPollsResumeWhenTheWindowEnds(t *testing.T) {
+	t.Parallel()
+	r := newRefusingRack(t)
+	r.bmc.SetPassword("secret")
+	read := func() api.MachinePower { return Must[api.MachinePower](r)(r.Admin.MachinePower(t.Context(), r.uuid)) }
+	r.waitFor("the refused poll's result", func() bool { return read().State == api.PowerUnknown })
+	for _, backoff := range []time.Duration{1, 2, 4, 8} {
+		last := read().ObservedAt
+		r.Advance(backoff * time.Minute)
+		r.waitFor("a poll that does not log in", func() bool { return read().ObservedAt.After(last) })
+	}
+	r.Advance(bmc.LockoutWindow - 15*time.Minute)
+	r.waitFor("the power state", func() bool { return read().State == api.PowerOn })
+}
+
+func TestFenceOutlastsABriefRefusal(t *testing.T) {
+	t.Parallel()
+	r := newRefusingRack(t)
 
 	const rest = 3 * time.Second // of the pause
 	r.Advance(bmc.LoginPause - rest)
@@ -223,12 +244,7 @@ func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
 
 func TestNewPasswordEndsTheWait(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
-	r.bmc.SetPassword("changed")
-	r.Advance(time.Minute)
-	r.waitFor("a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
+	r := newRefusingRack(t)
 	r.Advance(bmc.LoginPause)
 	r.powerOff()
 	r.request.Password = "changed"

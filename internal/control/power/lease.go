@@ -307,11 +307,24 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 				return err
 			}
 		}
-		if !b.Operation.IsPending() {
-			b.DueAt = t.Now.Add(powerPollDelay(b.Failures))
+		if b.Operation.IsPending() {
+			return nil
 		}
-		return nil
+		return schedulePoll(t, b)
 	})
+}
+
+// schedulePoll sets when b is due. The backoff does not outlast the pause after a refused login.
+func schedulePoll(t *store.Tx, b *store.BMC) error {
+	if b.DueAt = t.Now.Add(powerPollDelay(b.Failures)); b.Failures == 0 {
+		return nil
+	}
+	var refusedAt int64
+	_, err := t.Get(refusalsQuery, []any{b.ID}, new(int), &refusedAt)
+	if end := db.FromMicros(refusedAt).Add(bmc.LockoutWindow); end.After(t.Now) && end.Before(b.DueAt) {
+		b.DueAt = end
+	}
+	return err
 }
 
 // powerPollDelay returns the time until the next poll. It doubles with each failure after the first.
