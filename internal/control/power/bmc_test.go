@@ -185,7 +185,7 @@ func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
 	r.waitForCheck("~")
 	r.bmc.SetPassword("changed")
 	r.Advance(2 * power.HealthInterval) // a poll and a health check are due at once
-	r.waitForCheck("~.*keeps the last attempt.*")
+	r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
 	r.Advance(bmc.LockoutWindow - time.Minute)
 	r.waitFor("another poll", func() bool {
 		m := Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))
@@ -226,7 +226,7 @@ func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
 		enclosure.bmc.SetPassword("changed")
 		p.Advance(2 * power.HealthInterval)
 		for _, r := range racks {
-			r.waitForCheck("~.*keeps the last attempt.*")
+			r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
 		}
 		p.Advance(bmc.LoginPause)
 		request := api.PowerRequest{Machines: machines, Action: api.PowerActionOff, Force: true}

@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/condition"
 )
 
 const (
@@ -130,7 +131,13 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error)
 	}()
 	// A BMC that fails its power polls is left to them. Dead BMCs then take up no check's place.
 	if c.Failures > 1 {
-		return s.saveHealthCheck(ctx, c, bmc.Unchecked(c.logCursor, c.Error), nil)
+		health := bmc.Unchecked(c.logCursor, c.Error)
+		health.Findings = []condition.Finding{{
+			Key: "access", Severity: api.SeverityWarning,
+			Message: "muster cannot use its BMC to control its power or fence it: " + c.Error,
+			Remedy:  "restore the access, or confirm the BMC again",
+		}}
+		return s.saveHealthCheck(ctx, c, health, nil)
 	}
 	calls, stop := context.WithCancel(ctx)
 	defer stop()

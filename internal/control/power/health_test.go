@@ -20,6 +20,7 @@ var (
 	bmcConditionsQuery = db.Define("test/bmc-conditions", `
 SELECT severity || ' ' || condition_key FROM conditions WHERE server_uuid = $1 AND source = 'bmc' AND phase <> 'gone'
 UNION ALL SELECT '~' || unchecked FROM condition_checks WHERE server_uuid = $1 AND source = 'bmc'`)
+	failuresQuery    = db.Define("test/failures", `SELECT CAST(failures AS text) FROM bmcs WHERE server_uuid = $1`)
 	bmcFirmwareQuery = db.Define("test/bmc-firmware", `
 SELECT s.document || m.own FROM machine_settings m JOIN setting_sets s ON s.set_id = m.set_id
 WHERE m.server_uuid = $1 AND m.kind = 'bmc_firmware'`)
@@ -78,6 +79,27 @@ func TestUnreachableBMCIsUnchecked(t *testing.T) {
 	r.stop()
 	r.Advance(2 * power.HealthInterval)
 	r.waitForCheck("~.*does not answer.*")
+}
+
+func TestUnusableBMCIsAWarning(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetIdentity("", "BOARD77")
+	for _, failures := range []string{"1", "2"} {
+		r.Advance(time.Minute)
+		r.waitFor("a failed poll", func() bool { return r.query(failuresQuery) == failures })
+	}
+	r.Advance(2 * power.HealthInterval)
+	r.waitForCheck("warning access; ~.*BOARD77.*")
+	status := ToJSON(r.Server, Must[api.FleetStatus](r)(r.Admin.FleetStatus(t.Context(), api.StatusFilter{})))
+	if !strings.Contains(status, "cannot use its BMC") {
+		t.Errorf("status: %s", status)
+	}
+	r.bmc.SetIdentity(r.uuid, "")
+	r.OK(r.confirm())
+	r.waitForCheck("~")
 }
 
 func TestCheckAndPollTakeTurns(t *testing.T) {
