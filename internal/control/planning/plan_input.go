@@ -41,7 +41,7 @@ SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
 	fleetFaultsQuery = db.Define("fleet/faults", `
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid
 WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
- AND (c.source <> 'install' OR n.state <> 'initializing')`)  // failed installations must not use up the limit
+ AND n.server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)  // those get no work anyway, and must not use up the limit
 	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)

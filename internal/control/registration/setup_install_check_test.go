@@ -163,7 +163,8 @@ func TestNodeWaitsForItsFirstBoot(t *testing.T) {
 	type step struct {
 		report      api.CloudInitState // "" for an agent that reports no first boot
 		otherDisk   bool
-		acknowledge string // instead of a report
+		acknowledge string    // instead of a report
+		event       api.Event // likewise
 		wait        string
 	}
 	running, done := step{report: api.CloudInitRunning, wait: "has not finished"}, step{report: api.CloudInitDone}
@@ -174,6 +175,8 @@ func TestNodeWaitsForItsFirstBoot(t *testing.T) {
 			{report: api.CloudInitRunning}, {}},
 		"silence": {{wait: "reports no first boot"}, {wait: "reports no first boot"},
 			{acknowledge: "install/cloud-init/unreported"}, {}},
+		"drain": {failed, {event: lifecycle.Quiesce, wait: failed.wait}, {event: lifecycle.Resume, wait: failed.wait},
+			{acknowledge: "install/cloud-init/failed"}},
 		"rescue": {failed, {wait: failed.wait}, {acknowledge: "install/cloud-init/failed"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -211,9 +214,12 @@ func TestNodeWaitsForItsFirstBoot(t *testing.T) {
 						q.FirstBoot = &api.FirstBoot{CloudInit: step.report,
 							Mounts: []api.MountedDisks{{Path: "/", Disks: []api.Disk{root}}}}
 					}
-					if step.acknowledge == "" {
+					switch {
+					case step.event != "":
+						Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, id, step.event))
+					case step.acknowledge == "":
 						Must[api.Registration](t)(agent.Refresh(ctx, q))
-					} else {
+					default:
 						Must[api.MachineConditions](t)(s.At(StartTime, Ada).AcknowledgeConditions(ctx, b.UUID,
 							api.AcknowledgeRequest{Conditions: []string{step.acknowledge}}))
 					}

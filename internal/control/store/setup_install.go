@@ -115,7 +115,7 @@ func (t *Tx) updateFirstBootWait(uuid string, isDone bool) error {
 
 // MustWait reports whether an automatic transition of a node waits for its first boot or for its quorum.
 func MustWait(from db.Querier, n *api.Node, e api.Event) (bool, error) {
-	if e == lifecycle.Confirm && n.State == api.NodeInitializing {
+	if e == lifecycle.Confirm && n.State == api.NodeInitializing || e == lifecycle.Resumed {
 		if wait, err := FindFirstBootWait(from, n.ServerUUID); err != nil || wait != "" {
 			return true, err
 		}

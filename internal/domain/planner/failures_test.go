@@ -471,6 +471,10 @@ func TestNothingIsPlacedBeforeTheFirstBootHasSucceeded(t *testing.T) {
 	if f.converge(); len(f.where("time")) > 0 {
 		t.Error("a base module was placed")
 	}
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.expectStates("quiesced", "")
+	f.node("n1").Policy = api.PolicyInService
+	f.expectStates("quiesced", "not in service yet: cloud-init has not finished")
 	f.node("n1").FirstBootWait = ""
 	if f.expectStates("in_service", ""); len(f.where("time")) != 1 {
 		t.Error("the base module was not placed")

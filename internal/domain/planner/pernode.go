@@ -344,8 +344,12 @@ func (p *plan) activateNodes() {
 		if n.in == nil || n.isGone() {
 			continue
 		}
+		resumes := n.now.State == api.NodeQuiesced &&
+			(n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision)
 		switch {
-		case n.now.State == api.NodeQuiesced && (n.in.Policy == api.PolicyInService || n.in.Policy == api.PolicyNoProvision):
+		case resumes && n.in.FirstBootWait != "":
+			p.reportWait(subject{node: n.now.ID}, "node %s is not in service yet: %s", n.title(), n.in.FirstBootWait)
+		case resumes:
 			n.now.State, n.changed = api.NodeInService, true
 			p.reportDone(subject{node: n.now.ID}, "node %s is back in service", n.title())
 		case n.now.State == api.NodeQuiesced && p.runsToEvacuate(n):
