@@ -79,6 +79,8 @@ func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions
 		ends, acknowledged := "when it is no longer observed", ""
 		if c.OneTime {
 			ends = "when it is acknowledged"
+		} else if condition.IsHeld(c) {
+			ends = "when it has stayed away for a while"
 		}
 		if k := c.Acknowledged; k != nil {
 			acknowledged = strings.TrimSuffix(a.RelativeTime(&k.At)+" by "+k.By+": "+k.Reason, ": ")

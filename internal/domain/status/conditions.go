@@ -44,6 +44,9 @@ func (l *itemList) addConditions(kind api.AttentionKind, s *server, v *api.Machi
 	about, name := hardwareSubject(s, v)
 	worst := open[0]
 	message := worst.Message
+	if worst.Source == api.SourceDisk { // a held one; its remedy refers to an item that only a present fault has
+		worst.Remedy = "look for a loose disk or cable, and acknowledge this after the repair"
+	}
 	if worst.Remedy != "" {
 		message += "; " + worst.Remedy
 	}
