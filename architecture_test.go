@@ -105,6 +105,7 @@ var extraImports = map[string][]string{
 	"internal/domain/blueprint":    {"crypto/sha256", "reflect"},                                                                                            // names member lists by digest; compares every field of a node
 	"internal/domain/shared":       {"crypto/sha256"},                                                                                                       // digests the sets
 	"internal/domain/approval":     {"crypto/sha256"},                                                                                                       // binds a confirmation to its plans
+	"internal/domain/burnin":       {"crypto/sha256"},                                                                                                       // digests the tested parts
 	"internal/domain/installcheck": {"compress/gzip", "mime", "mime/", "net/mail", "go.yaml.in/yaml/v3"},                                                    // reads the formats of user data
 	"internal/domain/draft":        {"text/template"},                                                                                                       // fills a module's text in memory
 	"internal/proto/yamlfmt":       {"go.yaml.in/yaml/v3"},                                                                                                  // encodes to a writer that is passed in
