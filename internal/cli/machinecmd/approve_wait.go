@@ -29,6 +29,10 @@ const (
 // blockerDelay is how long a node may stay initializing before --wait says why. Most do for a moment.
 const blockerDelay = 10 * time.Second
 
+// linkDelay is how long --wait lets an agent take from its first heartbeat to its first poll, before which
+// its node refuses commands. An agent without a root image never polls.
+const linkDelay = 5 * time.Second
+
 const noAgentNote = "SmartOS has no muster-host, so the node stays initializing until you install it"
 
 // An arrival follows an approved machine until its node is in service.
@@ -38,10 +42,11 @@ type arrival struct {
 	operation    string        // of the setup; empty for an approval code
 	log          *setupWatcher // prints the setup's steps, and follows its position in the log
 
-	stage  int
-	since  time.Time // when the stage began
-	detail string    // the setup's step, or what keeps the node from entering service
-	err    error     // why it failed; the stage is then stageDone
+	stage   int
+	since   time.Time // when the stage began
+	detail  string    // the setup's step, or what keeps the node from entering service
+	heardAt time.Time // when the node was first seen connected
+	err     error     // why it failed; the stage is then stageDone
 }
 
 func newArrival(g api.SetupGrant) *arrival {
@@ -123,12 +128,17 @@ func (v *arrival) pollNode(ctx context.Context, f api.Fleet, now time.Time) erro
 	if v.since.IsZero() {
 		v.since = now
 	}
+	if m.Connected && v.heardAt.IsZero() {
+		v.heardAt = now
+	}
 	switch waited := now.Sub(v.since); {
 	case m.Registration != api.Approved || m.NodeState == api.NodeDecommissioned:
 		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: its status is now %s", v.name(), m.Status),
 			"muster machine history "+v.registration.ServerUUID)
 	case m.Connected && m.NodeState != api.NodeInitializing:
-		v.stage = stageDone
+		if hasPolled := m.AgentVersion != ""; hasPolled || now.Sub(v.heardAt) >= linkDelay {
+			v.stage = stageDone
+		}
 	case m.Connected && m.Attention != nil && m.Attention.Kind == api.AttentionSetupFailed: // it waits for a person
 		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: %s", v.name(),
 			display.Clean(m.Attention.Message)), display.Clean(m.Attention.Command))
