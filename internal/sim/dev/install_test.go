@@ -24,6 +24,12 @@ func (l laggingFeed) Feed(ctx context.Context, booter string, after int64, wait 
 	return l.BooterService.Feed(ctx, booter, after, wait)
 }
 
+// The answer to a sighting also has the machine's current record.
+func (l laggingFeed) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
+	defer func() { l.gate.RLock(); defer l.gate.RUnlock() }()
+	return l.BooterService.ReportSightings(ctx, booter, s)
+}
+
 // TestCloudImageIsInstalled installs a BIOS and a UEFI machine, one of them after a power cut.
 // It reinstalls that one, and erases the other.
 func TestCloudImageIsInstalled(t *testing.T) {
