@@ -107,7 +107,7 @@ func (b *backupJob) keepImageBlobs(ctx context.Context) error {
 	var used map[string]string
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
 		if b.currentSchema, err = db.CheckMigrations(e.Migrations); err == nil {
-			used, err = usedBlobs(e)
+			used, err = UsedBlobs(e)
 		}
 		return err
 	}); err != nil || !b.currentSchema || len(used) == 0 {
@@ -155,7 +155,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if b.Seq == 0 { // no server has ever used it
 		return db.ErrNoDatabase
 	}
-	used, err := usedBlobs(e)
+	used, err := UsedBlobs(e)
 	if err != nil {
 		return err
 	}
@@ -173,8 +173,8 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	return b.findMissingAuditArchives(e)
 }
 
-// usedBlobs returns the digests that images and packages refer to, each with a description.
-func usedBlobs(e *db.Export) (map[string]string, error) {
+// UsedBlobs returns the digests that images and packages refer to, each with a description.
+func UsedBlobs(e *db.Export) (map[string]string, error) {
 	used, err := images.ImageBlobs(e)
 	for digest, name := range used {
 		used[digest] = "files of image " + name

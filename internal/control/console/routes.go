@@ -112,6 +112,14 @@ func allPages() map[string]route {
 // PagePatterns returns the URL pattern of every page, so that tests can visit them all.
 func PagePatterns() []string { return slices.Sorted(maps.Keys(allPages())) }
 
+// ActionIDs returns the ID of every action, so that tests can try them all.
+func ActionIDs() (ids []string) {
+	for _, a := range allActions() {
+		ids = append(ids, a.ID)
+	}
+	return ids
+}
+
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(

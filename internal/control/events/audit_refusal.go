@@ -109,6 +109,11 @@ func refusalRecord(e refusal.Entry) db.Refusal {
 	return db.Refusal{Actor: e.Actor, Operation: e.Operation, Detail: d}
 }
 
+// SaveDueRefusals writes the refusals whose period of counting has ended.
+func (s *Service) SaveDueRefusals(ctx context.Context) error {
+	return s.saveRefusals(ctx, s.refusals.TakeDue)
+}
+
 // FlushRefusals writes all refusals that have been counted, whether or not they are due.
 func (s *Service) FlushRefusals(ctx context.Context) error {
 	return s.saveRefusals(ctx, s.refusals.TakeAll)

@@ -1,3 +1,0 @@
-package bootcmd
-
-var PrintBootExplanation = printBootExplanation

@@ -1,3 +1,0 @@
-package imagecmd
-
-var PackageMagic = packageMagic

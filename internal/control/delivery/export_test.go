@@ -1,3 +1,0 @@
-package delivery
-
-var CheckInTurn = (*Poll).checkInTurn

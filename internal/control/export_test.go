@@ -1,3 +1,0 @@
-package control
-
-var UsedBlobs = usedBlobs

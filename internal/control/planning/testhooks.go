@@ -1,0 +1,47 @@
+package planning
+
+import (
+	"context"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/planner"
+)
+
+// LoopForTest returns the planning loop.
+func (s *Service) LoopForTest() *planLoop { return s.loop }
+
+// SetReportForTest replaces the report of the last plan.
+func (s *Service) SetReportForTest(r api.PlanReport) { s.loop.setReport(r) }
+
+// StepForTest runs the planner's task once, at a time of the monotonic clock.
+func (s *Service) StepForTest(ctx context.Context, now time.Time) error {
+	return s.loop.runOrFollow(ctx, now)
+}
+
+// IsReplacedForTest reports whether the running pass has noticed a takeover.
+func (s *Service) IsReplacedForTest() bool { return s.loop.replaced.Load() }
+
+// InputForTest returns what a pass would give the planner for a state of the fleet.
+func (s *Service) InputForTest(state FleetState) planner.Input { return s.loop.buildInput(state) }
+
+// Counts holds the values of the service's counters.
+type Counts struct{ Stored, Discarded, Rows, Takeovers int }
+
+// CountsForTest reads the counters. A scrape would change them, because it reads the fleet.
+func (s *Service) CountsForTest() Counts {
+	value := func(c prometheus.Counter) int {
+		r := prometheus.NewRegistry()
+		r.MustRegister(c)
+		families, _ := r.Gather() // a counter cannot fail
+		return int(families[0].GetMetric()[0].GetCounter().GetValue())
+	}
+	return Counts{
+		Stored:    value(s.publications.WithLabelValues(publicationStored)),
+		Discarded: value(s.publications.WithLabelValues(publicationDiscarded)),
+		Rows:      value(s.rowsRead),
+		Takeovers: value(s.takeovers),
+	}
+}

@@ -1,0 +1,13 @@
+package status
+
+import "time"
+
+// CacheForTest returns the cache of the fleet's snapshot.
+func (s *Service) CacheForTest() *statusCache { return s.cache }
+
+// MarkSlowForTest pretends that the latest build of the snapshot took long.
+func (s *statusCache) MarkSlowForTest(took time.Duration) {
+	snapshot := *s.latest.Load()
+	snapshot.took, snapshot.slow = took, true
+	s.latest.Store(&snapshot)
+}

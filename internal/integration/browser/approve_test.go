@@ -1,0 +1,62 @@
+package browser_test
+
+import (
+	"fmt"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestApproveRack(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 169, dev.Config{Machines: 5})
+	var rows []api.ExpectedRow
+	for n := range 47 { // with the five, they fill more than a page
+		rows = append(rows, api.ExpectedRow{Serial: fmt.Sprint("AWAY", n)})
+	}
+	_, err := f.admin.ImportMachines(t.Context(), api.MachineImport{Rows: rows})
+	check(t, err)
+	for n := 1; n <= 5; n++ {
+		waitFor(t, "the disk survey", func() bool {
+			_, err := f.admin.PlanSetup(t.Context(), sim.Hardware(n).UUID, api.SetupRequest{})
+			return err == nil
+		})
+	}
+	a := newAuditor(t, f.openBrowser(t))
+	a.waitForText("main", "Next: approve it")
+	a.audit("the first run")
+
+	a.open("/machines")
+	a.waitForText(".pager", "50 of 52")
+	a.click(control("Select all on this page"))
+	a.click(css("#select-pages"))
+	a.waitForText("#bulk", "All matches selected")
+	a.audit("the selection of all pages")
+	a.click(css("#bulk").control("Approve setup"))
+	a.waitForText("#dialog-title", "5 machines")
+	a.fill(field("hostname"), "r1-n{01}")
+	a.waitForText("#dialog-consequences", "r1-n05")
+	a.audit("the review")
+	a.run(evaluate(string(css("#dialog-consequences"))+".scrollIntoView()", nil))
+	a.savePicture("the groups of the review")
+	a.fill(field("confirm-"+sim.Hardware(3).UUID), "SIM00003")
+	a.waitForText("#dialog-submit", "install 5 machines")
+	a.fill(field("confirm"), "4")
+	a.submit("r1-n{01}")
+	a.waitForToast("Approved the setup of 5 machines")
+}
+
+func TestFirstRunOfAnEmptySite(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 236, dev.Config{})
+	policy, err := f.admin.BootPolicy(t.Context())
+	check(t, err)
+	policy.EnrollmentImage = nil
+	_, err = f.admin.SetBootPolicy(t.Context(), policy)
+	check(t, err)
+	a := newAuditor(t, f.openBrowser(t))
+	a.waitForText("main", "Next: add an enrollment image")
+	a.audit("an empty site")
+}

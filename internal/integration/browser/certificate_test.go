@@ -1,0 +1,69 @@
+package browser_test
+
+import (
+	"context"
+	"regexp"
+	"testing"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/page"
+	"github.com/chromedp/chromedp"
+
+	"muster.internal/api"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 227, dev.Config{Machines: 1, Linked: true, Hardware: func(n int) *sim.Machine {
+		m := sim.Hardware(n)
+		m.AddDisks(8-len(m.Disks), 960e9, true)
+		return m
+	}})
+	ctx, a := t.Context(), newAuditor(t, f.openBrowser(t))
+	var m api.MachineDetail
+	waitFor(t, "a node", func() bool {
+		if m, _ = f.admin.MachineView(ctx, "SIM00001"); m.Registration == api.AwaitingSetup {
+			if p, err := f.admin.PlanSetup(ctx, m.ServerUUID, api.SetupRequest{}); err == nil {
+				f.admin.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: m.Serial})
+			}
+		}
+		return m.Connected && m.NodeState == api.NodeInService
+	})
+	waitFor(t, "its disks", func() bool {
+		p, _ := f.admin.PlanMachineErasure(ctx, m.NodeID)
+		return len(p.Disks) == 8
+	})
+	a.open("/machines/" + m.ID)
+	a.click(control("More actions"))
+	a.click(control("Remove or reset"))
+	a.click(containing(".answers button", "is leaving the fleet"))
+	a.fill(field("reason"), "end of lease")
+	a.click(field("erase"))
+	a.waitForText("#dialog-submit", "erase 8 disks")
+	a.assert(`((r) => document.elementFromPoint(r.x + 4, r.y + 4))(%[1]s.getBoundingClientRect()) === %[1]s`, field("erase")) // still in view
+	a.audit("erasing eight disks")
+	a.fill(field("confirm"), m.Serial)
+	a.submit("end of lease")
+	a.waitForToast("Started to remove")
+	waitFor(t, "eight certificates", func() bool {
+		c, _ := f.admin.ErasureCertificate(ctx, m.ServerUUID)
+		return len(c.Erasures) == 8
+	})
+
+	a.open("/disks/erasures/" + m.ServerUUID)
+	a.waitForText("main", "by admin: end of lease")
+	a.audit("the certificates")
+	var pdf []byte
+	a.run(chromedp.ActionFunc(func(ctx context.Context) (err error) {
+		pdf, _, err = page.PrintToPDF().Do(ctx)
+		return err
+	}))
+	if pages := regexp.MustCompile(`/Type /Page\b`).FindAll(pdf, -1); len(pages) != 1 {
+		t.Errorf("they print on %d pages", len(pages))
+	}
+	a.run(emulation.SetEmulatedMedia().WithMedia("print"))
+	a.resize(700) // the width of A4 within its margins
+	a.savePicture("the printed certificates")
+}

@@ -1,0 +1,419 @@
+package browser_test
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+// hostile would create elements and run code if it were treated as HTML.
+const hostile = `'><img src=x class=injected onerror=alert(1)>`
+
+// A relay stands between the browser and the console, so that a test can cause an outage.
+type relay struct {
+	address string
+	handler http.Handler
+	server  *http.Server
+	failing atomic.Bool // answer as a load balancer without backends does
+}
+
+func newRelay(t *testing.T, origin string) *relay {
+	target, err := url.Parse(origin)
+	check(t, err)
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) {
+		w.Header().Set("Content-Type", "text/html")
+		w.WriteHeader(http.StatusBadGateway)
+		fmt.Fprint(w, "<h1>Bad gateway</h1>")
+	}
+	r := &relay{address: testbed.Address()}
+	r.handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if r.failing.Load() {
+			proxy.ErrorHandler(w, req, nil)
+		} else {
+			proxy.ServeHTTP(w, req)
+		}
+	})
+	r.start(t)
+	t.Cleanup(r.stop)
+	return r
+}
+
+func (r *relay) start(t *testing.T) {
+	l, err := net.Listen("tcp", r.address)
+	check(t, err)
+	r.server = &http.Server{Handler: r.handler}
+	go r.server.Serve(l)
+}
+
+func (r *relay) stop() { r.server.Close() }
+
+// A scriptTest has the nodes m01 to m04. Their hardware and logs contain hostile text.
+type scriptTest struct {
+	*fleet
+	b     *browser
+	relay *relay
+}
+
+// TestScript tests the behavior of static/console.js.
+func TestScript(t *testing.T) {
+	t.Parallel()
+	const nodes = 4
+	f := startFleet(t, 171, dev.Config{Machines: nodes, Auto: true,
+		Hardware: func(n int) *sim.Machine {
+			m := sim.Hardware(4 * n) // with one empty disk
+			m.Name, m.Manufacturer, m.Product, m.Disks[0].Model = fmt.Sprintf("m%02d", n), hostile, hostile, hostile
+			return m
+		},
+		Probe: func(agent.Target) agent.Probe { return agent.Probe{Reason: hostile} },
+	})
+	r := newRelay(t, f.origin)
+	s := scriptTest{f, newBrowser(t, "http://"+r.address), r}
+	s.b.open("/machines")
+	s.signIn("admin", f.password)
+	s.b.waitForText("h1", "Machines")
+	waitFor(t, "the nodes to connect", func() bool {
+		found, err := f.admin.MachineViews(t.Context(), api.MachineViewFilter{Status: api.MachineStatus(api.NodeInService)})
+		check(t, err)
+		return len(slices.DeleteFunc(found.Items, func(m api.MachineView) bool { return !m.Connected })) == nodes
+	})
+
+	s.b.subtest("errors are noticed", s.testErrorsAreNoticed)
+	s.b.subtest("selection", s.testSelection)
+	s.b.subtest("filters", s.testFilters)
+	s.b.subtest("columns", s.testColumns)
+	s.b.subtest("upload", s.testUpload)
+	s.b.subtest("open menu", s.testOpenMenu)
+	s.b.subtest("keyboard", s.testKeyboard)
+	s.b.subtest("rejected input", s.testRejectedInput)
+	s.b.subtest("hostile text", s.testHostileText)
+	s.b.subtest("outage", s.testOutage)
+	s.b.subtest("ended session", s.testEndedSession)
+}
+
+func (s scriptTest) signIn(name, password string) {
+	s.b.t.Helper()
+	s.b.fill(css("#name"), name)
+	s.b.fill(css("#password"), password+"\n")
+}
+
+// expect adds a row to the machine list.
+func (s scriptTest) expect(t *testing.T, hostname string) {
+	t.Helper()
+	_, err := s.admin.ImportMachines(t.Context(), api.MachineImport{Rows: []api.ExpectedRow{{Serial: "SERIAL-" + hostname, Hostname: hostname}}})
+	check(t, err)
+}
+
+func (s scriptTest) moveToRack(t *testing.T, node, rack string) {
+	t.Helper()
+	_, err := s.admin.LabelNode(t.Context(), s.machine(t, node).NodeID, api.LabelChange{Set: map[string]string{"rack": rack}})
+	check(t, err)
+}
+
+// rowNames returns an expression for the names in the rows that match a selector.
+func rowNames(selector string) string {
+	return fmt.Sprintf(`[...document.querySelectorAll(%q)].map((row) => row.querySelector("a").innerText).join(" ")`, "tbody tr"+selector)
+}
+
+// testErrorsAreNoticed makes sure that the other tests would fail on errors in the page.
+func (s scriptTest) testErrorsAreNoticed(*testing.T) {
+	b := s.b
+	b.run(evaluate(`setTimeout(() => { throw new Error("thrown") }); console.error("logged")`, nil))
+	b.expectProblem("(?s)^exception: .*thrown")
+	b.expectProblem("^console error: .*logged")
+	b.run(evaluate(`document.body.append(Object.assign(document.createElement("script"), { textContent: "alert(1)" }))`, nil))
+	b.expectProblem("^security error: .*Content Security Policy")
+	b.run(evaluate(fmt.Sprintf("location = %q", s.origin+"/signin"), nil)) // not through the relay
+	b.waitUntil("location.origin === %q", s.origin)
+	b.open("/")
+	b.expectProblem("^request to another origin")
+}
+
+func (s scriptTest) testSelection(t *testing.T) {
+	b := s.b
+	for i, node := range []string{"m01", "m02", "m03", "m04"} {
+		s.moveToRack(t, node, fmt.Sprint("r", i+1))
+	}
+	b.open("/machines?sort=rack")
+	b.waitUntil(`%s === "m01 m02 m03 m04"`, rowNames(""))
+	b.click(control("Select m01"))
+	b.click(control("Select m03"))
+
+	s.moveToRack(t, "m03", "r0")
+	s.moveToRack(t, "m01", "r9")
+	b.waitUntil(`%s === "m03 m02 m04 m01"`, rowNames(""))
+	b.assert(`%s === "m03 m01"`, rowNames(":has(:checked)"))
+	b.assert("document.activeElement === %s", control("Select m03"))
+
+	b.open("/machines")
+	b.click(control("Select m01"))
+	b.click(control("Select m03"))
+	s.expect(t, "m02b")
+	b.waitUntil(`%s === "m01 m02 m02b m03 m04"`, rowNames(""))
+	b.assert(`%s === "m01 m03"`, rowNames(":has(:checked)"))
+	b.waitForText("#bulk", "2 selected")
+
+	b.click(css("#bulk").control("Cordon"))
+	b.submit("cordon " + s.machine(t, "m03").NodeID)
+	b.waitForToast("Cordoned 2 machines")
+	for node, want := range map[string]api.NodePolicy{"m01": api.PolicyNoProvision, "m02": api.PolicyInService, "m03": api.PolicyNoProvision, "m04": api.PolicyInService} {
+		if got := s.machine(t, node).NodePolicy; got != want {
+			t.Errorf("%s is %s, want %s", node, got, want)
+		}
+	}
+	b.assert(`%s === ""`, rowNames(":has(:checked)"))
+	b.waitForFocus(css("main")) // the button has disappeared
+}
+
+func (s scriptTest) testFilters(t *testing.T) {
+	b, search, status := s.b, css("#filter-search"), css("#filter-status")
+	b.open("/machines")
+	b.click(control("Select m02"))
+	b.press("/m4" + kb.ArrowLeft)
+	b.waitUntil(`location.search === "?search=m4" && %s`, containing(".empty", "Nothing matches"))
+	b.waitForUpdate()
+	b.press("0") // at the caret
+	b.waitUntil(`location.search === "?search=m04" && %s === "m04"`, rowNames(""))
+	b.fill(search, "m0")
+	b.waitUntil(`%s.includes("m02")`, rowNames(""))
+	b.assert(`%s === ""`, rowNames(":has(:checked)"))
+
+	// The list of statuses changes around the chosen one.
+	_, err := s.admin.TransitionNode(t.Context(), s.machine(t, "m04").NodeID, lifecycle.NoProvision)
+	check(t, err)
+	chosen := string(api.PolicyNoProvision)
+	b.choose(status, chosen)
+	b.waitUntil(`location.search === "?search=m0&status=%s" && %s.includes("m04")`, chosen, rowNames(""))
+	_, err = s.admin.TransitionNode(t.Context(), s.machine(t, "m02").NodeID, lifecycle.NoProvision)
+	check(t, err)
+	b.waitUntil(`%[1]s.includes("m02") && !%[2]s.textContent.includes("In service")`, rowNames(""), status)
+	b.assert("%s.value === %q", status, chosen)
+	_, err = s.admin.TransitionNode(t.Context(), s.machine(t, "m02").NodeID, lifecycle.Resume)
+	check(t, err)
+	b.waitUntil(`%s.textContent.includes("In service")`, status)
+	b.assert("%[1]s.value === %[2]q && document.activeElement === %[1]s", status, chosen)
+
+	b.open("/machines?search=m0&status=" + chosen)
+	b.assert(`%s.value === "m0" && %s.value === %q`, search, status, chosen)
+}
+
+func (s scriptTest) testColumns(*testing.T) {
+	b := s.b
+	b.open("/machines?search=m0&columns=name,rack")
+	b.click(control("Columns"))
+	b.press(kb.ArrowDown + " ")
+	b.waitUntil(`location.search === "?search=m0&columns=name,status,rack" && %s`, containing("th", "Status"))
+	b.waitForUpdate()
+	b.assert(`%s && document.activeElement === %s && %s.search.includes("status")`, css(":popover-open"), css("#column-status"), control("Export CSV"))
+}
+
+func (s scriptTest) testUpload(t *testing.T) {
+	b, file := s.b, filepath.Join(t.TempDir(), "noble.img")
+	upload := func(content []byte) {
+		check(t, os.WriteFile(file, content, 0o600))
+		b.waitUntil("%s", field("file"))
+		b.run(chromedp.SetUploadFiles("#field-file", []string{file}, chromedp.ByQuery))
+		b.submit("image add")
+	}
+	b.open("/images")
+	b.click(control("Add an image"))
+	upload([]byte("not an image"))
+	b.waitForText("#upload .notice", "Cannot import noble.img: it has only 12 bytes")
+	b.click(control("Try again"))
+	upload(testbed.CloudDisk(true, "BOOTX64"))
+	b.waitForText("h1", "noble")
+	b.waitForToast("Added image noble")
+}
+
+func (s scriptTest) testOpenMenu(t *testing.T) {
+	b, button, menu := s.b, control("Actions for m02"), css(":popover-open")
+	b.open("/machines")
+	b.click(button)
+	b.press(kb.ArrowDown + kb.ArrowDown)
+	b.waitForFocus(menu.control("Reboot"))
+	s.expect(t, "a-new")
+	b.waitForText("tbody tr", "a-new")
+	b.assert("%s.previousElementSibling === %s && document.activeElement === %s", menu, button, menu.control("Reboot"))
+	b.assert(`((m, b) => Math.min(Math.abs(m.top - b.bottom), Math.abs(m.bottom - b.top)) < 8)(%s.getBoundingClientRect(), %s.getBoundingClientRect())`, menu, button)
+}
+
+func (s scriptTest) testKeyboard(t *testing.T) {
+	b, button := s.b, control("Actions for m02")
+	b.open("/machines?search=m02")
+	b.press("/")
+	for tabs, arrived := 0, false; !arrived; tabs++ {
+		if tabs == 30 {
+			t.Fatal("Tab does not reach the menu")
+		}
+		b.press(kb.Tab)
+		b.run(evaluate("document.activeElement === "+string(button), &arrived))
+	}
+	b.press(kb.Enter + kb.ArrowDown + kb.Escape)
+	b.waitUntil("!%s && document.activeElement === %s", css(":popover-open"), button)
+
+	openDialog := func() {
+		b.press(kb.Enter + kb.ArrowUp + kb.ArrowUp)
+		b.waitForFocus(control("Edit labels"))
+		b.press(kb.Enter)
+		b.waitForFocus(field("labels"))
+	}
+	openDialog()
+	b.press(kb.Escape)
+	b.waitForDialogToClose()
+	b.waitForFocus(button)
+
+	// Esc asks before it discards input, however often it is pressed.
+	openDialog()
+	b.press("owner=nobody")
+	for range 3 {
+		b.press(kb.Escape)
+		b.waitForFocus(css("#discard").control("Keep it"))
+		b.press(kb.Escape)
+		b.waitForFocus(field("labels"))
+	}
+	b.assert(`%s.value === "owner=nobody"`, field("labels"))
+	b.press(kb.Escape + kb.Tab + kb.Enter)
+	b.waitForDialogToClose()
+	b.waitForFocus(button)
+
+	openDialog()
+	b.press("owner=maria" + kb.Enter)
+	b.waitForToast("Changed the labels of m02")
+	b.waitForUpdate()
+	b.waitForFocus(button)
+	if got := s.machine(t, "m02").Labels["owner"]; got != "maria" {
+		t.Errorf("the label is %q, want maria", got)
+	}
+}
+
+const testPassword = "correct horse battery"
+
+func (s scriptTest) testRejectedInput(t *testing.T) {
+	b := s.b
+	assertInput := func(name string) {
+		t.Helper()
+		b.assert(`%s.value === %q && %s.value === "admin" && %s.value === %q`, field("name"), name, field("role"), field("password"), testPassword)
+	}
+	b.open("/access/operators")
+	b.click(control("Create operator"))
+	b.fill(field("password"), testPassword)
+	b.choose(field("role"), "admin")
+	b.fill(field("name"), "admin")
+	b.waitForText("#dialog-command", "create admin --role=admin")
+	assertInput("admin")
+	b.assert("document.activeElement === %s", field("name"))
+
+	b.press(kb.Enter)
+	b.waitUntil("%s", css("#dialog-error .notice, [aria-invalid]"))
+	b.expectProblem(`^status 4\d\d: /actions/operator-create`)
+	assertInput("admin")
+	b.assert("!document.documentElement.outerHTML.includes(%q)", testPassword)
+
+	b.fill(field("name"), "maria")
+	b.submit("create maria")
+	b.waitForText("tbody tr", "maria")
+	b.waitUntil("!%s", field("password"))
+}
+
+func (s scriptTest) testHostileText(t *testing.T) {
+	b := s.b
+	assertInert := func(selector string) {
+		t.Helper()
+		b.waitForText(selector, hostile)
+		b.assert("!%s", css(".injected"))
+	}
+	b.open("/machines/m02/hardware")
+	b.waitForUpdate()
+	assertInert("main .card")
+	b.click(control("More actions"))
+	b.click(control("Remove or reset"))
+	b.click(containing(".answers button", "dead, lost or stolen"))
+	assertInert("#dialog-details")
+
+	s.addModule(t, "module: web\nplace: {replicas: 1}\nhealth: {port: 80, path: /}\nresources:\n- service: {name: web}")
+	var node string
+	waitFor(t, "a placement", func() bool {
+		found, err := s.admin.Placements(t.Context(), api.PlacementFilter{Module: "web"})
+		if check(t, err); len(found.Items) > 0 {
+			node = found.Items[0].NodeID
+		}
+		return node != ""
+	})
+	b.open("/machines/" + node + "/logs")
+	assertInert(".log")
+	var lines int
+	b.run(evaluate(`window.firstLine = document.querySelector(".log span"); firstLine.parentNode.children.length`, &lines))
+	b.waitForUpdate()
+	b.waitUntil("firstLine.isConnected && %s.children.length > %d", css(".log"), lines)
+
+	b.fill(css("#filter-unit"), "web.service")
+	b.waitUntil("%s && !%s", containing(".log", hostile), containing(".log", "Linux version"))
+}
+
+func (s scriptTest) testOutage(t *testing.T) {
+	b, banner := s.b, containing("#connection p", "Cannot reach the control plane")
+	b.open("/machines")
+	b.click(control("Select m02"))
+	s.relay.stop()
+	b.waitUntil("%s", banner)
+	b.assert(`%s === "m02"`, rowNames(":has(:checked)"))
+	s.expect(t, "during-outage")
+	s.relay.start(t)
+	b.waitUntil("!%s && %s", banner, containing("tbody tr", "during-outage"))
+	b.assert(`%s === "m02"`, rowNames(":has(:checked)"))
+	b.expectProblem("^request failed: net::ERR_")
+
+	// A page without live updates retries too, and a proxy's error page does not replace it.
+	b.open("/plans")
+	s.relay.failing.Store(true)
+	b.click(control("Refresh"))
+	b.waitUntil("%s", banner)
+	b.assert("%s", containing("h1", "Plans"))
+	s.relay.failing.Store(false)
+	b.waitUntil("!%s", banner)
+	b.expectProblem("^status 502: /plans")
+}
+
+func (s scriptTest) testEndedSession(t *testing.T) {
+	b := s.b
+	_, err := s.admin.CreateOperator(t.Context(), api.CreateOperatorRequest{Name: "tom", Role: api.Admin, Password: testPassword})
+	check(t, err)
+	b.open("/plans") // makes no requests that signing out could interrupt
+	b.click(css(".account"))
+	b.click(control("Sign out"))
+	s.signIn("tom", testPassword)
+	b.waitForText(".account", "tom")
+
+	b.open("/machines/m02")
+	b.click(control("Edit note"))
+	b.fill(field("note"), "unsaved")
+	b.waitForText("#dialog-command", "unsaved")
+	check(t, s.admin.RemoveOperator(t.Context(), "tom"))
+	b.waitForText("#connection p", "Your session has ended")
+	b.submit("unsaved")
+	b.waitForText("#dialog-error", "nothing was changed")
+	b.assert(`%s.value === "unsaved"`, field("note"))
+
+	b.click(control("Cancel"))
+	b.click(control("Sign in again"))
+	s.signIn("admin", s.password)
+	b.waitForText("h1", "m02")
+	b.expectProblem("^status 401: ")
+}

@@ -1,0 +1,28 @@
+package browser_test
+
+import (
+	"testing"
+
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/sim/ipmisim"
+)
+
+func TestSerialConsole(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 187, dev.Config{})
+	machine := ipmisim.AddMachine(t, f.admin, "web1")
+	b := f.openBrowser(t)
+	b.open("/machines/" + machine + "/serial-console")
+	b.waitUntil("%s", css(".serial [name=connect]:enabled"))
+	b.click(control("Connect"))
+	b.waitForText(".serial [role=status]", "Connected.")
+	b.press("ls /<b>é")
+	b.waitForText(".xterm-rows", "LS /<B>é")
+	b.assert(`getComputedStyle(%s).fontFamily.includes("monospace")`, css(".xterm-rows"))
+	b.waitForUpdate()
+	b.press("x")
+	b.waitForText(".xterm-rows", "éX")
+
+	check(t, f.admin.RemoveBMC(t.Context(), machine))
+	b.waitForText("main", "No serial console")
+}

@@ -1,0 +1,69 @@
+package cli_test
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestAnsibleHowTo(t *testing.T) {
+	t.Parallel()
+	clitest.RequirePrograms(t, "ansible-core", "ansible", "ansible-inventory")
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("machine label web1 rack=a1")
+	f.Succeed("machine label web2 rack=b2")
+	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
+	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("auth key create --scope read_only"))
+	f.FollowPage(clitest.ReadPage(t, "how-to/use-ansible.md"))
+
+	f.Succeed("export --ansible --host web1", `"ansible_host": \{\s+"__ansible_unsafe": "127\.77\.0\.\d+"`)
+	f.Expect(cmdutil.ExitNotFound, "", "export --ansible --host web3", "no host")
+}
+
+func TestReplaceAnsibleRolesHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	if err := os.CopyFS(filepath.Join(f.Dir, "examples"), os.DirFS("../../../examples")); err != nil {
+		t.Fatal(err)
+	}
+	f.Shell("mkdir .ssh; echo ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f >.ssh/id_ed25519.pub")
+	f.FollowPage(clitest.ReadPage(t, "how-to/replace-ansible-roles.md"))
+	f.Succeed("machine config show web1 --all", "user:alice", "service:nginx")
+}
+
+func TestAnsibleDoesNotRunReportedText(t *testing.T) {
+	t.Parallel()
+	clitest.RequirePrograms(t, "ansible-core", "ansible")
+	const serial = `{{lookup('pipe','>hacked')}}` // creates a file on the controller
+	hardware := sim.Hardware(1)
+	hardware.Serial = serial
+	f := clitest.Start(t, 1, func(c *dev.Config) { c.Hardware = func(int) *sim.Machine { return hardware } })
+	uuid := hardware.UUID
+	f.Eventually("machine approve --dry-run "+uuid, "dry run")
+	f.Succeed("machine approve " + uuid + " --hostname localhost --yes --serial " + serial + " --wait --timeout 5m")
+	f.Eventually("export --ansible", "state_in_service")
+
+	// attack prints all variables of an inventory, and reports whether the command ran.
+	attack := func(inventory string) (output string, ran bool) {
+		f.WriteFile("inventory.json", inventory)
+		f.WriteFile("inventory", "#!/bin/sh\ncat inventory.json\n")
+		output = f.Shell(`chmod +x inventory; ansible -i inventory muster -m debug -a 'msg="{{ muster_serial }} {{ hostvars }}"'`)
+		_, err := os.Stat(filepath.Join(f.Dir, "hacked"))
+		return output, err == nil
+	}
+	inventory := f.Succeed("export --ansible --list")
+	if output, ran := attack(inventory); ran || !strings.Contains(output, `"msg": "`+serial) || strings.HasPrefix(output, "localhost") {
+		t.Fatalf("command ran: %v\n%s", ran, output)
+	}
+	unmarked := regexp.MustCompile(`\{\s*"__ansible_unsafe": (".*")\s*\}`).ReplaceAllString(inventory, "$1")
+	if output, ran := attack(unmarked); !ran {
+		t.Errorf("the attack also fails without __ansible_unsafe, so this test proves nothing:\n%s", output)
+	}
+}

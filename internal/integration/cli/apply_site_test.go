@@ -1,0 +1,25 @@
+package cli_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// make site runs the example on real nodes. This keeps it valid in between.
+func TestExampleSite(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	if err := os.CopyFS(filepath.Join(f.Dir, "site"), os.DirFS("../../../examples/site")); err != nil {
+		t.Fatal(err)
+	}
+	apply := "apply --dry-run -f " + filepath.Join(f.Dir, "site")
+	f.Expect(cmdutil.ExitUsage, "", apply, `hosts.yaml:\d+: .*ssh_keys`)
+	f.Shell("sed -i 's/REPLACE-WITH-YOUR-PUBLIC-KEY/ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f/' site/*")
+	f.Expect(cmdutil.ExitOK, "value", "secret set musterd_env")
+	f.Succeed(apply, "dry run: 15 to add", `tunnel.sh\].content:\n +\+ \(\d+ lines; -o json shows them\)`)
+	f.Succeed(apply+" -o json", "wg syncconf")
+}

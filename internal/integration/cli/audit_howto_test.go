@@ -1,0 +1,35 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+func TestFindWhoChangedSomethingHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/find-who-changed-something.md")
+	f := clitest.StartNodes(t, 1)
+	f.Succeed("module add " + f.ModuleFile("app", "each_node: true") + ` --reason "ticket 4711"` + clitest.Wait)
+	for _, script := range page.Blocks("sh") {
+		f.Shell(script)
+	}
+	for _, step := range clitest.ConsoleSteps(page) {
+		f.Type(step)
+	}
+	f.Succeed("machine history web1 --all", "drain started by admin: kernel update", "reboot started by admin: kernel update")
+	f.Succeed("audit ls --kind rollout.rollout_started -o wide", `kind: reboot; node: web1 \(`)
+	f.Succeed("rollout status app", "by admin: ticket 4711")
+	f.Expect(cmdutil.ExitUsage, "", "machine cordon web1 --reason "+strings.Repeat("x", 513), "at most 512 bytes")
+
+	f.Succeed(`machine reboot web1 --image simulated-2 --reason "new kernel"` + clitest.Wait)
+	f.Succeed("rollout undo " + f.LatestRollout().ID + " --reason slow --yes" + clitest.Wait)
+	f.Eventually("machine history web1", "rebooted by admin: rollback: slow")
+	f.Succeed(`machine reboot web1 --now --reason stuck --yes` + clitest.Wait)
+	f.Succeed("module rm app --reason unused --yes" + clitest.Wait)
+	f.Succeed("machine remove web1 --reason sold --yes" + clitest.Wait)
+	f.Succeed("machine history web1", "image simulated-2 assigned by admin: new kernel", "rebooted by admin: new kernel",
+		"rebooted without a drain by admin: stuck", "module app removed by admin: unused", "removed from the fleet by admin: sold")
+}

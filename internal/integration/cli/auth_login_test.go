@@ -1,0 +1,24 @@
+package cli_test
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/sim/dev"
+)
+
+// A session is shorter than a day, so by this computer's clock it ends before it begins.
+func TestLoginToControlPlaneThatIsBehind(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1, func(c *dev.Config) { c.Now = func() time.Time { return time.Now().Add(-api.MaxEnrollmentSkew) } })
+	const password = "a long enough password\n"
+	f.Expect(cmdutil.ExitOK, password, "auth operator create ann")
+	url := f.Vars["MUSTER_URL"]
+	f.Vars = nil
+	f.Expect(cmdutil.ExitOK, password, "auth login --name ann --url "+url+" --ca "+filepath.Join(f.Dir, "dev", "control", "tls", "ca.pem"))
+	f.Succeed("machine ls")
+}

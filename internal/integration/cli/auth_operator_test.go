@@ -1,0 +1,57 @@
+package cli_test
+
+import (
+	"maps"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+func TestGiveATeamAccessHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("module add " + f.WriteFile("web.yaml", "module: web\nplace: {each_node: true}\nresources:\n- service: {name: web}\n") + clitest.Wait)
+	asAdmin, asSam := f.Vars, maps.Clone(f.Vars)
+	delete(asSam, "MUSTER_KEY")
+	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/give-a-team-access.md")) {
+		switch {
+		case strings.HasPrefix(step.Command, "auth login"):
+			f.Vars = asSam
+		case strings.HasPrefix(step.Command, "auth operator set"):
+			checkLimitedCommands(f)
+			f.Vars = asAdmin
+		case step.Code != cmdutil.ExitOK:
+			step.Code = cmdutil.ExitNotFound
+		}
+		step.Input, step.Output = "a long enough password\n", strings.ReplaceAll(step.Output, "10.77.0.1", "127.0.0.1")
+		f.Type(step)
+	}
+}
+
+// checkLimitedCommands runs the everyday commands of a maintainer who is limited to web1.
+func checkLimitedCommands(f *clitest.Fleet) {
+	placement := strings.Fields(strings.Split(f.Succeed("module placements"), "\n")[1])[0]
+	if out := f.Succeed("status"); strings.Contains(out, "booters") {
+		f.T.Errorf("the status counts the booters, which are hidden:\n%s", out)
+	}
+	f.Expect(cmdutil.ExitForbidden, "", "machine remove web1 --dry-run", "the role maintainer lacks")
+	for _, command := range []string{
+		"module placements", "status", "machine ls", "machine show web1", "machine explain web1", "machine logs web1", "machine history web1",
+		"machine inventory web1", "machine compare web1", "disk ls", "disk ls --unadopted", "audit ls", "rollout ls --all", "boot ls", "boot explain web1",
+		"module placements " + placement, "module explain " + placement, "module logs " + placement,
+		"machine cordon web1", "machine drain web1 --dry-run", "machine drain web1 --yes" + clitest.Wait,
+		"machine uncordon web1" + clitest.Wait, "machine reboot web1 --dry-run", "machine reboot --selector team=storage --yes" + clitest.Wait,
+	} {
+		code, stdout, stderr := f.Run("", command)
+		if out := stdout + stderr; code != cmdutil.ExitOK || strings.Contains(out, "web2") || strings.Contains(out, "may not") {
+			f.T.Errorf("muster %s: exit code %d\n%s", command, code, out)
+		}
+	}
+	f.Expect(cmdutil.ExitNotFound, "", "boot explain web2")
+	f.Succeed("machine config report web1", "outcome +ok")
+	for _, verb := range []string{"show", "explain", "logs", "history", "drain", "reboot"} {
+		f.Expect(cmdutil.ExitNotFound, "", "machine "+verb+" web2")
+	}
+}

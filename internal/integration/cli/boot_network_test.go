@@ -1,0 +1,76 @@
+package cli_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+func TestBooterTokenAddsItsNetwork(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	const issue = "boot booter token --network prefix=10.78.0.0/24,gateway=10.78.0.254,resolver=10.77.0.254"
+	if out := f.Succeed(issue, "10.78.0.100 to 10.78.0.199"); len(strings.Fields(out)) != 1 {
+		t.Errorf("standard output is not only the token: %q", out)
+	}
+	f.Succeed(issue) // as after the first token has expired
+	const state = "boot policy show -o json"
+	before := f.Succeed(state, `"name": "net-10-78-0-0"`, `"gateway": "10.78.0.254"`)
+
+	for network, code := range map[string]int{
+		"prefix=10.78.0.0/24":                   cmdutil.ExitConflict,
+		"prefix=10.78.0.0/16":                   cmdutil.ExitUsage,
+		"prefix=10.79.0.1/24":                   cmdutil.ExitUsage,
+		"prefix=10.79.0.0/32":                   cmdutil.ExitUsage,
+		"gateway=10.79.0.1":                     cmdutil.ExitUsage,
+		"prefix=10.79.0.0/24,gateway=10.78.0.1": cmdutil.ExitUsage,
+	} {
+		f.Expect(code, "", "boot booter token --network "+network)
+	}
+	if f.Succeed(state) != before || strings.Count(f.Succeed("auth key ls -o json"), `"join"`) != 2 {
+		t.Error("a refused command changed the policy, or left a token")
+	}
+}
+
+// overtaken is a client whose next change of the policy is preceded by another.
+type overtaken struct {
+	cmdutil.Fleet
+	other *func(*api.BootPolicy)
+}
+
+func (f overtaken) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootPolicy, error) {
+	if edit := *f.other; edit != nil {
+		*f.other = nil
+		first, err := f.BootPolicy(ctx)
+		if edit(&first); err == nil {
+			_, err = f.Fleet.SetBootPolicy(ctx, first)
+		}
+		if err != nil {
+			return p, err
+		}
+	}
+	return f.Fleet.SetBootPolicy(ctx, p)
+}
+
+func TestConcurrentPolicyChangesAllHold(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 0)
+	var other func(*api.BootPolicy)
+	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return overtaken{real, &other} })
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop\n"
+
+	other = func(p *api.BootPolicy) { p.AutoEnroll = false }
+	f.Expect(cmdutil.ExitOK, key, "boot policy set --ssh-key -", "none automatically", "ada@laptop")
+	saved := f.WriteFile("saved.json", f.Succeed("boot policy show -o json"))
+
+	other = func(p *api.BootPolicy) { p.SSHKeys = nil }
+	f.Succeed("boot booter token --network prefix=10.78.0.0/24")
+	f.Expect(cmdutil.ExitConflict, "", "boot policy set --file "+saved, "changed after you read it", "remove seq")
+	if out := f.Succeed("boot policy show", "net-10-78-0-0"); strings.Contains(out, "ada@laptop") {
+		t.Errorf("a removed key has returned:\n%s", out)
+	}
+}

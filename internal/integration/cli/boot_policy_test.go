@@ -1,0 +1,73 @@
+package cli_test
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+func TestPolicySSHKeys(t *testing.T) {
+	const (
+		ada            = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIIS63ebfnCFJChgQyK0mc3lgdo7s0Z5ItsjMdMX7tH/z ada@laptop"
+		adaFingerprint = "SHA256:ZcVGzXtCQc+D9PAS+sTokuERR4RV7bBm52QfN9do75U" // from ssh-keygen -l
+		bob            = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAILtWH7vJh1NsY24k/LAS2rFghvP/hIcwqCShq9+V7pgl bob@laptop"
+	)
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	f.Expect(cmdutil.ExitOK, "# the team\r\n"+ada+"\r\n\n"+bob, "boot policy set --ssh-key -", "SSH key +"+regexp.QuoteMeta(adaFingerprint)+" ada@laptop", "bob@laptop")
+	f.Expect(cmdutil.ExitOK, ada, "boot policy set --ssh-key -") // adding a key again is harmless
+	f.Expect(cmdutil.ExitUsage, "-----BEGIN OPENSSH PRIVATE KEY-----\n", "boot policy set --ssh-key -", "contains a private key")
+	f.Expect(cmdutil.ExitUsage, "ssh-rsa nonsense", "boot policy set --ssh-key -", "not an OpenSSH public key")
+	for _, pasted := range []string{ada, "-----BEGIN OPENSSH PRIVATE KEY-----\nAAAAC3\n"} {
+		f.Vars["PASTED"] = pasted
+		if out := f.Shell(`muster boot policy set --ssh-key "$PASTED" 2>&1 || true`); !strings.Contains(out, ".pub file") || strings.Contains(out, "AAAAC3") {
+			t.Errorf("a key in place of its file: %s", out)
+		}
+	}
+	f.Expect(cmdutil.ExitNotFound, "", "boot policy set --rm-ssh-key eve@laptop")
+	f.Succeed("audit ls -o json", "ada@laptop")
+
+	dir := filepath.Join(f.Dir, "exported")
+	f.Succeed("export --dir " + dir)
+	file := filepath.Join(dir, "boot-policy.yaml")
+	exported, err := os.ReadFile(file)
+	if err != nil || !strings.Contains(string(exported), ada) {
+		t.Fatalf("exported policy: %v\n%s", err, exported)
+	}
+
+	// A full key may change everything in the policy but its SSH keys.
+	var key struct{ Secret string }
+	if err := json.Unmarshal([]byte(f.Succeed("auth key create --scope full -o json")), &key); err != nil {
+		t.Fatal(err)
+	}
+	admin := f.Vars["MUSTER_KEY"]
+	f.Vars["MUSTER_KEY"] = key.Secret
+	f.Succeed("boot policy set --answer-only-pxe=false", "ada@laptop")
+	f.Succeed("apply -f " + file + " --yes")
+	f.Expect(cmdutil.ExitForbidden, "", "boot policy set --rm-ssh-key bob@laptop", "only an admin operator")
+	f.WriteFile("exported/boot-policy.yaml", strings.Replace(string(exported), "bob@laptop", "bob@desk", 1))
+	f.Expect(cmdutil.ExitForbidden, "", "apply -f "+file+" --yes", "only an admin operator")
+	f.Vars["MUSTER_KEY"] = admin
+	f.Succeed("apply -f " + file + " --yes")
+
+	var p api.BootPolicy
+	if err := json.Unmarshal([]byte(f.Succeed("boot policy set --rm-ssh-key "+adaFingerprint+" -o json")), &p); err != nil || len(p.SSHKeys) != 1 || !strings.HasSuffix(p.SSHKeys[0], " bob@desk") {
+		t.Errorf("remaining keys: %q, %v", p.SSHKeys, err)
+	}
+}
+
+func TestRemovedNodeKeepsItsImage(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Succeed("boot set SIM00001 --image simulated-2")
+	f.Succeed("machine remove SIM00001 --yes")
+	f.Eventually("boot ls", "decommissioned")
+	f.Succeed("boot ls -o json", `"name": "simulated-2"`)
+}

@@ -1,0 +1,369 @@
+package cli_test
+
+import (
+	"bufio"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/control/events"
+	"muster.internal/internal/sim"
+	"muster.internal/internal/sim/dev"
+)
+
+// A walk sends requests as a maintainer who is limited to the node "mine".
+type walk struct {
+	*testing.T
+	url, token string
+	http       *http.Client
+
+	mine, theirs api.MachineDetail
+	own          []string // the IDs of the caller's objects
+	foreign      []string // whatever identifies another machine or its objects
+	earlierNode  string   // which the caller's machine was before
+	archivedTo   int64
+	joinedAfter  int64 // the last audit entry from that time
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// newWalk starts a fleet whose other node has one of everything. The caller's machine was another team's node
+// before, partly in an archive of the audit log. A third machine awaits approval, and the caller's team has
+// lost a fourth.
+func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
+	f := clitest.Start(t, 4, func(cfg *dev.Config) {
+		cfg.Hardware = func(n int) *sim.Machine {
+			m := sim.Hardware(n)
+			m.AddDisks(2, 960e9, true)
+			return m
+		}
+	})
+	ctx, admin, w := t.Context(), f.Client(), &walk{T: t, url: f.Vars["MUSTER_URL"]}
+	addModule := func(name, place string) {
+		f.Succeed("module add " + f.WriteFile(name+".yaml", "module: "+name+"\nplace: {"+place+"}\nresources:\n- service: {name: "+name+"}\n") + clitest.Wait)
+	}
+	addNode := func(serial, name, team string, flags ...string) api.MachineDetail {
+		f.AddNode(serial, name, append(flags, "--disks", serial+"-1,"+serial+"-2")...)
+		m := must(admin.MachineView(ctx, name))
+		must(admin.LabelNode(ctx, m.NodeID, api.LabelChange{Set: map[string]string{"team": team}}))
+		return m
+	}
+	earlier := addNode("SIM00001", "earlier-life", "their-team")
+	w.earlierNode = earlier.NodeID
+	earlierDisk := must(admin.Node(ctx, earlier.NodeID)).Disks[0].ID
+	for i := range events.MinLiveEntries + 1 {
+		must(admin.SetSecret(ctx, "their_secret", api.SecretValue{Value: fmt.Sprint("value ", i)}))
+	}
+	if err := f.Dev.ArchiveAudit(ctx); err != nil {
+		t.Fatal(err)
+	}
+	w.archivedTo = must(admin.VerifyAudit(ctx)).ArchivedTo
+	f.Succeed("machine cordon earlier-life --reason their-team")
+	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{Note: "their-team"}))
+	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{}))
+	f.Succeed("machine factory-reset earlier-life --yes --serial SIM00001")
+	_, bmc := f.Dev.BMC(1)
+	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine power cycle SIM00001 --yes --reason their-team")
+	w.joinedAfter = must(admin.VerifyAudit(ctx)).VerifiedTo
+	removed := addNode("SIM00004", "removed-one", "a")
+	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
+
+	f.Eventually("machine burn-in start SIM00001", "earlier-life +(pending|running)")
+	w.mine = addNode("SIM00001", "mine", "a", "--rebuild")
+	addModule("app", "replicas: 1") // a drain would move it to the other node
+	w.theirs = addNode("SIM00002", "theirs", "their-team")
+	addModule("everywhere", "each_node: true")
+	addModule("their-module", "each_node: true, where: {team: their-team}")
+	f.Eventually("disk erase theirs SIM00002-3 --dry-run", "dry run")
+	f.Succeed("disk erase theirs SIM00002-3 --yes --serial SIM00002-3" + clitest.Wait)
+	f.Succeed("machine reboot theirs --yes" + clitest.Wait)
+	f.WriteFile("dev/memory-faults", "SIM00001 corrected\nSIM00002 corrected")
+	f.Eventually("machine conditions mine", "412 corrected")
+	f.Eventually("machine conditions theirs", "412 corrected")
+	f.Succeed("machine burn-in start SIM00003")
+	w.foreign = []string{"theirs", "their-team", "their-module", "SIM00002", "SIM00003", f.LatestRollout().ID, w.theirs.Address, w.theirs.MAC,
+		must(admin.MachineView(ctx, "SIM00003")).ID, must(admin.Erasures(ctx, api.ErasureFilter{})).Items[0].ID,
+		must(admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: w.theirs.NodeID, Holder: "their-team"})).ID}
+	w.foreign = append(w.foreign, "their_secret", "earlier-life", earlier.NodeID, earlierDisk, "removed-one", removed.NodeID, removed.ServerUUID)
+	// A drain would move the caller's replica, so the rollout stays in its first step.
+	f.Succeed("admin blueprint disable --reason test")
+	w.own = []string{must(admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{w.mine.NodeID}})).ID, w.mine.MAC}
+	for ids, m := range map[*[]string]api.MachineDetail{&w.own: w.mine, &w.foreign: w.theirs} {
+		n := must(admin.Node(ctx, m.NodeID))
+		*ids = append(*ids, m.NodeID, m.ServerUUID, m.MachineID, n.Disks[0].ID)
+		for _, p := range n.Placements {
+			*ids = append(*ids, p.ID)
+		}
+	}
+
+	const password = "a long enough password"
+	must(admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "lim", Role: api.Maintainer, Selector: "team=a", Password: password}))
+	w.token = must(admin.Login(ctx, api.Login{Name: "lim", Password: password})).Token
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(clitest.ReadText(t, f.Vars["MUSTER_CA"])))
+	w.http = &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{RootCAs: roots}}}
+	t.Cleanup(w.http.CloseIdleConnections)
+	return w, f
+}
+
+// send returns the status and the body. It reads an event stream until that has caught up.
+func (w *walk) send(method, path, body string) (int, string) {
+	var in io.Reader
+	if body != "" {
+		in = strings.NewReader(body)
+	}
+	req := must(http.NewRequestWithContext(w.Context(), method, w.url+path, in))
+	req.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + w.token}}
+	resp := must(w.http.Do(req))
+	defer resp.Body.Close()
+	var text strings.Builder
+	for lines := bufio.NewReader(resp.Body); ; {
+		line, err := lines.ReadString('\n')
+		if text.WriteString(line); err != nil || line == ": checkpoint\n" {
+			return resp.StatusCode, text.String()
+		}
+	}
+}
+
+// mayHideNames lists the operations whose texts can mention other nodes. In any other, a hidden name shows
+// that the operation has read more than it should.
+var mayHideNames = []*api.Operation{api.OpPlan, api.OpExplain, api.OpAudit, api.OpEvents, api.OpRollout, api.OpRegistrationHistory}
+
+// call is like send, and fails the test if the response mentions something foreign that the request did not.
+func (w *walk) call(o *api.Operation, path, body string) (int, string) {
+	status, response := w.send(o.Method(), path, body)
+	for _, id := range w.foreign {
+		if o == api.OpNodeLogs && id == w.earlierNode { // a simulated machine keeps its journal
+			continue
+		}
+		if echo := status >= 400 && strings.Contains(must(url.QueryUnescape(path))+body, id); !echo && strings.Contains(response, id) {
+			w.Errorf("%s %s %s mentions %s: %.2000s", o.Method(), path, body, id, response)
+		}
+	}
+	if status >= 500 || status == http.StatusTooManyRequests || strings.Contains(response, api.HiddenNode) && !slices.Contains(mayHideNames, o) {
+		w.Errorf("%s %s %s: %d %.2000s", o.Method(), path, body, status, response)
+	}
+	return status, response
+}
+
+// probe checks that a request which names something foreign is answered like one that names nothing.
+func (w *walk) probe(o *api.Operation, path, body, value string) (status int) {
+	// The absent value differs near the start, because errors quote only the beginning of a long one.
+	at := strings.IndexAny(value, "=/:") + 1
+	start, absentStart := value[at:at+4], "fe"+value[at+2:at+4]
+	absent := value[:at] + absentStart + value[at+4:]
+	fill := func(v string) (string, string) {
+		return strings.ReplaceAll(path, "$", url.QueryEscape(v)), strings.ReplaceAll(body, "$", v)
+	}
+	foreignPath, foreignBody := fill(value)
+	absentPath, absentBody := fill(absent)
+	status, got := w.call(o, foreignPath, foreignBody)
+	wantStatus, want := w.send(o.Method(), absentPath, absentBody)
+	var page, wantPage api.Page[any] // these stay empty for other responses
+	_, _ = json.Unmarshal([]byte(got), &page), json.Unmarshal([]byte(want), &wantPage)
+	if status != wantStatus || page.Next != wantPage.Next || len(page.Items) != len(wantPage.Items) ||
+		status >= 400 && strings.ReplaceAll(got, absentStart, start) != strings.ReplaceAll(want, absentStart, start) {
+		w.Errorf("%s %s %s reveals that %s exists:\n%d %.500s\n%d %.500s", o.Method(), path, body, value, status, got, wantStatus, want)
+	}
+	return status
+}
+
+// A document is the part of the OpenAPI document that describes requests.
+type document struct {
+	Paths map[string]map[string]struct {
+		Parameters []struct {
+			Name, In string
+			Schema   struct {
+				Type any
+				Enum []any
+			}
+		}
+		RequestBody struct {
+			Content map[string]struct {
+				Schema struct {
+					Ref string `json:"$ref"`
+				}
+			}
+		}
+	}
+	Components struct {
+		Schemas map[string]struct{ Properties map[string]any }
+	}
+}
+
+// reviewedFields lists the fields of the changes that limited operators can request. The gate checks node_ids,
+// and none of the others selects a node.
+var reviewedFields = []string{"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows", "conditions", "duration_seconds"}
+
+var placeholder = regexp.MustCompile(`\{\w+\}`)
+
+// paths returns the paths of an operation, with $ in place of its object.
+func paths(o *api.Operation) (all []string) {
+	for _, kind := range api.Subjects {
+		path := strings.NewReplacer("{kind}", string(kind), "{event}", "no-provision").Replace(o.Path())
+		all = append(all, placeholder.ReplaceAllLiteralString(path, "$"))
+	}
+	return slices.Compact(all)
+}
+
+// TestEveryOperation calls each declared operation as a limited maintainer, with the IDs of their own objects
+// and of others. No response may mention another machine or reveal that it exists, and none may be changed.
+func TestEveryOperation(t *testing.T) {
+	t.Parallel()
+	w, f := newWalk(t)
+	var spec document
+	_, text := w.send(http.MethodGet, "/openapi.json", "")
+	if err := json.Unmarshal([]byte(text), &spec); err != nil {
+		t.Fatal(err)
+	}
+	for _, o := range api.Operations() {
+		switch {
+		case o.Permits(api.Caller{}), o == api.OpLogout, o == api.OpChangePassword:
+		case o.Limited == api.LimitedRefused || !slices.ContainsFunc(o.Actions, api.Caller{Operator: "lim", Role: api.Maintainer}.May):
+			if status, body := w.call(o, strings.ReplaceAll(paths(o)[0], "$", w.mine.NodeID), ""); status != http.StatusForbidden {
+				t.Errorf("%s: %d %s", o.Route, status, body)
+			}
+		default:
+			w.checkOperation(o, &spec)
+		}
+	}
+
+	lim := f.ClientWith(w.token)
+	status := must(lim.FleetStatus(t.Context(), api.StatusFilter{All: true}))
+	views := must(lim.MachineViews(t.Context(), api.MachineViewFilter{}))
+	if len(status.Machines) != 1 || status.Nodes["connected"] != 1 || status.Disks["in_service"] != 2 || views.Total != 1 || len(status.Rollouts) != 1 {
+		t.Errorf("the counts are not those of one node: %+v, %d machines", status, views.Total)
+	}
+	if _, body := w.call(api.OpPlan, "/v1/plan", `{"event": "quiesce", "node_ids": ["`+w.mine.NodeID+`"]}`); !strings.Contains(body, `"to":"`+api.HiddenNode) {
+		t.Errorf("the preview does not show that a replica moves away: %s", body)
+	}
+	for _, c := range must(f.Client().NodeInventories(t.Context(), w.mine.NodeID)) {
+		if _, err := lim.DiffInventory(t.Context(), w.mine.NodeID, c.Number, 0); c.NodeID == w.earlierNode && err == nil {
+			t.Errorf("the caller can compare with collection %d of the earlier node", c.Number)
+		}
+	}
+	history := must(lim.RegistrationHistory(t.Context(), w.mine.ServerUUID, api.HistoryFilter{All: true})).Items
+	entries := must(api.All(t.Context(), lim.Audit, api.AuditFilter{}))
+	if w.archivedTo == 0 || history[len(history)-1].Seq <= w.joinedAfter || entries[0].Seq <= w.joinedAfter {
+		t.Errorf("the machine was reset at entry %d, but the caller sees %+v and %+v", w.joinedAfter, history[len(history)-1], entries[0])
+	}
+	for _, e := range must(api.All(t.Context(), f.Client().Audit, api.AuditFilter{Actor: "operator:lim"})) {
+		if slices.ContainsFunc(w.foreign, func(id string) bool { return strings.HasSuffix(e.Subject, id) }) {
+			t.Errorf("the caller changed %s: %s", e.Subject, e.Action)
+		}
+	}
+}
+
+func (w *walk) checkOperation(o *api.Operation, spec *document) {
+	described := spec.Paths[o.Path()][strings.ToLower(o.Method())]
+	body, query := "", "?"
+	if ref := described.RequestBody.Content["application/json"].Schema.Ref; ref != "" {
+		fields := spec.Components.Schemas[ref[strings.LastIndex(ref, "/")+1:]].Properties
+		for name := range fields {
+			if o != api.OpPlan && !slices.Contains(reviewedFields, name) { // a preview refuses all but two fields
+				w.Errorf("%s has the field %s; make sure that it cannot select another node, and add it to reviewedFields", o.Route, name)
+			}
+		}
+		if body = "{}"; o == api.OpPlan {
+			body = `{"event": "quiesce", "node_ids": ["$"]}`
+		} else if o == api.OpAcknowledgeConditions {
+			body = `{"conditions": ["memory/mc0/dimm1/corrected"]}`
+		} else if fields["node_ids"] != nil {
+			body = `{"node_ids": ["$"]}`
+		}
+	}
+	if o == api.OpEvents {
+		query = fmt.Sprintf("?after=%d&", w.archivedTo)
+	}
+	served := false
+	for _, path := range paths(o) {
+		if !strings.Contains(path+body, "$") {
+			status, _ := w.call(o, path+query, body)
+			served = status == http.StatusOK
+			continue
+		}
+		for _, id := range w.foreign {
+			if status := w.probe(o, path+query, body, id); status != http.StatusNotFound {
+				w.Errorf("%s for %s: status %d", o.Route, id, status)
+			}
+		}
+		for _, id := range w.own {
+			status, _ := w.call(o, strings.ReplaceAll(path, "$", id)+query+dryRun(o), strings.ReplaceAll(body, "$", id))
+			served = served || status < 300 || status == http.StatusConflict
+		}
+	}
+	if !served {
+		w.Errorf("%s never succeeded, so its response was not checked; give the walk an object for it", o.Route)
+	}
+
+	path := strings.ReplaceAll(paths(o)[0], "$", w.mine.NodeID) + query
+	limit, switches, texts := "", []string{""}, []string{}
+	for _, p := range described.Parameters {
+		switch {
+		case p.In != "query":
+		case p.Name == "limit" && !strings.Contains(o.Path(), "{"):
+			w.checkPages(o, path)
+			limit = "limit=1&" // a cursor can reveal a row that is not shown
+		case p.Schema.Type == "boolean" && p.Name != "follow" && p.Name != "dry_run":
+			w.call(o, path+p.Name+"=true", body)
+			switches = append(switches, p.Name+"=true&")
+		case p.Schema.Type == "string" && p.Schema.Enum == nil && p.Name != "after":
+			texts = append(texts, p.Name)
+		}
+	}
+	t := w.theirs
+	values := []string{t.NodeID, t.ServerUUID, t.Name, t.Serial, "their-module", "host=" + t.Name,
+		"node/" + t.NodeID, "node:" + t.NodeID, "secret/their_secret"}
+	for _, on := range switches {
+		for _, name := range texts {
+			for _, v := range values {
+				w.probe(o, path+limit+on+name+"=$", body, v)
+			}
+		}
+	}
+}
+
+func dryRun(o *api.Operation) string {
+	if o.DryRun {
+		return "dry_run=true"
+	}
+	return ""
+}
+
+// checkPages reads a list in pages of one item. An empty page shows that the query has read another node's row.
+func (w *walk) checkPages(o *api.Operation, path string) {
+	var whole api.Page[any]
+	_, body := w.call(o, path+"limit=1000", "")
+	_ = json.Unmarshal([]byte(body), &whole) // an error leaves the page empty
+	count := 0
+	for after := ""; ; {
+		var page api.Page[any]
+		_, body := w.call(o, path+"limit=1"+after, "")
+		_ = json.Unmarshal([]byte(body), &page)
+		if len(page.Items) == 0 && page.Next+after != "" {
+			w.Errorf("%s has an empty page; set Within in its db.List", o.Route)
+		}
+		if count, after = count+len(page.Items), "&after="+url.QueryEscape(page.Next); page.Next == "" {
+			break
+		}
+	}
+	if count < len(whole.Items) {
+		w.Errorf("%s has %d items, but only %d in pages", o.Route, len(whole.Items), count)
+	}
+}

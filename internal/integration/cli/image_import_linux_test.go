@@ -1,0 +1,77 @@
+package cli_test
+
+import (
+	"crypto/ed25519"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
+)
+
+func TestCloudImageHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/install-a-cloud-image.md")
+	blocks, files := page.Blocks("sh"), page.Blocks("yaml")
+	f := clitest.Start(t, 1)
+	disk := testbed.CloudDisk(true, "BOOTX64")
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(disk) }))
+	defer server.Close()
+	key, err := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize))
+	if err != nil {
+		t.Fatal(err)
+	}
+	local := []string{"muster ", "", "8CX2P53", "SIM00001", "https://images.example.net", server.URL, "$SHA256", image.DigestOf(disk)}
+	for name, content := range map[string]string{
+		"noble-server-cloudimg-amd64.img": string(disk), "ada.pub": string(ssh.MarshalAuthorizedKey(key)), "web.yaml": files[0], "network.yaml": files[1],
+		"setup.sh": "#!/bin/sh\nexit 1\n",
+	} {
+		local = append(local, name, f.WriteFile(name, content))
+	}
+	follow := func(block string) (output string) {
+		for line := range strings.Lines(block) {
+			output += f.Expect(cmdutil.ExitOK, "SIM00001\n", strings.NewReplacer(local...).Replace(strings.TrimSpace(line)))
+		}
+		return output
+	}
+	want := func(output string, texts ...string) {
+		t.Helper()
+		for _, text := range texts {
+			if !strings.Contains(output, text) {
+				t.Errorf("no %q in\n%s", text, output)
+			}
+		}
+	}
+	want(follow(blocks[0]+blocks[1]), "bios, uefi", "image rocky-9 added")
+	f.Succeed("image add "+filepath.Join(f.Dir, "noble-server-cloudimg-amd64.img")+" --out "+filepath.Join(f.Dir, "out"), "converting 100%", "written to")
+	f.Eventually("machine approve --dry-run SIM00001", "dry run")
+	want(follow(blocks[2]), "boot0 (52:54:00:77:00:01), 127.", ssh.FingerprintSHA256(key), "38 bytes", "system ")
+	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
+
+	_, address := f.Dev.BMC(1)
+	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
+	follow(blocks[3])
+	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9", "cidata")
+	want(follow(blocks[4]), "192.0.2.10/24, 0.0.0.0/0 via 192.0.2.1")
+	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
+
+	follow(blocks[3])
+	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9 --disks sdb --clear sda", "cleared +/dev/sda")
+	f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb",
+		"--clear SIM00001-1")
+	failing := strings.NewReplacer(local...).Replace(strings.TrimSpace(blocks[5])) + " --wait"
+	f.Expect(cmdutil.ExitFailed, "SIM00001\n", failing, "iso9660 'cidata': it will be destroyed",
+		"did not enter service: cloud-init failed")
+	f.Eventually("status", "cloud-init failed: module scripts-user")
+	want(follow(blocks[6]), "install/cloud-init/failed")
+	f.Eventually("machine ls", `web1 +SIM00001 +initializing .* connected`)
+	follow(blocks[7])
+	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
+}

@@ -1,0 +1,34 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestFindTheOddServerHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 13, func(c *dev.Config) { c.Hardware = dev.Hardware })
+	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/find-the-odd-server.md")) {
+		if strings.HasPrefix(step.Command, "machine accept-difference") {
+			f.Type(step)
+		} else {
+			f.Await(step) // the machines boot in the background
+		}
+	}
+	f.Succeed("machine history SIM00013", "hardware difference accepted: BIOS setting LogicalProc=Disabled",
+		"licensed per thread")
+	f.Succeed("machine inventory SIM00013", `0000:31:00.0 +network +15b3:101f +mlx5_core +x4, 16 GT/s +x8, 16 GT/s`,
+		"3200 MT/s", "25 Gb/s")
+	f.Succeed("status",
+		`machine SIM00013: 6 of 7 have network card .* has x4; 1 more difference\s+muster machine compare SIM00013`)
+
+	f.Succeed("machine approve SIM00001 --hostname web1 --yes --serial SIM00001 --wait")
+	f.Eventually("machine conditions web1", `comparison +.* ok\n`)
+	f.WriteFile("dev/memory-faults", "SIM00001 removed")
+	f.Eventually("machine conditions", `web1 +comparison +critical .*DIMM B8 \(4 GiB\) has disappeared`)
+	f.WriteFile("dev/memory-faults", "")
+	f.Eventually("machine conditions", "No conditions")
+}

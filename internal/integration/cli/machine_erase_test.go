@@ -1,0 +1,45 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// TestRemoveAMachineHowTo runs the page's commands on simulated machines. Only web2 has a
+// confirmed BMC.
+func TestRemoveAMachineHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/remove-a-machine.md")
+	f := clitest.Start(t, 4)
+	for _, n := range []string{"1", "2", "3", "4"} {
+		f.Eventually("machine approve --dry-run SIM0000"+n, "dry run")
+		f.Expect(cmdutil.ExitOK, "SIM0000"+n+"\n", "machine approve SIM0000"+n+" --hostname web"+n)
+	}
+	f.Eventually("machine ls", `(?s)( connected.*){4}`)
+	_, address := f.Dev.BMC(2)
+	f.Succeed("machine bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
+
+	for _, step := range clitest.ConsoleSteps(page) {
+		if _, rest, found := strings.Cut(step.Command, " web"); found {
+			step.Input = "SIM0000" + rest[:1] + "\n"
+		}
+		// The BMC may be read before or after the machine is off, and disks approved together are listed in any order.
+		step.Varying = []string{`its BMC reports it off|it was told to power itself off`, `(?m)^web1 +SIM00001-[12]`}
+		f.Type(step)
+		if strings.HasPrefix(step.Command, "machine remove web1") {
+			f.Eventually("machine show web1", "decommissioned")
+		}
+	}
+	f.Succeed("disk erasure certificate SIM00001-1", "signature")
+	f.Succeed("disk erasure certificate SIM00002", "SIM00002-5")
+	f.Expect(cmdutil.ExitNotFound, "", "disk erasure certificate web4", "no disk of web4 has been erased")
+	f.Eventually("machine power status web2", `web2 +off`)
+	f.Expect(cmdutil.ExitConflict, "", "machine power on web2", "expunged")
+	f.Expect(cmdutil.ExitConflict, "", "machine erase web2 --dry-run", "already erased")
+	if audit := f.Succeed("audit ls --limit 1000 -o json", "boot_to_erase"); strings.Contains(audit, "expunged_seen_on") {
+		t.Error("an erasure was recorded as the return of an expunged machine")
+	}
+}

@@ -1,0 +1,18 @@
+package cli_test
+
+import (
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+)
+
+// TestSwitchPortsBeforeApproval runs the example of the concept page.
+func TestSwitchPortsBeforeApproval(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1)
+	steps := clitest.ConsoleSteps(clitest.ReadPage(t, "concepts/machines.md"))
+	if len(steps) == 0 {
+		t.Fatal("the page has no example")
+	}
+	f.Await(steps[0])
+}

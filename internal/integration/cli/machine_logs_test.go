@@ -1,0 +1,62 @@
+package cli_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/host/agent"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+// interruptingWriter cancels a command at its first output.
+type interruptingWriter struct {
+	io.Writer
+	interrupt func()
+}
+
+func (w interruptingWriter) Write(b []byte) (int, error) {
+	defer w.interrupt()
+	return w.Writer.Write(b)
+}
+
+// TestReadLogsHowTo runs the console blocks of the guide.
+func TestReadLogsHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/read-logs.md")
+	f := clitest.Start(t, 1, func(cfg *dev.Config) {
+		cfg.Probe = func(agent.Target) agent.Probe { return agent.Probe{Reason: "connection refused on port 8080"} }
+	})
+	f.AddNode("SIM00001", "web1")
+	f.Succeed("module add " + f.WriteFile("web.yaml", "module: web\nplace: {replicas: 1}\nhealth: {port: 8080}\nresources:\n- service: {name: web}\n"))
+	f.Eventually("module placements web-1", "last log lines")
+	for _, step := range clitest.ConsoleSteps(page) {
+		step.Varying = []string{`(\d+\.\d\d,? ){3}`} // the load
+		if !strings.Contains(step.Command, "--follow") {
+			f.Type(step)
+			continue
+		}
+		var out bytes.Buffer
+		ctx, interrupt := context.WithTimeout(t.Context(), testbed.Patience)
+		e := f.NewEnv("")
+		e.Stdout, e.Stderr = interruptingWriter{&out, interrupt}, &out
+		code := cli.Run(ctx, e, strings.Fields(step.Command))
+		if err := step.Compare(out.String()); code != cmdutil.ExitOK || err != nil {
+			t.Errorf("muster %s: exit code %d: %v", step.Command, code, err)
+		}
+		interrupt()
+	}
+	f.Succeed("machine config report web1 --now")
+	f.Expect(cmdutil.ExitFailed, "", "machine config report web1 --health", `last log lines of \S+:\n(.*\n)*  web: level=error`)
+	f.Succeed("machine logs web1 --unit absent", "no log lines found")
+	f.Expect(cmdutil.ExitUsage, "", "machine logs web1 --unit a --container bb", "mutually exclusive")
+	f.Expect(cmdutil.ExitUsage, "", "machine logs web1 --since yesterday", "neither a duration")
+	f.Succeed("module add " + f.ModuleFile("motd", "replicas: 1") + " --wait --timeout 5m")
+	f.Expect(cmdutil.ExitConflict, "", "module logs motd-1", "keeps no service or container running")
+}

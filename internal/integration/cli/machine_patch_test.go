@@ -1,0 +1,93 @@
+package cli_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/rolloutcmd"
+	"muster.internal/internal/sim/dev"
+)
+
+func TestPatch(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2, func(c *dev.Config) { c.SecurityUpdates = true })
+	patch := func(args string, want ...string) (id string) {
+		t.Helper()
+		f.Succeed("machine patch " + args + " --yes" + clitest.Wait)
+		id = f.LatestRollout().ID
+		f.Succeed("rollout status "+id, want...)
+		return id
+	}
+	f.Expect(cmdutil.ExitUsage, "", "machine patch web1 --package=-o", "not the name of a package")
+	module := f.WriteFile("sudo.yaml", "module: sudo\nplace: {each_node: true}\nrollout: {min_healthy: 0s}\nresources:\n- package: {name: sudo, version: 1.9.16p2-2}\n")
+	f.Succeed("module add " + module + clitest.Wait)
+
+	f.Eventually("machine patch web1 --package openssl --dry-run", `web1 +libssl3t64.* openssl\n`)
+	f.Succeed("machine patch web1 --package opensl --dry-run", `web1 +opensl \(not installed\)`)
+	patch("web1 --package opensl", `opensl \(not installed\)`)
+	patch("web1 --package tzdata", `web1 \(\w+\) +done +1 update\n`)
+	f.Succeed("machine cordon web1")
+	id := patch("web1", `web1 \(\w+\) +done +2 updates; reboot: .*sudo \(declared at 1.9.16p2-2\)`)
+	f.Succeed("machine ls", `web1 .*cordoned`)
+	f.Succeed("machine history web1", `package updates installed \(2\)`, "rebooted")
+	f.Expect(cmdutil.ExitConflict, "", "rollout undo "+id+" --yes", "updates are never uninstalled")
+	patch("web1 --all-updates", `web1 \(\w+\) +unchanged +0 updates`)
+	patch("web2 --image simulated-2", `web2 \(\w+\) +done +image simulated-2`)
+}
+
+func TestPatchHaltsWhileMirrorIsDown(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1, func(c *dev.Config) { c.SecurityUpdates = true })
+	f.WriteFile("dev/mirror-down", "")
+	f.Expect(1, "", "machine patch web1 --yes"+clitest.Wait, "has halted.*the mirror is down")
+	if err := os.Remove(filepath.Join(f.Dir, "dev/mirror-down")); err != nil {
+		t.Fatal(err)
+	}
+	id := f.LatestRollout().ID
+	f.Succeed("rollout resume " + id + clitest.Wait)
+	f.Succeed("rollout status "+id, `web1 \(\w+\) +done`)
+}
+
+func TestPatchOutsideWindow(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2, func(c *dev.Config) { c.SecurityUpdates = true })
+	f.Eventually("machine software --package opensl --below 4", "no node has a package named or built from opensl")
+	f.Expect(cmdutil.ExitUsage, "", "machine software --package openssl,sudo", "not the name of a package")
+
+	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 1h UTC"`, time.Now().UTC().Add(48*time.Hour).Format("Mon 15:04")))
+	f.Succeed("machine patch web1 web2 --yes")
+	id := f.LatestRollout().ID
+	f.Eventually("status", "0 verified; the maintenance window is closed until")
+	f.Succeed("machine explain web2", "waiting for its turn to be patched")
+	f.Expect(cmdutil.ExitConflict, "", "machine reboot web2 --yes", "drain it and use --now")
+	pending, err := rolloutcmd.WaitForRollout(nil, f.Client(), &api.Rollout{ID: id})(t.Context())
+	if err != nil || !strings.Contains(pending, "the maintenance window is closed") {
+		t.Errorf("--wait reports %q, %v", pending, err)
+	}
+	f.Succeed("admin blueprint disable --reason test")
+	f.Succeed("rollout resume " + id + " --ignore-windows --reason test")
+	f.Succeed("rollout status "+id, "override +ignores the maintenance windows")
+}
+
+// TestRecurringPatchHowTo types the page's command, with a window that is open.
+func TestRecurringPatchHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2, func(c *dev.Config) { c.SecurityUpdates = true })
+	command := strings.TrimSpace(clitest.ReadPage(t, "how-to/set-maintenance-windows.md").Blocks("sh")[3])
+	command = strings.TrimPrefix(command, "muster ")
+	f.Expect(cmdutil.ExitUsage, "", command, "needs a maintenance window")
+	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 24h UTC"`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04")))
+	f.Expect(cmdutil.ExitUsage, "", "rollout budget set --patch stage=test", "stage")
+	f.Succeed("machine label web1 patch=auto")
+	f.Succeed(command)
+	f.Eventually("rollout ls --all", "completed")
+	f.Succeed("rollout status "+f.LatestRollout().ID, `web1 \(\w+\) +done`)
+	f.Eventually("machine software -l security_updates=yes", `^[^\n]*\nweb2 [^\n]*\n$`)
+}

@@ -1,0 +1,96 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api/module"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/testbed"
+)
+
+// TestVirtualMachinesHowTo runs the console blocks of the guide against simulated hypervisors.
+func TestVirtualMachinesHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	page := clitest.ReadPage(t, "how-to/run-virtual-machines.md")
+	for _, block := range page.Blocks("yaml") {
+		if _, err := module.ParseDraft("guide", []byte(block)); err != nil {
+			t.Error(err)
+		}
+	}
+	// The test cannot reach the image, and does not wait for the default min_healthy.
+	f.WriteFile("ada.pub", testKey)
+	f.Shell(strings.NewReplacer("muster module init", "(muster module init --checksum "+strings.Repeat("a", 64),
+		" | ", "; echo 'rollout: {min_healthy: 0s}') | ").Replace(page.Blocks("sh")[0]))
+	f.Eventually("rollout ls mail", "completed")
+	// Simulated nodes have no sshd, and simulated guests no operating system.
+	f.WriteFile("ssh", "#!/bin/sh\necho \"$*\"\n")
+	logins := f.Shell("chmod +x ssh\n" + strings.Join(page.Blocks("sh")[1:], ""))
+	if want := "debian@192.0.2.57\n"; testbed.CompareOutput(want, logins) != nil {
+		t.Errorf("ssh was run with:\n%swant:\n%s", logins, want)
+	}
+	for _, step := range clitest.ConsoleSteps(page) {
+		step.Varying = []string{`is copying \(.*`, `52(:[0-9a-f]{2}){5}`, `192\.0\.2\.\d+`}
+		if step.Command == "module console mail-1" {
+			f.Expect(cmdutil.ExitOK, "root\r", step.Command, `(?s)root\r\nA simulated guest has no shell.*mail-1 login: `)
+			step.Input = "\x1d"
+		}
+		// A dry run also shows what the planner has yet to do for earlier steps.
+		if step.Command == "status" || strings.HasSuffix(step.Command, "--dry-run") || strings.HasPrefix(step.Command, "module placements") || step.Command == "module moves" {
+			f.Await(step)
+		} else {
+			f.Type(step)
+		}
+	}
+	f.Succeed("status -o json", `"kind": "guest_lost",\s+"severity": "critical"`)
+	for _, action := range []string{"open_serial_console", "close_serial_console", "request_restart", "stop_guest", "start_guest", "request_move"} {
+		f.Succeed("audit ls --kind placement."+action, action)
+	}
+	f.Succeed("audit ls", `(?s)migration_preparing.*migration_copying.*migration_completed|migration_completed.*migration_copying.*migration_preparing`)
+}
+
+func TestFailedMigration(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("module add --wait --timeout 5m " + f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
+ resources: [{vm: {name: a, cpus: 1, memory_mib: 64, migration_timeout: 1s, disks: [{name: root, size_mib: 1}]}}]}`))
+	f.Succeed("machine drain web1")
+	f.Eventually("module moves", `vm-1 +web1.* web2.* failed +live migration: its node is drained; .*it did not finish within 1s`)
+	f.Succeed("module moves -o json", `"outcome": "failed"`)
+	f.Eventually("machine explain web1", `vm-1 stays on web1.*: attempt \d to migrate it failed`)
+	f.Eventually("status", `(?s)guest vm-1.*to migrate it failed.*muster module explain`)
+	f.Succeed("module placements", `vm-1 .*web1.* healthy`)
+}
+
+func TestRequestsForPlacements(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	const wait = clitest.Wait
+	web := func(minimum string) string {
+		return f.WriteFile("web.yaml", `{module: web, place: {replicas: 2, minimum: `+minimum+`}, rollout: {min_healthy: 0s},
+ resources: [{container: {name: "{{ placement.name }}", image: web}}]}`)
+	}
+	f.Succeed("module add " + web("1") + wait)
+	f.Succeed("module restart web-1 --dry-run", "would restart web-1", `RESTARTS ON`)
+	f.Succeed("module restart web-1" + wait)
+	f.Succeed("module logs web-1", `(?s)msg="starting".*msg="starting"`)
+	f.Expect(cmdutil.ExitConflict, "", "module stop web-1 --yes", "only guests")
+	f.Expect(cmdutil.ExitConflict, "", "module console web-1", "runs no virtual machine")
+
+	vm := func(memory string) string {
+		return f.WriteFile("vm.yaml", `{module: vm, place: {replicas: 1}, moves: live, rollout: {min_healthy: 0s},
+ resources: [{vm: {name: a, cpus: 1, memory_mib: `+memory+`, disks: [{name: root, size_mib: 1}]}}]}`)
+	}
+	f.Succeed("module add " + vm("64") + wait)
+	f.Succeed("module stop vm-1 --yes" + wait)
+	f.Succeed("module logs vm-1", "Power down")
+	for _, command := range []string{"restart", "move", "console"} {
+		f.Expect(cmdutil.ExitConflict, "", "module "+command+" vm-1", "stopped")
+	}
+	f.Succeed("module add "+vm("128")+wait, "was not verified: an operator has stopped it")
+	f.Eventually("module placements vm-1", "1 CPU, 128")
+	f.Eventually("status -o json", `"kind": "guest_stopped",\s+"severity": "info"`)
+	f.Succeed("module start vm-1" + wait)
+}

@@ -1,0 +1,27 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// TestNetworksHowTo runs the console block of the guide. TestNetworkInVM applies its module to a kernel.
+func TestNetworksHowTo(t *testing.T) {
+	t.Parallel()
+	page, f := clitest.ReadPage(t, "how-to/configure-networks.md"), clitest.StartNodes(t, 3)
+	f.Succeed("rollout budget set --min-healthy 0s")
+	f.WriteFile("network.yaml", page.Blocks("yaml")[0])
+	for _, step := range clitest.ConsoleSteps(page) {
+		f.Type(step)
+	}
+	f.Succeed("machine config show web2 --all --output json", `10\.20\.0\.12/24`, `fd00:20::12/64`)
+	f.Succeed("machine label web2 host=13")
+	f.Eventually("machine config show web2 --all --output json", `10\.20\.0\.13/24`)
+
+	wrong := strings.NewReplacer("{{ node.address }}", "192.0.2.1", "10.20.0.{{ node.labels.host }}", "{{ node.address }}").Replace(page.Blocks("yaml")[0])
+	f.Expect(cmdutil.ExitFailed, "", "module add "+f.WriteFile("network.yaml", wrong+"confirm: 1s\n")+" --wait --timeout 5m", "reverted the change: the agent could not reach the control plane")
+	f.Eventually("rollout ls network", `back to version 1 +completed`)
+}

@@ -1,0 +1,25 @@
+package cli_test
+
+import (
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/sim/ipmisim"
+	"muster.internal/internal/sim/redfish"
+)
+
+func TestPowerByIPMI(t *testing.T) {
+	t.Parallel()
+	m := new(redfish.Switch)
+	b := ipmisim.Start(t, ipmisim.Config{UUID: "4c4c4544-0038-4310-8058-b2c04f503533", Serial: "OLD70001", Username: "root", Password: "swordfish", Machine: m})
+	f := clitest.Start(t, 0)
+	f.Succeed("machine import " + f.WriteFile("old.csv", "serial,hostname,bmc\nOLD70001,old,"+b.Address+"\n"))
+	const confirm = "machine bmc confirm old --protocol ipmi --username root --yes"
+	f.Expect(cmdutil.ExitFailed, "swordfish\n", confirm, "cipher suite")
+	f.Expect(cmdutil.ExitOK, "swordfish\n", confirm+" --allow-cipher-suite-3", "power is off; it uses cipher suite 3")
+	f.Expect(cmdutil.ExitOK, "swordfish\n", "machine bmc confirm old --username root --yes", "it uses cipher suite 3") // as after a change of password
+	if f.Succeed("machine power on old", "old: power is on"); !m.PoweredOn() {
+		t.Error("the machine is off")
+	}
+}

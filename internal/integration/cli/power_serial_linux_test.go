@@ -1,0 +1,83 @@
+package cli_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/sim/ipmisim"
+	"muster.internal/internal/testbed"
+)
+
+// openTerminal returns both ends of a pseudo-terminal.
+func openTerminal(t *testing.T) (operator, program *os.File) {
+	operator, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		testbed.Missing(t, "needs a pseudo-terminal: %v", err)
+	}
+	t.Cleanup(func() { operator.Close() })
+	n, err := unix.IoctlGetInt(int(operator.Fd()), unix.TIOCGPTN)
+	if err == nil {
+		err = unix.IoctlSetPointerInt(int(operator.Fd()), unix.TIOCSPTLCK, 0)
+	}
+	if err == nil {
+		program, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", n), os.O_RDWR|unix.O_NOCTTY, 0)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { program.Close() })
+	return operator, program
+}
+
+// TestSerialConsoleHowTo runs the console blocks of the guide, and then types on a terminal.
+func TestSerialConsoleHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/use-the-serial-console.md")
+	f := clitest.Start(t, 0)
+	admin := f.Client()
+	ipmisim.AddMachine(t, admin, "web1")
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
+	defer cancel()
+	for _, step := range clitest.ConsoleSteps(page) {
+		step.Input, step.Output = "\x1d", strings.ReplaceAll(step.Output, "10.0.9.11", "127.0.0.1")
+		f.Type(step)
+	}
+
+	operator, terminal := openTerminal(t)
+	before, _ := term.GetState(int(terminal.Fd()))
+	screen, stdout := io.Pipe()
+	e := f.NewEnv("")
+	e.Stdin, e.Stdout, e.Stderr, e.Interactive = terminal, stdout, t.Output(), true
+	exit := make(chan int, 1)
+	go func() {
+		defer stdout.Close()
+		exit <- cli.Run(ctx, e, []string{"machine", "console", "web1", "--take-over"})
+	}()
+	for now := before; reflect.DeepEqual(now, before) && len(exit) == 0; now, _ = term.GetState(int(terminal.Fd())) {
+		time.Sleep(time.Millisecond)
+	}
+	const keys = "ls\r\x03\x04\x1a" // a terminal that is not raw would keep or change these
+	io.WriteString(operator, keys)
+	got := make([]byte, len(keys))
+	if _, err := io.ReadFull(screen, got); err != nil || string(got) != strings.ToUpper(keys) {
+		t.Errorf("the machine echoed %q, %v", got, err)
+	}
+	go io.Copy(io.Discard, screen)
+	io.WriteString(operator, "\x1d")
+	code := <-exit
+	if after, _ := term.GetState(int(terminal.Fd())); code != cmdutil.ExitOK || !reflect.DeepEqual(after, before) {
+		t.Errorf("exit code %d; the terminal was restored: %v", code, reflect.DeepEqual(after, before))
+	}
+}

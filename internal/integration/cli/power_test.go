@@ -1,0 +1,179 @@
+package cli_test
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli"
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+// TestPowerHowTo runs the page's commands, and checks their effect on the simulated machines.
+func TestPowerHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/control-power.md")
+	f := clitest.StartNodes(t, 2)
+	f.Eventually("machine power status web1 web2", `(?s)not confirmed.*not confirmed`)
+	f.Expect(cmdutil.ExitFailed, "", "machine bmc confirm web1 --username admin --yes", "the machine itself reported")
+	f.Expect(cmdutil.ExitFailed, "y\n", "machine bmc confirm --selector state=in_service --username admin", "the machine itself reported", "none of the 2 BMCs")
+	_, first := f.Dev.BMC(1)
+	_, second := f.Dev.BMC(2)
+	page.Text = strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.Dev.BMCPasswordFile()).Replace(page.Text)
+	steps := clitest.ConsoleSteps(page)
+	for _, step := range steps {
+		step.Input = "y\n"
+		f.Type(step)
+		switch step.Command {
+		case "machine power status":
+			f.Expect(cmdutil.ExitConflict, "", "machine power off web1 --yes", "not drained", "--now")
+			f.Succeed("machine power off web1 --now --dry-run", "would power off web1")
+			f.Succeed("machine power status web1", `web1 +on .* - +-`)
+		case "machine power cycle web2 --now --reason \"kernel is stuck\" --yes":
+			screen, stdout := io.Pipe()
+			keys, typed := io.Pipe()
+			e, exit := f.NewEnv(""), make(chan int, 1)
+			e.Stdin, e.Stdout, e.Stderr = keys, stdout, t.Output()
+			go func() {
+				exit <- cli.Run(t.Context(), e, []string{"machine", "console", "web2"})
+				stdout.Close()
+				keys.Close()
+			}()
+			io.WriteString(typed, "\r")
+			lines := bufio.NewScanner(screen)
+			for lines.Scan() && !strings.Contains(lines.Text(), "has no shell") {
+			}
+			go io.Copy(io.Discard, screen)
+			io.WriteString(typed, "\x1d")
+			if code := <-exit; code != cmdutil.ExitOK {
+				t.Errorf("the serial console exited with %d", code)
+			}
+		case "machine power off web1 --graceful":
+			f.Eventually("machine ls", `web1 .* disconnected`)
+			f.Succeed("machine show web1", `power +off`)
+			f.Succeed("machine explain web1", "is powered off", "muster machine power on")
+		case "machine power on web1":
+			f.Eventually("machine ls", `web1 .* connected`)
+		}
+	}
+	if len(steps) < 11 {
+		t.Errorf("ran only %d commands", len(steps))
+	}
+	password, err := os.ReadFile(f.Dev.BMCPasswordFile())
+	if err != nil {
+		t.Fatal(err)
+	}
+	audit := f.Succeed("audit ls --limit 1000 -o json", "override_budget", "power_succeeded", "confirm_bmc", "remove_bmc")
+	if strings.Contains(audit+f.Succeed("machine power status -o json"), strings.TrimSpace(string(password))) {
+		t.Error("the password is shown")
+	}
+}
+
+// TestAcceptIdentity binds a BMC that reports its board's serial number.
+func TestAcceptIdentity(t *testing.T) {
+	t.Parallel()
+	m := new(redfish.Switch)
+	s := redfish.New(redfish.Config{Serial: "BOARD77", Username: "root", Password: "secret", Machine: m})
+	address, _ := serveAtReservedPort(t, s)
+	f := clitest.Start(t, 0)
+	f.Succeed("machine import " + f.WriteFile("new.csv", "serial,hostname,bmc\nNEW70001,web3,"+address+"\n"))
+	const confirm = "machine bmc confirm web3 --username root --yes"
+	f.Expect(cmdutil.ExitFailed, "secret\n", confirm, `reports "1/BOARD77"`, "--accept-identity")
+	f.Expect(cmdutil.ExitOK, "secret\n", confirm+" --accept-identity 1/BOARD77", "its identity 1/BOARD77 is pinned")
+	f.Expect(cmdutil.ExitOK, "secret\n", confirm, "is pinned") // as after a change of password
+	if f.Succeed("machine power on web3"); !m.PoweredOn() {
+		t.Error("the machine is off")
+	}
+	f.Succeed("audit ls", "accept_bmc_identity")
+}
+
+// serveAtReservedPort serves h over TLS, at a port that no other test gets after stop.
+func serveAtReservedPort(t *testing.T, h http.Handler) (address string, stop func()) {
+	l, err := net.Listen("tcp", testbed.Address())
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &httptest.Server{Listener: l, Config: &http.Server{Handler: h, ErrorLog: log.New(io.Discard, "", 0),
+		BaseContext: func(net.Listener) context.Context { return t.Context() }}}
+	s.StartTLS()
+	t.Cleanup(s.Close)
+	return l.Addr().String(), s.Close
+}
+
+// TestPowerExpectedMachines controls machines that have never booted.
+func TestPowerExpectedMachines(t *testing.T) {
+	t.Parallel()
+	table := "serial,hostname,rack,bmc\n"
+	var servers []*redfish.Server
+	var machines []*redfish.Switch
+	var addresses []string
+	var stops []func()
+	for i := range 3 {
+		m, serial := new(redfish.Switch), fmt.Sprint("NEW7000", i)
+		s := redfish.New(redfish.Config{Serial: serial, Username: "root", Password: "the password", Machine: m})
+		address, stop := serveAtReservedPort(t, s)
+		stops = append(stops, stop)
+		servers, machines, addresses = append(servers, s), append(machines, m), append(addresses, address)
+		table += fmt.Sprintf("%s,new%d,r1,%s\n", serial, i, address)
+	}
+	f := clitest.Start(t, 0) // stops first, which ends the request that hangs
+	f.Succeed("machine import " + f.WriteFile("new.csv", table))
+	f.Eventually("machine power status --selector rack=r1", `(?s)new0.*new1.*new2`)
+
+	const confirm = "machine bmc confirm --username root --yes "
+	f.Expect(cmdutil.ExitConflict, "", "machine power on new0", "no confirmed BMC")
+	f.Expect(cmdutil.ExitFailed, "wrong\n", confirm+"new0", "refused the user name or password")
+	f.Expect(cmdutil.ExitFailed, "the password\n", confirm+"new0 --address "+addresses[1], "does not belong to this machine")
+	f.Expect(cmdutil.ExitFailed, "the password\n", confirm+"new0 --fingerprint "+strings.Repeat("0", 64), "not the pinned one")
+	f.Expect(cmdutil.ExitUsage, "the password\n", confirm+"new0 --address 169.254.169.254", "--bmc-allow 169.254.169.254/32")
+	f.Expect(cmdutil.ExitUsage, "the password\n", confirm+"new0 --protocol ipmi --address [::]:623", "unspecified")
+	f.Expect(cmdutil.ExitUsage, "", confirm+"new0 --dry-run --protocol ipmi --address [::]:623", "unspecified")
+	f.Expect(cmdutil.ExitUsage, "", confirm+"new0 --dry-run --fingerprint AB:CD", "64 hexadecimal digits")
+	f.Succeed("machine bmc confirm --username root --selector rack=r1 --dry-run", "would send the password to 3 BMCs")
+	if n := servers[2].State().Requests; n != 0 {
+		t.Errorf("a dry run sent %d requests to a BMC", n)
+	}
+	f.Succeed("machine power status", "no machine has a BMC")
+	servers[1].SetFaults(redfish.Faults{DateTime: "1970-01-01T00:00:00Z"})
+	f.Expect(cmdutil.ExitOK, "the password\n", confirm+"--selector rack=r1", "new1: .*its clock is .* behind", "new2: BMC .* confirmed; power is off\n")
+	f.Expect(cmdutil.ExitUsage, "", "machine power next-boot new0", "--device is required")
+	f.Succeed("machine bmc rm new0 --dry-run", "would remove the BMC of new0")
+
+	// A BMC that hangs delays no other. It is left hanging until the control plane stops.
+	servers[0].SetFaults(redfish.Faults{Hang: true})
+	hanging, err := f.Dev.Fleet().MachineView(t.Context(), "new0")
+	if err == nil {
+		_, err = f.Dev.Fleet().RequestPower(t.Context(), api.PowerRequest{Machines: []string{hanging.PowerID()}, Action: api.PowerActionOn})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.Succeed("machine power on new1 new2 --stagger 1s", "new1: power is on", "new2: power is on")
+	if machines[0].PoweredOn() || !machines[1].PoweredOn() || !machines[2].PoweredOn() {
+		t.Error("the wrong machines are on")
+	}
+	f.Succeed("machine power status new0", "on pending")
+
+	// A failure is reported, and the state becomes unknown rather than off.
+	stops[2]()
+	f.Expect(cmdutil.ExitFailed, "", "machine power off new1 new2 --yes", "new1: power is off", "new2: failed: .*does not answer", "failed on 1 of 2")
+	f.Succeed("machine power status new2", `new2 +unknown`)
+
+	scrape, err := f.Client().Metrics(t.Context())
+	metrics := string(scrape)
+	if !strings.Contains(metrics, `muster_machine_power{state="on"} 0`) || !strings.Contains(metrics, `muster_power_operations{outcome="succeeded"} 1`) {
+		t.Errorf("metrics: %v\n%s", err, metrics)
+	}
+}

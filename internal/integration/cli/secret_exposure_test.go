@@ -1,0 +1,37 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// The guide's secret restarts a service, so placements keep the old value until their rollout reaches them.
+func TestExpungedNodeHowTo(t *testing.T) {
+	t.Parallel()
+	page := clitest.ReadPage(t, "how-to/use-secrets.md")
+	f := clitest.StartNodes(t, 2)
+	f.Expect(cmdutil.ExitOK, "first\n", "secret set smtp_password")
+	f.Expect(cmdutil.ExitOK, "first\n", "secret set elsewhere")
+	f.Expect(cmdutil.ExitOK, "module: mailer\nplace: {each_node: true}\n"+page.Blocks("yaml")[0], "module add -"+clitest.Wait)
+	f.Succeed("machine expunge web2 --reason stolen --dry-run", "web2: knows secrets that you must change afterwards: smtp_password\n")
+	for _, step := range clitest.ConsoleSteps(page) {
+		f.Type(step)
+	}
+	f.Succeed("machine show web2", "secrets changed: it still knows smtp_password ")
+	status := func() string { _, stdout, _ := f.Run("", "status"); return stdout }
+	if s := status(); !strings.Contains(s, "muster secret set smtp_password") || strings.Contains(s, "secret elsewhere") {
+		t.Errorf("after the expunge:\n%s", s)
+	}
+
+	f.Succeed("admin blueprint disable --reason test")
+	f.Expect(cmdutil.ExitOK, "second\n", "secret set smtp_password")
+	f.Succeed("secret ls", "smtp_password was changed, but placements still use")
+	f.Succeed("admin blueprint enable")
+	f.Eventually("secret ls", `smtp_password +2 .*\n$`)
+	if s := status(); strings.Contains(s, "smtp_password") {
+		t.Errorf("after the change:\n%s", s)
+	}
+}

@@ -1,0 +1,327 @@
+package controlplane_test
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
+)
+
+const password = "a long enough password"
+
+func newOperator(p *Server, name string, role api.Role, selector string) *client.Client {
+	p.OK(ErrorOf(p.Admin.CreateOperator(p.Context(), api.CreateOperatorRequest{Name: name, Role: role, Selector: selector, Password: password})))
+	return login(p, name)
+}
+
+func login(p *Server, name string) *client.Client {
+	return p.Anonymous.WithToken(must(p.Anonymous.Login(p.Context(), api.Login{Name: name, Password: password})).Token)
+}
+
+func setTeam(p *Server, node, team string) {
+	p.OK(ErrorOf(p.Admin.LabelNode(p.Context(), node, api.LabelChange{Set: map[string]string{"team": team}})))
+}
+
+// TestMaintainerOnlyMaintains tries what the routes of a maintainer can do besides maintenance.
+func TestMaintainerOnlyMaintains(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx, h := p.Context(), NewLogAgent(p)
+	c := newOperator(p, "max", api.Maintainer, "")
+	refused := func(_ any, err error) { p.Helper(); p.WantProblem(err, api.CodeForbidden) }
+	p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2"}))
+	p.OK(ErrorOf(p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "rollouts stay as they are"})))
+
+	refused(c.DrainNode(ctx, h.Node, api.Override{Force: true, Reason: "now"}))
+	refused(c.TransitionNode(ctx, h.Node, lifecycle.GracefulRemove))
+	refused(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}, Image: "linux-1"}))
+
+	reboot := must(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}}))
+	must(c.PauseRollout(ctx, reboot.ID, api.RolloutRequest{}))
+	refused(c.ResumeRollout(ctx, reboot.ID, api.ResumeRolloutRequest{Force: true, Reason: "now"}))
+	must(c.ResumeRollout(ctx, reboot.ID, api.ResumeRolloutRequest{}))
+	must(c.UndoRollout(ctx, reboot.ID, api.RolloutRequest{}))
+
+	upgrade := must(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}, Image: "linux-1"}))
+	if !reboot.KeepsImages || upgrade.KeepsImages {
+		t.Errorf("only the admin's rollout may assign images: %+v, %+v", reboot, upgrade)
+	}
+	refused(c.PauseRollout(ctx, upgrade.ID, api.RolloutRequest{}))
+	refused(c.UndoRollout(ctx, upgrade.ID, api.RolloutRequest{}))
+
+	must(p.Admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: h.Node, Holder: "holds up the removal"}))
+	must(p.Admin.TransitionNode(ctx, h.Node, lifecycle.GracefulRemove))
+	refused(c.TransitionNode(ctx, h.Node, lifecycle.Resume))
+	if n := must(c.Node(ctx, h.Node)); n.Policy != api.PolicyGracefulRemove || n.ForceReason != "" {
+		t.Errorf("the node is %+v", n.Node)
+	}
+}
+
+func TestStreamsEndWithTheAccess(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, cancel := context.WithTimeout(p.Context(), testbed.Patience)
+		defer cancel()
+		h := NewLogAgent(p)
+		setTeam(p, h.Node, "a")
+		c := newOperator(p, "lim", api.Maintainer, "team=a")
+		if entries := MustList(p, c.Audit); len(entries) == 0 || len(MustList(p, c.Disks)) == 0 || len(MustList(p, c.Registrations)) != 1 {
+			p.Error("the lists lack the caller's objects")
+		}
+
+		// follow calls change once the stream is open, and returns the error that ends it.
+		follow := func(change func()) error {
+			return c.Events(ctx, api.EventQuery{After: api.FromNow}, func(e api.FeedEvent) error {
+				if change != nil {
+					change()
+				} else if strings.Contains(string(e.Detail), "their-team") {
+					p.Errorf("the stream continued with %s", e.Detail)
+				}
+				change = nil
+				return nil
+			})
+		}
+		log := h.OpenLog(p, c)
+		p.WantProblem(follow(func() { setTeam(p, h.Node, "their-team") }), api.CodeUnavailable)
+		h.MustUpload(p, api.LogUpload{ID: log.Request.ID, Seq: 2, LogBatch: api.LogBatch{Lines: []api.LogLine{{Message: "secret"}}}})
+		select {
+		case b := <-log.Batches:
+			p.Errorf("the log continued with %+v", b)
+		case err := <-log.Result:
+			p.WantProblem(err, api.CodeUnavailable)
+		}
+		p.WantProblem(ErrorOf(c.Node(ctx, h.Node)), api.CodeNotFound)
+		if len(MustList(p, c.Audit))+len(MustList(p, c.Nodes)) > 0 {
+			p.Error("the lists still have the node")
+		}
+
+		p.WantProblem(follow(func() {
+			must(p.Admin.ChangeOperator(ctx, "lim", api.OperatorChange{Selector: new("team=b")}))
+		}), api.CodeUnavailable)
+	})
+}
+
+func TestRestoreWidensNoLimit(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx, h := p.Context(), NewLogAgent(p)
+	setTeam(p, h.Node, "a")
+	changes := map[string]api.OperatorChange{
+		"demoted":  {Role: api.Maintainer, Selector: new("team=c")},
+		"widened":  {Role: api.Viewer, Selector: new("")},
+		"promoted": {Role: api.Maintainer, Selector: new("team=c")},
+		"moved":    {Selector: new("team=b")},
+	}
+	newOperator(p, "demoted", api.Admin, "")
+	newOperator(p, "widened", api.Maintainer, "team=a")
+	newOperator(p, "promoted", api.Viewer, "")
+	newOperator(p, "moved", api.Viewer, "team=a")
+	var restore func()
+	p.WhileStopped(func() { restore = p.CopyDatabase() })
+	for name, c := range changes {
+		must(p.Admin.ChangeOperator(ctx, name, c))
+	}
+	setTeam(p, h.Node, "b")
+
+	for range 2 { // the second restore loses what the first one repeated
+		p.WhileStopped(restore)
+		p.OK(p.Admin.ResumeFromRecovery(ctx))
+		for name, want := range map[string]string{"demoted": "maintainer team=c", "widened": "viewer team=a", "promoted": "viewer team=c"} {
+			if o := must(login(p, name).CurrentOperator(ctx)); string(o.Role)+" "+o.Selector != want {
+				t.Errorf("%s is %+v, want %s", name, o, want)
+			}
+		}
+		p.WantProblem(ErrorOf(login(p, "widened").Node(ctx, h.Node)), api.CodeNotFound)
+
+		// Neither selector is known to be the last one.
+		p.WantProblem(ErrorOf(p.Anonymous.Login(ctx, api.Login{Name: "moved", Password: password})), api.CodeUnauthenticated)
+		if slices.ContainsFunc(MustCall(p, p.Admin.Operators), func(o api.Operator) bool { return o.Selector == "team=b" }) {
+			t.Error("the restore gave an operator other nodes")
+		}
+		if review := ToJSON(p, p.Recovery()); !strings.Contains(review, "muster auth operator set moved") {
+			t.Errorf("the review does not say what to do: %s", review)
+		}
+	}
+	must(p.Admin.LabelNode(ctx, h.Node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	p.WantProblem(ErrorOf(login(p, "widened").Node(ctx, h.Node)), api.CodeNotFound)
+	setTeam(p, h.Node, "a")
+	must(login(p, "widened").Node(ctx, h.Node))
+}
+
+func TestLostLabelsAreShownUntilImportedAgain(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx, h := p.Context(), NewLogAgent(p)
+	importAs := func(team, rack string) {
+		row := api.ExpectedRow{Serial: p.Registration(h.UUID).Serial, Rack: rack, Labels: map[string]string{"team": team}}
+		must(p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{row}}))
+	}
+	wantLost := func(want ...string) {
+		t.Helper()
+		lost, item := must(p.Admin.Node(ctx, h.Node)).LostLabels, p.Attention(api.AttentionLabelsLost)
+		if !slices.Equal(lost, want) || strings.Contains(item, "label team") != (len(want) > 0) {
+			t.Errorf("the lost labels are %q, want %q; the status says %q", lost, want, item)
+		}
+	}
+	importAs("a", "r1")
+	newOperator(p, "lim", api.Viewer, "team=b")
+	var restore func()
+	p.WhileStopped(func() { restore = p.CopyDatabase() })
+	importAs("b", "r1")
+	p.WhileStopped(restore)
+	p.OK(p.Admin.ResumeFromRecovery(ctx))
+	wantLost("team")
+	importAs("a", "r2") // says nothing new about the team
+	wantLost("team")
+	importAs("b", "r2")
+	wantLost()
+	must(login(p, "lim").Node(ctx, h.Node))
+}
+
+// twoTeams returns a node of team a, one of team b, and the client of a maintainer of team a.
+func twoTeams(p *Server) (mine, theirs *Agent, c *client.Client) {
+	mine, theirs = NewLogAgent(p), p.NewAgent(2)
+	theirs.Keepalive(p, nil)
+	setTeam(p, mine.Node, "a")
+	setTeam(p, theirs.Node, "b")
+	return mine, theirs, newOperator(p, "lim", api.Maintainer, "team=a")
+}
+
+func TestOtherNodesNamesAlterNothing(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := p.Context()
+	mine, theirs, c := twoTeams(p)
+	about := api.AuditFilter{Subject: "node/" + mine.Node}
+	for _, name := range []string{"node", "admin", "label", "linux-1"} {
+		must(p.Admin.RenameNode(ctx, theirs.Node, api.RenameRequest{Hostname: name}))
+		view := must(c.MachineView(ctx, mine.Node))
+		if diff := cmp.Diff(must(p.Admin.Audit(ctx, about)), must(c.Audit(ctx, about))); diff != "" || view.Image != "linux-1" {
+			t.Errorf("with a node named %s, the image is %q, and the audit log differs:\n%s", name, view.Image, diff)
+		}
+	}
+	own, other := must(p.Admin.Node(ctx, mine.Node)).Title(), api.NodeTitle(theirs.Node, "a.former-name", "")
+	must(p.Admin.NoteNode(ctx, mine.Node, api.Note{Note: fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)}))
+	if got, want := must(c.Node(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAuditLogAndEventsAgree(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		mine, theirs, c := twoTeams(p)
+		must(p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "rollouts stay as they are"}))
+		for _, nodes := range [][]string{{mine.Node, theirs.Node}, {theirs.Node, mine.Node}} {
+			shared := must(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: nodes}))
+			p.WantProblem(ErrorOf(c.PauseRollout(ctx, shared.ID, api.RolloutRequest{})), api.CodeNotFound)
+			must(p.Admin.UndoRollout(ctx, shared.ID, api.RolloutRequest{}))
+		}
+		own := must(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{mine.Node}}))
+		if all := MustList(p, c.Rollouts); len(all) != 1 {
+			p.Errorf("the rollouts are %+v", all)
+		}
+		must(p.Admin.NoteMachine(ctx, must(c.MachineView(ctx, mine.Node)).MachineID, api.Note{Note: "a note"}))
+
+		var streamed, listed []string
+		_ = c.Events(ctx, api.EventQuery{}, func(e api.FeedEvent) error {
+			if e.Kind == "" { // it has caught up
+				return context.Canceled
+			}
+			streamed = append(streamed, e.Subject)
+			return nil
+		})
+		for _, e := range must(api.All(ctx, c.Audit, api.AuditFilter{})) {
+			listed = append(listed, e.Subject)
+		}
+		rollouts := slices.DeleteFunc(slices.Clone(listed), func(s string) bool { return !strings.HasPrefix(s, "rollout/") })
+		if !slices.Equal(streamed, listed) || !slices.Equal(rollouts, []string{"rollout/" + own.ID}) {
+			p.Errorf("the stream has %q, and the list %q", streamed, listed)
+		}
+		if found := must(c.Audit(ctx, api.AuditFilter{Actor: "lim"})).Items; len(found) != 1 {
+			p.Errorf("the caller's own entries are %+v", found)
+		}
+		for _, f := range []api.AuditFilter{{Archived: true}, {Search: "a note"}} {
+			p.WantProblem(ErrorOf(c.Audit(ctx, f)), api.CodeForbidden)
+		}
+	})
+}
+
+// The hardware that takes a node over has a past of its own, which is newer than the node.
+func TestTakeoverBringsNoHistory(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h := p.Context(), NewLogAgent(p)
+		setTeam(p, h.Node, "a")
+		c := newOperator(p, "lim", api.Viewer, "team=a")
+		r := p.TokenRequest(2, "spare", SampleSysinfo(2))
+		must(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: r.ServerUUID, Sysinfo: r.Sysinfo}))
+		p.OK(p.Admin.DeleteRegistration(ctx, r.ServerUUID, r.ServerUUID))
+		token := must(enrolltoken.Decode(must(p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: h.Node})).Token))
+		r.TokenID, r.Secret = token.ID, base64.RawURLEncoding.EncodeToString(token.Secret)
+		must(p.Anonymous.Enroll(ctx, r))
+
+		var actions []string
+		for _, e := range must(c.RegistrationHistory(ctx, h.Node, api.HistoryFilter{All: true})).Items {
+			actions = append(actions, e.Action)
+		}
+		if slices.Contains(actions, "register") || !slices.Contains(actions, "take_over") || !slices.Contains(actions, "label") {
+			p.Errorf("the history has %q", actions)
+		}
+	})
+}
+
+func TestLimitOutlastsOtherChanges(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		mine, theirs, _ := twoTeams(p)
+		limit := func() *db.Limit {
+			ctx, _, err := p.Control.Confinement.Confine(p.Context(), "team=a", api.OpNodes, &api.NodeFilter{})
+			p.OK(err)
+			return db.LimitOf(ctx)
+		}
+		before := limit()
+		must(p.Admin.TransitionNode(p.Context(), mine.Node, lifecycle.NoProvision))
+		if limit() != before {
+			p.Error("a cordon made the gate read all nodes again")
+		}
+		if setTeam(p, theirs.Node, "a"); !limit().Allows(theirs.Node) {
+			p.Error("the gate missed a new label")
+		}
+	})
+}
+
+func TestOneTeamCannotTakeAllStreams(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	open := func(c *client.Client) error {
+		result := make(chan error, 2)
+		go func() {
+			result <- c.Events(p.Context(), api.EventQuery{After: api.FromNow, Subject: "request/none"}, func(api.FeedEvent) error {
+				select {
+				case result <- nil:
+				default:
+				}
+				return nil
+			})
+		}()
+		return <-result
+	}
+	greedy := newOperator(p, "greedy", api.Viewer, "team=a")
+	greedy.Pause = func(context.Context, time.Duration) {}
+	for range 8 {
+		p.OK(open(greedy))
+	}
+	p.WantProblem(open(greedy), api.CodeUnavailable)
+	p.OK(open(newOperator(p, "other", api.Viewer, "team=b")))
+}

@@ -1,0 +1,39 @@
+package controlplane_test
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		for range 5 {
+			Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
+		}
+		CheckStore(t, s)
+		for _, damage := range []struct {
+			text, undo string
+			broken     int64
+		}{
+			{"UPDATE audit SET actor = 'operator:eve' WHERE seq = 3", "UPDATE audit SET actor = 'operator:ada' WHERE seq = 3", 3},
+			{"UPDATE audit SET detail = detail || ' ' WHERE seq = 2", "UPDATE audit SET detail = rtrim(detail) WHERE seq = 2", 2},
+			{"UPDATE audit SET at = at + 1 WHERE seq = 5", "UPDATE audit SET at = at - 1 WHERE seq = 5", 5},
+			{"UPDATE audit SET seq = 9 WHERE seq = 4", "UPDATE audit SET seq = 4 WHERE seq = 9", 4},
+			{"DELETE FROM audit WHERE seq = 5", "", 5},
+			{"DELETE FROM audit WHERE seq = 1", "", 1},
+		} {
+			ExecSQL(t, s, damage.text)
+			v := Must[api.AuditVerdict](t)(s.VerifyAudit(ctx))
+			if v.OK || v.BrokenAt != damage.broken || v.VerifiedTo != damage.broken-1 {
+				t.Errorf("%s: %+v", damage.text, v)
+			}
+			if damage.undo != "" {
+				ExecSQL(t, s, damage.undo)
+				CheckStore(t, s)
+			}
+		}
+	})
+}

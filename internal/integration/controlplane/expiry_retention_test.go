@@ -1,0 +1,143 @@
+package controlplane_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/expiry"
+)
+
+var update = flag.Bool("update", false, "rewrite docs/reference/retention.md")
+
+func TestEveryTableHasRetentionRule(t *testing.T) {
+	t.Parallel()
+	var stored string
+	if err := NewFixture(t, SQLiteURL(t)).ReadPool().QueryRow(`SELECT group_concat(name, ' ') FROM sqlite_schema
+WHERE type = 'table' AND name NOT LIKE 'sqlite%' AND name NOT LIKE 'goose%'`).Scan(&stored); err != nil {
+		t.Fatal(err)
+	}
+	var declared []string
+	for _, r := range expiry.RetentionRules {
+		declared = append(declared, strings.Fields(r.Tables)...)
+	}
+	slices.Sort(declared)
+	if diff := cmp.Diff(declared, slices.Sorted(strings.FieldsSeq(stored))); diff != "" {
+		t.Errorf("every table needs exactly one entry in retentionRules (-declared +in the schema):\n%s", diff)
+	}
+}
+
+const retentionPage = `# Retention
+
+<!-- Generated from internal/control/expiry/retention.go. Run "make generate" after changing it. -->
+
+This page says what limits the size of each table in the database. ` + "`musterd`" + ` deletes old rows by
+itself, in small transactions, and pauses that in recovery mode. The audit entries of a deleted
+row remain. The only setting is [how long audit entries stay](../how-to/prove-the-audit-log.md#archives)
+before they are archived.
+
+Some tables grow with what operators add, and are kept on purpose. Their rules say "kept".
+
+The database reuses the space of deleted rows, but does not return it to the file system. On PostgreSQL,
+that needs autovacuum, which is on by default. SQLite's write-ahead log returns to 64 MiB after a long read.
+[The sizing page](sizing.md#growth-of-the-database) says how fast the audit log grows.
+
+| Tables | Rule |
+|---|---|
+`
+
+func TestRetentionPageIsCurrent(t *testing.T) {
+	const file = "../../../docs/reference/retention.md"
+	page := retentionPage
+	for _, r := range expiry.RetentionRules {
+		page += fmt.Sprintf("| `%s` | %s |\n", strings.ReplaceAll(r.Tables, " ", "`, `"), r.Rule)
+	}
+	if *update {
+		if err := os.WriteFile(file, []byte(page), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if diff := cmp.Diff(page, string(Must[[]byte](t)(os.ReadFile(file)))); diff != "" {
+		t.Errorf("run go test -run RetentionPage -update (-want +got):\n%s", diff)
+	}
+}
+
+func TestPruneDeletesOnlyEndedOldRows(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		SetUpSite(t, s)
+		SetUpNode(t, s, MachineNo(1), StartTime)
+		uuid := MachineNo(1).UUID
+		node := Must[api.Registration](t)(s.Registration.Registration(ctx, uuid)).NodeID
+		Must[api.Provider](t)(s.Grants.SaveProvider(ctx, StartTime, Ada, AppProvider))
+		Must[bool](t)(s.Auth.CreateFirstOperator(ctx, StartTime, "ada", "correct horse battery"))
+		now := StartTime.Add(2 * expiry.HistoryRetention)
+		values := strings.NewReplacer("OLD", fmt.Sprint(now.Add(-expiry.HistoryRetention).UnixMicro()), "RECENT", fmt.Sprint(now.Add(time.Second-expiry.HistoryRetention).UnixMicro()),
+			"FUTURE", fmt.Sprint(now.Add(time.Second).UnixMicro()), "NODE", node, "UUID", uuid)
+		manyMoves := ""
+		for n := range 250 {
+			manyMoves += fmt.Sprintf(", ('drop%d', 'p', 'a', 'b', 'done', 1, OLD)", n)
+		}
+		// Rows with "drop" in their first column must go, and those with "keep" must stay.
+		rows := []struct{ table, columns, values string }{
+			{"api_keys", "id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at",
+				"('drop', 'full', 'a', '', '', 1, '', OLD), ('keep1', 'full', 'b', '', '', 1, '', RECENT), ('keep2', 'full', 'c', '', '', 1, '', NULL)"},
+			{"audit_excerpts", "actor, seq, at, action, subject, detail, prev_hash, hash",
+				"('drop', 902, 1, 'delete', 'registration/gone', '', '', ''), ('keep1', 903, 1, 'register', 'registration/UUID', '', '', ''), ('drop', 904, 1, 'backup', 'store', '', '', ''), ('keep2', 905, 1, 'backup', 'store', '', '', '')"},
+			{"disk_locations", "slot, identity, server_uuid, since, until", "('drop', 'd', 'a', 1, OLD), ('keep1', 'd', 'b', 1, RECENT), ('keep2', 'd', 'c', 1, NULL)"},
+			{"grants", "name, provider, node_id, member_of, state, sealed, created_at, created_by, changed_at, attempts, retry_at, error",
+				"('drop', 'app', 'NODE', '', 'revoked', '', 1, '', OLD, 0, 0, ''), ('keep1', 'app', 'NODE', '', 'revoked', '', 1, '', RECENT, 0, 0, ''), ('keep2', 'app', 'NODE', '', 'revoking', '', 1, '', 1, 0, 0, '')"},
+			{"install_logs", "operation_id, server_uuid, setup_attempt, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr",
+				"('drop', 'gone', 1, 1, OLD, 'failed', '', '', '', 0, 1, '', ''), ('keep1', 'gone', 2, 1, RECENT, 'failed', '', '', '', 0, 1, '', ''), ('keep2', 'UUID', 9, 1, 2, 'failed', '', '', '', 0, 1, '', '')"},
+			{"install_lines", "operation_id, n, at, step, percent, line", "('drop', 1, 1, '', 0, ''), ('keep1', 1, 1, '', 0, ''), ('keep2', 1, 1, '', 0, '')"},
+			{"moves", "move_id, placement_id, from_node, to_node, outcome, started_at, ended_at", "('keep1', 'p', 'a', 'b', 'done', 1, RECENT), ('keep2', 'p', 'a', 'b', '', 1, NULL)" + manyMoves},
+			{"placements", "placement_id, node_id, disk_id, module, kind, state, created_at, seq, changed_at",
+				"('drop', 'NODE', '', 'm', 'service', 'removed', 1, 1, OLD), ('keep1', 'NODE', '', 'm', 'service', 'removed', 1, 1, RECENT), ('keep2', 'NODE', '', 'm', 'service', 'placed', 1, 1, 1)"},
+			{"tokens", "id, operator, secret_hash, created_at, expires_at", "('drop', 'ada', 'a', 1, RECENT), ('keep1', 'ada', 'b', 1, FUTURE), ('keep2', 'ada', 'c', 1, FUTURE)"},
+		}
+		// Only the first of these nodes is both decommissioned and long gone.
+		ExecSQL(t, s, values.Replace(`INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, seq) VALUES
+('drop', 'a', 'a', 'expunged', 'decommissioned', 1, 1), ('keep1', 'b', 'b', 'expunged', 'decommissioned', 1, 1),
+('keep2', 'c', 'c', 'in_service', 'in_service', 1, 1)`))
+		ExecSQL(t, s, values.Replace(`INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id) VALUES
+('drop', OLD, 1, '', 1, ''), ('keep1', RECENT, 1, '', 1, ''), ('keep2', OLD, 1, '', 1, '')`))
+		for _, r := range []struct{ table, columns, values string }{
+			{"declarations", "generation, declared_at, declared_by, digest, sealed", "1, 1, '', '', ''"},
+			{"log_excerpts", "kind, sealed", "'report', ''"},
+			{"node_mirrors", "kind, reported_at, digest, document", "'owned', 1, '', '[]'"},
+			{"node_reports", "slot, generation, finished_at, reported_at, digest, document", "'newest', 1, 1, 1, '', '{}'"},
+			{"own_declarations", "generation, state, declared_at, declared_by, digest, sealed", "1, 'applied', 1, '', '', ''"},
+		} {
+			r.columns, r.values = "node_id, "+r.columns, fmt.Sprintf("('drop', %s), ('keep1', %[1]s), ('keep2', %[1]s)", r.values)
+			rows = append(rows, r)
+		}
+		rows = append(rows,
+			struct{ table, columns, values string }{"package_lists", "list_digest, added_at, updates, packages",
+				"('drop', 1, '', ''), ('keep1', 1, '', ''), ('keep2', FUTURE, '', '')"},
+			struct{ table, columns, values string }{"node_packages", "node_id, list_digest, changed_at",
+				"('drop', 'keep1', 1), ('keep1', 'keep1', FUTURE), ('keep2', 'keep1', 1)"})
+		for _, r := range rows {
+			ExecSQL(t, s, "INSERT INTO "+r.table+" ("+r.columns+") VALUES "+values.Replace(r.values))
+		}
+		deleted := Must[map[string]int64](t)(s.Expiry.Prune(ctx, now))
+		if len(deleted) != len(rows) {
+			t.Errorf("this test covers %d of the tables in %v", len(rows), deleted)
+		}
+		for _, r := range rows {
+			key, _, _ := strings.Cut(r.columns, ",")
+			var dropped, kept int
+			err := s.ReadPool().QueryRow(fmt.Sprintf(`SELECT count(*) FILTER (WHERE %s LIKE 'drop%%'), count(*) FILTER (WHERE %[1]s LIKE 'keep%%') FROM %s`, key, r.table)).Scan(&dropped, &kept)
+			if err != nil || dropped != 0 || kept != 2 || deleted[r.table] != int64(strings.Count(r.values, "'drop")) {
+				t.Errorf("%s: deleted %d rows, and left %d old and %d of the 2 others: %v", r.table, deleted[r.table], dropped, kept, err)
+			}
+		}
+	})
+}

@@ -1,0 +1,386 @@
+package controlplane_test
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/blob/blobtest"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/egress"
+	"muster.internal/internal/control/provider"
+	"muster.internal/internal/testbed"
+	"muster.internal/internal/testbed/pgtest"
+	"muster.internal/internal/testbed/providertest"
+)
+
+// realProviders holds the providers db (a primary and its standby), mq and s3.
+type realProviders struct {
+	primary, standby *pgtest.Server
+	mq, s3           *providertest.Server
+	requests         []api.AddProviderRequest
+}
+
+const iamFunction = `iam() { action=$1; shift; curl -fsS --aws-sigv4 aws:amz:us-east-1:iam --user "$ACCESS_KEY:$SECRET_KEY" "$ENDPOINT/" -d Version=2010-05-08 -d Action=$action "$@"; }
+`
+
+func execSQL(t *testing.T, db *sql.DB, statement string) {
+	t.Helper()
+	if _, err := db.Exec(statement); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func startPostgreSQLPair(t *testing.T) (primary, standby *pgtest.Server, providerURL string) {
+	primary, err := pgtest.StartWith("--fsync=off")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(primary.Stop)
+	execSQL(t, primary.Admin, `CREATE ROLE rw; CREATE TABLE things (n int); GRANT SELECT ON things TO rw;
+		CREATE ROLE granter LOGIN CREATEROLE PASSWORD 'planted-granter' IN ROLE pg_signal_backend; GRANT rw TO granter WITH ADMIN OPTION`)
+	if err := RequirePasswords(primary); err != nil {
+		t.Fatal(err)
+	}
+	if standby, err = primary.StartStandby(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(standby.Stop)
+	return primary, standby, "postgres://granter:planted-granter@" + standby.Address() + "," + primary.Address() + "/postgres"
+}
+
+func startRealProviders(t *testing.T) *realProviders {
+	r, dbURL := new(realProviders), ""
+	r.primary, r.standby, dbURL = startPostgreSQLPair(t)
+	r.mq, r.s3 = providertest.RabbitMQ(t), providertest.SeaweedFS(t, blobtest.Weed(t))
+	r.mq.Shell(`put() { curl -fsS -u '` + providertest.Admin + ":" + providertest.Password + `' -X PUT -H content-type:application/json http://` + r.mq.API + `/api/$1 -d "$2"; }
+		put users/rw '{"password_hash": "", "tags": "administrator"}'
+		put permissions/%2F/rw '{"configure": "^jobs$", "write": ".*", "read": "^jobs$"}'
+		put topic-permissions/%2F/rw '{"exchange": "amq.topic", "write": "^jobs$", "read": ""}'
+		put users/watcher '{"password": "planted-watcher", "tags": "monitoring"}'`)
+	r.s3.Shell(iamFunction + `iam CreateGroup -d GroupName=rw
+		iam CreatePolicy -d PolicyName=rw --data-urlencode 'PolicyDocument={"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": ["s3:*"], "Resource": ["arn:aws:s3:::media", "arn:aws:s3:::media/*"]}]}'
+		iam AttachGroupPolicy -d GroupName=rw -d PolicyArn=arn:aws:iam:::policy/rw`)
+	store := s3Client(t, r.s3.API, providertest.Admin, providertest.Password)
+	for _, bucket := range []string{"media", "private"} {
+		if err := store.MakeBucket(t.Context(), bucket, minio.MakeBucketOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(time.Second) { // the volume server joins later
+		_, err := store.PutObject(t.Context(), "media", "large", bytes.NewReader(make([]byte, largeObject)), largeObject, minio.PutObjectOptions{DisableMultipart: true})
+		if err == nil {
+			break
+		} else if time.Now().After(deadline) {
+			t.Fatal(err)
+		}
+	}
+	admin, roles := url.UserPassword(providertest.Admin, providertest.Password).String(), []string{"rw"}
+	r.requests = []api.AddProviderRequest{
+		{Name: "db", Kind: api.ProviderPostgreSQL, Roles: roles, URL: dbURL},
+		{Name: "mq", Kind: api.ProviderRabbitMQ, Roles: roles, URL: "http://" + admin + "@" + r.mq.API + "/%2F?nodes=amqp://" + r.mq.AMQP},
+		{Name: "s3", Kind: api.ProviderS3, Roles: roles, URL: "http://" + admin + "@" + r.s3.API + "/media"},
+	}
+	return r
+}
+
+// largeObject exceeds the buffers of a socket.
+const largeObject = 32 << 20
+
+func s3Client(t testing.TB, address, id, secret string) *minio.Client {
+	c, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(id, secret, ""), Region: "us-east-1", MaxRetries: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// A grantee is a node that uses the credentials in its declaration.
+type grantee struct {
+	*Agent
+	dbURLs                      []string
+	mqURL                       string
+	endpoint, bucket, id, s3Key string
+}
+
+func newGrantee(p *Server, n int) *grantee {
+	g := &grantee{Agent: p.NewAgent(n)}
+	d, err := resource.Parse("test", []byte(`{"resources":[{"file":{"path":"/etc/app.env","secret":true,"template":
+		"{{ grant_db_user }} {{ grant_db_password }} {{ grant_db_hosts }} {{ grant_db_database }} {{ grant_mq_url }} {{ grant_mq_password }} {{ grant_s3_endpoint }} {{ grant_s3_bucket }} {{ grant_s3_access_key }} {{ grant_s3_secret_key }}"}}]}`))
+	p.OK(err)
+	p.OK(ErrorOf(p.Admin.Declare(p.Context(), g.Node, d)))
+	for _, name := range []string{"db", "mq", "s3"} {
+		p.OK(ErrorOf(p.Admin.GrantNode(p.Context(), g.Node, api.CreateGrantRequest{Provider: name, MemberOf: "rw"})))
+	}
+	p.WaitForGrants(g.Node, api.GrantLive, "db", "mq", "s3")
+	a, err := g.PollLink(p, 0)
+	p.OK(err)
+	text, err := a.Declaration.Resources[0].File.Text(a.Declaration.Values)
+	p.OK(err)
+	v := strings.Fields(text)
+	for host := range strings.SplitSeq(v[2], ",") {
+		g.dbURLs = append(g.dbURLs, fmt.Sprintf("postgres://%s:%s@%s/%s", v[0], v[1], host, v[3]))
+	}
+	g.mqURL, g.endpoint, g.bucket, g.id, g.s3Key = v[4], strings.TrimPrefix(v[6], "http://"), v[7], v[8], v[9]
+	p.AddSecrets(v[1], v[5], v[9])
+	return g
+}
+
+// connect connects to every provider. It returns functions that use one connection each, or
+// report why it was refused.
+func (g *grantee) connect(p *Server) map[string]func() error {
+	ctx, uses := p.Context(), map[string]func() error{}
+	for i, name := range []string{"standby", "primary"} {
+		c, err := pgx.Connect(ctx, g.dbURLs[i])
+		if uses[name] = func() error { return err }; err == nil {
+			p.Cleanup(func() { c.Close(ctx) })
+			uses[name] = func() error { return ErrorOf(c.Exec(ctx, "SELECT * FROM things")) }
+		}
+	}
+	c, err := amqp.Dial(g.mqURL + "?heartbeat=600")
+	if uses["broker"] = func() error { return err }; err == nil {
+		p.Cleanup(func() { c.Close() })
+		ch, err := c.Channel()
+		p.OK(err)
+		uses["broker"] = func() error { return ErrorOf(ch.QueueDeclare("jobs", false, false, false, false, nil)) }
+	}
+	store := s3Client(p, g.endpoint, g.id, g.s3Key) // it keeps its connection alive
+	uses["store"] = func() error { return ErrorOf(store.StatObject(ctx, g.bucket, "large", minio.StatObjectOptions{})) }
+	presigned := MustCall(p, func(ctx context.Context) (*url.URL, error) {
+		return store.PresignedHeadObject(ctx, g.bucket, "large", time.Hour, nil)
+	})
+	uses["presigned URL"] = func() error {
+		resp, err := http.Head(presigned.String())
+		if err == nil && resp.Body.Close() == nil && resp.StatusCode != http.StatusOK {
+			err = fmt.Errorf("status %d", resp.StatusCode)
+		}
+		return err
+	}
+	return uses
+}
+
+// waitForAccess waits until all of a node's new connections work, and returns them.
+func (g *grantee) waitForAccess(p *Server) (uses map[string]func() error) {
+	p.WaitOnClock("access", func() (err error) {
+		uses = g.connect(p)
+		for name, use := range uses {
+			if err := use(); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+		}
+		return nil
+	})
+	return uses
+}
+
+func wantAccess(p *Server, who string, want bool, uses map[string]func() error) {
+	p.Helper()
+	for name, use := range uses {
+		if err := use(); (err == nil) != want {
+			p.Errorf("%s, at the %s: got error %v, want access %v", who, name, err, want)
+		}
+	}
+}
+
+func TestRevocationAtRealProviders(t *testing.T) {
+	testbed.Part(t, "services")
+	r := startRealProviders(t)
+	p, ctx := NewServer(t, ""), t.Context()
+	p.AddBootImage()
+	p.AddSecrets("planted-granter", providertest.Password, url.QueryEscape(providertest.Password))
+	checkRefusedProviders(t, p, r)
+	checkOvertakenCreation(p, r.requests[1:])
+	for _, n := range r.requests {
+		p.OK(ErrorOf(p.Admin.AddProvider(ctx, n)))
+	}
+	var nodes []*grantee
+	var open []map[string]func() error
+	for i := range 5 {
+		nodes = append(nodes, newGrantee(p, i+1))
+		open = append(open, nodes[i].waitForAccess(p))
+	}
+	kept := nodes[4]
+	checkRoleLimits(p, r, kept)
+	lockOut := func(disabled, expunged *grantee) {
+		p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, disabled.UUID, "disable")))
+		p.OK(ErrorOf(p.Admin.ExpungeNode(ctx, expunged.Node, api.ExpungeRequest{Confirm: expunged.UUID, Reason: "stolen"})))
+	}
+	wantLockedOut := func(indexes ...int) {
+		for _, i := range indexes {
+			p.WaitForGrants(nodes[i].Node, api.GrantRevoked, "db", "mq", "s3")
+			wantAccess(p, fmt.Sprint("node ", i, ", already connected"), false, open[i])
+			wantAccess(p, fmt.Sprint("node ", i, ", connecting"), false, nodes[i].connect(p))
+		}
+		p.WaitForOverdue(0)
+	}
+
+	t.Log("the nodes' connections are open, and the broker hangs")
+	thief := nodes[1] // it locks its role, and starts a download
+	locker := MustCall(p, func(ctx context.Context) (*pgx.Conn, error) { return pgx.Connect(ctx, thief.dbURLs[1]) })
+	defer locker.Close(ctx)
+	p.OK(ErrorOf(locker.Exec(ctx, "BEGIN; ALTER ROLE CURRENT_USER PASSWORD 'mine'")))
+	download, _, _, err := minio.Core{Client: s3Client(t, thief.endpoint, thief.id, thief.s3Key)}.GetObject(ctx, "media", "large", minio.GetObjectOptions{})
+	p.OK(err)
+	defer download.Close()
+	r.mq.Signal(syscall.SIGSTOP)
+	lockOut(nodes[0], thief)
+	for _, g := range nodes[:2] {
+		p.WaitForGrants(g.Node, api.GrantRevoked, "db", "s3")
+		p.WaitForGrants(g.Node, api.GrantRevoking, "mq")
+	}
+	if n, err := io.Copy(io.Discard, download); n != largeObject {
+		t.Errorf("the documentation says that a download in progress finishes, but it ended after %d bytes: %v", n, err)
+	}
+	p.WaitForOverdue(2)
+	r.mq.Signal(syscall.SIGCONT)
+	wantLockedOut(0, 1)
+	wantAccess(p, "another node, already connected", true, open[4])
+
+	t.Log("the providers are stopped, and musterd restarts")
+	r.standby.Shutdown()
+	r.primary.Shutdown()
+	r.mq.Stop()
+	r.s3.Stop()
+	lockOut(nodes[2], nodes[3])
+	p.WaitForOverdue(6)
+	p.WhileStopped(func() {})
+	p.WaitForOverdue(6)
+	p.OK(r.primary.Restart())
+	r.mq.Start()
+	r.s3.Start()
+	p.WaitForOverdue(2) // the standby still has the roles
+	p.WaitForGrants(nodes[2].Node, api.GrantRevoking, "db")
+	p.OK(r.standby.Restart())
+	kept.waitForAccess(p)
+	wantLockedOut(2, 3)
+	for _, g := range nodes[:2] {
+		wantAccess(p, "a node revoked before the providers restarted", false, g.connect(p))
+	}
+	wantAccess(p, "another node, connecting", true, kept.connect(p))
+
+	for _, e := range MustCall(p, func(ctx context.Context) ([]api.AuditEntry, error) {
+		return api.All(ctx, p.Admin.Audit, api.AuditFilter{})
+	}) {
+		p.CheckNoSecrets("the audit log", string(e.Detail))
+	}
+	p.CheckNoSecrets("the log", p.Logged.String())
+}
+
+// checkRefusedProviders checks that each mistake is named when a provider is added.
+func checkRefusedProviders(t *testing.T, p *Server, r *realProviders) {
+	execSQL(t, r.primary.Admin, "CREATE ROLE plain LOGIN PASSWORD 'planted-granter'; CREATE ROLE mute LOGIN CREATEROLE PASSWORD 'planted-granter'")
+	admin, both := url.UserPassword(providertest.Admin, providertest.Password).String(), "granter:planted-granter@"+r.standby.Address()+","
+	for _, c := range []struct {
+		request              int
+		old, new, role, want string
+	}{
+		{0, both, "plain:planted-granter@", "rw", "lacks CREATEROLE"},
+		{0, both, "mute:planted-granter@", "rw", "lacks pg_signal_backend"},
+		{0, "", "", "muster", `may not grant role "muster"`},
+		{0, "", "", "absent", `role "absent" does not exist`},
+		{0, "," + r.primary.Address(), "", "rw", "is a standby"},
+		{1, admin, "watcher:planted-watcher", "rw", "its user lacks the tag administrator; add it"},
+		{1, admin, admin + "x", "rw", "password is wrong"},
+		{1, "/%2F?", "/absent?", "rw", `virtual host "absent" does not exist`},
+		{1, "", "", "watcher", `role "watcher" is not a user with permissions`},
+		{2, admin, admin + "x", "rw", "secret key or region is wrong"},
+		{2, "", "", "absent", `role "absent" is not a group`},
+	} {
+		n := r.requests[c.request]
+		n.URL, n.Roles = strings.Replace(n.URL, c.old, c.new, 1), []string{c.role}
+		_, err := p.Admin.AddProvider(p.Context(), n)
+		if p.CheckNoSecrets("the error", fmt.Sprint(err)); !api.IsCode(err, api.CodeInvalid) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got %v, want %q", n.Kind, err, c.want)
+		}
+	}
+}
+
+// checkOvertakenCreation lets a revocation overtake a creation that has just been told to continue.
+func checkOvertakenCreation(p *Server, requests []api.AddProviderRequest) {
+	sender := egress.NewSender(egress.Loopback, "")
+	defer sender.Close()
+	for _, n := range requests {
+		at, err := provider.New(n.Kind, n.URL, sender)
+		p.OK(err)
+		role := provider.Role{Name: "overtaken", MemberOf: "rw", Secret: "secret"}
+		_, created := at.Create(p.Context(), role, func(ctx context.Context) error {
+			p.OK(at.Revoke(ctx, role))
+			return nil
+		})
+		if exists, err := at.Exists(p.Context(), role.Name); created == nil || exists || err != nil {
+			p.Errorf("%s: the creation returned %v; the account exists: %v, %v", n.Kind, created, exists, err)
+		}
+	}
+}
+
+// checkRoleLimits checks that a node can do no more than its role allows.
+func checkRoleLimits(p *Server, r *realProviders, g *grantee) {
+	c, err := amqp.Dial(g.mqURL)
+	p.OK(err)
+	defer c.Close()
+	channel := func() *amqp.Channel {
+		return MustCall(p, func(context.Context) (*amqp.Channel, error) { return c.Channel() })
+	}
+	wantAccess(p, "a node, beyond its role", false, map[string]func() error{
+		"other queue": func() error { return ErrorOf(channel().QueueDeclare("other", false, false, false, false, nil)) },
+		"other topic": func() error {
+			ch := channel()
+			p.OK(ch.Publish("amq.topic", "other", false, false, amqp.Publishing{}))
+			return ch.Tx() // waits for the refusal
+		},
+		"other bucket": func() error {
+			return ErrorOf(s3Client(p, g.endpoint, g.id, g.s3Key).PutObject(p.Context(), "private", "x", strings.NewReader("x"), 1, minio.PutObjectOptions{}))
+		},
+	})
+	user, _ := url.Parse(g.mqURL)
+	for want, n := range map[string]api.AddProviderRequest{
+		"lacks the tag administrator": {Name: "own", Kind: api.ProviderRabbitMQ, URL: "http://" + user.User.String() + "@" + r.mq.API + "/%2F"},
+		"lacks this permission":       {Name: "own", Kind: api.ProviderS3, URL: "http://" + url.UserPassword(g.id, g.s3Key).String() + "@" + g.endpoint + "/media"},
+	} {
+		if _, err := p.Admin.AddProvider(p.Context(), n); err == nil || !strings.Contains(err.Error(), want) {
+			p.Errorf("managing %s with a node's credential: got %v, want %q", n.Kind, err, want)
+		}
+	}
+}
+
+// A standby that has not replayed a revocation still accepts the node.
+func TestRevocationWaitsForLaggingStandby(t *testing.T) {
+	testbed.Part(t, "services")
+	primary, standby, providerURL := startPostgreSQLPair(t)
+	p, err := provider.New(api.ProviderPostgreSQL, providerURL, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	role := provider.Role{Name: "node", MemberOf: "rw", Secret: "secret"}
+	if _, err := p.Create(t.Context(), role, func(context.Context) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	execSQL(t, standby.Admin, "SELECT pg_wal_replay_pause()")
+	if err := p.Revoke(t.Context(), role); err == nil || !strings.Contains(err.Error(), standby.Address()) {
+		t.Errorf("got %v, want an error that names the standby", err)
+	}
+	if _, err := pgx.Connect(t.Context(), "postgres://node:secret@"+primary.Address()+"/postgres"); err == nil {
+		t.Error("the primary waited for the standby")
+	}
+	execSQL(t, standby.Admin, "SELECT pg_wal_replay_resume()")
+	for deadline := time.Now().Add(time.Minute); p.Revoke(t.Context(), role) != nil; {
+		if time.Now().After(deadline) {
+			t.Fatal("the revocation never finished")
+		}
+	}
+}

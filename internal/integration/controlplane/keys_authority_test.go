@@ -1,0 +1,138 @@
+package controlplane_test
+
+import (
+	"bytes"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/pki"
+)
+
+// openAndClose starts a control plane without serving, and returns its CA's fingerprint.
+func openAndClose(p *Server, cfg control.Config) (string, error) {
+	cfg.Now = p.Clock
+	c, err := control.Open(p.Context(), cfg)
+	if err != nil {
+		return "", err
+	}
+	return c.Fingerprint(), c.Close()
+}
+
+// keyFiles returns the names and contents of the keys and certificates in a state directory.
+func keyFiles(p *Server, dir string) (files []string) {
+	p.OK(filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if strings.HasSuffix(path, ".key") || strings.HasSuffix(path, ".pem") {
+			b, _ := os.ReadFile(path)
+			files = append(files, path, string(b))
+		}
+		return err
+	}))
+	return files
+}
+
+// wantRefusal checks that start-up fails with the given text and changes no key.
+func wantRefusal(p *Server, cfg control.Config, text string) {
+	p.Helper()
+	before := keyFiles(p, cfg.Dir)
+	if _, err := openAndClose(p, cfg); err == nil || !strings.Contains(err.Error(), text) {
+		p.Errorf("start-up: %v, want an error with %q", err, text)
+	}
+	if !slices.Equal(before, keyFiles(p, cfg.Dir)) {
+		p.Errorf("the start-up that should fail with %q changed a key file", text)
+	}
+}
+
+// writeOtherCA replaces dir's CA certificate with that of another installation.
+func writeOtherCA(p *Server, dir string) {
+	p.Helper()
+	ca, err := pki.NewCA(1, p.Clock())
+	p.OK(err)
+	p.OK(os.WriteFile(filepath.Join(dir, "tls", "ca.pem"), ca.PEM(), 0o644))
+}
+
+func TestReplicaNeedsOnlyTheMasterKey(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		want, ca := p.Control.Fingerprint(), p.Control.CA()
+		cfg := p.Stopped()
+		cfg.Dir = p.TempDir()
+		wantRefusal(p, cfg, "master.key is missing")
+		if _, err := control.CreateKey(p.Context(), cfg, api.CreateKeyRequest{Scope: api.ScopeFull}); err == nil || len(keyFiles(p, cfg.Dir)) > 0 {
+			p.Errorf("an offline command without the master key: %v", err)
+		}
+		p.OK(os.WriteFile(filepath.Join(cfg.Dir, "master.key"), bytes.Repeat([]byte("a"), 64), 0o600))
+		wantRefusal(p, cfg, "another master key")
+
+		cfg.MasterKeyFile = filepath.Join(p.Dir, "master.key")
+		if got, err := openAndClose(p, cfg); err != nil || got != want {
+			p.Errorf("CA %s, want %s: %v", got, want, err)
+		}
+		if exported, _, err := control.ReadCA(cfg.Dir); !bytes.Equal(exported, ca) {
+			p.Errorf("the exported CA differs: %v", err)
+		}
+
+		writeOtherCA(p, cfg.Dir)
+		wantRefusal(p, cfg, "but this database's CA is sha256:"+want)
+	})
+}
+
+func TestDirectoryOfAnInstallationRefusesEmptyDatabase(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	cfg := p.Stopped()
+	empty, err := os.ReadFile(filepath.Join(MigratedDir(t), "muster.db"))
+	p.OK(err)
+	p.OK(os.WriteFile(cfg.Store, empty, 0o600))
+	wantRefusal(p, cfg, "the database is empty")
+}
+
+func TestReplicasThatStartTogetherAgreeOnOneCA(t *testing.T) {
+	t.Parallel()
+	p := &Server{TB: t, StoreURL: NewPostgresURL(t), Now: time.Now()}
+	key := filepath.Join(t.TempDir(), "key")
+	p.OK(os.WriteFile(key, bytes.Repeat([]byte("a"), 64), 0o600))
+	got := make([]string, 4)
+	var wg sync.WaitGroup
+	for i := range got {
+		wg.Go(func() {
+			var err error
+			if got[i], err = openAndClose(p, control.Config{Dir: t.TempDir(), Store: p.StoreURL, MasterKeyFile: key}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	if len(slices.Compact(got)) != 1 {
+		t.Errorf("CAs: %q", got)
+	}
+}
+
+// After the master key is lost, clients that trust only the old CA still verify the server.
+func TestAdoptedMasterKeyKeepsServerCertificate(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	old := p.Control.CA()
+	cfg := p.Stopped()
+	p.OK(os.Remove(filepath.Join(p.Dir, "master.key")))
+	for _, want := range []bool{true, false} {
+		if newCA, err := control.AdoptMasterKey(p.Context(), cfg); err != nil || newCA != want {
+			t.Fatalf("new CA: %v, want %v: %v", newCA, want, err)
+		}
+	}
+	p.Start()
+	c, err := client.New(p.Control.URL(), "", client.Trust{CA: old})
+	p.OK(err)
+	defer c.Close()
+	if v := MustCall(p, c.Version); !strings.HasPrefix(v.CA, string(old)) || strings.Count(v.CA, "BEGIN") != 2 {
+		t.Errorf("want the old and a new CA:\n%s", v.CA)
+	}
+}

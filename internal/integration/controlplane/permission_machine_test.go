@@ -1,0 +1,151 @@
+package controlplane_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// forgedSysinfo returns a sysinfo with the given identifiers.
+func forgedSysinfo(p *Server, uuid, serial string, macs ...string) json.RawMessage {
+	return json.RawMessage(ToJSON(p, map[string]any{"UUID": uuid, "Serial Number": serial, "Muster": map[string]any{"macs": macs, "boot_mac": macs[0]}}))
+}
+
+// Labels select modules, and so the secrets that a node receives.
+func TestNodeCannotTakeImportedLabels(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		h, m := p.NewAgent(1), p.NewBareMachine(1)
+		row := api.ExpectedRow{Serial: "DB-0001", Hostname: "db1", Labels: map[string]string{"role": "db"}}
+		check := func(step string, want string) {
+			p.Helper()
+			n, err := p.Admin.Node(ctx, h.Node)
+			if p.OK(err); n.Labels["role"] != want || n.Hostname == row.Hostname {
+				p.Errorf("after %s, node %s has the labels %v", step, n.Hostname, n.Labels)
+			}
+		}
+		p.OK(ErrorOf(p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{row}})))
+		p.OK(ErrorOf(p.Anonymous.WithToken(h.Key).Refresh(ctx, api.RefreshRequest{Hostname: row.Hostname, Sysinfo: forgedSysinfo(p, m.UUID, row.Serial, m.MAC)})))
+		check("it reported the row's serial number", "")
+		row.Rack = "r1"
+		p.OK(ErrorOf(p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{row}})))
+		check("the row was edited", "")
+		p.OK(ErrorOf(p.Admin.TransitionRegistration(ctx, h.UUID, lifecycle.Disable)))
+		check("it was disabled", "")
+		p.OK(ErrorOf(p.Admin.TransitionMachine(ctx, MustList(p, p.Admin.Machines)[0].ID, lifecycle.Accept)))
+		check("an admin accepted only the serial number", "")
+		p.OK(ErrorOf(p.Admin.TransitionMachine(ctx, MustList(p, p.Admin.Machines)[0].ID, lifecycle.Accept)))
+		check("an admin accepted the match", "db")
+	})
+}
+
+func TestNICOfNodeCannotBeHiddenAmongOthers(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		p.NewAgent(1)
+		victim, other := p.NewBareMachine(1), p.NewAgent(2)
+		var macs []string
+		for i := range 200 {
+			macs = append(macs, fmt.Sprintf("24:6e:96:00:00:%02x", i))
+		}
+		macs = append(macs, victim.MAC)
+		p.WantProblem(ErrorOf(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(1), Sysinfo: forgedSysinfo(p, SampleUUID(1), "X-1", macs...)})), api.CodeConflict)
+		r, err := p.Anonymous.WithToken(other.Key).Refresh(ctx, api.RefreshRequest{Sysinfo: forgedSysinfo(p, other.UUID, "SN-0002", macs...)})
+		if p.OK(err); slices.Contains(r.MACs, victim.MAC) || len(r.MACs) != 200 {
+			p.Errorf("another node has %d NICs, and the victim's: %t", len(r.MACs), slices.Contains(r.MACs, victim.MAC))
+		}
+	})
+}
+
+// Accepting a machine gives its NICs the node's image and root password.
+func TestConflictCannotChangeAfterReview(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := p.Context()
+	p.AddBootImage()
+	h, m := p.NewAgent(1), p.NewBareMachine(1)
+	register := func(macs ...string) string {
+		p.WantProblem(ErrorOf(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: h.UUID, Sysinfo: forgedSysinfo(p, h.UUID, "NEW-BOARD", macs...)})), api.CodeConflict)
+		page, err := p.Admin.Machines(ctx, api.MachineFilter{State: api.MachineConflict})
+		if p.OK(err); len(page.Items) != 1 {
+			t.Fatalf("%+v", page.Items)
+		}
+		return page.Items[0].ID
+	}
+	reviewed := register(m.MAC)
+	if register(m.MAC) != reviewed {
+		t.Error("an unchanged machine got a new ID")
+	}
+	register(m.MAC, "24:6e:96:00:00:66")
+	p.WantProblem(ErrorOf(p.Admin.TransitionMachine(ctx, reviewed, lifecycle.Accept)), api.CodeNotFound)
+}
+
+// A token is not used up by a conflict, so its holder can repeat one.
+func TestTokenCannotFillTheAuditLog(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx, m := p.Context(), p.NewBareMachine(1)
+	p.AddBootImage()
+	m.ReadyForApproval()
+	q := p.TokenRequest(1, "", nil)
+	var err error
+	for i := 0; i < 110 && !api.IsCode(err, api.CodeTooMany); i++ { // the kind of conflict depends on the disks, and each change is audited
+		q.Sysinfo = json.RawMessage(ToJSON(p, map[string]any{"UUID": q.ServerUUID, "Serial Number": "X-1", "Muster": map[string]any{"macs": []string{m.MAC}, "disks": m.Disks[:i%2]}}))
+		_, err = p.Anonymous.Enroll(ctx, q)
+	}
+	if problem := p.WantProblem(err, api.CodeTooMany); !strings.Contains(problem.Detail, "audit entries") {
+		t.Error(err)
+	}
+}
+
+func TestBooterCannotTakeConnectedMachine(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		other := p.NewKeyClient(api.ScopeURenroll)
+		announce := func(m BareMachine, booter string) error {
+			m.Session = strings.Repeat("e", 32)
+			a := m.Announcement()
+			a.Booter = booter
+			return ErrorOf(other.Announce(ctx, a))
+		}
+		waiting, approved, running := p.NewBareMachine(1), p.NewBareMachine(2), p.NewBareMachine(3)
+		waiting.ReadyForApproval()
+		attempt := approved.StartSetup().Attempt
+		bundle := running.OpenBundle(running.StartSetup().Attempt)
+		for _, m := range []*BareMachine{waiting, approved, running} {
+			p.WantProblem(announce(*m, "b2"), api.CodeForbidden)
+			p.WantProblem(announce(*m, ""), api.CodeInvalid) // no key would own the session
+		}
+		for _, c := range []api.SessionChange{{}, {Session: strings.Repeat("e", 32), Lost: strings.Repeat("f", 32), PublicKey: waiting.Public}} {
+			for _, m := range []*BareMachine{approved, running} {
+				p.WantProblem(other.SessionChanged(ctx, m.UUID, c), api.CodeForbidden)
+			}
+		}
+		p.OK(approved.Complete(approved.OpenBundle(attempt)))
+		p.OK(running.Complete(bundle))
+
+		// A machine can move to another booter.
+		p.OK(p.Enroll.SessionChanged(ctx, waiting.UUID, api.SessionChange{Lost: waiting.Session}))
+		p.OK(announce(*waiting, "b2"))
+	})
+}
+
+func TestCertificateIsNoBearerToken(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	p.AddBootImage()
+	h := p.NewAgent(1)
+	h.Keepalive(p, nil) // caches the certificate
+	_, err := p.Control.Authenticate(p.Context(), httpapi.Credentials{Bearer: "certificate " + string(h.Pair.Certificate[0])}, "192.0.2.9")
+	p.WantProblem(err, api.CodeUnauthenticated)
+}

@@ -1,0 +1,337 @@
+package controlplane_test
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	gocmp "github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/proto/ticket"
+)
+
+// A rawCaller sends requests that the client has no method for.
+type rawCaller struct {
+	p      *Server
+	http   *http.Client
+	bearer string
+}
+
+func newRawCaller(p *Server, bearer string, certificates ...tls.Certificate) rawCaller {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(p.Control.CA())
+	c := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: certificates}}}
+	p.Cleanup(c.CloseIdleConnections)
+	return rawCaller{p, c, bearer}
+}
+
+// send returns the status and the body. It reads an event stream until that has caught up.
+func (c rawCaller) send(method, path string, body any) (int, string) {
+	c.p.Helper()
+	var in io.Reader
+	if body != nil {
+		in = strings.NewReader(ToJSON(c.p, body))
+	}
+	req, err := http.NewRequestWithContext(c.p.Context(), method, c.p.Control.URL()+path, in)
+	c.p.OK(err)
+	req.Header.Set("Content-Type", "application/json")
+	if c.bearer != "" {
+		req.Header.Set("Authorization", "Bearer "+c.bearer)
+	}
+	resp, err := c.http.Do(req)
+	c.p.OK(err)
+	defer resp.Body.Close()
+	var text strings.Builder
+	for in := bufio.NewReader(resp.Body); ; {
+		line, err := in.ReadString('\n')
+		if text.WriteString(line); err != nil || line == ": checkpoint\n" {
+			return resp.StatusCode, text.String()
+		}
+	}
+}
+
+var pathParameter = regexp.MustCompile(`\{\w+\}`)
+
+// TestCredentialsActOnlyForTheirSubject sends every route that needs a credential the IDs of
+// other nodes, machines and booters, with each credential that a machine or booter can hold.
+func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := p.Context()
+	p.AddBootImage()
+	victim, attacker := p.NewAgent(1), p.NewAgent(2)
+	victimMachine, approved, running := p.NewBareMachine(1), p.NewBareMachine(3), p.NewBareMachine(4)
+	attempt := approved.StartSetup().Attempt
+	running.OpenBundle(running.StartSetup().Attempt)
+	p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2"}))
+	p.OK(ErrorOf(p.Admin.RenameNode(ctx, victim.Node, api.RenameRequest{Hostname: "victim"})))
+	p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, victim.UUID, api.RootPassword{Password: "root's password"})))
+	p.AddSecrets(PlantedSecret, "$6$")
+	victim.Keepalive(p, nil)
+	stream := victim.OpenLog(p, p.Admin)
+	p.Declare(victim.Node, "x")
+
+	own := MustCall(p, func(ctx context.Context) (api.Ticket, error) {
+		return p.Admin.IssueTicket(ctx, attacker.UUID, api.TicketRequest{Kind: api.TicketLog})
+	})
+	key, err := newWorkers(p).s.Registration.TicketKey(ctx, p.Clock(), Ada, victim.UUID, api.TicketLog)
+	p.OK(err)
+	if _, _, err := ticket.Verify(key.Key, api.TicketLog, victim.UUID, own.Ticket, p.Clock()); err == nil {
+		t.Error("a node accepts another's ticket")
+	}
+	token, err := p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: attacker.Node})
+	p.OK(err)
+
+	type attack struct {
+		uuid string
+		body any
+	}
+	claimed := p.NewBareMachine(2) // the attacker's machine, with the victim's identifiers
+	claimed.MAC, claimed.Serial = victimMachine.MAC, victimMachine.Serial
+	// These must be refused.
+	attacks := map[string]attack{
+		"/v1/booter/feed":                                 {},
+		"/v1/booter/status":                               {"", api.BooterStatus{Booter: "b1", Run: "other", Seq: 1 << 20, Stopped: true, Staged: []string{}}},
+		"/v1/booter/sightings":                            {"", map[string]any{"booter": "b1", "sightings": []api.Sighting{{MAC: victimMachine.MAC, At: p.Clock()}}}},
+		"/v1/booter/traces":                               {"", map[string]any{"booter": "b1", "traces": []api.BootTrace{}}},
+		"/v1/booter/announce":                             {"", approved.Announcement()},
+		"/v1/booter/registrations/{uuid}/survey":          {approved.UUID, api.Survey{Session: approved.Session}},
+		"/v1/booter/registrations/{uuid}/burn-in":         {approved.UUID, api.BusBurnInReport{Session: approved.Session}},
+		"/v1/booter/registrations/{uuid}/session-changed": {approved.UUID, api.SessionChange{Lost: approved.Session, Source: approved.Addr}},
+		"/v1/booter/registrations/{uuid}/take":            {approved.UUID, api.TakeRequest{Attempt: attempt, Session: approved.Session}},
+		"/v1/booter/registrations/{uuid}/progress":        {running.UUID, api.SetupProgress{Attempt: attempt, Session: running.Session, Steps: []api.SetupStep{}}},
+		"/v1/booter/registrations/{uuid}/setup-failed":    {running.UUID, api.SetupOutcome{Attempt: attempt}},
+		"/v1/booter/registrations/{uuid}/setup-complete":  {running.UUID, api.SetupOutcome{Attempt: attempt, Proof: strings.Repeat("0", 64)}},
+		"/v1/booter/boot-records/{mac}/root-password":     {"", api.BootSecretRequest{Booter: "b1", Nonce: strings.Repeat("0", 32)}},
+		"/v1/booter/boot-records/{mac}/erasure-key":       {"", api.ErasureKeyRequest{Booter: "b1", KeyHash: strings.Repeat("0", 64)}},
+		"/v1/link/logs":                                   {"", api.LogUpload{ID: stream.Request.ID, Seq: 2, End: true}},
+	}
+	// These may succeed, but only for the caller's own node.
+	selfService := map[string]any{
+		"/v1/agent/refresh":    api.RefreshRequest{Hostname: "victim", Sysinfo: claimed.Sysinfo(), Disks: victimMachine.Disks},
+		"/v1/link/certificate": api.CertificateRequest{CSR: victim.CSR(p)},
+		"/v1/link/next":        api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true},
+		"/v1/link/report":      resource.Report{Started: p.Clock(), Finished: p.Clock(), Outcome: resource.OutcomeFailed},
+	}
+
+	reader := newRawCaller(p, p.NewKeySecret(api.ScopeReadOnly))
+	snapshot := func() (all []string) {
+		for _, path := range []string{"/v1/booters", "/v1/boot-records/" + victimMachine.MAC, "/v1/nodes/" + victim.Node + "/report", "/v1/nodes/" + victim.Node + "/declaration",
+			"/v1/registrations/" + approved.UUID, "/v1/registrations/" + running.UUID, "/v1/registrations/" + running.UUID + "/progress"} {
+			_, body := reader.send(http.MethodGet, path, nil)
+			all = append(all, body)
+		}
+		r := p.Registration(victim.UUID)
+		return append(all, ToJSON(p, []any{r.State, r.Hostname, r.Serial, r.MACs, r.Disks, r.BoundKeyID, r.RootPassword}))
+	}
+	before := snapshot()
+	for _, c := range []struct {
+		name string
+		as   api.Caller
+		raw  rawCaller
+	}{
+		{"another node's certificate", api.Caller{NodeID: "n"}, newRawCaller(p, "", attacker.Pair)},
+		{"another machine's agent key", api.Caller{KeyID: "k", Scope: api.ScopeAgent}, newRawCaller(p, attacker.Key)},
+		{"another booter's key", api.Caller{KeyID: "k", Scope: api.ScopeBooter}, newRawCaller(p, p.NewKeySecret(api.ScopeBooter))},
+		{"another booter's enrollment key", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, newRawCaller(p, p.NewKeySecret(api.ScopeURenroll))},
+		{"a ticket", api.Caller{}, newRawCaller(p, own.Ticket)},
+		{"an enrollment token", api.Caller{}, newRawCaller(p, token.Token)},
+	} {
+		for _, r := range api.Operations() {
+			if slices.ContainsFunc(r.Actions, api.Caller{}.May) {
+				continue
+			}
+			a, listed := attacks[r.Path()]
+			path := strings.NewReplacer("{uuid}", cmp.Or(a.uuid, victim.UUID), "{id}", victim.Node, "{mac}", victimMachine.MAC).Replace(r.Path())
+			path = pathParameter.ReplaceAllString(path, "b1")
+			if r.Path() == "/v1/booter/feed" {
+				path += "?booter=b1&after=1"
+			}
+			if a.body == nil && r.Method() != http.MethodGet && r.Method() != http.MethodHead {
+				if a.body = selfService[r.Path()]; a.body == nil {
+					a.body = struct{}{}
+				}
+			}
+			status, body := c.raw.send(r.Method(), path, a.body)
+			where := fmt.Sprintf("%s %s with %s", r.Method(), r.Path(), c.name)
+			p.CheckNoSecrets(where, body)
+			// All booters share the images, and all nodes the agent's packages.
+			shared := slices.Contains(r.Actions, api.ActImageRead) || strings.HasPrefix(r.Path(), "/v1/link/packages/")
+			switch allowed := slices.ContainsFunc(r.Actions, c.as.May); {
+			case !allowed && status != 401 && status != 403 && status != 429, allowed && listed && status != 403 && status != 409 && status != 410:
+				t.Errorf("%s: %d %s", where, status, body)
+			case allowed && !listed && strings.Contains(r.Path(), "{") && !shared:
+				t.Errorf("%s: the route names a subject, so it needs an entry in attacks", where)
+			case allowed && selfService[r.Path()] != nil && (status >= 300 || strings.Contains(body, `"node_id":"`+victim.Node)):
+				t.Errorf("%s: %d %s", where, status, body)
+			}
+		}
+		if diff := gocmp.Diff(before, snapshot()); diff != "" {
+			t.Fatalf("%s changed another subject:\n%s", c.name, diff)
+		}
+	}
+	p.OK(approved.Complete(approved.OpenBundle(attempt)))
+}
+
+func TestBooterNamePassesToReplacementKey(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		report := func(secret, name string) error {
+			return p.Anonymous.WithToken(secret).ReportBooter(p.Context(), api.BooterStatus{Booter: name})
+		}
+		old, err := p.Admin.CreateKey(p.Context(), api.CreateKeyRequest{Scope: api.ScopeBooter})
+		p.OK(err)
+		next := p.NewKeySecret(api.ScopeBooter)
+		p.OK(report(old.Secret, "b1"))
+		p.OK(report(old.Secret, "b2")) // booters may share a key
+		if problem := p.WantProblem(report(next, "b1"), api.CodeForbidden); !strings.Contains(problem.Detail, "muster auth key revoke "+old.ID) {
+			p.Error(problem)
+		}
+		p.OK(p.Admin.RevokeKey(p.Context(), old.ID))
+		p.OK(report(next, "b1"))
+	})
+}
+
+// TestReadOnlyCallersSeeNoSecrets plants a marker wherever a secret can be, and reads every
+// route. No image is added, so any SHA-256 hash in a response would be that of a content.
+func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "", withIdleProviders)
+	ctx := p.Context()
+	const marker = "MARKER"
+	checksum := strings.TrimPrefix(resource.Hash(marker), "sha256:")
+	p.AddSecrets(marker, checksum, "TUFSS0VS", "$6$")
+	// A module may not have a secret file with literal content.
+	resources := func(dir, field, token string) string {
+		return fmt.Sprintf(`"values": {"token": "MARKER"}, "resources": [
+			{"file": {"path": "/%[1]s/literal", "secret": true, %[2]q: "MARKER"}},
+			{"file": {"path": "/%[1]s/template", "secret": true, "template": "MARKER {{ secret_db }}"}},
+			{"file": {"path": "/%[1]s/download", "secret": true, "url": "https://example.net/f?token=MARKER", "sha256": %[3]q}},
+			{"container": {"name": %[1]q, "image": "postgres:17", "environment": {"PASSWORD": "MARKER", "TOKEN": %[4]q}}}]`,
+			dir, field, checksum, token)
+	}
+	p.OK(ErrorOf(p.Admin.SetSecret(ctx, "db", api.SecretValue{Value: marker})))
+	p.OK(ErrorOf(p.Admin.AddProvider(ctx, api.AddProviderRequest{Name: "app", Kind: api.ProviderPostgreSQL, URL: "postgres://u:MARKER@db/app"})))
+	hook, err := p.Admin.AddWebhook(ctx, api.AddWebhookRequest{Name: "app", URL: "http://u:MARKER@127.0.0.1:1/MARKER?MARKER"})
+	p.OK(err)
+	token, err := p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
+	p.OK(err)
+	p.AddSecrets(hook.Secret, token.Token)
+	p.MustRegister()
+
+	f := newWorkers(p)
+	text := `{"module": "app", "version": 1, "place": {"replicas": 1}, "on_expunge": [{"webhook": "https://example.net/MARKER"}], ` + resources("app", "template", "{{ values.token }}") + "}"
+	f.addModules(text)
+	w := f.add(nil)
+	own, err := resource.Parse("test", []byte("{"+resources("own", "content", marker)+"}"))
+	p.OK(err)
+	own.Resources = append(own.Resources, resource.Resource{File: &resource.File{Path: "/own/binary", Secret: true, ContentBase64: "TUFSS0VS"}})
+	f.waitFor("the module is placed", func() bool { return f.namesRunning("app") != "" })
+	p.OK(ErrorOf(p.Admin.Declare(ctx, w.node, own)))
+	p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, w.uuid, api.RootPassword{Password: "MARKER-root"})))
+	f.waitFor("the node's value is in the blueprint and has been applied", func() bool {
+		n := w.targetNode()
+		r, err := p.Admin.NodeReport(ctx, w.node)
+		return err == nil && n.Placements[0].Inputs["values.token"] == marker && r.Report.Generation >= n.Generation
+	})
+	w.powerOff()
+	agent, state := p.Control.As(api.Caller{NodeID: w.node}), resource.State{resource.FieldContent: resource.Hash(marker)}
+	p.OK(agent.SetLinkOwned(ctx, []resource.Owned{{Ref: "file:/own/literal", Origin: resource.OriginAdopted, Conflict: true, Applied: state, Found: state,
+		Drift: resource.Hash(marker), RestartDigest: resource.Hash(marker), ReloadDigest: resource.Hash(marker)}}))
+	declared, err := p.Admin.Declaration(ctx, w.node)
+	p.OK(err)
+	reason := "still differs after being changed: content is " + resource.Hash("x") + " and should be " + resource.Hash(marker)
+	last, err := p.Admin.NodeReport(ctx, w.node)
+	p.OK(err)
+	report := resource.Report{Generation: declared.Generation, Started: last.Report.Finished, Finished: last.Report.Finished.Add(1e9),
+		Outcome: resource.OutcomeFailed, Lines: []resource.Line{
+			{Ref: "file:/app/literal", Outcome: resource.OutcomeFailed, Reason: reason},
+			{Ref: "container:app", Outcome: resource.OutcomeFailed, Log: []string{marker}},
+			{Ref: "file:/own/literal", Outcome: resource.OutcomeKept, Differences: []resource.Difference{{Field: "content", Want: resource.Hash(marker)}}},
+		}}
+	p.OK(agent.Admit(ctx, &report))
+	p.OK(agent.LinkReport(ctx, report))
+	p.OK(p.Control.Planning.RunPlanner(ctx))
+
+	p.WithViewer()
+	login, err := p.Anonymous.Login(ctx, api.Login{Name: "vic", Password: "a viewer's password"})
+	p.OK(err)
+	placement := MustList(p, p.Admin.Placements)[0].ID
+	values := map[string][]string{
+		"{id}": {w.node, placement, MustList(p, p.Admin.Machines)[0].ID}, "{uuid}": {w.uuid, CodeUUID}, "{ref}": {"target", "app", w.node},
+		"{name}": {"app"}, "{kind}": {"node", "placement", "machine"}, "{number}": {"1"}, "{mac}": {"52:54:00:00:00:01"},
+	}
+	expand := func(path string) []string {
+		paths := []string{path}
+		for _, name := range pathParameter.FindAllString(path, -1) {
+			var next []string
+			for _, path := range paths {
+				for _, v := range append(values[name], "x") {
+					next = append(next, strings.Replace(path, name, v, 1))
+				}
+			}
+			paths = next
+		}
+		return paths
+	}
+	// The node's value is not a valid mode, and the error would quote it.
+	probe, err := module.Parse("test", []byte(`{"module": "probe", "version": 1, "place": {"each_node": true}, "values": {"token": "0644"},
+		"resources": [{"file": {"path": "/probe", "content": "x", "mode": "{{ values.token }}"}}]}`))
+	p.OK(err)
+	if preview, err := p.Admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{probe}}); err != nil || !strings.Contains(ToJSON(p, preview), marker) {
+		t.Errorf("the probe does not reveal the value even to an admin: %v", err)
+	}
+	anyHash := regexp.MustCompile(`.{0,60}sha256:[0-9a-f]{64}`)
+	for name, bearer := range map[string]string{"viewer": login.Token, "read_only": p.NewKeySecret(api.ScopeReadOnly), "audit_only": p.NewKeySecret(api.ScopeAuditOnly),
+		"claims": p.NewKeySecret(api.ScopeClaims), "metrics": p.NewKeySecret(api.ScopeMetrics)} {
+		c, served := newRawCaller(p, bearer), map[string]bool{}
+		read := func(method, route, path string, in any) {
+			status, body := c.send(method, path, in)
+			served[route] = served[route] || status == http.StatusOK
+			p.CheckNoSecrets(path+" for "+name, body)
+			if hash := anyHash.FindString(body); hash != "" {
+				t.Errorf("%s shows %s a hash: %s", path, name, hash)
+			}
+		}
+		for _, r := range api.Operations() {
+			for _, path := range expand(r.Path()) {
+				if query := map[string]string{"/v1/events": "?after=0", "/v1/audit": "?limit=1000"}[path]; r.Method() == http.MethodGet && path != "/openapi.json" {
+					read(r.Method(), r.Path(), path+query, nil)
+				}
+			}
+		}
+		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{})
+		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{AddModules: []module.Module{probe}})
+		if name != "viewer" {
+			continue
+		}
+		for _, route := range []string{"/v1/events", "/v1/audit", "/v1/plan", "/v1/modules/{name}", "/v1/blueprints/{ref}", "/v1/nodes/{id}/declaration",
+			"/v1/nodes/{id}/report", "/v1/nodes/{id}/owned", "/v1/placements/{id}", "/v1/explain/{kind}/{id}", "/v1/webhooks/{name}"} {
+			if !served[route] {
+				t.Errorf("%s was not read", route)
+			}
+		}
+	}
+
+	// What a viewer sees cannot be deployed by mistake.
+	shown, err := p.Viewer.Declaration(ctx, w.node)
+	p.OK(err)
+	p.WantProblem(ErrorOf(p.Admin.Declare(ctx, w.node, shown.Own.Declaration)), api.CodeInvalid)
+	versions, err := p.Viewer.ModuleVersions(ctx, api.ModuleVersionFilter{Module: "app"})
+	p.OK(err)
+	if _, err := module.Parse("shown", []byte(ToJSON(p, versions.Items[0].Document))); err == nil || !strings.Contains(err.Error(), resource.HiddenAdvice) {
+		t.Errorf("parsing a viewer's copy of the module: %v", err)
+	}
+}

@@ -1,0 +1,128 @@
+package controlplane_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+const dbModule = `{"module": "db", "version": 1, "place": {"replicas": 2, "minimum": 2}, "moves": "surge", "resources": [{"file": {"path": "/db/conf", "content": "x"}}]}`
+
+// Nodes join, enter service once their base modules are up, and leave. A node is not
+// removed until its replica has somewhere to move.
+func TestNodesJoinAndLeave(t *testing.T) {
+	t.Parallel()
+	f := newWorkers(NewServer(t, NewPostgresURL(t)))
+	f.addModules(timeModule)
+	a, b := f.add(nil), f.add(nil)
+	for _, w := range []*worker{a, b} {
+		f.waitFor("node is in service", func() bool { _, s := w.state(); return s == api.NodeInService })
+	}
+	if on := f.namesRunning("time"); on != "w1 w2" {
+		t.Errorf("module time is on %s, want w1 w2", on)
+	}
+	f.addModules(dbModule)
+	f.waitFor("both nodes run db", func() bool { return f.namesRunning("db") == "w1 w2" })
+
+	c := f.add(nil)
+	c.transition(lifecycle.NoProvision)
+	f.waitFor("third node runs only base modules", func() bool { return f.namesRunning("time") == "w1 w2 w3" })
+	a.transition(lifecycle.GracefulRemove)
+	f.waitFor("plan reports that db cannot be moved", func() bool {
+		return f.namesRunning("db") == "w1 w2" && f.planMentions("cannot be moved")
+	})
+	c.transition(lifecycle.Resume)
+	f.waitFor("first node is decommissioned", func() bool { _, s := a.state(); return s == api.NodeDecommissioned })
+}
+
+// A node that is slow to apply declarations does not delay the others.
+func TestSlowNode(t *testing.T) {
+	t.Parallel()
+	f := newWorkers(NewServer(t, NewPostgresURL(t)))
+	slow, others := f.add(nil), []*worker{f.add(nil), f.add(nil)}
+	f.addModules(timeModule)
+	f.waitFor("all nodes run time", func() bool { return f.namesRunning("time") == "w1 w2 w3" })
+	done := make(chan struct{})
+	slow.slow.Store(&done)
+	for i := range 3 {
+		f.addModules(fmt.Sprintf(`{"module": "m%d", "version": 1, "place": {"each_node": true}, "resources": [{"file": {"path": "/m%d/conf", "content": "x"}}]}`, i, i))
+		f.waitFor("other nodes run the module", func() bool { return f.namesRunning(fmt.Sprint("m", i)) == "w2 w3" })
+	}
+	others[0].transition(lifecycle.GracefulRemove)
+	f.waitFor("another node is decommissioned", func() bool { _, s := others[0].state(); return s == api.NodeDecommissioned })
+	close(done)
+	f.waitFor("slow node catches up", func() bool { return f.namesRunning("m2") == "w1 w3" })
+}
+
+// An expunged node's placement is rescheduled, the module's webhook is retried with the
+// same ID until it succeeds, and the node gets no further declarations.
+func TestLostPlacementCallsWebhook(t *testing.T) {
+	t.Parallel()
+	var mu sync.Mutex
+	var calls []string
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		body, _ := io.ReadAll(r.Body)
+		calls = append(calls, r.Header.Get("Muster-Hook-Id")+" "+string(body))
+		if len(calls) < 3 {
+			http.Error(w, "not now", http.StatusServiceUnavailable)
+		}
+	}))
+	defer hook.Close()
+	p := NewServer(t, NewPostgresURL(t))
+	f := newWorkers(p)
+	f.addModules(`{"module": "one", "version": 1, "place": {"replicas": 1}, "moves": "restart", "on_expunge": [{"webhook": "` + hook.URL + `/a-token"}], "resources": [{"file": {"path": "/one/conf", "content": "x"}}]}`)
+	a, b := f.add(nil), f.add(nil)
+	f.waitFor("module is placed", func() bool { return f.namesRunning("one") != "" })
+	readOnly := p.NewKeyClient(api.ScopeReadOnly)
+	for who, c := range map[string]*client.Client{"admin": p.Admin, "read_only": readOnly} {
+		m := MustCall(p, func(ctx context.Context) ([]api.ModuleVersion, error) {
+			return api.All(ctx, c.ModuleVersions, api.ModuleVersionFilter{Module: "one"})
+		})
+		b := MustCall(p, func(ctx context.Context) (api.BlueprintDetail, error) { return c.Blueprint(ctx, "target") })
+		shown := []string{m[0].Document.OnExpunge[0].Webhook, b.Blueprint.Modules[0].OnExpunge[0].Webhook}
+		if want := hook.URL + map[string]string{"admin": "/a-token"}[who]; shown[0] != want || shown[1] != want {
+			t.Errorf("%s is shown %q", who, shown)
+		}
+	}
+	lost, other := a, b
+	if f.namesRunning("one") == "w2" {
+		lost, other = b, a
+	}
+	lost.powerOff()
+	generation := lost.targetNode().Generation
+	lost.expunge()
+	lost.fence()
+	f.waitFor("module is rescheduled", func() bool { return strings.Contains(f.namesRunning("one"), fmt.Sprintf("w%d", other.n)) })
+	f.waitFor("webhook succeeds", func() bool {
+		p.Advance(time.Minute) // skip the retry delays
+		mu.Lock()
+		defer mu.Unlock()
+		return len(calls) >= 3
+	})
+	mu.Lock()
+	for _, c := range calls {
+		if c != calls[0] || !strings.Contains(c, `"event":"lost_placement"`) {
+			t.Errorf("unexpected webhook call: %s", c)
+		}
+	}
+	mu.Unlock()
+	if d, err := f.s.Delivery.LoadDeclaration(t.Context(), lost.node); err != nil || d.Generation > generation {
+		t.Errorf("the expunged node received generation %d after %d: %v", d.Generation, generation, err)
+	}
+	if _, s := lost.state(); s != api.NodeDecommissioned {
+		f.waitFor("decommissioned", func() bool { _, s := lost.state(); return s == api.NodeDecommissioned })
+	}
+}

@@ -1,0 +1,40 @@
+package controlplane_test
+
+import (
+	"database/sql"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestReadyRequiresWrites(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, NewPostgresURL(t))
+	direct, err := sql.Open("pgx", p.StoreURL)
+	p.OK(err)
+	defer direct.Close()
+	await := func(what string, ready bool) {
+		t.Helper()
+		for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+			err := p.Control.Ready(t.Context())
+			if ready && err == nil || !ready && api.IsCode(err, api.CodeUnavailable) {
+				return
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("%s: Ready returns %v", what, err)
+			}
+		}
+	}
+	await("at the start", true)
+	// Reads go on, as they do on a server whose synchronous standby is gone.
+	tx, err := direct.Begin()
+	p.OK(err)
+	defer tx.Rollback()
+	_, err = tx.Exec("LOCK TABLE replicas IN SHARE MODE")
+	p.OK(err)
+	await("while writes hang", false)
+	p.OK(tx.Rollback())
+	await("afterward", true)
+}

@@ -1,0 +1,237 @@
+package controlplane_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/auth"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/proto/enrolltoken"
+)
+
+const (
+	stolenSSHKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f stolen"
+	keptSSHKey   = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBEBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f kept"
+)
+
+// lostChange returns the newest lost change with an action.
+func lostChange(p *Server, action string) api.LostChange {
+	p.Helper()
+	for _, c := range slices.Backward(p.Recovery().LostChanges) {
+		if c.Action == action {
+			return c
+		}
+	}
+	p.Fatalf("no lost change has the action %s", action)
+	return api.LostChange{}
+}
+
+func TestRestoreRepeatsEveryKindOfRevocation(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		h := p.NewAgent(1)
+		setPolicyKeys := func(keys ...string) {
+			policy := MustCall(p, p.Admin.BootPolicy)
+			policy.SSHKeys = keys
+			p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
+		}
+		setPolicyKeys(stolenSSHKey, keptSSHKey)
+		p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, h.Node)))
+		p.OK(ErrorOf(p.Admin.AddWebhook(ctx, api.AddWebhookRequest{Name: "vendor", URL: "https://192.0.2.99/hook", Kinds: []string{"image"}})))
+		p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, h.UUID, api.RootPassword{Password: "a leaked password"})))
+		p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: "a leaked token"})))
+		var restore func()
+		p.WhileStopped(func() { restore = p.CopyDatabase() })
+
+		setPolicyKeys(keptSSHKey)
+		p.OK(ErrorOf(p.Admin.DenyKeyHolder(ctx, h.Node)))
+		p.OK(p.Admin.RemoveWebhook(ctx, "vendor"))
+		p.OK(p.Admin.ClearRootPassword(ctx, h.UUID))
+		p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: "a new token"})))
+		createKey(p)
+
+		for round := range 2 { // the second restore loses what the first one repeated
+			p.WhileStopped(restore)
+			if r := p.Recovery(); r.RevocationsUnknown || !strings.Contains(r.Warning(), "could not repeat") {
+				p.Errorf("round %d: the warning is %q", round, r.Warning())
+			}
+			if round == 0 {
+				for action, want := range map[string]api.RevocationState{"create_key": "", "set_secret": api.RevocationNotRepeated,
+					"set_policy": api.RevocationRepeated, "deny_replica": api.RevocationRepeated, "remove": api.RevocationRepeated} {
+					if got := lostChange(p, action); got.Revocation != want {
+						p.Errorf("%s: repeated is %q, want %q", action, got.Repeated(), want)
+					}
+				}
+			}
+			p.OK(p.Admin.ResumeFromRecovery(ctx))
+			if keys := MustCall(p, p.Admin.BootPolicy).SSHKeys; !slices.Equal(keys, []string{keptSSHKey}) {
+				p.Errorf("round %d: root's keys are %q", round, keys)
+			}
+			if state := p.KeyHolder(h.Node).State; state == api.HolderAllowed {
+				p.Errorf("round %d: the node may fetch the master key", round)
+			}
+			if hooks := MustCall(p, p.Admin.Webhooks); len(hooks) > 0 {
+				p.Errorf("round %d: the webhook is back", round)
+			}
+			if p.Registration(h.UUID).RootPassword != nil {
+				p.Errorf("round %d: the root password is back", round)
+			}
+		}
+	})
+}
+
+func TestRevocationsAreUnknownWithoutTheJournal(t *testing.T) {
+	for name, damage := range map[string]func(p *Server){
+		"no journal": func(p *Server) { p.ForgetHistory() },
+		"a journal that starts too late": func(p *Server) {
+			p.OK(os.WriteFile(filepath.Join(p.Dir, "history", "start"), []byte("1000"), 0o600))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := NewServer(t, "")
+			key := createKey(p)
+			var restore func()
+			p.WhileStopped(func() { restore = p.CopyDatabase() })
+			p.OK(p.Admin.RevokeKey(t.Context(), key.ID))
+			p.WhileStopped(func() { restore(); p.EnterRecovery(); damage(p) })
+			if r := p.Recovery(); !r.RevocationsUnknown || !strings.Contains(r.Warning(), "revocations are unknown") {
+				t.Errorf("%+v", r)
+			}
+		})
+	}
+}
+
+// Without the journal, nothing says which of these have been used or ended.
+func TestRestoreRevivesNothingShortLived(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		mac := p.Registration(p.NewAgent(1).UUID).MACs[0]
+		p.OK(ErrorOf(p.Admin.SetBootRecord(ctx, mac, api.BootChange{Mode: new(api.RescueMode)})))
+		booter, err := enrolltoken.Decode(MustCall(p, p.Admin.IssueBooterToken).Token)
+		p.OK(err)
+		pending, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(2), Sysinfo: SampleSysinfo(2)})
+		p.OK(err)
+		approved := p.MustRegister()
+		p.OK(ErrorOf(p.Admin.ApproveCode(ctx, approved.ApprovalCode)))
+		session, err := p.Control.Auth.LoginSSO(ctx, p.Clock(), "", auth.SSOUser{Issuer: "https://a", Subject: "1", Username: "eve", Role: api.Admin})
+		p.OK(err)
+
+		p.WhileStopped(func() { p.ForgetHistory(); p.EnterRecovery() })
+		p.OK(p.Admin.ResumeFromRecovery(ctx))
+		p.WantProblem(ErrorOf(p.Anonymous.WithToken(booter.APIKey()).JoinBooter(ctx, api.JoinRequest{Booter: "b2"})), api.CodeUnauthenticated)
+		p.WantProblem(ErrorOf(p.Admin.ApproveCode(ctx, pending.ApprovalCode)), api.CodeNotFound)
+		p.WantProblem(ErrorOf(p.Anonymous.RegisterStatus(ctx, approved.PollToken, 0)), api.CodeNotFound)
+		p.WantProblem(tryKey(p, session.Token), api.CodeUnauthenticated)
+		p.OK(p.Control.Expiry.Tick(ctx))
+		if r, err := p.Admin.BootRecord(ctx, mac); err != nil || r.Mode != api.NormalMode {
+			p.Errorf("the boot record is in mode %s: %v", r.Mode, err)
+		}
+		p.MustRegister() // the machine that did not fetch its key can start again
+	})
+}
+
+func TestRestoreRevivesNoAccount(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		h := p.NewAgent(1)
+		declare := func(motd, keys, more string) api.LinkResponse {
+			const format = `"resources": [{"user": {"name": %q, "ssh_keys": [%s]}}, {"file": {"path": "/%[1]s", "content": %[3]q}}%s]}`
+			m, err := module.Parse("ssh", fmt.Appendf(nil, `{"module": "ssh", "version": 1, "place": {"each_node": true}, `+format, "ada", keys, motd, ""))
+			p.OK(err)
+			m.Version = 0 // the next one
+			p.OK(ErrorOf(p.Admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
+			var own resource.Declaration
+			p.OK(own.UnmarshalJSON(fmt.Appendf(nil, "{"+format, "eve", keys, motd, more)))
+			p.OK(ErrorOf(p.Admin.Declare(ctx, h.Node, own)))
+			return h.MustPoll(p, 0)
+		}
+		declare("old", fmt.Sprintf("%q, %q", stolenSSHKey, keptSSHKey), `, {"user": {"name": "bob"}}`)
+		var restore func()
+		p.WhileStopped(func() { restore = p.CopyDatabase() }, h)
+		has := declare("new", fmt.Sprintf("%q", keptSSHKey), "")
+		p.Advance(time.Minute)
+
+		p.WhileStopped(restore, h)
+		wantUnavailable(p, h.PollBusy(p, has.Generation, has.Checkpoint), api.TypeHeld)
+		p.OK(p.Admin.ResumeFromRecovery(ctx))
+		p.OK(p.Admin.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{h.Node}}))
+		d := h.MustPoll(p, has.Generation).Declaration
+		versions, err := p.Admin.ModuleVersions(ctx, api.ModuleVersionFilter{Module: "ssh"})
+		p.OK(err)
+		newest := versions.Items[0]
+		if !newest.Desired {
+			p.Errorf("version %d of the module is not desired", newest.Version)
+		}
+		for _, u := range []*resource.User{newest.Document.Resources[0].User, d.Find("user:eve").User} {
+			if !slices.Equal(u.SSHKeys, []string{keptSSHKey}) {
+				p.Errorf("%s has the keys %q", u.Name, u.SSHKeys)
+			}
+		}
+		if d.Find("user:bob") != nil || d.Find("file:/eve").File.Content != "old" {
+			p.Errorf("want the old file and no account bob, got %v", d.Digests())
+		}
+	})
+}
+
+func TestDemotionEndsOpenStreams(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h := p.Context(), NewLogAgent(p)
+		login := api.Login{Name: "bob", Password: "bob's long password"}
+		p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: login.Name, Role: api.Admin, Password: login.Password})))
+		token, err := p.Anonymous.Login(ctx, login)
+		p.OK(err)
+		r := h.OpenLog(p, p.Anonymous.WithToken(token.Token))
+		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, login.Name, api.OperatorChange{Role: api.Viewer})))
+		p.WantProblem(<-r.Result, api.CodeForbidden)
+	})
+}
+
+// The node no longer has the secret at its expunge, and the restore loses both the expunge and the new value.
+func TestRestoreKeepsSecretsExposed(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		h := p.NewAgent(1)
+		set := func(value string) { p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: value}))) }
+		expect := func(when string, want int) {
+			status, err := p.Admin.FleetStatus(ctx, api.StatusFilter{})
+			if got := status.AttentionTotals[string(api.AttentionSecretExposed)]; err != nil || got != want {
+				p.Errorf("%s: %d exposed secrets, want %d (%v)", when, got, want, err)
+			}
+		}
+		set("the first token")
+		for _, d := range []resource.Declaration{DeclarationWithSecret("token"), {Resources: []resource.Resource{}}} {
+			p.OK(ErrorOf(p.Admin.Declare(ctx, h.Node, d)))
+		}
+		var restore func()
+		p.WhileStopped(func() { restore = p.CopyDatabase() })
+		expect("before the expunge", 0)
+		p.OK(ErrorOf(p.Admin.ExpungeNode(ctx, h.Node, api.ExpungeRequest{Confirm: h.UUID, Reason: "stolen"})))
+		expect("after the expunge", 1)
+		set("the second token")
+		expect("after the change", 0)
+		set("the first token")
+		expect("after a return to the exposed value", 1)
+		set("the second token")
+		expect("after a return to the other value", 0)
+		for range 2 { // the second restore loses what the first one repeated
+			p.WhileStopped(restore)
+			expect("after a restore", 1)
+			p.OK(p.Admin.ResumeFromRecovery(ctx))
+		}
+		set("the third token")
+		expect("after another change", 0)
+	})
+}

@@ -1,0 +1,307 @@
+package machines_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim"
+)
+
+// equipped returns a running machine with two GPUs. It is of one of two models.
+func equipped(t *testing.T, n int, change func(*sim.Machine)) *sim.Machine {
+	m := sim.Hardware(n)
+	m.Hostname, m.Product, m.MemoryMiB, m.Disks = fmt.Sprint("n", n), fmt.Sprint("Model ", n%2), 512<<10, nil
+	m.AddDisks(2+n%2, 960e9, true)
+	if m.Equip(2); change != nil {
+		change(m)
+	}
+	MustSucceed(t, m.PowerOn())
+	return m
+}
+
+// addNode enrolls a machine, and sends its agent's first report.
+func addNode(t *testing.T, s *Fixture, m *sim.Machine) (nodeID string) {
+	token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{})
+	q := Machine{UUID: m.UUID}.EnrollRequest(token, secret, 1)
+	q.Hostname, q.Sysinfo = m.Hostname, m.Sysinfo("1")
+	Must[api.EnrollReply](t)(s.Registration.RedeemToken(t.Context(), StartTime, Anonymous, q))
+	nodeID = Must[api.Registration](t)(s.Registration.Registration(t.Context(), m.UUID)).NodeID
+	reportParts(t, s, nodeID, m)
+	return nodeID
+}
+
+func reportParts(t *testing.T, s *Fixture, nodeID string, m *sim.Machine) {
+	h := Must[api.Hardware](t)(m.Hardware())
+	MustSucceed(t, inventory.CleanHardware(&h))
+	MustSucceed(t, s.Hardware.As(api.Caller{NodeID: nodeID}).LinkHardware(t.Context(), h))
+}
+
+func announce(t *testing.T, s *Fixture, m *sim.Machine) error {
+	a := Machine{UUID: m.UUID, MAC: m.MACs[0]}.Announcement("s1")
+	a.Sysinfo, a.PublicKey = m.Sysinfo("1"), m.PublicKey()
+	Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1",
+		[]api.Sighting{{MAC: a.MAC, Arch: 7, At: StartTime}}))
+	_, err := s.Registration.SaveAnnouncement(t.Context(), StartTime, BooterCaller, a)
+	return err
+}
+
+func wantDifferences(t *testing.T, s *Fixture, want ...string) {
+	t.Helper()
+	var got []string
+	for _, m := range Must[[]api.ModelComparison](t)(s.Hardware.CompareModels(t.Context())) {
+		for _, d := range m.Differences {
+			if d.Verdict == api.ComparedDiffers {
+				got = append(got, d.Message)
+			}
+		}
+	}
+	if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+		t.Errorf("differences:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+func queryNumber(t *testing.T, s *Fixture, query string) (n int) {
+	t.Helper()
+	MustSucceed(t, s.ReadPool().QueryRow(query).Scan(&n))
+	return n
+}
+
+func TestTenDifferencesAmong200Machines(t *testing.T) {
+	t.Parallel()
+	s := NewFixture(t, SQLiteURL(t))
+	SetUpSite(t, s)
+	planted := map[int]func(*sim.Machine){
+		1:   func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = "Disabled" }, // its values become the shared ones
+		7:   func(m *sim.Machine) { m.RemoveDIMM("A7") },
+		24:  func(m *sim.Machine) { m.Parts.PCI[1].Link.Width = 4 },
+		51:  func(m *sim.Machine) { m.Parts.PCI[3].Driver = "" },
+		88:  func(m *sim.Machine) { m.Parts.BIOSVersion = "2.6.0" },
+		103: func(m *sim.Machine) { m.Parts.Ports[1].SpeedMbps = 10000 },
+		140: func(m *sim.Machine) { m.Parts.DiskFirmware = "F290" },
+		165: func(m *sim.Machine) { m.Parts.PCI = m.Parts.PCI[:3] },
+		182: func(m *sim.Machine) {
+			for i := range m.Parts.DIMMs {
+				m.Parts.DIMMs[i].SpeedMTs = 2933
+			}
+		},
+		199: func(m *sim.Machine) {
+			m.Parts.Ports[0].Firmware, m.Parts.Ports[1].Firmware = "26.35.1012", "26.35.1012"
+		},
+
+		// These are no differences.
+		30: func(m *sim.Machine) { m.Parts.Ports[1].SpeedMbps = 0 },
+		31: func(m *sim.Machine) { m.Parts.BMCFirmware = "" },
+		32: func(m *sim.Machine) { m.Parts.DIMMs[3].Vendor = "Other" },
+	}
+	for n := 1; n <= 200; n++ {
+		if m := equipped(t, n, planted[n]); n <= 160 {
+			addNode(t, s, m)
+		} else {
+			MustSucceed(t, announce(t, s, m))
+		}
+	}
+	wantDifferences(t, s,
+		"99 of 100 have BIOS setting LogicalProc Enabled; n1 has Disabled",
+		"99 of 100 have 16 DIMMs; n7 has 15 (lacks A7)",
+		"99 of 100 have network card 0000:31:00.0 PCIe width x8; n24 has x4",
+		"79 of 80 have 2 GPUs with a driver; n51 has 1 (lacks 0000:82:00.0)",
+		"99 of 100 have BIOS version 2.8.1; n88 has 2.6.0",
+		"99 of 100 have port 0000:31:00.1 link speed 25 Gb/s; n103 has 10 Gb/s",
+		"99 of 100 have disk Flash 3 firmware F310; n140 has F290",
+		"99 of 100 have 2 GPUs; SIM00165 has 1 (lacks 0000:82:00.0)",
+		"99 of 100 have DIMM speed 3200 MT/s; SIM00182 has 2933 MT/s",
+		"99 of 100 have NIC 15b3:101f firmware 26.39.1002; SIM00199 has 26.35.1012")
+	if n := countDiffering(t, s); n != 10 {
+		t.Errorf("%d items in the status", n)
+	}
+	sets := queryNumber(t, s, "SELECT count(*) FROM setting_sets")
+	if longest := queryNumber(t, s, "SELECT max(length(own)) FROM machine_settings"); sets != 1 || longest > 200 {
+		t.Errorf("%d sets of settings, and up to %d bytes of a machine's own", sets, longest)
+	}
+	if dump := DumpDB(t, s.ReadPool()); strings.Count(dump, "Option391") != 1 ||
+		strings.Contains(dump, "SetupPasswordSalt") {
+		t.Error("settings are stored more than once, or with a secret")
+	}
+}
+
+func TestPartThatDisappears(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, admin := t.Context(), s.Hardware.As(Ada)
+		SetUpSite(t, s)
+		whole, lacking := equipped(t, 1, nil), equipped(t, 1, func(m *sim.Machine) { m.RemoveDIMM("A7") })
+		node := addNode(t, s, whole)
+		wantConditions := func(want ...string) {
+			t.Helper()
+			var got []string
+			for _, c := range Must[api.MachineConditions](t)(s.Hardware.MachineConditions(ctx, whole.UUID)).Conditions {
+				got = append(got, c.Message)
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("conditions: %q, want %q", got, want)
+			}
+		}
+		const gone = "DIMM A7 (32 GiB) has disappeared"
+		reportParts(t, s, node, lacking)
+		wantConditions(gone)
+		wantDifferences(t, s, gone+" from n1") // it needs no peers
+		reportParts(t, s, node, whole)
+		wantConditions()
+
+		addNode(t, s, equipped(t, 3, nil))
+		addNode(t, s, equipped(t, 5, nil))
+		reportParts(t, s, node, lacking)
+		wantDifferences(t, s, "2 of 3 have 16 DIMMs; n1 has 15 (lacks A7)")
+		if n := countDiffering(t, s); n != 0 {
+			t.Error("the status repeats the condition")
+		}
+		wrong := api.AcceptanceChange{Accept: map[string]string{"DIMMs": "14"}}
+		if err := admin.AcceptDifferences(ctx, node, wrong); !api.IsCode(err, api.CodeConflict) {
+			t.Errorf("accepting another value: %v", err)
+		}
+		MustSucceed(t, admin.AcceptDifferences(ctx, node, api.AcceptanceChange{Accept: map[string]string{"DIMMs": "15"}}))
+		wantConditions()
+		wantDifferences(t, s)
+		const entries = "SELECT count(*) FROM audit WHERE action = 'accept_difference' AND detail LIKE '%DIMMs=15%'"
+		if n := queryNumber(t, s, entries); n != 1 {
+			t.Errorf("%d audit entries", n)
+		}
+
+		// An old acceptance does not cover a new loss.
+		reportParts(t, s, node, whole)
+		reportParts(t, s, node, lacking)
+		wantConditions(gone)
+		wantDifferences(t, s, "2 of 3 have 16 DIMMs; n1 has 15 (lacks A7)")
+
+		// Nothing would notice a repair while the machine awaits its next setup.
+		MustSucceed(t, ErrorOf(s.At(StartTime, Ada).TransitionRegistration(ctx, whole.UUID, lifecycle.FactoryReset)))
+		if wantConditions(); queryNumber(t, s, "SELECT count(*) FROM missing_parts") != 0 {
+			t.Error("the missing parts outlast the node")
+		}
+	})
+}
+
+func TestInventedMachinesHaveABoundedCost(t *testing.T) {
+	t.Parallel()
+	s := NewFixture(t, SQLiteURL(t))
+	SetUpSite(t, s)
+	const invented = 24
+	for n := 1; n < 2*invented; n += 2 {
+		MustSucceed(t, announce(t, s, equipped(t, n, func(m *sim.Machine) {
+			for i := range inventory.MaxSettings {
+				m.Parts.Settings[fmt.Sprint("A", n, "-", i)] = "x"
+			}
+		})))
+	}
+	addNode(t, s, equipped(t, 101, nil))
+	addNode(t, s, equipped(t, 103, nil))
+	odd := addNode(t, s, equipped(t, 105, func(m *sim.Machine) { m.Parts.Settings["BootMode"] = "Bios" }))
+	models := Must[[]api.ModelComparison](t)(s.Hardware.CompareModels(t.Context()))
+	if len(models) != 2 || models[0].Model != "" || models[0].Nodes != 0 || models[1].Waiting != 16 {
+		t.Errorf("want 16 waiting machines and every node compared, got %+v", models)
+	}
+	if c := Must[api.MachineComparison](t)(s.Hardware.CompareMachine(t.Context(), odd)); c.Properties[0].Value != "Bios" {
+		t.Errorf("the odd node: %+v", c.Properties[0])
+	}
+	last := equipped(t, 2*invented-1, nil).UUID
+	if c := Must[api.MachineComparison](t)(s.Hardware.CompareMachine(t.Context(), last)); !strings.Contains(c.Unchecked, "too much") {
+		t.Errorf("a machine that was left out is unchecked because %q", c.Unchecked)
+	}
+}
+
+func TestLinksAndSettingsAddNoCollection(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		node := addNode(t, s, equipped(t, 1, nil))
+		addNode(t, s, equipped(t, 3, nil))
+		addNode(t, s, equipped(t, 5, nil))
+		before := queryNumber(t, s, "SELECT count(*) FROM collections")
+		reportParts(t, s, node, equipped(t, 1, func(m *sim.Machine) { m.Parts.Settings["BootMode"] = "Bios" }))
+		wantDifferences(t, s, "2 of 3 have BIOS setting BootMode Uefi; n1 has Bios")
+		reportParts(t, s, node, equipped(t, 1,
+			func(m *sim.Machine) { m.Parts.Ports[0].SpeedMbps, m.Parts.PCI[2].Link.SpeedMTs = 1000, 5000 }))
+		wantDifferences(t, s, "2 of 3 have port 0000:31:00.0 link speed 25 Gb/s; n1 has 1 Gb/s")
+		if after := queryNumber(t, s, "SELECT count(*) FROM collections"); after != before {
+			t.Errorf("%d collections, and %d before", after, before)
+		}
+	})
+}
+
+func TestBMCValuesCountWhileItIsConfirmed(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		var last string
+		for i, version := range []string{"1.1", "1.1", "1.0"} {
+			m := equipped(t, 2*i+1, nil)
+			addNode(t, s, m)
+			ExecSQL(t, s, "INSERT INTO machine_ownership VALUES ('"+m.UUID+"', 'fleet')")
+			ConfirmBMC(t, s, m.UUID)
+			MustSucceed(t, s.Write(t.Context(), "saving", StartTime, api.SystemCaller, func(t *store.Tx) error {
+				return t.SaveBMCInventory(m.UUID, nil, []inventory.Firmware{{Name: "Backplane", Version: version}})
+			}))
+			last = m.UUID
+		}
+		wantDifferences(t, s, "2 of 3 have firmware of Backplane 1.1; n5 has 1.0")
+		ConfirmBMC(t, s, last) // with IPMI, which reports none
+		c := Must[api.MachineComparison](t)(s.At(StartTime, Ada).CompareMachine(t.Context(), last))
+		if c.Properties[0].Verdict != api.ComparedSame {
+			t.Errorf("with another BMC: %+v", c.Properties[0])
+		}
+	})
+}
+
+func TestDifferencesBeforeApproval(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx := t.Context()
+		SetUpSite(t, s)
+		odd := equipped(t, 1, func(m *sim.Machine) { m.RemoveDIMM("A7") })
+		MustSucceed(t, announce(t, s, odd))
+		MustSucceed(t, s.Registration.RecordSurvey(ctx, StartTime, BooterCaller, odd.UUID,
+			api.Survey{Session: "s1", Disks: odd.Disks}))
+		alone := Must[api.SetupPlan](t)(s.Registration.PlanSetup(ctx, odd.UUID, api.SetupRequest{}))
+		others := []*sim.Machine{equipped(t, 3, nil), equipped(t, 5, nil)}
+		for _, m := range others {
+			MustSucceed(t, announce(t, s, m))
+		}
+		plan := Must[api.SetupPlan](t)(s.Registration.PlanSetup(ctx, odd.UUID, api.SetupRequest{}))
+		if want := "2 of 3 have 16 DIMMs; SIM00001 has 15 (lacks A7)"; len(alone.Differences) > 0 ||
+			!slices.Equal(plan.Differences, []string{want}) {
+			t.Errorf("differences: %q, and %q while it was alone", plan.Differences, alone.Differences)
+		}
+		if plan.Digest != alone.Digest {
+			t.Error("other machines voided the review")
+		}
+
+		// Settings count against the budget of unapproved machines, and go with them.
+		charged := queryNumber(t, s, "SELECT max(bytes) FROM unapproved_storage")
+		for i := range 2 * inventory.MaxSettings {
+			others[0].Parts.Settings[fmt.Sprint("Junk", i)] = strings.Repeat("x", 60)
+		}
+		MustSucceed(t, announce(t, s, others[0]))
+		if grown := queryNumber(t, s, "SELECT max(bytes) FROM unapproved_storage") - charged; grown < 100_000 ||
+			grown > 200_000 {
+			t.Errorf("the charge grew by %d bytes", grown)
+		}
+		MustSucceed(t, s.Hardware.As(Ada).AcceptDifferences(ctx, odd.UUID,
+			api.AcceptanceChange{Accept: map[string]string{"DIMMs": "15"}}))
+		for _, m := range append(others, odd) {
+			MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, m.UUID, ""))
+		}
+		for _, table := range []string{"setting_sets", "machine_settings", "accepted_differences"} {
+			if n := queryNumber(t, s, "SELECT count(*) FROM "+table); n != 0 {
+				t.Errorf("%d rows are left in %s", n, table)
+			}
+		}
+	})
+}
+
+func countDiffering(t *testing.T, s *Fixture) int {
+	status := Must[api.FleetStatus](t)(s.Status.FleetStatus(t.Context(), api.StatusFilter{}))
+	return status.AttentionTotals[string(api.AttentionHardwareDiffers)]
+}

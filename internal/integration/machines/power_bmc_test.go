@@ -1,0 +1,303 @@
+package machines_test
+
+import (
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
+)
+
+// A rack is a fleet-owned node with a simulated BMC, which is not confirmed yet.
+type rack struct {
+	*Server
+	uuid, node string
+	bmc        *redfish.Server
+	power      *redfish.Switch
+	stop       func()
+	request    api.ConfirmBMCRequest
+	hot        atomic.Bool
+}
+
+func newRack(p *Server, n int, traits redfish.Traits) *rack {
+	agent := p.NewAgent(n)
+	r := &rack{Server: p, uuid: agent.UUID, node: agent.Node, power: &redfish.Switch{}}
+	p.OK(ErrorOf(p.Admin.SetOwnership(p.Context(), r.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})))
+	p.OK(r.power.PowerOn(""))
+	r.request = api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Username: "root", Password: "secret"}
+	r.bmc = redfish.New(redfish.Config{
+		UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits, IsHot: r.hot.Load,
+	})
+	r.request.Address, r.request.Fingerprint, r.stop = r.bmc.Listen()
+	p.Cleanup(r.stop)
+	return r
+}
+
+func (r *rack) confirm() error { return ErrorOf(r.Admin.ConfirmBMC(r.Context(), r.uuid, r.request)) }
+
+func (r *rack) waitFor(what string, done func() bool) {
+	r.Helper()
+	for deadline := time.Now().Add(testbed.Patience); !done(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			r.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// powerOff returns the error of the operation.
+func (r *rack) powerOff() string {
+	r.Helper()
+	request := api.PowerRequest{Machines: []string{r.uuid}, Action: api.PowerActionOff, Force: true}
+	r.OK(ErrorOf(r.Admin.RequestPower(r.Context(), request)))
+	var o *api.PowerOperation
+	r.waitFor("the power-off", func() bool {
+		o = Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid)).Operation
+		return !o.IsPending()
+	})
+	return o.Error
+}
+
+func TestAcceptedIdentity(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		r, neighbor := newRack(p, 1, redfish.Traits{}), newRack(p, 2, redfish.Traits{})
+		wantRefusal := func(r *rack, want string) {
+			p.Helper()
+			if got := p.WantProblem(r.confirm(), api.CodeConflict); !strings.Contains(got.Error(), want) {
+				p.Errorf("got %q, want %q", got, want)
+			}
+		}
+		r.bmc.SetIdentity(neighbor.uuid, "")
+		r.request.AcceptIdentity = "1/" + neighbor.uuid
+		wantRefusal(r, "is machine "+neighbor.uuid)
+
+		r.bmc.SetIdentity("", "BOARD77")
+		r.request.AcceptIdentity = ""
+		wantRefusal(r, `"1/BOARD77"`)
+		r.request.AcceptIdentity = "1/BOARD77"
+		p.WantProblem(ErrorOf(p.Full.ConfirmBMC(p.Context(), r.uuid, r.request)), api.CodeForbidden)
+		p.OK(r.confirm())
+		neighbor.request = r.request
+		wantRefusal(neighbor, "is machine "+r.uuid)
+		entries := ToJSON(p, Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(p.Context(), api.AuditFilter{})))
+		if n := strings.Count(entries, `"accept_bmc_identity"`); n != 1 {
+			p.Errorf("%d acceptances were audited", n)
+		}
+
+		r.bmc.SetIdentity("", "BOARD78")
+		if failure := r.powerOff(); !strings.Contains(failure, "the accepted identity is") || !r.power.PoweredOn() {
+			p.Errorf("with another board: %q", failure)
+		}
+		r.bmc.SetIdentity("", "BOARD77")
+		if failure := r.powerOff(); failure != "" || r.power.PoweredOn() {
+			p.Errorf("with the accepted board: %q", failure)
+		}
+
+		// Only another identity counts as a removal, which a restore repeats.
+		for want, board := range []string{"BOARD77", "BOARD78"} {
+			r.bmc.SetIdentity("", board)
+			r.request.AcceptIdentity = "1/" + board
+			p.OK(r.confirm())
+			entries = ToJSON(p, Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(p.Context(), api.AuditFilter{})))
+			if n := strings.Count(entries, `"remove_bmc"`); n != want {
+				p.Errorf("%d removals were audited after confirming %s", n, board)
+			}
+		}
+		r.bmc.SetIdentity(r.uuid, "BOARD79") // its own UUID is no other machine's
+		r.request.AcceptIdentity = "1/" + r.uuid + "/BOARD79"
+		p.OK(r.confirm())
+	})
+}
+
+func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		r := newRack(p, 1, redfish.Traits{LockAfter: 3})
+		p.OK(r.confirm())
+		r.waitForCheck("~")
+		r.bmc.SetPassword("changed")
+		r.powerOff()
+		p.WantProblem(p.Admin.OpenSerialConsole(p.Context(), r.uuid, api.SerialConsoleRequest{}, nil), api.CodeConflict)
+		if failure := r.powerOff(); !strings.Contains(failure, "does not log in before") || r.bmc.State().FailedLogins != 2 {
+			p.Errorf("got %q and %+v", failure, r.bmc.State())
+		}
+		r.bmc.SetPassword("secret")
+		p.Advance(bmc.LockoutWindow)
+		if failure := r.powerOff(); failure != "" {
+			p.Errorf("after the pause: %q", failure)
+		}
+	})
+}
+
+var (
+	refusalsQuery  = db.Define("test/refusals", `SELECT CAST(refusals AS text) FROM bmcs WHERE server_uuid = $1`)
+	refusedAtQuery = db.Define("test/refused-at", `SELECT CAST(refused_at AS text) FROM bmcs WHERE server_uuid = $1`)
+)
+
+// newRefusingRack returns a rack whose BMC has another password now, and has refused one poll.
+func newRefusingRack(t *testing.T) *rack {
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	r.Advance(time.Minute)
+	r.waitFor("a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
+	return r
+}
+
+func TestPollsResumeWhenTheWindowEnds(t *testing.T) {
+	t.Parallel()
+	r := newRefusingRack(t)
+	r.bmc.SetPassword("secret")
+	read := func() api.MachinePower { return Must[api.MachinePower](r)(r.Admin.MachinePower(t.Context(), r.uuid)) }
+	r.waitFor("the refused poll's result", func() bool { return read().State == api.PowerUnknown })
+	for _, backoff := range []time.Duration{1, 2, 4, 8} {
+		last := read().ObservedAt
+		r.Advance(backoff * time.Minute)
+		r.waitFor("a poll that does not log in", func() bool { return read().ObservedAt.After(last) })
+	}
+	r.Advance(bmc.LockoutWindow - 15*time.Minute)
+	r.waitFor("the power state", func() bool { return read().State == api.PowerOn })
+}
+
+func TestFenceOutlastsABriefRefusal(t *testing.T) {
+	t.Parallel()
+	r := newRefusingRack(t)
+
+	const rest = 3 * time.Second // of the pause
+	r.Advance(bmc.LoginPause - rest)
+	time.AfterFunc(rest-time.Second, func() { r.bmc.SetPassword("secret") })
+	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 1 {
+		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	}
+}
+
+func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	r.Advance(2 * power.HealthInterval) // a poll and a health check are due at once
+	r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
+	r.Advance(bmc.LockoutWindow - time.Minute)
+	r.waitFor("another poll", func() bool {
+		m := Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))
+		return r.Control.Core.Now().Sub(m.ObservedAt) < time.Minute
+	})
+	if n := r.bmc.State().FailedLogins; n != 1 {
+		t.Fatalf("%d logins were refused", n)
+	}
+
+	// After the window, a poll has the first attempt again, and only that.
+	first := r.query(refusedAtQuery)
+	r.Advance(bmc.LockoutWindow)
+	r.waitFor("a second refusal", func() bool { return r.query(refusedAtQuery) != first })
+	r.bmc.SetPassword("secret")
+	r.Advance(bmc.LoginPause)
+	r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+	r.waitFor("the power-off", func() bool { return !r.power.PoweredOn() })
+	if s := r.bmc.State(); s.FailedLogins != 2 || s.Locked {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		enclosure := newRack(p, 1, redfish.Traits{LockAfter: 3})
+		racks := []*rack{enclosure}
+		for n := 2; n <= 4; n++ {
+			r := newRack(p, n, redfish.Traits{})
+			r.request, racks = enclosure.request, append(racks, r)
+		}
+		var machines []string
+		for _, r := range racks {
+			enclosure.bmc.SetIdentity(r.uuid, "")
+			p.OK(r.confirm())
+			r.waitForCheck("~")
+			machines = append(machines, r.uuid)
+		}
+		enclosure.bmc.SetPassword("changed")
+		p.Advance(2 * power.HealthInterval)
+		for _, r := range racks {
+			r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
+		}
+		p.Advance(bmc.LoginPause)
+		request := api.PowerRequest{Machines: machines, Action: api.PowerActionOff, Force: true}
+		p.OK(ErrorOf(p.Admin.RequestPower(p.Context(), request)))
+		for _, r := range racks {
+			r.waitFor("the power-off to fail", func() bool {
+				return !Must[api.MachinePower](p)(p.Admin.MachinePower(p.Context(), r.uuid)).Operation.IsPending()
+			})
+		}
+		if s := enclosure.bmc.State(); s.FailedLogins != 2 || s.Locked {
+			p.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestNewPasswordEndsTheWait(t *testing.T) {
+	t.Parallel()
+	r := newRefusingRack(t)
+	r.Advance(bmc.LoginPause)
+	r.powerOff()
+	r.request.Password = "changed"
+	r.OK(r.confirm())
+	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 2 {
+		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	}
+}
+
+func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
+		uuid, _ := poweredNode(t, s, 1)
+		now := StartTime.Add(time.Minute)
+		poll := LeaseBMCs(t, s, now, 1)[0]
+		r := api.PowerRequest{Machines: []string{uuid}, Action: api.PowerActionOff, Force: true}
+		noImpacts := func([]string) []api.Impact { return nil }
+		MustSucceed(t, ErrorOf(s.Power.QueueRequest(t.Context(), now, Ada, r, nil, noImpacts)))
+		LeaseBMCs(t, s, now, 1)
+		MustSucceed(t, s.Power.ReleaseBMC(t.Context(), now, poll, power.PowerObservation{State: api.PowerOff, At: now}, ""))
+		if b := StoredBMC(t, s, uuid); b.State == api.PowerOff || !b.LeasedUntil.After(now) {
+			t.Errorf("the poll's result was kept, or ended the operation's lease: %+v", b)
+		}
+	})
+}
+
+// The clock stands still, so no lease expires. The poll's request blocks the BMC, and would last for 30 seconds.
+func TestFenceStopsAPollThatHangs(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		path  string
+		after time.Duration
+	}{"power": {"/Systems/1", time.Minute}, "health": {"/Thermal", 2 * power.HealthInterval}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRack(NewServer(t, ""), 1, redfish.Traits{})
+			r.OK(r.confirm())
+			r.waitForCheck("~")
+			var polling atomic.Bool
+			r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
+				if strings.HasSuffix(req.URL.Path, c.path) && polling.CompareAndSwap(false, true) {
+					return &redfish.Answer{Hang: true}
+				}
+				return nil
+			}})
+			r.Advance(c.after)
+			r.waitFor("a poll", polling.Load)
+			began := time.Now()
+			r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+			r.waitFor("the power-off", func() bool { return !r.power.PoweredOn() })
+			if took := time.Since(began); took > 20*time.Second {
+				t.Errorf("the power-off took %v", took)
+			}
+		})
+	}
+}

@@ -1,0 +1,110 @@
+package machines_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/sim/ipmisim"
+)
+
+type serialReader struct {
+	id     string
+	output chan api.SerialOutput
+	result chan error
+	leave  context.CancelFunc
+}
+
+func openSerial(p *Server, from api.SerialConsoleService, machine string, request api.SerialConsoleRequest) *serialReader {
+	p.Helper()
+	ctx, leave := context.WithTimeout(p.Context(), 2*time.Minute)
+	p.Cleanup(leave)
+	r := &serialReader{output: make(chan api.SerialOutput, 1000), result: make(chan error, 1), leave: leave}
+	go func() {
+		defer close(r.output)
+		r.result <- from.OpenSerialConsole(ctx, machine, request, func(out api.SerialOutput) error {
+			r.output <- out
+			return nil
+		})
+	}()
+	if r.id = (<-r.output).SessionID; r.id == "" {
+		p.Fatal(<-r.result)
+	}
+	return r
+}
+
+func (r *serialReader) expect(p *Server, want string) {
+	p.Helper()
+	got := ""
+	for out := range r.output {
+		if got += string(out.Data); len(got) >= len(want) {
+			break
+		}
+	}
+	if got != want {
+		p.Fatalf("the console shows %q, want %q", got, want)
+	}
+}
+
+func (r *serialReader) expectEnd(p *Server, code api.Code, text string) {
+	p.Helper()
+	if got := p.WantProblem(<-r.result, code); !strings.Contains(got.Error(), text) {
+		p.Errorf("got %q, want %q", got, text)
+	}
+}
+
+func TestSerialConsole(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, machine := p.Context(), ipmisim.AddMachine(p, p.Admin, "web1")
+		const typed = "typed-root-password"
+		p.AddSecrets(typed, strings.ToUpper(typed))
+		for _, c := range []api.SerialConsoleService{p.Full, p.NewKeyClient(api.ScopeReadOnly)} {
+			p.WantProblem(c.OpenSerialConsole(ctx, machine, api.SerialConsoleRequest{}, nil), api.CodeForbidden)
+		}
+
+		// Input reaches another replica than the one that holds the session.
+		other := p.OtherReplica().As(AdminCaller)
+		first := openSerial(p, other, machine, api.SerialConsoleRequest{})
+		send := func(offset int64, data string) error {
+			return p.Control.As(AdminCaller).SendSerialInput(ctx, first.id, api.SerialInput{Offset: offset, Data: []byte(data)})
+		}
+		p.OK(send(0, "ab"))
+		p.OK(send(0, "ab"))
+		p.WantProblem(send(3, "x"), api.CodeConflict)
+		p.WantProblem(p.Admin.SendSerialInput(ctx, first.id, api.SerialInput{Offset: 2, Data: []byte("x")}), api.CodeForbidden)
+		p.OK(send(2, typed))
+		first.expect(p, "AB"+strings.ToUpper(typed))
+
+		p.WantProblem(p.Admin.OpenSerialConsole(ctx, machine, api.SerialConsoleRequest{}, nil), api.CodeConflict)
+		second := openSerial(p, p.Admin, machine, api.SerialConsoleRequest{TakeOver: true})
+		first.expectEnd(p, api.CodeGone, "took it over")
+		p.OK(p.Admin.SendSerialInput(ctx, second.id, api.SerialInput{Data: []byte("c")}))
+		second.expect(p, "C")
+
+		p.OK(p.Admin.Logout(ctx))
+		second.expectEnd(p, api.CodeUnauthenticated, "")
+
+		idle := openSerial(p, other, machine, api.SerialConsoleRequest{})
+		p.Advance(api.SerialIdleTimeout)
+		idle.expectEnd(p, api.CodeGone, "without input")
+
+		last := openSerial(p, other, machine, api.SerialConsoleRequest{})
+		p.OK(p.Control.As(AdminCaller).RemoveBMC(ctx, machine))
+		last.expectEnd(p, api.CodeGone, "was removed")
+
+		p.Login()
+		page, err := p.Admin.Audit(ctx, api.AuditFilter{Subject: "power/" + machine})
+		p.OK(err)
+		counts := map[string]int{}
+		for _, e := range page.Items {
+			counts[e.Action]++
+		}
+		if counts[power.ActionOpenSerialConsole] != 4 || counts[power.ActionCloseSerialConsole] != 4 {
+			p.Errorf("audit entries: %v", counts)
+		}
+	})
+}

@@ -1,0 +1,77 @@
+package machines_test
+
+import (
+	"encoding/hex"
+	"sync"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/client"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/proto/enrolltoken"
+)
+
+func TestBooterToken(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, request := p.Context(), api.JoinRequest{Booter: "b2"}
+		// issue returns a client that knows only what the token contains.
+		issue := func() (*client.Client, string) {
+			issued := MustCall(p, p.Admin.IssueBooterToken)
+			token, err := enrolltoken.Decode(issued.Token)
+			p.OK(err)
+			c, err := client.New(token.URL, token.APIKey(), client.Trust{Fingerprint: hex.EncodeToString(token.Fingerprint)})
+			p.OK(err)
+			return c, issued.KeyID
+		}
+
+		c, _ := issue()
+		p.WantProblem(c.ReportBooter(ctx, api.BooterStatus{Booter: "b2"}), api.CodeForbidden)
+		p.WantProblem(ErrorOf(c.JoinBooter(ctx, api.JoinRequest{})), api.CodeInvalid)
+		joined := make(chan api.BooterKeys, 4)
+		var all sync.WaitGroup
+		for range cap(joined) {
+			all.Go(func() {
+				if keys, err := c.JoinBooter(ctx, request); err == nil {
+					joined <- keys
+				} else if !api.IsCode(err, api.CodeUnauthenticated) {
+					p.Error(err)
+				}
+			})
+		}
+		if all.Wait(); len(joined) != 1 {
+			p.Fatalf("one token admitted %d booters", len(joined))
+		}
+		keys := <-joined
+		booter := c.WithToken(keys.Booter)
+		p.OK(booter.ReportBooter(ctx, api.BooterStatus{Booter: "b2"}))
+		p.WantProblem(ErrorOf(booter.JoinBooter(ctx, request)), api.CodeForbidden)
+		p.WantProblem(c.WithToken(keys.Enroll).ReportBooter(ctx, api.BooterStatus{Booter: "b2"}), api.CodeForbidden)
+
+		revoked, id := issue()
+		p.OK(p.Admin.RevokeKey(ctx, id))
+		p.WantProblem(ErrorOf(revoked.JoinBooter(ctx, request)), api.CodeUnauthenticated)
+
+		expired, _ := issue()
+		p.Advance(api.BooterTokenTTL)
+		p.WantProblem(ErrorOf(expired.JoinBooter(ctx, request)), api.CodeUnauthenticated)
+	})
+}
+
+func TestBooterTokenEndsWithItsIssuersPermission(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, joiners := p.Context(), map[string]*client.Client{}
+		for _, name := range []string{"demoted", "removed", "kept"} {
+			p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: "an admin's password"})))
+			issuer := p.Control.As(api.Caller{Operator: name, Role: api.Admin})
+			token, err := enrolltoken.Decode(MustCall(p, issuer.IssueBooterToken).Token)
+			p.OK(err)
+			joiners[name] = p.Anonymous.WithToken(token.APIKey())
+		}
+		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "demoted", api.OperatorChange{Role: api.Maintainer})))
+		p.OK(p.Admin.RemoveOperator(ctx, "removed"))
+		request := api.JoinRequest{Booter: "b2"}
+		p.WantProblem(ErrorOf(joiners["demoted"].JoinBooter(ctx, request)), api.CodeUnauthenticated)
+		p.WantProblem(ErrorOf(joiners["removed"].JoinBooter(ctx, request)), api.CodeUnauthenticated)
+		p.OK(ErrorOf(joiners["kept"].JoinBooter(ctx, request)))
+	})
+}

@@ -1,0 +1,135 @@
+package machines_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/image"
+	"muster.internal/internal/proto/setup"
+)
+
+// TestOnlySmartOSGoesUnsealed checks that omitting the public key does not turn off
+// encryption, unless muster booted the machine with SmartOS.
+func TestOnlySmartOSGoesUnsealed(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := p.Context()
+	linux := p.AddBootImage()
+	m := p.NewBareMachine(1)
+	key := m.Public
+	m.Public = ""
+	for i := range m.Disks {
+		m.Disks[i].Path = fmt.Sprintf("/dev/dsk/c1t%dd0", i)
+	}
+	var steps []api.BootStep
+	serve := func(i api.Image, mode, stage string) {
+		at := p.Clock().Add(time.Duration(len(steps)-60) * time.Second)
+		steps = append(steps, api.BootStep{First: at, At: at, Count: 1, Via: "HTTP", Request: "script", Source: m.Addr + ":1024",
+			BootVerdict: api.BootVerdict{Serve: true, Reason: "served", Mode: mode, Stage: stage, Image: &api.ImageRef{Name: i.Name, Digest: i.Digest}}})
+		p.OK(p.Booter.ReportTraces(ctx, "b1", []api.BootTrace{{Booter: "b1", MAC: m.MAC, At: at, Steps: steps}}))
+	}
+	approve := func() (api.SetupGrant, error) {
+		return p.Admin.ApproveSetup(ctx, m.UUID, api.SetupApproval{Plan: readyForApprovalAgain(m).Digest, Confirm: m.Serial})
+	}
+	wantRefused := func(when string) {
+		t.Helper()
+		if _, err := approve(); !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "announced no public key") {
+			t.Fatalf("%s: %v", when, err)
+		}
+	}
+	m.ReportSighting()
+	serve(linux, "enroll", "script")
+	wantRefused("booted Linux")
+
+	_, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: m.UUID, Hostname: "bare", Sysinfo: m.Sysinfo()})
+	if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "muster machine approve "+m.UUID) {
+		t.Errorf("registering by code: %v", err)
+	}
+
+	kept := p.NewBareMachine(2)
+	kept.ReadyForApproval()
+	p.OK(p.Admin.DeleteRegistration(ctx, kept.UUID, kept.UUID))
+	if _, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: kept.UUID, Hostname: "kept", Sysinfo: kept.Sysinfo()}); err != nil {
+		t.Errorf("registering by code after removing the registration, as the refusal advises: %v", err)
+	}
+
+	smartOS := enrollWithSmartOS(p)
+	wantRefused("the policy changed after it booted Linux")
+	serve(smartOS, "enroll", "loader")
+	wantRefused("only DHCP and the loader were requested")
+	serve(smartOS, "rescue", "script")
+	wantRefused("booted for rescue")
+	serve(smartOS, "enroll", "script")
+	for _, q := range []api.SetupRequest{{Pool: api.Btrfs}, {Compression: "zstd"}} {
+		_, err := p.Admin.PlanSetup(ctx, m.UUID, q)
+		p.WantProblem(err, api.CodeInvalid)
+	}
+	if w := readyForApprovalAgain(m).Warnings; !strings.Contains(strings.Join(w, " "), "in clear text") {
+		t.Errorf("the plan warns only %q", w)
+	}
+	grant, err := approve()
+	p.OK(err)
+	taken, err := m.TakeBundle(grant.Attempt)
+	p.OK(err)
+	var credential setup.Credential
+	p.OK(json.Unmarshal([]byte(taken.Env[setup.EnvCredential]), &credential))
+	if taken.Script != setup.SmartOSScript || taken.Env[setup.EnvVDevs] != "mirror c1t0d0 c1t1d0" || credential.APIKey == "" {
+		t.Errorf("got another script, no key, or the vdevs %q", taken.Env[setup.EnvVDevs])
+	}
+
+	// Without a key, any new connection may be another machine.
+	m.Boot()
+	m.Public = ""
+	_, err = m.Announce()
+	p.OK(err)
+	if r := p.Registration(m.UUID); r.State != api.AwaitingSetup {
+		t.Errorf("after a new connection the machine is %s", r.State)
+	}
+	_, err = p.Anonymous.WithToken(credential.APIKey).Heartbeat(ctx, api.Heartbeat{Version: "1"})
+	p.WantProblem(err, api.CodeUnauthenticated)
+
+	// A machine that announces a key always gets a sealed bundle.
+	m.Boot()
+	m.Public = key
+	grant, err = approve()
+	p.OK(err)
+	if taken, err = m.TakeBundle(grant.Attempt); err != nil || taken.Script != setup.Script || taken.Env[setup.EnvCredential] != "" {
+		t.Errorf("the bundle is not sealed: %v", err)
+	}
+}
+
+// readyForApprovalAgain is ReadyForApproval for a machine that may have been surveyed.
+func readyForApprovalAgain(m *BareMachine) api.SetupPlan {
+	m.Server.Helper()
+	_, err := m.Announce()
+	m.Server.OK(err)
+	m.Server.OK(m.Survey())
+	plan, err := m.Server.Admin.PlanSetup(m.Server.Context(), m.UUID, api.SetupRequest{})
+	m.Server.OK(err)
+	return plan
+}
+
+// enrollWithSmartOS adds a SmartOS image and makes it the enrollment image.
+func enrollWithSmartOS(p *Server) api.Image {
+	p.Helper()
+	i := api.Image{Name: "smartos-1", Kind: api.SmartOSImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
+	for _, role := range []string{"unix", "boot_archive"} {
+		file := api.ImageFile{Role: role, Digest: image.DigestOf([]byte(role)), Size: int64(len(role))}
+		p.OK(p.Admin.PutBlob(p.Context(), file.Digest, file.Size, bytes.NewReader([]byte(role))))
+		i.Variants[0].Files = append(i.Variants[0].Files, file)
+	}
+	i, err := p.Admin.AddImage(p.Context(), i, false)
+	p.OK(err)
+	policy, err := p.Admin.BootPolicy(p.Context())
+	p.OK(err)
+	policy.EnrollmentImage = &api.ImageRef{Name: i.Name}
+	_, err = p.Admin.SetBootPolicy(p.Context(), policy)
+	p.OK(err)
+	return i
+}

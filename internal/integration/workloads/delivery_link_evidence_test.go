@@ -1,0 +1,56 @@
+package workloads_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
+)
+
+func TestBrokenPollDisconnects(t *testing.T) {
+	f := NewReplicaPair(t)
+	f.Probe(f.A, time.Second).End()
+	closed, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	// The watcher starts, and so the connection closes, once the poll waits.
+	f.A.Core.Watcher.Observe(func(context.Context, []api.AuditEntry) { cancel() })
+	_, err := f.A.As(f.Node).LinkNext(closed, api.LinkPoll{Capability: api.Capability})
+	f.OK(err)
+	f.Expect("after the poll broke", true, planning.NoEvidence)
+	f.Advance(presence.BrokenLinkGrace)
+	f.Expect("without another poll", false, planning.NoEvidence)
+
+	f.Poll(f.B, api.LinkPoll{Capability: api.Capability, Busy: true}).End()
+	f.OK(f.B.Delivery.SaveLinks(t.Context()))
+	f.Advance(api.LinkBusyInterval)
+	f.Expect("during a long apply", true, planning.NoEvidence)
+}
+
+func TestEvidenceIsDatedByItsRequest(t *testing.T) {
+	f := NewReplicaPair(t)
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
+	f.Expect("after an answer that this replica has not asked for", true, planning.NoEvidence)
+	f.Probe(f.A, 20*time.Second).End()
+	f.Expect("after an answer that waited for a handshake", true, 20*time.Second)
+	f.Poll(f.A, api.LinkPoll{Capability: api.Capability, Probed: true}).End()
+	f.Expect("after the same answer again", true, 21*time.Second)
+}
+
+// A replica may notice late that a poll broke, when the agent is already polling another.
+func TestAbandonedPollDoesNotDisconnect(t *testing.T) {
+	f := NewReplicaPair(t)
+	abandoned := f.Poll(f.A, api.LinkPoll{Capability: api.Capability})
+	f.Poll(f.B, api.LinkPoll{Capability: api.Capability, Missed: true})
+	f.Advance(time.Second)
+	f.OK(abandoned.MarkBroken(t.Context()))
+	abandoned.End()
+	f.OK(f.A.Delivery.SaveLinks(t.Context()))
+	f.Advance(time.Second)
+	f.OK(f.B.Delivery.SaveLinks(t.Context()))
+	f.Advance(2 * presence.BrokenLinkGrace)
+	f.Expect("while polling the other replica", true, planning.NoEvidence)
+}

@@ -1,0 +1,67 @@
+package workloads_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx, h, other := p.Context(), p.NewAgent(1), p.NewAgent(2)
+		p.Declare(h.Node, "a")
+		machine := p.NewBareMachine(1)
+		refresh := api.RefreshRequest{Sysinfo: machine.Sysinfo(), Disks: machine.Disks, Version: "1"}
+		report := resource.Report{Generation: 1, Trigger: "start", Finished: p.Clock(), Outcome: resource.OutcomeOK,
+			Lines: []resource.Line{{Ref: "file:/etc/<motd>", Outcome: resource.OutcomeOK}}}
+		owned := []resource.Owned{{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: p.Clock().In(time.FixedZone("", 3600))}}
+		profile := api.Profile{Profile: []byte(`{"os": "debian"}`), Facts: map[string]string{"address": "10.0.0.1"}}
+		replica := p.OtherReplica()
+		check := func(when string, want ...api.Document) {
+			p.Helper()
+			stored, err := replica.As(api.Caller{NodeID: h.Node, ServerUUID: h.UUID}).LinkStored(ctx, api.StoredQuery{})
+			p.OK(err)
+			var lacking []api.Document
+			for _, d := range []any{refresh, report, owned, profile, []api.PlacementHealth(nil)} {
+				if kind, digest := api.DocumentDigest(d); stored.Digests[kind] != digest {
+					lacking = append(lacking, kind)
+				}
+			}
+			if !slices.Equal(lacking, want) {
+				p.Errorf("%s: it lacks %q, want %q", when, lacking, want)
+			}
+		}
+		check("at first", "refresh", "report", "owned", "profile", "health")
+		p.OK(ErrorOf(h.Client.Refresh(ctx, refresh)))
+		p.OK(h.Client.LinkReport(ctx, report))
+		p.OK(h.Client.SetLinkOwned(ctx, owned))
+		p.OK(h.Client.LinkProfile(ctx, profile))
+		p.OK(h.Client.SetLinkHealth(ctx, nil))
+		check("after the uploads")
+		if stored, err := other.Client.LinkStored(ctx, api.StoredQuery{}); err != nil || len(stored.Digests) > 0 {
+			p.Errorf("another node got %v, %v", stored, err)
+		}
+
+		// Without a refresh, the machine still counts as seen when its agent starts.
+		head := p.AuditHead()
+		p.Advance(time.Minute)
+		p.OK(ErrorOf(h.Client.LinkStored(ctx, api.StoredQuery{Starting: true})))
+		if seen := p.Registration(h.UUID).LastSeen; p.Clock().Sub(seen) > time.Second || p.AuditHead() != head {
+			p.Errorf("at %v it was last seen at %v, and the audit log went from %s to %s", p.Clock(), seen, head, p.AuditHead())
+		}
+
+		report.Lines[0].Reason = strings.Repeat("x", 5000)
+		p.OK(h.Client.LinkReport(ctx, report))
+		check("after a trimmed report", "report")
+		refresh.Hostname = "chosen-by-the-node"
+		p.OK(ErrorOf(h.Client.Refresh(ctx, refresh)))
+		check("while a name is withheld", "refresh", "report")
+		p.ExecBehindItsBack("DELETE FROM node_mirrors WHERE kind = 'owned'")
+		check("after a loss", "refresh", "report", "owned")
+	})
+}

@@ -1,0 +1,104 @@
+package workloads_test
+
+import (
+	"database/sql"
+	"errors"
+	"fmt"
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/store"
+)
+
+// The test takes the planner's part, and checks what each step does to the nodes' commands and policies.
+func TestPatchInstructions(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		ctx, nodes := t.Context(), TwoNodes(t, s)
+		for _, node := range nodes {
+			ExerciseLink(t, s, node)
+		}
+		_, err := s.Planning.StartPatch(ctx, StartTime, Ada, api.PatchRequest{NodeIDs: nodes, Patch: api.Patch{Packages: []string{"--purge"}}})
+		WantCode(t, err, api.CodeInvalid)
+		r := Must[api.Rollout](t)(s.Planning.StartPatch(ctx, StartTime, api.SystemCaller, api.PatchRequest{NodeIDs: nodes}))
+		move := func(i int, step api.RebootStep, stage api.PatchStage) {
+			t.Helper()
+			if err := s.Planning.ChangeRollouts(ctx, StartTime, Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
+				next := &b.Rollouts[len(b.Rollouts)-1]
+				next.Nodes = append([]api.RolloutNode{}, next.Nodes...)
+				n := &next.Nodes[i]
+				n.Step, n.Patch = step, api.NodePatch{Stage: stage, Instructions: n.Patch.Instructions + 1, Sources: "debian"}
+				r, b.Reason = *next, "a step"
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		answer := func(by int, id, version string) {
+			t.Helper()
+			result := api.PatchResult{ID: id, Sources: "debian", Versions: map[string]string{"lib": version}}
+			if err := s.At(StartTime, api.Caller{NodeID: nodes[by]}).LinkPatch(ctx, result); err != nil {
+				t.Fatal(err)
+			}
+		}
+		expect := func(i int, want string) {
+			t.Helper()
+			d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, nodes[i]))
+			got := string(d.Policy)
+			for _, c := range d.Commands {
+				got += " " + string(c.Kind)
+			}
+			if got != want {
+				t.Fatalf("node %d: got %q, want %q", i, got, want)
+			}
+		}
+
+		move(0, api.RebootPreparing, api.PatchPrepare)
+		answer(1, r.Instruction(r.Nodes[0]).ID, "0") // it has no instruction
+		answer(0, r.Instruction(r.Nodes[0]).ID, "2")
+		move(1, api.RebootPreparing, api.PatchPrepare)
+		answer(1, r.Instruction(r.Nodes[1]).ID, "3")
+		expect(1, "in_service patch")
+
+		move(1, api.RebootDraining, api.PatchInstall)
+		expect(1, "quiesce patch_drained")
+		pending, err := s.Delivery.PendingUpdates(ctx, nodes[1], 99)
+		if err != nil || len(pending.Commands) > 0 || fmt.Sprint(pending.Patch.Versions) != "map[lib:2]" {
+			t.Fatalf("it must wait for the drain, and have the first version: %+v, %v", pending, err)
+		}
+		move(1, api.RebootDraining, api.PatchInstall) // another attempt
+		move(1, api.RebootRebooting, "")
+		expect(1, "quiesce reboot_drained")
+		move(1, api.RebootFailed, "")
+		expect(1, "in_service")
+
+		// An installation that has begun keeps its node drained, although its rollout has ended.
+		move(0, api.RebootInstalling, api.PatchInstall)
+		ExecSQL(t, s, `UPDATE node_commands SET delivered_at = 1`)
+		Must[api.Rollout](t)(s.Planning.SaveUndo(ctx, StartTime, Ada, r.ID, api.RolloutRequest{}))
+		expect(0, "quiesce patch_drained")
+		answer(0, r.Instruction(r.Nodes[0]).ID, "2")
+		expect(0, "in_service")
+	})
+}
+
+// All other writers wait for this transaction.
+func TestStartOfRolloutReadsNodesTogether(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		nodes := TwoNodes(t, s)
+		for _, node := range nodes {
+			ExerciseLink(t, s, node)
+		}
+		count := func(nodes []string) (statements int) {
+			s.InjectFault(func(*sql.Conn, string) error { statements++; return nil })
+			defer s.InjectFault(nil)
+			if _, err := s.Planning.StartPatch(api.WithDryRun(t.Context()), StartTime, Ada, api.PatchRequest{NodeIDs: nodes}); !errors.Is(err, api.ErrDryRun) {
+				t.Fatal(err)
+			}
+			return statements
+		}
+		if one, two := count(nodes[:1]), count(nodes); two > one+1 { // no batch has exactly two keys
+			t.Errorf("%d statements for one node, and %d for two", one, two)
+		}
+	})
+}

@@ -1,0 +1,9 @@
+package workloads_test
+
+import (
+	"testing"
+
+	"muster.internal/internal/control/controltest"
+)
+
+func TestMain(m *testing.M) { controltest.Main(m) }

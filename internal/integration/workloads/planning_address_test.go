@@ -1,0 +1,66 @@
+package workloads_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/planning"
+)
+
+// A reported address never overrides the control plane's evidence that another node has
+// it.
+func TestResolveAddresses(t *testing.T) {
+	type node struct{ reserved, source, reported string }
+	for _, c := range []struct {
+		what     string
+		nodes    []node
+		had      map[string]string
+		want     []string
+		disputed []string // expected substring for each node
+	}{
+		{"no conflicts", []node{{"10.0.0.1", "10.0.0.1", ""}, {"", "10.0.0.2", ""}, {"", "192.0.2.1", "10.0.0.3"}}, nil, []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}, nil},
+		{"reports a reserved address", []node{{"10.0.0.1", "", ""}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "10.0.0.1, which was rejected: the address is reserved for node n1"}},
+		{"reports another node's source address", []node{{"", "10.0.0.1", ""}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 connected from that address"}},
+		{"reports an address that its owner also reports", []node{{"", "10.0.0.1:53120", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, nil, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "node n1 connected from that address"}},
+		{"owner in the target keeps the address", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "10.0.0.2", "10.0.0.1"}}, map[string]string{"n1": "10.0.0.1"}, []string{"10.0.0.1", "10.0.0.2"}, []string{"", "the agent of node n1 reports the same"}},
+		{"no evidence for either node", []node{{"", "192.0.2.1", "10.0.0.1"}, {"", "192.0.2.1", "10.0.0.1"}}, nil, []string{"", ""}, []string{"node n2 reports the same", "node n1 reports the same"}},
+		{"behind NAT", []node{{"", "192.0.2.1", ""}, {"", "192.0.2.1", "10.0.0.2"}, {"", "192.0.2.1", "192.0.2.1"}}, nil, []string{"", "10.0.0.2", ""}, []string{"", "", "several nodes have connected from that address"}},
+		{"nonsense", []node{{"", "", "here"}, {"", "127.0.0.1", "fe80::1"}}, nil, []string{"", ""}, nil},
+	} {
+		var nodes []planning.FleetNode
+		b := &api.Blueprint{}
+		for i, n := range c.nodes {
+			id := fmt.Sprintf("n%d", i+1)
+			nodes = append(nodes, planning.FleetNode{Node: api.Node{ID: id, State: api.NodeInService}, ReservedAddress: n.reserved, SourceAddress: n.source,
+				ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": n.reported}}}})
+			b.Nodes = append(b.Nodes, api.BlueprintNode{ID: id, Address: c.had[id]})
+		}
+		got := make([]string, len(nodes))
+		for i, a := range planning.ResolveAddresses(nodes, b) {
+			got[i] = a.Addr
+			want := ""
+			if c.disputed != nil {
+				want = c.disputed[i]
+			}
+			if (a.Disputed == "") != (want == "") || !strings.Contains(a.Disputed, want) {
+				t.Errorf("%s: node n%d: disputed = %q, want %q", c.what, i+1, a.Disputed, want)
+			}
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: %q, want %q", c.what, got, c.want)
+		}
+	}
+}
+
+func TestAddressOfNodeWithTwoBootRecords(t *testing.T) {
+	for reported, want := range map[string]string{"": "10.0.0.1", "10.0.0.1": "10.0.0.1", "10.0.0.2": "10.0.0.2", "10.20.0.1": "10.0.0.1"} {
+		nodes := []planning.FleetNode{{Node: api.Node{ID: "n1", State: api.NodeInService}, ReservedAddress: "10.0.0.2", OtherReserved: []string{"10.0.0.1"},
+			ReportedState: planning.ReportedState{Profile: &api.Profile{Facts: map[string]string{"address": reported}}}}}
+		if got := planning.ResolveAddresses(nodes, &api.Blueprint{Nodes: []api.BlueprintNode{{ID: "n1", Address: "10.0.0.1"}}}); got[0].Addr != want {
+			t.Errorf("the agent reports %q: the node has %s, want %s", reported, got[0].Addr, want)
+		}
+	}
+}

@@ -1,0 +1,26 @@
+package workloads_test
+
+import (
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestDrainKeepsTheOnlyDatabaseServer(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, NewPostgresURL(t))
+	f := newDatabaseFleet(p, 0)
+	drain := func(i int) error {
+		return ErrorOf(f.At(p.Clock(), Ada).DrainNode(p.Context(), f.nodes[i].Node, api.Override{}))
+	}
+	replicated := f.CachedTarget.Load()
+	single := *replicated
+	single.Nodes, single.Modules = single.Nodes[:1], append(single.Modules[:0:0], single.Modules...)
+	single.Modules[0].Place.Replicas = 1
+	f.CachedTarget.Store(&single)
+	p.WantErrorText(drain(0), "it runs the control plane's database")
+	p.OK(drain(1))
+	f.CachedTarget.Store(replicated)
+	p.OK(drain(0))
+}

@@ -1,0 +1,134 @@
+package workloads_test
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+)
+
+// withLibrary returns the report of a node that has a version of libssl3.
+func withLibrary(version string, updates ...api.PackageUpdate) api.Software {
+	s := api.Software{SoftwareSummary: api.SoftwareSummary{OS: "debian", OSVersion: "13", Arch: "amd64", Manager: "apt", UpdatesChecked: true, SecuritySource: true}}
+	s.Packages = []api.InstalledPackage{{Name: "bash", Version: "5"}, {Name: "libssl3", Version: version, Source: "openssl"}, {Name: "openssl-extra", Version: "1"}}
+	s.Updates = updates
+	s.Summarize()
+	return s
+}
+
+var fix = api.PackageUpdate{Name: "libssl3", Installed: "1:3.0.9", Version: "1:3.0.10", Security: true}
+
+func TestEqualListsAreStoredOnce(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		nodes, old, fixed := TwoNodes(t, s), withLibrary("1"), withLibrary("2")
+		send := func(node int, report api.Software, wantsList bool, lists int) {
+			t.Helper()
+			receipt, err := s.At(StartTime, api.Caller{NodeID: nodes[node]}).LinkSoftware(t.Context(), report)
+			var stored int
+			if err == nil {
+				err = s.ReadPool().QueryRow("SELECT count(*) FROM package_lists").Scan(&stored)
+			}
+			if err != nil || receipt.WantsList != wantsList || stored != lists {
+				t.Fatalf("got %+v and %d lists, error %v", receipt, stored, err)
+			}
+		}
+		send(0, api.Software{SoftwareSummary: old.SoftwareSummary}, true, 0)
+		send(0, old, false, 1)
+		send(1, api.Software{SoftwareSummary: old.SoftwareSummary}, false, 1)
+
+		// A node cannot choose what others get under a digest.
+		send(0, api.Software{SoftwareSummary: fixed.SoftwareSummary, PackageList: withLibrary("forged").PackageList}, false, 2)
+		send(1, api.Software{SoftwareSummary: fixed.SoftwareSummary}, true, 2)
+		send(1, fixed, false, 2)
+		send(0, fixed, false, 1)
+		if d := cmp.Diff(fixed, Must[api.NodeSoftware](t)(s.Software.NodeSoftware(t.Context(), nodes[0])).Software); d != "" {
+			t.Error(d)
+		}
+	})
+}
+
+func TestQueriesAndStatus(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		outdated, current, unreachable := withLibrary("1:3.0.9", fix), withLibrary("1:3.0.10"), withLibrary("1:3.0.10")
+		current.RebootReasons, current.SecuritySource = []string{"a kernel"}, false
+		unreachable.RefreshError, unreachable.FailingSince = "the mirror is down", p.Clock().Add(-7*time.Hour)
+		names := map[string]string{p.NewAgent(9).Node: "silent"}
+		for i, s := range []api.Software{outdated, outdated, current, unreachable} {
+			h := p.NewAgent(i + 1)
+			h.Keepalive(p, nil)
+			p.OK(ErrorOf(h.Client.LinkSoftware(ctx, s)))
+			names[h.Node] = []string{"old1", "old2", "current", "unreachable"}[i]
+			stored, err := h.Client.LinkStored(ctx, api.StoredQuery{})
+			if kind, digest := api.DocumentDigest(s.SoftwareSummary); err != nil || stored.Digests[kind] != digest {
+				p.Errorf("the agent would send its report again: %v, %v", stored, err)
+			}
+		}
+		for f, want := range map[api.SoftwareFilter]string{
+			{Package: "openssl", Below: "3.0.10"}:                  "old1 old2 silent",
+			{Package: "libssl3", Below: "3.0.9"}:                   "silent",
+			{Package: "ssl"}:                                       "silent",
+			{Package: "openssl", Selector: "reboot_needed=yes"}:    "current",
+			{Selector: "security_updates=yes,os=debian"}:           "old1 old2",
+			{Selector: "security_updates=unknown"}:                 "current silent unreachable",
+			{Selector: "security_updates=no,os_version in (9,13)"}: "",
+		} {
+			var got []string
+			f.Limit = 1
+			found, err := api.All(ctx, p.Admin.FleetSoftware, f)
+			for _, n := range found {
+				got = append(got, names[n.NodeID])
+			}
+			if slices.Sort(got); err != nil || strings.Join(got, " ") != want {
+				p.Errorf("%+v: got %q, %v; want %q", f, got, err, want)
+			}
+			if f.Package == "" { // the list of machines has its own implementation of selectors
+				if page, err := p.Admin.MachineViews(ctx, api.MachineViewFilter{Selector: f.Selector}); err != nil || page.Total != len(got) {
+					p.Errorf("%s selects %d machines, %v", f.Selector, page.Total, err)
+				}
+			}
+		}
+		p.WantProblem(ErrorOf(p.Admin.FleetSoftware(ctx, api.SoftwareFilter{Package: "openssl", Below: "latest"})), api.CodeInvalid)
+
+		for kind, want := range map[api.AttentionKind]string{
+			api.AttentionSecurityUpdates: "2 nodes", api.AttentionUpdatesUnknown: "the mirror is down",
+			api.AttentionNoSecuritySource: "security archive", api.AttentionRebootNeeded: "reboot_needed=yes",
+		} {
+			items := slices.DeleteFunc(p.FleetStatus().Attention, func(i api.AttentionItem) bool { return i.Kind != kind })
+			if len(items) != 1 || !strings.Contains(ToJSON(p, items), want) {
+				p.Errorf("%s: got %+v, want one item with %q", kind, items, want)
+			}
+		}
+	})
+}
+
+func TestImageIsOutdatedAlsoAfterItsNodesWerePatched(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		node := TwoNodes(t, s)[0]
+		image := api.Image{Digest: "d", Build: &api.ImageBuild{OSVersion: "13"}, Variants: []api.ImageVariant{
+			{Arch: "amd64", Packages: map[string]string{"bash": "5", "libssl3": "1:3.0.9", api.KernelPackage: "6.12.9-1"}}}}
+		ExecSQL(t, s, `INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ('d', 'd', true, 'linux', '`+string(Must[[]byte](t)(json.Marshal(image)))+`', 1)`)
+		compare := func(report api.Software) api.ImageUpdates {
+			Must[api.SoftwareReceipt](t)(s.At(StartTime, api.Caller{NodeID: node}).LinkSoftware(t.Context(), report))
+			return Must[map[string]api.ImageUpdates](t)(s.Software.CompareImages(t.Context(), []api.Image{image}, []*api.SoftwareSummary{&report.SoftwareSummary}))["d"]
+		}
+		if got := compare(withLibrary("1:3.0.9", fix)); !slices.Equal(got.Updates, []api.PackageUpdate{fix}) {
+			t.Errorf("with a pending update: %+v", got)
+		}
+		patched := withLibrary("1:3.0.10")
+		patched.NewestKernel = "6.12.10-1"
+		if got := compare(patched); len(got.Updates) != 2 || got.Updates[0] != fix || got.Updates[1].Version != patched.NewestKernel {
+			t.Errorf("after the update, with a new kernel on the mirror: %+v", got)
+		}
+		patched.OSVersion = "14"
+		if got := compare(patched); len(got.Updates) > 0 || got.Unchecked == "" {
+			t.Errorf("with a node of another release: %+v", got)
+		}
+	})
+}
