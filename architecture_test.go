@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"muster.internal/internal/testbed"
 )
 
 // This file enforces the import rules that ARCHITECTURE.md describes.
@@ -169,6 +171,65 @@ func TestPortableCLIOmitsServers(t *testing.T) {
 	}
 }
 
+// linkControlPlane lists the packages whose tests may link the whole control plane. Each such binary
+// takes seconds to link and to start, so the tests of features and commands share a few.
+var linkControlPlane = []string{
+	"internal/integration/*", "internal/e2e/*", "cmd/musterd", "bench/storm",
+	control, control + "/store", "internal/cli/initcmd", "internal/host", "internal/lab", "internal/sim/*",
+}
+
+func TestLayoutOfTests(t *testing.T) {
+	testbed.SourceFiles(t, ".") // go list reads them
+	cmd := exec.Command("go", "list", "-test", "-f", `{{.ImportPath}};{{join .Deps ";"}}`, "./...")
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	for _, violation := range findLayoutViolations(string(out)) {
+		t.Error(violation)
+	}
+}
+
+// findLayoutViolations reads lines that each have a package and its dependencies, separated by
+// semicolons. A test binary is named "P.test", and a package that is compiled again for it "Q [P.test]".
+func findLayoutViolations(listing string) (violations []string) {
+	for line := range strings.Lines(listing) {
+		deps := strings.Split(strings.TrimSpace(line), ";")
+		tested, isBinary := strings.CutSuffix(deps[0], ".test")
+		if !isBinary {
+			continue
+		}
+		path := relativePath(tested)
+		for _, dep := range deps[1:] {
+			name, _, isRecompiled := strings.Cut(dep, " ")
+			if isRecompiled && strings.TrimSuffix(name, "_test") != tested {
+				violations = append(violations, fmt.Sprintf("%s has in-package tests, and external tests that import its dependent %s, "+
+					"which Go must compile again; move the external tests to internal/integration", path, relativePath(name)))
+			}
+			if relativePath(name) == control && !matches(path, linkControlPlane...) {
+				violations = append(violations, fmt.Sprintf("the tests of %s link the control plane; move those that need it to internal/integration", path))
+			}
+		}
+	}
+	return violations
+}
+
+func TestLayoutViolations(t *testing.T) {
+	for listing, want := range map[string]string{
+		"M/a;M/" + control: "",
+		"M/a.test;M/a [M/a.test];M/a_test [M/a.test];M/b": "",
+		"M/internal/integration/a.test;M/" + control:      "",
+		"M/a.test;M/a [M/a.test];M/b [M/a.test]":          "a has in-package tests, and external tests that import its dependent b",
+		"M/a.test;M/" + control:                           "the tests of a link the control plane",
+	} {
+		got := strings.Join(findLayoutViolations(strings.ReplaceAll(listing, "M/", module+"/")), "\n")
+		if !strings.HasPrefix(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s: got %q, want %q", listing, got, want)
+		}
+	}
+}
+
 // listPackages returns the module's packages, as reported by go list.
 func listPackages() ([]pkg, error) {
 	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,Imports,Deps", "./...")
@@ -247,6 +308,7 @@ func findViolations(pkgs []pkg) (violations []string) {
 				report("%s must not link %s", p.path, bad)
 			}
 		}
+		checkTestHooks(p, report)
 		if len(p.files) > 0 {
 			checkPackageComment(p, report)
 		}
@@ -258,7 +320,7 @@ func findViolations(pkgs []pkg) (violations []string) {
 // checkControlOrder reports a package below control that is missing from controlOrder, or imports one
 // that is above it.
 func checkControlOrder(p pkg, report func(string, ...any)) {
-	if !matches(p.path, control+"/*") || matches(p.path, control+"/controltest", control+"/console/browsertest") {
+	if !matches(p.path, control+"/*") || matches(p.path, control+"/controltest") {
 		return
 	}
 	at := slices.IndexFunc(controlOrder, func(name string) bool { return matches(p.path, control+"/"+name+"/...") })
@@ -310,6 +372,19 @@ func checkPurity(p pkg, report func(string, ...any)) {
 				if x, ok := n.X.(*ast.Ident); ok && slices.Contains(impureFuncs[imported[x.Name]], n.Sel.Name) {
 					report("%s is pure and must not use %s.%s: %s", p.path, x.Name, n.Sel.Name, name)
 				}
+			}
+			return true
+		})
+	}
+}
+
+// checkTestHooks reports each use of a function that is exported only for tests in other packages.
+func checkTestHooks(p pkg, report func(string, ...any)) {
+	for name, f := range p.files {
+		ast.Inspect(f, func(n ast.Node) bool {
+			id, ok := n.(*ast.Ident)
+			if ok && strings.HasSuffix(id.Name, "ForTest") && name != "testhooks.go" {
+				report("%s must not use %s outside tests and testhooks.go: %s", p.path, id.Name, name)
 			}
 			return true
 		})
@@ -368,6 +443,7 @@ func TestArchitectureViolations(t *testing.T) {
 		{"goroutine", pkg{agent, nil, nil, file(good + "func f() { go f() }\n")}, agent + " is pure and must not start goroutines: a.go"},
 		{"printing", pkg{agent, nil, nil, file(good + "func f() { println() }\n")}, agent + " is pure and must not call println: a.go"},
 		{"linked package", pkg{"cmd/muster-host", nil, []string{"fmt", "database/sql"}, file(good)}, "cmd/muster-host must not link database/sql"},
+		{"test hook", pkg{"low", nil, nil, file(good + "var x = b.CacheForTest()\n")}, "low must not use CacheForTest outside tests and testhooks.go: a.go"},
 		{"no comment", pkg{"low", nil, nil, file("package a\n")}, "low has 0 package comments, not one: "},
 		{"two comments", pkg{"low", nil, nil, map[string]*ast.File{"a.go": file(good)["a.go"], "b.go": file(good)["a.go"]}}, "low has 2 package comments, not one: a.go, b.go"},
 	} {

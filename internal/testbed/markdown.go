@@ -1,7 +1,6 @@
 package testbed
 
 import (
-	"io/fs"
 	"os"
 	"path"
 	"regexp"
@@ -18,24 +17,24 @@ type Page struct {
 // Pages returns the Markdown files in the repository's root directory, under docs and in examples.
 func Pages(t testing.TB, root string) []Page {
 	t.Helper()
-	files := os.DirFS(root)
 	var pages []Page
-	err := fs.WalkDir(files, ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil {
-			return err
+	for _, top := range listRoot(t, root) {
+		if top != "docs" && top != "examples" && path.Ext(top) != ".md" {
+			continue
 		}
-		if entry.IsDir() && name != "." && name != "docs" && name != "examples" && !strings.HasPrefix(name, "docs/") {
-			return fs.SkipDir
+		for _, name := range filesBelow(t, root, top) {
+			if path.Ext(name) != ".md" {
+				continue
+			}
+			text, err := os.ReadFile(path.Join(root, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			pages = append(pages, Page{name, string(text)})
 		}
-		if path.Ext(name) != ".md" {
-			return nil
-		}
-		text, err := fs.ReadFile(files, name)
-		pages = append(pages, Page{name, string(text)})
-		return err
-	})
-	if err != nil || len(pages) == 0 {
-		t.Fatalf("found %d pages in %s: %v", len(pages), root, err)
+	}
+	if len(pages) == 0 {
+		t.Fatalf("found no pages in %s", root)
 	}
 	return pages
 }

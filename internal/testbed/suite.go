@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"os"
+	"slices"
 	"testing"
 	"time"
 )
@@ -10,6 +11,7 @@ import (
 //
 //	(empty)    a plain "go test": SQLite only, and small bounds
 //	thorough   "make test": also PostgreSQL, the browser and larger bounds
+//	extended   "make test-extended": also the features on PostgreSQL, and long crawls in the browser
 //	short      also the system tests, each in its short form; CI selects a few with -run
 //	PART       one part of "make test-full", with the largest bounds
 const SuiteVariable = "MUSTER_SUITE"
@@ -20,9 +22,17 @@ func suite() string { return os.Getenv(SuiteVariable) }
 // Benchmarks imply it.
 func Thorough() bool { return suite() != "" || benchmarking() }
 
+// Extended skips a test that "make test" leaves to "make test-extended", and so to CI.
+func Extended(t testing.TB) {
+	t.Helper()
+	if !Thorough() || suite() == "thorough" {
+		RunsElsewhere(t, "make test-extended")
+	}
+}
+
 // Full reports whether a part of "make test-full" is running, so that a test may use bounds that
 // are too large for CI. A test that then takes minutes calls Soak instead.
-func Full() bool { return suite() != "" && suite() != "thorough" && suite() != "short" }
+func Full() bool { return !slices.Contains([]string{"", "thorough", "extended", "short"}, suite()) }
 
 // Part declares that t is a system test, and skips it unless the named part is running. A new name
 // makes a new part. scripts/suite finds the call in the source, so it must be in the test function

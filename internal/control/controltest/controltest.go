@@ -32,6 +32,15 @@ func runChild(dir string) int {
 	return 0
 }
 
+var alwaysOnBothEngines bool
+
+// MainOnBothEngines is Main for a package whose subject is the database, so that "make test" runs its
+// tests on PostgreSQL too.
+func MainOnBothEngines(m *testing.M) {
+	alwaysOnBothEngines = true
+	Main(m)
+}
+
 // Main runs the tests of a package that uses this one. Call it from TestMain.
 func Main(m *testing.M) {
 	testbed.Tune()

@@ -79,15 +79,25 @@ func (f *Fixture) CallerOf(ctx context.Context, now time.Time, secret, source st
 	return c, err
 }
 
-// ForEachEngine runs a test on both database engines and, in the soak test, on in-memory
-// SQLite too. It marks the test as parallel.
+// ForEachEngine runs a test on both database engines and, in the full suite, on in-memory
+// SQLite too. It marks the test as parallel. See SecondEngineURL for when PostgreSQL is left out.
 func ForEachEngine(t *testing.T, f func(t *testing.T, s *Fixture)) {
+	forEachEngine(t, SecondEngineURL, f)
+}
+
+// ForEachEngineWithReplicas is ForEachEngine for a test that opens the database twice on PostgreSQL, so
+// "make test" runs it there too.
+func ForEachEngineWithReplicas(t *testing.T, f func(t *testing.T, s *Fixture)) {
+	forEachEngine(t, PostgresURL, f)
+}
+
+func forEachEngine(t *testing.T, postgresURL func(testing.TB) string, f func(t *testing.T, s *Fixture)) {
 	t.Parallel()
 	type engine struct {
 		name string
 		url  func(testing.TB) string
 	}
-	all := []engine{{"sqlite", SQLiteURL}, {"postgres", PostgresURL}}
+	all := []engine{{"sqlite", SQLiteURL}, {"postgres", postgresURL}}
 	if testbed.Full() {
 		all = append(all, engine{"memory", memoryURL})
 	}

@@ -10,7 +10,10 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"
 )
 
@@ -21,9 +24,10 @@ type Cluster struct {
 	*pgtest.Server
 	err error // set if the server could not start
 
-	mu   sync.Mutex
-	idle []string           // names of databases available for reuse
-	open map[string]*sql.DB // the tests' direct connections, by database name
+	mu      sync.Mutex
+	idle    []string           // names of databases available for reuse
+	open    map[string]*sql.DB // the tests' direct connections, by database name
+	retired map[string]bool    // names of databases that must not be reused
 }
 
 var (
@@ -58,9 +62,30 @@ func PostgresURL(t testing.TB) string {
 	t.Cleanup(func() { // runs after the test's stores are closed
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.idle = append(c.idle, name)
+		if !c.retired[name] {
+			c.idle = append(c.idle, name)
+		}
 	})
 	return c.URL(name)
+}
+
+// SecondEngineURL is PostgresURL for a test that also runs on SQLite. It leaves the test to
+// "make test-extended", unless the package calls MainOnBothEngines.
+func SecondEngineURL(t testing.TB) string {
+	t.Helper()
+	if !alwaysOnBothEngines {
+		testbed.Extended(t)
+	}
+	return PostgresURL(t)
+}
+
+// retire keeps later tests from reusing the database at url, and returns its name.
+func (c *Cluster) retire(t testing.TB, url string) string {
+	name := Must[*pgx.ConnConfig](t)(pgx.ParseConfig(url)).Database
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.retired[name] = true
+	return name
 }
 
 func (c *Cluster) takeIdle() (name string) {
@@ -121,7 +146,7 @@ func (c *Cluster) MustExec(t testing.TB, text string) {
 }
 
 func newCluster() *Cluster {
-	c := &Cluster{open: map[string]*sql.DB{}}
+	c := &Cluster{open: map[string]*sql.DB{}, retired: map[string]bool{}}
 	if c.Server, c.err = pgtest.Start(); c.err == nil {
 		stopCluster, c.err = c.Stop, errors.Join(RequirePasswords(c.Server), c.createTemplate(context.Background()))
 	}

@@ -46,16 +46,30 @@ type Server struct {
 	RefuseLoopback bool
 	// BootID is that of the control plane's machine from the next start.
 	BootID string
+	// isOnlyReplica is set by ForEachServer, whose tests must add no replica.
+	isOnlyReplica bool
 
 	Anonymous, Admin, Viewer, Full, Booter, Enroll *client.Client
 	Secrets                                        []string // values that must not leak
 }
 
-// ForEachServer runs a test against a new control plane on each database engine.
+// ForEachServer runs a test against a new control plane on each database engine. See
+// SecondEngineURL for when PostgreSQL is left out.
 func ForEachServer(t *testing.T, f func(p *Server)) {
+	forEachServer(t, SecondEngineURL, func(p *Server) {
+		p.isOnlyReplica = true
+		f(p)
+	})
+}
+
+// ForEachServerWithReplicas is ForEachServer for a test that adds replicas. They need PostgreSQL, so
+// "make test" runs it there too.
+func ForEachServerWithReplicas(t *testing.T, f func(p *Server)) { forEachServer(t, PostgresURL, f) }
+
+func forEachServer(t *testing.T, postgresURL func(testing.TB) string, f func(p *Server)) {
 	t.Parallel()
 	t.Run("sqlite", func(t *testing.T) { t.Parallel(); f(NewServer(t, "")) })
-	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(NewServer(t, NewPostgresURL(t))) })
+	t.Run("postgres", func(t *testing.T) { t.Parallel(); f(NewServer(t, postgresURL(t))) })
 }
 
 // NewServer starts a control plane until the test ends. An empty storeURL selects SQLite.

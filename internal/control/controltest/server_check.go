@@ -62,6 +62,8 @@ func (p *Server) ExecBehindItsBack(statements string) {
 	driver, source := "pgx", p.StoreURL
 	if source == "" {
 		driver, source = "sqlite", db.SQLiteURI(filepath.Join(p.Dir, "muster.db"))+"?_pragma=busy_timeout(60000)"
+	} else {
+		ClusterOrSkip(p).retire(p, source) // the statements may change the schema
 	}
 	raw, err := sql.Open(driver, source)
 	p.OK(err)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -77,9 +76,7 @@ func (p *Server) CopyDatabase() (restore func()) {
 		return func() { p.OK(os.WriteFile(file, content, 0o600)) }
 	}
 	pg := ClusterOrSkip(p)
-	u, err := url.Parse(p.StoreURL)
-	p.OK(err)
-	name := strings.TrimPrefix(u.Path, "/")
+	name := pg.retire(p, p.StoreURL)
 	exec := func(format string) {
 		_, err := pg.Admin.Exec(fmt.Sprintf(format, name))
 		p.OK(err)
@@ -110,6 +107,9 @@ func (p *Server) EnterRecovery() {
 // replicaDir returns a new state directory that has the control plane's master key.
 func (p *Server) replicaDir() string {
 	p.Helper()
+	if p.isOnlyReplica {
+		p.Fatal("a test that adds a replica must use ForEachServerWithReplicas")
+	}
 	dir := p.TempDir()
 	key, err := os.ReadFile(filepath.Join(p.Dir, "master.key"))
 	p.OK(err)

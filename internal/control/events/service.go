@@ -4,7 +4,6 @@ package events
 
 import (
 	"cmp"
-	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"

@@ -6,4 +6,4 @@ import (
 	"muster.internal/internal/control/controltest"
 )
 
-func TestMain(m *testing.M) { controltest.Main(m) }
+func TestMain(m *testing.M) { controltest.MainOnBothEngines(m) }

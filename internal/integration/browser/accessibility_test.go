@@ -99,6 +99,7 @@ func (a auditor) overflows() (found []string) {
 
 // TestAccessibility audits one page of each URL pattern, and the main dialogs.
 func TestAccessibility(t *testing.T) {
+	testbed.Extended(t)
 	t.Parallel()
 	f := startFleet(t, 172, dev.Config{Demo: true})
 	a := newAuditor(t, f.openBrowser(t))

@@ -2,7 +2,6 @@ package cli_test
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -23,10 +22,6 @@ import (
 	"muster.internal/internal/proto/capture"
 	"muster.internal/internal/proto/dhcp"
 )
-
-var update = flag.Bool("update", false, "rewrite golden files")
-
-const uuidWeb1 = "4c4c4544-0043-5810-8032-b8c04f503533"
 
 // noon is the fixed current time of the tests.
 var noon = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)

@@ -26,14 +26,14 @@ func (listsOnly) MachineView(context.Context, string) (api.MachineDetail, error)
 
 func TestReviewOfASelectorReadsLists(t *testing.T) {
 	t.Parallel()
-	f := startRack(t, 1, 5)
+	f := startImportedRack(t, 1, 5)
 	f.WrapClient(func(c cmdutil.Fleet) cmdutil.Fleet { return listsOnly{c} })
 	f.Succeed("machine approve --selector rack=r1 --dry-run", "2 machines")
 }
 
-// startRack starts the simulated machines with these numbers, imports them into rack r1, and waits
+// startImportedRack starts the simulated machines with these numbers, imports them into rack r1, and waits
 // for their disk surveys. Machines 1, 5, 9 and so on are identical.
-func startRack(t *testing.T, numbers ...int) *clitest.Fleet {
+func startImportedRack(t *testing.T, numbers ...int) *clitest.Fleet {
 	f := clitest.Start(t, len(numbers), func(c *dev.Config) {
 		c.Hardware = func(n int) *sim.Machine { return sim.Hardware(numbers[n-1]) }
 	})
@@ -53,7 +53,7 @@ func TestApproveRackHowTo(t *testing.T) {
 	t.Parallel()
 	_, text, _ := strings.Cut(clitest.ReadPage(t, "how-to/add-many-machines.md").Text, "## Approve a rack")
 	text, _, _ = strings.Cut(text, "\n## ")
-	f := startRack(t, 1, 3, 4, 5, 9)
+	f := startImportedRack(t, 1, 3, 4, 5, 9)
 	dryRun := f.Type(clitest.ConsoleSteps(testbed.Page{Text: text})[0])
 	text = reviewDigest.ReplaceAllString(text, reviewDigest.FindString(dryRun)) // it differs with every boot
 	for _, step := range clitest.ConsoleSteps(testbed.Page{Text: text}) {
@@ -87,7 +87,7 @@ func (f staleApproval) ApproveSetup(ctx context.Context, uuid string, a api.Setu
 
 func TestBatchErasesOnlyWhatWasConfirmed(t *testing.T) {
 	t.Parallel()
-	f := startRack(t, 1, 3, 5, 9)
+	f := startImportedRack(t, 1, 3, 5, 9)
 	const rack = "machine approve --selector rack=r1"
 	var review approval.Review
 	if err := json.Unmarshal([]byte(f.Succeed(rack+" --dry-run -o json")), &review); err != nil {
@@ -128,7 +128,7 @@ func TestBatchErasesOnlyWhatWasConfirmed(t *testing.T) {
 
 func TestReviewOfTwelveMachinesFitsOneScreen(t *testing.T) {
 	t.Parallel()
-	f := startRack(t, 1, 5, 9, 13, 17, 21, 25, 29, 33, 37, 41, 45)
+	f := startImportedRack(t, 1, 5, 9, 13, 17, 21, 25, 29, 33, 37, 41, 45)
 	output := f.Succeed("machine approve --selector rack=r1 --hostname r1-n{01} --dry-run", "r1-n12 +SIM00045")
 	if strings.Count(output, "\n") > 24 || regexp.MustCompile(`.{121}`).MatchString(output) {
 		t.Errorf("the review does not fit 24 lines of 120 columns:\n%s", output)

@@ -4,8 +4,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"io/fs"
-	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -16,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/testbed"
 )
 
 // unknown stands for a word of a command that is computed.
@@ -191,20 +190,17 @@ func (f *commandFinder) isGroup(words []string) bool {
 // that system tests type. Other tests are left out, since they type wrong commands on purpose.
 func TestCommandsInSourceExist(t *testing.T) {
 	t.Parallel()
-	f, files, count := newCommandFinder(), os.DirFS("../../.."), 0
-	err := fs.WalkDir(files, ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if entry.IsDir() && slices.Contains([]string{".git", "bin", "dist", "muster-dev", "node_modules"}, entry.Name()) {
-			return fs.SkipDir
-		}
+	const root = "../../.."
+	f, count := newCommandFinder(), 0
+	for _, name := range testbed.SourceFiles(t, root) {
 		isGo := path.Ext(name) == ".go"
-		if !entry.Type().IsRegular() || !isGo && !otherText.MatchString(name) ||
-			strings.HasSuffix(name, "_test.go") && !systemTest.MatchString(name) {
-			return nil
+		if !isGo && !otherText.MatchString(name) {
+			continue
 		}
-		text, err := fs.ReadFile(files, name)
+		if strings.HasSuffix(name, "_test.go") && !systemTest.MatchString(name) {
+			continue
+		}
+		text := []byte(clitest.ReadText(t, path.Join(root, name)))
 		if isGo && strings.HasPrefix(name, "internal/domain/") {
 			text = advice.ReplaceAll(text, []byte("${1}muster $2"))
 		}
@@ -217,10 +213,9 @@ func TestCommandsInSourceExist(t *testing.T) {
 		for _, message := range f.wrong() {
 			t.Errorf("%s: %s", name, message)
 		}
-		return err
-	})
-	if err != nil || count < 1000 {
-		t.Errorf("found %d commands: %v", count, err)
+	}
+	if count < 1000 {
+		t.Errorf("found only %d commands", count)
 	}
 }
 

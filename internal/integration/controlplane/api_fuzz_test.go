@@ -61,7 +61,7 @@ func TestFuzzAPI(t *testing.T) {
 		})
 		t.Run(fmt.Sprint(seed, "/postgres"), func(t *testing.T) {
 			t.Parallel()
-			newAPIFuzzer(NewServer(t, NewPostgresURL(t), withIdleProviders), seed, 1).run(perOperation)
+			newAPIFuzzer(NewServer(t, SecondEngineURL(t), withIdleProviders), seed, 1).run(perOperation)
 		})
 	}
 }

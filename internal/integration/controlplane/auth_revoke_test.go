@@ -24,7 +24,7 @@ import (
 // Revoking a key or removing an operator ends its open requests with an authentication
 // error, also at another replica.
 func TestRevocationEndsOpenRequests(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		at := map[string]*Server{"here": p}
 		if p.StoreURL != "" {
 			at["there"] = p.Replica()

@@ -85,7 +85,7 @@ func TestClockThatStartsBehindIsCorrected(t *testing.T) {
 }
 
 func TestNodeClockSkewIsReported(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		h := p.NewAgent(1)
 		for _, c := range []struct {
 			skew time.Duration

@@ -14,6 +14,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/testbed"
 )
 
 // A client that resumes from its last event receives every change once and in order,
@@ -24,6 +25,7 @@ func TestEventsSurviveKills(t *testing.T) {
 		t.Run(engine, func(t *testing.T) {
 			store := ""
 			if engine == "postgres" {
+				testbed.Extended(t)
 				store = NewPostgresURL(t)
 			}
 			followKilled(t, t.TempDir(), store)

@@ -26,7 +26,11 @@ import (
 func inspectSources(t *testing.T, fset *token.FileSet, visit func(ast.Node), patterns ...string) {
 	t.Helper()
 	for _, pattern := range patterns {
-		for _, name := range Must[[]string](t)(filepath.Glob(pattern)) {
+		names := Must[[]string](t)(filepath.Glob(pattern))
+		if len(names) == 0 {
+			t.Fatalf("no file matches %s", pattern)
+		}
+		for _, name := range names {
 			if !strings.HasSuffix(name, "_test.go") {
 				ast.Inspect(Must[*ast.File](t)(parser.ParseFile(fset, name, nil, 0)), func(n ast.Node) bool { visit(n); return true })
 			}

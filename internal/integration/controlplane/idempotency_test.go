@@ -77,7 +77,7 @@ func TestIdempotencyKeyReplaysResponse(t *testing.T) {
 }
 
 func TestConcurrentDuplicatesExecuteOnce(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		clients := []*client.Client{p.Admin}
 		if p.StoreURL != "" {
 			clients = append(clients, p.Replica().Admin)

@@ -47,7 +47,7 @@ func wantCADependents(p *Server, want map[string]int) {
 }
 
 func TestCARotation(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx := p.Context()
 		p.AddBootImage()
 		agent, oldCA, oldFingerprint := p.NewAgent(1), p.Control.CA(), p.Control.Fingerprint()

@@ -132,7 +132,7 @@ func TestFailedVersionIsRolledBack(t *testing.T) {
 // Two operators pause and undo a rollout at once while the planner advances it. In
 // either order, the undo takes effect exactly once.
 func TestTwoOperatorsControlOneRollout(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		f, _ := newAppFleet(p)
 		operators := []*client.Client{p.Admin, p.Full}
 		if p.StoreURL != "" {

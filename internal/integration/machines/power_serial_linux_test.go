@@ -58,7 +58,7 @@ func (r *serialReader) expectEnd(p *Server, code api.Code, text string) {
 }
 
 func TestSerialConsole(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx, machine := p.Context(), ipmisim.AddMachine(p, p.Admin, "web1")
 		const typed = "typed-root-password"
 		p.AddSecrets(typed, strings.ToUpper(typed))

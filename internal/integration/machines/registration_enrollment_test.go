@@ -172,5 +172,5 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 // would wait for the other tests' goroutines, until the last callers time out.
 func forEachEngineAlone(t *testing.T, f func(p *Server)) {
 	t.Run("sqlite", func(t *testing.T) { f(NewServer(t, "")) })
-	t.Run("postgres", func(t *testing.T) { f(NewServer(t, NewPostgresURL(t))) })
+	t.Run("postgres", func(t *testing.T) { f(NewServer(t, SecondEngineURL(t))) })
 }

@@ -34,7 +34,7 @@ func placeGuest(p *Server, h *Agent) int64 {
 
 // The operator's stream reaches another replica than the input and the agent.
 func TestGuestConsole(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx, cancel := context.WithTimeout(p.Context(), testbed.Patience)
 		defer cancel()
 		const typed, printed = "typed-root-password", "printed-by-the-guest"

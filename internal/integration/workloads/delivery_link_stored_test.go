@@ -12,7 +12,7 @@ import (
 )
 
 func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx, h, other := p.Context(), p.NewAgent(1), p.NewAgent(2)
 		p.Declare(h.Node, "a")
 		machine := p.NewBareMachine(1)

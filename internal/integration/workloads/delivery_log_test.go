@@ -29,7 +29,7 @@ func awaitGone(h *Agent, p *Server, r *LogReader) {
 }
 
 func TestLogStream(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		h := NewLogAgent(p)
 		r := h.OpenLog(p, p.OtherReplica().As(AdminCaller))
 		if q := r.Request; !slices.Equal(q.Sources, []resource.Ref{"service:web.service"}) || q.Tail != api.DefaultLogTail || !q.Follow {

@@ -19,7 +19,7 @@ import (
 )
 
 func TestZoneIsDeliveredAsDifferences(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		ctx := p.Context()
 		p.AddBootImage()
 		server, other := p.NewAgent(1), p.NewAgent(2)

@@ -113,7 +113,7 @@ func TestSetTarget(t *testing.T) {
 // TestTargetRace checks that exactly one of two sibling blueprints becomes the target,
 // and that the other leaves no rows.
 func TestTargetRace(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
 		nodes := TwoNodes(t, s)
 		other := s // only PostgreSQL supports several processes

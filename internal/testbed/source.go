@@ -1,0 +1,62 @@
+package testbed
+
+import (
+	"io/fs"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// ignoredDirectories hold what the Makefile and npm write.
+var ignoredDirectories = []string{"bin", "dist", "muster-dev", "muster-lab", "node_modules"}
+
+// SourceFiles returns the paths of the repository's regular files, relative to its root and with
+// forward slashes. It leaves out the root's hidden entries and build output.
+//
+// Go's test cache then runs the test again when one of the files changes. So a test whose
+// subprocess reads the sources should call it too.
+func SourceFiles(t testing.TB, root string) []string {
+	t.Helper()
+	var files []string
+	for _, top := range listRoot(t, root) {
+		files = append(files, filesBelow(t, root, top)...)
+	}
+	return files
+}
+
+// listRoot returns the names in the repository's root directory, except hidden ones.
+//
+// Another process lists them. If the test did, its cached result would depend on the modification
+// time of every entry, and so be lost with each git command or build.
+func listRoot(t testing.TB, root string) []string {
+	t.Helper()
+	out, err := exec.Command("ls", "-1", root).Output()
+	if err != nil {
+		t.Fatalf("listing %s: %v", root, err)
+	}
+	names := strings.Split(strings.TrimSpace(string(out)), "\n")
+	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(ignoredDirectories, name) })
+}
+
+// filesBelow returns the regular files at or below top, which is relative to root.
+func filesBelow(t testing.TB, root, top string) (files []string) {
+	t.Helper()
+	err := fs.WalkDir(os.DirFS(root), top, func(name string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if entry.Name() == "node_modules" {
+			return fs.SkipDir
+		}
+		if entry.Type().IsRegular() {
+			files = append(files, name)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
