@@ -2,14 +2,12 @@ package module_test
 
 import (
 	"encoding/json"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
-	"muster.internal/internal/domain/inventory"
 )
 
 const expandRef = `
@@ -144,28 +142,6 @@ moves: fly
 	want := []string{"m:4 resources[0].directory.owner", "m:5 resources[1]", "m:8 resources[2].container.image", "m:9 resources[2].container.env", "m:11 moves"}
 	if !slices.Equal(got, want) {
 		t.Error(err)
-	}
-}
-
-// NeedNames matches the fields of a profile.
-func TestNeedNames(t *testing.T) {
-	var names []string
-	for f := range reflect.TypeFor[inventory.Profile]().Fields() {
-		if f.Type.Kind() == reflect.Pointer || f.Type.Kind() == reflect.Map {
-			continue // not a simple value
-		}
-		if f.Tag.Get("json") == "-" {
-			continue // not sent to the control plane
-		}
-		if strings.HasPrefix(f.Name, "Overlay") {
-			continue // a key, not a feature
-		}
-		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	if !slices.Equal(names, module.NeedNames) {
-		t.Errorf("a profile has %v, a module can need %v", names, module.NeedNames)
 	}
 }
 

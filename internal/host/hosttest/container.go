@@ -59,7 +59,7 @@ func Overlay(t *testing.T, from string) string {
 }
 
 // InContainer boots a cached Debian with systemd in a container, and runs one test of
-// this binary inside. The test's package must be directly below internal/host/driver.
+// this binary inside.
 func InContainer(t *testing.T, name, packages, test string) {
 	RequirePrograms(t, "systemd-nspawn")
 	root, shared := Debian(t, "bookworm", name, packages), t.TempDir()
@@ -76,7 +76,7 @@ func InContainer(t *testing.T, name, packages, test string) {
 	if out, err := exec.Command("cp", program, filepath.Join(shared, "test")).CombinedOutput(); err != nil {
 		t.Fatalf("%s", out)
 	}
-	boot := exec.Command("../../../../scripts/nspawn", "-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
+	boot := exec.Command(filepath.Join(repositoryRoot(t), "scripts/nspawn"), "-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
 		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind="+shared+":/shared", "--bind-ro="+shared+"/inside.service:/etc/systemd/system/inside.service", "systemd.wants=inside.service")
 	response := &bytes.Buffer{}
 	boot.Stdout, boot.Stderr = response, response
@@ -90,4 +90,20 @@ func InContainer(t *testing.T, name, packages, test string) {
 	if strings.TrimSpace(string(status)) != "0" || !strings.Contains(string(log), "--- PASS: "+test) {
 		t.Fatalf("%v, %v, status %q\n%s", err, e, status, response)
 	}
+}
+
+// repositoryRoot returns the nearest directory at or above the test's own that has a go.mod.
+func repositoryRoot(t *testing.T) string {
+	t.Helper()
+	dir, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ; dir != "/"; dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
+			return dir
+		}
+	}
+	t.Fatal("no directory above the test has a go.mod")
+	return ""
 }

@@ -377,3 +377,27 @@ func TestUnwritablePaths(t *testing.T) {
 		t.Errorf("left: %v", left)
 	}
 }
+
+// A file that has grown since its size was read is hashed only up to that size.
+func TestHashStopsAtSize(t *testing.T) {
+	p, dir := newTestPathDriver(t)
+	file := filepath.Join(dir, "a")
+	if err := os.WriteFile(file, []byte("grown"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"", "gro"} {
+		if got, err := p.hashFile(unix.AT_FDCWD, file, int64(len(want))); got != resource.Hash(want) {
+			t.Errorf("%q: %s, %v", want, got, err)
+		}
+	}
+}
+
+// An owner's name may start with a digit, and may share its ID with another name.
+func TestUnusualOwnerNames(t *testing.T) {
+	p, dir := newTestPathDriver(t)
+	f := ownFile(filepath.Join(dir, "a"), "")
+	f.Owner = "2nd-name"
+	p.users.Rows[f.Owner] = []string{f.Owner, "x", fmt.Sprint(os.Getuid()), "0"}
+	p.declared = map[string]*resource.Resource{f.Path: {File: f}}
+	mustPutFile(t, p, f, "x")
+}

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"muster.internal/internal/host/driver/packages/packagetest"
 )
 
 // replayApk is a fake apk that accepts only the recorded commands, in order.
@@ -48,12 +50,12 @@ func TestApkAsRecorded(t *testing.T) {
 			}
 			t.Setenv("PATH", root)
 			p := &Driver{name: "apk", root: root}
-			mustInstall(t, p, "tool", "")
-			mustInstall(t, p, "tool", "1.0-r0")
-			expectInstallError(t, p, "no-such", "", "no-such (no such package)")
+			packagetest.MustInstall(t, p, "tool", "")
+			packagetest.MustInstall(t, p, "tool", "1.0-r0")
+			packagetest.ExpectInstallError(t, p, "no-such", "", "no-such (no such package)")
 			p.refreshed = false
-			expectInstallError(t, p, "tool", "3.0-r0", "tool=3.0-r0")
-			expectInstallError(t, p, "tool", "", "the package manager is locked")
+			packagetest.ExpectInstallError(t, p, "tool", "3.0-r0", "tool=3.0-r0")
+			packagetest.ExpectInstallError(t, p, "tool", "", "the package manager is locked")
 		})
 	}
 }

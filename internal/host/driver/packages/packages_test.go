@@ -1,7 +1,6 @@
 package packages
 
 import (
-	"crypto/sha256"
 	"fmt"
 	"os"
 	"os/exec"
@@ -14,8 +13,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/packages/packagetest"
 	"muster.internal/internal/host/hosttest"
-	"muster.internal/internal/host/tool"
 )
 
 func TestParseDpkg(t *testing.T) {
@@ -90,121 +89,42 @@ func FuzzParseDpkg(f *testing.F) {
 	})
 }
 
-// newAptFixture sets up Debian's tools with an empty root directory and a local
-// repository.
+// newAptFixture returns a driver for a new packagetest.NewAptRoot, and that root directory.
 func newAptFixture(t *testing.T) (*Driver, string) {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("dpkg requires root")
-	}
-	hosttest.RequirePrograms(t, "apt-get", "dpkg-deb")
-	root := t.TempDir()
-	for _, dir := range []string{"var/lib/dpkg/updates", "var/lib/dpkg/info", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "repo", "run", "usr", "tmp"} {
-		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	files := map[string]string{
-		"var/lib/dpkg/status":  "Package: dpkg\nStatus: install ok installed\nArchitecture: amd64\nVersion: 1\nMaintainer: nobody\nDescription: sets the native architecture\n",
-		"etc/apt/sources.list": "deb [trusted=yes] file:" + root + "/repo ./\n",
-		"apt.conf": fmt.Sprintf("Dir %q;\nDir::State::status %q;\nDPkg::Options:: \"--root=%s\";\nDPkg::Options:: \"--force-script-chrootless\";\nDPkg::Options:: \"--log=/dev/null\";\nDPkg::Options:: \"--force-unsafe-io\";\nAPT::Sandbox::User \"root\";\nAPT::Architecture \"amd64\";\n"+
-			"Dir::Bin::Methods \"/usr/lib/apt/methods\";\nDir::Bin::dpkg \"/usr/bin/dpkg\";\nDPkg::Path \"%s\";\n", root, root+"/var/lib/dpkg/status", root, tool.Path),
-	}
-	for name, text := range files {
-		if err := os.WriteFile(filepath.Join(root, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	p := &Driver{name: "apt", root: root, environment: []string{"APT_CONFIG=" + root + "/apt.conf", "DPKG_ROOT=" + root}}
-	return p, root
-}
-
-// offerPackages builds packages and replaces the repository's index with them.
-func offerPackages(t *testing.T, root string, controls ...string) {
-	t.Helper()
-	index := &strings.Builder{}
-	for i, control := range controls {
-		tree := t.TempDir()
-		control, script, _ := strings.Cut(control, "\n#!")
-		control = "Maintainer: nobody <nobody@example.invalid>\nDescription: a test\nArchitecture: all\n" + control + "\n"
-		os.MkdirAll(filepath.Join(tree, "DEBIAN"), 0o755)
-		os.WriteFile(filepath.Join(tree, "DEBIAN", "control"), []byte(control), 0o644)
-		if script != "" {
-			os.WriteFile(filepath.Join(tree, "DEBIAN", "postinst"), []byte("#!"+script), 0o755)
-		}
-		os.MkdirAll(filepath.Join(tree, "etc"), 0o755)
-		_, name, _ := strings.Cut(control, "Package: ")
-		conffile := "/etc/" + strings.Fields(name)[0] + ".conf"
-		os.WriteFile(filepath.Join(tree, conffile), []byte(control), 0o644)
-		os.WriteFile(filepath.Join(tree, "DEBIAN", "conffiles"), []byte(conffile+"\n"), 0o644)
-		deb := filepath.Join(root, "repo", fmt.Sprintf("%d-%x.deb", i, sha256.Sum256([]byte(control)))[:20]+".deb")
-		if out, err := exec.Command("dpkg-deb", "-Znone", "--root-owner-group", "-b", tree, deb).CombinedOutput(); err != nil {
-			t.Fatalf("%s", out)
-		}
-		b, err := os.ReadFile(deb)
-		if err != nil {
-			t.Fatal(err)
-		}
-		fmt.Fprintf(index, "%sFilename: ./%s\nSize: %d\nSHA256: %x\n\n", control, filepath.Base(deb), len(b), sha256.Sum256(b))
-	}
-	if err := os.WriteFile(filepath.Join(root, "repo", "Packages"), []byte(index.String()), 0o644); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func mustInstall(t *testing.T, p *Driver, name, version string) {
-	t.Helper()
-	if err := p.Install(&resource.Package{Name: name, Version: version}); err != nil {
-		t.Fatal(err)
-	}
-	current, err := p.Read(name)
-	if err != nil || current[resource.FieldType] != "installed" || version != "" && current[resource.FieldVersion] != version {
-		t.Errorf("%s: %v, %v", name, current, err)
-	}
-}
-
-func expectInstallError(t *testing.T, p *Driver, name, version string, words ...string) {
-	t.Helper()
-	err := p.Install(&resource.Package{Name: name, Version: version})
-	if err == nil {
-		t.Fatalf("%s %s was installed", name, version)
-	}
-	for _, w := range words {
-		if !strings.Contains(err.Error(), w) {
-			t.Errorf("%q is not in: %v", w, err)
-		}
-	}
+	root, environment := packagetest.NewAptRoot(t)
+	return &Driver{name: "apt", root: root, environment: environment}, root
 }
 
 func TestApt(t *testing.T) {
 	t.Parallel()
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
 	if current, err := p.Read("tool"); current != nil || err != nil {
 		t.Fatal(current, err)
 	}
-	mustInstall(t, p, "tool", "") // the package lists are still empty
+	packagetest.MustInstall(t, p, "tool", "") // the package lists are still empty
 	if current, _ := p.Read("tool:all"); current[resource.FieldVersion] != "2.0" {
 		t.Error(current)
 	}
-	mustInstall(t, p, "tool", "1.0")
+	packagetest.MustInstall(t, p, "tool", "1.0")
 	// A locally modified file is kept without a prompt.
 	conf := filepath.Join(root, "etc", "tool.conf")
 	if err := os.WriteFile(conf, []byte("mine\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	offerPackages(t, root, "Package: tool\nVersion: 3.0", "Package: rival\nVersion: 1\nConflicts: tool", "Package: real\nVersion: 1\nProvides: virtual",
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 3.0", "Package: rival\nVersion: 1\nConflicts: tool", "Package: real\nVersion: 1\nProvides: virtual",
 		"Package: asks\nVersion: 1\n#!/bin/sh\nread answer && exit 7\n[ \"$DEBIAN_FRONTEND\" = noninteractive ]\n", "Package: fails\nVersion: 1\n#!/bin/sh\nexit 9\n")
 	p.refreshed = false
-	mustInstall(t, p, "tool", "3.0")
+	packagetest.MustInstall(t, p, "tool", "3.0")
 	if b, _ := os.ReadFile(conf); string(b) != "mine\n" {
 		t.Errorf("%s", b)
 	}
-	mustInstall(t, p, "asks", "")
-	expectInstallError(t, p, "rival", "", "remove")
-	expectInstallError(t, p, "virtual", "", "virtual package")
-	expectInstallError(t, p, "nowhere", "", "cannot install nowhere: the package index has no package")
-	expectInstallError(t, p, "fails", "", "fails")
+	packagetest.MustInstall(t, p, "asks", "")
+	packagetest.ExpectInstallError(t, p, "rival", "", "remove")
+	packagetest.ExpectInstallError(t, p, "virtual", "", "virtual package")
+	packagetest.ExpectInstallError(t, p, "nowhere", "", "cannot install nowhere: the package index has no package")
+	packagetest.ExpectInstallError(t, p, "fails", "", "fails")
 	if current, err := p.Read("fails"); current != nil || err != nil {
 		t.Errorf("a failed package reads as %v, %v", current, err)
 	}
@@ -214,9 +134,9 @@ func TestAptReplacesOnlyNamedPackages(t *testing.T) {
 	t.Parallel()
 	p, root := newAptFixture(t)
 	const daemon = "\nVersion: 1\nProvides: time-daemon\nConflicts: time-daemon"
-	offerPackages(t, root, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: addon\nVersion: 1\nDepends: timesyncd", "Package: bystander\nVersion: 1")
-	mustInstall(t, p, "addon", "")
-	mustInstall(t, p, "bystander", "")
+	packagetest.OfferDebs(t, root, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: addon\nVersion: 1\nDepends: timesyncd", "Package: bystander\nVersion: 1")
+	packagetest.MustInstall(t, p, "addon", "")
+	packagetest.MustInstall(t, p, "bystander", "")
 	installed := func() (names []string) {
 		for _, name := range []string{"timesyncd", "addon", "bystander", "chrony"} {
 			if state, _ := p.Read(name); state != nil {
@@ -246,7 +166,7 @@ func TestAptReplacesOnlyNamedPackages(t *testing.T) {
 func TestAptReportsFailedIndexRefresh(t *testing.T) {
 	t.Parallel()
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1")
 	for name, text := range map[string]string{
 		"etc/apt/sources.list":       "deb [trusted=yes] http://127.0.0.1:1/debian ./\ndeb [trusted=yes] file:" + root + "/repo ./\n",
 		"etc/apt/apt.conf.d/retries": "Acquire::Retries \"0\";\nAcquire::http::Proxy \"DIRECT\";\n",
@@ -255,15 +175,15 @@ func TestAptReportsFailedIndexRefresh(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	mustInstall(t, p, "tool", "") // from the repository that works
-	expectInstallError(t, p, "chrony", "", "refreshing the package index failed", "Failed to fetch http://127.0.0.1:1/debian")
+	packagetest.MustInstall(t, p, "tool", "") // from the repository that works
+	packagetest.ExpectInstallError(t, p, "chrony", "", "refreshing the package index failed", "Failed to fetch http://127.0.0.1:1/debian")
 }
 
 func TestAptHeldPackage(t *testing.T) {
 	t.Parallel()
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
-	mustInstall(t, p, "tool", "1.0")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1.0", "Package: tool\nVersion: 2.0")
+	packagetest.MustInstall(t, p, "tool", "1.0")
 	hold := exec.Command("dpkg", "--root="+root, "--set-selections")
 	hold.Stdin = strings.NewReader("tool hold\n")
 	if out, err := hold.CombinedOutput(); err != nil {
@@ -273,15 +193,15 @@ func TestAptHeldPackage(t *testing.T) {
 	if current, err := p.Read("tool"); err != nil || current[resource.FieldVersion] != "1.0" {
 		t.Errorf("a held package reads as %v, %v", current, err)
 	}
-	expectInstallError(t, p, "tool", "2.0", "Held packages")
+	packagetest.ExpectInstallError(t, p, "tool", "2.0", "Held packages")
 }
 
 // A killed dpkg leaves pending updates behind.
 func TestAptInterrupted(t *testing.T) {
 	t.Parallel()
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1.0", "Package: other\nVersion: 1.0")
-	mustInstall(t, p, "tool", "")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1.0", "Package: other\nVersion: 1.0")
+	packagetest.MustInstall(t, p, "tool", "")
 	status, err := os.ReadFile(filepath.Join(root, "var/lib/dpkg/status"))
 	if err != nil {
 		t.Fatal(err)
@@ -290,7 +210,7 @@ func TestAptInterrupted(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(root, "var/lib/dpkg/updates/0000"), []byte(half), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	mustInstall(t, p, "other", "")
+	packagetest.MustInstall(t, p, "other", "")
 	if current, _ := p.Read("tool"); current == nil {
 		t.Error("the interrupted run was not completed")
 	}
@@ -298,8 +218,8 @@ func TestAptInterrupted(t *testing.T) {
 
 func TestAptLocked(t *testing.T) {
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1.0")
-	mustInstall(t, p, "tool", "")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1.0")
+	packagetest.MustInstall(t, p, "tool", "")
 	// Another process must hold the lock, since a process never waits for its own.
 	hosttest.RequirePrograms(t, "python3")
 	lock := filepath.Join(root, "var/lib/dpkg/lock-frontend")
@@ -315,13 +235,13 @@ func TestAptLocked(t *testing.T) {
 	quick.install = slices.Concat(saved.install, []string{"-o", "DPkg::Lock::Timeout=0"})
 	managers["apt"] = &quick
 	defer func() { managers["apt"] = saved }()
-	expectInstallError(t, p, "tool", "", fmt.Sprintf("locked by process %d (python3)", holder.Process.Pid))
+	packagetest.ExpectInstallError(t, p, "tool", "", fmt.Sprintf("locked by process %d (python3)", holder.Process.Pid))
 	go func() {
 		time.Sleep(lockRetryDelay / 2)
 		in.Close()
 	}()
 	p.wait = time.Minute
-	mustInstall(t, p, "tool", "")
+	packagetest.MustInstall(t, p, "tool", "")
 	holder.Wait()
 }
 
@@ -346,5 +266,17 @@ func TestPackageManagerUsesProxy(t *testing.T) {
 	out, err := new(Driver).run(new(manager), []string{"sh", "-c", `echo "$http_proxy $no_proxy"`})
 	if want := "http://u:xxxxx@proxy.example:3128 a.example,b.example,localhost,127.0.0.1\n"; out != want || err != nil {
 		t.Errorf("%q, %v; want %q", out, err, want)
+	}
+}
+
+func TestSummarize(t *testing.T) {
+	for out, want := range map[string]string{
+		"Reading package lists...\nSetting up a (1) ...\ndpkg: error processing package a (--configure):\n script returned 9\nErrors were encountered while processing:\n a\nE: dpkg failed\n": "dpkg: error processing package a (--configure): script returned 9",
+		"Some packages could not be installed.\n\nThe following packages have unmet dependencies:\n a : Depends: b (= 1)\nE: Unable to correct problems\n":                                     "unmet dependencies: a : Depends: b (= 1)",
+		"E: " + strings.Repeat("x", 500): strings.Repeat("x", 200) + "…",
+	} {
+		if got := summarize(out); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

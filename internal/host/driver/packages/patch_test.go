@@ -14,13 +14,15 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/packages/packagetest"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/testbed"
 )
 
 // A patchHost carries out the instructions of one rollout.
 type patchHost struct {
-	*packageHost
+	*testing.T
+	packages    *Driver
 	instruction api.PatchInstruction
 	declaration resource.Declaration
 	image       string
@@ -28,7 +30,7 @@ type patchHost struct {
 }
 
 func newPatchHost(t *testing.T, p *Driver) *patchHost {
-	return &patchHost{packageHost: newPackageHost(t, p), instruction: api.PatchInstruction{Rollout: "first"}}
+	return &patchHost{T: t, packages: p, instruction: api.PatchInstruction{Rollout: "first"}}
 }
 
 // newAptPatchHost returns a host with these packages installed, whose only source is a security archive on a web server.
@@ -45,12 +47,12 @@ func newAptPatchHost(t *testing.T, controls ...string) *patchHost {
 		files.ServeHTTP(w, r)
 	}))
 	t.Cleanup(mirror.Close)
-	writeBelow(t, root, map[string]string{
+	packagetest.WriteBelow(t, root, map[string]string{
 		"etc/apt/sources.list":      "deb [trusted=yes] " + mirror.URL + " ./\n",
 		"etc/apt/apt.conf.d/direct": "Acquire::http::Proxy \"DIRECT\";\nAcquire::Retries \"0\";\n",
 	})
 	h.offer(controls...)
-	mustRefresh(t, p)
+	packagetest.MustRefresh(t, p)
 	if out, err := p.run(managers["apt"], append(managers["apt"].installCommand(packageRule{}), "?not(?installed)")); err != nil {
 		t.Fatal(err, out)
 	}
@@ -60,9 +62,14 @@ func newAptPatchHost(t *testing.T, controls ...string) *patchHost {
 // offer replaces the packages of the security archive.
 func (h *patchHost) offer(controls ...string) {
 	hosttest.Sh(h.T, "rm -f "+h.packages.root+"/repo/*")
-	offerPackages(h.T, h.packages.root, controls...)
+	packagetest.OfferDebs(h.T, h.packages.root, controls...)
 	hosttest.Sh(h.T, "cd "+h.packages.root+"/repo && "+
 		`printf 'Label: Debian-Security\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n %s %s Packages\n' $(sha256sum <Packages | cut -c-64) $(wc -c <Packages) >Release`)
+}
+
+func (h *patchHost) expectPackages(want string) {
+	h.Helper()
+	packagetest.ExpectInstalled(h.T, h.packages, want)
 }
 
 func (h *patchHost) pin(name, version string) {
@@ -137,7 +144,7 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 
 	// The mirror moves on, the system's lists follow, and then it goes down.
 	h.offer(deb("lib", "3"), deb("meta", "3"))
-	mustRefresh(t, h.packages)
+	packagetest.MustRefresh(t, h.packages)
 	h.mirrorDown.Store(true)
 	for range 2 {
 		if r := h.complete("lib=2 meta=2 muster-host=1 needs-pinned=1 new=1 pinned=1"); r.Updates != 2 || r.Reboot != "/run/reboot-required exists" {
@@ -210,7 +217,7 @@ func TestAptPatchFailuresAndRetries(t *testing.T) {
 	h.fail(api.PatchPrepare, "503", "check the node's gateway, resolver and mirror")
 	h.mirrorDown.Store(false)
 
-	writeBelow(t, root, map[string]string{"crash": ""})
+	packagetest.WriteBelow(t, root, map[string]string{"crash": ""})
 	h.succeed(api.PatchPrepare)
 	h.fail(api.PatchInstall, "dpkg did not finish", "the next attempt completes")
 
@@ -289,20 +296,20 @@ func offerFixes(t *testing.T, specs ...string) {
 		head, rest, _ := strings.Cut(spec, "\n")
 		name, version, _ := strings.Cut(head, " ")
 		tags, script, _ := strings.Cut(rest, "%post")
-		writeBelow(t, "/opt", map[string]string{"spec": fmt.Sprintf("Name: %s\nVersion: %s\nRelease: 1\nSummary: a test\nLicense: none\nBuildArch: noarch\n%s\n%%description\na test\n"+
+		packagetest.WriteBelow(t, "/opt", map[string]string{"spec": fmt.Sprintf("Name: %s\nVersion: %s\nRelease: 1\nSummary: a test\nLicense: none\nBuildArch: noarch\n%s\n%%description\na test\n"+
 			"%%install\nmkdir -p %%buildroot/etc/opt\necho %[2]s >%%buildroot/etc/opt/%[1]s.conf\n%%files\n%%config /etc/opt/%[1]s.conf\n%%post -p <lua>\n%[4]s\n", name, version, tags, script)})
 		hosttest.Sh(t, "rpmbuild -bb --define '_topdir /opt/build' --define '_rpmdir /opt/repo' /opt/spec")
 		if name != "plain" {
 			advisory += fmt.Sprintf(`<package name=%q version=%q release="1" arch="noarch"/>`, name, version)
 		}
 	}
-	writeBelow(t, "/opt", map[string]string{"updateinfo.xml": advisory + "</collection></pkglist></update></updates>"})
+	packagetest.WriteBelow(t, "/opt", map[string]string{"updateinfo.xml": advisory + "</collection></pkglist></update></updates>"})
 	hosttest.Sh(t, "createrepo_c -q /opt/repo && modifyrepo_c /opt/updateinfo.xml /opt/repo/repodata")
 }
 
 func testDnfPatch(t *testing.T) {
 	h := newPatchHost(t, &Driver{name: "dnf", root: "/"})
-	writeBelow(t, "/run", map[string]string{"systemd/container": ""}) // hides this machine's kernels
+	packagetest.WriteBelow(t, "/run", map[string]string{"systemd/container": ""}) // hides this machine's kernels
 	files := http.FileServer(http.Dir("/opt/repo"))
 	mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h.mirrorDown.Load() {
@@ -312,7 +319,9 @@ func testDnfPatch(t *testing.T) {
 	}))
 	defer mirror.Close()
 	repo := "[test]\nname=test\nbaseurl=" + mirror.URL + "\nproxy=_none_\ngpgcheck=0\nskip_if_unavailable=True\n"
-	configure := func(more string) { writeBelow(t, "/etc/yum.repos.d", map[string]string{"test.repo": repo + more}) }
+	configure := func(more string) {
+		packagetest.WriteBelow(t, "/etc/yum.repos.d", map[string]string{"test.repo": repo + more})
+	}
 	configure("")
 	offerFixes(t, "lib 1", "plain 1", "pinned 1", "user 1")
 	hosttest.Sh(t, "rpm -i /opt/repo/noarch/*.rpm && echo mine >/etc/opt/lib.conf")
@@ -336,7 +345,7 @@ func testDnfPatch(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	offerFixes(t, "lib 3\nObsoletes: plain")
-	mustRefresh(t, h.packages)
+	packagetest.MustRefresh(t, h.packages)
 	h.mirrorDown.Store(true)
 	h.complete("lib=2-1 new=1-1 pinned=1-1 plain=1-1 user=1-1")
 	h.succeed(api.PatchInstall)

@@ -14,28 +14,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/internal/host/driver/packages/packagetest"
 	"muster.internal/internal/host/hosttest"
 )
-
-func writeBelow(t *testing.T, root string, files map[string]string) {
-	t.Helper()
-	for name, text := range files {
-		path := filepath.Join(root, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
-func mustRefresh(t *testing.T, p *Driver) {
-	t.Helper()
-	if err := p.Refresh(); err != nil {
-		t.Fatal(err)
-	}
-}
 
 func TestCollectWithApt(t *testing.T) {
 	t.Parallel()
@@ -44,9 +25,9 @@ func TestCollectWithApt(t *testing.T) {
 		t.Errorf("without lists: %+v", s)
 	}
 	const library = "Package: libdemo\nSource: demo\nVersion: "
-	offerPackages(t, root, library+"1:1.0-1", "Package: held\nVersion: 1", "Package: meta\nVersion: 1", "Package: mapper\nSource: lvm (2.03)\nVersion: 1.02")
+	packagetest.OfferDebs(t, root, library+"1:1.0-1", "Package: held\nVersion: 1", "Package: meta\nVersion: 1", "Package: mapper\nSource: lvm (2.03)\nVersion: 1.02")
 	for _, name := range []string{"libdemo", "held", "meta", "mapper"} {
-		mustInstall(t, p, name, "")
+		packagetest.MustInstall(t, p, name, "")
 	}
 	hosttest.Sh(t, "echo held hold | dpkg --root="+root+" --set-selections")
 	if s := p.Collect(); !s.UpdatesChecked || s.SecuritySource || s.RefreshedAt.IsZero() || len(s.Updates) > 0 {
@@ -54,13 +35,13 @@ func TestCollectWithApt(t *testing.T) {
 	}
 
 	// The release supersedes the fix of libdemo, and meta's installed version is itself a fix.
-	offerPackages(t, root, library+"1:1.0-2", "Package: meta\nVersion: 1", "Package: held\nVersion: 2")
+	packagetest.OfferDebs(t, root, library+"1:1.0-2", "Package: meta\nVersion: 1", "Package: held\nVersion: 2")
 	hosttest.Sh(t, "cd "+root+" && cp -r repo fixes && cd fixes && "+
 		`printf 'Label: Debian-Security\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n %s %s Packages\n' $(sha256sum <Packages | cut -c-64) $(wc -c <Packages) >Release`)
-	offerPackages(t, root, library+"1:1.0-3", "Package: meta\nVersion: 2\nDepends: new", "Package: new\nVersion: 5", "Package: linux-image-amd64\nVersion: 6.1.9-1",
+	packagetest.OfferDebs(t, root, library+"1:1.0-3", "Package: meta\nVersion: 2\nDepends: new", "Package: new\nVersion: 5", "Package: linux-image-amd64\nVersion: 6.1.9-1",
 		"Package: linux-image-arm64\nVersion: 6.1.9-1")
-	writeBelow(t, root, map[string]string{"etc/apt/sources.list.d/fixes.list": "deb [trusted=yes] file:" + root + "/fixes ./\n"})
-	mustRefresh(t, p)
+	packagetest.WriteBelow(t, root, map[string]string{"etc/apt/sources.list.d/fixes.list": "deb [trusted=yes] file:" + root + "/fixes ./\n"})
+	packagetest.MustRefresh(t, p)
 	s := p.Collect()
 	want := api.PackageList{
 		Packages: []api.InstalledPackage{{Name: "dpkg", Arch: "amd64", Version: "1"}, {Name: "held", Arch: "all", Version: "1"},
@@ -82,47 +63,9 @@ func TestCollectWithApt(t *testing.T) {
 	}
 }
 
-// testDnfSoftware expects muster-test 1.0, and 2.0 in the repository.
-func testDnfSoftware(t *testing.T, p *Driver) {
-	update := api.PackageUpdate{Name: "muster-test", Arch: "noarch", Installed: "1.0-1", Version: "2.0-1"}
-	expect := func(when string, securitySource bool) {
-		t.Helper()
-		mustRefresh(t, p)
-		s := p.Collect()
-		want := api.PackageList{Packages: []api.InstalledPackage{{Name: "muster-test", Arch: "noarch", Version: "1.0-1"}}, Updates: []api.PackageUpdate{update}}
-		if d := cmp.Diff(want, s.PackageList); d != "" || s.SecuritySource != securitySource {
-			t.Errorf("%s: %+v\n%s", when, s.SoftwareSummary, d)
-		}
-	}
-	expect("without advisories", false)
-
-	writeBelow(t, "/opt", map[string]string{"updateinfo.xml": `<updates><update type="security" status="stable" from="test" version="1"><id>SA-1</id>
-<pkglist><collection><package name="muster-test" version="2.0" release="1" arch="noarch"/></collection></pkglist></update></updates>`})
-	hosttest.Sh(t, "modifyrepo_c /opt/updateinfo.xml /opt/repo/repodata && echo excludepkgs=muster-test >>/etc/yum.repos.d/test.repo")
-	update.Security, update.Held = true, true
-	expect("with an advisory for an excluded package", true)
-
-	hosttest.Sh(t, "sed -i s/^excludepkgs.*/skip_if_unavailable=True/ /etc/yum.repos.d/test.repo && mv /opt/repo /opt/gone")
-	if err := p.Refresh(); err == nil {
-		t.Error("a refresh without the repository succeeded")
-	}
-	hosttest.Sh(t, "mv /opt/gone /opt/repo")
-}
-
-func TestAptMinimumVersion(t *testing.T) {
-	h := newAptHost(t, "Package: libdemo\nVersion: 1.0-1", "Package: libdemo\nVersion: 1.0-2", "Package: libdemo\nVersion: 1.0-3")
-	mustInstall(t, h.packages, "libdemo", "1.0-1")
-	h.Apply(`{package: {name: libdemo, version: ">=1.0-2"}}`, `"adopt": true and "resolve": "take"`)
-	h.Apply(`{package: {name: libdemo, version: ">=1.0-2"}, adopt: true, resolve: take}`, "changed")
-	h.expectPackages("libdemo=1.0-3")
-	h.Apply(`{package: {name: libdemo, version: ">=1.0-1"}, adopt: true, resolve: take}`, "ok")
-	h.Apply(`{package: {name: libdemo, version: ">=1.0-4"}, adopt: true, resolve: take}`, "no package of exactly that name and version")
-	h.expectPackages("libdemo=1.0-3")
-}
-
 func TestRebootReasons(t *testing.T) {
 	p := &Driver{root: t.TempDir()}
-	writeBelow(t, p.root, map[string]string{"boot/vmlinuz-6.1.0-9-amd64": "", "boot/vmlinuz-6.1.0-10-amd64": "", "boot/vmlinuz-6.1.0-11-rt-amd64": ""})
+	packagetest.WriteBelow(t, p.root, map[string]string{"boot/vmlinuz-6.1.0-9-amd64": "", "boot/vmlinuz-6.1.0-10-amd64": "", "boot/vmlinuz-6.1.0-11-rt-amd64": ""})
 	hosttest.Sh(t, "mkdir "+p.root+"/usr && cp /bin/cat "+p.root+"/usr/cat")
 	process := exec.Command(p.root + "/usr/cat")
 	in, _ := process.StdinPipe()
@@ -138,13 +81,13 @@ func TestRebootReasons(t *testing.T) {
 		t.Errorf("with the newest kernel: %q", got)
 	}
 	hosttest.Sh(t, "cp /bin/cat "+p.root+"/usr/new && mv "+p.root+"/usr/new "+p.root+"/usr/cat")
-	writeBelow(t, p.root, map[string]string{"run/reboot-required": "", "run/reboot-required.pkgs": "dbus\ndbus\n"})
+	packagetest.WriteBelow(t, p.root, map[string]string{"run/reboot-required": "", "run/reboot-required.pkgs": "dbus\ndbus\n"})
 	want := []string{"kernel 6.1.0-10-amd64 is installed", "/run/reboot-required exists: dbus", "replaced programs or libraries are still in use by cat"}
 	if got := p.rebootReasons("6.1.0-9-amd64"); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	for booted, want := range map[string]string{"6.1.37-1": "6.1.37-2", "6.1.37-2": ""} {
-		writeBelow(t, p.root, map[string]string{"proc/sys/kernel/version": "#1 SMP Debian " + booted + " (2023-07-03)\n",
+		packagetest.WriteBelow(t, p.root, map[string]string{"proc/sys/kernel/version": "#1 SMP Debian " + booted + " (2023-07-03)\n",
 			"var/lib/dpkg/status": "Package: linux-image-6.1.0-10-amd64\nStatus: install ok installed\nArchitecture: all\nVersion: 6.1.37-2\n"})
 		if got := p.newerKernel("6.1.0-10-amd64"); got != want {
 			t.Errorf("after booting %s: got %q, want %q", booted, got, want)
@@ -172,7 +115,7 @@ func TestKernels(t *testing.T) {
 		for name := range strings.FieldsSeq(c.packages) {
 			files["var/lib/dpkg/status"] += "Package: " + name + "\nStatus: install ok installed\nArchitecture: all\nVersion: 1\n\n"
 		}
-		writeBelow(t, p.root, files)
+		packagetest.WriteBelow(t, p.root, files)
 		if newer, gap := p.newerKernel(c.running), p.kernelGap(c.running); newer != c.newer || !strings.HasPrefix(gap, c.gap) || c.gap == "" && gap != "" {
 			t.Errorf("%s: the newer kernel is %q, and the gap is %q", name, newer, gap)
 		}
@@ -182,8 +125,8 @@ func TestKernels(t *testing.T) {
 func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
 	t.Parallel()
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1")
-	mustInstall(t, p, "tool", "")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1")
+	packagetest.MustInstall(t, p, "tool", "")
 	w, now := &Watcher{driver: *p}, time.Now()
 	var s api.Software
 	expect := func(when string, after time.Duration, news bool, updates int) {
@@ -193,12 +136,12 @@ func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
 		}
 	}
 	expect("at first", 0, true, 0)
-	offerPackages(t, root, "Package: tool\nVersion: 2")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 2")
 	expect("within the day", 23*time.Hour, false, 0)
 	expect("the next day", 25*time.Hour, true, 1)
-	mustInstall(t, p, "tool", "2")
+	packagetest.MustInstall(t, p, "tool", "2")
 	expect("after an update", 25*time.Hour, true, 0)
-	offerPackages(t, root, "Package: tool\nVersion: 3")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 3")
 	w.Request(true)
 	expect("on request", 25*time.Hour, true, 1)
 }
@@ -206,13 +149,13 @@ func TestWatcherRefreshesDailyAndReportsChanges(t *testing.T) {
 // It is not parallel, because a process has one cancelBackground.
 func TestSilentMirrorDelaysNoChange(t *testing.T) {
 	p, root := newAptFixture(t)
-	offerPackages(t, root, "Package: tool\nVersion: 1")
+	packagetest.OfferDebs(t, root, "Package: tool\nVersion: 1")
 	mirror, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer mirror.Close()
-	writeBelow(t, root, map[string]string{
+	packagetest.WriteBelow(t, root, map[string]string{
 		"etc/apt/apt.conf.d/direct":          "Acquire::http::Proxy \"DIRECT\";\nAcquire::http::Timeout \"3600\";\n",
 		"etc/apt/sources.list.d/silent.list": "deb [trusted=yes] http://" + mirror.Addr().String() + "/ ./\n",
 	})
@@ -229,5 +172,5 @@ func TestSilentMirrorDelaysNoChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.wait = time.Minute
-	mustInstall(t, p, "tool", "")
+	packagetest.MustInstall(t, p, "tool", "")
 }

@@ -1,4 +1,4 @@
-package files
+package driver
 
 import (
 	"fmt"
@@ -16,9 +16,6 @@ import (
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/download"
 )
-
-// NewResources returns all drivers. An external test sets it, because package driver imports this one.
-var NewResources func(originals string) (agent.Resources, error)
 
 // A pathHost applies declarations to a temporary directory with the real agent and
 // drivers. It is also the agent's ledger.
@@ -61,7 +58,7 @@ func (h *pathHost) apply(list string, want resource.Outcome, mentions ...string)
 	h.t.Helper()
 	d, err := resource.Parse("d", []byte(strings.NewReplacer("~", h.dir, "TAKE", "adopt: true, resolve: take").Replace("resources: ["+list+"]")))
 	h.must(err)
-	drivers, err := NewResources(filepath.Join(h.state, "originals"))
+	drivers, err := NewResources(Config{Originals: filepath.Join(h.state, "originals")})
 	h.must(err)
 	report, err := agent.Apply(agent.Work{Declaration: &d}, drivers, h)
 	h.must(err)
@@ -158,7 +155,7 @@ func TestReleaseRemovesTemporaryCopy(t *testing.T) {
 	h := newPathHost(t)
 	h.write("f", "found", 0o644, 0)
 	h.apply(`{file: {path: ~/f, content: found}, TAKE}`, resource.OutcomeOK)
-	h.write(tempName("f"), "new", 0o600, 0)
+	h.write(".f.muster-new", "new", 0o600, 0)
 	h.apply(``, resource.OutcomeOK, "forgotten")
 	h.expect("f 644 0:0 found")
 }
@@ -175,6 +172,7 @@ func TestAdoptedFileStopsNamingItsAccess(t *testing.T) {
 }
 
 func TestAdoptionKeepsACL(t *testing.T) {
+	const aclAttribute = "system.posix_acl_access"
 	const acl = "\x02\x00\x00\x00" + "\x01\x00\x06\x00\xff\xff\xff\xff" + "\x02\x00\x04\x00\x07\x00\x00\x00" + // user 7 may read
 		"\x04\x00\x00\x00\xff\xff\xff\xff" + "\x10\x00\x04\x00\xff\xff\xff\xff" + "\x20\x00\x00\x00\xff\xff\xff\xff"
 	h := newPathHost(t)
@@ -272,20 +270,6 @@ func TestHostileFiles(t *testing.T) {
 	h.apply("", resource.OutcomeKept)
 }
 
-// A file that has grown since its size was read is hashed only up to that size.
-func TestHashStopsAtSize(t *testing.T) {
-	p, dir := newTestPathDriver(t)
-	file := filepath.Join(dir, "a")
-	if err := os.WriteFile(file, []byte("grown"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, want := range []string{"", "gro"} {
-		if got, err := p.hashFile(unix.AT_FDCWD, file, int64(len(want))); got != resource.Hash(want) {
-			t.Errorf("%q: %s, %v", want, got, err)
-		}
-	}
-}
-
 func TestValidateFile(t *testing.T) {
 	h := newPathHost(t)
 	file := func(fields string) string {
@@ -306,14 +290,4 @@ func TestMissingParent(t *testing.T) {
 	for _, list := range []string{`{file: {path: ~/d/e/a}}`, `{directory: {path: ~/d/e}}`, `{symlink: {path: ~/d/a, target: x}}`} {
 		h.apply(list, resource.OutcomeFailed, `the directory ~/d does not exist; declare it before this resource, as in "- directory: {path: ~/d}"`)
 	}
-}
-
-// An owner's name may start with a digit, and may share its ID with another name.
-func TestUnusualOwnerNames(t *testing.T) {
-	p, dir := newTestPathDriver(t)
-	f := ownFile(filepath.Join(dir, "a"), "")
-	f.Owner = "2nd-name"
-	p.users.Rows[f.Owner] = []string{f.Owner, "x", fmt.Sprint(os.Getuid()), "0"}
-	p.declared = map[string]*resource.Resource{f.Path: {File: f}}
-	mustPutFile(t, p, f, "x")
 }

@@ -1,4 +1,4 @@
-package packages
+package driver
 
 import (
 	"archive/tar"
@@ -12,7 +12,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/host/driver/packages"
+	"muster.internal/internal/host/driver/packages/packagetest"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/testbed"
 )
@@ -44,31 +49,31 @@ func TestOtherManagersInside(t *testing.T) {
 	}
 	for name, offer := range map[string]func(*testing.T, string){"dnf": offerRPM, "pacman": offerPacman} {
 		t.Run(name, func(t *testing.T) {
-			p := &Driver{name: name, root: "/", wait: time.Second}
+			p := packages.NewForTest(name, "/", nil, time.Second)
 			offer(t, "1.0")
 			if current, err := p.Read("muster-test"); current != nil || err != nil {
 				t.Fatal(current, err)
 			}
-			mustInstall(t, p, "muster-test", "")
-			mustInstall(t, p, "muster-test", "1.0-1")
+			packagetest.MustInstall(t, p, "muster-test", "")
+			packagetest.MustInstall(t, p, "muster-test", "1.0-1")
 			offer(t, "2.0")
-			p.refreshed = false
-			mustInstall(t, p, "muster-test", "2.0-1")
+			p.NoteChange(nil) // allows another refresh of the index
+			packagetest.MustInstall(t, p, "muster-test", "2.0-1")
 			if name == "dnf" {
-				mustInstall(t, p, "muster-test", "1.0-1") // the repository still has this version
+				packagetest.MustInstall(t, p, "muster-test", "1.0-1") // the repository still has this version
 				testDnfSoftware(t, p)
 			}
 			if err := p.Install(&resource.Package{Name: "muster-test", Version: ">=1.5"}); err != nil {
 				t.Error(err)
 			}
-			expectInstallError(t, p, "muster-test", ">=2.1", "no package of exactly that name and version")
-			expectInstallError(t, p, "no-such", "", "no-such")
-			expectInstallError(t, p, "muster-test", "3.0-1", "3.0-1")
+			packagetest.ExpectInstallError(t, p, "muster-test", ">=2.1", "no package of exactly that name and version")
+			packagetest.ExpectInstallError(t, p, "no-such", "", "no-such")
+			packagetest.ExpectInstallError(t, p, "muster-test", "3.0-1", "3.0-1")
 		})
 	}
 	for name, offer := range map[string]func(*testing.T, ...testPackage){"dnf": offerRPMs, "pacman": offerPacmanPackages} {
 		t.Run(name+" declarations", func(t *testing.T) {
-			h := newPackageHost(t, &Driver{name: name, root: "/"})
+			h := newPackageHost(t, name, "/", nil)
 			h.Apply(`{package: {name: muster-test}, `+hosttest.TakeAbsent+`}`, "changed deleted")
 			for _, v := range []string{"1", "2"} {
 				offer(t, testPackage{name: "Cli", version: v, provides: "virtual"}, testPackage{name: "daemon", version: v, needs: "Cli=" + v + "-1"},
@@ -87,8 +92,8 @@ func TestOtherManagersInside(t *testing.T) {
 		if err := os.WriteFile("/var/lib/pacman/db.lck", nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		p := &Driver{name: "pacman", root: "/"}
-		expectInstallError(t, p, "muster-test", "", "locked by an unknown process", "/var/lib/pacman/db.lck")
+		p := packages.NewForTest("pacman", "/", nil, 0)
+		packagetest.ExpectInstallError(t, p, "muster-test", "", "locked by an unknown process", "/var/lib/pacman/db.lck")
 	})
 }
 
@@ -170,4 +175,31 @@ func writeArchive(t *testing.T, file string, files map[string]string) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// testDnfSoftware expects muster-test 1.0, and 2.0 in the repository.
+func testDnfSoftware(t *testing.T, p *packages.Driver) {
+	update := api.PackageUpdate{Name: "muster-test", Arch: "noarch", Installed: "1.0-1", Version: "2.0-1"}
+	expect := func(when string, securitySource bool) {
+		t.Helper()
+		packagetest.MustRefresh(t, p)
+		s := p.Collect()
+		want := api.PackageList{Packages: []api.InstalledPackage{{Name: "muster-test", Arch: "noarch", Version: "1.0-1"}}, Updates: []api.PackageUpdate{update}}
+		if d := cmp.Diff(want, s.PackageList); d != "" || s.SecuritySource != securitySource {
+			t.Errorf("%s: %+v\n%s", when, s.SoftwareSummary, d)
+		}
+	}
+	expect("without advisories", false)
+
+	packagetest.WriteBelow(t, "/opt", map[string]string{"updateinfo.xml": `<updates><update type="security" status="stable" from="test" version="1"><id>SA-1</id>
+<pkglist><collection><package name="muster-test" version="2.0" release="1" arch="noarch"/></collection></pkglist></update></updates>`})
+	hosttest.Sh(t, "modifyrepo_c /opt/updateinfo.xml /opt/repo/repodata && echo excludepkgs=muster-test >>/etc/yum.repos.d/test.repo")
+	update.Security, update.Held = true, true
+	expect("with an advisory for an excluded package", true)
+
+	hosttest.Sh(t, "sed -i s/^excludepkgs.*/skip_if_unavailable=True/ /etc/yum.repos.d/test.repo && mv /opt/repo /opt/gone")
+	if err := p.Refresh(); err == nil {
+		t.Error("a refresh without the repository succeeded")
+	}
+	hosttest.Sh(t, "mv /opt/gone /opt/repo")
 }

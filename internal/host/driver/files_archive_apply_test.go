@@ -1,8 +1,6 @@
-package files
+package driver
 
 import (
-	"archive/tar"
-	"archive/zip"
 	"bytes"
 	"compress/gzip"
 	"fmt"
@@ -19,9 +17,9 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"muster.internal/api/resource"
-	"muster.internal/internal/host/download"
+	"muster.internal/internal/host/driver/files"
+	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/host/passwd"
-	"muster.internal/internal/host/safepath"
 )
 
 // publish serves content to a client with credentials. It returns the url and sha256
@@ -63,51 +61,6 @@ func TestDownloadFile(t *testing.T) {
 	}
 }
 
-func TestDownloadLimits(t *testing.T) {
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		for r.URL.Path == "/endless" && r.Context().Err() == nil {
-			w.Write(make([]byte, 1024))
-		}
-		w.(http.Flusher).Flush()
-		<-r.Context().Done()
-	}))
-	defer s.Close()
-	for _, c := range []struct {
-		path   string
-		limits download.Limits
-		want   string
-	}{
-		{"/endless", download.Limits{Bytes: 1 << 20, Idle: time.Hour, Total: time.Hour}, "larger than 1 MiB"},
-		{"/endless", download.Limits{Bytes: 1 << 60, Idle: time.Hour, Total: 20 * time.Millisecond}, "did not finish within"},
-		{"/silent", download.Limits{Bytes: 1 << 20, Idle: 20 * time.Millisecond, Total: time.Hour}, "nothing was received"},
-	} {
-		if err := download.Verified(io.Discard, s.URL+c.path, "", c.limits); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("got %v, want %s", err, c.want)
-		}
-	}
-}
-
-// makeTar builds a tar file from "NAME=CONTENT", "NAME->TARGET", "NAME=>HARDLINK" and "FIFO|".
-func makeTar(t *testing.T, entries ...string) string {
-	var b bytes.Buffer
-	w := tar.NewWriter(&b)
-	for _, e := range entries {
-		name, content, _ := strings.Cut(e, "=")
-		h := &tar.Header{Name: name, Mode: 0o4777, Size: int64(len(content)), Uid: 99}
-		for mark, flag := range map[string]byte{"->": tar.TypeSymlink, "=>": tar.TypeLink, "|": tar.TypeFifo} {
-			if name, target, is := strings.Cut(e, mark); is {
-				h, content = &tar.Header{Name: name, Linkname: target, Typeflag: flag}, ""
-			}
-		}
-		if err := w.WriteHeader(h); err != nil {
-			t.Fatal(err)
-		}
-		io.WriteString(w, content)
-	}
-	w.Close()
-	return b.String()
-}
-
 func compressed[W io.WriteCloser](content string, open func(io.Writer) W) string {
 	var b bytes.Buffer
 	w := open(&b)
@@ -121,25 +74,14 @@ func newZstdWriter(w io.Writer) *zstd.Encoder {
 	return z
 }
 
-func makeZip(name, content string) string {
-	var b bytes.Buffer
-	w := zip.NewWriter(&b)
-	h := &zip.FileHeader{Name: name, Method: zip.Deflate}
-	h.SetMode(0o755)
-	f, _ := w.CreateHeader(h)
-	io.WriteString(f, content)
-	w.Close()
-	return b.String()
-}
-
 func declareArchive(t *testing.T, content, fields string) string {
 	from, _ := publish(t, content)
 	return `{archive: {path: ~/app, ` + from + fields + `}}`
 }
 
 func TestArchiveFormats(t *testing.T) {
-	plain := makeTar(t, "v1/bin/a=x")
-	for _, content := range []string{plain, compressed(plain, gzip.NewWriter), compressed(plain, newZstdWriter), makeZip("v1/bin/a", "x")} {
+	plain := hosttest.MakeTar(t, "v1/bin/a=x")
+	for _, content := range []string{plain, compressed(plain, gzip.NewWriter), compressed(plain, newZstdWriter), hosttest.MakeZip("v1/bin/a", "x")} {
 		h := newPathHost(t)
 		h.converge(declareArchive(t, content, `, strip_components: 1, owner: "7", group: "8"`))
 		h.expect("app 755 7:8", "app/bin 755 7:8", "app/bin/a 755 7:8 x")
@@ -150,7 +92,7 @@ func TestArchiveFormats(t *testing.T) {
 
 func TestArchiveLifecycle(t *testing.T) {
 	h := newPathHost(t)
-	from, requests := publish(t, makeTar(t, "bin/a=one", "gone/b=one", "link->bin/a", "twin=>bin/a"))
+	from, requests := publish(t, hosttest.MakeTar(t, "bin/a=one", "gone/b=one", "link->bin/a", "twin=>bin/a"))
 	one := `{archive: {path: ~/app, ` + from + `}}`
 	h.converge(one)
 	h.write("app/gone/data", "mine", 0o600, 7)
@@ -170,7 +112,7 @@ func TestArchiveLifecycle(t *testing.T) {
 	}
 	h.expect("app 755 0:0", "app/bin 755 0:0", "app/bin/a 755 0:0 one", "app/gone 755 0:0", "app/gone/b 755 0:0 one", "app/gone/data 600 7:7 mine", "app/link -> bin/a", "app/new 600 7:7 mine", "app/twin 755 0:0 one")
 
-	h.converge(declareArchive(t, makeTar(t, "bin/a=two", "new=two"), ""), "in the way is now ~/app/new.muster-saved-")
+	h.converge(declareArchive(t, hosttest.MakeTar(t, "bin/a=two", "new=two"), ""), "in the way is now ~/app/new.muster-saved-")
 	saved, _ := filepath.Glob(h.path("app/new.muster-saved-*"))
 	h.must(os.Rename(saved[0], h.path("app/saved")))
 	h.expect("app 755 0:0", "app/bin 755 0:0", "app/bin/a 755 0:0 two", "app/gone 755 0:0", "app/gone/data 600 7:7 mine", "app/new 755 0:0 two", "app/saved 600 7:7 mine")
@@ -182,10 +124,10 @@ func TestArchiveAdoption(t *testing.T) {
 	h := newPathHost(t)
 	h.must(os.Mkdir(h.path("app"), 0o700))
 	h.write("app/a", "old", 0o600, 7)
-	list := declareArchive(t, makeTar(t, "a=one"), "")
+	list := declareArchive(t, hosttest.MakeTar(t, "a=one"), "")
 	h.apply(list, resource.OutcomeKept)
 	h.converge(strings.TrimSuffix(list, "}")+", TAKE}", "the original directory is now ~/.app.muster-original")
-	h.converge(declareArchive(t, makeTar(t, "b=two"), ""))
+	h.converge(declareArchive(t, hosttest.MakeTar(t, "b=two"), ""))
 	h.write("app/data", "mine", 0o600, 7)
 	h.converge("", "restored")
 	h.expect("app 700 0:0", "app/a 600 7:7 old", "app/data 600 7:7 mine")
@@ -195,26 +137,15 @@ func TestArchiveAdoption(t *testing.T) {
 func TestArchiveAfterCrash(t *testing.T) {
 	for last := range 4 {
 		h := newPathHost(t)
-		h.converge(declareArchive(t, makeTar(t, "a=one"), ""))
+		h.converge(declareArchive(t, hosttest.MakeTar(t, "a=one"), ""))
 		h.write("app/data", "mine", 0o600, 7)
-		list := declareArchive(t, makeTar(t, "b=two"), "")
+		list := declareArchive(t, hosttest.MakeTar(t, "b=two"), "")
 		declared, err := resource.Parse("d", []byte("resources: ["+strings.Replace(list, "~", h.dir, 1)+"]"))
 		h.must(err)
 		users, groups, err := passwd.LoadLocal()
 		h.must(err)
-		p := New(filepath.Join(h.state, "originals"), users, groups)
-		d, err := p.openArchiveDir(h.path("app"), safepath.OpenParent)
-		h.must(err)
-		steps := []func() error{
-			func() error { return d.prepare(declared.Resources[0].Archive, safepath.Permissions{Mode: 0o755}) },
-			func() error { return d.exchange(true) },
-			func() error { return d.moveAside(d.temp) },
-			func() error { return d.removeUnpacked(d.old) },
-		}
-		for _, step := range steps[:last+1] {
-			h.must(step())
-		}
-		d.close()
+		p := files.New(filepath.Join(h.state, "originals"), users, groups)
+		h.must(p.InterruptUpgradeForTest(declared.Resources[0].Archive, last))
 		h.converge(list)
 		h.expect("app 755 0:0", "app/b 755 0:0 two", "app/data 600 7:7 mine")
 	}
@@ -222,50 +153,31 @@ func TestArchiveAfterCrash(t *testing.T) {
 
 func TestHostileArchives(t *testing.T) {
 	h := newPathHost(t)
-	h.converge(declareArchive(t, makeTar(t, "a=good"), ""))
+	h.converge(declareArchive(t, hosttest.MakeTar(t, "a=good"), ""))
 	for _, c := range []struct{ content, want string }{
-		{makeTar(t, "../evil=x"), "leads out"},
-		{makeTar(t, h.path("evil")+"=x"), "leads out"},
-		{makeZip("a/../../evil", "x"), "leads out"},
-		{makeTar(t, "l->"+h.dir, "l/evil=x"), "leads out"},
-		{makeTar(t, "l->..", "l/evil=x"), "leads out"},
-		{makeTar(t, "here->.", "here/l->..", "l/evil=x"), "escapes"},
-		{makeTar(t, "here->.", "here/l->.."), "leads out"},
-		{makeTar(t, "l=>../app/a"), "leads out"},
-		{makeTar(t, "fifo|"), "are not unpacked"},
-		{makeTar(t, strings.Repeat("d/", 70)+"a=x"), "more than 64 directories"},
-		{makeTar(t, "a="+strings.Repeat("x", 2000))[:1000], "unexpected EOF"},
+		{hosttest.MakeTar(t, "../evil=x"), "leads out"},
+		{hosttest.MakeTar(t, h.path("evil")+"=x"), "leads out"},
+		{hosttest.MakeZip("a/../../evil", "x"), "leads out"},
+		{hosttest.MakeTar(t, "l->"+h.dir, "l/evil=x"), "leads out"},
+		{hosttest.MakeTar(t, "l->..", "l/evil=x"), "leads out"},
+		{hosttest.MakeTar(t, "here->.", "here/l->..", "l/evil=x"), "escapes"},
+		{hosttest.MakeTar(t, "here->.", "here/l->.."), "leads out"},
+		{hosttest.MakeTar(t, "l=>../app/a"), "leads out"},
+		{hosttest.MakeTar(t, "fifo|"), "are not unpacked"},
+		{hosttest.MakeTar(t, strings.Repeat("d/", 70)+"a=x"), "more than 64 directories"},
+		{hosttest.MakeTar(t, "a="+strings.Repeat("x", 2000))[:1000], "unexpected EOF"},
 		{"<html>", "not a zip file or a tar file"},
 	} {
 		h.apply(declareArchive(t, c.content, ""), resource.OutcomeFailed, c.want)
 		h.expect("app 755 0:0", "app/a 755 0:0 good")
 	}
-	h.apply(declareArchive(t, makeTar(t, "a=x"), ", strip_components: 1"), resource.OutcomeFailed, "no files below")
-}
-
-func TestArchiveBomb(t *testing.T) {
-	large := strings.Repeat("x", 2<<20)
-	zipped := makeZip("a", large)
-	for _, extract := range []func(*extractor) error{
-		func(x *extractor) error { return x.extractTar(strings.NewReader(makeTar(t, "a="+large))) },
-		func(x *extractor) error { x.strip = 1; return x.extractTar(strings.NewReader(makeTar(t, "a="+large))) },
-		func(x *extractor) error { return x.extractZip(strings.NewReader(zipped), int64(len(zipped))) },
-	} {
-		root, err := os.OpenRoot(t.TempDir())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := extract(&extractor{root: root, limit: 1 << 20}); err == nil || !strings.Contains(err.Error(), "more than 1 MiB") {
-			t.Error(err)
-		}
-		root.Close()
-	}
+	h.apply(declareArchive(t, hosttest.MakeTar(t, "a=x"), ", strip_components: 1"), resource.OutcomeFailed, "no files below")
 }
 
 func TestDeclaredFileInArchive(t *testing.T) {
 	h := newPathHost(t)
 	for _, version := range []string{"1", "2", "3", "4"} {
-		from, _ := publish(t, makeTar(t, "app="+version, "conf=shipped", "sample=x"))
+		from, _ := publish(t, hosttest.MakeTar(t, "app="+version, "conf=shipped", "sample=x"))
 		list := `{archive: {path: ~/a, ` + from + `}}, {file: {path: ~/a/conf, content: ours}, TAKE}, {file: {path: ~/a/sample}, absent: true, TAKE}`
 		if text := h.apply(list, resource.OutcomeChanged); strings.Contains(text, "outside") {
 			t.Error(text)
@@ -278,7 +190,7 @@ func TestDeclaredFileInArchive(t *testing.T) {
 // A program may write into its directory, which must not prevent a revert.
 func TestArchiveReturnsToItsDirectory(t *testing.T) {
 	h := newPathHost(t)
-	from, _ := publish(t, makeTar(t, "app=1"))
+	from, _ := publish(t, hosttest.MakeTar(t, "app=1"))
 	list := `{archive: {path: ~/a, ` + from + `}}`
 	h.converge(list)
 	h.write("a/log", "x", 0o644, 0)

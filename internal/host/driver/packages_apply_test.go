@@ -1,56 +1,43 @@
-package packages
+package driver
 
 import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver/packages"
+	"muster.internal/internal/host/driver/packages/packagetest"
 	"muster.internal/internal/host/hosttest"
 )
-
-// NewResources returns all drivers, with p for packages. An external test sets it, because package
-// driver imports this one.
-var NewResources func(originals string, p *Driver) (agent.Resources, error)
 
 // A packageHost applies declarations with a given package manager.
 type packageHost struct {
 	*hosttest.Host
-	packages *Driver
+	packages    *packages.Driver
+	packageRoot string
 }
 
-func newPackageHost(t *testing.T, p *Driver) *packageHost {
+func newPackageHost(t *testing.T, manager, root string, environment []string) *packageHost {
 	t.Helper()
+	newDriver := func() *packages.Driver { return packages.NewForTest(manager, root, environment, 0) }
 	return &packageHost{hosttest.NewHost(t, func(originals string) (agent.Resources, error) {
-		return NewResources(originals, &Driver{name: p.name, root: p.root, environment: p.environment})
-	}), p}
+		return NewResources(Config{Originals: originals, Packages: newDriver()})
+	}), newDriver(), root}
 }
 
-// expectPackages compares the installed packages with want, a sorted list of NAME=VERSION.
 func (h *packageHost) expectPackages(want string) {
 	h.Helper()
-	all, err := managers[h.packages.name].list(h.packages.root)
-	var got []string
-	for name, version := range all {
-		if name != "dpkg" && !strings.Contains(name, ":") && !strings.HasSuffix(name, ".noarch") {
-			got = append(got, name+"="+version)
-		}
-	}
-	slices.Sort(got)
-	if err != nil || strings.Join(got, " ") != want {
-		h.Fatalf("installed: %q, %v; want %q", got, err, want)
-	}
+	packagetest.ExpectInstalled(h.T, h.packages, want)
 }
 
 func newAptHost(t *testing.T, controls ...string) *packageHost {
 	t.Helper()
 	t.Parallel()
-	p, root := newAptFixture(t)
-	offerPackages(t, root, controls...)
-	return newPackageHost(t, p)
+	root, environment := packagetest.NewAptRoot(t)
+	packagetest.OfferDebs(t, root, controls...)
+	return newPackageHost(t, "apt", root, environment)
 }
 
 func TestAptNamesAreLiteral(t *testing.T) {
@@ -77,7 +64,7 @@ func TestAptChangesPinnedPackagesTogether(t *testing.T) {
 func TestAptAbsentPackages(t *testing.T) {
 	const daemon = "\nVersion: 1\nProvides: time-daemon\nConflicts: time-daemon"
 	h := newAptHost(t, "Package: timesyncd"+daemon, "Package: chrony"+daemon, "Package: app\nVersion: 1\nDepends: timesyncd | time-daemon", "Package: addon\nVersion: 1\nDepends: chrony")
-	mustInstall(t, h.packages, "app", "")
+	packagetest.MustInstall(t, h.packages, "app", "")
 	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, absent: true}`, "conflicts with timesyncd, which is declared absent but may not be removed", "kept")
 	h.Apply(`{package: {name: chrony}}, {package: {name: timesyncd}, `+hosttest.TakeAbsent+`}`, "changed created", "changed deleted: together")
 	h.expectPackages("app=1 chrony=1")
@@ -88,7 +75,7 @@ func TestAptAbsentPackages(t *testing.T) {
 
 func TestAptRemovesNoUndeclaredDependent(t *testing.T) {
 	h := newAptHost(t, "Package: lib\nVersion: 1", "Package: app\nVersion: 1\nDepends: lib", "Package: likes\nVersion: 1\nRecommends: lib")
-	mustInstall(t, h.packages, "app", "")
+	packagetest.MustInstall(t, h.packages, "app", "")
 	const lib = `{package: {name: lib}, ` + hosttest.TakeAbsent + `}`
 	h.Apply(lib, "failed: cannot remove lib: it is needed by app; declare those absent too")
 	h.Apply(lib+`, {package: {name: app}, `+hosttest.TakeAbsent+`}, {package: {name: likes}}`, "changed deleted", "changed deleted: together", "changed created")
@@ -110,25 +97,24 @@ func TestAptPrefersDeclaredProvider(t *testing.T) {
 	const mta = "\nVersion: 1\nProvides: mta\nConflicts: mta"
 	h := newAptHost(t, "Package: exim"+mta, "Package: postfix"+mta, "Package: mailer\nVersion: 1\nDepends: exim | mta", "Package: web\nVersion: 1")
 	// The second repository has the newer version and the only copy of extra.
-	root, vendor := h.packages.root, t.TempDir()
+	root, vendor := h.packageRoot, t.TempDir()
 	if err := os.Mkdir(filepath.Join(vendor, "repo"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	offerPackages(t, vendor, "Package: extra\nVersion: 1", "Package: web\nVersion: 2")
+	packagetest.OfferDebs(t, vendor, "Package: extra\nVersion: 1", "Package: web\nVersion: 2")
 	h.Apply(fmt.Sprintf(`{package: {name: mailer}}, {directory: {path: %[1]s}}, {file: {path: %[1]s/vendor.list, content: "deb [trusted=yes] file:%[2]s/repo ./"}},
 		{package: {name: web}}, {package: {name: postfix}}, {package: {name: extra}}`, root+"/etc/apt/sources.list.d", vendor),
 		"changed created", "changed", "changed", "changed created", "changed created: together", "changed created")
 	h.expectPackages("extra=1 mailer=1 postfix=1 web=2")
 }
 
-func TestSummarize(t *testing.T) {
-	for out, want := range map[string]string{
-		"Reading package lists...\nSetting up a (1) ...\ndpkg: error processing package a (--configure):\n script returned 9\nErrors were encountered while processing:\n a\nE: dpkg failed\n": "dpkg: error processing package a (--configure): script returned 9",
-		"Some packages could not be installed.\n\nThe following packages have unmet dependencies:\n a : Depends: b (= 1)\nE: Unable to correct problems\n":                                     "unmet dependencies: a : Depends: b (= 1)",
-		"E: " + strings.Repeat("x", 500): strings.Repeat("x", 200) + "…",
-	} {
-		if got := summarize(out); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
-	}
+func TestAptMinimumVersion(t *testing.T) {
+	h := newAptHost(t, "Package: libdemo\nVersion: 1.0-1", "Package: libdemo\nVersion: 1.0-2", "Package: libdemo\nVersion: 1.0-3")
+	packagetest.MustInstall(t, h.packages, "libdemo", "1.0-1")
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-2"}}`, `"adopt": true and "resolve": "take"`)
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-2"}, adopt: true, resolve: take}`, "changed")
+	h.expectPackages("libdemo=1.0-3")
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-1"}, adopt: true, resolve: take}`, "ok")
+	h.Apply(`{package: {name: libdemo, version: ">=1.0-4"}, adopt: true, resolve: take}`, "no package of exactly that name and version")
+	h.expectPackages("libdemo=1.0-3")
 }

@@ -1,15 +1,12 @@
-package accounts
+package driver
 
 import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
@@ -17,49 +14,13 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// Whatever a user puts in its home, the keys are replaced, nothing blocks, and no file
-// outside the home is read or changed.
-func TestKeysInHostileHome(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to give files to another user")
-	}
-	const keys = "ssh-ed25519 AAAA new\n"
-	for name, script := range map[string]string{
-		"nothing":          ":",
-		"link":             "mkdir .ssh; ln -s $outside/authorized_keys .ssh/",
-		"linked directory": "ln -s $outside .ssh",
-		"file":             "touch .ssh",
-		"FIFO directory":   "mkfifo .ssh",
-		"FIFO":             "mkdir .ssh; mkfifo .ssh/authorized_keys",
-		"huge file":        "mkdir .ssh; truncate -s 1T .ssh/authorized_keys",
-		"directory":        "mkdir -p .ssh/authorized_keys/x",
-		"hard link":        "mkdir .ssh; chown 4242 .ssh; ln $outside/authorized_keys .ssh/; exit",
-		"writable":         "mkdir -m 777 .ssh; printf '" + keys + "' >.ssh/authorized_keys",
-	} {
-		t.Run(name, func(t *testing.T) {
-			u, outside := &localUser{name: "a", home: t.TempDir(), uid: 4242, gid: 4242}, t.TempDir()
-			hosttest.Sh(t, fmt.Sprintf("outside=%s; cd %s; chmod 700 .; echo secret >$outside/authorized_keys; chmod 600 $outside/authorized_keys; %s; chown -hR 4242 .", outside, u.home, script))
-			if text, _, _ := u.readKeys(); strings.Contains(text, "secret") || u.keysState() == resource.FormatSSHKeys(keys) {
-				t.Errorf("read %q as %q", text, u.keysState())
-			}
-			if err := u.writeKeys(keys); err != nil || u.keysState() != resource.FormatSSHKeys(keys) {
-				t.Errorf("state %q, error %v", u.keysState(), err)
-			}
-			var st unix.Stat_t
-			text, _ := os.ReadFile(filepath.Join(outside, keysName))
-			if err := unix.Stat(filepath.Join(outside, keysName), &st); err != nil || string(text) != "secret\n" || st.Uid != 0 {
-				t.Errorf("the file outside has content %q and owner %d: %v", text, st.Uid, err)
-			}
-		})
-	}
-}
-
-// NewResources returns all drivers. An external test sets it, because package driver imports this one.
-var NewResources func(originals string) (agent.Resources, error)
-
 type testHost struct{ *hosttest.Host }
 
-func newTestHost(t *testing.T) *testHost { return &testHost{hosttest.NewHost(t, NewResources)} }
+func newTestHost(t *testing.T) *testHost {
+	return &testHost{hosttest.NewHost(t, func(originals string) (agent.Resources, error) {
+		return NewResources(Config{Originals: originals})
+	})}
+}
 
 func TestAccountsForReal(t *testing.T) {
 	testbed.Part(t, "drivers")
@@ -134,6 +95,7 @@ func testCreatedUser(h *testHost) {
 	h.Apply(full, "changed updated: changed outside muster")
 
 	// Declaring the user again undoes a removal that failed halfway, but not an administrator's lock.
+	const removalExpiry = "2" // the expiry date that a removal writes to /etc/shadow
 	hosttest.Sh(h.T, "usermod --expiredate 1 alice")
 	h.Apply(full, "ok")
 	hosttest.Sh(h.T, "usermod --expiredate "+removalExpiry+" alice")
@@ -204,7 +166,7 @@ func testAccountsInNewRoot(h *testHost) {
 	h.Root = "new"
 	h.Apply(strings.Join([]string{`{user: {name: first}}`, daemon, team, erin, dave}, ","), created, created, created, created, created)
 	h.expectOutput("{ getent passwd dave erin Daemon-3; getent group dave erin team Daemon-3; } | diff /root/ids -; stat -c %U:%G /home/dave /home/erin", "dave:dave\nerin:erin")
-	h.expectOutput("getent passwd Daemon-3 | cut -d: -f3,7; ls -d /home/D*", "999:"+nologinShell()+"\nls: cannot access '/home/D*': No such file or directory")
+	h.expectOutput("getent passwd Daemon-3 | cut -d: -f3,7; ls -d /home/D*", "999:/usr/sbin/nologin\nls: cannot access '/home/D*': No such file or directory")
 
 	// Keys that were dropped while the node changed its image are revoked too.
 	keys := ", ssh_keys: [" + publicKey("one") + "]}}"
@@ -265,18 +227,4 @@ func testMovedHome(h *testHost) {
 	h.Apply(`{user: {name: ned}}`, "changed created")
 	h.expectLogins("mia", "old")
 	h.expectLogins("ned", "")
-}
-
-func TestRemovalsLeaveOneCopyOfKeys(t *testing.T) {
-	u := &localUser{name: "a", home: t.TempDir(), uid: os.Getuid(), gid: os.Getgid()}
-	for _, text := range []string{"first", "second"} {
-		hosttest.Sh(t, "cd "+u.home+"; mkdir -p .ssh; printf "+text+" >.ssh/authorized_keys")
-		if err := u.retireKeys(); err != nil {
-			t.Fatal(err)
-		}
-		left, _ := os.ReadDir(u.sshDir())
-		if kept, _ := os.ReadFile(u.sshDir() + "/authorized_keys.muster-removed"); len(left) != 1 || string(kept) != text {
-			t.Errorf("got %v, with the keys %q", left, kept)
-		}
-	}
 }

@@ -1,0 +1,33 @@
+package inventory_test
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api/module"
+	"muster.internal/internal/domain/inventory"
+)
+
+// NeedNames matches the fields of a profile.
+func TestNeedNames(t *testing.T) {
+	var names []string
+	for f := range reflect.TypeFor[inventory.Profile]().Fields() {
+		if f.Type.Kind() == reflect.Pointer || f.Type.Kind() == reflect.Map {
+			continue // not a simple value
+		}
+		if f.Tag.Get("json") == "-" {
+			continue // not sent to the control plane
+		}
+		if strings.HasPrefix(f.Name, "Overlay") {
+			continue // a key, not a feature
+		}
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	if !slices.Equal(names, module.NeedNames) {
+		t.Errorf("a profile has %v, a module can need %v", names, module.NeedNames)
+	}
+}

@@ -1,0 +1,28 @@
+package files
+
+import (
+	"muster.internal/api/resource"
+	"muster.internal/internal/host/safepath"
+)
+
+// InterruptUpgradeForTest upgrades an unpacked archive to a, and stops as a crash would after
+// the step with the index last, from 0 to 3. The comment of archiveDir describes the steps.
+func (p *Driver) InterruptUpgradeForTest(a *resource.Archive, last int) error {
+	d, err := p.openArchiveDir(a.Path, safepath.OpenParent)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	steps := []func() error{
+		func() error { return d.prepare(a, safepath.Permissions{Mode: 0o755}) },
+		func() error { return d.exchange(true) },
+		func() error { return d.moveAside(d.temp) },
+		func() error { return d.removeUnpacked(d.old) },
+	}
+	for _, step := range steps[:last+1] {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
