@@ -10,10 +10,13 @@ export MUSTER_SUITE := thorough
 # Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. The soaks draw new ones.
 export RAPID_SEED ?= 1
 VERSION ?= $(shell scripts/version)
-FLAGS   := -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
+FLAGS    = -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 DIR     ?= muster-dev
 
-.PHONY: run build test check race test-full test-parts cluster site upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
+# packages_with gives the packages whose tests match a regular expression.
+packages_with = $(sort $(dir $(addprefix ./,$(shell git grep --untracked -lE '$(1)' -- '*_test.go'))))
+
+.PHONY: run build test test-extended check race test-full test-parts cluster site upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -25,7 +28,12 @@ test: ## the Go tests, on both databases and in a browser; first installs what t
 	@echo 'The tests need PostgreSQL, Chromium, npm and a few small tools. Missing ones are installed with apt-get.'
 	@scripts/packages
 	@# Some packages mostly wait, so more of them run than there are CPUs. The slowest start first.
-	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./internal/control/... ./...
+	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./internal/integration/... ./...
+
+test-extended: ## what make test leaves to CI: the features on PostgreSQL, and the accessibility crawl
+	@scripts/packages
+	MUSTER_SUITE=extended go test -vet=off -timeout 30m -p 4 -skip '/^sqlite$$' \
+		$(call packages_with,controltest\.Main\b|testbed\.Extended\b)
 
 check: ## gofmt, vet, staticcheck and cross builds
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }
@@ -73,10 +81,10 @@ generate: ## rewrite generated code, pages and golden files
 	go generate ./api
 	@# Other pages are derived from the OpenAPI document.
 	go test ./internal/control/httpapi -run '^TestDocument$$' -update
-	go test $$(git grep -lF 'flag.Bool("update"' -- '*_test.go' | sed 's|^|./|; s|/[^/]*$$||') -update
+	go test $(call packages_with,flag\.Bool."update") -update
 
 screenshots: ## retake the pictures of the console in docs/images; needs chromium and fonts-inter
-	go test -count=1 -v ./internal/control/console/browsertest -run TestScreenshots -screenshots $(CURDIR)/docs/images
+	go test -count=1 -v ./internal/integration/browser -run TestScreenshots -screenshots $(CURDIR)/docs/images
 
 deb: build ## build only this computer's Debian packages into dist/, in place of any older ones
 	rm -f dist/*.deb

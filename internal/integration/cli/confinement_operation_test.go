@@ -21,8 +21,8 @@ import (
 	"muster.internal/internal/sim/dev"
 )
 
-// A walk sends requests as a maintainer who is limited to the node "mine".
-type walk struct {
+// An operationWalk sends requests as a maintainer who is limited to the node "mine".
+type operationWalk struct {
 	*testing.T
 	url, token string
 	http       *http.Client
@@ -42,10 +42,10 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// newWalk starts a fleet whose other node has one of everything. The caller's machine was another team's node
+// newOperationWalk starts a fleet whose other node has one of everything. The caller's machine was another team's node
 // before, partly in an archive of the audit log. A third machine awaits approval, and the caller's team has
 // lost a fourth.
-func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
+func newOperationWalk(t *testing.T) (*operationWalk, *clitest.Fleet) {
 	f := clitest.Start(t, 4, func(cfg *dev.Config) {
 		cfg.Hardware = func(n int) *sim.Machine {
 			m := sim.Hardware(n)
@@ -53,7 +53,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 			return m
 		}
 	})
-	ctx, admin, w := t.Context(), f.Client(), &walk{T: t, url: f.Vars["MUSTER_URL"]}
+	ctx, admin, w := t.Context(), f.Client(), &operationWalk{T: t, url: f.Vars["MUSTER_URL"]}
 	addModule := func(name, place string) {
 		f.Succeed("module add " + f.WriteFile(name+".yaml", "module: "+name+"\nplace: {"+place+"}\nresources:\n- service: {name: "+name+"}\n") + clitest.Wait)
 	}
@@ -123,7 +123,7 @@ func newWalk(t *testing.T) (*walk, *clitest.Fleet) {
 }
 
 // send returns the status and the body. It reads an event stream until that has caught up.
-func (w *walk) send(method, path, body string) (int, string) {
+func (w *operationWalk) send(method, path, body string) (int, string) {
 	var in io.Reader
 	if body != "" {
 		in = strings.NewReader(body)
@@ -146,7 +146,7 @@ func (w *walk) send(method, path, body string) (int, string) {
 var mayHideNames = []*api.Operation{api.OpPlan, api.OpExplain, api.OpAudit, api.OpEvents, api.OpRollout, api.OpRegistrationHistory}
 
 // call is like send, and fails the test if the response mentions something foreign that the request did not.
-func (w *walk) call(o *api.Operation, path, body string) (int, string) {
+func (w *operationWalk) call(o *api.Operation, path, body string) (int, string) {
 	status, response := w.send(o.Method(), path, body)
 	for _, id := range w.foreign {
 		if o == api.OpNodeLogs && id == w.earlierNode { // a simulated machine keeps its journal
@@ -163,7 +163,7 @@ func (w *walk) call(o *api.Operation, path, body string) (int, string) {
 }
 
 // probe checks that a request which names something foreign is answered like one that names nothing.
-func (w *walk) probe(o *api.Operation, path, body, value string) (status int) {
+func (w *operationWalk) probe(o *api.Operation, path, body, value string) (status int) {
 	// The absent value differs near the start, because errors quote only the beginning of a long one.
 	at := strings.IndexAny(value, "=/:") + 1
 	start, absentStart := value[at:at+4], "fe"+value[at+2:at+4]
@@ -226,7 +226,7 @@ func paths(o *api.Operation) (all []string) {
 // and of others. No response may mention another machine or reveal that it exists, and none may be changed.
 func TestEveryOperation(t *testing.T) {
 	t.Parallel()
-	w, f := newWalk(t)
+	w, f := newOperationWalk(t)
 	var spec document
 	_, text := w.send(http.MethodGet, "/openapi.json", "")
 	if err := json.Unmarshal([]byte(text), &spec); err != nil {
@@ -270,7 +270,7 @@ func TestEveryOperation(t *testing.T) {
 	}
 }
 
-func (w *walk) checkOperation(o *api.Operation, spec *document) {
+func (w *operationWalk) checkOperation(o *api.Operation, spec *document) {
 	described := spec.Paths[o.Path()][strings.ToLower(o.Method())]
 	body, query := "", "?"
 	if ref := described.RequestBody.Content["application/json"].Schema.Ref; ref != "" {
@@ -347,7 +347,7 @@ func dryRun(o *api.Operation) string {
 }
 
 // checkPages reads a list in pages of one item. An empty page shows that the query has read another node's row.
-func (w *walk) checkPages(o *api.Operation, path string) {
+func (w *operationWalk) checkPages(o *api.Operation, path string) {
 	var whole api.Page[any]
 	_, body := w.call(o, path+"limit=1000", "")
 	_ = json.Unmarshal([]byte(body), &whole) // an error leaves the page empty

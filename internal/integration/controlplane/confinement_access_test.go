@@ -325,3 +325,10 @@ func TestOneTeamCannotTakeAllStreams(t *testing.T) {
 	p.WantProblem(open(greedy), api.CodeUnavailable)
 	p.OK(open(newOperator(p, "other", api.Viewer, "team=b")))
 }
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}

@@ -7,7 +7,6 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/ratelimit"
 )
 

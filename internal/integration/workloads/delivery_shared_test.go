@@ -11,7 +11,6 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/domain/blueprint"

@@ -13,7 +13,7 @@ import (
 )
 
 func TestSetBudget(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
 		for _, s := range both {
 			s.InitialBudget = api.DefaultBudget
@@ -78,7 +78,7 @@ func TestMaintenanceWindowStatus(t *testing.T) {
 }
 
 func TestEachWindowStartsOnePatch(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
 		ExerciseLink(t, s, TwoNodes(t, s)[0]) // the other has never connected, and is left out
 		windows := Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows("mon-sun 11:00 2h UTC"))

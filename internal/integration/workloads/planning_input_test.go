@@ -99,7 +99,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 
 // A read costs what has changed, whichever replica changed it.
 func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		const size = 12
 		ctx, other, n := t.Context(), secondProcess(t, s), setUpNodes(t, s, size)
 		s.MustSetTarget(t, ChildBlueprint(nil, "b1", n, []string{"p1 placed"}))

@@ -11,7 +11,6 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/planning"
 )
 
 func TestSlowReadDoesNotCountTowardDeadlines(t *testing.T) {

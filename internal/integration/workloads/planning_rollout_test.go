@@ -278,7 +278,7 @@ func secondProcess(t testing.TB, s *Fixture) *Fixture {
 
 // Concurrent operators must not lose each other's changes, even before the first plan.
 func TestConcurrentRolloutChanges(t *testing.T) {
-	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
 		const n = 6
 		run := func(f func(s *Fixture, id string) error) {
