@@ -4,7 +4,8 @@
 export CGO_ENABLED ?= 0
 # Builds and tests use the same flags, so that they share the build cache.
 # With less garbage collection, the compiler needs a quarter less time.
-export GOFLAGS += -trimpath '-toolexec=env GOGC=400'
+# The linker drops the debugging information, so the compiler need not produce it.
+export GOFLAGS += -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
 # Every target also tests on PostgreSQL and with the larger bounds; see CONTRIBUTING.md.
 export MUSTER_SUITE := thorough
 # Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. The soaks draw new ones.
