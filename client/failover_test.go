@@ -108,6 +108,7 @@ func TestLongPollLeavesSilentReplica(t *testing.T) {
 			return
 		}
 		alive.Store(true)
+		// Pacing: the replica sends keepalives for a fixed time.
 		for end := time.Now().Add(silence * 3 / 2); time.Now().Before(end) && r.Header.Get(api.KeepaliveHeader) == "1"; time.Sleep(silence / 20) {
 			w.WriteHeader(http.StatusProcessing)
 		}

@@ -72,7 +72,7 @@ func run(root string, rounds int) error {
 	if _, err := b.Hosts[0].Call(vmtest.Request{Put: b.Guest()}); err != nil {
 		return err
 	}
-	if b.client, err = vmtest.Dial(vmtest.GuestAddress, 5*time.Minute); err != nil {
+	if b.client, err = vmtest.DialWhenUp(vmtest.GuestAddress); err != nil {
 		return err
 	}
 	var muster, virsh result

@@ -173,12 +173,18 @@ func testBMCs(t *testing.T, musterd *leak.Program, polls, bmcs int) {
 					return err
 				}
 			}
-			for end := time.Now().Add(testbed.Patience); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
-				if p, err := m.Admin.ReadPower(ctx, machines[i]); err != nil || p.State == api.PowerOff && p.ObservedAt.After(began) {
-					return err
+			var err error
+			polled := testbed.Poll(func() bool {
+				p, readErr := m.Admin.ReadPower(ctx, machines[i])
+				if err = readErr; err != nil {
+					return true
 				}
+				return p.State == api.PowerOff && p.ObservedAt.After(began)
+			})
+			if !polled {
+				return fmt.Errorf("the BMC of machine %s was not polled", machines[i])
 			}
-			return fmt.Errorf("the BMC of machine %s was not polled", machines[i])
+			return err
 		})
 	}, musterd)
 	for _, s := range servers {
@@ -216,7 +222,7 @@ func signIn(t *testing.T, m *plane.Musterd) *browser {
 	roots.AppendCertsFromPEM(m.CA)
 	jar, _ := cookiejar.New(nil) // cannot fail
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
-	b := &browser{http: &http.Client{Jar: jar, Transport: transport, Timeout: 5 * time.Minute}, base: m.URL()}
+	b := &browser{http: &http.Client{Jar: jar, Transport: transport, Timeout: testbed.Patience}, base: m.URL()}
 	match, err := b.read(t.Context(), "/signin", url.Values{"name": {"admin"}, "password": {m.Password}}, `name="csrf" value="(\w+)"`)
 	must(t, err)
 	b.csrf = match[1]

@@ -67,15 +67,6 @@ func check(t testing.TB, err error) {
 	}
 }
 
-func waitUntil(t testing.TB, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(testbed.Patience); !done(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
-}
-
 // A keyPair is a self-signed certificate and its key, in files.
 type keyPair struct {
 	cert, key string
@@ -149,7 +140,7 @@ func (d *daemon) start(t *testing.T) {
 	d.log = new(testbed.Buffer)
 	go func() { exited <- run(ctx, d.flags, d.log, d.log) }()
 	d.stop = sync.OnceFunc(func() { cancel(); <-exited })
-	waitUntil(t, "musterd serves", func() bool { return len(exited) > 0 || strings.Contains(d.log.String(), "msg=serving ") })
+	testbed.WaitFor(t, "musterd serves", func() bool { return len(exited) > 0 || strings.Contains(d.log.String(), "msg=serving ") })
 	if len(exited) > 0 {
 		t.Fatal("musterd exited")
 	}
@@ -164,7 +155,7 @@ func (d *daemon) start(t *testing.T) {
 
 func (d *daemon) waitForLog(t *testing.T, text string) {
 	t.Helper()
-	waitUntil(t, "musterd logs "+text, func() bool { return strings.Contains(d.log.String(), text) })
+	testbed.WaitFor(t, "musterd logs "+text, func() bool { return strings.Contains(d.log.String(), text) })
 }
 
 // admin logs in with the first operator's password.

@@ -182,7 +182,7 @@ func TestFloods(t *testing.T) {
 			}
 			for finished.Load() < int64(f.attempts) {
 				n := finished.Load()
-				waitUntil(t, "the flood makes progress", func() bool { return finished.Load() > n })
+				testbed.WaitFor(t, "the flood makes progress", func() bool { return finished.Load() > n })
 			}
 
 			began := time.Now()
@@ -237,7 +237,7 @@ func newFloodSite(t *testing.T) *floodSite {
 	s.ctx, s.stop = context.WithCancel(t.Context())
 	check(t, dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")))
 	cmd, log := startProgram(t, runAsDaemon, "", "--dir", dir, "--listen", s.listen)
-	waitUntil(t, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
+	testbed.WaitFor(t, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
 	var err error
 	s.first, err = control.ReadFirstLogin(dir)
 	check(t, err)
@@ -315,7 +315,7 @@ func (s *floodSite) startAgent() (log *testbed.Buffer, nodeID string) {
 		s.Fatalf("muster-host enroll: %v\n%s", err, log)
 	}
 	_, log = startProgram(s.T, runAsAgent, "", "run", "--state", state)
-	waitUntil(s, "the agent is linked", func() bool {
+	testbed.WaitFor(s, "the agent is linked", func() bool {
 		nodes, err := s.admin.Nodes(s.Context(), api.NodeFilter{})
 		check(s, err)
 		nodeID = nodes.Items[0].ID
@@ -404,6 +404,7 @@ func (s *floodSite) nodeClients(n int) (all []*http.Client) {
 func (s *floodSite) poster(clients []*http.Client, key, route string, bodies ...[]byte) func(int) {
 	method, path, _ := strings.Cut(route, " ")
 	return func(i int) {
+		// Pacing: the attacker repeats a refused request for as long as the flood lasts.
 		for {
 			r, _ := http.NewRequestWithContext(s.ctx, method, s.url+path, bytes.NewReader(bodies[i/len(clients)%len(bodies)]))
 			if key != "" {

@@ -22,6 +22,7 @@ func (d *daemon) guess(t *testing.T, clients int) *atomic.Int64 {
 	t.Cleanup(all.Wait)
 	for range clients {
 		all.Go(func() {
+			// Pacing: the guesses are load.
 			for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
 				d.anonymous.Login(t.Context(), api.Login{Name: d.first.Operator, Password: "wrong password"})
 				answers.Add(1)
@@ -40,7 +41,7 @@ func TestLoginBesideGuesser(t *testing.T) {
 	d := newDaemon(t, newKeyPair(t, tomorrow(), "127.0.0.1"))
 	d.start(t)
 	began, guesses := time.Now(), d.guess(t, 1)
-	waitUntil(t, "the guesser has used the burst", func() bool { return guesses.Load() >= 10 })
+	testbed.WaitFor(t, "the guesser has used the burst", func() bool { return guesses.Load() >= 10 })
 	d.admin(t)
 	if n, limit := guesses.Load(), 11+int64(time.Since(began)/(6*time.Second)); n > limit {
 		t.Errorf("%d guesses were answered, want at most %d", n, limit)
@@ -70,6 +71,6 @@ func TestKnownDevicesLogInBesideGuessers(t *testing.T) {
 	}
 	logIn()
 	guesses := d.guess(t, 6)
-	waitUntil(t, "the line is full", func() bool { return guesses.Load() >= 30 })
+	testbed.WaitFor(t, "the line is full", func() bool { return guesses.Load() >= 30 })
 	logIn()
 }

@@ -92,7 +92,7 @@ func (p *identityProvider) start(t *testing.T) {
 			t.Logf("oidc-provider:\n%s", log)
 		}
 	})
-	waitUntil(t, "the provider listens", func() bool {
+	testbed.WaitFor(t, "the provider listens", func() bool {
 		if len(exited) > 0 {
 			t.Fatal("the provider exited")
 		}

@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/testbed"
 )
 
 // The client's address reaches the rate limits and the audit log, on both listeners.
@@ -52,7 +53,7 @@ func TestProxyProtocol(t *testing.T) {
 		_, err := via("127.0.0.2", d.listen, 2, source).WithToken("wrong").CurrentOperator(t.Context())
 		return err
 	}
-	waitUntil(t, "the guesser is throttled", func() bool { return api.IsCode(guess("192.0.2.66"), api.CodeTooMany) })
+	testbed.WaitFor(t, "the guesser is throttled", func() bool { return api.IsCode(guess("192.0.2.66"), api.CodeTooMany) })
 	if err := guess("192.0.2.67"); !api.IsCode(err, api.CodeUnauthenticated) {
 		t.Errorf("another client of the load balancer: %v", err)
 	}

@@ -66,7 +66,7 @@ func (d *drill) startMusterd() {
 	check(d, err)
 	log, stop := d.spawn(strings.Fields(string(settings)), "musterd", "--dir", d.path("var/lib/musterd"), "--listen", d.listen)
 	d.stop = stop
-	waitUntil(d, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
+	testbed.WaitFor(d, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
 }
 
 // follow runs the page's nth shell block under a heading, and returns the output.
@@ -161,7 +161,7 @@ func (d *drill) declare(node string, names ...string) {
 	check(d, err)
 	_, err = d.admin.Declare(d.Context(), node, declaration)
 	check(d, err)
-	waitUntil(d, "the agent applies its declaration", func() bool { return d.exists(names[len(names)-1]) })
+	testbed.WaitFor(d, "the agent applies its declaration", func() bool { return d.exists(names[len(names)-1]) })
 }
 
 func (d *drill) exists(name string) bool {
@@ -244,7 +244,7 @@ func TestRestoreDrill(t *testing.T) {
 		r, err := d.admin.Recovery(t.Context())
 		return err == nil && len(r.Held) == 1 && r.Held[0].Compared
 	}
-	waitUntil(t, "the agent has reconnected and is held", isHeld)
+	testbed.WaitFor(t, "the agent has reconnected and is held", isHeld)
 	if out := d.follow("Review and resume", 0); !strings.Contains(out, "remove file:"+d.path("newer")) || !strings.Contains(out, "musterd restore") {
 		t.Error("the review does not show the restore and the newer file")
 	}
@@ -253,7 +253,7 @@ func TestRestoreDrill(t *testing.T) {
 		t.Fatal("resuming released the node")
 	}
 	d.follow("Review and resume", 2)
-	waitUntil(t, "the agent removes the newer file", func() bool { return !d.exists("newer") })
+	testbed.WaitFor(t, "the agent removes the newer file", func() bool { return !d.exists("newer") })
 	if now, err := os.Stat(d.path("first")); err != nil || !os.SameFile(original, now) || !now.ModTime().Equal(original.ModTime()) || !d.exists("moved") {
 		t.Errorf("the older files were touched: %v", err)
 	}

@@ -80,7 +80,7 @@ func (s *installation) start(command string) (stop func()) {
 func (s *installation) startControlPlane() (stop func()) {
 	before := strings.Count(s.log.String(), "msg=serving ")
 	stop = s.start(`musterd --dir "$DIR" --listen ` + s.listen)
-	waitUntil(s.T, "musterd serves", func() bool { return strings.Count(s.log.String(), "msg=serving ") > before })
+	testbed.WaitFor(s.T, "musterd serves", func() bool { return strings.Count(s.log.String(), "msg=serving ") > before })
 	return stop
 }
 
@@ -95,7 +95,7 @@ func (s *installation) addNode(name string) *agentProcess {
 	a := &agentProcess{installation: s, name: name}
 	s.run("muster auth token issue | muster-host enroll --token - --uuid 4c4c4544-0000-4000-8000-000000000001 --state " + name)
 	a.resume()
-	waitUntil(s.T, name+" has a certificate", func() bool { a.id = a.identity().NodeID(); return a.id != "" })
+	testbed.WaitFor(s.T, name+" has a certificate", func() bool { a.id = a.identity().NodeID(); return a.id != "" })
 	file := filepath.Join(s.home, name+".txt")
 	check(s.T, os.WriteFile(filepath.Join(s.home, "node.yaml"), []byte("resources:\n- file: {path: "+file+", template: \"{{ secret_word }}\", secret: true}\n"), 0o600))
 	s.run("muster machine config set --yes " + a.id + " node.yaml")
@@ -111,7 +111,7 @@ func (a *agentProcess) identity() credential.Identity {
 
 func (a *agentProcess) awaitFile(content string) {
 	a.Helper()
-	waitUntil(a.T, a.name+" has "+content, func() bool {
+	testbed.WaitFor(a.T, a.name+" has "+content, func() bool {
 		b, _ := os.ReadFile(filepath.Join(a.home, a.name+".txt"))
 		return string(b) == content
 	})
@@ -121,7 +121,7 @@ func (a *agentProcess) awaitFile(content string) {
 // certificate from issuer.
 func (a *agentProcess) awaitCA(want []byte, issuer *x509.Certificate) {
 	a.Helper()
-	waitUntil(a.T, a.name+" follows the CA", func() bool {
+	testbed.WaitFor(a.T, a.name+" follows the CA", func() bool {
 		c, _ := credential.Load(filepath.Join(a.home, a.name, "credential"))
 		return c.CA == string(want) && a.identity().Certificate.CheckSignatureFrom(issuer) == nil
 	})

@@ -181,7 +181,7 @@ func (s ssoSite) testDeviceFlow(t *testing.T) {
 		cmd := s.muster(t, home, "auth", "login", "--sso")
 		cmd.Stdout, cmd.Stderr = out, out
 		check(t, cmd.Start())
-		waitUntil(t, "the CLI prints a URL", func() bool { return regexp.MustCompile("Waiting|error").MatchString(out.String()) })
+		testbed.WaitFor(t, "the CLI prints a URL", func() bool { return regexp.MustCompile("Waiting|error").MatchString(out.String()) })
 		t.Log(out)
 		newBrowser(t, s.daemon).approve(regexp.MustCompile(`https://\S+`).FindString(out.String()), subject)
 		if err := cmd.Wait(); cmd.ProcessState.ExitCode() != wantCode || !strings.Contains(out.String(), want) {

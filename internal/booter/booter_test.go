@@ -69,7 +69,7 @@ func TestFirstBoot(t *testing.T) {
 	if strings.Join(files, "|") != "the kernel|the initrd" {
 		t.Errorf("files %q", files)
 	}
-	waitFor(t, "the service tag is reported", func() bool {
+	testbed.WaitFor(t, "the service tag is reported", func() bool {
 		for _, s := range p.sightings() {
 			if s.ServiceTag == "SN 1" && s.UUID == "00112233-4455-6677-8899-aabbccddeea1" && s.Arch == 7 && s.CircuitID == "br1" {
 				return true
@@ -131,7 +131,7 @@ func TestProbe(t *testing.T) {
 			t.Errorf("response to a probed machine = %q", body)
 		}
 		if tag == "RIGHT" {
-			waitFor(t, "the machine is admitted", func() bool {
+			testbed.WaitFor(t, "the machine is admitted", func() bool {
 				r, err := http.Get(script)
 				if err != nil {
 					t.Fatal(err)
@@ -140,7 +140,7 @@ func TestProbe(t *testing.T) {
 				return r.StatusCode == 200
 			})
 		} else {
-			waitFor(t, "the machine is rejected", func() bool {
+			testbed.WaitFor(t, "the machine is rejected", func() bool {
 				r, _ := b.Directory().Record(mac(n))
 				return r.Note != ""
 			})
@@ -181,14 +181,14 @@ func TestControlPlaneOutage(t *testing.T) {
 	if a := unknown.ask(unknown.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 		t.Errorf("an unknown machine got a reply: %+v", a)
 	}
-	waitFor(t, "the ignored request is logged", func() bool {
+	testbed.WaitFor(t, "the ignored request is logged", func() bool {
 		return strings.Contains(log.String(), "mac="+mac(2)) && strings.Contains(log.String(), "reason=unknown")
 	})
 	if b.Directory().Live() || len(p.sightings()) != 0 {
 		t.Error("the control plane was reached during the outage")
 	}
 	p.do(func() { p.down = false })
-	waitFor(t, "the unknown machine is reported after the outage", func() bool {
+	testbed.WaitFor(t, "the unknown machine is reported after the outage", func() bool {
 		for _, s := range p.sightings() {
 			if s.MAC == mac(2) {
 				return true
@@ -196,7 +196,7 @@ func TestControlPlaneOutage(t *testing.T) {
 		}
 		return false
 	})
-	waitFor(t, "the directory is live again", func() bool { return b.Directory().Live() })
+	testbed.WaitFor(t, "the directory is live again", func() bool { return b.Directory().Live() })
 	stop()
 	if p.blobGets != 2 {
 		t.Errorf("fetched %d blobs in both runs, want 2", p.blobGets)
@@ -246,7 +246,7 @@ func TestDamagedCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	b, _ := run(t, cfg)
-	waitFor(t, "the directory is live", func() bool { return b.Directory().Live() })
+	testbed.WaitFor(t, "the directory is live", func() bool { return b.Directory().Live() })
 }
 
 // TestStaging checks that incomplete images are not served and corrupt ones are fetched
@@ -258,7 +258,7 @@ func TestStaging(t *testing.T) {
 	p.set(enrolledRecord(1, ref))
 	cfg := loopbackConfig(t, p)
 	b, stop := run(t, cfg)
-	waitFor(t, "the failure is reported", func() bool {
+	testbed.WaitFor(t, "the failure is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.status.Errors) == 1 && strings.Contains(p.status.Errors[0], "node-1")
@@ -269,7 +269,7 @@ func TestStaging(t *testing.T) {
 	}
 	p.do(func() { p.truncate = false })
 	waitStaged(t, b, ref)
-	waitFor(t, "the staged image is reported", func() bool {
+	testbed.WaitFor(t, "the staged image is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.status.Staged) == 1 && p.status.Staged[0] == ref.Digest && len(p.status.Errors) == 0
@@ -311,7 +311,7 @@ func TestUnusedImagesAreDeleted(t *testing.T) {
 	}
 	want := append(digests[len(digests)-1-keptImages:], oldest.Digest)
 	slices.Sort(want)
-	waitFor(t, "only the referenced and the latest images are left", func() bool {
+	testbed.WaitFor(t, "only the referenced and the latest images are left", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		manifests, _ := os.ReadDir(b.stage.dir)
@@ -346,7 +346,7 @@ func TestCloudImageFileIsStagedOnlyForAnInstall(t *testing.T) {
 	p.do(func() {
 		p.installs = []api.Install{{ServerUUID: "11111111-2222-3333-4444-555555555555", Attempt: 1, CloudImage: ref}}
 	})
-	waitFor(t, "the file is staged", func() bool { return b.stage.isInstallable(ref.Digest) })
+	testbed.WaitFor(t, "the file is staged", func() bool { return b.stage.isInstallable(ref.Digest) })
 	if err := b.stage.blobs.Check(file.Digest); err != nil {
 		t.Error(err)
 	}
@@ -389,10 +389,10 @@ func TestFeedRewindReloadsDirectory(t *testing.T) {
 	p.set(enrolledRecord(1, nil))
 	cfg := loopbackConfig(t, p)
 	b, _ := run(t, cfg)
-	waitFor(t, "the record is known", func() bool { _, ok := b.Directory().Record(mac(1)); return ok })
+	testbed.WaitFor(t, "the record is known", func() bool { _, ok := b.Directory().Record(mac(1)); return ok })
 	p.do(func() { p.records, p.seq = map[string]api.BootRecord{}, 5 })
 	p.set(enrolledRecord(2, nil))
-	waitFor(t, "the directory follows", func() bool {
+	testbed.WaitFor(t, "the directory follows", func() bool {
 		_, one := b.Directory().Record(mac(1))
 		_, two := b.Directory().Record(mac(2))
 		return !one && two
@@ -400,8 +400,8 @@ func TestFeedRewindReloadsDirectory(t *testing.T) {
 
 	// After a recovery the position may be higher than before; only the incarnation tells.
 	p.do(func() { p.records, p.seq, p.incarnation = map[string]api.BootRecord{}, 200, 1 })
-	waitFor(t, "the lost record is dropped", func() bool { _, ok := b.Directory().Record(mac(2)); return !ok })
-	waitFor(t, "the checkpoint is on disk, although no further response comes", func() bool {
+	testbed.WaitFor(t, "the lost record is dropped", func() bool { _, ok := b.Directory().Record(mac(2)); return !ok })
+	testbed.WaitFor(t, "the checkpoint is on disk, although no further response comes", func() bool {
 		text, _ := os.ReadFile(filepath.Join(cfg.Dir, "checkpoint"))
 		return strings.Contains(string(text), "\n201\n")
 	})
@@ -470,7 +470,7 @@ func TestShutdownIsReported(t *testing.T) {
 	cfg := loopbackConfig(t, p)
 	cfg.Enroll = newFakeControl()
 	b, stop := run(t, cfg)
-	waitFor(t, "the record is known and the first status is reported", func() bool {
+	testbed.WaitFor(t, "the record is known and the first status is reported", func() bool {
 		_, ok := b.Directory().Record(r.MAC)
 		return ok && p.lastStatus().Run != ""
 	})
@@ -482,7 +482,7 @@ func TestShutdownIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	waitFor(t, "the machine has a session", func() bool { return len(b.status().Sessions) == 1 })
+	testbed.WaitFor(t, "the machine has a session", func() bool { return len(b.status().Sessions) == 1 })
 	stop()
 	last := p.lastStatus()
 	if !last.Stopped || len(last.Sessions) != 0 || last.Run == "" || last.Run != b.bus.run || last.Booter != cfg.Name {
@@ -490,7 +490,7 @@ func TestShutdownIsReported(t *testing.T) {
 	}
 	// Shutdown succeeds even if the report fails.
 	b2, stop := run(t, loopbackConfig(t, p))
-	waitFor(t, "the next run reports", func() bool { return p.lastStatus().Run == b2.bus.run })
+	testbed.WaitFor(t, "the next run reports", func() bool { return p.lastStatus().Run == b2.bus.run })
 	p.do(func() { p.down = true })
 	stop()
 	if last := p.lastStatus(); last.Stopped {

@@ -277,6 +277,7 @@ func TestClientQuirks(t *testing.T) {
 			s.raw([]byte(amqp.Header))
 			start := time.Now()
 			b2 := amqp.AppendMethod(nil, 0, &amqp.ConnectionStartOK{Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", "muster", "s3cret"), Locale: "en_US"})
+			// Pacing: the client sends one byte at a time, on the fake clock.
 			for i := 0; i < len(b2) && !s.isClosed(); i++ {
 				s.raw(b2[i : i+1])
 				time.Sleep(5 * time.Second)

@@ -213,10 +213,9 @@ func TestManyMachines(t *testing.T) {
 	for _, m := range ms[n/2:] {
 		m.stop()
 	}
-	for end := time.Now().Add(testbed.Patience); time.Now().Before(end); runtime.Gosched() {
-		if runtime.NumGoroutine() <= before+2 { // goroutines that signaled completion may still be exiting
-			return
-		}
+	// Goroutines that signaled completion may still be exiting.
+	if testbed.Poll(func() bool { return runtime.NumGoroutine() <= before+2 }) {
+		return
 	}
 	buf := make([]byte, 1<<16)
 	t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])

@@ -235,7 +235,7 @@ func TestAnswersOnALink(t *testing.T) {
 			}
 		})
 	}
-	waitFor(t, "both frames are counted", func() bool { return b.Counters()["dhcp_frames"] == 2 })
+	testbed.WaitFor(t, "both frames are counted", func() bool { return b.Counters()["dhcp_frames"] == 2 })
 	if n := b.Counters()["dhcp_frame_errors"] + b.Counters()["dhcp_send_errors"]; n != 0 {
 		t.Errorf("%d answers could not be sent", n)
 	}
@@ -256,7 +256,7 @@ func TestRogueServerOnALink(t *testing.T) {
 		q.Hops, q.GIAddr, q.XID = 0, netip.IPv4Unspecified(), xid
 		q.Delete(dhcp.OptRelayInfo)
 		w.sendUDP(f.mac, "0.0.0.0:68", "255.255.255.255:67", q.Append(nil))
-		if w.receive(xid, 5*time.Second) == nil { // the booter's reply
+		if w.receive(xid, testbed.Patience) == nil { // the booter's reply
 			t.Fatalf("no reply: %v", b.Counters())
 		}
 		q.Op, q.YIAddr = dhcp.BootReply, netip.MustParseAddr("192.168.0.77") // the rogue server's reply
@@ -266,13 +266,13 @@ func TestRogueServerOnALink(t *testing.T) {
 		w.sendUDP(rogue, "192.168.0.1:5000", "255.255.255.255:68", q.Append(nil)) // not from the DHCP server port
 		w.sendUDP(rogue, "192.168.0.1:67", "255.255.255.255:68", []byte("nonsense"))
 	}
-	waitFor(t, "the other server is noticed", func() bool { l := b.otherServers.list(); return len(l) == 1 && l[0].Differs == 3 })
+	testbed.WaitFor(t, "the other server is noticed", func() bool { l := b.otherServers.list(); return len(l) == 1 && l[0].Differs == 3 })
 	if n := strings.Count(log.String(), "a second DHCP server answers on this segment"); n != 1 {
 		t.Errorf("warned %d times:\n%s", n, log)
 	}
 	trySignal(b.statusChanged)
 	var reported []api.OtherDHCPServer
-	waitFor(t, "it is reported", func() bool {
+	testbed.WaitFor(t, "it is reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		reported = p.status.OtherServers
@@ -281,7 +281,7 @@ func TestRogueServerOnALink(t *testing.T) {
 	if s := reported[0]; s.Address != "192.168.0.1" || s.Offered != "192.168.0.77" || s.MAC != mac(1) || s.Same != 0 {
 		t.Errorf("%+v", s)
 	}
-	waitFor(t, "all replies were sent as raw frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })
+	testbed.WaitFor(t, "all replies were sent as raw frames", func() bool { return b.Counters()["dhcp_frames"] == 3 })
 }
 
 // TestPacketFilterPassesOnlyServerReplies checks the kernel filter for other DHCP

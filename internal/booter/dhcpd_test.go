@@ -94,7 +94,7 @@ func (f *firmware) ask(p *dhcp.Packet, timeout time.Duration) *dhcp.Packet {
 func (f *firmware) lease() *dhcp.Packet {
 	f.t.Helper()
 	var offer *dhcp.Packet
-	waitFor(f.t, f.mac.String()+" gets an offer", func() bool {
+	testbed.WaitFor(f.t, f.mac.String()+" gets an offer", func() bool {
 		offer = f.ask(f.message(dhcp.Discover), 100*time.Millisecond)
 		return offer != nil
 	})
@@ -397,7 +397,7 @@ func TestMalformedPacketsAreIgnored(t *testing.T) {
 	infini := f.message(dhcp.Discover)
 	infini.HType = 32
 	f.conn.Write(infini.Append(nil))
-	waitFor(t, "malformed packets are counted", func() bool {
+	testbed.WaitFor(t, "malformed packets are counted", func() bool {
 		c := b.Counters()
 		return c["dhcp_silent_malformed"] >= 4 && c["dhcp_silent_not_ethernet"] == 1
 	})

@@ -256,24 +256,9 @@ func start(t *testing.T, b *Booter) (stop func()) {
 	return stop
 }
 
-// waitFor polls until f returns true.
-func waitFor(t *testing.T, what string, f func() bool) {
-	t.Helper()
-	end := time.After(testbed.Patience)
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !f() {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("timed out waiting for: %s", what)
-		}
-	}
-}
-
 func waitStaged(t *testing.T, b *Booter, refs ...*api.ImageRef) {
 	t.Helper()
-	waitFor(t, "images staged", func() bool {
+	testbed.WaitFor(t, "images staged", func() bool {
 		for _, r := range refs {
 			if b.stage.lookup(r.Digest) == nil {
 				return false

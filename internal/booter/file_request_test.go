@@ -152,7 +152,7 @@ func (s *segment) traceOf(mac string) api.BootTrace {
 // expectStep waits until a machine's last step contains want, and the log contains logged.
 func (s *segment) expectStep(mac, want, logged string) {
 	s.t.Helper()
-	waitFor(s.t, fmt.Sprintf("the trace has %q and the log has %q", want, logged), func() bool {
+	testbed.WaitFor(s.t, fmt.Sprintf("the trace has %q and the log has %q", want, logged), func() bool {
 		steps := s.traceOf(mac).Steps
 		if len(steps) == 0 {
 			return false
@@ -284,7 +284,7 @@ func TestInvalidDHCPIsExplained(t *testing.T) {
 		s.expectStep(c.mac, c.want, detail)
 	}
 	s.fw.conn.Write([]byte{1, 1, 6})
-	waitFor(t, "an unidentified client is logged", func() bool {
+	testbed.WaitFor(t, "an unidentified client is logged", func() bool {
 		return strings.Contains(s.logs.String(), "an unidentified client sent an invalid request")
 	})
 	if n := s.Counters(); n["dhcp_offers"]+n["dhcp_acks"] != 0 || len(s.plane.sightings()) != 0 {
@@ -320,7 +320,7 @@ func TestFailedDownloadsAreExplained(t *testing.T) {
 		c.read()
 		n := s.Counters()["tftp_refused_malformed"]
 		c.send(tftp.AppendError(nil, tftp.CodeBadOption, "")) // to port 69; not a request of its own
-		waitFor(t, "the client's error is counted", func() bool { return s.Counters()["tftp_refused_malformed"] > n })
+		testbed.WaitFor(t, "the client's error is counted", func() bool { return s.Counters()["tftp_refused_malformed"] > n })
 		s.expectStep(mac(1), want, "file="+strings.Fields(want)[1])
 	}
 
@@ -370,6 +370,7 @@ func TestTransferTimeout(t *testing.T) {
 	defer cancel()
 	end := sendFile(conn, make([]byte, 5000), tftp.Request{}, func() {
 		go func() { // make every later wait expire at once
+			// Pacing: the transfer keeps setting deadlines, and each must be replaced.
 			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 				conn.SetReadDeadline(time.Unix(1, 0))
 			}

@@ -84,7 +84,7 @@ func TestObservedArchOverridesRecord(t *testing.T) {
 	if a := f.ask(f.message(dhcp.Discover), 50*time.Millisecond); a != nil {
 		t.Errorf("an arm64 machine is offered an image for amd64: %+v", a)
 	}
-	waitFor(t, "the ignored request is counted", func() bool { return b.Counters()["dhcp_silent_no_variant"] == 1 })
+	testbed.WaitFor(t, "the ignored request is counted", func() bool { return b.Counters()["dhcp_silent_no_variant"] == 1 })
 }
 
 func TestUBoot(t *testing.T) {
@@ -181,7 +181,7 @@ func TestInform(t *testing.T) {
 	cfg := loopbackConfig(t, p)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
-	waitFor(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
+	testbed.WaitFor(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
 	f := newFirmware(t, b, mac(1), 7)
 	q := f.message(dhcp.Inform)
 	q.Delete(dhcp.OptClassID)
@@ -194,7 +194,7 @@ func TestInform(t *testing.T) {
 		t.Errorf("a DECLINE is answered: %+v", a)
 	}
 	f.ask(f.message(dhcp.Release), 20*time.Millisecond)
-	waitFor(t, "DECLINE is logged and RELEASE is counted", func() bool {
+	testbed.WaitFor(t, "DECLINE is logged and RELEASE is counted", func() bool {
 		return strings.Contains(log.String(), "level=WARN msg=\"not served\" mac="+mac(1)+" via=DHCP reason=declined") && b.Counters()["dhcp_silent_released"] == 1
 	})
 }
@@ -223,7 +223,7 @@ func TestProxy(t *testing.T) {
 	if a := f.ask(site, 20*time.Millisecond); a != nil {
 		t.Errorf("the site's lease is answered: %+v", a)
 	}
-	waitFor(t, "the site's address is known", func() bool { r, _ := b.dir.Record(mac(1)); return r.Address == "192.0.2.77" })
+	testbed.WaitFor(t, "the site's address is known", func() bool { r, _ := b.dir.Record(mac(1)); return r.Address == "192.0.2.77" })
 	// Some firmware also sends a request to the PXE boot server port.
 	at, err := net.DialUDP("udp4", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: b.Ports().PXE})
 	if err != nil {
@@ -263,7 +263,7 @@ func TestOtherServers(t *testing.T) {
 	cfg := loopbackConfig(t, p)
 	cfg.Log = slog.New(slog.NewTextHandler(log, nil))
 	b, _ := run(t, cfg)
-	waitFor(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
+	testbed.WaitFor(t, "the record is known", func() bool { _, ok := b.dir.Record(mac(1)); return ok })
 	f := newFirmware(t, b, mac(1), 7)
 	reply := func(server, yours byte, file string) []byte {
 		q := f.message(dhcp.Discover)
@@ -288,7 +288,7 @@ func TestOtherServers(t *testing.T) {
 	q.Set(dhcp.OptServerID, []byte{10, 77, 0, 9})
 	q.Set(dhcp.OptRequestedIP, []byte{10, 77, 0, 200})
 	f.ask(q, 20*time.Millisecond)
-	waitFor(t, "all are listed", func() bool {
+	testbed.WaitFor(t, "all are listed", func() bool {
 		l := b.otherServers.list()
 		return len(l) == 4 && l[3].Differs == 1 && l[3].Address == "10.77.0.10" && l[3].MAC == mac(1) && l[3].Offered == "" && l[0].Same == 1 && l[0].Differs == 0 && l[1].Differs == 0 && l[2].Differs == 4 && l[2].Same == 0 &&
 			l[2].Address == "10.77.0.9" && l[2].Offered == "10.77.0.200" && l[2].MAC == mac(1)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 var kernel = strings.Repeat("kernel", 100000) // the kernel that startServing stages
@@ -268,7 +269,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 		}
 		held = append(held, c)
 	}
-	waitFor(t, "both slots are taken", func() bool { return len(l.slots) == 2 })
+	testbed.WaitFor(t, "both slots are taken", func() bool { return len(l.slots) == 2 })
 	third, err := net.Dial("tcp4", inner.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -281,7 +282,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 		t.Errorf("%q, %v", answer, err)
 	}
 	held[1].Close()
-	waitFor(t, "all slots but the waiting one are free", func() bool { return len(l.slots) == 1 })
+	testbed.WaitFor(t, "all slots but the waiting one are free", func() bool { return len(l.slots) == 1 })
 }
 
 // TestPerSourceConnectionLimit checks that excess connections from one address are
@@ -319,7 +320,7 @@ func TestPerSourceConnectionLimit(t *testing.T) {
 		t.Errorf("another machine received %q", answer)
 	}
 	first.Close()
-	waitFor(t, "the closed connection is released", func() bool {
+	testbed.WaitFor(t, "the closed connection is released", func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.sources[parseAddr("127.0.6.1")] == 1 && len(l.sources) == 1

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 func TestEveryCounterIsExported(t *testing.T) {
@@ -97,5 +98,5 @@ func TestFeedAgeGrowsDuringOutage(t *testing.T) {
 		t.Errorf("feed age = %v after an outage of an hour", age)
 	}
 	p.do(func() { p.down = false })
-	waitFor(t, "the feed age is reset", func() bool { return scrapeValue(t, b, "muster_booter_feed_age_seconds") < 3600 })
+	testbed.WaitFor(t, "the feed age is reset", func() bool { return scrapeValue(t, b, "muster_booter_feed_age_seconds") < 3600 })
 }

@@ -93,7 +93,7 @@ func discover(t *testing.T, n int) *receivedFrame {
 func expectServed(t *testing.T, b *Booter, n int, server string) {
 	t.Helper()
 	var offer *receivedFrame
-	waitFor(t, fmt.Sprintf("machine %d is offered %s", n, server), func() bool {
+	testbed.WaitFor(t, fmt.Sprintf("machine %d is offered %s", n, server), func() bool {
 		offer = discover(t, n)
 		return offer != nil && offer.p.SIAddr.String() == server
 	})
@@ -113,7 +113,7 @@ func expectServed(t *testing.T, b *Booter, n int, server string) {
 		t.Fatal(err)
 	}
 	defer bus.Close()
-	waitFor(t, "the bus accepts the connection", func() bool { return b.Counters()["bus_connections"] > before })
+	testbed.WaitFor(t, "the bus accepts the connection", func() bool { return b.Counters()["bus_connections"] > before })
 
 	c, err := net.ListenUDP("udp4", nil)
 	if err != nil {
@@ -132,7 +132,7 @@ func expectServed(t *testing.T, b *Booter, n int, server string) {
 // the reason.
 func expectProblem(t *testing.T, b *Booter, p *fakePlane, log *testbed.Buffer, offline bool, c cause, text string) {
 	t.Helper()
-	waitFor(t, "the status says: "+text, func() bool {
+	testbed.WaitFor(t, "the status says: "+text, func() bool {
 		s := p.lastStatus()
 		return s.Offline == offline && len(s.Errors) > 0 && strings.Contains(s.Errors[0], text)
 	})
@@ -140,12 +140,12 @@ func expectProblem(t *testing.T, b *Booter, p *fakePlane, log *testbed.Buffer, o
 	if n := scrapeValue(t, b, `muster_booter_network_problems{cause="`+string(c)+`"}`); n != 1 || (up == 0) != offline {
 		t.Errorf("%s: %v problems, up = %v", c, n, up)
 	}
-	waitFor(t, "the log gives the cause", func() bool { return strings.Contains(log.String(), "="+string(c)) })
+	testbed.WaitFor(t, "the log gives the cause", func() bool { return strings.Contains(log.String(), "="+string(c)) })
 }
 
 func expectHealthy(t *testing.T, p *fakePlane, addresses ...string) {
 	t.Helper()
-	waitFor(t, fmt.Sprint("the status has no error and the addresses ", addresses), func() bool {
+	testbed.WaitFor(t, fmt.Sprint("the status has no error and the addresses ", addresses), func() bool {
 		s := p.lastStatus()
 		return !s.Offline && len(s.Errors) == 0 && slices.Equal(s.Addresses(), addresses)
 	})
@@ -182,7 +182,7 @@ func TestFollowsInterface(t *testing.T) {
 	if err := sender.send(m0.Index, dhcp.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}, netip.MustParseAddrPort("10.77.0.9:67"), dhcp.Broadcast, rogue.Append(nil)); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "another DHCP server is noticed on the new interface", func() bool { return len(b.otherServers.list()) == 1 })
+	testbed.WaitFor(t, "another DHCP server is noticed on the new interface", func() bool { return len(b.otherServers.list()) == 1 })
 
 	ip(t, "link set b0 down")
 	expectProblem(t, b, p, log, true, causeDown, "interface b0 is down")
@@ -258,7 +258,7 @@ func TestServesSeveralSegments(t *testing.T) {
 		c.Close()
 		t.Error("HTTP is served at an address outside the admin networks")
 	}
-	waitFor(t, "the new interface is named in a sighting", func() bool {
+	testbed.WaitFor(t, "the new interface is named in a sighting", func() bool {
 		return slices.ContainsFunc(p.sightings(), func(s api.Sighting) bool { return s.MAC == mac(1) && s.Interface == "b1" })
 	})
 }

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // TestObservedLeasesSurviveRestart checks that the site DHCP server's leases are
@@ -28,20 +29,20 @@ func TestObservedLeasesSurviveRestart(t *testing.T) {
 		v := netip.MustParseAddr(a).As4()
 		q.Set(dhcp.OptRequestedIP, v[:])
 		f.ask(q, 10*time.Millisecond) // the site's server answers
-		waitFor(t, a+" is known", func() bool { r, _ := b.dir.Record(mac(n)); return r.Address == a })
+		testbed.WaitFor(t, a+" is known", func() bool { r, _ := b.dir.Record(mac(n)); return r.Address == a })
 	}
 	b, stop := run(t, cfg)
-	waitFor(t, "records are known", func() bool { _, ok := b.dir.Record(mac(2)); return ok })
+	testbed.WaitFor(t, "records are known", func() bool { _, ok := b.dir.Record(mac(2)); return ok })
 	lease(b, 1, "192.0.2.77")
 	lease(b, 2, "192.0.2.78")
-	waitFor(t, "both leases are cached", func() bool {
+	testbed.WaitFor(t, "both leases are cached", func() bool {
 		d := newDirectory()
 		d.proxy = true
 		return loadCache(b.cacheFile(), d) == nil && len(d.leasedAddresses()) == 2
 	})
 	stop()
 	b, _ = run(t, cfg)
-	waitFor(t, "both are known again", func() bool {
+	testbed.WaitFor(t, "both are known again", func() bool {
 		one, _ := b.dir.Record(mac(1))
 		two, _ := b.dir.Record(mac(2))
 		return one.Address == "192.0.2.77" && two.Address == "192.0.2.78"

@@ -131,10 +131,10 @@ func TestTFTPRaw(t *testing.T) {
 		n, _ := c.Read(buf)
 		return string(buf[:n])
 	}
-	if got := say("\x00\x02x\x00octet\x00", 10*time.Second); !strings.HasPrefix(got, "\x00\x05\x00\x02") {
+	if got := say("\x00\x02x\x00octet\x00", testbed.Patience); !strings.HasPrefix(got, "\x00\x05\x00\x02") {
 		t.Errorf("a write got %q", got)
 	}
-	if got := say("\x00\x0152-54-00-77-00-01/snponly.efi\x00netascii\x00", 10*time.Second); !strings.HasPrefix(got, "\x00\x05\x00\x00only mode octet") {
+	if got := say("\x00\x0152-54-00-77-00-01/snponly.efi\x00netascii\x00", testbed.Patience); !strings.HasPrefix(got, "\x00\x05\x00\x00only mode octet") {
 		t.Errorf("netascii got %q", got)
 	}
 	for _, silent := range []string{"", "\x00", "\x00\x05\x00\x01no\x00", "\x00\x04\x00\x01", "\x00\x03\x00\x01data", "rubbish"} {
@@ -175,7 +175,7 @@ func TestSizeProbe(t *testing.T) {
 	if p.Op != tftp.OpOACK || p.TSize != 170001 || p.BlkSize != 1468 || p.Window != 4 {
 		t.Fatalf("%+v", p)
 	}
-	waitFor(t, "the repeated request is noticed", func() bool { return b.Counters()["tftp_doubled"] == 1 })
+	testbed.WaitFor(t, "the repeated request is noticed", func() bool { return b.Counters()["tftp_doubled"] == 1 })
 	c.WriteToUDPAddrPort(tftp.AppendError(nil, tftp.CodeBadOption, "User aborted the transfer"), src)
 	c.WriteToUDPAddrPort(tftp.AppendRequest(nil, tftp.Request{Name: name, Mode: "octet", BlkSize: 1468, Window: 4}), to)
 	p, again := read()
@@ -198,7 +198,7 @@ func TestSizeProbe(t *testing.T) {
 	if len(r.Data) != 170001 {
 		t.Errorf("%d bytes", len(r.Data))
 	}
-	waitFor(t, "both transfers are over", func() bool {
+	testbed.WaitFor(t, "both transfers are over", func() bool {
 		n := b.Counters()
 		return n["tftp_transfers"] == 2 && n["tftp_done"] == 1 && n["tftp_aborted"] == 1
 	})

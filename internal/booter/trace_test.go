@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/proto/dhcp"
+	"muster.internal/internal/testbed"
 )
 
 // TestTracesRecordBoot runs a boot over real sockets and checks that the control plane
@@ -53,7 +54,7 @@ func TestTracesRecordBoot(t *testing.T) {
 	}
 	var got, quiet api.BootTrace
 	underWay := func(s api.BootStep) bool { return s.Serve && s.Via != "DHCP" && s.Outcome == "" }
-	waitFor(t, "the traces are reported", func() bool {
+	testbed.WaitFor(t, "the traces are reported", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		got, quiet = p.traces[mac(1)], p.traces[mac(2)]

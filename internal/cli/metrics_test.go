@@ -17,7 +17,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
@@ -94,24 +93,10 @@ func TestMetricsOfConditions(t *testing.T) {
 		`muster_unchecked_nodes{source="memory"} 0`, `muster_unchecked_nodes{source="burn-in"} 2`)
 }
 
-// retry calls check until it returns nil.
-func retry(t testing.TB, check func() error) {
-	t.Helper()
-	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(200 * time.Millisecond) {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
-}
-
 // awaitSamples waits until musterd's metrics contain all the lines, and returns them.
 func (f *monitoredFleet) awaitSamples(lines ...string) (text string) {
 	f.T.Helper()
-	retry(f.T, func() (err error) {
+	testbed.WaitForSuccess(f.T, "the metrics", func() (err error) {
 		if text, err = f.get(f.Dev.URL()+"/metrics", f.Vars["MUSTER_KEY"]); err != nil {
 			f.T.Fatal(err)
 		}
@@ -349,7 +334,7 @@ func TestPrometheusHowTo(t *testing.T) {
 	query := f.startPrometheus(port)
 	await := func(expr string) (series []map[string]string) {
 		t.Helper()
-		retry(t, func() (err error) {
+		testbed.WaitForSuccess(t, "a query to return data", func() (err error) {
 			if series, err = query(expr); err == nil && len(series) == 0 {
 				err = fmt.Errorf("no data for %s", expr)
 			}
@@ -379,7 +364,7 @@ func TestPrometheusHowTo(t *testing.T) {
 		await(expr)
 	}
 	for _, rule := range shippedAlerts(t) {
-		retry(t, func() error {
+		testbed.WaitForSuccess(t, "an alert to be silent", func() error {
 			series, err := query(rule.Expr)
 			if len(series) > 0 {
 				return fmt.Errorf("%s matches a healthy fleet: %v", rule.Alert, series)

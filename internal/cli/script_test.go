@@ -124,17 +124,16 @@ func (s *script) typeLine(_ bool, args []string) { s.typed += strings.Join(args,
 // "[!] until PATTERN muster ARG..." repeats a command until its output matches.
 func (s *script) until(neg bool, args []string) {
 	pattern := regexp.MustCompile("(?m)" + args[0])
-	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(50 * time.Millisecond) {
-		run := s.invoke(args[2:])
+	var run *invocation
+	printed := testbed.Poll(func() bool {
+		run = s.invoke(args[2:])
 		<-run.done
-		if pattern.MatchString(run.both.String()) {
-			s.conclude(run, neg)
-			return
-		}
-		if time.Now().After(deadline) {
-			s.Fatalf("it never printed that:\n%s", run.both)
-		}
+		return pattern.MatchString(run.both.String())
+	})
+	if !printed {
+		s.Fatalf("it never printed that:\n%s", run.both)
 	}
+	s.conclude(run, neg)
 }
 
 // "start muster ARG..." starts a command in the background.

@@ -167,14 +167,11 @@ func (w *walk) runDirective(what string) {
 // waitForGeneration waits until the first node has applied a generation and reported
 // its pool.
 func (w *walk) waitForGeneration(generation int64) {
-	for end := time.Now().Add(testbed.Patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	testbed.WaitFor(w.t, fmt.Sprint("the first node to reach generation ", generation), func() bool {
 		n, err := w.fleet.Dev.Fleet().Node(w.t.Context(), w.expandPlaceholders("NODE(SIM00001)"))
 		w.ok(err)
-		if n.Link != nil && n.Link.CurrentGeneration == generation {
-			return
-		}
-	}
-	w.t.Fatalf("the first node never reached generation %d", generation)
+		return n.Link != nil && n.Link.CurrentGeneration == generation
+	})
 }
 
 // ownOSMachine is the UUID of a machine without a serial number, which muster did not install.

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli"
@@ -125,27 +124,23 @@ func (w *walk) runScript(text string) {
 }
 
 func (w *walk) runStep(s step) {
-	limit, tick := time.After(testbed.Patience), time.NewTicker(50*time.Millisecond)
-	defer tick.Stop()
-	for {
-		code, out := w.muster(s)
-		if s.until == nil && code != s.code {
-			w.t.Fatalf("%s: exit code %d, want %d\n%s", s.command, code, s.code, out)
-		}
-		if s.until == nil || code == s.code && s.until.MatchString(out) {
-			if strings.HasPrefix(s.command, "muster machine show") { // it reads in several steps, and may have seen half of a change
-				_, out = w.muster(s)
-			}
-			w.recordEvents()
-			w.writeStep(s, out)
-			return
-		}
-		select {
-		case <-tick.C:
-		case <-limit:
-			w.t.Fatalf("%s never printed %s:\n%s", s.command, s.until, out)
-		}
+	var code int
+	var out string
+	printed := testbed.Poll(func() bool {
+		code, out = w.muster(s)
+		return s.until == nil || code == s.code && s.until.MatchString(out)
+	})
+	if !printed {
+		w.t.Fatalf("%s never printed %s:\n%s", s.command, s.until, out)
 	}
+	if code != s.code {
+		w.t.Fatalf("%s: exit code %d, want %d\n%s", s.command, code, s.code, out)
+	}
+	if strings.HasPrefix(s.command, "muster machine show") { // it reads in several steps, and may have seen half of a change
+		_, out = w.muster(s)
+	}
+	w.recordEvents()
+	w.writeStep(s, out)
 }
 
 // placeholderPattern matches the script's placeholders for values that are known only

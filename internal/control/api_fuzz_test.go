@@ -406,7 +406,7 @@ func (f *apiFuzzer) send(c *fuzzCaller, r fuzzRequest) any {
 	f.p.Advance(10 * time.Millisecond)
 	_, streams := r.op.Responses["200"].Content["text/event-stream"]
 	waits := streams || r.parameters["wait"] != "" || r.op.ID == "link-next"
-	timeout := 2 * time.Minute
+	timeout := testbed.Patience
 	if waits { // the log shows if it fails later
 		timeout = 30 * time.Millisecond
 	}

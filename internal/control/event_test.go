@@ -14,6 +14,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/testbed"
 )
 
 // A client that resumes from its last event receives every change once and in order,
@@ -132,7 +133,7 @@ func TestInstallEvents(t *testing.T) {
 		var once sync.Once
 		got[name] = new(received)
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
+			ctx, cancel := context.WithTimeout(p.Context(), testbed.Patience)
 			defer cancel()
 			c.Events(ctx, api.EventQuery{After: api.FromNow, Subject: "registration/" + m.UUID}, func(e api.FeedEvent) error {
 				if e.Kind == "" {

@@ -82,14 +82,10 @@ func startRealProviders(t *testing.T) *realProviders {
 			t.Fatal(err)
 		}
 	}
-	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(time.Second) { // the volume server joins later
+	testbed.WaitForSuccess(t, "the volume server to join", func() error {
 		_, err := store.PutObject(t.Context(), "media", "large", bytes.NewReader(make([]byte, largeObject)), largeObject, minio.PutObjectOptions{DisableMultipart: true})
-		if err == nil {
-			break
-		} else if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
+		return err
+	})
 	admin, roles := url.UserPassword(providertest.Admin, providertest.Password).String(), []string{"rw"}
 	r.requests = []api.AddProviderRequest{
 		{Name: "db", Kind: api.ProviderPostgreSQL, Roles: roles, URL: dbURL},
@@ -378,9 +374,5 @@ func TestRevocationWaitsForLaggingStandby(t *testing.T) {
 		t.Error("the primary waited for the standby")
 	}
 	execSQL(t, standby.Admin, "SELECT pg_wal_replay_resume()")
-	for deadline := time.Now().Add(time.Minute); p.Revoke(t.Context(), role) != nil; {
-		if time.Now().After(deadline) {
-			t.Fatal("the revocation never finished")
-		}
-	}
+	testbed.WaitForSuccess(t, "the revocation to finish", func() error { return p.Revoke(t.Context(), role) })
 }

@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"filippo.io/age"
 
@@ -15,6 +14,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 func TestQuorumWarnsBeforeExpunge(t *testing.T) {
@@ -116,26 +116,18 @@ func TestQuorumIsCheckedWhenPowerActionStarts(t *testing.T) {
 	t.Parallel()
 	r, ctx := newQuorumRack(NewServer(t, "")), t.Context()
 	m := r.form(5)
-	waitFor := func(what string, done func() bool) {
-		t.Helper()
-		for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatal("timed out waiting for " + what)
-			}
-		}
-	}
 	for _, m := range m[:2] {
 		r.node(m)
 		_, err := r.Admin.DrainNode(ctx, m.Node, api.Override{Force: true, Reason: "test"})
 		r.OK(err)
-		waitFor("the drain", func() bool { return r.node(m).State == api.NodeQuiesced })
+		testbed.WaitFor(t, "the drain", func() bool { return r.node(m).State == api.NodeQuiesced })
 		address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.UUID, Username: "root", Password: "secret", Machine: new(PowerSwitch)}).Listen()
 		defer stop()
 		_, err = r.Admin.ConfirmBMC(ctx, m.UUID, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
 		r.OK(err)
 	}
 	result := func(m *rackMember) (o *api.PowerOperation) {
-		waitFor("the cycle", func() bool {
+		testbed.WaitFor(t, "the cycle", func() bool {
 			p, err := r.Admin.MachinePower(ctx, m.UUID)
 			r.OK(err)
 			o = p.Operation

@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/quorum"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 func TestQuorumPolicy(t *testing.T) {
@@ -315,11 +316,7 @@ func TestQuorumLimitsDisruption(t *testing.T) {
 	// A drained node is not switched off if the quorum has come to need it.
 	_, err = r.Admin.DrainNode(ctx, m[0].Node, api.Override{Force: true, Reason: "test"})
 	r.OK(err)
-	for deadline := time.Now().Add(time.Minute); r.node(m[0]).State != api.NodeQuiesced; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("the forced drain did not finish")
-		}
-	}
+	testbed.WaitFor(r, "the forced drain to finish", func() bool { return r.node(m[0]).State == api.NodeQuiesced })
 	machine := new(PowerSwitch)
 	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m[0].UUID, Username: "root", Password: "secret", Machine: machine}).Listen()
 	defer stop()

@@ -3,10 +3,10 @@ package control_test
 import (
 	"database/sql"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/testbed"
 )
 
 func TestReadyRequiresWrites(t *testing.T) {
@@ -17,14 +17,16 @@ func TestReadyRequiresWrites(t *testing.T) {
 	defer direct.Close()
 	await := func(what string, ready bool) {
 		t.Helper()
-		for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-			err := p.Control.Ready(t.Context())
-			if ready && err == nil || !ready && api.IsCode(err, api.CodeUnavailable) {
-				return
+		var err error
+		reached := testbed.Poll(func() bool {
+			err = p.Control.Ready(t.Context())
+			if ready {
+				return err == nil
 			}
-			if time.Now().After(deadline) {
-				t.Fatalf("%s: Ready returns %v", what, err)
-			}
+			return api.IsCode(err, api.CodeUnavailable)
+		})
+		if !reached {
+			t.Fatalf("%s: Ready returns %v", what, err)
 		}
 	}
 	await("at the start", true)

@@ -12,6 +12,7 @@ import (
 	"muster.internal/client"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
 )
 
 // Two control planes on one database see each other's changes.
@@ -90,10 +91,8 @@ func TestClientsLearnReplicas(t *testing.T) {
 		}
 		return all
 	}
-	for deadline := time.Now().Add(time.Minute); len(statuses()) != 2 || len(addresses.All()) != 2; time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("replicas %q, addresses %q; want two of each", statuses(), addresses.All())
-		}
+	if !testbed.Poll(func() bool { return len(statuses()) == 2 && len(addresses.All()) == 2 }) {
+		t.Fatalf("replicas %q, addresses %q; want two of each", statuses(), addresses.All())
 	}
 
 	issued := MustCall(p, func(ctx context.Context) (api.IssuedEnrollmentToken, error) {

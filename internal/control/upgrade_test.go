@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/testbed"
 )
 
 func TestOutdatedReplicaEndsLongPolls(t *testing.T) {
@@ -38,10 +39,11 @@ func TestOutdatedReplicaEndsLongPolls(t *testing.T) {
 		return p.Control.As(api.Caller{Operator: "admin", Role: api.Admin}).Events(ctx, api.EventQuery{After: api.FromNow}, func(api.FeedEvent) error { started(); return nil })
 	})
 	<-streaming
-	for linked := false; !linked && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+	testbed.Poll(func() bool { // wantRefusal reports if ctx has ended
 		n, err := p.Admin.Node(ctx, h.Node)
-		linked = err == nil && n.Link != nil && n.Link.Linked
-	}
+		linked := err == nil && n.Link != nil && n.Link.Linked
+		return linked || ctx.Err() != nil
+	})
 	p.ExecBehindItsBack(`INSERT INTO goose_db_version (version_id, is_applied) VALUES (9999, true)`)
 	wantRefusal("a write", func() error {
 		_, err := p.Control.As(api.SystemCaller).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})

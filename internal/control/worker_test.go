@@ -26,6 +26,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/testbed"
 )
 
 // A workerFleet runs the real agent logic on simulated machines, whose time passes ten
@@ -259,13 +260,11 @@ func (w *worker) expunge() {
 	w.f.ok(err)
 }
 
-// waitFor polls until cond is true and fails the test on timeout.
+// waitFor waits for a condition, and shows the target blueprint on timeout.
 func (f *workerFleet) waitFor(what string, cond func() bool) {
 	f.Helper()
-	for end := time.Now().Add(5 * time.Minute); !cond(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			text, _ := json.MarshalIndent(f.target().Nodes, "", " ")
-			f.Fatalf("timed out waiting for: %s\n%s", what, text)
-		}
+	if !testbed.Poll(cond) {
+		text, _ := json.MarshalIndent(f.target().Nodes, "", " ")
+		f.Fatalf("timed out waiting for: %s\n%s", what, text)
 	}
 }

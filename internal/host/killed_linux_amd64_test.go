@@ -11,7 +11,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
@@ -86,10 +85,8 @@ func (b *testHost) startRebooted(args ...string) *killable {
 // waitFor waits for a condition, and shows the agent's output on timeout.
 func (k *killable) waitFor(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(testbed.Patience); !cond(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting until %s: %s", what, k.out.String())
-		}
+	if !testbed.Poll(cond) {
+		t.Fatalf("timed out waiting until %s: %s", what, k.out.String())
 	}
 }
 

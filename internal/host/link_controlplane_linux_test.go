@@ -78,11 +78,9 @@ func (p *realPlane) declare(b *testHost, id, text string) {
 // waitUntil waits for a condition, and shows the agent's output on timeout.
 func (r *process) waitUntil(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(testbed.Patience); !cond(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			_, text := r.stop()
-			t.Fatalf("timed out waiting until %s: %s", what, text)
-		}
+	if !testbed.Poll(cond) {
+		_, text := r.stop()
+		t.Fatalf("timed out waiting until %s: %s", what, text)
 	}
 }
 

@@ -188,17 +188,13 @@ var loopback = []net.IP{net.IPv4(127, 0, 0, 1)}
 
 // listen listens on addr, retrying if it was only just closed. A forked child holds the
 // old listener until it calls exec.
-func listen(t *testing.T, addr string) net.Listener {
+func listen(t *testing.T, addr string) (l net.Listener) {
 	t.Helper()
-	for end := time.Now().Add(testbed.Patience); ; time.Sleep(10 * time.Millisecond) {
-		l, err := net.Listen("tcp", addr)
-		if err == nil {
-			return l
-		}
-		if time.Now().After(end) {
-			t.Fatal(err)
-		}
-	}
+	testbed.WaitForSuccess(t, addr+" to be free", func() (err error) {
+		l, err = net.Listen("tcp", addr)
+		return err
+	})
+	return l
 }
 
 func decodeBody[T any](r *http.Request) (v T) {
@@ -252,18 +248,15 @@ func (p *linkPlane) declare(b *testHost, generation int64, text string) {
 // waitUntil waits for a condition.
 func (p *linkPlane) waitUntil(what string, cond func() bool) {
 	p.t.Helper()
-	for end := time.Now().Add(testbed.Patience); ; time.Sleep(5 * time.Millisecond) {
+	met := testbed.Poll(func() bool {
 		p.mu.Lock()
-		ok := cond()
-		p.mu.Unlock()
-		if ok {
-			return
-		}
-		if time.Now().After(end) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.t.Fatalf("timed out waiting until %s; requests %q, reports %+v", what, p.requests, p.reports)
-		}
+		defer p.mu.Unlock()
+		return cond()
+	})
+	if !met {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.t.Fatalf("timed out waiting until %s; requests %q, reports %+v", what, p.requests, p.reports)
 	}
 }
 

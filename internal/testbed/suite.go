@@ -3,7 +3,6 @@ package testbed
 import (
 	"os"
 	"testing"
-	"time"
 )
 
 // SuiteVariable is the one switch that selects how much the tests do. Its value is one of:
@@ -26,12 +25,13 @@ func Full() bool { return suite() != "" && suite() != "thorough" && suite() != "
 
 // Part declares that t is a system test, and skips it unless the named part is running. A new name
 // makes a new part. scripts/suite finds the call in the source, so it must be in the test function
-// itself, and the name must be a literal.
+// itself, and the name must be a literal. From then on, WaitFor and Poll have more patience.
 func Part(t *testing.T, name string) {
 	t.Helper()
 	if suite() != name && suite() != "short" {
 		RunsElsewhere(t, "make test-full PART="+name)
 	}
+	startedPart.Store(name)
 }
 
 // Soak declares that a test has a long form in the named part, and reports whether to run that
@@ -43,7 +43,3 @@ func RunsElsewhere(t testing.TB, where string) {
 	t.Helper()
 	t.Skip("runs elsewhere: " + where)
 }
-
-// Patience is how long a test waits for something that must happen. It is generous because the
-// machine may be heavily loaded, and only a failing test waits that long.
-const Patience = 5 * time.Minute

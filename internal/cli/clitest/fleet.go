@@ -45,7 +45,7 @@ func Main(m *testing.M) {
 	testbed.Tune()
 	testbed.UseMemoryTempDir()
 	auth.UseMinimumPasswordCost()
-	cmdutil.CompletionTimeout = time.Minute
+	cmdutil.CompletionTimeout = testbed.Patience
 	os.Exit(m.Run())
 }
 
@@ -147,15 +147,14 @@ func (f *Fleet) Eventually(command, pattern string) {
 // EventuallyExits is Eventually for a command with the given exit code.
 func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	f.T.Helper()
-	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
+	re := regexp.MustCompile(pattern)
+	testbed.WaitForSuccess(f.T, fmt.Sprintf("muster %s to print %q", command, pattern), func() error {
 		code, stdout, stderr := f.Run("", command)
-		if code == want && regexp.MustCompile(pattern).MatchString(stdout+stderr) {
-			return
+		if code != want || !re.MatchString(stdout+stderr) {
+			return fmt.Errorf("exit code %d, want %d:\n%s%s", code, want, stdout, stderr)
 		}
-		if time.Now().After(deadline) {
-			f.T.Fatalf("muster %s never printed %q:\n%s%s", command, pattern, stdout, stderr)
-		}
-	}
+		return nil
+	})
 }
 
 // AddNode installs a machine, with further flags of machine approve, and waits until it is in service.

@@ -1,13 +1,14 @@
 package clitest
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -82,16 +83,14 @@ func (f *Fleet) Type(s Step) string {
 // Await repeats a step until it has the page's exit code and output, since a reader is slower than the fleet.
 func (f *Fleet) Await(s Step) {
 	f.T.Helper()
-	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
+	testbed.WaitForSuccess(f.T, "muster "+s.Command, func() error {
 		code, _, screen := f.runStep(s)
 		err := s.Compare(screen)
-		if code == s.Code && err == nil {
-			return
+		if code != s.Code {
+			return errors.Join(fmt.Errorf("exit code %d, want %d", code, s.Code), err)
 		}
-		if time.Now().After(deadline) {
-			f.T.Fatalf("muster %s: exit code %d, want %d: %v", s.Command, code, s.Code, err)
-		}
-	}
+		return err
+	})
 }
 
 // Compare returns an error unless the page shows what was printed.

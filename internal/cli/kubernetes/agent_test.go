@@ -24,9 +24,6 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// waitTimeout is generous because the test machine may be heavily loaded.
-const waitTimeout = testbed.Patience
-
 // A fixture is a control plane with two nodes, an API server and the agent between them.
 type fixture struct {
 	*testing.T
@@ -172,15 +169,6 @@ func (w *fixture) kubelet(node string) (names []string) {
 	return names
 }
 
-func (w *fixture) until(what string, is func() bool) {
-	w.Helper()
-	for end := time.Now().Add(waitTimeout); !is(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			w.Fatalf("timed out waiting until %s", what)
-		}
-	}
-}
-
 // claim is the newest claim on a node, if there is one.
 func (w *fixture) claim(node int) (c api.Claim) {
 	w.Helper()
@@ -223,7 +211,7 @@ func (w *fixture) runDrainScenario() {
 	w.node("kube-1", strings.ToUpper(serverUUID(0)), object{})
 	w.node("worker-2", "", object{})
 	w.node("elsewhere", "", object{})
-	w.until("both machines are claimed", func() bool { return w.claim(0).State == api.ClaimActive && w.claim(1).State == api.ClaimActive })
+	testbed.WaitFor(w, "both machines are claimed", func() bool { return w.claim(0).State == api.ClaimActive && w.claim(1).State == api.ClaimActive })
 	if c := w.claim(0); c.Holder != "kubernetes/prod" || c.Reason != "in the cluster as kube-1" || c.CreatedBy != "key:"+w.keyID {
 		w.Errorf("%+v", c)
 	}
@@ -240,8 +228,8 @@ func (w *fixture) runDrainScenario() {
 
 	// Canceling a drain removes muster's cordon.
 	w.transition(0, "quiesce")
-	w.until("muster has cordoned the node", func() bool { is, mark := w.unschedulable("kube-1"); return is && mark == w.claim(0).ID })
-	w.until("evictable pods are gone and the claim names the blocked one", func() bool {
+	testbed.WaitFor(w, "muster has cordoned the node", func() bool { is, mark := w.unschedulable("kube-1"); return is && mark == w.claim(0).ID })
+	testbed.WaitFor(w, "evictable pods are gone and the claim names the blocked one", func() bool {
 		names := w.kubelet("kube-1")
 		c := w.claim(0)
 		return fmt.Sprint(names) == "[db-0 agent-0 static-0]" && strings.HasPrefix(c.Reason, "1 pod left; cannot evict default/db-0: ") && strings.Contains(c.Reason, "budget")
@@ -250,27 +238,27 @@ func (w *fixture) runDrainScenario() {
 		w.Errorf("the node is %s while a pod is there", s)
 	}
 	w.transition(0, "resume")
-	w.until("the node is uncordoned", func() bool { is, mark := w.unschedulable("kube-1"); return !is && mark == nil })
+	testbed.WaitFor(w, "the node is uncordoned", func() bool { is, mark := w.unschedulable("kube-1"); return !is && mark == nil })
 
 	// A cordon set by a cluster administrator stays.
 	w.do("PATCH", "/api/v1/nodes/worker-2", object{"spec": object{"unschedulable": true}})
 	w.transition(1, "quiesce")
-	w.until("the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimReleasedByOwner })
-	w.until("the node is quiesced", func() bool { return w.state(1) == api.NodeQuiesced })
+	testbed.WaitFor(w, "the claim on an empty node is released", func() bool { return w.claim(1).Ended == api.ClaimReleasedByOwner })
+	testbed.WaitFor(w, "the node is quiesced", func() bool { return w.state(1) == api.NodeQuiesced })
 	w.transition(1, "resume")
-	w.until("it is claimed again", func() bool { return w.claim(1).State == api.ClaimActive })
+	testbed.WaitFor(w, "it is claimed again", func() bool { return w.claim(1).State == api.ClaimActive })
 	if is, mark := w.unschedulable("worker-2"); !is || mark != nil {
 		w.Errorf("the administrator's cordon changed: %v, %v", is, mark)
 	}
 
 	// A graceful removal waits for the disruption budget.
 	w.transition(0, "graceful_remove")
-	w.until("it waits for the budget", func() bool { return strings.HasPrefix(w.claim(0).Reason, "1 pod left") })
+	testbed.WaitFor(w, "it waits for the budget", func() bool { return strings.HasPrefix(w.claim(0).Reason, "1 pod left") })
 	if s := w.state(0); s == api.NodeDecommissioned {
 		w.Errorf("the node is %s while a pod is there", s)
 	}
 	allow(1)
-	w.until("the node leaves the fleet, after its last pod", func() bool {
+	testbed.WaitFor(w, "the node leaves the fleet, after its last pod", func() bool {
 		w.kubelet("kube-1")
 		return w.state(0) == api.NodeDecommissioned
 	})
@@ -282,7 +270,7 @@ func (w *fixture) runDrainScenario() {
 	}
 
 	w.do("DELETE", "/api/v1/nodes/worker-2", object{})
-	w.until("the claim of a deleted node ends", func() bool { return !w.claim(1).Live() })
+	testbed.WaitFor(w, "the claim of a deleted node ends", func() bool { return !w.claim(1).Live() })
 }
 
 // TestDrain runs against the fake API server.

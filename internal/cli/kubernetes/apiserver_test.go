@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
-	"time"
 
 	"muster.internal/internal/testbed"
 )
@@ -40,13 +39,13 @@ func TestRealCluster(t *testing.T) {
 	base := "https://127.0.0.1:" + port
 	var ca []byte
 	pool := x509.NewCertPool()
-	waitFor(t, 3*time.Minute, "the API server made its certificate", func() bool {
+	testbed.WaitFor(t, "the API server made its certificate", func() bool {
 		var err error
 		ca, err = os.ReadFile(certificate)
 		return err == nil && pool.AppendCertsFromPEM(ca)
 	})
 	config := kubeconfigOf(t, base, ca)
-	waitFor(t, 3*time.Minute, "the API server is ready, with its default namespace", func() bool {
+	testbed.WaitFor(t, "the API server is ready, with its default namespace", func() bool {
 		for _, path := range []string{"/readyz", "/api/v1/namespaces/default"} {
 			r, _ := http.NewRequest(http.MethodGet, base+path, nil)
 			r.Header.Set("Authorization", "Bearer "+bearer)
@@ -64,15 +63,6 @@ func TestRealCluster(t *testing.T) {
 	w := newFixture(t, base, ca, config)
 	w.runDrainScenario()
 	t.Log("agent log:\n" + w.log.String())
-}
-
-func waitFor(t *testing.T, most time.Duration, what string, is func() bool) {
-	t.Helper()
-	for end := time.Now().Add(most); !is(); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
 }
 
 func accountKey(t *testing.T, dir string) string {

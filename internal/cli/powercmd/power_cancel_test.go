@@ -2,7 +2,6 @@ package powercmd_test
 
 import (
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
@@ -31,17 +30,10 @@ func TestReplacedPowerActionIsNotRepeated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waitFor := func(what string, done func() bool) { // for less than the 2 minutes that an action may last
-		for deadline := time.Now().Add(testbed.Patience); !done(); time.Sleep(20 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatalf("timed out waiting for %s", what)
-			}
-		}
-	}
 	request(api.PowerActionOn)
-	waitFor("a repeated request", func() bool { return s.State().Requests > before+10 })
+	testbed.WaitFor(t, "a repeated request", func() bool { return s.State().Requests > before+10 })
 	request(api.PowerActionOff)
-	waitFor("the power-off", func() bool {
+	testbed.WaitFor(t, "the power-off", func() bool {
 		m, err := f.Dev.Fleet().MachinePower(t.Context(), m.PowerID())
 		return err == nil && m.Operation.Outcome == api.PowerSucceeded
 	})

@@ -8,7 +8,6 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
@@ -65,9 +64,10 @@ func TestSerialConsoleHowTo(t *testing.T) {
 		defer stdout.Close()
 		exit <- cli.Run(ctx, e, []string{"machine", "console", "web1", "--take-over"})
 	}()
-	for now := before; reflect.DeepEqual(now, before) && len(exit) == 0; now, _ = term.GetState(int(terminal.Fd())) {
-		time.Sleep(time.Millisecond)
-	}
+	testbed.WaitFor(t, "the terminal to become raw", func() bool {
+		now, _ := term.GetState(int(terminal.Fd()))
+		return !reflect.DeepEqual(now, before) || len(exit) > 0
+	})
 	const keys = "ls\r\x03\x04\x1a" // a terminal that is not raw would keep or change these
 	io.WriteString(operator, keys)
 	got := make([]byte, len(keys))

@@ -3,7 +3,6 @@ package bmc
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/bougou/go-ipmi/pkg/types"
 
@@ -24,11 +23,7 @@ func TestIPMIHealth(t *testing.T) {
 	// await repeats a check that is not stored, until ipmi_sim has read its sensor.
 	await := func(lines ...string) {
 		t.Helper()
-		for deadline := time.Now().Add(testbed.Patience); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-			if hasHealth(c.Health(ctx, cursor), lines...) {
-				break
-			}
-		}
+		testbed.Poll(func() bool { return hasHealth(c.Health(ctx, cursor), lines...) }) // wantHealth reports a failure
 		wantHealth(t, next(), lines...)
 	}
 	logECC := func(offset uint8) error {

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 const (
@@ -67,7 +68,7 @@ func withGrowingDeadline(t *testing.T, action func(context.Context) error) error
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		err := action(ctx)
 		cancel()
-		if errors.Is(err, ErrNoEffect) || !errors.Is(err, ErrUnreachable) || limit > 30*time.Second {
+		if errors.Is(err, ErrNoEffect) || !errors.Is(err, ErrUnreachable) || limit > testbed.Patience {
 			return err
 		}
 	}
@@ -147,9 +148,7 @@ func TestRedfishActionsWithoutEffect(t *testing.T) {
 	server.SetFaults(redfish.Faults{PowerState: "null"})
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
-		for ctx.Err() == nil && power.PoweredOn() {
-			time.Sleep(time.Millisecond)
-		}
+		testbed.Poll(func() bool { return ctx.Err() != nil || !power.PoweredOn() })
 		time.AfterFunc(4*firstPause, cancel)
 	}()
 	if err := c.SetPower(ctx, api.PowerOff); err == nil || !slices.Equal(server.State().Resets, []string{"ForceOff"}) {

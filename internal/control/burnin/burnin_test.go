@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 // A subject is a machine that awaits setup or, if it has a node, is drained.
@@ -394,7 +395,7 @@ func TestPolicy(t *testing.T) {
 		var b api.BurnIn
 		for _, m := range []*BareMachine{hurried, good} {
 			m.ReadyForApproval()
-			p.PollUntil("the policy starts a burn-in",
+			testbed.WaitFor(p, "the policy starts a burn-in",
 				func() bool { b, _ = p.Admin.BurnIn(ctx, m.UUID); return b.Seconds == 60 })
 			p.WantErrorText(approve(m, ""), "has not passed one")
 		}
@@ -414,7 +415,7 @@ func TestPolicy(t *testing.T) {
 		policy.BurnInSeconds = 61
 		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
 		p.WantErrorText(approve(good, ""), "has not passed one")
-		p.PollUntil("the policy starts a longer one",
+		testbed.WaitFor(p, "the policy starts a longer one",
 			func() bool { b, _ = p.Admin.BurnIn(ctx, good.UUID); return b.Seconds == 61 })
 		p.Advance(61 * time.Second)
 		_, err = good.Announce()

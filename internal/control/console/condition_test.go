@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 func TestAcknowledgeDialog(t *testing.T) {
@@ -20,7 +21,7 @@ func TestAcknowledgeDialog(t *testing.T) {
 	const message = "had 1 uncorrectable error"
 	tab := "/machines/" + m.ID + "/conditions"
 	for _, page := range []string{"/", "/conditions", "/machines/" + m.ID, tab} {
-		waitFor(t, page+" to show the condition", func() bool { return shows(page, message) })
+		testbed.WaitFor(t, page+" to show the condition", func() bool { return shows(page, message) })
 	}
 	if !shows(tab, "Unchecked: no confirmed BMC") {
 		t.Error("the tab does not say what was not checked")

@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // A crawl visits the pages and dialogs that can be reached from the overview.
@@ -267,7 +268,7 @@ func (f *fleet) addObjects() {
 func TestEveryPageAndDialog(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 162, dev.Config{Demo: true})
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	check(t, f.WaitForDemo(ctx))
 	f.addObjects()

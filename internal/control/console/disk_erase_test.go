@@ -4,24 +4,16 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 func TestErasureDialogs(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 213, dev.Config{Machines: 1, Linked: true})
 	ctx, v := t.Context(), f.signIn(f.URL(), "alice", api.Admin)
-	eventually := func(what string, done func() bool) {
-		t.Helper()
-		for deadline := time.Now().Add(waitTimeout); !done(); time.Sleep(20 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatalf("timed out waiting for %s", what)
-			}
-		}
-	}
 	erasures := func(state api.ErasureState) []api.Erasure {
 		all, err := api.All(ctx, f.admin.Erasures, api.ErasureFilter{State: state})
 		check(t, err)
@@ -33,7 +25,7 @@ func TestErasureDialogs(t *testing.T) {
 	}
 	const serial = "SIM00001-1"
 	var disks []api.NodeDisk
-	eventually("a node whose disk can be removed", func() bool {
+	testbed.WaitFor(t, "a node whose disk can be removed", func() bool {
 		for r := range api.Each(ctx, f.admin.Registrations, api.RegistrationFilter{}) {
 			if p, err := f.admin.PlanSetup(ctx, r.ServerUUID, api.SetupRequest{}); err == nil && r.State == api.AwaitingSetup {
 				f.admin.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: r.Serial})
@@ -53,7 +45,7 @@ func TestErasureDialogs(t *testing.T) {
 		t.Fatal("the serial number of another disk was accepted")
 	}
 	submit(remove, serial, "erase", "on")
-	eventually("the erasure", func() bool { return len(erasures(api.ErasureErased)) == 1 })
+	testbed.WaitFor(t, "the erasure", func() bool { return len(erasures(api.ErasureErased)) == 1 })
 	if text := v.get("/disks/erasures/" + erasures("")[0].ID + "/download").body; !strings.Contains(text, "operator:alice") || !strings.Contains(text, "signature") {
 		t.Errorf("the download lacks the certificate:\n%s", text)
 	}
@@ -63,13 +55,13 @@ func TestErasureDialogs(t *testing.T) {
 		t.Errorf("the methods do not fit the disk: %s", methods)
 	}
 	submit(erase, serial, "method", "nvme_format")
-	eventually("the failure", func() bool { return len(erasures(api.ErasureFailed)) == 1 })
+	testbed.WaitFor(t, "the failure", func() bool { return len(erasures(api.ErasureFailed)) == 1 })
 	if text := textOf(v.get("/disks/erasures").root); !strings.Contains(text, "verified") || !strings.Contains(text, "was not touched") {
 		t.Errorf("the page lacks the outcomes:\n%s", text)
 	}
 
 	submit("/actions/node-expunge?id="+disks[0].NodeID, "SIM00001", "erase", "on", "reason", "returned")
-	eventually("the erasure of the machine", func() bool { return len(erasures(api.ErasureErased)) == 3 })
+	testbed.WaitFor(t, "the erasure of the machine", func() bool { return len(erasures(api.ErasureErased)) == 3 })
 	if text := textOf(v.get("/machines/" + disks[0].NodeID).root); !strings.Contains(text, "2 of 2 verified") {
 		t.Errorf("the machine's page lacks the steps of its erasure:\n%s", text)
 	}

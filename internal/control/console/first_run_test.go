@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // TestFirstMachine follows a site from its first visit to the removal of its only machine.
@@ -36,7 +37,7 @@ func TestFirstMachine(t *testing.T) {
 	check(t, errorOf(f.admin.SetBootPolicy(t.Context(), incomplete)))
 	wantText(v.get("/"), "muster init INTERFACE", "Next: add an enrollment image", "Choose the image", "Add the boot network: done")
 	check(t, errorOf(f.admin.SetBootPolicy(t.Context(), policy)))
-	waitFor(t, "the booter to report", func() bool { return strings.Contains(v.get("/").body, "Next: approve it") })
+	testbed.WaitFor(t, "the booter to report", func() bool { return strings.Contains(v.get("/").body, "Next: approve it") })
 	if strings.Contains(f.signIn(f.URL(), "dave", api.Viewer).get("/").body, "Get started") {
 		t.Error("a viewer is told what to do")
 	}
@@ -68,7 +69,7 @@ func TestFirstMachine(t *testing.T) {
 	if r := v.post(add, preview(add, "definition", definition).form()); !r.succeeded() {
 		t.Fatal(textOf(r.root))
 	}
-	waitFor(t, "the advice to end", func() bool { return !strings.Contains(v.get("/").body, "Get started") })
+	testbed.WaitFor(t, "the advice to end", func() bool { return !strings.Contains(v.get("/").body, "Get started") })
 
 	images := textOf(v.get("/actions/node-reboot?id=" + m.ID).element("field-image"))
 	if !strings.Contains(images, m.Image) || strings.Contains(images, "smartos") || strings.Contains(images, "cloud") {
@@ -77,7 +78,7 @@ func TestFirstMachine(t *testing.T) {
 
 	t.Log("pages accept names")
 	var placements []api.PlacementRecord
-	waitFor(t, "a placement", func() bool {
+	testbed.WaitFor(t, "a placement", func() bool {
 		placements, _ = api.All(t.Context(), f.admin.Placements, api.PlacementFilter{})
 		return len(placements) > 0
 	})
@@ -90,7 +91,7 @@ func TestFirstMachine(t *testing.T) {
 	if got, want := v.get("/machines.csv?search=borrowed+SIM00001-1&columns=note").body, "name,serial,note\n"+m.Name+",SIM00001,'=borrowed\n"; got != want {
 		t.Errorf("the export is %q, want %q", got, want)
 	}
-	waitFor(t, "the node's OS and load", func() bool {
+	testbed.WaitFor(t, "the node's OS and load", func() bool {
 		m, _ := f.admin.MachineView(t.Context(), m.ID)
 		return m.OS != "" && m.Load != nil
 	})

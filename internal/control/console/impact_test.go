@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 func TestDialogsShowTheImpact(t *testing.T) {
@@ -21,7 +22,7 @@ func TestDialogsShowTheImpact(t *testing.T) {
 	check(t, err)
 	check(t, errorOf(f.admin.AddModule(t.Context(), api.AddModuleRequest{Module: wiki})))
 	expunge := "/actions/node-expunge?id=" + one.ID
-	waitFor(t, "the last copy", func() bool { return strings.Contains(textOf(v.get(expunge).root), "LAST COPY") })
+	testbed.WaitFor(t, "the last copy", func() bool { return strings.Contains(textOf(v.get(expunge).root), "LAST COPY") })
 
 	both := url.Values{"id": {one.ID, two.ID}}.Encode()
 	for path, want := range map[string]string{

@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // setUp approves simulated machine n, and waits until it is a node that has reported its disks.
@@ -20,7 +21,7 @@ func (f *fleet) setUp(n int) api.MachineDetail {
 	check(t, err)
 	check(t, errorOf(f.admin.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})))
 	m = f.waitForStatus(m.Serial, api.MachineStatus(api.NodeInService))
-	waitFor(t, "the node's disks", func() bool { return errorOf(f.admin.PlanMachineErasure(ctx, m.NodeID)) == nil })
+	testbed.WaitFor(t, "the node's disks", func() bool { return errorOf(f.admin.PlanMachineErasure(ctx, m.NodeID)) == nil })
 	return m
 }
 

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/net/html"
 
@@ -42,8 +41,6 @@ func TestMain(m *testing.M) {
 	auth.UseMinimumPasswordCost()
 	os.Exit(m.Run())
 }
-
-const waitTimeout = 3 * time.Minute
 
 // A fleet is a running "muster dev" installation.
 type fleet struct {
@@ -101,19 +98,10 @@ func check(t *testing.T, err error) {
 // errorOf discards the result of an API call.
 func errorOf[T any](_ T, err error) error { return err }
 
-func waitFor(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(waitTimeout); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 // waitForStatus returns a machine once it has a status.
 func (f *fleet) waitForStatus(ref string, status api.MachineStatus) (m api.MachineDetail) {
 	f.t.Helper()
-	waitFor(f.t, ref+" to be "+string(status), func() bool {
+	testbed.WaitFor(f.t, ref+" to be "+string(status), func() bool {
 		m, _ = f.admin.MachineView(f.t.Context(), ref)
 		return m.Status == status && (m.Registration != api.AwaitingSetup || m.RegistrationRecord.SurveyedAt != nil)
 	})

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 func TestPowerDialogs(t *testing.T) {
@@ -35,6 +36,6 @@ func TestPowerDialogs(t *testing.T) {
 		t.Fatal(textOf(r.root))
 	}
 	for _, page := range []string{"/power", "/machines/" + m.ServerUUID + "/power"} {
-		waitFor(t, page+" to show the result", func() bool { return strings.Contains(textOf(v.get(page).root), "Off: succeeded") })
+		testbed.WaitFor(t, page+" to show the result", func() bool { return strings.Contains(textOf(v.get(page).root), "Off: succeeded") })
 	}
 }

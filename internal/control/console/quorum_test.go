@@ -1,13 +1,14 @@
 package console_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 const recoveryKey = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
@@ -16,7 +17,8 @@ const recoveryKey = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmca
 func waitForQuorumEpoch(t *testing.T, admin api.Fleet, epoch uint64) api.Quorum {
 	t.Helper()
 	ctx := t.Context()
-	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
+	var quorum api.Quorum
+	testbed.WaitForSuccess(t, fmt.Sprint("epoch ", epoch), func() error {
 		for r := range api.Each(ctx, admin.Registrations, api.RegistrationFilter{}) {
 			if p, err := admin.PlanSetup(ctx, r.ServerUUID, api.SetupRequest{}); err == nil && r.State == api.AwaitingSetup {
 				admin.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: r.Serial})
@@ -24,12 +26,16 @@ func waitForQuorumEpoch(t *testing.T, admin api.Fleet, epoch uint64) api.Quorum 
 		}
 		s, err := admin.QuorumStatus(ctx, api.QuorumFilter{})
 		check(t, err)
-		if len(s.Quorums) == 1 && s.Quorums[0].Epoch == epoch && !slices.ContainsFunc(s.Quorums[0].Members, func(m api.QuorumMember) bool { return m.State != api.MemberUnlocked }) {
-			return s.Quorums[0]
-		} else if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for epoch %d: %+v", epoch, s)
+		if len(s.Quorums) != 1 {
+			return fmt.Errorf("%+v", s)
 		}
-	}
+		quorum = s.Quorums[0]
+		if quorum.Epoch != epoch || slices.ContainsFunc(quorum.Members, func(m api.QuorumMember) bool { return m.State != api.MemberUnlocked }) {
+			return fmt.Errorf("%+v", s)
+		}
+		return nil
+	})
+	return quorum
 }
 
 func TestQuorumDialogs(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // A bulk action covers every page of a filter, but only the machines that its dialog showed.
@@ -32,12 +33,12 @@ func TestApproveAllPagesOfAFilter(t *testing.T) {
 	rack(append(serials, "SIM00001", "SIM00002", "SIM00003")...)
 	v := f.signIn(f.URL(), "ada", api.Admin)
 	const list = "/machines?selector=rack%3Dr1"
-	waitFor(t, "the import", func() bool { return strings.Contains(v.get(list).body, "50 of 63 machines") })
+	testbed.WaitFor(t, "the import", func() bool { return strings.Contains(v.get(list).body, "50 of 63 machines") })
 	action := "/actions/approve-setup?list=" + url.QueryEscape(list)
 	opened := v.get(action)
 
 	rack("SIM00004")
-	waitFor(t, "the next import", func() bool { return strings.Contains(v.get(list).body, "50 of 64 machines") })
+	testbed.WaitFor(t, "the next import", func() bool { return strings.Contains(v.get(list).body, "50 of 64 machines") })
 	shown := v.post(action, opened.form("preview", "true", "hostname", "r1-n{01}", "labels", "role=web"))
 	for _, want := range []string{"60 of the 63 selected machines will be skipped", "1 machine has data", "r1-n03", "Group 2"} {
 		if !strings.Contains(shown.body, want) {

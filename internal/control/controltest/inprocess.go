@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -151,18 +150,19 @@ func (f *ReplicaPair) Expect(when string, linked bool, age time.Duration) {
 // scrape may reach its time limit, and then lacks what it reads from the database.
 func WantMetrics(t *testing.T, c *control.Control, lines ...string) string {
 	t.Helper()
-	for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(200 * time.Millisecond) {
+	var text string
+	testbed.WaitForSuccess(t, "the metrics", func() error {
 		w := httptest.NewRecorder()
 		metrics.Handler(c.Core.Metrics, c.Core.Log).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
-		text := w.Body.String()
-		missing := slices.IndexFunc(lines, func(line string) bool { return !strings.Contains(text, "\n"+line+"\n") })
-		if missing < 0 {
-			return text
+		text = w.Body.String()
+		for _, line := range lines {
+			if !strings.Contains(text, "\n"+line+"\n") {
+				return fmt.Errorf("status %d, and no line %s in\n%s", w.Code, line, text)
+			}
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("status %d, and no line %s in\n%s", w.Code, lines[missing], text)
-		}
-	}
+		return nil
+	})
+	return text
 }
 
 // EnrollNode enrolls a machine and returns its node ID.

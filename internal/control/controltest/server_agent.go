@@ -9,13 +9,13 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/client"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/egress"
+	"muster.internal/internal/testbed"
 )
 
 // An Agent is a node's agent with its own key pair and certificate.
@@ -161,9 +161,9 @@ func (h *Agent) OpenLog(p *Server, from api.LogService) *LogReader {
 // MustUpload repeats an upload until it is accepted.
 func (h *Agent) MustUpload(p *Server, u api.LogUpload) {
 	p.Helper()
-	for !MustCall(p, func(ctx context.Context) (api.LogReceipt, error) { return h.Client.LinkLogs(ctx, u) }).Accepted {
-		time.Sleep(20 * time.Millisecond)
-	}
+	testbed.WaitFor(p, "the upload to be accepted", func() bool {
+		return MustCall(p, func(ctx context.Context) (api.LogReceipt, error) { return h.Client.LinkLogs(ctx, u) }).Accepted
+	})
 }
 
 // OtherReplica returns a second control plane on a shared database, or else the first.

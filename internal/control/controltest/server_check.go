@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/provider"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
 )
 
 type refusalDetail struct {
@@ -98,30 +99,28 @@ func (s *PowerSwitch) PowerOff() error { s.Off.Store(true); return nil }
 // WaitForGrant waits until the node's newest grant is in the given state.
 func (p *Server) WaitForGrant(node string, state api.GrantState) (g api.Grant) {
 	p.Helper()
-	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+	p.WaitOnClock("the grant to be "+string(state), func() error {
 		all := MustCall(p, func(ctx context.Context) ([]api.Grant, error) { return p.Admin.NodeGrants(ctx, node) })
-		if g = all[len(all)-1]; g.State == state {
-			return g
+		if g = all[len(all)-1]; g.State != state {
+			return fmt.Errorf("%+v", g)
 		}
-		if time.Now().After(end) {
-			p.Fatalf("grant did not reach state %s: %+v", state, g)
-		}
-		p.Advance(time.Second) // retries follow the control plane's clock
-	}
+		return nil
+	})
+	return g
 }
 
 // WaitOnClock advances the control plane's clock, which retries follow, until check returns nil.
 func (p *Server) WaitOnClock(what string, check func() error) {
 	p.Helper()
-	for end := time.Now().Add(3 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		err := check()
-		if err == nil {
-			return
+	var err error
+	succeeded := testbed.PollEvery(50*time.Millisecond, func() bool {
+		if err = check(); err != nil {
+			p.Advance(time.Second)
 		}
-		if time.Now().After(end) {
-			p.Fatalf("waiting for %s: %v", what, err)
-		}
-		p.Advance(time.Second)
+		return err == nil
+	})
+	if !succeeded {
+		p.Fatalf("waiting for %s: %v", what, err)
 	}
 }
 

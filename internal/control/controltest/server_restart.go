@@ -132,16 +132,6 @@ func (p *Server) Replica() *Server {
 	return q
 }
 
-// PollUntil waits for a condition without advancing the control plane's clock.
-func (p *Server) PollUntil(what string, condition func() bool) {
-	p.Helper()
-	for end := time.Now().Add(3 * time.Minute); !condition(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			p.Fatalf("timed out waiting until %s", what)
-		}
-	}
-}
-
 // RestartAndLogin restarts the control plane on the same database, and logs in again.
 func (p *Server) RestartAndLogin() {
 	p.Helper()

@@ -3,7 +3,6 @@ package db
 import (
 	"net/url"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -30,12 +29,13 @@ func TestLoginRevocationEndsHiddenSession(t *testing.T) {
 	connected := make(chan error, 1)
 	go func() { connected <- withConnection(ctx, config, func(c *pgx.Conn) error { return c.Ping(ctx) }) }()
 	const hiddenSQL = `SELECT count(*) > 0 FROM pg_locks WHERE classid = 'pg_database'::regclass AND objid = (SELECT oid FROM pg_database WHERE datname = $1)`
-	for hidden := false; !hidden; time.Sleep(startingPollInterval) {
+	testbed.WaitFor(t, "the session to hide", func() (hidden bool) {
 		check(t, pg.Admin.QueryRow(hiddenSQL, database).Scan(&hidden))
 		if len(connected) > 0 {
 			t.Fatalf("the session did not hide: %v", <-connected)
 		}
-	}
+		return hidden
+	})
 	check(t, d.DisableLogin(ctx, config.User))
 	if err := <-connected; err == nil {
 		t.Error("the session outlived its login")

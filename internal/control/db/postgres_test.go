@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 func TestKeywordFormSelectsPostgres(t *testing.T) {
@@ -118,8 +119,9 @@ func (k *link) forward(to io.WriteCloser, from io.Reader) {
 
 // drop drops either the monitor's connection or all the others. It first waits for the monitor.
 func (r *relay) drop(monitor bool) {
-	for found := false; !found; time.Sleep(10 * time.Millisecond) {
+	testbed.Poll(func() (found bool) {
 		r.mu.Lock()
+		defer r.mu.Unlock()
 		for _, k := range r.links {
 			found = found || k.monitor.Load()
 		}
@@ -128,8 +130,8 @@ func (r *relay) drop(monitor bool) {
 				k.dropped.Store(true)
 			}
 		}
-		r.mu.Unlock()
-	}
+		return found
+	})
 }
 
 func (r *relay) monitors() (n int) {
@@ -173,8 +175,9 @@ func TestDroppedConnectionRecovers(t *testing.T) {
 			})
 		},
 		"the monitor's": func(ctx context.Context, d *DB, r *relay) error {
-			for r.drop(true); r.monitors() < 2 && ctx.Err() == nil; {
-				time.Sleep(10 * time.Millisecond)
+			r.drop(true)
+			if !testbed.Poll(func() bool { return r.monitors() >= 2 }) {
+				return errors.New("the monitor did not connect again")
 			}
 			return d.Ping(ctx)
 		},
@@ -186,7 +189,7 @@ func TestDroppedConnectionRecovers(t *testing.T) {
 		r := newRelay(t, pg.Address())
 		d := openDB(t, urlAt(r.Addr().String(), database))
 		cases.Go(func() {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 			defer cancel()
 			began := time.Now()
 			if err := run(ctx, d, r); err != nil {
@@ -213,8 +216,8 @@ func (c *slowWriter) Read(p []byte) (int, error) {
 func (c *slowWriter) Write(p []byte) (int, error) {
 	before := c.reads.Load()
 	n, err := c.Conn.Write(p)
-	for err == nil && c.slow.Load() && c.reads.Load() < before+2 {
-		time.Sleep(time.Millisecond)
+	if err == nil {
+		testbed.Poll(func() bool { return !c.slow.Load() || c.reads.Load() >= before+2 })
 	}
 	return n, err
 }

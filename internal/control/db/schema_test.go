@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
-	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 const laterMigration = "INSERT INTO goose_db_version (version_id, is_applied) VALUES (9999, true)"
@@ -120,9 +120,9 @@ func TestWriteDoesNotOverlapMigration(t *testing.T) {
 	check(t, migrationLock{}.SessionLock(t.Context(), migrator))
 	written := make(chan error, 1)
 	go func() { written <- auditOnce(t, d) }()
-	for len(written) == 0 && count(t, raw, "pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'") == 0 {
-		time.Sleep(10 * time.Millisecond)
-	}
+	testbed.WaitFor(t, "the write to end or to wait for the lock", func() bool {
+		return len(written) > 0 || count(t, raw, "pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'") > 0
+	})
 	_, err = migrator.ExecContext(t.Context(), laterMigration)
 	check(t, err)
 	check(t, migrationLock{}.SessionUnlock(t.Context(), migrator))

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 func TestModuleCertificates(t *testing.T) {
@@ -23,7 +24,7 @@ func TestModuleCertificates(t *testing.T) {
 		m.Base = true // the nodes are not in service yet
 		p.OK(ErrorOf(p.Admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
 		placements := map[string]string{} // by node
-		p.PollUntil("the module is placed", func() bool {
+		testbed.WaitFor(p, "the module is placed", func() bool {
 			p.OK(ErrorOf(p.Admin.Rollout(ctx, m.Name))) // plans
 			b, _ := p.Admin.Blueprint(ctx, "target")
 			for _, n := range b.Blueprint.Nodes {

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/testbed"
 )
 
 func TestLinkDeliversSSHKeys(t *testing.T) {
@@ -43,7 +44,7 @@ func TestLinkDeliversSSHKeys(t *testing.T) {
 	setKeys(nil)
 	select {
 	case <-updates:
-	case <-time.After(time.Minute):
+	case <-time.After(testbed.Patience):
 		t.Error("the poll was not woken")
 	}
 	if got, hasUpdate := check(current); got == nil || *got == nil || len(*got) > 0 || !hasUpdate {

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/delivery"
+	"muster.internal/internal/testbed"
 )
 
 const plantedLine = "a planted log line"
@@ -19,12 +20,13 @@ const plantedLine = "a planted log line"
 // awaitGone waits until the agent is told that the reader has left.
 func awaitGone(h *Agent, p *Server, r *LogReader) {
 	p.Helper()
-	for until := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if _, err := h.Client.LinkLogs(p.Context(), api.LogUpload{ID: r.Request.ID, Seq: 1}); api.IsCode(err, api.CodeGone) {
-			return
-		} else if time.Now().After(until) {
-			p.Fatalf("the stream is still open: %v", err)
-		}
+	var err error
+	gone := testbed.Poll(func() bool {
+		_, err = h.Client.LinkLogs(p.Context(), api.LogUpload{ID: r.Request.ID, Seq: 1})
+		return api.IsCode(err, api.CodeGone)
+	})
+	if !gone {
+		p.Fatalf("the stream is still open: %v", err)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/testbed"
 )
 
 // Events emits two events and a checkpoint, then fails as if the consumer were too
@@ -172,9 +172,7 @@ func TestOpenRequestsAreLimited(t *testing.T) {
 			for range c.bound {
 				held.Go(func() { ask(ctx, c.path, c.bearer) })
 			}
-			for f.waiting.Load() < int64(c.bound) {
-				runtime.Gosched()
-			}
+			testbed.WaitFor(t, "the requests to be held", func() bool { return f.waiting.Load() >= int64(c.bound) })
 			w := ask(t.Context(), c.path, c.bearer)
 			if w.Code != 503 || w.Header().Get("Retry-After") != "1" || w.Header().Get("Content-Type") != "application/problem+json" {
 				t.Errorf("over the limit: %d %v %s", w.Code, w.Header(), w.Body)
@@ -190,9 +188,7 @@ func TestOpenRequestsAreLimited(t *testing.T) {
 			ctx, end = context.WithCancel(t.Context())
 			defer end()
 			held.Go(func() { ask(ctx, c.path, c.bearer) })
-			for f.waiting.Load() < int64(c.bound)+1 {
-				runtime.Gosched()
-			}
+			testbed.WaitFor(t, "another request to be held", func() bool { return f.waiting.Load() > int64(c.bound) })
 		})
 	}
 }

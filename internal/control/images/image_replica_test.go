@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/blob/blobtest"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/image"
+	"muster.internal/internal/testbed"
 )
 
 // pausedRemoval is a store that calls before ahead of each removal.
@@ -121,9 +122,10 @@ func TestNotReadyWithoutBucket(t *testing.T) {
 	p.OK(anonymous.Ready(t.Context()))
 
 	stop()
-	for deadline := time.Now().Add(time.Minute); err == nil && time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+	testbed.WaitFor(t, "/readyz to fail", func() bool {
 		err = anonymous.Ready(t.Context()) // a success is reused for a second
-	}
+		return err != nil
+	})
 	if !api.IsCode(err, api.CodeUnavailable) || !strings.Contains(err.Error(), "the image storage") {
 		t.Errorf("/readyz while S3 is down: %v", err)
 	}

@@ -16,6 +16,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
 )
 
 // setUpNodes sets up n nodes and returns their sorted IDs.
@@ -156,8 +157,9 @@ func TestReplacedPassPublishesNothing(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	for !slow.Planning.IsReplaced() && !t.Failed() { // its next sign of life shows that
-		time.Sleep(10 * time.Millisecond)
+	// Its next heartbeat shows that it was replaced.
+	if !testbed.Poll(func() bool { return slow.Planning.IsReplaced() || t.Failed() }) {
+		t.Error("the slow replica did not notice the takeover")
 	}
 	close(resume)
 	if err := <-resumed; err != nil || slow.Planning.Counts().Discarded > 0 {

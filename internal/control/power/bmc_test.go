@@ -43,22 +43,13 @@ func newRack(p *Server, n int, traits redfish.Traits) *rack {
 
 func (r *rack) confirm() error { return ErrorOf(r.Admin.ConfirmBMC(r.Context(), r.uuid, r.request)) }
 
-func (r *rack) waitFor(what string, done func() bool) {
-	r.Helper()
-	for deadline := time.Now().Add(testbed.Patience); !done(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			r.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 // powerOff returns the error of the operation.
 func (r *rack) powerOff() string {
 	r.Helper()
 	request := api.PowerRequest{Machines: []string{r.uuid}, Action: api.PowerActionOff, Force: true}
 	r.OK(ErrorOf(r.Admin.RequestPower(r.Context(), request)))
 	var o *api.PowerOperation
-	r.waitFor("the power-off", func() bool {
+	testbed.WaitFor(r, "the power-off", func() bool {
 		o = Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid)).Operation
 		return !o.IsPending()
 	})
@@ -147,7 +138,7 @@ func newRefusingRack(t *testing.T) *rack {
 	r.waitForCheck("~")
 	r.bmc.SetPassword("changed")
 	r.Advance(time.Minute)
-	r.waitFor("a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
+	testbed.WaitFor(r, "a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
 	return r
 }
 
@@ -156,14 +147,14 @@ func TestPollsResumeWhenTheWindowEnds(t *testing.T) {
 	r := newRefusingRack(t)
 	r.bmc.SetPassword("secret")
 	read := func() api.MachinePower { return Must[api.MachinePower](r)(r.Admin.MachinePower(t.Context(), r.uuid)) }
-	r.waitFor("the refused poll's result", func() bool { return read().State == api.PowerUnknown })
+	testbed.WaitFor(r, "the refused poll's result", func() bool { return read().State == api.PowerUnknown })
 	for _, backoff := range []time.Duration{1, 2, 4, 8} {
 		last := read().ObservedAt
 		r.Advance(backoff * time.Minute)
-		r.waitFor("a poll that does not log in", func() bool { return read().ObservedAt.After(last) })
+		testbed.WaitFor(r, "a poll that does not log in", func() bool { return read().ObservedAt.After(last) })
 	}
 	r.Advance(bmc.LockoutWindow - 15*time.Minute)
-	r.waitFor("the power state", func() bool { return read().State == api.PowerOn })
+	testbed.WaitFor(r, "the power state", func() bool { return read().State == api.PowerOn })
 }
 
 func TestFenceOutlastsABriefRefusal(t *testing.T) {
@@ -187,7 +178,7 @@ func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
 	r.Advance(2 * power.HealthInterval) // a poll and a health check are due at once
 	r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
 	r.Advance(bmc.LockoutWindow - time.Minute)
-	r.waitFor("another poll", func() bool {
+	testbed.WaitFor(r, "another poll", func() bool {
 		m := Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))
 		return r.Control.Core.Now().Sub(m.ObservedAt) < time.Minute
 	})
@@ -198,11 +189,11 @@ func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
 	// After the window, a poll has the first attempt again, and only that.
 	first := r.query(refusedAtQuery)
 	r.Advance(bmc.LockoutWindow)
-	r.waitFor("a second refusal", func() bool { return r.query(refusedAtQuery) != first })
+	testbed.WaitFor(r, "a second refusal", func() bool { return r.query(refusedAtQuery) != first })
 	r.bmc.SetPassword("secret")
 	r.Advance(bmc.LoginPause)
 	r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
-	r.waitFor("the power-off", func() bool { return !r.power.PoweredOn() })
+	testbed.WaitFor(r, "the power-off", func() bool { return !r.power.PoweredOn() })
 	if s := r.bmc.State(); s.FailedLogins != 2 || s.Locked {
 		t.Errorf("%+v", s)
 	}
@@ -232,7 +223,7 @@ func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
 		request := api.PowerRequest{Machines: machines, Action: api.PowerActionOff, Force: true}
 		p.OK(ErrorOf(p.Admin.RequestPower(p.Context(), request)))
 		for _, r := range racks {
-			r.waitFor("the power-off to fail", func() bool {
+			testbed.WaitFor(r, "the power-off to fail", func() bool {
 				return !Must[api.MachinePower](p)(p.Admin.MachinePower(p.Context(), r.uuid)).Operation.IsPending()
 			})
 		}
@@ -291,10 +282,10 @@ func TestFenceStopsAPollThatHangs(t *testing.T) {
 				return nil
 			}})
 			r.Advance(c.after)
-			r.waitFor("a poll", polling.Load)
+			testbed.WaitFor(r, "a poll", polling.Load)
 			began := time.Now()
 			r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
-			r.waitFor("the power-off", func() bool { return !r.power.PoweredOn() })
+			testbed.WaitFor(r, "the power-off", func() bool { return !r.power.PoweredOn() })
 			if took := time.Since(began); took > 20*time.Second {
 				t.Errorf("the power-off took %v", took)
 			}

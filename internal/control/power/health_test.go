@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/sim/redfish"
+	"muster.internal/internal/testbed"
 )
 
 var (
@@ -39,7 +40,7 @@ func (r *rack) query(q *db.Query) string {
 func (r *rack) waitForCheck(want string) {
 	r.Helper()
 	pattern := regexp.MustCompile("^" + want + "$")
-	r.waitFor("a check with "+want, func() bool { return pattern.MatchString(r.query(bmcConditionsQuery)) })
+	testbed.WaitFor(r, "a check with "+want, func() bool { return pattern.MatchString(r.query(bmcConditionsQuery)) })
 }
 
 func TestHealthBecomesConditions(t *testing.T) {
@@ -89,7 +90,7 @@ func TestUnusableBMCIsAWarning(t *testing.T) {
 	r.bmc.SetIdentity("", "BOARD77")
 	for _, failures := range []string{"1", "2"} {
 		r.Advance(time.Minute)
-		r.waitFor("a failed poll", func() bool { return r.query(failuresQuery) == failures })
+		testbed.WaitFor(r, "a failed poll", func() bool { return r.query(failuresQuery) == failures })
 	}
 	r.Advance(2 * power.HealthInterval)
 	r.waitForCheck("warning access; ~.*BOARD77.*")

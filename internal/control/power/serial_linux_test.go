@@ -4,12 +4,12 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/sim/ipmisim"
+	"muster.internal/internal/testbed"
 )
 
 type serialReader struct {
@@ -21,7 +21,7 @@ type serialReader struct {
 
 func openSerial(p *Server, from api.SerialConsoleService, machine string, request api.SerialConsoleRequest) *serialReader {
 	p.Helper()
-	ctx, leave := context.WithTimeout(p.Context(), 2*time.Minute)
+	ctx, leave := context.WithTimeout(p.Context(), testbed.Patience)
 	p.Cleanup(leave)
 	r := &serialReader{output: make(chan api.SerialOutput, 1000), result: make(chan error, 1), leave: leave}
 	go func() {

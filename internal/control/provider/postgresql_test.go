@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -57,11 +56,12 @@ func TestRevocationEndsHiddenSession(t *testing.T) {
 		}
 		used <- err
 	}()
-	for hidden := false; !hidden; time.Sleep(pollInterval) {
+	testbed.WaitFor(t, "the session to hide", func() (hidden bool) {
 		if err := server.Admin.QueryRow("SELECT count(*) > 0 FROM pg_locks WHERE classid = 'pg_database'::regclass").Scan(&hidden); err != nil || len(used) > 0 {
 			t.Fatalf("the session did not hide: %v", err)
 		}
-	}
+		return hidden
+	})
 	if err := p.Revoke(ctx, role); err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"muster.internal/internal/control/pki"
+	"muster.internal/internal/testbed"
 )
 
 // startLimitedServer starts a TLS server behind lim that writes "hello" to each client.
@@ -131,7 +132,7 @@ func TestHandshakeLimiterTimeout(t *testing.T) {
 	if err := dialAndRead(address, trust); err == nil {
 		t.Fatal("the handshake succeeded without a free slot")
 	}
-	lim.handshakeTimeout = time.Minute
+	lim.handshakeTimeout = testbed.Patience
 	lim.handshakes.Release("")
 	if err := dialAndRead(address, trust); err != nil {
 		t.Fatal(err)

@@ -396,15 +396,16 @@ func TestFailoverToLaggingReplica(t *testing.T) {
 	p.OK(err)
 	defer h.Client.Close()
 	login := func() {
-		for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+		testbed.WaitForSuccess(t, "a login", func() error {
 			tok, err := p.Anonymous.Login(ctx, p.FirstLogin)
 			var unreachable *client.Unreachable
-			if err == nil || time.Now().After(deadline) || !errors.As(err, &unreachable) && !api.IsCode(err, api.CodeUnavailable) {
-				p.OK(err)
-				p.Admin = p.Anonymous.WithToken(tok.Token)
-				return
+			if errors.As(err, &unreachable) || api.IsCode(err, api.CodeUnavailable) {
+				return err
 			}
-		}
+			p.OK(err)
+			p.Admin = p.Anonymous.WithToken(tok.Token)
+			return nil
+		})
 	}
 	login()
 	p.OK(p.Admin.RevokeKey(ctx, key.ID))

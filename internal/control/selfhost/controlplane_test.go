@@ -64,7 +64,7 @@ func TestNodeThatLeavesDuringARotationStaysExposed(t *testing.T) {
 	p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, h.Node)))
 	rotated := make(chan error, 1)
 	go func() { rotated <- ErrorOf(p.Admin.RotateMasterKey(ctx)) }()
-	p.PollUntil("the node could fetch the new key", func() bool {
+	testbed.WaitFor(p, "the node could fetch the new key", func() bool {
 		text, _ := os.ReadFile(filepath.Join(p.Dir, "master.key"))
 		return len(strings.Fields(string(text))) == 2
 	})
@@ -114,7 +114,7 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 	q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(testbed.Buffer), Now: p.Clock(), BootID: "next"}
 	p.OK(os.WriteFile(filepath.Join(q.Dir, "master.key"), []byte(setup.MasterKeys), 0o600))
 	q.Start()
-	p.PollUntil("it has reported", func() bool {
+	testbed.WaitFor(p, "it has reported", func() bool {
 		return slices.ContainsFunc(MustCall(p, p.Admin.Replicas), func(r api.Replica) bool { return r.NodeID == next.Node })
 	})
 	p.WantErrorText(expungeAgent(p, first, false), "it runs the last replica")
@@ -169,7 +169,7 @@ func TestDeclaredDatabaseModuleCannotBeRemoved(t *testing.T) {
 		return ErrorOf(p.Admin.AddModule(ctx, api.AddModuleRequest{Module: m, Confirm: []string{"db"}}))
 	}
 	waitForVersion := func(version int64) {
-		p.PollUntil("the module is placed", func() bool {
+		testbed.WaitFor(p, "the module is placed", func() bool {
 			id := MustCall(p, p.Admin.Target).ID
 			if id == "" {
 				return false
@@ -235,7 +235,7 @@ func newDatabaseFleet(p *Server, dead int) (f databaseFleet) {
 	m, err := module.Parse("one", []byte(OneModule)) // the planner is idle without a module
 	p.OK(err)
 	p.OK(ErrorOf(p.Admin.AddModule(ctx, api.AddModuleRequest{Module: m})))
-	p.PollUntil("there is a blueprint", func() bool { return MustCall(p, p.Admin.Target).ID != "" })
+	testbed.WaitFor(p, "there is a blueprint", func() bool { return MustCall(p, p.Admin.Target).ID != "" })
 	raw, err := sql.Open("pgx", p.StoreURL)
 	p.OK(err)
 	defer raw.Close()

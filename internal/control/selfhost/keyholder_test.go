@@ -99,7 +99,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		prompted := func() bool {
 			return slices.ContainsFunc(p.FleetStatus().Attention, func(a api.AttentionItem) bool { return a.Command == "muster admin master-key rotate" })
 		}
-		p.PollUntil("the status asks for a rotation", prompted)
+		testbed.WaitFor(p, "the status asks for a rotation", prompted)
 		if p.StoreURL != "" { // TestExpungedReplicaLosesAccess rotates there
 			return
 		}
@@ -107,7 +107,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		if after := MustCall(p, p.Admin.RotateMasterKey); after.Fingerprint == before.Fingerprint || len(after.Holders) > 0 || after.Unfinished {
 			p.Errorf("after the rotation: %+v", after)
 		}
-		p.PollUntil("the status no longer asks for a rotation", func() bool { return !prompted() })
+		testbed.WaitFor(p, "the status no longer asks for a rotation", func() bool { return !prompted() })
 		restartOn(p, "")
 	})
 }
@@ -137,7 +137,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 		return q
 	}
 	expunged, kept := startReplica(lost, "lost"), startReplica(stays, "stays")
-	p.PollUntil("all replicas have reported", func() bool { return len(MustCall(p, p.Admin.Replicas)) == 3 })
+	testbed.WaitFor(p, "all replicas have reported", func() bool { return len(MustCall(p, p.Admin.Replicas)) == 3 })
 	session, err := pgx.Connect(ctx, expunged.StoreURL)
 	p.OK(err)
 	defer session.Close(context.Background())
@@ -149,7 +149,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 	}
 
 	p.OK(expungeAgent(p, lost, false))
-	p.PollUntil("its access has ended", func() bool { return p.KeyHolder(lost.Node).State == api.HolderReleased })
+	testbed.WaitFor(p, "its access has ended", func() bool { return p.KeyHolder(lost.Node).State == api.HolderReleased })
 	if session.Ping(ctx) == nil {
 		t.Error("its session is still open")
 	}
@@ -159,7 +159,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 		t.Errorf("the expunged replica is still advertised: %+v", all)
 	}
 
-	p.PollUntil("the key is rotated", func() bool { _, err := p.Admin.RotateMasterKey(ctx); return err == nil })
+	testbed.WaitFor(p, "the key is rotated", func() bool { _, err := p.Admin.RotateMasterKey(ctx); return err == nil })
 	keysOf := func(q *Server) []string {
 		text, err := os.ReadFile(filepath.Join(q.Dir, "master.key"))
 		p.OK(err)
@@ -182,7 +182,7 @@ func TestDatabaseNodeCannotBeRemoved(t *testing.T) {
 	p.AddBootImage()
 	own := newAgentOn(p, 1, "here")
 	p.Replica()
-	p.PollUntil("both replicas have reported", func() bool { return len(MustCall(p, p.Admin.Replicas)) == 2 })
+	testbed.WaitFor(p, "both replicas have reported", func() bool { return len(MustCall(p, p.Admin.Replicas)) == 2 })
 	p.WantErrorText(expungeAgent(p, own, true), "it runs the control plane's database")
 	_, err := p.Admin.AllowKeyHolder(p.Context(), own.Node)
 	p.WantErrorText(err, "installed by hand")

@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/status"
+	"muster.internal/internal/testbed"
 )
 
 // Connections come and go without a write to the database.
@@ -74,7 +75,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	// No build can run, and yet operators see their changes to a machine.
 	cache.Building <- struct{}{}
 	f.Advance(10 * time.Second)
-	brief, stop := context.WithTimeout(ctx, time.Minute)
+	brief, stop := context.WithTimeout(ctx, testbed.Patience)
 	defer stop()
 	if _, err := admin.MachineView(brief, "DELETED"); !api.IsCode(err, api.CodeNotFound) {
 		t.Errorf("looking up a machine that does not exist waited for a build: %v", err)
@@ -122,10 +123,5 @@ func TestStatusOfLargeFleet(t *testing.T) {
 
 	f.ImportMachine("LATER4")
 	cache.Refreshing = false
-	for deadline := time.Now().Add(time.Minute); f.Status().Machines["expected"] != 4; {
-		if time.Now().After(deadline) {
-			t.Fatal("the background refresh never ran")
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
+	testbed.WaitFor(t, "the background refresh", func() bool { return f.Status().Machines["expected"] == 4 })
 }

@@ -21,6 +21,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
 )
 
 // faultLimit is generous, because these tests also run on loaded machines. Without a fix, each
@@ -89,7 +90,7 @@ func TestFrozenReplicaLosesItsLocks(t *testing.T) {
 	cluster.MustExec(t, "CREATE DATABASE unmigrated")
 	sessionAs(t, "muster", cluster.URL("unmigrated"), fmt.Sprintf("SELECT pg_advisory_lock(%d)", lock.DefaultLockID))
 	waiting.Go(func() {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // includes every migration
+		ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience) // includes every migration
 		defer cancel()
 		if d, err := db.Open(ctx, cluster.URL("unmigrated"), nil); err != nil {
 			t.Errorf("with the migration lock: %v", err)
@@ -135,8 +136,8 @@ func TestUnknownCommitIsNotRepeated(t *testing.T) {
 			return nil
 		}
 		if commits++; commits == 1 {
-			for s.QueuedWrites() < 2 {
-				time.Sleep(time.Millisecond)
+			if !testbed.Poll(func() bool { return s.QueuedWrites() >= 2 }) {
+				t.Error("the other writes were not queued")
 			}
 		} else if commits == 2 {
 			_, _ = c.ExecContext(t.Context(), "COMMIT")

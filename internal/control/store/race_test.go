@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/testbed"
 )
 
 const callers = 50
@@ -266,7 +267,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-	case <-time.After(time.Minute):
+	case <-time.After(testbed.Patience):
 		t.Fatal("timed out waiting for the other process's change")
 	}
 }

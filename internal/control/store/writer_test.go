@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/testbed"
 )
 
 // Concurrent callers share a commit but get their own results. The writes of a failed
@@ -59,9 +59,7 @@ func TestFailedJobDoesNotAffectBatch(t *testing.T) {
 			done := make(chan error, 1)
 			all = append(all, done)
 			go func() { done <- s.Write(ctx, fmt.Sprint("job ", i), StartTime, Ada, j.run) }()
-			for s.QueuedWrites() <= i {
-				time.Sleep(time.Millisecond)
-			}
+			testbed.WaitFor(t, "the write to be queued", func() bool { return s.QueuedWrites() > i })
 		}
 		close(free)
 		if err := <-all[0]; err != nil {

@@ -24,6 +24,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/testbed"
 )
 
 // A receiver is a webhook's server. It verifies requests with the reference implementation
@@ -79,7 +80,7 @@ func (r *receiver) received() ([]string, []api.WebhookPayload) {
 // waitForAttempts returns a delivery once it has been attempted n times.
 func waitForAttempts(p *Server, name string, number int64, n int) (d api.WebhookDelivery) {
 	p.Helper()
-	p.PollUntil(fmt.Sprintf("delivery %d to %s has %d attempts", number, name, n), func() bool {
+	testbed.WaitFor(p, fmt.Sprintf("delivery %d to %s has %d attempts", number, name, n), func() bool {
 		d, _ = p.Admin.WebhookDelivery(p.Context(), name, number)
 		return d.Attempts >= n
 	})
@@ -92,7 +93,7 @@ func TestWebhookDeliversSignedEvents(t *testing.T) {
 		hung := addWebhook(p, "a-hung", 0, "key")
 		good := addWebhook(p, "good", http.StatusNoContent, "key.create", "operator.create")
 		p.NewKeyClient(api.ScopeReadOnly)
-		p.PollUntil("the hung receiver is called", func() bool { ids, _ := hung.received(); return len(ids) > 0 })
+		testbed.WaitFor(p, "the hung receiver is called", func() bool { ids, _ := hung.received(); return len(ids) > 0 })
 		p.WithViewer() // an operator is created and logs in
 		d := waitForAttempts(p, "good", 2, 1)
 		if w, err := p.Viewer.Webhook(ctx, "a-hung"); err != nil || w.Failures != 0 {
@@ -299,14 +300,15 @@ func TestRefusalsAreAudited(t *testing.T) {
 		// A webhook receives a change that follows the refusals, but none of them.
 		e, _ := p.NextRefusal(0, "refresh")
 		newKey()
-		for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		testbed.WaitForSuccess(p, "the webhook to receive the new key", func() error {
 			_, payloads := hook.received()
-			if slices.ContainsFunc(payloads, func(w api.WebhookPayload) bool { return api.IsRefusalSubject(w.Data.Subject) }) || time.Now().After(deadline) {
+			if slices.ContainsFunc(payloads, func(w api.WebhookPayload) bool { return api.IsRefusalSubject(w.Data.Subject) }) {
 				p.Fatalf("the webhook received %+v", payloads)
 			}
-			if slices.ContainsFunc(payloads, func(w api.WebhookPayload) bool { return w.Data.ID > e.Seq && w.Type == "key.create_key" }) {
-				break
+			if !slices.ContainsFunc(payloads, func(w api.WebhookPayload) bool { return w.Data.ID > e.Seq && w.Type == "key.create_key" }) {
+				return fmt.Errorf("it received %+v", payloads)
 			}
-		}
+			return nil
+		})
 	})
 }

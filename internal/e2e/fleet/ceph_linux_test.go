@@ -64,7 +64,7 @@ func newCephFleet(t *testing.T) *cephFleet {
 		return nil
 	}
 	f := &cephFleet{realFleet: newRealFleet(t), guide: readHowTo(t, "run-ceph.md")}
-	f.debian, f.timeout = root, 10*time.Minute
+	f.debian = root
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
 	hosttest.Run(t, exec.Command("cp", "testdata/ceph/client.py", f.shared))
 	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))

@@ -256,17 +256,16 @@ func (r *clusterRun) awaitClients(since time.Time) {
 	var agents sync.WaitGroup
 	for _, m := range r.machines {
 		agents.Go(func() {
+			// The limit is an assertion: an agent must leave a failed replica by itself, and soon.
 			ctx, cancel := context.WithTimeout(r.Context(), 2*time.Minute)
 			defer cancel()
-			for {
-				err := r.Admin.NodeLogs(ctx, m.node, api.LogQuery{Tail: 1}, func(api.LogBatch) error { return nil })
-				if err == nil {
-					return
-				}
-				if ctxtime.Sleep(ctx, time.Second) != nil {
-					r.Errorf("the agent of %s did not reach a replica: %v", m.name, err)
-					return
-				}
+			var err error
+			testbed.Poll(func() bool {
+				err = r.Admin.NodeLogs(ctx, m.node, api.LogQuery{Tail: 1}, func(api.LogBatch) error { return nil })
+				return err == nil || ctx.Err() != nil
+			})
+			if err != nil {
+				r.Errorf("the agent of %s did not reach a replica: %v", m.name, err)
 			}
 		})
 	}
@@ -280,6 +279,7 @@ func (r *clusterRun) startClients() (stop func()) {
 	for i, m := range r.replicas {
 		r.lastWrite[i] = time.Now()
 		clients.Go(func() {
+			// Pacing: the writes are load.
 			for n := 0; ctxtime.Sleep(ctx, 500*time.Millisecond) == nil; n++ {
 				comment := fmt.Sprint("write ", m.name, " ", n)
 				_, err := m.direct.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly, Comment: comment})
@@ -295,6 +295,7 @@ func (r *clusterRun) startClients() (stop func()) {
 			}
 		})
 		clients.Go(func() {
+			// Pacing: the revoked keys are presented throughout the run.
 			for ctxtime.Sleep(ctx, 300*time.Millisecond) == nil {
 				r.mu.Lock()
 				newest := r.revoked[max(len(r.revoked)-1, 0):]

@@ -56,7 +56,6 @@ type member struct {
 // newEmptyCluster returns a cluster without members, whose examples come from a how-to page.
 func newEmptyCluster(t *testing.T, howTo string) *cluster {
 	c := &cluster{realFleet: newRealNetwork(t), bin: t.TempDir(), logs: t.ArtifactDir()}
-	c.timeout = 5 * time.Minute
 	page, err := os.ReadFile("../../../docs/how-to/" + howTo)
 	c.mustSucceed(nil, errors.Join(err, os.MkdirAll("/run/netns", 0o755), unix.Mount("tmpfs", "/run/netns", "tmpfs", 0, "")))
 	c.howTo = strings.ReplaceAll(string(page), "192.0.2.", segment)
@@ -146,9 +145,8 @@ func (m *member) kill() {
 	}
 	m.process.Process.Kill()
 	m.process.Wait()
-	for m.process = nil; m.signal(syscall.SIGKILL) > 0; {
-		time.Sleep(10 * time.Millisecond)
-	}
+	m.process = nil
+	testbed.WaitFor(m, "the processes of "+m.name+" to end", func() bool { return m.signal(syscall.SIGKILL) == 0 })
 }
 
 // partition silently drops the member's packets to and from some addresses, until heal is called.

@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
@@ -32,7 +31,7 @@ func TestPlacedContainer(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.timeout, f.syncs = root, 4*time.Minute, true
+	f.debian, f.syncs = root, true
 	for range 2 {
 		m := f.addMachine(0)
 		m.mustExec("sh", "-c", "for d in /sys/fs/cgroup/*; do mount -o remount,rw,bind $d; done") // nspawn otherwise lets only systemd create cgroups

@@ -48,7 +48,7 @@ func TestControlPlaneOnFleet(t *testing.T) {
 		return
 	}
 	s := &selfHostedSite{productionSite: &productionSite{realFleet: newRealNetwork(t), guide: readHowTo(t, "run-muster-on-the-fleet.md")}, nodes: map[string]siteHost{}, lost: "cp2", third: "cp3"}
-	s.debian, s.planes, s.timeout = root, []*planetest.Plane{s.Plane}, 10*time.Minute
+	s.debian, s.planes = root, []*planetest.Plane{s.Plane}
 	began := time.Now()
 	step := func(name string, run func()) {
 		run()
@@ -401,6 +401,7 @@ func (s *selfHostedSite) startLoad() *apiLoad {
 	s.whole.Cleanup(l.finish)
 	running.Go(func() {
 		last := time.Now()
+		// Pacing: the writes are load.
 		for n := 0; ctxtime.Sleep(ctx, 500*time.Millisecond) == nil; n++ {
 			name := fmt.Sprint("written_", n)
 			_, err := c.SetSecret(ctx, name, api.SecretValue{Value: name})

@@ -230,7 +230,7 @@ func TestPlacedDatabase(t *testing.T) {
 	}
 	f := &databaseFleet{newRealFleet(t), readHowTo(t, "run-postgresql.md")}
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
-	f.debian, f.timeout = root, 10*time.Minute // each machine installs packages
+	f.debian = root
 	f.addShippedModule("etcd")
 	f.mustSucceed(f.Admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword + "\n0.0.0.0/0"}))
 	f.addShippedModule("postgres", "postgres_slot_limit: 4GB", "postgres_slot_limit: 256MB")

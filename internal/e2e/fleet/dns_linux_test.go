@@ -72,6 +72,7 @@ func watchByName(t *testing.T, clients ...*realMachine) (stop func() (int, []str
 					expires := time.Now().Add(dnsTTL - first)
 					addresses := m.resolve(webName)
 					record(len(addresses) > 0, m, "no address")
+					// Pacing: the client uses the addresses until their records expire.
 					for ; time.Now().Before(expires) && ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
 						for _, a := range addresses {
 							record(httpGet(a+":7000") != "", m, "no response from "+a)
@@ -148,8 +149,8 @@ func TestPlacedDNS(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.timeout = root, 8*time.Minute // each machine installs packages
-	f.syncs = true                            // Knot opens its configuration with O_DSYNC
+	f.debian = root
+	f.syncs = true // Knot opens its configuration with O_DSYNC
 	const upstream, leased = segment + "1", segment + "2"
 	hosttest.Run(t, exec.Command("ip", "address", "add", leased+"/24", "dev", "muster0"))
 	serveUpstream(t, upstream)

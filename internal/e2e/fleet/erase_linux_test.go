@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -89,15 +88,16 @@ func (s processSite) start(line string, log io.Writer) (kill func()) {
 
 func (s processSite) waitFor(line string, done func(out []byte) bool) {
 	s.Helper()
-	for deadline := time.Now().Add(3 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+	testbed.WaitForSuccess(s, line, func() error {
 		out, err := s.command(line).CombinedOutput()
-		if err == nil && done(out) {
-			return
+		if err != nil {
+			return fmt.Errorf("%w\n%s", err, out)
 		}
-		if time.Now().After(deadline) {
-			s.Fatalf("%s: %v\n%s", line, err, out)
+		if !done(out) {
+			return fmt.Errorf("it printed:\n%s", out)
 		}
-	}
+		return nil
+	})
 }
 
 // await repeats a command line until its output matches a regular expression.

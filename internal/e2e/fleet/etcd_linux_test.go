@@ -31,7 +31,7 @@ func TestPlacedEtcd(t *testing.T) {
 		return
 	}
 	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3, guide: readHowTo(t, "run-etcd.md")}
-	f.debian, f.timeout = root, 4*time.Minute
+	f.debian = root
 	for range 4 {
 		f.addNodeForModules()
 	}
@@ -183,6 +183,7 @@ func (f *etcdFleet) startWriter() (stop func()) {
 	var gap time.Duration
 	before := len(f.acked)
 	writer.Go(func() {
+		// Pacing: the writes are load.
 		for last := time.Now(); !stopped.Load(); time.Sleep(pollInterval) {
 			f.attempts++
 			key := fmt.Sprint("written/", f.attempts)

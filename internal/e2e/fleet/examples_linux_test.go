@@ -51,7 +51,7 @@ func testExamples(t *testing.T, release, morePackages string) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.timeout = root, 10*time.Minute // each machine installs packages
+	f.debian = root
 	up := startUpstream(t, root, release)
 	for _, c := range []struct {
 		name string

@@ -23,6 +23,7 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"
 	"muster.internal/internal/testbed/planetest"
 )
@@ -35,9 +36,8 @@ type realFleet struct {
 	whole      *testing.T         // the test that owns the machines
 	shared     string             // mounted at /shared on every machine
 	debian     string
-	timeout    time.Duration // timeout for each step
-	diskSize   int64         // of each machine's disks
-	syncs      bool          // allow sync calls, which runc requires
+	diskSize   int64 // of each machine's disks
+	syncs      bool  // allow sync calls, which runc requires
 	machines   []*realMachine
 	left       *realMachine             // the machine most recently removed or expunged
 	invariants map[string]func() string // invariants; each returns a description of its violation, or ""
@@ -124,7 +124,7 @@ func newRealNetwork(t *testing.T) *realFleet {
 	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
 		hosttest.Run(t, exec.Command("ip", strings.Fields(c)...))
 	}
-	f := &realFleet{whole: t, shared: t.TempDir(), timeout: 2 * time.Minute, diskSize: defaultDiskSize, invariants: map[string]func() string{}}
+	f := &realFleet{whole: t, shared: t.TempDir(), diskSize: defaultDiskSize, invariants: map[string]func() string{}}
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
 	f.Plane = &planetest.Plane{T: t}
 	return f
@@ -354,7 +354,7 @@ func (f *realFleet) addModule(text string) int64 {
 func (f *realFleet) waitUntil(what string, cond func() bool) {
 	f.Helper()
 	began, slow := time.Now(), false
-	for ; ; time.Sleep(50 * time.Millisecond) {
+	met := testbed.PollEvery(50*time.Millisecond, func() bool {
 		for _, m := range f.machines {
 			m.finishReboot()
 		}
@@ -364,17 +364,16 @@ func (f *realFleet) waitUntil(what string, cond func() bool) {
 				f.Fatalf("while waiting until %s: %s", what, wrong)
 			}
 		}
-		if done {
-			return
-		}
-		if took := time.Since(began); took > f.timeout/2 && !slow {
+		if !done && !slow && time.Since(began) > testbed.Patience {
 			f.Logf("still waiting until %s", what)
 			f.logDiagnostics()
 			slow = true
-		} else if took > f.timeout {
-			f.logDiagnostics()
-			f.Fatalf("timed out waiting until %s", what)
 		}
+		return done
+	})
+	if !met {
+		f.logDiagnostics()
+		f.Fatalf("timed out waiting until %s", what)
 	}
 }
 

@@ -25,7 +25,6 @@ func TestPlacedGuestOnCeph(t *testing.T) {
 		return
 	}
 	f := newGuestFleet(t, root)
-	f.timeout = 10 * time.Minute
 	monitor := f.startCeph()[0]
 	first := f.addHypervisor()
 	f.startGuest("moves: live", "moves: live\nafter: [ceph-client]", "place: {replicas: 1}", `place: {replicas: 1, where: {hypervisor: "true"}}`,

@@ -33,7 +33,7 @@ type guestFleet struct {
 // newGuestFleet returns a fleet without machines, whose root comes from package vmtest.
 func newGuestFleet(t *testing.T, root string) *guestFleet {
 	f := &guestFleet{realFleet: newRealFleet(t)}
-	f.debian, f.timeout, f.syncs = hosttest.Overlay(t, root), 6*time.Minute, true
+	f.debian, f.syncs = hosttest.Overlay(t, root), true
 	f.mustSucceed(nil, vmtest.Configure(f.debian))
 	// A bridge otherwise takes the address of one of its ports, and changes it when that machine goes.
 	hosttest.Run(t, exec.Command("ip", "link", "set", "muster0", "address", "02:00:00:00:00:01"))
@@ -83,7 +83,7 @@ func (f *guestFleet) startGuest(change ...string) {
 func (f *guestFleet) connect() {
 	f.Helper()
 	f.waitUntil("the guest accepts a connection", func() bool {
-		f.client, _ = vmtest.Dial(guestAddress, 0)
+		f.client, _ = vmtest.Dial(guestAddress)
 		return f.client != nil
 	})
 }

@@ -49,7 +49,6 @@ func TestHandOverForReal(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.timeout = 4 * time.Minute
 	for _, disks := range []int{2, 1, 1} {
 		f.addMachineWithDisks(disks)
 	}

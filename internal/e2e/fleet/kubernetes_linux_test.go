@@ -44,7 +44,7 @@ func TestRebootOfKubelets(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.timeout, f.syncs = root, 5*time.Minute, true
+	f.debian, f.syncs = root, true
 	hosttest.Run(t, exec.Command("cp", kubelet, "testdata/kubernetes/node.sh", f.shared))
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
 	f.startKubernetes()

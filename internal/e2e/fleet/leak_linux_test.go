@@ -246,9 +246,7 @@ func servePodman(t *testing.T, socket string) {
 		service.Wait()
 		hosttest.Run(t, exec.Command(podman, "rm", "--all", "--force"))
 		// conmon runs "podman container cleanup" afterwards, which would create dir again.
-		for deadline := time.Now().Add(testbed.Patience); isUsedByProcess(dir) && time.Now().Before(deadline); {
-			time.Sleep(50 * time.Millisecond)
-		}
+		testbed.Poll(func() bool { return !isUsedByProcess(dir) })
 	})
 }
 

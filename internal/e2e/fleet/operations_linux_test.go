@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -90,7 +89,7 @@ func testOperations(t *testing.T, selected func(column int) bool) {
 	network.mustSucceed(nil, os.WriteFile(filepath.Join(network.shared, "exclusive"), []byte(exclusiveScript), 0o644))
 	var up *upstream
 	if withExamples {
-		up, network.timeout = new(startUpstream(t, root, "bookworm")), 10*time.Minute
+		up = new(startUpstream(t, root, "bookworm"))
 	}
 	operations := map[string]func(*operationFleet){
 		"drain": (*operationFleet).drain, "reboot": (*operationFleet).reboot, "relabel": (*operationFleet).relabel,

@@ -32,7 +32,7 @@ func TestPlacedWireGuard(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.debian, f.timeout = root, 8*time.Minute // each machine installs packages
+	f.debian = root
 	for range 3 {
 		m := f.addMachine(0)
 		m.mustExec("sh", "-c", "apt-get update && apt-get install -y iputils-ping")

@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/hosttest"
@@ -61,7 +60,6 @@ func TestPatchingForReal(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.timeout = 5 * time.Minute
 	f.offerDemo("1")
 	var nodes []string
 	boots, demos, bystanders := map[*realMachine]string{}, map[*realMachine]string{}, map[*realMachine]string{}

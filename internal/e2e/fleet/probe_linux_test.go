@@ -63,6 +63,7 @@ func startProbe(addresses []string, minimum int) *availabilityProbe {
 	o.done.Go(func() {
 		tick := time.NewTicker(pollInterval)
 		defer tick.Stop()
+		// Pacing: the probe samples availability until it is stopped.
 		for {
 			// Polls overlap, so that a silent address does not hide what the others do.
 			p := &poll{at: time.Since(o.began)}

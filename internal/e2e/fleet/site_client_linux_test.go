@@ -65,6 +65,7 @@ func (s *wholeSite) addClient(c *siteClient, write func(context.Context) bool) {
 	c.acked, s.clients = time.Now(), append(s.clients, c)
 	ctx := s.whole.Context()
 	go func() {
+		// Pacing: the writes are load.
 		for ctxtime.Sleep(ctx, writeInterval) == nil {
 			if write(ctx) {
 				c.acknowledge()
@@ -187,7 +188,7 @@ func (s *wholeSite) startGuestClient() {
 		lost  []string // guarded by c.mu
 	)
 	c.verify = func() {
-		other, err := vmtest.Dial(guestAddress, time.Minute)
+		other, err := vmtest.DialWhenUp(guestAddress)
 		s.mustSucceed(nil, err)
 		defer other.Close()
 		answer, err := other.Ask("verify")
@@ -199,7 +200,7 @@ func (s *wholeSite) startGuestClient() {
 	}
 	s.addClient(c, func(context.Context) bool {
 		if conn == nil {
-			if conn, _ = vmtest.Dial(guestAddress, 0); conn == nil {
+			if conn, _ = vmtest.Dial(guestAddress); conn == nil {
 				return false
 			}
 		}

@@ -55,7 +55,7 @@ func newWholeSite(t *testing.T) *wholeSite {
 	s := &wholeSite{productionSite: &productionSite{realFleet: newRealNetwork(t), guide: readHowTo(t, "run-muster-on-the-fleet.md")},
 		tutorial: readPage(t, "tutorials/whole-site.md")}
 	s.debian, s.planes = hosttest.Overlay(t, root), []*planetest.Plane{s.Plane}
-	s.timeout, s.diskSize, s.syncs = 40*time.Minute, cephDiskSize, true
+	s.diskSize, s.syncs = cephDiskSize, true
 	s.mustSucceed(nil, vmtest.Configure(s.debian))
 	hosttest.Run(t, exec.Command("ip", "link", "set", "muster0", "address", "02:00:00:00:00:01")) // see newGuestFleet
 	s.buildPackages()

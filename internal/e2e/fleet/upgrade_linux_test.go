@@ -435,6 +435,7 @@ func (u *upgradeRun) startLoad() (stop func()) {
 	stopClients := u.startClients()
 	var load sync.WaitGroup
 	load.Go(func() {
+		// Pacing: the requests are load.
 		for ctxtime.Sleep(ctx, 100*time.Millisecond) == nil {
 			if u.requestOffer(relay) {
 				u.offers.record()
@@ -442,6 +443,7 @@ func (u *upgradeRun) startLoad() (stop func()) {
 		}
 	})
 	load.Go(func() {
+		// Pacing: the writes are load.
 		for n := 0; ctxtime.Sleep(ctx, 100*time.Millisecond) == nil; n++ {
 			comment := fmt.Sprint("write ", n)
 			_, err := u.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly, Comment: comment})

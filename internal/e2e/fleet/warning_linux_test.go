@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/testbed"
@@ -29,7 +28,6 @@ func TestWarningsForReal(t *testing.T) {
 		return
 	}
 	f := newRealFleet(t)
-	f.timeout = 3 * time.Minute
 	f.addMachineWithDisks(0)
 	m := f.machines[0]
 	file := filepath.Join(f.shared, "warnings")

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -16,7 +17,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/lab"
-	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 )
 
@@ -203,18 +203,14 @@ func (s *debianServer) checkInitAfterPurge() {
 // awaitBooter waits until the site's list has a booter that matches.
 func (s *debianServer) awaitBooter(name string, match func(api.BooterStatus) bool) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, testbed.Patience)
-	defer cancel()
-	for {
+	testbed.WaitForSuccess(s.t, "booter "+name, func() error {
 		var all []api.BooterStatus
 		s.check(json.Unmarshal([]byte(s.output("muster boot booter ls -o json")), &all))
-		if slices.ContainsFunc(all, func(b api.BooterStatus) bool { return b.Booter == name && match(b) }) {
-			return
+		if !slices.ContainsFunc(all, func(b api.BooterStatus) bool { return b.Booter == name && match(b) }) {
+			return fmt.Errorf("it is not as expected: %+v", all)
 		}
-		if ctxtime.Sleep(ctx, time.Second) != nil {
-			s.t.Fatalf("booter %s is not as expected: %+v", name, all)
-		}
-	}
+		return nil
+	})
 }
 
 // interruptInit kills muster init and its children when it announces a step.

@@ -4,7 +4,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/lab"
@@ -32,12 +31,13 @@ func TestLabSwitchPort(t *testing.T) {
 	reviewed, wire := plan(), must[net.Conn](t)(s.Dial(ctx, "udp", cable))
 	defer wire.Close()
 	var shown string
-	for began := time.Now(); !strings.Contains(shown, "r1-tor-b  Ethernet12"); time.Sleep(time.Second) {
+	named := testbed.Poll(func() bool {
 		must[int](t)(wire.Write([]byte(frame)))
 		shown = must[string](t)(s.CLI(ctx, "machine", "inventory", m.Serial))
-		if time.Since(began) > 3*time.Minute {
-			t.Fatalf("the inventory does not name the switch:\n%s", shown)
-		}
+		return strings.Contains(shown, "r1-tor-b  Ethernet12")
+	})
+	if !named {
+		t.Fatalf("the inventory does not name the switch:\n%s", shown)
 	}
 	t.Log(shown)
 	if now := plan(); now != reviewed {

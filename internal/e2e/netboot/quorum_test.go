@@ -1,7 +1,6 @@
 package netboot
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -14,7 +13,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/lab"
-	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 )
 
@@ -231,18 +229,14 @@ func (r *rack) awaitEpoch(after uint64, unlocked int) uint64 {
 // retry runs a command that is refused until a node's next inventory has arrived.
 func (r *rack) retry(args ...string) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.ctx, 4*time.Minute)
-	defer cancel()
-	for {
+	command := "muster " + strings.Join(args, " ")
+	testbed.WaitForSuccess(r.t, command, func() error {
 		out, err := r.CLI(r.ctx, args...)
 		if err == nil {
-			r.t.Logf("$ muster %s\n%s", strings.Join(args, " "), out)
-			return
+			r.t.Logf("$ %s\n%s", command, out)
 		}
-		if ctxtime.Sleep(ctx, 2*time.Second) != nil {
-			r.t.Fatal(err)
-		}
-	}
+		return err
+	})
 }
 
 // addDisks adopts the machines' data disks, and writes a file to each.

@@ -17,7 +17,7 @@ import (
 
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/lab"
-	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 // builtPackages returns a directory with the packages of "make deb". They are not compressed, to save time.
@@ -100,21 +100,20 @@ func (s *debianServer) boot() {
 	c.Stderr = os.Stderr
 	s.check(s.ns.Start(c))
 	s.nspawn = c
-	limited, cancel := context.WithTimeout(s.ctx, 5*time.Minute)
+	limited, cancel := context.WithTimeout(s.ctx, testbed.Patience)
 	defer cancel()
-	for {
-		children, _ := os.ReadFile(fmt.Sprintf("/proc/%[1]d/task/%[1]d/children", c.Process.Pid))
-		s.leader = strings.TrimSpace(string(children))
-		if name, _ := os.ReadFile("/proc/" + s.leader + "/comm"); string(name) == "systemd\n" {
-			state, _ := s.command(limited, "systemctl is-system-running --wait").Output()
-			if string(state) == "running\n" || string(state) == "degraded\n" {
-				return
-			}
-		}
-		if ctxtime.Sleep(limited, 250*time.Millisecond) != nil {
+	testbed.WaitFor(s.t, s.name+" to boot", func() bool {
+		if limited.Err() != nil {
 			s.t.Fatalf("%s did not boot", s.name)
 		}
-	}
+		children, _ := os.ReadFile(fmt.Sprintf("/proc/%[1]d/task/%[1]d/children", c.Process.Pid))
+		s.leader = strings.TrimSpace(string(children))
+		if name, _ := os.ReadFile("/proc/" + s.leader + "/comm"); string(name) != "systemd\n" {
+			return false
+		}
+		state, _ := s.command(limited, "systemctl is-system-running --wait").Output()
+		return string(state) == "running\n" || string(state) == "degraded\n"
+	})
 }
 
 func (s *debianServer) reboot() {

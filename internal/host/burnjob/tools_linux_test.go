@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/testbed"
 )
 
 // realTools returns tools that test 17 MiB of memory. They call interfere every few milliseconds while one runs,
@@ -28,10 +28,9 @@ func realTools(t *testing.T, program string, interfere func(pid int) bool) *Tool
 		t.Skip("needs the package ", program)
 	}
 	return &Tools{Memory: func() (int64, int64) { return 64 << 20, 21 << 20 }, started: func(pid int) {
-		go func() {
-			for interfere != nil && ctxtime.Sleep(t.Context(), 20*time.Millisecond) == nil && !interfere(pid) {
-			}
-		}()
+		if interfere != nil {
+			go testbed.PollEvery(20*time.Millisecond, func() bool { return t.Context().Err() != nil || interfere(pid) })
+		}
 	}}
 }
 

@@ -72,30 +72,22 @@ func TestNeighborOnAnIdleNIC(t *testing.T) {
 	}
 	defer unix.Close(s)
 	const frame = "\x01\x80\xc2\x00\x00\x0e\x02\x00\x00\x00\x00\x01\x88\xcc\x02\x02\x07c\x04\x04\x05Et1\x06\x02\x00\x78\x0a\x04tor1\x00\x00"
-	for timeout := time.After(testbed.Patience); len(w.Changed) == 0; {
+	testbed.WaitFor(t, "a neighbor", func() bool {
 		for _, f := range []string{frame[:20], frame} {
 			unix.Sendto(s, []byte(f), 0, &unix.SockaddrLinklayer{Ifindex: link("switch").Index}) // repeated until the link is up
 		}
-		select {
-		case <-timeout:
-			t.Fatal("no neighbor")
-		case <-time.After(50 * time.Millisecond):
-		}
-	}
+		return len(w.Changed) > 0
+	})
 	if got := w.Annotate(nics)[0].Neighbor; got == nil || *got != (api.Neighbor{Chassis: "c", Name: "tor1", Port: "Et1"}) {
 		t.Errorf("got %+v", got)
 	}
 
 	w.Annotate(nil) // the NIC is gone
-	for timeout := time.After(testbed.Patience); ; {
+	testbed.WaitForSuccess(t, "the LLDP socket to close", func() error {
 		sockets, err := os.ReadFile("/proc/thread-self/net/packet")
-		if err == nil && !strings.Contains(string(sockets), " 88cc ") {
-			break
+		if strings.Contains(string(sockets), " 88cc ") {
+			return fmt.Errorf("a socket still listens:\n%s", sockets)
 		}
-		select {
-		case <-timeout:
-			t.Fatalf("a socket still listens for LLDP: %v\n%s", err, sockets)
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+		return err
+	})
 }

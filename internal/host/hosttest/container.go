@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // Debian returns a root directory of a Debian release with additional packages, cached under the
@@ -81,7 +83,7 @@ func InContainer(t *testing.T, name, packages, test string) {
 	response := &bytes.Buffer{}
 	boot.Stdout, boot.Stderr = response, response
 	boot.WaitDelay = 10 * time.Second
-	late := time.AfterFunc(5*time.Minute, func() { boot.Process.Kill() })
+	late := time.AfterFunc(testbed.Patience, func() { boot.Process.Kill() })
 	err = boot.Run()
 	late.Stop()
 	log, _ := os.ReadFile(filepath.Join(shared, "log"))

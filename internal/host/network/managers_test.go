@@ -205,13 +205,12 @@ func startManager(t *testing.T, u unpacked, m *manager) *Host {
 		if err := start(u.command("/usr/sbin/NetworkManager", "--debug")); err != nil {
 			t.Fatal(err)
 		}
-		for deadline := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
-			if out, _ := h.Run("nmcli", "-t", "device"); strings.Count(out, ":disconnected") == 2 {
-				break
-			} else if time.Now().After(deadline) {
-				t.Fatalf("NetworkManager does not manage the NICs: %s", out)
+		testbed.WaitForSuccess(t, "NetworkManager to manage the NICs", func() error {
+			if out, _ := h.Run("nmcli", "-t", "device"); strings.Count(out, ":disconnected") != 2 {
+				return fmt.Errorf("its devices are: %s", out)
 			}
-		}
+			return nil
+		})
 	}
 	return h
 }

@@ -349,6 +349,7 @@ func TestFloodDoesNotStarveMembers(t *testing.T) {
 		targets := []string{r.nodes[0].network.Addresses()[0], r.nodes[1].network.Addresses()[0]}
 		var flood sync.WaitGroup
 		flood.Go(func() {
+			// Pacing: the connections are load, on the fake clock.
 			for i := 0; ctx.Err() == nil; i++ {
 				if c, err := r.Attach(address(1000+i)).Dial(ctx, targets[i%2]); err == nil {
 					flood.Go(func() { io.Copy(io.Discard, c) })

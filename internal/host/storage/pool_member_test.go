@@ -12,12 +12,12 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/testbed"
 )
 
 func TestPartitionOf(t *testing.T) {
@@ -206,11 +206,11 @@ func (y *poolFixture) expectDetached(i int, want bool) {
 // detach removes disk i. It must fail with reason, or succeed if reason is empty.
 func (y *poolFixture) detach(i int, reason string) {
 	y.Helper()
-	err := y.members.DetachDisk(&resource.FormerMember{Identity: diskIdentity(i)})
-	for n := 0; err != nil && strings.Contains(err.Error(), "will check again") && n < 600; n++ {
-		time.Sleep(100 * time.Millisecond)
+	var err error
+	testbed.Poll(func() bool {
 		err = y.members.DetachDisk(&resource.FormerMember{Identity: diskIdentity(i)})
-	}
+		return err == nil || !strings.Contains(err.Error(), "will check again")
+	})
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
 		y.Errorf("detaching disk %d: %v, want %q", i, err, reason)
 	}
@@ -221,11 +221,14 @@ func (y *poolFixture) detach(i int, reason string) {
 func (y *poolFixture) replace(new, old int, reason string) {
 	y.Helper()
 	want := &resource.PoolMember{Identity: diskIdentity(new), Replaces: diskIdentity(old)}
-	err := y.members.AddDisk(want)
-	for n := 0; err != nil && reason == "" && n < 300 && (errors.Is(err, errCopyInProgress) || strings.Contains(err.Error(), "will retry")); n++ {
-		time.Sleep(100 * time.Millisecond)
+	var err error
+	testbed.Poll(func() bool {
 		err = y.members.AddDisk(want)
-	}
+		if err == nil || reason != "" {
+			return true
+		}
+		return !errors.Is(err, errCopyInProgress) && !strings.Contains(err.Error(), "will retry")
+	})
 	if (err == nil) != (reason == "") || err != nil && !strings.Contains(err.Error(), reason) {
 		y.Errorf("disk %d replacing disk %d: %v, want %q", new, old, err, reason)
 	}
@@ -236,11 +239,15 @@ func (y *poolFixture) replace(new, old int, reason string) {
 
 func (y *poolFixture) expectHealth(want string) {
 	y.Helper()
-	p, err := y.Pool()
-	for n := 0; err == nil && p != nil && p.Busy != "" && n < 300; n++ {
-		time.Sleep(100 * time.Millisecond)
+	var p *inventory.Pool
+	var err error
+	testbed.Poll(func() bool {
 		p, err = y.Pool()
-	}
+		if err != nil {
+			return true
+		}
+		return p == nil || p.Busy == ""
+	})
 	if err != nil || p == nil || !strings.HasPrefix(p.Health(), want) {
 		y.Errorf("the pool is %+v, %v; want %s", p, err, want)
 	}

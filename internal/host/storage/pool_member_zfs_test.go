@@ -227,10 +227,10 @@ func withZFSPools(t *testing.T, test func(newPool func(t *testing.T, vdev string
 		l.Sys = overSys{l.Sys.(fstest.MapFS)}
 		y := l.newPoolFixture(t, api.ZFS, vdev, names...)
 		t.Cleanup(func() { // the pool may still be in use on a busy machine
-			for n := 0; n < 60 && exec.Command("zpool", "list", api.PoolName).Run() == nil; n++ {
-				time.Sleep(time.Duration(min(n, 1)) * time.Second)
+			testbed.Poll(func() bool {
 				exec.Command("zpool", "destroy", "-f", api.PoolName).Run()
-			}
+				return exec.Command("zpool", "list", api.PoolName).Run() != nil
+			})
 		})
 		return y
 	}
@@ -281,13 +281,10 @@ func TestMembersOfZFS(t *testing.T) {
 		t.Run("unfinished", func(t *testing.T) {
 			y := newPool(t, "", "sda")
 			// zfs-fuse releases a dataset some time after it is unmounted.
-			for until := time.Now().Add(testbed.Patience); ; time.Sleep(100 * time.Millisecond) {
-				if _, err := y.run("zfs", "destroy", api.PoolName+"/var"); err == nil {
-					break
-				} else if time.Now().After(until) {
-					t.Fatal(err)
-				}
-			}
+			testbed.WaitForSuccess(t, "the dataset to be destroyed", func() error {
+				_, err := y.run("zfs", "destroy", api.PoolName+"/var")
+				return err
+			})
 			pools, err := y.Pools()
 			if err != nil || len(pools) != 1 || y.Import(pools[0]) == nil {
 				t.Fatalf("a pool without zones/var was opened: %+v, %v", pools, err)

@@ -44,14 +44,16 @@ func (y *poolFixture) scrub(s *Scrubber) *inventory.Pool {
 
 func (y *poolFixture) awaitPool(want func(*inventory.Pool) bool) *inventory.Pool {
 	y.Helper()
-	for until := time.Now().Add(testbed.Patience); ; time.Sleep(50 * time.Millisecond) {
-		p, err := y.Pool()
-		if p != nil && want(p) {
-			return p
-		} else if time.Now().After(until) {
-			y.Fatalf("the pool is %+v, %v", p, err)
-		}
+	var p *inventory.Pool
+	var err error
+	reached := testbed.Poll(func() bool {
+		p, err = y.Pool()
+		return p != nil && want(p)
+	})
+	if !reached {
+		y.Fatalf("the pool is %+v, %v", p, err)
 	}
+	return p
 }
 
 // whileClosed calls f between closing and opening the pool, and reads no file.

@@ -108,7 +108,7 @@ func (s *site) connect() {
 		s.client.Close()
 	}
 	var err error
-	s.client, err = vmtest.Dial(vmtest.GuestAddress, 5*time.Minute)
+	s.client, err = vmtest.DialWhenUp(vmtest.GuestAddress)
 	s.check(err)
 }
 
@@ -152,13 +152,17 @@ func isRunning(e *end) bool {
 // waitUntil fails if the guest runs twice meanwhile.
 func (s *site) waitUntil(what string, cond func() bool) {
 	s.Helper()
-	for began := time.Now(); !cond(); time.Sleep(200 * time.Millisecond) {
+	met := testbed.PollEvery(200*time.Millisecond, func() bool {
+		if cond() {
+			return true
+		}
 		if isRunning(s.to) && isRunning(s.from) { // in this order, a correct hand-over cannot come between the two
 			s.Fatalf("the guest runs twice, while waiting until %s", what)
 		}
-		if time.Since(began) > 3*time.Minute {
-			s.Fatalf("timed out waiting until %s: source %+v, destination %+v", what, s.status(s.from), s.status(s.to))
-		}
+		return false
+	})
+	if !met {
+		s.Fatalf("timed out waiting until %s: source %+v, destination %+v", what, s.status(s.from), s.status(s.to))
 	}
 }
 

@@ -155,7 +155,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	checkSameReplies := func(when string) {
 		t.Helper()
 		var one, two []string
-		in.waitFor("identical replies from both booters "+when, func() bool {
+		testbed.WaitFor(in.t, "identical replies from both booters "+when, func() bool {
 			one, two = bootReplies(t.Context(), m.wire, nic), bootReplies(t.Context(), w2, nic)
 			return slices.Equal(one, two) && strings.HasPrefix(one[0], "OFFER")
 		})
@@ -163,7 +163,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 			t.Errorf("%s: %s", when, one)
 		}
 	}
-	in.waitFor("the machine to boot", func() bool { return in.countEvents(m.hw.Name, "announcing to the booter") > 0 })
+	testbed.WaitFor(in.t, "the machine to boot", func() bool { return in.countEvents(m.hw.Name, "announcing to the booter") > 0 })
 	checkSameReplies("before the setup")
 
 	// Open the older session, left over from an interrupted boot, with the second
@@ -197,13 +197,13 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	work.Go(func() { old.Run(ctx) })
 	defer work.Wait()
 	defer cancel()
-	in.waitFor("a survey of the older session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
+	testbed.WaitFor(in.t, "a survey of the older session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
 	first := in.registration(uuid).SurveyedAt
 
 	releaseAnnounce() // allow the newer session, with the first booter
-	in.waitFor("a survey of the newer session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
+	testbed.WaitFor(in.t, "a survey of the newer session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
 	in.approve(uuid, api.SetupRequest{})
-	in.waitFor("the machine to become a node", func() bool { return in.countEvents(m.hw.Name, joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "the machine to become a node", func() bool { return in.countEvents(m.hw.Name, joinedMessage) > 0 })
 	if n := in.countEvents(m.hw.Name, "setup done"); n != 1 || setups.Load() != 0 || surveys.Load() == 0 {
 		t.Errorf("set up %d times by the first booter, %d times by the second; %d surveys there", n, setups.Load(), surveys.Load())
 	}

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/domain/shipped"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 // TestNewNodeWaitsForClock checks that with the shipped time module, a running chronyd
@@ -38,7 +39,7 @@ func TestNewNodeWaitsForClock(t *testing.T) {
 		}
 		return nodes[0]
 	}
-	in.waitFor("explain to name the clock", func() bool {
+	testbed.WaitFor(in.t, "explain to name the clock", func() bool {
 		x, _ := fleet.Explain(t.Context(), api.SubjectNode, node().ID)
 		return slices.ContainsFunc(x.Waits, func(l api.PlanLine) bool { return strings.Contains(l.Text, "the clock is not synchronized") })
 	})
@@ -50,5 +51,5 @@ func TestNewNodeWaitsForClock(t *testing.T) {
 	if _, err := fleet.SendCommand(t.Context(), node().ID, api.CommandReportNow); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the node to enter service", func() bool { return node().State == api.NodeInService })
+	testbed.WaitFor(in.t, "the node to enter service", func() bool { return node().State == api.NodeInService })
 }

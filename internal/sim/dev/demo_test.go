@@ -85,7 +85,7 @@ func TestDemoSurvivesRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	in := startDemo(t, dir)
-	in.waitFor("the second version of storefront", func() bool {
+	testbed.WaitFor(in.t, "the second version of storefront", func() bool {
 		versions, _ := api.All(t.Context(), in.d.Fleet().ModuleVersions, api.ModuleVersionFilter{Module: "storefront"})
 		return len(versions) == 2
 	})
@@ -95,14 +95,14 @@ func TestDemoSurvivesRestarts(t *testing.T) {
 	in.waitForDemo()
 	faulty := in.checkDemo()
 	var reasons []string
-	in.waitFor("one placement that is not healthy", func() bool { reasons = in.unhealthyReasons(); return len(reasons) == 1 })
+	testbed.WaitFor(in.t, "one placement that is not healthy", func() bool { reasons = in.unhealthyReasons(); return len(reasons) == 1 })
 	if !strings.HasPrefix(reasons[0], "unhealthy: ") || !strings.Contains(reasons[0], "cannot allocate MEMORY_MIB=491520") {
 		t.Errorf("placement is %q, want it unhealthy for lack of memory", reasons[0])
 	}
 	if _, err := in.d.Fleet().Declare(t.Context(), faulty, resource.Declaration{Resources: []resource.Resource{}}); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the repair", func() bool { return len(in.unhealthyReasons()) == 0 })
+	testbed.WaitFor(in.t, "the repair", func() bool { return len(in.unhealthyReasons()) == 0 })
 	in.stop()
 
 	if _, err := Open(t.Context(), Config{Dir: dir, Machines: 4}); err == nil || !strings.Contains(err.Error(), "holds a different fleet") {

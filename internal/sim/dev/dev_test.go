@@ -24,6 +24,7 @@ import (
 	"muster.internal/internal/sim"
 
 	"muster.internal/api"
+	"muster.internal/internal/testbed"
 )
 
 // TestFleetBootsAndRestarts takes eight machines from power-on to nodes, stops
@@ -32,7 +33,7 @@ func TestFleetBootsAndRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	in := start(t, dir, 101, Config{Machines: 8, Auto: true})
-	in.waitFor("eight nodes", func() bool { return in.countEvents("", joinedMessage) >= 8 })
+	testbed.WaitFor(in.t, "eight nodes", func() bool { return in.countEvents("", joinedMessage) >= 8 })
 	in.checkEnrolled(8)
 	for _, m := range in.d.machines {
 		if want := m.hw.Firmware == sim.UEFI; want != strings.Contains(in.log.String(), "loading "+strings.ReplaceAll(m.hw.MACs[0], ":", "-")+"/snponly.efi") {
@@ -46,7 +47,7 @@ func TestFleetBootsAndRestarts(t *testing.T) {
 		t.Errorf("Open with a different API address: got %v, want an address mismatch", err)
 	}
 	in = start(t, dir, 101, Config{Machines: 8})
-	in.waitFor("eight nodes again", func() bool { return in.countEvents("", joinedMessage) >= 8 })
+	testbed.WaitFor(in.t, "eight nodes again", func() bool { return in.countEvents("", joinedMessage) >= 8 })
 	in.checkEnrolled(8)
 	if n := in.countEvents("", "setup"); n != 0 {
 		t.Errorf("%d setup events after restart, want 0:\n%s", n, in.transcript())
@@ -128,10 +129,10 @@ func TestDuplicateUUIDsAreNeverMerged(t *testing.T) {
 			}
 		}}
 	}})
-	in.waitFor("one registration with a recorded conflict", func() bool { return len(in.registration(uuid).Conflicts) > 0 })
+	testbed.WaitFor(in.t, "one registration with a recorded conflict", func() bool { return len(in.registration(uuid).Conflicts) > 0 })
 	first := in.registration(uuid)
 	in.approve(uuid, api.SetupRequest{})
-	in.waitFor("one node", func() bool { return in.countEvents("", joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "one node", func() bool { return in.countEvents("", joinedMessage) > 0 })
 	recs, err := api.All(t.Context(), in.d.Fleet().BootRecords, api.BootFilter{State: api.Enrolled})
 	if err != nil || len(recs) != 1 || !slices.Contains(first.MACs, recs[0].MAC) {
 		t.Errorf("enrolled records = %+v (%v), want one of the registered MACs %v", recs, err, first.MACs)
@@ -162,13 +163,13 @@ func TestTwoBoardsWithDefaultUUID(t *testing.T) {
 		}
 	}
 	in := start(t, dir, 119, Config{Machines: 2, Hardware: boards, Auto: true})
-	in.waitFor("two nodes", both(in))
+	testbed.WaitFor(in.t, "two nodes", both(in))
 	nodes := map[string]string{}
 	for _, again := range []bool{false, true} {
 		if again {
 			in.stop()
 			in = start(t, dir, 119, Config{Machines: 2, Hardware: boards})
-			in.waitFor("two nodes again", both(in))
+			testbed.WaitFor(in.t, "two nodes again", both(in))
 			if n := in.countEvents("", "setup"); n != 0 {
 				t.Errorf("%d setup events after restart, want 0", n)
 			}
@@ -244,7 +245,7 @@ func TestImpostorGetsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := impersonate(t, in, rec)
-	in.waitFor("the setup to be canceled with a reason", func() bool {
+	testbed.WaitFor(in.t, "the setup to be canceled with a reason", func() bool {
 		r := in.registration(uuid)
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
@@ -317,12 +318,12 @@ func TestControlPlaneRestartDuringSetup(t *testing.T) {
 	if err := in.d.control.Close(); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the machine to reboot", func() bool { return in.countEvents(name, "booted from its pool") > 0 })
+	testbed.WaitFor(in.t, "the machine to reboot", func() bool { return in.countEvents(name, "booted from its pool") > 0 })
 	if err := in.d.openControl(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	close(release)
-	in.waitFor("a node", func() bool { return in.countEvents(name, joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "a node", func() bool { return in.countEvents(name, joinedMessage) > 0 })
 	in.checkEnrolled(1)
 	in.stop()
 	if n := len(in.d.machines[0].hw.Pools); n != 1 {
@@ -344,7 +345,7 @@ func TestPowerCutDuringSetup(t *testing.T) {
 	}})
 	uuid := sim.Hardware(1).UUID
 	in.approve(uuid, api.SetupRequest{})
-	in.waitFor("the setup to fail", func() bool {
+	testbed.WaitFor(in.t, "the setup to fail", func() bool {
 		r := in.registration(uuid)
 		return r.State == api.AwaitingSetup && r.LastSetupError != ""
 	})
@@ -352,7 +353,7 @@ func TestPowerCutDuringSetup(t *testing.T) {
 		t.Errorf("key %s was not revoked", r.BoundKeyID)
 	}
 	in.approve(uuid, api.SetupRequest{Rebuild: true})
-	in.waitFor("a node", func() bool { return in.countEvents("", joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "a node", func() bool { return in.countEvents("", joinedMessage) > 0 })
 	in.checkEnrolled(1)
 }
 
@@ -363,7 +364,7 @@ func TestDeletedMachineAnnouncesAgain(t *testing.T) {
 	t.Parallel()
 	dir, uuid, mac := t.TempDir(), sim.Hardware(1).UUID, sim.Hardware(1).MACs[0]
 	in := start(t, dir, 106, Config{Machines: 1, Auto: true})
-	in.waitFor("a node", func() bool { return in.countEvents("", joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "a node", func() bool { return in.countEvents("", joinedMessage) > 0 })
 	ctx, f := t.Context(), in.d.Fleet()
 	if _, err := f.TransitionRegistration(ctx, uuid, lifecycle.Disable); err != nil {
 		t.Fatal(err)
@@ -379,7 +380,7 @@ func TestDeletedMachineAnnouncesAgain(t *testing.T) {
 	in.stop()
 
 	in = start(t, dir, 106, Config{Machines: 1})
-	in.waitFor("state awaiting_setup", func() bool { return in.registration(uuid).State == api.AwaitingSetup })
+	testbed.WaitFor(in.t, "state awaiting_setup", func() bool { return in.registration(uuid).State == api.AwaitingSetup })
 	in.stop()
 	if pools := in.d.machines[0].hw.Pools; len(pools) != 1 || pools[0].Credential == nil {
 		t.Errorf("pool was modified: %+v", pools)
@@ -401,7 +402,7 @@ func TestNodesApplyDeclarations(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		in.waitFor("a placement on every node", func() bool {
+		testbed.WaitFor(in.t, "a placement on every node", func() bool {
 			all, err := api.All(t.Context(), c.Placements, api.PlacementFilter{Module: "web", State: api.PlacementPlaced})
 			return err == nil && len(all) == machines
 		})
@@ -421,7 +422,7 @@ func TestNodesApplyDeclarations(t *testing.T) {
 		if _, err := c.SendCommand(t.Context(), nodes[0].ID, api.CommandRekey); err != nil {
 			t.Fatal(err)
 		}
-		in.waitFor("the node to authenticate with its new key", func() bool { return in.countEvents("", joinedMessage) > joined })
+		testbed.WaitFor(in.t, "the node to authenticate with its new key", func() bool { return in.countEvents("", joinedMessage) > joined })
 		if machines == 1 {
 			in.replaceFirstDisk(nodes[0].ID, "SPARE")
 		}
@@ -435,7 +436,7 @@ func (in *installation) replaceFirstDisk(node, certClient string) {
 	in.t.Helper()
 	c, ctx := in.d.Fleet(), in.t.Context()
 	old := ""
-	in.waitFor("the replacement to be accepted", func() bool {
+	testbed.WaitFor(in.t, "the replacement to be accepted", func() bool {
 		d, err := c.Node(ctx, node)
 		if err == nil && old == "" {
 			old = d.Disks[0].ID
@@ -445,7 +446,7 @@ func (in *installation) replaceFirstDisk(node, certClient string) {
 		}
 		return err == nil
 	})
-	in.waitFor("the old disk to be decommissioned and the new one to join the pool", func() bool {
+	testbed.WaitFor(in.t, "the old disk to be decommissioned and the new one to join the pool", func() bool {
 		d, err := c.Node(ctx, node)
 		gone, there := false, false
 		for _, k := range d.Disks {

@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 // TestDiskReplacement replaces a disk that has left the pool, then replaces its
@@ -28,26 +29,26 @@ func TestDiskReplacement(t *testing.T) {
 	}
 	replace := func(old, by int) {
 		t.Helper()
-		in.waitFor("the replacement to be accepted", func() bool {
+		testbed.WaitFor(in.t, "the replacement to be accepted", func() bool {
 			_, err := in.d.Fleet().ReplaceDisk(t.Context(), disk(old).ID, api.ReplaceDiskRequest{By: hw.Disks[by].Serial})
 			return err == nil
 		})
-		in.waitFor("the replacement of "+hw.Disks[old].Serial, func() bool {
+		testbed.WaitFor(in.t, "the replacement of "+hw.Disks[old].Serial, func() bool {
 			return disk(old).State == api.DiskDecommissioned && disk(by).Member && disk(by).Replaces == ""
 		})
 	}
-	in.waitFor("the removal to be accepted", func() bool {
+	testbed.WaitFor(in.t, "the removal to be accepted", func() bool {
 		_, err := in.d.Fleet().TransitionDisk(t.Context(), disk(0).ID, lifecycle.RemoveDisk)
 		return err == nil
 	})
-	in.waitFor("the disk to leave the pool", func() bool { return disk(0).State == api.DiskDecommissioned })
+	testbed.WaitFor(in.t, "the disk to leave the pool", func() bool { return disk(0).State == api.DiskDecommissioned })
 	replace(0, 2)
 	replace(2, 3)
 
 	in.stop()
 	in = start(t, dir, 141, Config{Machines: 2, Linked: true})
-	in.waitFor("the node to apply its declaration", func() bool { return in.countEvents(hw.Name, joinedMessage) > 0 })
-	in.waitFor("a healthy pool with the last disk", func() bool {
+	testbed.WaitFor(in.t, "the node to apply its declaration", func() bool { return in.countEvents(hw.Name, joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "a healthy pool with the last disk", func() bool {
 		var system inventory.Profile
 		p, err := in.d.Fleet().NodeProfile(t.Context(), disk(3).NodeID)
 		return err == nil && json.Unmarshal(p.Profile.Profile, &system) == nil && system.Pool != nil &&
@@ -72,7 +73,7 @@ func TestUpgradeNeedsAnImageThatImportsThePool(t *testing.T) {
 	if _, err := in.d.Fleet().AddImage(t.Context(), image, false); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the agent to connect", func() bool {
+	testbed.WaitFor(in.t, "the agent to connect", func() bool {
 		n, err := in.d.Fleet().Node(t.Context(), in.registration(uuid).NodeID)
 		return err == nil && n.Link != nil && n.Link.Linked
 	})

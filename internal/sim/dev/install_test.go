@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 // A laggingFeed withholds changes from the booter while its gate is locked.
@@ -54,11 +55,11 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	in.approve(uuid, api.SetupRequest{Image: cloudImage, UserData: "#!/bin/sh\necho first"})
 	// An approval for the connection that the power cut ended would fail too.
 	reconnected := regexp.MustCompile(`(?s)lost power during setup.* m02 +enroll +reported \d+ disks`)
-	in.waitFor("the machine to reconnect", func() bool { return reconnected.MatchString(in.transcript()) })
+	testbed.WaitFor(in.t, "the machine to reconnect", func() bool { return reconnected.MatchString(in.transcript()) })
 	const userData = "#cloud-config\npassword: hunter2\n"
 	in.approve(uuid, api.SetupRequest{Image: cloudImage, UserData: userData, Disks: []string{"sdb"}})
-	in.waitFor("the first node", inService(in.d.machines[0].hw.UUID))
-	in.waitFor("the second node", inService(uuid))
+	testbed.WaitFor(in.t, "the first node", inService(in.d.machines[0].hw.UUID))
+	testbed.WaitFor(in.t, "the second node", inService(uuid))
 	first := in.registration(uuid)
 	with(func(hw *sim.Machine) {
 		if s := hw.System; first.SetupAttempt != 2 || s.UserData != userData || !strings.Contains(s.NetworkConfig, hw.MACs[0]) {
@@ -84,10 +85,10 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	if err := m.power.PowerOn(""); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the old system to be rejected", m.hasLeft.Load)
+	testbed.WaitFor(in.t, "the old system to be rejected", m.hasLeft.Load)
 	catchUp()
 	in.approve(uuid, api.SetupRequest{Image: cloudImage})
-	in.waitFor("the new node", inService(uuid))
+	testbed.WaitFor(in.t, "the new node", inService(uuid))
 	with(func(hw *sim.Machine) {
 		r := in.registration(uuid)
 		if r.NodeID == first.NodeID || r.DiskLayout.Members()[0].Path != "/dev/sdb" || hw.Disks[0].Contents[0].Kind != "xfs" || hw.System.UserData != "" {
@@ -100,7 +101,7 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	if _, err := f.SendCommand(t.Context(), leaving.NodeID, api.CommandRetire); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the first node to leave", func() bool {
+	testbed.WaitFor(in.t, "the first node to leave", func() bool {
 		n, _ := f.Node(t.Context(), leaving.NodeID)
 		return n.State == api.NodeDecommissioned
 	})
@@ -111,7 +112,7 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the machine to boot for its erasure", func() bool {
+	testbed.WaitFor(in.t, "the machine to boot for its erasure", func() bool {
 		n, _ := f.Node(t.Context(), leaving.NodeID)
 		return n.Erasure != nil && n.Erasure.BootedAt != nil
 	})

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db/dbtest"
@@ -24,7 +23,6 @@ type installation struct {
 
 	mu     sync.Mutex
 	events []Event
-	notify chan struct{} // capacity 1; signaled on each event
 	log    testbed.Buffer
 }
 
@@ -35,7 +33,7 @@ var started sync.Map
 // start opens and runs an installation in dir on its own loopback network.
 func start(t *testing.T, dir string, network int, cfg Config) *installation {
 	t.Helper()
-	in := &installation{t: t, notify: make(chan struct{}, 1)}
+	in := &installation{t: t}
 	cfg.Dir, cfg.Speed, cfg.Budget = dir, 20, &api.Budget{}
 	if _, again := started.LoadOrStore(dir, true); !again {
 		if cfg.API == "" {
@@ -51,10 +49,6 @@ func start(t *testing.T, dir string, network int, cfg Config) *installation {
 		in.mu.Lock()
 		in.events = append(in.events, h)
 		in.mu.Unlock()
-		select {
-		case in.notify <- struct{}{}:
-		default:
-		}
 	}
 	d, err := Open(t.Context(), cfg)
 	if err != nil {
@@ -105,22 +99,6 @@ func (in *installation) countEvents(machine, text string) int {
 	return n
 }
 
-// waitFor waits until cond is true, checking after each event and once a second.
-func (in *installation) waitFor(what string, cond func() bool) {
-	in.t.Helper()
-	limit, again := time.NewTimer(testbed.Patience), time.NewTicker(time.Second)
-	defer limit.Stop()
-	defer again.Stop()
-	for !cond() {
-		select {
-		case <-in.notify:
-		case <-again.C: // a booter emits no event when it syncs
-		case <-limit.C:
-			in.t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 func (in *installation) registrations() []api.Registration {
 	rs, err := api.All(in.t.Context(), in.d.Fleet().Registrations, api.RegistrationFilter{})
 	if err != nil {
@@ -148,7 +126,7 @@ func (in *installation) approve(uuid string, q api.SetupRequest) {
 			in.t.Logf("last approval error: %v", last)
 		}
 	}()
-	in.waitFor("machine "+uuid+" to be ready for approval", func() bool {
+	testbed.WaitFor(in.t, "machine "+uuid+" to be ready for approval", func() bool {
 		p, err := in.d.Fleet().PlanSetup(in.t.Context(), uuid, q)
 		if err == nil {
 			_, err = in.d.Fleet().ApproveSetup(in.t.Context(), uuid, api.SetupApproval{SetupRequest: q, Plan: p.Digest, Confirm: p.Serial})

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 // An offlineBooter reports that it cannot serve, once offline is set.
@@ -39,7 +40,7 @@ func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
 	for i, want := range []string{"network only", "network, then 4 of 4 disks (simulated-1)"} {
 		uuid := sim.Hardware(i + 1).UUID
 		in.approve(uuid, api.SetupRequest{})
-		in.waitFor("a node that boots from "+want, func() bool {
+		testbed.WaitFor(in.t, "a node that boots from "+want, func() bool {
 			n, err := f.Node(ctx, in.registration(uuid).NodeID)
 			return err == nil && n.BootSources() == want
 		})
@@ -57,7 +58,7 @@ func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
 		t.Errorf("rebooting into an image that cannot open the pool: %v", err)
 	}
 	booter.offline.Store(true)
-	in.waitFor("the booter to be offline", func() bool {
+	testbed.WaitFor(in.t, "the booter to be offline", func() bool {
 		(*booter.last.Load())()
 		all, err := f.Booters(ctx)
 		return err == nil && all[0].Offline

@@ -39,7 +39,7 @@ func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
 	in.approve(hw.UUID, api.SetupRequest{Layout: "mirror", Exclude: []string{"sdc", "sdd", "sde"}})
 	in.approve(sim.Hardware(3).UUID, api.SetupRequest{Exclude: []string{"sdb"}})
 	var disk api.AdoptedDisk
-	in.waitFor("the adoption to be accepted", func() bool {
+	testbed.WaitFor(in.t, "the adoption to be accepted", func() bool {
 		disk, err = fleet.AdoptDisk(t.Context(), in.registration(hw.UUID).NodeID, api.AdoptDiskRequest{Disk: hw.Disks[2].Serial})
 		return err == nil
 	})
@@ -51,7 +51,7 @@ func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := in.d.machines[1]
-	in.waitFor("the disk to be encrypted", func() bool {
+	testbed.WaitFor(in.t, "the disk to be encrypted", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.hw.Volumes[disk.ID].Epoch == 1
@@ -68,10 +68,10 @@ func TestEncryptedDiskFollowsTheQuorum(t *testing.T) {
 		m.power.PowerOff()
 	}
 	m.power.PowerOn("")
-	in.waitFor("a locked disk", member(api.MemberLocked, 1))
+	testbed.WaitFor(in.t, "a locked disk", member(api.MemberLocked, 1))
 	const started = "2 resources, changed"
 	before := in.countEvents(hw.Name, started)
 	in.d.machines[0].power.PowerOn("")
-	in.waitFor("an unlocked member", member(api.MemberUnlocked, 0))
-	in.waitFor("the service to start", func() bool { return in.countEvents(hw.Name, started) > before })
+	testbed.WaitFor(in.t, "an unlocked member", member(api.MemberUnlocked, 0))
+	testbed.WaitFor(in.t, "the service to start", func() bool { return in.countEvents(hw.Name, started) > before })
 }

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim"
+	"muster.internal/internal/testbed"
 )
 
 func TestSecureBoot(t *testing.T) {
@@ -14,7 +15,7 @@ func TestSecureBoot(t *testing.T) {
 	hw := sim.Hardware(2)
 	in := start(t, t.TempDir(), 187, Config{Machines: 1, SecureBoot: true, Hardware: func(int) *sim.Machine { return sim.Hardware(2) }})
 	fleet := in.d.Fleet()
-	in.waitFor("the survey", func() bool { return in.registration(hw.UUID).SurveyedAt != nil })
+	testbed.WaitFor(in.t, "the survey", func() bool { return in.registration(hw.UUID).SurveyedAt != nil })
 	if c, err := fleet.NodeInventory(t.Context(), hw.UUID, 0); err != nil || c.Hardware.BIOS.SecureBoot != api.SecureBootOn {
 		t.Errorf("inventory: %+v, %v", c.Hardware, err)
 	}
@@ -22,7 +23,7 @@ func TestSecureBoot(t *testing.T) {
 		t.Errorf("planning a ZFS pool: %v", err)
 	}
 	var x api.BootExplanation
-	in.waitFor("the trace", func() bool {
+	testbed.WaitFor(in.t, "the trace", func() bool {
 		x, _ = fleet.ExplainBoot(t.Context(), hw.MACs[0])
 		return slices.ContainsFunc(x.Steps, func(s api.ExplainedStep) bool { return s.Request == "initrd" })
 	})
@@ -30,5 +31,5 @@ func TestSecureBoot(t *testing.T) {
 		t.Errorf("explanation: %+v, decision %+v", x, x.Now)
 	}
 	in.approve(hw.UUID, api.SetupRequest{})
-	in.waitFor("the node", func() bool { return in.countEvents("", joinedMessage) > 0 })
+	testbed.WaitFor(in.t, "the node", func() bool { return in.countEvents("", joinedMessage) > 0 })
 }

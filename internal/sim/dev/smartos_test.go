@@ -10,6 +10,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/client"
 	"muster.internal/internal/domain/shipped"
+	"muster.internal/internal/testbed"
 )
 
 // TestSmartOSMachineIsSetUp takes a machine without muster-host or a key from power-on to
@@ -34,17 +35,17 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 
 	in = start(t, dir, 163, Config{Machines: 1})
 	uuid := in.d.machines[0].hw.UUID
-	in.waitFor("SmartOS to be surveyed", func() bool {
+	testbed.WaitFor(in.t, "SmartOS to be surveyed", func() bool {
 		r := in.registration(uuid)
 		return r.SurveyedAt != nil && len(r.Disks) > 0 && r.Disks[0].Path == "/dev/dsk/c1t0d0"
 	})
 	in.approve(uuid, api.SetupRequest{})
-	in.waitFor("the reboot", func() bool { return in.countEvents("", "SmartOS booted from its pool") > 0 })
-	in.waitFor("the setup to be verified", func() bool { return in.registration(uuid).State == api.Approved })
+	testbed.WaitFor(in.t, "the reboot", func() bool { return in.countEvents("", "SmartOS booted from its pool") > 0 })
+	testbed.WaitFor(in.t, "the setup to be verified", func() bool { return in.registration(uuid).State == api.Approved })
 	if r := in.registration(uuid); r.AssignedImage.Name != smartOSImage || r.DiskLayout.Pool != api.ZFS {
 		t.Errorf("registration: %+v", r)
 	}
-	in.waitFor("boot explain to ask for muster-host", func() bool {
+	testbed.WaitFor(in.t, "boot explain to ask for muster-host", func() bool {
 		x, _ := in.d.Fleet().ExplainBoot(t.Context(), in.d.machines[0].hw.MACs[0])
 		return strings.Contains(x.Summary, "SmartOS has no muster-host")
 	})
@@ -74,7 +75,7 @@ func TestSmartOSMachineIsSetUp(t *testing.T) {
 	if _, err := agent.Refresh(t.Context(), api.RefreshRequest{Attempt: credential.Attempt, Sysinfo: sysinfo, Version: api.Build}); err != nil {
 		t.Fatal(err)
 	}
-	in.waitFor("the node to enter service", func() bool {
+	testbed.WaitFor(in.t, "the node to enter service", func() bool {
 		n, _ := in.d.Fleet().Node(t.Context(), in.registration(uuid).NodeID)
 		return n.State == api.NodeInService
 	})

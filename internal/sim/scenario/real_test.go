@@ -104,11 +104,7 @@ func (r *liveFleet) advanceTo(to time.Duration) {
 // backing off.
 func (r *liveFleet) retry(try func() error) {
 	r.Helper()
-	err := try()
-	for end := time.Now().Add(testbed.Patience); err != nil && time.Now().Before(end); err = try() {
-		time.Sleep(time.Second)
-	}
-	r.must(err)
+	testbed.WaitForSuccess(r, "the fleet to accept a step", try)
 }
 
 func (r *liveFleet) must(err error) {
@@ -278,8 +274,11 @@ func (r *liveFleet) adopt(m *machine, labels map[string]string) {
 // waitIdle waits until the fleet's state has stopped changing.
 func (r *liveFleet) waitIdle() {
 	var was string
-	for same, end := 0, time.Now().Add(testbed.Patience); same < 8 && !r.dead; {
-		time.Sleep(500 * time.Millisecond)
+	same := 0
+	idle := testbed.PollEvery(500*time.Millisecond, func() bool {
+		if r.dead {
+			return true
+		}
 		nodes, err := api.All(r.Context(), r.m.Admin.Nodes, api.NodeFilter{})
 		r.must(err)
 		target, err := r.m.Admin.Target(r.Context())
@@ -293,9 +292,11 @@ func (r *liveFleet) waitIdle() {
 		if same++; string(text) != was {
 			same = 0
 		}
-		if was = string(text); time.Now().After(end) {
-			r.must(errors.New("the fleet did not converge: " + was))
-		}
+		was = string(text)
+		return same >= 8
+	})
+	if !idle {
+		r.Fatal("the fleet did not converge: " + was)
 	}
 }
 

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // Usage holds amounts by name, such as "sockets". The name of a size ends in "bytes".
@@ -87,7 +89,7 @@ func (p *Program) readSample() (s sample, err error) {
 		return s, err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(settleTimeout))
+	conn.SetDeadline(time.Now().Add(testbed.Patience))
 	err = json.NewDecoder(conn).Decode(&s)
 	return s, err
 }
@@ -168,10 +170,12 @@ func Check(t testing.TB, warmUp, n int, round func(i int), programs ...*Program)
 		}
 	}
 	for _, p := range programs {
-		now := p.measure(t)
-		for end := time.Now().Add(settleTimeout); len(now.Usage.growth(before[p].Usage)) > 0 && time.Now().Before(end); now = p.measure(t) {
-			time.Sleep(200 * time.Millisecond)
-		}
+		var now sample
+		settleBy := time.Now().Add(settleTimeout)
+		testbed.PollEvery(200*time.Millisecond, func() bool {
+			now = p.measure(t)
+			return len(now.Usage.growth(before[p].Usage)) == 0 || time.Now().After(settleBy)
+		})
 		report(p, n, now.Usage)
 		if now.PID != before[p].PID {
 			t.Errorf("%s was restarted, so its usage proves nothing", filepath.Base(p.Path))

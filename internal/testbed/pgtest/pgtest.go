@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"syscall"
-	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // registers the "pgx" driver
 
@@ -131,18 +130,17 @@ func (p *Server) Restart() (err error) {
 	if p.Admin, err = sql.Open("pgx", p.URL("postgres")); err != nil {
 		return err
 	}
-	for tooLong := time.After(testbed.Patience); ; {
-		if err = p.Admin.Ping(); err == nil {
-			return nil
-		}
+	testbed.Poll(func() bool {
 		select {
-		case <-p.ended:
-			return fmt.Errorf("server exited: %s", &output)
-		case <-tooLong:
-			return err
-		case <-time.After(50 * time.Millisecond):
+		case <-ended:
+			err = fmt.Errorf("server exited: %s", &output)
+			return true
+		default:
+			err = p.Admin.Ping()
+			return err == nil
 		}
-	}
+	})
+	return err
 }
 
 // serverCredential returns the user to run the server as, or nil for the current user.

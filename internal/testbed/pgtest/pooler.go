@@ -11,7 +11,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"muster.internal/internal/testbed"
 )
@@ -42,13 +41,16 @@ func (p *Server) Pooler(t testing.TB, settings ...string) string {
 	}
 	stop := func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have exited already
 	t.Cleanup(stop)
-	for deadline := time.Now().Add(testbed.Patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
-		if c, err := net.Dial("tcp", "127.0.0.1:"+port); err == nil {
+	listens := testbed.Poll(func() bool {
+		c, err := net.Dial("tcp", "127.0.0.1:"+port)
+		if err == nil {
 			c.Close()
-			return "127.0.0.1:" + port
 		}
+		return err == nil
+	})
+	if !listens {
+		stop()
+		t.Fatalf("pgbouncer does not listen: %s", &output)
 	}
-	stop()
-	t.Fatalf("pgbouncer does not listen: %s", &output)
-	return ""
+	return "127.0.0.1:" + port
 }

@@ -54,11 +54,9 @@ func (s *Server) Start() {
 	s.cmd.Dir, s.cmd.Env, s.cmd.Stdout, s.cmd.Stderr = s.dir, s.Env, log, log
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	check(s.t, s.cmd.Start())
-	for deadline := time.Now().Add(10 * time.Minute); !s.ready(); time.Sleep(200 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			output, _ := os.ReadFile(log.Name())
-			s.t.Fatalf("%s did not start:\n%s", s.argv[0], output)
-		}
+	if !testbed.Poll(s.ready) {
+		output, _ := os.ReadFile(log.Name())
+		s.t.Fatalf("%s did not start:\n%s", s.argv[0], output)
 	}
 }
 

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/testbed"
 )
 
 // The addresses of a Site. Its hosts follow the gateway.
@@ -183,17 +184,17 @@ func (h *Host) boot(root, nspawn string) error {
 		}
 		system.Wait()
 	})
-	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+	booted := testbed.Poll(func() bool {
 		child, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", system.Process.Pid))
 		h.leader = strings.TrimSpace(string(child))
-		if name, _ := os.ReadFile("/proc/" + h.leader + "/comm"); string(name) == "systemd\n" {
-			if state, _ := h.Run("systemctl is-system-running"); state == "running" || state == "degraded" {
-				break
-			}
+		if name, _ := os.ReadFile("/proc/" + h.leader + "/comm"); string(name) != "systemd\n" {
+			return false
 		}
-		if time.Since(began) > 3*time.Minute {
-			return fmt.Errorf("host %s did not boot", h.Name)
-		}
+		state, _ := h.Run("systemctl is-system-running")
+		return state == "running" || state == "degraded"
+	})
+	if !booted {
+		return fmt.Errorf("host %s did not boot", h.Name)
 	}
 	if _, err := h.Run(BridgeScript(h.Address + "/24")); err != nil {
 		return err

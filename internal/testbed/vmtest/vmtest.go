@@ -24,6 +24,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 // What the guest needs.
@@ -154,17 +156,22 @@ type Client struct {
 	lines *bufio.Reader
 }
 
-// Dial waits until the guest at an IP address accepts a connection.
-func Dial(address string, timeout time.Duration) (*Client, error) {
-	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
-		c, err := net.DialTimeout("tcp", net.JoinHostPort(address, "7000"), time.Second)
-		if err == nil {
-			return &Client{conn: c, lines: bufio.NewReader(c)}, nil
-		}
-		if time.Since(began) > timeout {
-			return nil, err
-		}
+// Dial connects to the guest at an IP address.
+func Dial(address string) (*Client, error) {
+	c, err := net.DialTimeout("tcp", net.JoinHostPort(address, "7000"), time.Second)
+	if err != nil {
+		return nil, err
 	}
+	return &Client{conn: c, lines: bufio.NewReader(c)}, nil
+}
+
+// DialWhenUp repeats Dial until the guest accepts the connection.
+func DialWhenUp(address string) (c *Client, err error) {
+	testbed.Poll(func() bool {
+		c, err = Dial(address)
+		return err == nil
+	})
+	return c, err
 }
 
 // Close closes the connection to the guest.
@@ -174,7 +181,7 @@ func (c *Client) Close() error { return c.conn.Close() }
 func (c *Client) Ask(request string) (string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.conn.SetDeadline(time.Now().Add(3 * time.Minute))
+	c.conn.SetDeadline(time.Now().Add(testbed.Patience))
 	if _, err := fmt.Fprintln(c.conn, request); err != nil {
 		return "", err
 	}
@@ -191,6 +198,7 @@ func (c *Client) Count() (stop func() (last int, pause time.Duration, err error)
 	stopping, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
+		// Pacing: the guest is asked to count until the caller stops it.
 		for final := false; !final; {
 			select {
 			case <-stopping:

@@ -4,6 +4,7 @@ package blobtest
 
 import (
 	"context"
+	"fmt"
 	"net/http/httptest"
 	"os"
 	"os/exec"
@@ -12,7 +13,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
@@ -84,19 +84,16 @@ func SeaweedFS(t testing.TB) (location string, stop func()) {
 	}
 	stop = func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have been stopped already
 	t.Cleanup(stop)
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
-	for {
-		err := createBucket(ctx, "127.0.0.1:"+s3Port)
-		if err == nil {
-			return location, stop
-		}
-		if ctx.Err() != nil {
+	testbed.WaitForSuccess(t, "SeaweedFS to start", func() error {
+		if err := createBucket(ctx, "127.0.0.1:"+s3Port); err != nil {
 			output, _ := os.ReadFile(log.Name())
-			t.Fatalf("SeaweedFS did not start: %v\n%s", err, output)
+			return fmt.Errorf("%w\n%s", err, output)
 		}
-		time.Sleep(200 * time.Millisecond)
-	}
+		return nil
+	})
+	return location, stop
 }
 
 // createBucket succeeds once the bucket accepts writes.

@@ -258,9 +258,9 @@ func (a auditor) auditModules(t *testing.T, f *fleet) {
 	const shop = "module: shop\nplace: {replicas: 2}\nhealth: {port: 81, path: %s}\nrollout: {min_healthy: 0s, deadline: %s}\n" +
 		"resources:\n- file: {path: /etc/shop, content: x}\n"
 	f.addModule(t, fmt.Sprintf(shop, "/", "10m"))
-	waitFor(t, "the first version", func() bool { return f.latestRollout(t, "shop").State == api.RolloutCompleted })
+	testbed.WaitFor(t, "the first version", func() bool { return f.latestRollout(t, "shop").State == api.RolloutCompleted })
 	f.addModule(t, fmt.Sprintf(shop, "/missing", "2s"))
-	waitFor(t, "the rollback", func() bool {
+	testbed.WaitFor(t, "the rollback", func() bool {
 		r := f.latestRollout(t, "shop")
 		return r.RollbackOf != "" && r.State == api.RolloutCompleted
 	})

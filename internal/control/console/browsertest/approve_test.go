@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 func TestApproveRack(t *testing.T) {
@@ -19,7 +20,7 @@ func TestApproveRack(t *testing.T) {
 	_, err := f.admin.ImportMachines(t.Context(), api.MachineImport{Rows: rows})
 	check(t, err)
 	for n := 1; n <= 5; n++ {
-		waitFor(t, "the disk survey", func() bool {
+		testbed.WaitFor(t, "the disk survey", func() bool {
 			_, err := f.admin.PlanSetup(t.Context(), sim.Hardware(n).UUID, api.SetupRequest{})
 			return err == nil
 		})

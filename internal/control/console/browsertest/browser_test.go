@@ -16,6 +16,8 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"muster.internal/internal/testbed"
 )
 
 const windowWidth, windowHeight = 1280, 860
@@ -35,7 +37,7 @@ func newBrowser(t *testing.T, origin string) *browser {
 	t.Helper()
 	// The sandbox is not available to root or in most containers.
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium(t)), chromedp.NoSandbox, chromedp.DisableGPU,
-		chromedp.Flag("disable-smooth-scrolling", true), chromedp.Flag("disable-lcd-text", true), chromedp.WSURLReadTimeout(waitTimeout))
+		chromedp.Flag("disable-smooth-scrolling", true), chromedp.Flag("disable-lcd-text", true), chromedp.WSURLReadTimeout(testbed.Patience))
 	ctx, stopProcess := chromedp.NewExecAllocator(context.Background(), options...)
 	// chromedp reports every event that is newer than its protocol definitions.
 	ctx, closeTab := chromedp.NewContext(ctx, chromedp.WithErrorf(func(string, ...any) {}))
@@ -98,7 +100,7 @@ var htmxRequestEvent = regexp.MustCompile(`^"htmx:(afterRequest|sendAbort|sendEr
 func (b *browser) expectProblem(pattern string) {
 	b.t.Helper()
 	matches := regexp.MustCompile(pattern).MatchString
-	waitFor(b.t, "the browser to report "+pattern, func() bool {
+	testbed.WaitFor(b.t, "the browser to report "+pattern, func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		before := len(b.problems)
@@ -128,7 +130,7 @@ func (b *browser) subtest(name string, f func(t *testing.T)) {
 }
 
 func (b *browser) try(actions ...chromedp.Action) error {
-	ctx, cancel := context.WithTimeout(b.ctx, waitTimeout)
+	ctx, cancel := context.WithTimeout(b.ctx, testbed.Patience)
 	defer cancel()
 	return chromedp.Run(ctx, actions...)
 }
@@ -177,7 +179,7 @@ func (b *browser) waitForValue(result any, expression string) {
 		return value;
 	})()`
 	var err error
-	if !poll(func() bool { err = b.try(evaluate(script, result)); return err == nil }) {
+	if !testbed.Poll(func() bool { err = b.try(evaluate(script, result)); return err == nil }) {
 		b.t.Fatalf("timed out waiting for %s: %v\n%s", expression, err, b.describePage())
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
@@ -23,7 +24,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 	}})
 	ctx, a := t.Context(), newAuditor(t, f.openBrowser(t))
 	var m api.MachineDetail
-	waitFor(t, "a node", func() bool {
+	testbed.WaitFor(t, "a node", func() bool {
 		if m, _ = f.admin.MachineView(ctx, "SIM00001"); m.Registration == api.AwaitingSetup {
 			if p, err := f.admin.PlanSetup(ctx, m.ServerUUID, api.SetupRequest{}); err == nil {
 				f.admin.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{Plan: p.Digest, Confirm: m.Serial})
@@ -31,7 +32,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 		}
 		return m.Connected && m.NodeState == api.NodeInService
 	})
-	waitFor(t, "its disks", func() bool {
+	testbed.WaitFor(t, "its disks", func() bool {
 		p, _ := f.admin.PlanMachineErasure(ctx, m.NodeID)
 		return len(p.Disks) == 8
 	})
@@ -47,7 +48,7 @@ func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
 	a.fill(field("confirm"), m.Serial)
 	a.submit("end of lease")
 	a.waitForToast("Started to remove")
-	waitFor(t, "eight certificates", func() bool {
+	testbed.WaitFor(t, "eight certificates", func() bool {
 		c, _ := f.admin.ErasureCertificate(ctx, m.ServerUUID)
 		return len(c.Erasures) == 8
 	})

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // TestMachineLifecycle takes a machine from its arrival to its removal.
@@ -85,7 +86,7 @@ func TestMachineLifecycle(t *testing.T) {
 	}
 
 	t.Log("remove the node")
-	waitFor(t, "ntp and proxy to be healthy on the node", func() bool { return f.machine(t, serial).HealthyPlacements == 2 })
+	testbed.WaitFor(t, "ntp and proxy to be healthy on the node", func() bool { return f.machine(t, serial).HealthyPlacements == 2 })
 	b.fill(css("#fleet-search"), hostname+"\n")
 	b.waitForText("h1", "Machines")
 	b.click(control(hostname))
@@ -96,7 +97,7 @@ func TestMachineLifecycle(t *testing.T) {
 	b.submit("machine remove " + m.NodeID)
 	b.waitForToast("Started to remove " + hostname)
 	b.waitUntil("!%s && !%s", containing("#heading .badge", "In service"), containing("#heading .badge", "Removing"))
-	waitFor(t, "the node to be decommissioned", func() bool {
+	testbed.WaitFor(t, "the node to be decommissioned", func() bool {
 		node, err := f.admin.Node(t.Context(), m.NodeID)
 		check(t, err)
 		return node.State == api.NodeDecommissioned

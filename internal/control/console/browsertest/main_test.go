@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -27,8 +26,6 @@ func TestMain(m *testing.M) {
 	auth.UseMinimumPasswordCost()
 	os.Exit(m.Run())
 }
-
-const waitTimeout = 2 * time.Minute
 
 // chromium returns the path of the browser, or skips the test.
 func chromium(t *testing.T) string {
@@ -94,7 +91,7 @@ func (f *fleet) openBrowser(t *testing.T) *browser {
 
 func (f *fleet) waitForDemo(t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
 	check(t, f.WaitForDemo(ctx))
 }
@@ -129,22 +126,5 @@ func check(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
-	}
-}
-
-// poll reports whether done becomes true within waitTimeout.
-func poll(done func() bool) bool {
-	for deadline := time.Now().Add(waitTimeout); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			return false
-		}
-	}
-	return true
-}
-
-func waitFor(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	if !poll(done) {
-		t.Fatalf("timed out waiting for %s", what)
 	}
 }

@@ -62,7 +62,7 @@ func TestScreenshots(t *testing.T) {
 
 	f.addModule(t, slowRollout)
 	var rollout api.Rollout
-	waitFor(t, "the second batch", func() bool {
+	testbed.WaitFor(t, "the second batch", func() bool {
 		rollout = f.latestRollout(t, "storefront")
 		return rollout.To.Version == 3 && rollout.Verified > 0 && rollout.Updated > rollout.Verified
 	})

@@ -89,7 +89,7 @@ func TestScript(t *testing.T) {
 	s.b.open("/machines")
 	s.signIn("admin", f.password)
 	s.b.waitForText("h1", "Machines")
-	waitFor(t, "the nodes to connect", func() bool {
+	testbed.WaitFor(t, "the nodes to connect", func() bool {
 		found, err := f.admin.MachineViews(t.Context(), api.MachineViewFilter{Status: api.MachineStatus(api.NodeInService)})
 		check(t, err)
 		return len(slices.DeleteFunc(found.Items, func(m api.MachineView) bool { return !m.Connected })) == nodes
@@ -349,7 +349,7 @@ func (s scriptTest) testHostileText(t *testing.T) {
 
 	s.addModule(t, "module: web\nplace: {replicas: 1}\nhealth: {port: 80, path: /}\nresources:\n- service: {name: web}")
 	var node string
-	waitFor(t, "a placement", func() bool {
+	testbed.WaitFor(t, "a placement", func() bool {
 		found, err := s.admin.Placements(t.Context(), api.PlacementFilter{Module: "web"})
 		if check(t, err); len(found.Items) > 0 {
 			node = found.Items[0].NodeID

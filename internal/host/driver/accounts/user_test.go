@@ -152,7 +152,7 @@ func testCreatedUser(h *testHost) {
 	hosttest.Sh(h.T, `systemd-run -q --unit=stray --uid=alice -p Type=exec sleep 600
 		systemd-run -q --unit=guest unshare -pf setpriv --reuid 1000 sh -c 'touch /tmp/guest; exec sleep 600'
 		until [ -e /tmp/guest ]; do sleep 0.1; done`)
-	late := time.AfterFunc(2*time.Minute, func() { h.Error("the session survived"); session.Process.Kill() })
+	late := time.AfterFunc(testbed.Patience, func() { h.Error("the session survived"); session.Process.Kill() })
 	defer late.Stop()
 	h.Apply("", "changed removed")
 	session.Wait()

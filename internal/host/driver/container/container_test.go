@@ -83,14 +83,11 @@ func startRuntime(t *testing.T, start func(*testing.T, string) *exec.Cmd) (_ *Dr
 		_ = exec.Command("sh", "-c", `for m in $(awk -v d="$1/" 'index($5,d)==1{print $5}' /proc/self/mountinfo); do umount -l "$m"; done`, "sh", dir).Run()
 		os.RemoveAll(dir)
 	})
-	for until := time.Now().Add(testbed.Patience); ; time.Sleep(50 * time.Millisecond) {
-		if _, err := listContainers(c.sockets[0]); err == nil {
-			return c, cmd.Process.Pid
-		}
-		if time.Now().After(until) {
-			t.Fatal("the runtime did not start")
-		}
-	}
+	testbed.WaitForSuccess(t, "the runtime to start", func() error {
+		_, err := listContainers(c.sockets[0])
+		return err
+	})
+	return c, cmd.Process.Pid
 }
 
 func dockerd(t *testing.T, dir string) *exec.Cmd {

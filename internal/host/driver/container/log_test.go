@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -21,11 +20,15 @@ func testLogs(t *testing.T, c *Driver) {
 	defer c.Remove("lg")
 	var log *containerLog
 	var got []string
-	for until := time.Now().Add(testbed.Patience); !slices.Equal(got, []string{"one", "two", "three"}); time.Sleep(50 * time.Millisecond) {
+	complete := testbed.Poll(func() bool {
 		log, got = &containerLog{sockets: c.sockets, name: "lg"}, nil
-		if err := log.Tail(t.Context(), 5, func(l api.LogLine) { got = append(got, l.Sanitized().Message) }); err != nil || time.Now().After(until) {
+		if err := log.Tail(t.Context(), 5, func(l api.LogLine) { got = append(got, l.Sanitized().Message) }); err != nil {
 			t.Fatalf("tail = %q, %v", got, err)
 		}
+		return slices.Equal(got, []string{"one", "two", "three"})
+	})
+	if !complete {
+		t.Fatalf("tail = %q", got)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
