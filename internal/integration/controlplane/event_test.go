@@ -134,7 +134,7 @@ func TestInstallEvents(t *testing.T) {
 		var once sync.Once
 		got[name] = new(received)
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(p.Context(), time.Minute)
+			ctx, cancel := context.WithTimeout(p.Context(), testbed.Patience)
 			defer cancel()
 			c.Events(ctx, api.EventQuery{After: api.FromNow, Subject: "registration/" + m.UUID}, func(e api.FeedEvent) error {
 				if e.Kind == "" {
