@@ -5,12 +5,13 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io/fs"
 	"os"
 	"path"
 	"slices"
 	"strings"
 	"testing"
+
+	"muster.internal/internal/testbed"
 )
 
 // pacingMarker begins a comment, directly above a loop, that says why the loop's pauses are not a wait.
@@ -19,30 +20,19 @@ const pacingMarker = "Pacing: "
 // A polling loop of its own would bring its own time limit, which fails on a loaded machine.
 func TestTestsHaveNoPollingLoops(t *testing.T) {
 	checked := 0
-	err := fs.WalkDir(os.DirFS("."), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		hidden := name != "." && strings.HasPrefix(entry.Name(), ".")
-		if entry.IsDir() && (hidden || entry.Name() == "testdata") {
-			return fs.SkipDir
-		}
-		if !isTestCode(name) || name == "internal/testbed/wait.go" {
-			return nil
+	for _, name := range testbed.SourceFiles(t, ".") {
+		if !isTestCode(name) || strings.Contains(name, "/testdata/") || name == "internal/testbed/wait.go" {
+			continue
 		}
 		source, err := os.ReadFile(name)
 		if err != nil {
-			return err
+			t.Fatal(err)
 		}
 		checked++
 		for _, line := range findPollingLoops(t, name, source) {
 			t.Errorf("%s:%d: this loop polls; use testbed.WaitFor. If it only paces work, say why in a comment above it that begins with %q",
 				name, line, pacingMarker)
 		}
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
 	if checked == 0 {
 		t.Error("found no test code")

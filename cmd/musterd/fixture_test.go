@@ -21,11 +21,11 @@ import (
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/cli"
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/host"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -115,7 +115,7 @@ type daemon struct {
 	log                     *testbed.Buffer
 	stop                    func()
 	anonymous               *client.Client // pins muster's CA
-	first                   control.FirstLogin
+	first                   statedir.FirstLogin
 }
 
 func newDaemon(t *testing.T, site keyPair) *daemon {
@@ -145,7 +145,7 @@ func (d *daemon) start(t *testing.T) {
 		t.Fatal("musterd exited")
 	}
 	var err error
-	d.first, err = control.ReadFirstLogin(d.dir)
+	d.first, err = statedir.ReadFirstLogin(d.dir)
 	check(t, err)
 	d.anonymous, err = client.New("https://"+d.listen, "", client.Trust{CA: []byte(d.first.CA)})
 	check(t, err)

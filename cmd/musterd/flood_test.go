@@ -30,9 +30,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/proto/enrolltoken"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -212,7 +212,7 @@ type floodSite struct {
 	stop        context.CancelFunc
 	listen, url string
 	pid         int
-	first       control.FirstLogin
+	first       statedir.FirstLogin
 	admin       *client.Client
 	device      string
 
@@ -239,7 +239,7 @@ func newFloodSite(t *testing.T) *floodSite {
 	cmd, log := startProgram(t, runAsDaemon, "", "--dir", dir, "--listen", s.listen)
 	testbed.WaitFor(t, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
 	var err error
-	s.first, err = control.ReadFirstLogin(dir)
+	s.first, err = statedir.ReadFirstLogin(dir)
 	check(t, err)
 	s.url, s.pid = "https://"+s.listen, cmd.Process.Pid
 	s.admin = s.login()

@@ -28,6 +28,7 @@ import (
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/events"
 	"muster.internal/internal/control/sso"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/logrepeat"
 )
 
@@ -128,7 +129,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
 	all := cmd.PersistentFlags()
-	all.StringVar(&cfg.Dir, "dir", control.DefaultDir(), "state directory")
+	all.StringVar(&cfg.Dir, "dir", statedir.Default(), "state directory")
 	all.StringVar(&cfg.Store, "store", os.Getenv("MUSTER_STORE"), "PostgreSQL connection string (postgres://… or 'host=… dbname=…') or the path of a SQLite file (default DIR/muster.db; environment MUSTER_STORE)")
 	all.Lookup("store").DefValue = "" // --help would print the password
 	all.StringVar(&cfg.Blobs, "blobs", os.Getenv("MUSTER_BLOBS"), "s3://BUCKET[/PREFIX] for images and audit archives, with the server and credentials in the AWS_* variables (default: in DIR; environment MUSTER_BLOBS)")

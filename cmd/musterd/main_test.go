@@ -12,7 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
+	"muster.internal/internal/statedir"
 )
 
 // runCommand runs a command line and returns its exit code and output.
@@ -99,11 +99,11 @@ func TestServe(t *testing.T) {
 	}
 	go func() { _, _ = io.Copy(io.Discard, r) }()
 	// A service's output ends up in logs, so it must not contain the password.
-	first, err := control.ReadFirstLogin(dir)
+	first, err := statedir.ReadFirstLogin(dir)
 	if err != nil || first.Password == "" || strings.Contains(output.String(), first.Password) {
 		t.Errorf("error %v, or the output contains the password: %s", err, output)
 	}
-	if i, err := os.Stat(control.FirstLoginFile(dir)); err != nil || i.Mode() != 0o600 {
+	if i, err := os.Stat(statedir.FirstLoginFile(dir)); err != nil || i.Mode() != 0o600 {
 		t.Errorf("first-login has mode %v (error %v), want 0600", i.Mode(), err)
 	}
 	code, pem, _ := runCommand(t, "ca", "--dir", dir)

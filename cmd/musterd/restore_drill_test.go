@@ -17,8 +17,8 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/db/dbtest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/pgtest"
 )
@@ -123,7 +123,7 @@ func newDrill(t *testing.T) *drill {
 	check(t, errors.Join(os.MkdirAll(d.path("etc/muster"), 0o700), os.MkdirAll(d.path("var/backups"), 0o700), os.WriteFile(d.path("etc/muster/musterd.env"), nil, 0o600)))
 	check(t, dbtest.CreateFile(t.Context(), d.path("var/lib/musterd/muster.db")))
 	d.startMusterd()
-	first, err := control.ReadFirstLogin(d.path("var/lib/musterd"))
+	first, err := statedir.ReadFirstLogin(d.path("var/lib/musterd"))
 	check(t, err)
 	anonymous, err := client.New(first.URL, "", client.Trust{CA: []byte(first.CA)})
 	check(t, err)

@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -155,7 +156,7 @@ func rotateKeys(t *testing.T, away bool) {
 	}
 	s := newInstallation(t)
 	stop := s.startControlPlane()
-	first, err := control.ReadFirstLogin(s.dir)
+	first, err := statedir.ReadFirstLogin(s.dir)
 	check(t, err)
 	s.run(fmt.Sprintf(`cp "$DIR/tls/ca.pem" old.pem; cp "$DIR/master.key" old.key; echo '%s' | muster auth login --name admin --url %s --ca old.pem`, first.Password, first.URL))
 	s.run("printf one | muster secret set word")

@@ -22,12 +22,13 @@ import (
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/atomicfile"
 )
 
 // backedUpFiles are the files of the state directory, besides the master key, that an archive
 // holds if they exist.
-var backedUpFiles = []string{"tls/ca.pem", firstLoginFile}
+var backedUpFiles = []string{"tls/ca.pem", statedir.FirstLoginName}
 
 // A BackupSummary describes an archive that was written or restored.
 type BackupSummary struct {

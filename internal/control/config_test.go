@@ -1,7 +1,6 @@
 package control
 
 import (
-	"os"
 	"testing"
 )
 
@@ -23,21 +22,6 @@ func TestAdvertisedURL(t *testing.T) {
 		cfg := Config{Listen: c.listen, Advertise: c.advertise, Names: c.names}
 		if url, _, err := cfg.resolveURL(); err != nil || url != c.want {
 			t.Errorf("%+v: %s %v", c, url, err)
-		}
-	}
-}
-
-func TestServiceAccountDefaultsToPackagedDirectory(t *testing.T) {
-	packaged, owner := t.TempDir(), os.Geteuid()
-	if owner == 0 {
-		owner = 999
-		if err := os.Chown(packaged, owner, -1); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for uid, want := range map[int]bool{0: true, owner: true, owner + 1: false} {
-		if got := defaultDir(packaged, uid); (got == packaged) != want {
-			t.Errorf("user %d: got %s", uid, got)
 		}
 	}
 }

@@ -1,8 +1,6 @@
 package control
 
 import (
-	"os"
-	"path/filepath"
 	"syscall"
 
 	"muster.internal/api"
@@ -28,20 +26,4 @@ func checkFreeSpace(dir string) error {
 		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory is full: %d KiB free", free>>10)
 	}
 	return err
-}
-
-// DefaultDir returns the default state directory: /var/lib/musterd for root and for its
-// owner, and a directory under the home directory for other users.
-func DefaultDir() string { return defaultDir("/var/lib/musterd", os.Geteuid()) }
-
-func defaultDir(packaged string, uid int) string {
-	var st syscall.Stat_t
-	if uid == 0 || syscall.Stat(packaged, &st) == nil && int(st.Uid) == uid {
-		return packaged
-	}
-	home, err := os.UserHomeDir()
-	if err != nil {
-		return "musterd"
-	}
-	return filepath.Join(home, ".local", "share", "musterd")
 }

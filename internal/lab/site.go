@@ -18,9 +18,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/image"
+	"muster.internal/internal/statedir"
 )
 
 // A Site is a complete muster installation on the lab's network segment: musterd and
@@ -158,7 +158,7 @@ func (s *Site) Login(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	login, err := control.ReadFirstLogin(dir)
+	login, err := statedir.ReadFirstLogin(dir)
 	if err != nil {
 		return err
 	}

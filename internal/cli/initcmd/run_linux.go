@@ -20,9 +20,9 @@ import (
 	"muster.internal/internal/cli/bootcmd"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/imagecmd"
-	"muster.internal/internal/control"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/atomicfile"
 	"muster.internal/internal/sys/flock"
 )
@@ -275,9 +275,9 @@ func (s *setup) printResult() error {
 	if err != nil {
 		return err
 	}
-	signIn, file := "with your name and password", control.FirstLoginFile(controlDir)
+	signIn, file := "with your name and password", statedir.FirstLoginFile(controlDir)
 	if _, err := os.Stat(file); err == nil {
-		signIn = "as " + control.FirstOperator + ", with the password in " + file
+		signIn = "as " + statedir.FirstOperator + ", with the password in " + file
 	}
 	sudo := ""
 	if os.Getenv("SUDO_USER") != "" { // only root is logged in

@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/egress"
 	"muster.internal/internal/control/provider"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -90,7 +91,7 @@ func NewServer(t testing.TB, storeURL string, options ...func(*Server)) *Server 
 func (p *Server) Bootstrap() {
 	p.Helper()
 	p.Start()
-	first, err := control.ReadFirstLogin(p.Dir)
+	first, err := statedir.ReadFirstLogin(p.Dir)
 	p.OK(err)
 	p.FirstLogin = api.Login{Name: first.Operator, Password: first.Password}
 	tok := MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Anonymous.Login(ctx, p.FirstLogin) })
@@ -265,7 +266,7 @@ func (p *Server) CheckNoSecrets(where, text string) {
 func (p *Server) WalkStateFiles(f func(path string, content string)) {
 	p.Helper()
 	p.OK(filepath.WalkDir(p.Dir, func(path string, d os.DirEntry, err error) error {
-		if err != nil || d.IsDir() || strings.HasSuffix(path, ".key") || path == control.FirstLoginFile(p.Dir) {
+		if err != nil || d.IsDir() || strings.HasSuffix(path, ".key") || path == statedir.FirstLoginFile(p.Dir) {
 			return err
 		}
 		b, err := os.ReadFile(path)

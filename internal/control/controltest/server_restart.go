@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/recovery"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -122,7 +123,7 @@ func (p *Server) Replica() *Server {
 	p.Helper()
 	q := &Server{TB: p.TB, Dir: p.replicaDir(), StoreURL: p.StoreURL, Logged: new(testbed.Buffer), Now: p.Clock()}
 	q.Start()
-	if _, err := control.ReadFirstLogin(q.Dir); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := statedir.ReadFirstLogin(q.Dir); !errors.Is(err, fs.ErrNotExist) {
 		p.Errorf("the second control plane created another first operator: %v", err)
 	}
 	q.Secrets = p.Secrets

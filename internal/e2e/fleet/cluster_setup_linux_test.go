@@ -23,9 +23,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/planetest"
 )
@@ -326,7 +326,7 @@ func (c *cluster) startReplicas() {
 
 // logIn creates an admin's clients for the running replicas.
 func (c *cluster) logIn() {
-	first, err := control.ReadFirstLogin(c.replicas[0].dir)
+	first, err := statedir.ReadFirstLogin(c.replicas[0].dir)
 	c.mustSucceed(nil, err)
 	c.ca = []byte(first.CA)
 	anonymous, err := client.New(c.replicas[0].url(), "", client.Trust{CA: c.ca})

@@ -20,9 +20,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/planetest"
@@ -110,7 +110,7 @@ func (s *selfHostedSite) startFirstNode() {
 	s.first = s.addNode("first")
 	s.first.sh(`cp /shared/muster_*.deb .; dpkg -i muster_*.deb; age-keygen -o backup.key; age-keygen -y backup.key >/etc/muster/backup.pub
 		echo MUSTERD_FLAGS=--listen ` + s.first.address + `:8443 >/etc/muster/musterd.env; systemctl enable --now musterd`)
-	login, err := control.ReadFirstLogin(filepath.Join(s.first.root, "var/lib/musterd"))
+	login, err := statedir.ReadFirstLogin(filepath.Join(s.first.root, "var/lib/musterd"))
 	s.mustSucceed(nil, err)
 	s.ca = []byte(login.CA)
 	anonymous := s.newClient("")

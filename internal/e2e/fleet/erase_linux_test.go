@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
-	"muster.internal/internal/control"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -43,8 +43,8 @@ func newProcessSite(t *testing.T) processSite {
 // startControlPlane starts musterd, logs in, and writes an enrollment token to the file "token".
 func (s processSite) startControlPlane() (stop func()) {
 	stop = s.start("musterd --dir control --listen 127.0.0.1:8443", nil)
-	s.waitFor("cat "+control.FirstLoginFile("control"), json.Valid)
-	first, err := control.ReadFirstLogin(s.dir + "/control")
+	s.waitFor("cat "+statedir.FirstLoginFile("control"), json.Valid)
+	first, err := statedir.ReadFirstLogin(s.dir + "/control")
 	if err != nil || os.WriteFile(s.dir+"/password", []byte(first.Password+"\n"), 0o600) != nil {
 		s.Fatal(err)
 	}

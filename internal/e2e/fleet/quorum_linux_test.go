@@ -15,9 +15,9 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/host/quorumpeer"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/planetest"
 )
@@ -39,7 +39,7 @@ func (f *quorumFleet) startMusterd() {
 			_, err := f.Admin.Version(f.Context())
 			return err == nil
 		}
-		first, err := control.ReadFirstLogin(f.dir)
+		first, err := statedir.ReadFirstLogin(f.dir)
 		if err != nil {
 			return false
 		}

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"muster.internal/internal/control"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed/planetest"
 	"muster.internal/internal/testbed/vmtest"
 )
@@ -104,7 +104,7 @@ func (s *wholeSite) startAdmin() {
 	s.admin.sh(`chmod 755 /root; rm /etc/systemd/system/muster-host.service; networkctl reload; dpkg -i /shared/dist/*.deb; touch variables
 		age-keygen -o backup.key; age-keygen -y backup.key >/etc/muster/backup.pub; ssh-keygen -q -t ed25519 -N '' -f alice`)
 	s.learn("muster init")
-	login, err := control.ReadFirstLogin(filepath.Join(s.admin.root, "var/lib/musterd"))
+	login, err := statedir.ReadFirstLogin(filepath.Join(s.admin.root, "var/lib/musterd"))
 	s.mustSucceed(nil, err)
 	s.admin.sh(fmt.Sprintf("muster auth login --url https://%s:8443 --fingerprint $(musterd ca | tail -n 1) --name admin <<<%s", s.admin.address, login.Password))
 	s.admin.sh("muster rollout budget set --min-healthy 5s")

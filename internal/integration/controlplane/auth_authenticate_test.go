@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/statedir"
 )
 
 // The request after a revocation fails, even if the key was cached or another process
@@ -162,13 +163,13 @@ func TestPasswordGuesses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	first, err := control.ReadFirstLogin(dir)
+	first, err := statedir.ReadFirstLogin(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	password := first.Password
 	login := func(source, password string) error {
-		_, err := c.As(api.Caller{Source: source}).Login(t.Context(), api.Login{Name: control.FirstOperator, Password: password})
+		_, err := c.As(api.Caller{Source: source}).Login(t.Context(), api.Login{Name: statedir.FirstOperator, Password: password})
 		return err
 	}
 	for range 11 {
@@ -182,7 +183,7 @@ func TestPasswordGuesses(t *testing.T) {
 	}
 	// Simulate many attackers, each with its own address.
 	for range 60 {
-		c.Auth.OperatorLimiterForTest().RecordFailure(c.Core.Now(), "operator "+control.FirstOperator)
+		c.Auth.OperatorLimiterForTest().RecordFailure(c.Core.Now(), "operator "+statedir.FirstOperator)
 	}
 	if err := login("192.0.2.67", "a wrong password"); !api.IsCode(err, api.CodeTooMany) {
 		t.Errorf("guess during a distributed attack: %v", err)

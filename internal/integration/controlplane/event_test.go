@@ -12,8 +12,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -40,7 +40,7 @@ func followKilled(t *testing.T, dir, store string) {
 	q := api.EventQuery{} // from the beginning
 	for round := range 3 {
 		pr := spawn(t, dir, "MUSTERD_TEST_STORE="+store)
-		first, err := control.ReadFirstLogin(dir)
+		first, err := statedir.ReadFirstLogin(dir)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,8 +17,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -116,10 +116,10 @@ func TestRestart(t *testing.T) {
 		grant := m.StartSetup()
 		fingerprint := p.Control.Fingerprint()
 		p.OK(p.Control.Close())
-		first, err := control.ReadFirstLogin(p.Dir)
+		first, err := statedir.ReadFirstLogin(p.Dir)
 		p.OK(err)
 		p.Start()
-		again, err := control.ReadFirstLogin(p.Dir)
+		again, err := statedir.ReadFirstLogin(p.Dir)
 		p.OK(err)
 		if again.Password != first.Password || p.Control.Fingerprint() != fingerprint {
 			p.Error("a restart created a new operator or CA")
@@ -199,7 +199,7 @@ func TestKill(t *testing.T) {
 	acknowledged := map[string]bool{}
 	for round := range 3 {
 		pr := spawn(t, dir)
-		first, err := control.ReadFirstLogin(dir)
+		first, err := statedir.ReadFirstLogin(dir)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/statedir"
 )
 
 func TestOfflineCommands(t *testing.T) {
@@ -28,19 +29,19 @@ func TestOfflineCommands(t *testing.T) {
 	if who, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil || who.Scope != api.ScopeBooter {
 		t.Errorf("%v %v", who, err)
 	}
-	first, err := control.ReadFirstLogin(dir)
+	first, err := statedir.ReadFirstLogin(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	second, err := control.ResetPassword(t.Context(), control.Config{Dir: dir}, control.FirstOperator)
+	second, err := control.ResetPassword(t.Context(), control.Config{Dir: dir}, statedir.FirstOperator)
 	if err != nil || second == first.Password {
 		t.Fatal(err)
 	}
-	if _, err := control.ReadFirstLogin(dir); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := statedir.ReadFirstLogin(dir); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the obsolete first-login file still exists: %v", err)
 	}
 	login := func(password string) error {
-		_, err := c.As(api.Caller{}).Login(context.Background(), api.Login{Name: control.FirstOperator, Password: password})
+		_, err := c.As(api.Caller{}).Login(context.Background(), api.Login{Name: statedir.FirstOperator, Password: password})
 		return err
 	}
 	if err := login(first.Password); !api.IsCode(err, api.CodeUnauthenticated) {
@@ -49,7 +50,7 @@ func TestOfflineCommands(t *testing.T) {
 	if err := login(second); err != nil {
 		t.Error(err)
 	}
-	es, err := api.All(t.Context(), c.As(Root).Audit, api.AuditFilter{Subject: "operator/" + control.FirstOperator})
+	es, err := api.All(t.Context(), c.As(Root).Audit, api.AuditFilter{Subject: "operator/" + statedir.FirstOperator})
 	if err != nil || len(es) < 2 || es[1].Action != "reset_password" || es[1].Actor != "operator:local:owner" {
 		t.Errorf("%+v %v", es, err)
 	}

@@ -16,10 +16,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
-	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/statedir"
 	"muster.internal/internal/testbed"
 )
 
@@ -75,7 +75,7 @@ func (r *replicaSet) urls() (all []string) {
 // admin returns an administrator's client for the first running replica.
 func (r *replicaSet) admin() *client.Client {
 	r.Helper()
-	first, err := control.ReadFirstLogin(r.dirs[0])
+	first, err := statedir.ReadFirstLogin(r.dirs[0])
 	if err != nil {
 		r.Fatal(err)
 	}

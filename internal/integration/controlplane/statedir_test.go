@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/statedir"
 )
 
 // A second control plane on the same directory or SQLite file fails with an error that
@@ -67,7 +68,7 @@ func TestConcurrentFirstStart(t *testing.T) {
 	if len(open) != 1 {
 		t.Fatalf("%d control planes are open, want 1", len(open))
 	}
-	first, err := control.ReadFirstLogin(dir)
+	first, err := statedir.ReadFirstLogin(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

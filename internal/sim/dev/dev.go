@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
+	"muster.internal/internal/statedir"
 )
 
 // Config configures a development installation. Dir is required.
@@ -220,7 +221,7 @@ func hostAddr(network netip.Prefix, n int) netip.Addr {
 
 // adminSession returns an in-process session for the first operator.
 func (d *Dev) adminSession() api.Fleet {
-	return d.control.As(api.Caller{Operator: control.FirstOperator, Role: api.Admin, Source: "muster dev"})
+	return d.control.As(api.Caller{Operator: statedir.FirstOperator, Role: api.Admin, Source: "muster dev"})
 }
 
 // openControl starts the control plane and writes dev.env, which authenticates the CLI
@@ -243,7 +244,7 @@ func (d *Dev) openControl(ctx context.Context) (err error) {
 		return err
 	}
 	password, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "admin.password"), func() (string, error) {
-		l, err := control.ReadFirstLogin(dir)
+		l, err := statedir.ReadFirstLogin(dir)
 		if err != nil {
 			return "", fmt.Errorf("admin.password is missing (%w); remove %s and start again", err, d.cfg.Dir)
 		}
@@ -268,7 +269,7 @@ func (d *Dev) login(ctx context.Context) (api.Token, error) {
 		return api.Token{}, err
 	}
 	defer anonymous.Close()
-	return anonymous.Login(ctx, api.Login{Name: control.FirstOperator, Password: d.password})
+	return anonymous.Login(ctx, api.Login{Name: statedir.FirstOperator, Password: d.password})
 }
 
 // writeEnv logs the first operator in and writes dev.env.

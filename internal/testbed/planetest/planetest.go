@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/host/hosttest"
+	"muster.internal/internal/statedir"
 )
 
 // A Plane is a real control plane with a logged-in administrator.
@@ -39,7 +40,7 @@ func Start(t *testing.T, config control.Config) *Plane {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first, err := control.ReadFirstLogin(dir)
+	first, err := statedir.ReadFirstLogin(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

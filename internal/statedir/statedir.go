@@ -1,0 +1,25 @@
+// Package statedir knows where musterd keeps its state, and reads the first-login file there. It is
+// separate from package control so that the CLI's commands need not link the control plane.
+package statedir
+
+import (
+	"os"
+	"path/filepath"
+	"syscall"
+)
+
+// Default returns the default state directory: /var/lib/musterd for root and for its
+// owner, and a directory under the home directory for other users.
+func Default() string { return defaultDir("/var/lib/musterd", os.Geteuid()) }
+
+func defaultDir(packaged string, uid int) string {
+	var st syscall.Stat_t
+	if uid == 0 || syscall.Stat(packaged, &st) == nil && int(st.Uid) == uid {
+		return packaged
+	}
+	home, err := os.UserHomeDir()
+	if err != nil {
+		return "musterd"
+	}
+	return filepath.Join(home, ".local", "share", "musterd")
+}
