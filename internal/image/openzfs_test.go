@@ -35,7 +35,8 @@ func TestOpenZFSCache(t *testing.T) {
 		}
 		return err
 	}
-	if err := build(ctx, "good", "echo step: hanging; sleep 600"); !errors.Is(err, context.Canceled) {
+	// The child announces itself, because one that starts after the interrupt would miss it.
+	if err := build(ctx, "good", "sh -c 'echo step: hanging; exec sleep 600'"); !errors.Is(err, context.Canceled) {
 		t.Errorf("interrupted: %v", err)
 	}
 	if err := build(t.Context(), "good", "echo 'arc.c:1:2: error: no such type'; echo 'E: setup failed'; exit 25"); err == nil || !strings.Contains(err.Error(), "no such type") {

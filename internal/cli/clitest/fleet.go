@@ -57,6 +57,7 @@ type Fleet struct {
 	Dev  *dev.Dev
 	Vars map[string]string // environment variables
 	Dial func(cmdutil.Connection) (cmdutil.Fleet, error)
+	Now  func() time.Time // the commands' clock; nil is the real one
 
 	adminKey string
 }
@@ -93,8 +94,11 @@ func Start(t testing.TB, machines int, options ...func(*dev.Config)) *Fleet {
 
 // NewEnv returns the environment of a command that reads stdin. The caller sets its output.
 func (f *Fleet) NewEnv(stdin string) cmdutil.Env {
-	in := strings.NewReader(stdin)
-	return cmdutil.Env{Stdin: in, Getenv: func(k string) string { return f.Vars[k] }, Now: time.Now, Dial: f.Dial,
+	in, now := strings.NewReader(stdin), f.Now
+	if now == nil {
+		now = time.Now
+	}
+	return cmdutil.Env{Stdin: in, Getenv: func(k string) string { return f.Vars[k] }, Now: now, Dial: f.Dial,
 		Abs: func(p string) string { return p }, ConfigDir: filepath.Join(f.Dir, "config"),
 		ReadSecret: func(string) (string, error) { return cmdutil.ReadLine(in) }}
 }

@@ -82,7 +82,7 @@ func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 		pending, err := done(limited)
 		if passing, ok := errors.AsType[*passingError](err); !ok {
 			failingSince = time.Time{}
-		} else if failingSince = cmp.Or(failingSince, time.Now()); time.Since(failingSince) < passingTime {
+		} else if failingSince = cmp.Or(failingSince, a.Now()); a.Now().Sub(failingSince) < passingTime {
 			pending, err = passing.pending, nil
 		}
 		switch {

@@ -37,7 +37,7 @@ func TestWaitOutlastsFailuresThatMayPass(t *testing.T) {
 		"node stays away":  {[]api.RolloutDetail{disconnected, disconnected, disconnected, done}, 2, true},
 	} {
 		testbed.Synctest(t, func(t *testing.T) {
-			a, began := &cmdutil.App{Env: cmdutil.Env{Stderr: io.Discard}}, time.Now()
+			a, began := &cmdutil.App{Env: cmdutil.Env{Stderr: io.Discard, Now: time.Now}}, time.Now()
 			minute := func() int { return int(time.Since(began) / time.Minute) }
 			err := a.WaitUntil(t.Context(), func(context.Context) (string, error) {
 				return checkRollout(a, c.minutes[minute()])

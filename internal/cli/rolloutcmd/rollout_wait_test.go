@@ -78,7 +78,7 @@ func TestWaitForModules(t *testing.T) {
 		{3, rollout(2, api.RolloutProgressing), "error: version 2 of module web was superseded"},
 	} {
 		var stderr strings.Builder
-		a := &cmdutil.App{Env: cmdutil.Env{Stderr: &stderr}}
+		a := &cmdutil.App{Env: cmdutil.Env{Stderr: &stderr, Now: time.Now}}
 		pending, err := WaitForModules(a, rolloutFleet{desired: c.desired, d: c.d}, map[string]int64{"web": 2})(t.Context())
 		got := "done; " + stderr.String()
 		if err != nil {

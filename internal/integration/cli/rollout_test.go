@@ -117,6 +117,8 @@ func TestWaitFailsWhenRolloutDoes(t *testing.T) {
 	down.Store(true)
 	f.Succeed("module add " + f.ModuleFile("motd", "each_node: true")) // simulated nodes probe after an apply
 	f.Eventually("rollout status db", "unhealthy")
+	began := time.Now() // a wait tolerates this failure for two minutes, which the faster clock shortens
+	f.Now = func() time.Time { return began.Add(100 * time.Since(began)) }
 	f.Expect(cmdutil.ExitFailed, "", "module use db 1"+wait, "module db is not healthy: .*status 404")
 }
 
