@@ -29,7 +29,7 @@ osd_max_backfills = 8
 `
 
 func cephDebian(t *testing.T) string {
-	return hosttest.Debian(t, "trixie", "debian13-ceph", "systemd-sysv,dbus,"+cephPackages)
+	return hosttest.Debian(t, "trixie", "systemd-sysv,dbus,"+cephPackages)
 }
 
 // startCeph adds three machines with an OSD each, and the shipped Ceph modules. It returns

@@ -15,7 +15,7 @@ import (
 // container. It includes a busybox image for the hello module, so nothing is pulled
 // from a registry.
 func containersDebian(t *testing.T) string {
-	return cachedDebian(t, "debian-containers", "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
+	return cachedDebian(t, "systemd-sysv,dbus,podman,runc,containernetworking-plugins,iptables,busybox-static",
 		`--customize-hook=mkdir "$1/bb" && mkdir "$1/bb/bin" "$1/bb/www" && cp "$1/bin/busybox" "$1/bb/bin/" && ln -s busybox "$1/bb/bin/httpd" && tar -C "$1/bb" -cf "$1/root/busybox.tar" . && rm -r "$1/bb"`,
 		`--customize-hook=printf '[containers]\nkeyring=false\ndefault_ulimits=["nofile=1024:1024","nproc=1000:1000"]\n[engine]\nruntime="runc"\ncgroup_manager="cgroupfs"\nevents_logger="file"\n' >"$1/etc/containers/containers.conf"`,
 		`--customize-hook=printf '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\ngraphroot="/var/lib/containers/storage"\n' >"$1/etc/containers/storage.conf"`)

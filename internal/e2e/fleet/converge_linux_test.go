@@ -14,7 +14,7 @@ import (
 // only the report.
 func TestConvergenceForReal(t *testing.T) {
 	testbed.Part(t, "agent")
-	root := cachedDebian(t, "debian-nftables", "systemd-sysv,dbus,nftables")
+	root := cachedDebian(t, "systemd-sysv,dbus,nftables")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

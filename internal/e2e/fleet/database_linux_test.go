@@ -70,7 +70,7 @@ func (f *realFleet) countPlaced(module string, version int64) (n int) {
 // with a local repository that provides them. The machines have no other package
 // source.
 func modulesDebian(t *testing.T) string {
-	return debianWithRepository(t, "trixie", "debian13-modules", "postgresql-17 python3-etcd patroni etcd-server etcd-client nftables")
+	return debianWithRepository(t, "trixie", "postgresql-17 python3-etcd patroni etcd-server etcd-client nftables")
 }
 
 const databasePackages = "postgresql-17,python3-etcd,patroni,etcd-server,etcd-client,nftables,age,jq"
@@ -80,7 +80,7 @@ const noMainCluster = `--setup-hook=mkdir -p "$1/etc/postgresql-common/createclu
 
 // databaseDebian returns a root in which the packages of the modules etcd and postgres are installed, but not set up.
 func databaseDebian(t *testing.T) string {
-	return hosttest.Debian(t, "trixie", "debian13-database", "systemd-sysv,dbus,"+databasePackages, noMainCluster,
+	return hosttest.Debian(t, "trixie", "systemd-sysv,dbus,"+databasePackages, noMainCluster,
 		`--customize-hook=chroot "$1" systemctl disable etcd patroni postgresql && rm -r "$1/etc/postgresql-common/createcluster.d"`)
 }
 
@@ -102,8 +102,8 @@ func (f *realFleet) awaitWarning(module, code string, want bool) {
 
 // debianWithRepository returns a cached root whose only package source is /srv/packages.
 // It holds the given packages and their dependencies.
-func debianWithRepository(t *testing.T, release, name, packages string) string {
-	return hosttest.Debian(t, release, name, "systemd-sysv,dbus",
+func debianWithRepository(t *testing.T, release, packages string) string {
+	return hosttest.Debian(t, release, "systemd-sysv,dbus",
 		`--customize-hook=chroot "$1" apt-get -y --download-only install `+packages,
 		`--customize-hook=mkdir "$1/srv/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/srv/packages"`,
 		`--customize-hook=cd "$1/srv/packages" && dpkg-scanpackages --multiversion . >Packages`,

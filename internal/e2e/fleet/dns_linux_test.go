@@ -144,7 +144,7 @@ func serveUpstream(t *testing.T, address string) {
 // Five machines run the shipped dns module: n2 with systemd-resolved, the others without.
 func TestPlacedDNS(t *testing.T) {
 	testbed.Part(t, "modules")
-	root := debianWithRepository(t, "bookworm", "debian-dns", "knot knot-dnsutils systemd-resolved iproute2 curl")
+	root := debianWithRepository(t, "bookworm", "knot knot-dnsutils systemd-resolved iproute2 curl")
 	if !inNamespace(t) {
 		return
 	}

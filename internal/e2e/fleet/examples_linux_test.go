@@ -40,7 +40,7 @@ func TestExamplesForRealOnDebian13(t *testing.T) {
 
 // examplesRoot returns a Debian root with a local repository of the packages that the examples install.
 func examplesRoot(t *testing.T, release, morePackages string) string {
-	return debianWithRepository(t, release, "debian-examples-"+release,
+	return debianWithRepository(t, release,
 		"ca-certificates openssh-server sudo nftables nginx prometheus-node-exporter redis-server docker.io"+morePackages)
 }
 

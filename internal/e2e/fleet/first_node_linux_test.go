@@ -125,7 +125,7 @@ const insideUnit = "[Unit]\nAfter=multi-user.target\n[Service]\nType=oneshot\nSt
 
 // debianVM returns a cached Debian root with a kernel.
 func debianVM(t *testing.T) string {
-	return cachedDebian(t, "debian-vm", "systemd-sysv,dbus,udev,initramfs-tools,linux-image-cloud-amd64")
+	return cachedDebian(t, "systemd-sysv,dbus,udev,initramfs-tools,linux-image-cloud-amd64")
 }
 
 // bootVM boots a virtual machine from a disk, and requires its script to end with the

@@ -38,7 +38,7 @@ const (
 // A rolling reboot of three kubelets waits for a PodDisruptionBudget, and then keeps to it.
 func TestRebootOfKubelets(t *testing.T) {
 	testbed.Part(t, "kubernetes")
-	root := cachedDebian(t, "debian-kubelet", "systemd-sysv,dbus,containerd,runc,busybox-static,iptables") // while the network is still available
+	root := cachedDebian(t, "systemd-sysv,dbus,containerd,runc,busybox-static,iptables") // while the network is still available
 	kubelet := testbed.Program(t, "kubelet")
 	if !inNamespace(t) {
 		return

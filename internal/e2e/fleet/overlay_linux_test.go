@@ -27,7 +27,7 @@ func (m *realMachine) pings(address string, options ...string) bool {
 // Three machines run the shipped wireguard module.
 func TestPlacedWireGuard(t *testing.T) {
 	testbed.Part(t, "modules")
-	root := debianWithRepository(t, "bookworm", "debian-wireguard", "wireguard-tools wireguard-go iproute2 nftables iputils-ping")
+	root := debianWithRepository(t, "bookworm", "wireguard-tools wireguard-go iproute2 nftables iputils-ping")
 	if !inNamespace(t) {
 		return
 	}

@@ -83,12 +83,12 @@ func inDebian(t *testing.T, shared, file string) {
 
 // debianRoot returns a cached Debian root with systemd. The tests of the drivers
 // share it.
-func debianRoot(t *testing.T) string { return cachedDebian(t, "debian-systemd", "systemd-sysv,dbus") }
+func debianRoot(t *testing.T) string { return cachedDebian(t, "systemd-sysv,dbus") }
 
 // cachedDebian returns a cached Debian 12 root with additional packages.
-func cachedDebian(t *testing.T, name, packages string, more ...string) string {
+func cachedDebian(t *testing.T, packages string, more ...string) string {
 	t.Helper()
-	return hosttest.Debian(t, "bookworm", name, packages, more...)
+	return hosttest.Debian(t, "bookworm", packages, more...)
 }
 
 // The rpm, the Arch package and the tarball are each unpacked with their own tools into
@@ -171,7 +171,7 @@ func TestTarballForReal(t *testing.T) {
 		}
 	}
 	hosttest.Run(t, exec.Command("cp", "testdata/tarball.sh", shared+"/inside.sh"))
-	bootDebian(t, cachedDebian(t, "debian-curl", "systemd-sysv,dbus,curl"), shared, "ALL PASSED", "--volatile=overlay")
+	bootDebian(t, cachedDebian(t, "systemd-sysv,dbus,curl"), shared, "ALL PASSED", "--volatile=overlay")
 }
 
 // This test upgrades an agent from its control plane, in a Debian without a network.

@@ -79,7 +79,7 @@ func (h *howTo) requireAllUsed() {
 }
 
 func siteDebian(t *testing.T) string {
-	return cachedDebian(t, "debian-site", "systemd-sysv,dbus,iproute2,nftables,postgresql,pgbouncer,haproxy,tinyproxy,age,curl,ca-certificates,busybox,tftp-hpa,ipxe",
+	return cachedDebian(t, "systemd-sysv,dbus,iproute2,nftables,postgresql,pgbouncer,haproxy,tinyproxy,age,curl,ca-certificates,busybox,tftp-hpa,ipxe",
 		`--customize-hook=chroot "$1" systemctl disable postgresql pgbouncer haproxy tinyproxy`)
 }
 

@@ -38,7 +38,7 @@ const siteAddresses = segment + "11," + segment + "12," + segment + "13," + segm
 
 // siteRoot returns a root that has the packages of all modules, but no security update.
 func siteRoot(t *testing.T) string {
-	return hosttest.Debian(t, "trixie", "debian13-site",
+	return hosttest.Debian(t, "trixie",
 		vmtest.Packages+","+cephPackages+","+databasePackages+",openssh-server,sudo,chrony,knot,wireguard-tools,wireguard-go,python3-rbd",
 		noMainCluster, "--customize-hook="+vmtest.UnpackKernel, "--customize-hook=testdata/site/root.sh",
 		`--setup-hook=sed -i '/-security\|-updates/d' "$1/etc/apt/sources.list"`)

@@ -3,7 +3,6 @@ package netboot
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"net"
 	"os"
@@ -30,25 +29,16 @@ func cloudImage(release, kernel string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cache := labCache()
-	if cache == "" {
-		if cache, err = os.UserCacheDir(); err != nil {
-			return "", err
+	dir, err := testbed.Cached("cloud-image-"+release+"-"+kernel, []string{string(text)}, func(dir string) error {
+		if err := os.Mkdir(dir, 0o755); err != nil {
+			return err
 		}
-		cache = filepath.Join(cache, "muster")
-	}
-	dir := filepath.Join(cache, fmt.Sprintf("cloud-image-%s-%s-%.6x", release, kernel, sha256.Sum256(text)))
-	disk := filepath.Join(dir, "disk.raw")
-	if _, err := os.Stat(disk); err == nil {
-		return disk, nil
-	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", err
-	}
-	if out, err := exec.Command("sh", script, dir, release, kernel).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%s: %w: %s", script, err, out)
-	}
-	return disk, nil
+		if out, err := exec.Command("sh", script, dir, release, kernel).CombinedOutput(); err != nil {
+			return fmt.Errorf("%s: %w: %s", script, err, out)
+		}
+		return nil
+	})
+	return filepath.Join(dir, "disk.raw"), err
 }
 
 // installerImage returns a small enrollment image for amd64.

@@ -54,7 +54,7 @@ func newDebianServer(t *testing.T, ctx context.Context, ns *lab.Namespace, name 
 	t.Helper()
 	hosttest.RequirePrograms(t, "systemd-nspawn")
 	s := &debianServer{t: t, ctx: ctx, ns: ns, name: name, out: out, start: time.Now()}
-	s.root = hosttest.Overlay(t, hosttest.Debian(t, "bookworm", "debian-systemd", "systemd-sysv,dbus"))
+	s.root = hosttest.Overlay(t, hosttest.Debian(t, "bookworm", "systemd-sysv,dbus"))
 	s.cache = cmp.Or(labCache(), filepath.Join(must[string](t)(os.UserCacheDir()), "muster/image"))
 	s.check(os.MkdirAll(s.cache, 0o755))
 	s.check(lab.IP(ctx, "-n", ns.Name, "route", "add", "default", "via", routerIP))

@@ -24,7 +24,7 @@ func newTestHost(t *testing.T) *testHost {
 
 func TestAccountsForReal(t *testing.T) {
 	testbed.Part(t, "drivers")
-	hosttest.InContainer(t, "debian-sshd", "systemd-sysv,dbus,libpam-systemd,openssh-server", "TestAccountsInside")
+	hosttest.InContainer(t, "systemd-sysv,dbus,libpam-systemd,openssh-server", "TestAccountsInside")
 }
 
 func TestAccountsInside(t *testing.T) {

@@ -2,13 +2,10 @@ package hosttest
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,30 +13,12 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// Debian returns a root directory of a Debian release with additional packages, cached under the
-// given name. The options are passed to mmdebstrap.
-func Debian(t *testing.T, release, name, packages string, options ...string) string {
+// Debian is testbed.DebianRoot for a test, which it ends if the root cannot be built.
+func Debian(t *testing.T, release, packages string, options ...string) string {
 	t.Helper()
-	cache := os.Getenv("MUSTER_LAB_CACHE")
-	if cache == "" {
-		dir, err := os.UserCacheDir()
-		if err != nil {
-			t.Fatal(err)
-		}
-		cache = filepath.Join(dir, "muster")
-	}
-	root := filepath.Join(cache, name)
-	if _, err := os.Stat(root); err == nil {
-		return root
-	}
 	RequirePrograms(t, "mmdebstrap")
-	if err := os.MkdirAll(cache, 0o755); err != nil {
-		t.Fatal(err)
-	}
-	made := filepath.Join(cache, fmt.Sprint(name, ".", os.Getpid())) // another package's tests may be building it concurrently
-	defer os.RemoveAll(made)
-	MustRun(t, "mmdebstrap", slices.Concat([]string{"--variant=minbase", "--include=" + packages}, options, []string{release, made})...)
-	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
+	root, err := testbed.DebianRoot(release, packages, options...)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return root
@@ -62,9 +41,9 @@ func Overlay(t *testing.T, from string) string {
 
 // InContainer boots a cached Debian with systemd in a container, and runs one test of
 // this binary inside.
-func InContainer(t *testing.T, name, packages, test string) {
+func InContainer(t *testing.T, packages, test string) {
 	RequirePrograms(t, "systemd-nspawn")
-	root, shared := Debian(t, "bookworm", name, packages), t.TempDir()
+	root, shared := Debian(t, "bookworm", packages), t.TempDir()
 	unit := "[Service]\nType=oneshot\nEnvironment=MUSTER_INSIDE=1\nStandardOutput=file:/shared/log\nStandardError=inherit\n" +
 		"ExecStart=/shared/test -test.run ^" + test + "$ -test.v\n" +
 		"ExecStopPost=/bin/sh -c 'echo $EXIT_STATUS >/shared/status; systemctl --no-block poweroff'\n"

@@ -16,7 +16,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -54,38 +53,15 @@ func run(c *exec.Cmd) (string, error) {
 }
 
 // Root returns a cached Debian root with systemd, libvirt and QEMU. Building it needs the network.
-func Root() (string, error) { return cachedRoot("debian-libvirt", Packages) }
+func Root() (string, error) { return cachedRoot(Packages) }
 
 // RootWithCeph is like Root, and adds the packages of the shipped Ceph modules.
 func RootWithCeph() (string, error) {
-	return cachedRoot("debian13-libvirt-ceph", Packages+",ceph-mon,ceph-mgr,ceph-osd,ceph-volume,jq,socat")
+	return cachedRoot(Packages + ",ceph-mon,ceph-mgr,ceph-osd,ceph-volume,jq,socat")
 }
 
-func cachedRoot(name, packages string) (string, error) {
-	cache := os.Getenv("MUSTER_LAB_CACHE")
-	if cache == "" {
-		dir, err := os.UserCacheDir()
-		if err != nil {
-			return "", err
-		}
-		cache = filepath.Join(dir, "muster")
-	}
-	root := filepath.Join(cache, name)
-	if _, err := os.Stat(root); err == nil {
-		return root, nil
-	}
-	if err := os.MkdirAll(cache, 0o755); err != nil {
-		return "", err
-	}
-	made := fmt.Sprint(root, ".", os.Getpid()) // another test may be building it
-	defer os.RemoveAll(made)
-	if _, err := run(exec.Command("mmdebstrap", "--variant=minbase", "--include="+packages, "--customize-hook="+UnpackKernel, release, made)); err != nil {
-		return "", err
-	}
-	if err := os.Rename(made, root); err != nil && !errors.Is(err, fs.ErrExist) {
-		return "", err
-	}
-	return root, nil
+func cachedRoot(packages string) (string, error) {
+	return testbed.DebianRoot(release, packages, "--customize-hook="+UnpackKernel)
 }
 
 // Configure makes a writable copy of Root work in systemd-nspawn. Each needs its own machine ID.

@@ -26,7 +26,7 @@ func TestNotSystemd(t *testing.T) {
 
 func TestServicesForReal(t *testing.T) {
 	testbed.Part(t, "drivers")
-	hosttest.InContainer(t, "debian-systemd", "systemd-sysv,dbus", "TestServicesInside")
+	hosttest.InContainer(t, "systemd-sysv,dbus", "TestServicesInside")
 }
 
 const (
