@@ -57,8 +57,8 @@ test-parts: ## list the parts of test-full, each with its last result
 cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
 	MUSTER_FAULTS=$(or $(FAULTS),50) MUSTER_SEED=$(SEED) scripts/suite test TestClusterForReal
 
-site: ## run examples/site in containers, and patch, replace, restore and power off its nodes under clients; needs root and weed (PART=patch)
-	scripts/suite run site$(if $(PART),-$(PART))
+site: ## run examples/site in containers, and patch, replace, restore and power off its nodes under clients; needs root and weed
+	scripts/suite run site
 
 upgrade: ## upgrade older replicas, a booter and agents one at a time under load; needs root (FROM=git revision, or absolute directory of programs)
 	MUSTER_UPGRADE_FROM=$(FROM) scripts/suite test 'TestUpgrade(SingleServer|Replicas)'

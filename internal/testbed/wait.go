@@ -1,7 +1,6 @@
 package testbed
 
 import (
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,10 +25,10 @@ var (
 var startedPart atomic.Value
 
 func paceOf(part string) pace {
-	switch {
-	case part == "":
+	switch part {
+	case "":
 		return ordinaryPace
-	case strings.HasPrefix(part, "site"):
+	case "site":
 		return sitePace
 	default:
 		return systemPace

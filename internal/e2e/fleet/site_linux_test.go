@@ -29,38 +29,12 @@ var siteSteps = []siteStep{
 	{"power", (*wholeSite).cutPower, false},
 }
 
-// One site goes through every step. The other tests divide the steps among themselves.
+// One site goes through every step.
 func TestSite(t *testing.T) {
 	testbed.Part(t, "site")
-	if s := testSite(t, "idle", "patch", "disk", "node", "expunge", "keys", "restore", "power"); s != nil {
-		s.tutorial.requireAllUsed()
-	}
-}
-
-func TestSitePatching(t *testing.T) {
-	testbed.Part(t, "site-patch")
-	testSite(t, "patch")
-}
-
-func TestSiteReplacements(t *testing.T) {
-	testbed.Part(t, "site-replace")
-	testSite(t, "disk", "node")
-}
-
-func TestSiteExpunge(t *testing.T) {
-	testbed.Part(t, "site-expunge")
-	testSite(t, "expunge", "keys")
-}
-
-func TestSiteRecovery(t *testing.T) {
-	testbed.Part(t, "site-recover")
-	testSite(t, "restore", "power")
-}
-
-func testSite(t *testing.T, steps ...string) *wholeSite {
 	s := newWholeSite(t)
 	if s == nil {
-		return nil
+		return
 	}
 	defer func() {
 		if t.Failed() {
@@ -71,11 +45,9 @@ func testSite(t *testing.T, steps ...string) *wholeSite {
 	s.checkHosts()
 	s.startClients()
 	for _, step := range siteSteps {
-		if slices.Contains(steps, step.name) {
-			s.take(step)
-		}
+		s.take(step)
 	}
-	return s
+	s.tutorial.requireAllUsed()
 }
 
 func (s *wholeSite) take(step siteStep) {
