@@ -121,6 +121,9 @@ func newRealNetwork(t *testing.T) *realFleet {
 	if err := unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		t.Fatal(err)
 	}
+	if err := testbed.HideOtherContainers(); err != nil {
+		t.Fatal(err)
+	}
 	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
 		hosttest.Run(t, exec.Command("ip", strings.Fields(c)...))
 	}

@@ -145,8 +145,7 @@ func newErasureGuest(t *testing.T) *erasureGuest {
 	if missing := lab.Missing(lab.BIOS); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
-	t.Cleanup(cancel)
+	ctx := t.Context()
 	segment := must[*lab.Segment](t)(lab.NewSegment(ctx))
 	t.Cleanup(func() { segment.Close() })
 	spec := lab.MachineSpec{Name: "erasure", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccddee01", Serial: "ERASURE", MAC: "52:54:00:00:00:01"}
@@ -154,6 +153,10 @@ func newErasureGuest(t *testing.T) *erasureGuest {
 	t.Cleanup(g.Cut)
 	g.Watch(func(_ string, l lab.Line) { t.Logf("%6.1fs %s", l.At.Seconds(), l.Text) })
 	g.buildImage()
+	// The limit starts here, because the build may have waited for that of another part.
+	limited, cancel := context.WithTimeout(ctx, 20*time.Minute)
+	t.Cleanup(cancel)
+	g.ctx = limited
 	for _, d := range erasureDisks {
 		g.write(d.name+".raw", bytes.Repeat([]byte("customer's data\n"), int(d.megabytes<<16)))
 	}

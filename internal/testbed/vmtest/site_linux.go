@@ -82,6 +82,9 @@ func NewSite(root, dir, nspawn string) (s *Site, err error) {
 	if err := errors.Join(unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), os.Mkdir(s.Dir, 0o755), build(filepath.Join(s.Dir, "agent"), "agent")); err != nil {
 		return s, err
 	}
+	if err := testbed.HideOtherContainers(); err != nil {
+		return s, err
+	}
 	if _, s.checksum, err = Image(root, s.Dir); err != nil {
 		return s, err
 	}
