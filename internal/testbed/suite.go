@@ -44,6 +44,13 @@ func Part(t *testing.T, name string) {
 	startedPart.Store(name)
 }
 
+// Alone declares that no other part may run beside the part of t, because t needs both CPUs or limits
+// how long something takes. Call it after Part, in the test function itself, where scripts/suite finds it.
+func Alone(t *testing.T, reason string) {
+	t.Helper()
+	t.Log("needs the machine for itself: " + reason)
+}
+
 // Soak declares that a test has a long form in the named part, and reports whether to run that
 // form. The call follows the rules of Part.
 func Soak(name string) bool { return suite() == name }

@@ -1,0 +1,139 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"muster.internal/internal/testbed"
+)
+
+// A job is a command, with the rules by which it passes.
+type job struct {
+	args, env  []string
+	listsTests bool     // it prints like go test -v, and its output is judged
+	required   []string // the tests that must pass
+}
+
+// systemTests returns a job for the tests, with the given value of MUSTER_SUITE. subtests is empty, or
+// a pattern that begins with a slash.
+func systemTests(level string, tests []test, subtests string, packagesAtOnce int) job {
+	var names, packages []string
+	for _, t := range tests {
+		names, packages = append(names, t.name), append(packages, "./"+t.dir)
+	}
+	slices.Sort(names)
+	slices.Sort(packages)
+	names, packages = slices.Compact(names), slices.Compact(packages)
+	args := []string{"go", "test", "-vet=off", "-count=1", "-v", "-timeout", "3h", "-p", strconv.Itoa(packagesAtOnce)}
+	args = append(args, packages...)
+	args = append(args, "-run", "^("+strings.Join(names, "|")+")$"+subtests)
+	env := []string{testbed.SuiteVariable + "=" + level}
+	if strings.HasPrefix(level, "soak-") {
+		args = append([]string{"env", "-u", "RAPID_SEED"}, args...) // a soak draws new cases
+	}
+	return job{args: args, env: env, listsTests: true, required: names}
+}
+
+var errInterrupted = errors.New("interrupted")
+
+// exitDelay is how long a job's processes have to end, after an interruption or after its command.
+const exitDelay = 20 * time.Second
+
+// run writes the job's output to logFile, and also prints it if live is set. If the job fails,
+// the error repeats the output that explains why.
+func (j job) run(ctx context.Context, logFile string, live bool) error {
+	log, err := os.Create(logFile)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	var output strings.Builder
+	writers := []io.Writer{log, &output}
+	if live {
+		writers = append(writers, os.Stdout)
+	}
+	c := exec.CommandContext(ctx, j.args[0], j.args[1:]...)
+	c.Env = append(os.Environ(), j.env...)
+	c.Stdout = io.MultiWriter(writers...)
+	c.Stderr = c.Stdout
+	// The go command passes no signal on to the tests, so the job gets a process group.
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGINT) }
+	c.WaitDelay = exitDelay
+	if err := c.Start(); err != nil {
+		return err
+	}
+	exit := c.Wait()
+	if ctx.Err() != nil {
+		syscall.Kill(-c.Process.Pid, syscall.SIGKILL) // it fails if all have ended
+		return errInterrupted
+	}
+	if j.listsTests {
+		if problems := judge(output.String(), j.required); problems != "" {
+			exit = errors.Join(errors.New(problems), exit)
+		}
+	}
+	if exit != nil && !live {
+		return fmt.Errorf("%w\nThe output ends with:\n%s", exit, lastLines(output.String(), 20))
+	}
+	return exit
+}
+
+func lastLines(text string, count int) string {
+	lines := strings.Split(strings.TrimSpace(text), "\n")
+	return strings.Join(lines[max(0, len(lines)-count):], "\n")
+}
+
+// judge reads the output of go test -v, and returns its problems, or "". It repeats the output of each test that
+// failed or was skipped. It also objects if no test passed, or if a required one did not.
+func judge(output string, required []string) string {
+	var problems []string
+	printed, passed := map[string][]string{}, map[string]bool{}
+	current := ""
+	for line := range strings.Lines(output) {
+		words := strings.Fields(line)
+		if len(words) < 3 {
+			printed[current] = append(printed[current], line)
+			continue
+		}
+		switch name := words[2]; words[0] + " " + words[1] {
+		case "=== RUN":
+			current, printed[name] = name, nil
+		case "=== NAME", "=== CONT", "=== PAUSE":
+			current = name
+		case "--- PASS:":
+			// An indented line is about a subtest, or comes from a process that the test started.
+			if strings.HasPrefix(line, "---") {
+				passed[name] = true
+			}
+		case "--- FAIL:":
+			problems = append(problems, name+" failed:\n"+strings.Join(printed[name], ""))
+		case "--- SKIP:":
+			if reason := strings.Join(printed[name], ""); !strings.Contains(reason, "runs elsewhere: ") {
+				problems = append(problems, name+" was skipped:\n"+reason)
+			}
+		default:
+			printed[current] = append(printed[current], line)
+		}
+	}
+	for _, name := range required {
+		if !passed[name] {
+			problems = append(problems, name+" did not pass")
+		}
+	}
+	if len(passed) == 0 {
+		problems = append(problems, "no test passed")
+	}
+	return strings.Join(problems, "\n")
+}

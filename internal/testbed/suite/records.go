@@ -1,0 +1,102 @@
+//go:build linux
+
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"muster.internal/internal/sys/atomicfile"
+)
+
+// A result is the outcome of one run of a part.
+type result struct {
+	Passed   bool
+	Key      string   // of the inputs and of Opened; empty if they changed during the run
+	Opened   []string // the files and directories that the tests opened
+	Duration time.Duration
+}
+
+// A history holds the latest results of a part, newest first.
+type history []result
+
+// historyLength leaves room for the results of several worktrees, and of an edit that is taken back.
+const historyLength = 8
+
+// A status says what is known about a part, for the files as they are now.
+type status string
+
+const (
+	statusNeverRun status = "-"
+	statusOutdated status = "outdated"
+	statusPassed   status = "passed"
+	statusFailed   status = "failed"
+)
+
+func (h history) status(t *tree, p part) status {
+	if len(h) == 0 {
+		return statusNeverRun
+	}
+	inputs := t.inputs(p)
+	for _, r := range h {
+		if r.Key != t.key(inputs, r.Opened) {
+			continue
+		}
+		if r.Passed {
+			return statusPassed
+		}
+		return statusFailed
+	}
+	return statusOutdated
+}
+
+// duration returns how long the latest pass took, or 0. A failure may have ended early.
+func (h history) duration() time.Duration {
+	for _, r := range h {
+		if r.Passed {
+			return r.Duration
+		}
+	}
+	return 0
+}
+
+// records is the directory that has each part's history and latest log.
+type records string
+
+func openRecords() (records, error) {
+	common, err := git("rev-parse", "--path-format=absolute", "--git-common-dir")
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Join(common, "suite")
+	return records(dir), os.MkdirAll(dir, 0o755)
+}
+
+func (r records) log(name string) string { return filepath.Join(string(r), name+".log") }
+
+func (r records) historyFile(p part) string { return filepath.Join(string(r), p.name+".json") }
+
+// history returns nothing if the part's file cannot be read, so that the part runs again.
+func (r records) history(p part) history {
+	text, err := os.ReadFile(r.historyFile(p))
+	if err != nil {
+		return nil
+	}
+	var h history
+	if err := json.Unmarshal(text, &h); err != nil {
+		return nil
+	}
+	return h
+}
+
+func (r records) add(p part, latest result) error {
+	h := slices.Insert(r.history(p), 0, latest)
+	text, err := json.MarshalIndent(h[:min(len(h), historyLength)], "", "\t")
+	if err != nil {
+		return err
+	}
+	return atomicfile.Ensure(r.historyFile(p), string(text), 0o644)
+}

@@ -1,0 +1,163 @@
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/internal/testbed"
+)
+
+// lanes is the number of parts that run at once. Most parts keep one CPU busy, and the suite must work on two.
+const lanes = 2
+
+// runParts runs every given part, even after a failure, and records the results.
+func (s *suite) runParts(ctx context.Context, parts []part) error {
+	if err := installPackages(ctx, parts); err != nil {
+		return err
+	}
+	var alone, paired []part
+	durations := map[string]time.Duration{}
+	for _, p := range parts {
+		if p.alone {
+			alone = append(alone, p)
+		} else {
+			paired = append(paired, p)
+		}
+		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // an unknown part may be long
+	}
+	// With the longest parts first, both lanes end at about the same time.
+	slices.SortStableFunc(paired, func(a, b part) int { return cmp.Compare(durations[b.name], durations[a.name]) })
+
+	failed := s.runQueue(ctx, alone, 1)
+	failed = append(failed, s.runQueue(ctx, paired, min(lanes, len(paired)))...)
+	if ctx.Err() != nil {
+		return errInterrupted
+	}
+	if len(failed) > 0 {
+		slices.Sort(failed)
+		return fmt.Errorf("failed: %s", strings.Join(failed, " "))
+	}
+	return nil
+}
+
+// runQueue starts the parts in order, and returns the names of those that failed. Parts that run
+// beside others write only to their logs, so that their output does not mix.
+func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed []string) {
+	var running sync.WaitGroup
+	var mu sync.Mutex // guards failed
+	slots := make(chan struct{}, atOnce)
+	for _, p := range parts {
+		slots <- struct{}{}
+		if ctx.Err() != nil {
+			break
+		}
+		fmt.Printf("=== part %s started; its log is %s\n", p.name, s.records.log(p.name))
+		running.Go(func() {
+			defer func() { <-slots }()
+			began := time.Now()
+			err := s.runPart(ctx, p, atOnce == 1)
+			took := time.Since(began).Round(time.Second)
+			switch {
+			case err == nil:
+				fmt.Printf("=== part %s passed in %v\n", p.name, took)
+			case errors.Is(err, errInterrupted):
+				fmt.Printf("=== part %s was interrupted\n", p.name)
+			default:
+				fmt.Printf("%v\n=== part %s failed in %v; its log is %s\n", err, p.name, took, s.records.log(p.name))
+				mu.Lock()
+				defer mu.Unlock()
+				failed = append(failed, p.name)
+			}
+		})
+	}
+	running.Wait()
+	return failed
+}
+
+// runPart runs a part and records its result, unless it is interrupted.
+func (s *suite) runPart(ctx context.Context, p part, live bool) error {
+	before, err := readTree()
+	if err != nil {
+		return err
+	}
+	logs, err := os.MkdirTemp("", "muster-opened")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(logs)
+	j := p.job
+	if len(p.tests) > 0 && !p.searches() { // a soak would log millions of files
+		j.env = append(slices.Clone(j.env), testbed.OpenedVariable+"="+logs)
+	}
+
+	began := time.Now()
+	failure := j.run(ctx, s.records.log(p.name), live)
+	if ctx.Err() != nil {
+		return errInterrupted
+	}
+	r := result{Passed: failure == nil, Duration: time.Since(began)}
+	r.Opened, err = readOpened(logs)
+	if err != nil {
+		return errors.Join(failure, err)
+	}
+	after, err := readTree()
+	if err != nil {
+		return errors.Join(failure, err)
+	}
+	r.Key = before.key(before.inputs(p), r.Opened)
+	if r.Key != after.key(after.inputs(p), r.Opened) || !hasSameJob(before, p) {
+		r.Key = ""
+		fmt.Printf("=== files of part %s have changed during the run, so its result is outdated\n", p.name)
+	}
+	return errors.Join(failure, s.records.add(p, r))
+}
+
+// hasSameJob reports whether the tree still gives the part the same command. That was chosen
+// when the run began, so it lacks any test that has joined the part since.
+func hasSameJob(t *tree, p part) bool {
+	tests, err := findTests(t)
+	if err != nil {
+		return false
+	}
+	return slices.ContainsFunc(listParts(t, tests), func(now part) bool {
+		return now.name == p.name && slices.Equal(now.job.args, p.job.args)
+	})
+}
+
+// installPackages installs what the parts need. It runs before any of them, because apt allows only one installation at a time.
+func installPackages(ctx context.Context, parts []part) error {
+	set := ""
+	for _, p := range parts {
+		switch {
+		case p.name == "check" || p.name == "fuzz":
+		case p.searches():
+			set = cmp.Or(set, "--peers")
+		case os.Getuid() != rootUser:
+			return fmt.Errorf("part %s needs root", p.name)
+		default:
+			set = "--full"
+		}
+	}
+	if set == "" {
+		return nil
+	}
+	c := exec.CommandContext(ctx, "scripts/packages", set)
+	c.Stdin, c.Stdout, c.Stderr = os.Stdin, os.Stdout, os.Stderr
+	if err := c.Run(); err != nil {
+		return fmt.Errorf("scripts/packages %s: %w", set, err)
+	}
+	return nil
+}
+
+// rootUser is a variable, so that any user can test this program.
+var rootUser = 0

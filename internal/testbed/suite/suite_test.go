@@ -1,0 +1,302 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+func TestMain(m *testing.M) {
+	if os.Getenv("AS_SUITE") != "" && !strings.HasPrefix(os.Args[1], "-test.") {
+		rootUser = os.Getuid()
+		main()
+		return
+	}
+	os.Exit(m.Run())
+}
+
+// A repo is a repository with the parts a and b, and a stand-in for the go command. For a part,
+// that runs the script that onRun has set, and then prints what output has set.
+type repo struct {
+	*testing.T
+	dir, stubs string
+}
+
+const passes = "=== RUN   TestA\n--- PASS: TestA (0.00s)\n"
+
+func testSource(body string) string {
+	return "package p\nfunc TestA(t *testing.T) {\n" + body + "\n}\n"
+}
+
+func newRepo(t *testing.T) repo {
+	t.Parallel()
+	r := repo{t, t.TempDir(), t.TempDir()}
+	r.write("a/a_test.go", testSource(`testbed.Part(t, "a")`))
+	r.write("b/b_test.go", testSource(`testbed.Part(t, "b")`))
+	r.write(r.stubs+"/output", passes)
+	// Another process writes the programs, because a file that this one holds open during a fork cannot be run.
+	const stub = `#!/bin/sh
+		echo "$MUSTER_SUITE: go $*"
+		[ ! -e "$HOME/on-$MUSTER_SUITE" ] || . "$HOME/on-$MUSTER_SUITE"
+		cat "$HOME/output"
+		! grep -q ^FAIL "$HOME/output"`
+	r.write(r.stubs+"/stub", stub)
+	r.expect(true, `git init -q; mkdir scripts; echo '#!/bin/sh' >scripts/packages; chmod +x scripts/packages
+		for program in ~/go ~/make scripts/race scripts/fuzz; do install ~/stub $program; done; ln -s "$SELF" ~/suite`)
+	return r
+}
+
+func (r repo) write(file, text string) {
+	r.Helper()
+	if !filepath.IsAbs(file) {
+		file = filepath.Join(r.dir, file)
+	}
+	if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, []byte(text), 0o644)); err != nil {
+		r.Fatal(err)
+	}
+}
+
+func (r repo) output(text string) { r.write(r.stubs+"/output", text) }
+
+func (r repo) onRun(part, script string) { r.write(r.stubs+"/on-"+part, script) }
+
+func (r repo) command(script string) *exec.Cmd {
+	r.Helper()
+	self, err := os.Executable()
+	if err != nil {
+		r.Fatal(err)
+	}
+	c := exec.Command("sh", "-ec", script)
+	c.Dir = r.dir
+	c.Env = []string{"PATH=" + r.stubs + ":" + os.Getenv("PATH"), "HOME=" + r.stubs, "AS_SUITE=1", "SELF=" + self,
+		"GORACE=atexit_sleep_ms=0", "GOCOVERDIR=" + r.stubs, "GIT_AUTHOR_NAME=a", "GIT_COMMITTER_NAME=a", "EMAIL=a@example.com"}
+	return c
+}
+
+func (r repo) expect(succeeds bool, script string, patterns ...string) string {
+	r.Helper()
+	out, err := r.command(script).CombinedOutput()
+	if succeeds != (err == nil) {
+		r.Errorf("%s: %v\n%s", script, err, out)
+	}
+	for _, p := range patterns {
+		if !regexp.MustCompile(p).Match(out) {
+			r.Errorf("%s printed no %s:\n%s", script, p, out)
+		}
+	}
+	return string(out)
+}
+
+func TestJudgesAPart(t *testing.T) {
+	r := newRepo(t)
+	skip := func(reason string) string {
+		return "=== RUN   TestA\n    === RUN   TestA/b\n    a_test.go:1: " + reason + "\n--- PASS: TestA (0.00s)\n    --- SKIP: TestA/b (0.00s)\n"
+	}
+	for _, c := range []struct {
+		output string
+		passes bool
+		want   string
+	}{
+		{passes, true, `a: go test .* \./a -run \^\(TestA\)\$\n`},
+		{skip("runs elsewhere: on Mars"), true, "part a passed"},
+		{skip("needs qemu"), false, `TestA/b was skipped:\n.*needs qemu`},
+		{"=== RUN   TestA\n    a_test.go:1: broken\n--- FAIL: TestA (0.00s)\nFAIL\n", false, `TestA failed:\n.*broken`},
+		{passes + "FAIL other [build failed]\n", false, "part a failed"},
+		{"ok [no tests to run]\n", false, "no test passed"},
+		{strings.ReplaceAll(passes, "TestA", "TestB"), false, "TestA did not pass"},
+	} {
+		r.output(c.output)
+		r.expect(c.passes, "suite run 'a*'", c.want)
+	}
+	r.expect(false, "suite run absent", "no part matches absent")
+	r.expect(false, "suite short TestA TestRenamed", "TestRenamed is not a system test")
+	r.expect(false, "suite short TestA", "TestA did not pass")
+	r.output(passes)
+	r.expect(true, "suite short TestA", `short: go test .* -p 2 \./a \./b`)
+	r.expect(true, "suite test A/b", `a: go test .* -run \^\(TestA\)\$/b\n`)
+}
+
+func TestResumes(t *testing.T) {
+	r := newRepo(t)
+	r.write("c/c_test.go", testSource(`testbed.Soak("soak-c")`))
+	r.expect(true, "suite run a check")
+	r.expect(true, "suite list", `\na +passed +\ds `, `\ngo +- `, `\nsoak-c .* in make soak`, `2 of 5 parts`, `add up to \d`, `leaves out 3 parts`)
+	r.output("FAIL\n")
+	r.expect(false, "suite resume", `^2 of 5 parts have passed`, `failed: b go race\n$`)
+	r.output(passes)
+	r.expect(true, "suite resume", `^2 of 5`)
+	r.expect(true, "git add .; git commit -qm first; suite resume", `^5 of 5 parts have passed on these files\n$`)
+	r.expect(true, "suite list", `\nsoak-c +- `, `\nfuzz +- `)
+
+	r.onRun("soak-c", `echo "seed: ${RAPID_SEED:-new}"`)
+	r.expect(true, "RAPID_SEED=1 suite run 'soak-*' fuzz", "seed: new", "part fuzz passed")
+	r.output("FAIL\n")
+	r.expect(false, "suite run a")
+	r.expect(true, "suite list", `\na +failed `)
+}
+
+// TestOpensPages stands in for a system test, which reads its pages in a second process.
+func TestOpensPages(t *testing.T) {
+	switch os.Getenv("OPENS_PAGES") {
+	case "first":
+		again := exec.Command(os.Args[0], "-test.run", t.Name())
+		again.Env = append(os.Environ(), "OPENS_PAGES=second")
+		if err := again.Run(); err != nil {
+			t.Fatal(err)
+		}
+	case "second":
+		os.ReadFile("../docs/used.md")
+		t.Chdir("../docs")
+		os.ReadDir("listed")
+	}
+}
+
+func TestResultFollowsContent(t *testing.T) {
+	r := newRepo(t)
+	files := map[string]string{
+		"cmd/x/main.go":        `package main; import "muster.internal/lib"`,
+		"cmd/x/x_illumos.go":   `package main; import "muster.internal/illumos"`,
+		"lib/lib.go":           "package lib\n//go:embed testdata\n",
+		"a/more_test.go":       `package p; import "muster.internal/fixture"`,
+		"a/testdata/p/main.go": `package main; import "muster.internal/built"`,
+		"bench/x/main.go":      "package main",
+		"docs/listed/old.md":   "",
+	}
+	for name, text := range files {
+		r.write(name, text)
+	}
+	r.onRun("a", `(cd a && OPENS_PAGES=first "$SELF" -test.run TestOpensPages)`)
+	r.expect(true, "suite resume")
+	outdated := regexp.MustCompile(`(?m)^(\S+) +outdated`)
+	const all = "check go race a b"
+	for name, want := range map[string]string{
+		"docs/other.md":        "go",
+		"README.md":            "go",
+		"docs/used.md":         "go a",
+		"docs/listed/new.md":   "go a",
+		"a/more_test.go":       "check go race a",
+		"a/testdata/data":      "check go race a",
+		"fixture/fixture.go":   "check go race a",
+		"built/built.go":       "check go race a",
+		"b/testdata/data":      "check go race b",
+		"bench/x/main.go":      "check go race",
+		"cmd/x/main_test.go":   "check go race",
+		"lib/lib.go":           all,
+		"illumos/illumos.go":   all,
+		"lib/embedded.md":      all,
+		"lib/testdata/data":    all,
+		"scripts/nspawn":       all,
+		"packaging/x.yaml":     all,
+		"examples/x.yaml":      all,
+		"docs/schemas/x.json":  all,
+		"go.sum":               all,
+		".git/not-in-the-tree": "",
+	} {
+		r.write(name, files[name]+"\n// edited")
+		var got []string
+		for _, m := range outdated.FindAllStringSubmatch(r.expect(true, "suite list"), -1) {
+			got = append(got, m[1])
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("an edit of %s voids %q, want %q", name, got, want)
+		}
+		if text, existed := files[name]; existed {
+			r.write(name, text)
+		} else if err := os.Remove(filepath.Join(r.dir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.expect(true, "suite list", "5 of 5")
+	r.expect(true, "MUSTER_UPGRADE_FROM=v1 suite list", "0 of 5")
+}
+
+func TestEditDuringARunVoidsIt(t *testing.T) {
+	r := newRepo(t)
+	r.onRun("a", "touch scripts/new")
+	r.expect(true, "suite run a", "have changed during the run")
+	r.expect(true, "suite list", `\na +outdated`)
+	r.expect(true, "rm scripts/new; suite list", `\na +outdated`)
+
+	// A test joins the part b while that waits for its turn.
+	r.write(r.stubs+"/joined", strings.Replace(testSource(`testbed.Part(t, "b")`), "TestA", "TestB", 1))
+	r.onRun("go", "cp ~/joined b/joined_test.go")
+	r.expect(true, "suite run go b; suite list", `\nb +outdated`)
+}
+
+func TestRunsTwoPartsAtOnce(t *testing.T) {
+	r := newRepo(t)
+	r.write("c/c_test.go", testSource(`testbed.Part(t, "c")`))
+	r.write("d/d_test.go", testSource(`testbed.Part(t, "d"); testbed.Alone(t, "it measures")`))
+	r.write(".git/suite/a.json", `[{"Passed": true, "Duration": 1}]`)
+	r.write(".git/suite/b.json", `[{"Passed": true, "Duration": 2}]`)
+	r.write(".git/suite/c.json", `[{"Passed": true, "Duration": 3}]`)
+	// Each end of a FIFO waits for the other, so b and c pass only if they run together.
+	r.onRun("b", "timeout 300 cat ~/fifo || exit")
+	r.onRun("c", "timeout 300 tee ~/fifo </dev/null || exit")
+	out := r.expect(true, "mkfifo ~/fifo; suite run a b c d",
+		`(?s)^=== part d started.*part d passed.*part c started.*part b started.*part [bc] passed.*part a started`)
+	if strings.Count(out, "--- PASS") != 1 {
+		t.Errorf("want the output of d only:\n%s", out)
+	}
+	r.expect(true, "cat .git/suite/b.log", `^b: go test .*\n`+passes[:10])
+}
+
+func TestInterruptionEndsBothParts(t *testing.T) {
+	r := newRepo(t)
+	r.expect(true, "mkfifo ~/a ~/b")
+	// The FIFO stays open as long as the stand-in's child runs.
+	r.onRun("a", `sh -c 'echo started; exec sleep 600' >~/a`)
+	r.onRun("b", `sh -c 'echo started; exec sleep 600' >~/b`)
+	var out bytes.Buffer
+	suite := r.command("exec suite run a b")
+	suite.Stdout, suite.Stderr = &out, &out
+	if err := suite.Start(); err != nil {
+		t.Fatal(err)
+	}
+	var fifos []*os.File
+	for _, part := range []string{"a", "b"} {
+		fifo, err := os.Open(filepath.Join(r.stubs, part))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer fifo.Close()
+		if _, err := fifo.Read(make([]byte, 1)); err != nil {
+			t.Fatal(err)
+		}
+		fifos = append(fifos, fifo)
+	}
+	if err := suite.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	if err := suite.Wait(); err == nil || strings.Count(out.String(), "was interrupted") != 2 {
+		t.Errorf("%v\n%s", err, &out)
+	}
+	for _, fifo := range fifos {
+		if _, err := io.ReadAll(fifo); err != nil {
+			t.Error(err)
+		}
+	}
+	r.expect(true, "suite list", `\na +- `, `\nb +- `)
+}
+
+func TestRejectsUnclearParts(t *testing.T) {
+	r := newRepo(t)
+	for source, want := range map[string]string{
+		"package p\nfunc helper() {\n" + `testbed.Soak("soak-a") }`: "a_test.go:3:1: name the part",
+		testSource(`testbed.Part(t, name)`):                         "a_test.go:3:1: name the part",
+		testSource(`testbed.Soak("soak-a"); testbed.Part(t, "b")`):  "TestA is already in part soak-a",
+		testSource(`testbed.Alone(t, "why")`):                       "call testbed.Alone after testbed.Part",
+	} {
+		r.write("a/a_test.go", source)
+		r.expect(false, "suite list", want)
+	}
+}
