@@ -51,6 +51,7 @@ func TestBudgetForReal(t *testing.T) {
 // of the agents, and operators use both.
 func TestBudgetForRealWithTwoControlPlanes(t *testing.T) {
 	testbed.Part(t, "budget-replicas")
+	testbed.Alone(t, "it limits how long rollouts and drains take")
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

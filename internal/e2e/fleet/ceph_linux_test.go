@@ -30,6 +30,7 @@ type cephFleet struct {
 // removed. It takes about 15 minutes.
 func TestCephForReal(t *testing.T) {
 	testbed.Part(t, "ceph")
+	testbed.Alone(t, "Ceph needs both CPUs")
 	f := newCephFleet(t)
 	if f == nil {
 		return

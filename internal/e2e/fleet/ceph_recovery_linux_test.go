@@ -16,6 +16,7 @@ import (
 // The commands are those of docs/how-to/recover-ceph.md.
 func TestCephRecoveryForReal(t *testing.T) {
 	testbed.Part(t, "ceph-recovery")
+	testbed.Alone(t, "Ceph needs both CPUs")
 	f := newCephFleet(t)
 	if f == nil {
 		return

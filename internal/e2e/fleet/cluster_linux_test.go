@@ -41,6 +41,7 @@ const (
 // partitioned. MUSTER_FAULTS sets the number of faults, and MUSTER_SEED their order.
 func TestClusterForReal(t *testing.T) {
 	testbed.Part(t, "cluster")
+	testbed.Alone(t, "it limits the pauses of the API")
 	blobtest.Weed(t)
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {

@@ -42,6 +42,7 @@ type selfHostedSite struct {
 // expunge, while a client uses the API.
 func TestControlPlaneOnFleet(t *testing.T) {
 	testbed.Part(t, "control-plane")
+	testbed.Alone(t, "it limits the pauses of the API, on seven machines")
 	root := databaseDebian(t) // installing the packages on seven machines would take too long
 	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
 	if !inNamespace(t) {

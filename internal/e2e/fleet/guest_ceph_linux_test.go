@@ -17,6 +17,7 @@ import (
 // data once that node is fenced.
 func TestPlacedGuestOnCeph(t *testing.T) {
 	testbed.Part(t, "guests-ceph")
+	testbed.Alone(t, "Ceph and an emulated guest need both CPUs")
 	root, err := vmtest.RootWithCeph() // while the network is still available
 	if err != nil {
 		t.Fatal(err)

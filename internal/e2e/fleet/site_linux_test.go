@@ -32,6 +32,7 @@ var siteSteps = []siteStep{
 // One site goes through every step.
 func TestSite(t *testing.T) {
 	testbed.Part(t, "site")
+	testbed.Alone(t, "five machines run Ceph, PostgreSQL and a guest")
 	s := newWholeSite(t)
 	if s == nil {
 		return

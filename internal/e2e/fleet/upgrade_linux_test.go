@@ -45,6 +45,7 @@ const (
 // docs/how-to/upgrade-muster.md, during writes, rollouts and DHCP requests.
 func TestUpgradeReplicasForReal(t *testing.T) {
 	testbed.Part(t, "upgrade")
+	testbed.Alone(t, "it limits the pauses of the API and of DHCP")
 	if u := newUpgradeRun(t, 3); u != nil {
 		u.upgradeUnderLoad(maxReplicaDelay)
 	}
@@ -53,6 +54,7 @@ func TestUpgradeReplicasForReal(t *testing.T) {
 // The same with one musterd on SQLite, which afterwards goes back to the older version.
 func TestUpgradeSingleServerForReal(t *testing.T) {
 	testbed.Part(t, "upgrade")
+	testbed.Alone(t, "it limits the pauses of the API and of DHCP")
 	if u := newUpgradeRun(t, 1); u != nil {
 		u.upgradeUnderLoad(maxRestartGap)
 		u.goBack()

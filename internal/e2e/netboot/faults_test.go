@@ -156,6 +156,7 @@ func interruptSetup(t *testing.T, ctx context.Context, s *lab.Site, at *regexp.R
 // approval is canceled, and a second one succeeds over whatever the first left on disk.
 func TestLabPowerCut(t *testing.T) {
 	testbed.Part(t, "vm-setup-faults")
+	testbed.Alone(t, "it runs a virtual machine on each CPU")
 	t.Parallel()
 	for _, at := range []struct {
 		name string

@@ -177,6 +177,7 @@ func refreshedAfter(at time.Time) func(api.Registration) bool {
 // approved, authenticated node. It logs the time of each boot stage.
 func TestLabProvision(t *testing.T) {
 	testbed.Part(t, "vm-firmware")
+	testbed.Alone(t, "it runs a virtual machine on each CPU")
 	var heads []string
 	all := make([]*lab.Stages, len(lab.Firmwares))
 	t.Run("firmware", func(t *testing.T) {

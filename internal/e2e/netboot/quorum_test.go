@@ -44,6 +44,7 @@ type rack struct {
 // quorum.
 func TestLabQuorum(t *testing.T) {
 	testbed.Part(t, "vm-quorum")
+	testbed.Alone(t, "it runs four virtual machines")
 	ctx, s := newLabWith(t, lab.BIOS, rootImage)
 	r := &rack{installer: newInstaller(t, ctx, s)}
 	a, b, c, d := r.newMachine(1), r.newMachine(2), r.newMachine(3), r.newMachine(4)
