@@ -17,7 +17,7 @@ DIR     ?= muster-dev
 # packages_with gives the packages whose tests match a regular expression.
 packages_with = $(sort $(dir $(addprefix ./,$(shell git grep --untracked -lE '$(1)' -- '*_test.go'))))
 
-.PHONY: run build test test-extended check race test-full test-parts cluster site upgrade firmware soak fuzz sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
+.PHONY: run build test test-extended check race test-full test-parts cluster site upgrade firmware soak sim lab generate screenshots packages deb package bench bench-host bench-control bench-storm bench-power bench-migrate bench-image bench-plan bench-compare sizes
 
 run: build ## start a simulated demo fleet, or N new machines; no root needed (N=12 DEV=--auto DIR=big)
 	bin/muster dev $(if $(N),--machines $(N),--demo) --dir $(DIR) $(DEV)
@@ -48,10 +48,10 @@ check: ## gofmt, vet, staticcheck and cross builds
 race: ## the race detector on the concurrent packages; needs a C compiler
 	scripts/race
 
-test-full: ## the parts of the full suite that have not passed on this commit; takes hours and needs root (PART='ceph vm-*')
+test-full: ## the parts of the full suite that have not passed on these files; takes hours and needs root (PART='ceph vm-*')
 	set -f; scripts/suite $(if $(PART),run $(PART),resume)
 
-test-parts: ## list the parts of test-full, each with its last result
+test-parts: ## list the parts of test-full, each with its result and duration
 	@scripts/suite list
 
 cluster: ## kill, pause and partition three replicas and their database during rollouts; needs root and weed (FAULTS=50 SEED=1)
@@ -66,11 +66,8 @@ upgrade: ## upgrade older replicas, a booter and agents one at a time under load
 firmware: ## provision a VM with each kind of firmware, and print the time to each stage; needs root
 	scripts/suite test TestLabProvision
 
-soak: ## the long crash, model and leak tests
-	scripts/suite run 'soak-*'
-
-fuzz: ## fuzz each target (FUZZTIME=1m)
-	scripts/fuzz
+soak: ## search for new failures with the long crash, model and leak tests, and by fuzzing; takes hours (FUZZTIME=1m)
+	scripts/suite run 'soak-*' fuzz
 
 sim: ## run randomized fleet simulations; a failure prints a scenario to keep (SEEDS=100 FROM=1)
 	go test -count=1 -timeout 0 ./internal/sim/scenario -run Seeds -seeds $(or $(SEEDS),20) -from $(or $(FROM),1)

@@ -161,7 +161,7 @@ func TestFloods(t *testing.T) {
 	for _, f := range floods {
 		t.Run(f.name, func(t *testing.T) {
 			if !testbed.Soak("soak-api") && !(f.quick && testbed.Thorough()) {
-				testbed.RunsElsewhere(t, "make test-full PART=soak-api")
+				testbed.RunsElsewhere(t, "make soak")
 			}
 			s := newFloodSite(t)
 			agentLog, node := s.startAgent()
