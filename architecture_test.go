@@ -175,7 +175,8 @@ func TestPortableCLIOmitsServers(t *testing.T) {
 // takes seconds to link and to start, so the tests of features and commands share a few.
 var linkControlPlane = []string{
 	"internal/integration/*", "internal/e2e/*", "cmd/musterd", "bench/storm",
-	control, control + "/store", "internal/cli/initcmd", "internal/host", "internal/lab", "internal/sim/*",
+	control, control + "/store", "internal/cli/devcmd", "internal/cli/initcmd",
+	"internal/host", "internal/lab", "internal/sim/*",
 }
 
 func TestLayoutOfTests(t *testing.T) {

@@ -39,4 +39,3 @@ func ReadFirstLogin(dir string) (l FirstLogin, err error) {
 	}
 	return l, nil
 }
-
