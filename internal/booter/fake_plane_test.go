@@ -99,6 +99,7 @@ func (p *fakePlane) Feed(ctx context.Context, booter string, after int64, wait t
 	}
 	end := time.NewTimer(wait)
 	defer end.Stop()
+	// Pacing: this is the server side of a long poll, whose caller sets the time.
 	for {
 		p.mu.Lock()
 		if p.down {

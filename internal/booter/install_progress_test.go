@@ -76,6 +76,7 @@ func TestProgressIsReported(t *testing.T) {
 		twin.Publish("ur.sysinfo."+uuidA+".1", sysinfo(uuidA, keyB))
 		var a *busclient.Agent
 		m := b.machine(t, b.piped(l, uuidA, macA, ipA), keyA, func(msg busclient.Message) busclient.Reply {
+			// Pacing: each step takes a second on the fake clock.
 			for n := 1; n <= 4; n++ {
 				a.Progress(msg.ID, setup.Progress{Attempt: 4, Step: fmt.Sprintf("s%d", n), Percent: 20 * n, Text: "step\x1b[31m"})
 				time.Sleep(time.Second)

@@ -68,6 +68,7 @@ func watchByName(t *testing.T, clients ...*realMachine) (stop func() (int, []str
 	for _, m := range clients {
 		for i := range 3 { // staggered, so that one of them resolves shortly before each change
 			all.Go(func() {
+				// Pacing: the client resolves the name again whenever its records expire.
 				for first := dnsTTL * time.Duration(i) / 3; ctx.Err() == nil; first = 0 {
 					expires := time.Now().Add(dnsTTL - first)
 					addresses := m.resolve(webName)

@@ -78,6 +78,7 @@ func (b *booter) serve(c net.Conn, s *amqp.Session, out chan []byte) {
 func (b *booter) writeLoop(c net.Conn, out chan []byte) {
 	t := time.NewTicker(15 * time.Second)
 	defer t.Stop()
+	// Pacing: the ticker sends heartbeats.
 	for {
 		select {
 		case p, ok := <-out:
