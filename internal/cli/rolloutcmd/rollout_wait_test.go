@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
