@@ -309,7 +309,9 @@ func findViolations(pkgs []pkg) (violations []string) {
 				report("%s must not link %s", p.path, bad)
 			}
 		}
-		checkTestHooks(p, report)
+		if !strings.HasSuffix(p.path, "test") { // such a package supports tests
+			checkTestHooks(p, report)
+		}
 		if len(p.files) > 0 {
 			checkPackageComment(p, report)
 		}

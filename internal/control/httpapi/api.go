@@ -123,8 +123,8 @@ type API struct {
 
 // New returns an API that serves svc.
 func New(svc Service, o Options) *API {
-	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), admission: newAdmission(), hugeBodies: make(chan struct{}, maxHugeOperatorBodies),
-		streams: make(chan struct{}, maxEventStreams), polls: make(chan struct{}, maxLongPolls), anonymousPolls: make(chan struct{}, maxLongPolls), nodePolls: make(chan struct{}, maxNodePolls)}
+	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), admission: newAdmission(), hugeBodies: make(chan struct{}, ratelimit.MaxHugeOperatorBodies),
+		streams: make(chan struct{}, ratelimit.MaxEventStreams), polls: make(chan struct{}, ratelimit.MaxLongPolls), anonymousPolls: make(chan struct{}, ratelimit.MaxLongPolls), nodePolls: make(chan struct{}, ratelimit.MaxNodePolls)}
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
@@ -138,20 +138,32 @@ func New(svc Service, o Options) *API {
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
 	cfg.CreateHooks = nil // they would add $schema to every response
 	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath = "", "", ""
-	cfg.Components.Schemas = huma.NewMapRegistry("#/components/schemas/", schemaName)
+	cfg.Components.Schemas = schemas()
 	cfg.RejectUnknownQueryParameters = true
 	strict := huma.Format{Marshal: marshalBody, Unmarshal: unmarshalBody}
 	cfg.Formats = map[string]huma.Format{"application/json": strict, "json": strict}
 	cfg.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
+	registering.Lock()
+	defer registering.Unlock()
 	a.huma = humago.New(a.mux, cfg)
 	a.huma.UseMiddleware(a.authorize, a.runPoll, a.applyDryRun, a.applyReason, a.deduplicate)
-	a.patchModuleSchema()
 	bindOperations(a)
 	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
 	return a
 }
+
+// schemas returns the registry that all APIs of a process share, because deriving the schemas from
+// the types is most of the cost of New. The first call of New completes it, and later ones only read it.
+var schemas = sync.OnceValue(func() huma.Registry {
+	all := huma.NewMapRegistry("#/components/schemas/", schemaName)
+	patchModuleSchema(all)
+	return all
+})
+
+// registering keeps a second call of New from using schemas while the first completes it.
+var registering sync.Mutex
 
 // schemaName names a type in the OpenAPI document, which has one namespace for all
 // packages.

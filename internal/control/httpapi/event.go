@@ -12,11 +12,11 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // Limits on event streams.
 const (
-	maxEventStreams    = 256              // per process
 	streamWriteTimeout = 20 * time.Second // a client that reads nothing for this long is disconnected
 )
 
@@ -43,7 +43,7 @@ func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(
 	select {
 	case a.streams <- struct{}{}:
 	default:
-		return nil, busyProblem("too many concurrent event streams (the limit is %d for each musterd replica)", maxEventStreams)
+		return nil, busyProblem("too many concurrent event streams (the limit is %d for each musterd replica)", ratelimit.MaxEventStreams)
 	}
 	return func(ctx huma.Context) {
 		defer func() { <-a.streams }()

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -41,7 +42,7 @@ const sysinfoField = "sysinfo"
 func unmarshalStrict(data []byte, v any) (err error) {
 	switch v := v.(type) {
 	case *any:
-		o := strictjson.Options{MaxDepth: maxDepth, MaxValues: maxValues, RefuseNUL: true, Unchecked: sysinfoField}
+		o := strictjson.Options{MaxDepth: ratelimit.MaxDepth, MaxValues: ratelimit.MaxValues, RefuseNUL: true, Unchecked: sysinfoField}
 		*v, err = o.Parse(data)
 		if e, is := errors.AsType[*strictjson.Error](err); is && e.Flaw == strictjson.Syntax && e.Field == sysinfoField {
 			*v, err = o.Parse(inventory.EscapeControls(data))
@@ -62,8 +63,8 @@ func unmarshalStrict(data []byte, v any) (err error) {
 	case *ownedRequest:
 		return v.decode(data)
 	case *resource.Report:
-		if len(data) > hugeBody { // growing the list would allocate five times its size
-			v.Lines = make([]resource.Line, 0, min(bytes.Count(data, []byte(`"ref"`)), maxValues))
+		if len(data) > ratelimit.HugeBody { // growing the list would allocate five times its size
+			v.Lines = make([]resource.Line, 0, min(bytes.Count(data, []byte(`"ref"`)), ratelimit.MaxValues))
 		}
 	}
 	return describeDecodeError(strictjson.Options{IgnoreUnknown: true, Unchecked: sysinfoField}.Unmarshal(data, v))

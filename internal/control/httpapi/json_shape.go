@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // A jsonShape is the size of a JSON document.
@@ -18,8 +19,8 @@ type shapeScanner struct {
 	objects int
 	growth  int // the most bytes that decoding and encoding its strings again can add
 	depth   int
-	members [maxDepth + 1]int32 // of the open list or object at each depth
-	counted bool                // the current member has been counted
+	members [ratelimit.MaxDepth + 1]int32 // of the open list or object at each depth
+	counted bool                          // the current member has been counted
 	inText  bool
 	escaped bool
 
@@ -53,15 +54,15 @@ func (s *shapeScanner) scan(data []byte, limit int) *api.Problem {
 			if s.values++; s.values > limit {
 				return api.Invalid(s.field(), "contains more than %d values", limit)
 			}
-			if s.members[s.depth]++; s.members[s.depth] > maxValues {
-				return api.Invalid(s.field(), "contains a list or object with more than %d values", maxValues)
+			if s.members[s.depth]++; s.members[s.depth] > ratelimit.MaxValues {
+				return api.Invalid(s.field(), "contains a list or object with more than %d values", ratelimit.MaxValues)
 			}
 		}
 		if s.inText = c == '"'; c != '[' && c != '{' {
 			continue
 		}
-		if s.depth == maxDepth {
-			return api.Invalid(s.field(), "is nested more than %d levels deep", maxDepth)
+		if s.depth == ratelimit.MaxDepth {
+			return api.Invalid(s.field(), "is nested more than %d levels deep", ratelimit.MaxDepth)
 		}
 		if c == '{' {
 			s.objects++

@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"encoding/json"
@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/ratelimit"
 )
 
 // FuzzParser checks that unmarshalStrict agrees with encoding/json on values and on syntax
@@ -22,12 +24,12 @@ func FuzzParser(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
 		var ours, theirs any
-		err, want := unmarshalStrict(text, &ours), json.Unmarshal(text, &theirs)
+		err, want := httpapi.UnmarshalForTest(text, &ours), json.Unmarshal(text, &theirs)
 		if want != nil && err == nil && !strings.Contains(string(text), "sysinfo") { // a sysinfo is checked later
 			t.Fatalf("%q is not JSON (%v), but was parsed as %#v", text, want, ours)
 		}
 		if err != nil {
-			if _, _, refused := splitMark(err.Error()); want == nil && !refused {
+			if _, _, refused := httpapi.SplitMarkForTest(err.Error()); want == nil && !refused {
 				t.Fatalf("%q: %v", text, err)
 			}
 			return
@@ -44,29 +46,29 @@ func FuzzParser(f *testing.F) {
 func TestStrictParserRejections(t *testing.T) {
 	deep := func(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 	for text, want := range map[string]string{
-		`{"a":"\udc80"}`:                                         `a contains a \u escape that is half of a surrogate pair`,
-		`{"content":"\udc80"}`:                                   `content contains a \u escape that is half of a surrogate pair; use content_base64 for a binary file`,
-		`{"a":1,"a":2}`:                                          "a appears more than once",
-		`{"a":{"b":[0,{"c":1,"c":2}]}}`:                          "a.b[1].c appears more than once",
-		`{"sysinfo":{"a":1,"a":2}}`:                              "",
-		`{"sysinfo":1,"sysinfo":2}`:                              "sysinfo appears more than once",
-		`{"sysinfo":{"a":["\u0000"]}}`:                           "",
-		`{"sysinfo":{"a\u0000":1}}`:                              "",
-		`{"a\u0000":1}`:                                          `a\0 may not contain NUL`,
-		"{\"a\":{\"b\":\"\xff\"}}":                               "a.b must be UTF-8",
-		"{\"sysinfo\":{\"b\":[1e400,\"\xff\x01\"]}}":             "",
-		`{"a":{"sysinfo":{"b":1,"b":2}}}`:                        "a.sysinfo.b appears more than once",
-		`["a","\u0000"]`:                                         "[1] may not contain NUL",
-		`"\u0000"`:                                               "body may not contain NUL",
-		`{"a":` + deep(maxDepth-1) + `}`:                         "",
-		`{"a":` + deep(maxDepth) + `}`:                           "a is nested more than 64 levels deep",
-		`{"sysinfo":` + deep(maxDepth) + `}`:                     "sysinfo is nested more than 64 levels deep",
-		`{"a":[` + strings.Repeat("0,", maxValues) + `0]}`:       "a contains more than 50000 values",
-		`{"sysinfo":[` + strings.Repeat("0,", maxValues) + `0]}`: "sysinfo contains more than 50000 values",
+		`{"a":"\udc80"}`:                                                   `a contains a \u escape that is half of a surrogate pair`,
+		`{"content":"\udc80"}`:                                             `content contains a \u escape that is half of a surrogate pair; use content_base64 for a binary file`,
+		`{"a":1,"a":2}`:                                                    "a appears more than once",
+		`{"a":{"b":[0,{"c":1,"c":2}]}}`:                                    "a.b[1].c appears more than once",
+		`{"sysinfo":{"a":1,"a":2}}`:                                        "",
+		`{"sysinfo":1,"sysinfo":2}`:                                        "sysinfo appears more than once",
+		`{"sysinfo":{"a":["\u0000"]}}`:                                     "",
+		`{"sysinfo":{"a\u0000":1}}`:                                        "",
+		`{"a\u0000":1}`:                                                    `a\0 may not contain NUL`,
+		"{\"a\":{\"b\":\"\xff\"}}":                                         "a.b must be UTF-8",
+		"{\"sysinfo\":{\"b\":[1e400,\"\xff\x01\"]}}":                       "",
+		`{"a":{"sysinfo":{"b":1,"b":2}}}`:                                  "a.sysinfo.b appears more than once",
+		`["a","\u0000"]`:                                                   "[1] may not contain NUL",
+		`"\u0000"`:                                                         "body may not contain NUL",
+		`{"a":` + deep(ratelimit.MaxDepth-1) + `}`:                         "",
+		`{"a":` + deep(ratelimit.MaxDepth) + `}`:                           "a is nested more than 64 levels deep",
+		`{"sysinfo":` + deep(ratelimit.MaxDepth) + `}`:                     "sysinfo is nested more than 64 levels deep",
+		`{"a":[` + strings.Repeat("0,", ratelimit.MaxValues) + `0]}`:       "a contains more than 50000 values",
+		`{"sysinfo":[` + strings.Repeat("0,", ratelimit.MaxValues) + `0]}`: "sysinfo contains more than 50000 values",
 	} {
 		got := ""
-		if err := unmarshalStrict([]byte(text), new(any)); err != nil {
-			field, reason, _ := splitMark(err.Error())
+		if err := httpapi.UnmarshalForTest([]byte(text), new(any)); err != nil {
+			field, reason, _ := httpapi.SplitMarkForTest(err.Error())
 			got = field + " " + reason
 		}
 		if got != want {
@@ -85,7 +87,7 @@ func TestNamesThatDifferInCaseAreRepeats(t *testing.T) {
 		`{"scope":"read","Scope":"full"}`:                                        "Scope",
 		`{"declaration":{"resources":[{"file":{"mode":"0600","MODE":"0666"}}]}}`: "declaration.resources[0].file.MODE",
 	} {
-		field, reason, _ := splitMark(fmt.Sprint(unmarshalStrict([]byte(text), &body)))
+		field, reason, _ := httpapi.SplitMarkForTest(fmt.Sprint(httpapi.UnmarshalForTest([]byte(text), &body)))
 		if field != want || reason != "appears more than once" {
 			t.Errorf("%s: got %q %q", text, field, reason)
 		}

@@ -37,16 +37,16 @@ type admission struct {
 
 func newAdmission() admission {
 	return admission{
-		largeBodies:      ratelimit.NewBudget(largeBodyBudget, largeBodyShare),
-		hugeBodies:       ratelimit.NewBudget(hugeBodyBudget, hugeBodyShare),
-		hugeResponses:    ratelimit.NewBudget(hugeResponses, 1),
-		limitedStreams:   ratelimit.NewBudget(limitedStreams, limitedStreamShare),
-		anonymousDecodes: ratelimit.NewQueue(anonymousDecodeSlots, 1),
-		largeDecodes:     ratelimit.NewQueue(largeDecodeSlots, 1),
-		hugeDecodes:      ratelimit.NewQueue(hugeDecodeSlots, 1),
+		largeBodies:      ratelimit.NewBudget(ratelimit.LargeBodyBudget, ratelimit.LargeBodyShare),
+		hugeBodies:       ratelimit.NewBudget(ratelimit.HugeBodyBudget, ratelimit.HugeBodyShare),
+		hugeResponses:    ratelimit.NewBudget(ratelimit.HugeResponses, 1),
+		limitedStreams:   ratelimit.NewBudget(ratelimit.LimitedStreams, ratelimit.LimitedStreamShare),
+		anonymousDecodes: ratelimit.NewQueue(ratelimit.AnonymousDecodeSlots, 1),
+		largeDecodes:     ratelimit.NewQueue(ratelimit.LargeDecodeSlots, 1),
+		hugeDecodes:      ratelimit.NewQueue(ratelimit.HugeDecodeSlots, 1),
 		nodes:            ratelimit.NewQueue(math.MaxInt, 1),
-		expensive:        ratelimit.NewQueue(expensiveSlots, expensiveSlots-1),
-		failureLog:       ratelimit.NewFailureLimiter("log lines", sourceLogRate, totalLogRate).Strict(),
+		expensive:        ratelimit.NewQueue(ratelimit.ExpensiveSlots, ratelimit.ExpensiveSlots-1),
+		failureLog:       ratelimit.NewFailureLimiter("log lines", ratelimit.SourceLogRate, ratelimit.TotalLogRate).Strict(),
 	}
 }
 
@@ -60,9 +60,9 @@ type queueTicket struct {
 }
 
 func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
-	if q.Acquire(ctx, t.key, queueTimeout) != nil {
+	if q.Acquire(ctx, t.key, ratelimit.TurnTimeout) != nil {
 		return busyProblem("too many such requests are in progress (the limit is %s; a request waits up to %s)",
-			q.Describe(), queueTimeout)
+			q.Describe(), ratelimit.TurnTimeout)
 	}
 	t.queues[t.held] = q
 	t.held++
@@ -95,13 +95,13 @@ func (t *queueTicket) finish() {
 
 // reserveResponse reserves memory for a response to a node, until it has been written.
 func (a *API) reserveResponse(ctx context.Context, size int) error {
-	if size <= hugeBody { // the node's share of connections covers it
+	if size <= ratelimit.HugeBody { // the node's share of connections covers it
 		return nil
 	}
 	t := &ctx.Value(requestInfoKey{}).(*requestInfo).ticket
 	if t.bytes = size; !a.admission.hugeResponses.Take(t.key, 1) {
 		return busyProblem("too many large responses are in progress (the limit is %s)",
-			a.admission.hugeResponses.Describe(fmt.Sprintf("responses above %d bytes", hugeBody)))
+			a.admission.hugeResponses.Describe(fmt.Sprintf("responses above %d bytes", ratelimit.HugeBody)))
 	}
 	t.response = a.admission.hugeResponses
 	return nil
@@ -166,14 +166,14 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 		route = a.admission.expensive
 	}
 	switch {
-	case body.bytes <= largeBody && body.values <= largeValues:
+	case body.bytes <= ratelimit.LargeBody && body.values <= ratelimit.LargeValues:
 		if kind == api.NodeQueue { // the queues of larger bodies are narrower
 			decode = a.admission.fleet
 		}
 	case isAnonymous(caller):
 		decode = a.admission.anonymousDecodes
 	case !caller.IsMachine():
-	case body.bytes > hugeBody || body.values > maxValues:
+	case body.bytes > ratelimit.HugeBody || body.values > ratelimit.MaxValues:
 		decode = a.admission.hugeDecodes
 	default:
 		decode = a.admission.largeDecodes
@@ -184,7 +184,7 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 		}
 		if p := t.acquire(ctx, q); p != nil {
 			if kind == api.NodeQueue {
-				p.RetryAfter = queueRetrySeconds
+				p.RetryAfter = ratelimit.QueueRetrySeconds
 			}
 			if caller.NodeID != "" && a.onMissedTurn != nil {
 				a.onMissedTurn(caller.NodeID)
@@ -214,7 +214,7 @@ type meteredBody struct {
 // budgets count.
 func (b *meteredBody) WriteTo(w io.Writer) (int64, error) {
 	buffer, ok := w.(*bytes.Buffer)
-	if !ok || 0 <= b.length && b.length <= largeBody {
+	if !ok || 0 <= b.length && b.length <= ratelimit.LargeBody {
 		return io.Copy(w, struct{ io.Reader }{b})
 	}
 	var parts bodyParts
@@ -259,7 +259,7 @@ func (b *meteredBody) Read(data []byte) (int, error) {
 	if complete := b.complete; p == nil && errors.Is(err, io.EOF) && complete != nil {
 		b.complete = nil
 		shape := b.scanner.jsonShape
-		if shape.bytes > largeBody { // a smaller one, such as log lines, must not queue behind reports
+		if shape.bytes > ratelimit.LargeBody { // a smaller one, such as log lines, must not queue behind reports
 			shape.bytes += b.scanner.growth
 		}
 		p = complete(shape)
@@ -277,7 +277,7 @@ func (b *meteredBody) Read(data []byte) (int, error) {
 // to the body as it would be stored, so that escaping cannot multiply a large one.
 func (b *meteredBody) checkSize() *api.Problem {
 	limits := &b.route.limits
-	size, exposed, storable := int64(b.scanner.bytes), limits.Stores != "", max(limits.Body, hugeBody)
+	size, exposed, storable := int64(b.scanner.bytes), limits.Stores != "", max(limits.Body, ratelimit.HugeBody)
 	switch {
 	case size > limits.Body:
 		return b.route.tooLarge()
@@ -297,7 +297,7 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 	var semaphore chan struct{}
 	var callers string
 	switch {
-	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > largeBody:
+	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > ratelimit.LargeBody:
 		return a.reserveBody(caller.KeyID, size)
 	case takesJSON(ctx.Operation()) && size > api.SysinfoBodyLimit:
 		_ = ctx.SetReadDeadline(time.Time{}) // it is set again when the body is read
@@ -332,9 +332,9 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 // reserveBody reserves memory for a large body from a node or booter. It does not wait,
 // because an unread body would stall the other requests of an HTTP/2 connection.
 func (a *API) reserveBody(key string, size int64) (release func(), p *api.Problem) {
-	budget, threshold := a.admission.largeBodies, largeBody
-	if size > hugeBody {
-		budget, threshold = a.admission.hugeBodies, hugeBody
+	budget, threshold := a.admission.largeBodies, ratelimit.LargeBody
+	if size > ratelimit.HugeBody {
+		budget, threshold = a.admission.hugeBodies, ratelimit.HugeBody
 	}
 	if !budget.Take(key, size) {
 		return nil, busyProblem("too many large requests are in progress (the limit for bodies above %d bytes is %s)",

@@ -1,8 +1,7 @@
-package httpapi
+package httpapi_test
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"os"
 	"slices"
@@ -14,13 +13,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/ratelimit"
 )
 
 // operationsByID returns every operation of the API.
 func operationsByID() map[string]*huma.Operation {
 	all := map[string]*huma.Operation{}
-	for _, p := range New(nil, Options{}).huma.OpenAPI().Paths {
+	for _, p := range httpapi.New(nil, httpapi.Options{}).PathsForTest() {
 		for _, o := range []*huma.Operation{p.Get, p.Head, p.Post, p.Put, p.Patch, p.Delete} {
 			if o != nil {
 				all[o.OperationID] = o
@@ -51,9 +51,9 @@ func TestEveryExposedRouteHasLimits(t *testing.T) {
 		case exposedTo(o) == "":
 		case l.Stores == "":
 			t.Errorf("%s can call %s, which does not declare Limits.Stores", exposedTo(o), o.Route)
-		case (h.RequestBody != nil) != (l.Body > 0), h.RequestBody != nil && !takesJSON(h):
+		case (h.RequestBody != nil) != (l.Body > 0), h.RequestBody != nil && h.RequestBody.Content["application/json"] == nil:
 			t.Errorf("%s: a route must have a body limit exactly if it takes a body, which must be JSON", o.ID)
-		case exposedTo(o) == "anyone" && l.Body > hugeBody, l.Body > hugeBodyShare:
+		case exposedTo(o) == "anyone" && l.Body > ratelimit.HugeBody, l.Body > ratelimit.HugeBodyShare:
 			t.Errorf("%s: no budget covers a body of %d bytes", o.ID, l.Body)
 		case l.Body > api.SmallBodyLimit && o.LongPoll:
 			t.Errorf("%s: a long poll would hold a decoding slot", o.ID)
@@ -84,9 +84,9 @@ func TestShapeScanner(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range len(text) {
-			var s shapeScanner
-			if s.scan([]byte(text[:i]), maxValues) != nil || s.scan([]byte(text[i:]), maxValues) != nil || s.jsonShape != (jsonShape{len(text), countValues(v)}) {
-				t.Errorf("%s, split at %d: got %+v, want %d values", text, i, s.jsonShape, countValues(v))
+			bytes, values, problem := httpapi.MeasureForTest(text[:i], text[i:])
+			if problem != nil || bytes != len(text) || values != countValues(v) {
+				t.Errorf("%s, split at %d: got %d bytes, %d values and %v; want %d values", text, i, bytes, values, problem, countValues(v))
 			}
 		}
 	}
@@ -128,8 +128,8 @@ func TestLimitsReference(t *testing.T) {
 		row{"An idle connection", formatSeconds(ratelimit.IdleTimeout)},
 		row{"Headers", formatBytes(ratelimit.MaxHeaderBytes)},
 		row{"HTTP/2 streams on one connection", ratelimit.MaxStreams},
-		row{"Nesting of JSON", maxDepth},
-		row{"Values in one JSON list or object", maxValues},
+		row{"Nesting of JSON", ratelimit.MaxDepth},
+		row{"Values in one JSON list or object", ratelimit.MaxValues},
 		row{"A login's wait behind failed ones", formatSeconds(ratelimit.MaxLoginWait)})
 	table("Connections, by estimated memory",
 		row{"All connections before their TLS handshake", formatBytes(ratelimit.ConnectingBudget)},
@@ -140,16 +140,16 @@ func TestLimitsReference(t *testing.T) {
 		row{"Each booter key", formatBytes(ratelimit.BooterShare)},
 		row{"Each operator or other key", formatBytes(ratelimit.OperatorShare)})
 	table("Bodies and expensive requests",
-		row{"Bodies above " + formatBytes(largeBody) + " from nodes and booters", formatBytes(largeBodyBudget) + ", and " + formatBytes(largeBodyShare) + " each"},
-		row{"Their bodies above " + formatBytes(hugeBody), formatBytes(hugeBodyBudget) + ", and " + formatBytes(hugeBodyShare) + " each"},
-		row{"Such bodies being decoded", fmt.Sprintf("%d and %d", largeDecodeSlots, hugeDecodeSlots)},
+		row{"Bodies above " + formatBytes(ratelimit.LargeBody) + " from nodes and booters", formatBytes(ratelimit.LargeBodyBudget) + ", and " + formatBytes(ratelimit.LargeBodyShare) + " each"},
+		row{"Their bodies above " + formatBytes(ratelimit.HugeBody), formatBytes(ratelimit.HugeBodyBudget) + ", and " + formatBytes(ratelimit.HugeBodyShare) + " each"},
+		row{"Such bodies being decoded", fmt.Sprintf("%d and %d", ratelimit.LargeDecodeSlots, ratelimit.HugeDecodeSlots)},
 		row{"Smaller reports and polls of nodes being handled", ratelimit.FleetSlots},
-		row{"Responses above " + formatBytes(hugeBody) + " that nodes are reading", fmt.Sprintf("%d, and 1 each", hugeResponses)},
-		row{"One entry in a node's list of owned resources", formatBytes(ownedEntryLimit)},
-		row{"Anonymous bodies above " + formatBytes(largeBody) + " being decoded", anonymousDecodeSlots},
-		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", expensiveSlots},
-		row{"Streams and long polls of operators with a selector", fmt.Sprintf("%d, and %d each", limitedStreams, limitedStreamShare)},
-		row{"The wait for a slot", formatSeconds(queueTimeout)})
+		row{"Responses above " + formatBytes(ratelimit.HugeBody) + " that nodes are reading", fmt.Sprintf("%d, and 1 each", ratelimit.HugeResponses)},
+		row{"One entry in a node's list of owned resources", formatBytes(ratelimit.OwnedEntryLimit)},
+		row{"Anonymous bodies above " + formatBytes(ratelimit.LargeBody) + " being decoded", ratelimit.AnonymousDecodeSlots},
+		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", ratelimit.ExpensiveSlots},
+		row{"Streams and long polls of operators with a selector", fmt.Sprintf("%d, and %d each", ratelimit.LimitedStreams, ratelimit.LimitedStreamShare)},
+		row{"The wait for a slot", formatSeconds(ratelimit.TurnTimeout)})
 	table("Stored bytes of unapproved machines",
 		row{"Each anonymous source", formatBytes(ratelimit.SourceStorage)},
 		row{"All anonymous sources", formatBytes(ratelimit.AnonymousStorage)},
@@ -164,12 +164,12 @@ func TestLimitsReference(t *testing.T) {
 		row{"Each anonymous source" + unit, formatRate(ratelimit.SourceAuditRate)},
 		row{"All anonymous sources" + unit, formatRate(ratelimit.AnonymousAuditRate)})
 	table("Log lines for failed requests, without --verbose",
-		row{"Each source of anonymous clients, nodes and booters", formatRate(sourceLogRate)},
-		row{"All of them", formatRate(totalLogRate)})
+		row{"Each source of anonymous clients, nodes and booters", formatRate(ratelimit.SourceLogRate)},
+		row{"All of them", formatRate(ratelimit.TotalLogRate)})
 
 	var rows []string
 	for _, o := range api.Operations() {
-		if l := newRoute(o).limits; exposedTo(o) != "" {
+		if l := httpapi.LimitsForTest(o); exposedTo(o) != "" {
 			body := "none"
 			if o.Limits.Body > 0 {
 				body = fmt.Sprintf("%s, %d values", formatBytes(l.Body), min(int64(l.Values), l.Body/2))
@@ -181,7 +181,7 @@ func TestLimitsReference(t *testing.T) {
 	b.WriteString("\n## Routes\n\n| Caller | Path | Method | Body | Stores |\n|---|---|---|---|---|\n" + strings.Join(rows, ""))
 
 	const path = "../../../docs/reference/limits.md"
-	if flag.Lookup("update").Value.String() == "true" {
+	if *update {
 		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
 			t.Fatal(err)
 		}

@@ -15,6 +15,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/api/strictjson"
+	"muster.internal/internal/control/ratelimit"
 	messages "muster.internal/internal/domain/admission"
 )
 
@@ -68,7 +69,7 @@ const maxOwnedFields = 100
 
 // decode reads an ownedList, and holds only one decoded entry at a time.
 func (o *ownedRequest) decode(data []byte) error {
-	in := strictjson.NewReader(data, strictjson.Options{IgnoreUnknown: true, MaxBytes: ownedEntryLimit})
+	in := strictjson.NewReader(data, strictjson.Options{IgnoreUnknown: true, MaxBytes: ratelimit.OwnedEntryLimit})
 	if in.Peek() != '{' {
 		return markedError("body", "must be an object")
 	}
@@ -88,7 +89,7 @@ func (o *ownedRequest) decode(data []byte) error {
 		return o.decodeList(in, len(data)+emptyEntrySize*bytes.Count(data, []byte("{")))
 	})
 	if e, is := errors.AsType[*strictjson.Error](in.Err()); is && e.Flaw == strictjson.OverLimit {
-		return markedError("owned", "has an entry of more than %d bytes", ownedEntryLimit)
+		return markedError("owned", "has an entry of more than %d bytes", ratelimit.OwnedEntryLimit)
 	}
 	return describeDecodeError(in.Close())
 }

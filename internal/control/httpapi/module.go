@@ -25,8 +25,7 @@ func bindAddModule(a *API, o *api.Operation) {
 // patchModuleSchema lets each value of a module's needs be a scalar or a list, its
 // rollout.batch a number, and use-domains a boolean, as the JSON decoder does. The schema is used for both
 // documentation and validation.
-func (a *API) patchModuleSchema() {
-	all := a.huma.OpenAPI().Components.Schemas
+func patchModuleSchema(all huma.Registry) {
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
 	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{
 		{Type: huma.TypeString}, {Type: huma.TypeBoolean}, {Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}}}}

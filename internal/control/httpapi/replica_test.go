@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"net/http"
@@ -8,14 +8,16 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"muster.internal/internal/control/httpapi"
 )
 
 func TestKeepalivesPrecedeTheResponse(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		received := make(chan struct{})
 		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			k := newKeepaliveWriter(w, time.Millisecond)
-			defer k.stop()
+			k, stop := httpapi.KeepAliveForTest(w, time.Millisecond)
+			defer stop()
 			k.Header().Set("Early", "1")
 			<-received
 			k.WriteHeader(http.StatusCreated)

@@ -1,0 +1,74 @@
+package ratelimit
+
+import (
+	"time"
+
+	"muster.internal/api"
+)
+
+// This file declares the limits that the API's routes share. Those of a single route are in its
+// api.Operation, and those of every connection and request in limits.go.
+// docs/reference/limits.md is generated from all three.
+
+// Limits on the structure of a body.
+const (
+	MaxValues = api.DefaultValueLimit // in one list or object, whatever the route allows in total
+	MaxDepth  = 64
+	// OwnedEntryLimit applies to one resource in a list of owned resources, in bytes.
+	OwnedEntryLimit = 1 << 20
+)
+
+// A body is large if it exceeds LargeBody bytes or LargeValues values, and huge if it exceeds
+// HugeBody or MaxValues.
+const (
+	LargeBody   = api.MediumBodyLimit
+	LargeValues = 2_000
+	HugeBody    = api.DefaultBodyLimit
+)
+
+// Budgets for the large and the huge bodies that nodes and booters are sending, by declared
+// size. The bodies of anonymous callers count towards their connections instead, where a
+// slow one is evicted and cannot keep a token from enrolling.
+const (
+	LargeBodyBudget, LargeBodyShare = 16 << 20, 4 << 20
+	HugeBodyBudget, HugeBodyShare   = 2 * api.MirrorBodyLimit, api.MirrorBodyLimit
+)
+
+// HugeResponses limits the responses above HugeBody that nodes have not finished reading. Each
+// node may have one.
+const HugeResponses = 2
+
+// Slots of the queues. Callers take turns.
+const (
+	AnonymousDecodeSlots = 1 // large bodies of anonymous callers
+	LargeDecodeSlots     = 3 // large bodies of nodes and booters
+	HugeDecodeSlots      = 1 // their huge bodies, and api.LargeReadQueue
+	ExpensiveSlots       = 3 // api.ExpensiveQueue; one caller may hold all but one
+	// QueueRetrySeconds is how long a node stays away after it got no turn.
+	QueueRetrySeconds = 10
+)
+
+// Limits on log lines for the failed requests of anonymous clients, nodes and booters.
+var (
+	SourceLogRate = Rate{Interval: 5 * time.Second, Burst: 100}
+	TotalLogRate  = Rate{Interval: time.Second, Burst: 1000}
+)
+
+// MaxLongPolls limits concurrent long polls. Anonymous machines waiting for approval
+// have a separate limit of the same size, so that they cannot crowd out booters and
+// operators.
+const MaxLongPolls = 4096
+
+// MaxEventStreams limits the concurrent event streams of a process.
+const MaxEventStreams = 256
+
+// The streams and long polls of operators with a selector have their own budget, so that one team cannot use up
+// those of the others, the admins and the booters.
+const LimitedStreams, LimitedStreamShare = MaxEventStreams / 2, 8
+
+// MaxNodePolls limits the concurrent long polls of agents. Each node has one.
+const MaxNodePolls = 16384
+
+// MaxHugeOperatorBodies limits concurrent bodies above api.SysinfoBodyLimit (declarations) from
+// operators and API keys. Further requests are queued.
+const MaxHugeOperatorBodies = 2
