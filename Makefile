@@ -12,6 +12,10 @@ export MUSTER_SUITE := thorough
 export RAPID_SEED ?= 1
 VERSION ?= $(shell scripts/version)
 FLAGS    = -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
+# Some packages mostly wait, so more of them run than there are CPUs. Those that hold only tests
+# compile in half the time without inlining.
+GO_TEST  = go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) \
+	$(foreach dir,integration e2e,'-gcflags=./internal/$(dir)/...=-l -dwarf=false')
 DIR     ?= muster-dev
 
 # packages_with gives the packages whose tests match a regular expression.
@@ -28,13 +32,12 @@ build: ## build the four static programs into bin/
 test: ## the Go tests, on both databases and in a browser; first installs what they need
 	@echo 'The tests need PostgreSQL, Chromium, npm and a few small tools. Missing ones are installed with apt-get.'
 	@scripts/packages
-	@# Some packages mostly wait, so more of them run than there are CPUs. The slowest start first.
-	go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) ./internal/integration/... ./...
+	@# The slowest packages start first.
+	$(GO_TEST) ./internal/integration/... ./...
 
 test-extended: ## what make test leaves to CI: the features on PostgreSQL, and the accessibility crawl
 	@scripts/packages
-	MUSTER_SUITE=extended go test -vet=off -timeout 30m -p 4 -skip '/^sqlite$$' \
-		$(call packages_with,controltest\.Main\b|testbed\.Extended\b)
+	MUSTER_SUITE=extended $(GO_TEST) -skip '/^sqlite$$' $(call packages_with,controltest\.Main\b|testbed\.Extended\b)
 
 check: ## gofmt, vet, staticcheck and cross builds
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }

@@ -14,15 +14,15 @@ import (
 // -parallel flag and the GOGC variable override its choices. Benchmarks keep the default
 // garbage collector settings.
 func Tune() {
-	// Many tests wait for a server or a timer, so one test per CPU leaves CPUs idle.
-	if err := flag.Set("test.parallel", strconv.Itoa(max(8, runtime.GOMAXPROCS(0)))); err != nil {
+	// Many tests wait for a server or a timer, so one test per CPU leaves CPUs idle. With many more,
+	// each test lasts longer, and its servers spend the time on polling.
+	if err := flag.Set("test.parallel", strconv.Itoa(max(4, runtime.GOMAXPROCS(0)))); err != nil {
 		panic(err)
 	}
 	flag.Parse()
 	// Test heaps are small, so the default collects many times a second.
 	if !benchmarking() && os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(800)
-		debug.SetMemoryLimit(1 << 30)
+		debug.SetGCPercent(400)
 	}
 }
 

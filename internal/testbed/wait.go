@@ -65,11 +65,11 @@ func WaitForSuccess(t testing.TB, what string, check func() error) {
 // Poll calls done until it returns true, and reports whether it did. It gives up after Patience, or
 // later in a system test. Use it outside the test's goroutine, or to describe a failure yourself.
 //
-// The pause between two calls is a tenth of the time waited so far, so that a short wait ends
+// The pause between two calls is a quarter of the time waited so far, so that a short wait ends
 // promptly and a long one costs little CPU time. In a synctest bubble, the pauses advance the fake clock.
 func Poll(done func() bool) bool {
 	p := currentPace()
-	return poll(p.patience, time.Millisecond, p.longestPause, done)
+	return poll(p.patience, 5*time.Millisecond, p.longestPause, done)
 }
 
 // PollEvery is Poll with a fixed pause. Use it only if the rate of the calls matters, for example
@@ -85,7 +85,7 @@ func poll(patience, shortestPause, longestPause time.Duration, done func() bool)
 		if waited >= patience {
 			return false
 		}
-		time.Sleep(min(max(waited/10, shortestPause), longestPause))
+		time.Sleep(min(max(waited/4, shortestPause), longestPause))
 	}
 	return true
 }

@@ -12,9 +12,9 @@ func TestPollPausesGrowWithTheWait(t *testing.T) {
 		mostCalls             int
 	}{
 		{0, 0, 1},
-		{5 * time.Millisecond, time.Millisecond, 6},
-		{time.Second, 100 * time.Millisecond, 65},
-		{time.Minute, 200 * time.Millisecond, 360},
+		{12 * time.Millisecond, 5 * time.Millisecond, 4},
+		{time.Second, 200 * time.Millisecond, 25},
+		{time.Minute, 200 * time.Millisecond, 320},
 	} {
 		Synctest(t, func(t *testing.T) {
 			ready, calls := time.Now().Add(c.readyAfter), 0

@@ -86,6 +86,7 @@ func Start(t testing.TB, machines int, options ...func(*dev.Config)) *Fleet {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
+		f.Dev = nil // package testing keeps this function, and with it f, until all tests have ended
 	})
 	f.Vars = ReadEnvFile(t, f.Dev.Env())
 	f.adminKey = f.Vars["MUSTER_KEY"]

@@ -145,6 +145,11 @@ func (p *Server) Start() {
 	}
 	p.Cleanup(func() {
 		c.Close()
+		// Package testing keeps this function, and what it refers to, until all tests have ended.
+		if p.Control == c {
+			p.Control = nil
+		}
+		c = nil
 		if p.Failed() {
 			for _, l := range strings.Split(p.Logged.String(), "\n") {
 				if strings.Contains(l, "level=WARN") || strings.Contains(l, "level=ERROR") {

@@ -148,7 +148,6 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 		return nil, nil, err
 	}
 	writer.SetMaxOpenConns(1)
-	writer.SetMaxIdleConns(0)
 	if err := writer.PingContext(ctx); err != nil {
 		writer.Close()
 		return nil, nil, fmt.Errorf("%s: %w", e.uri, err)
@@ -163,7 +162,12 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 	return writer, reader, nil
 }
 
-func (e *sqlite) connect(ctx context.Context) (*conn, error) { return newConn(ctx, e, e.writer) }
+func (e *sqlite) connect(ctx context.Context) (*conn, error) {
+	// The steps of opening the database share a connection, because each new one parses the schema.
+	// From now on, a connection that is given up must really close.
+	e.writer.SetMaxIdleConns(0)
+	return newConn(ctx, e, e.writer)
+}
 
 // SQLiteURI formats a path as a SQLite URI.
 func SQLiteURI(path string) string {

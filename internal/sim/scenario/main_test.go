@@ -1,7 +1,6 @@
 package scenario
 
 import (
-	"math"
 	"os"
 	"runtime/debug"
 	"testing"
@@ -16,7 +15,6 @@ func TestMain(m *testing.M) {
 	auth.UseMinimumPasswordCost()
 	if *nodes > 0 { // a large fleet has a large heap, and TestMonth reports its size
 		debug.SetGCPercent(100)
-		debug.SetMemoryLimit(math.MaxInt64)
 	}
 	os.Exit(m.Run())
 }
