@@ -6,7 +6,7 @@ export CGO_ENABLED ?= 0
 # With less garbage collection, the compiler needs a quarter less time.
 # The linker drops the debugging information, so the compiler need not produce it.
 export GOFLAGS += -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
-# Every target also tests on PostgreSQL and with the larger bounds; see CONTRIBUTING.md.
+# Every target also uses PostgreSQL, the browser and larger bounds; see CONTRIBUTING.md.
 export MUSTER_SUITE := thorough
 # Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. The soaks draw new ones.
 export RAPID_SEED ?= 1
@@ -14,7 +14,7 @@ VERSION ?= $(shell scripts/version)
 FLAGS    = -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
 # Some packages mostly wait, so more of them run than there are CPUs. Those that hold only tests
 # compile in half the time without inlining.
-GO_TEST  = go test -vet=off -timeout 30m -p $$(($$(nproc) + 2)) \
+GO_TEST  = go test -vet=off -timeout 2h -p $$(($$(nproc) + 2)) \
 	$(foreach dir,integration e2e,'-gcflags=./internal/$(dir)/...=-l -dwarf=false')
 DIR     ?= muster-dev
 
@@ -29,7 +29,7 @@ run: build ## start a simulated demo fleet, or N new machines; no root needed (N
 build: ## build the four static programs into bin/
 	go build $(FLAGS) -o bin/ ./cmd/...
 
-test: ## the Go tests, on both databases and in a browser; first installs what they need
+test: ## the Go tests, with PostgreSQL and a browser; first installs what they need
 	@echo 'The tests need PostgreSQL, Chromium, npm and a few small tools. Missing ones are installed with apt-get.'
 	@scripts/packages
 	@# The slowest packages start first.

@@ -165,7 +165,7 @@ ExecStopPost=systemctl --no-block poweroff
 		fmt.Sprintf("--machine=muster-root-%d", os.Getpid()), "--bind="+shared+":/shared", "systemd.wants=inside.service")
 	var output bytes.Buffer
 	boot.Stdout, boot.Stderr, boot.WaitDelay = &output, &output, 10*time.Second
-	late := time.AfterFunc(testbed.Patience, func() { boot.Process.Kill() })
+	late := time.AfterFunc(3*testbed.Patience, func() { boot.Process.Kill() })
 	err = boot.Run()
 	late.Stop()
 	if log, _ := os.ReadFile(filepath.Join(shared, "log")); !strings.HasSuffix(string(log), "\nALL PASSED\n") {

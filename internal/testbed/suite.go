@@ -41,7 +41,7 @@ func Part(t *testing.T, name string) {
 	if suite() != name && suite() != "short" {
 		RunsElsewhere(t, "make test-full PART="+name)
 	}
-	startedPart.Store(name)
+	ExtendPatience(systemPatience)
 }
 
 // Alone declares that no other part may run beside the part of t, because t needs both CPUs or limits

@@ -10,35 +10,20 @@ import (
 // machine may be heavily loaded, and only a failing test waits that long.
 const Patience = 5 * time.Minute
 
-// A pace says how long the waits in this file last, and how long they pause at most between two checks.
-type pace struct{ patience, longestPause time.Duration }
+// systemPatience replaces Patience in a system test, where a step may boot a virtual machine. It is below the
+// ten minutes after which agents and the planner repeat their work unasked, which would hide a lost request.
+const systemPatience = 8 * time.Minute
 
-var (
-	ordinaryPace = pace{Patience, 200 * time.Millisecond}
-	// A step of a system test may boot a virtual machine or install packages.
-	systemPace = pace{3 * Patience, time.Second}
-	// A step of the example site may reboot every machine in turn, and let Ceph recover after each.
-	sitePace = pace{8 * Patience, time.Second}
-)
+// extendedPatience is the longest time.Duration that this process has passed to ExtendPatience.
+var extendedPatience atomic.Int64
 
-// startedPart holds the name of the part whose system test this process started last.
-var startedPart atomic.Value
-
-func paceOf(part string) pace {
-	switch part {
-	case "":
-		return ordinaryPace
-	case "site":
-		return sitePace
-	default:
-		return systemPace
-	}
+// ExtendPatience lets the waits of this process last for limit. Call it from a system test whose steps
+// install packages on several machines, or take longer still.
+func ExtendPatience(limit time.Duration) {
+	extendedPatience.Store(max(extendedPatience.Load(), int64(limit)))
 }
 
-func currentPace() pace {
-	part, _ := startedPart.Load().(string)
-	return paceOf(part)
-}
+func currentPatience() time.Duration { return max(Patience, time.Duration(extendedPatience.Load())) }
 
 // WaitFor calls done until it returns true, and ends the test if Poll gives up. The failure names
 // what the test was waiting for.
@@ -68,14 +53,17 @@ func WaitForSuccess(t testing.TB, what string, check func() error) {
 // The pause between two calls is a quarter of the time waited so far, so that a short wait ends
 // promptly and a long one costs little CPU time. In a synctest bubble, the pauses advance the fake clock.
 func Poll(done func() bool) bool {
-	p := currentPace()
-	return poll(p.patience, 5*time.Millisecond, p.longestPause, done)
+	longestPause := 200 * time.Millisecond
+	if currentPatience() > Patience {
+		longestPause = time.Second // a check of a system test often starts a process
+	}
+	return poll(currentPatience(), 5*time.Millisecond, longestPause, done)
 }
 
 // PollEvery is Poll with a fixed pause. Use it only if the rate of the calls matters, for example
 // because done samples an invariant or advances a fake clock.
 func PollEvery(pause time.Duration, done func() bool) bool {
-	return poll(currentPace().patience, pause, pause, done)
+	return poll(currentPatience(), pause, pause, done)
 }
 
 func poll(patience, shortestPause, longestPause time.Duration, done func() bool) bool {

@@ -53,14 +53,15 @@ func (r *failureRecorder) Fatalf(format string, args ...any) {
 }
 
 func TestWaitsGiveUp(t *testing.T) {
-	defer startedPart.Store("")
-	for part, patience := range map[string]time.Duration{"": Patience, "ceph": 15 * time.Minute, "site": 40 * time.Minute} {
-		startedPart.Store(part)
+	defer extendedPatience.Store(0)
+	for _, patience := range []time.Duration{Patience, systemPatience, 40 * time.Minute} {
+		ExtendPatience(patience)
+		ExtendPatience(time.Minute) // a shorter limit changes nothing
 		Synctest(t, func(t *testing.T) {
 			r, began := &failureRecorder{TB: t}, time.Now()
 			WaitFor(r, "rain", func() bool { return false })
 			if took := time.Since(began); took.Truncate(time.Minute) != patience || r.message != "timed out waiting for: rain" {
-				t.Errorf("part %q: got %q after %v", part, r.message, took)
+				t.Errorf("with a patience of %v: got %q after %v", patience, r.message, took)
 			}
 		})
 	}

@@ -10,9 +10,6 @@ import (
 // Buffer collects a running command's output. The zero value is empty.
 type Buffer struct{ testbed.Buffer }
 
-// NewBuffer returns an empty buffer.
-func NewBuffer() *Buffer { return new(Buffer) }
-
 // WaitFor waits until the output matches pattern.
 func (l *Buffer) WaitFor(t testing.TB, pattern string) {
 	t.Helper()

@@ -107,7 +107,7 @@ func (f *Fleet) runStep(s Step) (code int, stdout, screen string) {
 	if strings.Contains(command, "--wait") && !strings.Contains(command, "--timeout") {
 		command += " --timeout " + testbed.Patience.String()
 	}
-	out, all := NewBuffer(), NewBuffer()
+	out, all := new(Buffer), new(Buffer)
 	e := f.NewEnv(s.Input)
 	e.Stdout, e.Stderr = io.MultiWriter(out, all), all
 	if strings.HasSuffix(s.Input, "\n") { // a terminal echoes lines

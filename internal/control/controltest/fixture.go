@@ -34,6 +34,21 @@ var (
 type Fixture struct {
 	*store.Store
 	*control.Features
+	// isOnlyReplica is set by ForEachEngine, whose tests must add no replica.
+	isOnlyReplica bool
+}
+
+// OtherReplica opens the fixture's database again until the test ends. On SQLite, which has only one
+// replica, it returns f.
+func (f *Fixture) OtherReplica(t testing.TB) *Fixture {
+	t.Helper()
+	if f.isOnlyReplica {
+		t.Fatal("a test that adds a replica must use ForEachEngineWithReplicas")
+	}
+	if !f.Shared() {
+		return f
+	}
+	return NewFixture(t, f.DataSource())
 }
 
 // OpenFixture opens a store and its features, whose clock stands at StartTime.
@@ -42,7 +57,7 @@ func OpenFixture(ctx context.Context, o store.Options) (*Fixture, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Fixture{s, featuresAt(s, StartTime)}, nil
+	return &Fixture{Store: s, Features: featuresAt(s, StartTime)}, nil
 }
 
 // NewFixture opens the database at url until the test ends.
@@ -82,7 +97,10 @@ func (f *Fixture) CallerOf(ctx context.Context, now time.Time, secret, source st
 // ForEachEngine runs a test on both database engines and, in the full suite, on in-memory
 // SQLite too. It marks the test as parallel. See SecondEngineURL for when PostgreSQL is left out.
 func ForEachEngine(t *testing.T, f func(t *testing.T, s *Fixture)) {
-	forEachEngine(t, SecondEngineURL, f)
+	forEachEngine(t, SecondEngineURL, func(t *testing.T, s *Fixture) {
+		s.isOnlyReplica = true
+		f(t, s)
+	})
 }
 
 // ForEachEngineWithReplicas is ForEachEngine for a test that opens the database twice on PostgreSQL, so

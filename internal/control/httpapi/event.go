@@ -15,10 +15,8 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// Limits on event streams.
-const (
-	streamWriteTimeout = 20 * time.Second // a client that reads nothing for this long is disconnected
-)
+// streamWriteTimeout is how long a client of an event stream may read nothing before it is disconnected.
+const streamWriteTimeout = 20 * time.Second
 
 type eventsQuery struct {
 	After       int64  `query:"after" minimum:"-1" default:"-1" doc:"Return events with a higher ID; by default, only future events"`

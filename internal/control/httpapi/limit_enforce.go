@@ -25,7 +25,7 @@ func (r *route) isMetered() bool {
 	return r.limits.Body > api.SmallBodyLimit || r.limits.Queue != api.NoQueue
 }
 
-// admission holds the state of the limits in limit.go.
+// admission holds the state of the limits in ratelimit/limits_api.go.
 type admission struct {
 	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 

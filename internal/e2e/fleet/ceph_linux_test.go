@@ -66,6 +66,7 @@ func newCephFleet(t *testing.T) *cephFleet {
 	}
 	f := &cephFleet{realFleet: newRealFleet(t), guide: readHowTo(t, "run-ceph.md")}
 	f.debian = root
+	testbed.ExtendPatience(installPatience)
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
 	hosttest.Run(t, exec.Command("cp", "testdata/ceph/client.py", f.shared))
 	f.mustSucceed(nil, os.WriteFile(f.shared+"/ca.pem", f.CA(), 0o644))

@@ -50,6 +50,7 @@ func TestControlPlaneOnFleet(t *testing.T) {
 	}
 	s := &selfHostedSite{productionSite: &productionSite{realFleet: newRealNetwork(t), guide: readHowTo(t, "run-muster-on-the-fleet.md")}, nodes: map[string]siteHost{}, lost: "cp2", third: "cp3"}
 	s.debian, s.planes = root, []*planetest.Plane{s.Plane}
+	testbed.ExtendPatience(installPatience)
 	began := time.Now()
 	step := func(name string, run func()) {
 		run()

@@ -231,6 +231,7 @@ func TestPlacedDatabase(t *testing.T) {
 	f := &databaseFleet{newRealFleet(t), readHowTo(t, "run-postgresql.md")}
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
 	f.debian = root
+	testbed.ExtendPatience(installPatience)
 	f.addShippedModule("etcd")
 	f.mustSucceed(f.Admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword + "\n0.0.0.0/0"}))
 	f.addShippedModule("postgres", "postgres_slot_limit: 4GB", "postgres_slot_limit: 256MB")

@@ -151,6 +151,7 @@ func TestPlacedDNS(t *testing.T) {
 	}
 	f := newRealFleet(t)
 	f.debian = root
+	testbed.ExtendPatience(installPatience)
 	f.syncs = true // Knot opens its configuration with O_DSYNC
 	const upstream, leased = segment + "1", segment + "2"
 	hosttest.Run(t, exec.Command("ip", "address", "add", leased+"/24", "dev", "muster0"))

@@ -52,6 +52,7 @@ func testExamples(t *testing.T, release, morePackages string) {
 	}
 	f := newRealFleet(t)
 	f.debian = root
+	testbed.ExtendPatience(installPatience)
 	up := startUpstream(t, root, release)
 	for _, c := range []struct {
 		name string

@@ -28,6 +28,9 @@ import (
 	"muster.internal/internal/testbed/planetest"
 )
 
+// installPatience is how long a step may take in which each machine installs packages.
+const installPatience = 10 * time.Minute
+
 // A realFleet is a real control plane and a network of Debian containers that run
 // systemd and muster-host. Tests operate it only through the API.
 type realFleet struct {

@@ -26,6 +26,7 @@ func TestPlacedGuestOnCeph(t *testing.T) {
 		return
 	}
 	f := newGuestFleet(t, root)
+	testbed.ExtendPatience(installPatience)
 	monitor := f.startCeph()[0]
 	first := f.addHypervisor()
 	f.startGuest("moves: live", "moves: live\nafter: [ceph-client]", "place: {replicas: 1}", `place: {replicas: 1, where: {hypervisor: "true"}}`,

@@ -90,6 +90,7 @@ func testOperations(t *testing.T, selected func(column int) bool) {
 	var up *upstream
 	if withExamples {
 		up = new(startUpstream(t, root, "bookworm"))
+		testbed.ExtendPatience(installPatience)
 	}
 	operations := map[string]func(*operationFleet){
 		"drain": (*operationFleet).drain, "reboot": (*operationFleet).reboot, "relabel": (*operationFleet).relabel,

@@ -33,6 +33,7 @@ func TestPlacedWireGuard(t *testing.T) {
 	}
 	f := newRealFleet(t)
 	f.debian = root
+	testbed.ExtendPatience(installPatience)
 	for range 3 {
 		m := f.addMachine(0)
 		m.mustExec("sh", "-c", "apt-get update && apt-get install -y iputils-ping")

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/statedir"
+	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/planetest"
 	"muster.internal/internal/testbed/vmtest"
 )
@@ -56,6 +57,7 @@ func newWholeSite(t *testing.T) *wholeSite {
 		tutorial: readPage(t, "tutorials/whole-site.md")}
 	s.debian, s.planes = hosttest.Overlay(t, root), []*planetest.Plane{s.Plane}
 	s.diskSize, s.syncs = cephDiskSize, true
+	testbed.ExtendPatience(40 * time.Minute) // a step may reboot every machine in turn, and let Ceph recover after each
 	s.mustSucceed(nil, vmtest.Configure(s.debian))
 	hosttest.Run(t, exec.Command("ip", "link", "set", "muster0", "address", "02:00:00:00:00:01")) // see newGuestFleet
 	s.buildPackages()

@@ -62,7 +62,7 @@ func InContainer(t *testing.T, packages, test string) {
 	response := &bytes.Buffer{}
 	boot.Stdout, boot.Stderr = response, response
 	boot.WaitDelay = 10 * time.Second
-	late := time.AfterFunc(testbed.Patience, func() { boot.Process.Kill() })
+	late := time.AfterFunc(3*testbed.Patience, func() { boot.Process.Kill() })
 	err = boot.Run()
 	late.Stop()
 	log, _ := os.ReadFile(filepath.Join(shared, "log"))

@@ -23,7 +23,7 @@ import (
 func TestDevEndToEnd(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	out := clitest.NewBuffer()
+	out := new(clitest.Buffer)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan int, 1)
 	noFile := func(p string) string { return p }
@@ -123,7 +123,7 @@ func caFingerprint(file string) (string, error) {
 func checkAuditExport(t *testing.T, dir string, muster func(want int, stdin string, args ...string) string, follow func(ctx context.Context, out *clitest.Buffer)) {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
-	out, ended := clitest.NewBuffer(), make(chan struct{})
+	out, ended := new(clitest.Buffer), make(chan struct{})
 	go func() { follow(ctx, out); close(ended) }()
 	out.WaitFor(t, `approve_setup`)
 	muster(0, "", "machine", "drain", "web1")

@@ -40,7 +40,7 @@ func newFixture(t *testing.T, base string, ca []byte, kubeconfig string) *fixtur
 	t.Helper()
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
-	w := &fixture{T: t, base: base, log: clitest.NewBuffer(), http: trusting(pool)}
+	w := &fixture{T: t, base: base, log: new(clitest.Buffer), http: trusting(pool)}
 	f := clitest.Start(t, 0)
 	w.fleet = f.Dev.Fleet()
 	for i := range w.nodes {

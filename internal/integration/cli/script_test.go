@@ -75,7 +75,7 @@ type invocation struct {
 
 func (s *script) invoke(args []string) *invocation {
 	ctx, interrupt := context.WithCancel(s.t.Context())
-	run := &invocation{both: clitest.NewBuffer(), interrupt: interrupt, done: make(chan struct{})}
+	run := &invocation{both: new(clitest.Buffer), interrupt: interrupt, done: make(chan struct{})}
 	vars, in, work := map[string]string{}, strings.NewReader(s.typed), s.Getenv("WORK")
 	for _, name := range []string{"MUSTER_URL", "MUSTER_KEY", "MUSTER_CA"} {
 		vars[name] = s.Getenv(name)

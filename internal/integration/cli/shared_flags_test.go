@@ -283,7 +283,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 func TestWatchPrintsChangesUntilInterrupted(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 0)
-	out := clitest.NewBuffer()
+	out := new(clitest.Buffer)
 	e := f.NewEnv("")
 	e.Stdout, e.Stderr = out, out
 	ctx, interrupt := context.WithCancel(t.Context())

@@ -55,11 +55,11 @@ func TestFuzzAPI(t *testing.T) {
 	t.Parallel()
 	for seed := *fuzzFrom; seed < *fuzzFrom+rounds; seed++ {
 		// The engines get different requests, which doubles the coverage of the code they share.
-		t.Run(fmt.Sprint(seed, "/sqlite"), func(t *testing.T) {
+		t.Run(fmt.Sprint("sqlite/", seed), func(t *testing.T) {
 			t.Parallel()
 			newAPIFuzzer(NewServer(t, "", withIdleProviders), seed, 0).run(perOperation)
 		})
-		t.Run(fmt.Sprint(seed, "/postgres"), func(t *testing.T) {
+		t.Run(fmt.Sprint("postgres/", seed), func(t *testing.T) {
 			t.Parallel()
 			newAPIFuzzer(NewServer(t, SecondEngineURL(t), withIdleProviders), seed, 1).run(perOperation)
 		})

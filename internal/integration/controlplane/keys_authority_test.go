@@ -61,7 +61,7 @@ func writeOtherCA(p *Server, dir string) {
 }
 
 func TestReplicaNeedsOnlyTheMasterKey(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
+	ForEachServerWithReplicas(t, func(p *Server) {
 		want, ca := p.Control.Fingerprint(), p.Control.CA()
 		cfg := p.Stopped()
 		cfg.Dir = p.TempDir()

@@ -116,10 +116,7 @@ func TestTargetRace(t *testing.T) {
 	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
 		nodes := TwoNodes(t, s)
-		other := s // only PostgreSQL supports several processes
-		if s.Shared() {
-			other = NewFixture(t, s.DataSource())
-		}
+		other := s.OtherReplica(t)
 		target := s.MustSetTarget(t, ChildBlueprint(nil, "first", nodes))
 		rounds := SampleSize(15, 50)
 		for round := range rounds {

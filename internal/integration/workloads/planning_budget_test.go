@@ -14,7 +14,7 @@ import (
 
 func TestSetBudget(t *testing.T) {
 	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
-		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
+		ctx, both := t.Context(), []*Fixture{s, s.OtherReplica(t)}
 		for _, s := range both {
 			s.InitialBudget = api.DefaultBudget
 		}
@@ -79,7 +79,7 @@ func TestMaintenanceWindowStatus(t *testing.T) {
 
 func TestEachWindowStartsOnePatch(t *testing.T) {
 	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
-		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
+		ctx, both := t.Context(), []*Fixture{s, s.OtherReplica(t)}
 		ExerciseLink(t, s, TwoNodes(t, s)[0]) // the other has never connected, and is left out
 		windows := Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows("mon-sun 11:00 2h UTC"))
 		change := api.BudgetChange{Windows: &windows, PatchSelector: new("policy=in_service")}

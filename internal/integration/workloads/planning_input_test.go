@@ -101,7 +101,7 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
 	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
 		const size = 12
-		ctx, other, n := t.Context(), secondProcess(t, s), setUpNodes(t, s, size)
+		ctx, other, n := t.Context(), s.OtherReplica(t), setUpNodes(t, s, size)
 		s.MustSetTarget(t, ChildBlueprint(nil, "b1", n, []string{"p1 placed"}))
 		f := s.Planning.NewFleetReader()
 		rows := func(now time.Time) int {

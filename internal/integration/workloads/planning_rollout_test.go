@@ -268,18 +268,10 @@ func TestSelectingAVersionAcknowledgesARollback(t *testing.T) {
 	})
 }
 
-// secondProcess returns another process on the database of s, if the engine allows one.
-func secondProcess(t testing.TB, s *Fixture) *Fixture {
-	if s.Shared() {
-		return NewFixture(t, s.DataSource())
-	}
-	return s
-}
-
 // Concurrent operators must not lose each other's changes, even before the first plan.
 func TestConcurrentRolloutChanges(t *testing.T) {
 	ForEachEngineWithReplicas(t, func(t *testing.T, s *Fixture) {
-		ctx, both := t.Context(), []*Fixture{s, secondProcess(t, s)}
+		ctx, both := t.Context(), []*Fixture{s, s.OtherReplica(t)}
 		const n = 6
 		run := func(f func(s *Fixture, id string) error) {
 			t.Helper()
