@@ -3,19 +3,16 @@
 
 export CGO_ENABLED ?= 0
 # Builds and tests use the same flags, so that they share the build cache.
-# With less garbage collection, the compiler needs a quarter less time.
 # The linker drops the debugging information, so the compiler need not produce it.
-export GOFLAGS += -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
+export GOFLAGS += -trimpath -gcflags=all=-dwarf=false '-toolexec="$(CURDIR)/scripts/toolexec"'
 # Every target also uses PostgreSQL, the browser and larger bounds; see CONTRIBUTING.md.
 export MUSTER_SUITE := thorough
 # Property tests get a fixed seed, so that a rare case cannot fail an unrelated change. The soaks draw new ones.
 export RAPID_SEED ?= 1
 VERSION ?= $(shell scripts/version)
 FLAGS    = -ldflags '-s -w -X muster.internal/api.Build=$(VERSION)'
-# Some packages mostly wait, so more of them run than there are CPUs. Those that hold only tests
-# compile in half the time without inlining.
-GO_TEST  = go test -vet=off -timeout 2h -p $$(($$(nproc) + 2)) \
-	$(foreach dir,integration e2e,'-gcflags=./internal/$(dir)/...=-l -dwarf=false')
+# Some packages mostly wait, so more of them run than there are CPUs.
+GO_TEST  = go test -vet=off -timeout 2h -p $$(($$(nproc) + 2))
 DIR     ?= muster-dev
 
 # packages_with gives the packages whose tests match a regular expression.
@@ -35,7 +32,7 @@ test: ## the Go tests, with PostgreSQL and a browser; first installs what they n
 	@# The slowest packages start first.
 	$(GO_TEST) ./internal/integration/... ./...
 
-test-extended: ## what make test leaves to CI: the features on PostgreSQL, and the accessibility crawl
+test-extended: ## what make test leaves to CI: the features on PostgreSQL, the long tests in the browser, and those under load
 	@scripts/packages
 	MUSTER_SUITE=extended $(GO_TEST) -skip '/^sqlite$$' $(call packages_with,controltest\.Main\b|testbed\.Extended\b)
 

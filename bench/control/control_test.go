@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"muster.internal/internal/testbed"
 )
 
 func TestMain(m *testing.M) {
@@ -21,6 +23,7 @@ func TestMain(m *testing.M) {
 // A small fleet completes all phases and passes the final verification, and every
 // list of another can be measured.
 func TestSmallFleet(t *testing.T) {
+	testbed.Extended(t)
 	program := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

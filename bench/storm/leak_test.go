@@ -35,9 +35,7 @@ import (
 // TestServerLeaks measures a real musterd and a real booter while they repeat what they do all day.
 // In the soak, they do each thing 5,000 times.
 func TestServerLeaks(t *testing.T) {
-	if !testbed.Thorough() {
-		t.Skip("builds musterd and muster-booter: set MUSTER_SUITE=thorough to run it")
-	}
+	testbed.Extended(t)
 	operations, nodes, bmcs := 32, 8, 16
 	if testbed.Soak("soak-servers") {
 		operations, nodes, bmcs = 5040, 60, 40 // musterd slows a node down after 100 boots

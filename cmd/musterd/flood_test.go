@@ -160,9 +160,10 @@ func TestFloods(t *testing.T) {
 	t.Parallel()
 	for _, f := range floods {
 		t.Run(f.name, func(t *testing.T) {
-			if !testbed.Soak("soak-api") && !(f.quick && testbed.Thorough()) {
+			if !testbed.Soak("soak-api") && !f.quick {
 				testbed.RunsElsewhere(t, "make soak")
 			}
+			testbed.Extended(t)
 			s := newFloodSite(t)
 			agentLog, node := s.startAgent()
 			before, quiet := s.memoryMiB("VmRSS"), len(agentLog.String())

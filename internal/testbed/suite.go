@@ -10,7 +10,7 @@ import (
 //
 //	(empty)    a plain "go test": SQLite only, and small bounds
 //	thorough   "make test": also PostgreSQL, the browser and larger bounds
-//	extended   "make test-extended": also the features on PostgreSQL, and long crawls in the browser
+//	extended   "make test-extended": also the features on PostgreSQL, the long tests in the browser, and those under load
 //	short      also the system tests, each in its short form; CI selects a few with -run
 //	PART       one part of "make test-full", with the largest bounds
 const SuiteVariable = "MUSTER_SUITE"

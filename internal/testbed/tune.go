@@ -10,6 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// ballast counts as live heap, so that garbage can reach 128 MiB before a collection. It is never
+// touched, and so takes no memory.
+var ballast []byte
+
 // Tune configures a test binary for speed. Call it from TestMain, before m.Run. The
 // -parallel flag and the GOGC variable override its choices. Benchmarks keep the default
 // garbage collector settings.
@@ -23,6 +27,7 @@ func Tune() {
 	// Test heaps are small, so the default collects many times a second.
 	if !benchmarking() && os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400)
+		ballast = make([]byte, 32<<20)
 	}
 }
 

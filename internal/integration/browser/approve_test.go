@@ -11,6 +11,7 @@ import (
 )
 
 func TestApproveRack(t *testing.T) {
+	testbed.Extended(t)
 	t.Parallel()
 	f := startFleet(t, 169, dev.Config{Machines: 5})
 	var rows []api.ExpectedRow

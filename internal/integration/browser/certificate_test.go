@@ -16,6 +16,7 @@ import (
 )
 
 func TestCertificatesOfEightDisksPrintOnOnePage(t *testing.T) {
+	testbed.Extended(t)
 	t.Parallel()
 	f := startFleet(t, 227, dev.Config{Machines: 1, Linked: true, Hardware: func(n int) *sim.Machine {
 		m := sim.Hardware(n)

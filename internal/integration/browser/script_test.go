@@ -74,6 +74,7 @@ type scriptTest struct {
 
 // TestScript tests the behavior of static/console.js.
 func TestScript(t *testing.T) {
+	testbed.Extended(t)
 	t.Parallel()
 	const nodes = 4
 	f := startFleet(t, 171, dev.Config{Machines: nodes, Auto: true,

@@ -45,7 +45,7 @@ func Start() (*Server, error) {
 		return nil, fmt.Errorf("%w: set MUSTER_SUITE=thorough to run them", ErrNoPostgres)
 	}
 	return StartWith("--fsync=off", "--synchronous_commit=off", "--full_page_writes=off", "--wal_level=minimal", "--max_wal_senders=0",
-		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off")
+		"--max_connections=200", "--shared_buffers=32MB", "--autovacuum=off", "--jit=off")
 }
 
 // StartWith is like Start, but does not depend on testbed.Thorough, and leaves PostgreSQL's
