@@ -85,6 +85,9 @@ func (c *Cluster) retire(t testing.TB, url string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.retired[name] = true
+	if direct := c.open[name]; direct != nil {
+		direct.SetMaxIdleConns(0) // a database with connections cannot be copied
+	}
 	return name
 }
 
