@@ -12,6 +12,8 @@ import (
 
 // ballast counts as live heap, so that garbage can reach 128 MiB before a collection. It is never
 // touched, and so takes no memory.
+//
+//lint:ignore U1000 Only the garbage collector reads it.
 var ballast []byte
 
 // Tune configures a test binary for speed. Call it from TestMain, before m.Run. The
