@@ -155,7 +155,8 @@ func (d *drill) startAgent() string {
 func (d *drill) declare(node string, names ...string) {
 	var files []string
 	for _, name := range names {
-		files = append(files, fmt.Sprintf(`{"file": {"path": %q, "content": %q, "secret": true}}`, d.path(name), name))
+		files = append(files, fmt.Sprintf(`{"file": {"path": %q, "content": %q, "secret": true, "owner": "%d", "group": "%d"}}`,
+			d.path(name), name, os.Getuid(), os.Getgid()))
 	}
 	declaration, err := resource.Parse("drill", []byte(`{"resources": [`+strings.Join(files, ",")+`]}`))
 	check(d, err)

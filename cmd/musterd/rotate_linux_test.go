@@ -98,7 +98,9 @@ func (s *installation) addNode(name string) *agentProcess {
 	a.resume()
 	testbed.WaitFor(s.T, name+" has a certificate", func() bool { a.id = a.identity().NodeID(); return a.id != "" })
 	file := filepath.Join(s.home, name+".txt")
-	check(s.T, os.WriteFile(filepath.Join(s.home, "node.yaml"), []byte("resources:\n- file: {path: "+file+", template: \"{{ secret_word }}\", secret: true}\n"), 0o600))
+	declaration := fmt.Sprintf("resources:\n- file: {path: %s, template: \"{{ secret_word }}\", secret: true, owner: \"%d\", group: \"%d\"}\n",
+		file, os.Getuid(), os.Getgid())
+	check(s.T, os.WriteFile(filepath.Join(s.home, "node.yaml"), []byte(declaration), 0o600))
 	s.run("muster machine config set --yes " + a.id + " node.yaml")
 	return a
 }

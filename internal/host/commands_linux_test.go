@@ -211,6 +211,9 @@ func TestRetireWithControlPlane(t *testing.T) {
 
 // An obstacle to retirement is reported, and the retirement completes once it is gone.
 func TestRetireBlockedByImmutableFile(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root to make a file immutable")
+	}
 	t.Parallel()
 	p, b := newRealPlane(t, nil), newTestHost(t)
 	id := p.enrollNode(b)

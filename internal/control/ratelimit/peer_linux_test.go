@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -13,6 +14,9 @@ import (
 )
 
 func TestWatchPeerNoticesSilentPeer(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root to silence the peer")
+	}
 	t.Parallel()
 	lim, watched, lost := newTestLimiter(), make(chan net.Conn, 1), make(chan struct{}, 1)
 	server := lim.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

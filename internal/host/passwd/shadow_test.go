@@ -7,6 +7,9 @@ import (
 )
 
 func TestSetRootPassword(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root to create a file that root owns")
+	}
 	for name, c := range map[string]struct{ old, want string }{
 		"root's is replaced":   {"daemon:*:1:0:9:7:::\nroot:!:19000:0:99999:7:::\nx:y\n", "daemon:*:1:0:9:7:::\nroot:$6$s$h:19000:0:99999:7:::\nx:y\n"},
 		"there is no root":     {"daemon:*:1:0:9:7:::\n", "root:$6$s$h:19000:0:99999:7:::\ndaemon:*:1:0:9:7:::\n"},

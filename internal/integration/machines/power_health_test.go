@@ -1,6 +1,7 @@
 package machines_test
 
 import (
+	"fmt"
 	"net/http"
 	"regexp"
 	"slices"
@@ -40,7 +41,12 @@ func (r *rack) query(q *db.Query) string {
 func (r *rack) waitForCheck(want string) {
 	r.Helper()
 	pattern := regexp.MustCompile("^" + want + "$")
-	testbed.WaitFor(r, "a check with "+want, func() bool { return pattern.MatchString(r.query(bmcConditionsQuery)) })
+	testbed.WaitForSuccess(r, "a check with "+want, func() error {
+		if got := r.query(bmcConditionsQuery); !pattern.MatchString(got) {
+			return fmt.Errorf("got %s", got)
+		}
+		return nil
+	})
 }
 
 func TestHealthBecomesConditions(t *testing.T) {
