@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/testbed"
 )
 
 func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
@@ -51,6 +52,7 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		head := p.AuditHead()
 		p.Advance(time.Minute)
 		p.OK(ErrorOf(h.Client.LinkStored(ctx, api.StoredQuery{Starting: true})))
+		testbed.WaitFor(p, "the machine to be seen", func() bool { return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second })
 		if seen := p.Registration(h.UUID).LastSeen; p.Clock().Sub(seen) > time.Second || p.AuditHead() != head {
 			p.Errorf("at %v it was last seen at %v, and the audit log went from %s to %s", p.Clock(), seen, head, p.AuditHead())
 		}
