@@ -7,7 +7,9 @@ package testbed
 
 import (
 	"fmt"
+	"net"
 	"syscall"
+	"testing"
 )
 
 // Port reserves a TCP port for the lifetime of this process. Connections are refused
@@ -29,6 +31,17 @@ func Port() int {
 
 // Address returns 127.0.0.1 with a port reserved by Port.
 func Address() string { return fmt.Sprintf("127.0.0.1:%d", Port()) }
+
+// Listen listens at a new Address. Use it for a server that a test stops while clients still call it.
+// They are then refused, and cannot reach another test's server.
+func Listen(t testing.TB) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", Address())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
 
 func reservePort(family int, anywhere syscall.Sockaddr) (port int, err error) {
 	fd, err := syscall.Socket(family, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)

@@ -101,10 +101,7 @@ func TestAcceptIdentity(t *testing.T) {
 
 // serveAtReservedPort serves h over TLS, at a port that no other test gets after stop.
 func serveAtReservedPort(t *testing.T, h http.Handler) (address string, stop func()) {
-	l, err := net.Listen("tcp", testbed.Address())
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := testbed.Listen(t)
 	s := &httptest.Server{Listener: l, Config: &http.Server{Handler: h, ErrorLog: log.New(io.Discard, "", 0),
 		BaseContext: func(net.Listener) context.Context { return t.Context() }}}
 	s.StartTLS()

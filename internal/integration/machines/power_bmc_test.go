@@ -36,7 +36,9 @@ func newRack(p *Server, n int, traits redfish.Traits) *rack {
 	r.bmc = redfish.New(redfish.Config{
 		UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits, IsHot: r.hot.Load,
 	})
-	r.request.Address, r.request.Fingerprint, r.stop = r.bmc.Listen()
+	l := testbed.Listen(p)
+	r.request.Address = l.Addr().String()
+	r.request.Fingerprint, r.stop = r.bmc.Serve(l)
 	p.Cleanup(r.stop)
 	return r
 }

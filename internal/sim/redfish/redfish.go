@@ -200,6 +200,16 @@ func (s *Server) SetFaults(f Faults) {
 // and the hex SHA-256 of the certificate.
 func (s *Server) Listen() (address, fingerprint string, stop func()) {
 	ts := httptest.NewUnstartedServer(s)
+	fingerprint, stop = startTLS(ts)
+	return ts.Listener.Addr().String(), fingerprint, stop
+}
+
+// Serve is like Listen, but uses l, which stop closes.
+func (s *Server) Serve(l net.Listener) (fingerprint string, stop func()) {
+	return startTLS(&httptest.Server{Listener: l, Config: &http.Server{Handler: s}})
+}
+
+func startTLS(ts *httptest.Server) (fingerprint string, stop func()) {
 	certificate := newCertificate()
 	ts.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
 	ts.Config.ErrorLog = log.New(io.Discard, "", 0) // a client with another pin ends the handshake
@@ -207,7 +217,7 @@ func (s *Server) Listen() (address, fingerprint string, stop func()) {
 	ts.Config.BaseContext = func(net.Listener) context.Context { return ctx }
 	ts.StartTLS()
 	sum := sha256.Sum256(certificate.Certificate[0])
-	return ts.Listener.Addr().String(), hex.EncodeToString(sum[:]), func() {
+	return hex.EncodeToString(sum[:]), func() {
 		endHangs()
 		ts.Close()
 	}

@@ -5,6 +5,7 @@ package blobtest
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
@@ -44,7 +45,8 @@ func InMemory(t testing.TB) (location string, stop func()) {
 	if err := backend.CreateBucket(bucket); err != nil {
 		t.Fatal(err)
 	}
-	server := httptest.NewServer(gofakes3.New(backend).Server())
+	server := &httptest.Server{Listener: testbed.Listen(t), Config: &http.Server{Handler: gofakes3.New(backend).Server()}}
+	server.Start()
 	t.Cleanup(server.Close)
 	return useServer(t, server.URL), server.Close
 }
