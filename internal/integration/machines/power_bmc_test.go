@@ -179,6 +179,7 @@ func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
 	r.bmc.SetPassword("changed")
 	r.Advance(2 * power.HealthInterval) // a poll and a health check are due at once
 	r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
+	r.waitUntilIdle() // a poll that ended after the next advance would put off the one that follows
 	r.Advance(bmc.LockoutWindow - time.Minute)
 	testbed.WaitFor(r, "another poll", func() bool {
 		m := Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))

@@ -26,6 +26,8 @@ UNION ALL SELECT '~' || unchecked FROM condition_checks WHERE server_uuid = $1 A
 	bmcFirmwareQuery = db.Define("test/bmc-firmware", `
 SELECT s.document || m.own FROM machine_settings m JOIN setting_sets s ON s.set_id = m.set_id
 WHERE m.server_uuid = $1 AND m.kind = 'bmc_firmware'`)
+	busyBMCQuery = db.Define("test/busy-bmc", `
+SELECT 1 FROM bmcs WHERE server_uuid = $1 AND (due_at <= $2 OR check_due_at <= $2 OR leased_until > $2)`)
 )
 
 func (r *rack) query(q *db.Query) string {
@@ -49,6 +51,19 @@ func (r *rack) waitForCheck(want string) {
 	})
 }
 
+// waitUntilIdle waits until no poll or check is due or running. One that is would see the test's next
+// change to the BMC or the clock only in part.
+func (r *rack) waitUntilIdle() {
+	r.Helper()
+	testbed.WaitFor(r, "the calls to the BMC to end", func() bool {
+		busy, err := db.Load(r.Context(), r.Control.Core.Snapshot, "testing", func(tx *db.ReadTx) (bool, error) {
+			return tx.Get(busyBMCQuery, []any{r.uuid, db.Micros(r.Clock())}, new(int))
+		})
+		r.OK(err)
+		return !busy
+	})
+}
+
 func TestHealthBecomesConditions(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		r := newRack(p, 1, redfish.Traits{})
@@ -66,6 +81,7 @@ func TestHealthBecomesConditions(t *testing.T) {
 		r.bmc.Log("Critical", "Uncorrectable ECC error in DIMM A1")
 		const all = `critical health/system; critical log/memory/\w+; critical sensor/1/CPU1-Temp; `
 		next(all + "~")
+		r.waitUntilIdle() // a second failed poll would add a warning
 
 		// A BMC that cannot be read ends no condition.
 		r.bmc.SetFaults(redfish.Faults{Intercept: func(*http.Request) *redfish.Answer {
