@@ -52,9 +52,12 @@ func TestStoredDigestsAreThoseOfWhatWasSent(t *testing.T) {
 		head := p.AuditHead()
 		p.Advance(time.Minute)
 		p.OK(ErrorOf(h.Client.LinkStored(ctx, api.StoredQuery{Starting: true})))
-		testbed.WaitFor(p, "the machine to be seen", func() bool { return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second })
-		if seen := p.Registration(h.UUID).LastSeen; p.Clock().Sub(seen) > time.Second || p.AuditHead() != head {
-			p.Errorf("at %v it was last seen at %v, and the audit log went from %s to %s", p.Clock(), seen, head, p.AuditHead())
+		// While a heartbeat is being saved, it is neither in memory nor in the database.
+		testbed.WaitFor(p, "the machine to be seen", func() bool {
+			return p.Clock().Sub(p.Registration(h.UUID).LastSeen) <= time.Second
+		})
+		if after := p.AuditHead(); after != head {
+			p.Errorf("the audit log went from %s to %s", head, after)
 		}
 
 		report.Lines[0].Reason = strings.Repeat("x", 5000)
