@@ -1,6 +1,7 @@
 package testbed
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"os"
@@ -9,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"muster.internal/internal/sys/flock"
 )
 
 // Cached returns a directory that is built once for the given inputs, and kept for later runs in MUSTER_LAB_CACHE
@@ -28,14 +29,15 @@ func Cached(name string, inputs []string, build func(dir string) error) (string,
 		return "", err
 	}
 	dir := filepath.Join(cache, fmt.Sprintf("%s-%.8x", name, sha256.Sum256(fmt.Appendf(nil, "%q", inputs))))
-	lock, err := os.Create(dir + ".lock")
+	lockFile, err := os.Create(dir + ".lock")
+	if err != nil {
+		return "", err
+	}
+	lock, err := flock.Wait(context.Background(), lockFile)
 	if err != nil {
 		return "", err
 	}
 	defer lock.Close()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
-		return "", fmt.Errorf("locking %s: %w", lock.Name(), err)
-	}
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}

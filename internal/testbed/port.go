@@ -2,7 +2,8 @@
 // documentation pages and settings that speed up test binaries. It also reads MUSTER_SUITE, which
 // selects how much the tests do.
 //
-// It must not import other muster packages, and no released program links it.
+// It imports no muster package but flock, so that the tests of all others can use it. No released
+// program links it.
 package testbed
 
 import (
