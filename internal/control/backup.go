@@ -108,7 +108,7 @@ func (b *backupJob) keepImageBlobs(ctx context.Context) error {
 	var used map[string]string
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
 		if b.currentSchema, err = db.CheckMigrations(e.Migrations); err == nil {
-			used, err = UsedBlobs(e)
+			used, err = usedBlobs(e)
 		}
 		return err
 	}); err != nil || !b.currentSchema || len(used) == 0 {
@@ -156,7 +156,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if b.Seq == 0 { // no server has ever used it
 		return db.ErrNoDatabase
 	}
-	used, err := UsedBlobs(e)
+	used, err := usedBlobs(e)
 	if err != nil {
 		return err
 	}
@@ -174,8 +174,8 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	return b.findMissingAuditArchives(e)
 }
 
-// UsedBlobs returns the digests that images and packages refer to, each with a description.
-func UsedBlobs(e *db.Export) (map[string]string, error) {
+// usedBlobs returns the digests that images and packages refer to, each with a description.
+func usedBlobs(e *db.Export) (map[string]string, error) {
 	used, err := images.ImageBlobs(e)
 	for digest, name := range used {
 		used[digest] = "files of image " + name

@@ -60,7 +60,7 @@ readable part is explained and the exit code is 1.`,
 			if o.follow {
 				return followBoot(c.Context(), a, f, mac)
 			}
-			return cmdutil.Show(a, PrintBootExplanation)(f.ExplainBoot(c.Context(), mac))
+			return cmdutil.Show(a, printBootExplanation)(f.ExplainBoot(c.Context(), mac))
 		},
 	}
 	o.addFlags(c)
@@ -146,7 +146,7 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 			}
 		} else {
 			if first {
-				PrintBootExplanation(a, a.Stdout, x)
+				printBootExplanation(a, a.Stdout, x)
 				lastVerdict = verdict
 			}
 			for _, s := range x.Steps {
@@ -163,7 +163,7 @@ func followBoot(ctx context.Context, a *cmdutil.App, f api.Fleet, mac string) er
 			if verdict != lastVerdict {
 				lastVerdict = verdict
 				fmt.Fprintln(a.Stdout)
-				PrintBootExplanation(a, a.Stdout, x)
+				printBootExplanation(a, a.Stdout, x)
 			}
 		}
 		if ctxtime.Sleep(ctx, explainInterval) != nil {

@@ -46,8 +46,8 @@ func colorizeLines(a *cmdutil.App, style cmdutil.Style, text string) string {
 	return strings.Join(lines, "\n")
 }
 
-// PrintBootExplanation writes the output of "muster boot explain" to w.
-func PrintBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
+// printBootExplanation writes the output of "muster boot explain" to w.
+func printBootExplanation(a *cmdutil.App, w io.Writer, x api.BootExplanation) {
 	head := strings.ReplaceAll(string(x.Verdict), "_", " ")
 	if x.Cause != "" {
 		head += ": " + strings.ReplaceAll(x.Cause, "_", " ")

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"maps"
 	"slices"
 	"strings"
 
@@ -107,17 +106,6 @@ func allPages() map[string]route {
 		"/webhooks/{name}":            {webhookPage, api.OpWebhook},
 		"/webhooks/{name}/{delivery}": {webhookDeliveryPage, api.OpWebhookDelivery},
 	}
-}
-
-// PagePatterns returns the URL pattern of every page, so that tests can visit them all.
-func PagePatterns() []string { return slices.Sorted(maps.Keys(allPages())) }
-
-// ActionIDs returns the ID of every action, so that tests can try them all.
-func ActionIDs() (ids []string) {
-	for _, a := range allActions() {
-		ids = append(ids, a.ID)
-	}
-	return ids
 }
 
 // allActions returns the actions of all resources.

@@ -104,7 +104,7 @@ func (q *Poll) awaitUpdate(ctx context.Context) (api.LinkResponse, error) {
 	defer timeout.Stop()
 	addressAdded := q.service.replicas.AddressAdded()
 	for ended := false; ; {
-		a, hasUpdate, err := q.CheckInTurn(ctx, ends)
+		a, hasUpdate, err := q.checkInTurn(ctx, ends)
 		if err != nil || hasUpdate || ended || ctx.Err() != nil {
 			return a, err
 		}
@@ -147,7 +147,7 @@ type Poll struct {
 
 	rebootWaits    bool            // the last Check withheld a drained reboot
 	sharedOutdated <-chan struct{} // closed once a shared set has changed since the last Check
-	missedTurn     bool            // the last CheckInTurn checked nothing
+	missedTurn     bool            // the last checkInTurn checked nothing
 }
 
 // BeginPoll registers an agent's long poll. Most callers use LinkNext instead. A

@@ -15,11 +15,11 @@ const (
 	missedTurnPause = 10 * time.Second
 )
 
-// CheckInTurn is Check in the fleet's queue, so that the polls that one change wakes do not crowd out
+// checkInTurn is Check in the fleet's queue, so that the polls that one change wakes do not crowd out
 // operators and the planner. A poll that gets no turn receives only the shared sets, which need no query,
 // and its node stays connected.
 // Probes skip the queue, because their answers expire within seconds.
-func (q *Poll) CheckInTurn(ctx context.Context, ends time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
+func (q *Poll) checkInTurn(ctx context.Context, ends time.Time) (a api.LinkResponse, hasUpdate bool, err error) {
 	if err := q.saveAnswer(ctx); err != nil {
 		return a, false, err
 	}

@@ -109,8 +109,8 @@ func refusalRecord(e refusal.Entry) db.Refusal {
 	return db.Refusal{Actor: e.Actor, Operation: e.Operation, Detail: d}
 }
 
-// SaveDueRefusals writes the refusals whose period of counting has ended.
-func (s *Service) SaveDueRefusals(ctx context.Context) error {
+// saveDueRefusals writes the refusals whose period of counting has ended.
+func (s *Service) saveDueRefusals(ctx context.Context) error {
 	return s.saveRefusals(ctx, s.refusals.TakeDue)
 }
 

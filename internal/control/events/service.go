@@ -60,7 +60,7 @@ func New(
 		s.refusalCount.WithLabelValues(string(class))
 	}
 	s.Tasks.Add(task.Task{
-		Name: "refusals", Interval: task.Tick / 2, Run: s.SaveDueRefusals,
+		Name: "refusals", Interval: task.Tick / 2, Run: s.saveDueRefusals,
 		DuringRecovery: true, // requests are refused then too
 		Failure:        "cannot write refused requests to the audit log; will keep counting them and retry",
 	})

@@ -128,7 +128,7 @@ func TestAccessibility(t *testing.T) {
 
 // auditPages follows links until it has seen every pattern.
 func (a auditor) auditPages(t *testing.T) {
-	remaining := console.PagePatterns()
+	remaining := console.PagePatternsForTest()
 	patterns := http.NewServeMux()
 	for _, p := range remaining {
 		patterns.Handle(p, http.NotFoundHandler())

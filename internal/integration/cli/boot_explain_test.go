@@ -221,7 +221,7 @@ func TestExplainDocs(t *testing.T) {
 		x := c.explainBoot(t)
 		verdicts[string(x.Verdict)+" "+x.Cause] = true
 		var out bytes.Buffer
-		bootcmd.PrintBootExplanation((&cmdutil.App{Env: cmdutil.Env{Now: func() time.Time { return noon }}}), &out, x)
+		bootcmd.PrintBootExplanationForTest((&cmdutil.App{Env: cmdutil.Env{Now: func() time.Time { return noon }}}), &out, x)
 		fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.title, out.String())
 		for _, line := range strings.Split(out.String(), "\n") {
 			if len([]rune(line)) > 80 && !strings.HasPrefix(line, "      ") {

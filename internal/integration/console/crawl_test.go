@@ -41,7 +41,7 @@ const maxVisits = 3
 // crawlConsole calls inspect for each response.
 func crawlConsole(v *visitor, inspect func(path string, r response), also ...string) crawl {
 	patterns := http.NewServeMux()
-	for _, p := range append(console.PagePatterns(), "/actions/{id}") {
+	for _, p := range append(console.PagePatternsForTest(), "/actions/{id}") {
 		patterns.Handle(p, http.NotFoundHandler())
 	}
 	c := crawl{map[string][]string{}, map[string]string{}}
@@ -293,13 +293,13 @@ func TestEveryPageAndDialog(t *testing.T) {
 	if t.Logf("assets: %d bytes; largest page: %d bytes", assetBytes, largest); assetBytes+largest > maxFirstLoad {
 		t.Errorf("a first load takes up to %d bytes", assetBytes+largest)
 	}
-	for _, pattern := range console.PagePatterns() {
+	for _, pattern := range console.PagePatternsForTest() {
 		if len(found.pages[pattern]) == 0 {
 			t.Errorf("no link leads to %s", pattern)
 		}
 	}
 	// The other actions need objects in rare states. They must at least refuse cleanly.
-	for _, id := range console.ActionIDs() {
+	for _, id := range console.ActionIDsForTest() {
 		if found.dialogs[id] == "" {
 			t.Logf("no enabled button leads to action %s", id)
 			found.dialogs[id] = "/actions/" + id + "?id=" + dev.DemoFaultyNode

@@ -20,8 +20,8 @@ func TestSessions(t *testing.T) {
 
 	t.Run("anonymous visitors see nothing", func(t *testing.T) {
 		v := f.newVisitor(f.URL())
-		paths := append(console.PagePatterns(), "/logs/stream")
-		for _, id := range console.ActionIDs() {
+		paths := append(console.PagePatternsForTest(), "/logs/stream")
+		for _, id := range console.ActionIDsForTest() {
 			paths = append(paths, "/actions/"+id)
 			if r := v.post("/actions/"+id, nil); r.StatusCode != http.StatusUnauthorized {
 				t.Errorf("POST %s: %s", id, r.Status)

@@ -16,12 +16,12 @@ func TestRefusalsOutlastDatabaseOutage(t *testing.T) {
 	for range 50 {
 		RefuseAnonymous(c, "192.0.2.1")
 		clock.Advance(time.Hour)
-		if c.Events.SaveDueRefusals(t.Context()) == nil {
+		if c.Events.SaveDueRefusalsForTest(t.Context()) == nil {
 			t.Fatal("the write succeeded")
 		}
 	}
 	c.Core.Store.InjectFault(nil)
-	if err := c.Events.SaveDueRefusals(t.Context()); err != nil {
+	if err := c.Events.SaveDueRefusalsForTest(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	var counts string

@@ -66,7 +66,7 @@ func TestPackageLifetime(t *testing.T) {
 	}
 
 	if err := db.WithExport(ctx, filepath.Join(c.Core.Dir, "muster.db"), func(e *db.Export) error {
-		used, err := control.UsedBlobs(e)
+		used, err := control.UsedBlobsForTest(e)
 		if len(used) != 1 || used[kept.Digest] != "package "+kept.Name {
 			t.Errorf("a backup would include %v", used)
 		}

@@ -21,7 +21,7 @@ func TestPollsTakeTurnsAndProbesDoNot(t *testing.T) {
 		q, err := f.A.Delivery.BeginPoll(t.Context(), f.Node, p)
 		f.OK(err)
 		defer q.End()
-		a, hasUpdate, err := q.CheckInTurn(t.Context(), time.Now().Add(-time.Minute))
+		a, hasUpdate, err := q.CheckInTurnForTest(t.Context(), time.Now().Add(-time.Minute))
 		f.OK(err)
 		return a, hasUpdate
 	}

@@ -121,7 +121,7 @@ func TestZoneIsDeliveredAsDifferences(t *testing.T) {
 			q, err := p.Control.Delivery.BeginPoll(ctx, api.Caller{NodeID: server.Node}, request())
 			p.OK(err)
 			defer q.End()
-			a, hasUpdate, err := q.CheckInTurn(ctx, time.Now().Add(-time.Minute))
+			a, hasUpdate, err := q.CheckInTurnForTest(ctx, time.Now().Add(-time.Minute))
 			p.OK(err)
 			return a, hasUpdate
 		}
