@@ -24,6 +24,7 @@ func TestMain(m *testing.M) {
 // list of another can be measured.
 func TestSmallFleet(t *testing.T) {
 	testbed.Extended(t)
+	testbed.DependOnProgram(t, "musterd")
 	program := filepath.Join(t.TempDir(), "musterd")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "muster.internal/cmd/musterd").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

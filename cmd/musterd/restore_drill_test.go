@@ -117,6 +117,7 @@ func newDrill(t *testing.T) *drill {
 	check(t, err)
 	t.Cleanup(func() { os.RemoveAll(root) })
 	d := &drill{T: t, root: root, bin: linkPrograms(t), listen: testbed.Address(), page: string(page), postgres: strings.Replace(pg.URL("muster"), "muster@", "musterd@", 1)}
+	testbed.DependOnProgram(t, "muster-host")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", d.bin, "../muster-host").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/testbed"
 )
 
 func TestCommandLine(t *testing.T) {
@@ -160,6 +161,7 @@ func TestStaysSmall(t *testing.T) {
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("there is no go command to build with")
 	}
+	testbed.DependOnProgram(t, "muster-host")
 	out, err := exec.Command("go", "list", "-deps", "../../cmd/muster-host").Output()
 	if err != nil {
 		t.Fatal(err)

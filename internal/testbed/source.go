@@ -26,6 +26,29 @@ func SourceFiles(t testing.TB, root string) []string {
 	return files
 }
 
+// programFilesTemplate makes "go list" print what a package of this module is built from, one path
+// on each line. The directory is included because it changes when a file is added.
+const programFilesTemplate = `{{if and .Module .Module.Main}}{{.Module.GoMod}}
+{{.Dir}}
+{{range .GoFiles}}{{$.Dir}}/{{.}}
+{{end}}{{range .EmbedFiles}}{{$.Dir}}/{{.}}
+{{end}}{{end}}`
+
+// DependOnProgram makes Go's test cache run the test again when the source of cmd/NAME changes. Call it
+// from a test that builds the program, because the cache does not see what a subprocess reads.
+func DependOnProgram(t testing.TB, name string) {
+	t.Helper()
+	out, err := exec.Command("go", "list", "-deps", "-f", programFilesTemplate, "muster.internal/cmd/"+name).Output()
+	if err != nil {
+		t.Fatalf("listing the source of %s: %v", name, err)
+	}
+	for line := range strings.Lines(string(out)) {
+		if _, err := os.Stat(strings.TrimSuffix(line, "\n")); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // listRoot returns the names in the repository's root directory, except hidden ones.
 //
 // Another process lists them. If the test did, its cached result would depend on the modification
