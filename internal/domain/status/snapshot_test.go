@@ -1,0 +1,63 @@
+package status
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+)
+
+func TestTotals(t *testing.T) {
+	f, r := healthyFleet(4)
+	r.Nodes[0].Reservoir = module.Capacity{MemoryMiB: 300}
+	r.Nodes[1].Link.Linked, f.Health.Placements["p2"], f.Nodes["n2"].Disks[0].MissingSince = false, api.PlacementStatus{Health: api.HealthUnknown}, &now
+	r.Nodes[2].Policy, r.Registrations[2].Tombstone = api.PolicyExpunged, &api.Expunged{}
+	r.Nodes, r.Registrations[3].State = r.Nodes[:3], api.SettingUp
+	f.Installs = []api.InstallLog{{ServerUUID: uuidOf(4), OperationID: "op", Step: "pool", Percent: 40}}
+	f.Rollouts = []api.Rollout{{ID: "ro", State: api.RolloutProgressing, Deferred: []string{"n2"}}}
+	got := New(f, r).Status(api.StatusFilter{})
+	got.Attention, got.AttentionTotals = nil, nil
+	want := api.FleetStatus{AsOf: now,
+		Machines: map[string]int{"in_service": 2, "expunged": 1, "setting_up": 1}, Nodes: map[string]int{"connected": 1, "disconnected": 1},
+		Disks: map[string]int{"in_service": 1, "missing": 1}, Placements: map[string]int{"placed": 2}, PlacementHealth: map[string]int{"healthy": 1, "unknown": 1},
+		Booters: map[string]int{"running": 1}, Modules: map[string]api.ModuleStatus{},
+		Capacity: api.FleetCapacity{Total: module.Capacity{CPUMillis: 8000, MemoryMiB: 2000, DiskMiB: 100},
+			Reserved: module.Capacity{MemoryMiB: 300}, Allocated: module.Capacity{CPUMillis: 1000, MemoryMiB: 200}},
+		Installs: []api.InstallStatus{{Machine: "m004-id", Name: "web04", ServerUUID: uuidOf(4), OperationID: "op", Step: "pool", Percent: 40}}, InstallTotal: 1,
+		Rollouts: []api.Rollout{{ID: "ro", State: api.RolloutProgressing}}, RolloutTotals: map[string]int{"progressing": 1},
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestReplaceEqualsRebuild(t *testing.T) {
+	everything := func(s *Snapshot) []any {
+		all := []any{s.Status(api.StatusFilter{})}
+		for _, by := range api.MachineSorts {
+			page, _ := s.List(api.MachineViewFilter{Sort: by})
+			all = append(all, page)
+		}
+		return all
+	}
+	for name, change := range map[string]func(r *Records){
+		"rename":     func(r *Records) { r.Registrations[0].Hostname, r.Nodes[0].Labels = "zz", nil },
+		"disconnect": func(r *Records) { r.Nodes[0].Link, r.Nodes[0].Reservoir = nil, module.Capacity{CPUMillis: 1} },
+		"expunge":    func(r *Records) { r.Nodes[0].Policy = api.PolicyExpunged },
+		"delete":     func(r *Records) { r.Registrations, r.Machines = r.Registrations[1:], r.Machines[1:] },
+	} {
+		f, all := mixedFleet()
+		before := New(mixedFleet())
+		_, one := healthyFleet(1)
+		change(&all)
+		change(&one)
+		if diff := cmp.Diff(everything(New(f, all)), everything(before.Replace("m001-id", one))); diff != "" {
+			t.Errorf("%s (-rebuilt +replaced):\n%s", name, diff)
+		}
+		if diff := cmp.Diff(everything(New(mixedFleet())), everything(before)); diff != "" {
+			t.Errorf("%s changed the original snapshot:\n%s", name, diff)
+		}
+	}
+}

@@ -1,0 +1,30 @@
+package status
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+func TestOnlyCurrentWarningsAreMerged(t *testing.T) {
+	f, _ := healthyFleet(6)
+	full := func(level api.WarningLevel, age time.Duration) api.Warning {
+		return api.Warning{Level: level, Code: "FULL", Text: "add a disk", Since: now.Add(-age)}
+	}
+	failed := api.Warning{Level: api.LevelWarning, Code: api.WarningUnchecked, Text: "timeout", Since: now}
+	f.Target.Nodes[5].Placements[0].Paused = true
+	AddWarnings(&f.Health, f.Target, map[string][]api.PlacementHealth{
+		"n1": {{ID: "p1", Warnings: []api.Warning{full(api.LevelWarning, 3*time.Hour)}}},
+		"n2": {{ID: "p2", Warnings: []api.Warning{full(api.LevelError, 0)}}, {ID: "p3", Warnings: []api.Warning{failed}, Healthy: true}},
+		"n3": {{ID: "p3", Warnings: []api.Warning{full(api.LevelError, time.Hour)}}},
+		"n4": {{ID: "p4", Warnings: []api.Warning{full(api.LevelError, 2*time.Hour), failed}, Healthy: true}},
+		"n5": {{ID: "p5", Warnings: []api.Warning{failed}}},
+		"n6": {{ID: "p6", Warnings: []api.Warning{full(api.LevelError, 2*time.Hour)}}},
+	})
+	const want = "[error FULL from app-3 and 2 more since 2026-05-04 09:00:00 UTC: add a disk warning UNCHECKED from app-4 since 2026-05-04 10:00:00 UTC: timeout]"
+	if got := fmt.Sprint(f.Health.Warnings); got != want {
+		t.Errorf("got %s", got)
+	}
+}
