@@ -4,10 +4,8 @@ package browser_test
 
 import (
 	"context"
-	"net/netip"
 	"net/url"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -15,8 +13,8 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/client"
 	"muster.internal/internal/control/auth"
-	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/sim/dev/devtest"
 	"muster.internal/internal/testbed"
 )
 
@@ -49,35 +47,12 @@ type fleet struct {
 func startFleet(t *testing.T, network byte, cfg dev.Config) *fleet {
 	t.Helper()
 	chromium(t) // skip early
-	cfg.Dir, cfg.API, cfg.Linked = t.TempDir(), testbed.Address(), true
-	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, network, 0, 0}), 16)
-	cfg.Speed, cfg.Budget = 20, &api.Budget{}
-	check(t, dbtest.CreateFile(t.Context(), filepath.Join(cfg.Dir, "control", "muster.db")))
-	d, err := dev.Open(t.Context(), cfg)
-	check(t, err)
-	ended := make(chan error, 1)
-	go func() { ended <- d.Run(t.Context()) }()
-	t.Cleanup(func() {
-		if err := <-ended; err != nil {
-			t.Errorf("the installation failed: %v", err)
-		}
-	})
-	link, err := d.OpenConsole(t.Context())
+	in := devtest.Start(t, network, cfg)
+	link, err := in.Dev.OpenConsole(t.Context())
 	check(t, err)
 	u, err := url.Parse(link)
 	check(t, err)
-	read := func(name string) []byte {
-		b, err := os.ReadFile(filepath.Join(cfg.Dir, name))
-		check(t, err)
-		return b
-	}
-	password := strings.TrimSpace(string(read("admin.password")))
-	anonymous, err := client.New(d.URL(), "", client.Trust{CA: read("ca.pem")})
-	check(t, err)
-	t.Cleanup(func() { anonymous.Close() })
-	token, err := anonymous.Login(t.Context(), api.Login{Name: "admin", Password: password})
-	check(t, err)
-	return &fleet{d, anonymous.WithToken(token.Token), link, "http://" + u.Host, password}
+	return &fleet{Dev: in.Dev, admin: in.Admin, link: link, origin: "http://" + u.Host, password: in.Password}
 }
 
 // openBrowser starts a browser and follows the sign-in link.

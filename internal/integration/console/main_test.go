@@ -1,17 +1,12 @@
 package console_test
 
 import (
-	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"flag"
 	"io"
 	"net/http"
 	"net/http/cookiejar"
-	"net/netip"
 	"net/url"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -22,8 +17,8 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/cli"
 	"muster.internal/internal/control/auth"
-	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/sim/dev/devtest"
 	"muster.internal/internal/testbed"
 )
 
@@ -55,37 +50,8 @@ type fleet struct {
 // startFleet starts an installation whose machines use 127.network.0.0/16.
 func startFleet(t *testing.T, network byte, cfg dev.Config) *fleet {
 	t.Helper()
-	cfg.Dir, cfg.API, cfg.Linked = t.TempDir(), testbed.Address(), true
-	cfg.Net = netip.PrefixFrom(netip.AddrFrom4([4]byte{127, network, 0, 0}), 16)
-	if cfg.Speed == 0 {
-		cfg.Speed, cfg.Budget = 20, &api.Budget{}
-	}
-	check(t, dbtest.CreateFile(t.Context(), filepath.Join(cfg.Dir, "control", "muster.db")))
-	d, err := dev.Open(t.Context(), cfg)
-	check(t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- d.Run(ctx) }()
-	read := func(name string) []byte {
-		b, err := os.ReadFile(filepath.Join(cfg.Dir, name))
-		check(t, err)
-		return b
-	}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(read("ca.pem"))
-	f := &fleet{Dev: d, t: t, dir: cfg.Dir, password: strings.TrimSpace(string(read("admin.password"))), transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
-	t.Cleanup(func() {
-		f.transport.CloseIdleConnections()
-		cancel()
-		if err := <-ended; err != nil {
-			t.Errorf("the installation failed: %v", err)
-		}
-	})
-	anonymous := client.NewWithTransport(d.URL(), "", f.transport)
-	token, err := anonymous.Login(t.Context(), api.Login{Name: "admin", Password: f.password})
-	check(t, err)
-	f.admin = anonymous.WithToken(token.Token)
-	return f
+	in := devtest.Start(t, network, cfg)
+	return &fleet{Dev: in.Dev, t: t, dir: in.Dir, password: in.Password, transport: in.Transport, admin: in.Admin}
 }
 
 func check(t *testing.T, err error) {
