@@ -28,7 +28,9 @@ func newOperator(p *Server, name string, role api.Role, selector string) *client
 }
 
 func login(p *Server, name string) *client.Client {
-	return p.Anonymous.WithToken(must(p.Anonymous.Login(p.Context(), api.Login{Name: name, Password: password})).Token)
+	token, err := p.Anonymous.Login(p.Context(), api.Login{Name: name, Password: password})
+	p.OK(err)
+	return p.Anonymous.WithToken(token.Token)
 }
 
 func setTeam(p *Server, node, team string) {
@@ -49,23 +51,23 @@ func TestMaintainerOnlyMaintains(t *testing.T) {
 	refused(c.TransitionNode(ctx, h.Node, lifecycle.GracefulRemove))
 	refused(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}, Image: "linux-1"}))
 
-	reboot := must(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}}))
-	must(c.PauseRollout(ctx, reboot.ID, api.RolloutRequest{}))
+	reboot := Must[api.Rollout](p)(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}}))
+	p.OK(ErrorOf(c.PauseRollout(ctx, reboot.ID, api.RolloutRequest{})))
 	refused(c.ResumeRollout(ctx, reboot.ID, api.ResumeRolloutRequest{Force: true, Reason: "now"}))
-	must(c.ResumeRollout(ctx, reboot.ID, api.ResumeRolloutRequest{}))
-	must(c.UndoRollout(ctx, reboot.ID, api.RolloutRequest{}))
+	p.OK(ErrorOf(c.ResumeRollout(ctx, reboot.ID, api.ResumeRolloutRequest{})))
+	p.OK(ErrorOf(c.UndoRollout(ctx, reboot.ID, api.RolloutRequest{})))
 
-	upgrade := must(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}, Image: "linux-1"}))
+	upgrade := Must[api.Rollout](p)(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{h.Node}, Image: "linux-1"}))
 	if !reboot.KeepsImages || upgrade.KeepsImages {
 		t.Errorf("only the admin's rollout may assign images: %+v, %+v", reboot, upgrade)
 	}
 	refused(c.PauseRollout(ctx, upgrade.ID, api.RolloutRequest{}))
 	refused(c.UndoRollout(ctx, upgrade.ID, api.RolloutRequest{}))
 
-	must(p.Admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: h.Node, Holder: "holds up the removal"}))
-	must(p.Admin.TransitionNode(ctx, h.Node, lifecycle.GracefulRemove))
+	p.OK(ErrorOf(p.Admin.AddClaim(ctx, api.CreateClaimRequest{NodeID: h.Node, Holder: "holds up the removal"})))
+	p.OK(ErrorOf(p.Admin.TransitionNode(ctx, h.Node, lifecycle.GracefulRemove)))
 	refused(c.TransitionNode(ctx, h.Node, lifecycle.Resume))
-	if n := must(c.Node(ctx, h.Node)); n.Policy != api.PolicyGracefulRemove || n.ForceReason != "" {
+	if n := Must[api.NodeDetail](p)(c.Node(ctx, h.Node)); n.Policy != api.PolicyGracefulRemove || n.ForceReason != "" {
 		t.Errorf("the node is %+v", n.Node)
 	}
 }
@@ -108,7 +110,7 @@ func TestStreamsEndWithTheAccess(t *testing.T) {
 		}
 
 		p.WantProblem(follow(func() {
-			must(p.Admin.ChangeOperator(ctx, "lim", api.OperatorChange{Selector: new("team=b")}))
+			p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, "lim", api.OperatorChange{Selector: new("team=b")})))
 		}), api.CodeUnavailable)
 	})
 }
@@ -131,7 +133,7 @@ func TestRestoreWidensNoLimit(t *testing.T) {
 	var restore func()
 	p.WhileStopped(func() { restore = p.CopyDatabase() })
 	for name, c := range changes {
-		must(p.Admin.ChangeOperator(ctx, name, c))
+		p.OK(ErrorOf(p.Admin.ChangeOperator(ctx, name, c)))
 	}
 	setTeam(p, h.Node, "b")
 
@@ -139,7 +141,7 @@ func TestRestoreWidensNoLimit(t *testing.T) {
 		p.WhileStopped(restore)
 		p.OK(p.Admin.ResumeFromRecovery(ctx))
 		for name, want := range map[string]string{"demoted": "maintainer team=c", "widened": "viewer team=a", "promoted": "viewer team=c"} {
-			if o := must(login(p, name).CurrentOperator(ctx)); string(o.Role)+" "+o.Selector != want {
+			if o := Must[api.Operator](p)(login(p, name).CurrentOperator(ctx)); string(o.Role)+" "+o.Selector != want {
 				t.Errorf("%s is %+v, want %s", name, o, want)
 			}
 		}
@@ -154,10 +156,10 @@ func TestRestoreWidensNoLimit(t *testing.T) {
 			t.Errorf("the review does not say what to do: %s", review)
 		}
 	}
-	must(p.Admin.LabelNode(ctx, h.Node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	p.OK(ErrorOf(p.Admin.LabelNode(ctx, h.Node, api.LabelChange{Set: map[string]string{"rack": "r1"}})))
 	p.WantProblem(ErrorOf(login(p, "widened").Node(ctx, h.Node)), api.CodeNotFound)
 	setTeam(p, h.Node, "a")
-	must(login(p, "widened").Node(ctx, h.Node))
+	p.OK(ErrorOf(login(p, "widened").Node(ctx, h.Node)))
 }
 
 func TestLostLabelsAreShownUntilImportedAgain(t *testing.T) {
@@ -166,11 +168,11 @@ func TestLostLabelsAreShownUntilImportedAgain(t *testing.T) {
 	ctx, h := p.Context(), NewLogAgent(p)
 	importAs := func(team, rack string) {
 		row := api.ExpectedRow{Serial: p.Registration(h.UUID).Serial, Rack: rack, Labels: map[string]string{"team": team}}
-		must(p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{row}}))
+		p.OK(ErrorOf(p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{row}})))
 	}
 	wantLost := func(want ...string) {
 		t.Helper()
-		lost, item := must(p.Admin.Node(ctx, h.Node)).LostLabels, p.Attention(api.AttentionLabelsLost)
+		lost, item := Must[api.NodeDetail](p)(p.Admin.Node(ctx, h.Node)).LostLabels, p.Attention(api.AttentionLabelsLost)
 		if !slices.Equal(lost, want) || strings.Contains(item, "label team") != (len(want) > 0) {
 			t.Errorf("the lost labels are %q, want %q; the status says %q", lost, want, item)
 		}
@@ -187,7 +189,7 @@ func TestLostLabelsAreShownUntilImportedAgain(t *testing.T) {
 	wantLost("team")
 	importAs("b", "r2")
 	wantLost()
-	must(login(p, "lim").Node(ctx, h.Node))
+	p.OK(ErrorOf(login(p, "lim").Node(ctx, h.Node)))
 }
 
 // twoTeams returns a node of team a, one of team b, and the client of a maintainer of team a.
@@ -206,15 +208,15 @@ func TestOtherNodesNamesAlterNothing(t *testing.T) {
 	mine, theirs, c := twoTeams(p)
 	about := api.AuditFilter{Subject: "node/" + mine.Node}
 	for _, name := range []string{"node", "admin", "label", "linux-1"} {
-		must(p.Admin.RenameNode(ctx, theirs.Node, api.RenameRequest{Hostname: name}))
-		view := must(c.MachineView(ctx, mine.Node))
-		if diff := cmp.Diff(must(p.Admin.Audit(ctx, about)), must(c.Audit(ctx, about))); diff != "" || view.Image != "linux-1" {
+		p.OK(ErrorOf(p.Admin.RenameNode(ctx, theirs.Node, api.RenameRequest{Hostname: name})))
+		view := Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node))
+		if diff := cmp.Diff(Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(ctx, about)), Must[api.Page[api.AuditEntry]](p)(c.Audit(ctx, about))); diff != "" || view.Image != "linux-1" {
 			t.Errorf("with a node named %s, the image is %q, and the audit log differs:\n%s", name, view.Image, diff)
 		}
 	}
-	own, other := must(p.Admin.Node(ctx, mine.Node)).Title(), api.NodeTitle(theirs.Node, "a.former-name", "")
-	must(p.Admin.NoteNode(ctx, mine.Node, api.Note{Note: fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)}))
-	if got, want := must(c.Node(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
+	own, other := Must[api.NodeDetail](p)(p.Admin.Node(ctx, mine.Node)).Title(), api.NodeTitle(theirs.Node, "a.former-name", "")
+	p.OK(ErrorOf(p.Admin.NoteNode(ctx, mine.Node, api.Note{Note: fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)})))
+	if got, want := Must[api.NodeDetail](p)(c.Node(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -223,17 +225,17 @@ func TestAuditLogAndEventsAgree(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		ctx := p.Context()
 		mine, theirs, c := twoTeams(p)
-		must(p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "rollouts stay as they are"}))
+		p.OK(ErrorOf(p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "rollouts stay as they are"})))
 		for _, nodes := range [][]string{{mine.Node, theirs.Node}, {theirs.Node, mine.Node}} {
-			shared := must(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: nodes}))
+			shared := Must[api.Rollout](p)(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: nodes}))
 			p.WantProblem(ErrorOf(c.PauseRollout(ctx, shared.ID, api.RolloutRequest{})), api.CodeNotFound)
-			must(p.Admin.UndoRollout(ctx, shared.ID, api.RolloutRequest{}))
+			p.OK(ErrorOf(p.Admin.UndoRollout(ctx, shared.ID, api.RolloutRequest{})))
 		}
-		own := must(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{mine.Node}}))
+		own := Must[api.Rollout](p)(c.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{mine.Node}}))
 		if all := MustList(p, c.Rollouts); len(all) != 1 {
 			p.Errorf("the rollouts are %+v", all)
 		}
-		must(p.Admin.NoteMachine(ctx, must(c.MachineView(ctx, mine.Node)).MachineID, api.Note{Note: "a note"}))
+		p.OK(ErrorOf(p.Admin.NoteMachine(ctx, Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node)).MachineID, api.Note{Note: "a note"})))
 
 		var streamed, listed []string
 		_ = c.Events(ctx, api.EventQuery{}, func(e api.FeedEvent) error {
@@ -243,14 +245,14 @@ func TestAuditLogAndEventsAgree(t *testing.T) {
 			streamed = append(streamed, e.Subject)
 			return nil
 		})
-		for _, e := range must(api.All(ctx, c.Audit, api.AuditFilter{})) {
+		for _, e := range Must[[]api.AuditEntry](p)(api.All(ctx, c.Audit, api.AuditFilter{})) {
 			listed = append(listed, e.Subject)
 		}
 		rollouts := slices.DeleteFunc(slices.Clone(listed), func(s string) bool { return !strings.HasPrefix(s, "rollout/") })
 		if !slices.Equal(streamed, listed) || !slices.Equal(rollouts, []string{"rollout/" + own.ID}) {
 			p.Errorf("the stream has %q, and the list %q", streamed, listed)
 		}
-		if found := must(c.Audit(ctx, api.AuditFilter{Actor: "lim"})).Items; len(found) != 1 {
+		if found := Must[api.Page[api.AuditEntry]](p)(c.Audit(ctx, api.AuditFilter{Actor: "lim"})).Items; len(found) != 1 {
 			p.Errorf("the caller's own entries are %+v", found)
 		}
 		for _, f := range []api.AuditFilter{{Archived: true}, {Search: "a note"}} {
@@ -266,14 +268,15 @@ func TestTakeoverBringsNoHistory(t *testing.T) {
 		setTeam(p, h.Node, "a")
 		c := newOperator(p, "lim", api.Viewer, "team=a")
 		r := p.TokenRequest(2, "spare", SampleSysinfo(2))
-		must(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: r.ServerUUID, Sysinfo: r.Sysinfo}))
+		p.OK(ErrorOf(p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: r.ServerUUID, Sysinfo: r.Sysinfo})))
 		p.OK(p.Admin.DeleteRegistration(ctx, r.ServerUUID, r.ServerUUID))
-		token := must(enrolltoken.Decode(must(p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: h.Node})).Token))
+		issued := Must[api.IssuedEnrollmentToken](p)(p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: h.Node}))
+		token := Must[enrolltoken.Token](p)(enrolltoken.Decode(issued.Token))
 		r.TokenID, r.Secret = token.ID, base64.RawURLEncoding.EncodeToString(token.Secret)
-		must(p.Anonymous.Enroll(ctx, r))
+		p.OK(ErrorOf(p.Anonymous.Enroll(ctx, r)))
 
 		var actions []string
-		for _, e := range must(c.RegistrationHistory(ctx, h.Node, api.HistoryFilter{All: true})).Items {
+		for _, e := range Must[api.Page[api.HistoryEntry]](p)(c.RegistrationHistory(ctx, h.Node, api.HistoryFilter{All: true})).Items {
 			actions = append(actions, e.Action)
 		}
 		if slices.Contains(actions, "register") || !slices.Contains(actions, "take_over") || !slices.Contains(actions, "label") {
@@ -291,7 +294,7 @@ func TestLimitOutlastsOtherChanges(t *testing.T) {
 			return db.LimitOf(ctx)
 		}
 		before := limit()
-		must(p.Admin.TransitionNode(p.Context(), mine.Node, lifecycle.NoProvision))
+		p.OK(ErrorOf(p.Admin.TransitionNode(p.Context(), mine.Node, lifecycle.NoProvision)))
 		if limit() != before {
 			p.Error("a cordon made the gate read all nodes again")
 		}
@@ -324,11 +327,4 @@ func TestOneTeamCannotTakeAllStreams(t *testing.T) {
 	}
 	p.WantProblem(open(greedy), api.CodeUnavailable)
 	p.OK(open(newOperator(p, "other", api.Viewer, "team=b")))
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
 }
