@@ -2,8 +2,10 @@
 package planetest
 
 import (
+	"errors"
 	"log/slog"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"muster.internal/api"
@@ -12,6 +14,7 @@ import (
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/statedir"
+	"muster.internal/internal/testbed"
 )
 
 // A Plane is a real control plane with a logged-in administrator.
@@ -74,7 +77,12 @@ func (p *Plane) Resume() {
 	if err != nil {
 		p.Fatal(err)
 	}
-	if err := c.Start(); err != nil {
+	// A child that another test has forked holds the previous listener until it calls exec.
+	testbed.Poll(func() bool {
+		err = c.Start()
+		return !errors.Is(err, syscall.EADDRINUSE)
+	})
+	if err != nil {
 		c.Close()
 		p.Fatal(err)
 	}
