@@ -293,6 +293,25 @@ func ReadEnvFile(t testing.TB, file string) map[string]string {
 	return vars
 }
 
+// WaitForMetrics scrapes the control plane until the result has all the lines. On a busy machine a
+// scrape may reach its time limit, and then lacks what it reads from the database.
+func (f *Fleet) WaitForMetrics(lines ...string) {
+	f.T.Helper()
+	c := f.Client()
+	testbed.WaitForSuccess(f.T, "the metrics", func() error {
+		scrape, err := c.Metrics(f.T.Context())
+		if err != nil {
+			return err
+		}
+		for _, line := range lines {
+			if !strings.Contains(string(scrape), "\n"+line+"\n") {
+				return fmt.Errorf("no line %s in\n%s", line, scrape)
+			}
+		}
+		return nil
+	})
+}
+
 // EnrollWithToken does what "muster-host enroll" does, and returns the node's ID.
 func EnrollWithToken(ctx context.Context, c *client.Client, m *sim.Machine, hostname, token string) (string, error) {
 	t, err := enrolltoken.Decode(token)

@@ -64,10 +64,7 @@ func TestEraseADiskHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "", erase+" --method nvme_format --yes --serial SIM00001-3 --wait", "is not erased")
 	f.Expect(cmdutil.ExitFailed, "", "disk erasure certificate web1", "signature", "no certificate for disk .*SIM00001-3", "covers 1 disk")
 	f.Expect(cmdutil.ExitFailed, "", "disk erasure verify "+f.WriteFile("half.json", strings.ReplaceAll(both, "worn", "new")), "certificate 1 of 2", "was altered")
-	c := f.Client()
-	if metrics, err := c.Metrics(t.Context()); err != nil || !strings.Contains(string(metrics), `muster_erasures{state="erased"} 3`) {
-		t.Errorf("the metrics do not count three erased disks: %v", err)
-	}
+	f.WaitForMetrics(`muster_erasures{state="erased"} 3`)
 
 	ca := f.Vars["MUSTER_CA"]
 	f.Vars, f.Dial = nil, nil

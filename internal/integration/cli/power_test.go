@@ -168,9 +168,5 @@ func TestPowerExpectedMachines(t *testing.T) {
 	f.Expect(cmdutil.ExitFailed, "", "machine power off new1 new2 --yes", "new1: power is off", "new2: failed: .*does not answer", "failed on 1 of 2")
 	f.Succeed("machine power status new2", `new2 +unknown`)
 
-	scrape, err := f.Client().Metrics(t.Context())
-	metrics := string(scrape)
-	if !strings.Contains(metrics, `muster_machine_power{state="on"} 0`) || !strings.Contains(metrics, `muster_power_operations{outcome="succeeded"} 1`) {
-		t.Errorf("metrics: %v\n%s", err, metrics)
-	}
+	f.WaitForMetrics(`muster_machine_power{state="on"} 0`, `muster_power_operations{outcome="succeeded"} 1`)
 }

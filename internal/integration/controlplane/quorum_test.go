@@ -335,10 +335,7 @@ func TestQuorumLimitsDisruption(t *testing.T) {
 	status, err := r.Admin.FleetStatus(ctx, api.StatusFilter{})
 	r.OK(err)
 	r.wantText(fmt.Sprint(status.Attention), "margin 0: 2 of 3 members are available")
-	metrics, err := r.Admin.Metrics(ctx)
-	r.OK(err)
-	r.wantText(string(metrics), `muster_quorums{status="no_margin"} 1`)
-	r.wantText(string(metrics), "muster_quorum_locked_disks 1")
+	WantMetrics(t, r.Control, `muster_quorums{status="no_margin"} 1`, "muster_quorum_locked_disks 1")
 }
 
 func TestQuorumChangesDespiteLiars(t *testing.T) {
