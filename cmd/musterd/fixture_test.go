@@ -133,8 +133,24 @@ func newDaemon(t *testing.T, site keyPair) *daemon {
 	return d
 }
 
+// waitUntilClosed waits until nothing listens at address. A child that another test has forked holds
+// a closed listener until it calls exec.
+func waitUntilClosed(t *testing.T, address string) {
+	t.Helper()
+	testbed.WaitFor(t, address+" to be free", func() bool {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			return true
+		}
+		conn.Close()
+		return false
+	})
+}
+
 func (d *daemon) start(t *testing.T) {
 	t.Helper()
+	waitUntilClosed(t, d.listen)
+	waitUntilClosed(t, d.siteListen)
 	ctx, cancel := context.WithCancel(context.Background())
 	exited := make(chan int, 1)
 	d.log = new(testbed.Buffer)
