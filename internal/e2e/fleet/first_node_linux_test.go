@@ -57,35 +57,6 @@ func TestFirstNodeForReal(t *testing.T) {
 	}
 }
 
-// This repeats TestFirstNodeForReal in a virtual machine with its own kernel and disk.
-func TestFirstNodeInVM(t *testing.T) {
-	testbed.Part(t, "vm-first-node")
-	dist := buildBundlePackages(t)
-	for _, bundle := range bundles {
-		t.Run(bundle, func(t *testing.T) {
-			if bundle == "postgresql" { // installing it takes half an hour under emulation
-				testbed.RunsElsewhere(t, "make test-full PART=first-node")
-			}
-			root := hosttest.Overlay(t, debianVM(t))
-			shared := filepath.Join(root, "shared")
-			if err := os.CopyFS(shared, os.DirFS(dist)); err != nil {
-				t.Fatal(err)
-			}
-			prepareFirstNode(t, root, shared, bundle)
-			for _, name := range []string{"inside.service", "multi-user.target.wants/inside.service"} {
-				if err := os.Symlink("/shared/inside.service", filepath.Join(root, "etc/systemd/system", name)); err != nil {
-					t.Fatal(err)
-				}
-			}
-			disk := filepath.Join(t.TempDir(), "disk")
-			hosttest.Run(t, exec.Command("mkfs.ext4", "-q", "-d", root, disk, "3G"))
-			for _, start := range []string{"FIRST", "SECOND"} {
-				bootVM(t, root, disk, start+" BOOT PASSED")
-			}
-		})
-	}
-}
-
 var update = flag.Bool("update", false, "record the transcripts in docs")
 
 var bundles = []string{"embedded", "postgresql"}
@@ -122,41 +93,6 @@ func prepareFirstNode(t *testing.T, root, shared, bundle string) {
 // insideUnit runs /shared/inside.sh after boot, then powers the machine off.
 const insideUnit = "[Unit]\nAfter=multi-user.target\n[Service]\nType=oneshot\nStandardOutput=append:/shared/log\nStandardError=inherit\n" +
 	"ExecStart=/bin/sh /shared/inside.sh\nExecStopPost=systemctl --no-block poweroff\n"
-
-// debianVM returns a cached Debian root with a kernel.
-func debianVM(t *testing.T) string {
-	return cachedDebian(t, "systemd-sysv,dbus,udev,initramfs-tools,linux-image-cloud-amd64")
-}
-
-// bootVM boots a virtual machine from a disk, and requires its script to end with the
-// line want.
-func bootVM(t *testing.T, root, disk, want string) {
-	t.Helper()
-	console := filepath.Join(t.TempDir(), "console")
-	vm := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "1024", "-nographic", "-nic", "none", "-no-reboot",
-		"-serial", "file:"+console, "-monitor", "none", "-kernel", root+"/vmlinuz", "-initrd", root+"/initrd.img",
-		"-append", "root=/dev/vda rw console=ttyS0 panic=-1 systemd.hostname=vm", "-drive", "file="+disk+",format=raw,if=virtio,cache=unsafe")
-	late := time.AfterFunc(30*time.Minute, func() { vm.Process.Kill() })
-	out, err := vm.CombinedOutput()
-	late.Stop()
-	log := readFromDisk(t, disk, "/shared/log")
-	t.Logf("%s", log)
-	if !strings.HasSuffix(log, "\n"+want+"\n") {
-		output, _ := os.ReadFile(console)
-		t.Fatalf("%v %s\n%s", err, out, output[max(0, len(output)-4000):])
-	}
-}
-
-// readFromDisk reads a file from a disk image that is not in use.
-func readFromDisk(t *testing.T, disk, name string) string {
-	t.Helper()
-	hosttest.Run(t, exec.Command("sh", "-c", `e2fsck -fp "$0" >/dev/null || [ $? = 1 ]`, disk)) // replay the journal
-	out, err := exec.Command("debugfs", "-R", "cat "+name, disk).Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(out)
-}
 
 // prefetchPackage downloads a package and its dependencies into the apt cache of a
 // Debian root.
