@@ -139,20 +139,15 @@ resources:
   after: ["disk:/srv/{{ disk.id }}"]
 `
 
-// TestLabEncryptedNetboot checks that a netbooted node, which keeps its share on its pool, opens
-// its disk after a power cut with the control plane down.
-func TestLabEncryptedNetboot(t *testing.T) {
-	testbed.Part(t, "vm-encrypted-netboot")
-	ctx, s := newLabWith(t, lab.BIOS, rootImage)
+// testEncryptedDisk checks that a netbooted node, which keeps its share on its pool, opens
+// its disk after a power cut with the control plane down. The node keeps the disk and its module.
+func (n *sharedNode) testEncryptedDisk() {
+	t, ctx, s, m, id := n.T, n.ctx, n.site, n.m, n.id
 	r := &rack{installer: &installer{s, t, ctx, t.TempDir()}}
 	r.enable("--allow-standalone")
 	r.muster("module", "add", r.writeFile("counter.yaml", countingModule), "--yes")
-	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind = api.Btrfs
-	provisionMachine(t, ctx, s, m, new(lab.Stages))
-	id := awaitLinked(t, ctx, s, m, time.Time{})
 
-	disk := filepath.Join(r.dir, "data.raw")
+	disk := m.Path("data.raw")
 	r.host("truncate", "--size=512M", disk)
 	if err := m.PlugDisk(ctx, disk, "DATA"); err != nil {
 		t.Fatal(err)
@@ -164,13 +159,17 @@ func TestLabEncryptedNetboot(t *testing.T) {
 
 	r.stopControlPlane()
 	m.Cut()
-	m.QEMUArgs = []string{"-drive", "if=none,id=data,format=raw,file=" + disk, "-device", "virtio-blk-pci,drive=data,serial=DATA"}
+	m.QEMUArgs = append(m.QEMUArgs, "-drive", "if=none,id=data,format=raw,file=data.raw", "-device", "virtio-blk-pci,drive=data,serial=DATA")
 	mark := m.Mark()
 	if err := m.PowerOn(); err != nil {
 		t.Fatal(err)
 	}
 	t.Log(must[lab.Line](t)(m.WaitFor(ctx, mark, regexp.MustCompile(`start 2 on /dev/mapper/muster-`))).Text)
 	r.expectNoPlaintext(disk)
+
+	stopped := time.Now()
+	r.startControlPlane()
+	awaitLinked(t, ctx, s, m, stopped)
 }
 
 func (r *rack) expectNoPlaintext(disk string) {

@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/lab"
 	"muster.internal/internal/testbed"
@@ -24,11 +23,12 @@ import (
 
 const (
 	firstAddress = "10.77.0.101"
+	sshPage      = "how-to/log-in-with-ssh.md"
 	// awkwardArg has every character that iPXE takes as syntax elsewhere.
 	awkwardArg = "ds=nocloud-net;s=http://10.77.0.1/a?b=1&&c=$2||d#e"
 )
 
-// A rescueLab is one machine with two NICs, two serial ports and a screen.
+// A rescueLab is one machine that is reached by SSH.
 type rescueLab struct {
 	*testing.T
 	ctx  context.Context
@@ -37,37 +37,21 @@ type rescueLab struct {
 	port string // forwarded to the machine's sshd
 }
 
-// TestSSHAndRescueInVM runs the how-to pages on SSH and rescue mode, and the bond of the page on
+// testSSHAndRescue runs the how-to pages on SSH and rescue mode, and the bond of the page on
 // images, with the real ssh client.
-func TestSSHAndRescueInVM(t *testing.T) {
-	testbed.Part(t, "vm-root")
-	ctx, s := newLabWith(t, lab.BIOS, rootImage)
-	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind, m.Compression, m.MemoryMB = api.Btrfs, "off", 1536
-	m.QEMUArgs = []string{"-device", "VGA", "-chardev", "socket,id=com2,path=com2,server=on,wait=off", "-serial", "chardev:com2",
-		"-netdev", "tap,id=n1,script=no,downscript=no,vnet_hdr=off,ifname=" + must[string](t)(s.Tap(ctx)),
-		"-device", "virtio-net-pci,netdev=n1,romfile=,mac=52:54:00:77:01:01", "-rtc", "base=2037-01-01"}
-	l := &rescueLab{T: t, ctx: ctx, site: s, m: m}
-	for n := range m.Disks {
-		l.ok(os.Truncate(m.Disk(n), 4<<30))
-	}
-	_, l.port, _ = net.SplitHostPort(must[string](t)(s.Forward(firstAddress + ":22")))
-	for _, name := range []string{"ada", "bob", "eve"} {
-		l.ok(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name+"@laptop", "-f", l.key(name)).Run())
-	}
-	ssh := l.blocks("how-to/log-in-with-ssh.md", "sh")
-	l.runBlock(ssh[0]) // adds ada's key
-	provisionMachine(t, ctx, s, m, new(lab.Stages))
-	id := awaitLinked(t, ctx, s, m, time.Time{})
-	// ssh[1] needs a route to the machine, which only TestLabREADME has.
-	l.awaitLogin("ada", true)
-	l.checkBootNIC()
-	l.checkBond(id)
-	l.checkRevocation(ssh[2])
-	l.checkRescue()
+func (n *sharedNode) testSSHAndRescue() {
+	ssh := n.blocks(sshPage, "sh")
+	// ssh[0] ran before the setup. ssh[1] needs a route to the machine, which only TestLabREADME has.
+	n.awaitLogin("ada", true)
+	n.checkBond(n.id)
+	n.checkRevocation(ssh[2])
+	began := time.Now()
+	n.checkRescue()
+	awaitLinked(n.T, n.ctx, n.site, n.m, began)
 }
 
 func (l *rescueLab) checkBootNIC() {
+	l.awaitLogin("ada", true)
 	l.expect("/lib/systemd/systemd-networkd-wait-online --timeout=300; networkctl --no-legend",
 		`enx525400770001 +ether +routable +configured`, `ens\d+ +ether +off +unmanaged`)
 	l.expect("ip link show enx525400770001", `altname enp0s\d+`)
@@ -95,8 +79,11 @@ func (l *rescueLab) checkBond(id string) {
 	file := filepath.Join(l.site.Dir, "bond.yaml")
 	l.ok(os.WriteFile(file, []byte(bond), 0o600))
 	l.muster("machine", "config", "set", id, file)
-	if r := awaitApplied(l.T, l.ctx, l.site, l.m, id, time.Time{}); r.Outcome != resource.OutcomeChanged {
-		l.Errorf("report: %+v", r)
+	report := awaitNodeReport(l.T, l.ctx, l.site, l.m, id, func(r resource.Report) bool { // the node may have had another declaration
+		return slices.ContainsFunc(r.Lines, func(line resource.Line) bool { return line.Ref == "file:/root/.ssh/authorized_keys" })
+	})
+	if report.Outcome != resource.OutcomeChanged {
+		l.Errorf("report: %+v", report)
 	}
 	l.awaitLogin("bob", true)
 	l.expect("/lib/systemd/systemd-networkd-wait-online --timeout=300; networkctl --no-legend",
@@ -127,6 +114,7 @@ func (l *rescueLab) checkRescue() {
 	l.ok(l.m.PowerDown(l.ctx))
 	written := l.diskTimes()
 	mark := l.m.Mark()
+	l.m.MemoryMB = 1536 // rescue mode keeps the root file system in memory
 	l.ok(l.m.PowerOn())
 	com2, port := l.attachSerial("com2")
 	ready := must[lab.Line](l.T)(l.m.WaitFor(l.ctx, mark, rescueHostKey))

@@ -15,7 +15,6 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/image"
 	"muster.internal/internal/lab"
-	"muster.internal/internal/testbed"
 )
 
 // rootImage returns an image with a root file system, built once. Its Debian base is
@@ -44,19 +43,11 @@ var (
 	loginPrompt   = regexp.MustCompile(`^Debian GNU/Linux \S+ (\S+) ttyS0`)
 )
 
-// TestNodeRootInVM sets up a machine that then boots Debian with systemd from its pool. The agent runs
-// as a unit, connects and applies a declaration, and the result survives a reboot.
-func TestNodeRootInVM(t *testing.T) {
-	testbed.Part(t, "vm-root")
-	t.Parallel()
-	ctx, s := newLabWith(t, lab.BIOS, rootImage)
-	m := addMachine(t, ctx, s, 1, lab.BIOS)
-	m.PoolKind = api.Btrfs
-	var st lab.Stages
-	provisionMachine(t, ctx, s, m, &st)
+// testRoot checks a node that boots Debian with systemd from its pool. The agent runs as a unit,
+// connects and applies a declaration, and the result survives a reboot.
+func (n *sharedNode) testRoot() {
+	t, ctx, s, m, id := n.T, n.ctx, n.site, n.m, n.id
 	must[lab.Line](t)(m.WaitFor(ctx, 0, initTakesOver))
-	id := awaitLinked(t, ctx, s, m, time.Time{})
-	st.Add("agent connected under systemd", m.Since())
 	if listed := must[string](t)(s.CLI(ctx, "machine", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
 		t.Errorf("machine ls:\n%s", listed)
 	}
@@ -68,7 +59,6 @@ func TestNodeRootInVM(t *testing.T) {
 	}
 	must[string](t)(s.CLI(ctx, "machine", "config", "set", id, file))
 	first := awaitApplied(t, ctx, s, m, id, time.Time{})
-	st.Add("declaration applied", m.Since())
 	if first.Outcome != resource.OutcomeChanged {
 		t.Errorf("first report: %+v", first)
 	}
@@ -76,7 +66,6 @@ func TestNodeRootInVM(t *testing.T) {
 	if err := m.PowerDown(ctx); err != nil {
 		t.Fatal(err)
 	}
-	st.Add("shut down by the power button", m.Since())
 	off := time.Now()
 	mark := m.Mark()
 	if err := m.PowerOn(); err != nil {
@@ -100,7 +89,7 @@ func TestNodeRootInVM(t *testing.T) {
 	}
 	m.Cut()
 	checkRoot(t, m)
-	t.Logf("\n%s", lab.StageTable([]string{"first", "again"}, []*lab.Stages{&st, again}))
+	t.Logf("\n%s", lab.StageTable([]string{"reboot"}, []*lab.Stages{again}))
 }
 
 // awaitLinked waits until the machine's agent has connected after the given time, and
@@ -125,11 +114,17 @@ func awaitLinked(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine,
 // awaitApplied waits for the report of an apply that started after the given time.
 func awaitApplied(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, id string, after time.Time) resource.Report {
 	t.Helper()
+	return awaitNodeReport(t, ctx, s, m, id, func(r resource.Report) bool { return r.Generation > 0 && r.Started.After(after) })
+}
+
+// awaitNodeReport waits until the node's latest report matches.
+func awaitNodeReport(t *testing.T, ctx context.Context, s *lab.Site, m *lab.Machine, id string, matches func(resource.Report) bool) resource.Report {
+	t.Helper()
 	var r api.NodeReport
 	err := s.Until(ctx, m.Name+" reports", func() (bool, error) {
 		var err error
 		r, err = s.Operator.NodeReport(ctx, id)
-		return err == nil && r.Report.Generation > 0 && r.Report.Started.After(after), err
+		return err == nil && matches(r.Report), err
 	})
 	if err != nil {
 		t.Fatalf("%v%s", err, m.Tail())
