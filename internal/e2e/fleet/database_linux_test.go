@@ -115,6 +115,7 @@ const databasePassword = "change-me"
 // A rowWriter inserts rows until stopped, through whichever machine accepts writes.
 type rowWriter struct {
 	url   string
+	conn  *pgx.Conn // nil after a failure
 	stop  chan struct{}
 	done  sync.WaitGroup
 	acked []int
@@ -131,8 +132,9 @@ func (f *realFleet) write() *rowWriter {
 	}
 	w := &rowWriter{url: "postgres://admin:" + databasePassword + "@" + strings.Join(addresses, ",") + "/postgres?sslmode=require&channel_binding=require&target_session_attrs=read-write&connect_timeout=2", stop: make(chan struct{})}
 	w.done.Go(func() {
-		last := time.Now()
-		for {
+		defer w.disconnect()
+		// Pacing: the writes are load.
+		for last := time.Now(); ; time.Sleep(pollInterval) {
 			select {
 			case <-w.stop:
 				return
@@ -148,18 +150,30 @@ func (f *realFleet) write() *rowWriter {
 	return w
 }
 
-// insert inserts one row over a new connection.
+// insert inserts one row. It keeps the connection until that fails, because a login costs far more CPU time than a row.
 func (w *rowWriter) insert() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	c, err := pgx.Connect(ctx, w.url)
-	if err != nil {
-		time.Sleep(100 * time.Millisecond)
-		return err
+	if w.conn == nil {
+		conn, err := pgx.Connect(ctx, w.url)
+		if err != nil {
+			time.Sleep(100 * time.Millisecond)
+			return err
+		}
+		w.conn = conn
 	}
-	defer c.Close(context.Background())
-	_, err = c.Exec(ctx, "insert into written values ($1)", w.tries)
+	_, err := w.conn.Exec(ctx, "insert into written values ($1)", w.tries)
+	if err != nil {
+		w.disconnect()
+	}
 	return err
+}
+
+func (w *rowWriter) disconnect() {
+	if w.conn != nil {
+		w.conn.Close(context.Background())
+		w.conn = nil
+	}
 }
 
 // finish stops writing and checks that every acknowledged row exists.
@@ -220,17 +234,50 @@ type databaseFleet struct {
 	guide *howTo
 }
 
-// Three PostgreSQL replicas run over etcd, through drains, a removal and an expunge. A client that writes
-// throughout loses no acknowledged row. Then the guide's procedures run.
+// Three PostgreSQL replicas install their packages, and run over etcd through drains. A client that writes
+// throughout loses no acknowledged row.
 func TestPlacedDatabase(t *testing.T) {
 	testbed.Part(t, "postgres")
-	root := modulesDebian(t) // while the network is still available
-	if !inNamespace(t) {
+	t.Parallel() // both tests of the part mostly wait for timers
+	f := newDatabaseFleet(t, modulesDebian(t))
+	if f == nil {
 		return
 	}
-	f := &databaseFleet{newRealFleet(t), readHowTo(t, "run-postgresql.md")}
+	f.runCases([]databaseCase{
+		{"client certificate", false, f.testClientCertificate},
+		{"absence within the limit", true, func() { f.testAbsence(10, false) }},
+		{"absence beyond the limit", true, func() { f.testAbsence(25, true) }},
+		{"drain of the primary", true, f.testPrimaryDrain},
+	})
+}
+
+// Neither a removal nor an expunge of the primary loses an acknowledged row. Then the guide's procedures run.
+func TestPlacedDatabaseRecovery(t *testing.T) {
+	testbed.Part(t, "postgres")
+	t.Parallel()
+	f := newDatabaseFleet(t, databaseDebian(t)) // installing the packages on six machines would take too long
+	if f == nil {
+		return
+	}
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster"), "CGO_ENABLED=0")
-	f.debian = root
+	f.runCases([]databaseCase{
+		{"removal", true, f.testRemoval},
+		{"expunge", true, f.testExpunge},
+		{"secrets", false, f.testSecrets},
+		{"two replicas lost", false, f.testTwoLost},
+		{"data of another version", false, f.testDataVersion},
+	})
+	f.guide.requireAllUsed()
+}
+
+// newDatabaseFleet returns a fleet with three replicas and a spare machine, which all start from root.
+// It returns nil if the test has run in a child process.
+func newDatabaseFleet(t *testing.T, root string) *databaseFleet {
+	if !inNamespace(t) {
+		return nil
+	}
+	f := &databaseFleet{newRealFleet(t), readHowTo(t, "run-postgresql.md")}
+	f.debian, f.checkPause = root, costlyCheckPause
 	testbed.ExtendPatience(installPatience)
 	f.addShippedModule("etcd")
 	f.mustSucceed(f.Admin.SetSecret(t.Context(), "postgres_admin_password", api.SecretValue{Value: databasePassword + "\n0.0.0.0/0"}))
@@ -242,22 +289,20 @@ func TestPlacedDatabase(t *testing.T) {
 		t.Fatal("no table was made")
 	}
 	f.addNodeForModules()
-	for _, c := range []struct {
-		name    string
-		writing bool
-		run     func()
-	}{
-		{"client certificate", false, f.testClientCertificate},
-		{"absence within the limit", true, func() { f.testAbsence(10, false) }},
-		{"absence beyond the limit", true, func() { f.testAbsence(25, true) }},
-		{"drain of the primary", true, f.testPrimaryDrain},
-		{"removal", true, f.testRemoval},
-		{"expunge", true, f.testExpunge},
-		{"secrets", false, f.testSecrets},
-		{"two replicas lost", false, f.testTwoLost},
-		{"data of another version", false, f.testDataVersion},
-	} {
-		if !t.Run(c.name, func(t *testing.T) {
+	return f
+}
+
+// A databaseCase is a change or a fault.
+type databaseCase struct {
+	name    string
+	writing bool // a client writes meanwhile
+	run     func()
+}
+
+// runCases runs each case, and ends the test at the first that fails.
+func (f *databaseFleet) runCases(cases []databaseCase) {
+	for _, c := range cases {
+		passed := f.whole.Run(c.name, func(t *testing.T) {
 			f.forSubtest(t)
 			if !c.writing {
 				c.run()
@@ -269,11 +314,11 @@ func TestPlacedDatabase(t *testing.T) {
 			c.run()
 			f.awaitRoles()
 			w.finish(t)
-		}) {
-			return
+		})
+		if !passed {
+			f.whole.FailNow()
 		}
 	}
-	f.guide.requireAllUsed()
 }
 
 // awaitRoles waits until both modules are complete and both standbys stream.

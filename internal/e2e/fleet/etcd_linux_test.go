@@ -26,27 +26,12 @@ import (
 // write is lost.
 func TestPlacedEtcd(t *testing.T) {
 	testbed.Part(t, "etcd")
-	root := databaseDebian(t) // while the network is still available
-	if !inNamespace(t) {
+	t.Parallel() // both tests of the part mostly wait for timers
+	f := newEtcdFleet(t)
+	if f == nil {
 		return
 	}
-	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3, guide: readHowTo(t, "run-etcd.md")}
-	f.debian = root
-	for range 4 {
-		f.addNodeForModules()
-	}
-	f.version = f.addEtcd()
-	f.awaitCluster()
-	for _, c := range []struct {
-		name    string
-		minimum int
-		run     func()
-	}{
-		{"firewall", 2, f.testFirewall},
-		{"certificates", 2, f.testCertificates},
-		{"quota", 2, f.testQuota},
-		{"drain and power cut", 1, f.testDrainAndPowerCut},
-		{"module removal", 0, f.testModuleRemoval},
+	f.runCases([]etcdCase{
 		{"scale down and up", 1, f.testScale},
 		{"version", 2, f.testVersion},
 		{"node removal", 2, f.testNodeRemoval},
@@ -54,23 +39,25 @@ func TestPlacedEtcd(t *testing.T) {
 		{"drain", 2, f.testDrain},
 		{"reboot", 2, func() { f.startReboot()() }},
 		{"expunge", 2, f.testExpunge},
-	} {
-		passed := t.Run(c.name, func(t *testing.T) {
-			f.forSubtest(t)
-			defer f.requireMinimum("2381/livez", c.minimum)()
-			stop := f.startWriter()
-			defer stop()
-			f.awaitWrite()
-			c.run()
-			f.awaitCluster()
-			f.awaitWrite()
-			stop()
-			f.checkWrites()
-		})
-		if !passed {
-			return
-		}
+	})
+}
+
+// The module recovers from faults and mistakes, by itself or with the guide's procedures. No acknowledged
+// write is lost.
+func TestPlacedEtcdRecovery(t *testing.T) {
+	testbed.Part(t, "etcd")
+	t.Parallel()
+	f := newEtcdFleet(t)
+	if f == nil {
+		return
 	}
+	f.runCases([]etcdCase{
+		{"firewall", 2, f.testFirewall},
+		{"certificates", 2, f.testCertificates},
+		{"quota", 2, f.testQuota},
+		{"drain and power cut", 1, f.testDrainAndPowerCut},
+		{"module removal", 0, f.testModuleRemoval},
+	})
 	t.Run("lost quorum", func(t *testing.T) {
 		f.forSubtest(t)
 		f.testLostQuorum()
@@ -87,6 +74,50 @@ type etcdFleet struct {
 	attempts int
 	acked    []string     // owned by the writer while it runs
 	writes   atomic.Int64 // length of acked
+}
+
+// newEtcdFleet returns a fleet with a working cluster. It returns nil if the test has run in a child process.
+func newEtcdFleet(t *testing.T) *etcdFleet {
+	root := databaseDebian(t) // while the network is still available
+	if !inNamespace(t) {
+		return nil
+	}
+	f := &etcdFleet{realFleet: newRealFleet(t), replicas: 3, guide: readHowTo(t, "run-etcd.md")}
+	f.debian, f.checkPause = root, costlyCheckPause
+	for range 4 {
+		f.addNodeForModules()
+	}
+	f.version = f.addEtcd()
+	f.awaitCluster()
+	return f
+}
+
+// An etcdCase is a change or a fault, and the number of members that must respond throughout.
+type etcdCase struct {
+	name    string
+	minimum int
+	run     func()
+}
+
+// runCases runs each case while a client writes, and ends the test at the first that fails.
+func (f *etcdFleet) runCases(cases []etcdCase) {
+	for _, c := range cases {
+		passed := f.whole.Run(c.name, func(t *testing.T) {
+			f.forSubtest(t)
+			defer f.requireMinimum("2381/livez", c.minimum)()
+			stop := f.startWriter()
+			defer stop()
+			f.awaitWrite()
+			c.run()
+			f.awaitCluster()
+			f.awaitWrite()
+			stop()
+			f.checkWrites()
+		})
+		if !passed {
+			f.whole.FailNow()
+		}
+	}
 }
 
 // addEtcd adds a version of the module that admits the test's address, with a short history and a small quota.

@@ -31,6 +31,12 @@ import (
 // installPatience is how long a step may take in which each machine installs packages.
 const installPatience = 10 * time.Minute
 
+// costlyCheckPause is the checkPause of a fleet whose conditions start programs, and take seconds to come true.
+const costlyCheckPause = 500 * time.Millisecond
+
+// longWait is the duration from which a wait is logged, to show where the time of a test goes.
+const longWait = 15 * time.Second
+
 // A realFleet is a real control plane and a network of Debian containers that run
 // systemd and muster-host. Tests operate it only through the API.
 type realFleet struct {
@@ -39,8 +45,9 @@ type realFleet struct {
 	whole      *testing.T         // the test that owns the machines
 	shared     string             // mounted at /shared on every machine
 	debian     string
-	diskSize   int64 // of each machine's disks
-	syncs      bool  // allow sync calls, which runc requires
+	diskSize   int64         // of each machine's disks
+	syncs      bool          // allow sync calls, which runc requires
+	checkPause time.Duration // between two checks of waitUntil
 	machines   []*realMachine
 	left       *realMachine             // the machine most recently removed or expunged
 	invariants map[string]func() string // invariants; each returns a description of its violation, or ""
@@ -130,7 +137,7 @@ func newRealNetwork(t *testing.T) *realFleet {
 	for _, c := range []string{"link set lo up", "link add muster0 type bridge", "addr add " + segment + "1/24 dev muster0", "link set muster0 up"} {
 		hosttest.Run(t, exec.Command("ip", strings.Fields(c)...))
 	}
-	f := &realFleet{whole: t, shared: t.TempDir(), diskSize: defaultDiskSize, invariants: map[string]func() string{}}
+	f := &realFleet{whole: t, shared: t.TempDir(), diskSize: defaultDiskSize, checkPause: pollInterval, invariants: map[string]func() string{}}
 	hosttest.Run(t, exec.Command("go", "build", "-o", f.shared+"/", "../../../cmd/muster-host", "./testdata/replica"), "CGO_ENABLED=0")
 	f.Plane = &planetest.Plane{T: t}
 	return f
@@ -360,7 +367,7 @@ func (f *realFleet) addModule(text string) int64 {
 func (f *realFleet) waitUntil(what string, cond func() bool) {
 	f.Helper()
 	began, slow := time.Now(), false
-	met := testbed.PollEvery(50*time.Millisecond, func() bool {
+	met := testbed.PollEvery(f.checkPause, func() bool {
 		for _, m := range f.machines {
 			m.finishReboot()
 		}
@@ -380,6 +387,9 @@ func (f *realFleet) waitUntil(what string, cond func() bool) {
 	if !met {
 		f.logDiagnostics()
 		f.Fatalf("timed out waiting until %s", what)
+	}
+	if waited := time.Since(began); waited >= longWait {
+		f.Logf("waited %v until %s", waited.Round(time.Second), what)
 	}
 }
 
