@@ -42,7 +42,6 @@ type selfHostedSite struct {
 // expunge, while a client uses the API.
 func TestControlPlaneOnFleet(t *testing.T) {
 	testbed.Part(t, "control-plane")
-	testbed.Alone(t, "it limits the pauses of the API, on seven machines")
 	root := databaseDebian(t) // installing the packages on seven machines would take too long
 	hosttest.Run(t, exec.Command("go", "tool", "-modfile=../../../packaging/nfpm.mod", "nfpm", "--version"))
 	if !inNamespace(t) {
@@ -50,6 +49,7 @@ func TestControlPlaneOnFleet(t *testing.T) {
 	}
 	s := &selfHostedSite{productionSite: &productionSite{realFleet: newRealNetwork(t), guide: readHowTo(t, "run-muster-on-the-fleet.md")}, nodes: map[string]siteHost{}, lost: "cp2", third: "cp3"}
 	s.debian, s.planes = root, []*planetest.Plane{s.Plane}
+	s.checkPause = costlyCheckPause
 	testbed.ExtendPatience(installPatience)
 	began := time.Now()
 	step := func(name string, run func()) {
