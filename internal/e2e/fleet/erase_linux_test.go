@@ -142,6 +142,7 @@ func (s processSite) plugDisk(block, serial string, size int64) (device string) 
 // control plane has stopped. The agent sees only two loop devices.
 func TestErasureForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	if !inNamespace(t) {
 		return
 	}

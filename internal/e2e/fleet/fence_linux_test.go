@@ -107,6 +107,7 @@ func (m *realMachine) waitForOff() {
 // the copies that respond. It takes about two minutes.
 func TestFencingForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

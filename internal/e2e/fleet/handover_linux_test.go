@@ -44,6 +44,7 @@ resources:
 // an expunged node is forgotten by the second survivor after the first has failed.
 func TestHandOverForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

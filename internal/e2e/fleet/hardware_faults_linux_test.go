@@ -49,6 +49,7 @@ func (s processSite) write(name, text string) {
 // after a repair. The agent's own scrubs begin too late for this test; package storage tests them.
 func TestHardwareFaultsForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	if !inNamespace(t) {
 		return
 	}

@@ -477,6 +477,7 @@ func (f *operationFleet) partition() {
 // An outage begins while a node removes a module, so its agent blames the removal.
 func TestRevertedRemovalForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	if debianRoot(t); !inNamespace(t) {
 		return
 	}

@@ -113,6 +113,7 @@ func (m *realMachine) requireNeverUnlocked() {
 // This test runs agents in containers, which have no encrypted disks. It takes about a minute.
 func TestQuorumForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return

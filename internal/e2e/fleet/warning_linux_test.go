@@ -23,6 +23,7 @@ resources:
 // A warning reaches the status without its secret, outlasts a restart of the agent, and ends.
 func TestWarningsForReal(t *testing.T) {
 	testbed.Part(t, "safety")
+	t.Parallel()
 	debianRoot(t) // while the network is still available
 	if !inNamespace(t) {
 		return
