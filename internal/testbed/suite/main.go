@@ -139,7 +139,7 @@ func (s *suite) list() error {
 		}
 	}
 	fmt.Fprintf(table, "\n%d of %d parts have passed on these files.\n", passed, total)
-	fmt.Fprintf(table, "The durations add up to %v, or about %v with two parts at once.\n",
+	fmt.Fprintf(table, "The durations add up to %v, or about %v with three parts at once.\n",
 		(alone + paired).Round(time.Second), (alone + paired/lanes).Round(time.Second))
 	if untimed > 0 {
 		fmt.Fprintf(table, "That leaves out %d parts that have no duration yet.\n", untimed)
@@ -205,5 +205,5 @@ func (s *suite) runShort(ctx context.Context, names []string) error {
 		}
 	}
 	tests := slices.DeleteFunc(slices.Clone(s.tests), func(t test) bool { return !slices.Contains(names, t.name) })
-	return systemTests("short", tests, "", lanes).run(ctx, s.records.log("short"), true)
+	return systemTests("short", tests, "", cores).run(ctx, s.records.log("short"), true)
 }

@@ -17,8 +17,13 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// lanes is the number of parts that run at once. Most parts keep one CPU busy, and the suite must work on two.
-const lanes = 2
+const (
+	// cores is the number of CPUs on which the suite must work. A virtual machine keeps one busy.
+	cores = 2
+	// lanes is the number of parts that run at once. Most parts with containers wait for timers, and use
+	// less than half a CPU. The additional lane is for them, and takes no part vm-*.
+	lanes = cores + 1
+)
 
 // runParts runs every given part, even after a failure, and records the results.
 func (s *suite) runParts(ctx context.Context, parts []part) error {
@@ -35,7 +40,7 @@ func (s *suite) runParts(ctx context.Context, parts []part) error {
 		}
 		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // an unknown part may be long
 	}
-	// With the longest parts first, both lanes end at about the same time.
+	// With the longest parts first, all lanes end at about the same time.
 	slices.SortStableFunc(paired, func(a, b part) int { return cmp.Compare(durations[b.name], durations[a.name]) })
 
 	failed := s.runQueue(ctx, alone, 1)
@@ -54,29 +59,37 @@ func (s *suite) runParts(ctx context.Context, parts []part) error {
 // beside others write only to their logs, so that their output does not mix.
 func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed []string) {
 	var running sync.WaitGroup
-	var mu sync.Mutex // guards failed
-	slots := make(chan struct{}, atOnce)
-	for _, p := range parts {
-		slots <- struct{}{}
-		if ctx.Err() != nil {
-			break
+	var mu sync.Mutex // guards parts and failed
+	// take removes the first part that a lane may run from the queue.
+	take := func(lane int) (p part, found bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		i := slices.IndexFunc(parts, func(p part) bool { return lane < cores || !strings.HasPrefix(p.name, "vm-") })
+		if i < 0 || ctx.Err() != nil {
+			return part{}, false
 		}
+		p = parts[i]
+		parts = slices.Delete(parts, i, i+1)
 		fmt.Printf("=== part %s started; its log is %s\n", p.name, s.records.log(p.name))
+		return p, true
+	}
+	for lane := range atOnce {
 		running.Go(func() {
-			defer func() { <-slots }()
-			began := time.Now()
-			err := s.runPart(ctx, p, atOnce == 1)
-			took := time.Since(began).Round(time.Second)
-			switch {
-			case err == nil:
-				fmt.Printf("=== part %s passed in %v\n", p.name, took)
-			case errors.Is(err, errInterrupted):
-				fmt.Printf("=== part %s was interrupted\n", p.name)
-			default:
-				fmt.Printf("%v\n=== part %s failed in %v; its log is %s\n", err, p.name, took, s.records.log(p.name))
-				mu.Lock()
-				defer mu.Unlock()
-				failed = append(failed, p.name)
+			for p, found := take(lane); found; p, found = take(lane) {
+				began := time.Now()
+				err := s.runPart(ctx, p, atOnce == 1)
+				took := time.Since(began).Round(time.Second)
+				switch {
+				case err == nil:
+					fmt.Printf("=== part %s passed in %v\n", p.name, took)
+				case errors.Is(err, errInterrupted):
+					fmt.Printf("=== part %s was interrupted\n", p.name)
+				default:
+					fmt.Printf("%v\n=== part %s failed in %v; its log is %s\n", err, p.name, took, s.records.log(p.name))
+					mu.Lock()
+					failed = append(failed, p.name)
+					mu.Unlock()
+				}
 			}
 		})
 	}

@@ -232,22 +232,33 @@ func TestEditDuringARunVoidsIt(t *testing.T) {
 	r.expect(true, "suite run go b; suite list", `\nb +outdated`)
 }
 
-func TestRunsTwoPartsAtOnce(t *testing.T) {
+func TestRunsThreePartsAtOnce(t *testing.T) {
 	r := newRepo(t)
 	r.write("c/c_test.go", testSource(`testbed.Part(t, "c")`))
 	r.write("d/d_test.go", testSource(`testbed.Part(t, "d"); testbed.Alone(t, "it measures")`))
+	r.write("e/e_test.go", testSource(`testbed.Part(t, "e")`))
 	r.write(".git/suite/a.json", `[{"Passed": true, "Duration": 1}]`)
 	r.write(".git/suite/b.json", `[{"Passed": true, "Duration": 2}]`)
 	r.write(".git/suite/c.json", `[{"Passed": true, "Duration": 3}]`)
-	// Each end of a FIFO waits for the other, so b and c pass only if they run together.
-	r.onRun("b", "timeout 300 cat ~/fifo || exit")
-	r.onRun("c", "timeout 300 tee ~/fifo </dev/null || exit")
-	out := r.expect(true, "mkfifo ~/fifo; suite run a b c d",
-		`(?s)^=== part d started.*part d passed.*part c started.*part b started.*part [bc] passed.*part a started`)
+	r.write(".git/suite/e.json", `[{"Passed": true, "Duration": 4}]`)
+	// Each end of a FIFO waits for the other, so b, c and e pass only if they run together.
+	r.onRun("b", "timeout 300 cat ~/first ~/second ~/third || exit")
+	r.onRun("c", "timeout 300 sh -c ': >~/first; : >~/third' || exit")
+	r.onRun("e", "timeout 300 sh -c ': >~/second' || exit")
+	out := r.expect(true, "mkfifo ~/first ~/second ~/third; suite run a b c d e",
+		`(?s)^=== part d started.*part d passed.*part e started.*part c started.*part b started.*part [bce] passed.*part a started`)
 	if strings.Count(out, "--- PASS") != 1 {
 		t.Errorf("want the output of d only:\n%s", out)
 	}
 	r.expect(true, "cat .git/suite/b.log", `^b: go test .*\n`+passes[:10])
+}
+
+func TestThirdVirtualMachineWaits(t *testing.T) {
+	r := newRepo(t)
+	for _, name := range []string{"vm-1", "vm-2", "vm-3"} {
+		r.write(name+"/vm_test.go", testSource(`testbed.Part(t, "`+name+`")`))
+	}
+	r.expect(true, "suite run 'vm-*'", `(?s)part vm-[12] passed.*part vm-3 started`)
 }
 
 func TestInterruptionEndsBothParts(t *testing.T) {
