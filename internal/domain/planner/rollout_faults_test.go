@@ -65,6 +65,26 @@ func TestBadNodeDoesNotFailHealthyRollout(t *testing.T) {
 	}
 }
 
+// With a short deadline, the canary is not interrupted three times before the rollout would stall.
+func TestCanaryThatKeepsRestartingFailsAtItsDeadline(t *testing.T) {
+	const fields = eachNode + `,"rollout":{"deadline":"15s"}`
+	f := appFleet(t, 2, "a", fields)
+	f.want(appModule(2, "b", fields))
+	f.plan()
+	f.expectVersions("21")
+	began := f.now
+	for f.appRollout().State == api.RolloutProgressing {
+		f.now = f.now.Add(time.Second)
+		f.deploy()
+		f.node("n1").Seen.Placements[0].Since = began.Add(f.now.Sub(began).Truncate(8 * time.Second))
+		f.plan()
+	}
+	f.expectRollout(api.RolloutRolledBack)
+	if reason := f.appRollout().Reason; !strings.Contains(reason, "2 times, and was not verified within 15s") {
+		t.Errorf("the reason is %q", reason)
+	}
+}
+
 func TestBadNodeIsNotTheCanary(t *testing.T) {
 	f := appFleet(t, 2, "a", eachNode)
 	f.breakApp("n1")

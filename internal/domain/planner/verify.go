@@ -199,6 +199,8 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 		return fmt.Sprintf("it restarted or failed its check %d times", v.Interruptions)
 	case seen != nil && seen.Failing && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):
 		return fmt.Sprintf("its health check was still failing at times after %v", deadline)
+	case seen != nil && v.Interruptions > 0 && p.hasMissed(v.StartedAt, deadline+p.minHealthy(m)):
+		return fmt.Sprintf("it restarted or failed its check %s, and was not verified within %v", api.Times(v.Interruptions), deadline)
 	case seen == nil && !p.hasPassed(p.in.Behind.QueueEnd()): // the node is connected, so its report may be waiting for a turn
 	case !n.up[at] && (seen != nil || v.HealthyAt.IsZero()) && p.hasMissed(v.StartedAt, deadline):
 		return fmt.Sprintf("it was not up within %v: %s", deadline, n.unavailableReason(pl, at))
