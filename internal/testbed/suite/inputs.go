@@ -18,6 +18,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/internal/testbed"
 )
@@ -26,9 +27,10 @@ const modulePrefix = "muster.internal/"
 
 // A tree is a snapshot of the files that git does not ignore, committed or not. Names are relative to the repository.
 type tree struct {
-	names   []string          // sorted
-	digests map[string]string // of each file's content and each directory's listing
-	sources map[string][]byte // of the Go files
+	names   []string             // sorted
+	digests map[string]string    // of each file's content and each directory's listing
+	sources map[string][]byte    // of the Go files
+	written map[string]time.Time // when each file was last modified
 
 	// The imports ignore build constraints, because tests also build programs for other systems.
 	imports     map[string][]string // the directories that each directory's package imports
@@ -42,7 +44,7 @@ func readTree() (*tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &tree{digests: map[string]string{}, sources: map[string][]byte{},
+	t := &tree{digests: map[string]string{}, sources: map[string][]byte{}, written: map[string]time.Time{},
 		imports: map[string][]string{}, testImports: map[string][]string{}, embedsData: map[string]bool{}}
 	names := strings.FieldsFunc(listed, func(r rune) bool { return r == 0 })
 	slices.Sort(names)
@@ -65,23 +67,25 @@ func git(args ...string) (string, error) {
 }
 
 func (t *tree) addFile(name string) error {
-	info, err := os.Stat(name)
+	info, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // it was deleted, but git still tracks it
 	}
 	if err != nil {
 		return err
 	}
-	if !info.Mode().IsRegular() {
+	if info.IsDir() {
 		return nil // git lists a nested repository as one entry
 	}
+	target, _ := os.Readlink(name) // it is empty unless the file is a symbolic link
 	content, err := os.ReadFile(name)
-	if err != nil {
+	if err != nil && target == "" { // a link may lead to a directory, or nowhere
 		return err
 	}
 	executable := info.Mode()&0o100 != 0
 	t.names = append(t.names, name)
-	t.digests[name] = fmt.Sprintf("%x %t", sha256.Sum256(content), executable)
+	t.digests[name] = fmt.Sprintf("%x %t %q", sha256.Sum256(content), executable, target)
+	t.written[name] = info.ModTime()
 	for entry := name; entry != "."; entry = path.Dir(entry) {
 		parent := path.Dir(entry)
 		parentIsListed := t.digests[parent] != ""
@@ -193,6 +197,12 @@ func (t *tree) key(inputs, opened []string) string {
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
+// rewrittenSince reports whether one of the files was written after the earlier snapshot. The key does
+// not show an edit that was taken back, as by git stash and git stash pop.
+func (t *tree) rewrittenSince(earlier *tree, names []string) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return !t.written[name].Equal(earlier.written[name]) })
+}
+
 // readOpened returns the repository's files and directories that tests have opened or looked for.
 // The logs are laid out as testbed.OpenedVariable describes.
 func readOpened(logs string) ([]string, error) {
@@ -200,6 +210,7 @@ func readOpened(logs string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	logs = filepath.Clean(logs) // it is cut from paths that are clean
 	opened := map[string]bool{}
 	err = filepath.WalkDir(logs, func(log string, entry fs.DirEntry, err error) error {
 		if err != nil {

@@ -23,6 +23,7 @@ type job struct {
 	args, env  []string
 	listsTests bool     // it prints like go test -v, and its output is judged
 	required   []string // the tests that must pass
+	subtests   string   // the pattern that selects their subtests, or ""
 }
 
 // systemTests returns a job for the tests, with the given value of MUSTER_SUITE. subtests is empty, or
@@ -42,7 +43,7 @@ func systemTests(level string, tests []test, subtests string, packagesAtOnce int
 	if strings.HasPrefix(level, "soak-") {
 		args = append([]string{"env", "-u", "RAPID_SEED"}, args...) // a soak draws new cases
 	}
-	return job{args: args, env: env, listsTests: true, required: names}
+	return job{args: args, env: env, listsTests: true, required: names, subtests: subtests}
 }
 
 var errInterrupted = errors.New("interrupted")
@@ -80,7 +81,7 @@ func (j job) run(ctx context.Context, logFile string, live bool) error {
 		return errInterrupted
 	}
 	if j.listsTests {
-		if problems := judge(output.String(), j.required); problems != "" {
+		if problems := j.judge(output.String()); problems != "" {
 			exit = errors.Join(errors.New(problems), exit)
 		}
 	}
@@ -96,11 +97,13 @@ func lastLines(text string, count int) string {
 }
 
 // judge reads the output of go test -v, and returns its problems, or "". It repeats the output of each test that
-// failed or was skipped. It also objects if no test passed, or if a required one did not.
-func judge(output string, required []string) string {
+// failed or was skipped. It also objects if no test passed, if a required one did not, if a test binary ended early, or
+// if the pattern for subtests selected none.
+func (j job) judge(output string) string {
 	var problems []string
 	printed, passed := map[string][]string{}, map[string]bool{}
 	current := ""
+	deepestPass := 0 // the most slashes in the name of a test that passed
 	for line := range strings.Lines(output) {
 		words := strings.Fields(line)
 		if len(words) < 3 {
@@ -113,6 +116,7 @@ func judge(output string, required []string) string {
 		case "=== NAME", "=== CONT", "=== PAUSE":
 			current = name
 		case "--- PASS:":
+			deepestPass = max(deepestPass, strings.Count(name, "/"))
 			// An indented line is about a subtest, or comes from a process that the test started.
 			if strings.HasPrefix(line, "---") {
 				passed[name] = true
@@ -127,7 +131,7 @@ func judge(output string, required []string) string {
 			printed[current] = append(printed[current], line)
 		}
 	}
-	for _, name := range required {
+	for _, name := range j.required {
 		if !passed[name] {
 			problems = append(problems, name+" did not pass")
 		}
@@ -135,5 +139,31 @@ func judge(output string, required []string) string {
 	if len(passed) == 0 {
 		problems = append(problems, "no test passed")
 	}
+	if j.subtests != "" && deepestPass < strings.Count(j.subtests, "/") {
+		problems = append(problems, "no subtest that matches "+j.subtests+" passed")
+	}
+	for _, name := range unfinishedPackages(output) {
+		problems = append(problems, name+" exited before its tests had ended")
+	}
 	return strings.Join(problems, "\n")
+}
+
+// unfinishedPackages returns the packages whose test binary exited with status 0 but did not print
+// its last line, PASS. The go command reports them as ok.
+func unfinishedPackages(output string) []string {
+	var unfinished []string
+	finished := false
+	for line := range strings.Lines(output) {
+		if line == "PASS\n" {
+			finished = true
+		}
+		if summary, found := strings.CutPrefix(line, "ok  \t"); found {
+			if !finished {
+				name, _, _ := strings.Cut(summary, "\t")
+				unfinished = append(unfinished, name)
+			}
+			finished = false
+		}
+	}
+	return unfinished
 }

@@ -108,7 +108,7 @@ func (s *suite) list() error {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "PART\tRESULT\tDURATION\tRUNS")
 	var total, passed, untimed int
-	var alone, paired time.Duration
+	var alone, together time.Duration
 	for _, p := range s.parts {
 		history := s.records.history(p)
 		status, took := history.status(s.tree, p), history.duration()
@@ -116,7 +116,7 @@ func (s *suite) list() error {
 		if took > 0 {
 			shown = took.Round(time.Second).String()
 		}
-		runs := "beside another"
+		runs := "beside others"
 		switch {
 		case p.searches():
 			runs = "in make soak"
@@ -124,7 +124,7 @@ func (s *suite) list() error {
 			runs = "alone"
 			alone += took
 		default:
-			paired += took
+			together += took
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", p.name, status, shown, runs)
 		if p.searches() {
@@ -140,7 +140,7 @@ func (s *suite) list() error {
 	}
 	fmt.Fprintf(table, "\n%d of %d parts have passed on these files.\n", passed, total)
 	fmt.Fprintf(table, "The durations add up to %v, or about %v with three parts at once.\n",
-		(alone + paired).Round(time.Second), (alone + paired/lanes).Round(time.Second))
+		(alone + together).Round(time.Second), (alone + together/lanes).Round(time.Second))
 	if untimed > 0 {
 		fmt.Fprintf(table, "That leaves out %d parts that have no duration yet.\n", untimed)
 	}

@@ -33,6 +33,8 @@ type part struct {
 // searches reports whether the part draws new cases. A pass then certifies nothing, so the full suite leaves it out.
 func (p part) searches() bool { return p.name == "fuzz" || strings.HasPrefix(p.name, "soak-") }
 
+func (p part) bootsVMs() bool { return strings.HasPrefix(p.name, "vm-") }
+
 // listParts returns the parts that cover all packages, and then those that the tests name.
 func listParts(t *tree, tests []test) []part {
 	// The seed is fixed, so that a rare case cannot fail an unrelated change.

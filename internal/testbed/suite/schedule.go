@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -21,30 +22,36 @@ const (
 	// cores is the number of CPUs on which the suite must work. A virtual machine keeps one busy.
 	cores = 2
 	// lanes is the number of parts that run at once. Most parts with containers wait for timers, and use
-	// less than half a CPU. The additional lane is for them, and takes no part vm-*.
+	// less than half a CPU. The additional lane is for them, so it runs none of the parts vm-*.
 	lanes = cores + 1
 )
 
+// testFilter matches the flags with which go test leaves out tests without reporting a skip.
+var testFilter = regexp.MustCompile(`-(test\.)?(run|skip)=\S+`)
+
 // runParts runs every given part, even after a failure, and records the results.
 func (s *suite) runParts(ctx context.Context, parts []part) error {
+	if filter := testFilter.FindString(os.Getenv("GOFLAGS")); filter != "" {
+		return fmt.Errorf("a part must run all its tests; remove %s from GOFLAGS", filter)
+	}
 	if err := installPackages(ctx, parts); err != nil {
 		return err
 	}
-	var alone, paired []part
+	var alone, together []part
 	durations := map[string]time.Duration{}
 	for _, p := range parts {
 		if p.alone {
 			alone = append(alone, p)
 		} else {
-			paired = append(paired, p)
+			together = append(together, p)
 		}
 		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // an unknown part may be long
 	}
 	// With the longest parts first, all lanes end at about the same time.
-	slices.SortStableFunc(paired, func(a, b part) int { return cmp.Compare(durations[b.name], durations[a.name]) })
+	slices.SortStableFunc(together, func(a, b part) int { return cmp.Compare(durations[b.name], durations[a.name]) })
 
 	failed := s.runQueue(ctx, alone, 1)
-	failed = append(failed, s.runQueue(ctx, paired, min(lanes, len(paired)))...)
+	failed = append(failed, s.runQueue(ctx, together, min(lanes, len(together)))...)
 	if ctx.Err() != nil {
 		return errInterrupted
 	}
@@ -60,12 +67,16 @@ func (s *suite) runParts(ctx context.Context, parts []part) error {
 func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed []string) {
 	var running sync.WaitGroup
 	var mu sync.Mutex // guards parts and failed
-	// take removes the first part that a lane may run from the queue.
+	// take returns the first waiting part that the lane may run, and removes it from the queue.
 	take := func(lane int) (p part, found bool) {
 		mu.Lock()
 		defer mu.Unlock()
-		i := slices.IndexFunc(parts, func(p part) bool { return lane < cores || !strings.HasPrefix(p.name, "vm-") })
-		if i < 0 || ctx.Err() != nil {
+		if ctx.Err() != nil {
+			return part{}, false
+		}
+		hasCore := lane < cores
+		i := slices.IndexFunc(parts, func(p part) bool { return hasCore || !p.bootsVMs() })
+		if i < 0 {
 			return part{}, false
 		}
 		p = parts[i]
@@ -127,8 +138,11 @@ func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	if err != nil {
 		return errors.Join(failure, err)
 	}
-	r.Key = before.key(before.inputs(p), r.Opened)
-	if r.Key != after.key(after.inputs(p), r.Opened) || !hasSameJob(before, p) {
+	inputs := before.inputs(p)
+	r.Key = before.key(inputs, r.Opened)
+	changed := r.Key != after.key(after.inputs(p), r.Opened)
+	rewritten := after.rewrittenSince(before, slices.Concat(inputs, r.Opened))
+	if changed || rewritten || !hasSameJob(before, p) {
 		r.Key = ""
 		fmt.Printf("=== files of part %s have changed during the run, so its result is outdated\n", p.name)
 	}

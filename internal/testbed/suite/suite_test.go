@@ -111,6 +111,8 @@ func TestJudgesAPart(t *testing.T) {
 		{skip("needs qemu"), false, `TestA/b was skipped:\n.*needs qemu`},
 		{"=== RUN   TestA\n    a_test.go:1: broken\n--- FAIL: TestA (0.00s)\nFAIL\n", false, `TestA failed:\n.*broken`},
 		{passes + "FAIL other [build failed]\n", false, "part a failed"},
+		{passes + "PASS\nok  \tfirst\t1s\n", true, "part a passed"},
+		{passes + "PASS\nok  \tfirst\t1s\nok  \tsecond\t1s\n", false, "\nsecond exited before its tests had ended"},
 		{"ok [no tests to run]\n", false, "no test passed"},
 		{strings.ReplaceAll(passes, "TestA", "TestB"), false, "TestA did not pass"},
 	} {
@@ -122,6 +124,9 @@ func TestJudgesAPart(t *testing.T) {
 	r.expect(false, "suite short TestA", "TestA did not pass")
 	r.output(passes)
 	r.expect(true, "suite short TestA", `short: go test .* -p 2 \./a \./b`)
+	r.expect(false, "GOFLAGS='-trimpath -skip=/slow' suite run a", "remove -skip=/slow from GOFLAGS")
+	r.expect(false, "suite test A/b", "no subtest that matches /b passed")
+	r.output(passes + "    --- PASS: TestA/b (0.00s)\n")
 	r.expect(true, "suite test A/b", `a: go test .* -run \^\(TestA\)\$/b\n`)
 }
 
@@ -175,7 +180,7 @@ func TestResultFollowsContent(t *testing.T) {
 		r.write(name, text)
 	}
 	r.onRun("a", `(cd a && OPENS_PAGES=first "$SELF" -test.run TestOpensPages)`)
-	r.expect(true, "suite resume")
+	r.expect(true, "TMPDIR=~// suite resume") // the opened pages are found even if this path is not clean
 	outdated := regexp.MustCompile(`(?m)^(\S+) +outdated`)
 	const all = "check go race a b"
 	for name, want := range map[string]string{
@@ -219,12 +224,26 @@ func TestResultFollowsContent(t *testing.T) {
 	r.expect(true, "MUSTER_UPGRADE_FROM=v1 suite list", "0 of 5")
 }
 
+func TestResultFollowsSymbolicLinks(t *testing.T) {
+	r := newRepo(t)
+	r.write("a/testdata/one/data", "1")
+	r.write("a/testdata/two/data", "2")
+	r.expect(true, "ln -s one a/testdata/link; suite run a")
+	r.expect(true, "ln -sfn two a/testdata/link; suite list", `\na +outdated`)
+	r.expect(true, "ln -sfn nowhere a/testdata/link; suite list", `\na +outdated`)
+	r.expect(true, "ln -sfn one a/testdata/link; suite list", `\na +passed`)
+}
+
 func TestEditDuringARunVoidsIt(t *testing.T) {
 	r := newRepo(t)
 	r.onRun("a", "touch scripts/new")
 	r.expect(true, "suite run a", "have changed during the run")
 	r.expect(true, "suite list", `\na +outdated`)
 	r.expect(true, "rm scripts/new; suite list", `\na +outdated`)
+
+	// The edit is taken back before the part ends.
+	r.onRun("a", "cp a/a_test.go ~/saved; echo >>a/a_test.go; cp ~/saved a/a_test.go")
+	r.expect(true, "touch -t 200001010000 a/a_test.go; suite run a; suite list", `\na +outdated`)
 
 	// A test joins the part b while that waits for its turn.
 	r.write(r.stubs+"/joined", strings.Replace(testSource(`testbed.Part(t, "b")`), "TestA", "TestB", 1))
