@@ -18,7 +18,8 @@ import (
 	"muster.internal/internal/testbed/planetest"
 )
 
-var update = flag.Bool("update", false, "record docs/how-to/recover-agent-state.md")
+// The flag is not -update, because "make generate" would then change the times and IDs on every run.
+var recordPage = flag.Bool("record", false, "record docs/how-to/recover-agent-state.md")
 
 // A realPlane is a real control plane, with helpers for its only node.
 type realPlane struct{ *planetest.Plane }
@@ -155,7 +156,7 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 	if left, _ := os.ReadFile(theirs); string(left) != "theirs\n" {
 		t.Errorf("the externally changed file contains %q", left)
 	}
-	if *update && !t.Failed() {
+	if *recordPage && !t.Failed() {
 		owned = strings.Replace(owned, strings.Repeat(" ", len(b.dir)-len("/srv")), "", 1) // the heading was padded to the temporary path's width
 		text = regexp.MustCompile(`(?m)^time=.*cannot read disk.*\n`).ReplaceAllString(text, "")
 		page := strings.NewReplacer(b.state, stateDir, b.dir, "/srv", "DIR", "/srv").Replace(fmt.Sprintf(strings.ReplaceAll(lostStorePage, "'", "`"), owned, out, text, n.Report.Briefing().Text()))
@@ -170,7 +171,7 @@ const lostStorePage = `# Recovering a lost state directory
 This is the output of a real agent and a real control plane, run in one process.
 Temporary directories have been given plain names, and warnings about disks that the
 test may not open are omitted. To record it again, run
-'go test ./internal/host -run TestLostStoreWithControlPlane -update'.
+'go test ./internal/host -run TestLostStoreWithControlPlane -record'.
 
 The agent has created two files:
 
