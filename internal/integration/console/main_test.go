@@ -64,14 +64,29 @@ func check(t *testing.T, err error) {
 // errorOf discards the result of an API call.
 func errorOf[T any](_ T, err error) error { return err }
 
-// waitForStatus returns a machine once it has a status.
+// waitForStatus returns a machine once it has a status, and has done what follows that by itself: a new
+// machine has been surveyed, and the agent of a node in service has connected.
 func (f *fleet) waitForStatus(ref string, status api.MachineStatus) (m api.MachineDetail) {
 	f.t.Helper()
 	testbed.WaitFor(f.t, ref+" to be "+string(status), func() bool {
 		m, _ = f.admin.MachineView(f.t.Context(), ref)
-		return m.Status == status && (m.Registration != api.AwaitingSetup || m.RegistrationRecord.SurveyedAt != nil)
+		switch {
+		case m.Status != status:
+			return false
+		case status == api.MachineStatus(api.NodeInService):
+			return f.isLinked(m.NodeID)
+		case m.Registration == api.AwaitingSetup:
+			return m.RegistrationRecord.SurveyedAt != nil
+		}
+		return true
 	})
 	return m
+}
+
+func (f *fleet) isLinked(nodeID string) bool {
+	node, err := f.admin.Node(f.t.Context(), nodeID)
+	check(f.t, err)
+	return node.Link != nil && node.Link.Linked
 }
 
 // changesBy returns the actions that the audit log records for an operator, other than
