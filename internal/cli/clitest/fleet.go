@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -162,13 +163,32 @@ func (f *Fleet) EventuallyExits(want int, command, pattern string) {
 	})
 }
 
-// AddNode installs a machine, with further flags of machine approve, and waits until it is in service.
+// AddNode installs a machine, with further flags of machine approve, and waits for it with WaitForNode.
 func (f *Fleet) AddNode(serial, hostname string, flags ...string) {
 	f.T.Helper()
 	approve := "machine approve " + serial + " " + strings.Join(flags, " ")
 	f.Eventually(approve+" --dry-run", "dry run")
 	f.Expect(cmdutil.ExitOK, serial+"\n", approve+" --hostname "+hostname+Wait)
+	f.WaitForNode(hostname)
 	f.Eventually("machine ls", hostname+` +`+serial+` +in_service .* connected`)
+}
+
+// WaitForNode waits until a node is in service and its agent has polled for a declaration, which it does
+// after sending its profile, software and hardware inventory. "machine ls" already shows a node as
+// connected after its first heartbeat, when it still refuses commands.
+func (f *Fleet) WaitForNode(hostname string) {
+	f.T.Helper()
+	isReady := func(m api.MachineView) bool {
+		hasPolled := m.AgentVersion != ""
+		return m.Name == hostname && m.NodeState == api.NodeInService && m.Connected && hasPolled
+	}
+	testbed.WaitFor(f.T, hostname+" to be in service, and its agent to poll", func() bool {
+		machines, err := f.Dev.Fleet().MachineViews(f.T.Context(), api.MachineViewFilter{Name: hostname})
+		if err != nil {
+			f.T.Fatal(err)
+		}
+		return slices.ContainsFunc(machines.Items, isReady)
+	})
 }
 
 // WriteFile creates a file in the test's directory and returns its path.

@@ -18,7 +18,9 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 		f.Eventually("machine approve --dry-run SIM0000"+n, "dry run")
 		f.Expect(cmdutil.ExitOK, "SIM0000"+n+"\n", "machine approve SIM0000"+n+" --hostname web"+n)
 	}
-	f.Eventually("machine ls", `(?s)( connected.*){4}`)
+	for _, hostname := range []string{"web1", "web2", "web3", "web4"} {
+		f.WaitForNode(hostname)
+	}
 	_, address := f.Dev.BMC(2)
 	f.Succeed("machine bmc confirm web2 --address " + address + " --username admin --password-file " + f.Dev.BMCPasswordFile() + " --yes")
 

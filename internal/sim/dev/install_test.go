@@ -98,6 +98,10 @@ func TestCloudImageIsInstalled(t *testing.T) {
 
 	// A graceful removal deletes the BMC, so only the agent can restart the machine.
 	leaving := in.registration(in.d.machines[0].hw.UUID)
+	testbed.WaitFor(in.t, "the first node's agent to poll", func() bool { // until then, the node refuses commands
+		n, _ := f.Node(t.Context(), leaving.NodeID)
+		return n.Link != nil
+	})
 	if _, err := f.SendCommand(t.Context(), leaving.NodeID, api.CommandRetire); err != nil {
 		t.Fatal(err)
 	}

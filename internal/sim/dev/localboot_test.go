@@ -42,7 +42,8 @@ func TestRebootNeedsABooterOrABootDisk(t *testing.T) {
 		in.approve(uuid, api.SetupRequest{})
 		testbed.WaitFor(in.t, "a node that boots from "+want, func() bool {
 			n, err := f.Node(ctx, in.registration(uuid).NodeID)
-			return err == nil && n.BootSources() == want
+			// The agent reports its EFI partitions before its first poll, which names the image that it runs.
+			return err == nil && n.BootSources() == want && n.Link != nil
 		})
 		ids = append(ids, in.registration(uuid).NodeID)
 	}
