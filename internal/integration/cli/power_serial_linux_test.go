@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/cli"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/sim/ipmisim"
 	"muster.internal/internal/testbed"
 )
@@ -49,9 +50,16 @@ func TestSerialConsoleHowTo(t *testing.T) {
 	ipmisim.AddMachine(t, admin, "web1")
 	ctx, cancel := context.WithTimeout(t.Context(), testbed.Patience)
 	defer cancel()
+	sessions := func(action string) int {
+		return strings.Count(f.Succeed("audit ls --kind power."+action), action)
+	}
 	for _, step := range clitest.ConsoleSteps(page) {
 		step.Input, step.Output = "\x1d", strings.ReplaceAll(step.Output, "10.0.9.11", "127.0.0.1")
 		f.Type(step)
+		// musterd ends a session a moment after its client has left.
+		testbed.WaitFor(t, "every session to end", func() bool {
+			return sessions(power.ActionCloseSerialConsole) == sessions(power.ActionOpenSerialConsole)
+		})
 	}
 
 	operator, terminal := openTerminal(t)
