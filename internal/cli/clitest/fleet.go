@@ -191,6 +191,34 @@ func (f *Fleet) WaitForNode(hostname string) {
 	})
 }
 
+// WaitForSurveyAfterPowerCycle waits for the disk survey of the boot that a machine's last power cycle
+// started. A dry run of its setup cannot tell, because it also accepts a survey from before the power cut.
+func (f *Fleet) WaitForSurveyAfterPowerCycle(serial string) {
+	f.T.Helper()
+	ctx, fleet := f.T.Context(), f.Dev.Fleet()
+	testbed.WaitForSuccess(f.T, "the disk survey of "+serial, func() error {
+		machine, err := fleet.MachineView(ctx, serial)
+		if err != nil {
+			return err
+		}
+		registration, err := fleet.Registration(ctx, machine.ServerUUID)
+		if err != nil {
+			return err
+		}
+		if registration.SurveyedAt == nil {
+			return errors.New("its disks have not been surveyed")
+		}
+		power, err := fleet.MachinePower(ctx, machine.PowerID())
+		if err != nil {
+			return err
+		}
+		if cycle := power.Operation; cycle != nil && registration.SurveyedAt.Before(cycle.OffAt) {
+			return errors.New("its survey is older than the power cut")
+		}
+		return nil
+	})
+}
+
 // WriteFile creates a file in the test's directory and returns its path.
 func (f *Fleet) WriteFile(name, content string) string {
 	f.T.Helper()

@@ -44,6 +44,9 @@ func TestEncryptDisksHowTo(t *testing.T) {
 	for _, n := range []string{"1", "2", "3"} {
 		addNode(n)
 	}
+	for _, hostname := range []string{"web1", "web2", "web3"} {
+		f.WaitForNode(hostname)
+	}
 	f.Eventually("machine ls", `(?s)(web\d +SIM\d+ +in_service [^\n]* connected.*){3}`)
 	f.Eventually("disk ls --unadopted", "SIM00001-3")
 	f.Succeed("disk encryption status", "policy +off")
@@ -53,6 +56,9 @@ func TestEncryptDisksHowTo(t *testing.T) {
 	for _, step := range clitest.ConsoleSteps(page) {
 		command := step.Command
 		switch {
+		case command == "disk ls": // the disks enter service in the background
+			f.Await(step)
+			continue
 		case strings.HasPrefix(command, "machine label web4"):
 			f.Succeed("module add --wait --timeout 5m " + f.WriteFile("data.yaml", encryptedDataModule))
 			f.Succeed("machine config show web1 --all", `encrypted"?: true`)

@@ -58,11 +58,13 @@ func TestCloudImageHowTo(t *testing.T) {
 	_, address := f.Dev.BMC(1)
 	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
 	follow(blocks[3])
+	f.WaitForSurveyAfterPowerCycle("SIM00001")
 	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9", "cidata")
 	want(follow(blocks[4]), "192.0.2.10/24, 0.0.0.0/0 via 192.0.2.1")
 	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
 
 	follow(blocks[3])
+	f.WaitForSurveyAfterPowerCycle("SIM00001")
 	f.Eventually("machine approve --dry-run SIM00001 --image rocky-9 --disks sdb --clear sda", "cleared +/dev/sda")
 	f.Expect(cmdutil.ExitConflict, "", "machine approve --dry-run SIM00001 --image rocky-9 --disks sdb",
 		"--clear SIM00001-1")

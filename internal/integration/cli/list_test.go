@@ -69,6 +69,7 @@ func TestListsFitATerminal(t *testing.T) {
 	f.Succeed("machine import " + f.WriteFile("rack.csv", "serial,hostname,rack\nSIM00001,"+node+",r12\n"))
 	f.AddNode("SIM00001", node)
 	f.AddNode("SIM00002", "rack12-node08")
+	f.Eventually("machine approve SIM00003 --dry-run", "dry run") // so that it cannot appear between two runs of a list
 	f.Succeed("machine remove rack12-node08 --yes" + clitest.Wait)
 	f.Succeed("module add " + f.ModuleFile("frontend", "each_node: true") + clitest.Wait)
 	f.Succeed("module claim add " + node + " --holder kubernetes/prod")

@@ -28,6 +28,9 @@ func TestBurnInHowTo(t *testing.T) {
 			block = block[len(m[0]):]
 		}
 		for _, step := range clitest.ConsoleSteps(testbed.Page{Text: "```console\n" + block + "```\n"}) {
+			if strings.HasPrefix(step.Command, "machine drain web1") {
+				f.WaitForNode("web1") // the burn-in that follows needs its link
+			}
 			f.Type(step)
 		}
 	}

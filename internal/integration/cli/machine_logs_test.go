@@ -38,6 +38,10 @@ func TestReadLogsHowTo(t *testing.T) {
 	f.Eventually("module placements web-1", "last log lines")
 	for _, step := range clitest.ConsoleSteps(page) {
 		step.Varying = []string{`(\d+\.\d\d,? ){3}`} // the load
+		if step.Command == "machine show web1" {     // the agent reports its usage in the background
+			f.Await(step)
+			continue
+		}
 		if !strings.Contains(step.Command, "--follow") {
 			f.Type(step)
 			continue

@@ -100,8 +100,9 @@ func TestComingFromMAAS(t *testing.T) {
 			step.Input = "y\n"
 		}
 		step.Command, step.Output = local.Replace(step.Command), local.Replace(step.Output)
-		if is("machine ls") {
+		if is("machine ls") || is("machine inventory") {
 			f.Await(step)
+			continue
 		}
 		output := f.Type(step)
 		switch {
@@ -111,8 +112,10 @@ func TestComingFromMAAS(t *testing.T) {
 			connect()
 			f.Eventually("boot explain 52:54:00:77:00:01", `auto_enroll\s+is\s+off`)
 		case is("machine power cycle web1 --yes"):
+			f.WaitForSurveyAfterPowerCycle("SIM00001")
 			f.Eventually("machine approve --dry-run SIM00001 --image simulated-cloud --disks SIM00001-1", `unused .* xfs`)
 		case is("machine approve"), is("repaired"):
+			f.WaitForNode("web1")
 			f.Eventually("machine ls", inService)
 		case is("repair its"):
 			f.Eventually("machine ls", `web1 .* disconnected`)
