@@ -31,13 +31,30 @@ func newWebFleet(t *testing.T) (f *clitest.Fleet, down *atomic.Bool) {
 func TestRollOutHowTo(t *testing.T) {
 	t.Parallel()
 	page := clitest.ReadPage(t, "how-to/roll-out-a-change.md")
-	f := clitest.StartNodes(t, 3)
+	// Probes wait from the start of the second rollout until it is paused, so that it cannot complete first.
+	var holdProbes atomic.Bool
+	paused := make(chan struct{})
+	f := clitest.StartNodes(t, 3, func(cfg *dev.Config) {
+		cfg.Probe = func(target agent.Target) agent.Probe {
+			if holdProbes.Load() {
+				select {
+				case <-paused:
+				case <-t.Context().Done():
+				}
+			}
+			if target.Path == "/missing" {
+				return agent.Probe{Reason: "status 404"}
+			}
+			return agent.Probe{Healthy: true, CaughtUp: true}
+		}
+	})
 	// The edits that the prose asks for before each "module add", with shorter times.
 	edits := [][]string{{"30s", "0s"}, {"30s", "2s", "1.26", "1.27"}, {"30s", "0s", "5m", "2s", "path: /}", "path: /missing}"}}
 	for _, step := range clitest.ConsoleSteps(page) {
 		if strings.HasPrefix(step.Command, "module add") {
 			f.WriteFile("web.yaml", strings.NewReplacer(edits[0]...).Replace(page.Blocks("yaml")[0]))
 			edits = edits[1:]
+			holdProbes.Store(len(edits) == 1)
 		}
 		if step.Command == "rollout ls" {
 			f.Eventually(step.Command, "version 1 to 2") // a reader is slower than the planner
@@ -48,6 +65,9 @@ func TestRollOutHowTo(t *testing.T) {
 			step.Varying = []string{`\d/3( updated,)? +\d`, `about \d+ \w+`}
 		}
 		f.Type(step)
+		if strings.HasPrefix(step.Command, "rollout pause") {
+			close(paused)
+		}
 	}
 	if len(edits) > 0 {
 		t.Errorf("the guide no longer adds the versions %q", edits)

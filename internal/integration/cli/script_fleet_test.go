@@ -59,6 +59,9 @@ var oddities = map[string]func(web1, bare *sim.Machine){
 // "setups hold" keeps approved setups from starting, until "setups release".
 func (s *script) setups(_ bool, args []string) { s.rack.holdBundles(args[0] == "hold") }
 
+// "ready HOSTNAME" waits until a node is in service and its agent has polled.
+func (s *script) ready(_ bool, args []string) { s.rack.WaitForNode(args[0]) }
+
 // "elapse DURATION" moves the clock of a rack's control plane and of the CLI forward.
 func (s *script) elapse(_ bool, args []string) {
 	d, err := time.ParseDuration(args[0])

@@ -34,7 +34,7 @@ func TestScripts(t *testing.T) {
 		"start": (*script).start, "await": (*script).await, "finish": (*script).finish,
 		"capture": (*script).capture, "like": (*script).like,
 		"fleet": (*script).startFleet, "setups": (*script).setups, "register": (*script).register, "booter": (*script).booter,
-		"elapse": (*script).elapse, "respond": (*script).respond, "sent": (*script).sent,
+		"elapse": (*script).elapse, "respond": (*script).respond, "sent": (*script).sent, "ready": (*script).ready,
 	} {
 		commands[name] = func(ts *testscript.TestScript, neg bool, args []string) {
 			s := ts.Value("script").(*script)

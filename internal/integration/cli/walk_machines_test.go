@@ -144,6 +144,8 @@ func (w *walk) runDirective(what string) {
 		w.stage.mu.Unlock()
 	case words[0] == "hours":
 		w.advanceClock(time.Duration(number(1)) * time.Hour)
+	case words[0] == "ready": // "machine approve --wait" gives up on an agent that is slow to poll
+		w.fleet.WaitForNode(words[1])
 	case words[0] == "generation":
 		w.waitForGeneration(int64(number(1)))
 	case words[0] == "register":
