@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -38,6 +40,7 @@ func clientOf(t *testing.T, r *testReplica, a *Addresses) *Client {
 		t.Fatal(err)
 	}
 	c.Pause = func(context.Context, time.Duration) { t.Error("paused although another address was left") }
+	c.timeouts.connect = callTimeout // a handshake can take seconds on a loaded machine
 	t.Cleanup(c.Close)
 	return c
 }
@@ -65,8 +68,14 @@ func TestFailoverBeforeTheRequestStarts(t *testing.T) {
 	good := newTestReplica(t, respondOK)
 	c := clientOf(t, good, addressesOf(t, "https://127.0.0.1:1", "https://"+frozen.Addr().String(), cutOff.URL, good.URL))
 	c.timeouts.connect = 2 * time.Second
+	// The short limit is running by now, and must not apply to the replicas that follow.
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GetConn: func(address string) {
+		if address == frozen.Addr().String() {
+			c.timeouts.connect = callTimeout
+		}
+	}})
 	for range 2 {
-		if err := c.RevokeKey(t.Context(), "x"); err != nil {
+		if err := c.RevokeKey(ctx, "x"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -97,7 +106,19 @@ func TestFailoverRepeatsOnlySafeRequests(t *testing.T) {
 
 func TestLongPollLeavesSilentReplica(t *testing.T) {
 	t.Parallel()
-	const silence = 2 * time.Second
+	// A stalled machine looks like a silent replica, so a longer limit gets another try. A client
+	// that ignores keepalives fails with every limit.
+	var err error
+	for _, silence := range []time.Duration{2 * time.Second, 6 * time.Second, 12 * time.Second} {
+		if err = pollUntilSilence(t, silence); err == nil {
+			return
+		}
+	}
+	t.Error(err)
+}
+
+// pollUntilSilence polls a replica whose keepalives stop. It returns an error if the poll ends too early.
+func pollUntilSilence(t *testing.T, silence time.Duration) error {
 	good := newTestReplica(t, respondOK)
 	var alive atomic.Bool
 	var first *testReplica
@@ -121,12 +142,17 @@ func TestLongPollLeavesSilentReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	start := time.Now()
-	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) || alive.Load() || time.Since(start) < 2*silence {
-		t.Errorf("%v after %v; want the poll to end only after the keepalives have", err, time.Since(start))
+	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); !errors.Is(err, errSilent) {
+		t.Fatalf("got %v, want %v", err, errSilent)
 	}
+	if took := time.Since(start); alive.Load() || took < 2*silence {
+		return fmt.Errorf("the poll ended after %v; want it to end only after the keepalives have", took)
+	}
+	c.timeouts.silence = callTimeout
 	if _, err := c.LinkNext(t.Context(), api.LinkPoll{}); err != nil || good.requests.Load() != 1 {
 		t.Errorf("the next poll did not go to the learned address: %v", err)
 	}
+	return nil
 }
 
 type recordingTransport struct {

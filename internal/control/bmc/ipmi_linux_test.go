@@ -216,6 +216,7 @@ func TestIPMIReplacesLostSession(t *testing.T) {
 	_, power, e := startIPMISim(t)
 	var last, lost atomic.Uint32
 	e.RequestTimeout, e.CipherSuite, e.Logins = 500*time.Millisecond, 3, &memoryLogins{}
+	e.speedup = 1 // a shortened silenceLimit would give up on a simulator that starts a second late
 	e.Address = relay(t, e.Address, func(reply []byte) [][]byte {
 		switch {
 		case types.PayloadType(reply[payloadTypeIndex]) == types.PayloadTypeRmcpOpenSessionResponse:

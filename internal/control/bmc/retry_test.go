@@ -211,7 +211,6 @@ func TestRefusalWithAnotherStatusIsCounted(t *testing.T) {
 	for _, status := range []int{http.StatusBadRequest, http.StatusForbidden} {
 		server, _ := newServer(redfish.Traits{SessionsOnly: true, LoginRefusal: status, LockAfter: 3})
 		e := confirmed(t, server)
-		e.ActionTimeout = 10 * time.Second
 		server.SetPassword("changed")
 		for range 3 {
 			wantError(t, errorOf(Connect(t.Context(), e, machine)), ErrCredentials)

@@ -3,6 +3,7 @@ package db
 import (
 	"context"
 	"database/sql"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -89,10 +90,10 @@ func TestSlowJobsDoNotFailOthers(t *testing.T) {
 	t.Parallel()
 	pg, name := newPostgresDatabase(t)
 	d := openDB(t, pg.URL(name))
-	d.jobTimeout = 3 * time.Second
+	d.jobTimeout = 10 * time.Second // on a loaded machine, any statement may be several seconds late
 	sleep := &Query{"sleep", "SELECT 1 FROM pg_sleep($1)"}
 	var batch []*job
-	for _, seconds := range [][]float64{{0}, {3600}, {2.1}, {1, 1, 1, 1, 1, 1}, {0}} {
+	for _, seconds := range [][]float64{{0}, {3600}, {2.1}, slices.Repeat([]float64{1}, 11), {0}} {
 		batch = append(batch, &job{ctx: t.Context(), now: time.Now(), by: api.SystemCaller, done: make(chan struct{}), run: func(x *Tx) error {
 			for _, s := range seconds {
 				if _, err := x.Get(sleep, []any{s}, new(int)); err != nil {

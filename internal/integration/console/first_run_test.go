@@ -45,7 +45,8 @@ func TestFirstMachine(t *testing.T) {
 	check(t, err)
 	check(t, errorOf(f.admin.ApproveSetup(t.Context(), m.ServerUUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})))
 	m = f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
-	wantText(v.get("/"), "Next: configure it")
+	// After a slow build of the fleet's snapshot, the overview lags behind a machine's own page.
+	testbed.WaitFor(t, "the overview to show the node", func() bool { return strings.Contains(textOf(v.get("/").root), "Next: configure it") })
 
 	t.Log("input is checked before it is submitted")
 	if r := v.get("/actions/module-add-shipped"); r.form().Get("name") != "" || strings.Contains(r.body, "notice danger") {

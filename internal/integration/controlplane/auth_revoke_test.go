@@ -65,7 +65,7 @@ func TestRevocationEndsOpenRequests(t *testing.T) {
 					},
 				} {
 					c, revoke := end()
-					ctx, cancel := context.WithTimeout(p.Context(), 12*time.Second) // shorter than eventMarkInterval
+					ctx, cancel := context.WithCancel(p.Context())
 					opened := make(chan struct{})
 					ended := make(chan error, 1)
 					go func() { ended <- hold(ctx, c, sync.OnceFunc(func() { close(opened) })) }()
@@ -74,7 +74,10 @@ func TestRevocationEndsOpenRequests(t *testing.T) {
 					p.OK(revoke())
 					began := time.Now()
 					q.Advance(time.Second) // the fake clock does not advance by itself
+					// The limit is shorter than eventMarkInterval.
+					limit := time.AfterFunc(12*time.Second, cancel)
 					err := <-ended
+					limit.Stop()
 					cancel()
 					p.Logf("%s of %s, revoked %s, ended after %v", what, credentialKind, where, time.Since(began).Round(time.Millisecond))
 					if !api.IsCode(err, api.CodeUnauthenticated) {

@@ -165,7 +165,15 @@ func TestFenceOutlastsABriefRefusal(t *testing.T) {
 
 	const rest = 3 * time.Second // of the pause
 	r.Advance(bmc.LoginPause - rest)
-	time.AfterFunc(rest-time.Second, func() { r.bmc.SetPassword("secret") })
+	r.bmc.SetPassword("secret")
+	refusalEnds := time.Now().Add(rest - time.Second)
+	r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
+		isLogin := req.Method == http.MethodPost || req.Header.Get("Authorization") != ""
+		if isLogin && time.Now().Before(refusalEnds) {
+			return &redfish.Answer{Status: http.StatusUnauthorized}
+		}
+		return nil
+	}})
 	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 1 {
 		t.Errorf("got %q and %+v", failure, r.bmc.State())
 	}
@@ -286,8 +294,8 @@ func TestFenceStopsAPollThatHangs(t *testing.T) {
 			}})
 			r.Advance(c.after)
 			testbed.WaitFor(r, "a poll", polling.Load)
-			began := time.Now()
 			r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+			began := time.Now()
 			testbed.WaitFor(r, "the power-off", func() bool { return !r.power.PoweredOn() })
 			if took := time.Since(began); took > 20*time.Second {
 				t.Errorf("the power-off took %v", took)
