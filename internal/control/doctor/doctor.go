@@ -139,6 +139,9 @@ func newDoctorCollector(s *Service) func(context.Context, metrics.Scrape) {
 		defer mu.Unlock()
 		if results == nil || s.Now().Sub(checkedAt) >= doctorMetricsTTL {
 			results, checkedAt = s.runChecks(ctx), s.Now()
+			if ctx.Err() != nil {
+				results = nil // the checks failed because the scrape had ended
+			}
 		}
 		for _, r := range results {
 			scrape.Add(doctorGauge, float64(r.Status.Rank()), r.Name)

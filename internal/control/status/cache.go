@@ -67,7 +67,7 @@ type cachedSnapshot struct {
 	version   statusVersion // as of just before the snapshot was read
 	patchedTo int64         // change feed position up to which operators' changes are applied
 	took      time.Duration
-	slow      bool // the build took too long for requests to wait for the next
+	slow      bool // the last two builds took too long for requests to wait for the next
 }
 
 // maxAge returns up to which age the snapshot is served. A slow one is old when its build ends, and its
@@ -204,7 +204,10 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 		return nil, err
 	}
 	next.patchedTo, next.took = next.version.head, time.Since(began)
-	next.slow = next.took >= presence.MinDelay && !s.service.Clock.Simulated()
+	// One slow build may be a passing stall, which must not leave a small fleet with an old status.
+	if previous := s.latest.Load(); previous != nil && !s.service.Clock.Simulated() {
+		next.slow = min(previous.took, next.took) >= presence.MinDelay
+	}
 	s.latest.Store(next)
 	return next, nil
 }
