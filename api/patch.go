@@ -20,6 +20,9 @@ type Patch struct {
 	// Packages selects the updates of these packages, whether or not they are security updates. The name
 	// of a source package stands for the packages that are built from it.
 	Packages []string `json:"packages,omitempty"`
+	// NoReboot declines the reboot that ends the turn of a node. Services then restart only as their
+	// package scripts and restart_on say, and the node needs a reboot until it has had one.
+	NoReboot bool `json:"no_reboot,omitempty"`
 }
 
 // Validate returns a CodeInvalid problem unless p is well-formed.

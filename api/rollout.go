@@ -117,6 +117,8 @@ type Rollout struct {
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
 	// Patch is set if a reboot rollout installs package updates. It must not be modified.
 	Patch *Patch `json:"patch,omitempty"`
+	// Recurring is set if a maintenance window started the patch, so nobody has seen its preview.
+	Recurring bool `json:"recurring,omitempty"`
 	// KeepsImages is set if whoever started a reboot rollout may not choose images. It then assigns none,
 	// not even the previous one to a node that fails.
 	KeepsImages bool `json:"keeps_images,omitempty"`
