@@ -60,7 +60,7 @@ func parseMaintenanceWindow(s string) (w MaintenanceWindow, err error) {
 	if len(words) != 4 {
 		return w, fmt.Errorf(`%.80q must have days, a start, a length and a time zone, such as "sat,sun 02:00 4h Europe/Berlin"`, s)
 	}
-	length, err := time.ParseDuration(words[2])
+	length, err := ParseDuration(words[2])
 	if err != nil {
 		return w, fmt.Errorf("%.20q is not a length; use one such as 4h or 90m", words[2])
 	}

@@ -154,6 +154,8 @@ type PlacementHealth struct {
 	// Failing is set while the latest probe failed, but too few have failed in a row to
 	// change the verdict.
 	Failing bool `json:"failing,omitempty"`
+	// Unknown says why this result no longer describes the placement, or is empty. The control plane sets it.
+	Unknown string `json:"unknown,omitempty"`
 	// Guest is set if the placement has a virtual machine. It is not delayed like the verdict.
 	Guest *resource.GuestStatus `json:"guest,omitempty"`
 	// RanCommand is set if the verdict includes the module's health command.

@@ -159,6 +159,16 @@ type Erasure struct {
 	Result   *ErasureResult   `json:"result,omitempty"`
 	// Problem says why the erasure ended without a certificate, and what became of the data.
 	Problem string `json:"problem,omitempty"`
+	// OutcomeUnknown is set if it ended without a word from the agent, which may have erased the disk.
+	OutcomeUnknown bool `json:"outcome_unknown,omitempty"`
+}
+
+// DescribeFailure says what became of the disk of an erasure without a certificate, as a phrase that follows its name.
+func (e Erasure) DescribeFailure() string {
+	if e.OutcomeUnknown {
+		return "is not known to be erased: " + e.Problem
+	}
+	return "is not erased: " + e.Problem
 }
 
 // Request returns what the agent is asked to do.

@@ -12,7 +12,7 @@ const (
 	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node or by an operator
 	HealthFlapping HealthStatus = "flapping" // interrupted repeatedly, so each recovery counts only after a delay
 	Unhealthy      HealthStatus = "unhealthy"
-	HealthUnknown  HealthStatus = "unknown" // its node is disconnected, or its verdict is outdated
+	HealthUnknown  HealthStatus = "unknown" // its node is disconnected or has yet to report after a restart, or its verdict is outdated
 )
 
 // FleetHealth is the health of the fleet at one moment, as the planner sees it.
@@ -46,6 +46,8 @@ type ModuleStatus struct {
 	Updated int `json:"updated"` // placements whose agents have applied the desired version
 	Healthy int `json:"healthy"` // healthy placements of any version
 	Minimum int `json:"minimum"`
+	// Returning counts the placements that have yet to report, or to start, after a restart of their node or of musterd.
+	Returning int `json:"returning,omitempty"`
 	// Rollout is the state of the module's latest rollout, if it has one.
 	Rollout RolloutState `json:"rollout,omitempty"`
 }
@@ -67,4 +69,23 @@ type NodeStatus struct {
 	Scrub    *Scrub       `json:"scrub,omitempty"` // of the storage pool
 	// AgentRollback is set while the agent runs in place of an update that failed.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
+}
+
+// HealthBeforeRestart is the PlacementHealth.Unknown of a result from an earlier boot of its node.
+const HealthBeforeRestart = "its node has restarted, and has not reported its health since"
+
+// WhyHealthIsUnknown returns why the stored results of a node do not describe its present, or "" if they do.
+// link may be nil. Everything that shows or uses the results asks this function.
+func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) string {
+	switch {
+	case link == nil:
+		return ""
+	case !link.Linked:
+		return "its node is disconnected"
+	case link.Unconfirmed:
+		return "its node has not reported since its musterd restarted or fell silent"
+	case len(stored) > 0 && stored[0].Unknown != "": // a restart marks all of them
+		return HealthBeforeRestart
+	}
+	return ""
 }

@@ -326,6 +326,9 @@ type NodeLink struct {
 	// ClockSkewSeconds is how far the node's clock was ahead of the control plane's at its last
 	// poll. It is 0 if that is less than MinClockSkew.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
+	// Unconfirmed is set if the musterd that the agent last polled has restarted or is silent since. The
+	// node may have restarted with it, and has a limited time to poll again.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Shared may be a minute old on a replica that the agent does not poll.
 	Shared SharedStatus `json:"shared,omitzero"`
 
@@ -336,4 +339,8 @@ type NodeLink struct {
 	PolledAt time.Time `json:"-"`
 	Broken   bool      `json:"-"`
 	ProbedAt time.Time `json:"-"`
+	// Replica is the ID of the replica that received that poll. RestartedAt is when the agent first
+	// polled after the node's latest restart, or zero if none is known.
+	Replica     string    `json:"-"`
+	RestartedAt time.Time `json:"-"`
 }

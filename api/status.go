@@ -197,6 +197,7 @@ const (
 	AttentionBooterDown         AttentionKind = "booter_down"
 	AttentionNodeDisconnected   AttentionKind = "node_disconnected"
 	AttentionPlacementUnhealthy AttentionKind = "placement_unhealthy"
+	AttentionModuleReturning    AttentionKind = "module_returning"
 	AttentionApplyFailed        AttentionKind = "apply_failed"
 	AttentionDeliveryFailed     AttentionKind = "delivery_failed"
 	AttentionSetupFailed        AttentionKind = "setup_failed"
@@ -245,7 +246,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionHardwareCritical, AttentionFaultyLimit,
 	AttentionBehind,
 	AttentionMasterKeyExposed, AttentionSecretExposed,
-	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
+	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionModuleReturning, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,

@@ -18,7 +18,7 @@ import (
 // certificate's SHA-256 fingerprint. The zero value uses the system roots.
 type Trust struct {
 	CA          []byte // PEM
-	Fingerprint string // 64 hex digits, of the CA's DER encoding; a "sha256:" prefix, colons and case are ignored
+	Fingerprint string // of the CA's DER encoding, in a form that api.ParseFingerprint accepts
 	// AnyTime ignores certificate validity periods when verifying by Fingerprint, so
 	// that a machine with a wrong clock can fetch the time. Do not send secrets with
 	// it.
@@ -57,12 +57,11 @@ func (t Trust) tlsConfig() (*tls.Config, error) {
 		}
 		pins = musterFingerprints(ca)
 	} else if t.Fingerprint != "" {
-		digits := strings.TrimPrefix(strings.ToLower(strings.TrimSpace(t.Fingerprint)), "sha256:")
-		want, err := hex.DecodeString(strings.ReplaceAll(digits, ":", ""))
-		if err != nil || len(want) != sha256.Size {
-			return nil, fmt.Errorf("%q is not a SHA-256 fingerprint of 64 hex digits", t.Fingerprint)
+		pin, err := api.ParseFingerprint(t.Fingerprint)
+		if err != nil {
+			return nil, err
 		}
-		pins = []string{hex.EncodeToString(want)}
+		pins = []string{pin}
 	}
 	switch {
 	case len(t.CA) > 0:

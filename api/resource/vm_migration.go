@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 )
 
 // MigrationPort is the TCP port on which a destination listens while it expects a guest.
@@ -83,6 +84,8 @@ type GuestStatus struct {
 	// Addresses are the IPv4 addresses that the guest has most recently claimed in ARP broadcasts. Anyone on
 	// its network can forge those, so they are only displayed.
 	Addresses []string `json:"addresses,omitempty"`
+	// BootedAt is when this node booted the guest, by its own clock. It is zero for a guest that has migrated here.
+	BootedAt time.Time `json:"booted_at,omitzero"`
 	// The other fields describe the placement's latest attempt, even if it is no longer declared.
 	Attempt string        `json:"attempt,omitempty"`
 	Role    MigrationRole `json:"role,omitempty"`

@@ -112,7 +112,7 @@ func TestServe(t *testing.T) {
 		t.Fatalf("%d %q", code, pem)
 	}
 	addr := strings.Replace(url.FindStringSubmatch(output.String())[1], "muster.example", "127.0.0.1", 1)
-	c, err := client.New(addr, "", client.Trust{Fingerprint: fingerprint[1]})
+	c, err := client.New(addr, "", client.Trust{Fingerprint: fingerprint[0]})
 	if err != nil {
 		t.Fatal(err)
 	}

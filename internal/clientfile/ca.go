@@ -19,7 +19,8 @@ type CA struct {
 // OpenCA reads the file at path. Errors in writing it go to warn.
 func OpenCA(path string, configured client.Trust, warn func(error)) *CA {
 	f := &CA{Trust: configured}
-	id := fmt.Sprintf("%x", sha256.Sum256(append([]byte(configured.Fingerprint), configured.CA...)))
+	fingerprint, _ := api.ParseFingerprint(configured.Fingerprint) // the client rejects an invalid one
+	id := fmt.Sprintf("%x", sha256.Sum256(append([]byte(fingerprint), configured.CA...)))
 	f.saved.Store(&configured.CA)
 	if saved := load(path, id).CA; saved != "" {
 		f.Trust.Learned = []byte(saved)

@@ -89,7 +89,7 @@ const machine = "00112233-4455-6677-8899-aabbccddeea1"
 func TestRegister(t *testing.T) {
 	c := newControlPlane(t)
 	state := t.TempDir()
-	args := []string{"register", "--url", c.URL, "--ca-fingerprint", c.fingerprint(), "--state", state, "--uuid", machine}
+	args := []string{"register", "--url", c.URL, "--ca-fingerprint", "sha256:" + c.fingerprint(), "--state", state, "--uuid", machine}
 	var out bytes.Buffer
 	if code := runCommand(t.Context(), args, nil, &out, &out); code != 0 || !strings.Contains(out.String(), "ABC-123") || strings.Contains(out.String(), "planted") {
 		t.Fatalf("status %d\n%s", code, out.String())

@@ -31,7 +31,7 @@ func registerCommand(ctx context.Context, e *env) error {
 	state := stateDir
 	err := e.parseFlags("register", func(f *flag.FlagSet) {
 		f.StringVar(&url, "url", "", "URL of the control plane, https://HOST:PORT; separate several with commas")
-		f.StringVar(&fingerprint, "ca-fingerprint", "", "SHA-256 of the control plane's CA certificate, as 64 hex digits")
+		f.StringVar(&fingerprint, "ca-fingerprint", "", "SHA-256 of the control plane's CA certificate, as musterd ca prints it")
 		f.StringVar(&caFile, "ca", "", "file with the control plane's CA certificate, instead of the fingerprint")
 		f.StringVar(&state, "state", stateDir, "directory to store the credential in")
 		f.StringVar(&uuid, "uuid", "", "the machine's UUID, if its firmware has no unique one")
@@ -119,7 +119,11 @@ func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byt
 		}
 		return ca, nil
 	}
-	remote, err := newAnonymousClient(url, client.Trust{Fingerprint: fingerprint, AnyTime: true})
+	want, err := api.ParseFingerprint(fingerprint)
+	if err != nil {
+		return nil, exitError{exitUsage, fmt.Errorf("--ca-fingerprint: %w; musterd ca prints it", err)}
+	}
+	remote, err := newAnonymousClient(url, client.Trust{Fingerprint: want, AnyTime: true})
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +142,6 @@ func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byt
 			e.logf("warning: this machine's clock is %s the control plane's; synchronize it (timedatectl set-ntp true)", api.DescribeClockSkew(skew))
 		}
 	}
-	want := strings.ToLower(strings.ReplaceAll(fingerprint, ":", ""))
 	for rest := []byte(v.CA); ; {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -180,21 +179,14 @@ func (l boundedDuration) Set(s string) error {
 	return nil
 }
 
-// parseDays is time.ParseDuration with support for days, such as "90d". It rejects
-// durations under a second, which the API would truncate to 0, meaning no expiry.
+// parseDays is api.ParseDuration for flags. It rejects durations under a second, which the API would
+// truncate to 0, meaning no expiry.
 func parseDays(s string) (time.Duration, error) {
-	const day = 24 * time.Hour
-	d, err := time.ParseDuration(s)
-	if days, ok := strings.CutSuffix(s, "d"); ok {
-		var n int64
-		n, err = strconv.ParseInt(days, 10, 64)
-		if err == nil && n > int64(math.MaxInt64/day) {
-			return 0, fmt.Errorf("%q exceeds the maximum of %dd", s, int64(math.MaxInt64/day))
-		}
-		d = time.Duration(n) * day
-	}
+	d, err := api.ParseDuration(s)
 	switch {
-	case err != nil || d <= 0:
+	case err != nil:
+		return 0, err
+	case d <= 0:
 		return 0, fmt.Errorf("%q is not a duration such as 30m, 12h or 90d", s)
 	case d < time.Second:
 		return 0, fmt.Errorf("%q is shorter than a second", s)

@@ -224,7 +224,7 @@ adopted or found already matching. The agent changes nothing else on the machine
 }
 
 // showHealth prints the health of the placements on n. It returns an error if one is
-// unhealthy.
+// unhealthy or unknown.
 func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
 	h, err := f.NodeHealth(ctx, n.ID)
 	if err != nil {
@@ -238,12 +238,18 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 		cmdutil.List[api.PlacementHealth]{
 			Columns: []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"},
 			Row: func(p api.PlacementHealth) []any {
+				if p.Unknown != "" {
+					return []any{p.ID, "unknown", "unknown", "-", p.Unknown}
+				}
 				return []any{p.ID, cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), p.Since, p.Reason}
 			},
 			Notes: func(w io.Writer, p api.PlacementHealth) { cmdutil.PrintLogExcerpt(w, p.ID, p.Log) },
 			Empty: "the agent on " + display.Clean(n.Title()) + " has not reported any placement health",
 		}.PrintTable(a, w, h.Placements)
 	})
+	if err == nil && len(h.Placements) > 0 && h.Placements[0].Unknown != "" {
+		return fmt.Errorf("the health of the placements on node %s is unknown; see muster machine explain %s", n.Title(), n.Ref())
+	}
 	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
 		return fmt.Errorf("node %s has unhealthy placements", n.Title())
 	}

@@ -148,7 +148,7 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 		case e.State == api.ErasureErased:
 			return "", nil
 		case e.State.Ended():
-			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", name, display.Clean(e.Problem)), "muster disk erasure show "+e.ID)
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s %s", name, display.Clean(e.DescribeFailure())), "muster disk erasure show "+e.ID)
 		case e.State == api.ErasureWaiting && !e.WholeMachine:
 			return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, e.DiskID, "disk "+name+" to become decommissioned")
 		}

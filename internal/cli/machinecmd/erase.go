@@ -121,7 +121,7 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 		list := "muster disk erasure ls --search " + display.Clean(cmp.Or(d.Hostname, d.Serial, d.ID))
 		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return e.State != api.ErasureErased }); i >= 0 {
 			e := d.Erasure.Erasures[i]
-			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s", diskcmd.ErasedDiskName(e.Disk), display.Clean(e.Problem)), list)
+			return "", cmdutil.WithHint(fmt.Errorf("disk %s %s", diskcmd.ErasedDiskName(e.Disk), display.Clean(e.DescribeFailure())), list)
 		}
 		if s := d.Erasure.FailedSkip(); s != nil {
 			return "", cmdutil.WithHint(fmt.Errorf("disk %s is not erased: %s; erase it in another node, or destroy it",

@@ -104,6 +104,8 @@ func healthCells(a *cmdutil.App, all []api.PlacementHealth, id string) []any {
 	for _, h := range all {
 		switch {
 		case h.ID != id:
+		case h.Unknown != "":
+			return []any{a.Colorize(cmdutil.Yellow, "unknown"), "-"}
 		case !h.Healthy:
 			return []any{a.Colorize(cmdutil.Red, "unhealthy: "+cmp.Or(h.Reason, "not responding")), h.Since}
 		case !h.CaughtUp:

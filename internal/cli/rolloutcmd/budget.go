@@ -130,7 +130,7 @@ With --patch, each window installs the security updates of the selected nodes.
 				change.Domain = &domain
 			}
 			if minHealthy != "" {
-				d, err := time.ParseDuration(minHealthy)
+				d, err := api.ParseDuration(minHealthy)
 				if err != nil || d < 0 || d > api.MaxMinHealthy || d%time.Second != 0 {
 					return cmdutil.Usagef("--min-healthy: %q must be whole seconds from 0s to %s, such as 30s or 2m", minHealthy, display.ShortDuration(api.MaxMinHealthy))
 				}

@@ -36,7 +36,9 @@ type Endpoint struct {
 	// LegacyBoot says that the machine boots by BIOS, not UEFI. A boot device is selected
 	// together with one of the two.
 	LegacyBoot bool
-	// Logins is set for a confirmed BMC, whose address and password have worked before.
+	// Confirmed says that the address and the password have worked before.
+	Confirmed bool
+	// Logins counts the account's refused logins. Without it, only those of this connection are limited.
 	Logins LoginRecord
 	// BeforeRequest, if set, is called before each attempt to change something. If it fails, nothing
 	// is sent, and the action ends unless the error is Temporary. This lets the caller cancel an

@@ -185,8 +185,13 @@ func (c *controller) drive(ctx context.Context, g goal) error {
 			}
 		}
 	})
-	if err != nil && !acceptedAt.IsZero() && withdrawn == nil && isTemporary(err) {
+	wasAccepted := !acceptedAt.IsZero() && withdrawn == nil
+	switch {
+	case err == nil:
+	case wasAccepted && isTemporary(err):
 		return fmt.Errorf("%w: %w; check the machine, and reset the BMC if this persists", ErrNoEffect, err)
+	case c.mayHaveWritten:
+		return fmt.Errorf("%w; the request was sent, and may have been carried out", err)
 	}
 	return err
 }

@@ -18,6 +18,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"muster.internal/api"
 )
 
 const (
@@ -157,8 +159,8 @@ func newPinnedTransport(e *caller) (*pinnedTransport, error) {
 	if err != nil {
 		return nil, err
 	}
-	pin := strings.ToLower(strings.ReplaceAll(e.Fingerprint, ":", ""))
-	if pin == "" {
+	pin, err := api.ParseFingerprint(e.Fingerprint)
+	if err != nil {
 		return nil, fmt.Errorf("%w: none is pinned; confirm the BMC first", ErrCertificate)
 	}
 	config := tlsConfig()

@@ -215,7 +215,7 @@ func TestIPMIWithUnrelatedGUID(t *testing.T) {
 func TestIPMIReplacesLostSession(t *testing.T) {
 	_, power, e := startIPMISim(t)
 	var last, lost atomic.Uint32
-	e.RequestTimeout, e.CipherSuite, e.Logins = 500*time.Millisecond, 3, &memoryLogins{}
+	e.RequestTimeout, e.CipherSuite, e.Logins, e.Confirmed = 500*time.Millisecond, 3, &memoryLogins{}, true
 	e.speedup = 1 // a shortened silenceLimit would give up on a simulator that starts a second late
 	e.Address = relay(t, e.Address, func(reply []byte) [][]byte {
 		switch {
@@ -250,7 +250,7 @@ func TestIPMIWaitsForFreeSession(t *testing.T) {
 func TestIPMIWrongPasswordIsTriedTwice(t *testing.T) {
 	_, _, e := startIPMISim(t)
 	logins := &memoryLogins{}
-	e.Password, e.CipherSuite, e.Logins = "wrong", 3, logins
+	e.Password, e.CipherSuite, e.Logins, e.Confirmed = "wrong", 3, logins, true
 	for range 3 {
 		wantError(t, errorOf(Connect(t.Context(), e, machine)), ErrCredentials)
 	}

@@ -49,7 +49,7 @@ func connectRedfish(ctx context.Context, c *caller, claim claim) (driver, error)
 // whileStarting marks as temporary the errors of a BMC that is starting, and has not built its
 // resources yet. Only one that has worked before gets that benefit of the doubt.
 func (d *redfishDriver) whileStarting(err error) error {
-	if (d.Logins != nil || d.found != nil) &&
+	if (d.Confirmed || d.found != nil) &&
 		(hasStatus(err, http.StatusBadRequest, http.StatusNotFound) || errors.Is(err, errNotRedfish)) {
 		return Temporary(err)
 	}
@@ -174,11 +174,13 @@ func (d *redfishDriver) console(ctx context.Context) (_ io.ReadWriteCloser, err 
 		return nil, err
 	}
 	if d.ipmi == nil {
-		// This IPMI service was never confirmed, so a refused login is not repeated. It does not count
-		// towards a lockout for long, because each console begins with a login by Redfish.
+		// This IPMI service was never confirmed, so a refused login is not repeated.
 		c, port := newCaller(d.Endpoint), d.findIPMIPort(ctx)
-		c.Logins = nil
+		c.Confirmed = false
 		if d.ipmi, err = connectIPMI(ctx, c, net.JoinHostPort(d.transport.host, port), d); err != nil {
+			if errors.Is(err, ErrCredentials) {
+				d.logInAgain(ctx)
+			}
 			return nil, fmt.Errorf("it needs IPMI over LAN on port %s, with the same account: %w", port, err)
 		}
 	}

@@ -24,7 +24,7 @@ func (d *redfishDriver) send(ctx context.Context, r request) (resp response, err
 	if s := statusOf(err); errors.Is(err, ErrCredentials) && s != nil && !s.offersBasic {
 		// The BMC may have only sessions. Trying one is the second attempt that the policy allows.
 		d.useSessions = true
-		if d.Logins == nil && !isTemporary(err) {
+		if !d.Confirmed && !isTemporary(err) {
 			header.Del("Authorization")
 			return d.sendInSession(ctx, r)
 		}
@@ -94,6 +94,14 @@ func (d *redfishDriver) openSession(ctx context.Context) error {
 		return errNotRedfish
 	}
 	return nil
+}
+
+// logInAgain ends the account's count of refusals with a login that has just worked. Otherwise an IPMI service
+// that the account may not use would stop the polls. If it fails, the count stays.
+func (d *redfishDriver) logInAgain(ctx context.Context) {
+	d.closeSession(ctx)
+	d.loggedIn = false
+	d.system(ctx)
 }
 
 func (d *redfishDriver) closeSession(ctx context.Context) error {

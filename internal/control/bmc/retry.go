@@ -39,9 +39,9 @@ const (
 type LoginRecord interface {
 	// Lock waits for the caller's turn, so that logins that start together are not all refused.
 	Lock(ctx context.Context) (unlock func(), err error)
-	// Check returns an error if this caller may not risk another refusal. It waits for LoginPause after
-	// a refusal. justRefused says that the last login was refused within StartTime.
-	Check(ctx context.Context) (justRefused bool, err error)
+	// Check returns an error if this caller may not risk another refusal. proven says that the same login has worked
+	// before. If that was refused, Check waits for LoginPause, and justRefused says that it happened within StartTime.
+	Check(ctx context.Context, proven bool) (justRefused bool, err error)
 	// Save records the outcome of a login.
 	Save(ctx context.Context, accepted bool) error
 }
@@ -144,7 +144,7 @@ func (c *caller) repeat(ctx context.Context, try func(context.Context) error, ag
 // notConnected describes a failure to reach the BMC's address. That is final for an address that an
 // admin is confirming, because it is more likely mistyped than down.
 func (c *caller) notConnected(err error) error {
-	if c.Logins == nil && !c.answered {
+	if !c.Confirmed && !c.answered {
 		return unreachable(err)
 	}
 	return Temporary(unreachable(err))
@@ -163,7 +163,7 @@ func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) e
 			return err
 		}
 		defer unlock()
-		if justRefused, err = c.Logins.Check(ctx); err != nil {
+		if justRefused, err = c.Logins.Check(ctx, c.Confirmed); err != nil {
 			return err
 		}
 	}
@@ -172,7 +172,7 @@ func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) e
 	if !refused && (err != nil || c.loggedIn) {
 		return err
 	}
-	workedBefore := c.Logins != nil || c.loggedIn
+	workedBefore := c.Confirmed || c.loggedIn
 	if c.loggedIn = !refused; refused {
 		c.refusals++
 	} else {
@@ -187,7 +187,7 @@ func (c *caller) withPassword(ctx context.Context, send func(justRefused bool) e
 	switch {
 	case !refused || !workedBefore || c.refusals >= MaxRefusedLogins:
 		return err
-	case c.Logins != nil: // it decides whether and when
+	case c.Confirmed: // c.Logins decides whether and when
 		return Temporary(err)
 	}
 	return &temporaryError{err, LoginPause}

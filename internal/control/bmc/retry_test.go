@@ -29,7 +29,7 @@ type memoryLogins struct{ refusals int }
 
 func (l *memoryLogins) Lock(context.Context) (func(), error) { return func() {}, nil }
 
-func (l *memoryLogins) Check(context.Context) (bool, error) {
+func (l *memoryLogins) Check(context.Context, bool) (bool, error) {
 	if l.refusals >= MaxRefusedLogins {
 		return false, ErrCredentials
 	}
@@ -49,6 +49,7 @@ func confirmed(t *testing.T, server http.Handler) Endpoint {
 	c := connect(t, e)
 	check(t, c.Close())
 	e.Dialect, e.Logins, e.speedup = c.Info().Dialect, &memoryLogins{}, 1000
+	e.Confirmed = true
 	return e
 }
 

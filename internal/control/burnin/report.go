@@ -134,7 +134,7 @@ func expireIfOverdue(t *store.Tx, b *store.BurnIn) (bool, error) {
 	}
 	problem := "the machine stopped reporting, or did not finish in time"
 	if b.State == api.BurnInPending {
-		problem = "the machine did not start the tests in time"
+		problem = "the machine did not report the start of the tests in time"
 	}
 	return true, t.EndBurnIn(b, lifecycle.ExpireBurnIn, problem)
 }

@@ -166,12 +166,7 @@ func (d *dialog) duration(f field) (seconds int) {
 	if s == "" {
 		return 0
 	}
-	v, err := time.ParseDuration(s)
-	if days, ok := strings.CutSuffix(s, "d"); ok {
-		var n uint64
-		n, err = strconv.ParseUint(days, 10, 16)
-		v = time.Duration(n) * 24 * time.Hour
-	}
+	v, err := api.ParseDuration(s)
 	if err != nil || v < 0 || v%time.Second != 0 {
 		d.reject("enter a duration, such as 90s, 30m, 12h or 7d")
 		return 0

@@ -251,6 +251,8 @@ func healthCheck(h *api.PlacementHealth) value {
 	switch {
 	case h == nil:
 		return value{}
+	case h.Unknown != "":
+		return text("Unknown").withDetail(h.Unknown)
 	case !h.Healthy:
 		return text("Failing").withDetail(h.Reason)
 	case !h.CaughtUp:

@@ -27,7 +27,7 @@ var Tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_re
 	"quorum_policy", "quorums", "quorum_members",
 	"conditions", "condition_checks",
 	"declared_addresses", "disk_health", "package_lists", "node_packages",
-	"bmcs", "burn_ins", "machine_erasures", "machine_ownership", "serial_sessions",
+	"bmcs", "bmc_refusals", "burn_ins", "machine_erasures", "machine_ownership", "serial_sessions",
 	"webhooks", "webhook_deliveries", "authorities", "idempotency_keys"}
 
 // DumpDB returns the contents of the database as text.

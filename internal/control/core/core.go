@@ -69,13 +69,13 @@ func New(s *store.Store, dir string, clock *Clock, log *slog.Logger) *Core {
 		Store: s, Dir: dir, Clock: clock, Log: log,
 		Metrics:    metrics.NewRegistry("muster", api.Build),
 		History:    history.New(s, clock.Now),
-		Presence:   presence.NewTracker(),
 		Watcher:    feed.NewWatcher(s.DB, log),
 		FleetQueue: ratelimit.NewQueue(ratelimit.FleetSlots, 1),
 		SecretLimiter: ratelimit.NewFailureLimiter("invalid keys and tokens",
 			ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}, ratelimit.Rate{Interval: time.Second / 20, Burst: 200}),
 		reportLimiter: ratelimit.NewReportLimiter(),
 	}
+	c.Presence = presence.NewTracker(c.History.Opened())
 	c.Tasks = task.NewScheduler(c.History.Recovering, log)
 	c.Metrics.MustRegister(metrics.Collector(c.Tasks.Collect))
 	c.OnStop(c.Watcher.Close)

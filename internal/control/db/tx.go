@@ -106,13 +106,16 @@ type Tx struct {
 	auditHead    auditHead
 	audited      []api.AuditEntry
 	wrote        bool
-	LastSeenOnly bool // only last-seen times or similar bookkeeping were written; see ChangeCount
+	ChangedRows  int64 // by Exec so far
+	LastSeenOnly bool  // only last-seen times or similar bookkeeping were written; see ChangeCount
 }
 
 // Exec runs a statement and returns the number of rows it changed.
 func (t *Tx) Exec(q *Query, args ...any) (int64, error) {
 	t.wrote = true
-	return t.conn.exec(t.ctx, q, args...)
+	n, err := t.conn.exec(t.ctx, q, args...)
+	t.ChangedRows += n
+	return n, err
 }
 
 // UpdateOne runs a conditional update of one row that this transaction has read. If no row

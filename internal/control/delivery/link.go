@@ -18,11 +18,12 @@ var (
 	putLinksQuery = db.DefineBatch("links/put", func(n int) string {
 		return `
 INSERT INTO node_links (node_id, linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, load_summary, clock_skew_seconds,
- zone_version, peers_version, shared_error) VALUES ` + db.ValuesList(n, 15) + `
+ zone_version, peers_version, shared_error, replica_id) VALUES ` + db.ValuesList(n, 16) + `
 ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_generation = excluded.current_generation, version = excluded.version,
  capability = excluded.capability, boot_id = excluded.boot_id, image = excluded.image, polled_at = excluded.polled_at, broken_at = excluded.broken_at, probed_at = excluded.probed_at,
  load_summary = excluded.load_summary, clock_skew_seconds = excluded.clock_skew_seconds,
- zone_version = excluded.zone_version, peers_version = excluded.peers_version, shared_error = excluded.shared_error`
+ zone_version = excluded.zone_version, peers_version = excluded.peers_version, shared_error = excluded.shared_error, replica_id = excluded.replica_id,
+ restarted_at = CASE WHEN node_links.boot_id = excluded.boot_id THEN node_links.restarted_at ELSE excluded.polled_at END`
 	})
 	countNodesQuery       = db.Define("links/count-nodes", `SELECT COUNT(*) FROM nodes WHERE state <> 'decommissioned'`)
 	getLoadQuery          = db.Define("links/load", `SELECT load_summary FROM node_links WHERE node_id = $1`)
@@ -87,27 +88,11 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 				load, _ = json.Marshal(n.Load) // it was decoded from JSON
 			}
 			rows = append(rows, n.NodeID, at, n.Poll.CurrentGeneration, n.Poll.Version, n.Poll.Capability, n.Poll.BootID, n.Poll.Image, polledAt, brokenAt, microsOrZero(n.ProbedAt), string(load), int64(n.ClockSkew/time.Second),
-				n.Shared.Zone, n.Shared.Peers, n.Shared.Error)
+				n.Shared.Zone, n.Shared.Peers, n.Shared.Error, s.Self.ReplicaID)
 		}
-		_, err := t.ExecBatch(putLinksQuery, 15, rows)
+		_, err := t.ExecBatch(putLinksQuery, 16, rows)
 		return err
 	})
-}
-
-// saveNewLink stores a connection at once if it is the node's first, because commands
-// are refused while a node has no stored link. Concurrent calls share a commit. Later
-// connections are left to SaveLinks, so agents that return after a restart cause no
-// write here.
-func (s *Service) saveNewLink(ctx context.Context, seen presence.NodeSeen) error {
-	var stored *api.NodeLink
-	err := s.Read(ctx, "reading a node's connection", func(r *db.ReadTx) (err error) {
-		stored, err = store.FindLink(r, seen.NodeID)
-		return err
-	})
-	if err != nil || stored != nil {
-		return err
-	}
-	return s.WriteLinks(ctx, seen.At, []presence.NodeSeen{seen})
 }
 
 // CountNodes returns the number of nodes whose agents may connect.

@@ -141,10 +141,21 @@ func (op Operations) NodeHealth(ctx context.Context, nodeID string) (api.NodeHea
 	return h, err
 }
 
-// LoadHealth returns the placement health that a node's agent last reported.
+// LoadHealth returns the placement health that a node's agent last reported, and marks it if it is unknown by now.
 func (s *Service) LoadHealth(ctx context.Context, nodeID string) (api.NodeHealth, error) {
 	out := api.NodeHealth{NodeID: nodeID, Placements: []api.PlacementHealth{}}
 	at, _, _, err := s.readMirror(ctx, nodeID, planning.HealthMirror, &out.Placements)
+	if err != nil {
+		return out, err
+	}
 	out.ReportedAt = at
-	return out, err
+	link, err := s.findLink(ctx, nodeID)
+	if err != nil {
+		return out, err
+	}
+	unknown := api.WhyHealthIsUnknown(link, out.Placements)
+	for i := range out.Placements {
+		out.Placements[i].Unknown = unknown
+	}
+	return out, nil
 }

@@ -167,12 +167,7 @@ func (s *Service) BeginPoll(ctx context.Context, by api.Caller, p api.LinkPoll) 
 		return nil, err
 	}
 	p.CurrentGeneration = generation
-	if !s.Presence.IsTracked(by.NodeID) {
-		if err := s.saveNewLink(ctx, presence.NodeSeen{NodeID: by.NodeID, At: s.Now(), Poll: p, Load: p.Load, ClockSkew: skew}); err != nil {
-			return nil, err
-		}
-	}
-	handle, err := s.Presence.BeginPoll(s.Now, by.NodeID, p, skew)
+	handle, err := s.trackPoll(ctx, by.NodeID, p, skew)
 	if err != nil {
 		return nil, err
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
-	if !image.ValidDigest(digest) && !store.IsShortDigest(digest) {
+	if api.DigestDigits(digest, store.MinDigestDigits) == "" {
 		return api.Image{}, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
 	return s.Image(ctx, digest)

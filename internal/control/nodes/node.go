@@ -3,7 +3,6 @@ package nodes
 import (
 	"context"
 	"slices"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -72,12 +71,7 @@ func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Ev
 		if err != nil {
 			return err
 		}
-		if e == lifecycle.Resume {
-			if err := checkResumable(t, m.Node); err != nil {
-				return err
-			}
-		}
-		n, err = m.Node, t.ApplyNodeEvent(m, e, lifecycle.Facts{})
+		n, err = m.Node, t.RequestNodeEvent(m, e)
 		if err == nil && e == lifecycle.Resume {
 			err = setKeepBootRecords(t, m, false) // that option applied only to the canceled removal
 		}
@@ -205,30 +199,4 @@ func (s *Service) LinkedNode(ctx context.Context, nodeID string) (api.NodeDetail
 		d.Commands = append(d.Commands, *reboot)
 	}
 	return d, err
-}
-
-// checkResumable rejects resuming a node whose agent has already received a retire command.
-// Otherwise it cancels the undelivered commands that retire the node or wait for its drain.
-func checkResumable(t *store.Tx, n api.Node) error {
-	nodeID := n.ID
-	for _, kind := range []api.CommandKind{api.CommandRebootDrained, api.CommandPatchDrained} {
-		if drain, err := store.FindCommand(t, nodeID, kind); err != nil {
-			return err
-		} else if drain != nil && drain.DeliveredAt == nil {
-			if _, err := t.Exec(store.DeleteCommandQuery, nodeID, string(kind)); err != nil {
-				return err
-			}
-		}
-	}
-	o, err := store.FindCommand(t, nodeID, api.CommandRetire)
-	if err != nil || o == nil {
-		return err
-	}
-	if o.DeliveredAt != nil {
-		p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
-		p.State = string(n.State)
-		return p
-	}
-	_, err = t.Exec(store.DeleteCommandQuery, nodeID, string(api.CommandRetire))
-	return err
 }

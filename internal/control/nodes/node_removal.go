@@ -17,7 +17,6 @@ var (
 	setForceReasonQuery     = db.Define("nodes/force", `UPDATE nodes SET force_reason = $2 WHERE node_id = $1`)
 	acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
 UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)
-	keepDrainedQuery = db.Define("node-commands/keep-drained", `UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind IN ('reboot_drained', 'patch_drained')`)
 )
 
 // RemoveNode starts a graceful removal and stores its options in the same transaction,
@@ -62,10 +61,7 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 			return err
 		}
 		t.Cause.Reason = cmp.Or(o.Reason, t.Cause.Reason)
-		if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
-			return err
-		}
-		if err := keepDrained(t, nodeID); err != nil {
+		if err := t.RequestNodeEvent(m, lifecycle.Quiesce); err != nil {
 			return err
 		}
 		err = applyOverride(t, m, o)
@@ -110,11 +106,5 @@ func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {
 		return err
 	}
 	_, err := t.Audit("keep_boot_records", store.NodeSubject(n.ID), db.Detail{"server_uuid": m.UUID, "keep": keep})
-	return err
-}
-
-// keepDrained makes a node stay drained after its pending reboot, if it has one.
-func keepDrained(t *store.Tx, nodeID string) error {
-	_, err := t.Exec(keepDrainedQuery, nodeID)
 	return err
 }

@@ -209,6 +209,7 @@ func (s *Service) NextPlan() (wait time.Duration, due bool) {
 // A linkState holds the properties of an agent's connection that affect planning.
 type linkState struct {
 	disconnected bool
+	unconfirmed  bool
 	generation   int64
 }
 
@@ -222,7 +223,7 @@ func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
 		p.service.Presence.FillLink(now, n)
 		p.links[i] = linkState{disconnected: true}
 		if n.Link != nil {
-			p.links[i] = linkState{!n.Link.Linked, n.Link.CurrentGeneration}
+			p.links[i] = linkState{!n.Link.Linked, n.Link.Unconfirmed, n.Link.CurrentGeneration}
 		}
 	}
 	return slices.Equal(previous, p.links)
@@ -231,7 +232,7 @@ func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
 // awaitedNode returns a node with placements whose agent may still reconnect after
 // startup, or "" if there is none. Planning must wait for it: assuming it is down would
 // remove its placements, and assuming it is up could remove others. A node whose
-// own connection broke is known to be down.
+// own connection broke, or that has missed the failover from its replica, is known to be down.
 func (p *planLoop) awaitedNode(state *FleetState) string {
 	if state.Blueprint == nil || p.service.Now().Sub(p.service.History.Opened()) >= presence.Grace {
 		return ""
@@ -243,7 +244,12 @@ func (p *planLoop) awaitedNode(state *FleetState) string {
 	}
 	for i := range state.Nodes {
 		n := &state.Nodes[i].Node
-		if placed[n.ID] && n.Link != nil && !n.Link.Linked && !n.Link.Broken && n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+		hasLeft := n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged
+		isAbsent := n.Link != nil && !n.Link.Linked
+		if !placed[n.ID] || hasLeft || !isAbsent {
+			continue
+		}
+		if !n.Link.Broken && !p.service.Presence.MissedFailover(p.service.Now(), n.Link) {
 			return n.ID
 		}
 	}

@@ -160,7 +160,10 @@ func plannedDisks(from *FleetNode) []planner.Disk {
 func observedState(from *FleetNode, now time.Time) planner.Observed {
 	h := planner.Observed{Report: from.Report, Owned: from.Owned, Own: from.Own.Resources, Profile: from.System, Health: from.Health, HealthAt: from.HealthAt, Age: EvidenceAge(from.Link, now)}
 	if from.Link != nil {
-		h.CurrentGeneration = from.Link.CurrentGeneration
+		h.CurrentGeneration, h.RestartedAt = from.Link.CurrentGeneration, from.Link.RestartedAt
+		if from.Link.Linked { // the planner has its own rules for a disconnected node
+			h.Unknown = api.WhyHealthIsUnknown(from.Link, from.Health)
+		}
 	}
 	h.Capacity = NodeCapacity(from)
 	for _, d := range from.Disks {

@@ -3,8 +3,8 @@ package power
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -134,9 +134,6 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 		if err := t.PutBMC(b); err != nil {
 			return err
 		}
-		if _, err := t.Exec(clearRefusalsQuery, b.Account()); err != nil {
-			return err
-		}
 		if _, err := t.Exec(saveCheckQuery, b.ID, logCursor, 0); err != nil {
 			return err
 		}
@@ -246,11 +243,9 @@ func (s *Service) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCC
 	return api.BMCCertificate{Fingerprint: certificate.Fingerprint, Subject: certificate.Subject, NotAfter: certificate.NotAfter.UTC()}, nil
 }
 
-var sha256Hex = regexp.MustCompile(`^[0-9a-f]{64}$`)
-
-// normalizeBMC validates r. It accepts a fingerprint as browsers and openssl print it.
+// normalizeBMC validates r, and gives its fingerprint the canonical form.
 func normalizeBMC(r *api.ConfirmBMCRequest) error {
-	r.Fingerprint = strings.ToLower(strings.NewReplacer(":", "", " ", "").Replace(r.Fingerprint))
+	fingerprint, notFingerprint := api.ParseFingerprint(r.Fingerprint)
 	isLine := func(s string) bool { return s != "" && len(s) <= 256 && api.Printable(s) }
 	switch redfish := r.Protocol == api.BMCRedfish; {
 	case !redfish && r.Protocol != api.BMCIPMI:
@@ -261,11 +256,12 @@ func normalizeBMC(r *api.ConfirmBMCRequest) error {
 		return api.Invalid("password", "must be one line of 1 to 256 bytes")
 	case r.AcceptIdentity != "" && (len(r.AcceptIdentity) > 1024 || !api.Printable(r.AcceptIdentity)):
 		return api.Invalid("accept_identity", "must be one of the values that the BMC's refusal lists")
-	case redfish && !sha256Hex.MatchString(r.Fingerprint):
+	case redfish && notFingerprint != nil:
 		return api.Invalid("fingerprint", "must be the SHA-256 of the BMC's certificate, as 64 hexadecimal digits")
 	case !redfish && r.Fingerprint != "":
 		return api.Invalid("fingerprint", "applies only to redfish; IPMI has no certificate")
 	}
+	r.Fingerprint = fingerprint
 	return nil
 }
 
@@ -282,6 +278,13 @@ func (op Operations) ConfirmBMC(ctx context.Context, machine string, r api.Confi
 			return out, bmcProblem(err)
 		}
 		return out, api.ErrDryRun
+	}
+	old, err := db.Load(ctx, op.Snapshot, "reading a machine's BMC", func(from *db.ReadTx) (powerTarget, error) { return findPowerTarget(from, machine) })
+	if err != nil {
+		return out, err
+	}
+	if old.bmc != nil && old.bmc.Address == r.Address {
+		v.Sessions = old.bmc.Sessions // finding that out again would take an attempt
 	}
 	for {
 		if err := op.verifyBMC(ctx, &v); err != nil {
@@ -303,7 +306,11 @@ func (op Operations) ConfirmBMC(ctx context.Context, machine string, r api.Confi
 func (s *Service) verifyBMC(ctx context.Context, v *VerifiedBMC) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmBMCTimeout)
 	defer cancel()
-	controller, err := s.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), nil)
+	logins := new(loginRecord)
+	controller, err := s.dialBMC(ctx, v.ConfirmBMCRequest, bmc.Identity(v.Identity), logins, bmc.Endpoint{Dialect: bmc.Dialect{Sessions: v.Sessions}})
+	if errors.Is(err, bmc.ErrCredentials) && logins.sent {
+		return fmt.Errorf("%w (%s)", err, logins.describeAttemptsLeft())
+	}
 	if err != nil {
 		return err
 	}

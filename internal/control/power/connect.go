@@ -31,19 +31,16 @@ func (s *Service) resolveBMC(ctx context.Context, address string) (string, error
 	return net.JoinHostPort(ip.String(), port), nil
 }
 
-// dialBMC logs in to a BMC and checks its identity. configure may be nil.
-func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, configure func(*bmc.Endpoint)) (bmc.Controller, error) {
+// dialBMC logs in to a BMC and checks its identity. Every connection begins here, so every login is counted.
+func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.Identity, logins *loginRecord, e bmc.Endpoint) (bmc.Controller, error) {
 	address, err := s.resolveBMC(ctx, r.Address)
 	if err != nil {
 		return nil, err
 	}
-	e := bmc.Endpoint{
-		Protocol: r.Protocol, Address: address, Username: r.Username, Password: r.Password, Fingerprint: r.Fingerprint,
-		AllowCipherSuite3: r.AllowCipherSuite3, AcceptedIdentity: r.AcceptIdentity,
-	}
-	if configure != nil {
-		configure(&e)
-	}
+	logins.s, logins.account = s, accountNames(r.Username, address, r.Address)
+	e.Protocol, e.Address, e.Username, e.Password, e.Fingerprint = r.Protocol, address, r.Username, r.Password, r.Fingerprint
+	e.AllowCipherSuite3, e.AcceptedIdentity = r.AllowCipherSuite3, r.AcceptIdentity
+	e.Logins, e.Confirmed = logins, logins.bmc != nil
 	return bmc.Connect(ctx, e, id)
 }
 
@@ -61,11 +58,10 @@ func (s *Service) connectBMC(ctx context.Context, b *store.BMC, use bmcUse) (bmc
 	if err != nil {
 		return nil, err
 	}
-	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, func(e *bmc.Endpoint) {
-		e.Dialect = bmc.Dialect{CipherSuite: b.CipherSuite, SystemPath: b.SystemPath, Sessions: b.Sessions}
-		e.LegacyBoot, e.BeforeRead = use.legacyBoot, use.beforeRead
-		e.Logins = &loginRecord{s: s, bmc: b, isPoll: use.isPoll}
-		e.BeforeRequest = func(ctx context.Context) error { return s.CheckPowerAction(ctx, b, s.MarkConnected) }
+	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, &loginRecord{bmc: b, isPoll: use.isPoll}, bmc.Endpoint{
+		Dialect:    bmc.Dialect{CipherSuite: b.CipherSuite, SystemPath: b.SystemPath, Sessions: b.Sessions},
+		LegacyBoot: use.legacyBoot, BeforeRead: use.beforeRead,
+		BeforeRequest: func(ctx context.Context) error { return s.CheckPowerAction(ctx, b, s.MarkConnected) },
 	})
 }
 

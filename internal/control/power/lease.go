@@ -319,9 +319,8 @@ func schedulePoll(t *store.Tx, b *store.BMC) error {
 	if b.DueAt = t.Now.Add(powerPollDelay(b.Failures)); b.Failures == 0 {
 		return nil
 	}
-	var refusedAt int64
-	_, err := t.Get(refusalsQuery, []any{b.ID}, new(int), &refusedAt)
-	if end := db.FromMicros(refusedAt).Add(bmc.LockoutWindow); end.After(t.Now) && end.Before(b.DueAt) {
+	refused, err := findRefusals(t, t.Now, accountNames(b.Username, b.Address))
+	if end := refused.lastAt.Add(bmc.LockoutWindow); end.After(t.Now) && end.Before(b.DueAt) {
 		b.DueAt = end
 	}
 	return err

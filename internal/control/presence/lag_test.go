@@ -25,7 +25,7 @@ func TestLagDisconnectsNoNode(t *testing.T) {
 		{"once it has had time to return", func(l *Lag) { l.Queued(after(Grace), 20*time.Second) }, Grace + time.Minute, false},
 		{"slow planning", pass, Grace, false},
 	} {
-		p, n := NewTracker(), api.Node{Link: &api.NodeLink{LastLinked: start}}
+		p, n := NewTracker(time.Time{}), api.Node{Link: &api.NodeLink{LastLinked: start}}
 		c.record(&p.Lag)
 		if p.FillLink(after(c.now), &n); n.Link.Linked != c.linked {
 			t.Errorf("%s: linked is %v", c.name, n.Link.Linked)
@@ -35,7 +35,7 @@ func TestLagDisconnectsNoNode(t *testing.T) {
 
 // An agent whose reports get no turn does not poll, for however long the overload lasts.
 func TestMissedTurnsKeepNodeConnected(t *testing.T) {
-	p, now := NewTracker(), time.Unix(1e9, 0)
+	p, now := NewTracker(time.Time{}), time.Unix(1e9, 0)
 	for _, node := range []string{"waiting", "dead"} {
 		poll, err := p.BeginPoll(func() time.Time { return now }, node, api.LinkPoll{}, 0)
 		if err != nil {

@@ -39,12 +39,17 @@ type Tracker struct {
 	mu    sync.Mutex
 	nodes map[string]*nodePresence
 
+	opened   time.Time             // when this replica started
+	replicas map[string]replicaRun // the others, by ID
+
 	Changes atomic.Uint64 // increases when a node connects or its connection state changes
 	Lag     Lag
 }
 
-// NewTracker returns a tracker that knows no node.
-func NewTracker() *Tracker { return &Tracker{nodes: map[string]*nodePresence{}} }
+// NewTracker returns a tracker that knows no node, for a replica that started at opened.
+func NewTracker(opened time.Time) *Tracker {
+	return &Tracker{nodes: map[string]*nodePresence{}, opened: opened}
+}
 
 type nodePresence struct {
 	polls         int // polls in progress
@@ -83,11 +88,12 @@ func (p *Tracker) CountPolling() (count int) {
 	return count
 }
 
-// IsTracked reports whether the node has polled this replica recently.
-func (p *Tracker) IsTracked(node string) bool {
+// KnowsBoot reports whether the node has polled this replica recently, and did so in the given boot.
+func (p *Tracker) KnowsBoot(node, bootID string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.nodes[node] != nil
+	n := p.nodes[node]
+	return n != nil && n.request.BootID == bootID
 }
 
 // A Poll identifies a poll to the Tracker.
@@ -290,9 +296,11 @@ func (p *Tracker) FillLink(now time.Time, node *api.Node) {
 		node.Link = n.mergeLink(now, node.Link)
 	}
 	if node.Link != nil {
+		node.Link.Unconfirmed = p.isUnconfirmed(node.Link)
 		// A timestamp far in the future came from a clock that was ahead and proves
 		// nothing.
 		node.Link.Linked = now.Sub(node.Link.LastLinked) > -Grace && !p.isSilent(now, node.Link) && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
+		node.Link.Unconfirmed = node.Link.Unconfirmed && node.Link.Linked
 		if at := node.Link.LastLinked; node.LastSeen == nil || node.LastSeen.Before(at) {
 			node.LastSeen = &at
 		}
@@ -324,6 +332,7 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 	case stored.PolledAt.After(n.polledAt) && !n.isPolling():
 		return stored
 	}
+	l.RestartedAt = stored.RestartedAt
 	if stored.PolledAt.After(n.polledAt) { // the agent has abandoned its poll here
 		l.Shared = stored.Shared
 	}
@@ -337,6 +346,9 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 
 // isSilent reports whether a node has been silent for too long, by its own fault.
 func (p *Tracker) isSilent(now time.Time, l *api.NodeLink) bool {
+	if p.missedFailover(now, l) {
+		return true
+	}
 	limit := allowedSilence(l)
 	return now.Sub(l.LastLinked) >= limit && !now.Before(p.Lag.Periods(now).SilenceDeadline(l.LastLinked, limit))
 }

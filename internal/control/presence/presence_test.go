@@ -11,7 +11,7 @@ import (
 // the first is saved, which must not break the second.
 func TestPresenceSavesInBatches(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := NewTracker()
+	p := NewTracker(time.Time{})
 	reported := api.LinkPoll{}
 	for _, node := range []string{"here", "gone"} {
 		poll, err := p.BeginPoll(func() time.Time { return now }, node, reported, 0)
@@ -41,7 +41,7 @@ func TestPresenceSavesInBatches(t *testing.T) {
 // connected or hide its agent's current state.
 func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := NewTracker()
+	p := NewTracker(time.Time{})
 	if _, err := p.BeginPoll(func() time.Time { return now }, "here", api.LinkPoll{CurrentGeneration: 7}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func TestPresenceIgnoresFutureTimestamps(t *testing.T) {
 // A poll that the agent has abandoned can stay open for a minute, which must not delay a withdrawal from DNS.
 func TestAbandonedPollHidesNoAcknowledgement(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	p := NewTracker()
+	p := NewTracker(time.Time{})
 	if _, err := p.BeginPoll(func() time.Time { return now }, "n", api.LinkPoll{}, 0); err != nil {
 		t.Fatal(err)
 	}

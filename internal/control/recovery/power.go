@@ -19,7 +19,8 @@ func withdrawPower(t *store.Tx) error {
 	}
 	for _, b := range all {
 		if b.Operation.IsPending() {
-			if err := t.FinishPower(b, "it was canceled because the database went back in time; request it again if it is still needed"); err != nil {
+			const reason = "the database went back in time, so it may have been carried out; see muster machine power status before you request it again"
+			if err := t.FinishPower(b, reason); err != nil {
 				return err
 			}
 		}

@@ -66,7 +66,7 @@ func withdrawSingleUse(t *store.Tx) error {
 	if err := t.WithdrawErasures("the database went back in time, and may have lost what became of this erasure"); err != nil {
 		return err
 	}
-	if err := t.WithdrawBurnIns("the database went back in time"); err != nil {
+	if err := t.WithdrawBurnIns("the database went back in time, and may have lost its result"); err != nil {
 		return err
 	}
 	if err := withdrawPower(t); err != nil {
@@ -77,7 +77,8 @@ func withdrawSingleUse(t *store.Tx) error {
 		return err
 	}
 	for _, uuid := range machines {
-		if err := transition(t, uuid, lifecycle.CancelSetup, "the setup was canceled because the database went back in time"); err != nil {
+		const reason = "the database went back in time, so the setup may have run since; check the machine's disks before you approve again"
+		if err := transition(t, uuid, lifecycle.CancelSetup, reason); err != nil {
 			return err
 		}
 	}

@@ -40,7 +40,7 @@ func ExpireUnapproved(t *store.Tx, uuid string) (bool, error) {
 }
 
 // SetupTimeoutReason is the setup error shown after a timeout, until the next approval.
-const SetupTimeoutReason = "the setup did not finish in time: the machine did not report or was powered off; check its screen, then approve again"
+const SetupTimeoutReason = "the machine did not report the end of its setup in time, and may have changed its disks; check its screen, then approve again"
 
 // ExpireSetup fails a setup that has passed its deadline.
 func ExpireSetup(t *store.Tx, uuid string) (bool, error) {

@@ -15,6 +15,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/presence"
 )
 
 func (s *Service) Version(context.Context) (api.Version, error) {
@@ -123,6 +124,7 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.Presence.SetReplicas(s.describeOthers(live))
 	// Keep the most recently seen if there are too many, but in a stable order.
 	slices.SortFunc(live, func(a, b api.Replica) int { return b.LastSeen.Compare(a.LastSeen) })
 	addresses := distinctURLs(s.URL, live)
@@ -140,6 +142,19 @@ func (s *Service) syncReplicas(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// describeOthers converts replicas whose times are by the database server's clock.
+func (s *Service) describeOthers(all []api.Replica) (others []presence.Replica) {
+	offset, now := s.set.clockOffset(), s.Now()
+	for _, r := range all {
+		lastSeen := r.LastSeen.Add(offset)
+		others = append(others, presence.Replica{
+			ID: r.ID, StartedAt: r.StartedAt.Add(time.Duration(r.ClockOffsetMillis) * time.Millisecond),
+			LastSeen: lastSeen, Silent: now.Sub(lastSeen) >= api.ReplicaSilence,
+		})
+	}
+	return others
 }
 
 // distinctURLs returns first and the addresses of replicas, up to api.MaxAddresses in all.

@@ -198,7 +198,8 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	reported := map[string][]api.PlacementHealth{}
 	for i := range state.Nodes {
 		n := &state.Nodes[i]
-		if c.Presence.FillLink(now, &n.Node); n.Link != nil && n.Link.Linked {
+		c.Presence.FillLink(now, &n.Node)
+		if n.Link != nil && api.WhyHealthIsUnknown(n.Link, n.Health) == "" {
 			reported[n.ID] = n.Health
 		}
 	}

@@ -121,12 +121,14 @@ func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) 
 	case next == api.ErasureErased:
 		detail["method"], detail["category"], detail["bytes"] = e.Result.Method, e.Result.Category, e.Result.Bytes
 	case !next.Ended():
+	case e.OutcomeUnknown:
+		e.Problem = problem + "; the disk may have been erased"
 	case from != api.ErasureRunning:
 		e.Problem = problem + "; the disk was not touched"
 	case e.Result != nil && e.Result.Failure != nil:
 		e.Problem = problem // it already says whether the disk was touched
 	default:
-		e.Problem = problem + "; the disk may be partly erased"
+		e.Problem, e.OutcomeUnknown = problem+"; the disk may be partly erased", true
 	}
 	if e.Problem != "" {
 		detail["problem"] = e.Problem
@@ -161,18 +163,29 @@ func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 	return err
 }
 
-// WithdrawErasures ends every erasure that has not ended.
+// WithdrawErasures ends every open erasure of a database that went back in time. Whatever their
+// states say, they may have run since.
 func (t *Tx) WithdrawErasures(problem string) error {
-	return t.withdrawErasures(problem, allOpenErasuresQuery)
+	open, err := findErasures(t, allOpenErasuresQuery)
+	if err != nil {
+		return err
+	}
+	for i := range open {
+		open[i].OutcomeUnknown = true
+	}
+	return t.withdrawErasures(open, problem)
 }
 
 // WithdrawNodeErasures ends the erasures of one node that have not ended.
 func (t *Tx) WithdrawNodeErasures(nodeID, problem string) error {
-	return t.withdrawErasures(problem, openErasuresQuery, nodeID)
+	open, err := FindOpenErasures(t, nodeID)
+	if err != nil {
+		return err
+	}
+	return t.withdrawErasures(open, problem)
 }
 
-func (t *Tx) withdrawErasures(problem string, q *db.Query, args ...any) error {
-	open, err := findErasures(t, q, args...)
+func (t *Tx) withdrawErasures(open []api.Erasure, problem string) (err error) {
 	for i := 0; i < len(open) && err == nil; i++ {
 		err = t.TransitionErasure(&open[i], lifecycle.WithdrawErasure, problem)
 	}

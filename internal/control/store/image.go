@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -85,17 +86,17 @@ func ImageExists(from db.Querier, digest string) (bool, error) {
 	return found, err
 }
 
-// IsShortDigest reports whether ref is an abbreviated digest, as lists and messages print them.
-func IsShortDigest(ref string) bool {
-	digits := strings.TrimPrefix(ref, "sha256:")
-	return len(digits) >= 12 && len(digits) < 64 && strings.Trim(digits, "0123456789abcdef") == ""
-}
+// MinDigestDigits is the length of the shortest digest that selects an image.
+const MinDigestDigits = 12
 
 // FindImageByReference finds an image by name or by the digest of its manifest, which may be short.
 func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) {
-	if IsShortDigest(ref) { // first, so that nobody can divert a digest by using it as a name
+	if digits := api.DigestDigits(ref, MinDigestDigits); digits != "" { // first, so that nobody can divert a digest by using it as a name
+		prefix := "sha256:" + digits
+		if len(digits) == 2*sha256.Size {
+			return FindImage(from, ImageByDigestQuery, prefix)
+		}
 		all, err := db.Collect(from, StoredImagesQuery, nil, ScanImage)
-		prefix := "sha256:" + strings.TrimPrefix(ref, "sha256:")
 		all = slices.DeleteFunc(all, func(i api.Image) bool { return !strings.HasPrefix(i.Digest, prefix) })
 		if err != nil || len(all) > 1 {
 			return api.Image{}, false, err

@@ -9,7 +9,7 @@ import (
 
 const (
 	linkColumns = `linked_at, current_generation, version, capability, boot_id, image, polled_at, broken_at, probed_at, clock_skew_seconds,
- zone_version, peers_version, shared_error`
+ zone_version, peers_version, shared_error, replica_id, restarted_at`
 	selectLinks = `SELECT node_id, ` + linkColumns + ` FROM node_links`
 )
 
@@ -37,16 +37,19 @@ const MaxClockSkew = 2 * time.Minute
 
 func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink
-	var at, polled, broken, probed int64
+	var at, polled, broken, probed, restarted int64
 	var image string
 	err := scan(append(dest, &at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed, &l.ClockSkewSeconds,
-		&l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error)...)
+		&l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error, &l.Replica, &restarted)...)
 	l.LastLinked, l.Image, l.Broken = db.FromMicros(at), api.ParseImageRef(image), broken == at
 	if polled != 0 {
 		l.PolledAt = db.FromMicros(polled)
 	}
 	if probed != 0 {
 		l.ProbedAt = db.FromMicros(probed)
+	}
+	if restarted != 0 {
+		l.RestartedAt = db.FromMicros(restarted)
 	}
 	return &l, err
 }

@@ -34,6 +34,7 @@ func (t *Tx) LoadMachine(uuid string, macs ...string) (*Machine, error) {
 	if err == nil && m.StoredState == lifecycle.NoRegistration {
 		m.Registration.RegisteredAt = t.Now
 	}
+	t.loaded = m
 	return m, err
 }
 

@@ -88,14 +88,20 @@ func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
 		if !removed && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
 			continue
 		}
-		if _, err := t.Exec(DeleteCommandQuery, n.ID, string(o.Kind)); err != nil {
-			return err
-		}
-		if _, err := t.Audit(ActionCommandCanceled, NodeSubject(n.ID), db.Detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy}); err != nil {
+		if err := t.cancelCommand(*n, o); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// cancelCommand deletes a command and audits that.
+func (t *Tx) cancelCommand(n api.Node, o api.NodeCommand) error {
+	if _, err := t.Exec(DeleteCommandQuery, n.ID, string(o.Kind)); err != nil {
+		return err
+	}
+	_, err := t.Audit(ActionCommandCanceled, NodeSubject(n.ID), db.Detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy})
+	return err
 }
 
 // PendingKey is a pending agent key, which replaces the current key on first use.

@@ -31,8 +31,8 @@ var (
 	bmcOfExpectedQuery = db.Define("bmcs/of-expected", SelectBMCs+` WHERE expected_id = $1 AND expected_id <> ''`)
 	putBMCQuery        = db.Define("bmcs/put", `
 INSERT INTO bmcs (bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation,
- pending, due_at, leased_until, polling, account)
-VALUES (`+Placeholders(1, 15)+`)
+ pending, due_at, leased_until, polling)
+VALUES (`+Placeholders(1, 14)+`)
 ON CONFLICT (bmc_id) DO UPDATE SET server_uuid = $2, expected_id = $3, document = $4, state = $6, observed_at = $7, error = $8, failures = $9,
  operation = $10, pending = $11, due_at = $12, leased_until = $13, polling = $14`)
 	deleteBMCQuery     = db.Define("bmcs/drop", `DELETE FROM bmcs WHERE bmc_id = $1`)
@@ -75,9 +75,6 @@ func (b *BMC) MachineID() string { return cmp.Or(b.ServerUUID, b.ExpectedID) }
 
 // Name returns the display name of the BMC's machine.
 func (b *BMC) Name() string { return cmp.Or(b.Hostname, b.Serial, b.MachineID()) }
-
-// Account names the user at the BMC's address, which is what a BMC locks after refused logins.
-func (b *BMC) Account() string { return b.Username + "@" + strings.ToLower(b.Address) }
 
 // PowerSubject returns the audit subject of a machine's BMC, ownership and power actions.
 func PowerSubject(machine string) string { return "power/" + machine }
@@ -150,7 +147,7 @@ func (t *Tx) PutBMC(b *BMC) error {
 		return err
 	}
 	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), db.Micros(b.ObservedAt), b.Error, b.Failures,
-		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil), b.Polling, b.Account())
+		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil), b.Polling)
 	return err
 }
 
@@ -202,7 +199,7 @@ func (t *Tx) cancelFencingPowerOff(uuid string) error {
 	if err != nil || b == nil || !b.Operation.IsPending() || b.Operation.RequestedBy != api.SystemCaller.String() {
 		return err
 	}
-	if err := t.FinishPower(b, "it was canceled because the machine was readmitted"); err != nil {
+	if err := t.FinishPower(b, "it was canceled because the machine was readmitted, but may have been carried out"); err != nil {
 		return err
 	}
 	b.State = api.PowerUnknown // it may have replaced an action that is powering the machine on

@@ -110,6 +110,7 @@ type Tx struct {
 
 	ring     *keyring   // see keyring
 	newNodes []api.Node // nodes created in this transaction
+	loaded   *Machine   // the last result of LoadMachine, or nil
 
 	auditLimit auditLimit
 }
@@ -123,7 +124,7 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		if t = (&Tx{Tx: inner, Store: s}); by.IsMachine() {
 			t.LimitAudit()
 		}
-		err := t.writeOnce(ctx, guarded(ctx, f))
+		err := t.writeOnce(ctx, audited(name, guarded(ctx, f)))
 		if err := cmp.Or(t.checkUnreadableIsLost(), err); err != nil {
 			return err
 		}

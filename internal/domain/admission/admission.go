@@ -29,6 +29,7 @@ func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 		return repeated || !i.Placements[h.ID] || !i.Covers(h.Generation)
 	})
 	for k := range all {
+		all[k].Unknown = "" // only the control plane says that
 		all[k].Tasks = slices.DeleteFunc(all[k].Tasks, func(r api.TaskResult) bool { return !i.Covers(r.Request) })
 	}
 	api.BoundWarnings(all)

@@ -105,7 +105,8 @@ const digestPrefix = "sha256:"
 
 // Confirms reports whether given is digest, in full or short.
 func Confirms(given, digest string) bool {
-	return given == digest || given == display.ShortDigest(digest)
+	digits := api.DigestDigits(given, len(display.ShortDigest(digest)))
+	return digits != "" && strings.HasPrefix(digest, digestPrefix+digits)
 }
 
 func digest(entries []Entry) string {

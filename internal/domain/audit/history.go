@@ -44,6 +44,8 @@ var phrases = map[string]string{
 	"no_provision":      "cordoned",
 	"quiesce":           "drain started",
 	"quiesced":          "drained",
+	"keep_drained":      "drain extended beyond its reboot or patch",
+	"request":           "request accepted ({operation})",
 	"resume":            "returned to service",
 	"graceful_remove":   "removal started",
 	"decommission_node": "removed from the fleet",
@@ -128,7 +130,11 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 		return strings.Replace(cmp.Or(reboot, "reboot"), "reboot", "rebooted", 1), true
 	case e.Action == "command" && reboot != "":
 		return reboot + " started", true
-	case e.Action == "command_void" && reboot != "":
+	case e.Action == "command_void" && d["told"] == true:
+		return "request to " + verb.Describe() + " dropped, which the agent may have carried out", true
+	case e.Action == "command_void" && reboot == "":
+		return "request to " + verb.Describe() + " canceled", c.By == e.Actor
+	case e.Action == "command_void":
 		return reboot + " canceled, requested", true
 	case e.Action == "command":
 		return "agent asked to " + verb.Describe(), c.By == e.Actor

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -96,12 +95,7 @@ func parseTime(field, text string, now time.Time) (t time.Time, precision time.D
 			return t, precision, nil
 		}
 	}
-	age, err := time.ParseDuration(text)
-	if days, found := strings.CutSuffix(text, "d"); found {
-		var n uint64
-		n, err = strconv.ParseUint(days, 10, 16)
-		age = time.Duration(n) * day
-	}
+	age, err := api.ParseDuration(text)
 	if err != nil || age <= 0 {
 		return t, 0, api.Invalid(field, "%.70q is neither an age, such as 12h or 7d, nor a time in UTC, such as 2026-11-30 or 2026-11-30T14:00", text)
 	}

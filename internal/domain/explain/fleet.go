@@ -179,6 +179,8 @@ func Target(p *api.BlueprintPlacement) string {
 func Health(h api.PlacementHealth) string {
 	since := h.Since.UTC().Format(time.RFC3339)
 	switch {
+	case h.Unknown != "":
+		return "has no current result for it: " + h.Unknown
 	case !h.Healthy:
 		return fmt.Sprintf("reports it unhealthy since %s: %s", since, cmp.Or(h.Reason, "no response"))
 	case !h.CaughtUp:

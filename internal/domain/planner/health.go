@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// startupGrace is how long after its start an unhealthy placement is shown as starting.
+// startupGrace is how long after its start, or that of its node, an unhealthy placement is shown as starting.
 // It affects no decision.
 const startupGrace = time.Minute
 
@@ -39,6 +39,14 @@ func Health(in Input) api.FleetHealth {
 			status := n.placementStatus(pl, at, in.CreatedAt)
 			if !n.keepsStopped(pl) {
 				n.countHealth(&h, pl, desired[pl.Module], status.Health == api.Healthy)
+			}
+			if desired[pl.Module] != nil && n.isReturning(pl, status.Health, in.CreatedAt) {
+				ofModule := h.Modules[pl.Module]
+				ofModule.Returning++
+				h.Modules[pl.Module] = ofModule
+			}
+			if status.Health == api.Healthy && n.hasJustBootedGuest(pl, at, in.CreatedAt) {
+				status.Health, status.Reason = api.HealthStarting, "its guest has just been booted"
 			}
 			if in.CreatedAt.Before(flappingUntil(pl)) && status.Health != api.HealthUnknown {
 				status.Health, status.Reason = api.HealthFlapping, describeFlaps(pl.Flaps)+reasonSuffix(status.Reason)
@@ -103,8 +111,36 @@ func (n *node) servesWhileHeld(pl *api.BlueprintPlacement, at int) bool {
 	return (&node{in: &released, now: n.now}).mayServe(pl, at)
 }
 
+// isRecent reports whether a start is within startupGrace of now. It may be dated by a clock that is ahead.
+func isRecent(start, now time.Time) bool {
+	return !start.IsZero() && now.Sub(start).Abs() < startupGrace
+}
+
+// hasJustRestarted reports whether the node has restarted within startupGrace.
+func (n *node) hasJustRestarted(now time.Time) bool {
+	return isRecent(n.in.Seen.RestartedAt, now)
+}
+
+// isReturning reports whether a placement with the given health has yet to report or to start after a restart.
+func (n *node) isReturning(pl *api.BlueprintPlacement, health api.HealthStatus, now time.Time) bool {
+	if !n.isReachable() || n.in.Seen == nil || !pl.Declared() {
+		return false
+	}
+	// The planner knows of the starts that it has caused, such as the one after a drained reboot.
+	startsByItself := health == api.HealthStarting && pl.Unverified == nil
+	return n.in.Seen.Unknown != "" || startsByItself && n.hasJustRestarted(now)
+}
+
+// hasJustBootedGuest reports whether a healthy placement's guest may still be booting, which the agent cannot see.
+func (n *node) hasJustBootedGuest(pl *api.BlueprintPlacement, at int, now time.Time) bool {
+	return isRecent(n.in.Seen.findPlacement(pl.ID, at).BootedAt, now)
+}
+
 // placementStatus returns the health of a placement that has not ended.
 func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time) api.PlacementStatus {
+	if s := n.seen(); s != nil && s.Unknown != "" && pl.Declared() {
+		return api.PlacementStatus{Health: api.HealthUnknown, Reason: s.Unknown}
+	}
 	if n.isAvailable(pl, at) || n.servesWhileHeld(pl, at) {
 		return api.PlacementStatus{Health: api.Healthy}
 	}
@@ -136,7 +172,8 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 	case o.Outdated:
 		status.Health = api.HealthUnknown
 	case !o.Healthy:
-		if status.Reason = o.Reason; recent {
+		status.Reason = o.Reason
+		if recent || n.hasJustRestarted(now) {
 			status.Health = api.HealthStarting
 		}
 	case !o.CaughtUp && (pl.Unverified != nil || pl.State == api.PlacementReserved):

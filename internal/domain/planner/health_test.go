@@ -29,6 +29,10 @@ func TestHealthOfPlacements(t *testing.T) {
 		{"old version", func(_ *N, p *P) { p.Version = 1 }, api.Healthy, 0},
 		{"disconnected", func(n *N, _ *P) { n.Disconnected = true }, api.HealthUnknown, 1},
 		{"outdated verdict", func(n *N, _ *P) { n.Seen.Placements[0].Outdated = true }, api.HealthUnknown, 1},
+		{"before a restart", func(n *N, _ *P) { n.Seen.Unknown = api.HealthBeforeRestart }, api.HealthUnknown, 1},
+		{"node has just restarted", func(n *N, _ *P) { crash(n); n.Seen.RestartedAt = now }, api.HealthStarting, 1},
+		{"node has restarted long ago", func(n *N, _ *P) { crash(n); n.Seen.RestartedAt = now.Add(-time.Minute) }, api.Unhealthy, 1},
+		{"guest has just booted", func(n *N, _ *P) { n.Seen.Placements[0].BootedAt = now }, api.HealthStarting, 1},
 		{"not applied", func(_ *N, p *P) { p.Since = 4 }, api.HealthStarting, 0},
 		{"drained", func(_ *N, p *P) { p.State, p.Suspended = api.PlacementReserved, true }, api.HealthStopped, 0},
 		{"never started", func(_ *N, p *P) { p.State, p.Suspended, p.Since = api.PlacementReserved, true, 0 }, api.HealthPending, 0},
@@ -53,6 +57,12 @@ func TestHealthOfPlacements(t *testing.T) {
 		}})
 		want := api.ModuleStatus{Desired: 3, Updated: c.updated, Minimum: m.Minimum(), Rollout: api.RolloutHalted}
 		if c.want == api.Healthy {
+			want.Healthy = 1
+		}
+		switch c.name {
+		case "before a restart", "node has just restarted":
+			want.Returning = 1
+		case "guest has just booted": // the planner counts it
 			want.Healthy = 1
 		}
 		if got := h.Placements["p"]; got.Health != c.want || (got.Reason == "") != (c.want == api.Healthy) {

@@ -151,6 +151,10 @@ type Seen struct {
 	Age time.Duration
 	// HealthAt is when the control plane received the latest change to that health.
 	HealthAt time.Time
+	// Unknown is api.WhyHealthIsUnknown for a connected node. While it is set, all placements are Outdated.
+	Unknown string
+	// RestartedAt is when the agent first connected after the node's latest restart, or zero.
+	RestartedAt time.Time
 	// HealthClock is the latest time in that health, by the node's clock.
 	HealthClock time.Time
 	Profile     inventory.Profile
@@ -182,7 +186,7 @@ type SeenPlacement struct {
 	// Answers means that it is Doubtful, and has passed its latest probe or has nothing to probe.
 	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
-	// placement's current revision was applied.
+	// placement's current revision was applied, or before a restart; see Seen.Unknown.
 	Outdated bool
 	Failing  bool      // the latest probe failed, although the verdict is still healthy
 	Failed   bool      // one of its resources could not be applied
@@ -195,6 +199,8 @@ type SeenPlacement struct {
 	// Guest is the state of its virtual machine, or nil. GuestOutdated is like Outdated.
 	Guest         *resource.GuestStatus
 	GuestOutdated bool
+	// BootedAt is when its guest was booted, by the node's clock. It is zero if a health check tells when that is up.
+	BootedAt time.Time
 }
 
 // profileLookup returns a function that reads a field of a node's OS profile by the

@@ -216,6 +216,8 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 		return heldReason
 	case s == nil:
 		return "the agent has not reported yet"
+	case s.Unknown != "":
+		return s.Unknown
 	case s.Reconciled < pl.Since:
 		return n.lagReason(pl.Since)
 	case n.lacksStart(pl):

@@ -30,6 +30,9 @@ type Observed struct {
 	Health   []api.PlacementHealth // health check results
 	Age      time.Duration         // see Seen.Age
 	HealthAt time.Time             // see Seen.HealthAt
+
+	Unknown     string    // see Seen.Unknown
+	RestartedAt time.Time // see Seen.RestartedAt
 }
 
 // Owned is the part of a resource.Owned that the planner reads, and decodes from the same JSON.
@@ -86,6 +89,13 @@ func (c *ObserveCache) Observe(r *blueprint.Renderer, nodeID string, h Observed)
 	s := *c.seen
 	s.CurrentGeneration = max(s.CurrentGeneration, h.CurrentGeneration)
 	s.Age, s.HealthAt, s.Profile, s.Capacity = h.Age, h.HealthAt, h.Profile, h.Capacity
+	s.Unknown, s.RestartedAt = h.Unknown, h.RestartedAt
+	if s.Unknown != "" {
+		s.Placements = slices.Clone(s.Placements)
+		for i := range s.Placements {
+			s.Placements[i].Outdated = true
+		}
+	}
 	return &s
 }
 
@@ -217,6 +227,9 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				}
 				if h := o.health[p.ID]; h != nil && h.Guest != nil {
 					seen.Guest, seen.GuestOutdated = h.Guest, h.Generation < p.Since
+					if !r.HasHealthCheck(p) {
+						seen.BootedAt = h.Guest.BootedAt
+					}
 				}
 				all = append(all, seen)
 			}

@@ -83,7 +83,7 @@ func (b *reboot) prepareNodes() (unfinished bool) {
 func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api.PatchResult {
 	switch result := b.commandOf(entry, n).Result; {
 	case result == nil && b.isOverdue(entry):
-		b.fail(entry, "it did not finish %s within %v; see muster machine logs %s", doing, b.r.Deadline(), entry.ID)
+		b.fail(entry, "it reported no result within %v, and may still be %s; see muster machine logs %s", b.r.Deadline(), doing, entry.ID)
 	case result == nil:
 		b.wait(entry, "is %s", doing)
 	case result.Unsupported:

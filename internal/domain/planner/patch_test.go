@@ -122,8 +122,8 @@ func TestPatchFailuresHaltAndResume(t *testing.T) {
 	p.expect(api.RolloutProgressing, "installing pending")
 
 	for want, fault := range map[string]func(){
-		"a disk is full":                        func() { p.answer(api.PatchInstall, api.PatchResult{Error: "a disk is full"}, "n1") },
-		"did not finish installing its updates": func() { p.settle(30 * time.Minute) },
+		"a disk is full":                      func() { p.answer(api.PatchInstall, api.PatchResult{Error: "a disk is full"}, "n1") },
+		"may still be installing its updates": func() { p.settle(30 * time.Minute) },
 	} {
 		fault()
 		p.expect(api.RolloutHalted, "failed pending")

@@ -251,7 +251,12 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	var l itemList
 	f.checkBooters(&l)
 	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
-		if m := f.Health.Modules[name]; m.Healthy < m.Minimum {
+		m := f.Health.Modules[name]
+		if m.Returning > 0 && !f.Recovering { // recovery mode refuses the nodes' polls
+			message := fmt.Sprintf("%d of %d placements have yet to report or to start after a restart", m.Returning, m.Desired)
+			l.add(api.AttentionModuleReturning, moduleSubject(name), message, "module placements --module "+name)
+		}
+		if m.Healthy+m.Returning < m.Minimum {
 			command := "module placements --module " + name
 			if !f.isPlaced(name) {
 				command = "rollout plan" // there is nothing to list, and the plan says why
@@ -292,7 +297,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkQuorums(&l)
 	for _, e := range f.FailedErasures {
 		disk := newSubject("disk "+CommandArgument(strings.TrimSpace(e.Disk.Serial), e.ID), api.RefErasure, e.ID)
-		l.add(api.AttentionErasureFailed, disk, "is not erased: "+e.Problem, "disk erasure show "+e.ID)
+		l.add(api.AttentionErasureFailed, disk, e.DescribeFailure(), "disk erasure show "+e.ID)
 	}
 	f.checkHandOvers(&l)
 	f.checkLeftBehind(&l)

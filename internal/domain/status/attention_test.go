@@ -179,6 +179,14 @@ func TestAttention(t *testing.T) {
 		},
 			"placement_unhealthy|placement p1|m001-id|module app: unhealthy on web01: connection refused|muster module explain app-1"},
 		{func(f *Fleet, _ *Records) {
+			f.Health.Modules = map[string]api.ModuleStatus{"app": {Desired: 3, Minimum: 2, Returning: 3}}
+		}, "module_returning|module app||module app: 3 of 3 placements have yet to report or to start after a restart|muster module placements --module app"},
+		{func(f *Fleet, _ *Records) {
+			AddWarnings(&f.Health, f.Target, map[string][]api.PlacementHealth{"n1": {{ID: "p1", Healthy: true, WarningsPending: true,
+				Warnings: []api.Warning{{Level: api.LevelError, Code: "FULL", Text: "add a disk", Since: now}}}}})
+		}, "module_warning|module app||module app: warning UNCHECKED from app-1 since 2026-05-04 10:00:00 UTC: " +
+			"it had warnings before a restart, and the module's warnings command has not answered since|muster module explain app-1"},
+		{func(f *Fleet, _ *Records) {
 			f.ExposedSecrets = map[string]api.SecretExposure{"key": {Nodes: []string{"web2"}, Changed: true}}
 		}, "secret_exposed|secret key||secret key: was changed, but placements still use a value that is known to web2, " +
 			"which muster no longer trusts; complete their rollout|muster rollout ls"},

@@ -8,7 +8,7 @@ import (
 )
 
 // AddWarnings adds the current warnings of the target's placements to h. reported holds the health
-// results of the connected nodes, by ID. What other nodes have last reported is unknown by now.
+// results by node ID, without those that are unknown by now; see api.WhyHealthIsUnknown.
 func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string][]api.PlacementHealth) {
 	index := map[[2]string]int{}
 	for i := 0; target != nil && i < len(target.Nodes); i++ {
@@ -41,10 +41,15 @@ func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string]
 	slices.SortFunc(h.Warnings, func(a, b api.ModuleWarning) int { return cmp.Or(cmp.Compare(a.Module, b.Module), a.Compare(b.Warning)) })
 }
 
-// currentWarnings leaves out what a failing warnings command has reported earlier. The failure itself
-// is no news if the placement is unhealthy.
+// currentWarnings leaves out what a warnings command has reported before it failed or was restarted. That it
+// has not answered since is no news if the placement is unhealthy.
 func currentWarnings(h api.PlacementHealth) []api.Warning {
-	switch failure := api.FindWarning(h.Warnings, api.WarningUnchecked); {
+	failure := api.FindWarning(h.Warnings, api.WarningUnchecked)
+	if failure == nil && h.WarningsPending {
+		failure = &api.Warning{Level: api.LevelWarning, Code: api.WarningUnchecked, Since: h.Warnings[0].Since,
+			Text: "it had warnings before a restart, and the module's warnings command has not answered since"}
+	}
+	switch {
 	case failure == nil:
 		return h.Warnings
 	case h.Healthy:

@@ -90,19 +90,35 @@ func (s *wholeSite) awaitWrites() {
 	}
 }
 
+// recoveryTime is how long a client may go on failing after the status has last shown a cause. muster cannot
+// see an emulated guest finish its boot, or a client wait for its next attempt.
+const recoveryTime = 3 * time.Minute
+
+// siteProblems prints what needs attention, and the placements that are starting or whose health is unknown.
+const siteProblems = `set -e -o pipefail; muster status -o json | jq -r '.attention[] | .subject + ": " + .message'
+	muster module placements --no-headers | sed -n '/starting\|unknown/p'`
+
 // unexplainedFailure returns an invariant. A control plane that is down itself explains that with its error.
 func (s *wholeSite) unexplainedFailure() func() string {
 	var asked time.Time
+	explained := map[*siteClient]time.Time{}
 	return func() string {
-		if time.Since(asked) < 10*time.Second || !slices.ContainsFunc(s.clients, (*siteClient).isFailing) {
+		// It asks before a pause counts as a failure, because the cause may be over by then.
+		paused := slices.DeleteFunc(slices.Clone(s.clients), func(c *siteClient) bool { return time.Since(c.lastWrite()) < 20*time.Second })
+		if time.Since(asked) < 10*time.Second || len(paused) == 0 {
 			return ""
 		}
-		failing := slices.DeleteFunc(slices.Clone(s.clients), func(c *siteClient) bool { return !c.isFailing() })
-		status, err := s.admin.try(`set -o pipefail; muster status -o json | jq -r '.attention[] | .subject + ": " + .message'`)
+		failing := slices.DeleteFunc(slices.Clone(paused), func(c *siteClient) bool { return !c.isFailing() })
+		began := time.Now()
+		status, err := s.admin.try(siteProblems)
 		asked = time.Now()
-		s.Log("a client has failed for a minute, and the status says:\n" + status)
-		for _, c := range failing {
-			if err == nil && c.isFailing() && !c.causes.MatchString(status) {
+		s.Log("a client has paused, and the status says:\n" + status)
+		for _, c := range paused {
+			if err != nil || c.causes.MatchString(status) {
+				explained[c] = asked
+			}
+			isRecovering := explained[c].After(c.lastWrite()) && began.Sub(explained[c]) < recoveryTime
+			if slices.Contains(failing, c) && c.isFailing() && !isRecovering {
 				return "the status does not say why the " + c.name + " fails"
 			}
 		}

@@ -238,6 +238,7 @@ func (s *wholeSite) cutPower() {
 	for _, h := range s.nodes {
 		h.powerOn()
 	}
+	s.awaitWrites() // until then, a calm status could only be one from before the cut
 	s.awaitCalm()
 	s.checkHosts()
 	s.operate("muster audit verify")

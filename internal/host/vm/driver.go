@@ -265,7 +265,10 @@ func (h *Host) start(l layout) error {
 		return nil
 	})
 	if err == nil {
-		_, err = h.update(l.VM.Name, (*record).markStarted)
+		_, err = h.update(l.VM.Name, func(r *record) {
+			r.markStarted()
+			r.BootedAt = time.Now().UTC()
+		})
 	}
 	return err
 }
@@ -398,6 +401,7 @@ func (h *Host) Status(name, placement string) *resource.GuestStatus {
 	defer g.mu.Unlock()
 	s := new(r.Report(r.Instruction, placement))
 	s.State, s.Addresses, s.Error = g.seen.state, g.addresses, cleanText(s.Error)
+	s.BootedAt = r.BootedAt
 	if s.Attempt == "" || s.Attempt != r.Migration.Attempt {
 		return s
 	}

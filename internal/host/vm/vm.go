@@ -58,6 +58,8 @@ type record struct {
 	// agent has stopped the guest.
 	Instance string `json:"instance,omitempty"`
 	BootID   string `json:"boot_id,omitempty"`
+	// BootedAt is when that run began with a boot. It is zero if the guest arrived by a migration.
+	BootedAt time.Time `json:"booted_at,omitzero"`
 	// UsedDisks names the disks of the guest's latest run on this node.
 	UsedDisks []string `json:"used_disks,omitempty"`
 	// Addresses is guest.addresses as of the last probe, for the agent's next process.
@@ -198,7 +200,7 @@ func (r *record) define(v *resource.VM) {
 // markStarted records a new run of the guest.
 func (r *record) markStarted() {
 	r.Instance, r.BootID = time.Now().UTC().Format(time.RFC3339Nano), bootID()
-	r.UsedDisks = nil
+	r.BootedAt, r.UsedDisks = time.Time{}, nil
 	for _, d := range r.VM.Disks {
 		r.UsedDisks = append(r.UsedDisks, d.Name)
 	}

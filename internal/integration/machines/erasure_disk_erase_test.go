@@ -222,6 +222,7 @@ func TestErasureEndsWithoutCertificate(t *testing.T) {
 		}
 		g.want(running, api.ErasureFailed, "went back in time")
 		g.want(pending, api.ErasureCanceled, "went back in time")
+		g.want(pending, api.ErasureCanceled, "the disk may have been erased")
 	})
 }
 

@@ -129,8 +129,8 @@ func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
 }
 
 var (
-	refusalsQuery  = db.Define("test/refusals", `SELECT CAST(refusals AS text) FROM bmcs WHERE server_uuid = $1`)
-	refusedAtQuery = db.Define("test/refused-at", `SELECT CAST(refused_at AS text) FROM bmcs WHERE server_uuid = $1`)
+	refusalsQuery  = db.Define("test/refusals", `SELECT CAST(COALESCE(MAX(refusals), 0) AS text) FROM bmc_refusals WHERE $1 <> ''`)
+	refusedAtQuery = db.Define("test/refused-at", `SELECT CAST(COALESCE(MAX(refused_at), 0) AS text) FROM bmc_refusals WHERE $1 <> ''`)
 )
 
 // newRefusingRack returns a rack whose BMC has another password now, and has refused one poll.
@@ -247,13 +247,46 @@ func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
 func TestNewPasswordEndsTheWait(t *testing.T) {
 	t.Parallel()
 	r := newRefusingRack(t)
+	r.request.Password = "changed"
+	r.OK(r.confirm())
+	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 1 {
+		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	}
+}
+
+func TestConfirmationWaitsAfterTwoRefusals(t *testing.T) {
+	t.Parallel()
+	r := newRefusingRack(t)
 	r.Advance(bmc.LoginPause)
 	r.powerOff()
 	r.request.Password = "changed"
-	r.OK(r.confirm())
-	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 2 {
-		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	WantErrorText(t, r.confirm(), "does not log in before")
+	if n := r.bmc.State().FailedLogins; n != 2 {
+		t.Errorf("%d logins were refused", n)
 	}
+	r.Advance(bmc.LockoutWindow)
+	r.OK(r.confirm())
+}
+
+func TestMistypedConfirmationsDoNotLockTheAccount(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		confirmed, unconfirmed := newRack(p, 1, redfish.Traits{LockAfter: 3}), newRack(p, 2, redfish.Traits{LockAfter: 3})
+		p.OK(confirmed.confirm())
+		confirmed.waitForCheck("~")
+		for _, r := range []*rack{confirmed, unconfirmed} {
+			r.request.Password = "mistyped"
+			for _, want := range []string{"1 attempt left", "no attempt is left until", "does not log in before"} {
+				if got := p.WantProblem(r.confirm(), api.CodeConflict); !strings.Contains(got.Error(), want) {
+					p.Errorf("got %q, want %q", got, want)
+				}
+			}
+			if s := r.bmc.State(); s.FailedLogins != 2 || s.Locked {
+				p.Errorf("%+v", s)
+			}
+		}
+		p.OK(ErrorOf(p.Admin.ExpungeNode(p.Context(), confirmed.node, api.ExpungeRequest{Confirm: confirmed.uuid, Reason: "burnt"})))
+		testbed.WaitFor(p, "the power-off", func() bool { return !confirmed.power.PoweredOn() })
+	})
 }
 
 func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {

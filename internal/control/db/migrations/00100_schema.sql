@@ -800,9 +800,6 @@ CREATE TABLE bmcs (
     due_at       bigint NOT NULL,  -- of the pending operation, or else of the next poll
     leased_until bigint NOT NULL,  -- while a replica calls the BMC
     polling      boolean NOT NULL DEFAULT FALSE, -- that lease is a poll's, which an operation ends
-    account      text NOT NULL DEFAULT '',       -- the machines of one enclosure may share it
-    refusals     bigint NOT NULL DEFAULT 0,      -- of that account's password, in a row
-    refused_at   bigint NOT NULL DEFAULT 0,
     check_due_at     bigint NOT NULL DEFAULT 0, -- of the next check of the machine's health
     inventory_due_at bigint NOT NULL DEFAULT 0, -- of its BIOS settings and firmware versions
     log_cursor       text NOT NULL DEFAULT '',  -- the last entry that was read of an IPMI event log
@@ -810,9 +807,16 @@ CREATE TABLE bmcs (
 );
 CREATE UNIQUE INDEX bmcs_of_machine ON bmcs (server_uuid) WHERE server_uuid <> '';
 CREATE UNIQUE INDEX bmcs_of_expected ON bmcs (expected_id) WHERE expected_id <> '';
-CREATE INDEX bmcs_of_account ON bmcs (account);
 CREATE INDEX bmcs_due ON bmcs (pending, due_at);
 CREATE INDEX bmcs_checks_due ON bmcs (check_due_at) WHERE server_uuid <> '';
+
+-- The refused logins of a user at a BMC, which need not be confirmed. The machines of one enclosure may share a row.
+CREATE TABLE bmc_refusals (
+    account    text PRIMARY KEY,
+    refusals   bigint NOT NULL, -- in a row
+    proven     bigint NOT NULL, -- how many of them refused a password that had worked before
+    refused_at bigint NOT NULL
+);
 
 -- A machine without a row has the default of its enrollment method.
 CREATE TABLE machine_ownership (
@@ -939,6 +943,8 @@ CREATE TABLE node_links (
     polled_at          bigint NOT NULL DEFAULT 0, -- when the latest poll began
     broken_at          bigint NOT NULL DEFAULT 0, -- when that poll's connection broke
     probed_at          bigint NOT NULL DEFAULT 0, -- when the agent last confirmed the health of its placements
+    replica_id         text NOT NULL DEFAULT '',  -- the replica that received the latest poll
+    restarted_at       bigint NOT NULL DEFAULT 0, -- when the agent first polled with this boot_id, if it had another before
     load_summary       text NOT NULL DEFAULT '',  -- JSON; empty if the latest poll had none
     clock_skew_seconds bigint NOT NULL DEFAULT 0,
     zone_version       bigint NOT NULL DEFAULT 0, -- the versions of the shared sets that the node has loaded

@@ -68,6 +68,7 @@ resources:
       [Service]
       Type=exec
       ExecStart=/bin/sh /etc/ceph/muster-mon/mon.sh run
+      ExecStop=-/bin/sh /etc/ceph/muster-mon/mon.sh stopping
       Restart=always
       RestartSec=2
       LimitNOFILE=1048576

@@ -124,6 +124,17 @@ read_quorum() { quorum=$(cluster quorum_status) || no "the monitors have no quor
 in_quorum() { echo "$quorum" | jq -e --arg name "$name" 'any(.quorum_names[]; . == $name)' >/dev/null; }
 is_member() { echo "$quorum" | jq -e --arg name "$name" 'any(.monmap.mons[]; .name == $name)' >/dev/null; }
 
+# stopping lets the placement groups peer after an OSD has gone down, as this node's do just before in a drain.
+# Peering needs the monitors, and the others take up to 20 seconds to elect a leader without this one.
+stopping() {
+	[ -n "${MAINPID:-}" ] && [ -d "$store" ] || return 0
+	time_limit=5
+	changed=$(read_as client.admin 'osd dump' | jq -er '.[0].last_up_change') || return 0
+	changed=$(date +%s -d "$changed" 2>/dev/null) || return 0 # no OSD has been up yet
+	age=$(($(date +%s) - changed))
+	[ "$age" -lt 0 ] || [ "$age" -ge 10 ] || sleep $((10 - age))
+}
+
 ok_to_stop() {
 	[ -d "$store" ] || yes "mon.$name is not a member"
 	read_as client.admin "mon ok-to-stop: $name" >/dev/null || no "the monitors may have no quorum without mon.$name"
@@ -194,6 +205,6 @@ recover() {
 }
 
 case $1 in
-run | health | warnings | ok_to_stop | evacuate | cancel | forget | recover) "$1" ;;
+run | stopping | health | warnings | ok_to_stop | evacuate | cancel | forget | recover) "$1" ;;
 *) no "unknown command $1" ;;
 esac

@@ -1,0 +1,94 @@
+package delivery
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/store"
+)
+
+// findLink returns what the replicas know about a node's connection, or nil if it has never had one.
+func (s *Service) findLink(ctx context.Context, nodeID string) (*api.NodeLink, error) {
+	stored, err := db.Load(ctx, s.Read, "reading a node's connection", func(r *db.ReadTx) (*api.NodeLink, error) {
+		return store.FindLink(r, nodeID)
+	})
+	if err != nil {
+		return nil, err
+	}
+	n := api.Node{ID: nodeID, Link: stored}
+	s.MarkConnected(&n)
+	return n.Link, nil
+}
+
+// trackPoll records the start of a poll. It stores a node's first connection at once, because commands are
+// refused while a node has no stored link. It also stores a restart of the node at once. Other connections
+// are left to SaveLinks, so agents that return after a restart of musterd cause no write here.
+func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, skew time.Duration) (*presence.Poll, error) {
+	if s.Presence.KnowsBoot(nodeID, p.BootID) {
+		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
+	}
+	previous, err := s.findLink(ctx, nodeID)
+	if err != nil {
+		return nil, err
+	}
+	if previous == nil {
+		first := presence.NodeSeen{NodeID: nodeID, At: s.Now(), Poll: p, Load: p.Load, ClockSkew: skew}
+		if err := s.WriteLinks(ctx, first.At, []presence.NodeSeen{first}); err != nil {
+			return nil, err
+		}
+	}
+	if previous == nil || previous.BootID == p.BootID {
+		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
+	}
+	// This comes first, so that the node never counts as connected with the health of its last boot.
+	if err := s.outdateHealth(ctx, nodeID, previous.PolledAt); err != nil {
+		return nil, err
+	}
+	handle, err := s.Presence.BeginPoll(s.Now, nodeID, p, skew)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.SaveEvidence(ctx, s.Now(), handle.Seen(nodeID)); err != nil {
+		handle.End()
+		return nil, err
+	}
+	return handle, nil
+}
+
+// outdateHealth marks a node's health as unknown if it arrived before lastPoll, the last poll of the node's previous
+// boot. The mark changes the digest, so the agent's next results replace it even if they equal the old ones.
+func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll time.Time) error {
+	return s.Write(ctx, "recording a node's restart", s.Now(), api.SystemCaller, func(t *store.Tx) error {
+		var stored mirror
+		found, err := t.Get(store.MirrorQuery, []any{nodeID, planning.HealthMirror}, &stored.reportedAt, new([]byte), &stored.document)
+		if err != nil {
+			return err
+		}
+		// A poll in the future was dated by a clock that was ahead, and cannot be compared.
+		isOld := found && stored.reportedAt < db.Micros(lastPoll) && !lastPoll.After(t.Now)
+		if !isOld {
+			return nil
+		}
+		var all []api.PlacementHealth
+		if err := json.Unmarshal([]byte(stored.document), &all); err != nil {
+			return fmt.Errorf("health of node %s: %w", nodeID, err)
+		}
+		if len(all) == 0 || all[0].Unknown != "" {
+			return nil
+		}
+		for i := range all {
+			all[i].Unknown, all[i].Tasks = api.HealthBeforeRestart, nil
+		}
+		document, _ := json.Marshal(all) // it was just decoded
+		sum := sha256.Sum256(document)
+		_, err = t.Exec(putMirrorQuery, nodeID, planning.HealthMirror, stored.reportedAt, sum[:], string(document))
+		return err
+	})
+}

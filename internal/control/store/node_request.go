@@ -1,0 +1,89 @@
+package store
+
+import (
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// Audit actions for requests that leave a machine's present state as it is.
+const (
+	actionKeepDrained = "keep_drained"
+	actionRequest     = "request"
+)
+
+var keepDrainedQuery = db.Define("node-commands/keep-drained", `
+UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind IN ('reboot_drained', 'patch_drained') AND policy <> 'quiesce'`)
+
+// audited returns f with the rule that no request about a machine changes the database without an audit entry.
+// If f has written none, one with the name of the transaction is added.
+func audited(name string, f func(*Tx) error) func(*Tx) error {
+	return func(t *Tx) error {
+		if err := f(t); err != nil {
+			return err
+		}
+		isRequest := t.Caller != api.SystemCaller && !t.Caller.IsMachine() && (t.Caller.Operator != "" || t.Caller.KeyID != "")
+		isSilent := t.ChangedRows > 0 && !t.LastSeenOnly && len(t.Audited()) == 0
+		if !isRequest || !isSilent || t.loaded == nil {
+			return nil
+		}
+		subject := RegistrationSubject(t.loaded.UUID)
+		if t.loaded.Node.ID != "" {
+			subject = NodeSubject(t.loaded.Node.ID)
+		}
+		_, err := t.Audit(actionRequest, subject, db.Detail{"operation": name})
+		return err
+	}
+}
+
+// RequestNodeEvent is ApplyNodeEvent for an operator's request. That also decides what becomes of the node after
+// a reboot or patch for which it is drained, so it can be a change although the node's policy stays.
+func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
+	if e == lifecycle.Resume {
+		if err := t.withdrawDrainCommands(m.Node); err != nil {
+			return err
+		}
+	}
+	wasDrained := m.Node.Policy == api.PolicyQuiesce
+	if err := t.ApplyNodeEvent(m, e, lifecycle.Facts{}); err != nil {
+		return err
+	}
+	if e != lifecycle.Quiesce {
+		return nil
+	}
+	kept, err := t.Exec(keepDrainedQuery, m.Node.ID)
+	if err != nil {
+		return err
+	}
+	if kept > 0 && wasDrained { // otherwise the drain has its usual entry
+		_, err = t.Audit(actionKeepDrained, NodeSubject(m.Node.ID), db.Detail{"server_uuid": m.UUID})
+	}
+	return err
+}
+
+// withdrawDrainCommands cancels the undelivered commands that retire a node or wait for its drain. It
+// refuses if the agent has already received a retire command.
+func (t *Tx) withdrawDrainCommands(n api.Node) error {
+	all, err := FindCommands(t, NodeCommandsQuery, n.ID)
+	if err != nil {
+		return err
+	}
+	for _, o := range all {
+		if o.Kind == api.CommandRetire && o.DeliveredAt != nil {
+			p := api.Problemf(api.CodeConflict, "cannot resume node %s: its agent received the retire command at %s and cannot be stopped; "+
+				"after the removal, enroll its machine as a new node with a token", n.Title(), o.DeliveredAt.Format(time.RFC3339))
+			p.State = string(n.State)
+			return p
+		}
+		needsDrain := o.Kind == api.CommandRetire || o.Kind == api.CommandRebootDrained || o.Kind == api.CommandPatchDrained
+		if !needsDrain || o.DeliveredAt != nil {
+			continue
+		}
+		if err := t.cancelCommand(n, o); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package machines_test
+
+import (
+	"cmp"
+	"slices"
+	"testing"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+func TestRequestsDuringATurnAreAudited(t *testing.T) {
+	for _, kind := range []api.CommandKind{api.CommandRebootDrained, api.CommandPatchDrained} {
+		for _, e := range []api.Event{lifecycle.Quiesce, lifecycle.NoProvision, lifecycle.Resume} {
+			t.Run(string(kind)+" "+string(e), func(t *testing.T) {
+				s := NewFixture(t, SQLiteURL(t))
+				ctx, node := t.Context(), TwoNodes(t, s)[0]
+				MustSucceed(t, s.Core.Write(ctx, "beginning a turn", StartTime, api.SystemCaller, func(tx *store.Tx) error {
+					m, err := tx.LoadMachineByNode(node)
+					if err != nil {
+						return err
+					}
+					if err := tx.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
+						return err
+					}
+					return tx.QueueCommand(node, kind, api.PolicyInService)
+				}))
+				MustSucceed(t, ErrorOf(s.At(StartTime, Ada).TransitionNode(api.WithReason(ctx, "replace-a-fan"), node, e)))
+				entries := Must[api.Page[api.AuditEntry]](t)(s.At(StartTime, Ada).Audit(ctx, api.AuditFilter{})).Items
+				slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(b.Seq, a.Seq) })
+				history := audit.History(entries, nil, false)
+				isRequest := func(h api.HistoryEntry) bool { return h.By == Ada.String() && h.Reason == "replace-a-fan" }
+				if !slices.ContainsFunc(history, isRequest) {
+					t.Errorf("the history lacks the request: %+v", history)
+				}
+			})
+		}
+	}
+}
+
+func TestStoreAuditsASilentRequest(t *testing.T) {
+	s := NewFixture(t, SQLiteURL(t))
+	node := TwoNodes(t, s)[0]
+	MustSucceed(t, s.Core.Write(t.Context(), "revoking certificates", StartTime, Ada, func(tx *store.Tx) error {
+		if _, err := tx.LoadMachineByNode(node); err != nil {
+			return err
+		}
+		return tx.UpdateOne(store.CountTakeoverQuery, node, 1)
+	}))
+	if n := CountAuditEntries(t, s, store.NodeSubject(node), "request"); n != 1 {
+		t.Errorf("the change has %d audit entries", n)
+	}
+}

@@ -1,0 +1,48 @@
+package workloads_test
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control"
+	. "muster.internal/internal/control/controltest"
+)
+
+func TestHealthFromBeforeARestartIsUnknown(t *testing.T) {
+	f := NewReplicaPair(t)
+	poll := func(c *control.Features, boot string) {
+		f.Poll(c, api.LinkPoll{Capability: api.Capability, BootID: boot}).End()
+		f.OK(c.Delivery.SaveLinks(t.Context()))
+	}
+	report := func(since time.Time) {
+		f.Advance(time.Second)
+		f.OK(ErrorOf(f.A.Delivery.SaveHealth(t.Context(), f.Now(), f.Node, []api.PlacementHealth{{ID: "p", Healthy: true, Since: since}}, true)))
+	}
+	expect := func(when string, c *control.Features, unknown bool) {
+		t.Helper()
+		h := Must[api.NodeHealth](t)(c.Delivery.LoadHealth(t.Context(), f.Node.NodeID))
+		if got := h.Placements[0].Unknown; (got != "") != unknown {
+			t.Errorf("%s, the health is unknown for the reason %q", when, got)
+		}
+	}
+	report(StartTime)
+	poll(f.A, "first")
+	expect("at first", f.B, false)
+
+	poll(f.B, "second")
+	expect("after a new boot", f.A, true)
+	report(StartTime)
+	expect("after the same report", f.A, false)
+	poll(f.A, "second")
+
+	report(f.Now())
+	poll(f.A, "third")
+	expect("after a report that precedes the boot's first poll", f.B, false)
+
+	f.Advance(time.Second)
+	restarted := control.NewFeatures(f.A.Core.Store, control.Config{Now: f.Now})
+	expect("after a restart of musterd", restarted, true)
+	poll(restarted, "third")
+	expect("after the agent has returned", restarted, false)
+}
