@@ -24,11 +24,23 @@ type Problem struct {
 	Errors []FieldError `json:"errors,omitempty"`
 	// Impacts accompanies TypeUnconfirmed.
 	Impacts []Impact `json:"impacts,omitempty"`
+	// Unable accompanies the CodeConflict of a reboot or patch. It lists up to MaxUnableNodes of the
+	// requested nodes that cannot begin it.
+	Unable []UnableNode `json:"unable,omitempty"`
 	// RetryAfter is a delay in seconds. It accompanies CodeTooMany and CodeUnavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
 	// Tombstone accompanies TypeExpunged. It is the CA's base64 signature attesting
 	// that the caller's agent key belongs to an expunged machine.
 	Tombstone string `json:"tombstone,omitempty"`
+}
+
+// MaxUnableNodes limits Problem.Unable.
+const MaxUnableNodes = 100
+
+// An UnableNode is a node because of which a request is refused.
+type UnableNode struct {
+	NodeID string `json:"node_id"`
+	Detail string `json:"detail"` // as in the Problem of a request for this node alone
 }
 
 // Code is the machine-readable kind of a problem.

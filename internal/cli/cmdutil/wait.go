@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -39,6 +40,16 @@ type passingError struct {
 }
 
 func (e *passingError) Unwrap() error { return e.error }
+
+type exitKey struct{}
+
+// NoteExit lets a Condition name the command that ends what it waits for. WaitUntil prints the command if
+// the wait is long, or times out.
+func NoteExit(ctx context.Context, exit work.Exit) {
+	if noted, waiting := ctx.Value(exitKey{}).(*work.Exit); waiting {
+		*noted = exit
+	}
+}
 
 // WaitForAll waits for each condition in turn. One that has been met is not checked again.
 func WaitForAll(conditions []Condition) Condition {
@@ -70,10 +81,11 @@ func (a *App) PrintResultAndWait(ctx context.Context, result any, done Condition
 // WaitUntil polls done until it holds, fails, or --timeout passes. It keeps waiting
 // while the control plane is unreachable.
 func (a *App) WaitUntil(ctx context.Context, done Condition) error {
-	limited := ctx
+	var exit, printedExit work.Exit
+	limited, began := context.WithValue(ctx, exitKey{}, &exit), a.Now()
 	if a.Flags.timeout != 0 {
 		var cancel context.CancelFunc
-		limited, cancel = context.WithTimeout(ctx, time.Duration(a.Flags.timeout)*time.Second)
+		limited, cancel = context.WithTimeout(limited, time.Duration(a.Flags.timeout)*time.Second)
 		defer cancel()
 	}
 	var last string
@@ -96,6 +108,10 @@ func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 		if pending != last && !a.Structured() {
 			fmt.Fprintf(a.Stderr, "waiting for %s\n", display.Clean(pending))
 		}
+		if exit != printedExit && exit.Command != "" && a.Now().Sub(began) >= work.LongWait {
+			a.Warn(a.Stderr, "still waiting after %s; %s", display.ExactDuration(work.LongWait), exit)
+			printedExit = exit
+		}
 		last = pending
 		_ = ctxtime.Sleep(limited, interval) // the loop condition handles cancellation
 	}
@@ -104,7 +120,7 @@ func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 	}
 	return WithHint(
 		fmt.Errorf("timed out after %s waiting for %s", &a.Flags.timeout, cmp.Or(last, "the control plane")),
-		"the change was not canceled; check it with muster status",
+		"the change was not canceled; check it with muster status"+exit.Suffix(),
 	)
 }
 

@@ -20,6 +20,7 @@ import (
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 // Disk returns the command "muster disk".
@@ -267,6 +268,7 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 		case d.Policy == api.DiskPolicyInService:
 			return "", fmt.Errorf("stopped waiting for disk %s: its removal was canceled", name)
 		}
+		cmdutil.NoteExit(ctx, work.DiskExit(d))
 		return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, d.ID, "disk "+name+" to become decommissioned")
 	}
 }

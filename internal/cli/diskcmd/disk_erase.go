@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 func diskErase(a *cmdutil.App) *cobra.Command {
@@ -143,6 +144,7 @@ func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 			return "", err
 		}
 		*e = now
+		cmdutil.NoteExit(ctx, work.ErasureExit(e))
 		name := ErasedDiskName(e.Disk)
 		switch {
 		case e.State == api.ErasureErased:

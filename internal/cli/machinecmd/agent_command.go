@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 // sendNodeCommand queues a command for a node's agent and prints what the agent will
@@ -42,7 +43,11 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 		if err != nil {
 			return "", err
 		}
-		pending := slices.ContainsFunc(d.Commands, func(c api.NodeCommand) bool { return c.Kind == kind })
+		i := slices.IndexFunc(d.Commands, func(c api.NodeCommand) bool { return c.Kind == kind })
+		pending := i >= 0
+		if pending {
+			cmdutil.NoteExit(ctx, work.CommandExit(d.Commands[i], n.Ref(), false))
+		}
 		switch gone := d.State == api.NodeDecommissioned; {
 		case kind == api.CommandRetire && gone:
 			return "", nil
@@ -54,6 +59,10 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()))
 		case pending:
 			return fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()), nil
+		case kind == api.CommandReboot && cmdutil.OrZero(d.Link).BootID == cmdutil.OrZero(n.Link).BootID:
+			// Another replica may not have seen the new boot yet.
+			failure := fmt.Errorf("node %s has not returned from a reboot, and the request has expired or was canceled", n.Title())
+			return "", cmdutil.MayPass(fmt.Sprintf("node %s to return", n.Title()), cmdutil.WithHint(failure, "muster machine explain "+n.Ref()))
 		}
 		return "", nil
 	}

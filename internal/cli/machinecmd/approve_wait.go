@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/work"
 )
 
 // The stages from an approval to a node in service.
@@ -185,6 +186,11 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 			fmt.Fprintln(progress, "the machine is rebooting")
 		} else if before == stageConnecting && v.stage > before {
 			fmt.Fprintln(progress, "its agent is connected")
+		}
+		if v.stage == stageSetup {
+			cmdutil.NoteExit(ctx, work.SetupExit(v.registration.ServerUUID))
+		} else {
+			cmdutil.NoteExit(ctx, work.Exit{Purpose: "to give up the node", Command: "machine remove " + v.registration.ServerUUID})
 		}
 		if v.stage == stageDone {
 			return "", nil

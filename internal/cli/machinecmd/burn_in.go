@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/domain/burnin"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
+	"muster.internal/internal/domain/work"
 )
 
 func machineBurnIn(a *cmdutil.App) *cobra.Command {
@@ -123,6 +124,7 @@ func awaitBurnIns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []a
 			case b.ID != was.ID:
 				return "", fmt.Errorf("stopped waiting for %s: a newer burn-in has replaced this one", display.Clean(b.Name))
 			case b.State.IsOpen():
+				cmdutil.NoteExit(ctx, work.BurnInExit(b.ServerUUID))
 				return "the burn-in of " + b.Name + ": " + burnin.Summary(b), nil
 			}
 			runs[i] = b

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 func machineCordon(a *cmdutil.App) *cobra.Command {
@@ -73,6 +74,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
 		}
 		if n.State != want {
+			cmdutil.NoteExit(ctx, work.NodeExit(n, n.Ref()))
 			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
 		}
 		return "", nil

@@ -48,7 +48,10 @@ its kernel comes from the image. With --image, such nodes reboot into that image
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			nodes, err := findRebootNodes(a, c, f, args, selector)
+			nodes, err := findRebootNodes(a, c, f, args, selector, func(ctx context.Context, ids []string) error {
+				req.NodeIDs = ids
+				return cmdutil.ErrorOf(f.PatchNodes(ctx, req))
+			})
 			if err != nil {
 				return err
 			}

@@ -2,6 +2,7 @@ package machinecmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -38,7 +39,7 @@ link. The command refuses a node that needs the network and that no booter would
 
 --now is the emergency override. It reboots all the nodes at once without draining
 them, and is recorded in the audit log. If this interrupts placements, it asks
-first. A disconnected agent reboots when it reconnects.`,
+first. A disconnected agent reboots if it reconnects within 20 minutes.`,
 		Example: `  muster machine reboot 8CX2P53 --reason "kernel update" --wait
   muster machine reboot --selector rack=r1 --image debian-13-3 --wait
   muster machine reboot 8CX2P53 --now --reason "kernel is stuck"`,
@@ -53,7 +54,12 @@ first. A disconnected agent reboots when it reconnects.`,
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			nodes, err := findRebootNodes(a, c, f, args, selector)
+			nodes, err := findRebootNodes(a, c, f, args, selector, func(ctx context.Context, ids []string) error {
+				if now {
+					return cmdutil.ErrorOf(f.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: ids}))
+				}
+				return cmdutil.ErrorOf(f.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids, Image: image}))
+			})
 			if err != nil {
 				return err
 			}
@@ -83,8 +89,34 @@ func describeNodes(nodes []api.Node) (ids []string, subject string) {
 	return ids, api.Count(len(nodes), "node")
 }
 
-// findRebootNodes returns the named nodes, or the matches of selector.
-func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string) (nodes []api.Node, err error) {
+// A nodesRequest sends a command's request for the nodes with the given IDs.
+type nodesRequest func(ctx context.Context, ids []string) error
+
+// leaveOutUnable returns the nodes for which a dry run of request is not refused, and warns about the
+// others. It fails if none is left. Any other error is left to the real request.
+func leaveOutUnable(ctx context.Context, a *cmdutil.App, nodes []api.Node, request nodesRequest) ([]api.Node, error) {
+	for {
+		ids, _ := describeNodes(nodes)
+		err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error { return request(ctx, ids) })
+		p, isProblem := errors.AsType[*api.Problem](err)
+		if !isProblem || len(p.Unable) == 0 {
+			return nodes, nil
+		}
+		for _, unable := range p.Unable {
+			nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.ID == unable.NodeID })
+			if len(nodes) == 0 {
+				return nil, api.Problemf(api.CodeConflict, "%s", unable.Detail)
+			}
+			a.Warn(a.Stderr, "left out: %s", unable.Detail)
+		}
+		if len(p.Unable) < api.MaxUnableNodes {
+			return nodes, nil
+		}
+	}
+}
+
+// findRebootNodes returns the named nodes, or those matches of selector that can begin the request.
+func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []string, selector string, request nodesRequest) (nodes []api.Node, err error) {
 	if selector != "" {
 		matches, err := a.SelectTargets(c, "MACHINE", selector, find.Nodes.Finder().BySelector)
 		if err != nil {
@@ -95,7 +127,10 @@ func findRebootNodes(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, names []
 			selected[t.ID] = true
 		}
 		nodes, err = api.All(c.Context(), f.Nodes, api.NodeFilter{Live: true})
-		return slices.DeleteFunc(nodes, func(n api.Node) bool { return !selected[n.ID] }), err
+		if err != nil {
+			return nil, err
+		}
+		return leaveOutUnable(c.Context(), a, slices.DeleteFunc(nodes, func(n api.Node) bool { return !selected[n.ID] }), request)
 	}
 	for _, name := range names {
 		n, err := find.Node(c.Context(), f, name)

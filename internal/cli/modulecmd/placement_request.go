@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 func placementRestart(a *cmdutil.App) *cobra.Command {
@@ -179,6 +180,9 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, what api.PlacementReq
 		if reason != "" {
 			err := fmt.Errorf("the %s of %s has not succeeded: %s", what, display.Clean(d.Name), display.Clean(reason))
 			return "", cmdutil.WithHint(err, "muster module explain "+d.ID)
+		}
+		if d.Target != nil {
+			cmdutil.NoteExit(ctx, work.RequestExit(d.Target))
 		}
 		return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, d.ID, fmt.Sprintf("%s to %s", d.Name, what))
 	}

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 // WaitForModules returns the condition that each module runs the given version and is
@@ -59,6 +60,7 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 			return "", err
 		}
 		*r = d.Rollout
+		cmdutil.NoteExit(ctx, work.RolloutExit(r))
 		return checkRollout(a, d)
 	}
 }
@@ -92,6 +94,7 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 	// changed the desired version since the caller read it.
 	if err == nil && d.To.Version == version && d.State != api.RolloutRolledBack && d.State != api.RolloutSuperseded {
 		started[name] = started[name] || d.ID != ""
+		cmdutil.NoteExit(ctx, work.RolloutExit(&d.Rollout))
 		return checkRollout(a, d)
 	}
 	plan, err := f.Plan(ctx, api.WhatIf{})
@@ -210,7 +213,7 @@ func rolloutFailure(r api.Rollout) error {
 		text += ": " + r.Reason
 	}
 	ref := rolloutRef(r)
-	hint := "muster rollout status " + ref + " shows what it is waiting for"
+	hint := "muster rollout status " + ref + " shows what it is waiting for" + work.RolloutExit(&r).Suffix()
 	switch {
 	case r.State.Ended():
 		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 const actionRequest = "request_burn_in"
@@ -53,13 +53,10 @@ func (op Operations) StartBurnIn(ctx context.Context, uuid string, r api.BurnInR
 		case m.StoredState == api.AwaitingSetup && seconds < policy.BurnInSeconds:
 			return api.Invalid("duration_seconds", "the boot policy asks for a burn-in of %s; choose that or more",
 				display.ExactDuration(time.Duration(policy.BurnInSeconds)*time.Second))
-		case b == nil || !b.State.IsOpen():
+		case b == nil || !b.State.IsOpen() || b.Seconds != seconds: // anything but a repeated request
 			if b, err = start(t, m, seconds); err != nil {
 				return err
 			}
-		case b.Seconds != seconds:
-			return refuse(m, "one of %s has not ended; see muster machine burn-in show %s",
-				display.ExactDuration(b.Duration()), m.UUID)
 		}
 		out = b.BurnIn
 		return nil
@@ -105,6 +102,9 @@ func refuse(m *store.Machine, format string, args ...any) error {
 
 // checkIdle returns a conflict unless m is free for a burn-in. The store ends the burn-in when that changes.
 func checkIdle(from db.Querier, m *store.Machine) error {
+	if err := store.CheckWork(from, m, work.BurnIn, "start a burn-in of machine "+nameOf(m)); err != nil {
+		return err
+	}
 	switch idle := store.IsIdle(m.State()); {
 	case !idle && m.StoredState == api.Approved:
 		return refuse(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.ID)
@@ -120,18 +120,7 @@ func checkIdle(from db.Querier, m *store.Machine) error {
 	} else if held {
 		return refuse(m, "it may run workloads that the database has lost; see muster admin recovery show")
 	}
-	commands, err := store.FindCommands(from, store.NodeCommandsQuery, m.Node.ID)
-	if err != nil {
-		return err
-	}
-	if i := slices.IndexFunc(commands, func(c api.NodeCommand) bool { return store.ExcludesBurnIn(c.Kind) }); i >= 0 {
-		return refuse(m, "its agent was asked to %s; wait for that", commands[i].Kind.Describe())
-	}
-	erasures, err := store.FindOpenErasures(from, m.Node.ID)
-	if len(erasures) > 0 {
-		return refuse(m, "disk %s is to be erased; wait for that", erasures[0].Disk.Describe())
-	}
-	return err
+	return nil
 }
 
 func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {

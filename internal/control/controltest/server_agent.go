@@ -24,6 +24,7 @@ type Agent struct {
 	Private         *ecdsa.PrivateKey
 	Pair            tls.Certificate
 	Client          *client.Client
+	sysinfo         json.RawMessage
 }
 
 // NewAgent sets up machine n as a node and gets a certificate for it.
@@ -32,7 +33,15 @@ func (p *Server) NewAgent(n int) *Agent {
 	m := p.NewBareMachine(n)
 	b := m.OpenBundle(m.StartSetup().Attempt)
 	p.OK(m.Complete(b))
-	return p.newAgentWithKey(m.UUID, b.APIKey)
+	h := p.newAgentWithKey(m.UUID, b.APIKey)
+	h.sysinfo = m.Sysinfo()
+	return h
+}
+
+// EnterService sends the first refresh of an agent from NewAgent, which puts a node without modules in service.
+func (h *Agent) EnterService(p *Server) {
+	p.Helper()
+	p.OK(ErrorOf(p.Anonymous.WithToken(h.Key).Refresh(p.Context(), api.RefreshRequest{Attempt: 1, Sysinfo: h.sysinfo, Version: "1"})))
 }
 
 // TakeOver enrolls sample machine n as the node of old, and returns its agent.

@@ -69,6 +69,10 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.No
 	}
 	o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: t.Caller.String()}
 	switch kind {
+	case api.CommandReboot:
+		if err := planning.CheckForcedReboot(t, m); err != nil {
+			return o, err
+		}
 	case api.CommandRebootDrained:
 		return o, planning.QueueDrainedReboot(t, m)
 	case api.CommandRetire:
@@ -90,7 +94,7 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 	override := planning.Override{Impacts: impact.Impacts, Confirm: r.Confirm}
 	return s.Write(ctx, "forcing a reboot", now, by, func(t *store.Tx) error {
 		t.Cause.Reason = cmp.Or(r.Reason, t.Cause.Reason)
-		for _, id := range r.NodeIDs {
+		err := planning.CheckEachNode(r.NodeIDs, func(id string) error {
 			m, err := t.LoadMachineByNode(id)
 			if err != nil {
 				return err
@@ -98,9 +102,12 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 			if _, err := queueCommand(t, m, api.CommandReboot); err != nil {
 				return err
 			}
-			if _, err := t.Audit(planning.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
-				return err
-			}
+			detail := db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}
+			_, err = t.Audit(planning.ActionOverride, store.NodeSubject(id), detail)
+			return err
+		})
+		if err != nil {
+			return err
 		}
 		return override.Check()
 	})
@@ -135,12 +142,33 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // it answers a command
 		for _, kind := range kinds {
-			if _, err := t.Exec(markCommandsDeliveredQuery, by.NodeID, db.Micros(t.Now), bootID, string(kind)); err != nil {
+			if err := markDelivered(t, by.NodeID, bootID, kind); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) error {
+	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, db.Micros(t.Now), bootID, string(command))
+	if err != nil {
+		return err
+	}
+	kind, isWork := store.CommandWork(command)
+	if marked == 0 || !isWork {
+		return nil
+	}
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return err
+	}
+	cause, err := store.FindCommandCause(t, nodeID, command)
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(cause)()
+	return t.BeginWork(m, kind, "the agent was asked to "+command.Describe())
 }
 
 // commandAnsweredBy returns the agent command that an apply report completes, or "" if

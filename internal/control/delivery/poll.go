@@ -228,6 +228,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	}
 	var undelivered []api.CommandKind
 	for _, o := range n.Commands {
+		if hasExpired(o, q.service.Now()) { // after an outage, a poll can come before the expiry
+			continue
+		}
 		kind := o.Kind
 		if kind == api.CommandPatch || kind == api.CommandPatchDrained {
 			if n.Patch != nil && n.Patch.ID != q.request.Patching {

@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 var (
@@ -103,6 +104,13 @@ func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.
 		if err != nil {
 			return err
 		}
+		kind := work.DiskErasure
+		if d.InService() {
+			kind = work.PlannedErasure
+		}
+		if err := store.CheckWork(t, m, kind, "erase disk "+d.Describe()+" of node "+m.Node.Title()); err != nil {
+			return err
+		}
 		if reason, err := approvalBlocker(t, m, d, r); err != nil {
 			return err
 		} else if reason != "" {
@@ -152,9 +160,6 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	removing := r.Removal != "" && d.InService()
 	if reason, err := erasureBlocker(t, m, d, removing); err != nil || reason != "" {
 		return reason, err
-	}
-	if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil || x != nil {
-		return "the erasure of its whole machine is approved; see muster machine show " + m.Node.ID, err
 	}
 	link, err := store.FindLink(t, m.Node.ID)
 	switch {

@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 // maxErasureReportSize limits progress and results, which are stored forever and returned in lists.
@@ -65,7 +66,7 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 		} else if reason != "" {
 			return fail("the disk may no longer be erased: %s", reason)
 		}
-		return t.TransitionErasure(e, lifecycle.StartErasure, "")
+		return startErasure(t, e)
 	case e.State != api.ErasureRunning:
 		return fail("the agent reported on an erasure that it had no permission to start")
 	case encodeErr != nil || len(encoded) > maxErasureReportSize:
@@ -90,6 +91,17 @@ func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error 
 	result.Disk.Path, result.Disk.Paths, result.Disk.Contents = r.Result.Disk.Path, r.Result.Disk.Paths, r.Result.Disk.Contents
 	e.Result = &result
 	return t.TransitionErasure(e, lifecycle.CompleteErasure, "")
+}
+
+func startErasure(t *store.Tx, e *api.Erasure) error {
+	m, err := t.LoadMachine(e.ServerUUID)
+	if err != nil {
+		return err
+	}
+	if err := t.BeginWork(m, work.DiskErasure, "the erasure of a disk began"); err != nil {
+		return err
+	}
+	return t.TransitionErasure(e, lifecycle.StartErasure, "")
 }
 
 // startBlocker returns the reason why an agent that sees the disk as found must not start or

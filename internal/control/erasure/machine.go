@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/work"
 )
 
 var (
@@ -258,12 +259,17 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	refuse := func(format string, args ...any) error {
 		return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: %s", m.Node.Title(), fmt.Sprintf(format, args...))
 	}
-	switch x, err := store.FindOpenMachineErasure(t, m.UUID); {
-	case err != nil || x != nil && x.Plan == r.Plan:
+	open, err := store.FindOpenMachineErasure(t, m.UUID)
+	if err != nil {
 		return err
-	case x != nil:
-		return refuse("its erasure is already approved; see muster machine show %s", m.Node.ID)
-	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
+	}
+	if open != nil && open.Plan == r.Plan {
+		return nil
+	}
+	if err := store.CheckWork(t, m, work.MachineErasure, "erase the machine of node "+m.Node.Title()); err != nil {
+		return err
+	}
+	if !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove {
 		return refuse("the node is in the fleet; use muster machine remove --erase, or muster machine expunge --erase")
 	}
 	plan, err := planMachineErasure(t, m)
@@ -272,11 +278,6 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	}
 	if r.Plan != plan.Digest {
 		return refuse("these are not the disks that were reviewed; review them again")
-	}
-	if open, err := store.FindOpenErasures(t, m.Node.ID); err != nil {
-		return err
-	} else if len(open) > 0 {
-		return refuse("its agent is erasing disk %s; wait for that, or run muster disk erasure cancel %s", open[0].Disk.Describe(), open[0].ID)
 	}
 	x := &store.MachineErasure{MachineErasure: api.MachineErasure{NodeID: m.Node.ID, ServerUUID: m.UUID, Plan: plan.Digest, Skipped: plan.Skipped}}
 	for _, p := range plan.Disks {

@@ -8,12 +8,14 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/burnin"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/erasure"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/nodes"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 // Tick expires overdue setups, approval codes, keys, rescue boots, service tag probes and
@@ -27,7 +29,8 @@ func (s *Service) Tick(ctx context.Context) error {
 	done, err := s.Expire(ctx, now)
 	if done != (Expired{}) {
 		s.Log.Info("expired overdue state", "setups", done.Setups, "approval_codes", done.Codes, "keys", done.Keys, "rescues", done.Rescues, "probes", done.Probes, "windows", done.Windows, "claims", done.Claims,
-			"erasures", done.Erasures, "burn_ins", done.BurnIns, "nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
+			"erasures", done.Erasures, "burn_ins", done.BurnIns, "reboots", done.Reboots,
+			"nodes", done.Nodes, "conflicts", done.Conflicts, "unapproved", done.Unapproved, "nics", done.NICs,
 			"purged_tokens", done.PurgedTokens, "purged_windows", done.PurgedWindows, "purged_claims", done.PurgedClaims)
 	}
 	excused := s.Presence.Lag.Periods(now).SilenceDeadline(now.Add(-netboot.BooterSilence), netboot.BooterSilence).After(now)
@@ -44,7 +47,7 @@ func (s *Service) Tick(ctx context.Context) error {
 type Expired struct {
 	Setups, Codes, Keys, Rescues, Probes, Windows, Nodes int
 	Conflicts, Unapproved, NICs, Claims, Erasures        int
-	BurnIns                                              int
+	BurnIns, Reboots                                     int
 	// Ended records that were deleted after their retention period.
 	PurgedTokens, PurgedWindows, PurgedClaims int
 }
@@ -73,6 +76,7 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 		{OverdueKeysQuery, now.Add(-lifecycle.CodeDeadline), &done.Keys, registration.ExpireUndeliveredKey},
 		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
 		{burnin.OverdueQuery, now, &done.BurnIns, burnin.Expire},
+		{delivery.OldForcedRebootsQuery, now.Add(-work.ForcedRebootDeadline), &done.Reboots, delivery.ExpireForcedReboot},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
 		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},

@@ -40,10 +40,7 @@ func cancelDrainedReboot(t *store.Tx, m *store.Machine) error {
 	if found, err := t.Get(undeliveredRebootQuery, []any{m.Node.ID}, &before); err != nil || !found {
 		return err
 	}
-	if _, err := t.Exec(store.DeleteCommandQuery, m.Node.ID, string(api.CommandRebootDrained)); err != nil {
-		return err
-	}
-	if _, err := t.Audit(store.ActionCommandCanceled, store.NodeSubject(m.Node.ID), db.Detail{"verb": api.CommandRebootDrained, "told": false, "policy": m.Node.Policy}); err != nil {
+	if err := t.CancelCommand(&m.Node, api.NodeCommand{Kind: api.CommandRebootDrained}); err != nil {
 		return err
 	}
 	return EndRebootDrain(t, m, before)

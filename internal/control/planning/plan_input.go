@@ -21,6 +21,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/work"
 )
 
 var (
@@ -60,6 +61,7 @@ type FleetState struct {
 	QuorumPolicy    api.QuorumPolicy
 	Quorums         []*quorums.Quorum              // the open ones; their nodes have no connection status
 	Booters         []api.BooterStatus             // read only while there is a reboot rollout
+	Obstacles       map[string]work.Obstacle       // to a turn, by node ID; read only during a reboot rollout
 	Seed            uint64                         // constant for the lifetime of the fleet
 	NextBlueprintID string                         // ID for a blueprint planned from this state
 	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
@@ -233,6 +235,9 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	}
 	if hasReboots(state.Blueprint) {
 		if state.Booters, err = store.FindBooters(r); err != nil {
+			return err
+		}
+		if state.Obstacles, err = store.FindTurnObstacles(r, work.Reboot); err != nil {
 			return err
 		}
 	}

@@ -43,7 +43,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
 		n.Disks, n.Illumos, n.FaultySince = plannedDisks(from), from.Illumos, from.FaultySince
 		addClaims(n, from.Claims)
-		n.FirstBootWait = from.FirstBootWait
+		n.FirstBootWait, n.Boot.OtherWork = from.FirstBootWait, state.Obstacles[from.ID].Item.String()
 		if from.HasInventory {
 			n.Seen = f.cacheFor(from.ID).observed.Observe(r, from.ID, observedState(from, now))
 			if from.Link != nil {
@@ -134,7 +134,7 @@ func addClaims(n *planner.Node, claims []api.Claim) {
 func plannedBoot(from *FleetNode) planner.Boot {
 	r := &from.Reboot
 	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed, Patch: r.Patch,
-		ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
+		RestartedAt: r.RestartedAt, ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
 	if local := from.System.LocalBoot; local.CanBoot() {
 		b.OnDisk = local.Image
 	}

@@ -15,11 +15,13 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/domain/work"
 )
 
 var (
 	fleetRebootsQuery = defineNodeQuery("fleet/reboots", "n.node_id", `
-SELECT n.node_id, n.reboots, o.requested_at, o.delivered_at FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
+SELECT n.node_id, n.reboots, n.restarted_at, o.requested_at, o.delivered_at
+FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
 WHERE n.state <> 'decommissioned' AND %s`)
 	fleetAssignedImagesQuery = defineNodeQuery("fleet/assigned-images", "b.server_uuid", `
 SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
@@ -40,6 +42,7 @@ type RebootState struct {
 	RecordSeq         int64        // change feed position of the last change to its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
+	RestartedAt       time.Time    // see planner.Boot
 	Patch             planner.PatchCommand
 }
 
@@ -55,11 +58,11 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 	}
 	if err := r.Each(fleetRebootsQuery, nil, func(scan func(...any) error) error {
 		var id string
-		var completed int64
+		var completed, restarted int64
 		var requested, delivered *int64
-		err := scan(&id, &completed, &requested, &delivered)
+		err := scan(&id, &completed, &restarted, &requested, &delivered)
 		if i, exists := at[id]; exists {
-			all[i].Reboot = RebootState{Queued: requested != nil, Delivered: delivered != nil, Completed: completed}
+			all[i].Reboot = RebootState{Queued: requested != nil, Delivered: delivered != nil, Completed: completed, RestartedAt: db.FromMicros(restarted)}
 		}
 		return err
 	}); err != nil {
@@ -132,6 +135,13 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 	if err != nil {
 		return r, err
 	}
+	verb := "reboot"
+	if patch != nil {
+		verb = "patch"
+	}
+	if err := checkAllRebootable(t, req.NodeIDs, nodes, verb); err != nil {
+		return r, err
+	}
 	netbooted, err := findNetbooted(t, nodes, image)
 	if err != nil {
 		return r, err
@@ -143,10 +153,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 			continue
 		}
 		listed[nodeID] = true
-		n, found := nodes[nodeID]
-		if !found {
-			return r, explainNotRebootable(t, nodeID)
-		}
+		n := nodes[nodeID]
 		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
 		if netbooted[nodeID] {
 			entry.Image = r.Image
@@ -187,10 +194,15 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 // findRebootable returns those of the nodes that can be drained and rebooted, by ID. Like findNetbooted, it
 // reads many at once, because all other writers wait meanwhile.
 func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
+	check, err := newTurnCheck(t)
+	if err != nil {
+		return nil, err
+	}
 	nodes := map[string]api.Node{}
-	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan func(...any) error) error {
+	err = t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan func(...any) error) error {
 		n, err := store.ScanNode(scan)
-		if n.State != api.NodeDecommissioned && (n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy)) {
+		drainable := n.State != api.NodeDecommissioned && (n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy))
+		if drainable && check.refusal(&n) == "" {
 			nodes[n.ID] = n
 		}
 		return err
@@ -199,13 +211,14 @@ func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
 }
 
 // explainNotRebootable returns the problem of a node that findRebootable has left out.
-func explainNotRebootable(t *store.Tx, nodeID string) error {
+func explainNotRebootable(t *store.Tx, nodeID string, check turnCheck, verb string) error {
 	m, err := t.LoadMachineByNode(nodeID)
 	if err != nil {
 		return err
 	}
 	_, _, refusal := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{})
-	return cmp.Or[error](CheckCommandable(t, m), refusal, api.Problemf(api.CodeConflict, "cannot drain node %s", m.Node.Title()))
+	reason := cmp.Or(check.refusal(&m.Node), "it cannot be drained")
+	return cmp.Or[error](CheckCommandable(t, m), refusal, api.Problemf(api.CodeConflict, "cannot %s node %s: %s", verb, m.Node.Title(), reason))
 }
 
 // findNetbooted returns the IDs of those nodes that boot an image, or a problem if one of them cannot boot
@@ -282,6 +295,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 			if r.Patch == nil && r.Image.Digest == "" && old.Nodes[shared].Step == api.RebootPending {
 				p.Detail += "; to reboot it before its turn, drain it and use --now"
 			}
+			p.Detail += work.Exit{Purpose: "to abandon that rollout", Command: "rollout undo " + old.ID}.Suffix()
 			p.State = string(old.State)
 			return nil, p
 		}

@@ -6,26 +6,44 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// applyPowerToErasure checks and records an operator's action on a machine whose erasure is due.
-// The BMC keeps only its latest operation, so it cannot tell who wants the machine off.
-func applyPowerToErasure(t *store.Tx, p powerTarget, action api.PowerAction) error {
-	if !p.erasing || !action.PowersOn() && !action.CutsPower() {
+// checkBootersKnowErasure refuses to power on an expunged machine for its erasure while a booter could start its node.
+func checkBootersKnowErasure(t *store.Tx, p powerTarget, action api.PowerAction) error {
+	if !p.erasing || !action.PowersOn() || p.registered.Tombstone == nil {
 		return nil
 	}
 	x, err := store.FindOpenMachineErasure(t, p.registered.UUID)
 	if err != nil {
 		return err
 	}
-	if !action.PowersOn() {
-		x.KeptOffBy = t.Caller.String()
-		return t.PutMachineErasure(x)
-	}
-	if behind, err := FindBootersBehind(t.Store, t, x); err != nil {
+	behind, err := FindBootersBehind(t.Store, t, x)
+	if err != nil {
 		return err
-	} else if len(behind) > 0 && p.registered.Tombstone != nil {
-		return api.Problemf(api.CodeConflict, "cannot power on machine %s: booter %s has not received its erasure, and could start its expunged node; see muster boot booter ls", p.name, api.JoinList(behind))
 	}
-	x.KeptOffBy = ""
+	if len(behind) > 0 {
+		return api.Problemf(api.CodeConflict, "cannot power on machine %s: booter %s has not received its erasure, and could start its expunged node; "+
+			"see muster boot booter ls", p.name, api.JoinList(behind))
+	}
+	return nil
+}
+
+// applyPowerToErasure records an operator's action that was carried out on a machine whose erasure is due.
+// The BMC keeps only its latest operation, so it cannot tell who wants the machine off.
+func applyPowerToErasure(t *store.Tx, uuid string, o *api.PowerOperation) error {
+	switchesPower := o.Action.PowersOn() || o.Action.CutsPower()
+	if !switchesPower || o.RequestedBy == api.SystemCaller.String() {
+		return nil
+	}
+	x, err := store.FindOpenMachineErasure(t, uuid)
+	if err != nil {
+		return err
+	}
+	if x == nil || !x.IsDue() || o.StartAt.Before(*x.DueAt) {
+		return nil
+	}
+	x.KeptOffBy = o.RequestedBy
+	if o.Action.PowersOn() {
+		x.KeptOffBy = ""
+	}
 	return t.PutMachineErasure(x)
 }
 

@@ -184,7 +184,7 @@ func findStateRefusal(from db.Querier, b *store.BMC, fill store.LinkFiller) (str
 	}
 	force := o.Force || !o.OffAt.IsZero()
 	if err == nil {
-		err = p.checkAction(o.Action, force)
+		err = p.checkAction(from, o)
 	}
 	if m := p.registered; err == nil && !force && o.Action.CutsPower() && m != nil && m.HasLiveNode() {
 		var impacts []api.Impact
@@ -281,6 +281,9 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 		if !current {
 			return nil
 		}
+		if err := recordEffect(t, b); err != nil {
+			return err
+		}
 		b.Operation.OffAt = seen.At
 		refusal, err := findStartRefusal(t, b, nil) // with the power off, the quorum is not checked
 		proceed = refusal == ""
@@ -302,6 +305,13 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 		} else {
 			b.Error, b.Failures = "", 0
 		}
+		// An action can take effect although its call fails.
+		seenCut := current && b.Operation.Action.CutsPower() && seen.State == api.PowerOff
+		if current && failure == "" || seenCut {
+			if err := recordEffect(t, b); err != nil {
+				return err
+			}
+		}
 		if current {
 			if err := t.FinishPower(b, failure); err != nil {
 				return err
@@ -312,6 +322,26 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 		}
 		return schedulePoll(t, b)
 	})
+}
+
+// recordEffect applies the consequences of the pending operation of b, which the BMC has carried out.
+func recordEffect(t *store.Tx, b *store.BMC) error {
+	if b.ServerUUID == "" {
+		return nil // the machine has not appeared, so it has no work
+	}
+	if err := applyPowerToErasure(t, b.ServerUUID, b.Operation); err != nil {
+		return err
+	}
+	kind, cuts := store.PowerWork(b.Operation)
+	if !cuts {
+		return nil
+	}
+	m, err := t.LoadMachine(b.ServerUUID)
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(api.Cause{By: b.Operation.RequestedBy})()
+	return t.BeginWork(m, kind, "power "+string(b.Operation.Action)+" was carried out")
 }
 
 // schedulePoll sets when b is due. The backoff does not outlast the pause after a refused login.

@@ -192,15 +192,15 @@ func (p powerTarget) checkControllable(from db.Querier) error {
 	return api.Problemf(api.CodeConflict, "cannot control machine %s: it has no confirmed BMC; run muster machine bmc confirm %s", p.name, p.id)
 }
 
-// isWorking reports whether cutting the power would interrupt a node or a setup. A drained node
-// has already passed the disruption budget.
+// isWorking reports whether cutting the power would interrupt a node. A drained node has already passed
+// the disruption budget.
 func (p powerTarget) isWorking() bool {
 	m := p.registered
-	if m == nil {
-		return false
-	}
-	drained := m.Node.Policy == api.PolicyQuiesce && m.Node.State == api.NodeQuiesced
-	return isInUse(m) && (m.StoredState == api.SettingUp || !drained)
+	return m != nil && m.HasLiveNode() && m.Node.Policy != api.PolicyExpunged && !isDrained(m)
+}
+
+func isDrained(m *store.Machine) bool {
+	return m.Node.Policy == api.PolicyQuiesce && m.Node.State == api.NodeQuiesced
 }
 
 // isInUse reports whether m is being set up, or has a node that is not expunged.
@@ -210,14 +210,24 @@ func isInUse(m *store.Machine) bool {
 
 // checkAction returns a conflict if the machine's state forbids an action. It runs when the
 // action is requested, and again when it starts.
-func (p powerTarget) checkAction(action api.PowerAction, force bool) error {
-	switch m := p.registered; {
-	case action.PowersOn() && m != nil && m.Tombstone != nil && !p.erasing:
-		return api.Problemf(api.CodeConflict, "cannot power on machine %s: it was expunged and may still hold old workloads; run muster machine readmit %s first", p.name, p.id)
-	case !action.CutsPower() || force || !p.isWorking():
+func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
+	m := p.registered
+	if m == nil {
 		return nil
-	case m.StoredState == api.SettingUp:
-		return api.Problemf(api.CodeConflict, "cannot cut the power of machine %s: it is being set up; wait for that, or force it with --now", p.name)
+	}
+	if o.Action.PowersOn() && m.Tombstone != nil && !p.erasing {
+		return api.Problemf(api.CodeConflict,
+			"cannot power on machine %s: it was expunged and may still hold old workloads; run muster machine readmit %s first", p.name, p.id)
+	}
+	kind, cuts := store.PowerWork(o)
+	if !cuts {
+		return nil
+	}
+	if err := store.CheckWork(from, m, kind, "cut the power of machine "+p.name+" without --now"); err != nil {
+		return err
+	}
+	if o.Force || !p.isWorking() {
+		return nil
 	}
 	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
 }
@@ -289,11 +299,6 @@ func queuePower(t *store.Tx, b *store.BMC, o api.PowerOperation, reason string) 
 	}
 	if _, err := t.Audit(store.ActionRequestPower, store.PowerSubject(b.MachineID()), d); err != nil {
 		return err
-	}
-	if o.Action.CutsPower() {
-		if err := t.WithdrawBurnIn(b.ServerUUID, "power "+string(o.Action)+" was requested"); err != nil {
-			return err
-		}
 	}
 	o.RequestedBy, o.Outcome = t.Caller.String(), api.PowerPending
 	b.Operation, b.DueAt = &o, o.StartAt

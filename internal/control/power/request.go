@@ -120,7 +120,7 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 		if err != nil {
 			return nil, nil, err
 		}
-		if err := cmp.Or(p.checkControllable(t), p.checkAction(r.Action, r.Force)); err != nil {
+		if err := cmp.Or(p.checkControllable(t), p.checkAction(t, &o)); err != nil {
 			return nil, nil, err
 		}
 		if earlier := p.bmc.Operation; earlier.IsPending() {
@@ -131,7 +131,7 @@ func queuePowerRequest(t *store.Tx, r api.PowerRequest, operationID string) (sto
 				return nil, nil, api.Problemf(api.CodeConflict, "cannot control machine %s now: the action %s that %s requested has not finished; see muster machine power status %s", p.name, earlier.Action, earlier.RequestedBy, p.id)
 			}
 		}
-		if err := applyPowerToErasure(t, p, r.Action); err != nil {
+		if err := checkBootersKnowErasure(t, p, r.Action); err != nil {
 			return nil, nil, err
 		}
 		if err := queuePower(t, p.bmc, o, r.Reason); err != nil {

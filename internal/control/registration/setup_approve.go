@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -192,6 +193,12 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	})
 	if err != nil {
 		return grant, explainUnreachable(m, err)
+	}
+	if err := store.CheckWork(t, m, work.Setup, "approve the setup of machine "+m.UUID); err != nil {
+		return grant, err
+	}
+	if err := t.BeginWork(m, work.Setup, "the machine's setup was approved"); err != nil { // its session is waiting
+		return grant, err
 	}
 	if err := assignHostname(t, r, a.Plan.Hostname); err != nil {
 		return grant, err

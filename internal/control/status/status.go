@@ -126,6 +126,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.BurnIns, err = c.burnin.WaitingStates(ctx); err != nil {
 		return nil, err
 	}
+	if f.OverdueCommands, err = c.delivery.OverdueCommands(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
 	if f.Revocations, err = c.grants.Revocations(ctx); err != nil {
 		return nil, err
 	}
@@ -220,7 +223,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
 				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software,
-				DiskScrubs: n.System.DiskScrubs}
+				DiskScrubs: n.System.DiskScrubs, Claims: in.Nodes[i].Claims}
 			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
 				facts.Load = new(*load)
 				facts.Load.Filesystems = nil

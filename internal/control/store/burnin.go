@@ -175,10 +175,7 @@ func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
 		return err
 	}
 	problem := "the machine was disabled, reset or removed"
-	switch next.Registration {
-	case api.SettingUp:
-		problem = "the machine's setup was approved"
-	case api.Approved:
+	if next.Registration == api.Approved {
 		problem = "the node's drain ended"
 	}
 	if err := t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem); err != nil || !forget {
@@ -188,27 +185,13 @@ func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
 	return err
 }
 
-// WithdrawBurnIn ends a machine's open burn-in, to make way for other work.
-func (t *Tx) WithdrawBurnIn(uuid, problem string) error {
+// withdrawBurnIn ends a machine's open burn-in.
+func (t *Tx) withdrawBurnIn(uuid, problem string) error {
 	b, err := FindBurnIn(t, uuid)
 	if err != nil {
 		return err
 	}
 	return t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
-}
-
-// withdrawNodeBurnIn is WithdrawBurnIn for a node.
-func (t *Tx) withdrawNodeBurnIn(nodeID, problem string) error {
-	b, err := FindOpenBurnIn(t, nodeID)
-	if err != nil {
-		return err
-	}
-	return t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
-}
-
-// ExcludesBurnIn reports whether an agent cannot carry out a command during a burn-in.
-func ExcludesBurnIn(kind api.CommandKind) bool {
-	return kind != api.CommandReportNow && kind != api.CommandRekey
 }
 
 // WithdrawBurnIns ends every open burn-in. It forgets those of the boot policy that have found no fault, so

@@ -70,9 +70,6 @@ func (t *Tx) encodeErasure(e *api.Erasure) (deadline any, document string, err e
 
 // AddErasure stores and audits a new erasure.
 func (t *Tx) AddErasure(e *api.Erasure) error {
-	if err := t.withdrawNodeBurnIn(e.NodeID, "the erasure of a disk was approved"); err != nil {
-		return err
-	}
 	deadline, document, err := t.encodeErasure(e)
 	if err != nil {
 		return err

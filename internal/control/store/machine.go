@@ -206,7 +206,7 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 
 // EndMembership ends what a machine had only as a part of the fleet, so that it inherits none of it if it returns.
 func (t *Tx) EndMembership(uuid string) error {
-	if err := t.WithdrawBurnIn(uuid, "the machine left the fleet"); err != nil {
+	if err := t.withdrawBurnIn(uuid, "the machine left the fleet"); err != nil {
 		return err
 	}
 	for _, q := range []*db.Query{DeleteRootPasswordQuery, DropMissingPartsQuery} {

@@ -33,11 +33,6 @@ const (
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
-	if ExcludesBurnIn(kind) {
-		if err := t.withdrawNodeBurnIn(nodeID, "the agent was asked to "+kind.Describe()); err != nil {
-			return err
-		}
-	}
 	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
 		return err
 	}
@@ -88,14 +83,20 @@ func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
 		if !removed && (o.Kind != api.CommandRebootDrained || o.DeliveredAt != nil) {
 			continue
 		}
-		if _, err := t.Exec(DeleteCommandQuery, n.ID, string(o.Kind)); err != nil {
-			return err
-		}
-		if _, err := t.Audit(ActionCommandCanceled, NodeSubject(n.ID), db.Detail{"verb": o.Kind, "told": o.DeliveredAt != nil, "policy": n.Policy}); err != nil {
+		if err := t.CancelCommand(n, o); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// CancelCommand deletes a command that its agent has not completed, and audits that.
+func (t *Tx) CancelCommand(n *api.Node, c api.NodeCommand) error {
+	if _, err := t.Exec(DeleteCommandQuery, n.ID, string(c.Kind)); err != nil {
+		return err
+	}
+	_, err := t.Audit(ActionCommandCanceled, NodeSubject(n.ID), db.Detail{"verb": c.Kind, "told": c.DeliveredAt != nil, "policy": n.Policy})
+	return err
 }
 
 // PendingKey is a pending agent key, which replaces the current key on first use.

@@ -48,7 +48,7 @@ func burnInRows() *lifecycle {
 			{On: ExpireBurnIn, From: in(pending, running), To: incomplete},
 			{On: CancelBurnIn, From: in(pending, running), To: canceled},
 			{On: WithdrawBurnIn, From: in(pending, running), To: canceled,
-				Doc: "a setup, reboot, patch, erasure or power cut was requested, the drain ended, or the database went back"},
+				Doc: "a setup, reboot, patch, erasure or power cut began, the drain ended, or the database went back"},
 		})
 }
 

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 // phaseOf returns a placement's phase in its lifecycle. It does not depend on what the node reports,
@@ -129,6 +130,6 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 	}
 	if obstacle.Attention == "" {
 		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementOverdue, "module explain "+pl.ID,
-			"%s on %s is past its deadline and still %s: %s; for details", pl.Name, n.title(), phase, reason)
+			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, reason, work.PhaseExit(pl, n.now.ID).Suffix())
 	}
 }

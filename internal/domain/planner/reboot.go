@@ -44,6 +44,8 @@ type Boot struct {
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
+	RestartedAt       time.Time    // when it last received a forced reboot, or its power was cut
+	OtherWork         string       // describes the work for which its turn has to wait, or is ""
 	Patch             PatchCommand
 }
 
@@ -185,6 +187,10 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 		return
 	}
 	boot := &n.in.Boot
+	if b.wasRestartedInstead(entry, boot) {
+		b.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
+		return
+	}
 	if entry.Step == api.RebootDraining {
 		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
 		patches, patch := b.r.Patches(*entry), b.commandOf(entry, n)
@@ -216,6 +222,14 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 	if entry.Step == api.RebootVerifying && (!b.r.Patches(*entry) || b.isPatchVerified(entry, n)) {
 		b.verifyNode(entry, n)
 	}
+}
+
+// wasRestartedInstead reports whether the reboot that a node is waiting for has lost its purpose.
+func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
+	onlyReboots := b.r.Patch == nil && entry.Image.Digest == "" && !entry.Repair
+	received := boot.Delivered || boot.Completed > entry.Reboots
+	waits := entry.Step == api.RebootPending || entry.Step == api.RebootDraining && !received
+	return onlyReboots && waits && boot.RestartedAt.After(b.r.StartedAt)
 }
 
 // awaitReturn waits for a node to connect from a new boot, and checks its image.
@@ -347,6 +361,8 @@ func (b *reboot) startNodes() {
 		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
+		case boot.OtherWork != "" && entry.Patch.Stage == "": // a retry replaces the node's own installation
+			b.wait(entry, "cannot %s yet: %s", b.verb(entry), boot.OtherWork)
 		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !r.Forced && !passed[entry.Patch.Sources]:
@@ -500,6 +516,8 @@ func (b *reboot) recordProgress() {
 	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
+	case left == 0 && r.State.Running() && b.stallReason(timeout) != "": // nobody would expect the turn when the node returns
+		b.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+b.obstacle)
 	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
 		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
 	case r.State == api.RolloutHalted:

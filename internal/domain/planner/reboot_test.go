@@ -318,3 +318,42 @@ func TestRolloutStallsWhenAWindowPassesUnused(t *testing.T) {
 	u.window.Closed = true
 	u.expect(api.RolloutStalled, "pending pending")
 }
+
+// newReboot returns a fleet with a rollout that changes no image.
+func newReboot(t *testing.T, nodes int, fields string) upgrade {
+	u := newUpgrade(t, nodes, fields)
+	r := &u.target.Rollouts[len(u.target.Rollouts)-1]
+	r.Image = api.ImageRef{}
+	for i := range r.Nodes {
+		r.Nodes[i].Image = api.ImageRef{}
+	}
+	return u
+}
+
+func TestRestartTakesThePlaceOfAnAwaitedReboot(t *testing.T) {
+	u := newReboot(t, 3, eachNode)
+	u.node("n3").Boot.RestartedAt = u.now.Add(-time.Second) // before the request
+	u.expect(api.RolloutProgressing, "rebooting pending pending")
+	u.node("n1").Boot.RestartedAt = u.now // its reboot was stuck
+	u.node("n2").Boot.RestartedAt = u.now
+	u.boot("n1", oldImage)
+	u.expect(api.RolloutProgressing, "done skipped rebooting")
+}
+
+func TestDeferredRebootDoesNotHappenLongAfterwards(t *testing.T) {
+	u := newReboot(t, 1, eachNode)
+	u.node("n1").Disconnected = true
+	u.expect(api.RolloutProgressing, "pending")
+	u.settle(30 * time.Minute)
+	u.node("n1").Disconnected = false
+	u.expect(api.RolloutCompleted, "pending")
+}
+
+func TestTurnWaitsForOtherWork(t *testing.T) {
+	u := newReboot(t, 1, eachNode)
+	u.node("n1").Boot.OtherWork = "disk X1 is being erased"
+	u.expect(api.RolloutProgressing, "pending")
+	u.expectReport("cannot reboot yet: disk X1 is being erased")
+	u.node("n1").Boot.OtherWork = ""
+	u.expect(api.RolloutProgressing, "rebooting")
+}

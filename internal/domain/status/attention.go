@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 // A subject is what attention items are about.
@@ -47,9 +48,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
 		f.checkFirstBoot(&l, s, v)
-		if len(l) == 0 && s.node.State != api.NodeQuiesced { // or the wait has a known cause
-			f.addLongWaits(&l, f.long[s.node.ID])
-		}
+		f.checkWaits(&l, &s.node, v)
 		f.checkCanBoot(&l, s)
 		l.checkNames(s, v)
 	}
@@ -151,11 +150,6 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
-	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced ||
-		n.Policy == api.PolicyGracefulRemove && !f.awaitsRelease[n.ID]
-	if wait := f.waits[n.ID]; draining && wait != "" {
-		l.add(api.AttentionDrainWaiting, node, wait, explain)
-	}
 	for _, key := range n.LostLabels {
 		message := "a restore lost a change to its label " + key + ", which counts for no operator's selector until it is set or removed again"
 		l.add(api.AttentionLabelsLost, node, message, "machine label "+name+" "+key+"=VALUE")
@@ -262,7 +256,8 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	kinds := map[api.RolloutState]api.AttentionKind{api.RolloutHalted: api.AttentionRolloutHalted, api.RolloutStalled: api.AttentionRolloutStalled, api.RolloutPaused: api.AttentionRolloutPaused}
 	for _, r := range f.Rollouts {
 		if kind := kinds[r.State]; kind != "" {
-			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), string(r.State)+": "+r.Reason, "rollout status "+cmp.Or(r.Module, r.ID))
+			message := string(r.State) + ": " + r.Reason + work.RolloutExit(&r).Suffix()
+			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), message, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
 	}
 	f.checkRollbacks(&l)

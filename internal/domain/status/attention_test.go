@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/lag"
+	"muster.internal/internal/domain/work"
 )
 
 var worn = api.DiskHealth{Condition: api.DiskFailing, Reason: "worn", CheckedAt: now}
@@ -71,11 +72,12 @@ func TestAttention(t *testing.T) {
 	waited := func(d time.Duration) []api.PlanLine {
 		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
 	}
-	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-longWait).UTC().Format(time.DateTime) + " UTC: no room|muster machine explain n1"
+	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-work.LongWait).UTC().Format(time.DateTime) +
+		" UTC: no room|muster machine explain n1"
 	awaitWindow := func(f *Fleet, others ...api.PlanLine) {
 		f.Target.Rollouts = []api.Rollout{{ID: "ro", Kind: api.RolloutReboot, State: api.RolloutProgressing, Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending}}}}
 		f.Rollouts = f.Target.Rollouts
-		f.Waits = append([]api.PlanLine{{Node: "n1", Text: "the window is closed", Since: now.Add(-longWait)}}, others...)
+		f.Waits = append([]api.PlanLine{{Node: "n1", Text: "the window is closed", Since: now.Add(-work.LongWait)}}, others...)
 	}
 	awaitSetup := func(r *Records) *api.Registration {
 		r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup
@@ -135,9 +137,12 @@ func TestAttention(t *testing.T) {
 		}, "unused_disk_failing|node n1|m001-id|disk U: failing in node web01 as of 2026-05-04 10:00 UTC: worn; it is no longer used, so pull it once it is erased|muster disk erase web01 U"},
 		{func(f *Fleet, _ *Records) {
 			f.Rollouts, f.Refused = rollout(api.RolloutHalted), []api.PlanLine{{Text: "the rollout of app version 2 is halted"}}
-		}, "rollout_halted|rollout ro||rollout of app version 2: halted: reason|muster rollout status app"},
-		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutStalled) }, "rollout_stalled|rollout ro||rollout of app version 2: stalled: reason|muster rollout status app"},
-		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutPaused) }, "rollout_paused|rollout ro||rollout of app version 2: paused: reason|muster rollout status app"},
+		}, "rollout_halted|rollout ro||rollout of app version 2: halted: reason; " +
+			"once the cause is fixed, run muster rollout resume app|muster rollout status app"},
+		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutStalled) }, "rollout_stalled|rollout ro||rollout of app version 2: stalled: reason; " +
+			"to give up the module, run muster module rm app|muster rollout status app"},
+		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutPaused) }, "rollout_paused|rollout ro||rollout of app version 2: paused: reason; " +
+			"to continue, run muster rollout resume app|muster rollout status app"},
 		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutProgressing) }, ""},
 		{func(f *Fleet, _ *Records) {
 			f.Booters[0].LastSeen, f.Booters[0].Errors = new(now.Add(-time.Hour)), []string{"old"}
@@ -211,20 +216,22 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementOverdue) }, "placement_overdue|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Waits = need(api.AttentionPlacementFlapping) }, "placement_flapping|placement p1||module app: it waits|muster help"},
 		{func(f *Fleet, _ *Records) { f.Notes = need(api.AttentionSpreadLost) }, "spread_lost|placement p1||module app: it waits|muster help"},
-		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait - time.Second) }, ""},
-		{func(f *Fleet, _ *Records) { f.Waits, f.Rollouts = waited(longWait), rollout(api.RolloutProgressing) }, ""},
+		{func(f *Fleet, _ *Records) { f.Waits = waited(work.LongWait - time.Second) }, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Waits, f.Rollouts = waited(work.LongWait), rollout(api.RolloutProgressing)
+		}, ""},
 		{func(f *Fleet, _ *Records) { awaitWindow(f) }, ""},
 		{func(f *Fleet, _ *Records) {
-			awaitWindow(f, api.PlanLine{Node: "n1", Disk: "d1", Text: "it is in use", Since: now.Add(-longWait)})
+			awaitWindow(f, api.PlanLine{Node: "n1", Disk: "d1", Text: "it is in use", Since: now.Add(-work.LongWait)})
 		}, "plan_waiting|node n1|m001-id|node n1: has been waiting since 2026-05-04 09:50:00 UTC: it is in use|muster machine explain n1"},
 		{func(f *Fleet, r *Records) {
 			r.Nodes[0].Policy = api.PolicyQuiesce
 			awaitWindow(f, api.PlanLine{Node: "n1", Text: "a claim needs it"})
-		}, "drain_waiting|node n1|m001-id|node web01: a claim needs it|muster machine explain web01"},
-		{func(f *Fleet, _ *Records) { f.Notes = waited(longWait) }, ""},
-		{func(f *Fleet, _ *Records) { f.Waits = waited(longWait) }, longWaitItem},
+		}, "drain_waiting|node n1|m001-id|node web01: a claim needs it; to cancel the drain, run muster machine uncordon web01|muster machine explain web01"},
+		{func(f *Fleet, _ *Records) { f.Notes = waited(work.LongWait) }, ""},
+		{func(f *Fleet, _ *Records) { f.Waits = waited(work.LongWait) }, longWaitItem},
 		{func(f *Fleet, _ *Records) {
-			f.Notes, f.Health.Placements["p1"] = waited(longWait), api.PlacementStatus{Health: api.HealthUnknown}
+			f.Notes, f.Health.Placements["p1"] = waited(work.LongWait), api.PlacementStatus{Health: api.HealthUnknown}
 		}, longWaitItem},
 		{func(f *Fleet, _ *Records) { f.Recovering = true },
 			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster admin recovery show"},

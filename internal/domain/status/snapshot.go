@@ -56,6 +56,8 @@ type Fleet struct {
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
 	BurnIns map[string]api.BurnInState
+	// OverdueCommands holds the commands that have been open for work.LongWait, by node ID.
+	OverdueCommands map[string][]api.NodeCommand
 
 	// Stopped names the operator who stopped planning, and the reason. Refused, Waits and Notes are
 	// from the plan made at PlannedAt.
@@ -84,6 +86,8 @@ type NodeFacts struct {
 	OS         string
 	Software   *api.SoftwareSummary // nil if the agent has sent none
 	Load       *api.Load
+	// Claims names the holders of the workload claims on the node.
+	Claims []string
 	// OwnGuests names the virtual machines in the node's own declaration.
 	OwnGuests []string
 }
@@ -116,7 +120,7 @@ type fleetFacts struct {
 	forecast      *boot.Forecast
 	placements    map[string][]api.BlueprintPlacement // by node ID
 	guestNames    map[string][]string                 // by node ID
-	waits         map[string]string                   // the first wait of each node, other than for a release of data
+	waits         map[string]api.PlanLine             // the first wait of each node, other than for a release of data
 	awaitsRelease map[string]bool                     // by node ID; a wait for a release has an item of its own
 	turns         map[string]api.RebootStep           // see findTurns
 	long          map[string][]api.PlanLine           // see longWaits
@@ -126,7 +130,8 @@ type fleetFacts struct {
 }
 
 func newFleetFacts(in Fleet) *fleetFacts {
-	f := &fleetFacts{Fleet: in, forecast: in.BootForecast(), placements: map[string][]api.BlueprintPlacement{}, waits: map[string]string{}, loops: map[string]bool{}, items: in.checkFleet()}
+	f := &fleetFacts{Fleet: in, forecast: in.BootForecast(), placements: map[string][]api.BlueprintPlacement{},
+		waits: map[string]api.PlanLine{}, loops: map[string]bool{}, items: in.checkFleet()}
 	if in.Target != nil {
 		for i := range in.Target.Nodes {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements
@@ -141,12 +146,14 @@ func newFleetFacts(in Fleet) *fleetFacts {
 	for _, l := range in.Waits {
 		if l.Attention == api.AttentionDataWaiting {
 			f.awaitsRelease[l.Node] = true
-		} else if f.waits[l.Node] == "" || awaitsTurn[l.Node] {
-			f.waits[l.Node], awaitsTurn[l.Node] = l.Text, f.turnOf(l) == api.RebootPending
+		} else if f.waits[l.Node].Text == "" || awaitsTurn[l.Node] {
+			f.waits[l.Node], awaitsTurn[l.Node] = l, f.turnOf(l) == api.RebootPending
 		}
 	}
 	f.long = f.longWaits()
-	f.addLongWaits((*itemList)(&f.items), f.long[""])
+	for _, line := range f.long[""] {
+		f.addLongWait((*itemList)(&f.items), f.subjectOf(line), line, f.moduleExit(line))
+	}
 	for i := range in.Booters {
 		if b := &in.Booters[i]; in.booterStatus(b) == BooterRunning {
 			for _, loop := range b.Loops {

@@ -7,11 +7,9 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/work"
 )
-
-// longWait is how long the planner may wait for something before a person is told, unless the
-// wait has a deadline of its own.
-const longWait = 10 * time.Minute
 
 // findTurns returns the step of each node that a rollout of reboots or patches has yet to finish with.
 func (f *Fleet) findTurns() map[string]api.RebootStep {
@@ -36,8 +34,8 @@ func (f *fleetFacts) turnOf(line api.PlanLine) api.RebootStep {
 	return f.turns[line.Node]
 }
 
-// longWaits returns the first long wait of each node, and under "" those that concern no node. It
-// leaves out what a rollout, a hand-over or the deadline of a placement's phase reports.
+// longWaits returns the first long wait of each node and of each request, and under "" those that concern
+// no node. It leaves out what a rollout, a hand-over or the deadline of a placement's phase reports.
 func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
 	rollouts := map[string]bool{} // by module
 	for _, r := range f.Rollouts {
@@ -47,27 +45,112 @@ func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
 	for i, line := range slices.Concat(f.Waits, f.Notes) {
 		health := f.Health.Placements[line.Placement]
 		isTimed := func(p api.BlueprintPlacement) bool { return p.ID == line.Placement && p.Progress != nil }
+		isSameRequest := func(other api.PlanLine) bool { return f.requestExit(other) == f.requestExit(line) }
 		switch {
-		case line.Since.IsZero() || f.AsOf.Sub(line.Since) < longWait || line.Attention != "" || rollouts[line.Module]:
+		case line.Since.IsZero() || f.AsOf.Sub(line.Since) < work.LongWait || line.Attention != "" || rollouts[line.Module]:
 		case f.turnOf(line) != "":
 		case i >= len(f.Waits) && health.Health != api.HealthStarting && health.Health != api.HealthUnknown: // only that note is a wait
 		case health.HandOver != "" || slices.ContainsFunc(f.placements[line.Node], isTimed):
 		case f.awaitsRelease[line.Node] && line.Placement == "": // the node waits for that release
-		case line.Node == "" || all[line.Node] == nil:
+		case line.Node == "" || !slices.ContainsFunc(all[line.Node], isSameRequest):
 			all[line.Node] = append(all[line.Node], line)
 		}
 	}
 	return all
 }
 
-func (f *Fleet) addLongWaits(l *itemList, lines []api.PlanLine) {
-	for _, line := range lines {
-		command := "rollout plan"
-		if line.Node != "" {
-			command = "machine explain " + line.Node
+// findPlacement returns the placement that a line is about, or a zero one.
+func (f *Fleet) findPlacement(line api.PlanLine) *api.BlueprintPlacement {
+	if n := blueprint.FindNode(f.Target, line.Node); n != nil {
+		for i := range n.Placements {
+			if n.Placements[i].ID == line.Placement {
+				return &n.Placements[i]
+			}
 		}
-		l.add(api.AttentionPlanWaiting, f.subjectOf(line), "has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text, command)
 	}
+	return new(api.BlueprintPlacement)
+}
+
+// requestExit returns the exit of a wait that belongs to an operator's request for a disk or a placement.
+func (f *Fleet) requestExit(line api.PlanLine) work.Exit {
+	disks := f.Nodes[line.Node].Disks
+	for i := range disks {
+		if exit := work.DiskExit(&disks[i]); disks[i].ID == line.Disk && exit != (work.Exit{}) {
+			return exit
+		}
+	}
+	return work.RequestExit(f.findPlacement(line))
+}
+
+// moduleExit returns the exit of the wait for a placement that does not exist yet.
+func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
+	if _, desired := f.Health.Modules[line.Module]; desired && line.Placement == "" {
+		return work.ModuleExit(line.Module)
+	}
+	return work.Exit{}
+}
+
+// addLongWait lists a wait that has passed its deadline. Whatever it waits for goes on waiting.
+func (f *Fleet) addLongWait(l *itemList, about subject, line api.PlanLine, exit work.Exit) {
+	command := "rollout plan"
+	if line.Node != "" {
+		command = "machine explain " + line.Node
+	}
+	l.add(api.AttentionPlanWaiting, about, "has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text+exit.Suffix(), command)
+}
+
+// explainingKinds lists the items about a node that are the likely cause of its other waits.
+var explainingKinds = []api.AttentionKind{
+	api.AttentionNodeDisconnected, api.AttentionApplyFailed, api.AttentionDeliveryFailed, api.AttentionPlacementUnhealthy,
+	api.AttentionSetupFailed, api.AttentionQuorumWaiting, api.AttentionDiskMissing, api.AttentionDiskFailing,
+}
+
+// checkWaits lists what a node has been waiting for, each with the command that ends the wait.
+func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
+	name := argumentOr(v, n.Hostname, n.ID)
+	node := newSubject("node "+name, api.RefNode, n.ID)
+	explained := slices.ContainsFunc(*l, func(i api.AttentionItem) bool { return slices.Contains(explainingKinds, i.Kind) })
+	draining := f.checkDrain(l, n, node, name)
+	hidesOthers := explained || draining || n.State == api.NodeQuiesced
+	for _, line := range f.long[n.ID] {
+		if exit := f.requestExit(line); exit != (work.Exit{}) {
+			f.addLongWait(l, f.subjectOf(line), line, exit)
+		} else if !hidesOthers {
+			f.addLongWait(l, f.subjectOf(line), line, cmp.Or(f.moduleExit(line), work.NodeExit(n, name)))
+		}
+	}
+	for _, c := range f.OverdueCommands[n.ID] {
+		_, awaitsRollout := f.turns[n.ID]
+		awaitsRollout = awaitsRollout && (c.Kind == api.CommandRebootDrained || c.Kind == api.CommandPatchDrained)
+		if awaitsRollout || draining && c.Kind == api.CommandRetire {
+			continue
+		}
+		line := api.PlanLine{Node: n.ID, Since: c.RequestedAt, Text: "its agent was asked to " + c.Kind.Describe()}
+		f.addLongWait(l, node, line, work.CommandExit(c, name, v.BMC != ""))
+	}
+}
+
+// checkDrain lists the wait of a node's drain or removal, and reports whether there is one.
+func (f *fleetFacts) checkDrain(l *itemList, n *api.Node, node subject, name string) bool {
+	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced
+	removing := n.Policy == api.PolicyGracefulRemove && !f.awaitsRelease[n.ID]
+	if !draining && !removing {
+		return false
+	}
+	facts, line, exit := f.Nodes[n.ID], f.waits[n.ID], work.NodeExit(n, name)
+	if line.Text == "" && len(facts.Claims) > 0 { // a fleet without modules is not planned
+		line.Text = strings.Join(facts.Claims, ", ") + " still needs it"
+	}
+	if line.Text == "" {
+		return false
+	}
+	isLong := !line.Since.IsZero() && f.AsOf.Sub(line.Since) >= work.LongWait
+	if isLong && f.turns[n.ID] == "" { // a rollout has its own deadline
+		f.addLongWait(l, node, line, exit)
+	} else {
+		l.add(api.AttentionDrainWaiting, node, line.Text+exit.Suffix(), "machine explain "+name)
+	}
+	return true
 }
 
 // OverduePlacements returns the placements whose phase has outlasted its deadline, by name.

@@ -42,6 +42,7 @@ func TestMaintainerOnlyMaintains(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, "")
 	ctx, h := p.Context(), NewLogAgent(p)
+	h.EnterService(p)
 	c := newOperator(p, "max", api.Maintainer, "")
 	refused := func(_ any, err error) { p.Helper(); p.WantProblem(err, api.CodeForbidden) }
 	p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2"}))
@@ -225,6 +226,8 @@ func TestAuditLogAndEventsAgree(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		ctx := p.Context()
 		mine, theirs, c := twoTeams(p)
+		mine.EnterService(p)
+		theirs.EnterService(p)
 		p.OK(ErrorOf(p.Admin.SetPlanning(ctx, api.PlanningChange{Reason: "rollouts stay as they are"})))
 		for _, nodes := range [][]string{{mine.Node, theirs.Node}, {theirs.Node, mine.Node}} {
 			shared := Must[api.Rollout](p)(p.Admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: nodes}))

@@ -35,6 +35,7 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 	node, reset, deleted, returning := p.NewAgent(1), p.NewAgent(2), p.NewAgent(3), p.NewAgent(4)
 	_, err := node.Client.LinkNext(ctx, api.LinkPoll{Version: "1", Capability: api.Capability, BootID: "b", Busy: true})
 	p.OK(err)
+	node.EnterService(p)
 	mac := p.NewBareMachine(1).MAC
 
 	// What a key may do on the way.

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/httpapi"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/recovery"
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
@@ -210,19 +211,27 @@ func TestCutShortIsNotAPass(t *testing.T) {
 				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error {
 					return tx.QueueCommand(m.node, api.CommandRebootDrained, api.PolicyQuiesce)
 				}))
+				m.want(api.BurnInRunning, "")
+				MustSucceed(t, s.Delivery.MarkCommandsDelivered(ctx, m.now, api.Caller{NodeID: m.node}, "b1", api.CommandKinds))
 				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "restart the machine")
 			}, api.BurnInCanceled, "restart the machine"},
 			{drained, func(m *subject) {
-				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error {
-					return tx.AddErasure(&api.Erasure{ID: "e1", State: api.ErasurePending,
-						ErasurePlan: api.ErasurePlan{NodeID: m.node}})
-				}))
+				e := api.Erasure{ID: "e1", State: api.ErasurePending, ServerUUID: m.machine.UUID,
+					ErasurePlan: api.ErasurePlan{NodeID: m.node, Disk: DiskInSlot("sdx", "X1").Disk}}
+				MustSucceed(t, s.Write(ctx, "test", m.now, Ada, func(tx *store.Tx) error { return tx.AddErasure(&e) }))
+				m.want(api.BurnInRunning, "")
+				MustSucceed(t, ErrorOf(s.At(m.now, api.Caller{NodeID: m.node}).LinkErasure(ctx, api.ErasureReport{ID: e.ID, Start: &e.Disk})))
 				WantErrorText(t, ErrorOf(m.admin().StartBurnIn(ctx, m.machine.UUID, api.BurnInRequest{})), "erased")
 			}, api.BurnInCanceled, "erasure"},
 			{drained, func(m *subject) {
 				ConfirmBMC(t, s, m.machine.UUID)
-				MustSucceed(t, ErrorOf(m.admin().RequestPower(ctx,
-					api.PowerRequest{Machines: []string{m.machine.UUID}, Action: api.PowerActionOff})))
+				powerOff := func(seen api.PowerState, failure string) {
+					MustSucceed(t, ErrorOf(m.admin().RequestPower(ctx, api.PowerRequest{Machines: []string{m.machine.UUID}, Action: api.PowerActionOff})))
+					MustSucceed(t, s.Power.ReleaseBMC(ctx, m.now, LeaseBMCs(t, s, m.now, 1)[0], power.PowerObservation{State: seen, At: m.now}, failure))
+				}
+				powerOff(api.PowerUnknown, "the BMC reports another identity")
+				m.want(api.BurnInRunning, "")
+				powerOff(api.PowerOff, "")
 			}, api.BurnInCanceled, "power off"},
 			{drained, func(m *subject) { // other hardware becomes the node, and must not finish the old one's test
 				token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.node})

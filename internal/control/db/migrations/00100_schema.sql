@@ -595,6 +595,7 @@ CREATE TABLE nodes (
     lost_labels        text NOT NULL DEFAULT '',       -- keys whose change a restore lost, separated by spaces
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots
+    restarted_at       bigint NOT NULL DEFAULT 0,      -- when it last received a forced reboot, or its power was cut
     force_reason       text NOT NULL DEFAULT '',       -- the reason for overriding the disruption budget
     ca_version         bigint NOT NULL DEFAULT 0, -- the CA that signed its last certificate, if the node also trusts it
     fence              text NOT NULL DEFAULT '', -- evidence that an expunged node has stopped; empty for other nodes
@@ -964,6 +965,7 @@ CREATE TABLE node_commands (
     result       text NOT NULL DEFAULT '', -- the agent's answer to it
     PRIMARY KEY (node_id, kind)
 );
+CREATE INDEX node_commands_by_kind ON node_commands (kind, requested_at);
 CREATE UNIQUE INDEX node_commands_key ON node_commands (key_id) WHERE key_id <> '';
 
 -- A node's newest apply report, and the newest in which something was not ok.

@@ -1,0 +1,61 @@
+package delivery
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/work"
+)
+
+var (
+	// OldForcedRebootsQuery selects the nodes for ExpireForcedReboot.
+	OldForcedRebootsQuery = db.Define("expiry/forced-reboots", `SELECT node_id FROM node_commands WHERE kind = 'reboot' AND requested_at <= $1`)
+	// A rollout reports the commands that wait for a drain, and the patch instructions that it follows.
+	overdueCommandsQuery = db.Define("node-commands/overdue", `
+SELECT node_id, kind, requested_at, delivered_at FROM node_commands
+WHERE kind IN ('report_now', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch_drained') AND requested_at <= $1 AND result = ''
+ORDER BY kind, requested_at`)
+)
+
+// hasExpired reports whether a command is too old to be carried out. Only a reboot does harm if it is late.
+func hasExpired(c api.NodeCommand, now time.Time) bool {
+	return c.Kind == api.CommandReboot && now.Sub(c.RequestedAt) >= work.ForcedRebootDeadline
+}
+
+// ExpireForcedReboot cancels a node's reboot without a drain if its deadline has passed.
+func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
+	c, err := store.FindCommand(t, nodeID, api.CommandReboot)
+	if err != nil {
+		return false, err
+	}
+	if c == nil || !hasExpired(*c, t.Now) {
+		return false, nil
+	}
+	n, err := store.FindNodeByID(t, nodeID)
+	if err != nil {
+		return false, err
+	}
+	defer t.ActFor(api.Cause{By: c.RequestedBy, Reason: "the machine did not restart in time"})()
+	return true, t.CancelCommand(&n, *c)
+}
+
+// OverdueCommands returns the commands that have been open for long, by node ID.
+func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[string][]api.NodeCommand, error) {
+	return db.Load(ctx, s.Read, "finding overdue commands", func(r *db.ReadTx) (map[string][]api.NodeCommand, error) {
+		all := map[string][]api.NodeCommand{}
+		err := r.Each(overdueCommandsQuery, []any{db.Micros(now.Add(-work.LongWait))}, func(scan func(...any) error) error {
+			var nodeID string
+			var c api.NodeCommand
+			var requestedAt int64
+			var deliveredAt *int64
+			err := scan(&nodeID, &c.Kind, &requestedAt, &deliveredAt)
+			c.RequestedAt, c.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
+			all[nodeID] = append(all[nodeID], c)
+			return err
+		})
+		return all, err
+	})
+}

@@ -1,0 +1,116 @@
+package planning
+
+import (
+	"errors"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/work"
+)
+
+// findRollbackHolds returns the nodes whose agents receive nothing until an admin accepts their rollback.
+func findRollbackHolds(from db.Querier) (map[string]bool, error) {
+	held := map[string]bool{}
+	err := from.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var generation int64
+		err := scan(&id, &generation)
+		held[id] = generation >= 0
+		return err
+	})
+	return held, err
+}
+
+// whyUnreachable returns why a node's agent gets no command until a person acts, or "".
+func whyUnreachable(n *api.Node, held bool) string {
+	switch {
+	case n.Held != "":
+		return "its registration is " + string(n.Held) + ", so its agent receives nothing; see muster machine explain " + n.Ref()
+	case held:
+		return "it is held, so its agent receives nothing; see muster admin recovery show"
+	}
+	return ""
+}
+
+// CheckForcedReboot returns a conflict if a node is known to be unable to reboot at once.
+func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
+	held, err := findRollbackHolds(t)
+	if err != nil {
+		return err
+	}
+	if reason := whyUnreachable(&m.Node, held[m.Node.ID]); reason != "" {
+		return api.Problemf(api.CodeConflict, "cannot reboot node %s: %s", m.Node.Title(), reason)
+	}
+	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())
+}
+
+// A turnCheck decides whether nodes can take a turn in a rollout. It reads the whole fleet's exceptions at once.
+type turnCheck struct {
+	held      map[string]bool
+	obstacles map[string]work.Obstacle
+}
+
+func newTurnCheck(from db.Querier) (c turnCheck, err error) {
+	if c.held, err = findRollbackHolds(from); err != nil {
+		return c, err
+	}
+	c.obstacles, err = store.FindTurnObstacles(from, work.Reboot) // a patch has the same row
+	return c, err
+}
+
+// refusal returns why a node is known to be unable to take a turn, or "". A disconnected node may return
+// by itself, so the rollout defers it.
+func (c turnCheck) refusal(n *api.Node) string {
+	if reason := whyUnreachable(n, c.held[n.ID]); reason != "" {
+		return reason
+	}
+	if n.State == api.NodeInitializing {
+		return "it is not in service yet (see muster machine explain " + n.Ref() + "); to restart it anyway, run muster machine reboot " + n.Ref() + " --now"
+	}
+	if o := c.obstacles[n.ID]; o.Outcome == work.Refuse {
+		return o.Item.String()
+	}
+	return ""
+}
+
+// CheckEachNode calls check for each node. It returns the first conflict, with the list of the nodes
+// that have one, so that a client can leave them out.
+func CheckEachNode(nodeIDs []string, check func(nodeID string) error) error {
+	var first *api.Problem
+	for _, id := range nodeIDs {
+		err := check(id)
+		if err == nil {
+			continue
+		}
+		p, isProblem := errors.AsType[*api.Problem](err)
+		if !isProblem || p.Code != api.CodeConflict {
+			return err
+		}
+		if first == nil {
+			first = p
+		}
+		first.Unable = append(first.Unable, api.UnableNode{NodeID: id, Detail: p.Detail})
+		if len(first.Unable) == api.MaxUnableNodes {
+			break
+		}
+	}
+	if first == nil {
+		return nil
+	}
+	return first
+}
+
+// checkAllRebootable returns a conflict if findRebootable has left out some of the requested nodes.
+func checkAllRebootable(t *store.Tx, requested []string, rebootable map[string]api.Node, verb string) error {
+	check, err := newTurnCheck(t)
+	if err != nil {
+		return err
+	}
+	return CheckEachNode(requested, func(id string) error {
+		if _, found := rebootable[id]; found {
+			return nil
+		}
+		return explainNotRebootable(t, id, check, verb)
+	})
+}

@@ -1,0 +1,168 @@
+package store
+
+import (
+	"fmt"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/work"
+)
+
+var (
+	// An answered patch instruction keeps its row until the planner has acted on it.
+	unansweredCommandsQuery = db.Define("work/commands", `
+SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 AND result = '' ORDER BY kind`)
+	busyMachinesQuery = db.Define("work/busy", `
+SELECT n.server_uuid FROM erasures e JOIN nodes n ON n.node_id = e.node_id WHERE e.state IN ('pending', 'running')
+UNION SELECT n.server_uuid FROM node_commands c JOIN nodes n ON n.node_id = c.node_id WHERE c.kind = 'reboot'
+UNION SELECT n.server_uuid FROM node_commands c JOIN nodes n ON n.node_id = c.node_id
+ WHERE c.kind = 'patch_drained' AND c.delivered_at IS NOT NULL AND c.result = ''
+UNION SELECT server_uuid FROM bmcs WHERE pending = TRUE AND server_uuid <> ''`)
+	markRestartedQuery = db.Define("nodes/restarted", `UPDATE nodes SET restarted_at = $2 WHERE node_id = $1`)
+)
+
+// CommandWork returns the kind of work that a command is. The other commands run beside any work.
+func CommandWork(c api.CommandKind) (kind work.Kind, isWork bool) {
+	switch c {
+	case api.CommandReboot:
+		return work.ForcedReboot, true
+	case api.CommandRebootDrained:
+		return work.Reboot, true
+	case api.CommandPatchDrained:
+		return work.Patch, true
+	}
+	return 0, false
+}
+
+// PowerWork returns the kind of work that a power operation is. Only those that cut the power are any.
+func PowerWork(o *api.PowerOperation) (kind work.Kind, isWork bool) {
+	switch {
+	case !o.Action.CutsPower() || !o.OffAt.IsZero():
+		return 0, false
+	case o.Action == api.PowerActionOff && o.RequestedBy == api.SystemCaller.String():
+		return work.Fence, true
+	case o.Force:
+		return work.ForcedPowerCut, true
+	}
+	return work.PowerCut, true
+}
+
+// FindWork returns the work that has been accepted for a machine and has not ended.
+func FindWork(from db.Querier, m *Machine) ([]work.Item, error) {
+	var all []work.Item
+	add := func(kind work.Kind, exit work.Exit, format string, args ...any) {
+		all = append(all, work.Item{Kind: kind, Text: fmt.Sprintf(format, args...), Exit: exit})
+	}
+	if m.StoredState == api.SettingUp {
+		add(work.Setup, work.SetupExit(m.UUID), "it is being set up")
+	}
+	burnIn, err := FindBurnIn(from, m.UUID)
+	if err != nil {
+		return nil, err
+	}
+	if burnIn != nil && burnIn.State.IsOpen() {
+		add(work.BurnIn, work.BurnInExit(m.UUID), "its burn-in has not ended")
+	}
+	erasures, err := FindOpenErasures(from, m.Node.ID)
+	if err != nil {
+		return nil, err
+	}
+	for i := range erasures {
+		switch e := &erasures[i]; {
+		case e.WholeMachine:
+			add(work.MachineErasure, work.ErasureExit(e), "the erasure of its whole machine is already approved")
+		case e.State == api.ErasureWaiting:
+			add(work.PlannedErasure, work.ErasureExit(e), "disk %s is to be erased", e.Disk.Describe())
+		default:
+			add(work.DiskErasure, work.ErasureExit(e), "disk %s is being erased", e.Disk.Describe())
+		}
+	}
+	bmc, err := FindBMC(from, m.UUID)
+	if err != nil {
+		return nil, err
+	}
+	commands, err := FindCommands(from, unansweredCommandsQuery, m.Node.ID)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range commands {
+		if kind, isWork := CommandWork(c.Kind); isWork {
+			add(kind, work.CommandExit(c, m.Node.ID, bmc.Controllable()), "its agent was asked to %s", c.Kind.Describe())
+		}
+	}
+	if bmc != nil && bmc.Operation.IsPending() {
+		if kind, isWork := PowerWork(bmc.Operation); isWork {
+			exit := work.Exit{Purpose: "that ends by itself; to follow it", Command: "machine power status " + m.UUID}
+			add(kind, exit, "%s has requested the power action %s", bmc.Operation.RequestedBy, bmc.Operation.Action)
+		}
+	}
+	return all, nil
+}
+
+// CheckWork returns a conflict if the machine's current work refuses new work. operation completes "cannot",
+// as in "reboot node web1". It changes nothing: see Tx.BeginWork.
+func CheckWork(from db.Querier, m *Machine, newcomer work.Kind, operation string) error {
+	current, err := FindWork(from, m)
+	if err != nil {
+		return err
+	}
+	if o := work.FindObstacle(newcomer, current); o.Outcome == work.Refuse {
+		return api.Problemf(api.CodeConflict, "cannot %s: %s", operation, o.Item)
+	}
+	return nil
+}
+
+// FindTurnObstacles returns what holds up a node's turn in a rollout, by node ID. It reads only the few
+// machines that are busy, so that its cost does not grow with the fleet. It may leave out a drained
+// reboot, which the planner follows itself.
+func FindTurnObstacles(from db.Querier, turn work.Kind) (map[string]work.Obstacle, error) {
+	busy, err := db.Column[string](from, busyMachinesQuery, nil)
+	if err != nil {
+		return nil, err
+	}
+	obstacles := map[string]work.Obstacle{}
+	for _, uuid := range busy {
+		m, err := FindMachine(from, uuid)
+		if err != nil {
+			return nil, err
+		}
+		current, err := FindWork(from, m)
+		if err != nil {
+			return nil, err
+		}
+		if o := work.FindObstacle(turn, current); o.Outcome != 0 {
+			obstacles[m.Node.ID] = o
+		}
+	}
+	return obstacles, nil
+}
+
+// BeginWork ends the work that has to make way for new work. Call it when the new work is carried out, and
+// never when it is only requested. reason says what has happened, as in "its power was cut".
+func (t *Tx) BeginWork(m *Machine, newcomer work.Kind, reason string) error {
+	ends := func(current work.Kind) bool { return work.Decide(newcomer, current) == work.End }
+	if ends(work.BurnIn) {
+		if err := t.withdrawBurnIn(m.UUID, reason); err != nil {
+			return err
+		}
+	}
+	if !m.HasLiveNode() {
+		return nil
+	}
+	if ends(work.Reboot) { // the planner then drops the turn that the node is waiting for
+		if err := t.UpdateOne(markRestartedQuery, m.Node.ID, db.Micros(t.Now)); err != nil {
+			return err
+		}
+	}
+	if !ends(work.ForcedReboot) {
+		return nil
+	}
+	c, err := FindCommand(t, m.Node.ID, api.CommandReboot)
+	if err != nil {
+		return err
+	}
+	if c == nil || c.DeliveredAt != nil { // the next boot completes a delivered one
+		return nil
+	}
+	return t.CancelCommand(&m.Node, *c)
+}

@@ -1,0 +1,142 @@
+package work
+
+import (
+	"time"
+
+	"muster.internal/api"
+)
+
+// LongWait is how long a wait may last before a person is told, unless it has a deadline of its own.
+const LongWait = 10 * time.Minute
+
+// ForcedRebootDeadline is how long a reboot without a drain stays queued. It overrides the disruption
+// budget because of an emergency, so it must not take effect once that is over.
+const ForcedRebootDeadline = 20 * time.Minute
+
+// An Exit is the command that ends a wait or a piece of work. It is zero if there is none.
+type Exit struct {
+	Purpose string // such as "to cancel the drain"
+	Command string // without the leading "muster"
+}
+
+func (e Exit) String() string { return e.Purpose + ", run muster " + e.Command }
+
+// Suffix returns what to append to the description of the wait.
+func (e Exit) Suffix() string {
+	if e.Command == "" {
+		return ""
+	}
+	return "; " + e.String()
+}
+
+// In the functions below, ref is a name or an ID that is safe to paste into a shell.
+
+// NodeExit ends the wait for a node to reach the state that its policy asks for.
+func NodeExit(n *api.Node, ref string) Exit {
+	switch {
+	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
+	case n.Policy == api.PolicyGracefulRemove:
+		return Exit{"to cancel the removal", "machine uncordon " + ref}
+	case n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced:
+		return Exit{"to cancel the drain", "machine uncordon " + ref}
+	case n.State == api.NodeInitializing:
+		return Exit{"to give up the node", "machine remove " + ref}
+	}
+	return Exit{}
+}
+
+// LostNodeExit ends any wait for a node's agent.
+func LostNodeExit(ref string) Exit {
+	return Exit{"if the machine is lost for good", "machine expunge " + ref + " --reason REASON"}
+}
+
+// CommandExit ends the wait for an agent to carry out a command.
+func CommandExit(c api.NodeCommand, ref string, hasBMC bool) Exit {
+	delivered := c.DeliveredAt != nil
+	switch {
+	case c.Kind == api.CommandRetire && delivered:
+		return LostNodeExit(ref)
+	case c.Kind == api.CommandRetire:
+		return Exit{"to cancel the removal", "machine uncordon " + ref}
+	case !delivered && (c.Kind == api.CommandRebootDrained || c.Kind == api.CommandPatchDrained):
+		return Exit{"to cancel that and the drain", "machine uncordon " + ref}
+	case hasBMC:
+		return Exit{"if it is stuck", "machine power cycle " + ref + " --now"}
+	}
+	exit := LostNodeExit(ref)
+	exit.Purpose = "if it is stuck, restart the machine by hand; " + exit.Purpose
+	return exit
+}
+
+// DiskExit ends the removal or replacement of a disk.
+func DiskExit(d *api.NodeDisk) Exit {
+	if d.Policy != api.DiskPolicyGracefulRemove || d.State == api.DiskDecommissioned {
+		return Exit{}
+	}
+	return Exit{"to cancel the disk's removal", "disk keep " + d.ID}
+}
+
+// ErasureExit ends an erasure.
+func ErasureExit(e *api.Erasure) Exit {
+	if e.State == api.ErasureRunning {
+		return Exit{"to abandon the erasure", "disk erasure cancel " + e.ID + " --force"}
+	}
+	return Exit{"to cancel the erasure", "disk erasure cancel " + e.ID}
+}
+
+// SetupExit ends a setup.
+func SetupExit(ref string) Exit { return Exit{"to cancel the setup", "machine cancel-setup " + ref} }
+
+// BurnInExit ends a burn-in.
+func BurnInExit(ref string) Exit {
+	return Exit{"to cancel the burn-in", "machine burn-in cancel " + ref}
+}
+
+// ModuleExit ends the wait for a module to be placed or to come up.
+func ModuleExit(name string) Exit { return Exit{"to give up the module", "module rm " + name} }
+
+// RequestExit ends an operator's request to restart or move a placement.
+func RequestExit(p *api.BlueprintPlacement) Exit {
+	switch {
+	case p.RestartRequested:
+		return Exit{"to cancel the restart", "module restart " + p.Name + " --cancel"}
+	case p.MoveRequested:
+		return Exit{"to cancel the move", "module move " + p.Name + " --cancel"}
+	}
+	return Exit{}
+}
+
+// PhaseExit ends the transitional phase of a placement on the given node.
+func PhaseExit(p *api.BlueprintPlacement, nodeRef string) Exit {
+	if p.Progress == nil {
+		return Exit{}
+	}
+	switch p.Progress.Phase {
+	case api.PhasePending, api.PhaseStarting:
+		return ModuleExit(p.Module)
+	case api.PhaseStopping, api.PhaseRemoving:
+		return LostNodeExit(nodeRef)
+	}
+	return RequestExit(p) // the cause of any other move, and a fence, have waits of their own
+}
+
+// RolloutExit ends the wait of a rollout in its present state.
+func RolloutExit(r *api.Rollout) Exit {
+	ref := r.ID
+	if r.Module != "" {
+		ref = r.Module
+	}
+	switch {
+	case r.State.Ended():
+		return Exit{}
+	case r.State == api.RolloutPaused:
+		return Exit{"to continue", "rollout resume " + ref}
+	case r.State == api.RolloutHalted:
+		return Exit{"once the cause is fixed", "rollout resume " + ref}
+	case r.Kind == api.RolloutModule && r.From.Version == 0:
+		return ModuleExit(r.Module)
+	case r.Kind == api.RolloutModule && r.From.Version == r.To.Version: // there is no version to return to
+		return Exit{"to override the disruption budget", "rollout resume " + ref + " --force --reason REASON"}
+	}
+	return Exit{"to abandon the rollout", "rollout undo " + ref}
+}

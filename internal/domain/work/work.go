@@ -1,0 +1,103 @@
+// Package work says which kinds of work on a machine exclude each other, and which command ends a wait.
+package work
+
+// A Kind is a kind of work on a machine.
+type Kind int
+
+// The kinds of work. A forced kind is the emergency override --now, or the control plane's own action.
+const (
+	Setup          Kind = iota
+	PlannedErasure      // of a disk whose removal is not complete
+	DiskErasure
+	MachineErasure
+	BurnIn
+	Patch  // from a node's drain until its updates are installed; the download disturbs nothing
+	Reboot // a node's turn in a rollout
+	ForcedReboot
+	PowerCut // off, shutdown, or a cycle until the machine is off
+	ForcedPowerCut
+	Fence
+
+	KindCount
+)
+
+func (k Kind) String() string {
+	return [KindCount]string{
+		"setup", "planned erasure", "disk erasure", "machine erasure", "burn-in", "patch", "reboot", "forced reboot",
+		"power cut", "forced power cut", "fence",
+	}[k]
+}
+
+// An Outcome is what happens when new work meets the current work of a machine.
+type Outcome byte
+
+const (
+	Allow  Outcome = '.' // both go on
+	Refuse Outcome = 'R' // the request is refused; a rollout that has already accepted the node waits
+	Wait   Outcome = 'W' // the request is accepted, and begins after the current work
+	End    Outcome = 'E' // the current work ends when the new work is carried out, and not before
+)
+
+// table has a row for the new work, and a column for the current work, in the order of the kinds.
+//
+// Work of the same kind has further rules of its own: a node is in one unfinished rollout, a BMC has one
+// pending action, and a disk has one erasure. A repeated request changes nothing.
+//
+// An erasure resumes after a restart, and that of a whole machine even begins with one. A restart ends only a
+// reboot that its agent has not received. A power cut consults the table again when it starts, which is how a
+// setup ends it.
+var table = [KindCount]string{
+	//               setup
+	//               | planned erasure
+	//               | | disk erasure
+	//               | | | machine erasure
+	//               | | | | burn-in
+	//               | | | | | patch
+	//               | | | | | | reboot
+	//               | | | | | | | forced reboot
+	//               | | | | | | | | power cut
+	//               | | | | | | | | | forced power cut
+	//               | | | | | | | | | | fence
+	Setup:          "R R R R E R R R E R R",
+	PlannedErasure: "R . . R . . . . . . R",
+	DiskErasure:    "R . . R E R R R R R R",
+	MachineErasure: "R R R R E W W W W W W",
+	BurnIn:         "R R R R R R R R R R R",
+	Patch:          "R . R R E W W W W W R",
+	Reboot:         "R . R R E W W W W W R",
+	ForcedReboot:   "R . . . E . E . . . R",
+	PowerCut:       "R . R . E R E E . . .",
+	ForcedPowerCut: ". . . . E . E E . . .",
+	Fence:          ". . . . E . E E . . .",
+}
+
+// Decide returns what happens when the work newcomer meets the work current.
+func Decide(newcomer, current Kind) Outcome { return Outcome(table[newcomer][2*current]) }
+
+// An Item is one piece of a machine's current work.
+type Item struct {
+	Kind Kind
+	Text string // a sentence about the machine, such as "it is being set up"
+	Exit Exit
+}
+
+// String names the work and the command that ends it.
+func (i Item) String() string { return i.Text + i.Exit.Suffix() }
+
+// An Obstacle is current work that new work cannot run beside.
+type Obstacle struct {
+	Item
+	Outcome Outcome // Refuse or Wait; zero if there is no obstacle
+}
+
+// FindObstacle returns the item that refuses the newcomer, or else the first for which it has to wait.
+func FindObstacle(newcomer Kind, current []Item) Obstacle {
+	for _, outcome := range []Outcome{Refuse, Wait} {
+		for _, item := range current {
+			if Decide(newcomer, item.Kind) == outcome {
+				return Obstacle{item, outcome}
+			}
+		}
+	}
+	return Obstacle{}
+}

@@ -1,0 +1,180 @@
+package cli_test
+
+import (
+	"cmp"
+	"errors"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/work"
+	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
+)
+
+// A waitCase is a state in which muster waits, and prints the command that ends the wait.
+type waitCase struct {
+	// reach holds the commands that lead to the state, from a fleet with the node web1. MODULE is the file
+	// of a module that needs its only placement, DISK is an unused disk, and BMC has the flags of web1's BMC.
+	reach []string
+	// prepare may do what commands cannot. It runs first.
+	prepare func(*waitFleet)
+	// overdue is set if the wait is printed only after work.LongWait.
+	overdue bool
+	// show is the command that prints the wait. The default is "status".
+	show string
+	// text is a regular expression for the wait. The command follows it, after "run muster".
+	text string
+	// answer is typed at the prompt of that command. The default is "y".
+	answer string
+	// check is a command whose output matches ended once the wait is over. By default, the status must lose text.
+	check, ended string
+}
+
+var waitCases = map[string]waitCase{
+	"drain for a claim": {
+		reach: []string{"module claim add web1 --holder nomad --for 1h", "machine drain web1 --yes"},
+		text:  "nomad.* still needs it",
+	},
+	"drain for a module's minimum": {
+		reach:   []string{"module add MODULE" + clitest.Wait, "machine drain web1 --yes"},
+		overdue: true, text: "has been waiting since .* app",
+	},
+	"drain with --wait": {
+		reach: []string{"module claim add web1 --holder nomad --for 1h"},
+		show:  "machine drain web1 --yes --wait --timeout 1s", text: "timed out",
+		check: "machine ls", ended: "web1 .* in_service",
+	},
+	"removal of a node": {
+		reach: []string{"module claim add web1 --holder nomad --for 1h", "machine remove web1 --yes"},
+		text:  "nomad.* still needs it",
+	},
+	"removal of a disk from a drained node": {
+		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "machine drain web1 --yes" + clitest.Wait,
+			"disk remove DISK --yes"},
+		overdue: true, text: "cannot be removed yet: ceph",
+	},
+	"removal of a disk with --wait": {
+		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h"},
+		show:  "disk remove DISK --yes --wait --timeout 1s", text: "timed out",
+		check: "disk ls", ended: "DISK .* in_service",
+	},
+	"erasure with --wait": {
+		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "disk remove DISK --erase --yes --serial DISK"},
+		show:  "disk erasure show DISK --wait --timeout 1s", text: "timed out",
+		check: "disk erasure ls", ended: "canceled",
+	},
+	"restart of a placement": {
+		reach:   []string{"module add MODULE" + clitest.Wait, "module restart app-1 --yes"},
+		overdue: true, text: "cannot be restarted yet",
+	},
+	"stalled reboot": {
+		reach:   []string{"module add MODULE" + clitest.Wait, "machine reboot web1 --deadline 1m --yes"},
+		overdue: true, text: "stalled: no progress",
+	},
+	"paused reboot": {
+		prepare: func(f *waitFleet) {
+			f.Succeed("module claim add web1 --holder nomad --for 1h")
+			f.Succeed("machine reboot web1 --yes")
+			f.Succeed("rollout pause " + f.LatestRollout().ID)
+		},
+		text: "paused: ",
+	},
+	"command to a node that is off": {
+		reach:   []string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes", "machine credential rekey web1"},
+		overdue: true, text: "asked to generate a new key pair",
+	},
+	"command to a node that is lost": {
+		reach: []string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes",
+			"machine bmc rm web1 --yes", "machine credential rekey web1"},
+		overdue: true, text: "asked to generate a new key pair", answer: "SIM00001",
+	},
+	"burn-in with --wait": {
+		reach: []string{"machine drain web1 --yes" + clitest.Wait},
+		show:  "machine burn-in start web1 --duration 8h --wait --timeout 1s", text: "timed out",
+		check: "machine burn-in ls", ended: "canceled",
+	},
+}
+
+// A waitFleet is a fleet whose control plane's clock can be advanced.
+type waitFleet struct {
+	*clitest.Fleet
+	ahead  atomic.Int64
+	expand *strings.Replacer
+}
+
+func startWaitFleet(t *testing.T) *waitFleet {
+	f := new(waitFleet)
+	now := func() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
+	f.Fleet = clitest.Start(t, 1, func(c *dev.Config) { c.Now = now })
+	f.AddNode("SIM00001", "web1", "--disks SIM00001-1")
+	f.Eventually("disk ls --unadopted", "SIM00001-2")
+	_, address := f.Dev.BMC(1)
+	f.expand = strings.NewReplacer("MODULE", f.ModuleFile("app", "replicas: 1, minimum: 1"), "DISK", "SIM00001-2",
+		"BMC", "--address "+address+" --username "+dev.BMCUser+" --password-file "+f.Dev.BMCPasswordFile())
+	return f
+}
+
+// print returns all that a command prints, whatever its exit code.
+func (f *waitFleet) print(command string) string {
+	_, stdout, stderr := f.Run("", f.expand.Replace(command))
+	return stdout + stderr
+}
+
+// TestEveryWaitEnds reaches each waiting state, runs the command that is printed for it, and sees the wait end.
+func TestEveryWaitEnds(t *testing.T) {
+	t.Parallel()
+	for name, c := range waitCases {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := startWaitFleet(t)
+			if c.prepare != nil {
+				c.prepare(f)
+			}
+			for _, command := range c.reach {
+				f.Succeed(f.expand.Replace(command))
+			}
+			command := f.awaitExit(c)
+			f.Expect(cmdutil.ExitOK, cmp.Or(c.answer, "y")+"\n", command)
+			if c.check != "" {
+				f.Eventually(c.check, f.expand.Replace(c.ended))
+				return
+			}
+			wait := regexp.MustCompile(c.text)
+			testbed.WaitFor(t, "muster "+command+" to end the wait", func() bool { return !wait.MatchString(f.print("status")) })
+		})
+	}
+}
+
+// awaitExit returns the command that is printed with a wait.
+func (f *waitFleet) awaitExit(c waitCase) (command string) {
+	printed := regexp.MustCompile(c.text + `(?s:.*?)run muster ([^;\n]+)`)
+	testbed.WaitForSuccess(f.T, "the wait and its command", func() error {
+		out := f.print(cmp.Or(c.show, "status"))
+		if match := printed.FindStringSubmatch(out); match != nil {
+			command = match[1]
+			return nil
+		}
+		if c.overdue { // the minutes begin only when the planner has seen the wait
+			f.ahead.Add(int64(work.LongWait / 10))
+		}
+		return errors.New(out)
+	})
+	return command
+}
+
+func TestSelectorLeavesOutNodesThatCannotBegin(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 2)
+	f.Succeed("machine disable web2 --yes")
+	const refusal = `node web2 \S+ its registration is disabled`
+	for _, command := range []string{"machine reboot", "machine reboot --now", "machine patch"} {
+		f.Expect(cmdutil.ExitConflict, "", command+" web1 web2 --dry-run", refusal)
+		f.Expect(cmdutil.ExitConflict, "", command+" --selector host=web2 --dry-run", refusal)
+		f.Succeed(command+" --selector host!=none --dry-run", "left out: .*"+refusal, "would .* node web1")
+	}
+}

@@ -1,0 +1,214 @@
+package machines_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
+)
+
+// A workbench is an idle machine with a BMC, for which any kind of work can be requested.
+type workbench struct {
+	*erasureFixture
+	ctx      context.Context
+	machine  Machine
+	node     string
+	requests int // so far; each differs from the last, since repeating one changes nothing
+}
+
+// newWorkbench returns a drained node, or a machine that awaits setup.
+func newWorkbench(t *testing.T, awaitsSetup bool) *workbench {
+	s := NewFixture(t, SQLiteURL(t))
+	w := &workbench{erasureFixture: newErasureFixture(t, s), ctx: t.Context(), machine: MachineNo(1)}
+	if awaitsSetup {
+		w.machine = MachineNo(3)
+		AnnounceAndSurvey(t, s, w.machine, w.Now)
+	} else {
+		w.node = w.Nodes[0]
+		ExerciseLink(t, s, w.node)
+		w.ReportDisks(0, DiskInSlot("sdw", "FREE1"), DiskInSlot("sdx", "FREE2"), DiskInSlot("sdy", "USED1"), DiskInSlot("sdz", "USED2"))
+		MustSucceed(t, errors.Join(ErrorOf(w.Adopt(0, "USED1")), ErrorOf(w.Adopt(0, "USED2"))))
+		MustSucceed(t, ErrorOf(s.At(w.Now, Ada).TransitionNode(w.ctx, w.node, lifecycle.Quiesce)))
+		s.MustExpire(t, w.Now)
+	}
+	ConfirmBMC(t, s, w.machine.UUID)
+	return w
+}
+
+// ask sends the request for a kind of work.
+func (w *workbench) ask(kind work.Kind) error {
+	w.requests++
+	s, admin, nodes := w.Fixture, w.Fixture.At(w.Now, Ada), []string{w.node}
+	switch kind {
+	case work.Setup:
+		return ErrorOf(s.Registration.SaveApproval(w.ctx, w.Now, Ada, w.machine.UUID, BuildApproval(w.ctx, s, w.machine, w.Now)))
+	case work.PlannedErasure:
+		r := w.request(fmt.Sprint("USED", w.requests))
+		r.Removal = lifecycle.RemoveDisk
+		return ErrorOf(w.erase(r))
+	case work.DiskErasure:
+		return ErrorOf(w.erase(w.request(fmt.Sprint("FREE", w.requests))))
+	case work.MachineErasure:
+		plan := Must[api.MachineErasurePlan](w.T)(s.Erasure.PlanMachineErasure(w.ctx, w.node))
+		return ErrorOf(admin.RemoveNode(w.ctx, w.node, api.RemoveNodeRequest{Erase: &api.EraseMachineRequest{Plan: plan.Digest, Confirm: w.machine.Serial}}))
+	case work.BurnIn:
+		return ErrorOf(admin.StartBurnIn(w.ctx, w.machine.UUID, api.BurnInRequest{Seconds: 600 * w.requests}))
+	case work.Patch:
+		return ErrorOf(s.Planning.StartPatch(w.ctx, w.Now, Ada, api.PatchRequest{NodeIDs: nodes}))
+	case work.Reboot:
+		return ErrorOf(s.Planning.StartReboots(w.ctx, w.Now, Ada, api.RebootRequest{NodeIDs: nodes}))
+	case work.ForcedReboot:
+		return ErrorOf(s.Delivery.EnqueueCommand(w.ctx, w.Now, Ada, w.node, api.CommandReboot))
+	case work.PowerCut, work.ForcedPowerCut:
+		r := api.PowerRequest{Machines: []string{w.machine.UUID}, Action: api.PowerActionOff, Force: kind == work.ForcedPowerCut}
+		return ErrorOf(s.Power.QueueRequest(w.ctx, w.Now, Ada, r, func(*api.Node) {}, func([]string) []api.Impact { return nil }))
+	case work.Fence:
+		return s.Write(w.ctx, "fencing", w.Now, api.SystemCaller, func(t *store.Tx) error { return power.RequestPowerOff(t, w.machine.UUID, "a test") })
+	}
+	return fmt.Errorf("the test cannot request a %s", kind)
+}
+
+// give makes a kind of work the machine's current work. For a rollout, it stands in for the planner.
+func (w *workbench) give(kind work.Kind) error {
+	command, isTurn := map[work.Kind]api.CommandKind{work.Patch: api.CommandPatchDrained, work.Reboot: api.CommandRebootDrained}[kind]
+	if !isTurn {
+		return w.ask(kind)
+	}
+	return w.Fixture.Write(w.ctx, "beginning a turn", w.Now, Ada, func(t *store.Tx) error { return t.QueueCommand(w.node, command, api.PolicyQuiesce) })
+}
+
+// find returns the machine's current work of a kind.
+func (w *workbench) find(kind work.Kind) (item work.Item, found bool) {
+	_, m := LoadMachine(w.T, w.Fixture, w.machine.UUID)
+	all := Must[[]work.Item](w.T)(db.Load(w.ctx, w.Fixture.Snapshot, "test", func(r *db.ReadTx) ([]work.Item, error) { return store.FindWork(r, m) }))
+	i := slices.IndexFunc(all, func(i work.Item) bool { return i.Kind == kind })
+	if i < 0 {
+		return item, false
+	}
+	return all[i], true
+}
+
+func TestEveryPairOfWork(t *testing.T) {
+	needsNoNode := []work.Kind{work.Setup, work.BurnIn, work.PowerCut, work.ForcedPowerCut, work.Fence}
+	for current := range work.KindCount {
+		for newcomer := range work.KindCount {
+			withSetup := current == work.Setup || newcomer == work.Setup
+			needsNode := !slices.Contains(needsNoNode, current) || !slices.Contains(needsNoNode, newcomer)
+			if withSetup && needsNode {
+				continue // a machine has no node before its setup
+			}
+			t.Run(newcomer.String()+" during "+current.String(), func(t *testing.T) {
+				t.Parallel()
+				checkPair(t, newWorkbench(t, withSetup), newcomer, current)
+			})
+		}
+	}
+}
+
+func checkPair(t *testing.T, w *workbench, newcomer, current work.Kind) {
+	MustSucceed(t, w.give(current))
+	item, found := w.find(current)
+	if !found {
+		t.Fatal("the work is not among the machine's current work")
+	}
+	// The machine's state refuses these by itself: it is being set up, or its node is leaving and is not drained.
+	refusedByState := current == work.Setup && newcomer == work.Setup ||
+		current == work.MachineErasure && slices.Contains([]work.Kind{work.Patch, work.Reboot, work.PowerCut}, newcomer)
+	err := w.ask(newcomer)
+	switch {
+	case refusedByState:
+		WantCode(t, err, api.CodeConflict)
+	case work.Decide(newcomer, current) == work.Refuse:
+		WantCode(t, err, api.CodeConflict)
+		WantErrorText(t, err, item.Text+"; "+item.Exit.Purpose+", run muster "+item.Exit.Command)
+	default:
+		MustSucceed(t, err)
+	}
+	// A setup and a removal begin with their request, and one power-off replaces another.
+	begun := err == nil && (newcomer == work.Setup || newcomer == work.MachineErasure)
+	replaced := current >= work.PowerCut && newcomer >= work.PowerCut
+	if _, remains := w.find(current); !remains && !begun && !replaced {
+		t.Error("the request alone ended the other work")
+	}
+}
+
+func TestForcedRebootDoesNotHappenLongAfterwards(t *testing.T) {
+	for name, outlive := range map[string]func(*workbench){
+		"deadline": func(w *workbench) { w.Fixture.MustExpire(w.T, w.Now.Add(work.ForcedRebootDeadline)) },
+		"power cut": func(w *workbench) {
+			MustSucceed(w.T, w.ask(work.PowerCut))
+			lease := LeaseBMCs(w.T, w.Fixture, w.Now, 1)[0]
+			MustSucceed(w.T, w.Fixture.Power.ReleaseBMC(w.ctx, w.Now, lease, power.PowerObservation{State: api.PowerOff, At: w.Now}, ""))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkbench(t, false)
+			MustSucceed(t, w.ask(work.ForcedReboot))
+			w.Fixture.MustExpire(t, w.Now.Add(work.ForcedRebootDeadline-time.Second))
+			if got := PendingCommands(t, w.Fixture, w.node); got != "reboot" {
+				t.Fatalf("pending commands: %q", got)
+			}
+			outlive(w)
+			if got := PendingCommands(t, w.Fixture, w.node); got != "" {
+				t.Errorf("pending commands afterwards: %q", got)
+			}
+		})
+	}
+}
+
+func TestNodeThatCannotBeginARebootIsRefused(t *testing.T) {
+	turns, all := []work.Kind{work.Reboot, work.Patch}, []work.Kind{work.Reboot, work.Patch, work.ForcedReboot}
+	for _, c := range []struct {
+		want    string
+		refused []work.Kind
+		change  func(*workbench)
+	}{
+		{"--now", turns, func(w *workbench) {
+			ExecSQL(w.T, w.Fixture, `UPDATE nodes SET policy = 'in_service', state = 'initializing'`)
+		}},
+		{"its registration is disabled", all, func(w *workbench) {
+			MustSucceed(w.T, ErrorOf(w.Fixture.At(w.Now, Ada).TransitionRegistration(w.ctx, w.machine.UUID, lifecycle.Disable)))
+		}},
+		{"it is held", all, func(w *workbench) {
+			ExecSQL(w.T, w.Fixture, `INSERT INTO node_holds (node_id, baseline, generation, restored, accepted) VALUES ('`+w.node+`', 1, 5, TRUE, FALSE)`)
+		}},
+	} {
+		t.Run(c.want, func(t *testing.T) {
+			w := newWorkbench(t, false)
+			c.change(w)
+			w.ctx = api.WithDryRun(w.ctx)
+			for _, kind := range all {
+				err := w.ask(kind)
+				if !slices.Contains(c.refused, kind) {
+					if !errors.Is(err, api.ErrDryRun) {
+						t.Errorf("%s: %v", kind, err)
+					}
+				} else if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), c.want) {
+					t.Errorf("%s: %v, want a conflict with %q", kind, err, c.want)
+				}
+			}
+		})
+	}
+}
+
+func TestFailedPowerOffDoesNotKeepAnErasingMachineOff(t *testing.T) {
+	g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))
+	s, ctx := g.Fixture, t.Context()
+	ConfirmBMC(t, s, g.UUID)
+	Must[api.Node](t)(s.At(g.Now, Ada).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: g.approval()}))
+	Must[int](t)(s.Nodes.AdvanceNodes(ctx, g.Now))
+	MustSucceed(t, g.requestPower(api.PowerActionOff))
+	MustSucceed(t, s.Power.ReleaseBMC(ctx, g.Now, LeaseBMCs(t, s, g.Now, 1)[0], power.PowerObservation{State: api.PowerOn, At: g.Now}, "it refused"))
+	g.wantPower(api.PowerActionCycle, api.PowerOn)
+}
