@@ -12,7 +12,8 @@ import (
 type BudgetService interface {
 	// Budget returns the budget and how much of it is in use.
 	Budget(ctx context.Context) (BudgetStatus, error)
-	// SetBudget changes the settings that c names, and keeps the others.
+	// SetBudget changes the settings that c names, and keeps the others. It refuses a change that starts
+	// patching with TypeUnconfirmedPatch, unless c confirms it.
 	SetBudget(ctx context.Context, c BudgetChange) (Budget, error)
 }
 
@@ -23,7 +24,7 @@ var (
 		ID: "get-budget", Summary: "Get the disruption budget and its current use",
 	}
 	OpSetBudget = &Operation{
-		Route: "PATCH /v1/budget", Actions: []Action{ActPlanChange},
+		Route: "PATCH /v1/budget", Actions: []Action{ActPlanChange}, DryRun: true,
 		ID: "set-budget", Summary: "Change settings of the disruption budget",
 	}
 )
@@ -45,6 +46,8 @@ type Budget struct {
 	Windows MaintenanceWindows `json:"windows,omitempty"`
 	// PatchSelector, if set, selects the nodes that get their security updates in each window.
 	PatchSelector string `json:"patch_selector,omitempty"`
+	// PatchNoReboot is Patch.NoReboot for those updates.
+	PatchNoReboot bool `json:"patch_no_reboot,omitempty"`
 	// MaxFaulty is how many nodes the planner avoids because of a critical condition. Empty means 10%.
 	MaxFaulty module.Amount `json:"max_faulty,omitempty"`
 }
@@ -78,6 +81,9 @@ func (b Budget) Validate() error {
 	if b.PatchSelector != "" && len(b.Windows) == 0 {
 		return Invalid("patch_selector", "recurring patching needs a maintenance window; set one, or clear the selector")
 	}
+	if b.PatchNoReboot && b.PatchSelector == "" {
+		return Invalid("patch_no_reboot", "applies to recurring patching; select the nodes to patch in each window")
+	}
 	for _, w := range b.Windows {
 		if err := w.Validate(); err != nil {
 			return Invalid("windows", "%v", err)
@@ -94,7 +100,10 @@ type BudgetChange struct {
 	// Windows replaces all maintenance windows. An empty list allows any time.
 	Windows       *MaintenanceWindows `json:"windows,omitempty"`
 	PatchSelector *string             `json:"patch_selector,omitempty"`
+	PatchNoReboot *bool               `json:"patch_no_reboot,omitempty"`
 	MaxFaulty     *module.Amount      `json:"max_faulty,omitempty"`
+	// Confirm accepts the patching that the change starts.
+	Confirm bool `json:"confirm,omitempty"`
 }
 
 // Apply returns b with c applied.
@@ -113,6 +122,10 @@ func (c BudgetChange) Apply(b Budget) Budget {
 	}
 	if c.PatchSelector != nil {
 		b.PatchSelector = *c.PatchSelector
+		b.PatchNoReboot = b.PatchNoReboot && b.PatchSelector != ""
+	}
+	if c.PatchNoReboot != nil {
+		b.PatchNoReboot = *c.PatchNoReboot
 	}
 	if c.Windows != nil {
 		b.Windows = append(MaintenanceWindows(nil), *c.Windows...)
@@ -127,6 +140,8 @@ type BudgetStatus struct {
 	Limit int `json:"limit"`
 	// Window says whether a maintenance window is open.
 	Window WindowStatus `json:"window,omitzero"`
+	// MissedPatch is set if the last window has passed without its recurring patch.
+	MissedPatch *MissedPatch `json:"missed_patch,omitempty"`
 	// Unavailable lists the nodes that count against Limit.
 	Unavailable []UnavailableNode    `json:"unavailable,omitempty"`
 	Modules     []ModuleAvailability `json:"modules,omitempty"`

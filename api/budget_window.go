@@ -139,6 +139,8 @@ type WindowStatus struct {
 	// OpenedAt is when one last opened, and OpensAt when one opens next.
 	OpenedAt time.Time `json:"opened_at,omitzero"`
 	OpensAt  time.Time `json:"opens_at,omitzero"`
+	// ClosesAt is when the last of the open ones ends. Another may have opened by then.
+	ClosesAt time.Time `json:"closes_at,omitzero"`
 }
 
 // String describes the state, in the time zone of the next window.
@@ -146,5 +148,5 @@ func (s WindowStatus) String() string {
 	if !s.Closed {
 		return "open"
 	}
-	return "closed until " + s.OpensAt.Format("Mon 2006-01-02 15:04 Z07:00")
+	return "closed until " + s.OpensAt.Format(windowLayout)
 }

@@ -235,6 +235,7 @@ func Operations() []*Operation {
 		OpRecovery,
 		OpResumeFromRecovery,
 		OpAcceptRollback,
+		OpConfirmClock,
 		OpRegistrations,
 		OpRegistration,
 		OpRegistrationHistory,

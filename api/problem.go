@@ -24,6 +24,8 @@ type Problem struct {
 	Errors []FieldError `json:"errors,omitempty"`
 	// Impacts accompanies TypeUnconfirmed.
 	Impacts []Impact `json:"impacts,omitempty"`
+	// Patch accompanies TypeUnconfirmedPatch.
+	Patch *RecurringPatch `json:"patch,omitempty"`
 	// RetryAfter is a delay in seconds. It accompanies CodeTooMany and CodeUnavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
 	// Tombstone accompanies TypeExpunged. It is the CA's base64 signature attesting

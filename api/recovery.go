@@ -25,7 +25,13 @@ type RecoveryService interface {
 	// the guests that they claim. It returns CodeConflict in recovery mode, if one of the nodes
 	// is not held, and if a claimed guest may also be running elsewhere.
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
+	// ConfirmClock ends the control plane's doubt about its clock, during which it deletes no record as
+	// expired. It does nothing if there is no doubt.
+	ConfirmClock(ctx context.Context) error
 }
+
+// ConfirmClockWarning is what an admin should know before ConfirmClock.
+const ConfirmClockWarning = "the records that have expired by that time are deleted for good"
 
 // The operations of RecoveryService.
 var (
@@ -44,6 +50,11 @@ var (
 		ID: "accept-rollback", Summary: "Give held nodes the database's declarations",
 		Retry:   RetryNever,
 		Timeout: LongTimeout,
+	}
+	OpConfirmClock = &Operation{
+		Route: "POST /v1/clock/confirm", Actions: []Action{ActRecover}, DryRun: true,
+		ID: "confirm-clock", Summary: "Confirm a clock that the control plane finds implausible",
+		Retry: RetryNever,
 	}
 )
 

@@ -225,6 +225,8 @@ const (
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
+	AttentionPatchMissed        AttentionKind = "patch_missed"
+	AttentionClockImplausible   AttentionKind = "clock_implausible"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
 	AttentionClockSkew          AttentionKind = "clock_skew"
 	AttentionWebhookFailing     AttentionKind = "webhook_failing"
@@ -243,14 +245,14 @@ var AttentionKinds = []AttentionKind{
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionHardwareCritical, AttentionFaultyLimit,
-	AttentionBehind,
+	AttentionBehind, AttentionClockImplausible,
 	AttentionMasterKeyExposed, AttentionSecretExposed,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
 	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
-	AttentionDataWaiting, AttentionHardwareWarning,
+	AttentionDataWaiting, AttentionHardwareWarning, AttentionPatchMissed,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
 	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,

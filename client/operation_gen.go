@@ -1222,6 +1222,12 @@ func (c *Client) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 	return c.do(ctx, k)
 }
 
+// ConfirmClock implements [api.RecoveryService].
+func (c *Client) ConfirmClock(ctx context.Context) error {
+	k := newCall(api.OpConfirmClock)
+	return c.do(ctx, k)
+}
+
 // Registrations implements [api.RegistrationService].
 func (c *Client) Registrations(ctx context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {
 	k := newCall(api.OpRegistrations).withFilter(f)

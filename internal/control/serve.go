@@ -99,7 +99,7 @@ func (c *Control) addTasks() {
 		Failure:        "cannot count the nodes; will retry",
 	})
 	c.Core.Tasks.Add(task.Task{
-		Name: "idempotency-keys", Interval: time.Minute, Run: c.Core.AtNow(c.Core.PurgeIdempotencyKeys),
+		Name: "idempotency-keys", Interval: time.Minute, Run: c.Core.IfMayExpire(c.Core.AtNow(c.Core.PurgeIdempotencyKeys)),
 		Failure: "cannot purge old idempotency keys; will retry",
 	})
 	if c.Core.SiteCert != nil {

@@ -10,5 +10,5 @@ import (
 // Admin returns the command "muster admin".
 func Admin(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("admin", "Maintain the control plane: replicas, keys, recovery and blueprints", "",
-		replicasCmd(a), caCmd(a), masterKeyCmd(a), recoveryCmd(a), blueprintCmd(a), firmwareCmd(a))
+		replicasCmd(a), caCmd(a), masterKeyCmd(a), recoveryCmd(a), clockCmd(a), blueprintCmd(a), firmwareCmd(a))
 }

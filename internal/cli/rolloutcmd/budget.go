@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
 
@@ -50,6 +51,9 @@ func budgetFields(b api.Budget) []any {
 	if b.PatchSelector != "" {
 		fields = append(fields, "patch in each", b.PatchSelector)
 	}
+	if b.PatchNoReboot {
+		fields = append(fields, "patch reboots", "no")
+	}
 	return fields
 }
 
@@ -63,6 +67,9 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 		fields = append(fields, "window", s.Window.String())
 	}
 	a.PrintFields(w, append(fields, "unavailable", use)...)
+	if s.MissedPatch != nil {
+		a.Warn(w, "%s", s.MissedPatch)
+	}
 	var rows [][]any
 	for _, n := range s.Unavailable {
 		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
@@ -90,6 +97,7 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 func budgetSet(a *cmdutil.App) *cobra.Command {
 	var maxUnavailable, maxFaulty, domain, minHealthy, patch string
 	var windows []string
+	var noReboot bool
 	var change api.BudgetChange
 	c := &cobra.Command{
 		Use:   "set",
@@ -101,9 +109,11 @@ A percentage is rounded down, but always allows one node. With --domain, all una
 nodes must have the same value of that label, so muster works on one rack at a time.
 
 With --window, a node begins its turn in a rollout of reboots or patches only while a
-window is open. A turn that has begun goes on. Rollbacks, retries on a failed node, drains
-and modules' rollouts do not wait. The windows that you name replace all others.
-With --patch, each window installs the security updates of the selected nodes.
+window is open. A turn goes on once its node is drained. Rollbacks, retries on a failed node,
+drains and modules' rollouts do not wait. The windows that you name replace all others.
+
+With --patch, each window installs the security updates of the selected nodes, and reboots
+them unless --no-reboot is set. A change that starts this shows its impact, and asks.
 
 --max-faulty limits how many nodes get no new placements because of a critical condition.`,
 		Example: `  muster rollout budget set --max-unavailable 2
@@ -113,6 +123,7 @@ With --patch, each window installs the security updates of the selected nodes.
   muster rollout budget set --window "sat,sun 02:00 4h Europe/Berlin"
   muster rollout budget set --patch state=in_service
   muster rollout budget set --window "" --patch ""   # any time, and only by hand`,
+		Annotations: trait.Set(trait.Disruptive | trait.Prompting),
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))
@@ -146,13 +157,19 @@ With --patch, each window installs the security updates of the selected nodes.
 			if c.Flags().Changed("patch") {
 				change.PatchSelector = &patch
 			}
+			if c.Flags().Changed("no-reboot") {
+				change.PatchNoReboot = &noReboot
+			}
 			if change == (api.BudgetChange{}) {
 				return cmdutil.Usagef("nothing to change: " +
-					"use --max-unavailable, --max-faulty, --domain, --min-healthy, --window or --patch")
+					"use --max-unavailable, --max-faulty, --domain, --min-healthy, --window, --patch or --no-reboot")
 			}
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if err := confirmBudget(a, c, f, &change); err != nil {
+				return err
+			}
 			b, err := f.SetBudget(c.Context(), change)
 			if err != nil {
 				return err
@@ -170,8 +187,26 @@ With --patch, each window installs the security updates of the selected nodes.
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
 	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" clears it`)
+	c.Flags().BoolVar(&noReboot, "no-reboot", false, "do not reboot the nodes that --patch updates; --no-reboot=false reboots them again")
 	cmdutil.AllowEmpty(c, "domain", "window", "patch")
 	return c
+}
+
+// confirmBudget sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
+func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *api.BudgetChange) error {
+	err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) })
+	patch := api.RecurringPatchOf(err)
+	if patch == nil {
+		if err != nil {
+			return err
+		}
+		return a.ConfirmChange(c, cmdutil.Change{Action: "change the disruption budget", Harmless: true})
+	}
+	if err := a.ConfirmChange(c, cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, WhatIf: patch.WhatIf()}); err != nil {
+		return err
+	}
+	change.Confirm = true
+	return nil
 }
 
 // warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. The budget has

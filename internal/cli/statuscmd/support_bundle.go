@@ -228,7 +228,7 @@ func readBundleNodes(ctx context.Context, f cmdutil.Fleet) ([]api.Node, error) {
 // plainAttention lists the kinds of attention items whose messages quote only names and numbers.
 var plainAttention = []api.AttentionKind{
 	api.AttentionBelowMinimum, api.AttentionDiskMissing, api.AttentionDiskFailing, api.AttentionBooterDown, api.AttentionNodeDisconnected, api.AttentionBootLoop,
-	api.AttentionNoEnrollmentImage, api.AttentionClockStepped, api.AttentionClockSkew, api.AttentionBehind,
+	api.AttentionNoEnrollmentImage, api.AttentionClockStepped, api.AttentionClockSkew, api.AttentionClockImplausible, api.AttentionBehind,
 }
 
 func readBundleStatus(ctx context.Context, f cmdutil.Fleet) (api.FleetStatus, error) {

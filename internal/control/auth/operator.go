@@ -30,7 +30,6 @@ INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($
 	tokenByIDQuery = db.Define("tokens/get", `
 SELECT t.secret_hash, t.expires_at, o.name, o.role, o.selector FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
 	dropTokenQuery          = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
-	dropOldTokensQuery      = db.Define("tokens/drop-old", `DELETE FROM tokens WHERE expires_at <= $1`)
 	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
 	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
 	setOperatorQuery        = db.Define("operators/set", `UPDATE operators SET role = $2, selector = $3 WHERE name = $1`)
@@ -265,9 +264,6 @@ func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token
 		return api.Token{}, err
 	}
 	tok := api.Token{Token: secret, Operator: name, Role: role, ExpiresAt: t.Now.Add(tokenTTL)}
-	if _, err := t.Exec(dropOldTokensQuery, db.Micros(t.Now)); err != nil {
-		return api.Token{}, err
-	}
 	if _, err := t.Exec(addTokenQuery, id, name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
 		return api.Token{}, err
 	}

@@ -38,6 +38,12 @@ func budgetPage(r *request) (*page, error) {
 	if b.PatchSelector != "" {
 		window.Detail += "; each patches " + b.PatchSelector
 	}
+	if b.PatchNoReboot {
+		window.Detail += " without a reboot"
+	}
+	if b.MissedPatch != nil {
+		p.add(notice{Tone: display.Warning, Title: "A recurring patch was missed", Text: sentence(b.MissedPatch.String())})
+	}
 	nodes := newTable(empty{Title: "No node counts against the budget"}, "Node", "Reason", "Domain")
 	for _, n := range pageOf(r, nodes, b.Unavailable) {
 		nodes.add(n.ID, nodeLink(n.ID, n.Node), text(sentenceCase(n.Reason)), text(n.Domain))
@@ -77,6 +83,22 @@ func (d *dialog) warnOfUnlabeledNodes(label string) error {
 	return nil
 }
 
+// confirmRecurringPatch shows the patching that a change starts, and makes the operator confirm it. It reports
+// whether there is any. It leaves other refusals to the request itself.
+func (d *dialog) confirmRecurringPatch(change api.BudgetChange) bool {
+	_, err := d.request.api.SetBudget(api.WithDryRun(d.request.ctx), change)
+	patch := api.RecurringPatchOf(err)
+	if patch == nil {
+		return false
+	}
+	d.Consequences = []component{notice{Tone: display.Warning, Title: sentenceCase(api.RecurringPatchWarning), Text: "This will " + patch.Action() + "."}}
+	if w := patch.WhatIf(); w != nil {
+		d.previewImpact(*w)
+	}
+	d.confirmation("number of nodes", fmt.Sprint(len(patch.NodeIDs)))
+	return true
+}
+
 var budgetActions = []*action{{
 	ID: "budget-set", Label: "Change budget", Operation: api.OpSetBudget,
 	Build: func(r *request, d *dialog) error {
@@ -97,13 +119,17 @@ var budgetActions = []*action{{
 		}
 		patch := d.text(field{Name: "patch_selector", Label: "Patch in each window", Value: b.PatchSelector, Placeholder: "state=in_service",
 			Help: "A selector. These nodes get their security updates whenever a window opens."})
+		noReboot := d.checkbox(field{Name: "patch_no_reboot", Label: "Do not reboot after those updates"}, b.PatchNoReboot) && patch != ""
 		faulty := module.Amount(d.text(field{Name: "max_faulty", Label: "Maximum faulty", Value: string(b.MaxFaulty),
 			Placeholder: "10%",
 			Help:        "How many nodes get no new placements because of a critical condition: a number, or a percentage."}))
-		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch),
+		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch), PatchNoReboot: ifChanged(b.PatchNoReboot, noReboot),
 			MaxFaulty:      ifChanged(b.MaxFaulty, faulty),
 			MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
-		windowOption, patchOption := "", ""
+		windowOption, patchOption, rebootOption := "", "", ""
+		if change.PatchNoReboot != nil {
+			rebootOption = fmt.Sprint("--no-reboot=", noReboot)
+		}
 		if change.PatchSelector != nil {
 			patchOption = "--patch=" + patch
 		}
@@ -111,9 +137,10 @@ var budgetActions = []*action{{
 			change.Windows, windowOption = &windows, "--window="+windows.String()
 		}
 		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain,
-			option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption, patchOption,
+			option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption, patchOption, rebootOption,
 			option("max-faulty", faulty))
 		d.Done = "Changed the disruption budget"
+		change.Confirm = d.confirmRecurringPatch(change)
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }
 		if domain == "" {
 			return nil

@@ -97,6 +97,8 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{review}
 	case a.Kind == api.AttentionRecovery, a.Kind == api.AttentionNodesHeld:
 		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
+	case a.Kind == api.AttentionClockImplausible:
+		i.Buttons = []button{r.button("clock-confirm")}
 	case a.Kind == api.AttentionMasterKeyExposed:
 		i.Buttons = []button{r.button("master-key-rotate")}
 	case a.Kind == api.AttentionSecretExposed:

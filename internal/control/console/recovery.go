@@ -64,6 +64,17 @@ var recoveryActions = []*action{{
 		return nil
 	},
 }, {
+	ID: "clock-confirm", Label: "Confirm the clock", Operation: api.OpConfirmClock, Destructive: true, DryRun: true,
+	Build: func(r *request, d *dialog) error {
+		s, err := r.api.FleetStatus(r.ctx, api.StatusFilter{})
+		if err != nil {
+			return err
+		}
+		d.Text = "Confirm that it is " + s.AsOf.UTC().Format(time.DateTime) + " UTC. " + sentence(api.ConfirmClockWarning)
+		d.Command, d.Done, d.Run = command("admin", "clock", "confirm"), "Confirmed the clock", r.api.ConfirmClock
+		return nil
+	},
+}, {
 	ID: "recovery-accept", Label: "Accept rollback", Operation: api.OpAcceptRollback, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		state, err := r.api.Recovery(r.ctx)

@@ -24,7 +24,7 @@ var Tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_re
 	"nodes", "operators", "replicas", "key_holders", "own_declarations", "placements", "providers", "registrations", "rollouts", "budget", "root_passwords", "secrets", "secret_holders", "secret_pins", "secret_uses", "secret_versions", "sysinfos", "unapproved_storage", "unapproved_totals", "ticket_keys", "tokens", "tombstones", "windows",
 	"audit_archives", "audit_excerpts", "recovery", "lost_changes", "node_holds", "booter_keys", "packages",
 	"setting_sets", "machine_settings", "accepted_differences", "missing_parts",
-	"quorum_policy", "quorums", "quorum_members",
+	"clock", "quorum_policy", "quorums", "quorum_members",
 	"conditions", "condition_checks",
 	"declared_addresses", "disk_health", "package_lists", "node_packages",
 	"bmcs", "burn_ins", "machine_erasures", "machine_ownership", "serial_sessions",

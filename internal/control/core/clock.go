@@ -5,9 +5,10 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/pki"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/sys/steady"
 )
 
@@ -59,12 +60,13 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 	if c.Clock.Simulated() {
 		return nil
 	}
-	newest, err := c.SearchAudit(ctx, audit.Query{}, api.Paging{Limit: 1}, true)
+	if err := c.StartClockRecord(ctx, c.Now()); err != nil {
+		return err
+	}
+	record, err := c.ClockRecord(ctx)
 	floor := pki.EarliestTime
-	for _, e := range newest.Items {
-		if at := e.At.Add(-store.MaxClockSkew); at.After(floor) { // another replica may have written it
-			floor = at
-		}
+	if at := record.SeenAt.Add(-clock.MaxSkew); at.After(floor) { // another replica may have written it
+		floor = at
 	}
 	if c.Clock.steady.SetFloor(floor); c.Now().Before(floor) {
 		c.Log.Warn("the system clock reads a time that has already passed; musterd will follow it once it is corrected",
@@ -86,4 +88,38 @@ func (c *Core) LogClockStep() {
 	}
 	c.Clock.loggedStep = step
 	c.Presence.Changes.Add(1) // the cached status shows the step
+}
+
+// ClockRecord returns what the replicas share about the time. It is zero for a simulated clock, which may jump as it likes.
+func (c *Core) ClockRecord(ctx context.Context) (clock.Record, error) {
+	if c.Clock.Simulated() {
+		return clock.Record{}, nil
+	}
+	return db.Load(ctx, c.Read, "reading the recorded time", func(r *db.ReadTx) (clock.Record, error) { return store.FindClockRecord(r) })
+}
+
+// ClockDoubt returns why the clock of this replica, or of another, is implausible.
+func (c *Core) ClockDoubt(ctx context.Context) (clock.Doubt, error) {
+	record, err := c.ClockRecord(ctx)
+	return record.DoubtAt(c.Now()), err
+}
+
+// MayExpire reports whether the clock can be trusted to delete records for their age. Everything that does so must ask.
+func (c *Core) MayExpire(ctx context.Context) (bool, error) {
+	record, err := c.ClockRecord(ctx)
+	if err != nil {
+		return false, err
+	}
+	return record.AllowsExpiry(c.Now()), nil
+}
+
+// IfMayExpire returns a function that calls f, which deletes records for their age, if MayExpire allows that.
+func (c *Core) IfMayExpire(f func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		allowed, err := c.MayExpire(ctx)
+		if !allowed {
+			return err
+		}
+		return f(ctx)
+	}
 }

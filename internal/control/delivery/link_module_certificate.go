@@ -77,7 +77,14 @@ func (op Operations) findModuleSubject(from *db.ReadTx, r api.ModuleCertificateR
 
 func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err error) {
 	now := s.Now()
+	record, err := store.FindClockRecord(from)
+	if err != nil {
+		return nil, err
+	}
 	since := []any{db.Micros(now.Add(-pki.RevocationTTL))}
+	if !record.AllowsExpiry(now) { // the nodes' clocks may still accept the certificates
+		since[0] = int64(0)
+	}
 	if err := from.Each(departedNodesQuery, since, func(scan func(...any) error) error {
 		var h pki.Holder
 		var seen, expunged int64

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/images"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/display"
 )
 
@@ -136,6 +137,8 @@ func (s *Service) checkBackup(ctx context.Context) (api.DoctorCheck, error) {
 	switch age := max(s.Now().Sub(at), 0); {
 	case at.IsZero():
 		return warningCheck(next, "no backup is recorded"), err
+	case clock.IsFuture(at, s.Now()):
+		return warningCheck(next, "the age of the last backup is unknown, because it is dated in the future"), err
 	case age > maxBackupAge:
 		return warningCheck(next, "the last backup is %s old", formatSpan(age)), err
 	default:

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/status"
 )
 
@@ -62,7 +63,14 @@ func (s *Service) checkNodeCertificates(ctx context.Context) (api.DoctorCheck, e
 const maxServerSkew = 10 * time.Second
 
 func (s *Service) checkServerClocks(ctx context.Context) (api.DoctorCheck, error) {
+	doubt, err := s.ClockDoubt(ctx)
+	if err != nil {
+		return api.DoctorCheck{}, err
+	}
 	var findings []api.DoctorCheck
+	if doubt.Exists() {
+		findings = append(findings, warningCheck(clock.Advice, "%s", doubt))
+	}
 	if step := s.Clock.Step(); step != 0 {
 		findings = append(findings, warningCheck("correct the system clock, or restart musterd if it is right",
 			"this replica's system clock was set, and is %s the time that musterd keeps", api.DescribeClockSkew(step)))

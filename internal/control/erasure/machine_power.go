@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 // PowerErasingMachines restarts each machine whose erasure has become due, and switches it on
@@ -73,7 +74,7 @@ func chooseErasurePower(b *store.BMC, x *store.MachineErasure, now time.Time) ap
 		delay = power.MaxFenceRetry
 	}
 	switch {
-	case x.KeptOffBy != "", b.Operation.IsPending(), o.Action.PowersOn() && now.Sub(o.FinishedAt) < delay:
+	case x.KeptOffBy != "", b.Operation.IsPending(), o.Action.PowersOn() && clock.Since(o.FinishedAt, now) < delay:
 		return ""
 	case b.StateAt(now) == api.PowerOff:
 		return api.PowerActionOn

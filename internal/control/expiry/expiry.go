@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -57,31 +58,40 @@ var (
 	overdueProbesQuery  = db.Define("expiry/probes", `SELECT mac FROM boot_records WHERE probe_since IS NOT NULL AND probe_since <= $1 ORDER BY mac`)
 )
 
+// An expiryRule calls one for each key that q finds to be overdue at until, and counts those that it ends.
+type expiryRule struct {
+	q     *db.Query
+	until time.Time
+	count *int
+	one   func(t *store.Tx, key string) (bool, error)
+}
+
 // Expire ends everything whose deadline has passed. Each item gets its own transaction,
 // so that one failure does not block the others.
 func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	var done Expired
-	var first error
-	for _, w := range []struct {
-		q     *db.Query
-		until time.Time
-		count *int
-		one   func(t *store.Tx, key string) (bool, error)
-	}{
+	mayDelete, first := s.MayExpire(ctx)
+	// These end a state that must not last, whatever the clock says.
+	rules := []expiryRule{
 		{overdueSetupsQuery, now, &done.Setups, registration.ExpireSetup},
-		{overdueCodesQuery, now, &done.Codes, registration.ExpireApprovalCode},
-		{OverdueKeysQuery, now.Add(-lifecycle.CodeDeadline), &done.Keys, registration.ExpireUndeliveredKey},
 		{erasure.OverdueErasuresQuery, now, &done.Erasures, erasure.ExpireErasure},
 		{burnin.OverdueQuery, now, &done.BurnIns, burnin.Expire},
 		{overdueRescuesQuery, now, &done.Rescues, netboot.ExpireRescue},
 		{registration.ExpiredWindowsQuery, now, &done.Windows, registration.ExpireWindow},
 		{overdueProbesQuery, now.Add(-lifecycle.ProbeDeadline), &done.Probes, netboot.ExpireProbe},
-		{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.PurgedTokens, registration.PurgeToken},
-		{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.PurgedWindows, registration.PurgeWindow},
-		{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.PurgedClaims, nodes.PurgeClaim},
-		{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
-		{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
-	} {
+	}
+	if mayDelete {
+		rules = append(rules, []expiryRule{
+			{overdueCodesQuery, now, &done.Codes, registration.ExpireApprovalCode},
+			{OverdueKeysQuery, now.Add(-lifecycle.CodeDeadline), &done.Keys, registration.ExpireUndeliveredKey},
+			{registration.OldTokensQuery, now.Add(-store.EndedRetention), &done.PurgedTokens, registration.PurgeToken},
+			{registration.OldWindowsQuery, now.Add(-store.EndedRetention), &done.PurgedWindows, registration.PurgeWindow},
+			{nodes.OldClaimsQuery, now.Add(-store.EndedRetention), &done.PurgedClaims, nodes.PurgeClaim},
+			{registration.ExpiredConflictsQuery, now.Add(-lifecycle.ConflictDeadline), &done.Conflicts, registration.ExpireConflict},
+			{registration.ExpiredRegistrationsQuery, now.Add(-lifecycle.UnapprovedDeadline), &done.Unapproved, registration.ExpireUnapproved},
+		}...)
+	}
+	for _, w := range rules {
 		keys, err := db.Load(ctx, s.Read, "finding overdue items", func(r *db.ReadTx) ([]string, error) {
 			return db.Column[string](r, w.q, []any{db.Micros(w.until)})
 		})
@@ -105,9 +115,9 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	if done.Nodes = nodes; err != nil && first == nil {
 		first = err
 	}
-	nics, err := s.netboot.ExpireUnannouncedNICs(ctx, now)
-	if done.NICs = nics; err != nil && first == nil {
-		first = err
+	if mayDelete {
+		done.NICs, err = s.netboot.ExpireUnannouncedNICs(ctx, now)
+		first = cmp.Or(first, err)
 	}
 	claims, err := s.nodes.ExpireClaims(ctx, now)
 	if done.Claims = claims; err != nil && first == nil {

@@ -28,6 +28,9 @@ const retentionInterval = time.Hour
 // ApplyRetention archives old audit entries and deletes the rows that are past their retention.
 // Replicas may call it concurrently.
 func (s *Service) ApplyRetention(ctx context.Context) error {
+	if allowed, err := s.MayExpire(ctx); !allowed {
+		return err
+	}
 	archiveErr := s.events.ArchiveAudit(ctx)
 	deleted, pruneErr := s.Prune(ctx, s.Now())
 	for table, n := range deleted {
@@ -55,7 +58,7 @@ var RetentionRules = []retentionRule{
 	{"audit", "Archived after `--audit-retention` days. Refused requests are aggregated."},
 	{"audit_archives", "One row per archive: one a day, or one per 5,000 entries. Kept, because verification needs all of them."},
 	{"audit_excerpts", "Copies of the archived entries that muster reads: the first, the last backup, new operators, expunges and registrations' state changes. A deleted registration's go when its last entry is archived."},
-	{"audit_head blueprint_target boot_policy budget last_pass master_key quorum_policy recovery", "One row."},
+	{"audit_head blueprint_target boot_policy budget clock last_pass master_key quorum_policy recovery", "One row."},
 	{"installation_keys", "Two rows."},
 	{"recent_writes", fmt.Sprintf("The keys of about the last %d rows that were written.", db.RecentKeys)},
 	{"authorities", "One per rotation of the CA; kept."},

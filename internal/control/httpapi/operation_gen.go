@@ -242,6 +242,7 @@ func bindOperations(a *API) {
 	bindRecovery(a, api.OpRecovery)
 	bindResumeFromRecovery(a, api.OpResumeFromRecovery)
 	bindAcceptRollback(a, api.OpAcceptRollback)
+	bindConfirmClock(a, api.OpConfirmClock)
 	bindRegistrations(a, api.OpRegistrations)
 	bindRegistration(a, api.OpRegistration)
 	bindRegistrationHistory(a, api.OpRegistrationHistory)
@@ -2130,6 +2131,13 @@ func bindAcceptRollback(a *API, o *api.Operation) {
 	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
 		return s.AcceptRollback(ctx, in.Body)
+	})
+}
+
+func bindConfirmClock(a *API, o *api.Operation) {
+	type input struct{}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.ConfirmClock(ctx)
 	})
 }
 

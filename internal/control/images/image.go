@@ -118,7 +118,7 @@ func (op Operations) RemoveImage(ctx context.Context, name string) error {
 }
 
 func (s *Service) collectAfterRemoval(ctx context.Context) {
-	if err := s.History.UnlessRecovering(ctx, s.CollectBlobs); err != nil { // in recovery mode, lost images may need them
+	if err := s.History.UnlessRecovering(ctx, s.IfMayExpire(s.CollectBlobs)); err != nil { // in recovery mode, lost images may need them
 		s.Log.Error("cannot delete unreferenced blobs; will retry when the next image or package is removed", "error", err)
 	}
 }

@@ -23,7 +23,7 @@ type Service struct {
 func New(c *core.Core, images *images.Service) *Service {
 	s := &Service{Core: c, images: images, feedReads: ratelimit.NewQueue(2, 1)}
 	s.Tasks.Add(task.Task{
-		Name: "boot-traces", Interval: time.Minute, Run: s.AtNow(s.ExpireTraces),
+		Name: "boot-traces", Interval: time.Minute, Run: s.IfMayExpire(s.AtNow(s.ExpireTraces)),
 		Failure: "cannot prune boot traces; will retry",
 	})
 	return s

@@ -161,7 +161,7 @@ func (m ModuleAuthority) RevocationList(revoked []Revocation, earlier string) (s
 			entries = append(entries, e)
 		}
 	}
-	t := &x509.RevocationList{Number: big.NewInt(m.now.Unix()), ThisUpdate: m.now.Add(-backdated), NextUpdate: m.notAfter}
+	t := &x509.RevocationList{Number: big.NewInt(m.now.Unix()), ThisUpdate: validFrom, NextUpdate: m.notAfter}
 	t.RevokedCertificateEntries = entries
 	der, err := x509.CreateRevocationList(rand.Reader, t, m.newest().Certificate, m.newest().Key)
 	return string(pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})), err

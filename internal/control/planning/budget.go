@@ -15,7 +15,8 @@ import (
 
 var (
 	getBudgetQuery = db.Define("budget/get", `SELECT document FROM budget WHERE id = 1`)
-	setBudgetQuery = db.Define("budget/set", `INSERT INTO budget (id, document) VALUES (1, $1) ON CONFLICT (id) DO UPDATE SET document = $1`)
+	setBudgetQuery = db.Define("budget/set", `
+INSERT INTO budget (id, document, patch_due_from) VALUES (1, $1, $2) ON CONFLICT (id) DO UPDATE SET document = $1, patch_due_from = $2`)
 )
 
 // ActionSetBudget is the audit action for a change of the disruption budget.
@@ -47,16 +48,15 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 				return api.Invalid("windows", "%.70q is not a time zone; use an IANA name, such as Europe/Berlin or UTC", w.TimeZone)
 			}
 		}
-		if b.PatchSelector != prev.PatchSelector {
-			if _, err := store.SelectNodes(t, b.PatchSelector); err != nil {
-				return err
-			}
+		dueFrom, err := op.reschedulePatch(t, b, c.Confirm)
+		if err != nil {
+			return err
 		}
 		document, err := json.Marshal(b)
 		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(setBudgetQuery, string(document)); err != nil {
+		if _, err := t.Exec(setBudgetQuery, string(document), db.Micros(dueFrom)); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})
@@ -70,7 +70,9 @@ func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
 	if err != nil {
 		return api.BudgetStatus{}, err
 	}
-	return planner.DescribeBudget(in), nil
+	status := planner.DescribeBudget(in)
+	status.MissedPatch, err = s.MissedPatch(ctx, s.Now())
+	return status, err
 }
 
 // windowStatus returns the state of maintenance windows at now.
@@ -82,7 +84,9 @@ func windowStatus(windows []api.MaintenanceWindow, now time.Time) (s api.WindowS
 			continue
 		}
 		last, next := w.Openings(zone, now)
-		s.Closed = s.Closed && now.Sub(last) >= w.Length()
+		if end := last.Add(w.Length()); end.After(now) && end.After(s.ClosesAt) {
+			s.Closed, s.ClosesAt = false, end
+		}
 		if last.After(s.OpenedAt) {
 			s.OpenedAt = last
 		}

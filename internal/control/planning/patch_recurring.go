@@ -2,6 +2,8 @@ package planning
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -11,54 +13,142 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// actionRecurringPatch is the audit action for the patch rollout of a maintenance window. Its entry
-// also keeps replicas from starting another in the same window.
-const actionRecurringPatch = "recurring_patch"
+// Audit actions for the patch rollout of a maintenance window.
+const (
+	actionRecurringPatch        = "recurring_patch"
+	actionRecurringPatchBlocked = "recurring_patch_blocked"
+)
 
 const recurringPatchInterval = 10 * time.Second
 
-// PatchInWindow starts the patch rollout of the maintenance window that is open, if the budget asks
-// for one. It waits while another rollout of nodes is unfinished: a halted one may have met a bad update.
-func (s *Service) PatchInWindow(ctx context.Context, now time.Time) error {
-	selector, err := db.Load(ctx, s.Read, "checking for a recurring patch", func(r *db.ReadTx) (string, error) {
-		return s.findDueSelector(r, now)
-	})
-	if err != nil || selector == "" {
-		return err
-	}
-	return s.ChangeRollouts(ctx, now, api.SystemCaller, nil, func(t *store.Tx, b *api.Blueprint) error {
-		if slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Kind == api.RolloutReboot && !r.State.Ended() }) {
-			return nil
-		}
-		selector, err := s.findDueSelector(t, now)
-		if err != nil || selector == "" {
-			return err
-		}
-		ids, err := selectPatchable(t, selector)
-		if err != nil {
-			return err
-		}
-		if _, err := t.Audit(actionRecurringPatch, "budget/fleet", db.Detail{"selector": selector, "nodes": len(ids)}); err != nil || len(ids) == 0 {
-			return err
-		}
-		_, err = s.addNodeRollout(t, b, api.RebootRequest{NodeIDs: ids}, &api.Patch{})
-		return err
-	})
+var (
+	getScheduleQuery = db.Define("budget/get-schedule", `SELECT patch_due_from, patched_at, patch_obstacle, patch_obstacle_at FROM budget WHERE id = 1`)
+	setDueFromQuery  = db.Define("budget/set-due-from", `UPDATE budget SET patch_due_from = $1 WHERE id = 1`)
+	setPatchedQuery  = db.Define("budget/set-patched", `UPDATE budget SET patched_at = $1, patch_obstacle = '' WHERE id = 1`)
+	setObstacleQuery = db.Define("budget/set-obstacle", `UPDATE budget SET patch_obstacle = $1, patch_obstacle_at = $2 WHERE id = 1`)
+)
+
+// A patchSchedule is the state of recurring patching at one moment.
+type patchSchedule struct {
+	api.Budget
+	window     api.WindowStatus
+	dueFrom    time.Time // windows that opened before this owe no patch
+	patchedAt  time.Time // when a window last had its one attempt
+	obstacle   string    // why a window has had no patch, as last seen at obstacleAt
+	obstacleAt time.Time
 }
 
-// findDueSelector returns the budget's PatchSelector if a window is open and has had no patch, or else "".
-func (s *Service) findDueSelector(from db.Querier, now time.Time) (string, error) {
-	b, err := s.findBudget(from)
-	window := windowStatus(b.Windows, now)
-	if err != nil || b.PatchSelector == "" || window.Closed {
-		return "", err
+func (s *Service) findSchedule(from db.Querier, now time.Time) (p patchSchedule, err error) {
+	if p.Budget, err = s.findBudget(from); err != nil {
+		return p, err
 	}
-	var last int64
-	_, err = from.Get(db.LastAuditEntryQuery, []any{"budget/fleet", actionRecurringPatch}, &last, new(string), new(string))
-	if err != nil || last >= db.Micros(window.OpenedAt) {
-		return "", err
+	var dueFrom, patchedAt, obstacleAt int64
+	_, err = from.Get(getScheduleQuery, nil, &dueFrom, &patchedAt, &p.obstacle, &obstacleAt)
+	p.dueFrom, p.patchedAt, p.obstacleAt = db.FromMicros(dueFrom), db.FromMicros(patchedAt), db.FromMicros(obstacleAt)
+	p.window = windowStatus(p.Windows, now)
+	return p, err
+}
+
+// isDue reports whether a window is open and has yet to start its patch.
+func (p patchSchedule) isDue() bool {
+	return p.PatchSelector != "" && !p.window.Closed && p.patchedAt.Before(p.window.OpenedAt)
+}
+
+// PatchInWindow starts the patch rollout of the maintenance window that is open, if the budget asks
+// for one. If it cannot, it records why, and a later call tries again.
+func (s *Service) PatchInWindow(ctx context.Context, now time.Time) error {
+	p, err := db.Load(ctx, s.Read, "checking for a recurring patch", func(r *db.ReadTx) (patchSchedule, error) {
+		return s.findSchedule(r, now)
+	})
+	if err != nil {
+		return err
 	}
-	return b.PatchSelector, nil
+	if !p.isDue() {
+		return nil
+	}
+	return s.ChangeRollouts(ctx, now, api.SystemCaller, nil, s.startDuePatch)
+}
+
+func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
+	p, err := s.findSchedule(t, t.Now)
+	if err != nil {
+		return err
+	}
+	if !p.isDue() {
+		return nil // another replica was first
+	}
+	selected, err := selectPatchable(t, p.PatchSelector)
+	if err != nil {
+		return err
+	}
+	if len(selected) == 0 { // this ends the window's attempt, so that a later change of a label starts nothing unasked
+		if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now)); err != nil {
+			return err
+		}
+		return p.recordObstacle(t, "the selector "+p.PatchSelector+" matched no node that can be patched")
+	}
+	target, err := store.FindTarget(t)
+	if err != nil {
+		return err
+	}
+	free, obstacle := findFreeNodes(target, b.Rollouts, selected)
+	if obstacle != "" {
+		return p.recordObstacle(t, obstacle)
+	}
+	_, err = s.addNodeRollout(t, b, api.RebootRequest{NodeIDs: free}, &api.Patch{NoReboot: p.PatchNoReboot})
+	if refusal := new(api.Problem); errors.As(err, &refusal) && refusal.Code == api.CodeConflict {
+		return p.recordObstacle(t, refusal.Detail)
+	}
+	if err != nil {
+		return err
+	}
+	b.Rollouts[len(b.Rollouts)-1].Recurring = true
+	if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now)); err != nil {
+		return err
+	}
+	_, err = t.Audit(actionRecurringPatch, "budget/fleet", db.Detail{"selector": p.PatchSelector, "nodes": len(free), "held": len(selected) - len(free)})
+	return err
+}
+
+// findFreeNodes returns the selected nodes that no other rollout has yet to finish, or why no patch can start.
+func findFreeNodes(target api.BlueprintTarget, rollouts []api.Rollout, selected []string) (free []string, obstacle string) {
+	if !target.Planning {
+		return nil, describeStop(target)
+	}
+	holders := map[string]*api.Rollout{}
+	for i := range rollouts {
+		r := &rollouts[i]
+		if r.Patch != nil && r.State == api.RolloutHalted { // it may have met a bad update
+			return nil, "the " + r.Title() + " was halted, which stops recurring patches until it is resumed or undone"
+		}
+		for _, n := range r.Nodes {
+			if !r.State.Ended() && !n.Step.Finished() {
+				holders[n.ID] = r
+			}
+		}
+	}
+	free = slices.DeleteFunc(slices.Clone(selected), func(id string) bool { return holders[id] != nil })
+	if len(free) == 0 {
+		r := holders[selected[0]]
+		return nil, fmt.Sprintf("every selected node was part of another rollout, such as the %s, which was %s", r.Title(), r.State)
+	}
+	return free, ""
+}
+
+func describeStop(target api.BlueprintTarget) string {
+	return "planning was stopped by " + target.SetBy + " (" + target.Reason + ")"
+}
+
+// recordObstacle stores why the open window has no patch, unless that is known.
+func (p patchSchedule) recordObstacle(t *store.Tx, obstacle string) error {
+	if obstacle == p.obstacle && !p.obstacleAt.Before(p.window.OpenedAt) {
+		return nil
+	}
+	if _, err := t.Exec(setObstacleQuery, obstacle, db.Micros(t.Now)); err != nil {
+		return err
+	}
+	_, err := t.Audit(actionRecurringPatchBlocked, "budget/fleet", db.Detail{"reason": obstacle})
+	return err
 }
 
 // selectPatchable returns the selected nodes, without those that cannot take a turn, such as the ones that are leaving.
@@ -70,4 +160,39 @@ func selectPatchable(t *store.Tx, selector string) ([]string, error) {
 	maps.DeleteFunc(selected, func(_ string, matches bool) bool { return !matches })
 	nodes, err := findRebootable(t, slices.Collect(maps.Keys(selected)))
 	return slices.Sorted(maps.Keys(nodes)), err
+}
+
+// reschedulePatch prepares for a change of the budget to next. It refuses one that starts patching
+// and is not confirmed. The returned time is the new patchSchedule.dueFrom.
+func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) (dueFrom time.Time, err error) {
+	before, err := s.findSchedule(t, t.Now)
+	if err != nil {
+		return dueFrom, err
+	}
+	after := before
+	after.Budget, after.window = next, windowStatus(next.Windows, t.Now)
+	switch {
+	case next.PatchSelector == before.PatchSelector && next.Windows.String() == before.Windows.String():
+		dueFrom = before.dueFrom
+	case after.isDue():
+		dueFrom = after.window.OpenedAt
+	default:
+		dueFrom = t.Now
+	}
+	selects := next.PatchSelector != before.PatchSelector
+	addsReboot := before.PatchNoReboot && !next.PatchNoReboot
+	becomesDue := after.isDue() && !before.isDue()
+	disrupts := selects || addsReboot || becomesDue
+	if next.PatchSelector == "" || !disrupts {
+		return dueFrom, nil
+	}
+	ids, err := selectPatchable(t, next.PatchSelector) // which also checks the selector
+	if err != nil {
+		return dueFrom, err
+	}
+	if confirmed {
+		return dueFrom, nil
+	}
+	return dueFrom, api.UnconfirmedPatch(api.RecurringPatch{Selector: next.PatchSelector, NoReboot: next.PatchNoReboot, NodeIDs: ids,
+		Now: after.isDue(), NextWindow: after.window.OpensAt})
 }

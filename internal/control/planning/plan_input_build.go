@@ -10,6 +10,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/planner"
 )
@@ -24,7 +25,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && now.Sub(*b.LastSeen) < netboot.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {

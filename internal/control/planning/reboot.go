@@ -107,8 +107,10 @@ func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Ca
 		}
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
-		r, err = s.addNodeRollout(t, b, req, patch)
-		return err
+		if r, err = s.addNodeRollout(t, b, req, patch); err != nil {
+			return err
+		}
+		return s.makeUpForMissedPatch(t, r)
 	})
 	return r, err
 }

@@ -4,6 +4,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 // applyPowerToErasure checks and records an operator's action on a machine whose erasure is due.
@@ -48,5 +49,5 @@ func wasOnToErase(t *store.Tx, uuid string) (bool, error) {
 		return false, err
 	}
 	x, err := store.FindMachineErasure(t, n.ID)
-	return x != nil && x.EndedAt != nil && t.Now.Sub(*x.EndedAt) < api.MaxPowerAge, err
+	return x != nil && x.EndedAt != nil && clock.Since(*x.EndedAt, t.Now) < api.MaxPowerAge, err
 }

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 // ActionExpungedSeenOn is the audit action for an expunged machine that was switched on again.
@@ -124,7 +125,7 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 		if on && b.ObservedAt.After(o.FinishedAt) {
 			delay = MinFenceRetry
 		}
-		w.powerOff = (unfenced || on) && now.Sub(o.FinishedAt) >= delay
+		w.powerOff = (unfenced || on) && clock.Since(o.FinishedAt, now) >= delay
 	}
 	return w, nil
 }

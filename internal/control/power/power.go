@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -326,7 +327,7 @@ func RequestPowerOff(t *store.Tx, uuid, reason string) error {
 		return err
 	}
 	if o := b.Operation; o != nil && o.Action == api.PowerActionOff && o.Force &&
-		(o.IsPending() || o.Outcome == api.PowerFailed && t.Now.Sub(o.FinishedAt) < powerOffRetryInterval) {
+		(o.IsPending() || o.Outcome == api.PowerFailed && clock.Since(o.FinishedAt, t.Now) < powerOffRetryInterval) {
 		return nil
 	}
 	return QueueAutomaticPower(t, b, api.PowerActionOff, reason)

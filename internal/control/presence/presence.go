@@ -233,6 +233,16 @@ func (n *nodePresence) seen(node string) NodeSeen {
 // isPolling reports whether the agent is waiting for a response from this replica.
 func (n *nodePresence) isPolling() bool { return n.polls > 0 && !n.broken }
 
+// ClockSkews returns how far the clock of each node that polls this replica is ahead.
+func (p *Tracker) ClockSkews() (skews []time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, n := range p.nodes {
+		skews = append(skews, n.skew)
+	}
+	return skews
+}
+
 // RequestProbe has the node's current or next poll ask for a probe. It returns false if
 // the node does not poll this replica or has been asked, or has answered, recently.
 func (p *Tracker) RequestProbe(now time.Time, node string) bool {

@@ -3,12 +3,16 @@
 package recovery
 
 import (
+	"sync"
+	"time"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/task"
+	"muster.internal/internal/domain/clock"
 )
 
 // A Service is the feature on one replica. It is safe for concurrent use.
@@ -19,6 +23,10 @@ type Service struct {
 	delivery *delivery.Service
 
 	local *localHistory // nil until OpenLocalHistory
+
+	checkingClock sync.Mutex // guards the next two fields
+	clockSavedAt  time.Time
+	loggedDoubt   clock.Cause
 }
 
 // New returns the service, and adds its tasks to c.
@@ -29,6 +37,13 @@ func New(c *core.Core, keys *keys.Service, planning *planning.Service, delivery 
 		DuringRecovery: true, // revocations made during it must not be lost either
 		Failure:        "cannot save a checkpoint in the state directory; will retry",
 	})
+	if !c.Clock.Simulated() {
+		s.Tasks.Add(task.Task{
+			Name: "clock", Interval: clockCheckInterval, Run: s.CheckClock, AtStart: true,
+			DuringRecovery: true, // that time is no downtime
+			Failure:        "cannot check the clock against the database; will retry",
+		})
+	}
 	return s
 }
 

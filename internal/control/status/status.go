@@ -109,6 +109,12 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
 		return nil, err
 	}
+	if f.ClockDoubt, err = c.ClockDoubt(ctx); err != nil {
+		return nil, err
+	}
+	if f.Budget.MissedPatch, err = c.planning.MissedPatch(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
 	key, err := c.keys.MasterKey(ctx)
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/clock"
 )
 
 const (
@@ -33,7 +34,7 @@ const WorkLease = 8 * time.Second
 
 // MaxClockSkew is the tolerated clock skew between replicas. A timestamp further in the
 // future came from a clock that was ahead and has since been corrected.
-const MaxClockSkew = 2 * time.Minute
+const MaxClockSkew = clock.MaxSkew
 
 func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink

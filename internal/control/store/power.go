@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -87,7 +88,7 @@ func (b *BMC) Controllable() bool { return b != nil && b.Ownership == api.FleetO
 
 // StateAt returns the observed state, or unknown if it is too old. b may be nil.
 func (b *BMC) StateAt(now time.Time) api.PowerState {
-	if !b.Controllable() || now.Sub(b.ObservedAt) > api.MaxPowerAge {
+	if !b.Controllable() || clock.Since(b.ObservedAt, now) > api.MaxPowerAge {
 		return api.PowerUnknown
 	}
 	return b.State

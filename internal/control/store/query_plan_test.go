@@ -55,8 +55,9 @@ func TestQueriesUseIndexes(t *testing.T) {
 			if len(scanned) > 0 {
 				found.Store(q.Name, true)
 			}
-			hourly := strings.HasPrefix(q.Name, "retention/find-") // and outside of the writer
-			if len(scanned) > 0 && !slices.Contains(mayScan, q.Name) && !hourly {
+			hourly := strings.HasPrefix(q.Name, "retention/find-")   // and outside of the writer
+			isRare := hourly || strings.HasPrefix(q.Name, "rewind/") // after a correction of the clock
+			if len(scanned) > 0 && !slices.Contains(mayScan, q.Name) && !isRare {
 				t.Errorf("%s scans %s: add an index, or list it in mayScan if it is rare:\n%.1000s", q.Name, strings.Join(scanned, ", "), q.Text)
 			}
 		}
@@ -68,6 +69,9 @@ func TestWritesNameTheirNodes(t *testing.T) {
 	rare := strings.Fields(`images/add images/drop images/retire images/mark-insecure disk-health/expire
 recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens`)
 	for _, q := range db.Queries() {
+		if strings.HasPrefix(q.Name, "rewind/") {
+			continue // it runs only after a correction of the clock
+		}
 		rotation := strings.HasPrefix(q.Name, "sealed/") // of the master key
 		if unknown := db.WritesUnknownRows(q); unknown != slices.Contains(rare, q.Name) && !rotation {
 			t.Errorf("%s writes unknown rows: %v; begin its condition with a key, or list it here if it is rare:\n%.500s", q.Name, unknown, q.Text)

@@ -49,7 +49,7 @@ func New(c *core.Core, allow []netip.Prefix, secrets *secrets.Service) *Service 
 		Failure:        "cannot load webhooks; will retry",
 	})
 	s.Tasks.Add(task.Task{
-		Name: "webhook-history", Interval: time.Minute, Run: s.AtNow(s.PurgeWebhookDeliveries),
+		Name: "webhook-history", Interval: time.Minute, Run: s.IfMayExpire(s.AtNow(s.PurgeWebhookDeliveries)),
 		Failure: "cannot purge old webhook deliveries; will retry",
 	})
 	return s

@@ -44,6 +44,7 @@ var declarations = map[Effect]string{
 	KeepsAccess: `
 		create_key create_operator login refused issue_ticket read_logs open_serial_console close_serial_console
 		backup archive_audit reencrypt rotate_ca resume_from_recovery hold accept_rollback
+		clock_doubted clock_trusted confirm_clock rewind_times recurring_patch_blocked
 		allow_replica deliver_master_key replica_revoked add test redeliver skip_archived
 
 		add_image remove_image add_package remove_package remove_booter second_dhcp_server deliver_root_password

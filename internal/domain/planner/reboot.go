@@ -97,6 +97,7 @@ func (p *plan) markRebooting() {
 func (p *plan) advanceReboots() {
 	for _, b := range p.reboots {
 		b.startNodes()
+		b.wakeAtEndOfWindow()
 		b.recordProgress()
 	}
 }
@@ -142,6 +143,7 @@ func (b *reboot) followNodes() {
 	if !b.r.State.Running() {
 		b.withdrawDrains()
 	}
+	b.withdrawLateDrains()
 }
 
 func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {

@@ -284,6 +284,23 @@ func TestWindowGatesOnlyTheStartOfATurn(t *testing.T) {
 	u.expect(api.RolloutProgressing, "rebooting")
 }
 
+func TestWaitingDrainIsWithdrawnWhenTheWindowCloses(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.openWindow()
+	u.window.ClosesAt = u.now.Add(time.Minute)
+	u.node("n1").Claims = []string{"kubernetes"}
+	u.expect(api.RolloutProgressing, "draining pending")
+	if _, report := planner.Plan(u.input()); report.RetryAt.IsZero() || report.RetryAt.After(u.window.ClosesAt) {
+		t.Errorf("the next plan is at %v, want it when the window closes", report.RetryAt)
+	}
+	u.window.Closed = true
+	u.expect(api.RolloutStalled, "pending pending")
+	u.node("n1").Claims = nil
+	u.expect(api.RolloutStalled, "pending pending")
+	u.openWindow()
+	u.expect(api.RolloutProgressing, "rebooting pending")
+}
+
 func TestRepairNeedsNoWindow(t *testing.T) {
 	u := newUpgrade(t, 2, eachNode)
 	u.openWindow()

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"muster.internal/internal/domain/clock"
 )
 
 // PrepareTimeout is how long an epoch may stay unfinished before it is aborted.
@@ -269,7 +271,7 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 			return g, Decision{Aborted, fmt.Sprintf("coordinator %s restarted: %s", p.Coordinator, reason)}
 		}
 	}
-	if now.Before(p.Deadline) {
+	if now.Before(p.Deadline) && !clock.IsFuture(p.Deadline, now.Add(PrepareTimeout)) {
 		return g, Decision{Waiting, reason}
 	}
 	g.Pending = nil

@@ -285,6 +285,8 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionSecretExposed, newSubject("secret "+name, api.RefSecret, name), e.String(), command)
 	}
 	f.checkLag(&l, controlPlane)
+	f.checkClock(&l, controlPlane)
+	f.checkMissedPatch(&l)
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")

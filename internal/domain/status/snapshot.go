@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/lag"
 )
@@ -32,6 +33,8 @@ type Fleet struct {
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
+	// ClockDoubt is why the clock of a replica is implausible.
+	ClockDoubt clock.Doubt
 	// Behind holds the ways in which this replica and the others are behind now.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/clock"
 )
 
 const (
@@ -483,7 +484,7 @@ func (a *applier) change(r *resource.Resource, current resource.State) error {
 func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, current resource.State) (left bool) {
 	now := a.machine.Now()
 	what := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
-	if o.Drift != what || o.RevertedAt == nil || now.Sub(*o.RevertedAt) > driftResetAfter {
+	if o.Drift != what || o.RevertedAt == nil || clock.Since(*o.RevertedAt, now) > driftResetAfter {
 		o.Drift, o.RevertCount = what, 0
 	}
 	line.Reason = "changed outside muster since it was last applied"

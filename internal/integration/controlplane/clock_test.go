@@ -112,3 +112,86 @@ func TestNodeClockSkewIsReported(t *testing.T) {
 		}
 	})
 }
+
+// restartWithClock restarts the control plane with a clock that is ahead by offset, lets it check that, and runs the expiry.
+func restartWithClock(p *Server, offset time.Duration) {
+	p.Helper()
+	p.RestartWithSystemClock(offset)
+	expireByClock(p)
+}
+
+func expireByClock(p *Server) {
+	p.Helper()
+	p.OK(p.Control.Recovery.CheckClock(p.Context()))
+	p.OK(p.Control.Expiry.Tick(p.Context()))
+	p.OK(p.Control.Expiry.ApplyRetention(p.Context()))
+}
+
+func TestImplausibleClockDeletesNothing(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := t.Context()
+	_, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(1), Sysinfo: SampleSysinfo(1)})
+	p.OK(err)
+	session, err := p.Admin.Login(ctx, p.FirstLogin)
+	p.OK(err)
+	useSession := func(token string) error {
+		c, err := client.New(p.Control.URL(), token, client.Trust{CA: p.Control.CA()})
+		p.OK(err)
+		defer c.Close()
+		return ErrorOf(c.Budget(ctx))
+	}
+	isRegistered := func() bool {
+		return !api.IsCode(ErrorOf(p.Control.As(api.SystemCaller).Registration(ctx, SampleUUID(1))), api.CodeNotFound)
+	}
+	for range 2 { // the doubt survives a restart
+		restartWithClock(p, 2*year)
+		if got := p.Attention(api.AttentionClockImplausible); !strings.Contains(got, "ahead of the last time that it recorded") {
+			t.Errorf("the status says %q", got)
+		}
+	}
+	p.WantCheck("server-clocks", `^warning: .*no record is deleted as expired`)
+	WantCode(t, useSession(session.Token), api.CodeUnauthenticated)
+
+	restartWithClock(p, 0)
+	if got := p.Attention(api.AttentionClockImplausible); got != "" {
+		t.Errorf("after the correction, the status says %q", got)
+	}
+	p.OK(useSession(session.Token))
+	if !isRegistered() {
+		t.Fatal("the waiting machine was deleted")
+	}
+
+	restartWithClock(p, 2*year)
+	p.OK(p.Control.As(api.SystemCaller).ConfirmClock(ctx))
+	expireByClock(p)
+	if isRegistered() {
+		t.Error("the waiting machine has not expired by the confirmed clock")
+	}
+}
+
+func TestTimesFromTheFutureAreRewound(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := t.Context()
+	p.NewAgent(1)
+	windows, err := api.ParseMaintenanceWindows("mon-sun 00:00 24h UTC")
+	p.OK(err)
+	restartWithClock(p, year)
+	admin := p.Control.As(api.SystemCaller)
+	p.OK(ErrorOf(admin.SetBudget(ctx, api.BudgetChange{Windows: &windows, PatchSelector: new("host=none"), Confirm: true})))
+	p.OK(p.Control.Planning.PatchInWindow(ctx, p.Control.Core.Now()))
+	p.OK(ErrorOf(admin.OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 3600})))
+
+	restartWithClock(p, 0)
+	admin = p.Control.As(api.SystemCaller)
+	w, err := admin.Window(ctx, api.EnrollmentWindow)
+	p.OK(err)
+	if left := time.Until(*w.ClosesAt); left > time.Hour {
+		t.Errorf("an enrollment window of an hour stays open for %v", left)
+	}
+	_, err = admin.SetBudget(ctx, api.BudgetChange{PatchSelector: new("policy=in_service")})
+	if patch := api.RecurringPatchOf(err); patch == nil || !patch.Now {
+		t.Errorf("the open window owes no patch: %v", err)
+	}
+}

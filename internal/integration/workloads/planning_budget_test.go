@@ -3,6 +3,8 @@ package workloads_test
 import (
 	"errors"
 	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +12,7 @@ import (
 	"muster.internal/api/module"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/store"
 )
 
 func TestSetBudget(t *testing.T) {
@@ -82,7 +85,7 @@ func TestEachWindowStartsOnePatch(t *testing.T) {
 		ctx, both := t.Context(), []*Fixture{s, s.OtherReplica(t)}
 		ExerciseLink(t, s, TwoNodes(t, s)[0]) // the other has never connected, and is left out
 		windows := Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows("mon-sun 11:00 2h UTC"))
-		change := api.BudgetChange{Windows: &windows, PatchSelector: new("policy=in_service")}
+		change := api.BudgetChange{Windows: &windows, PatchSelector: new("policy=in_service"), Confirm: true}
 		Must[api.Budget](t)(s.At(StartTime, Ada).SetBudget(ctx, change))
 		want := func(hours time.Duration, n int, why string) []api.Rollout {
 			t.Helper()
@@ -103,8 +106,124 @@ func TestEachWindowStartsOnePatch(t *testing.T) {
 		undo(want(1, 1, "in the window")[0])
 		want(2, 1, "later in the same window")
 		second := want(25, 2, "in the next window")[0]
-		want(49, 2, "while the last one is unfinished")
+		want(49, 2, "while the last one holds the only node")
 		undo(second)
 		want(50, 3, "once it has ended")
+	})
+}
+
+// A patchCalendar has two nodes, which a window patches daily from one to three hours after StartTime.
+type patchCalendar struct {
+	*Fixture
+	t     *testing.T
+	nodes []string
+}
+
+func newPatchCalendar(t *testing.T, s *Fixture) patchCalendar {
+	c := patchCalendar{Fixture: s, t: t, nodes: TwoNodes(t, s)}
+	for _, id := range c.nodes {
+		ExerciseLink(t, s, id)
+	}
+	windows := Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows("mon-sun 11:00 2h UTC"))
+	change := api.BudgetChange{Windows: &windows, PatchSelector: new("policy=in_service"), PatchNoReboot: new(true), Confirm: true}
+	Must[api.Budget](t)(s.At(StartTime, Ada).SetBudget(t.Context(), change))
+	return c
+}
+
+func hoursLater(n time.Duration) time.Time { return StartTime.Add(n * time.Hour) }
+
+// patchAt looks for a due patch, and returns the recurring rollouts.
+func (c patchCalendar) patchAt(hours time.Duration) []api.Rollout {
+	MustSucceed(c.t, c.Planning.PatchInWindow(c.t.Context(), hoursLater(hours)))
+	all := Must[api.Page[api.Rollout]](c.t)(c.Planning.Rollouts(c.t.Context(), api.RolloutFilter{})).Items
+	return slices.DeleteFunc(all, func(r api.Rollout) bool { return !r.Recurring })
+}
+
+func (c patchCalendar) wantMissed(hours time.Duration, cause string) {
+	c.t.Helper()
+	got := ""
+	if missed := Must[*api.MissedPatch](c.t)(c.Planning.MissedPatch(c.t.Context(), hoursLater(hours))); missed != nil {
+		got = missed.Cause
+	}
+	if !strings.Contains(got, cause) || (got == "") != (cause == "") {
+		c.t.Errorf("after %d hours, the cause of a missed patch is %q, want %q", int(hours), got, cause)
+	}
+}
+
+func TestPausedRolloutHoldsOnlyItsNodes(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c := newPatchCalendar(t, s)
+		r := Must[api.Rollout](t)(s.Planning.StartReboots(t.Context(), StartTime, Ada, api.RebootRequest{NodeIDs: c.nodes[:1]}))
+		Must[api.Rollout](t)(s.Planning.SavePause(t.Context(), StartTime, Ada, r.ID, api.RolloutRequest{}))
+		all := c.patchAt(1)
+		if len(all) != 1 {
+			t.Fatalf("got %+v, want one recurring patch", all)
+		}
+		if all[0].Total != 1 || !all[0].Patch.NoReboot {
+			t.Errorf("got %+v, want a patch of one node without a reboot", all[0])
+		}
+		c.wantMissed(2, "")
+		c.wantMissed(4, "1 node of the patch rollout "+all[0].ID+" had no turn")
+		c.patchAt(25)
+		c.wantMissed(28, "every selected node was part of another rollout")
+	})
+}
+
+func TestHaltedPatchStopsRecurringPatches(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c := newPatchCalendar(t, s)
+		r := Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), StartTime, Ada, api.PatchRequest{NodeIDs: c.nodes[:1]}))
+		MustSucceed(t, s.Planning.ChangeRollouts(t.Context(), StartTime, Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
+			b.Rollouts[len(b.Rollouts)-1].State = api.RolloutHalted
+			return nil
+		}))
+		if all := c.patchAt(1); len(all) != 0 {
+			t.Fatalf("%+v has started beside a halted patch", all)
+		}
+		c.wantMissed(4, r.ID+" was halted")
+		Must[api.Rollout](t)(s.Planning.SaveUndo(t.Context(), hoursLater(5), Ada, r.ID, api.RolloutRequest{}))
+		if all := c.patchAt(25); len(all) != 1 {
+			t.Fatalf("after the undo, the recurring patches are %+v", all)
+		}
+		c.wantMissed(26, "")
+	})
+}
+
+func TestWindowPassesDuringDowntime(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c := newPatchCalendar(t, s)
+		c.wantMissed(0, "")
+		c.wantMissed(2, "")
+		c.wantMissed(4, "musterd was not running")
+		Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), hoursLater(4), Ada, api.PatchRequest{NodeIDs: c.nodes}))
+		c.wantMissed(5, "")
+	})
+}
+
+func TestBudgetThatStartsPatchingNeedsConfirmation(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		newPatchCalendar(t, s)
+		windows := func(text string) api.BudgetChange {
+			return api.BudgetChange{Windows: new(Must[api.MaintenanceWindows](t)(api.ParseMaintenanceWindows(text)))}
+		}
+		for _, c := range []struct {
+			name   string
+			change api.BudgetChange
+			asks   bool
+		}{
+			{"another selector", api.BudgetChange{PatchSelector: new("policy!=quiesce")}, true},
+			{"reboots", api.BudgetChange{PatchNoReboot: new(false)}, true},
+			{"a window that is open", windows("mon-sun 09:00 2h UTC"), true},
+			{"a later window", windows("mon-sun 15:00 2h UTC"), false},
+			{"another setting", api.BudgetChange{MinHealthySeconds: new(1)}, false},
+			{"no selector", api.BudgetChange{PatchSelector: new("")}, false},
+		} {
+			_, err := s.At(StartTime, Ada).SetBudget(t.Context(), c.change)
+			if !c.asks {
+				MustSucceed(t, err)
+			} else if patch := api.RecurringPatchOf(err); patch == nil || len(patch.NodeIDs) != 2 {
+				t.Errorf("%s: got %v, want a refusal that names both nodes", c.name, err)
+			}
+		}
 	})
 }

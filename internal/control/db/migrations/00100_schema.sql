@@ -1237,8 +1237,12 @@ CREATE INDEX rollouts_active ON rollouts (seq) WHERE active;
 
 -- The disruption budget. Empty until an operator sets it.
 CREATE TABLE budget (
-    id       bigint PRIMARY KEY CHECK (id = 1),
-    document text NOT NULL -- api.Budget as JSON
+    id                bigint PRIMARY KEY CHECK (id = 1),
+    document          text NOT NULL,             -- api.Budget as JSON
+    patch_due_from    bigint NOT NULL DEFAULT 0, -- maintenance windows that opened before this owe no recurring patch
+    patched_at        bigint NOT NULL DEFAULT 0, -- when a window last had its one attempt
+    patch_obstacle    text NOT NULL DEFAULT '',  -- why a window has had no patch
+    patch_obstacle_at bigint NOT NULL DEFAULT 0
 );
 
 --
@@ -1355,6 +1359,12 @@ CREATE TABLE key_holders (
 --
 -- Recovery
 --
+
+-- The latest time that is known to have passed, and whether a replica doubts its clock.
+CREATE TABLE clock (
+    id       bigint PRIMARY KEY CHECK (id = 1),
+    document text NOT NULL -- clock.Record
+);
 
 -- The latest time that the database went back in time. Empty if it never has.
 CREATE TABLE recovery (

@@ -1,0 +1,73 @@
+package api
+
+import (
+	"errors"
+	"time"
+)
+
+// TypeUnconfirmedPatch accompanies CodeConflict. It refuses a BudgetChange that starts patching and lacks Confirm.
+const TypeUnconfirmedPatch = "urn:muster:problem:unconfirmed-patch"
+
+// RecurringPatchWarning is what an operator should know before confirming a RecurringPatch.
+const RecurringPatchWarning = "nobody is asked before a window's patch, and installed updates cannot be undone"
+
+const windowLayout = "Mon 2006-01-02 15:04 Z07:00"
+
+// A RecurringPatch is the patching that a change of the budget would start.
+type RecurringPatch struct {
+	Selector string `json:"selector"`
+	NoReboot bool   `json:"no_reboot,omitempty"`
+	// NodeIDs lists the nodes that match now. Each window selects them again.
+	NodeIDs []string `json:"node_ids,omitempty"`
+	// Now is set if the first rollout is due at once. Otherwise it is due at NextWindow.
+	Now        bool      `json:"now,omitempty"`
+	NextWindow time.Time `json:"next_window"`
+}
+
+// Action describes p, in words that complete "Would ...".
+func (p RecurringPatch) Action() string {
+	what, first := "install security updates and reboot", p.NextWindow.Format(windowLayout)
+	if p.NoReboot {
+		what = "install security updates without a reboot"
+	}
+	if p.Now {
+		first = "now"
+	}
+	return what + " in each maintenance window, beginning " + first + ", on the nodes that match " + p.Selector +
+		" (" + Count(len(p.NodeIDs), "node") + " at present)"
+}
+
+// WhatIf returns the change whose preview shows the impact of p, or nil if no node matches.
+func (p RecurringPatch) WhatIf() *WhatIf {
+	if len(p.NodeIDs) == 0 {
+		return nil
+	}
+	return &WhatIf{Event: WhatIfReboot, Nodes: p.NodeIDs}
+}
+
+// UnconfirmedPatch returns the problem that refuses a change which starts p.
+func UnconfirmedPatch(p RecurringPatch) *Problem {
+	refusal := Problemf(CodeConflict, `nothing was changed: this would %s; to proceed, repeat the request with "confirm"`, p.Action())
+	refusal.Type, refusal.Patch = TypeUnconfirmedPatch, &p
+	return refusal
+}
+
+// RecurringPatchOf returns the patching for which a change was refused, or nil for any other error.
+func RecurringPatchOf(err error) *RecurringPatch {
+	if p := new(Problem); errors.As(err, &p) {
+		return p.Patch
+	}
+	return nil
+}
+
+// A MissedPatch is a maintenance window that has passed without its recurring patch.
+type MissedPatch struct {
+	Window time.Time `json:"window"` // when it opened
+	Cause  string    `json:"cause"`
+	// Rollout is set if a patch has started, and continues in the next window.
+	Rollout string `json:"rollout_id,omitempty"`
+}
+
+func (m MissedPatch) String() string {
+	return "the maintenance window of " + m.Window.Format(windowLayout) + " passed without its patch: " + m.Cause
+}

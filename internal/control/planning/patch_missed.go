@@ -1,0 +1,108 @@
+package planning
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// MissedPatch returns the last maintenance window if it has passed without its patch, and otherwise nil.
+// It follows from the time, so it also finds a window during which no replica ran.
+func (s *Service) MissedPatch(ctx context.Context, now time.Time) (*api.MissedPatch, error) {
+	p, err := db.Load(ctx, s.Read, "checking for a missed patch", func(r *db.ReadTx) (patchSchedule, error) {
+		return s.findSchedule(r, now)
+	})
+	if err != nil {
+		return nil, err
+	}
+	if p.PatchSelector == "" {
+		return nil, nil
+	}
+	if missed := p.findUnstarted(); missed != nil {
+		return missed, nil
+	}
+	target, b, err := s.LoadTarget(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if b == nil || !p.window.Closed {
+		return nil, nil
+	}
+	return p.findUnfinished(target, b.Rollouts), nil
+}
+
+// findUnstarted returns the last window that has passed, if no patch has started since it opened.
+func (p patchSchedule) findUnstarted() *api.MissedPatch {
+	passed := p.window.OpenedAt
+	if !p.window.Closed {
+		passed = windowStatus(p.Windows, passed.Add(-time.Second)).OpenedAt
+	}
+	switch {
+	case passed.Before(p.dueFrom):
+		return nil
+	case p.obstacle != "" && !p.obstacleAt.Before(passed):
+		return &api.MissedPatch{Window: passed, Cause: p.obstacle}
+	case p.patchedAt.Before(passed):
+		return &api.MissedPatch{Window: passed, Cause: "musterd was not running, was in recovery mode, or could not write to its database"}
+	}
+	return nil
+}
+
+// findUnfinished returns the last window, which has closed, if nodes of a recurring patch still wait for their turn.
+func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api.Rollout) *api.MissedPatch {
+	for _, r := range rollouts {
+		waiting := 0
+		for _, n := range r.Nodes {
+			if n.Step == api.RebootPending || n.Step == api.RebootPreparing {
+				waiting++
+			}
+		}
+		isOwed := r.Recurring && r.FollowsWindows() && !r.State.Ended()
+		if !isOwed || waiting == 0 {
+			continue
+		}
+		cause := "it is " + string(r.State) + ": " + cmp.Or(r.Reason, "other nodes are finishing their turns")
+		if !target.Planning {
+			cause = describeStop(target)
+		}
+		cause = api.Count(waiting, "node") + " of the " + r.Title() + " had no turn; " + cause
+		return &api.MissedPatch{Window: p.window.OpenedAt, Cause: cause, Rollout: r.ID}
+	}
+	return nil
+}
+
+// makeUpForMissedPatch lets an operator's patch of all selected nodes stand in for that of a window which has passed.
+func (s *Service) makeUpForMissedPatch(t *store.Tx, r api.Rollout) error {
+	if r.Patch == nil || len(r.Patch.Packages) > 0 {
+		return nil
+	}
+	p, err := s.findSchedule(t, t.Now)
+	if err != nil {
+		return err
+	}
+	if p.PatchSelector == "" {
+		return nil
+	}
+	missed := p.findUnstarted()
+	if missed == nil {
+		return nil
+	}
+	selected, err := selectPatchable(t, p.PatchSelector)
+	if err != nil {
+		return err
+	}
+	patched := map[string]bool{}
+	for _, n := range r.Nodes {
+		patched[n.ID] = true
+	}
+	if len(selected) == 0 || slices.ContainsFunc(selected, func(id string) bool { return !patched[id] }) {
+		return nil
+	}
+	_, err = t.Exec(setDueFromQuery, db.Micros(missed.Window.Add(time.Second)))
+	return err
+}

@@ -1,0 +1,122 @@
+package recovery
+
+import (
+	"context"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/pki"
+	"muster.internal/internal/control/presence"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
+)
+
+// Audit actions for the clock.
+const (
+	actionClockDoubted = "clock_doubted"
+	actionClockTrusted = "clock_trusted"
+	actionConfirmClock = "confirm_clock"
+)
+
+const clockCheckInterval = 2 * time.Second
+
+// CheckClock compares this replica's clock with the record and with its nodes. It raises or ends the doubt,
+// and after the latter rewinds the times that were stored from the future.
+func (s *Service) CheckClock(ctx context.Context) error {
+	s.checkingClock.Lock()
+	defer s.checkingClock.Unlock()
+	r, err := s.ClockRecord(ctx)
+	if err != nil {
+		return err
+	}
+	o, err := s.observeClock(ctx)
+	if err != nil {
+		return err
+	}
+	o.SavedAt = s.clockSavedAt
+	next := r.Next(o)
+	s.logDoubt(next.Doubt)
+	if next != r {
+		if err := s.saveObservation(ctx, o); err != nil {
+			return err
+		}
+		s.clockSavedAt = o.Now
+	}
+	if next.MustRewind && !next.Doubt.Exists() {
+		return s.History.UnlessRecovering(ctx, s.rewindTimes)
+	}
+	return nil
+}
+
+func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
+	o := clock.Observation{Now: s.Now().UTC(), Nodes: clock.Summarize(s.Presence.ClockSkews())}
+	if s.Shared() {
+		o.Replica = s.Self.ReplicaID
+	}
+	if o.Now.Before(pki.EarliestTime) {
+		o.Nodes.Agree = false // they have lost their time too
+	}
+	if o.Now.Sub(s.History.Opened()) >= presence.Grace {
+		return o, nil
+	}
+	total, err := s.delivery.CountNodes(ctx)
+	if total > 0 && o.Nodes.Count <= total/2 { // the first to connect do not speak for all
+		o.Nodes = clock.Nodes{Awaited: true}
+	}
+	return o, err
+}
+
+func (s *Service) logDoubt(d clock.Doubt) {
+	switch {
+	case d.Cause == s.loggedDoubt:
+	case d.Exists():
+		s.Log.Warn("the clock is implausible: " + d.String() + "; " + clock.Advice)
+	default:
+		s.Log.Info("the clock is plausible again")
+	}
+	s.loggedDoubt = d.Cause
+}
+
+func (s *Service) saveObservation(ctx context.Context, o clock.Observation) error {
+	return s.Write(ctx, "recording the time", o.Now, api.SystemCaller, func(t *store.Tx) error {
+		r, err := store.FindClockRecord(t) // another replica may have been first
+		if err != nil {
+			return err
+		}
+		next := r.Next(o)
+		switch {
+		case next.Doubt.Cause == r.Doubt.Cause:
+			t.LastSeenOnly = true
+		case next.Doubt.Exists():
+			_, err = t.Audit(actionClockDoubted, "store", db.Detail{"reason": next.Doubt.String()})
+		default:
+			_, err = t.Audit(actionClockTrusted, "store", db.Detail{})
+		}
+		if err != nil {
+			return err
+		}
+		return t.PutClockRecord(next)
+	})
+}
+
+func (op Operations) ConfirmClock(ctx context.Context) error {
+	o, err := op.observeClock(ctx)
+	if err != nil {
+		return err
+	}
+	return op.Write(ctx, "confirming the clock", o.Now, op.by, func(t *store.Tx) error {
+		r, err := store.FindClockRecord(t)
+		if err != nil {
+			return err
+		}
+		doubt := r.DoubtAt(o.Now)
+		if op.Clock.Simulated() || !doubt.Exists() {
+			return nil
+		}
+		if _, err := t.Audit(actionConfirmClock, "store", db.Detail{"doubt": doubt.String()}); err != nil {
+			return err
+		}
+		return t.PutClockRecord(r.Confirm(o))
+	})
+}

@@ -1,0 +1,62 @@
+package store
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/pki"
+	"muster.internal/internal/domain/clock"
+)
+
+var (
+	getClockQuery   = db.Define("clock/get", `SELECT document FROM clock WHERE id = 1`)
+	putClockQuery   = db.Define("clock/put", `INSERT INTO clock (id, document) VALUES (1, $1) ON CONFLICT (id) DO UPDATE SET document = $1`)
+	newestTimeQuery = db.Define("clock/newest-entry", `SELECT at FROM audit WHERE seq = (SELECT seq FROM audit_head WHERE id = 1)`)
+)
+
+// FindClockRecord returns what the replicas share about the time.
+func FindClockRecord(from db.Querier) (r clock.Record, err error) {
+	document := "{}"
+	if _, err := from.Get(getClockQuery, nil, &document); err != nil {
+		return r, err
+	}
+	err = json.Unmarshal([]byte(document), &r)
+	if r.SeenAt.Before(pki.EarliestTime) { // the installation began before its clock was set
+		r.SeenAt = time.Time{}
+	}
+	return r, err
+}
+
+// StartClockRecord creates the record from the newest audit entry, unless it exists.
+func (s *Store) StartClockRecord(ctx context.Context, now time.Time) error {
+	exists, err := db.Load(ctx, s.Read, "reading the recorded time", func(r *db.ReadTx) (bool, error) {
+		return r.Get(getClockQuery, nil, new(string))
+	})
+	if err != nil {
+		return err
+	}
+	if exists {
+		return nil // without a write, so that musterd starts on a full disk
+	}
+	return s.Write(ctx, "recording the time", now, api.SystemCaller, func(t *Tx) error {
+		t.LastSeenOnly = true
+		at := db.Micros(now)
+		if _, err := t.Get(newestTimeQuery, nil, &at); err != nil {
+			return err
+		}
+		return t.PutClockRecord(clock.Record{SeenAt: db.FromMicros(at)})
+	})
+}
+
+// PutClockRecord stores r.
+func (t *Tx) PutClockRecord(r clock.Record) error {
+	document, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(putClockQuery, string(document))
+	return err
+}

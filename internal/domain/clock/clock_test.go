@@ -1,0 +1,97 @@
+package clock
+
+import (
+	"testing"
+	"time"
+
+	"muster.internal/api"
+)
+
+const (
+	day  = 24 * time.Hour
+	year = 365 * day
+)
+
+var start = time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+
+func nodes(skews ...time.Duration) Nodes { return Summarize(skews) }
+
+func TestDoubt(t *testing.T) {
+	type step struct {
+		clock   time.Duration // after start
+		nodes   Nodes
+		replica string
+		confirm bool
+		want    Cause
+		expires bool
+	}
+	awaited := Nodes{Awaited: true}
+	for name, steps := range map[string][]step{
+		"a long weekend": {{clock: 4 * day, nodes: awaited}, {clock: 4 * day, nodes: nodes(0), expires: true}},
+		"a year ahead, and corrected": {
+			{clock: year, want: Jumped}, {clock: year + time.Hour, nodes: nodes(0, 0), want: Jumped}, {clock: time.Hour, expires: true}},
+		"a month of downtime": {{clock: 30 * day, want: Jumped}, {clock: 30 * day, confirm: true, expires: true}, {clock: 30 * day, expires: true}},
+		"confirmed by mistake": {
+			{clock: year, confirm: true, expires: true}, {nodes: awaited, want: Behind}, {nodes: nodes(0), expires: true}, {expires: true}},
+		"behind": {{clock: -day, nodes: nodes(day, day), want: Behind}, {clock: time.Minute, expires: true}},
+		"contradicted across a restart": {
+			{clock: 2 * day, nodes: nodes(-2 * day), want: Contradicted}, {clock: 2 * day, nodes: awaited, want: Contradicted},
+			{nodes: nodes(0), expires: true}},
+		"the nodes are wrong": {
+			{nodes: nodes(0, 3*time.Hour, 4*time.Hour), want: Contradicted}, {nodes: nodes(0, 3*time.Hour, 4*time.Hour), confirm: true, expires: true},
+			{nodes: nodes(0, 3*time.Hour, 4*time.Hour), expires: true}},
+		"one node is wrong": {{nodes: nodes(day), expires: true}, {nodes: nodes(0, year), expires: true}},
+		"one replica is wrong": {
+			{clock: year, replica: "b", want: Jumped}, {replica: "a", nodes: nodes(0), want: Jumped}, {replica: "b", expires: true}},
+	} {
+		r := Record{SeenAt: start}
+		for i, s := range steps {
+			o := Observation{Replica: s.replica, Now: start.Add(s.clock), Nodes: s.nodes}
+			if s.confirm {
+				r = r.Confirm(o)
+			} else {
+				r = r.Next(o)
+			}
+			if got, expires := r.DoubtAt(o.Now).Cause, r.AllowsExpiry(o.Now); got != s.want || expires != s.expires {
+				t.Errorf("%s, step %d: doubt %q and expiry %v, want %q and %v", name, i+1, got, expires, s.want, s.expires)
+			}
+		}
+	}
+}
+
+func TestTimeInDoubtIsNoDowntime(t *testing.T) {
+	r := Record{SeenAt: start}
+	for elapsed := time.Duration(0); elapsed < 2*MaxDowntime; elapsed += time.Minute {
+		r = r.Next(Observation{Now: start.Add(year + elapsed)})
+	}
+	if r.Doubt.Cause != Jumped {
+		t.Fatalf("the doubt has ended by itself: %+v", r)
+	}
+	if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime)}); r.Doubt.Exists() || !r.MustRewind {
+		t.Errorf("after the correction: %+v", r)
+	}
+}
+
+func TestRewind(t *testing.T) {
+	past, future := start.Add(-day), start.Add(year)
+	original := api.Blueprint{
+		DNS:      &api.DNSZone{ChangedAt: future},
+		Rollouts: []api.Rollout{{StartedAt: past, Nodes: []api.RolloutNode{{StepAt: future}}}},
+	}
+	b, changed := Rewind(original, start)
+	if !changed || !b.DNS.ChangedAt.Equal(start) {
+		t.Errorf("the zone was changed at %v", b.DNS.ChangedAt)
+	}
+	if r := b.Rollouts[0]; !r.StartedAt.Equal(past) || !r.Nodes[0].StepAt.Equal(start) {
+		t.Errorf("the rollout is %+v", r)
+	}
+	if !original.DNS.ChangedAt.Equal(future) || !original.Rollouts[0].Nodes[0].StepAt.Equal(future) {
+		t.Error("the original was modified")
+	}
+	if _, changed := Rewind(b, start); changed {
+		t.Error("a second rewind changed something")
+	}
+	if got, _ := Rewind(map[string]time.Time{"a": future}, start); !got["a"].Equal(start) {
+		t.Errorf("a map has %v", got)
+	}
+}
