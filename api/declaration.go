@@ -20,7 +20,8 @@ type DeclarationService interface {
 	// Declaration returns the newest declaration, with secret contents replaced by hashes.
 	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
 	// ResolveConflict records an operator's decision on an adopted resource that differs from its
-	// declaration. The agent receives it with the next generation.
+	// declaration. The agent receives it with the next generation. The decision "forget" gives up a
+	// resource that the agent cannot remove or stop, and reaches the agent as a command.
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
@@ -50,7 +51,7 @@ var (
 	OpResolveConflict = &Operation{
 		Route: "POST /v1/nodes/{id}/resolve", Actions: []Action{ActDeclare},
 		ID:      "resolve-conflict",
-		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is",
+		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is, or give up a resource",
 	}
 	OpNodeReport = &Operation{
 		Route: "GET /v1/nodes/{id}/report", Actions: []Action{ActNodeRead},
@@ -114,7 +115,7 @@ type OwnDeclaration struct {
 	DeclaredAt time.Time `json:"declared_at"`
 	DeclaredBy string    `json:"declared_by"`
 	// Reverted is set if the agent could not confirm it. The previous one stays in effect
-	// until an operator declares again.
+	// until an operator declares again or sends CommandReportNow.
 	Reverted    bool                 `json:"reverted,omitempty"`
 	Declaration resource.Declaration `json:"declaration"`
 }
@@ -123,6 +124,9 @@ type OwnDeclaration struct {
 type ConflictResolution struct {
 	Ref     resource.Ref        `json:"ref"`
 	Resolve resource.Resolution `json:"resolve"`
+	// Stopped is the operator's word that the resource does not run. Forgetting a workload that must
+	// not run twice needs it, because its replacement then starts.
+	Stopped bool `json:"stopped,omitempty"`
 }
 
 // A NodeReport is the newest apply report of a node's agent.

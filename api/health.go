@@ -61,6 +61,10 @@ type NodeStatus struct {
 	FailedResources int              `json:"failed_resources,omitempty"`
 	// Reverted says which changes the agent has reverted and why. It is empty if there are none.
 	Reverted string `json:"reverted,omitempty"`
+	// Unenforced is the first resource that the agent has stopped correcting, and Unreleased the first
+	// that it cannot remove or stop.
+	Unenforced resource.Ref `json:"unenforced,omitempty"`
+	Unreleased resource.Ref `json:"unreleased,omitempty"`
 	// Withheld is the first user that lacks declared access because a later change revoked it.
 	Withheld resource.Ref `json:"withheld,omitempty"`
 	Pool     string       `json:"pool,omitempty"`  // health of the storage pool, if there is one

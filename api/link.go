@@ -276,6 +276,8 @@ type LinkResponse struct {
 	Shared []SharedUpdate `json:"shared,omitempty"`
 	// Commands lists the commands that are pending for the node.
 	Commands []CommandKind `json:"verbs,omitempty"`
+	// GiveUp lists the resources of a CommandGiveUp.
+	GiveUp []resource.Ref `json:"give_up,omitempty"`
 	// Probe asks the agent to probe its placements now, report any change, and poll again
 	// with LinkPoll.Probed.
 	Probe bool `json:"probe,omitempty"`

@@ -7,7 +7,7 @@ import "time"
 type CommandKind string
 
 const (
-	CommandReportNow CommandKind = "report_now" // apply and report, even if nothing changed
+	CommandReportNow CommandKind = "report_now" // apply and report, enforce every resource, and retry every revert
 	CommandRetire    CommandKind = "retire"     // remove all managed resources, then delete the node identity
 	CommandRekey     CommandKind = "rekey"      // generate a new key pair and get a new agent key
 	CommandReboot    CommandKind = "reboot"     // reboot the machine once
@@ -17,9 +17,11 @@ const (
 	// CommandPatch and CommandPatchDrained carry a PatchInstruction, the second once the node is drained.
 	CommandPatch        CommandKind = "patch"
 	CommandPatchDrained CommandKind = "patch_drained"
+	// CommandGiveUp carries LinkResponse.GiveUp. DeclarationService.ResolveConflict queues it.
+	CommandGiveUp CommandKind = "give_up"
 )
 
-// CommandKinds lists the kinds that an operator can send. Only a rollout sends the others.
+// CommandKinds lists the kinds that an operator can send. Other operations and rollouts send the rest.
 var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
 
 // Describe returns a verb phrase that completes "the agent was asked to".
@@ -29,6 +31,8 @@ func (k CommandKind) Describe() string {
 		return "report"
 	case CommandRetire:
 		return "remove all managed resources"
+	case CommandGiveUp:
+		return "give up what it cannot remove or stop"
 	case CommandRekey:
 		return "generate a new key pair"
 	case CommandReboot:

@@ -199,7 +199,7 @@ type PlacementFilter struct {
 	State      PlacementState `query:"state" enum:"reserved,placed,moving,removed,lost,any" doc:"State; by default, all that have not ended"`
 	Name       string         `query:"name" maxLength:"256" doc:"Name, or prefix of the ID"`
 	Search     string         `query:"search" maxLength:"256" doc:"Text in the ID, name or module, ignoring case"`
-	WithStatus bool           `query:"with_status" doc:"Include each placement's health"`
+	WithStatus bool           `query:"with_status" doc:"Include each placement's health and, without a state, the unconfirmed removals"`
 }
 
 // A MoveRequest asks for the move of a replica, or withdraws that request.

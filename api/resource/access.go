@@ -2,6 +2,7 @@ package resource
 
 import (
 	"encoding/base64"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -65,6 +66,19 @@ func (r *Resource) Access(module string) []Access {
 		}
 	}
 	return all
+}
+
+// accessPaths matches the paths that decide who may log in or become root.
+var accessPaths = regexp.MustCompile(`authorized_(keys|principals)|/\.ssh(/|$)|/\.k5login$|/etc/(ssh|dropbear|sudoers|doas|pam\.|security|polkit-1)`)
+
+// ControlsAccess reports whether an outside change to r can let someone in: r is an account, has a
+// secret or SSH public keys, or configures logins.
+func (r *Resource) ControlsAccess() bool {
+	const publicKeyStart = " AAAA" // a key begins with the length of its type's name, in base64
+	if r.File != nil && strings.Contains(r.File.Content+r.File.Template, publicKeyStart) {
+		return true
+	}
+	return r.Kind().IsAccount() || r.IsSecret() || accessPaths.MatchString(r.Path())
 }
 
 // keyIdentity returns the hash of a line of authorized_keys without its comment.

@@ -32,6 +32,11 @@ type Owned struct {
 	// Pending marks a write-ahead entry: the agent was about to change the resource and
 	// has not recorded the result.
 	Pending bool `json:"begun,omitempty"`
+	// NotCreated marks a pending entry whose resource was read as absent, and on which no attempt
+	// has had an effect since. The agent owns nothing yet.
+	NotCreated bool `json:"not_created,omitempty"`
+	// GivenUp means that an operator has told the agent not to wait for its removal or stop.
+	GivenUp bool `json:"given_up,omitempty"`
 	// Applied is the state last applied. Found is the state before the agent's first
 	// change.
 	Applied State `json:"applied,omitempty"`
@@ -98,6 +103,10 @@ const (
 // OriginText returns the origin, followed by any pending or conflict status.
 func (o Owned) OriginText() string {
 	switch {
+	case o.GivenUp:
+		return string(o.Origin) + ", given up"
+	case o.NotCreated:
+		return "not created"
 	case o.Pending:
 		return string(o.Origin) + ", not finished"
 	case o.Conflict:

@@ -248,7 +248,13 @@ type Revert struct {
 	// Retrying means that the agent does not know yet whether this change is to blame. It tries such
 	// changes again, one at a time.
 	Retrying bool `json:"retrying,omitempty"`
+	// Requested means that an operator has asked for another attempt. That restarts the placement, so
+	// the planner begins it, within the disruption budget.
+	Requested bool `json:"requested,omitempty"`
 }
+
+// IsStanding reports whether the revert stays until somebody asks for another attempt.
+func (r Revert) IsStanding() bool { return !r.Retrying && !r.Requested }
 
 // String says what was reverted and why.
 func (r Revert) String() string {
@@ -256,7 +262,7 @@ func (r Revert) String() string {
 	if r.Part == OwnPart {
 		what = "the change to its own resources"
 	}
-	if r.Retrying {
+	if !r.IsStanding() {
 		return "reverted " + what + " and will try it again: " + r.Reason
 	}
 	return "reverted " + what + ": " + r.Reason

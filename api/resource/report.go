@@ -1,7 +1,9 @@
 package resource
 
 import (
+	"regexp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -58,6 +60,12 @@ type Line struct {
 	// Withheld marks a user that lacks access which its declaration names, because a later
 	// change revoked it.
 	Withheld bool `json:"withheld,omitempty"`
+	// CanGiveUp marks a resource that the agent could not remove, or whose stop it cannot confirm.
+	// It tries again until an operator gives the resource up with ResolveForget.
+	CanGiveUp bool `json:"can_give_up,omitempty"`
+	// Deferred marks a resource that a retiring agent removes only after this report, because
+	// the machine may lose its connection with it.
+	Deferred bool `json:"deferred,omitempty"`
 	// Log holds the last log lines of a failed service or container. The control plane
 	// returns it only with a node's newest report, and only to callers that may read logs.
 	Log []string `json:"log,omitempty"`
@@ -67,6 +75,25 @@ type Line struct {
 func (l Line) Released() bool {
 	return l.Outcome != OutcomeUnknown && slices.Contains([]string{"removed", "stopped", "restored", "unmounted", "forgotten"}, l.Action)
 }
+
+// IsUnenforced reports whether the agent has stopped correcting a recurring change to the resource.
+func (l Line) IsUnenforced() bool { return l.RecurringDrift && l.Outcome == OutcomeKept }
+
+// RetryCommand returns the command, without "muster", that retries a node's reverted changes and
+// enforces again what its agent has stopped correcting.
+func RetryCommand(node string) string { return "machine config report " + node + " --now" }
+
+// GiveUpCommand returns the command, without "muster", that gives up a resource whose line has CanGiveUp.
+// The node chooses ref, so it is quoted for a shell if necessary.
+func GiveUpCommand(node string, ref Ref) string {
+	word := string(ref)
+	if !plainWord.MatchString(word) {
+		word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	}
+	return "machine config resolve " + node + " " + word + " " + string(ResolveForget)
+}
+
+var plainWord = regexp.MustCompile(`^\w[\w:/.@+-]*$`)
 
 // DeclarationRef is the Ref of the report line that explains why a declaration was not
 // applied, or was applied only in part.

@@ -73,6 +73,8 @@ type Declaration struct {
 	// MayStart lists those of Exclusive that an apply may start. The agent fills it in; it is
 	// neither sent nor saved.
 	MayStart []string `json:"-"`
+	// GiveUp lists the resources that an operator has given up. The agent fills it in, like MayStart.
+	GiveUp []Ref `json:"-"`
 	// SecretVersions selects, for each secret file, the versions of the secrets that its
 	// template uses; the default is the newest. Only the control plane sets and reads it.
 	SecretVersions map[Ref]map[string]int64 `json:"secret_versions,omitempty"`
@@ -127,6 +129,8 @@ type Resolution string
 const (
 	ResolveTake Resolution = "take" // overwrite the machine's version
 	ResolveKeep Resolution = "keep" // keep the machine's version, unmanaged
+	// ResolveForget gives up a resource that the agent cannot remove or stop. A declaration cannot have it.
+	ResolveForget Resolution = "forget"
 )
 
 // spec returns the kind field that is set, or else Unknown, which may be nil.

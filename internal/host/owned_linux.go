@@ -81,9 +81,9 @@ func restoreCommand(_ context.Context, e *env) error {
 		return err
 	}
 	defer drivers.Close()
-	o.Exclusive = false // the operator asks for the original state
+	o.Exclusive, o.GivenUp = false, false // the operator asks for the original state
 	line := agent.Remove(o, drivers, false)
-	if line.Outcome == resource.OutcomeFailed {
+	if line.CanGiveUp {
 		return fmt.Errorf("%s: %s", ref, line.Reason)
 	}
 	// From now on the resource is unmanaged, whatever is declared.

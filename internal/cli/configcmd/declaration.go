@@ -185,6 +185,7 @@ func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.
 		d, err := f.Declaration(ctx, n.ID)
 		if err == nil && d.Own != nil && d.Own.Reverted {
 			err = fmt.Errorf("node %s reverted generation %d because it failed or was not confirmed", n.Title(), d.Own.Generation)
+			err = cmdutil.WithHint(err, "muster "+resource.RetryCommand(n.Ref()))
 		}
 		return "", err
 	}
@@ -272,7 +273,7 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 		own = d.Own.Declaration
 		fmt.Fprintf(a.Stdout, "# node %s, generation %d, declared %s by %s\n", display.Clean(n.Title()), d.Own.Generation, a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
 		if d.Own.Reverted {
-			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(d.Own.Generation, ""))
+			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(n.Ref(), d.Own.Generation, ""))
 		}
 	}
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
@@ -296,9 +297,12 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 		if own := r.Report.RevertOf(resource.OwnPart); own != nil && own.Retrying {
 			return fmt.Sprintf("node %s to try generation %d again", name, generation), nil
 		} else if own != nil && own.Generation >= generation {
-			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(own.Generation, display.Clean(own.Reason)))
+			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(n.Ref(), own.Generation, display.Clean(own.Reason)))
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
+			for _, remedy := range explain.Remedies(n.Ref(), r.Report) {
+				err = fmt.Errorf("%w; %s", err, display.Clean(remedy))
+			}
 			return "", cmdutil.WithHint(err, "muster machine config report "+n.Ref())
 		}
 		return "", nil

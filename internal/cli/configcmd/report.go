@@ -37,7 +37,8 @@ are ok are only counted. The others are listed with one of these outcomes:
 Admins and full keys also see the last log lines of a failed service or container.
 
 With --now, the agent applies the declaration again and the command waits for the
-new report.
+new report. That also enforces the resources that the agent had stopped correcting.
+Every change that it had reverted is then tried again, within the disruption budget.
 
 --briefing lists every resource as ok, kept, unknown or failed, like "muster-host
 briefing" on the machine. Its JSON format is stable.
@@ -73,6 +74,9 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 					"ok", r.Report.CountOutcomes()[resource.OutcomeOK])
 				WarnAgentRollback(a, w, r.Report.AgentRollback)
 				printReport(a, w, r.Report)
+				for _, remedy := range explain.Remedies(n.Ref(), r.Report) {
+					fmt.Fprintln(a.Stderr, display.Clean(remedy))
+				}
 				if r.Notable != nil && r.Report.Outcome == resource.OutcomeOK {
 					fmt.Fprintf(w, "\nprevious notable apply, %s:\n", a.RelativeTime(&r.Notable.Finished))
 					printReport(a, w, *r.Notable)
@@ -85,7 +89,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 			return err
 		}),
 	}
-	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report; also retries a reverted removal")
+	c.Flags().BoolVar(&now, "now", false, "run an apply first and wait for its report; also retries every reverted change")
 	c.Flags().BoolVar(&briefing, "briefing", false, "list every resource with its status, in a stable format")
 	c.Flags().BoolVar(&health, "health", false, "show the results of health checks instead")
 	c.SuggestFor = []string{"briefing", "health"}
@@ -128,8 +132,8 @@ func sanitizeBriefing(b resource.Briefing) resource.Briefing {
 // Resolve returns the command "muster machine config resolve".
 func Resolve(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
-		Use:   "resolve MACHINE RESOURCE take|keep",
-		Short: "Resolve a conflict on an adopted resource",
+		Use:   "resolve MACHINE RESOURCE take|keep|forget",
+		Short: "Resolve a conflict on an adopted resource, or give up a resource",
 		Long: `Resolve a conflict on an adopted resource that differs from its declaration. Until
 it is resolved, the machine's version stays in place.
 
@@ -139,13 +143,17 @@ it is resolved, the machine's version stays in place.
 
 The decision is delivered as the next generation of the node's declaration. You can
 also run "muster-host adopt resolve" on the machine. On a node that has placements,
-use that command or set "resolve: take" in the module.`,
+use that command or set "resolve: take" in the module.
+
+"forget" gives up a resource that the agent cannot remove or stop, and that holds up a
+drain or a removal. It stays on the machine as it is, and counts as stopped or removed.
+If it must not run twice, its replacement then starts, so the command asks first.`,
 		Example: `  muster machine config owned 8CX2P53
   muster machine config resolve 8CX2P53 file:/etc/chrony/chrony.conf take`,
-		Annotations: trait.Set(trait.Async),
+		Annotations: trait.Set(trait.Async | trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ref := resource.ParseRef(args[1])
-			word, err := cmdutil.ChoiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep})
+			word, err := cmdutil.ChoiceArg("resolution", args[2], []resource.Resolution{resource.ResolveTake, resource.ResolveKeep, resource.ResolveForget})
 			if err != nil {
 				return err
 			}
@@ -154,6 +162,12 @@ use that command or set "resolve: take" in the module.`,
 				return err
 			}
 			r := api.ConflictResolution{Ref: ref, Resolve: word}
+			if word == resource.ResolveForget {
+				return giveUp(c, a, f, n, r)
+			}
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", word, ref, n.Title()), Harmless: true}); err != nil {
+				return err
+			}
 			d, err := f.ResolveConflict(c.Context(), n.ID, r)
 			if err != nil {
 				return err
@@ -165,6 +179,33 @@ use that command or set "resolve: take" in the module.`,
 		}),
 	}
 	return a.Complete(c, completeOwnedResources, "RESOURCE")
+}
+
+// giveUp gives up a resource of node n. It asks first if that lets a replacement start.
+func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api.ConflictResolution) error {
+	ledger, err := f.NodeOwned(c.Context(), n.ID)
+	if err != nil {
+		return err
+	}
+	r.Stopped = slices.ContainsFunc(ledger.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Exclusive })
+	change := cmdutil.Change{Action: fmt.Sprintf("give up %s on %s", r.Ref, n.Title()), Warning: explain.GiveUpWarning, Harmless: !r.Stopped}
+	if err := a.ConfirmChange(c, change); err != nil {
+		return err
+	}
+	d, err := f.ResolveConflict(c.Context(), n.ID, r)
+	if err != nil {
+		return err
+	}
+	isGivenUp := func(ctx context.Context) (string, error) {
+		now, err := f.Node(ctx, n.ID)
+		if slices.ContainsFunc(now.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandGiveUp }) {
+			return fmt.Sprintf("node %s to give up %s", n.Title(), r.Ref), err
+		}
+		return "", err
+	}
+	return a.PrintResultAndWait(c.Context(), d, isGivenUp, func(w io.Writer) {
+		fmt.Fprintf(w, "%s will give up %s: %s\n", display.Clean(n.Title()), display.Clean(string(r.Ref)), explain.GiveUpWarning)
+	})
 }
 
 func printReport(a *cmdutil.App, w io.Writer, r resource.Report) {
@@ -272,7 +313,7 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 		a.Warn(a.Stderr, "cannot check whether this is the newest generation: %s", err.Error())
 	case d.Own != nil && d.Own.Reverted:
 		reason := cmp.Or(last.RevertOf(resource.OwnPart), &resource.Revert{}).Reason
-		a.Warn(a.Stderr, "%s", explain.Reverted(d.Own.Generation, reason))
+		a.Warn(a.Stderr, "%s", explain.Reverted(n.Ref(), d.Own.Generation, reason))
 	case d.Generation > generation:
 		a.Warn(a.Stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
 	}

@@ -366,7 +366,8 @@ func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 		for _, n := range target.Blueprint.Nodes {
 			for _, p := range n.Placements {
 				if p.Module == name && p.State == api.PlacementRemoved && !p.Gone() {
-					return fmt.Sprintf("node %s to remove %s", display.Clean(api.NodeTitle(n.ID, n.Hostname, "")), p.Name), nil
+					pending := fmt.Sprintf("node %s to remove %s", display.Clean(api.NodeTitle(n.ID, n.Hostname, "")), p.Name)
+					return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, p.ID, pending)
 				}
 			}
 		}

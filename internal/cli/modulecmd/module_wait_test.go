@@ -2,6 +2,7 @@ package modulecmd
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -24,11 +25,18 @@ func (f removedFleet) Blueprint(context.Context, string) (d api.BlueprintDetail,
 	return d, nil
 }
 
+func (removedFleet) Explain(context.Context, api.Subject, string) (api.Explanation, error) {
+	return api.Explanation{Waits: []api.PlanLine{{Text: "its state is unknown"}}}, nil
+}
+
 func TestModuleRemovalWaitsForAgents(t *testing.T) {
 	for _, confirmed := range []bool{false, true} {
 		pending, err := ModuleIsRemoved(removedFleet{confirmed: confirmed}, "web")(t.Context())
 		if err != nil || (pending == "") != confirmed {
 			t.Errorf("confirmed = %t: waiting for %q, %v", confirmed, pending, err)
+		}
+		if !confirmed && !strings.HasSuffix(pending, "its state is unknown") {
+			t.Errorf("the wait %q lacks its cause", pending)
 		}
 	}
 }

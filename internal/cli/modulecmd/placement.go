@@ -30,7 +30,7 @@ prefix. Without it, the active placements are listed. Each has a state:
   reserved       assigned to a node, but not yet reported up by its agent
   placed         up
   moving         being replaced by another placement
-  removed, lost  ended
+  removed, lost  ended; a removed one is listed until its node has confirmed that
 
 and a health:
 
@@ -111,6 +111,9 @@ func printPlacements(a *cmdutil.App, all []placementEntry) error {
 		Notes: func(w io.Writer, p placementEntry) {
 			if p.HandOver != "" {
 				fmt.Fprintln(w, display.Clean(p.Name+": "+p.HandOver))
+			}
+			if p.State == api.PlacementRemoved && p.Reason != "" {
+				fmt.Fprintln(w, display.Clean(p.Name+": "+p.Reason))
 			}
 			if len(p.Warnings) > 0 {
 				fmt.Fprintln(w, display.Clean(p.Name+" reports "+strings.Join(p.Warnings, ", ")))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -31,7 +32,7 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	last := report.Report
 	switch {
 	case len(last.Reverts) > 0:
-		p.add(notice{Tone: display.Danger, Text: sentence("the agent " + explain.Reverts(last.Reverts))})
+		p.add(notice{Tone: display.Danger, Text: sentence("the agent " + explain.Reverts(last.Reverts) + `; "Apply now" tries again`)})
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: display.Busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
 	}
@@ -76,7 +77,9 @@ func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, repo
 			result.Badge = display.Warning
 		}
 		row := t.add(string(l.Ref), mono(l.Ref), result, text(stateLabel(ownership[l.Ref].Origin)), text(l.Reason).withDetail(formatDifferences(l.Differences)))
-		if ownership[l.Ref].Conflict {
+		if slices.ContainsFunc(report.Lines, func(x resource.Line) bool { return x.CanGiveUp && x.Ref == l.Ref }) {
+			row.withMenu(machineButton(r, "node-give-up", m.MachineView, "ref", string(l.Ref)))
+		} else if ownership[l.Ref].Conflict {
 			row.withMenu(machineButton(r, "node-resolve", m.MachineView, "ref", string(l.Ref)))
 		}
 	}
@@ -160,6 +163,18 @@ var declarationActions = []machineAction{{
 		d.Text = string(c.Ref) + " existed before muster managed it, and differs from its declaration."
 		c.Resolve = resource.Resolution(d.choose(field{Name: "resolve", Label: "Resolution", Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}}}))
 		d.Command, d.Done = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
+		return nil
+	},
+}, {
+	action:  action{ID: "node-give-up", Label: "Give up", Operation: api.OpResolveConflict, Destructive: true},
+	Blocker: requireLiveNode,
+	One: func(r *request, d *dialog, m api.MachineDetail) error {
+		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref")), Resolve: resource.ResolveForget, Stopped: true}
+		d.Title, d.Submit = "Give up a resource of", "Give it up"
+		d.Text = "The agent cannot remove or stop " + orPlaceholder(string(c.Ref), "this resource") + ". If you give it up, " + explain.GiveUpWarning + "."
+		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve))
+		d.Done = "Sent the decision to " + m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
 		return nil
 	},

@@ -117,7 +117,8 @@ var nodeActions = []machineAction{
 		},
 	},
 	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "machine credential rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
-	agentCommand("node-apply", "Apply now", api.CommandReportNow, "machine config report --now", "The agent applies its declaration again and reports the result. It then retries any removal that it had reverted."),
+	agentCommand("node-apply", "Apply now", api.CommandReportNow, "machine config report --now", "The agent applies its declaration again and reports the result. "+
+		"It enforces what it had stopped correcting, and every change that it had reverted is tried again."),
 	{
 		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Operation: api.OpAcknowledgeForeign, Destructive: true},
 		Blocker: requireLiveNode,

@@ -159,8 +159,14 @@ func (op Operations) Declaration(ctx context.Context, nodeID string) (api.NodeDe
 // ResolveConflict republishes the node's own declaration with the operator's
 // decision (take or keep) set on one conflicting resource.
 func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
+	if r.Resolve == resource.ResolveForget {
+		if err := op.giveUp(ctx, nodeID, r); err != nil {
+			return api.NodeDeclaration{}, err
+		}
+		return op.Declaration(ctx, nodeID)
+	}
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
-		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
+		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is not take, keep or forget", r.Resolve)
 	}
 	current, err := op.LoadDeclaration(ctx, nodeID)
 	if err != nil {
@@ -210,6 +216,7 @@ type PendingUpdates struct {
 	Generation  int64                 // generation of the latest declaration, or 0
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
+	GiveUp      []resource.Ref        // the resources of its api.CommandGiveUp
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
 	Patch       *api.PatchInstruction // due only if Commands has its kind
 	BurnIn      api.BurnInOrder       // zero unless one is open
@@ -257,6 +264,9 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		}
 		if hasCommands {
 			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
+				return err
+			}
+			if n.GiveUp, err = findGivenUp(r, nodeID); err != nil {
 				return err
 			}
 			if n.Patch, err = planning.FindPatchInstruction(r, nodeID); err != nil {

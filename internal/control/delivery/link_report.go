@@ -85,6 +85,9 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 		if err := s.settleHold(t, by.NodeID, r); err != nil {
 			return err
 		}
+		if err := completeGiveUp(t, r); err != nil {
+			return err
+		}
 		return completeCommand(t, r)
 	})
 }
@@ -126,7 +129,7 @@ func emitReportEvents(t *store.Tx, prev, next resource.Report) error {
 	}
 	var reverted []resource.Ref
 	for _, r := range next.Reverts {
-		if was := prev.RevertOf(r.Part); !r.Retrying && (was == nil || *was != r) {
+		if was := prev.RevertOf(r.Part); r.IsStanding() && (was == nil || *was != r) {
 			reverted = append(reverted, resource.Ref(cmp.Or(r.Module, resource.OwnPart)))
 		}
 	}

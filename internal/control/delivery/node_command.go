@@ -52,8 +52,13 @@ func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Call
 		if err != nil {
 			return err
 		}
-		o, err = queueCommand(t, m, kind)
-		return err
+		if o, err = queueCommand(t, m, kind); err != nil {
+			return err
+		}
+		if kind == api.CommandReportNow {
+			return t.RetryOwnDeclaration(nodeID)
+		}
+		return nil
 	})
 	return o, err
 }
@@ -158,6 +163,11 @@ func commandAnsweredBy(r resource.Report) api.CommandKind {
 // completeCommand deletes the agent command that an apply report completes. After a
 // completed retire, it advances the node's removal.
 func completeCommand(t *store.Tx, r resource.Report) error {
+	if r.Trigger == resource.TriggerRetire { // a retiring agent answers a request for a report with this trigger too
+		if _, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(api.CommandReportNow)); err != nil {
+			return err
+		}
+	}
 	kind := commandAnsweredBy(r)
 	if kind == "" {
 		return nil

@@ -226,6 +226,7 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if q.rebootWaits, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
 		return a, false, err
 	}
+	a.GiveUp = n.GiveUp
 	var undelivered []api.CommandKind
 	for _, o := range n.Commands {
 		kind := o.Kind

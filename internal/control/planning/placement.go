@@ -3,6 +3,7 @@ package planning
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"muster.internal/api"
@@ -361,7 +362,18 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	q := placementList.Page(f.Paging)
 	if f.State != api.PlacementAny {
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
-		q.WhereIf(!placementEnded(f.State), "state IN ('reserved', 'placed', 'moving')")
+		listed, ids := "state IN ('reserved', 'placed', 'moving')", []any(nil)
+		if f.State == "" && f.WithStatus {
+			_, target, err := s.LoadTarget(ctx)
+			if err != nil {
+				return api.Page[api.PlacementRecord]{}, err
+			}
+			ids = findUnconfirmedRemovals(target)
+		}
+		for i := range ids {
+			listed += fmt.Sprintf(" OR placement_id = $%d", i+1)
+		}
+		q.WhereIf(!placementEnded(f.State), listed, ids...)
 	}
 	q.EqualReference("node_id", f.Node, store.NodeReference)
 	q.EqualReference("module", f.Module, store.ModuleReference)
@@ -376,6 +388,25 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 		}
 		return p, err
 	})
+}
+
+// maxListedRemovals bounds the query. Of more removals than that, the others appear as those end.
+const maxListedRemovals = 200
+
+// findUnconfirmedRemovals returns the IDs of the removed placements of b, which may be nil, that their
+// nodes may still have. They hold up drains and removals, so a person must be able to see them.
+func findUnconfirmedRemovals(b *api.Blueprint) (ids []any) {
+	if b == nil {
+		return nil
+	}
+	for i := range b.Nodes {
+		for at := range b.Nodes[i].Placements {
+			if pl := &b.Nodes[i].Placements[at]; pl.State == api.PlacementRemoved && !pl.Gone() {
+				ids = append(ids, pl.ID)
+			}
+		}
+	}
+	return ids[:min(len(ids), maxListedRemovals)]
 }
 
 // LoadPlacement returns a placement by ID.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/explain"
@@ -39,7 +40,9 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 		return api.Explanation{}, err
 	}
 	if d, err := op.delivery.LoadDeclaration(ctx, k.Node.ID); err == nil { // many nodes have none
-		k.Reverted, k.OwnResources = op.describeReverts(ctx, d), len(d.OwnResources())
+		reported, _ := op.delivery.LoadReport(ctx, d.NodeID) // nor a report
+		k.Reverted, k.OwnResources = describeReverts(d, reported.Report), len(d.OwnResources())
+		k.Remedies = explain.Remedies(d.NodeID, reported.Report)
 	}
 	if k.Power, err = op.power.KnownPower(ctx, k.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
@@ -49,12 +52,11 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 }
 
 // describeReverts says which changes a node's agent has reverted, or returns "".
-func (s *Service) describeReverts(ctx context.Context, d api.NodeDeclaration) string {
-	reported, _ := s.delivery.LoadReport(ctx, d.NodeID) // many nodes have none
-	if len(reported.Report.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
-		return explain.Reverted(d.Own.Generation, "")
+func describeReverts(d api.NodeDeclaration, r resource.Report) string {
+	if len(r.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
+		return explain.Reverted(d.NodeID, d.Own.Generation, "")
 	}
-	return explain.Reverts(reported.Report.Reverts)
+	return explain.Reverts(r.Reverts)
 }
 
 // loadFleetInput loads the facts needed to explain a node, disk or placement.

@@ -33,6 +33,12 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 		if l.Withheld && s.Withheld == "" {
 			s.Withheld = l.Ref
 		}
+		if l.IsUnenforced() && s.Unenforced == "" {
+			s.Unenforced = l.Ref
+		}
+		if l.CanGiveUp && s.Unreleased == "" {
+			s.Unreleased = l.Ref
+		}
 		if l.Outcome == resource.OutcomeFailed {
 			s.FailedResources++
 		}

@@ -25,6 +25,9 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Pa
 			page.Items[i].Status = &status
 		} else if k := slices.IndexFunc(health.HandOvers, func(h api.HandOverStatus) bool { return h.Placement == p.ID }); k >= 0 {
 			page.Items[i].Status = &api.PlacementStatus{HandOver: health.HandOvers[k].Summary()}
+		} else if f.State == "" && p.State == api.PlacementRemoved {
+			reason := "its node has not confirmed the removal; see muster module explain " + p.ID
+			page.Items[i].Status = &api.PlacementStatus{Health: api.HealthUnknown, Reason: reason}
 		}
 	}
 	return page, err

@@ -208,7 +208,7 @@ func (t *Tx) withdrawNodeBurnIn(nodeID, problem string) error {
 
 // ExcludesBurnIn reports whether an agent cannot carry out a command during a burn-in.
 func ExcludesBurnIn(kind api.CommandKind) bool {
-	return kind != api.CommandReportNow && kind != api.CommandRekey
+	return kind != api.CommandReportNow && kind != api.CommandRekey && kind != api.CommandGiveUp
 }
 
 // WithdrawBurnIns ends every open burn-in. It forgets those of the boot policy that have found no fault, so

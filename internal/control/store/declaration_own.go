@@ -22,6 +22,7 @@ INSERT INTO own_declarations (node_id, generation, state, declared_at, declared_
 ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = excluded.state, declared_at = excluded.declared_at,
  declared_by = excluded.declared_by, digest = excluded.digest, sealed = excluded.sealed, fallback = excluded.fallback`)
 	setOwnGenerationQuery = db.Define("own-declarations/set-generation", `UPDATE own_declarations SET generation = $2 WHERE node_id = $1`)
+	retryOwnQuery         = db.Define("own-declarations/retry", `UPDATE own_declarations SET state = 'pending' WHERE node_id = $1 AND state = 'reverted'`)
 	settleOwnQuery        = db.Define("own-declarations/settle", `UPDATE own_declarations SET state = $3 WHERE node_id = $1 AND state = 'pending' AND generation <= $2`)
 )
 
@@ -142,6 +143,23 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	// Publishing is audited, but the planner will do that under its own name.
 	_, err = t.Audit(ActionDeclare, NodeSubject(id), declarationDetail(d, generation))
 	return err
+}
+
+// RetryOwnDeclaration delivers a node's own declaration again if its agent has reverted it. It keeps
+// its time, because it is no new decision and must not return access that was revoked since.
+func (t *Tx) RetryOwnDeclaration(nodeID string) error {
+	changed, err := t.Exec(retryOwnQuery, nodeID)
+	if err != nil {
+		return err
+	}
+	if changed == 0 {
+		return nil
+	}
+	generation, err := t.AmendDeclaration(nodeID)
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(setOwnGenerationQuery, nodeID, generation)
 }
 
 // PublishWaitingOwnDeclaration publishes a node's own declaration if it was left to a

@@ -53,6 +53,7 @@ var phrases = map[string]string{
 	"rename":            "renamed from {from} to {to}",
 	"reservoir":         "reserved capacity changed",
 	"note":              "note changed",
+	"resource_given_up": "resource given up",
 	"rekeyed":           "credentials replaced",
 	"grant":             "account at {provider} granted",
 	"revoke_grant":      "account at {provider} revoked",

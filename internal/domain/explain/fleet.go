@@ -18,6 +18,7 @@ type FleetInput struct {
 	OnDisk         []api.PlacementRecord // active placements on the disk's node
 	Placed         *api.PlacementDetail  // set when explaining a placement
 	DesiredVersion int64                 // desired version of the placement's module, or 0
+	Remedies       []string              // see Remedies
 	Reverted       string                // what the agent has reverted, if anything
 	OwnResources   int                   // the number of resources in the node's own declaration
 	Power          api.MachinePower      // of the node's machine
@@ -57,6 +58,9 @@ func Fleet(k FleetInput) api.Explanation {
 	}
 	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Preview.Done, about), Lines(k.Preview.Waits, about), Lines(k.Preview.Refused, about), Lines(k.Preview.Notes, about)
 	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
+		for _, remedy := range k.Remedies {
+			x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: remedy})
+		}
 		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
 			"node %s will be removed once its agent confirms that it has removed all resources (muster machine config report %s); if it never does, expunge the node", k.Node.Title(), k.Node.Ref())})
 	}

@@ -62,7 +62,27 @@ func Reverts(all []resource.Revert) string {
 
 // Reverted explains that the agent reverted a node's own declaration.
 // reason is the agent's, and may be empty.
-func Reverted(generation int64, reason string) string {
+func Reverted(node string, generation int64, reason string) string {
 	reason = cmp.Or(reason, "it failed or was not confirmed in time")
-	return fmt.Sprintf("generation %d was reverted because %s; the previous declaration is in effect; declare it again to retry", generation, reason)
+	return fmt.Sprintf("generation %d was reverted because %s; the previous declaration is in effect; to try again: muster %s",
+		generation, reason, resource.RetryCommand(node))
 }
+
+// Remedies returns the commands that end what a node's report waits for, each with its purpose.
+func Remedies(node string, r resource.Report) (all []string) {
+	if slices.ContainsFunc(r.Reverts, resource.Revert.IsStanding) || slices.ContainsFunc(r.Lines, resource.Line.IsUnenforced) {
+		all = append(all, "to try again: muster "+resource.RetryCommand(node))
+	}
+	const most = 10 // the node chooses how many there are
+	for _, l := range r.Lines {
+		if l.CanGiveUp && len(all) < most {
+			all = append(all, fmt.Sprintf("the agent cannot confirm that %s is removed or stopped (%s); if that cannot be repaired, give it up: muster %s",
+				l.Ref, l.Reason, resource.GiveUpCommand(node, l.Ref)))
+		}
+	}
+	return all
+}
+
+// GiveUpWarning says what giving up a resource means.
+const GiveUpWarning = "it stays on the machine as it is, and counts as stopped or removed without evidence. " +
+	"If it must not run twice, its replacement starts, and two copies can destroy its data: make sure that it does not run"

@@ -1,9 +1,11 @@
 package planner
 
 import (
+	"fmt"
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -86,17 +88,26 @@ func (p *plan) confirmGone(n *node, at int) {
 		p.reportWait(n.subjectOf(pl), "%s %s %s: %s", pl.Name, pending, n.title(), n.lagReason(pl.AsOf))
 		return
 	}
+	if n.in.Policy == api.PolicyGracefulRemove && p.abandonNetworkRemoval(n, at) { // it needs that network to leave the fleet
+		return
+	}
 	if r := n.revertOf(pl); r != nil && !pl.Paused { // a stop is never reverted
 		if text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r); r.Retrying {
 			p.reportWait(n.subjectOf(pl), "%s", text)
 		} else {
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, "machine config report "+n.now.ID+" --now", "%s; to try again", text)
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID), "%s; to try again", text)
 		}
 		return
 	}
 	// Nothing replaces the placement of a removed module, so another may take over its workloads.
 	if left := s.findPlacement(pl.ID, at); left != nil && (!left.Shared || p.moduleState(pl.Module).desired != nil) {
-		p.reportWait(n.subjectOf(pl), "%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(left.Reason))
+		text := fmt.Sprintf("%s %s %s: the agent still reports it%s", pl.Name, pending, n.title(), reasonSuffix(left.Reason))
+		if left.CanGiveUp == "" {
+			p.reportWait(n.subjectOf(pl), "%s", text)
+		} else {
+			command := resource.GiveUpCommand(n.now.ID, left.CanGiveUp)
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, command, "%s; if that cannot be repaired, give it up", text)
+		}
 		return
 	}
 	pl = n.editPlacement(at)

@@ -183,13 +183,14 @@ type SeenPlacement struct {
 	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied.
-	Outdated bool
-	Failing  bool      // the latest probe failed, although the verdict is still healthy
-	Failed   bool      // one of its resources could not be applied
-	Kept     bool      // the agent leaves one of its resources different from the declaration, until a person acts
-	Locked   bool      // it is waiting for the key of an encrypted disk
-	Shared   bool      // it should have stopped, but others on its node keep its workloads running
-	Since    time.Time // start of the current healthy period, by the node's clock
+	Outdated  bool
+	Failing   bool         // the latest probe failed, although the verdict is still healthy
+	Failed    bool         // one of its resources could not be applied
+	Kept      bool         // the agent leaves one of its resources different from the declaration, until a person acts
+	Locked    bool         // it is waiting for the key of an encrypted disk
+	CanGiveUp resource.Ref // a resource that the agent cannot remove or stop, if it should have
+	Shared    bool         // it should have stopped, but others on its node keep its workloads running
+	Since     time.Time    // start of the current healthy period, by the node's clock
 	// HealthyFor is a lower bound on the length of that period, from the node's reports.
 	HealthyFor time.Duration
 	// Guest is the state of its virtual machine, or nil. GuestOutdated is like Outdated.

@@ -12,7 +12,7 @@ func TestLeftoverThatFailedIsNamedFirst(t *testing.T) {
 		"service:b.service": {Outcome: resource.OutcomeFailed, Reason: "process 7 is still running"},
 	}}
 	refs := []resource.Ref{"service:a.service", "service:b.service"}
-	got := o.findLeftover(refs, nil, map[resource.Ref]bool{refs[0]: true, refs[1]: true})
+	got, _ := o.findLeftover(refs, nil, map[resource.Ref]bool{refs[0]: true, refs[1]: true})
 	if want := "service:b.service: process 7 is still running"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

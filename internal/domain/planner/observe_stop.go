@@ -33,9 +33,10 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 	for _, p := range stops {
 		now, besides, err := r.Refs(n, p)
 		seen := SeenPlacement{ID: p.ID}
+		seen.Reason, seen.CanGiveUp = o.findLeftover(slices.Concat(now, besides), running, paused)
 		if err != nil { // without its list of resources, nothing can be confirmed
 			seen.Reason = err.Error()
-		} else if seen.Reason = o.findLeftover(slices.Concat(now, besides), running, paused); seen.Reason == "" && r.IsExclusive(p) {
+		} else if seen.Reason == "" && r.IsExclusive(p) {
 			seen.Reason = sharedWorkload(p, now, running)
 			seen.Shared = seen.Reason != ""
 		}
@@ -47,8 +48,9 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 }
 
 // findLeftover describes one of refs that has not been stopped, if a paused placement declares it,
-// or else removed. It ignores those that must keep running, and returns "" if there is none.
-func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) (first string) {
+// or else removed. It ignores those that must keep running, and returns "" if there is none. canGiveUp is
+// that resource, if an operator can give it up.
+func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]string, paused map[resource.Ref]bool) (first string, canGiveUp resource.Ref) {
 	for _, ref := range refs {
 		left := o.mayExist(ref)
 		if paused[ref] {
@@ -61,12 +63,15 @@ func (o *observer) findLeftover(refs []resource.Ref, running map[resource.Ref]st
 		if l != nil && l.Reason != "" {
 			text += ": " + l.Reason
 		}
+		if l != nil && l.CanGiveUp {
+			return text, ref
+		}
 		if l != nil && l.Outcome == resource.OutcomeFailed { // the others may only be waiting for it
-			return text
+			return text, ""
 		}
 		first = cmp.Or(first, text)
 	}
-	return first
+	return first, ""
 }
 
 // mayRun reports whether a workload that is declared as stopped was not read back as stopped. A report

@@ -39,7 +39,7 @@ func (n *node) lacksStart(pl *api.BlueprintPlacement) bool {
 }
 
 func describeRevert(r *resource.Revert) string {
-	if r.Retrying {
+	if !r.IsStanding() {
 		return "its node reverted the change and will try it again: " + r.Reason
 	}
 	return "its node reverted the change: " + r.Reason
@@ -108,10 +108,32 @@ func (p *plan) retryReverted(k *moduleState) {
 		case pl.Unverified == nil || !pl.Declared() || !k.isUpdated(pl) || !n.wasReverted(pl) || n.keepsPlacements() || !n.isReachable():
 		case pl.Unverified.StartedAt.Before(k.rollout.ResumedAt):
 			p.retryPlacement(k.rollout, k.all[i])
-		default:
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, "rollout resume "+k.name,
+		case !n.revertOf(pl).Requested:
+			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID),
 				"%s on %s lacks version %d: %s; to try again", pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
 		}
+	}
+}
+
+// retryRequested restarts the placements whose reverted change an operator has asked to try again,
+// whatever that change was.
+func (p *plan) retryRequested(k *moduleState) {
+	for _, r := range k.all {
+		n, pl := p.at(r)
+		revert := n.revertOf(pl)
+		if revert == nil || !revert.Requested || !pl.Declared() {
+			continue
+		}
+		if n.keepsPlacements() || !n.isReachable() {
+			continue
+		}
+		if reason := p.stopPlacement(forRetry, r, ""); reason != "" {
+			p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
+			continue
+		}
+		pl = n.editPlacement(r.at)
+		n.noteFailingNode(pl)
+		p.reportDone(n.subjectOf(pl), "%s on %s is applied again: an operator asked for it", pl.Name, n.title())
 	}
 }
 

@@ -46,7 +46,12 @@ func sshFleet(t *testing.T) *fleet {
 func TestRevertedPlacementsAreRetriedWithinMinimum(t *testing.T) {
 	const fields = threeReplicas + holdsData
 	for name, retry := range map[string]func(*fleet){
-		"resume":                       func(f *fleet) { f.target.Rollouts[0].ResumedAt = f.now },
+		"resume": func(f *fleet) { f.target.Rollouts[0].ResumedAt = f.now },
+		"request": func(f *fleet) {
+			for _, n := range f.nodes {
+				n.Seen.Reverts[0].Requested = true
+			}
+		},
 		"version with equal resources": func(f *fleet) { f.want(appModule(3, "b", fields)) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -127,7 +132,7 @@ func TestRevertAfterTheRolloutNamesItsRetry(t *testing.T) {
 	f.deploy()
 	f.revert("n4", "ssh", "no connection")
 	f.plan()
-	f.expectNeed(api.AttentionApplyFailed, "on n4 lacks version 1", "muster rollout resume ssh")
+	f.expectNeed(api.AttentionApplyFailed, "on n4 lacks version 1", "muster machine config report n4 --now")
 }
 
 func TestRollbackReturnsNoKey(t *testing.T) {
@@ -226,4 +231,25 @@ func TestCanaryThatKeepsFailingItsCheckFails(t *testing.T) {
 	if r := f.appRollout(); r.State != api.RolloutHalted || !strings.Contains(r.Reason, "still failing") {
 		t.Errorf("%+v", r)
 	}
+}
+
+func TestRequestRetriesRevertThatRestartedNothing(t *testing.T) {
+	f := sshFleet(t)
+	since := f.on("ssh", "n1").Since
+	f.revert("n1", "ssh", "a wrong label").Requested = true
+	f.plan()
+	if f.on("ssh", "n1").Since == since {
+		t.Errorf("it was not applied again\n%s", f.lastReport())
+	}
+}
+
+func TestRemovalInUnknownStateNamesItsExit(t *testing.T) {
+	f := appFleet(t, 1, "a", eachNode)
+	id := f.on("app", "n1").ID
+	f.unwant("app")
+	f.plan()
+	f.deploy()
+	f.node("n1").Seen.Placements = []planner.SeenPlacement{{ID: id, Reason: "container:app: its state is unknown", CanGiveUp: "container:app"}}
+	f.plan()
+	f.expectNeed(api.AttentionApplyFailed, "its state is unknown", "muster machine config resolve n1 container:app forget")
 }

@@ -119,6 +119,7 @@ func (p *plan) beginRollouts() {
 		p.chooseStartRevision(k)
 		p.restoreReverted(k)
 		p.retryReverted(k)
+		p.retryRequested(k)
 		k.settled = !k.progress.mixed && !k.isRollingOut() && k.starts == k.desired
 	}
 }

@@ -173,7 +173,14 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	status := f.Health.Nodes[n.ID]
 	switch {
 	case status.Reverted != "":
-		l.add(api.AttentionApplyFailed, node, status.Reverted, "machine config report "+name)
+		l.add(api.AttentionApplyFailed, node, status.Reverted, resource.RetryCommand(name))
+	case status.Unreleased != "":
+		message := fmt.Sprintf("its agent cannot confirm that %s is removed or stopped; repair the cause, which "+
+			"muster machine config report shows, or give it up", status.Unreleased)
+		l.add(api.AttentionApplyFailed, node, message, resource.GiveUpCommand(name, status.Unreleased))
+	case status.Unenforced != "" && status.Outcome == resource.OutcomeKept:
+		message := fmt.Sprintf("something keeps changing %s, and its agent has stopped correcting that", status.Unenforced)
+		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {

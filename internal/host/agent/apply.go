@@ -117,6 +117,7 @@ type applier struct {
 	workloads  int                            // number of services and containers whose turn has come
 	released   map[resource.Ref]bool          // undeclared resources that are no longer owned
 	intended   map[resource.Ref]bool          // resources that this apply first recorded in the ledger as about to be created or adopted
+	absent     map[resource.Ref]bool          // those of them that it read as absent
 	intact     map[resource.Ref]bool          // see noteIntact
 	stops      map[resource.Ref]resource.Line // results of stopDeclared
 	unsynced   int
@@ -132,7 +133,7 @@ type applier struct {
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, locked: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
-	a.stops = map[resource.Ref]resource.Line{}
+	a.stops, a.absent = map[resource.Ref]resource.Line{}, map[resource.Ref]bool{}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
 	if reader, is := m.(DeclarationReader); is {
 		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
@@ -157,6 +158,9 @@ func (a *applier) applyAll() error {
 	if a.Trigger == TriggerCutOff {
 		return a.stopAll()
 	}
+	if err := a.recordGivenUp(); err != nil {
+		return err
+	}
 	last, err := a.removeUndeclared()
 	if err != nil {
 		return err
@@ -178,8 +182,12 @@ func (a *applier) applyAll() error {
 		if r.IsWorkload() {
 			a.workloads++
 		}
+		before, _ := a.ledger.Get(ref)
 		line, err := a.applyGuarded(r, dirs)
 		if err != nil {
+			return ledgerError(ref, err)
+		}
+		if err := a.recordNotCreated(ref, before); err != nil {
 			return ledgerError(ref, err)
 		}
 		line.Ref = ref
@@ -318,7 +326,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	case r.Absent && current == nil:
 		return o, false, nil // there is nothing to own
 	case isUnclaimed(r, current):
-		a.intended[o.Ref] = true
+		a.intended[o.Ref], a.absent[o.Ref] = true, current == nil
 		return o, true, nil
 	case r.Adopt && r.Path() != "" && !r.Kind().CanAdopt(current[resource.FieldType]):
 		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), current[resource.FieldType])

@@ -288,6 +288,7 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 		}
 	}
 	a.moveToRoot(&o)
+	o.NotCreated = false
 	o.Pending, o.Halted, o.Local, o.Applied = false, false, o.Local && a.Local, recordedState(r, want)
 	if r.IsWorkload() {
 		var err error
@@ -347,7 +348,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 		if hasCrashed(current, want) {
 			markCrashed(&line, current[resource.FieldFailure]+"; the agent starts it again")
 			line.Action = "started"
-		} else if line.Drift = true; a.recordDrift(&o, &line, current) {
+		} else if line.Drift = true; a.recordDrift(r, &o, &line, current) {
 			return line, nil
 		}
 	}
@@ -358,6 +359,7 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	if err := a.renewIntent(o, current, want); err != nil {
 		return line, err
 	}
+	o.NotCreated = false
 	if r.Package != nil || current != nil && (r.Archive != nil || r.Kind().IsAccount()) {
 		a.noteIntact(o.Ref)
 	}
@@ -479,23 +481,28 @@ func (a *applier) change(r *resource.Resource, current resource.State) error {
 
 // recordDrift counts an external change to a managed resource, and reports whether to
 // leave it in place. The same change is reverted twice and after that only reported, so
-// that two tools do not fight forever.
-func (a *applier) recordDrift(o *resource.Owned, line *resource.Line, current resource.State) (left bool) {
+// that two tools do not fight forever. Access is never left, because the other party may be an intruder.
+func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *resource.Line, current resource.State) (left bool) {
 	now := a.machine.Now()
 	what := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
 	if o.Drift != what || o.RevertedAt == nil || now.Sub(*o.RevertedAt) > driftResetAfter {
 		o.Drift, o.RevertCount = what, 0
 	}
 	line.Reason = "changed outside muster since it was last applied"
-	if o.RevertCount >= maxDriftReverts && !a.Local {
+	isRequested := a.Local || a.Trigger == resource.TriggerRequested
+	if o.RevertCount >= maxDriftReverts && !isRequested && !r.ControlsAccess() {
 		line.Outcome, line.Action, line.RecurringDrift = resource.OutcomeKept, "", true
-		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. Find its source (another configuration tool?). To enforce this resource again, change its declaration or run `muster-host apply`", o.RevertCount)
+		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. "+
+			"Find its source (another configuration tool?). To enforce this resource again, run `muster %s`", o.RevertCount, resource.RetryCommand("MACHINE"))
 		return true
 	}
 	o.RevertCount++
 	o.RevertedAt = &now
 	if line.RecurringDrift = o.RevertCount > 1; line.RecurringDrift {
 		line.Reason = fmt.Sprintf("the same external change recurred after the agent reverted it; reverted %d times so far", o.RevertCount)
+	}
+	if a.Trigger == resource.TriggerRequested && o.RevertCount > maxDriftReverts {
+		o.RevertCount = 1 // later applies correct it again too
 	}
 	return false
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 
 	"muster.internal/api"
@@ -57,7 +58,9 @@ func (n *node) handleCommand(kind api.CommandKind) {
 	switch kind {
 	case api.CommandReportNow:
 		n.trigger = resource.TriggerRequested
-		n.saveBestEffort(n.state.retryingRemovals())
+		n.saveBestEffort(n.state.retryingAll())
+	case api.CommandGiveUp:
+		n.trigger = cmp.Or(n.trigger, triggerGiveUp)
 	case api.CommandRekey:
 		n.rekey = true
 	case api.CommandRetire:

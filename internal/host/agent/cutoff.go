@@ -184,7 +184,10 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	if o.Origin == resource.OriginAdopted && ref.Kind() == resource.KindContainer || o.Exclusive && ref.Kind() == resource.KindService {
 		stop = a.machine.Pause
 	}
-	was, _ := a.machine.Read(ref) // only for the report
+	was, err := a.machine.Read(ref)
+	if why := whyNotAwaited(o); err != nil && why != "" {
+		return resource.Line{Outcome: resource.OutcomeKept, Reason: why + ", and its state is unknown: " + err.Error()}
+	}
 	if err := stop(ref); err != nil {
 		return failedLine("%s, but stopping this resource failed and will be retried: %v", reason, err)
 	}

@@ -54,16 +54,92 @@ func allowingStop(applied, current resource.State) resource.State {
 
 // renewIntent runs before a resource is changed to want. That differs from the intent if the
 // declaration has changed since, or if the workload is exclusive and must not start at boot.
+// From here on, the resource may exist.
 func (a *applier) renewIntent(o resource.Owned, current, want resource.State) error {
-	if !isUnproven(o) || maps.Equal(o.Applied, want) {
+	isOutdated := isUnproven(o) && !maps.Equal(o.Applied, want)
+	if !isOutdated && !o.NotCreated {
 		return nil
 	}
-	if current == nil {
+	o.NotCreated = false
+	if isOutdated && current == nil {
 		o.Applied = want
-	} else { // it is known to be the agent's, and a crash may leave either state
+	} else if isOutdated { // it is known to be the agent's, and a crash may leave either state
 		o.Pending = false
 	}
 	return errors.Join(a.ledger.Write(o), a.sync())
+}
+
+// recordNotCreated runs after the turn of a resource, which had the ledger entry before. If the intent
+// has still had no effect, it records that, because the resource may be unreadable when it is undeclared.
+func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) error {
+	o, known := a.ledger.Get(ref)
+	if !known {
+		return nil
+	}
+	wasAbsent := before.NotCreated || a.absent[ref]
+	packageMayHaveCreatedIt := !isUnproven(o) && a.packagesBefore != nil
+	mayExist := a.hasChanged(ref) || packageMayHaveCreatedIt
+	notCreated := o.Pending && wasAbsent && !mayExist
+	if o.NotCreated == notCreated {
+		return nil
+	}
+	o.NotCreated = notCreated
+	return a.record(o)
+}
+
+// recordGivenUp records the resources that an operator has given up.
+func (a *applier) recordGivenUp() error {
+	for _, ref := range a.Declaration.GiveUp {
+		o, known := a.ledger.Get(ref)
+		if !known || o.GivenUp {
+			continue
+		}
+		o.GivenUp = true
+		if err := a.record(o); err != nil {
+			return ledgerError(ref, err)
+		}
+	}
+	return nil
+}
+
+// whyNotAwaited returns why nothing has to wait for a resource that cannot be read, or "". o has no
+// origin if the resource is not in the ledger.
+func whyNotAwaited(o resource.Owned) string {
+	switch {
+	case o.Origin == "", o.NotCreated:
+		return "the agent never created it"
+	case o.GivenUp:
+		return "an operator gave it up"
+	}
+	return ""
+}
+
+// judgeFailedRemoval decides whether the agent still owns a resource whose removal has failed with
+// the given cause.
+func judgeFailedRemoval(o resource.Owned, m Resources, cause string) resource.Line {
+	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Action: "forgotten"}
+	current, err := m.Read(o.Ref)
+	switch {
+	case err != nil && whyNotAwaited(o) != "":
+		line.Reason = whyNotAwaited(o) + ", and its state is unknown: " + err.Error()
+	case err != nil:
+		line.Outcome, line.Action, line.CanGiveUp = resource.OutcomeUnknown, "", true
+		line.Reason = "no longer declared, but its state is unknown: " + err.Error()
+	case current == nil && !outlastsAbsence(o):
+		line.Reason = "it does not exist, but cleaning up after it failed: " + cause
+	case o.GivenUp:
+		line.Reason = "an operator gave it up, so it stays on the machine: " + cause
+	default:
+		line.Outcome, line.Action, line.Reason, line.CanGiveUp = resource.OutcomeFailed, "", cause, true
+	}
+	return line
+}
+
+// outlastsAbsence reports whether the agent still holds something when a resource reads as absent: the
+// original of a path, or the open mapping of an encrypted disk that is not mounted.
+func outlastsAbsence(o resource.Owned) bool {
+	hasOriginal := o.Ref.Kind().IsPath() && o.Removal() == resource.RemovalRestore
+	return hasOriginal || o.Applied[resource.FieldEncrypted] == resource.Yes && !o.Pending
 }
 
 // noteCreatedAs corrects the intent for a resource that the agent has created, but that reads

@@ -17,6 +17,7 @@ const (
 	triggerDeclaration = "declaration"
 	triggerTimer       = "timer"
 	triggerReconnect   = "reconnect"
+	triggerGiveUp      = "give_up"
 	// TriggerDisk means that a declared disk has disappeared or returned.
 	TriggerDisk = "disk"
 	// TriggerGuest means that a virtual machine has stopped by itself.
@@ -155,6 +156,8 @@ type node struct {
 	unrecovered        []resource.Line  // ledger entries that were lost, until a report has said so
 	clean              bool             // the last apply had no failed or unknown resources
 	failing            []resource.Ref   // resources that failed in the last apply
+	hasDeferred        bool             // the last apply left resources for finishRetirement
+	giveUp             []resource.Ref   // as in the last response
 	retryDelay         time.Duration    // current delay before retrying failed workloads
 	failures           int              // consecutive failures to reach the control plane
 	disconnected       bool             // those failures were more than one timeout
@@ -333,6 +336,10 @@ func (n *node) apply(trigger string) {
 		d = new(*d)
 		d.Confirm = t.Within.String()
 	}
+	if len(n.giveUp) > 0 {
+		d = new(*d)
+		d.GiveUp = n.giveUp
+	}
 	r, err := n.link.Apply(d, trigger)
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
@@ -344,6 +351,7 @@ func (n *node) apply(trigger string) {
 		r = n.failedReport(r, err.Error())
 	}
 	n.clean = err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
+	n.hasDeferred = slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return l.Deferred })
 	r.Generation, n.applied = d.Generation, true
 	failing := n.failing
 	n.scheduleRetry(r)
@@ -396,7 +404,7 @@ func (n *node) scheduleRetry(r resource.Report) {
 	n.failing = nil
 	retry := false
 	for _, l := range r.Lines {
-		if l.Outcome != resource.OutcomeFailed {
+		if l.Outcome != resource.OutcomeFailed && !l.CanGiveUp {
 			continue
 		}
 		retry = retry || l.Ref.Kind().IsWorkload() || l.Ref == resource.NetworkRef

@@ -43,6 +43,7 @@ func (n *node) poll() error {
 	if d := a.Declaration; d != nil {
 		n.handleDeclaration(*d)
 	}
+	n.giveUp = a.GiveUp
 	for _, o := range a.Commands {
 		n.handleCommand(o)
 	}
@@ -183,14 +184,6 @@ func (n *node) markConnected() {
 		}
 	}
 	n.saveBestEffort(n.state.Confirmed())
-}
-
-// finishRetirement deletes the node's identity and returns ErrRetired.
-func (n *node) finishRetirement() error {
-	if err := n.link.DeleteIdentity(); err != nil {
-		return fmt.Errorf("all resources were released, but this machine's identity cannot be deleted: %w", err)
-	}
-	return ErrRetired
 }
 
 // handleFailure schedules a retry after a request that failed in took. It returns only

@@ -150,7 +150,30 @@ func TestRequestedApplyRetriesRevertedRemoval(t *testing.T) {
 
 	l.plane, l.ends = serving(after, api.CommandReportNow), l.now.Up+reconcileInterval
 	Run(l)
-	l.expect(t, "s1", "ssh") // an update is retried by its rollout, within the budget
+	l.expect(t, "s1", "ssh") // an update is retried by the planner, within the budget
+	if !l.lastReport.Reverts[0].Requested {
+		t.Error("the planner was not asked to retry the update")
+	}
+}
+
+func TestRequestedApplyRetriesOwnResourcesWithConfirmation(t *testing.T) {
+	own := func(generation int64, content string) *resource.Declaration {
+		return &resource.Declaration{Generation: generation, Confirm: "2m", Resources: []resource.Resource{{File: &resource.File{Path: "/a", Content: content}}}}
+	}
+	l := deliver(t, own(1, "good"), own(2, "drop"))
+	// The command is delivered twice, and the retry cuts the node off again.
+	plane := serving(own(2, "drop"), api.CommandReportNow, api.CommandReportNow)
+	l.plane = func(l *fakeLink, call string, generation int64) (api.LinkResponse, error) {
+		if l.state == "drop" {
+			return api.LinkResponse{}, errUnreachable
+		}
+		return plane(l, call, generation)
+	}
+	l.applied, l.ends = nil, l.now.Up+2*reconcileInterval
+	Run(l)
+	if got := strings.Join(l.applied, ", "); strings.Count(got, "drop") != 1 || !strings.HasSuffix(got, "drop, good") {
+		t.Errorf("applied %s, want one attempt and its revert", got)
+	}
 }
 
 func TestRevertKeepsResourceThatChangedHands(t *testing.T) {

@@ -9,24 +9,24 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Remarker is a Resources that can add to the report line of a path.
+// A Remarker is a Resources that can add to the report line of a resource.
 type Remarker interface {
 	// Remarks returns what an operator might not expect, such as a directory link that
 	// leads elsewhere, or a side effect of the last change.
-	Remarks(path string) []string
+	Remarks(ref resource.Ref) []string
 }
 
-// withRemarks adds the loss of an original to a line, and the machine's remarks to that of a path
+// withRemarks adds the loss of an original to a line, and the machine's remarks to one
 // that is not simply ok.
 func (a *applier) withRemarks(line resource.Line) resource.Line {
 	if o, _ := a.ledger.Get(line.Ref); o.OriginalLost && !line.Released() {
 		line.AddReason("its original was lost with the agent's state, and cannot be restored")
 	}
 	m, can := a.machine.(Remarker)
-	if !can || line.Outcome == resource.OutcomeOK || !line.Ref.Kind().IsPath() {
+	if !can || line.Outcome == resource.OutcomeOK {
 		return line
 	}
-	all := m.Remarks(line.Ref.Key())
+	all := m.Remarks(line.Ref)
 	if line.Reason != "" {
 		all = slices.Insert(all, 0, line.Reason)
 	}

@@ -23,6 +23,8 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 	for _, o := range a.undeclared(all) {
 		if unclear != "" {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
+		} else if a.Trigger == resource.TriggerRetire && mayDisconnect(o) {
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reasonDeferred, Deferred: true})
 		} else if in, found := a.findOwnedChild(o, all); found {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
 		} else if unit, found := a.findUnstoppedUnit(o.Ref); found {
@@ -148,7 +150,7 @@ func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
 		err = undo()
 	}
 	switch {
-	case err != nil, due == noReaction, line.Outcome == resource.OutcomeFailed:
+	case err != nil, due == noReaction, line.CanGiveUp, o.GivenUp:
 		return line, err
 	case o.Origin == resource.OriginFound:
 		line.Outcome, line.Reason = resource.OutcomeKept, "its configuration has changed, but it is not managed by the agent; restart it yourself"
@@ -157,6 +159,7 @@ func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
 	if line, err = a.react(o.Ref, due); line.Outcome == resource.OutcomeChanged {
 		line.Action, line.Reason = "restored", line.Action+" to load its restored configuration"
 	}
+	line.CanGiveUp = line.Outcome == resource.OutcomeFailed
 	return line, err
 }
 
@@ -176,10 +179,18 @@ func (a *applier) dueAfterRemoval(o resource.Owned) reaction {
 }
 
 // Remove deletes, stops, restores or leaves an owned resource, depending on its kind
-// and on how the agent came to own it, and returns the result. Unless the result is a
-// failure, the caller deletes the ledger entry and nothing checks the resource again,
+// and on how the agent came to own it, and returns the result. Unless the result has
+// CanGiveUp, the caller deletes the ledger entry and nothing checks the resource again,
 // so Remove reads the result back.
 func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
+	line := tryRemoval(o, m, dryRun)
+	if line.Outcome != resource.OutcomeFailed {
+		return line
+	}
+	return judgeFailedRemoval(o, m, line.Reason)
+}
+
+func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
 	if !dryRun { // also if the resource itself stays: nothing will look there again
 		m.RemoveTemporary(o.Ref)

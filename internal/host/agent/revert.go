@@ -192,12 +192,19 @@ func (h PersistedState) revertsForFailures(r resource.Report, failing []resource
 	return all
 }
 
-// retryingRemovals returns h with its reverted removals due for another attempt. No later declaration
-// can ask for that, because none has their parts.
-func (h PersistedState) retryingRemovals() PersistedState {
+// retryingAll returns h with every revert due for another attempt. The agent begins it for a part that
+// has no running placement. For the others it asks the planner, which has the disruption budget.
+func (h PersistedState) retryingAll() PersistedState {
+	sent := h.Sent().Split()
 	h.Reverts = slices.Clone(h.Reverts)
-	for i, r := range h.Reverts {
-		h.Reverts[i].Retrying = r.Retrying || h.Sent().Split()[r.Part] == nil
+	for i := range h.Reverts {
+		r := &h.Reverts[i]
+		isRunningPlacement := r.Part != resource.OwnPart && sent[r.Part] != nil && !sent[r.Part].Has(isDeclaredStopped)
+		if isRunningPlacement {
+			r.Requested = !r.Retrying
+		} else {
+			r.Retrying = true
+		}
 	}
 	return h
 }

@@ -53,12 +53,10 @@ func (a *applier) applyStopped(r *resource.Resource) (resource.Line, error) {
 func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	current, err := a.machine.Read(o.Ref)
+	if err != nil {
+		return a.judgeUnreadableStop(o, err)
+	}
 	switch {
-	case err != nil && o.Stopped && o.Ref.Kind() != resource.KindService: // its runtime may have stopped with it
-		line.Reason = "it was read back as stopped, and cannot be read now: " + err.Error()
-		return line, nil
-	case err != nil:
-		return failedLine("cannot confirm that it has stopped: %v", err), nil
 	case !mayStop(o, current) && isActive(current):
 		return failedLine(reasonNotOurs), nil
 	case !mayStop(o, current) && mayStillRun(current) != "":
@@ -77,11 +75,40 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 			return line, err
 		}
 		if err := a.pause(o.Ref); err != nil {
-			return failedLine("stopping it failed and will be retried: %v", err), nil
+			if !a.isAbsent(o.Ref) {
+				return failedLine("stopping it failed and will be retried: %v", err), nil
+			}
+			line.Reason = "it does not exist, but keeping it from starting failed: " + err.Error()
 		}
 	}
 	o.Stopped = true
 	return line, a.record(o)
+}
+
+// judgeUnreadableStop is ensureStopped for a workload that cannot be read because of cause.
+func (a *applier) judgeUnreadableStop(o resource.Owned, cause error) (resource.Line, error) {
+	line := resource.Line{Outcome: resource.OutcomeOK}
+	switch why := whyNotAwaited(o); {
+	case why != "":
+		line.Reason = why + ", and its state is unknown: " + cause.Error()
+	case o.Stopped && o.Ref.Kind() != resource.KindService: // its runtime may have stopped with it
+		line.Reason = "it was read back as stopped, and cannot be read now: " + cause.Error()
+	default:
+		line = failedLine("cannot confirm that it has stopped, because its state is unknown: %v", cause)
+		line.CanGiveUp = true
+		return line, nil
+	}
+	if o.Origin == "" || o.Stopped {
+		return line, nil
+	}
+	o.Halted, o.Stopped = true, true
+	return line, a.record(o)
+}
+
+// isAbsent reports whether a reading succeeds and does not find the resource.
+func (a *applier) isAbsent(ref resource.Ref) bool {
+	current, err := a.machine.Read(ref)
+	return err == nil && current == nil
 }
 
 func (a *applier) pause(ref resource.Ref) error {
@@ -140,9 +167,10 @@ func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 // noteDeclared updates the fields of a ledger entry that follow from the declaration of r.
 func (a *applier) noteDeclared(r *resource.Resource, o resource.Owned) error {
 	exclusive := r.Exclusive || a.Local && o.Exclusive
-	if o.Exclusive == exclusive && (r.Stopped || !o.Stopped) {
+	stopped, givenUp := o.Stopped && r.Stopped, o.GivenUp && r.Stopped
+	if o.Exclusive == exclusive && o.Stopped == stopped && o.GivenUp == givenUp {
 		return nil
 	}
-	o.Exclusive, o.Stopped = exclusive, o.Stopped && r.Stopped
+	o.Exclusive, o.Stopped, o.GivenUp = exclusive, stopped, givenUp
 	return a.record(o)
 }

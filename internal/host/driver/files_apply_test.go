@@ -200,6 +200,8 @@ func TestReportNamesLinks(t *testing.T) {
 	h.apply(`{file: {path: ~/link/a, content: new}, adopt: true}`, resource.OutcomeKept, "its real path is ~/real/a")
 	h.converge(`{file: {path: ~/link/a, content: new}, TAKE}`, "one of 2 hard links", "its real path is ~/real/a")
 	h.expect("link -> real", "real 700 0:0", "real/a 644 0:0 new", "twin 644 0:0 old")
+	h.must(os.Symlink("twin", h.path("resolv.conf")))
+	h.converge(`{file: {path: ~/resolv.conf, content: new}, TAKE}`, "it replaced a symbolic link to twin")
 	h.must(os.Symlink(h.state, h.path("state")))
 	h.apply(`{file: {path: ~/state/x}}`, resource.OutcomeFailed, "in the agent's state directory")
 }

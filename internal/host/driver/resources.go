@@ -273,7 +273,21 @@ func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
 }
 
 // Remarks implements agent.Remarker.
-func (m *Resources) Remarks(path string) []string { return m.paths.TakeRemarks(path) }
+func (m *Resources) Remarks(ref resource.Ref) []string {
+	switch kind := ref.Kind(); {
+	case kind.IsPath():
+		return m.paths.TakeRemarks(ref.Key())
+	case kind == resource.KindUser:
+		return m.accounts.Remarks.Take(ref.Key())
+	case kind == resource.KindService:
+		return m.services.Remarks.Take(ref.Key())
+	case kind == resource.KindContainer:
+		return m.containers.TakeRemarks(ref.Key())
+	case kind == resource.KindDisk:
+		return m.disks.Remarks.Take(ref.Key())
+	}
+	return nil
+}
 
 // Now returns the current time.
 func (m *Resources) Now() time.Time { return time.Now().UTC() }

@@ -34,6 +34,8 @@ type DataDisks struct {
 // DiskDriver manages declared data disks. It formats only blank disks, and disks that
 // it had already started to format.
 type DiskDriver struct {
+	Remarks tool.Remarks // by mount point
+
 	m *DataDisks
 	// stateDir is the agent's state directory, which holds the markers for formatting
 	// in progress.
@@ -289,6 +291,7 @@ func (k *DiskDriver) makeFilesystem(want *resource.DataDisk, device *os.File) er
 	if kind, id, err := ondisk.ReadSuperblock(device); err != nil || kind != want.Filesystem || id != want.ID {
 		return fmt.Errorf("the new file system reads back as %s %s, %v", kind, id, err)
 	}
+	k.Remarks.Add(want.Path, "it was formatted as %s", want.Filesystem)
 	if err := os.Remove(k.formatMark(want)); err != nil {
 		return err
 	}

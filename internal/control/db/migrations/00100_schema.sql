@@ -951,7 +951,7 @@ CREATE INDEX node_links_boot_id ON node_links (boot_id);
 -- Commands for an agent, until it has carried them out.
 CREATE TABLE node_commands (
     node_id      text NOT NULL REFERENCES nodes (node_id),
-    kind         text NOT NULL CHECK (kind IN ('report_now', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch', 'patch_drained')),
+    kind         text NOT NULL CHECK (kind IN ('report_now', 'give_up', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch', 'patch_drained')),
     requested_at bigint NOT NULL,
     requested_by text NOT NULL,
     delivered_at bigint,                   -- the first time
@@ -960,7 +960,7 @@ CREATE TABLE node_commands (
     replaces     text NOT NULL DEFAULT '', -- the key that the new one replaces when it is first used
     boot_id      text NOT NULL DEFAULT '', -- the boot in which it was delivered; another one completes a reboot
     policy       text NOT NULL DEFAULT '', -- the node's policy to restore after a drained reboot or patch
-    instruction  text NOT NULL DEFAULT '', -- of a patch, as JSON
+    instruction  text NOT NULL DEFAULT '', -- of a patch, or the resources of a give_up, as JSON
     result       text NOT NULL DEFAULT '', -- the agent's answer to it
     PRIMARY KEY (node_id, kind)
 );

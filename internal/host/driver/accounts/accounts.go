@@ -15,6 +15,8 @@ import (
 
 // A Driver manages user and group resources with the tools of shadow-utils.
 type Driver struct {
+	Remarks tool.Remarks // by user
+
 	users, groups *passwd.Cache
 	originals     string
 	declared      []resource.Resource // from agent.DeclarationReader

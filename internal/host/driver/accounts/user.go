@@ -100,7 +100,14 @@ func (d *Driver) PutUser(want *resource.User, current resource.State) error {
 			return err
 		}
 	}
-	return u.writeKeys(want.AuthorizedKeys())
+	obstacle := u.describeKeysObstacle()
+	if err := u.writeKeys(want.AuthorizedKeys()); err != nil {
+		return err
+	}
+	if obstacle != "" {
+		d.Remarks.Add(u.name, "%s was in the way of its keys, and now has .muster-old in its name", obstacle)
+	}
+	return nil
 }
 
 // noHome is Debian's home for accounts that have none. It must never exist.
@@ -235,7 +242,10 @@ func (d *Driver) modifyUser(name string, want, current resource.State) error {
 func (d *Driver) allowKeyLogin(name string) error {
 	shadow, err := passwd.ReadTable("/", "shadow")
 	if row := shadow.Find(passwd.NameColumn, name); len(row) > 1 && (row[1] == "!" || row[1] == "!!") {
-		return d.run("usermod", "--password", passwd.NoPassword, "--", name)
+		if err := d.run("usermod", "--password", passwd.NoPassword, "--", name); err != nil {
+			return err
+		}
+		d.Remarks.Add(name, "its account was locked, and now accepts keys but no password")
 	}
 	return err
 }
@@ -318,6 +328,8 @@ func (d *Driver) RemoveUser(name string) error {
 	// userdel also deletes the group of the same name.
 	if left, _ := d.groups.Row(name); left == nil && group != nil && (ids.SharedGroups[name] || d.isPrimaryGroup(group[passwd.IDColumn])) {
 		err = d.run("groupadd", "--gid", group[passwd.IDColumn], "--", name)
+	} else if left == nil && group != nil {
+		d.Remarks.Add(name, "its group %s was deleted with it", name)
 	}
 	return errors.Join(err, killProcesses(u.uid))
 }

@@ -165,6 +165,21 @@ func (u *localUser) keysState() string {
 	return state
 }
 
+// describeKeysObstacle names what writeKeys will move aside, or returns "".
+func (u *localUser) describeKeysObstacle() string {
+	obstacle := u.sshDir()
+	switch _, _, err := u.readKeys(); {
+	case errors.Is(err, errUnsafeKeysFile):
+		obstacle = path.Join(obstacle, keysName)
+	case !errors.Is(err, errSSHDirNotDirectory):
+		return ""
+	}
+	if target, err := os.Readlink(obstacle); err == nil {
+		return fmt.Sprintf("%s, a symbolic link to %q,", obstacle, target)
+	}
+	return obstacle
+}
+
 // writeKeys replaces authorized_keys atomically, or removes it if text is empty.
 func (u *localUser) writeKeys(text string) error {
 	if old, _, err := u.readKeys(); text == "" && old == "" && err == nil {

@@ -71,6 +71,14 @@ func (c *Driver) Close() {
 	}
 }
 
+// TakeRemarks returns the side effects of changing a container.
+func (c *Driver) TakeRemarks(name string) []string {
+	if c.cached == nil {
+		return nil
+	}
+	return c.cached.remarks.Take(name)
+}
+
 // Read returns the state of a container in the fields of a declaration.
 func (c *Driver) Read(name string) (resource.State, error) {
 	e, err := c.findRuntime()
@@ -232,7 +240,11 @@ func (e *engine) disposeReplaced(former *containerInfo, name string) error {
 	if err := e.disable(former); err != nil {
 		return fmt.Errorf("cannot prevent the replaced container from starting at boot: %w", err)
 	}
-	return e.rename(former, name+keptSuffix)
+	if err := e.rename(former, name+keptSuffix); err != nil {
+		return err
+	}
+	e.remarks.Add(name, "the container that it replaced is stopped, and is now named %s", name+keptSuffix)
+	return nil
 }
 
 // createOptions converts a declared container to a runtime request.
@@ -387,6 +399,9 @@ func (c *Driver) Restart(name string) error {
 // Remove removes a container that the agent created.
 func (c *Driver) Remove(name string) error {
 	e, err := c.findRuntime()
+	if errors.Is(err, errNoRuntime) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/proxy"
+	"muster.internal/internal/host/tool"
 )
 
 const (
@@ -31,6 +32,7 @@ const (
 type engine struct {
 	api      *client.Client
 	isPodman bool
+	remarks  tool.Remarks
 }
 
 // engineSockets lists the runtimes' sockets in order of preference.

@@ -281,7 +281,7 @@ func (d *archiveDir) moveAside(name string) error {
 	to := d.old
 	if _, err := os.Stat(d.current); errors.Is(err, fs.ErrNotExist) {
 		to = d.original
-		d.p.addRemark(d.full, "the original directory is now %s", d.sibling(to))
+		d.p.remarks.Add(d.full, "the original directory is now %s", d.sibling(to))
 	} else if err != nil {
 		return err
 	}
@@ -376,8 +376,8 @@ func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName
 			default:
 				saved := fmt.Sprintf("%.200s.muster-saved-%d", name, time.Now().Unix())
 				err = unix.Renameat(fromFD, name, toFD, saved)
-				if len(d.p.remarks[d.full]) < 3 {
-					d.p.addRemark(d.full, "a file that was in the way is now %s", printableName(path.Join(shown, saved)))
+				if d.p.remarks.Count(d.full) < 3 {
+					d.p.remarks.Add(d.full, "a file that was in the way is now %s", printableName(path.Join(shown, saved)))
 				}
 			}
 			if err != nil {

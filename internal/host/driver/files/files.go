@@ -45,15 +45,14 @@ type Driver struct {
 	// variables. Both are nil outside an apply.
 	declared map[string]*resource.Resource
 	names    map[string]string
-	// remarks holds, by path, the side effects of changes that the report has yet to mention.
-	remarks map[string][]string
+	remarks  tool.Remarks
 }
 
 // New returns a driver that keeps the backups of adopted files in the directory originals.
 func New(originals string, users, groups *passwd.Cache) *Driver {
 	return &Driver{
 		originals: originals, users: users, groups: groups,
-		buffer: make([]byte, 64<<10), pending: pendingSyncs{}, remarks: map[string][]string{},
+		buffer: make([]byte, 64<<10), pending: pendingSyncs{},
 	}
 }
 
@@ -344,13 +343,13 @@ func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, pre
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
 		return safepath.WrapErrno("remove", path.Join(path.Dir(full), temp), err)
 	}
-	var old unix.Stat_t
+	var sideEffects []string
 	err := prepare(temp)
 	if err == nil {
 		flags := uint(unix.RENAME_NOREPLACE)
 		if replace {
 			flags = 0
-			_ = unix.Fstatat(dir, name, &old, unix.AT_SYMLINK_NOFOLLOW) // only for the remark
+			sideEffects = describeReplacement(dir, name, temp)
 		}
 		p.pending.addName(full)
 		err = safepath.RenameInDir(dir, temp, name, flags)
@@ -359,10 +358,30 @@ func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, pre
 		_ = unix.Unlinkat(dir, temp, 0)
 		return safepath.WrapErrno("write", full, safepath.ExplainWrite(dir, name, err))
 	}
-	if old.Nlink > 1 {
-		p.addRemark(full, "it was one of %d hard links to a file; the others keep the old content", old.Nlink)
+	for _, text := range sideEffects {
+		p.remarks.Add(full, "%s", text)
 	}
 	return nil
+}
+
+// describeReplacement returns what renaming temp to name does besides changing a content or a target.
+func describeReplacement(dir int, name, temp string) (sideEffects []string) {
+	var old, next unix.Stat_t
+	if unix.Fstatat(dir, name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || unix.Fstatat(dir, temp, &next, unix.AT_SYMLINK_NOFOLLOW) != nil {
+		return nil
+	}
+	switch was := old.Mode & unix.S_IFMT; {
+	case was == next.Mode&unix.S_IFMT:
+	case was == unix.S_IFLNK:
+		target, _ := safepath.ReadLink(dir, name) // its owner may have removed it meanwhile
+		sideEffects = append(sideEffects, "it replaced a symbolic link to "+printableName(target))
+	default:
+		sideEffects = append(sideEffects, "the symbolic link replaced a file")
+	}
+	if old.Nlink > 1 {
+		sideEffects = append(sideEffects, fmt.Sprintf("it was one of %d hard links to a file; the others keep the old content", old.Nlink))
+	}
+	return sideEffects
 }
 
 // PutSymlink creates or replaces a symbolic link atomically. If adopt is set, it also
@@ -379,15 +398,10 @@ func (p *Driver) PutSymlink(l *resource.Symlink, adopt bool, current resource.St
 	return p.replaceAtomically(dir, name, l.Path, current != nil, func(temp string) error { return unix.Symlinkat(l.Target, dir, temp) })
 }
 
-func (p *Driver) addRemark(full, format string, args ...any) {
-	p.remarks[full] = append(p.remarks[full], fmt.Sprintf(format, args...))
-}
-
 // TakeRemarks returns what a report should add about a path: its real location if a
 // directory link leads elsewhere, and the side effects of changing it.
 func (p *Driver) TakeRemarks(full string) []string {
-	all := p.remarks[full]
-	delete(p.remarks, full)
+	all := p.remarks.Take(full)
 	if real := safepath.ResolveParents(full); real != full {
 		all = append(all, "its real path is "+printableName(real))
 	}

@@ -48,6 +48,9 @@ func (s *Driver) Pause(name string) error {
 	jobs, err := s.activatedBy(u)
 	for _, job := range jobs {
 		if !job.isEnabled() { // otherwise it also runs in its own right
+			if job.hasProcesses() {
+				s.Remarks.Add(name, "%s, which it had started, is stopped with it", job.id)
+			}
 			err = errors.Join(err, s.Halt(job.id))
 		}
 	}

@@ -38,6 +38,8 @@ const (
 // Driver manages services through systemd's private socket, which needs no
 // message bus.
 type Driver struct {
+	Remarks tool.Remarks // by unit
+
 	bus *dbus.Conn
 	// loaded means that systemd is known to have loaded the current unit files. Its own
 	// NeedDaemonReload property misses a new drop-in directory.
@@ -318,6 +320,7 @@ func (s *Driver) setState(name string, enabled, running bool) error {
 		s.awaitExit(u)
 		// A service that runs only because of the socket would keep its port open.
 		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && s.declarationOf(holder) == nil {
+			s.Remarks.Add(name, "%s, which it had started, is stopped with it", holder.id)
 			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
 		}
 	}
