@@ -53,6 +53,8 @@ type NodeImpact struct {
 	Removed []resource.Ref `json:"removed,omitempty"`
 	Changed []resource.Ref `json:"changed,omitempty"`
 	Added   []resource.Ref `json:"added,omitempty"`
+	// Stops lists what a reboot would stop for good; see Services.Losses.
+	Stops []string `json:"stops,omitempty"`
 	// Other lists other effects, as in "run the pending command reboot".
 	Other []string `json:"other,omitempty"`
 }

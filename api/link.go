@@ -35,6 +35,8 @@ type LinkService interface {
 	// LinkSoftware submits the machine's software. The agent leaves out the PackageList, unless the
 	// receipt has asked for it.
 	LinkSoftware(ctx context.Context, s Software) (SoftwareReceipt, error)
+	// LinkServices submits the machine's units. The agent reads them for each probe, and calls it when they change.
+	LinkServices(ctx context.Context, s Services) error
 	// SetLinkOwned replaces the control plane's copy of the resources that the agent manages.
 	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
 	// LinkOwned returns the control plane's copy of the managed resources to an agent
@@ -119,6 +121,12 @@ var (
 			Body: MirrorBodyLimit, Values: mirrorValues, Objects: 2*MaxPackages + 1, Queue: NodeQueue,
 			Stores: storesNewest,
 		},
+	}
+	OpLinkServices = &Operation{
+		Route: "PUT /v1/link/services", Actions: []Action{ActLink},
+		ID: "link-services", Summary: "Report the machine's running services and failed units",
+		Lenient: true,
+		Limits:  Limits{Body: DefaultBodyLimit, Queue: NodeQueue, Stores: "the newest document, and the one from before a turn"},
 	}
 	OpSetLinkOwned = &Operation{
 		Route: "PUT /v1/link/owned", Actions: []Action{ActLink},

@@ -21,6 +21,7 @@ const (
 	ProfileDocument  Document = "profile"  // Profile
 	RefreshDocument  Document = "refresh"  // RefreshRequest
 	SoftwareDocument Document = "software" // SoftwareSummary
+	ServicesDocument Document = "services" // Services
 )
 
 // A StoredQuery asks which documents the control plane has.
@@ -53,6 +54,8 @@ func DocumentDigest(v any) (kind Document, digest string) {
 		kind = ProfileDocument
 	case SoftwareSummary:
 		kind = SoftwareDocument
+	case Services:
+		kind = ServicesDocument
 	case RefreshRequest:
 		d.Disks = nil // the control plane normalizes them, and Sysinfo has them too
 		kind, v = RefreshDocument, d

@@ -142,6 +142,7 @@ func Operations() []*Operation {
 		OpLinkProfile,
 		OpLinkHardware,
 		OpLinkSoftware,
+		OpLinkServices,
 		OpSetLinkOwned,
 		OpLinkOwned,
 		OpSetLinkHealth,

@@ -87,6 +87,8 @@ type PatchRequest struct {
 	Image string `json:"image,omitempty"`
 	// DeadlineSeconds replaces DefaultRebootDeadline, which also limits the download and the installation.
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
+	// GiveUp is as in RebootRequest.
+	GiveUp map[string][]string `json:"give_up,omitempty"`
 }
 
 // A PatchStage is one of the instructions that a patch rollout gives a node, in this order.

@@ -18,6 +18,9 @@ type RebootRequest struct {
 	Image string `json:"image,omitempty"`
 	// DeadlineSeconds replaces DefaultRebootDeadline.
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
+	// GiveUp holds, by node ID, the NodeImpact.Stops that a person has accepted. The rollout halts before
+	// a turn that would stop anything else for good.
+	GiveUp map[string][]string `json:"give_up,omitempty"`
 }
 
 // A ForceRebootRequest reboots nodes at once, without draining them and regardless of the
@@ -87,6 +90,13 @@ type RolloutNode struct {
 	ApplyFailed bool     `json:"apply_failed,omitempty"`
 	// HealthyAt is when the node's current healthy period was first seen.
 	HealthyAt time.Time `json:"healthy_at,omitzero"`
+	// LastStart is the latest RunningService.StartedAt at that time, among the services that must run.
+	LastStart int64 `json:"last_start,omitempty"`
+
+	// Difference names the units that have failed the node's turn, or what kept it from beginning because a
+	// reboot would stop it for good. GivenUp names those that a person has accepted. Neither may be modified.
+	Difference []string `json:"difference,omitempty"`
+	GivenUp    []string `json:"given_up,omitempty"`
 }
 
 // ChangedImage reports whether the node's turn has begun, with another image than the

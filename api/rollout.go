@@ -222,6 +222,8 @@ type ResumeRolloutRequest struct {
 	Force         bool   `json:"force,omitempty"`
 	IgnoreWindows bool   `json:"ignore_windows,omitempty"`
 	Reason        string `json:"reason,omitempty"`
+	// AcceptDifferences holds the RolloutNode.DifferenceCode of each node whose difference is given up.
+	AcceptDifferences []string `json:"accept_differences,omitempty"`
 	// Confirm names the modules whose Impact is accepted. Only Force has an impact.
 	Confirm []string `json:"confirm,omitempty"`
 }

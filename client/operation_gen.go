@@ -736,6 +736,12 @@ func (c *Client) LinkSoftware(ctx context.Context, s api.Software) (api.Software
 	return fetch[api.SoftwareReceipt](ctx, c, k)
 }
 
+// LinkServices implements [api.LinkService].
+func (c *Client) LinkServices(ctx context.Context, s api.Services) error {
+	k := newCall(api.OpLinkServices).withBody(s)
+	return c.do(ctx, k)
+}
+
 // SetLinkDigests implements [api.LinkService].
 func (c *Client) SetLinkDigests(ctx context.Context, d api.DeclarationDigests) error {
 	k := newCall(api.OpSetLinkDigests).withBody(d)

@@ -51,6 +51,7 @@ type linkPlane struct {
 	owned         []resource.Owned
 	profile       api.Profile
 	hardware      api.Hardware
+	services      api.Services
 	health        [][]api.PlacementHealth // every health report received
 	requests      []string                // path and authentication method of each request
 	polls         []api.LinkPoll
@@ -153,6 +154,8 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(api.QuorumAssignment{Version: p.quorumVersion})
 	case "PUT /v1/link/profile":
 		p.profile = decodeBody[api.Profile](r)
+	case "PUT /v1/link/services":
+		p.services = decodeBody[api.Services](r)
 	case "PUT /v1/link/hardware":
 		p.hardware = decodeBody[api.Hardware](r)
 	case "POST /v1/agent/heartbeat": // a restarted agent checks its credential
@@ -166,7 +169,7 @@ func (p *linkPlane) serve(w http.ResponseWriter, r *http.Request) {
 
 // stored returns the digests of the newest documents, except for reports, which the tests await.
 func (p *linkPlane) stored() api.StoredDocuments {
-	documents, digests := []any{p.profile}, map[api.Document]string{}
+	documents, digests := []any{p.profile, p.services}, map[api.Document]string{}
 	if p.owned != nil {
 		documents = append(documents, p.owned)
 	}

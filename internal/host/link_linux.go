@@ -265,6 +265,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	stopVerdicts()
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
+	l.reporting.services = serviceWatch{declared: agent.DeclaredUnits(d)}
 	l.monitor.tasks.setDeclaration(d, trigger)
 	l.monitor.warnings.setDeclaration(d)
 	l.reportDiskKeys(d)

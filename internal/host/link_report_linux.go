@@ -44,6 +44,7 @@ type reporting struct {
 	software api.Software // its list is kept only until the control plane has it
 
 	lastHealth []api.PlacementHealth
+	services   serviceWatch
 
 	resentFor   string            // the checkpoint at the last recovery of the control plane
 	sentDigests map[string]string // of the declaration, while the node is held
@@ -178,10 +179,18 @@ func (l *link) refresh() error {
 func (l *link) Probe() {
 	defer l.sendKeepalives(api.LinkBusyInterval, l.monitor.generation())() // health commands may be slow
 	l.monitor.probeOnce(l.ctx)
+	l.reporting.services.dueAt = 0
 }
 
-// Health sends the latest check results if they have changed.
+// Health sends the latest check results and the machine's units, if they have changed.
 func (l *link) Health() error {
+	if err := l.sendHealth(); err != nil {
+		return err
+	}
+	return l.sendServices()
+}
+
+func (l *link) sendHealth() error {
 	all, complete := l.monitor.health()
 	if !complete {
 		// An incomplete list cannot be sent, so probe now. Otherwise the control plane

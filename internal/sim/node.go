@@ -21,6 +21,7 @@ const (
 	CallProfile  = "profile"  // api.Profile
 	CallHardware = "hardware" // api.Hardware
 	CallSoftware = "software" // api.Software; returns api.SoftwareReceipt
+	CallServices = "services" // api.Services
 	CallOwned    = "owned"    // []resource.Owned
 	CallMirror   = "mirror"   // no request; returns the control plane's copy of the agent's ledger, as []resource.Owned
 	CallHealth   = "health"   // []api.PlacementHealth
@@ -106,6 +107,8 @@ type Session struct {
 	// Tasks schedules the commands of modules; see RunTasks.
 	Tasks agent.TaskTracker
 
+	declaredUnits map[string]bool // see agent.DeclaredUnits
+
 	warnings    agent.WarningTracker
 	sentDigests map[string]string
 	transport   Transport
@@ -170,7 +173,10 @@ func (l *Session) Health() error {
 	l.RunTasks()
 	l.runWarnings()
 	all = l.warnings.Annotate(all)
-	return l.upload(CallHealth, append([]api.PlacementHealth{}, l.Tasks.Annotate(all, l.Moment().Up)...))
+	if err := l.upload(CallHealth, append([]api.PlacementHealth{}, l.Tasks.Annotate(all, l.Moment().Up)...)); err != nil {
+		return err
+	}
+	return l.sendServices()
 }
 
 // Load implements agent.Link.
@@ -216,7 +222,7 @@ func (l *Session) Apply(d *resource.Declaration, trigger string) (r resource.Rep
 		}
 		h.Declare(&guests)
 	}
-	l.LastReport = r
+	l.LastReport, l.declaredUnits = r, agent.DeclaredUnits(d)
 	l.Tracker.Applied(d, r, l.Moment())
 	l.Tasks.Applied(d, trigger, l.Moment().Up)
 	l.warnings.Applied(d)

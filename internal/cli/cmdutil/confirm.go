@@ -39,6 +39,8 @@ type Change struct {
 	WhatIf *api.WhatIf
 	// Impact is what is known about the impact without that.
 	Impact api.ImpactPreview
+	// GivesUp asks about what the preview says a reboot would stop for good, and sets Agreed.GiveUp.
+	GivesUp bool
 	// Details prints more about the change in a dry run, and before the prompt for a serial number.
 	// It may be nil.
 	Details func(io.Writer)
@@ -53,6 +55,8 @@ type Change struct {
 type Confirmation struct {
 	Serial  string   // the serial number or ID as typed, for API calls that check it again
 	Modules []string // the modules whose impact is accepted
+	// GiveUp is as in api.RebootRequest. It holds only what the preview has shown.
+	GiveUp map[string][]string
 }
 
 // A Hardware is what a user types to confirm a change to a machine or disk.
@@ -116,7 +120,12 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 				return err
 			}
 		}
-		if len(change.Gated) > 0 || change.overridesBudget(preview) && !trait.Has(c, trait.Prompting) {
+		if change.GivesUp && preview != nil {
+			agreed.GiveUp = preview.Impact.Losses()
+		}
+		asksForLosses := len(agreed.GiveUp) > 0 && a.Flags.Selection == nil // a selection was just confirmed
+		asksForOverride := change.overridesBudget(preview) && !trait.Has(c, trait.Prompting)
+		if len(change.Gated) > 0 || asksForLosses || asksForOverride {
 			agreed.Modules, err = a.confirmImpacts(ctx, change.Gated)
 		}
 		return err

@@ -75,7 +75,9 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	// The preview assumes the worst case, in which every node reboots.
 	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
 	change.Details = func(w io.Writer) { printSelectedUpdates(c.Context(), a, w, f, req) }
+	change.GivesUp = true
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
+		req.GiveUp = change.Agreed.GiveUp
 		return f.PatchNodes(ctx, req)
 	})
 	if err != nil {

@@ -24,8 +24,8 @@ func machineReboot(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reboot [MACHINE...]",
 		Short: "Reboot nodes or upgrade their image, within the disruption budget",
-		Long: `Start a rollout that drains each node, reboots it, and checks its image and health. One
-node goes first, as the canary; the rest follow as the disruption budget allows. A node
+		Long: `Start a rollout that drains each node, reboots it, and checks its image, services and health.
+One node goes first, as the canary; the rest follow as the disruption budget allows. A node
 that was cordoned or drained returns to that state. Disconnected nodes are deferred.
 
 With --image, the nodes boot that image, and those that already run it are left alone.
@@ -115,7 +115,9 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 		action += " into image " + req.Image
 	}
 	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
+	change.GivesUp = true
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
+		req.GiveUp = change.Agreed.GiveUp
 		return f.RebootNodes(ctx, req)
 	})
 	if err != nil {

@@ -15,6 +15,9 @@ func (d *dialog) previewImpact(w api.WhatIf) {
 	if d.impact = &plan.Impact; err != nil {
 		d.impact.Unchecked = []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}
 	}
+	if losses := d.impact.Losses(); losses != nil { // what is given up must be what was shown
+		d.Revision += fmt.Sprint(losses)
+	}
 	for _, i := range d.impact.Modules { // the rest may change by itself
 		if i.Ended > 0 {
 			d.Revision += fmt.Sprint(i.Module, i.Ended, i.Nodes, i.Effect != nil && i.Effect.LastCopy)

@@ -270,13 +270,27 @@ func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) err
 			d.Blocked = ""
 		}
 	}
+	if differences := differenceChoices(o); len(differences) > 0 {
+		req.AcceptDifferences = d.checkboxes(field{Name: "accept_differences", Label: "Go on without", Options: differences})
+	}
 	reason := d.auditReason(req.Force || req.IgnoreWindows)
-	d.Command = command("rollout", "resume", o.ID, toggle("force", req.Force), toggle("ignore-windows", req.IgnoreWindows), reason.option())
+	d.Command = command("rollout", "resume", o.ID, option("accept-difference", strings.Join(req.AcceptDifferences, ",")),
+		toggle("force", req.Force), toggle("ignore-windows", req.IgnoreWindows), reason.option())
 	d.Run = func(ctx context.Context) error {
 		req.Reason, req.Confirm = reason.value(ctx), d.confirmedModules(ctx)
 		return errorOf(r.api.ResumeRollout(ctx, o.ID, req))
 	}
 	return nil
+}
+
+// differenceChoices returns the differences that a person can accept to let a rollout go on.
+func differenceChoices(o api.Rollout) (all []choice) {
+	for _, n := range o.Nodes {
+		if len(n.Difference) > 0 && !n.Step.Finished() {
+			all = append(all, choice{n.DifferenceCode(), api.JoinList(n.Difference) + " on " + n.Title})
+		}
+	}
+	return all
 }
 
 var rolloutActions = []*action{{

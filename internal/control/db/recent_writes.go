@@ -15,19 +15,20 @@ import (
 
 // watchedTables lists the tables whose writes are recorded, with the columns that may identify their rows.
 var watchedTables = map[string][]string{
-	"nodes":            {"node_id", "server_uuid"},
-	"registrations":    {"server_uuid"},
-	"sysinfos":         {"server_uuid"},
-	"boot_records":     {"mac"},
-	"disks":            {"node_id", "disk_id"},
-	"disk_health":      {"node_id"},
-	"declarations":     {"node_id"},
-	"own_declarations": {"node_id"},
-	"node_commands":    {"node_id"},
-	"node_links":       {"node_id"},
-	"node_mirrors":     {"node_id"},
-	"node_reports":     {"node_id"},
-	"images":           nil,
+	"nodes":             {"node_id", "server_uuid"},
+	"registrations":     {"server_uuid"},
+	"sysinfos":          {"server_uuid"},
+	"boot_records":      {"mac"},
+	"disks":             {"node_id", "disk_id"},
+	"disk_health":       {"node_id"},
+	"declarations":      {"node_id"},
+	"own_declarations":  {"node_id"},
+	"node_commands":     {"node_id"},
+	"node_links":        {"node_id"},
+	"node_mirrors":      {"node_id"},
+	"node_reports":      {"node_id"},
+	"foreign_workloads": {"server_uuid"},
+	"images":            nil,
 }
 
 // RecentKeys is about how many keys are kept. A reader that is further behind reads everything.

@@ -29,7 +29,7 @@ func (op Operations) Admit(ctx context.Context, message any) error {
 		return op.admitHealth(ctx, m)
 	case *api.Profile:
 		return cmp.Or(op.LimitReports(op.by), checkOverlayKey(*m, op.by.NodeID))
-	case *api.Hardware, *api.Software, *api.DeclarationDigests, *api.QuorumReport:
+	case *api.Hardware, *api.Software, *api.Services, *api.DeclarationDigests, *api.QuorumReport:
 		// They describe only the node itself.
 		return op.LimitReports(op.by)
 	case *api.StoredQuery:

@@ -149,6 +149,7 @@ func bindOperations(a *API) {
 	bindLinkProfile(a, api.OpLinkProfile)
 	bindLinkHardware(a, api.OpLinkHardware)
 	bindLinkSoftware(a, api.OpLinkSoftware)
+	bindLinkServices(a, api.OpLinkServices)
 	bindSetLinkOwned(a, api.OpSetLinkOwned)
 	bindLinkOwned(a, api.OpLinkOwned)
 	bindSetLinkHealth(a, api.OpSetLinkHealth)
@@ -1392,6 +1393,15 @@ func bindLinkSoftware(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.SoftwareReceipt, error) {
 		return s.LinkSoftware(ctx, in.Body)
+	})
+}
+
+func bindLinkServices(a *API, o *api.Operation) {
+	type input struct {
+		Body api.Services
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.LinkServices(ctx, in.Body)
 	})
 }
 

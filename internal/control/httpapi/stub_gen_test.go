@@ -543,6 +543,10 @@ func (stub stub) LinkSoftware(ctx context.Context, s api.Software) (api.Software
 	return fakeResult[api.SoftwareReceipt](stub.fake, "LinkSoftware", s)
 }
 
+func (stub stub) LinkServices(ctx context.Context, s api.Services) error {
+	return stub.fake.recordCall("LinkServices", s)
+}
+
 func (stub stub) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
 	return stub.fake.recordCall("SetLinkOwned", owned)
 }

@@ -186,10 +186,14 @@ func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks b
 func (s *Service) RequestProbes() {
 	report, _ := s.LastPlan()
 	for _, node := range report.Probes {
-		if s.Presence.RequestProbe(s.Now(), node) {
-			s.FleetQueue.Prefer(node)
-			s.Watcher.Wake(node)
-		}
+		s.requestProbe(node)
+	}
+}
+
+func (s *Service) requestProbe(node string) {
+	if s.Presence.RequestProbe(s.Now(), node) {
+		s.FleetQueue.Prefer(node)
+		s.Watcher.Wake(node)
 	}
 }
 

@@ -39,7 +39,7 @@ func (s *Service) StartPatch(ctx context.Context, now time.Time, by api.Caller, 
 	if err := req.Validate(); err != nil {
 		return api.Rollout{}, err
 	}
-	reboot := api.RebootRequest{NodeIDs: req.NodeIDs, Image: req.Image, DeadlineSeconds: req.DeadlineSeconds}
+	reboot := api.RebootRequest{NodeIDs: req.NodeIDs, Image: req.Image, DeadlineSeconds: req.DeadlineSeconds, GiveUp: req.GiveUp}
 	return s.startNodeRollout(ctx, now, by, reboot, &req.Patch)
 }
 

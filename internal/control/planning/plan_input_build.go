@@ -135,6 +135,14 @@ func plannedBoot(from *FleetNode) planner.Boot {
 	r := &from.Reboot
 	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed, Patch: r.Patch,
 		ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
+	b.Services = r.Services
+	if b.ApplyFailed {
+		for _, l := range from.Report.Lines {
+			if l.Outcome == resource.OutcomeFailed {
+				b.FailedResources = append(b.FailedResources, l.Ref)
+			}
+		}
+	}
 	if local := from.System.LocalBoot; local.CanBoot() {
 		b.OnDisk = local.Image
 	}

@@ -44,6 +44,11 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 			return d, err
 		}
 	}
+	if w.Event == api.WhatIfReboot {
+		if err := op.addLosses(ctx, &d.Impact); err != nil {
+			return d, err
+		}
+	}
 	if w.Event == lifecycle.Expunge {
 		if err := op.addExposures(ctx, d.Impact.Nodes); err != nil {
 			return d, err

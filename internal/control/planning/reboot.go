@@ -41,6 +41,7 @@ type RebootState struct {
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	Patch             planner.PatchCommand
+	Services          planner.Services
 }
 
 // hasReboots reports whether planning from b may reboot nodes. b may be nil.
@@ -66,6 +67,9 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 		return err
 	}
 	if err := loadPatches(r, all, at); err != nil {
+		return err
+	}
+	if err := loadServices(r, all, at); err != nil {
 		return err
 	}
 	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
@@ -148,6 +152,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 			return r, explainNotRebootable(t, nodeID)
 		}
 		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
+		entry.GivenUp = slices.Compact(slices.Sorted(slices.Values(req.GiveUp[n.ID])))
 		if netbooted[nodeID] {
 			entry.Image = r.Image
 		} else if image.Digest != "" && patch == nil {

@@ -152,6 +152,9 @@ func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 // applyRolloutChange audits a change of state or an override, and carries out a
 // rollback.
 func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
+	if err := applyServiceSteps(t, old, r); err != nil {
+		return err
+	}
 	if err := applyRebootSteps(t, old, r); err != nil {
 		return err
 	}

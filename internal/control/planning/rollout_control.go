@@ -110,6 +110,7 @@ func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.Resume
 // unless req repeats it. impacts are those of the override, which req must confirm.
 func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
 	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force, ignoreWindows: req.IgnoreWindows}
+	c.accept = req.AcceptDifferences
 	if req.IgnoreWindows {
 		c.past = "exempted from the maintenance windows"
 	}
@@ -141,6 +142,7 @@ type rolloutTransition struct {
 	force         bool
 	override      Override // the impact of force
 	ignoreWindows bool
+	accept        []string // the codes of the differences that are given up
 }
 
 func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition) (r api.Rollout, err error) {
@@ -166,6 +168,9 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 				return err
 			}
 		}
+		if err := acceptDifferences(&r, c.accept); err != nil {
+			return err
+		}
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
 		switch {
 		case c.ignoreWindows && r.Kind == api.RolloutModule:
@@ -180,7 +185,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			return c.refuse(r, "it has already halted; continue it with muster rollout resume, or roll it back with muster rollout undo")
 		case !allowed:
 			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
-		case next == r.State && (!c.force || r.Forced) && (!c.ignoreWindows || r.IgnoresWindows):
+		case next == r.State && !c.adds(r):
 			return nil
 		case r.Patch != nil && r.State.Ended() && !r.ChangedImages():
 			return c.refuse(r, "it has ended, and updates are never uninstalled; to return a package to an earlier version, declare that version")
@@ -207,6 +212,12 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		return RecordOverride(t, c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})
 	})
 	return r, err
+}
+
+// adds reports whether c does more to r than set its state.
+func (c rolloutTransition) adds(r api.Rollout) bool {
+	forces, exempts := c.force && !r.Forced, c.ignoreWindows && !r.IgnoresWindows
+	return forces || exempts || len(c.accept) > 0
 }
 
 func hasUnverified(b *api.Blueprint, module string) bool {

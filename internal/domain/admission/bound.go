@@ -64,6 +64,12 @@ var exceptions = map[field]limit{
 	fieldOf[api.Profile]("Facts"):                 {items: 64},
 	fieldOf[api.Profile]("Profile"):               {items: 256 << 10}, // bytes; enough for a pool of a thousand disks
 
+	fieldOf[api.Services]("Running"):   {items: api.MaxUnits},
+	fieldOf[api.Services]("Starting"):  {items: api.MaxUnits},
+	fieldOf[api.Services]("Failed"):    {items: api.MaxUnits},
+	fieldOf[api.Services]("Installed"): {items: api.MaxUnits},
+	fieldOf[api.Services]("Declared"):  {items: api.MaxUnits},
+
 	fieldOf[api.ModuleCertificateRequest]("CSR"): {verbatim: true},
 	fieldOf[api.ModuleCertificateRequest]("CRL"): {verbatim: true},
 

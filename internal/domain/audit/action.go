@@ -57,7 +57,7 @@ var declarations = map[Effect]string{
 		detect_conflict accept separate move_nic forget expire_conflict
 
 		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted patched
-		distrust_labels note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
+		distrust_labels note rename reservoir fence override_budget acknowledge_foreign give_up_workloads keep_boot_records
 		command command_void next_key sign_certificate disconnected agent_rolled_back
 		declare declare_failed apply_failed recurring_drift reverted remove_secret
 		add_provider remove_provider grant grant_live grant_revoked grant_failed

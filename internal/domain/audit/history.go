@@ -36,6 +36,7 @@ var phrases = map[string]string{
 	"hardware_changed":    "hardware changed",
 	"accept_difference":   "hardware difference accepted: {differences}",
 	"withdraw_acceptance": "acceptance of a hardware difference withdrawn: {differences}",
+	"give_up_workloads":   "given up for a reboot or patch: {workloads}",
 	"set_root_password":   "root password set",
 	"clear_root_password": "root password cleared",
 	"expunged_seen_on":    "seen running after its expunge",

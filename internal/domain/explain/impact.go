@@ -46,7 +46,7 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until its node returns to service")
 		}
 	}
-	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed)+len(n.Other) > 0 })
+	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed)+len(n.Stops)+len(n.Other) > 0 })
 	changesPlacements := slices.ContainsFunc(p.Modules, func(i api.Impact) bool { // or only data that was left behind
 		return i.Effect != nil || len(i.Data) == 0 || !i.Data[0].Ended
 	})
@@ -187,6 +187,9 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 			if len(c.refs) > 0 {
 				add(c.verb == "removes", c.verb+" "+api.JoinList(c.refs))
 			}
+		}
+		if len(n.Stops) > 0 { // in full, because confirming gives up each of them
+			add(true, "a reboot stops for good: "+api.JoinList(n.Stops))
 		}
 		for _, effect := range n.Other {
 			add(true, effect)

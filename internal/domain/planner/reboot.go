@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -45,6 +46,9 @@ type Boot struct {
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
 	Patch             PatchCommand
+
+	FailedResources []resource.Ref // in that apply
+	Services        Services
 }
 
 // changesImage reports whether the node's next boot uses another image, and so another root.
@@ -74,6 +78,7 @@ func (p *plan) markRebooting() {
 	}
 	for i := range p.rollouts {
 		r := &p.rollouts[i]
+		p.reportLeftAlone(r)
 		if r.State.Ended() {
 			continue
 		}
@@ -133,7 +138,7 @@ func (b *reboot) followNodes() {
 	for i := range b.r.Nodes {
 		entry := &b.r.Nodes[i]
 		if retry && entry.Step == api.RebootFailed {
-			b.setStep(entry, api.RebootPending, "")
+			b.retry(entry, b.findNode(entry.ID))
 		}
 		if !entry.Step.Finished() {
 			b.followNode(entry, b.findNode(entry.ID))
@@ -149,6 +154,7 @@ func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason str
 		entry.Patch.Stage = ""
 	}
 	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
+	entry.Difference, entry.LastStart = nil, 0
 	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
 	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
 	b.transition(b.r, lifecycle.AdvanceRollout, "")
@@ -249,9 +255,17 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	if b.r.Patches(*entry) {
 		change = "its updates"
 	}
+	services := b.checkServices(entry, n)
+	if b.failForServices(entry, n, services, change) {
+		return
+	}
+	if problem != "" && len(services.units) > 0 {
+		problem += "; " + services.problem
+	}
+	problem = cmp.Or(problem, services.problem)
 	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {
 		if entry.HealthyAt, b.rolloutsChanged = (time.Time{}), true; healthy {
-			entry.HealthyAt = b.in.CreatedAt
+			entry.HealthyAt, entry.LastStart = b.in.CreatedAt, services.lastStart
 		}
 		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, cmp.Or(problem, "healthy"))
 	}
@@ -273,7 +287,7 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 		b.requestProbe(n)
 		b.wait(entry, "has to confirm its health")
 	default:
-		b.setStep(entry, api.RebootDone, "")
+		b.setStep(entry, api.RebootDone, verifiedReason(n))
 	}
 }
 
@@ -296,7 +310,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 			unverified = pl
 		}
 	}
-	if n.in.Boot.ApplyFailed && !entry.ApplyFailed {
+	if n.in.Boot.ApplyFailed && !entry.ApplyFailed && !n.in.Boot.failsOnlyIn(entry.GivenUp) {
 		return "its declaration could not be applied; see muster machine config report", nil
 	}
 	return "", unverified
@@ -354,7 +368,7 @@ func (b *reboot) startNodes() {
 			if reason := b.reserveNode(entry, n); reason == "" {
 				b.startNode(entry, n)
 				busy = true
-			} else if !blocked { // one line is enough for a large fleet
+			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
 				b.wait(entry, "cannot %s yet: %s", b.verb(entry), reason)
 				blocked = true
 			}
@@ -405,7 +419,13 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 	if entry.Repair || !b.r.FollowsWindows() {
 		cause = forUrgentReboot
 	}
-	return b.requestStop(stop{cause: cause, n: n, at: stopping, ready: func() string { return b.aliveWait(n) }}).reason
+	ready := func() string {
+		if wait := b.aliveWait(n); wait != "" {
+			return wait
+		}
+		return b.lossBlocker(entry, n) // the answer came with its current services
+	}
+	return b.requestStop(stop{cause: cause, n: n, at: stopping, ready: ready}).reason
 }
 
 // aliveWait returns "" if a node has just answered, and otherwise asks it to.

@@ -94,7 +94,7 @@ type Link interface {
 	Describe() error
 	Mirror() error
 	// Health sends the control plane any changes in the results of the placements'
-	// health checks.
+	// health checks, and in the machine's units.
 	Health() error
 	// Probe probes every placement once, so that the next Health is current.
 	Probe()

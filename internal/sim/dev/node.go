@@ -202,6 +202,8 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		}
 	case api.Software:
 		*out.(*api.SoftwareReceipt), err = n.certClient.LinkSoftware(n.ctx, v)
+	case api.Services:
+		err = n.certClient.LinkServices(n.ctx, v)
 	case []resource.Owned:
 		err = n.certClient.SetLinkOwned(n.ctx, v)
 	case api.DeclarationDigests:

@@ -316,6 +316,8 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 			p.w.invariants.disks.onHardwareReport(by, q, err)
 			return nil, err
 		})
+	case sim.CallServices:
+		return decodeAndCall(ctx, s, a, func(q api.Services) (any, error) { return nil, s.LinkServices(ctx, q) })
 	case sim.CallOwned:
 		var owned []resource.Owned
 		p.w.must(json.Unmarshal(a.body, &owned))

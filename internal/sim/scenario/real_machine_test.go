@@ -140,6 +140,8 @@ func (e *liveMachine) Call(name string, in, out any) (err error) {
 		err = e.byCert.LinkProfile(e.ctx, v)
 	case api.Hardware:
 		err = e.byCert.LinkHardware(e.ctx, v)
+	case api.Services:
+		err = e.byCert.LinkServices(e.ctx, v)
 	case []resource.Owned:
 		err = e.byCert.SetLinkOwned(e.ctx, v)
 	case []api.PlacementHealth:

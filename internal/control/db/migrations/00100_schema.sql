@@ -981,7 +981,7 @@ CREATE TABLE node_reports (
 -- Each agent's latest report of its owned resources, system profile, software and placement health.
 CREATE TABLE node_mirrors (
     node_id     text NOT NULL REFERENCES nodes (node_id),
-    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health')),
+    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health', 'services', 'services_before')),
     reported_at bigint NOT NULL,
     digest      bytea NOT NULL,
     document    text NOT NULL,

@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -47,6 +48,7 @@ func TestServicesInside(t *testing.T) {
 	t.Run("pause", func(t *testing.T) { testPausedUnit(t, s) })
 	t.Run("leftovers", func(t *testing.T) { testLeftovers(t, s) })
 	t.Run("links", func(t *testing.T) { testLinkedUnit(t, s) })
+	t.Run("survey", testSurvey)
 	t.Run("crash loop", func(t *testing.T) { testCrashLoop(t, s) })
 }
 
@@ -282,6 +284,22 @@ func testLinkedUnit(t *testing.T, s *Driver) {
 		t.Error(err)
 	}
 	serviceIs(t, s, "own.service", "no", "no")
+}
+
+func testSurvey(t *testing.T) {
+	writeUnit(t, "booted.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+	writeUnit(t, "byhand.service", "[Service]\nExecStart=/bin/sleep 1000"+installSection)
+	writeUnit(t, "bad.service", "[Service]\nType=oneshot\nExecStart=/bin/false\n")
+	hosttest.Sh(t, "systemctl enable --now booted; systemctl start byhand; ! systemctl start bad")
+	defer hosttest.Sh(t, "systemctl stop booted byhand")
+	s := Survey(t.Context(), nil)
+	losses := s.Losses(nil)
+	if !slices.Contains(losses, "byhand.service") || slices.Contains(losses, "booted.service") {
+		t.Errorf("a reboot would stop %v", losses)
+	}
+	if !slices.Contains(s.Failed, "bad.service") || !slices.Contains(s.Installed, "booted.service") {
+		t.Errorf("%+v", s)
+	}
 }
 
 func testCrashLoop(t *testing.T, s *Driver) {

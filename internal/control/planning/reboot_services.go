@@ -1,0 +1,227 @@
+package planning
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/ctxtime"
+)
+
+// This file keeps the services that ran before a node's turn. They are a copy of its agent's report, made
+// in the transaction that begins the turn, so nothing that happens on the node can replace them.
+
+// Kinds of node_mirrors. Both hold an api.Services.
+const (
+	ServicesMirror       = "services"
+	servicesBeforeMirror = "services_before"
+)
+
+// actionGiveUp is the audit action for the services and foreign workloads that a person lets a turn stop.
+const actionGiveUp = "give_up_workloads"
+
+var (
+	fleetServicesQuery = defineNodeQuery("fleet/services", "m.node_id", `
+SELECT m.node_id, m.document, COALESCE(b.document, '') FROM node_mirrors m
+LEFT JOIN node_mirrors b ON b.node_id = m.node_id AND b.kind = 'services_before' WHERE m.kind = 'services' AND %s`)
+	fleetForeignQuery = defineNodeQuery("fleet/foreign", "f.server_uuid", `
+SELECT n.node_id, f.kind, f.name FROM foreign_workloads f JOIN nodes n ON n.server_uuid = f.server_uuid
+WHERE n.state <> 'decommissioned' AND %s`)
+	nodeMachinesQuery = db.DefineLookup("reboots/machines", `SELECT server_uuid FROM nodes WHERE node_id IN %s`)
+
+	keepServicesQuery = db.Define("mirrors/keep-services", `
+INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING`)
+	dropServicesQuery = db.Define("mirrors/drop-services", `DELETE FROM node_mirrors WHERE node_id = $1 AND kind = 'services_before'`)
+)
+
+// findServices returns what the turns of the nodes in scope depend on, by node ID.
+func findServices(r *nodeScope) (map[string]planner.Services, error) {
+	foreign := map[string][]api.ForeignName{}
+	if err := r.Each(fleetForeignQuery, nil, func(scan func(...any) error) error {
+		var id string
+		var w api.ForeignName
+		err := scan(&id, &w.Kind, &w.Name)
+		foreign[id] = append(foreign[id], w)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	all := map[string]planner.Services{}
+	for id, workloads := range foreign {
+		all[id] = planner.Services{Losses: api.Services{}.Losses(workloads)}
+	}
+	err := r.Each(fleetServicesQuery, nil, func(scan func(...any) error) error {
+		var id, current, before string
+		if err := scan(&id, &current, &before); err != nil {
+			return err
+		}
+		now := new(api.Services)
+		if err := json.Unmarshal([]byte(current), now); err != nil {
+			return fmt.Errorf("services of node %s: %w", id, err)
+		}
+		s := planner.Services{Reported: true, Unchecked: now.Unchecked, Losses: now.Losses(foreign[id])}
+		if before != "" { // the other nodes' lists would only take memory
+			s.Now = now
+			if err := json.Unmarshal([]byte(before), &s.Before); err != nil {
+				return fmt.Errorf("earlier services of node %s: %w", id, err)
+			}
+		}
+		all[id] = s
+		return nil
+	})
+	return all, err
+}
+
+// loadServices fills in what each node's turn is verified by.
+func loadServices(r *nodeScope, all []FleetNode, at map[string]int) error {
+	services, err := findServices(r)
+	for id, i := range at {
+		all[i].Reboot.Services = services[id]
+	}
+	return err
+}
+
+// applyServiceSteps saves and drops the nodes' earlier services to match a change of a reboot rollout, and
+// audits what was given up. old has no nodes if r is new.
+func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
+	for i, n := range r.Nodes {
+		var was api.RolloutNode
+		if i < len(old.Nodes) {
+			was = old.Nodes[i]
+		}
+		if len(n.GivenUp) > len(was.GivenUp) {
+			added := slices.DeleteFunc(slices.Clone(n.GivenUp), func(name string) bool { return slices.Contains(was.GivenUp, name) })
+			detail := db.Detail{"workloads": api.ListSome(added), "count": len(added), "rollout_id": r.ID}
+			if _, err := t.Audit(actionGiveUp, store.NodeSubject(n.ID), detail); err != nil {
+				return err
+			}
+		}
+		var err error
+		switch {
+		case was.BootID == "" && n.BootID != "": // only the first attempt
+			err = saveServices(t, n.ID, n.Repair || r.RollbackOf != "")
+		case n.Step.Finished() && !was.Step.Finished():
+			_, err = t.Exec(dropServicesQuery, n.ID)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// saveServices copies a node's last report. A turn that repairs a failed one keeps the copy of that turn.
+func saveServices(t *store.Tx, nodeID string, repairs bool) error {
+	if !repairs {
+		if _, err := t.Exec(dropServicesQuery, nodeID); err != nil {
+			return err
+		}
+	}
+	var reportedAt int64
+	var digest []byte
+	var document string
+	found, err := t.Get(store.MirrorQuery, []any{nodeID, ServicesMirror}, &reportedAt, &digest, &document)
+	if err != nil {
+		return err
+	}
+	if !found {
+		return nil // its agent reports no services
+	}
+	_, err = t.Exec(keepServicesQuery, nodeID, servicesBeforeMirror, reportedAt, digest, document)
+	return err
+}
+
+// acceptDifferences gives up the differences of r's nodes that have the given codes.
+func acceptDifferences(r *api.Rollout, codes []string) error {
+	r.Nodes = slices.Clone(r.Nodes)
+	for _, code := range codes {
+		i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return code != "" && n.DifferenceCode() == code })
+		if i < 0 {
+			return api.Problemf(api.CodeConflict, "cannot accept the difference %.32q: no node of the %s has it now; see muster rollout status %s",
+				code, r.Title(), r.ID)
+		}
+		r.Nodes[i] = r.Nodes[i].AcceptingDifference()
+	}
+	return nil
+}
+
+// addLosses adds to a preview what a reboot would stop for good on its nodes.
+func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
+	ids := map[string]bool{}
+	for _, n := range p.Nodes {
+		ids[n.ID] = true
+	}
+	services, err := s.readServices(ctx, ids)
+	if err != nil {
+		return err
+	}
+	if len(ids) <= maxPreviewProbes && s.awaitProbes(ctx, services) {
+		if services, err = s.readServices(ctx, ids); err != nil {
+			return err
+		}
+	}
+	var unchecked []string
+	for i := range p.Nodes {
+		n := &p.Nodes[i]
+		n.Stops = services[n.ID].Losses
+		if services[n.ID].Unchecked != "" {
+			unchecked = append(unchecked, n.Name)
+		}
+	}
+	if len(unchecked) > 0 {
+		p.Unchecked = append(p.Unchecked, "which services would start again on "+api.JoinNames(unchecked)+", whose units cannot be read from systemd")
+	}
+	return nil
+}
+
+func (s *Service) readServices(ctx context.Context, ids map[string]bool) (map[string]planner.Services, error) {
+	return db.Load(ctx, s.Snapshot, "reading the nodes' services", func(r *db.ReadTx) (map[string]planner.Services, error) {
+		scope := newNodeScope(r, ids)
+		if err := r.EachBatch(nodeMachinesQuery, scope.keys, func(scan func(...any) error) error {
+			var uuid string
+			err := scan(&uuid)
+			scope.machines = append(scope.machines, uuid)
+			return err
+		}); err != nil {
+			return nil, err
+		}
+		return findServices(scope)
+	})
+}
+
+// A preview asks this replica's agents for their current services. Without an answer it shows their last
+// reports, and a turn that would stop anything else halts before it begins.
+const (
+	maxPreviewProbes     = 200
+	previewProbeTimeout  = 5 * time.Second
+	previewProbeInterval = 50 * time.Millisecond
+)
+
+// awaitProbes has the agents that report services probe their nodes. It reports whether there were any.
+func (s *Service) awaitProbes(ctx context.Context, nodes map[string]planner.Services) (asked bool) {
+	ctx, cancel := context.WithTimeout(ctx, previewProbeTimeout)
+	defer cancel()
+	began := s.Now()
+	for {
+		waiting := false
+		for id, services := range nodes {
+			node := api.Node{ID: id}
+			s.Presence.FillLink(s.Now(), &node)
+			canAnswer := services.Reported && node.Link != nil && node.Link.Linked
+			if !canAnswer || !node.Link.ProbedAt.Before(began) {
+				continue
+			}
+			waiting, asked = true, true
+			s.requestProbe(id)
+		}
+		if !waiting || ctxtime.Sleep(ctx, previewProbeInterval) != nil {
+			return asked
+		}
+	}
+}
