@@ -55,6 +55,26 @@ func (d Disk) AnswersTo(identity string) bool {
 	return identity != "" && (identity == d.reportedIdentity() || identity == d.PreciseIdentity())
 }
 
+// IsNamedBy is like AnswersTo for an identity that a person wrote. It ignores case, accepts any
+// spelling of a WWN, and accepts "serial X" without the vendor and model. Several disks may have
+// one such name, so require a single result.
+func (d Disk) IsNamedBy(identity string) bool {
+	identity = normalizeField(identity)
+	if d.AnswersTo(identity) {
+		return true
+	}
+	hasSerial := func(serial string) bool { return serial != "" && serial == d.RealSerial() }
+	switch kind, name, _ := strings.Cut(identity, " "); kind {
+	case "serial":
+		return hasSerial(name)
+	case "wwn":
+		wwn, serial, isPrecise := strings.Cut(name, " serial ")
+		hasWWN := d.RealWWN() != "" && d.RealWWN() == BareWWN(wwn)
+		return hasWWN && (!isPrecise || hasSerial(serial))
+	}
+	return false
+}
+
 // WithIdentity returns d with the given identity. It sets KnownAs unless the disk's identifiers
 // give that identity anyway.
 func (d Disk) WithIdentity(identity string) Disk {

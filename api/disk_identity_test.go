@@ -70,3 +70,29 @@ func TestDiskWithoutSerialNumberHasAName(t *testing.T) {
 		}
 	}
 }
+
+func TestDiskIsNamedAsCommandsPrintIt(t *testing.T) {
+	plain := api.Disk{Vendor: "LAB", Model: "DISK", Serial: "DISK1X0"}
+	full := api.Disk{Vendor: "LAB", Model: "DISK", Serial: "S4EV", WWN: "naa.5000c500a1b2c3d4"}
+	for _, c := range []struct {
+		disk     api.Disk
+		identity string
+		want     bool
+	}{
+		{plain, "serial DISK1X0", true},
+		{plain, "serial LAB|DISK|DISK1X0", true},
+		{plain, "serial DISK1X", false},
+		{plain, "serial other|disk|disk1x0", false},
+		{plain, "wwn DISK1X0", false},
+		{plain, "wwn ", false},
+		{full, "serial S4EV", true},
+		{full, "wwn 0x5000C500A1B2C3D4", true},
+		{full, "wwn 0x5000C500A1B2C3D4 serial S4EV", true},
+		{full, "wwn naa.5000c500a1b2c3d4 serial other", false},
+		{api.Disk{Serial: "QM00001"}, "serial QM00001", false},
+	} {
+		if got := c.disk.IsNamedBy(c.identity); got != c.want {
+			t.Errorf("%q names %s: got %t, want %t", c.identity, c.disk.Describe(), got, c.want)
+		}
+	}
+}

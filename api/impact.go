@@ -53,6 +53,11 @@ type NodeImpact struct {
 	Removed []resource.Ref `json:"removed,omitempty"`
 	Changed []resource.Ref `json:"changed,omitempty"`
 	Added   []resource.Ref `json:"added,omitempty"`
+	// Stopped, Restarted and Kept say what happens to the services, containers and virtual machines
+	// of the node's own declaration. No disruption budget covers them.
+	Stopped   []resource.Ref `json:"stopped,omitempty"`
+	Restarted []resource.Ref `json:"restarted,omitempty"`
+	Kept      []resource.Ref `json:"kept,omitempty"`
 	// Other lists other effects, as in "run the pending command reboot".
 	Other []string `json:"other,omitempty"`
 }
@@ -78,7 +83,8 @@ const (
 type Impact struct {
 	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
 	// have too few members to unlock. Total, Ended and Effect then count members. The impact
-	// of an expunge, which has Ended set, is only a warning.
+	// of an expunge, which has Ended set, is only a warning. For the data in a node's own declaration, it is
+	// OwnImpactPrefix and the node's name.
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
@@ -96,6 +102,8 @@ type Impact struct {
 	AbandonsData bool `json:"abandons_data,omitempty"`
 	// Data names that data where it is known. It includes replicas whose replacements start empty.
 	Data []PlacementData `json:"data,omitempty"`
+	// OwnData lists a node's own resources whose data would be lost.
+	OwnData []resource.Ref `json:"own_data,omitempty"`
 	// Drops names data that the new version no longer has, or marks as disposable.
 	Drops string `json:"drops,omitempty"`
 	// Effect is nil if only the placement rules were compared.
@@ -104,6 +112,17 @@ type Impact struct {
 
 // QuorumImpactPrefix marks the Impact on a trust quorum.
 const QuorumImpactPrefix = "quorum/"
+
+// OwnImpactPrefix marks the Impact on a node's own declaration.
+const OwnImpactPrefix = "own/"
+
+// ImpactKind returns what kind of object an Impact with this Module gives up the data of.
+func ImpactKind(name string) string {
+	if strings.HasPrefix(name, OwnImpactPrefix) {
+		return "declaration"
+	}
+	return "module"
+}
 
 // An Effect is what happens to the placements of one module, besides those that end. The lists
 // name the node of each placement.
@@ -159,6 +178,9 @@ func (i Impact) IsHarmful() bool {
 func (i Impact) String() string {
 	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Effect != nil {
 		return i.describeQuorum(name)
+	}
+	if len(i.OwnData) > 0 {
+		return "declaration " + i.Module + " would lose the data in " + JoinList(i.OwnData) + "; muster knows of no other copy"
 	}
 	var effects []string
 	if i.MatchesNoNode {

@@ -39,26 +39,43 @@ func (m *Module) checkListens(report reportFunc) {
 	}
 }
 
-// portOccupancies returns the ports that fields other than Ports and Resources name.
-func (m *Module) portOccupancies() (all []Occupancy) {
+// eachListen visits the ports that fields other than Ports and Resources name.
+func (m *Module) eachListen(visit func(r PortRange, protocol string)) {
 	if m.Health != nil && m.Health.Port != 0 {
-		all = append(all, portOccupancy(m.Health.Port, "tcp", ""))
+		visit(PortRange{m.Health.Port, m.Health.Port}, "tcp")
 	}
 	if m.Database != nil {
-		all = append(all, portOccupancy(m.Database.Port, "tcp", ""))
+		visit(PortRange{m.Database.Port, m.Database.Port}, "tcp")
 	}
 	if m.Overlay != nil {
-		all = append(all, portOccupancy(m.Overlay.Port, "udp", ""))
+		visit(PortRange{m.Overlay.Port, m.Overlay.Port}, "udp")
 	}
 	for _, text := range m.Listens {
-		r, protocol, ok := parseListen(text)
+		if r, protocol, ok := parseListen(text); ok {
+			visit(r, protocol)
+		}
+	}
+}
+
+// ListensOn reports whether a field other than Ports and Resources names a port.
+func (m *Module) ListensOn(port int, protocol string) (found bool) {
+	m.eachListen(func(r PortRange, its string) {
+		if its == protocol && r.From <= port && port <= r.To {
+			found = true
+		}
+	})
+	return found
+}
+
+func (m *Module) portOccupancies() (all []Occupancy) {
+	m.eachListen(func(r PortRange, protocol string) {
 		want := ""
 		if r.From < r.To {
 			want = anyFreePort
 		}
-		for port := r.From; ok && port <= r.To; port++ {
+		for port := r.From; port <= r.To; port++ {
 			all = append(all, portOccupancy(port, protocol, want))
 		}
-	}
+	})
 	return all
 }

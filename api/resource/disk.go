@@ -21,7 +21,7 @@ var filesystems = []string{"xfs", "ext4", "btrfs", BlueStore}
 // The agent formats blank disks only, and never writes to a disk with other contents.
 type DataDisk struct {
 	ID string `json:"id"` // a UUID
-	// Identity locates the disk: "wwn …" or "serial …", as in the inventory.
+	// Identity locates the disk: "wwn" or "serial", followed by that value from the inventory.
 	Identity   string `json:"identity"`
 	Path       string `json:"path"` // mount point
 	Filesystem string `json:"filesystem"`

@@ -177,7 +177,7 @@ func (a *App) confirmImpacts(ctx context.Context, impacts []api.Impact) (modules
 	case a.Flags.Yes:
 		for _, name := range withData {
 			if !slices.Contains(a.Flags.AbandonData, name) {
-				err = fmt.Errorf("--yes is not enough to abandon the data of module %s", name)
+				err = fmt.Errorf("--yes is not enough to abandon the data of %s %s", api.ImpactKind(name), name)
 			}
 		}
 	case len(withData) > 0:
@@ -202,12 +202,13 @@ func (e *unconfirmedError) Unwrap() error { return e.cause }
 
 func (a *App) promptForModuleNames(ctx context.Context, names []string) error {
 	for _, name := range names {
-		answer, err := a.Prompt(ctx, "", fmt.Sprintf("Type the name of module %s to abandon its data, or anything else to cancel: ", display.Clean(name)))
+		kind := api.ImpactKind(name)
+		answer, err := a.Prompt(ctx, "", fmt.Sprintf("Type the name of %s %s to abandon its data, or anything else to cancel: ", kind, display.Clean(name)))
 		if err != nil {
 			return fmt.Errorf("not confirmed (%w)", err)
 		}
 		if answer != name {
-			return fmt.Errorf("%q is not the name of module %s", answer, name)
+			return fmt.Errorf("%q is not the name of %s %s", answer, kind, name)
 		}
 	}
 	return nil

@@ -183,7 +183,7 @@ func (d *dialog) check(a *action) {
 	d.showImpact()
 	for _, i := range d.Impacts {
 		if i.AbandonsData {
-			d.namedConfirmation("abandon-"+i.Module, "module's name", i.Module)
+			d.namedConfirmation("abandon-"+i.Module, api.ImpactKind(i.Module)+"'s name", i.Module)
 		}
 	}
 	if d.Destructive || len(d.Impacts) > 0 {

@@ -79,6 +79,9 @@ func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.
 		if err := checkNoConflict(t, m.Node, d); err != nil {
 			return err
 		}
+		if err := checkOwnDisks(t, m.Node, prev, d); err != nil {
+			return err
+		}
 		for _, at := range installcheck.StaticAddresses(d.Network()) {
 			err := netboot.CheckNotInstalled(t, at, m.UUID)
 			if api.IsCode(err, api.CodeConflict) && by.Selector != "" { // the machine may be somebody else's
@@ -130,7 +133,7 @@ func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	if c := r.OwnConflict(n.ID, d.Resources, share.Placements); c != nil {
 		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
 	}
-	return nil
+	return checkNotTaken(t, n, b, d.Resources)
 }
 
 // findNodeDeclaration returns a node's latest declaration and its own declaration.

@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 
+	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/admission"
@@ -37,6 +38,7 @@ func (s *Service) addOwnChecks(from db.Querier, nodeID string, ids map[string]bo
 	if err != nil || !row.Found {
 		return err
 	}
+	ids[resource.OwnPart] = true // for the workloads that no check covers
 	own, err := s.OpenOwnInEffect(row)
 	for _, c := range own.Checks {
 		ids[c.ID] = true

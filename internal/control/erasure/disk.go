@@ -153,6 +153,15 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 	if reason, err := erasureBlocker(t, m, d, removing); err != nil || reason != "" {
 		return reason, err
 	}
+	if !removing { // a removal has its own gate
+		reason, err := t.DescribeOwnUse(m.Node.ID, d.Disk)
+		if err != nil {
+			return "", err
+		}
+		if reason != "" {
+			return reason, nil
+		}
+	}
 	if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil || x != nil {
 		return "the erasure of its whole machine is approved; see muster machine show " + m.Node.ID, err
 	}

@@ -2,6 +2,7 @@ package hardware
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -110,8 +111,12 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 	if err := t.PutDisks(m, next, seq); err != nil {
 		return d, err
 	}
-	if d.Member {
-		if err := t.RedeclarePool(m); err != nil {
+	if d.Member || e == lifecycle.ExpungeDisk {
+		err := t.RedeclarePool(m)
+		if errors.Is(err, store.ErrUndecryptable) && !d.Member {
+			err = nil // the declaration that replaces it will lack the disk
+		}
+		if err != nil {
 			return d, err
 		}
 	}

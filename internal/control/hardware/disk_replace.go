@@ -118,6 +118,7 @@ func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d dis
 	}
 	for _, check := range []func() (string, error){
 		func() (string, error) { return describeDiskUse(t, d.Record) },
+		func() (string, error) { return t.DescribeOwnUse(m.Node.ID, d.Disk) },
 		func() (string, error) { return adoptionBlocker(t, m, d) },
 		func() (string, error) { return poolMembershipBlocker(t, old, d, attached) },
 		func() (string, error) {

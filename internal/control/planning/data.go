@@ -97,7 +97,7 @@ func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
 // module's data, unless abandon names that module. seen has the agents' evidence. The placements and
 // what is expunged are read again, so that concurrent requests cannot count on each other's copies.
 func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
-	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil || seen.Parent == nil {
+	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return err
 	}
 	isLost, err := findLostHardware(t)

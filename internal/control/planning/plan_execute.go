@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
@@ -271,13 +272,15 @@ func (f *ErrorList) Joined() error {
 	return err
 }
 
-// syncPools notifies agents of disks that must leave their storage pools, unless they
+// syncPools notifies agents of disks that must leave their storage pools or are expunged, unless they
 // were already notified.
 func (p *planLoop) syncPools(ctx context.Context, state FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
 		if slices.ContainsFunc(state.Nodes[i].Disks, func(d api.NodeDisk) bool {
-			return d.Member && d.Policy != api.DiskPolicyInService && d.State == api.DiskInService
+			leavesPool := d.Member && d.Policy != api.DiskPolicyInService
+			isOwn := slices.ContainsFunc(state.Nodes[i].OwnDisks, func(o blueprint.OwnDisk) bool { return o.ID == d.ID && o.Expunged })
+			return (leavesPool || isOwn) && d.State == api.DiskInService
 		}) {
 			nodes = append(nodes, state.Nodes[i].ID)
 		}

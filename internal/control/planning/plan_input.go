@@ -79,9 +79,10 @@ type FleetNode struct {
 	FirstBootWait      string   // see planner.Node
 	HasInventory       bool     // the machine has reported inventory since this node was created
 	Disks              []api.NodeDisk
-	Claims             []api.Claim // claims by other schedulers on the node or its disks
-	DeclaredGeneration int64       // generation of the latest published declaration
-	PlannedGeneration  int64       // the node's generation in the blueprint that this declaration came from
+	OwnDisks           []blueprint.OwnDisk // the disks that its own resources mount
+	Claims             []api.Claim         // claims by other schedulers on the node or its disks
+	DeclaredGeneration int64               // generation of the latest published declaration
+	PlannedGeneration  int64               // the node's generation in the blueprint that this declaration came from
 	// Lagging holds the generations that were published although a newer share of the
 	// blueprint was not, each with its PlannedGeneration.
 	Lagging         map[int64]int64

@@ -32,7 +32,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].Addr, Disputed: addresses[i].Disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
 			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Held: from.Held, Unchecked: from.Unchecked, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
-			Values: from.Own.Values, Own: from.Own.Resources}
+			Values: from.Own.Values, Own: from.Own.Resources, OwnDisks: from.OwnDisks}
 		if strings.HasPrefix(from.ReservedAddress, "127.") {
 			n.Loopback = from.ReservedAddress
 		}
@@ -166,6 +166,10 @@ func observedState(from *FleetNode, now time.Time) planner.Observed {
 	for _, d := range from.Disks {
 		if d.MissingSince == nil {
 			h.Disks = append(h.Disks, d.ID)
+		}
+		isMount := func(o planner.Owned) bool { return o.Applied.Identity != "" && d.Disk.IsNamedBy(o.Applied.Identity) }
+		if d.Policy != api.DiskPolicyInService && !d.Member && slices.ContainsFunc(from.Owned, isMount) {
+			h.Mounted = append(h.Mounted, d.ID)
 		}
 		if refs := PendingPoolChanges(from, d); refs != nil {
 			if h.Pooled == nil {

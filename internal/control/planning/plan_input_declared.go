@@ -65,6 +65,11 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 	}
 	for id, i := range at {
 		all[i].Own = f.cacheFor(id).own
+		own, err := store.FindOwnDisks(r, id, all[i].Own.Resources)
+		if err != nil {
+			return err
+		}
+		all[i].OwnDisks = own
 	}
 	return nil
 }

@@ -44,12 +44,16 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 			return d, err
 		}
 	}
+	named := d.Impact.Nodes
+	if len(w.Nodes) == 0 { // the change reaches them only through a disk or a secret
+		named = nil
+	}
 	if w.Event == lifecycle.Expunge {
-		if err := op.addExposures(ctx, d.Impact.Nodes); err != nil {
+		if err := op.addExposures(ctx, named); err != nil {
 			return d, err
 		}
 	}
-	if err := op.addHardwareWarnings(ctx, d.Impact.Nodes, in, w.Event); err != nil {
+	if err := op.addHardwareWarnings(ctx, named, in, w.Event); err != nil {
 		return d, err
 	}
 	d.Last, d.DeliveryFailures = op.LastRun(), undelivered
@@ -127,7 +131,7 @@ func isMaintenance(w api.WhatIf) bool {
 // GuardLoss returns the context for a request that treats nodes or disks as lost. Its transaction
 // fails if one that still works has the last copy of a module's data, unless abandon names that module.
 func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
-	seen, _, err := s.ReadInput(ctx, false)
+	seen, _, err := s.ReadInput(ctx, true)
 	return store.WithGuard(ctx, func(t *store.Tx) error { return checkLoss(t, seen, nodeIDs, diskIDs, abandon) }), err
 }
 

@@ -203,6 +203,9 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 		if err := planning.CheckNoData(t, verb+" node "+n.Title(), n.ID, ""); err != nil {
 			return err
 		}
+		if err := t.CheckNoOwnData(verb, n); err != nil {
+			return err
+		}
 	}
 	return t.EndPlacements(m, api.PlacementRemoved)
 }

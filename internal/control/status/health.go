@@ -1,11 +1,14 @@
 package status
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/explain"
 )
 
@@ -41,4 +44,19 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 		}
 	}
 	return s
+}
+
+// ownProblems returns why the workloads and health checks of a node's own declaration are unhealthy.
+func ownProblems(n *planning.FleetNode) (all []string) {
+	for _, h := range n.Health {
+		if h.Healthy {
+			continue
+		}
+		isOwn := h.ID == resource.OwnPart && len(blueprint.Own(n.Own.Resources).Running()) > 0
+		isChecked := slices.ContainsFunc(n.Own.Checks, func(c resource.Check) bool { return c.ID == h.ID })
+		if isOwn || isChecked || n.Own.WorkloadOf(h.ID) != nil {
+			all = append(all, cmp.Or(h.Reason, "no response"))
+		}
+	}
+	return all
 }

@@ -230,6 +230,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 					facts.OwnGuests = append(facts.OwnGuests, vm.Name)
 				}
 			}
+			facts.OwnProblems = ownProblems(n)
 			if q := in.Nodes[i].Quorum; q == nil {
 				facts.QuorumObstacle = in.Nodes[i].QuorumWait
 			} else if !described[q.Name()] {

@@ -81,14 +81,18 @@ func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.
 	return out
 }
 
-// CompleteDeclaration returns a node's complete declaration: d plus the pool membership changes. It
-// also returns the JSON encoding, without a generation.
+// CompleteDeclaration returns a node's complete declaration: d without expunged disks, plus the pool
+// membership changes. It also returns the JSON encoding, without a generation.
 func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.Declaration) (resource.Declaration, []byte, error) {
 	pool, err := poolMembershipResources(from, nodeID)
 	if err != nil {
 		return d, nil, err
 	}
 	d.Generation = 0
+	d.Resources, err = withoutExpungedDisks(from, nodeID, d.Resources)
+	if err != nil {
+		return d, nil, err
+	}
 	d.Resources = append(withoutPoolMembership(d.Resources), pool...)
 	if err := markEncrypted(from, nodeID, d.Resources); err != nil {
 		return d, nil, err
@@ -104,7 +108,7 @@ func withoutPoolMembership(all []resource.Resource) []resource.Resource {
 }
 
 // RedeclarePool publishes a new generation of a node's declaration if the members of
-// its storage pool changed.
+// its storage pool changed, or if it has a disk that is now expunged.
 func (t *Tx) RedeclarePool(m *Machine) error {
 	if m.CheckNodeActive() != nil {
 		return nil

@@ -193,6 +193,11 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 			return err
 		}
 	}
+	if e == lifecycle.GracefulRemove {
+		if err := t.CheckNoOwnData("remove", &m.Node); err != nil {
+			return err
+		}
+	}
 	if request := requestOf(e, m.Node); request != "" {
 		cause, err := db.FindCause(t, NodeSubject(m.Node.ID), string(request), "")
 		if err != nil {

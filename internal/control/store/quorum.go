@@ -98,7 +98,7 @@ func markEncrypted(from db.Querier, nodeID string, all []resource.Resource) erro
 	disks, err := FindNodeDisks(from, nodeID)
 	for i := range all {
 		if k := all[i].Disk; k != nil && slices.ContainsFunc(disks, func(d api.NodeDisk) bool {
-			return d.Encrypted && (d.ID == k.ID || d.State == api.DiskInService && d.Disk.Identity() == k.Identity)
+			return d.Encrypted && (d.ID == k.ID || d.State == api.DiskInService && d.Disk.IsNamedBy(k.Identity))
 		}) {
 			all[i].Disk = new(*k)
 			all[i].Disk.Encrypted = true

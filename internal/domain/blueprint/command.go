@@ -114,7 +114,7 @@ func (r *Renderer) HasHealthCommand(p *api.BlueprintPlacement) bool {
 func MustAskBeforeRemoval(b *api.Blueprint, nodeID string) bool {
 	n := FindNode(b, nodeID)
 	return n != nil && slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
-		m := versionIn(b, &p)
+		m := VersionIn(b, &p)
 		return HasData(&p, m) || !p.HasEnded() && (m.Evacuates() || m.Commands().OKToStop != nil)
 	})
 }

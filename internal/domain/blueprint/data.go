@@ -49,7 +49,7 @@ func HasData(p *api.BlueprintPlacement, m *module.Module) bool {
 func ProtectedData(b *api.Blueprint, nodeID, disk string) (all []api.PlacementData) {
 	n := FindNode(b, nodeID)
 	for at := 0; n != nil && at < len(n.Placements); at++ {
-		if p := &n.Placements[at]; (disk == "" || p.Disk == disk) && HasData(p, versionIn(b, p)) {
+		if p := &n.Placements[at]; (disk == "" || p.Disk == disk) && HasData(p, VersionIn(b, p)) {
 			all = append(all, DataOf(n, p))
 		}
 	}
@@ -68,7 +68,8 @@ func FindNode(b *api.Blueprint, id string) *api.BlueprintNode {
 	return &b.Nodes[i]
 }
 
-func versionIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
+// VersionIn returns the version of its module that p runs, or nil.
+func VersionIn(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 	return findVersion(b, p.Module, p.Version)
 }
 
@@ -114,7 +115,7 @@ func Abandon(target *api.Blueprint, id string, at time.Time, all []Abandonment) 
 		case !a.Ended:
 			p.Abandoned = true
 		default:
-			if p.Retained && versionIn(&b, p).Commands().Forget != nil { // the module may return without it
+			if p.Retained && VersionIn(&b, p).Commands().Forget != nil { // the module may return without it
 				p.Forget = &api.Forget{EndedAt: at, Hostname: n.Hostname, Address: n.Address}
 			}
 			p.Retained, p.Abandoned, p.Evacuation, what = false, false, nil, "released"
@@ -146,7 +147,7 @@ func DataGivenUp(old, next *api.Blueprint) (all []api.PlacementData) {
 			continue
 		}
 		for at := range was.Placements {
-			if p := &was.Placements[at]; HasData(p, versionIn(old, p)) && !c.keeps(is, p) {
+			if p := &was.Placements[at]; HasData(p, VersionIn(old, p)) && !c.keeps(is, p) {
 				all = append(all, DataOf(was, p))
 			}
 		}
@@ -164,7 +165,7 @@ func CopiesCountedOn(old, next *api.Blueprint) (ids []string) {
 				continue
 			}
 			if was := FindNode(old, next.Nodes[i].ID); was != nil && slices.ContainsFunc(was.Placements, func(p api.BlueprintPlacement) bool {
-				return p.ID == now.ID && !p.HasEnded() && HasData(&p, versionIn(old, &p))
+				return p.ID == now.ID && !p.HasEnded() && HasData(&p, VersionIn(old, &p))
 			}) {
 				losesCopy[now.Module] = true
 			}
@@ -191,7 +192,7 @@ type dataCheck struct {
 
 // keeps reports whether the data of p is safe in the next blueprint, in which its node is n.
 func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool {
-	m, now := versionIn(c.old, p), &api.BlueprintPlacement{Placement: api.Placement{State: api.PlacementRemoved}}
+	m, now := VersionIn(c.old, p), &api.BlueprintPlacement{Placement: api.Placement{State: api.PlacementRemoved}}
 	if i := slices.IndexFunc(n.Placements, func(o api.BlueprintPlacement) bool { return o.ID == p.ID }); i >= 0 {
 		now = &n.Placements[i]
 	}
@@ -215,7 +216,7 @@ func (c *dataCheck) keeps(n *api.BlueprintNode, p *api.BlueprintPlacement) bool 
 	}
 	// A node that reverts a version takes it back from a placement that was never verified.
 	return now.Version == p.AbandonedFor || p.Unverified != nil && now.Version < p.Version ||
-		versionIn(c.next, now).DroppedData(inputs, m, p.Inputs) == ""
+		VersionIn(c.next, now).DroppedData(inputs, m, p.Inputs) == ""
 }
 
 // movesData reports whether new inputs change where version m keeps its data. A variable that is
@@ -246,7 +247,7 @@ func (c *dataCheck) needsNoCopy(p *api.BlueprintPlacement, m *module.Module) boo
 			for at := range c.next.Nodes[i].Placements {
 				if o := &c.next.Nodes[i].Placements[at]; !o.HasEnded() {
 					c.live[o.ID] = true
-					c.caughtUp[o.Module] = c.caughtUp[o.Module] || o.Since > 0 && versionIn(c.next, o).ChecksCatchUp()
+					c.caughtUp[o.Module] = c.caughtUp[o.Module] || o.Since > 0 && VersionIn(c.next, o).ChecksCatchUp()
 				}
 			}
 		}

@@ -27,7 +27,7 @@ func isExclusiveIn(b *api.Blueprint, p *api.BlueprintPlacement) bool {
 			desired = findVersion(b, p.Module, r.To.Version)
 		}
 	}
-	return IsExclusive(versionIn(b, p), desired)
+	return IsExclusive(VersionIn(b, p), desired)
 }
 
 // RunningExclusive returns the name of a placement on the node that must not run twice and

@@ -17,7 +17,7 @@ func (r *Renderer) fillGuest(p *api.BlueprintPlacement, filled []resource.Resour
 
 // DescribeGuest returns the guest that placement p of b runs, without its addresses, or nil if there is none.
 func DescribeGuest(b *api.Blueprint, p *api.BlueprintPlacement) *api.GuestDetail {
-	g, m := b.Guest(p.Guest), versionIn(b, p)
+	g, m := b.Guest(p.Guest), VersionIn(b, p)
 	if g == nil || m.Guest() == nil {
 		return nil
 	}

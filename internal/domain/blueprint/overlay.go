@@ -34,7 +34,7 @@ func placedOverlay(b *api.Blueprint) *module.Overlay {
 	for i := range b.Nodes {
 		for k := 0; isPeer(b.Nodes[i].Overlay) && k < len(b.Nodes[i].Placements); k++ {
 			p := &b.Nodes[i].Placements[k]
-			if m := versionIn(b, p); m != nil && m.Overlay != nil && !p.HasEnded() {
+			if m := VersionIn(b, p); m != nil && m.Overlay != nil && !p.HasEnded() {
 				return m.Overlay
 			}
 		}

@@ -59,7 +59,7 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 }
 
 func (r Request) moveRefusal() string {
-	if m := versionIn(r.Blueprint, r.Placement); m == nil || m.Place.Replicas == 0 {
+	if m := VersionIn(r.Blueprint, r.Placement); m == nil || m.Place.Replicas == 0 {
 		return "only replicas move; change the labels or pins that select its node"
 	}
 	return r.stateRefusal()

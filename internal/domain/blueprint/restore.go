@@ -224,7 +224,7 @@ func (r *restorer) keepKeysRevoked(b *api.Blueprint) {
 		for k := range b.Nodes {
 			n := &b.Nodes[k]
 			changes := func(p api.BlueprintPlacement) bool {
-				return p.Module == left.Name && p.InDeclaration() && RevokesDifferently(was, &u, versionIn(b, &p))
+				return p.Module == left.Name && p.InDeclaration() && RevokesDifferently(was, &u, VersionIn(b, &p))
 			}
 			if n.State != api.NodeDecommissioned && slices.ContainsFunc(n.Placements, changes) {
 				r.bumpGeneration(n)

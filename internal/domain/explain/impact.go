@@ -46,7 +46,9 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until its node returns to service")
 		}
 	}
-	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool { return len(n.Removed)+len(n.Changed)+len(n.Other) > 0 })
+	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool {
+		return len(n.Removed)+len(n.Changed)+len(n.Stopped)+len(n.Restarted)+len(n.Other) > 0
+	})
 	changesPlacements := slices.ContainsFunc(p.Modules, func(i api.Impact) bool { // or only data that was left behind
 		return i.Effect != nil || len(i.Data) == 0 || !i.Data[0].Ended
 	})
@@ -181,11 +183,15 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 			add(b.Boots == api.CertaintyNo, fmt.Sprintf("can boot again: %s (%s)", b.Boots, b.Reason))
 		}
 		for _, c := range []struct {
-			verb string
-			refs []resource.Ref
-		}{{"removes", n.Removed}, {"changes", n.Changed}, {"adds", n.Added}} {
+			verb    string
+			refs    []resource.Ref
+			warning bool
+		}{
+			{"removes", n.Removed, true}, {"changes", n.Changed, false}, {"adds", n.Added, false},
+			{"stops its own", n.Stopped, true}, {"restarts its own", n.Restarted, true}, {"keeps running its own", n.Kept, false},
+		} {
 			if len(c.refs) > 0 {
-				add(c.verb == "removes", c.verb+" "+api.JoinList(c.refs))
+				add(c.warning, c.verb+" "+api.JoinList(c.refs))
 			}
 		}
 		for _, effect := range n.Other {

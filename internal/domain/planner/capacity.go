@@ -22,7 +22,7 @@ func (p *plan) computeCapacity() {
 	for i := range p.nodes {
 		n := &p.nodes[i]
 		if s := n.seen(); s != nil {
-			n.free = s.Capacity.Minus(n.in.Reservoir)
+			n.free = s.Capacity.Minus(n.in.Reservoir).Minus(n.in.Own.Demand())
 		}
 		for at := range n.now.Placements {
 			pl := &n.now.Placements[at]
@@ -41,8 +41,14 @@ func (p *plan) computeCapacity() {
 }
 
 // ineligibleReason returns why the node cannot take a new placement of module m,
-// or "" if it can. All eligibility rules are here.
+// or "" if it can.
 func (n *node) ineligibleReason(m *module.Module) string {
+	reason, _ := n.eligibility(m)
+	return reason
+}
+
+// unmanagedReason returns why the node can take no placement of any module, or "".
+func (n *node) unmanagedReason() string {
 	switch {
 	case n.in == nil:
 		return "not in the database"
@@ -59,24 +65,41 @@ func (n *node) ineligibleReason(m *module.Module) string {
 	case n.keepsPlacements():
 		return "blocked by an invalid declaration"
 	}
+	return ""
+}
+
+// eligibility is ineligibleReason, and has all its rules. deferred means that only a cordon, a drain or
+// a critical condition is in the way, so that the node gets a module for each node once that ends.
+func (n *node) eligibility(m *module.Module) (reason string, deferred bool) {
+	if reason := n.unmanagedReason(); reason != "" {
+		return reason, false
+	}
 	kind := kindOf(m)
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
-	// A drained node may stay so for weeks, and needs its accounts and its firewall meanwhile.
-	drained := m.RunsWhileDrained() && n.in.Policy == api.PolicyQuiesce && !n.rebooting &&
-		n.in.State == api.NodeQuiesced && n.now.State == api.NodeQuiesced
-	if !drained && n.in.Policy != api.PolicyInService && !(early && n.in.Policy == api.PolicyNoProvision) {
-		return describePolicy(n.in.Policy)
+	// A node may stay cordoned or drained for weeks, and needs its accounts and its firewall meanwhile.
+	configuresHost := m.RunsWhileDrained()
+	accepts, drained := false, false
+	switch n.in.Policy {
+	case api.PolicyInService:
+		accepts = true
+	case api.PolicyNoProvision:
+		accepts, deferred = early || configuresHost, true
+	case api.PolicyQuiesce:
+		drained = n.in.State == api.NodeQuiesced && n.now.State == api.NodeQuiesced && !n.rebooting
+		accepts, deferred = drained && configuresHost, true
 	}
-	if !drained && n.in.State != api.NodeInService && !(early && n.in.State == api.NodeInitializing) {
-		return "still " + n.in.State.Describe()
+	ready := drained || n.in.State == api.NodeInService
+	switch {
+	case !accepts:
+		return describePolicy(n.in.Policy), deferred && n.in.Seen != nil
+	case !ready && !(early && n.in.State == api.NodeInitializing):
+		return "still " + n.in.State.Describe(), false
+	case n.in.Seen == nil:
+		return "missing an inventory", false
+	case n.avoided && kind != api.PlacementBase: // it still needs its accounts and its firewall
+		return faultyReason, true
 	}
-	if n.in.Seen == nil {
-		return "missing an inventory"
-	}
-	if n.avoided && kind != api.PlacementBase { // it still needs its accounts and its firewall
-		return faultyReason
-	}
-	return ""
+	return "", false
 }
 
 // noteDisputed adds a note to the plan report for each node whose self-reported IP
@@ -162,27 +185,27 @@ func (p *plan) capacityShortfall(n *node, m *module.Module) string {
 	}
 	durable := ""
 	if m.Requests.DurableMiB > 0 {
-		if durable = p.findDisk(n, m, m.Requests.DurableMiB, ""); durable == "" {
-			return n.noDiskReason(m, "missing a disk with enough space")
+		if durable = p.findDisk(n, m, module.DurableDisk, ""); durable == "" {
+			return p.noDiskReason(n, m, module.DurableDisk, "missing a disk with enough space")
 		}
 	}
-	if m.Requests.TransientMiB > 0 && p.findDisk(n, m, m.Requests.TransientMiB, durable) == "" {
-		return n.noDiskReason(m, "missing a transient disk with enough space")
+	if m.Requests.TransientMiB > 0 && p.findDisk(n, m, module.TransientDisk, durable) == "" {
+		return p.noDiskReason(n, m, module.TransientDisk, "missing a transient disk with enough space")
 	}
 	return ""
 }
 
-// findDisk returns the ID of a usable disk with mib MiB free, other than exclude, or
+// findDisk returns the ID of a usable disk with room for a placement of m, other than exclude, or
 // "". It prefers the fewest placements, then the lowest ID.
-func (p *plan) findDisk(n *node, m *module.Module, mib int64, exclude string) string {
-	best, fewest := "", 0
+func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude string) string {
+	best, fewest, use := "", 0, p.diskUse(m, role)
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
 		if d.ID == exclude || !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
 			continue
 		}
 		free, count := p.diskUsage(n, d)
-		if free < mib {
+		if free < use.MiB || p.diskHolder(n, d, m, use, "") != "" {
 			continue
 		}
 		if best == "" || count < fewest || count == fewest && d.ID < best {
@@ -192,8 +215,8 @@ func (p *plan) findDisk(n *node, m *module.Module, mib int64, exclude string) st
 	return best
 }
 
-// freePort returns the lowest port in r that no placement on the node may still use, or
-// 0.
+// freePort returns the lowest port in r that no placement on the node may still use, and no own
+// container publishes, or 0.
 func (n *node) freePort(r *module.PortRange) int {
 	taken := map[int]bool{}
 	for at := range n.now.Placements {
@@ -202,7 +225,7 @@ func (n *node) freePort(r *module.PortRange) int {
 		}
 	}
 	for port := r.From; port <= r.To; port++ {
-		if !taken[port] {
+		if !taken[port] && !n.publishesOwn(port) {
 			return port
 		}
 	}
@@ -236,6 +259,9 @@ func (p *plan) conflictReason(n *node, m *module.Module) string {
 	}
 	if len(n.in.Own) == 0 {
 		return ""
+	}
+	if ref, port := n.in.Own.PortConflict(m, 0); ref != "" {
+		return fmt.Sprintf("using port %s for %s in its own declaration", port, ref)
 	}
 	// Names that depend on the placement match nothing here; findInvalid checks those.
 	for _, list := range m.ResourceLists() {
@@ -293,16 +319,16 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 			pl.Name = fmt.Sprintf("%s-%d", k.name, pl.Number)
 		}
 		if m.Requests.DurableMiB > 0 {
-			pl.Disk = p.findDisk(n, m, m.Requests.DurableMiB, "")
+			pl.Disk = p.findDisk(n, m, module.DurableDisk, "")
 		}
 	} else {
 		pl.Name = k.name + "-" + shortID(cmp.Or(map[bool]string{true: pl.Disk}[m.Place.EachDisk], n.now.ID))
 		if m.Requests.DurableMiB > 0 && pl.Disk == "" {
-			pl.Disk = p.findDisk(n, m, m.Requests.DurableMiB, "")
+			pl.Disk = p.findDisk(n, m, module.DurableDisk, "")
 		}
 	}
 	if m.Requests.TransientMiB > 0 {
-		pl.Transient = p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
+		pl.Transient = p.findDisk(n, m, module.TransientDisk, pl.Disk)
 	}
 	if m.Ports != nil {
 		pl.Port = n.freePort(m.Ports)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 )
 
@@ -204,7 +205,7 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 	if m == nil {
 		return ""
 	}
-	return p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
+	return p.findDisk(n, m, module.TransientDisk, pl.Disk)
 }
 
 // switchTransient restarts a placement with another transient disk.

@@ -216,6 +216,9 @@ func (p *plan) removeDisk(i int, in *Disk) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: in.ID}
+	if p.ownBlocksRemoval(n, in) {
+		return
+	}
 	if !n.now.Disks[d].Unused {
 		if reason := p.evacuateDisk(i, in); reason != "" {
 			p.reportWait(at, "disk %s of %s cannot be removed yet: %s", in.title(), n.title(), reason)
@@ -226,10 +229,14 @@ func (p *plan) removeDisk(i int, in *Disk) {
 		p.reportDone(at, "no placement on %s uses disk %s any more", n.title(), in.title())
 	}
 	s := n.seen()
+	mounted := s != nil && slices.Contains(s.Disks, SeenDisk{ID: in.ID, InUse: true})
 	switch asOf := n.now.Disks[d].AsOf; {
 	case s == nil || s.Reconciled < asOf:
 		p.reportWait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), n.lagReason(asOf))
-	case n.usesDisk(in.ID), slices.ContainsFunc(s.Disks, func(d SeenDisk) bool { return d.ID == in.ID && d.InUse }):
+	case mounted && n.in.Boot.ApplyFailed:
+		p.reportNeed(at, api.AttentionPlanWaiting, "machine config report "+n.now.ID,
+			"disk %s of %s is not decommissioned yet: the agent still uses it, and its last apply failed; for the cause", in.title(), n.title())
+	case mounted, n.usesDisk(in.ID):
 		p.reportWait(at, "disk %s of %s is not decommissioned yet: the agent still uses it", in.title(), n.title())
 	case s.Pooled[in.ID] != "":
 		p.reportWait(at, "disk %s of %s is not decommissioned yet: %s", in.title(), n.title(), s.Pooled[in.ID])

@@ -68,7 +68,8 @@ type Node struct {
 	Disconnected bool                // the agent is not connected
 	Floor        int64               // the newest generation declared for the node from any source
 	Planned      int64               // the blueprint generation that declaration Floor contains
-	Own          []resource.Resource // the node's own resources, which no module may conflict with
+	Own          blueprint.Own       // the node's own resources, which no module may conflict with
+	OwnDisks     []blueprint.OwnDisk // the disks that they mount, including those that have left Disks
 	Seen         *Seen               // nil if the agent has never reported
 
 	// EvidenceLeeway is added to the age that evidence may have. It is negative to leave time for storing

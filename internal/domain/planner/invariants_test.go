@@ -249,6 +249,7 @@ func verifyNodes(t tester, in planner.Input, parent, b *api.Blueprint) {
 			fresh, added = true, added.Plus(m.Requests)
 			early := p.Kind == api.PlacementBase || p.Kind == api.PlacementPerDisk
 			may := x.Registration == api.Approved && (x.Policy == api.PolicyInService && x.State == api.NodeInService ||
+				m.RunsWhileDrained() && x.Policy == api.PolicyNoProvision && x.State == api.NodeInService ||
 				m.RunsWhileDrained() && x.Policy == api.PolicyQuiesce && n.State == api.NodeQuiesced ||
 				early && (x.Policy == api.PolicyInService || x.Policy == api.PolicyNoProvision) && (x.State == api.NodeInService || x.State == api.NodeInitializing))
 			if !may {

@@ -24,6 +24,8 @@ type Observed struct {
 	Profile           inventory.Profile
 	Capacity          module.Capacity
 	Disks             []string // IDs of the attached disks
+	// Mounted lists the departing disks that the agent has mounted, whatever the ID of their file system.
+	Mounted []string
 	// Pooled maps the ID of each disk that the node's storage pool may still use to the
 	// resources that remove it from the pool.
 	Pooled   map[string][]resource.Ref
@@ -41,7 +43,8 @@ type Owned struct {
 	Conflict bool   `json:"conflict"`
 	Stopped  bool   `json:"stopped"`
 	Applied  struct {
-		ID string `json:"id"` // resource.FieldID
+		ID       string `json:"id"`       // resource.FieldID
+		Identity string `json:"identity"` // resource.FieldIdentity
 	} `json:"applied"`
 }
 
@@ -96,7 +99,7 @@ func (c *ObserveCache) isValid(share *api.BlueprintNode, h *Observed) bool {
 	return c.seen != nil && c.share.Generation == share.Generation && isSameSlice(c.share.Placements, share.Placements) &&
 		was.Report == h.Report && isSameSlice(was.Owned, h.Owned) && isSameSlice(was.Own, h.Own) &&
 		isSameSlice(was.Health, h.Health) && slices.Equal(was.Disks, h.Disks) &&
-		maps.EqualFunc(was.Pooled, h.Pooled, slices.Equal)
+		slices.Equal(was.Mounted, h.Mounted) && maps.EqualFunc(was.Pooled, h.Pooled, slices.Equal)
 }
 
 func isSameSlice[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
@@ -116,7 +119,7 @@ func compareReports(r *blueprint.Renderer, nodeID string, h Observed) *Seen {
 		}
 	}
 	s.HealthClock = o.clock
-	var mounted []string // disk IDs; a Ref has only the path
+	mounted := slices.Clone(h.Mounted) // disk IDs; a Ref has only the path
 	for i := range h.Owned {
 		own := &h.Owned[i]
 		if o.owned[own.Ref] = own; resource.Ref(own.Ref).Kind() == resource.KindDisk {

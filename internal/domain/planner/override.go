@@ -71,7 +71,7 @@ func stopsAtOnce(affected bool) effect {
 // counts as abandoned if its node and disk still work: then there was another way.
 func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 	nodes, disks := setOf(nodeIDs), setOf(diskIDs)
-	return sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
+	impacts := sumEffects(in, func(n *node, pl *api.BlueprintPlacement, _ *module.Module) effect {
 		switch {
 		case nodes[n.now.ID] || disks[pl.Disk]:
 			return effect{fate: fateEnds, avoidable: n.isAlive() && (pl.Disk == "" || n.diskWorks(pl.Disk))}
@@ -80,6 +80,7 @@ func LossImpacts(in Input, nodeIDs, diskIDs []string) []api.Impact {
 		}
 		return effect{}
 	})
+	return append(impacts, ownLossImpacts(&in, nodes, disks)...)
 }
 
 // diskWorks reports whether a disk is attached and not failing.

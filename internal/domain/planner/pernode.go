@@ -137,20 +137,22 @@ func (p *plan) misfitReason(n *node, m *module.Module) string {
 	if reason := p.unmetRequirement(n, m); reason != "" || !m.Place.EachDisk {
 		return reason
 	}
-	usable := false
+	reason := "missing an in-service disk outside the pool"
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
 		if !n.diskUsable(d) {
 			continue
 		}
-		if usable = true; module.Selects(m.Place.WhereDisk, d.Labels) {
+		switch {
+		case !module.Selects(m.Place.WhereDisk, d.Labels):
+			reason = "missing a disk with the required labels"
+		case p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), "") != "":
+			reason = "missing a free disk"
+		default:
 			return ""
 		}
 	}
-	if usable {
-		return n.noDiskReason(m, "missing a disk with the required labels")
-	}
-	return n.noDiskReason(m, "missing an in-service disk outside the pool")
+	return p.noDiskReason(n, m, module.DurableDisk, reason)
 }
 
 // placeOnNode plans a per-node or per-disk module on node i.
@@ -266,13 +268,18 @@ func (p *plan) isSurplusCanary(k *moduleState, pl *api.BlueprintPlacement) bool 
 func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
-	ineligible := n.ineligibleReason(m)
-	later := ineligible == faultyReason || ineligible == describePolicy(api.PolicyQuiesce) && n.in.Seen != nil
+	ineligible, later := n.eligibility(m)
 	if p.invalid.modules[k.name] || ineligible != "" && !later || p.unmetRequirement(n, m) != "" ||
 		d != nil && !n.diskUsable(d) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: disk, module: k.name}
+	if d != nil {
+		if holder := p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), ""); holder != "" {
+			p.reportNote(at, "%s is not placed on disk %s of %s: the disk is taken by %s", k.name, d.title(), n.title(), holder)
+			return
+		}
+	}
 	if later {
 		k.deferred = append(k.deferred, n.now.ID)
 		p.reportWait(at, "%s is pending on %s: its node is %s", k.name, n.title(), ineligible)

@@ -86,6 +86,7 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 		p.quiesce(i)
 		p.removeNode(i)
 		p.removeDisks(i)
+		p.reportExpungedOwn(&p.nodes[i])
 	}
 	p.updatePlacements()
 	p.restartRequested()
@@ -141,7 +142,8 @@ type plan struct {
 	members    map[string][]api.GroupMember // by group name
 	digests    map[string]string            // by group name
 	groups     map[string][]api.GroupMember // by digest
-	firstStart *api.Verification            // shared by all placements created in this plan
+	diskUses   map[diskUseKey]module.DiskUse
+	firstStart *api.Verification // shared by all placements created in this plan
 }
 
 type key struct {

@@ -205,6 +205,9 @@ func (c *change) simulate() api.PlanPreview {
 	}
 	impacts = c.addStarts(impacts)
 	for _, i := range impacts { // the change may set another minimum
+		if i.Effect == nil {
+			continue
+		}
 		i.Effect.Minimum = 0
 		if m := module.Find(c.after.Modules, i.Module); m != nil {
 			i.Effect.Minimum = findStoppedGuests(c.after.Parent).minimumOf(m)
@@ -381,8 +384,7 @@ func (c *change) blockers(final *api.PlanReport, impacts []api.Impact) (all []st
 
 // describeNodes returns a preview with the given impacts and the nodes that the change names.
 func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
-	p := api.ImpactPreview{Modules: impacts, Nodes: c.ownReaders()}
-	var silent []string
+	p := api.ImpactPreview{Modules: impacts, Nodes: append(c.ownReaders(), c.ownDiskEffects()...)}
 	for i := range c.before.Nodes {
 		n := &c.before.Nodes[i]
 		if !c.nodes[n.ID] || c.Event == "" {
@@ -390,15 +392,8 @@ func (c *change) describeNodes(impacts []api.Impact) api.ImpactPreview {
 		}
 		alive := (&node{in: n}).isAlive()
 		entry := api.NodeImpact{ID: n.ID, Name: n.shortName(), Alive: alive && c.Event == lifecycle.Expunge}
-		for k := 0; c.Event == lifecycle.GracefulRemove && k < len(n.Own); k++ {
-			entry.Removed = append(entry.Removed, n.Own[k].Ref())
-		}
-		if p.Nodes = append(p.Nodes, entry); len(n.Own) > 0 && c.Event != lifecycle.GracefulRemove {
-			silent = append(silent, entry.Name)
-		}
-	}
-	if len(silent) > 0 {
-		p.Unchecked = append(p.Unchecked, "the services and data that belong to no module, in the own declaration of "+api.JoinNames(silent))
+		c.addOwnEffects(&entry, n)
+		p.Nodes = append(p.Nodes, entry)
 	}
 	if names := c.unpacedReaders(); len(names) > 0 {
 		p.Unchecked = append(p.Unchecked, "whether the new value interrupts "+api.JoinNames(names)+

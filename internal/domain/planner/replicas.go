@@ -218,7 +218,7 @@ func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Mo
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
 		return "its disk is being removed"
 	}
-	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk) == "" {
+	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, module.TransientDisk, pl.Disk) == "" {
 		return "its transient disk is being removed and its node has no other"
 	}
 	return ""

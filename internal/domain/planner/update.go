@@ -382,6 +382,9 @@ func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Modu
 	if reason := p.dropBlocker(pl, m); reason != "" {
 		return reason
 	}
+	if reason := p.diskUpdateBlocker(n, pl, m); reason != "" {
+		return reason
+	}
 	p.computeCapacity()
 	if reason := n.shortage(old.Demand(), m.Demand()); reason != "" {
 		return reason

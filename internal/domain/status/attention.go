@@ -195,6 +195,9 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	if problem := n.Link.ClockProblem(); problem != "" {
 		l.add(api.AttentionClockSkew, node, problem, "machine show "+name)
 	}
+	for _, reason := range f.Nodes[n.ID].OwnProblems { // a drain does not stop these
+		l.add(api.AttentionPlacementUnhealthy, node, "its own declaration is unhealthy: "+reason, "machine logs "+name)
+	}
 	if n.State == api.NodeQuiesced {
 		return
 	}

@@ -86,6 +86,8 @@ type NodeFacts struct {
 	Load       *api.Load
 	// OwnGuests names the virtual machines in the node's own declaration.
 	OwnGuests []string
+	// OwnProblems says why the workloads of that declaration are unhealthy.
+	OwnProblems []string
 }
 
 // BootSources lists what a node that runs one of muster's images can boot from.

@@ -435,7 +435,7 @@ func (m *realMachine) placedModules() (names []string) {
 	for _, p := range m.detail().Placements {
 		names = append(names, p.Module)
 	}
-	return names
+	return append(names, api.OwnImpactPrefix+m.detail().Hostname)
 }
 
 // placementsOn returns the module and state of each current placement on a machine.

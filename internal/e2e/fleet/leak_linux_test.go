@@ -191,8 +191,8 @@ func followLog(m *realMachine) {
 
 // prepareChurn gives a machine what the churns need.
 func prepareChurn(m *realMachine) {
-	m.plug(0)
-	m.plug(1)
+	m.plugAndWait(0)
+	m.plugAndWait(1)
 	archives, err := net.Listen("tcp", segment+"1:80")
 	m.mustSucceed(nil, err)
 	m.Cleanup(func() { archives.Close() })

@@ -99,7 +99,8 @@ func (t Target) JudgeClock(p Probe, synchronized bool) Probe {
 	return p
 }
 
-// probeTargets returns one target for each placement with a health check, a workload or commands.
+// probeTargets returns one target for each placement with a health check, a workload or commands,
+// and one for the node's own workloads.
 func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, c := range d.Checks {
 		all = append(all, Target{Check: c})
@@ -120,12 +121,30 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, w := range d.Workloads {
 		target(w.ID).Running = slices.DeleteFunc(slices.Clone(w.Resources), func(ref resource.Ref) bool { return !declared[ref] })
 	}
+	if own := ownWorkloads(d); len(own) > 0 {
+		t := target(resource.OwnPart)
+		t.Running = append(t.Running, own...)
+	}
 	for _, id := range d.ClockChecks {
 		target(id).Clock = true
 	}
 	for _, c := range d.Commands {
 		t := target(c.ID)
 		t.Command, t.Environment = c.Health, c.Env()
+	}
+	return all
+}
+
+// ownWorkloads returns what the node's own declaration keeps running, apart from what d.Workloads lists.
+func ownWorkloads(d *resource.Declaration) (all []resource.Ref) {
+	if !slices.ContainsFunc(d.Parts, func(p resource.Part) bool { return p.ID == resource.OwnPart }) {
+		return nil
+	}
+	for _, r := range d.Split()[resource.OwnPart].All {
+		isListed := slices.ContainsFunc(d.Workloads, func(w resource.Workload) bool { return slices.Contains(w.Resources, r.Ref()) })
+		if r.KeepsRunning() && !r.Absent && !isListed {
+			all = append(all, r.Ref())
+		}
 	}
 	return all
 }

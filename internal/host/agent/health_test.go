@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -365,5 +366,15 @@ func TestStartingPlacementDoesNotHastenOtherCommands(t *testing.T) {
 	}
 	if runs["settled"] != 3 || runs["starting"] != 16 {
 		t.Errorf("the commands ran %v times", runs)
+	}
+}
+
+func TestOwnWorkloadsAreProbed(t *testing.T) {
+	d := parseDeclaration(t, `resources: [{service: {name: placed}}, {service: {name: mine}}, {service: {name: idle, running: false}}]`)
+	placed := []resource.Ref{"service:placed.service"}
+	d.Parts, d.Workloads = []resource.Part{{ID: "p1", Resources: placed}, {ID: resource.OwnPart}}, []resource.Workload{{ID: "p1", Resources: placed}}
+	got := probeTargets(d)
+	if len(got) != 2 || got[1].ID != resource.OwnPart || !slices.Equal(got[1].Running, []resource.Ref{"service:mine.service"}) {
+		t.Errorf("got the targets %+v, want one for p1 and one for mine.service", got)
 	}
 }

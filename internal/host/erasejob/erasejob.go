@@ -164,7 +164,7 @@ func (r *Runner) SetDeclaration(d *resource.Declaration) {
 }
 
 func usesDisk(identities []string, d api.Disk) bool {
-	return slices.ContainsFunc(identities, func(id string) bool { return id == d.Identity() || d.AnswersTo(id) })
+	return slices.ContainsFunc(identities, func(id string) bool { return id == d.Identity() || d.IsNamedBy(id) })
 }
 
 func (r *Runner) run(ctx context.Context, j *job) {

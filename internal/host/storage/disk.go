@@ -110,7 +110,7 @@ func (k *DiskDriver) Read(at string) (resource.State, error) {
 		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; muster-host run will erase it")
 	}
 	s, d, err := k.m.mountedAt(at)
-	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.AnswersTo(declared.KnownAs) {
+	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.IsNamedBy(declared.KnownAs) {
 		s[resource.FieldIdentity] = declared.KnownAs
 	}
 	return s, err
@@ -196,7 +196,7 @@ func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error 
 func (k *DiskDriver) keepMount(want *resource.DataDisk, current resource.State) error {
 	_, d, err := k.m.mountedAt(want.Path)
 	switch {
-	case err != nil || !d.AnswersTo(want.Identity) || current[resource.FieldID] != want.ID || current[resource.FieldFilesystem] != want.Filesystem:
+	case err != nil || !d.IsNamedBy(want.Identity) || current[resource.FieldID] != want.ID || current[resource.FieldFilesystem] != want.Filesystem:
 		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], cmp.Or(current[resource.FieldID], "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
 	case !want.Encrypted:
 	case current[resource.FieldEncrypted] != resource.Yes:

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -22,7 +23,7 @@ var errUnplugged = errors.New("the disk is not plugged in")
 
 func disksWithIdentity(disks []api.Disk, identity string) (all []api.Disk) {
 	for _, d := range disks {
-		if d.AnswersTo(identity) {
+		if d.IsNamedBy(identity) {
 			all = append(all, d)
 		}
 	}
@@ -50,6 +51,9 @@ func findDisk(m *hardware.System, identity, filesystemID string) (api.Disk, erro
 	d := all[0]
 	for _, other := range all[1:] { // the disk is in use if any path is
 		d.Contents = append(d.Contents, other.Contents...)
+	}
+	if !d.AnswersTo(identity) { // a shorter name must not pass for the identity of this disk
+		return d, nil
 	}
 	return d.WithIdentity(identity), nil
 }
@@ -86,14 +90,14 @@ func (k *DiskDriver) lastSeenOn(id string) (d api.Disk, found bool) {
 	return d, err == nil && json.Unmarshal(text, &d) == nil
 }
 
-// saveRecord records which disk holds a declared file system, unless the disk has only one
-// identity.
+// saveRecord records which disk holds a declared file system, unless the disk is declared by
+// its only identity.
 func (k *DiskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
-	record := api.Disk{Serial: d.Serial, KnownAs: want.Identity}
-	if len(d.Identities()) < 2 {
-		return nil
+	record := api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial, WWN: d.WWN, KnownAs: want.Identity}
+	if len(d.Identities()) < 2 && d.AnswersTo(want.Identity) {
+		return k.deleteRecord(want.ID)
 	}
-	if old, found := k.lastSeenOn(want.ID); found && old.Serial == record.Serial && old.KnownAs == record.KnownAs {
+	if old, found := k.lastSeenOn(want.ID); found && reflect.DeepEqual(old, record) {
 		return nil
 	}
 	text, err := json.Marshal(record)
@@ -109,10 +113,18 @@ func (k *DiskDriver) deleteRecord(id string) error {
 
 // checkDeclaredDisk fails if d has the declared identity but may be a different disk.
 func (k *DiskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) error {
-	if old, found := k.lastSeenOn(want.ID); found && old.KnownAs == want.Identity && !old.Matches(d) {
-		return fmt.Errorf("refusing to write to it: disk %s has the same WWN, but the serial number %s; put that disk back", want.ID, old.Serial)
+	old, found := k.lastSeenOn(want.ID)
+	if !found || old.KnownAs != want.Identity {
+		return nil
 	}
-	return nil
+	old.KnownAs = ""
+	if old.Matches(d) {
+		return nil
+	}
+	if old.RealSerial() == d.RealSerial() {
+		return fmt.Errorf("refusing to write to it: disk %s has the same serial number, but the identity %q; put that disk back", want.ID, old.Identity())
+	}
+	return fmt.Errorf("refusing to write to it: disk %s has the same WWN, but the serial number %s; put that disk back", want.ID, old.Serial)
 }
 
 // openUnused opens the disk that findDisk returns, read-only and exclusively. It fails if

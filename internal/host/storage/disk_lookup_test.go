@@ -57,3 +57,29 @@ func TestSharedIdentifierFindsNoOtherDisk(t *testing.T) {
 		t.Error("the other disk was written to")
 	}
 }
+
+func TestSerialNumberFindsOnlyOneDisk(t *testing.T) {
+	if !ownMounts(t) {
+		return
+	}
+	s := newDiskFixture(t)
+	a, b := s.newDisk("a"), s.newDisk("b")
+	blank := s.fingerprint(b)
+	d := s.declaredDisk("a", "a", "ext4")
+	d.Identity = "serial S4EV"
+	s.plugAs(a, "naa.5000c500a1b2c3d4", "S4EV")
+	s.plugAs(b, "naa.5000c500a1b2c3d5", "S4EV")
+	s.expect("ambiguous", s.put(d), "2 disks have the identity")
+	s.pull(b)
+	s.expect("unique", s.put(d), "mounted")
+	s.expect("again", s.put(d), "ok")
+	if err := unix.Unmount(d.Path, 0); err != nil { // as at a reboot
+		t.Fatal(err)
+	}
+	s.pull(a)
+	s.plugAs(b, "naa.5000c500a1b2c3d5", "S4EV")
+	s.expect("only the other disk", s.put(d), "has the same serial number")
+	if s.fingerprint(b) != blank {
+		t.Error("the other disk was written to")
+	}
+}

@@ -66,7 +66,7 @@ func (m *machine) hardwareInventory() api.Hardware {
 	h := inventory.HardwareOf(m.node.Facts)
 	for i := range h.Disks {
 		for ref, t := range m.node.Resources.Entries {
-			if ref.Kind() == resource.KindDisk && t.From != nil && h.Disks[i].AnswersTo(t.From.Disk.Identity) {
+			if ref.Kind() == resource.KindDisk && t.From != nil && h.Disks[i].IsNamedBy(t.From.Disk.Identity) {
 				h.Disks[i].Contents = []api.Content{{Kind: disklayout.ContentMounted, Name: t.From.Disk.Path}}
 			}
 		}
@@ -78,7 +78,7 @@ func (m *machine) hardwareInventory() api.Hardware {
 func (m *machine) mountDisk(want *resource.DataDisk) error {
 	for _, d := range m.installedDrives() {
 		switch {
-		case !d.disk.AnswersTo(want.Identity):
+		case !d.disk.IsNamedBy(want.Identity):
 		case d.filesystemID != "" && d.filesystemID != want.ID:
 			return fmt.Errorf("disk %s has a file system other than %s", d.disk.Path, want.ID)
 		default:
@@ -135,7 +135,7 @@ func (d *drive) moveTo(to *machine) {
 // isMounted reports whether the machine has mounted d.
 func (m *machine) isMounted(d *drive) bool {
 	for ref, t := range m.node.Resources.Entries {
-		if ref.Kind() == resource.KindDisk && t.From != nil && d.disk.AnswersTo(t.From.Disk.Identity) {
+		if ref.Kind() == resource.KindDisk && t.From != nil && d.disk.IsNamedBy(t.From.Disk.Identity) {
 			return true
 		}
 	}

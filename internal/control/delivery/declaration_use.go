@@ -1,0 +1,89 @@
+package delivery
+
+import (
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/disklayout"
+)
+
+// checkNotTaken rejects own resources that need a port or a disk of one of the node's placements in b.
+func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own) error {
+	disks, err := store.FindOwnDisks(t, n.ID, own)
+	if err != nil {
+		return err
+	}
+	for _, p := range blueprint.FindNode(b, n.ID).Placements {
+		m := blueprint.VersionIn(b, &p)
+		if m == nil || p.Gone() {
+			continue
+		}
+		if ref, port := own.PortConflict(m, p.Port); ref != "" {
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s publishes port %s, which %s uses; choose another port", n.Title(), ref, port, p.Name)
+		}
+		for _, d := range disks {
+			isDurable := d.ID == p.Disk && m.DiskUse(module.DurableDisk).Mount != ""
+			isTransient := d.ID == p.Transient && m.DiskUse(module.TransientDisk).Mount != ""
+			if isDurable || isTransient {
+				return api.Problemf(api.CodeConflict, "cannot declare node %s: %s names disk %s, which %s uses; choose another (see muster disk ls)",
+					n.Title(), d.Ref, d.Title, p.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// checkOwnDisks rejects own resources that name an expunged disk, no disk or several. An identity that
+// prev already has may name none, so that a pulled disk does not block other changes.
+func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d resource.Declaration) error {
+	if !blueprint.Own(d.Resources).MountsDisks() {
+		return nil
+	}
+	records, err := store.FindNodeDisks(t, n.ID)
+	if err != nil {
+		return err
+	}
+	attached, err := hardware.FindReportedDisks(t, n)
+	unreported := api.IsCode(err, api.CodeConflict)
+	if err != nil && !unreported {
+		return err
+	}
+	before, _ := t.Store.OpenOwn(prev) // if it cannot be read, every identity is new
+	for _, r := range d.Resources {
+		k := r.Disk
+		if k == nil {
+			continue
+		}
+		record, matches := blueprint.RecordOf(k, records), identitiesNamedBy(attached, k.Identity)
+		wasDeclared := slices.ContainsFunc(before.Resources, func(o resource.Resource) bool { return o.Disk != nil && o.Disk.Identity == k.Identity })
+		switch {
+		case record != nil && record.Policy == api.DiskPolicyExpunged:
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s names disk %s, which is expunged; take the resource out, "+
+				"or give it the ID and identity of another disk (see muster disk ls)", n.Title(), r.Ref(), record.Title())
+		case wasDeclared, unreported:
+		case len(matches) > 1:
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: the identity %q of %s names %d disks; use one of these: %s",
+				n.Title(), k.Identity, r.Ref(), len(matches), strings.Join(matches, ", "))
+		case len(matches) == 0 && record == nil:
+			return api.Problemf(api.CodeConflict, "cannot declare node %s: none of its disks has the identity %q of %s; "+
+				"write \"serial\" or \"wwn\" and the value that muster machine inventory %s shows", n.Title(), k.Identity, r.Ref(), n.Ref())
+		}
+	}
+	return nil
+}
+
+// identitiesNamedBy returns the precise identity of each disk that a declared identity names.
+func identitiesNamedBy(attached []disklayout.Attached, identity string) (all []string) {
+	for _, d := range attached {
+		if d.IsNamedBy(identity) {
+			all = append(all, d.PreciseIdentity())
+		}
+	}
+	return all
+}

@@ -1,0 +1,92 @@
+package store
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/blueprint"
+)
+
+var placementOnDiskQuery = db.Define("placements/any-on-disk", `
+SELECT 1 FROM placements
+WHERE node_id = $1 AND state <> 'removed' AND state <> 'lost' AND (disk_id = $2 OR transient_id = $2) LIMIT 1`)
+
+// FindOwnDisks returns the node's current and former disks that the given resources mount.
+func FindOwnDisks(from db.Querier, nodeID string, own blueprint.Own) ([]blueprint.OwnDisk, error) {
+	if !own.MountsDisks() {
+		return nil, nil
+	}
+	records, err := FindNodeDisks(from, nodeID)
+	if err != nil {
+		return nil, err
+	}
+	return own.Disks(records), nil
+}
+
+// withoutExpungedDisks returns resources that use none of the node's expunged disks, whoever declared
+// them. It skips a disk that placements still have: the planner ends those, and then declares the node again.
+func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resource) ([]resource.Resource, error) {
+	disks, err := FindOwnDisks(from, nodeID, all)
+	if err != nil {
+		return nil, err
+	}
+	var expunged []resource.Ref
+	for _, d := range disks {
+		if !d.Expunged {
+			continue
+		}
+		placed, err := from.Get(placementOnDiskQuery, []any{nodeID, d.ID}, new(int))
+		if err != nil {
+			return nil, err
+		}
+		if !placed {
+			expunged = append(expunged, d.Ref)
+		}
+	}
+	if len(expunged) > 0 {
+		all, _, _ = blueprint.WithoutDisks(all, expunged)
+	}
+	return all, nil
+}
+
+// findOwnInEffect returns the own resources that a node receives.
+func (t *Tx) findOwnInEffect(nodeID string) (blueprint.Own, error) {
+	row, err := FindOwnDeclaration(t, nodeID)
+	if err != nil {
+		return nil, err
+	}
+	d, err := t.Store.OpenOwnInEffect(row)
+	if err != nil {
+		return nil, err
+	}
+	return withoutExpungedDisks(t, nodeID, d.Resources)
+}
+
+// CheckNoOwnData returns a conflict if a node's own resources keep data. verb is what would end the node.
+func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
+	own, err := t.findOwnInEffect(n.ID)
+	if err != nil {
+		return err
+	}
+	if data := own.Data(); len(data) > 0 {
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: its own declaration keeps data in %s; copy the data, then take that out or "+
+			"mark it as disposable (muster machine config set %s FILE), or expunge the node if it is dead", verb, n.Title(), api.JoinList(data), n.Ref())
+	}
+	return nil
+}
+
+// DescribeOwnUse says how a node's own resources use an attached disk, or returns "".
+func (t *Tx) DescribeOwnUse(nodeID string, d api.Disk) (string, error) {
+	own, err := t.findOwnInEffect(nodeID)
+	if err != nil {
+		return "", err
+	}
+	i := slices.IndexFunc(own, func(r resource.Resource) bool { return r.Disk != nil && d.IsNamedBy(r.Disk.Identity) })
+	if i < 0 {
+		return "", nil
+	}
+	return fmt.Sprintf("the node's own declaration has it as %s; declare the node without it (muster machine config set %s FILE)", own[i].Ref(), nodeID), nil
+}

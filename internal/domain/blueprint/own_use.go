@@ -1,0 +1,182 @@
+package blueprint
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/api/resource"
+)
+
+// Own is a node's own resources. Its methods say what they run, hold and occupy. The gates, the impact
+// preview and the status all ask them, as they ask a module about a placement.
+type Own []resource.Resource
+
+func (o Own) refs(match func(*resource.Resource) bool) (all []resource.Ref) {
+	for i := range o {
+		if r := &o[i]; !r.Absent && match(r) {
+			all = append(all, r.Ref())
+		}
+	}
+	return all
+}
+
+// Running returns the services, containers and virtual machines that are declared as running.
+func (o Own) Running() []resource.Ref { return o.refs((*resource.Resource).KeepsRunning) }
+
+// Data returns the resources that keep data on the node which is not marked as disposable.
+func (o Own) Data() []resource.Ref {
+	return o.refs(func(r *resource.Resource) bool {
+		if r.VM != nil && !r.VM.HasLocalDisks() { // they are on shared storage
+			return false
+		}
+		return slices.ContainsFunc(r.Stores(), func(s resource.Store) bool { return !s.Disposable })
+	})
+}
+
+// Demand returns the capacity that the virtual machines occupy.
+func (o Own) Demand() (sum module.Capacity) {
+	for i := range o {
+		v := o[i].VM
+		if v == nil || o[i].Absent {
+			continue
+		}
+		demand := (&module.Module{Resources: o[i : i+1]}).Demand()
+		if slices.ContainsFunc(o, func(r resource.Resource) bool { return r.Disk != nil && isWithin(v.Path(), r.Disk.Path) }) {
+			demand.DiskMiB = 0 // it is not in the pool
+		}
+		sum = sum.Plus(demand)
+	}
+	return sum
+}
+
+// FindPort returns a container that publishes a matching port on the node, and that port, or "".
+func (o Own) FindPort(match func(port int, protocol string) bool) (ref resource.Ref, port string) {
+	for i := range o {
+		if o[i].Container == nil || o[i].Absent {
+			continue
+		}
+		for _, p := range o[i].Container.Ports {
+			if protocol := cmp.Or(p.Protocol, "tcp"); p.Host != 0 && match(p.Host, protocol) {
+				return o[i].Ref(), fmt.Sprintf("%d/%s", p.Host, protocol)
+			}
+		}
+	}
+	return "", ""
+}
+
+// PortConflict is FindPort for the ports that a placement of m listens on. assigned is its port from
+// m.Ports, or 0. FindConflict compares the ports that containers publish.
+func (o Own) PortConflict(m *module.Module, assigned int) (ref resource.Ref, port string) {
+	return o.FindPort(func(port int, protocol string) bool {
+		if port != assigned && !m.ListensOn(port, protocol) {
+			return false
+		}
+		container, _ := Own(m.Resources).FindPort(func(its int, of string) bool { return its == port && of == protocol })
+		return container == ""
+	})
+}
+
+// An OwnDisk is an adopted disk that one of a node's own resources mounts.
+type OwnDisk struct {
+	Ref       resource.Ref
+	ID, Title string
+	Expunged  bool
+}
+
+// MountsDisks reports whether Disks can return any.
+func (o Own) MountsDisks() bool {
+	return slices.ContainsFunc(o, func(r resource.Resource) bool { return r.Disk != nil })
+}
+
+// Disks returns the adopted disks that o mounts. records are the node's disks, oldest first.
+func (o Own) Disks(records []api.NodeDisk) (all []OwnDisk) {
+	for i := range o {
+		if d := RecordOf(o[i].Disk, records); d != nil {
+			all = append(all, OwnDisk{o[i].Ref(), d.ID, d.Title(), d.Policy == api.DiskPolicyExpunged})
+		}
+	}
+	return all
+}
+
+// RecordOf returns the one of a node's disks, listed oldest first, that k mounts, or nil. k may be nil.
+// A disk that was adopted again has several records. The one with k's ID comes first, so that an
+// old declaration does not format the disk anew, and then the one in service.
+func RecordOf(k *resource.DataDisk, records []api.NodeDisk) (found *api.NodeDisk) {
+	if k == nil {
+		return nil
+	}
+	for i := range records {
+		switch d := &records[i]; {
+		case !d.Disk.IsNamedBy(k.Identity):
+		case d.ID == k.ID:
+			return d
+		case found == nil || found.State != api.DiskInService:
+			found = d
+		}
+	}
+	return found
+}
+
+// WithoutDisks returns a copy of all that does not use the given disks. The paths on them are left out
+// too, or they would be created on the file system below. The workloads that depend on them, directly
+// or not, are declared as stopped. Everything else stays, so that no account or package is lost.
+func WithoutDisks(all []resource.Resource, disks []resource.Ref) (kept []resource.Resource, removed, stopped []resource.Ref) {
+	isOnDisk := func(path string) bool {
+		return slices.ContainsFunc(disks, func(disk resource.Ref) bool { return isWithin(path, disk.Key()) })
+	}
+	affected := map[resource.Ref]bool{}
+	isAffected := func(ref resource.Ref) bool { return affected[ref] }
+	kept = make([]resource.Resource, 0, len(all))
+	for _, r := range all {
+		ref := r.Ref()
+		if isOnDisk(r.Path()) {
+			affected[ref], removed = true, append(removed, ref)
+			continue
+		}
+		if slices.ContainsFunc(slices.Concat(r.After, r.Triggers()), isAffected) || slices.ContainsFunc(usedPaths(&r), isOnDisk) {
+			affected[ref], r = true, withoutRefs(r, removed)
+			if r.KeepsRunning() && !r.Absent {
+				r.Stopped, stopped = true, append(stopped, ref)
+			}
+		}
+		kept = append(kept, r)
+	}
+	return kept, removed, stopped
+}
+
+func isWithin(path, dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+
+// usedPaths returns the paths on the node that a container or a virtual machine needs.
+func usedPaths(r *resource.Resource) (all []string) {
+	if v := r.VM; v != nil {
+		return []string{v.Path(), v.UserDataFile, v.NetworkDataFile}
+	}
+	if r.Container != nil {
+		for _, mount := range r.Container.Mounts {
+			all = append(all, mount.Source)
+		}
+	}
+	return all
+}
+
+// withoutRefs returns a copy of r that refers to none of refs.
+func withoutRefs(r resource.Resource, refs []resource.Ref) resource.Resource {
+	r = r.Clone()
+	lists := []*[]resource.Ref{&r.After}
+	switch {
+	case r.Service != nil:
+		lists = append(lists, &r.Service.RestartOn, &r.Service.ReloadOn)
+	case r.Container != nil:
+		lists = append(lists, &r.Container.RestartOn)
+	case r.VM != nil:
+		lists = append(lists, &r.VM.RestartOn)
+	}
+	for _, list := range lists {
+		*list = slices.DeleteFunc(*list, func(ref resource.Ref) bool { return slices.Contains(refs, ref) })
+	}
+	return r
+}

@@ -1,0 +1,53 @@
+package blueprint_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/blueprint"
+)
+
+func TestWithoutDisksStopsWhatDependsOnThem(t *testing.T) {
+	d, err := resource.Parse("test", []byte(`resources:
+- disk: {id: 00112233-4455-4677-8899-aabbccddeeff, identity: serial a, path: /srv/d, filesystem: xfs}
+- file: {path: /srv/d/conf, content: x}
+- file: {path: /srv/data, content: x}
+- user: {name: carol}
+  after: ["disk:/srv/d"]
+- service: {name: reads, restart_on: ["file:/srv/d/conf"]}
+- service: {name: reloads, reload_on: ["file:/srv/d/conf"]}
+- service: {name: follows}
+  after: ["service:reads.service"]
+- service: {name: other}
+- container: {name: mounts, image: i, mounts: [{source: /srv/d/c, target: /c}], restart_on: ["file:/srv/d/conf"]}
+- vm: {name: guest, cpus: 1, memory_mib: 128, directory: /srv/d, disks: [{name: root, size_mib: 16}], restart_on: ["file:/srv/d/conf"]}
+`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, _ := json.Marshal(d)
+	kept, removed, stopped := blueprint.WithoutDisks(d.Resources, []resource.Ref{"disk:/srv/d"})
+	const want = "[disk:/srv/d file:/srv/d/conf] [service:reads.service service:reloads.service service:follows.service container:mounts vm:guest] 8"
+	if got := fmt.Sprint(removed, stopped, len(kept)); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	if after, _ := json.Marshal(d); string(before) != string(after) {
+		t.Error("the original was modified")
+	}
+	if err := (&resource.Declaration{Resources: kept}).ValidateForDelivery(); err != nil {
+		t.Errorf("the agent would reject the result: %v", err)
+	}
+}
+
+func TestRecordOfADiskThatWasAdoptedAgain(t *testing.T) {
+	disk := api.Disk{Serial: "S4EV"}
+	records := []api.NodeDisk{{ID: "old", Disk: disk, State: api.DiskDecommissioned}, {ID: "new", Disk: disk, State: api.DiskInService}}
+	for id, want := range map[string]string{"old": "old", "new": "new", "any": "new"} {
+		if got := blueprint.RecordOf(&resource.DataDisk{ID: id, Identity: "serial S4EV"}, records); got.ID != want {
+			t.Errorf("the ID %s selects the record %s, want %s", id, got.ID, want)
+		}
+	}
+}
