@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"muster.internal/api/resource"
@@ -47,7 +48,7 @@ type SoftwareFilter struct {
 	Selector string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as os=debian,security_updates=yes"`
 	// Package also selects the nodes whose packages are unknown, which have no Packages.
 	Package string `query:"package" maxLength:"128" doc:"Return only nodes that have this package or one built from this source package, and those whose packages are unknown"`
-	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions; epochs are ignored unless it has one"`
+	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions, of the source if package names that; epochs are ignored unless it has one"`
 }
 
 // NodeSoftware is the last report of a node on its software.
@@ -101,8 +102,11 @@ type SoftwareSummary struct {
 	// ListDigest identifies the PackageList, and the counts describe it. Summarize sets them.
 	ListDigest      string `json:"list_digest"`
 	PackageCount    int    `json:"package_count"`
-	UpdateCount     int    `json:"update_count"`          // installed packages that have an update
-	SecurityUpdates int    `json:"security_update_count"` // those of them with a security fix
+	UpdateCount     int    `json:"update_count"`                   // updates of installed packages
+	SecurityUpdates int    `json:"security_update_count"`          // those of them with a security fix
+	BlockedUpdates  int    `json:"blocked_update_count,omitempty"` // those of them that cannot be installed
+	// SecurityBlocks holds the causes for which security updates cannot be installed.
+	SecurityBlocks []UpdateBlock `json:"security_blocks,omitempty"`
 
 	// UpdatesChecked is false if the pending updates are unknown. Unchecked then says why.
 	UpdatesChecked bool `json:"updates_checked"`
@@ -119,11 +123,20 @@ type SoftwareSummary struct {
 	// provides the node's kernel, as in muster's images.
 	NewestKernel string `json:"newest_kernel,omitempty"`
 
+	// AutomaticUpdates is UnattendedUpgrades or DnfAutomatic, if that installs updates on the node by itself.
+	AutomaticUpdates string `json:"automatic_updates,omitempty"`
+
 	// RebootReasons says why the node needs a reboot. It is empty if it needs none.
 	RebootReasons []string `json:"reboot_reasons,omitempty"`
 	// Unchecked names what the agent could not find out, each with the cause.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
+
+// The values of SoftwareSummary.AutomaticUpdates.
+const (
+	UnattendedUpgrades = "unattended-upgrades"
+	DnfAutomatic       = "dnf-automatic"
+)
 
 // NeedsReboot reports whether installed software takes effect only after a reboot.
 func (s SoftwareSummary) NeedsReboot() bool { return len(s.RebootReasons) > 0 }
@@ -170,11 +183,14 @@ type InstalledPackage struct {
 	Name    string `json:"name"`           // without an architecture
 	Arch    string `json:"arch,omitempty"` // in the package manager's words, such as amd64 or noarch
 	Version string `json:"version"`        // with the epoch, if it has one
-	// Source is the source package, which advisories name, if that has another name and the same version.
-	Source string `json:"source,omitempty"`
+	// Source and SourceVersion describe the source package, which advisories name. Each is empty if it is
+	// the package's own. rpm does not record the epoch of a source.
+	Source        string `json:"source,omitempty"`
+	SourceVersion string `json:"source_version,omitempty"`
 }
 
-// A PackageUpdate is a version that a full upgrade would install.
+// A PackageUpdate is a newer version that a node's package sources offer. A package has two if one can be
+// installed and a still newer one is blocked.
 type PackageUpdate struct {
 	Name string `json:"name"`
 	Arch string `json:"arch,omitempty"`
@@ -183,10 +199,26 @@ type PackageUpdate struct {
 	Version   string `json:"version"`
 	// Security is set if Version, or a version between Installed and it, is a security update.
 	Security bool `json:"security,omitempty"`
-	// Held is set if the node's own configuration forbids the update: apt-mark hold, or dnf's
-	// versionlock or excludepkgs.
-	Held bool `json:"held,omitempty"`
+	// Blocked is why the update cannot be installed. It is empty if it can.
+	Blocked UpdateBlock `json:"blocked,omitempty"`
 }
+
+// An UpdateBlock is the cause for which an update cannot be installed.
+type UpdateBlock string
+
+const (
+	// UpdateHeld means apt-mark hold, or dnf's versionlock or excludepkgs.
+	UpdateHeld UpdateBlock = "held"
+	// UpdateKeptBack means that a dependency is missing or in conflict, or that a package would have to be removed.
+	UpdateKeptBack UpdateBlock = "kept_back"
+	// UpdateOutranked means that a pin or APT::Default-Release makes apt prefer an older version.
+	UpdateOutranked UpdateBlock = "outranked"
+	// UpdateHalfInstalled means that dpkg has not finished installing the package. Version may equal Installed.
+	UpdateHalfInstalled UpdateBlock = "half_installed"
+)
+
+// UpdateBlocks lists every cause.
+var UpdateBlocks = []UpdateBlock{UpdateHeld, UpdateKeptBack, UpdateOutranked, UpdateHalfInstalled}
 
 // Summarize sets the digest and the counts from the package list.
 func (s *Software) Summarize() {
@@ -196,14 +228,24 @@ func (s *Software) Summarize() {
 		_ = encoder.Encode(&s.Packages[i])
 	}
 	sum.Write([]byte{0})
-	s.PackageCount, s.UpdateCount, s.SecurityUpdates = len(s.Packages), 0, 0
+	s.PackageCount, s.UpdateCount, s.SecurityUpdates, s.BlockedUpdates = len(s.Packages), 0, 0, 0
 	for i, u := range s.Updates {
 		_ = encoder.Encode(&s.Updates[i])
-		if u.Installed != "" {
-			s.UpdateCount++
-			if u.Security {
-				s.SecurityUpdates++
-			}
+		if u.Installed == "" {
+			continue
+		}
+		s.UpdateCount++
+		if u.Security {
+			s.SecurityUpdates++
+		}
+		if u.Blocked != "" {
+			s.BlockedUpdates++
+		}
+	}
+	s.SecurityBlocks = nil
+	for _, cause := range UpdateBlocks {
+		if slices.ContainsFunc(s.Updates, func(u PackageUpdate) bool { return u.Security && u.Blocked == cause }) {
+			s.SecurityBlocks = append(s.SecurityBlocks, cause)
 		}
 	}
 	s.ListDigest = hex.EncodeToString(sum.Sum(nil))

@@ -220,6 +220,7 @@ const (
 	AttentionSecurityUpdates    AttentionKind = "security_updates"
 	AttentionUpdatesUnknown     AttentionKind = "updates_unknown"
 	AttentionNoSecuritySource   AttentionKind = "no_security_source"
+	AttentionAutomaticUpdates   AttentionKind = "automatic_updates"
 	AttentionImageOutdated      AttentionKind = "image_outdated"
 	AttentionRebootNeeded       AttentionKind = "reboot_needed"
 	AttentionLabelsLost         AttentionKind = "labels_lost"
@@ -253,7 +254,7 @@ var AttentionKinds = []AttentionKind{
 	AttentionDataWaiting, AttentionHardwareWarning,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
-	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionRebootNeeded, AttentionImageOutdated,
+	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated,
 	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind, AttentionGuestStopped,
 	AttentionHardwareDiffers,
 }

@@ -41,6 +41,9 @@ type Owned struct {
 	Original string `json:"original,omitempty"`
 	// OriginalLost means that this backup was lost with the agent's state, so a removal cannot restore it.
 	OriginalLost bool `json:"original_lost,omitempty"`
+	// WasAutomatic means that the agent took the mark "automatically installed" from a package that it did not
+	// install. The package gets it back when it is no longer declared.
+	WasAutomatic bool `json:"was_automatic,omitempty"`
 	// Conflict marks an adopted resource that differs from its declaration and awaits a
 	// resolution.
 	Conflict bool `json:"conflict,omitempty"`

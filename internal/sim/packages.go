@@ -49,8 +49,8 @@ func (p *Packages) Update(name, version string) error {
 	if i < 0 {
 		return fmt.Errorf("the mirror does not offer %s %s", name, version)
 	}
-	if p.Updates[i].Held {
-		return fmt.Errorf("%s is held", name)
+	if cause := p.Updates[i].Blocked; cause != "" {
+		return fmt.Errorf("the update of %s is blocked: %s", name, cause)
 	}
 	p.Updates = slices.Concat(p.Updates[:i], p.Updates[i+1:])
 	p.Packages = slices.Clone(p.Packages)

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
 )
 
 // Patch carries out a patch instruction like the real package driver. d may be nil, and image is the
@@ -15,9 +16,12 @@ func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image 
 		p.patch = p.selectUpdates(i, cmp.Or(d, new(resource.Declaration)), image)
 	}
 	result := p.patch
+	if result.Error != "" {
+		return result
+	}
 	for _, u := range p.Updates {
 		switch version := result.Versions[u.Name]; {
-		case version == "":
+		case version == "", u.Blocked != "":
 		case i.Stage != api.PatchInstall:
 			result.NeedsTurn = true
 		default:
@@ -39,13 +43,21 @@ func (p *Packages) selectUpdates(i api.PatchInstruction, d *resource.Declaration
 	if image != "" && len(i.Packages) == 0 {
 		skipped = append(skipped, "the kernel (it comes from image "+image+"; rebuild that, and add --image)")
 	}
+	var blocked []api.PackageUpdate
 	for _, u := range i.Select(p.PackageList) {
 		if declared := d.Find(resource.NewRef(resource.KindPackage, u.Name)); declared != nil && declared.Package.IsPinned() {
 			skipped = append(skipped, u.Name+" (declared at "+declared.Package.Version+")")
+		} else if u.Blocked != "" {
+			blocked = append(blocked, u)
 		} else {
 			plan.Versions[u.Name] = u.Version
 		}
 	}
+	notes, err := display.BlockedUpdates("apt", blocked)
+	if err != nil {
+		return api.PatchResult{Error: err.Error()}
+	}
+	skipped = append(skipped, notes...)
 	plan.Updates, plan.Skipped = len(plan.Versions), strings.Join(skipped, ", ")
 	return plan
 }

@@ -96,6 +96,9 @@ func printSelectedUpdates(ctx context.Context, a *cmdutil.App, w io.Writer, f cm
 		if err == nil && s.UpdatesChecked {
 			names := req.Missing(s.PackageList)
 			for _, u := range req.Select(s.PackageList) {
+				if u.Blocked != "" {
+					u.Name += " (blocked: " + display.UpdateBlocks(u.Blocked) + ")"
+				}
 				names = append(names, u.Name)
 			}
 			updates = cmp.Or(api.ListSome(names), "none")

@@ -111,25 +111,26 @@ func printPackageMatches(a *cmdutil.App, nodes []api.NodeSoftware, f api.Softwar
 		Row: func(n api.NodeSoftware) []any {
 			var names, versions, updates, notes []string
 			for _, p := range n.Packages {
-				u := display.UpdateOf(n.PackageList, p)
-				names, versions = append(names, p.Name), append(versions, p.Version)
-				updates, notes = append(updates, u.Version), append(notes, display.UpdateNotes(u))
+				names, versions = append(names, p.Name), append(versions, display.PackageVersion(p))
+				for _, u := range display.UpdatesOf(n.PackageList, p) {
+					updates, notes = append(updates, u.Version), append(notes, display.UpdateNotes(u))
+				}
 			}
-			return []any{softwareNodeName(n), display.System(n.SoftwareSummary), joinDistinct(names),
-				cmp.Or(joinDistinct(versions), "unknown"), joinDistinct(updates), joinDistinct(notes)}
+			return []any{softwareNodeName(n), display.System(n.SoftwareSummary), joinDistinct(names, " "),
+				cmp.Or(joinDistinct(versions, " "), "unknown"), joinDistinct(updates, " "), joinDistinct(notes, "; ")}
 		},
 		Empty: none,
 	}.Print(a, nodes)
 }
 
-func joinDistinct(words []string) string {
-	return strings.TrimSpace(strings.Join(slices.Compact(slices.Sorted(slices.Values(words))), " "))
+func joinDistinct(words []string, separator string) string {
+	return strings.TrimPrefix(strings.Join(slices.Compact(slices.Sorted(slices.Values(words))), separator), separator)
 }
 
 // softwareFields returns the fields that sum up a node's software.
 func softwareFields(s api.SoftwareSummary) []any {
 	return []any{"system", display.System(s), "kernel", s.Kernel, "updates", display.PendingUpdates(s),
-		"reboot needed", strings.Join(s.RebootReasons, "; ")}
+		"automatic updates", s.AutomaticUpdates, "reboot needed", strings.Join(s.RebootReasons, "; ")}
 }
 
 func printSoftware(a *cmdutil.App, w io.Writer, n api.NodeSoftware) {

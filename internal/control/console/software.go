@@ -26,7 +26,7 @@ func softwarePage(r *request) (*page, error) {
 	for _, n := range nodes.Items {
 		var matches []string
 		for _, k := range n.Packages {
-			matches = append(matches, k.Name+" "+k.Version)
+			matches = append(matches, k.Name+" "+display.PackageVersion(k))
 		}
 		t.add(n.NodeID, link(cmp.Or(n.Hostname, api.ShortID(n.NodeID)), href("/machines", n.NodeID, "software")),
 			text(display.System(n.SoftwareSummary)).withDetail(n.Kernel), mono(cmp.Or(strings.Join(matches, "\n"), "unknown")),
@@ -68,15 +68,18 @@ func machineSoftwareTab(r *request, p *page, m api.MachineDetail) error {
 		{"Kernel", text(s.Kernel)},
 		{"Packages", text(joinNonEmpty(number(s.PackageCount).Text, s.Manager))},
 		{"Pending updates", text(display.PendingUpdates(s.SoftwareSummary))},
+		{"Automatic updates", text(s.AutomaticUpdates)},
 		{"Lists refreshed", at(s.RefreshedAt)},
 	}.withoutEmpty()))
 	// A node has hundreds of packages, so those with updates come first.
 	var outdated, current []api.PackageUpdate
 	for _, k := range s.Packages {
-		if u := display.UpdateOf(s.PackageList, k); u.Version != "" {
+		updates := display.UpdatesOf(s.PackageList, k)
+		for _, u := range updates {
 			u.Arch = k.Arch
 			outdated = append(outdated, u)
-		} else {
+		}
+		if len(updates) == 0 {
 			current = append(current, api.PackageUpdate{Name: k.Name, Arch: k.Arch, Installed: k.Version})
 		}
 	}

@@ -33,7 +33,7 @@ func AddList(t *store.Tx, s api.Software) error {
 	}
 	var packages strings.Builder
 	for _, p := range s.Packages { // admission has replaced tabs and line breaks
-		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.Source + "\n")
+		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.SourceVersion + "\t" + p.Source + "\n")
 	}
 	if _, err := t.Exec(addListQuery, s.ListDigest, db.Micros(t.Now), string(updates), packages.String()); err != nil {
 		return err
@@ -73,8 +73,8 @@ func findList(from db.Querier, digest, name string) (l api.PackageList, err erro
 		if name != "" && !strings.HasPrefix(line, asName) && !strings.HasSuffix(line, asSource) {
 			continue
 		}
-		if f := strings.Split(strings.Clone(strings.TrimSuffix(line, "\n")), "\t"); len(f) == 4 {
-			l.Packages = append(l.Packages, api.InstalledPackage{Name: f[0], Arch: f[1], Version: f[2], Source: f[3]})
+		if f := strings.Split(strings.Clone(strings.TrimSuffix(line, "\n")), "\t"); len(f) == 5 {
+			l.Packages = append(l.Packages, api.InstalledPackage{Name: f[0], Arch: f[1], Version: f[2], SourceVersion: f[3], Source: f[4]})
 			hasUpdates = hasUpdates || strings.Contains(updates, `"`+f[0]+`"`)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -118,10 +119,30 @@ func (q packageQuery) search(s api.SoftwareSummary) (api.PackageList, error) {
 		return l, nil
 	}
 	l, err := findList(q.from, s.ListDigest, q.filter.Package)
-	if below := q.filter.Below; below != "" {
-		l.Packages = slices.DeleteFunc(l.Packages, func(p api.InstalledPackage) bool { return !resource.IsBelow(s.Manager, p.Version, below) })
+	if q.filter.Below != "" {
+		l.Packages = slices.DeleteFunc(l.Packages, func(p api.InstalledPackage) bool { return !isBelow(s.Manager, p, q.filter) })
 		l.Updates = updatesOf(l.Packages, l.Updates)
 	}
 	q.results[key] = l
 	return l, err
+}
+
+// rebuildSuffix ends the version of a Debian package that was rebuilt from the same source.
+var rebuildSuffix = regexp.MustCompile(`\+b\d+$`)
+
+// isBelow reports whether p is older than f.Below. If f names the source of p, that is the source's version.
+func isBelow(manager string, p api.InstalledPackage, f api.SoftwareFilter) bool {
+	namesSource := f.Package == cmp.Or(p.Source, p.Name)
+	if !namesSource || p.SourceVersion == "" {
+		return resource.IsBelow(manager, p.Version, f.Below)
+	}
+	_, withoutEpoch, hasEpoch := strings.Cut(f.Below, ":")
+	addsEpoch := hasEpoch && !strings.Contains(p.SourceVersion, ":")
+	switch {
+	case f.Package == p.Name && (addsEpoch || rebuildSuffix.MatchString(f.Below)): // the name means both, but this is no version of the source
+		return resource.IsBelow(manager, p.Version, f.Below)
+	case manager == "dnf" && addsEpoch: // rpm does not record the source's epoch
+		return resource.IsBelow(manager, p.SourceVersion, withoutEpoch)
+	}
+	return resource.IsBelow(manager, p.SourceVersion, f.Below)
 }

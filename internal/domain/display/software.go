@@ -15,15 +15,22 @@ func System(s api.SoftwareSummary) string { return strings.TrimSpace(s.OS + " " 
 // PendingUpdates returns the number of a node's pending updates, such as "4 (3 security)". It never
 // lets an unknown number pass for zero.
 func PendingUpdates(s api.SoftwareSummary) string {
-	switch {
-	case !s.UpdatesChecked:
+	if !s.UpdatesChecked {
 		return "unknown"
-	case s.SecurityUpdates > 0:
-		return fmt.Sprintf("%d (%d security)", s.UpdateCount, s.SecurityUpdates)
-	case s.Property("security_updates") == "unknown":
-		return fmt.Sprintf("%d (security unknown)", s.UpdateCount)
 	}
-	return strconv.Itoa(s.UpdateCount)
+	var notes []string
+	if s.SecurityUpdates > 0 {
+		notes = append(notes, fmt.Sprintf("%d security", s.SecurityUpdates))
+	} else if s.Property("security_updates") == "unknown" {
+		notes = append(notes, "security unknown")
+	}
+	if s.BlockedUpdates > 0 {
+		notes = append(notes, fmt.Sprintf("%d blocked", s.BlockedUpdates))
+	}
+	if len(notes) == 0 {
+		return strconv.Itoa(s.UpdateCount)
+	}
+	return fmt.Sprintf("%d (%s)", s.UpdateCount, strings.Join(notes, ", "))
 }
 
 // SoftwareProblems returns what limits the value of a node's report on its software.
@@ -42,23 +49,37 @@ func SoftwareProblems(s api.SoftwareSummary) (problems []string) {
 	return problems
 }
 
-// UpdateNotes returns the words that qualify an update, such as "security, held".
+// UpdateNotes returns the words that qualify an update, such as "security, blocked: held".
 func UpdateNotes(u api.PackageUpdate) string {
 	var notes []string
 	if u.Security {
 		notes = append(notes, "security")
 	}
-	if u.Held {
-		notes = append(notes, "held")
+	if u.Blocked != "" {
+		notes = append(notes, "blocked: "+UpdateBlocks(u.Blocked))
 	}
 	return strings.Join(notes, ", ")
 }
 
-// UpdateOf returns the pending update of an installed package, or zero.
-func UpdateOf(l api.PackageList, p api.InstalledPackage) api.PackageUpdate {
-	i := slices.IndexFunc(l.Updates, func(u api.PackageUpdate) bool { return u.Name == p.Name && u.Installed == p.Version })
-	if i < 0 {
-		return api.PackageUpdate{}
+// UpdatesOf returns the pending updates of an installed package.
+func UpdatesOf(l api.PackageList, p api.InstalledPackage) (updates []api.PackageUpdate) {
+	for _, u := range l.Updates {
+		if u.Name != p.Name || u.Installed != p.Version {
+			continue
+		}
+		// An update can change the architecture, but one of another installed architecture is not this package's.
+		isOfOther := u.Arch != p.Arch && slices.ContainsFunc(l.Packages, func(k api.InstalledPackage) bool { return k.Name == u.Name && k.Arch == u.Arch })
+		if !isOfOther {
+			updates = append(updates, u)
+		}
 	}
-	return l.Updates[i]
+	return updates
+}
+
+// PackageVersion returns the version of a package, with that of its source if it differs.
+func PackageVersion(p api.InstalledPackage) string {
+	if p.SourceVersion == "" {
+		return p.Version
+	}
+	return p.Version + " (source " + p.SourceVersion + ")"
 }

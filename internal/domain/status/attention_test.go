@@ -336,6 +336,15 @@ func TestAttention(t *testing.T) {
 		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, RefreshedAt: now, UpdateCount: 1}), ""},
 		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, SecurityUpdates: 2}),
 			"security_updates|software security_updates=yes||node web01: security updates are pending|muster machine software -l security_updates=yes"},
+		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, SecurityUpdates: 1, SecurityBlocks: []api.UpdateBlock{api.UpdateKeptBack}}),
+			"security_updates|software security_updates=yes||node web01: security updates are pending, and some are blocked on web01: kept back|" +
+				"muster machine software -l security_updates=yes"},
+		{withSoftware(api.SoftwareSummary{AutomaticUpdates: api.UnattendedUpgrades}), ""},
+		{func(f *Fleet, r *Records) {
+			withSoftware(api.SoftwareSummary{AutomaticUpdates: api.UnattendedUpgrades})(f, r)
+			f.Budget.Windows = api.MaintenanceWindows{{Start: "02:00"}}
+		}, "automatic_updates|software ||node web01: unattended-upgrades also installs updates on web01, outside the maintenance windows and without a drain; " +
+			"run systemctl disable --now apt-daily-upgrade.timer there|muster machine software"},
 		{withSoftware(api.SoftwareSummary{FailingSince: now.Add(-7 * time.Hour), RefreshError: "no mirror"}),
 			"updates_unknown|software ||node web01: new updates are not found; on web01: no mirror|muster machine software"},
 		{withSoftware(api.SoftwareSummary{UpdatesChecked: true}), "no_security_source|software security_updates=unknown||node web01: " +

@@ -23,7 +23,7 @@ func (e *entry) setSoftware(s *api.SoftwareSummary) {
 
 // checkSoftware returns at most one item of each kind, because an advisory or a dead mirror concerns many nodes at once.
 func (s *Snapshot) checkSoftware() (l itemList) {
-	var pending, unknown, unmarked, reboots []*entry
+	var pending, unknown, unmarked, automatic, reboots []*entry
 	for _, e := range s.entries() {
 		w := e.software
 		if w == nil {
@@ -31,6 +31,9 @@ func (s *Snapshot) checkSoftware() (l itemList) {
 		}
 		if w.SecurityUpdates > 0 {
 			pending = append(pending, e)
+		}
+		if w.AutomaticUpdates != "" && len(s.facts.Budget.Windows) > 0 {
+			automatic = append(automatic, e)
 		}
 		if w.NeedsReboot() {
 			reboots = append(reboots, e)
@@ -57,15 +60,53 @@ func (s *Snapshot) checkSoftware() (l itemList) {
 		}
 		l.add(kind, newSubject(title, api.RefSoftware, selector), message, command)
 	}
-	add(api.AttentionSecurityUpdates, pending, "security_updates=yes", "security updates are pending")
+	add(api.AttentionSecurityUpdates, pending, "security_updates=yes", "security updates are pending"+describeBlocked(pending))
 	if len(unknown) > 0 {
 		w := unknown[0].software
 		cause := cmp.Or(w.RefreshError, strings.Join(w.Unchecked, "; "), "the package lists are stale; check the node's clock and free space")
 		add(api.AttentionUpdatesUnknown, unknown, "", "new updates are not found; on "+unknown[0].Name+": "+cause)
 	}
 	add(api.AttentionNoSecuritySource, unmarked, "security_updates=unknown", "no package source marks security updates; add the distribution's security archive")
+	if len(automatic) > 0 {
+		add(api.AttentionAutomaticUpdates, automatic, "", describeAutomatic(automatic))
+	}
 	add(api.AttentionRebootNeeded, reboots, "reboot_needed=yes", "installed updates take effect only after a reboot")
 	return l
+}
+
+// describeBlocked returns a clause about the nodes on which a patch cannot install every security update, or "".
+func describeBlocked(nodes []*entry) string {
+	var names []string
+	found := map[api.UpdateBlock]bool{}
+	for _, e := range nodes {
+		if len(e.software.SecurityBlocks) > 0 {
+			names = append(names, e.Name)
+		}
+		for _, cause := range e.software.SecurityBlocks {
+			found[cause] = true
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	causes := slices.DeleteFunc(slices.Clone(api.UpdateBlocks), func(cause api.UpdateBlock) bool { return !found[cause] })
+	return ", and some are blocked on " + api.ListSome(names) + ": " + display.UpdateBlocks(causes...)
+}
+
+// describeAutomatic warns of the nodes that run the same updater as the first.
+func describeAutomatic(nodes []*entry) string {
+	updater := nodes[0].software.AutomaticUpdates
+	var names []string
+	for _, e := range nodes {
+		if e.software.AutomaticUpdates == updater {
+			names = append(names, e.Name)
+		}
+	}
+	remedy := "run systemctl disable --now apt-daily-upgrade.timer there"
+	if updater != api.UnattendedUpgrades {
+		remedy = "disable its timer there"
+	}
+	return updater + " also installs updates on " + api.ListSome(names) + ", outside the maintenance windows and without a drain; " + remedy
 }
 
 // checkImages returns an item for each outdated image that machines boot.

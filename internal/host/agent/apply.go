@@ -186,6 +186,9 @@ func (a *applier) applyAll() error {
 		if err := a.reportJointChange(r, &line); err != nil {
 			return ledgerError(ref, err)
 		}
+		if err := a.protectPackage(r, &line); err != nil {
+			return ledgerError(ref, err)
+		}
 		if line.Outcome == resource.OutcomeFailed && !line.Crashed || line.Outcome == resource.OutcomeUnknown {
 			a.failures[line.Ref] = line.Outcome
 			if r.Disk != nil && line.Outcome == resource.OutcomeFailed || line.Locked {
@@ -329,7 +332,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			o.Applied = current // nothing has been applied yet
 		}
 		if was, known := a.ledger.Get(o.Ref); known { // a restart may be pending
-			o.RestartDigest, o.ReloadDigest = was.RestartDigest, was.ReloadDigest
+			o.RestartDigest, o.ReloadDigest, o.WasAutomatic = was.RestartDigest, was.ReloadDigest, was.WasAutomatic
 		}
 		if a.DryRun {
 			return o, true, nil

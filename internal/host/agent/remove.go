@@ -198,6 +198,7 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 		case kind.IsWorkload() && o.Applied[resource.FieldRunning] == resource.Yes && o.Ref != agentService:
 			line.Reason = "it is not stopped, because the agent did not create it"
 		}
+		restoreMark(o, m, dryRun, &line)
 		return line
 	}
 	current, err := m.Read(o.Ref)

@@ -48,6 +48,24 @@ func TestAptNamesAreLiteral(t *testing.T) {
 	h.expectPackages("g++=4:12~rc1-3")
 }
 
+func TestAptKeepsDeclaredPackagesFromAutoremove(t *testing.T) {
+	h := newAptHost(t, "Package: found\nVersion: 1", "Package: adopted\nVersion: 1", "Package: own\nVersion: 1", "Package: app\nVersion: 1\nDepends: found, adopted")
+	mark := "APT_CONFIG=" + h.packageRoot + "/apt.conf apt-mark "
+	expectAutomatic := func(want string) {
+		t.Helper()
+		hosttest.Sh(t, fmt.Sprintf(`test "$(%sshowauto | xargs)" = %q`, mark, want))
+	}
+	packagetest.MustInstall(t, h.packages, "app", "")
+	const declared, marked = `{package: {name: found}}, {package: {name: adopted}, adopt: true}, {package: {name: own}}`, "ok: marked as manually installed"
+	h.Apply(declared, marked, marked, "changed created")
+	expectAutomatic("")
+	hosttest.Sh(t, mark+"auto own")
+	h.Apply(declared, "ok", "ok", marked)
+	expectAutomatic("")
+	h.Apply("", "it stays installed", "automatically installed again", "automatically installed again")
+	expectAutomatic("adopted found")
+}
+
 func TestAptChangesPinnedPackagesTogether(t *testing.T) {
 	h := newAptHost(t, "Package: cli\nVersion: 1", "Package: cli\nVersion: 2", "Package: daemon\nVersion: 1\nDepends: cli (= 1)", "Package: daemon\nVersion: 2\nDepends: cli (= 2)")
 	pair := func(first, a, second, b string) string {

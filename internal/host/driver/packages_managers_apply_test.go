@@ -82,6 +82,11 @@ func TestOtherManagersInside(t *testing.T) {
 					"failed: cannot install virtual", "changed", "changed", "failed: cannot install rival-1")
 				h.expectPackages(fmt.Sprintf("Cli=%s-1 daemon=%[1]s-1", v))
 			}
+			if name == "dnf" {
+				hosttest.Sh(t, "dnf -qy mark remove Cli")
+				h.Apply(`{package: {name: virtual}}, {package: {name: Cli}}, {package: {name: daemon}}, {package: {name: rival-1}}`,
+					"failed", "ok: marked as manually installed", "ok", "failed")
+			}
 			h.Apply(`{package: {name: Cli}, absent: true}`, "forgotten", "forgotten", "forgotten", "daemon")
 			h.Apply(`{package: {name: rival}}, {package: {name: daemon}}, {package: {name: Cli}}`, "failed", "ok", "ok")
 			h.Apply(`{package: {name: rival}}, {package: {name: daemon}, `+hosttest.TakeAbsent+`}, {package: {name: Cli}}`, "changed created", "changed deleted: together", "ok")
@@ -194,7 +199,7 @@ func testDnfSoftware(t *testing.T, p *packages.Driver) {
 	packagetest.WriteBelow(t, "/opt", map[string]string{"updateinfo.xml": `<updates><update type="security" status="stable" from="test" version="1"><id>SA-1</id>
 <pkglist><collection><package name="muster-test" version="2.0" release="1" arch="noarch"/></collection></pkglist></update></updates>`})
 	hosttest.Sh(t, "modifyrepo_c /opt/updateinfo.xml /opt/repo/repodata && echo excludepkgs=muster-test >>/etc/yum.repos.d/test.repo")
-	update.Security, update.Held = true, true
+	update.Security, update.Blocked = true, api.UpdateHeld
 	expect("with an advisory for an excluded package", true)
 
 	hosttest.Sh(t, "sed -i s/^excludepkgs.*/skip_if_unavailable=True/ /etc/yum.repos.d/test.repo && mv /opt/repo /opt/gone")

@@ -188,6 +188,7 @@ var (
 	_ agent.Resources         = (*Resources)(nil)
 	_ agent.DeclarationReader = (*Resources)(nil)
 	_ agent.KeyRestorer       = (*Resources)(nil)
+	_ agent.PackageMarker     = (*Resources)(nil)
 	_ agent.Remarker          = (*Resources)(nil)
 )
 
@@ -274,6 +275,14 @@ func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
 
 // Remarks implements agent.Remarker.
 func (m *Resources) Remarks(path string) []string { return m.paths.TakeRemarks(path) }
+
+// IsAutomatic implements agent.PackageMarker.
+func (m *Resources) IsAutomatic(name string) (bool, error) { return m.packages.IsAutomatic(name) }
+
+// SetAutomatic implements agent.PackageMarker.
+func (m *Resources) SetAutomatic(name string, automatic bool) error {
+	return m.packages.SetAutomatic(name, automatic)
+}
 
 // Now returns the current time.
 func (m *Resources) Now() time.Time { return time.Now().UTC() }

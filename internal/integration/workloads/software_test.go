@@ -53,6 +53,30 @@ func TestEqualListsAreStoredOnce(t *testing.T) {
 	})
 }
 
+func TestSoftwareQueryComparesTheVersionOfTheSource(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		nodes := TwoNodes(t, s)
+		debian, fedora := withLibrary("1"), withLibrary("1")
+		debian.Packages = []api.InstalledPackage{{Name: "libdevmapper", Version: "2:1.02.185-1", Source: "lvm2", SourceVersion: "2.03.16-1"},
+			{Name: "rebuilt", Version: "1.0-1+b2", SourceVersion: "1.0-1"}}
+		fedora.Manager, fedora.Packages = "dnf", []api.InstalledPackage{{Name: "device-mapper", Version: "9:1.02.195-3", Source: "lvm", SourceVersion: "2.03.21-3"}}
+		for i, report := range []api.Software{debian, fedora} {
+			Must[api.SoftwareReceipt](t)(s.At(StartTime, api.Caller{NodeID: nodes[i]}).LinkSoftware(t.Context(), report))
+		}
+		for query, want := range map[string]int{
+			"lvm2 2.03.16-2": 1, "lvm2 2.03.16-1": 0, "libdevmapper 1.02.185-2": 1, "libdevmapper 2:1.02.185-1": 0,
+			"rebuilt 1.0-1+a1": 1, "rebuilt 1.0-1": 0, "rebuilt 1.0-1+b2": 0, "rebuilt 1.0-1+b3": 1,
+			"lvm 9:2.03.21-4": 1, "lvm 9:2.03.21-3": 0, "lvm 2.03.21-3": 0,
+		} {
+			name, below, _ := strings.Cut(query, " ")
+			page := Must[api.Page[api.NodeSoftware]](t)(s.Software.FleetSoftware(t.Context(), api.SoftwareFilter{Package: name, Below: below}))
+			if len(page.Items) != want {
+				t.Errorf("%s: got %d nodes, want %d", query, len(page.Items), want)
+			}
+		}
+	})
+}
+
 func TestQueriesAndStatus(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		ctx := p.Context()

@@ -25,6 +25,8 @@ type aptSolver struct {
 	// unavailable holds the other packages that cannot be requested yet, for example
 	// because their repository is declared later.
 	unavailable map[string]bool
+	// reinstall is set if the target is half installed. apt would take it for installed, and do nothing.
+	reinstall bool
 }
 
 // An aptPlan is the result of one simulation.
@@ -45,6 +47,12 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 	for _, r := range others {
 		s.others = append(s.others, s.canonicalRule(r))
 	}
+	unfinished, err := p.findUnfinished()
+	if err != nil {
+		return "", err
+	}
+	name, _, _ := strings.Cut(target.name, ":")
+	s.reinstall = !target.absent && slices.ContainsFunc(unfinished, func(r dpkgRecord) bool { return r.name == name && r.needsReinstall() })
 	plan := s.solve()
 	if plan.err != nil {
 		// Unlike a real run, a simulation does not notice that dpkg was interrupted.
@@ -149,6 +157,9 @@ func (s *aptSolver) candidates(plan aptPlan) []packageRule {
 
 func (s *aptSolver) command(request []packageRule) []string {
 	command := s.manager.installCommand(s.target)
+	if s.reinstall {
+		command = append(command, "--reinstall")
+	}
 	if slices.ContainsFunc(request, func(r packageRule) bool { return r.version != "" }) {
 		command = append(command, "--allow-downgrades")
 	}

@@ -24,7 +24,11 @@ type manager struct {
 	list func(root string) (map[string]string, error)
 	// collect, if set, fills in the packages and their updates.
 	collect func(*Driver, *manager, *api.Software) error
-	// state holds the paths that change with the installed packages or the package lists.
+	// listAutomatic, if set, returns the packages that are marked as automatically installed, keyed like list.
+	// mark holds the commands that set and clear that mark. Each is tried until one works.
+	listAutomatic func(*Driver, *manager) (map[string]bool, error)
+	mark          map[bool][][]string
+	// state holds the patterns of the paths that change with the result of collect.
 	state []string
 	// refresh updates the package lists, and sources are the paths that configure it.
 	refresh, sources []string
@@ -93,7 +97,6 @@ var managers = map[string]*manager{
 	"apt": {
 		list:         readDpkg,
 		collect:      (*Driver).collectApt,
-		state:        []string{"var/lib/dpkg/status", "var/lib/apt/lists", "etc/apt/preferences.d"},
 		format:       api.DebPackage,
 		describeFile: []string{"dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}\n"},
 		installFile:  []string{"dpkg", "--force-confdef", "--force-confold", "--install"},
@@ -102,6 +105,11 @@ var managers = map[string]*manager{
 		install:      slices.Concat(aptGet, []string{"install"}),
 
 		skipRecommended: []string{"--no-install-recommends"},
+
+		listAutomatic: (*Driver).listAutomaticDebs,
+		mark:          map[bool][][]string{true: {{"apt-mark", "auto"}}, false: {{"apt-mark", "manual"}}},
+		state: append(timerFiles("apt-daily-upgrade"), "var/lib/dpkg/status", "var/lib/dpkg/updates", "var/lib/apt/lists",
+			"etc/apt/preferences", "etc/apt/preferences.d/*", "etc/apt/apt.conf", "etc/apt/apt.conf.d/*"),
 
 		argument:    equalsArgument,
 		fetchFailed: `(?m)^[WE]: Failed to fetch `,
@@ -116,7 +124,6 @@ var managers = map[string]*manager{
 	"dnf": {
 		list:         readRPM,
 		collect:      (*Driver).collectDnf,
-		state:        []string{"var/lib/rpm/rpmdb.sqlite", "var/lib/rpm/Packages", "usr/lib/sysimage/rpm/rpmdb.sqlite", "var/cache/dnf/*.solv"},
 		format:       api.RPMPackage,
 		describeFile: []string{"rpm", "--query", "--queryformat=%{NAME} %{VERSION}-%{RELEASE} %{ARCH}\n", "--package"},
 		installFile:  []string{"rpm", "--upgrade", "--oldpackage"},
@@ -126,6 +133,14 @@ var managers = map[string]*manager{
 		upgrade:      slices.Concat(dnf, []string{"upgrade"}),
 
 		skipRecommended: []string{"--setopt=install_weak_deps=False"},
+
+		listAutomatic: (*Driver).listAutomaticRPMs,
+		mark: map[bool][][]string{ // for dnf 4 and dnf 5
+			true:  {dnfMark("remove"), dnfMark("dependency")},
+			false: {dnfMark("install"), dnfMark("user")},
+		},
+		state: append(timerFiles("dnf*-automatic*"), "var/lib/rpm/rpmdb.sqlite", "var/lib/rpm/Packages", "usr/lib/sysimage/rpm/rpmdb.sqlite",
+			"var/cache/dnf/*.solv", "etc/dnf/*.conf", "etc/dnf/plugins/versionlock.list", "etc/yum.repos.d/*"),
 
 		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
 		argument: dnfArgument,
@@ -180,6 +195,10 @@ var managers = map[string]*manager{
 	},
 }
 
+func dnfMark(word string) []string {
+	return slices.Concat(dnf, []string{"--disablerepo=*", "mark", word})
+}
+
 func equalsArgument(name, version string) string { return joinVersion(name, "=", version) }
 
 // dnfArgument returns NAME-VERSION.ARCHITECTURE, without the parts that are not declared.
@@ -216,8 +235,11 @@ func readDpkg(root string) (map[string]string, error) {
 	return parseDpkg(f)
 }
 
-// A dpkgRecord is one package in dpkg's status file.
-type dpkgRecord struct{ name, arch, version, source, status string }
+// A dpkgRecord is one package in dpkg's status file, or in apt's extended_states.
+type dpkgRecord struct {
+	name, arch, version, source, status string
+	automatic                           bool
+}
 
 func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 	var r dpkgRecord
@@ -245,6 +267,8 @@ func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 					r.source = string(value)
 				case "Status":
 					r.status = string(value)
+				case "Auto-Installed":
+					r.automatic = string(value) == "1"
 				}
 			}
 		}

@@ -43,6 +43,7 @@ type Driver struct {
 	environment []string
 	wait        time.Duration
 	installed   map[string]string
+	automatic   map[string]bool // see IsAutomatic; nil until it is needed
 	background  context.Context // nil unless the driver belongs to a Watcher
 
 	// declared and mayChange come from agent.DeclarationReader.
@@ -106,7 +107,7 @@ func (p *Driver) Expect(d *resource.Declaration, mayChange func(*resource.Resour
 
 // NoteChange drops what a change of the machine, with the result err, may have made stale.
 func (p *Driver) NoteChange(err error) {
-	p.installed = nil
+	p.installed, p.automatic = nil, nil
 	if err == nil { // the change may have added a key, a proxy or a route
 		p.refreshed = false
 	}
@@ -243,7 +244,7 @@ func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (
 	if _, err := p.Read(target.name); err != nil {
 		return "", err
 	}
-	defer func() { p.installed = nil }()
+	defer func() { p.installed, p.automatic = nil, nil }()
 	if m.remove == nil {
 		return p.changeWithApt(m, target, others)
 	}

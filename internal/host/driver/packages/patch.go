@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -202,22 +203,23 @@ func (r *patchRun) selectUpdates(s api.Software) error {
 		return unsupportedError{errors.New("none of its package sources marks security updates; add such a source, or install all updates")}
 	}
 	r.plan.Skipped = append(r.plan.Skipped, r.Missing(s.PackageList)...)
-	var held []string
+	var selected []api.PackageUpdate
 	for _, u := range r.Select(s.PackageList) {
 		switch {
 		case r.kept[u.Name] != "":
 			r.skip(u, r.kept[u.Name])
 		case r.image != "" && (namesKernel(u.Name) || strings.HasSuffix(u.Name, "-microcode")):
 			r.skip(u, "the node boots with that of its image")
-		case u.Held:
-			held = append(held, u.Name)
 		default:
-			r.plan.Updates = append(r.plan.Updates, u)
+			selected = append(selected, r.confirmKeptBack(u))
 		}
 	}
-	if len(held) > 0 {
-		return fmt.Errorf("a hold prevents the update of %s; release it with %s, or declare the package's exact version to skip it", listNames(held), r.release)
+	notes, err := display.BlockedUpdates(r.name, selected)
+	if err != nil {
+		return err
 	}
+	r.plan.Skipped = slices.Concat(notes, r.plan.Skipped) // a long list is cut off
+	r.plan.Updates = slices.DeleteFunc(selected, func(u api.PackageUpdate) bool { return u.Blocked != "" })
 	return nil
 }
 
@@ -278,9 +280,8 @@ func (r *patchRun) pendingUpdates() (pending []api.PackageUpdate, installed map[
 // install carries out the plan, and puts it into effect unless that takes a reboot.
 func (r *patchRun) install() error {
 	if err := r.checkIntact(r); errors.Is(err, errInterrupted) {
-		// The planned updates may supply what this finds missing.
-		if out, err := r.runScripts(r.manager.repair); err != nil && r.plan.Rollout == "" {
-			return fmt.Errorf("%w; run apt-get --fix-broken install on the node", explainPatchFailure("complete an interrupted run of dpkg", err, out))
+		if err := r.repairDpkg(); err != nil {
+			return err
 		}
 	} else if err != nil {
 		return err

@@ -35,7 +35,6 @@ type patcher struct {
 	listSources   []string // prints a line for each repository, which begins with its name
 	listFiles     []string // prints the paths of the packages that follow it
 	archSeparator string
-	release       string // how to release a hold
 }
 
 var patchers = map[string]*patcher{
@@ -55,7 +54,6 @@ var patchers = map[string]*patcher{
 		listSources:   []string{"apt-get", "indextargets", "--format", "$(RELEASE)/$(COMPONENT)/$(ORIGIN)", "Created-By: Packages"},
 		listFiles:     []string{"dpkg-query", "--listfiles"},
 		archSeparator: ":",
-		release:       "apt-mark unhold",
 	},
 	"dnf": {
 		dir: "var/lib/dnf/muster-patch",
@@ -71,12 +69,13 @@ var patchers = map[string]*patcher{
 		listSources:   slices.Concat(dnf, []string{"repolist"}),
 		listFiles:     []string{"rpm", "--query", "--list"},
 		archSeparator: ".",
-		release:       "dnf versionlock delete or by editing excludepkgs",
 	},
 }
 
+var errRemoves = errors.New("a patch removes no package; make that change on the node, or name other packages")
+
 func removalError(names []string) error {
-	return fmt.Errorf("its updates would remove %s, and a patch removes no package; make that change on the node, or name other packages", listNames(names))
+	return fmt.Errorf("its updates would remove %s, and %w", listNames(names), errRemoves)
 }
 
 // copyAptLists uses hard links if it can, because apt never rewrites a list in place.
@@ -112,29 +111,6 @@ func simulateApt(r *patchRun, updates []api.PackageUpdate) error {
 		return removalError(removed)
 	}
 	return nil
-}
-
-var errInterrupted = errors.New("an earlier run of dpkg was interrupted; resuming the rollout completes it in the node's turn, as dpkg --configure -a would")
-
-func checkDpkg(r *patchRun) error {
-	// This waits for the lock, so a run that is still going on does not count.
-	out, err := r.run(r.manager, slices.Concat(aptGet, []string{"check"}))
-	if errors.Is(err, errLocked) {
-		return err
-	}
-	interrupted := r.manager.broken.matches(out)
-	status, err := os.Open(filepath.Join(r.root, "var/lib/dpkg/status"))
-	if err != nil {
-		return err
-	}
-	defer status.Close()
-	err = scanDpkg(status, func(k dpkgRecord) {
-		interrupted = interrupted || strings.Contains(k.status, " half-") || strings.Contains(k.status, " triggers-") || strings.HasSuffix(k.status, " unpacked")
-	})
-	if err == nil && interrupted {
-		return errInterrupted
-	}
-	return err
 }
 
 // privateDnf returns a dnf command whose cache is below dir and never expires.
@@ -201,4 +177,17 @@ func (r *patchRun) restoreConfiguration(paths []string) error {
 		}
 	}
 	return nil
+}
+
+// confirmKeptBack asks the package manager for the update u alone, because it tries harder for a named package
+// than in an upgrade of everything. It also clears the cause if resolve has a more exact answer.
+func (r *patchRun) confirmKeptBack(u api.PackageUpdate) api.PackageUpdate {
+	if u.Blocked != api.UpdateKeptBack {
+		return u
+	}
+	err := r.simulate(r, []api.PackageUpdate{u})
+	if err == nil || errors.Is(err, errChangesKept) || errors.Is(err, errRemoves) {
+		u.Blocked = ""
+	}
+	return u
 }

@@ -358,4 +358,10 @@ func testDnfPatch(t *testing.T) {
 	h.fail(api.PatchPrepare, "would remove plain")
 	h.instruction.Packages = []string{"plain"}
 	h.complete("lib=2-1 new=1-1 pinned=1-1 plain=2-1 user=1-1")
+
+	offerFixes(t, "new 2\nRequires: missing")
+	h.instruction = api.PatchInstruction{Rollout: "third", Patch: api.Patch{Packages: []string{"new"}}}
+	if r := h.succeed(api.PatchPrepare); r.Updates != 0 || !strings.HasPrefix(r.Skipped, "new (kept back; see dnf upgrade") {
+		t.Errorf("with a missing dependency: %+v", r)
+	}
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -32,7 +32,7 @@ func (p *Driver) Collect() api.Software {
 	slices.SortFunc(s.Packages, func(a, b api.InstalledPackage) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Arch, b.Arch), cmp.Compare(a.Version, b.Version))
 	})
-	slices.SortFunc(s.Updates, func(a, b api.PackageUpdate) int {
+	slices.SortStableFunc(s.Updates, func(a, b api.PackageUpdate) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Arch, b.Arch))
 	})
 	s.Summarize()
@@ -71,100 +71,28 @@ func (p *Driver) query(m *manager, command []string, separator string, use func(
 	return nil
 }
 
-func (p *Driver) collectApt(m *manager, s *api.Software) error {
-	held, err := p.listDebs(s)
-	if err != nil {
-		return err
+// withSource returns p with the parts of its source package that differ from its own.
+func withSource(p api.InstalledPackage, name, version string) api.InstalledPackage {
+	if name != p.Name {
+		p.Source = name
 	}
-	isSecurity := map[string]bool{} // by the description of a package list
-	targets := []string{"apt-get", "indextargets", "--format", "$(DESCRIPTION)|$(LABEL) $(SUITE) $(CODENAME) $(RELEASE)", "Created-By: Packages"}
-	if err := p.query(m, targets, "|", func(f []string) {
-		if len(f) == 2 {
-			isSecurity[f[0]] = strings.Contains(strings.ToLower(f[1]), "security")
-			s.SecuritySource = s.SecuritySource || isSecurity[f[0]]
-		}
-	}); err != nil || len(isSecurity) == 0 {
-		return cmp.Or(err, errNoLists)
+	if version != p.Version {
+		p.SourceVersion = version
 	}
-
-	var names []string // as apt prints them, in the order of s.Updates
-	// With --yes, even a simulation refuses to change a held package.
-	upgrade := slices.Concat(aptGet, []string{"--simulate", "--no-yes", "--ignore-hold",
-		"-o", "APT::Get::Always-Include-Phased-Updates=true", "dist-upgrade"})
-	if err := p.query(m, upgrade, " ", func(f []string) {
-		if u, isUpdate := parseAptInstall(f); isUpdate {
-			u.Held = held[u.Name+":"+u.Arch]
-			s.Updates, names = append(s.Updates, u), append(names, f[1])
-		}
-	}); err != nil {
-		return err
-	}
-
-	// A point release can supersede a security update, so every version up to the candidate counts.
-	kernel := "linux-image-" + s.Arch
-	hasKernel := p.image == "" && slices.ContainsFunc(s.Packages, func(p api.InstalledPackage) bool { return strings.HasPrefix(p.Name, "linux-image-") })
-	return p.query(m, slices.Concat([]string{"apt-cache", "madison", kernel}, names), " | ", func(f []string) {
-		if len(f) != 3 {
-			return
-		}
-		version := strings.TrimSpace(f[1])
-		isAfter := func(other string) bool { return other == "" || resource.CompareVersions("apt", version, other) > 0 }
-		if f[0] == kernel && !hasKernel && !strings.Contains(version, "~bpo") && isAfter(s.NewestKernel) {
-			s.NewestKernel = version
-		}
-		if i := slices.Index(names, f[0]); i >= 0 && isSecurity[f[2]] && isAfter(s.Updates[i].Installed) && !isAfter(s.Updates[i].Version) {
-			s.Updates[i].Security = true
-		}
-	})
+	return p
 }
 
-// listDebs adds the packages that have files on the machine to s, and returns the held ones as NAME:ARCH.
-func (p *Driver) listDebs(s *api.Software) (held map[string]bool, err error) {
-	f, err := os.Open(filepath.Join(p.root, "var/lib/dpkg/status"))
-	if err != nil {
-		return nil, err
+// withSourceRPM is withSource for a file name of the form NAME-VERSION-RELEASE.src.rpm.
+func withSourceRPM(p api.InstalledPackage, file string) api.InstalledPackage {
+	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(file, ".src.rpm"), ".nosrc.rpm"), "-")
+	if len(parts) < 3 {
+		return p
 	}
-	defer f.Close()
-	held = map[string]bool{}
-	var incomplete []string
-	err = scanDpkg(f, func(r dpkgRecord) {
-		switch state := r.status[strings.LastIndexByte(r.status, ' ')+1:]; state {
-		case "not-installed", "config-files":
-			return
-		case "half-installed", "unpacked", "half-configured":
-			incomplete = append(incomplete, r.name)
-		}
-		if strings.HasPrefix(r.status, "hold ") {
-			held[r.name+":"+r.arch] = true
-		}
-		source, version, _ := strings.Cut(strings.TrimSuffix(r.source, ")"), " (")
-		if source == r.name || !strings.Contains(r.version, version) { // a rebuild only adds a suffix
-			source = ""
-		}
-		if isKernelMetapackage(r.name) { // advisories name this source, not the one that signs it
-			source = api.KernelPackage
-		}
-		s.Packages = append(s.Packages, api.InstalledPackage{Name: r.name, Arch: r.arch, Version: r.version, Source: source})
-	})
-	if len(incomplete) > 0 {
-		s.Unchecked = append(s.Unchecked, "the versions of "+listNames(incomplete)+": dpkg has not finished installing them")
+	name, version := strings.Join(parts[:len(parts)-2], "-"), strings.Join(parts[len(parts)-2:], "-")
+	if strings.HasSuffix(p.Version, ":"+version) { // the file name has no epoch
+		version = p.Version
 	}
-	return held, err
-}
-
-// parseAptInstall parses the words of "Inst NAME [OLD] (NEW ORIGINS [ARCH]) ...", in which OLD is optional.
-func parseAptInstall(f []string) (u api.PackageUpdate, ok bool) {
-	end := slices.IndexFunc(f, func(word string) bool { return strings.HasSuffix(word, "])") })
-	if f[0] != "Inst" || end < 3 {
-		return u, false
-	}
-	u.Name, _, _ = strings.Cut(f[1], ":")
-	u.Arch, u.Version = strings.Trim(f[end], "[])"), strings.TrimPrefix(f[2], "(")
-	if strings.HasPrefix(f[2], "[") {
-		u.Installed, u.Version = strings.Trim(f[2], "[]"), strings.TrimPrefix(f[3], "(")
-	}
-	// A pin can ask for a downgrade.
-	return u, u.Installed == "" || resource.CompareVersions("apt", u.Version, u.Installed) > 0
+	return withSource(p, name, version)
 }
 
 func (p *Driver) collectDnf(m *manager, s *api.Software) error {
@@ -176,11 +104,7 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 			return
 		}
 		version := strings.TrimPrefix(f[3], "0:")
-		source, sameVersion := strings.CutSuffix(f[4], "-"+version[strings.IndexByte(version, ':')+1:]+".src.rpm")
-		if !sameVersion || source == f[1] {
-			source = ""
-		}
-		s.Packages = append(s.Packages, api.InstalledPackage{Name: f[1], Arch: f[2], Version: version, Source: source})
+		s.Packages = append(s.Packages, withSourceRPM(api.InstalledPackage{Name: f[1], Arch: f[2], Version: version}, f[4]))
 		for _, key := range []string{f[1], f[1] + "." + f[2]} { // an update may change from or to noarch
 			if newest[key] == "" || resource.CompareVersions("dnf", version, newest[key]) > 0 {
 				newest[key] = version
@@ -189,6 +113,7 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 	}); err != nil {
 		return err
 	}
+	p.findDnfAutomatic(s)
 	// Without its lists, dnf finds no updates and succeeds.
 	if len(p.glob("var/cache/*dnf*/*/repodata/repomd.xml")) == 0 {
 		return errNoLists
@@ -217,11 +142,47 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 		return err
 	}
 	security, err := upgrades(append(unrestricted, "--security")...)
-	for key, version := range all {
-		s.Updates = append(s.Updates, api.PackageUpdate{Name: key[0], Arch: key[1], Version: cmp.Or(allowed[key], version),
-			Installed: cmp.Or(newest[key[0]+"."+key[1]], newest[key[0]]), Security: security[key] != "", Held: allowed[key] == ""})
+	if err != nil {
+		return err
 	}
-	return err
+	transaction, err := p.simulateDnfUpgrade(m)
+	if err != nil {
+		s.Unchecked = append(s.Unchecked, "whether dependencies keep updates back: "+err.Error())
+	}
+	for key, version := range all {
+		u := api.PackageUpdate{Name: key[0], Arch: key[1], Installed: cmp.Or(newest[key[0]+"."+key[1]], newest[key[0]]), Security: security[key] != ""}
+		if u.Version = allowed[key]; u.Version != "" {
+			if transaction != nil && !transaction[u.Name] {
+				u.Blocked = api.UpdateKeptBack
+			}
+			s.Updates = append(s.Updates, u)
+		}
+		if u.Version == version {
+			continue
+		}
+		if u.Version != "" { // the lock allows an older update, which may have the fix
+			u.Security = u.Security && resource.CompareVersions("dnf", security[key], u.Version) > 0
+		}
+		u.Version, u.Blocked = version, api.UpdateHeld
+		s.Updates = append(s.Updates, u)
+	}
+	return nil
+}
+
+// simulateDnfUpgrade returns the names of the packages that an upgrade of everything would change.
+func (p *Driver) simulateDnfUpgrade(m *manager) (map[string]bool, error) {
+	// With -q, dnf hides the transaction.
+	command := []string{"dnf", "--setopt=exit_on_lock=True", "--setopt=obsoletes=False", "--cacheonly", "--nobest", "--assumeno", "upgrade"}
+	out, err := p.run(m, command)
+	if err != nil && !strings.Contains(out, "Operation aborted") {
+		return nil, fmt.Errorf("dnf: %w", explainFailure(err, out))
+	}
+	transaction, _, _ := strings.Cut(out, "\nSkipping packages with")
+	names := map[string]bool{}
+	for _, row := range regexp.MustCompile(`(?m)^ (\S+)`).FindAllStringSubmatch(transaction, -1) {
+		names[row[1]] = true
+	}
+	return names, nil
 }
 
 // glob returns the paths below the root that match a valid pattern.

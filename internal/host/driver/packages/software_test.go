@@ -45,8 +45,9 @@ func TestCollectWithApt(t *testing.T) {
 	s := p.Collect()
 	want := api.PackageList{
 		Packages: []api.InstalledPackage{{Name: "dpkg", Arch: "amd64", Version: "1"}, {Name: "held", Arch: "all", Version: "1"},
-			{Name: "libdemo", Arch: "all", Version: "1:1.0-1", Source: "demo"}, {Name: "mapper", Arch: "all", Version: "1.02"}, {Name: "meta", Arch: "all", Version: "1"}},
-		Updates: []api.PackageUpdate{{Name: "held", Arch: "all", Installed: "1", Version: "2", Security: true, Held: true},
+			{Name: "libdemo", Arch: "all", Version: "1:1.0-1", Source: "demo"},
+			{Name: "mapper", Arch: "all", Version: "1.02", Source: "lvm", SourceVersion: "2.03"}, {Name: "meta", Arch: "all", Version: "1"}},
+		Updates: []api.PackageUpdate{{Name: "held", Arch: "all", Installed: "1", Version: "2", Security: true, Blocked: api.UpdateHeld},
 			{Name: "libdemo", Arch: "all", Installed: "1:1.0-1", Version: "1:1.0-3", Security: true},
 			{Name: "meta", Arch: "all", Installed: "1", Version: "2"}, {Name: "new", Arch: "all", Version: "5"}},
 	}

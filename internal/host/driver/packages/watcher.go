@@ -139,6 +139,7 @@ func (p *Driver) fingerprint() string {
 	if m, err := p.findManager(); err == nil {
 		for _, pattern := range slices.Concat(m.state, []string{refreshFile, "run/reboot-required"}) {
 			for _, path := range p.glob(pattern) {
+				text = fmt.Appendln(text, path) // it may be a link that leads nowhere
 				if info, err := os.Stat(path); err == nil {
 					text = fmt.Appendln(text, info.Size(), info.ModTime().UnixNano())
 				}

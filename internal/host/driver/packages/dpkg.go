@@ -1,0 +1,94 @@
+package packages
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+)
+
+// readDpkgRecords returns the packages that have files on the machine. It includes dpkg's journal, because
+// the status file says nothing of a run that was killed.
+func (p *Driver) readDpkgRecords() ([]dpkgRecord, error) {
+	var records []dpkgRecord
+	position := map[string]int{}
+	add := func(r dpkgRecord) {
+		if i, found := position[r.qualifiedName()]; found {
+			records[i] = r
+			return
+		}
+		position[r.qualifiedName()] = len(records)
+		records = append(records, r)
+	}
+	if err := scanDpkgFile(filepath.Join(p.root, "var/lib/dpkg/status"), add); err != nil {
+		return nil, err
+	}
+	for _, path := range p.glob("var/lib/dpkg/updates/[0-9]*") {
+		err := scanDpkgFile(path, add)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a running dpkg deletes its journal
+			return nil, err
+		}
+	}
+	return slices.DeleteFunc(records, func(r dpkgRecord) bool { return r.state() == "not-installed" || r.state() == "config-files" }), nil
+}
+
+func scanDpkgFile(path string, use func(dpkgRecord)) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return scanDpkg(f, use)
+}
+
+func (r dpkgRecord) qualifiedName() string { return r.name + ":" + r.arch }
+
+// state returns the last word of the status, such as "installed" or "half-configured".
+func (r dpkgRecord) state() string { return r.status[strings.LastIndexByte(r.status, ' ')+1:] }
+
+func (r dpkgRecord) isHeld() bool { return strings.HasPrefix(r.status, "hold ") }
+
+// isBeingRemoved reports whether someone has asked dpkg to remove the package.
+func (r dpkgRecord) isBeingRemoved() bool {
+	return strings.HasPrefix(r.status, "deinstall ") || strings.HasPrefix(r.status, "purge ")
+}
+
+// needsReinstall reports whether the package must be unpacked again, which dpkg --configure cannot do.
+func (r dpkgRecord) needsReinstall() bool {
+	return r.state() == "half-installed" || strings.Contains(r.status, " reinstreq ")
+}
+
+// isUnfinished reports whether dpkg has any work left on the package.
+func (r dpkgRecord) isUnfinished() bool { return r.state() != "installed" || r.needsReinstall() }
+
+// isHalfInstalled reports whether the package's own files or configuration are incomplete. Triggers do not count.
+func (r dpkgRecord) isHalfInstalled() bool {
+	return r.needsReinstall() || r.state() == "unpacked" || r.state() == "half-configured"
+}
+
+func (r dpkgRecord) installedPackage() api.InstalledPackage {
+	source, version, _ := strings.Cut(strings.TrimSuffix(r.source, ")"), " (")
+	if isKernelMetapackage(r.name) { // advisories name this source, not the one that signs it
+		source, version = api.KernelPackage, ""
+	}
+	return withSource(api.InstalledPackage{Name: r.name, Arch: r.arch, Version: r.version}, source, version)
+}
+
+// findUnfinished returns the packages on which dpkg has work left.
+func (p *Driver) findUnfinished() ([]dpkgRecord, error) {
+	records, err := p.readDpkgRecords()
+	return slices.DeleteFunc(records, func(r dpkgRecord) bool { return !r.isUnfinished() }), err
+}
+
+// listStates returns the names of packages, each with its state.
+func listStates(records []dpkgRecord) string {
+	var names []string
+	for _, r := range records {
+		names = append(names, r.name+" ("+r.state()+")")
+	}
+	return listNames(names)
+}

@@ -1,0 +1,83 @@
+package packages
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// IsAutomatic reports whether a package is marked as installed only for another, so that autoremove may take it.
+// It is false with pacman and apk.
+func (p *Driver) IsAutomatic(name string) (bool, error) {
+	current, err := p.Read(name)
+	if err != nil {
+		return false, err
+	}
+	m := managers[p.name]
+	if current == nil || m.listAutomatic == nil {
+		return false, nil
+	}
+	if p.automatic == nil {
+		p.automatic, err = m.listAutomatic(p, m)
+	}
+	return p.automatic[name], err
+}
+
+// SetAutomatic marks an installed package as automatically or manually installed, and reads the mark back.
+func (p *Driver) SetAutomatic(name string, automatic bool) error {
+	m, err := p.findManager()
+	if err != nil {
+		return err
+	}
+	p.automatic = nil
+	var out string
+	for _, command := range m.mark[automatic] {
+		out, err = p.run(m, slices.Concat(command, []string{name}))
+		if err == nil || isBusy(err) {
+			break
+		}
+	}
+	if err != nil {
+		return explainFailure(err, out)
+	}
+	isAutomatic, err := p.IsAutomatic(name)
+	if err != nil {
+		return err
+	}
+	if isAutomatic != automatic {
+		return errors.New(p.name + " kept the previous mark")
+	}
+	return nil
+}
+
+// listAutomaticDebs reads apt's own file, because apt-mark would load the package lists in every apply.
+func (p *Driver) listAutomaticDebs(*manager) (map[string]bool, error) {
+	automatic := map[string]bool{}
+	err := scanDpkgFile(filepath.Join(p.root, "var/lib/apt/extended_states"), func(r dpkgRecord) {
+		automatic[r.qualifiedName()] = r.automatic
+		// apt records a package for all architectures under the native one.
+		if p.installed[r.name+":all"] != "" || p.installed["dpkg:"+r.arch] != "" {
+			automatic[r.name], automatic[r.name+":all"] = r.automatic, r.automatic
+		}
+	})
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return automatic, nil
+}
+
+func (p *Driver) listAutomaticRPMs(m *manager) (map[string]bool, error) {
+	automatic := map[string]bool{}
+	command := slices.Concat(dnf, []string{"--disablerepo=*", "repoquery", "--installed", "--queryformat", "%{name}|%{arch}|%{reason}\n"})
+	err := p.query(m, command, "|", func(f []string) {
+		if len(f) == 3 && strings.HasSuffix(strings.ToLower(f[2]), "dependency") { // also a weak one
+			automatic[f[0]], automatic[f[0]+"."+f[1]] = true, true
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return automatic, nil
+}

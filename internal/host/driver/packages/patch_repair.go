@@ -1,0 +1,121 @@
+package packages
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+)
+
+var errInterrupted = errors.New("an earlier run of dpkg was interrupted")
+
+func checkDpkg(r *patchRun) error {
+	// This waits for the lock, so a run that is still going on does not count.
+	out, err := r.run(r.manager, slices.Concat(aptGet, []string{"check"}))
+	if errors.Is(err, errLocked) {
+		return err
+	}
+	const remedy = "resuming the rollout completes it in the node's turn"
+	unfinished, err := r.findUnfinished()
+	switch {
+	case err != nil:
+		return err
+	case len(unfinished) > 0:
+		return fmt.Errorf("%w at %s; %s", errInterrupted, listStates(unfinished), remedy)
+	case r.manager.broken.matches(out):
+		return fmt.Errorf("%w; %s", errInterrupted, remedy)
+	}
+	return nil
+}
+
+// repairDpkg completes an interrupted run of dpkg. Its error names a package that stays unfinished, and
+// the command for it, so that nobody is told to resume in vain.
+func (r *patchRun) repairDpkg() error {
+	out, failure := r.runScripts(r.manager.repair)
+	// What that leaves is installed again. If its version is gone from the mirror or fails again, a newer one may do.
+	for _, sameVersion := range []bool{true, false} {
+		command, err := r.reinstallCommand(sameVersion)
+		if err != nil {
+			return err
+		}
+		if command != nil {
+			out, failure = r.runScripts(command)
+		}
+	}
+	unfinished, err := r.findUnfinished()
+	if err != nil {
+		return err
+	}
+	if len(unfinished) == 0 || failure != nil && diskFull.matches(out) {
+		return explainPatchFailure("complete an interrupted run of dpkg", failure, out)
+	}
+	problem := "dpkg cannot finish " + listStates(unfinished)
+	if failure != nil {
+		problem += ": " + explainFailure(failure, out).Error()
+	}
+	return fmt.Errorf("%s; on the node, %s", problem, repairAdvice(unfinished))
+}
+
+// reinstallCommand returns the command that installs the unfinished packages, or nil if there is nothing to try.
+func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
+	unfinished, err := r.findUnfinished()
+	if err != nil {
+		return nil, err
+	}
+	if len(unfinished) == 0 {
+		return nil, nil
+	}
+	planned, err := r.plannedForRepair()
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, k := range unfinished {
+		switch {
+		case k.isBeingRemoved(), slices.ContainsFunc(planned, func(u api.PackageUpdate) bool { return u.Name == k.name }):
+		case sameVersion && k.needsReinstall():
+			names = append(names, r.manager.argument(k.qualifiedName(), k.version))
+		case !sameVersion && r.kept[k.name] == "":
+			names = append(names, k.qualifiedName())
+		}
+	}
+	options := []string{"--no-remove"}
+	if sameVersion && len(names) > 0 {
+		options = append(options, "--reinstall")
+	}
+	if len(planned) > 0 { // they may supply what the unfinished packages need, and need those in turn
+		return append(r.command(planned, options...), names...), nil
+	}
+	if len(names) == 0 {
+		return nil, nil
+	}
+	if !r.refreshed {
+		r.refreshIndex(r.manager) // if this fails, the old lists may still do
+	}
+	return slices.Concat(r.manager.install, r.manager.skipRecommended, []string{"--only-upgrade", "--mark-auto"}, options, names), nil
+}
+
+// plannedForRepair returns the updates that the plan has yet to install, if there is one.
+func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
+	if r.plan.Rollout == "" || r.plan.FinishedIn != "" {
+		return nil, nil
+	}
+	if err := r.adjustPlan(); err != nil {
+		return nil, err
+	}
+	pending, _, err := r.pendingUpdates()
+	return pending, err
+}
+
+// repairAdvice returns what a person can do about the packages that repairDpkg has left unfinished.
+func repairAdvice(unfinished []dpkgRecord) string {
+	if i := slices.IndexFunc(unfinished, dpkgRecord.isBeingRemoved); i >= 0 { // a patch removes no package
+		return "complete its removal with dpkg --remove --force-remove-reinstreq " + unfinished[i].name
+	}
+	if i := slices.IndexFunc(unfinished, dpkgRecord.needsReinstall); i >= 0 {
+		name := unfinished[i].name
+		return "run apt-get install --reinstall " + name + ", or remove it with dpkg --remove --force-remove-reinstreq " + name
+	}
+	return "correct that and run apt-get --fix-broken install"
+}

@@ -1,0 +1,263 @@
+package packages
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// This file finds the updates of a machine with apt. They come from what its sources offer. A simulated
+// upgrade only says which of them can be installed, and which new packages they need.
+
+// aptDefaultPriority is the priority of a source that no pin affects, unless it says NotAutomatic.
+const aptDefaultPriority = 500
+
+// A patch names exact versions, so it also installs those that are still being phased in.
+var includePhased = []string{"-o", "APT::Get::Always-Include-Phased-Updates=true"}
+
+var aptPolicyCommand = slices.Concat([]string{"apt-cache", "-o", "APT::Cmd::Pattern-Only=true"}, includePhased, []string{"policy"})
+
+// An aptSource is one package list.
+type aptSource struct {
+	origin, release string // such as Debian and trixie, also for trixie-security; origin may be empty
+	security        bool
+	// regular means that apt would take updates from the source if nothing outranked it. Backports and
+	// other releases of the distribution are only meant to supply chosen packages.
+	regular bool
+}
+
+// An aptPolicy holds the versions of one package.
+type aptPolicy struct {
+	candidate string // the version that apt prefers, or ""
+	offers    []aptOffer
+	// upgradeArch is the architecture of the candidate if an upgrade would install that, and otherwise empty.
+	// It can change from or to "all".
+	upgradeArch string
+}
+
+// An aptOffer is one version in one source.
+type aptOffer struct {
+	version string
+	source  *aptSource
+}
+
+func isNewerDeb(version, other string) bool {
+	return version != "" && (other == "" || resource.CompareVersions("apt", version, other) > 0)
+}
+
+func (p *Driver) collectApt(m *manager, s *api.Software) error {
+	records, err := p.readDpkgRecords()
+	if err != nil {
+		return err
+	}
+	kernel := "linux-image-" + s.Arch
+	names := []string{kernel}
+	var incomplete []string
+	for _, r := range records {
+		s.Packages, names = append(s.Packages, r.installedPackage()), append(names, r.qualifiedName())
+		if r.isHalfInstalled() {
+			incomplete = append(incomplete, r.name)
+		}
+	}
+	if len(incomplete) > 0 {
+		s.Unchecked = append(s.Unchecked, "the versions of "+listNames(incomplete)+": dpkg has not finished installing them")
+	}
+	p.findUnattendedUpgrades(m, s)
+
+	sources, err := p.readAptSources(m)
+	if err != nil {
+		return err
+	}
+	for _, source := range sources {
+		s.SecuritySource = s.SecuritySource || source.security
+	}
+	policies, err := p.readAptPolicies(m, names, sources)
+	if err != nil {
+		return err
+	}
+	excludeOtherReleases(sources, records, policies)
+	s.Updates, err = p.simulateAptUpgrade(m, policies)
+	if err != nil {
+		return err
+	}
+	for _, r := range records {
+		s.Updates = append(s.Updates, policies.of(r).updates(r)...)
+	}
+
+	hasKernel := p.image == "" && slices.ContainsFunc(records, func(r dpkgRecord) bool { return strings.HasPrefix(r.name, "linux-image-") })
+	if hasKernel {
+		return nil
+	}
+	for _, o := range policies[kernel].offers {
+		if !strings.Contains(o.version, "~bpo") && isNewerDeb(o.version, s.NewestKernel) {
+			s.NewestKernel = o.version
+		}
+	}
+	return nil
+}
+
+// readAptSources returns the package lists by their descriptions.
+func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
+	sources := map[string]*aptSource{}
+	const format = "$(DESCRIPTION)|$(ORIGIN)|$(CODENAME)|$(LABEL) $(SUITE) $(CODENAME) $(RELEASE)"
+	err := p.query(m, []string{"apt-get", "indextargets", "--format", format, "Created-By: Packages"}, "|", func(f []string) {
+		if len(f) != 4 {
+			return
+		}
+		release, _, _ := strings.Cut(f[2], "-")
+		origin := strings.TrimPrefix(f[1], "$(ORIGIN)") // apt leaves the name of a field that is not set
+		sources[f[0]] = &aptSource{origin: origin, release: release, security: strings.Contains(strings.ToLower(f[3]), "security")}
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(sources) == 0 {
+		return nil, errNoLists
+	}
+	withoutPins := []string{"-o", "Dir::Etc::Preferences=/dev/null", "-o", "Dir::Etc::PreferencesParts=/dev/null", "-o", "APT::Default-Release="}
+	return sources, p.query(m, slices.Concat(aptPolicyCommand, withoutPins), " ", func(f []string) {
+		if source := sources[strings.Join(f[1:], " ")]; source != nil { // "PRIORITY DESCRIPTION"
+			priority, _ := strconv.Atoi(f[0])
+			source.regular = priority >= aptDefaultPriority
+		}
+	})
+}
+
+// aptPolicies is keyed by names as apt prints them: with an architecture only if that is foreign.
+type aptPolicies map[string]aptPolicy
+
+func (all aptPolicies) of(r dpkgRecord) aptPolicy {
+	if policy, isForeign := all[r.qualifiedName()]; isForeign {
+		return policy
+	}
+	return all[r.name]
+}
+
+func (p *Driver) readAptPolicies(m *manager, names []string, sources map[string]*aptSource) (aptPolicies, error) {
+	out, err := p.run(m, slices.Concat(aptPolicyCommand, names))
+	if err != nil {
+		return nil, fmt.Errorf("apt-cache: %w", explainFailure(err, out))
+	}
+	policies := aptPolicies{}
+	var name, version string
+	for line := range strings.Lines(out) {
+		f := strings.Fields(strings.TrimPrefix(line, " ***")) // the mark of the installed version
+		if len(f) == 1 && line[0] != ' ' {                    // "NAME:"
+			name = strings.TrimSuffix(f[0], ":")
+		}
+		if len(f) < 2 {
+			continue
+		}
+		policy := policies[name]
+		switch source := sources[strings.Join(f[1:], " ")]; {
+		case f[0] == "Candidate:":
+			policy.candidate = strings.TrimPrefix(f[1], "(none)")
+		case source != nil: // "PRIORITY DESCRIPTION"
+			policy.offers = append(policy.offers, aptOffer{version, source})
+		default: // "VERSION PRIORITY" comes directly before its sources
+			version = f[0]
+		}
+		policies[name] = policy
+	}
+	return policies, nil
+}
+
+// excludeOtherReleases keeps a pinned source such as Debian's unstable from making every package look blocked.
+// Among the releases of one origin, the machine's own is the one that has most of its installed versions.
+func excludeOtherReleases(sources map[string]*aptSource, installed []dpkgRecord, policies aptPolicies) {
+	type release struct{ origin, name string }
+	supplied, most := map[release]int{}, map[string]int{}
+	for _, r := range installed {
+		for _, o := range policies.of(r).offers {
+			if o.version == r.version {
+				from := release{o.source.origin, o.source.release}
+				supplied[from]++
+				most[from.origin] = max(most[from.origin], supplied[from])
+			}
+		}
+	}
+	for _, s := range sources {
+		if s.origin != "" && supplied[release{s.origin, s.release}] < most[s.origin] {
+			s.regular = false
+		}
+	}
+}
+
+// simulateAptUpgrade marks the packages that apt can update without removing any or breaking a hold. It
+// returns the new packages that those need.
+func (p *Driver) simulateAptUpgrade(m *manager, policies aptPolicies) (added []api.PackageUpdate, err error) {
+	upgrade := slices.Concat(aptGet, includePhased, m.skipRecommended, []string{"--simulate", "--with-new-pkgs", "upgrade"})
+	err = p.query(m, upgrade, " ", func(f []string) {
+		u, ok := parseAptInstall(f)
+		switch {
+		case !ok:
+		case u.Installed == "":
+			added = append(added, u)
+		default:
+			policy := policies[f[1]]
+			policy.upgradeArch = u.Arch
+			policies[f[1]] = policy
+		}
+	})
+	return added, err
+}
+
+// parseAptInstall parses the words of "Inst NAME [OLD] (NEW ORIGINS [ARCH]) ...", in which OLD is optional.
+func parseAptInstall(f []string) (u api.PackageUpdate, ok bool) {
+	end := slices.IndexFunc(f, func(word string) bool { return strings.HasSuffix(word, "])") })
+	if f[0] != "Inst" || end < 3 {
+		return u, false
+	}
+	u.Name, _, _ = strings.Cut(f[1], ":")
+	u.Arch, u.Version = strings.Trim(f[end], "[])"), strings.TrimPrefix(f[2], "(")
+	if strings.HasPrefix(f[2], "[") {
+		u.Installed, u.Version = strings.Trim(f[2], "[]"), strings.TrimPrefix(f[3], "(")
+	}
+	return u, true
+}
+
+// updates returns the update of r to the version that apt prefers, and that to a newer one which is outranked.
+// Either may be missing.
+func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
+	preferred := r.version
+	if isNewerDeb(policy.candidate, r.version) { // a pin can also ask for a downgrade
+		preferred = policy.candidate
+	}
+	u := api.PackageUpdate{Name: r.name, Arch: cmp.Or(policy.upgradeArch, r.arch), Installed: r.version, Version: preferred}
+	u.Security = policy.hasFix(r.version, preferred)
+	switch {
+	case r.isHalfInstalled(): // the version that dpkg has begun may itself be the fix
+		isFix := slices.ContainsFunc(policy.offers, func(o aptOffer) bool { return o.source.security && o.version == r.version })
+		u.Blocked, u.Security = api.UpdateHalfInstalled, u.Security || isFix
+	case r.isHeld():
+		u.Blocked = api.UpdateHeld
+	case policy.upgradeArch == "":
+		u.Blocked = api.UpdateKeptBack
+	}
+	if preferred != r.version || r.isHalfInstalled() {
+		updates = append(updates, u)
+	}
+
+	outranked := aptPolicy{offers: slices.DeleteFunc(slices.Clone(policy.offers), func(o aptOffer) bool { return !o.source.regular })}
+	if len(outranked.offers) == 0 {
+		return updates
+	}
+	if newest := outranked.offers[0].version; isNewerDeb(newest, preferred) { // apt lists the newest first
+		u.Version, u.Security, u.Blocked = newest, outranked.hasFix(preferred, newest), api.UpdateOutranked
+		updates = append(updates, u)
+	}
+	return updates
+}
+
+// hasFix reports whether an update between two versions contains a security update. A point release can
+// supersede one, so every version on the way counts.
+func (policy aptPolicy) hasFix(from, to string) bool {
+	return slices.ContainsFunc(policy.offers, func(o aptOffer) bool {
+		return o.source.security && isNewerDeb(o.version, from) && !isNewerDeb(o.version, to)
+	})
+}
