@@ -88,7 +88,7 @@ var (
 	}
 	OpPatchNodes = &Operation{
 		Route: "POST /v1/patches", Actions: []Action{ActNodeMaintain}, DryRun: true,
-		ID: "patch-nodes", Summary: "Start a rollout that installs package updates, and reboots where needed",
+		ID: "patch-nodes", Summary: "Start a rollout that installs package updates, and reboots the nodes that got any",
 		Limited: LimitedToNode,
 		Timeout: LongTimeout,
 	}

@@ -78,7 +78,7 @@ func (p Patch) Describe() string {
 }
 
 // A PatchRequest starts a rollout that installs package updates within the disruption budget, and
-// reboots the nodes that need it.
+// reboots the nodes that got any.
 type PatchRequest struct {
 	NodeIDs []string `json:"node_ids"`
 	Patch
@@ -89,13 +89,21 @@ type PatchRequest struct {
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
 }
 
+// Validate returns a CodeInvalid problem unless r is well-formed.
+func (r PatchRequest) Validate() error {
+	if r.NoReboot && r.Image != "" {
+		return Invalid("no_reboot", "a node gets another image only by a reboot; decline the reboot or name an image, not both")
+	}
+	return r.Patch.Validate()
+}
+
 // A PatchStage is one of the instructions that a patch rollout gives a node, in this order.
 type PatchStage string
 
 const (
 	// PatchPrepare selects the updates and downloads them. It changes no package and no service.
 	PatchPrepare PatchStage = "prepare"
-	// PatchInstall installs them on the drained node, and restarts its outdated services unless it needs a reboot.
+	// PatchInstall installs them on the drained node, and then applies its declaration.
 	PatchInstall PatchStage = "install"
 	// PatchVerify confirms after a reboot that they are in effect.
 	PatchVerify PatchStage = "verify"
@@ -118,10 +126,10 @@ type NodePatch struct {
 	Sources string `json:"sources,omitempty"`
 	// Updates is the number of packages to update, or that were updated.
 	Updates int `json:"updates,omitempty"`
-	// Restarted is the number of services that were restarted in place of a reboot.
-	Restarted int `json:"restarted,omitempty"`
 	// Reboot is why the node was rebooted. It is empty if it was not.
 	Reboot string `json:"reboot,omitempty"`
+	// DeclinedReboot is why the node needs the reboot that the rollout has declined.
+	DeclinedReboot string `json:"declined_reboot,omitempty"`
 	// Skipped names what was selected and is not updated, with the reasons.
 	Skipped string `json:"skipped,omitempty"`
 }
@@ -176,12 +184,10 @@ type PatchResult struct {
 	Updates  int               `json:"updates,omitempty"`
 	// Skipped is as in NodePatch.
 	Skipped string `json:"skipped,omitempty"`
-	// NeedsTurn is set by PatchPrepare if there is anything to install, repair or restart.
+	// NeedsTurn is set by PatchPrepare if there is anything to install or repair, or a reason to reboot.
 	NeedsTurn bool `json:"needs_turn,omitempty"`
-	// Restarted and Reboot are set by PatchInstall: the number of services that it restarted, or why the
-	// node needs a reboot.
-	Restarted int    `json:"restarted,omitempty"`
-	Reboot    string `json:"reboot,omitempty"`
+	// Reboot is set by PatchInstall to why the node needs a reboot, also if the patch declines that.
+	Reboot string `json:"reboot,omitempty"`
 }
 
 // Validate returns a CodeInvalid problem unless r is well-formed.

@@ -86,7 +86,7 @@ const (
 // A Report is the result of applying a declaration once.
 type Report struct {
 	Generation int64     `json:"generation"`
-	Trigger    string    `json:"trigger"` // start, declaration, timer, reconnect, local, revert
+	Trigger    string    `json:"trigger"` // start, declaration, timer, reconnect, local, revert, patch
 	Started    time.Time `json:"started"`
 	Finished   time.Time `json:"finished"`
 	Version    string    `json:"version"` // version of the running agent, which may differ from the installed one

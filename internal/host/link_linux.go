@@ -245,7 +245,8 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	l.erasures.SetDeclaration(d)
 	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
 	stopVerdicts := l.sendVerdicts(busyHealthInterval)
-	defer l.patches.BeginApply(d)()
+	endApply := l.patches.BeginApply(d)
+	defer func() { endApply(r, err) }()
 	defer debug.FreeOSMemory() // the next apply is minutes away
 	defer limitMemory(d)()
 	if trigger == agent.TriggerCutOff {
@@ -258,7 +259,7 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 		if lost != nil && trigger != resource.TriggerRevert { // reverting may be the only way to reach the control plane and recover the ledger
 			return resource.Report{}, lost
 		}
-		r, err := s.apply(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build})
+		r, err := s.applyAfterPatch(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build})
 		l.ledgerWasIntact = lost != nil || s.ledgerIntact()
 		return r, cmp.Or(lost, err)
 	})

@@ -41,6 +41,9 @@ var limitMemory = func(d *resource.Declaration) (end func()) {
 const (
 	stateRecord  = "held"   // agent.PersistedState
 	reportRecord = "report" // resource.Report of the last apply
+	patchRecord  = "patch"  // savedPatch
+
+	formerServicesRecord = "former-services" // the result of agent.FormerServices
 )
 
 // A store is a locked state directory with its ledger of owned resources open.
@@ -101,6 +104,9 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 		if target, err := filepath.EvalSymlinks(dir); err == nil {
 			w.StateDirs = append(w.StateDirs, target)
 		}
+	}
+	if !w.Local && !w.DryRun {
+		s.rememberFormerServices(e, w.Declaration)
 	}
 	w.Root = initrd.RootID(e.linuxMachine().Root)
 	w.Declaration = e.linuxMachine().DataDisks.GuardEncryptedDisks(w.Declaration)

@@ -3,7 +3,6 @@ package sim
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -18,7 +17,7 @@ type Packages struct {
 	patch       api.PatchResult // the plan of the latest patch rollout
 }
 
-const simulatedRebootReason = "replaced programs or libraries are still in use by sshd, systemd"
+const simulatedRebootReason = "updates were installed since the last boot"
 
 // NewPackages returns a small Debian system. Its mirror has an update of tzdata and, if asked for, security
 // updates of OpenSSL and sudo.
@@ -43,7 +42,7 @@ func NewPackages(securityUpdates bool) *Packages {
 	return p
 }
 
-// Update installs an update that the mirror offers. After that of a library, the node needs a reboot.
+// Update installs an update that the mirror offers. The node then needs a reboot.
 func (p *Packages) Update(name, version string) error {
 	i := slices.IndexFunc(p.Updates, func(u api.PackageUpdate) bool { return u.Name == name && u.Version == version })
 	if i < 0 {
@@ -55,9 +54,7 @@ func (p *Packages) Update(name, version string) error {
 	p.Updates = slices.Concat(p.Updates[:i], p.Updates[i+1:])
 	p.Packages = slices.Clone(p.Packages)
 	p.Packages[slices.IndexFunc(p.Packages, func(k api.InstalledPackage) bool { return k.Name == name })].Version = version
-	if strings.HasPrefix(name, "lib") {
-		p.needsReboot = true
-	}
+	p.needsReboot = true
 	return nil
 }
 

@@ -27,7 +27,7 @@ func (p *Packages) Patch(i api.PatchInstruction, d *resource.Declaration, image 
 		}
 	}
 	if p.needsReboot {
-		result.NeedsTurn, result.Reboot = true, simulatedRebootReason
+		result.NeedsTurn, result.Reboot = result.NeedsTurn || !i.NoReboot, simulatedRebootReason
 	}
 	return result
 }

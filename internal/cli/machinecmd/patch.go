@@ -22,11 +22,14 @@ func machinePatch(a *cmdutil.App) *cobra.Command {
 	var req api.PatchRequest
 	c := &cobra.Command{
 		Use:   "patch [MACHINE...]",
-		Short: "Install security updates, and reboot where needed, within the disruption budget",
+		Short: "Install security updates and reboot, within the disruption budget",
 		Long: `Start a rollout that installs the nodes' security updates with apt or dnf. Every node first
 selects and downloads its updates, which fixes their versions. Then the nodes take turns,
-beginning with a canary: each is drained, updated, and checked. It restarts the services that
-run outdated code, or reboots if that is not enough. A node with nothing to do is left alone.
+beginning with a canary: each is drained, installs its updates, applies its declaration,
+reboots, and is checked. A node with nothing to install is left alone, unless it needs a reboot.
+
+With --no-reboot, services restart only as their package scripts and restart_on say. The node
+is reported as needing a reboot until it has had one.
 
 No package is removed, and changed configuration files are kept. A package with a declared
 exact version is skipped and reported. A held package, a full disk, a dead mirror or an
@@ -44,6 +47,8 @@ its kernel comes from the image. With --image, such nodes reboot into that image
 				return cmdutil.Usagef("specify either machines or --selector")
 			case req.All && len(req.Packages) > 0:
 				return cmdutil.Usagef("specify either --all-updates or --package")
+			case req.NoReboot && req.Image != "":
+				return cmdutil.Usagef("specify either --no-reboot or --image")
 			}
 			return nil
 		},
@@ -61,6 +66,7 @@ its kernel comes from the image. With --image, such nodes reboot into that image
 	cmdutil.SelectorVar(c, &selector, "instead of MACHINE: select")
 	f.BoolVar(&req.All, "all-updates", false, "install all updates, not only security updates")
 	f.StringSliceVar(&req.Packages, "package", nil, "update only this package or source package (repeatable)")
+	f.BoolVar(&req.NoReboot, "no-reboot", false, "do not reboot; services may keep running the old code")
 	f.StringVar(&req.Image, "image", "", "reboot the nodes that run one of muster's images into this image instead")
 	cmdutil.DurationVar(f, &deadline, "deadline", time.Second, 24*time.Hour,
 		"how long a node may take for each of download, installation, reboot and becoming healthy (default: 20m)")
@@ -71,6 +77,9 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	action := "install " + req.Describe() + " on " + subject
 	if req.Image != "" {
 		action += ", or boot image " + req.Image
+	}
+	if req.NoReboot {
+		action += ", without a reboot"
 	}
 	// The preview assumes the worst case, in which every node reboots.
 	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}

@@ -229,7 +229,11 @@ func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 // and fails if that is all of them.
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	skipped := map[string][]string{} // many nodes skip the same
+	var unrebooted []string
 	for _, n := range r.Nodes {
+		if n.Patch.DeclinedReboot != "" {
+			unrebooted = append(unrebooted, n.Title)
+		}
 		if n.Patch.Skipped != "" {
 			skipped[n.Patch.Skipped] = append(skipped[n.Patch.Skipped], n.Title)
 		}
@@ -239,6 +243,9 @@ func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	}
 	for _, what := range slices.Sorted(maps.Keys(skipped)) {
 		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)
+	}
+	if len(unrebooted) > 0 {
+		a.Warn(a.Stderr, "a reboot is still needed on %s; run muster machine reboot", api.ListSome(unrebooted))
 	}
 	if r.Patch != nil && len(r.Deferred) > 0 { // unlike a module, nothing catches up with them later
 		return cmdutil.WithHint(fmt.Errorf("the %s could not reach %s", r.Title(), api.Count(len(r.Deferred), "node")), "muster rollout status "+r.ID)

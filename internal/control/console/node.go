@@ -248,10 +248,12 @@ func bootableImages(r *request) (names []choice, err error) {
 }
 
 func buildPatch(r *request, d *dialog, s machineSelection) error {
-	d.Text, d.Submit = "A rollout drains each node that has updates, installs them, and reboots it if they need that, within the disruption budget. "+
+	d.Text, d.Submit = "A rollout drains each node that has updates, installs them, and reboots it, within the disruption budget. "+
 		"It removes no package, and skips those with a declared version.", "Start patching"
 	request := api.PatchRequest{NodeIDs: nodeIDs(s.items)}
 	request.All = d.checkbox(field{Name: "all", Label: "Install all updates, not only security updates"}, false)
+	request.NoReboot = d.checkbox(field{Name: "no_reboot", Label: "Do not reboot",
+		Help: "Services may keep running the old code. The node is reported as needing a reboot until it has had one."}, false)
 	request.Packages = strings.Fields(d.text(field{Name: "packages", Label: "Packages", Help: "Update only these. Separate the names by spaces.", Advanced: true}))
 	images, err := bootableImages(r)
 	if err != nil {
@@ -263,7 +265,7 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 	}
 	request.DeadlineSeconds = d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take for each step.", Advanced: true})
 	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
-	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All),
+	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All), toggle("no-reboot", request.NoReboot),
 		option("package", strings.Join(request.Packages, ",")), option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
 		if api.IsDryRun(ctx) && len(request.NodeIDs) > maxDryRunNodes {

@@ -129,7 +129,7 @@ func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) err
 		return err
 	}
 	if last.kind == api.CommandPatchDrained && last.delivered && !last.answered && n.Patch.Stage == "" {
-		last.Abandoned = true // the agent may still restart services
+		last.Abandoned = true // package scripts may still restart services
 		return last.save(t, n.ID)
 	}
 	if _, err := t.Exec(store.DeleteCommandQuery, n.ID, string(last.kind)); err != nil {
@@ -209,7 +209,7 @@ func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
 		if err := fixVersions(t, c.Rollout, r); err != nil || c.Stage != api.PatchInstall {
 			return err
 		}
-		_, err = t.Audit(actionPatched, store.NodeSubject(nodeID), db.Detail{"updates": r.Updates, "restarted": r.Restarted, "skipped": r.Skipped})
+		_, err = t.Audit(actionPatched, store.NodeSubject(nodeID), db.Detail{"updates": r.Updates, "skipped": r.Skipped})
 		return err
 	})
 }

@@ -30,7 +30,7 @@ func RolloutChange(r api.Rollout) string {
 	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
 }
 
-// PatchOutcome describes what a patch rollout does or did on a node, such as "3 updates; 1 service restarted".
+// PatchOutcome describes what a patch rollout does or did on a node, such as "3 updates; reboot: REASON".
 // It is empty until the node is prepared.
 func PatchOutcome(n api.RolloutNode) string {
 	p := n.Patch
@@ -41,8 +41,8 @@ func PatchOutcome(n api.RolloutNode) string {
 		return ""
 	}
 	parts := []string{api.Count(p.Updates, "update")}
-	if p.Restarted > 0 {
-		parts = append(parts, api.Count(p.Restarted, "service")+" restarted")
+	if p.DeclinedReboot != "" {
+		parts = append(parts, "reboot declined: "+p.DeclinedReboot)
 	}
 	if p.Reboot != "" {
 		parts = append(parts, "reboot: "+p.Reboot)

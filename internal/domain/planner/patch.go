@@ -9,8 +9,8 @@ import (
 )
 
 // This file adds package updates to reboot rollouts. Every node first selects and downloads its
-// updates, which needs no budget. In its turn it is drained and installs them, and reboots only if it
-// must. The control plane queues the instruction that each node's NodePatch names.
+// updates, which needs no budget. In its turn it is drained, installs them, applies its declaration, and
+// reboots. The control plane queues the instruction that each node's NodePatch names.
 
 // maxPreparing limits how many nodes of a rollout download at once.
 const maxPreparing = 200
@@ -114,8 +114,11 @@ func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
 		if result == nil {
 			return
 		}
-		entry.Patch.Restarted, entry.Patch.Reboot = result.Restarted, display.Truncate(result.Reboot, maxPatchNote)
-		if result.Reboot == "" {
+		entry.Patch.Reboot = display.Truncate(result.Reboot, maxPatchNote)
+		if b.r.Patch.NoReboot {
+			entry.Patch.Reboot, entry.Patch.DeclinedReboot = "", entry.Patch.Reboot
+		}
+		if entry.Patch.Reboot == "" {
 			b.setStep(entry, api.RebootVerifying, "")
 			return
 		}

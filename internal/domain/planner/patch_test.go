@@ -95,6 +95,19 @@ func TestPatchCanaryBudgetAndReboot(t *testing.T) {
 	p.expect(api.RolloutCompleted, "done done done done unchanged")
 }
 
+func TestPatchDeclinesReboot(t *testing.T) {
+	p := newPatching(t, 2, eachNode)
+	p.target.Rollouts[len(p.target.Rollouts)-1].Patch = &api.Patch{NoReboot: true}
+	p.settle(time.Minute)
+	p.answer(api.PatchPrepare, hasUpdates, "n1", "n2")
+	p.settle(time.Minute)
+	p.answer(api.PatchInstall, api.PatchResult{Reboot: "new kernel"}, "n1")
+	p.expect(api.RolloutProgressing, "done installing")
+	if got := p.rollout().Nodes[0].Patch; got.Reboot != "" || got.DeclinedReboot != "new kernel" {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestPatchHasACanaryForEachSource(t *testing.T) {
 	p := newPatching(t, 4, eachNode)
 	p.budget.MaxUnavailable = "3"

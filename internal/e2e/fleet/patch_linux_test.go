@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -12,18 +13,21 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// demoScript is the postinst of the package demo. It tries to restart its own service and another in each
-// of the usual ways. Files in /etc make it wait, or ask for a reboot.
-const demoScript = `#!/bin/sh
-for unit in demo bystander; do
+// demoScript is the postinst of the package demo. It restarts its own service and that of a placement
+// that has left, in each of the usual ways. A file in /etc makes it wait.
+const demoScript = `#!/bin/sh -e
+systemctl daemon-reload
+for unit in demo moved; do
 	systemctl restart $unit
-	invoke-rc.d $unit restart
-	deb-systemd-invoke restart $unit.service
-	service $unit restart
+	invoke-rc.d $unit restart || true
+	deb-systemd-invoke restart $unit.service || true
+	service $unit restart || true
+	systemctl reset-failed
 done
+if [ -n "$2" ] && systemctl is-active moved; then touch /etc/demo-started-moved; fi
 echo "$2" >>/var/log/demo-upgrades
 while [ -e /etc/demo-wait ]; do touch /etc/demo-waiting; sleep 0.1; done
-if [ -e /etc/demo-reboot ]; then touch /run/reboot-required; fi
+echo "the script has finished"
 `
 
 // offerDemo makes a version of the package demo, which has a service, the only one in the security archive.
@@ -32,6 +36,7 @@ func (f *realFleet) offerDemo(version string) {
 	for name, text := range map[string]string{
 		"DEBIAN/control":                      "Package: demo\nVersion: " + version + "\nArchitecture: all\nMaintainer: nobody\nDescription: a test\n",
 		"DEBIAN/postinst":                     demoScript,
+		"opt/demo.conf":                       "shipped",
 		"usr/lib/systemd/system/demo.service": "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n",
 	} {
 		f.mustSucceed(nil, os.MkdirAll(filepath.Dir(filepath.Join(tree, name)), 0o755))
@@ -51,8 +56,17 @@ func (m *realMachine) hasPath(path string) bool {
 	return err == nil
 }
 
+// demoModule replaces a file that the package demo ships, and does not mark as a configuration file.
+const demoModule = `module: demo
+place: {each_node: true}
+rollout: {min_healthy: 0s}
+resources:
+- {file: {path: /opt/demo.conf, content: declared}, adopt: true, resolve: take}
+- {service: {name: demo, restart_on: [file:/opt/demo.conf]}, adopt: true}
+`
+
 // One rollout meets a held package, a mirror that moves on, an agent that restarts during its
-// installation, a power cut during another, and a node that needs a reboot.
+// installation, and a power cut during another. The next declines the reboot, and a third makes up for it.
 func TestPatchingForReal(t *testing.T) {
 	testbed.Part(t, "patching")
 	debianRoot(t)
@@ -62,17 +76,30 @@ func TestPatchingForReal(t *testing.T) {
 	f := newRealFleet(t)
 	f.offerDemo("1")
 	var nodes []string
-	boots, demos, bystanders := map[*realMachine]string{}, map[*realMachine]string{}, map[*realMachine]string{}
+	boots, demos := map[*realMachine]string{}, map[*realMachine]string{}
 	for range 3 {
 		m := f.addMachine(0)
 		m.mustExec("sh", "-ec", `rm -f /etc/apt/sources.list.d/*; echo 'deb [trusted=yes] copy:/shared/fixes ./' >/etc/apt/sources.list
 echo 'APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/sandbox; rm -f /usr/sbin/policy-rc.d
 mkdir /etc/systemd/system/muster-host.service.d; printf '[Service]\nKillMode=process\n' >/etc/systemd/system/muster-host.service.d/kill.conf
-printf '[Service]\nExecStart=/bin/sleep infinity\n' >/etc/systemd/system/bystander.service
-dpkg -i /shared/fixes/demo.deb; systemctl daemon-reload; systemctl reset-failed; systemctl enable --now demo; systemctl start bystander`)
+printf '[Service]\nExecStart=/bin/sleep infinity\n' >/etc/systemd/system/moved.service
+printf '[Install]\nWantedBy=multi-user.target\n' >>/etc/systemd/system/moved.service; cp /etc/systemd/system/moved.service /etc/systemd/system/bystander.service
+dpkg -i /shared/fixes/demo.deb; systemctl stop moved; systemctl enable --now demo bystander`)
 		m.enroll(nil)
 		m.awaitState(api.NodeInService)
-		nodes, boots[m], demos[m], bystanders[m] = append(nodes, m.node), m.bootID(), m.invocation("demo"), m.invocation("bystander")
+		nodes, boots[m] = append(nodes, m.node), m.bootID()
+	}
+	allHave := func(command, want string) func() bool {
+		return func() bool {
+			return !slices.ContainsFunc(f.machines, func(m *realMachine) bool { return m.mustExec("sh", "-c", command+"; true") != want })
+		}
+	}
+	f.addModule(demoModule + "- service: {name: moved}\n")
+	f.waitUntil("the second service runs", allHave("systemctl is-active moved", "active"))
+	f.addModule(demoModule)
+	f.waitUntil("the second service has left", allHave("systemctl is-active moved", "inactive"))
+	for _, m := range f.machines {
+		demos[m] = m.invocation("demo")
 	}
 	n1, n2, n3 := f.machines[0], f.machines[1], f.machines[2]
 	f.invariants["one node at a time"] = func() string {
@@ -87,7 +114,7 @@ dpkg -i /shared/fixes/demo.deb; systemctl daemon-reload; systemctl reset-failed;
 	}
 	n1.mustExec("touch", "/etc/demo-wait")
 	n2.mustExec("touch", "/etc/demo-wait")
-	n3.mustExec("sh", "-c", "touch /etc/demo-reboot; apt-mark hold demo")
+	n3.mustExec("apt-mark", "hold", "demo")
 	f.offerDemo("2")
 
 	r, err := f.Admin.PatchNodes(f.Context(), api.PatchRequest{NodeIDs: nodes})
@@ -105,15 +132,15 @@ dpkg -i /shared/fixes/demo.deb; systemctl daemon-reload; systemctl reset-failed;
 	f.mustSucceed(f.Admin.ResumeRollout(f.Context(), r.ID, api.ResumeRolloutRequest{}))
 
 	await("the canary runs the script", func() bool { return n1.hasPath("etc/demo-waiting") })
-	if n1.state() != api.NodeQuiesced || n1.invocation("demo") != demos[n1] {
-		t.Errorf("n1 is %s, and the script may have restarted its service", n1.state())
+	if n1.state() != api.NodeQuiesced || n1.invocation("demo") == demos[n1] {
+		t.Errorf("n1 is %s, and the script may not have restarted its service", n1.state())
 	}
 	f.offerDemo("3")
 	n1.mustExec("sh", "-c", "systemctl restart muster-host; rm /etc/demo-wait")
 
 	await("the second node runs the script", func() bool { return n2.hasPath("etc/demo-waiting") })
-	if n1.bootID() != boots[n1] || n1.invocation("demo") == demos[n1] || n1.invocation("bystander") != bystanders[n1] {
-		t.Error("n1 must restart the updated service, and nothing else")
+	if runs := n1.mustExec("cat", "/var/log/demo-upgrades"); runs != "1" {
+		t.Errorf("the restart of the agent interrupted the script, which ran for the versions %q", runs)
 	}
 	if n3.invocation("demo") != demos[n3] {
 		t.Error("n3 restarted its service before its turn")
@@ -127,23 +154,43 @@ dpkg -i /shared/fixes/demo.deb; systemctl daemon-reload; systemctl reset-failed;
 		if version := m.mustExec("dpkg-query", "-W", "-f", "${Version} ${db:Status-Status}", "demo"); version != "2 installed" || r.Nodes[i].Step != api.RebootDone {
 			t.Errorf("%s has %s: %+v", m.name, version, r.Nodes[i])
 		}
-		if d := m.detail(); d.Policy != api.PolicyInService || len(d.Commands) > 0 || (r.Nodes[i].Patch.Reboot != "") != (m == n3) {
+		if d := m.detail(); d.Policy != api.PolicyInService || len(d.Commands) > 0 || r.Nodes[i].Patch.Reboot == "" {
 			t.Errorf("%s is %s with the commands %v: %+v", m.name, d.Policy, d.Commands, r.Nodes[i])
 		}
-	}
-	if n3.bootID() == boots[n3] {
-		t.Error("n3 was not rebooted")
+		if m.bootID() == boots[m] {
+			t.Errorf("%s was not rebooted", m.name)
+		}
 	}
 
-	// A service that runs a replaced program needs a restart, and PID 1 a reboot.
-	const replace = `p=$(realpath $0); cp $p $p.new; mv $p.new $p`
-	n1.mustExec("sh", "-c", replace, "/bin/sleep")
-	n2.mustExec("sh", "-c", replace, "/proc/1/exe")
-	boots[n2] = n2.bootID()
-	r, err = f.Admin.PatchNodes(f.Context(), api.PatchRequest{NodeIDs: nodes, Patch: api.Patch{Packages: []string{"coreutils"}}})
-	f.mustSucceed(nil, err)
-	await("the second rollout is complete", func() bool { return r.State == api.RolloutCompleted })
-	if n1.bootID() != boots[n1] || n1.invocation("bystander") == bystanders[n1] || n2.bootID() == boots[n2] || r.Nodes[2].Step != api.RebootUnchanged {
-		t.Errorf("%+v", r.Nodes)
+	patch := func(noReboot bool, want api.RebootStep) {
+		t.Helper()
+		r, err = f.Admin.PatchNodes(f.Context(), api.PatchRequest{NodeIDs: nodes[:1], Patch: api.Patch{NoReboot: noReboot}})
+		f.mustSucceed(nil, err)
+		await("the rollout is complete", func() bool { return r.State == api.RolloutCompleted })
+		if r.Nodes[0].Step != want {
+			t.Errorf("%+v", r.Nodes[0])
+		}
 	}
+	boot, bystander := n1.bootID(), n1.invocation("bystander")
+	patch(true, api.RebootDone)
+	if n1.bootID() != boot || n1.invocation("bystander") != bystander {
+		t.Error("n1 was rebooted, or restarted a service that has no update")
+	}
+	if !allHave("cat /opt/demo.conf; find /etc/demo-started-moved /run/systemd/system/*/muster-patch.conf 2>/dev/null", "declared")() {
+		t.Error("a node has the package's settings, has started the service that left, or has kept a drop-in")
+	}
+	n1.mustExec("systemctl", "restart", "muster-host")
+	patch(true, api.RebootUnchanged)
+	f.waitUntil("n1 needs a reboot", func() bool {
+		s, err := f.Admin.NodeSoftware(f.Context(), n1.node)
+		return err == nil && s.NeedsReboot()
+	})
+	patch(false, api.RebootDone)
+	if n1.bootID() == boot {
+		t.Error("n1 was not rebooted")
+	}
+
+	// A process that runs a deleted program is no reason for a turn.
+	n1.mustExec("sh", "-c", `p=$(realpath /bin/sleep); cp $p $p.new; mv $p.new $p`)
+	patch(false, api.RebootUnchanged)
 }

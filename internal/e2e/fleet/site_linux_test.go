@@ -133,7 +133,7 @@ func (s *wholeSite) measureGrowth() {
 	}
 }
 
-// patch installs Debian's real security updates. Nodes that they do not reboot are rebooted afterwards.
+// patch installs Debian's real security updates.
 func (s *wholeSite) patch() {
 	const pending = "apt-get -qq update; apt-get -s dist-upgrade | sed -n '/^Inst/p' | wc -l"
 	boots := map[string]string{}
@@ -145,19 +145,15 @@ func (s *wholeSite) patch() {
 		s.Fatal("Debian has no security update since its last point release")
 	}
 	s.learn("muster machine patch")
-	var remaining []string
 	for _, h := range s.nodes {
 		if left := h.sh(pending); left != "0" {
 			s.Errorf("%s still lacks %s updates", h.name, left)
 		}
 		if h.bootID() == boots[h.name] {
-			remaining = append(remaining, h.name)
+			s.Errorf("%s was not rebooted", h.name)
 		}
 	}
-	s.Logf("each node got %s updates; not rebooted: %v", updates, remaining)
-	if remaining != nil {
-		s.operate("muster machine reboot --yes --wait " + strings.Join(remaining, " "))
-	}
+	s.Logf("each node got %s updates", updates)
 	s.awaitCalm()
 	s.checkHosts()
 }

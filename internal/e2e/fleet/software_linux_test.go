@@ -10,10 +10,11 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// publishDemo replaces the node's package sources with a security archive that has libdemo $1, whose program is a copy of sleep.
-const publishDemo = `set -e; mkdir -p /srv/fixes /tmp/demo/DEBIAN /tmp/demo/usr/bin; cd /srv/fixes
+// publishDemo replaces the node's package sources with a security archive that has libdemo $1, which asks for a reboot when it is updated.
+const publishDemo = `set -e; mkdir -p /srv/fixes /tmp/demo/DEBIAN; cd /srv/fixes
 printf 'Package: libdemo\nSource: demo\nVersion: %s\nArchitecture: all\nMaintainer: nobody\nDescription: a test\n' "$1" >/tmp/demo/DEBIAN/control
-cp /usr/bin/sleep /tmp/demo/usr/bin/demo; dpkg-deb -Znone -b /tmp/demo demo.deb
+printf '#!/bin/sh\n[ -z "$2" ] || touch /run/reboot-required\n' >/tmp/demo/DEBIAN/postinst; chmod 755 /tmp/demo/DEBIAN/postinst
+dpkg-deb -Znone -b /tmp/demo demo.deb
 { cat /tmp/demo/DEBIAN/control; printf 'Filename: ./demo.deb\nSize: %s\nSHA256: %s\n' $(wc -c <demo.deb) $(sha256sum <demo.deb | cut -c-64); } >Packages
 printf 'Label: Debian-Security\nDate: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" $(sha256sum <Packages | cut -c-64) $(wc -c <Packages) >Release
 rm -f /etc/apt/sources.list.d/*; echo 'deb [trusted=yes] file:/srv/fixes ./' >/etc/apt/sources.list`
@@ -28,7 +29,7 @@ func TestSoftwareForReal(t *testing.T) {
 	f := newRealFleet(t)
 	m := f.addMachine(0)
 	f.mustSucceed(nil, os.WriteFile(filepath.Join(f.shared, "publish"), []byte(publishDemo), 0o644))
-	m.mustExec("sh", "-c", "sh /shared/publish 1.0-1 && dpkg -i /srv/fixes/demo.deb && systemd-run demo infinity && sh /shared/publish 1.0-3")
+	m.mustExec("sh", "-c", "sh /shared/publish 1.0-1 && dpkg -i /srv/fixes/demo.deb && sh /shared/publish 1.0-3")
 	m.enroll(nil)
 	await := func(what string, done func(api.NodeSoftware) bool) {
 		t.Helper()
@@ -52,7 +53,7 @@ func TestSoftwareForReal(t *testing.T) {
 
 	f.addModule("module: fix\nplace: {each_node: true}\nresources:\n- {package: {name: libdemo, version: '>=1.0-2'}, adopt: true, resolve: take}\n")
 	await("the update needs a reboot", func(s api.NodeSoftware) bool {
-		return s.UpdateCount == 0 && strings.HasSuffix(strings.Join(s.RebootReasons, ""), "in use by demo")
+		return s.UpdateCount == 0 && strings.HasSuffix(strings.Join(s.RebootReasons, ""), "/run/reboot-required exists")
 	})
 	if n := affected(); n != 0 {
 		t.Errorf("%d nodes are still affected", n)

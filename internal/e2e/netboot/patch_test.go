@@ -53,7 +53,8 @@ func TestKernelPatchInVM(t *testing.T) {
 	if t.Log(out, err); !strings.Contains(fmt.Sprint(err), "returned with kernel "+old+" instead of "+updated) {
 		t.Fatalf("the old kernel did not halt the rollout%s", l.m.Tail())
 	}
-	await("it reports that it needs a reboot", func() bool { return s.Kernel == old && s.NeedsReboot() })
+	onlyKernel := []string{"kernel " + updated + " is installed"}
+	await("it needs a reboot for its kernel alone", func() bool { return s.Kernel == old && slices.Equal(s.RebootReasons, onlyKernel) })
 	rollout := regexp.MustCompile(`rollout (\S+) will`).FindStringSubmatch(out)[1]
 	l.run("rollout", "resume", rollout, "--wait", "--timeout", "1h")
 	l.run("rollout", "status", rollout)

@@ -92,6 +92,8 @@ type Work struct {
 	// Saved is the control plane's declaration if Declaration is a local one, which must not
 	// start its exclusive workloads either. It may be nil.
 	Saved *resource.Declaration
+	// AfterPatch is set if a patch has run package scripts since the last apply. What differs is then not drift.
+	AfterPatch *PatchBaseline
 	// DryRun reports what would change without changing anything.
 	DryRun  bool
 	Resolve map[resource.Ref]resource.Resolution
@@ -162,6 +164,9 @@ func (a *applier) applyAll() error {
 		return err
 	}
 	if err := a.recordIntents(); err != nil {
+		return err
+	}
+	if err := a.markUpdatedPackages(); err != nil {
 		return err
 	}
 	if err := a.stopDeclared(); err != nil {

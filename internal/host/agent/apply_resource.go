@@ -401,6 +401,9 @@ func hasCrashed(current, want resource.State) bool {
 // differs from want. Otherwise the resource has crashed or was changed outside muster. The network
 // also differs after a lost link or a failed change, and its revert must never be given up as drift.
 func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
+	if a.AfterPatch != nil {
+		return true
+	}
 	return o.Pending || o.Halted || r.IsStorage() || r.Network != nil || a.intact[o.Ref] || !maps.Equal(o.Applied, want) ||
 		r.IsWorkload() && (a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged))
 }

@@ -4,12 +4,14 @@ package patchjob
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/host/agent"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -29,7 +31,10 @@ type Runner struct {
 	patch Func
 	log   func(string)
 
-	changing    sync.Mutex // held by an installation or an apply
+	changing sync.Mutex                   // held by an installation or an apply; it guards the next two fields
+	faulty   []resource.Ref               // after the last apply
+	onApply  func(resource.Report, error) // set while an installation waits for an apply
+
 	mu          sync.Mutex
 	declaration *resource.Declaration
 	plane       ControlPlane
@@ -41,12 +46,44 @@ func NewRunner(ctx context.Context, patch Func, log func(string)) *Runner {
 	return &Runner{ctx: ctx, patch: patch, log: log}
 }
 
-// BeginApply waits until no installation is running, and keeps others from starting until end is called.
-// An apply would take a package that is being replaced for a missing one.
-func (r *Runner) BeginApply(d *resource.Declaration) (end func()) {
+// BeginApply waits until no installation is running, and keeps others from starting until end is called
+// with the result. An apply would take a package that is being replaced for a missing one.
+func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, error)) {
 	r.changing.Lock()
 	r.SetDeclaration(d)
-	return r.changing.Unlock
+	return func(report resource.Report, err error) {
+		defer r.changing.Unlock()
+		r.faulty = agent.FaultyResources(report)
+		if r.onApply != nil {
+			r.onApply(report, err)
+			r.onApply = nil
+		}
+	}
+}
+
+// Faulty returns the resources that the last apply did not leave as declared. Only a Func may call it,
+// and only for api.PatchInstall.
+func (r *Runner) Faulty() []resource.Ref { return r.faulty }
+
+// applyWait is how long the main loop may take to begin an apply. The apply itself has no limit.
+const applyWait = 5 * time.Minute
+
+// AwaitApply lets applies run, calls request to ask for one, and returns the result of the first.
+// Only a Func may call it, and only for api.PatchInstall.
+func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) {
+	ctx, cancel := context.WithTimeout(r.ctx, applyWait)
+	defer cancel()
+	err = fmt.Errorf("the agent began no apply within %v", applyWait)
+	r.onApply = func(applied resource.Report, applyErr error) {
+		report, err = applied, applyErr
+		cancel()
+	}
+	r.changing.Unlock()
+	request()
+	<-ctx.Done()
+	r.changing.Lock() // this waits for an apply that has begun
+	r.onApply = nil
+	return report, err
 }
 
 // SetDeclaration sets the declaration whose packages later instructions respect.

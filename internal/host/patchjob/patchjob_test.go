@@ -46,3 +46,36 @@ func TestRunner(t *testing.T) {
 		}
 	})
 }
+
+func TestResultOfInstallationWaitsForApply(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		results := make(chan api.PatchResult, 10)
+		plane := planeFunc(func(r api.PatchResult) error { results <- r; return nil })
+		var r *Runner
+		r = NewRunner(t.Context(), func(api.PatchInstruction, *resource.Declaration) api.PatchResult {
+			report, err := r.AwaitApply(func() {})
+			if err != nil {
+				return api.PatchResult{Error: err.Error()}
+			}
+			return api.PatchResult{Updates: len(report.Lines)}
+		}, func(string) {})
+
+		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/1", Stage: api.PatchInstall}}, plane)
+		if got := <-results; !strings.Contains(got.Error, "began no apply") {
+			t.Errorf("without an apply: %+v", got)
+		}
+
+		synctest.Wait()
+		r.Start(api.LinkResponse{Patch: &api.PatchInstruction{ID: "r/2", Stage: api.PatchInstall}}, plane)
+		synctest.Wait()
+		end := r.BeginApply(nil)
+		time.Sleep(applyWait / 2)
+		if len(results) > 0 {
+			t.Fatal("the result was sent during the apply")
+		}
+		end(resource.Report{Lines: make([]resource.Line, 3)}, nil)
+		if got := <-results; got.Error != "" || got.Updates != 3 {
+			t.Errorf("%+v", got)
+		}
+	})
+}

@@ -6,15 +6,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"os"
 	"os/exec"
 	"strings"
 	"syscall"
 	"time"
 )
 
-// Run runs a command in its own process group, with no terminal or input, and
-// returns the end of its output. The whole group is killed on timeout.
+// Run runs a command in its own session, with no terminal or input, and
+// returns the end of its output. Its whole process group is killed on timeout.
 func Run(command []string, timeout time.Duration, environment []string) (string, error) {
 	out := &Tail{Limit: 4096}
 	err := RunTo(out, command, timeout, environment)
@@ -28,6 +30,37 @@ func RunTo(out *Tail, command []string, timeout time.Duration, environment []str
 
 // RunContext is like RunTo, and also kills the command when ctx ends.
 func RunContext(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
+	return run(ctx, out, command, timeout, environment)
+}
+
+// RunDetached is like RunContext, for a command that must finish even if this process ends. Its output
+// passes through a relay that then discards it, because writing to a closed pipe would kill the command.
+func RunDetached(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
+	source, sink, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	relayCtx, stopRelay := context.WithCancel(context.Background())
+	defer stopRelay()
+	relay := Command(relayCtx, []string{"/bin/sh", "-c", "cat; exec cat >/dev/null"}, nil)
+	relay.Stdin, relay.Stdout = source, out
+	err = relay.Start()
+	source.Close()
+	if err != nil {
+		sink.Close()
+		return err
+	}
+	err = run(ctx, sink, command, timeout, environment)
+	sink.Close()
+	defer time.AfterFunc(outputWait, stopRelay).Stop()
+	_ = relay.Wait() // it is killed if the command has left a child running, such as a daemon
+	return err
+}
+
+// outputWait is how long a command's children may keep its output open after it has ended.
+const outputWait = 5 * time.Second
+
+func run(ctx context.Context, out io.Writer, command []string, timeout time.Duration, environment []string) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	cmd := Command(ctx, command, environment)
@@ -46,9 +79,9 @@ func RunContext(ctx context.Context, out *Tail, command []string, timeout time.D
 func Command(ctx context.Context, command, environment []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:" + Path, "LC_ALL=C.UTF-8", "HOME=/root"}, environment...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a mere process group could still open /dev/tty
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = 5 * time.Second // in case a child process keeps the output pipe open
+	cmd.WaitDelay = outputWait
 	return cmd
 }
 

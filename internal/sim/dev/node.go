@@ -48,6 +48,7 @@ type nodeTransport struct {
 	burnIn     *burnjob.Runner
 	quorum     *diskLock
 	hasTasks   bool // the declaration has module commands to repeat
+	patched    bool // an installation awaits its apply
 	guests     *guestHost
 	declared   *resource.Declaration         // as last applied
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
@@ -242,6 +243,7 @@ func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) e
 	}
 	result := n.m.node.Packages.Patch(i, d, api.ParseImageRef(n.m.node.Image).Name)
 	result.ID = i.ID
+	n.patched = i.Stage == api.PatchInstall // simulated packages overwrite nothing, so the result need not wait for the apply
 	return n.certClient.LinkPatch(n.ctx, result)
 }
 

@@ -164,6 +164,10 @@ func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
 
 // TakeTrigger implements agent.Link.
 func (l *linkedNode) TakeTrigger() string {
+	if l.transport.patched {
+		l.transport.patched = false
+		return agent.TriggerPatch
+	}
 	k := l.transport.quorum
 	if !k.needsApply() {
 		return ""

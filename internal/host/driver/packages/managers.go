@@ -80,11 +80,11 @@ func (p pattern) matches(output string) bool {
 
 const providerMark = "provider"
 
-// aptGet keeps locally modified configuration files, waits briefly for dpkg's lock,
+// aptGet keeps locally modified configuration files, gives scripts no terminal, waits briefly for dpkg's lock,
 // does not read a name as a regular expression, and deletes the downloads that it has installed.
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
 	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false",
-	"-o", "APT::Keep-Downloaded-Packages=false"}
+	"-o", "APT::Keep-Downloaded-Packages=false", "-o", "Dpkg::Use-Pty=0"}
 
 var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 
@@ -111,6 +111,7 @@ var managers = map[string]*manager{
 		broken:      `dpkg was interrupted`,
 		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
 		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
+			"APT_LISTBUGS_FRONTEND=none", "UCF_FORCE_CONFFOLD=1",
 			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
 	},
 	"dnf": {

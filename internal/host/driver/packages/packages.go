@@ -352,7 +352,7 @@ func (p *Driver) run(m *manager, command []string) (string, error) {
 	for {
 		// Keep the whole output: a removal that was cut off a simulation would go unchecked.
 		buffer := &tool.Tail{Limit: 16 << 20}
-		err := tool.RunContext(cmp.Or(p.background, context.Background()), buffer, command, installTimeout,
+		err := tool.RunDetached(cmp.Or(p.background, context.Background()), buffer, command, installTimeout,
 			slices.Concat(p.environment, m.environment, via.Environment()))
 		out := via.Redact(buffer.String())
 		if err == nil || !m.locked.matches(out) {

@@ -31,10 +31,9 @@ type patchPlan struct {
 	Updates    []api.PackageUpdate `json:"updates"`
 	Skipped    []string            `json:"skipped,omitempty"`
 
-	// FinishedIn is the boot in which the installation succeeded. The other fields are as in its result.
-	FinishedIn string `json:"finished_in,omitempty"`
-	Restarted  int    `json:"restarted,omitempty"`
-	Reboot     string `json:"reboot,omitempty"`
+	// Survivors holds the reasons for a reboot that one has already failed to remove.
+	Survivors []string `json:"survivors,omitempty"`
+	Finished  bool     `json:"finished,omitempty"` // the installation has succeeded
 }
 
 // A patchRun carries out one instruction.
@@ -74,7 +73,7 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 		result.NeedsTurn, err = r.prepare()
 	case api.PatchInstall:
 		err = r.install()
-		result.Restarted, result.Reboot = r.plan.Restarted, r.plan.Reboot
+		result.Reboot = r.dueReboot()
 	case api.PatchVerify:
 		err = r.verifyReboot()
 	}
@@ -85,7 +84,7 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 	for _, u := range r.plan.Updates {
 		result.Versions[u.Name] = u.Version
 	}
-	skipped := r.plan.Skipped
+	skipped := slices.Concat(r.survivorNotes(), r.plan.Skipped)
 	if gap := p.kernelGap(runningKernel()); gap != "" && (len(i.Packages) == 0 || slices.ContainsFunc(i.Packages, namesKernel)) {
 		skipped = slices.Concat([]string{"the kernel (" + gap + ")"}, skipped)
 	}
@@ -144,7 +143,10 @@ func (r *patchRun) prepare() (needsTurn bool, err error) {
 			return false, err
 		}
 	}
-	return len(r.plan.Updates) > 0 && r.plan.FinishedIn == "" || len(r.rebootReasons(runningKernel())) > 0, nil
+	if len(r.plan.Updates) > 0 && !r.plan.Finished {
+		return true, nil
+	}
+	return !r.NoReboot && r.dueReboot() != "", nil
 }
 
 // makePlan selects the updates from fresh package lists, and downloads them.
@@ -169,7 +171,7 @@ func (r *patchRun) makePlan() (err error) {
 	if !s.UpdatesChecked {
 		return fmt.Errorf("it cannot check its %s", s.Unchecked[len(s.Unchecked)-1])
 	}
-	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now()}
+	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now(), Survivors: r.survivingReasons()}
 	if r.plan.Sources, err = r.identifySources(s); err != nil {
 		return err
 	}
@@ -275,7 +277,7 @@ func (r *patchRun) pendingUpdates() (pending []api.PackageUpdate, installed map[
 	return pending, installed, nil
 }
 
-// install carries out the plan, and puts it into effect unless that takes a reboot.
+// install carries out the plan.
 func (r *patchRun) install() error {
 	if err := r.checkIntact(r); errors.Is(err, errInterrupted) {
 		// The planned updates may supply what this finds missing.
@@ -285,8 +287,8 @@ func (r *patchRun) install() error {
 	} else if err != nil {
 		return err
 	}
-	if r.plan.FinishedIn != "" { // a result was lost, or the node has another turn
-		return r.finish(func(runningService) bool { return false })
+	if r.plan.Finished { // a result was lost, or the node has another turn
+		return r.finish()
 	}
 	if r.plan.Rollout == "" {
 		if err := r.makePlan(); err != nil {
@@ -318,7 +320,7 @@ func (r *patchRun) install() error {
 	if err != nil {
 		return err
 	}
-	return r.finish(func(s runningService) bool { return s.isAmong(files) || r.restartsOnUpdate(s) })
+	return r.finish()
 }
 
 // adjustPlan follows the versions that the rollout has fixed, and those that were declared since the plan.
@@ -359,12 +361,12 @@ func (r *patchRun) adjustPlan() error {
 	return r.savePlan()
 }
 
-// runScripts runs a command that runs package scripts. They cannot start, stop or restart a service,
-// because systemctl ignores such requests when it takes systemd to be offline. That also covers
-// invoke-rc.d, service, rpm's file triggers and needrestart, and unlike policy-rc.d leaves nothing behind.
+// runScripts runs a command that runs package scripts. From then on the machine needs a reboot, even if
+// the command or the agent is interrupted.
 func (r *patchRun) runScripts(command []string) (string, error) {
-	defer func(environment []string) { r.environment = environment }(r.environment)
-	r.environment = slices.Concat(r.environment, []string{"SYSTEMD_OFFLINE=1", "UCF_FORCE_CONFFOLD=1"})
+	if err := r.noteForThisBoot(installedFile); err != nil {
+		return "", err
+	}
 	return r.run(r.manager, command)
 }
 
@@ -386,7 +388,7 @@ func (r *patchRun) verifyVersions(before map[string]string) error {
 	return nil
 }
 
-// updatedFiles returns the paths that belong to the updated packages and that may be units or configuration files.
+// updatedFiles returns the paths that belong to the updated packages and that may be configuration files.
 func (r *patchRun) updatedFiles() (paths []string, err error) {
 	if len(r.plan.Updates) == 0 {
 		return nil, nil
@@ -397,7 +399,7 @@ func (r *patchRun) updatedFiles() (paths []string, err error) {
 			command = append(command, u.Name+r.archSeparator+u.Arch)
 		}
 		if err := r.query(r.manager, command, "\n", func(f []string) {
-			if strings.HasPrefix(f[0], "/etc/") || strings.HasSuffix(f[0], ".service") {
+			if strings.HasPrefix(f[0], "/etc/") {
 				paths = append(paths, strings.Clone(f[0]))
 			}
 		}); err != nil {
@@ -407,20 +409,13 @@ func (r *patchRun) updatedFiles() (paths []string, err error) {
 	return paths, nil
 }
 
-// finish restarts the outdated services or finds the reason for a reboot, and saves the outcome.
-func (r *patchRun) finish(isUpdated func(runningService) bool) error {
-	boot := bootID()
-	if r.plan.FinishedIn != boot || r.plan.Reboot == "" {
-		if err := r.verifyVersions(nil); err != nil {
-			os.RemoveAll(r.dir) // so that the next attempt starts over
-			return err
-		}
-		restarted, reboot, err := r.restartOutdated(isUpdated)
-		if err != nil {
-			return err
-		}
-		r.plan.FinishedIn, r.plan.Restarted, r.plan.Reboot = boot, r.plan.Restarted+restarted, reboot
+// finish records that the updates are installed.
+func (r *patchRun) finish() error {
+	if err := r.verifyVersions(nil); err != nil {
+		os.RemoveAll(r.dir) // so that the next attempt starts over
+		return err
 	}
+	r.plan.Finished = true
 	r.dropDownloads()
 	return r.savePlan()
 }
@@ -429,22 +424,6 @@ func (r *patchRun) finish(isUpdated func(runningService) bool) error {
 func (r *patchRun) dropDownloads() {
 	os.RemoveAll(filepath.Join(r.dir, "lists"))
 	os.RemoveAll(filepath.Join(r.dir, "cache"))
-}
-
-// verifyReboot confirms that the updates have outlasted a reboot, and that it has put them into effect.
-func (r *patchRun) verifyReboot() error {
-	if r.plan.Rollout == "" {
-		return errors.New("its reboot undid its updates; it must keep its root file system and its image")
-	}
-	kernel := runningKernel()
-	if newer := r.newerKernel(kernel); newer != "" {
-		return fmt.Errorf("it returned with kernel %s instead of %s; check the boot loader's default entry, "+
-			"that /boot is mounted, and that no hypervisor or boot server supplies the kernel", kernel, newer)
-	}
-	if reasons := r.bootReasons(kernel); len(reasons) > 0 {
-		return fmt.Errorf("its reboot did not put the updates into effect (%s); find out what asks for another", strings.Join(reasons, "; "))
-	}
-	return r.verifyVersions(nil)
 }
 
 func bootID() string        { return readProc("sys/kernel/random/boot_id") }

@@ -118,6 +118,11 @@ func (h *patchHost) read(name string) string {
 	return string(text)
 }
 
+// reboot does to the files what a reboot would.
+func (h *patchHost) reboot() { hosttest.Sh(h.T, "rm -rf "+h.packages.root+"/run/*") }
+
+const installedReason = "updates were installed since the last boot"
+
 func deb(name, version string, fields ...string) string {
 	return strings.Join(append([]string{"Package: " + name, "Version: " + version}, fields...), "\n")
 }
@@ -130,7 +135,7 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 		t.Fatalf("without updates: %+v", r)
 	}
 	hosttest.Sh(t, "APT_CONFIG="+root+"/apt.conf apt-mark auto lib && echo mine >"+root+"/etc/lib.conf")
-	h.offer(deb("lib", "2", "#!/bin/sh", `echo "$SYSTEMD_OFFLINE" >>$DPKG_ROOT/ran; touch $DPKG_ROOT/run/reboot-required`),
+	h.offer(deb("lib", "2", "#!/bin/sh", `echo "online$SYSTEMD_OFFLINE" >>$DPKG_ROOT/ran; touch $DPKG_ROOT/run/reboot-required`),
 		deb("meta", "2", "Depends: new"), deb("new", "1"), deb("pinned", "2"), deb("needs-pinned", "2", "Depends: pinned (>= 2)"), deb("muster-host", "2"))
 	h.pin("pinned", "1")
 	h.instruction.Rollout, h.image = "second", "debian-1"
@@ -147,11 +152,12 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 	packagetest.MustRefresh(t, h.packages)
 	h.mirrorDown.Store(true)
 	for range 2 {
-		if r := h.complete("lib=2 meta=2 muster-host=1 needs-pinned=1 new=1 pinned=1"); r.Updates != 2 || r.Reboot != "/run/reboot-required exists" {
+		r := h.complete("lib=2 meta=2 muster-host=1 needs-pinned=1 new=1 pinned=1")
+		if r.Updates != 2 || r.Reboot != "/run/reboot-required exists; "+installedReason {
 			t.Errorf("%+v", r)
 		}
 	}
-	if ran, conf := h.read("ran"), h.read("etc/lib.conf"); ran != "1\n" || conf != "mine\n" {
+	if ran, conf := h.read("ran"), h.read("etc/lib.conf"); ran != "online\n" || conf != "mine\n" {
 		t.Errorf("the script ran with %q, and the configuration is %q", ran, conf)
 	}
 	if auto := hosttest.Run(t, exec.Command("apt-mark", "showauto"), h.packages.environment...); auto != "lib\nnew\n" {
@@ -162,7 +168,7 @@ func TestAptPatchInstallsWhatWasPrepared(t *testing.T) {
 	}
 
 	h.fail(api.PatchVerify, "did not put the updates into effect")
-	hosttest.Sh(t, "rm "+root+"/run/reboot-required")
+	h.reboot()
 	if h.succeed(api.PatchVerify); h.succeed(api.PatchPrepare).NeedsTurn {
 		t.Error("the finished rollout asks for another turn")
 	}
@@ -180,10 +186,68 @@ func TestAptPatchOfKernelThatIsNotBooted(t *testing.T) {
 	newer := "9" + runningKernel()
 	h.offer(deb("linux-image-amd64", "2", "#!/bin/sh", "mkdir $DPKG_ROOT/boot; touch $DPKG_ROOT/boot/vmlinuz-"+newer))
 	h.instruction.Packages = []string{"linux"}
-	if r := h.complete("linux-image-amd64=2"); r.Reboot != "kernel "+newer+" is installed" {
+	if r := h.complete("linux-image-amd64=2"); r.Reboot != "kernel "+newer+" is installed; "+installedReason {
 		t.Errorf("%+v", r)
 	}
-	h.fail(api.PatchVerify, "instead of "+newer, "boot loader")
+	for range 2 { // resuming the rollout tries again
+		h.reboot()
+		h.fail(api.PatchVerify, "instead of "+newer, "boot loader")
+		if r := h.succeed(api.PatchInstall); r.Reboot != "kernel "+newer+" is installed" {
+			t.Errorf("%+v", r)
+		}
+	}
+	h.instruction.Rollout = "second"
+	if r := h.succeed(api.PatchPrepare); r.NeedsTurn || !strings.Contains(r.Skipped, "kernel "+newer) {
+		t.Errorf("another rollout must report the kernel, and not reboot for it: %+v", r)
+	}
+}
+
+func TestAptPatchAfterDeclinedReboot(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"))
+	h.offer(deb("app", "2"))
+	h.instruction.NoReboot = true
+	h.complete("app=2")
+	h.instruction.Rollout = "second"
+	if h.succeed(api.PatchPrepare).NeedsTurn || !h.packages.Collect().NeedsReboot() {
+		t.Error("it must take no turn, and still need a reboot")
+	}
+	h.instruction = api.PatchInstruction{Rollout: "third"}
+	if r := h.complete("app=2"); r.Reboot != installedReason {
+		t.Errorf("%+v", r)
+	}
+	h.reboot()
+	if h.succeed(api.PatchVerify); h.packages.Collect().NeedsReboot() {
+		t.Error("it needs another reboot")
+	}
+}
+
+func TestAptPatchRebootsOnceForWhatEveryBootAsksFor(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"))
+	ask := func() { packagetest.WriteBelow(t, h.packages.root, map[string]string{"run/reboot-required": ""}) }
+	ask()
+	if r := h.complete("app=1"); r.Reboot != "/run/reboot-required exists" {
+		t.Errorf("%+v", r)
+	}
+	h.reboot()
+	ask()
+	h.succeed(api.PatchVerify)
+	for _, rollout := range []string{"first", "second", "third"} {
+		h.instruction.Rollout = rollout
+		if r := h.succeed(api.PatchPrepare); r.NeedsTurn || !strings.Contains(r.Skipped, "/run/reboot-required") {
+			t.Errorf("%s: %+v", rollout, r)
+		}
+	}
+}
+
+func TestAptScriptsCannotAsk(t *testing.T) {
+	t.Parallel()
+	const script = "#!/bin/sh\nif [ -t 0 ] || [ -t 1 ] || read answer || (: </dev/tty); then exit 1; fi"
+	h := newAptPatchHost(t, deb("app", "1"))
+	h.offer(deb("app", "2", script), deb("declared", "1", script))
+	h.complete("app=2")
+	packagetest.MustInstall(t, h.packages, "declared", "")
 }
 
 func TestAptPatchFollowsFixedVersions(t *testing.T) {
@@ -232,20 +296,6 @@ func TestAptPatchFailuresAndRetries(t *testing.T) {
 	hosttest.Sh(t, "rm "+root+"/repo/Release "+root+"/var/lib/apt/lists/*Release")
 	if h.instruction.Rollout = "third"; !h.do(api.PatchPrepare).Unsupported {
 		t.Error("it claims to install security updates without a source of them")
-	}
-}
-
-func TestServiceOf(t *testing.T) {
-	for cgroups, want := range map[string]string{
-		"0::/system.slice/ssh.service":                                    "ssh.service",
-		"0::/system.slice/system-postgresql.slice/postgresql@17.service":  "postgresql@17.service",
-		"2:cpu:/\n1:name=systemd:/system.slice/udev.service/udev\n0::/":   "udev.service",
-		"0::/user.slice/user-0.slice/user@0.service/app.slice/my.service": "",
-		"0::/init.scope": "",
-	} {
-		if got := serviceOf(cgroups); got != want {
-			t.Errorf("%q: got %q, want %q", cgroups, got, want)
-		}
 	}
 }
 
@@ -325,7 +375,7 @@ func testDnfPatch(t *testing.T) {
 	configure("")
 	offerFixes(t, "lib 1", "plain 1", "pinned 1", "user 1")
 	hosttest.Sh(t, "rpm -i /opt/repo/noarch/*.rpm && echo mine >/etc/opt/lib.conf")
-	offerFixes(t, "lib 2\nRequires: new\n%post io.open('/opt/ran', 'a'):write(os.getenv('SYSTEMD_OFFLINE')):close()", "new 1", "plain 2", "pinned 2", "user 2\nRequires: pinned >= 2")
+	offerFixes(t, "lib 2\nRequires: new\n%post io.open('/opt/ran', 'a'):write(os.getenv('SYSTEMD_OFFLINE') or 'online'):close()", "new 1", "plain 2", "pinned 2", "user 2\nRequires: pinned >= 2")
 	h.pin("pinned", "1-1")
 
 	configure("excludepkgs=lib\n")
@@ -349,7 +399,7 @@ func testDnfPatch(t *testing.T) {
 	h.mirrorDown.Store(true)
 	h.complete("lib=2-1 new=1-1 pinned=1-1 plain=1-1 user=1-1")
 	h.succeed(api.PatchInstall)
-	if ran, conf, theirs := h.read("opt/ran"), h.read("etc/opt/lib.conf"), h.read("etc/opt/lib.conf.rpmnew"); ran != "1" || conf != "mine\n" || theirs != "2\n" {
+	if ran, conf, theirs := h.read("opt/ran"), h.read("etc/opt/lib.conf"), h.read("etc/opt/lib.conf.rpmnew"); ran != "online" || conf != "mine\n" || theirs != "2\n" {
 		t.Errorf("the script ran with %q, the configuration is %q, and the package's is %q", ran, conf, theirs)
 	}
 

@@ -1,85 +1,102 @@
 package packages
 
 import (
-	"bufio"
-	"bytes"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 )
 
-// rebootReasons returns why installed software is not in effect. kernel is the running one.
-func (p *Driver) rebootReasons(kernel string) []string {
-	reasons := p.bootReasons(kernel)
-	if names := p.outdatedProcesses(); len(names) > 0 {
-		reasons = append(reasons, "replaced programs or libraries are still in use by "+listNames(names))
-	}
-	return reasons
-}
+// These files are in /run, so that they outlast the agent and its rollouts, but not the boot.
+const (
+	// installedFile exists once a patch has run package scripts.
+	installedFile = "run/muster-patch/installed"
+	// survivorsFile lists the reasons for a reboot that were left after the reboot of a patch.
+	survivorsFile = "run/muster-patch/survived"
+)
 
-// bootReasons returns those of the reasons that no restart of a process removes.
-func (p *Driver) bootReasons(kernel string) (reasons []string) {
+// rebootReasons returns why installed software is not in effect. kernel is the running one.
+func (p *Driver) rebootReasons(kernel string) (reasons []string) {
 	if newer := p.newerKernel(kernel); newer != "" {
-		reasons = append(reasons, "kernel "+newer+" is installed")
+		reasons = append(reasons, kernelReason(newer))
 	}
-	if _, err := os.Stat(filepath.Join(p.root, "run/reboot-required")); err == nil {
+	if p.exists("run/reboot-required") {
 		by, _ := os.ReadFile(filepath.Join(p.root, "run/reboot-required.pkgs"))
 		names := slices.Compact(slices.Sorted(strings.FieldsSeq(string(by))))
 		reasons = append(reasons, strings.TrimSuffix("/run/reboot-required exists: "+listNames(names), ": "))
 	}
+	if p.exists(installedFile) {
+		reasons = append(reasons, "updates were installed since the last boot")
+	}
 	return reasons
 }
 
-// outdatedProcesses returns the names of the outdatedProcessIDs.
-func (p *Driver) outdatedProcesses() (names []string) {
-	for _, pid := range p.outdatedProcessIDs() {
-		if name := readProc(pid + "/comm"); name != "" {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
+func kernelReason(release string) string { return "kernel " + release + " is installed" }
+
+func (p *Driver) exists(name string) bool {
+	_, err := os.Stat(filepath.Join(p.root, name))
+	return err == nil
 }
 
-// outdatedProcessIDs returns the processes that run code from a deleted file of the system.
-// It leaves out containers, which have files of their own, and the agent, which restarts by itself.
-func (p *Driver) outdatedProcessIDs() (pids []string) {
-	root, _ := os.Stat("/")
-	processes, _ := os.ReadDir("/proc")
-	buffer := make([]byte, 8<<10)
-	for _, process := range processes {
-		dir := "/proc/" + process.Name()
-		if c := process.Name()[0]; c < '0' || c > '9' {
-			continue
-		}
-		if its, err := os.Stat(dir + "/root"); err != nil || !os.SameFile(its, root) || !p.mapsDeletedCode(dir, buffer) {
-			continue
-		}
-		if readProc(process.Name()+"/comm") != "muster-host" {
-			pids = append(pids, process.Name())
-		}
+// noteForThisBoot writes installedFile or survivorsFile.
+func (p *Driver) noteForThisBoot(name string, lines ...string) error {
+	path := filepath.Join(p.root, name)
+	err := os.MkdirAll(filepath.Dir(path), 0o755)
+	if err == nil {
+		err = os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o644)
 	}
-	return pids
-}
-
-func (p *Driver) mapsDeletedCode(process string, buffer []byte) bool {
-	f, err := os.Open(process + "/maps")
 	if err != nil {
-		return false // it has ended
+		return fmt.Errorf("it cannot record whether it needs a reboot: %w", err)
 	}
-	defer f.Close()
-	lines := bufio.NewScanner(f)
-	for lines.Buffer(buffer, len(buffer)); lines.Scan(); {
-		// "ADDRESSES PERMISSIONS OFFSET DEVICE INODE PATH (deleted)"
-		if !bytes.HasSuffix(lines.Bytes(), []byte(" (deleted)")) {
-			continue
-		}
-		fields := strings.Fields(lines.Text())
-		if len(fields) > 6 && strings.Contains(fields[1], "x") && slices.ContainsFunc([]string{"usr", "lib", "lib64", "bin", "sbin"},
-			func(dir string) bool { return strings.HasPrefix(fields[5], filepath.Join(p.root, dir)+"/") }) {
-			return true
+	return nil
+}
+
+// survivingReasons returns the reasons for a reboot that the reboot of an earlier patch did not remove.
+func (p *Driver) survivingReasons() []string {
+	text, _ := os.ReadFile(filepath.Join(p.root, survivorsFile)) // it is usually missing
+	survivors := strings.Split(string(text), "\n")
+	return slices.DeleteFunc(p.rebootReasons(runningKernel()), func(reason string) bool { return !slices.Contains(survivors, reason) })
+}
+
+// dueReboot returns why this rollout should reboot the machine, or "".
+func (r *patchRun) dueReboot() string {
+	reasons := slices.DeleteFunc(r.rebootReasons(runningKernel()), func(reason string) bool { return slices.Contains(r.plan.Survivors, reason) })
+	return strings.Join(reasons, "; ")
+}
+
+// survivorNotes returns an entry of api.PatchResult.Skipped for each reason that dueReboot leaves out.
+func (r *patchRun) survivorNotes() (notes []string) {
+	for _, reason := range r.rebootReasons(runningKernel()) {
+		if slices.Contains(r.plan.Survivors, reason) {
+			notes = append(notes, "what a reboot did not resolve ("+reason+"; remove the cause, and run muster machine reboot)")
 		}
 	}
-	return false
+	return notes
+}
+
+// verifyReboot confirms that the updates have outlasted a reboot, and that it has put them into effect.
+// An old kernel fails the first rollout that finds it. What asks for a reboot after every boot is only reported.
+func (r *patchRun) verifyReboot() error {
+	if r.plan.Rollout == "" {
+		return errors.New("its reboot undid its updates; it must keep its root file system and its image")
+	}
+	if r.exists(installedFile) {
+		return errors.New("its reboot did not put the updates into effect, because it kept /run; reboot it fully")
+	}
+	kernel := runningKernel()
+	survivors := r.rebootReasons(kernel)
+	if err := r.noteForThisBoot(survivorsFile, survivors...); err != nil {
+		return err
+	}
+	if newer := r.newerKernel(kernel); newer != "" && !slices.Contains(r.plan.Survivors, kernelReason(newer)) {
+		return fmt.Errorf("it returned with kernel %s instead of %s; check the boot loader's default entry, "+
+			"that /boot is mounted, and that no hypervisor or boot server supplies the kernel", kernel, newer)
+	}
+	if err := r.verifyVersions(nil); err != nil {
+		return err
+	}
+	r.plan.Survivors = survivors
+	return r.savePlan()
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -66,23 +65,11 @@ func TestCollectWithApt(t *testing.T) {
 func TestRebootReasons(t *testing.T) {
 	p := &Driver{root: t.TempDir()}
 	packagetest.WriteBelow(t, p.root, map[string]string{"boot/vmlinuz-6.1.0-9-amd64": "", "boot/vmlinuz-6.1.0-10-amd64": "", "boot/vmlinuz-6.1.0-11-rt-amd64": ""})
-	hosttest.Sh(t, "mkdir "+p.root+"/usr && cp /bin/cat "+p.root+"/usr/cat")
-	process := exec.Command(p.root + "/usr/cat")
-	in, _ := process.StdinPipe()
-	out, _ := process.StdoutPipe()
-	if err := process.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer process.Wait()
-	defer in.Close()
-	in.Write([]byte("x"))
-	out.Read(make([]byte, 1)) // it has been loaded
 	if got := p.rebootReasons("6.1.0-10-amd64"); got != nil {
 		t.Errorf("with the newest kernel: %q", got)
 	}
-	hosttest.Sh(t, "cp /bin/cat "+p.root+"/usr/new && mv "+p.root+"/usr/new "+p.root+"/usr/cat")
-	packagetest.WriteBelow(t, p.root, map[string]string{"run/reboot-required": "", "run/reboot-required.pkgs": "dbus\ndbus\n"})
-	want := []string{"kernel 6.1.0-10-amd64 is installed", "/run/reboot-required exists: dbus", "replaced programs or libraries are still in use by cat"}
+	packagetest.WriteBelow(t, p.root, map[string]string{"run/reboot-required": "", "run/reboot-required.pkgs": "dbus\ndbus\n", installedFile: ""})
+	want := []string{"kernel 6.1.0-10-amd64 is installed", "/run/reboot-required exists: dbus", installedReason}
 	if got := p.rebootReasons("6.1.0-9-amd64"); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

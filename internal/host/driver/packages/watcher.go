@@ -21,7 +21,7 @@ const (
 	refreshInterval = 24 * time.Hour
 	refreshRetry    = time.Hour
 	refreshSpread   = 30 * time.Minute
-	// rebootCheckInterval is how often the processes are examined while no package changes.
+	// rebootCheckInterval is how often the reasons for a reboot are checked while no package changes.
 	rebootCheckInterval = 10 * time.Minute
 )
 

@@ -20,18 +20,21 @@ func isBlocked(name string) bool {
 	return err == nil
 }
 
+// writeFalseCondition writes a drop-in that makes systemd skip every start of its unit.
+func writeFalseCondition(file string) error {
+	if err := os.MkdirAll(path.Dir(file), 0o755); err != nil {
+		return err
+	}
+	text := "# muster-host has stopped this unit. It can start again once this file is gone.\n[Unit]\nConditionPathExists=!" + file + "\n"
+	return atomicfile.Replace(file, []byte(text), 0o644)
+}
+
 // Pause blocks, disables and stops a unit, which need not exist yet.
 func (s *Driver) Pause(name string) error {
 	if _, err := s.connect(); err != nil {
 		return err
 	}
-	file := blockFile(name)
-	text := "# muster-host has stopped this unit. It can start again once this file is gone.\n[Unit]\nConditionPathExists=!" + file + "\n"
-	err := os.MkdirAll(path.Dir(file), 0o755)
-	if err == nil {
-		err = atomicfile.Replace(file, []byte(text), 0o644)
-	}
-	if err != nil {
+	if err := writeFalseCondition(blockFile(name)); err != nil {
 		return fmt.Errorf("cannot keep %s from starting: %w", name, err)
 	}
 	if err := s.loadUnits(); err != nil {
@@ -54,8 +57,13 @@ func (s *Driver) Pause(name string) error {
 	return err
 }
 
-// unblock lets a paused unit start again.
+// unblock lets a paused or suspended unit start again.
 func (s *Driver) unblock(name string) error {
+	if isSuspended(name) {
+		if err := s.EndSuspension(); err != nil {
+			return err
+		}
+	}
 	if !isBlocked(name) {
 		return nil
 	}
@@ -67,11 +75,17 @@ func (s *Driver) unblock(name string) error {
 	if err := s.loadUnits(); err != nil {
 		return err
 	}
+	return s.restartActivators(name)
+}
+
+// restartActivators starts the enabled units that activate a unit and have failed. systemd gives up on a
+// socket whose service does not start.
+func (s *Driver) restartActivators(name string) error {
 	u, err := s.readUnit(name)
 	if u == nil || err != nil {
 		return err
 	}
-	for _, by := range u.triggeredBy { // systemd gives up on a socket whose service does not start
+	for _, by := range u.triggeredBy {
 		if t, _ := s.readUnit(by); t != nil && t.active == "failed" && t.isEnabled() {
 			err = errors.Join(err, s.runJob(by, "start", s.bus.StartUnitContext))
 		}

@@ -45,6 +45,7 @@ func TestServicesInside(t *testing.T) {
 	t.Run("refused", func(t *testing.T) { refusedUnits(t, s) })
 	t.Run("socket", func(t *testing.T) { testSocketUnit(t, s) })
 	t.Run("pause", func(t *testing.T) { testPausedUnit(t, s) })
+	t.Run("suspend", func(t *testing.T) { testSuspendedUnits(t, s) })
 	t.Run("leftovers", func(t *testing.T) { testLeftovers(t, s) })
 	t.Run("links", func(t *testing.T) { testLinkedUnit(t, s) })
 	t.Run("crash loop", func(t *testing.T) { testCrashLoop(t, s) })
@@ -211,6 +212,42 @@ func testPausedUnit(t *testing.T, s *Driver) {
 	must(s.Stop("p.socket"))
 	must(s.Stop("p.service"))
 	serviceIs(t, s, "p.service", "no", "no")
+}
+
+func testSuspendedUnits(t *testing.T, s *Driver) {
+	const daemon = "[Service]\nExecStart=/bin/sleep 1000" + installSection
+	for _, name := range []string{"moved.service", "job.service", "shard@.service", "taken.service"} {
+		writeUnit(t, name, daemon)
+	}
+	writeUnit(t, "moved.socket", "[Socket]\nListenStream=127.0.0.1:7013"+installSection)
+	writeUnit(t, "job.timer", "[Timer]\nOnActiveSec=1ms"+installSection)
+	hosttest.Sh(t, "systemctl daemon-reload && systemctl enable taken.service")
+	s.declared = []resource.Resource{{Service: &resource.Service{Name: "job.timer"}, Stopped: true}}
+	defer func() { s.declared = nil }()
+	suspend := func() {
+		t.Helper()
+		if err := s.Suspend([]string{"job.timer"}, []string{"moved.service", "shard@1.service", "taken.service", "gone.service"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	suspend()
+	hosttest.Sh(t, "systemctl enable --now moved.socket moved && systemctl restart moved job.timer job shard@1 shard@2 taken")
+	if err := s.EndSuspension(); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"moved.service", "moved.socket", "job.timer", "job.service", "shard@1.service"} {
+		serviceIs(t, s, name, "no", "no")
+	}
+	serviceIs(t, s, "shard@2.service", "no", "yes")
+	serviceIs(t, s, "taken.service", "yes", "yes")
+
+	// A placement runs again although a crashed agent has left its drop-ins.
+	suspend()
+	declare(t, s, "moved.service", true, true)
+	if left := SuspendedUnits(); len(left) > 0 {
+		t.Errorf("still suspended: %q", left)
+	}
 }
 
 func testLeftovers(t *testing.T, s *Driver) {

@@ -1,0 +1,26 @@
+package packages
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// IsRunning reports whether another process holds one of the package manager's locks.
+func (p *Driver) IsRunning() bool {
+	m, err := p.findManager()
+	if err != nil {
+		return false
+	}
+	return slices.ContainsFunc(m.locks, func(name string) bool {
+		f, err := os.Open(filepath.Join(p.root, name))
+		if err != nil {
+			return false
+		}
+		defer f.Close()
+		lock := unix.Flock_t{Type: unix.F_WRLCK}
+		return unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
+	})
+}
