@@ -80,7 +80,13 @@ func FormerServices(known []string, owned []resource.Owned, d *resource.Declarat
 			names = append(names, o.Ref.Key())
 		}
 	}
-	names = slices.DeleteFunc(names, func(name string) bool { return d.Find(resource.NewRef(resource.KindService, name)) != nil })
+	declared := map[string]bool{}
+	for i := range d.Resources {
+		if r := &d.Resources[i]; r.Service != nil {
+			declared[r.Ref().Key()] = true
+		}
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return declared[name] })
 	return names[max(0, len(names)-maxFormerServices):]
 }
 

@@ -25,15 +25,10 @@ func Run(command []string, timeout time.Duration, environment []string) (string,
 
 // RunTo is like Run but writes the output to out.
 func RunTo(out *Tail, command []string, timeout time.Duration, environment []string) error {
-	return RunContext(context.Background(), out, command, timeout, environment)
+	return run(context.Background(), out, command, timeout, environment)
 }
 
-// RunContext is like RunTo, and also kills the command when ctx ends.
-func RunContext(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
-	return run(ctx, out, command, timeout, environment)
-}
-
-// RunDetached is like RunContext, for a command that must finish even if this process ends. Its output
+// RunDetached is like RunTo, for a command that must finish even if this process ends. It is killed when ctx ends. Its output
 // passes through a relay that then discards it, because writing to a closed pipe would kill the command.
 func RunDetached(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
 	source, sink, err := os.Pipe()
