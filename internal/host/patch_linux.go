@@ -49,7 +49,8 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 		err = baseline.Check(report)
 	}
 	if err != nil {
-		return api.PatchResult{Error: fmt.Sprintf("its updates are installed, but its declaration could not be applied: %v; see muster machine config report", err)}
+		const format = "its updates are installed, but its declaration could not be applied: %v; see muster machine config report"
+		return api.PatchResult{Error: fmt.Sprintf(format, err)}
 	}
 	return result
 }

@@ -265,7 +265,8 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 	}
 	request.DeadlineSeconds = d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take for each step.", Advanced: true})
 	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
-	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All), toggle("no-reboot", request.NoReboot),
+	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All),
+		toggle("no-reboot", request.NoReboot),
 		option("package", strings.Join(request.Packages, ",")), option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
 		if api.IsDryRun(ctx) && len(request.NodeIDs) > maxDryRunNodes {

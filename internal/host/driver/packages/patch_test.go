@@ -375,7 +375,8 @@ func testDnfPatch(t *testing.T) {
 	configure("")
 	offerFixes(t, "lib 1", "plain 1", "pinned 1", "user 1")
 	hosttest.Sh(t, "rpm -i /opt/repo/noarch/*.rpm && echo mine >/etc/opt/lib.conf")
-	offerFixes(t, "lib 2\nRequires: new\n%post io.open('/opt/ran', 'a'):write(os.getenv('SYSTEMD_OFFLINE') or 'online'):close()", "new 1", "plain 2", "pinned 2", "user 2\nRequires: pinned >= 2")
+	offerFixes(t, "lib 2\nRequires: new\n%post io.open('/opt/ran', 'a'):write(os.getenv('SYSTEMD_OFFLINE') or 'online'):close()",
+		"new 1", "plain 2", "pinned 2", "user 2\nRequires: pinned >= 2")
 	h.pin("pinned", "1-1")
 
 	configure("excludepkgs=lib\n")
@@ -399,7 +400,8 @@ func testDnfPatch(t *testing.T) {
 	h.mirrorDown.Store(true)
 	h.complete("lib=2-1 new=1-1 pinned=1-1 plain=1-1 user=1-1")
 	h.succeed(api.PatchInstall)
-	if ran, conf, theirs := h.read("opt/ran"), h.read("etc/opt/lib.conf"), h.read("etc/opt/lib.conf.rpmnew"); ran != "online" || conf != "mine\n" || theirs != "2\n" {
+	ran, conf, theirs := h.read("opt/ran"), h.read("etc/opt/lib.conf"), h.read("etc/opt/lib.conf.rpmnew")
+	if ran != "online" || conf != "mine\n" || theirs != "2\n" {
 		t.Errorf("the script ran with %q, the configuration is %q, and the package's is %q", ran, conf, theirs)
 	}
 
