@@ -48,7 +48,7 @@ type SoftwareFilter struct {
 	Selector string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as os=debian,security_updates=yes"`
 	// Package also selects the nodes whose packages are unknown, which have no Packages.
 	Package string `query:"package" maxLength:"128" doc:"Return only nodes that have this package or one built from this source package, and those whose packages are unknown"`
-	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions, of the source if package names that; epochs are ignored unless it has one"`
+	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions; epochs are ignored unless it has one"`
 }
 
 // NodeSoftware is the last report of a node on its software.

@@ -31,6 +31,7 @@ func BlockedUpdates(manager string, updates []api.PackageUpdate) (notes []string
 	if manager == "dnf" {
 		release, simulate = "dnf versionlock delete or by editing excludepkgs", "dnf upgrade --best --assumeno"
 	}
+	const most = 4 // names in a note
 	commands := map[api.UpdateBlock]string{api.UpdateKeptBack: simulate, api.UpdateOutranked: "apt-cache policy", api.UpdateHalfInstalled: "dpkg --audit"}
 	for _, cause := range api.UpdateBlocks {
 		var names []string
@@ -39,13 +40,17 @@ func BlockedUpdates(manager string, updates []api.PackageUpdate) (notes []string
 				names = append(names, u.Name)
 			}
 		}
+		list := strings.Join(names, ", ")
+		if len(names) > most { // a note is cut off, and must keep its cause
+			list = fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+		}
 		switch {
 		case len(names) == 0:
 		case cause == api.UpdateHeld:
 			return nil, fmt.Errorf("a hold prevents the update of %s; release it with %s, or declare the package's exact version to skip it",
 				api.ListSome(names), release)
 		default:
-			notes = append(notes, fmt.Sprintf("%s (%s; see %s %s on the node)", api.ListSome(names), UpdateBlocks(cause), commands[cause], names[0]))
+			notes = append(notes, fmt.Sprintf("%s (%s; see %s %s on the node)", list, UpdateBlocks(cause), commands[cause], names[0]))
 		}
 	}
 	return notes, nil

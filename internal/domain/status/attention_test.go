@@ -336,7 +336,7 @@ func TestAttention(t *testing.T) {
 		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, RefreshedAt: now, UpdateCount: 1}), ""},
 		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, SecurityUpdates: 2}),
 			"security_updates|software security_updates=yes||node web01: security updates are pending|muster machine software -l security_updates=yes"},
-		{withSoftware(api.SoftwareSummary{UpdatesChecked: true, SecuritySource: true, SecurityUpdates: 1, SecurityBlocks: []api.UpdateBlock{api.UpdateKeptBack}}),
+		{withSoftware(api.SoftwareSummary{SecurityUpdates: 1, SecurityBlocks: []api.UpdateBlock{api.UpdateKeptBack}}),
 			"security_updates|software security_updates=yes||node web01: security updates are pending, and some are blocked on web01: kept back|" +
 				"muster machine software -l security_updates=yes"},
 		{withSoftware(api.SoftwareSummary{AutomaticUpdates: api.UnattendedUpgrades}), ""},

@@ -49,7 +49,8 @@ func TestAptNamesAreLiteral(t *testing.T) {
 }
 
 func TestAptKeepsDeclaredPackagesFromAutoremove(t *testing.T) {
-	h := newAptHost(t, "Package: found\nVersion: 1", "Package: adopted\nVersion: 1", "Package: own\nVersion: 1", "Package: app\nVersion: 1\nDepends: found, adopted")
+	h := newAptHost(t, "Package: found\nVersion: 1", "Package: adopted\nVersion: 1", "Package: own\nVersion: 1",
+		"Package: app\nVersion: 1\nDepends: found, adopted")
 	mark := "APT_CONFIG=" + h.packageRoot + "/apt.conf apt-mark "
 	expectAutomatic := func(want string) {
 		t.Helper()

@@ -59,7 +59,8 @@ func TestSoftwareQueryComparesTheVersionOfTheSource(t *testing.T) {
 		debian, fedora := withLibrary("1"), withLibrary("1")
 		debian.Packages = []api.InstalledPackage{{Name: "libdevmapper", Version: "2:1.02.185-1", Source: "lvm2", SourceVersion: "2.03.16-1"},
 			{Name: "rebuilt", Version: "1.0-1+b2", SourceVersion: "1.0-1"}}
-		fedora.Manager, fedora.Packages = "dnf", []api.InstalledPackage{{Name: "device-mapper", Version: "9:1.02.195-3", Source: "lvm", SourceVersion: "2.03.21-3"}}
+		fedora.Manager = "dnf"
+		fedora.Packages = []api.InstalledPackage{{Name: "device-mapper", Version: "9:1.02.195-3", Source: "lvm", SourceVersion: "2.03.21-3"}}
 		for i, report := range []api.Software{debian, fedora} {
 			Must[api.SoftwareReceipt](t)(s.At(StartTime, api.Caller{NodeID: nodes[i]}).LinkSoftware(t.Context(), report))
 		}

@@ -77,7 +77,8 @@ func TestAptBlockedUpdates(t *testing.T) {
 	h.setStatus("half", "install ok installed")
 	h.instruction.Packages = []string{"free", "kept", "partly", "phased", "pinned"}
 	r := h.complete("backported=1 free=2 half=1 held=1 kept=1 partly=2 phased=2 pinned=1 removes=1 victim=1")
-	for _, want := range []string{"kept (kept back; see apt-get -s install kept", "pinned (outranked by a pin or APT::Default-Release; see apt-cache policy partly"} {
+	for _, want := range []string{"kept (kept back; see apt-get -s install kept",
+		"partly, pinned (outranked by a pin or APT::Default-Release; see apt-cache policy partly"} {
 		if !strings.Contains(r.Skipped, want) {
 			t.Errorf("%q is not in %q", want, r.Skipped)
 		}

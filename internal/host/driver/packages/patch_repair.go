@@ -98,7 +98,7 @@ func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 
 // plannedForRepair returns the updates that the plan has yet to install, if there is one.
 func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
-	if r.plan.Rollout == "" || r.plan.FinishedIn != "" {
+	if r.plan.Rollout == "" || r.plan.Finished {
 		return nil, nil
 	}
 	if err := r.adjustPlan(); err != nil {
