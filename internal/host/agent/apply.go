@@ -92,6 +92,8 @@ type Work struct {
 	// Saved is the control plane's declaration if Declaration is a local one, which must not
 	// start its exclusive workloads either. It may be nil.
 	Saved *resource.Declaration
+	// AfterPatch is set if a patch has run package scripts since the last apply. What differs is then not drift.
+	AfterPatch *PatchBaseline
 	// DryRun reports what would change without changing anything.
 	DryRun  bool
 	Resolve map[resource.Ref]resource.Resolution
@@ -164,6 +166,9 @@ func (a *applier) applyAll() error {
 	if err := a.recordIntents(); err != nil {
 		return err
 	}
+	if err := a.markUpdatedPackages(); err != nil {
+		return err
+	}
 	if err := a.stopDeclared(); err != nil {
 		return err
 	}
@@ -184,6 +189,9 @@ func (a *applier) applyAll() error {
 		}
 		line.Ref = ref
 		if err := a.reportJointChange(r, &line); err != nil {
+			return ledgerError(ref, err)
+		}
+		if err := a.protectPackage(r, &line); err != nil {
 			return ledgerError(ref, err)
 		}
 		if line.Outcome == resource.OutcomeFailed && !line.Crashed || line.Outcome == resource.OutcomeUnknown {
@@ -329,7 +337,7 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 			o.Applied = current // nothing has been applied yet
 		}
 		if was, known := a.ledger.Get(o.Ref); known { // a restart may be pending
-			o.RestartDigest, o.ReloadDigest = was.RestartDigest, was.ReloadDigest
+			o.RestartDigest, o.ReloadDigest, o.WasAutomatic = was.RestartDigest, was.ReloadDigest, was.WasAutomatic
 		}
 		if a.DryRun {
 			return o, true, nil
