@@ -95,6 +95,7 @@ type WhatIf struct {
 	Force         bool                   `json:"force,omitempty"`                // the event overrides the disruption budget
 	ConfirmOff    bool                   `json:"confirm_off,omitempty"`          // the expunged nodes are also fenced
 	Image         string                 `json:"image,omitempty"`                // as in RebootRequest
+	NoReboot      bool                   `json:"no_reboot,omitempty"`            // as in Patch: the turns of WhatIfReboot only drain
 	Provider      string                 `json:"provider,omitempty"`             // for WhatIfRevoke
 	MACs          []string               `json:"macs,omitempty"`                 // for WhatIfUnserve
 	Hostname      string                 `json:"hostname,omitempty"`             // the new name of the one node, instead of Event

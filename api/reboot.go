@@ -18,7 +18,7 @@ type RebootRequest struct {
 	Image string `json:"image,omitempty"`
 	// DeadlineSeconds replaces DefaultRebootDeadline.
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
-	// GiveUp holds, by node ID, the NodeImpact.Stops that a person has accepted. The rollout halts before
+	// GiveUp holds, by node ID, the NodeImpact.Lost that a person has accepted. The rollout halts before
 	// a turn that would stop anything else for good.
 	GiveUp map[string][]string `json:"give_up,omitempty"`
 }

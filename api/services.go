@@ -71,16 +71,16 @@ func (n RolloutNode) AcceptingDifference() RolloutNode {
 	return n
 }
 
-// Losses returns the Stops of the preview's nodes by node ID, as RebootRequest.GiveUp takes them. It is nil if there are none.
+// Losses returns each node's Lost by its ID, as RebootRequest.GiveUp takes them. It is nil if nothing is lost.
 func (p ImpactPreview) Losses() (all map[string][]string) {
 	for _, n := range p.Nodes {
-		if len(n.Stops) == 0 {
+		if len(n.Lost) == 0 {
 			continue
 		}
 		if all == nil {
 			all = map[string][]string{}
 		}
-		all[n.ID] = n.Stops
+		all[n.ID] = n.Lost
 	}
 	return all
 }

@@ -169,7 +169,7 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 	var unchecked []string
 	for i := range p.Nodes {
 		n := &p.Nodes[i]
-		n.Stops = services[n.ID].Losses
+		n.Lost = services[n.ID].Losses
 		if services[n.ID].Unchecked != "" {
 			unchecked = append(unchecked, n.Name)
 		}

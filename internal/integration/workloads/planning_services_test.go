@@ -65,7 +65,7 @@ func TestServicesBeforeATurn(t *testing.T) {
 		if want := []string{"api.service", "manual.service", "vm:theirs"}; r.Forced || !slices.Equal(r.Nodes[0].GivenUp, want) {
 			t.Errorf("after accepting: %+v", r)
 		}
-		if n := QueryInt(t, s, `SELECT count(*) FROM audit WHERE action = 'give_up_workloads'`); n != 2 {
+		if n := CountAuditEntries(t, s, store.NodeSubject(node), "give_up_workloads"); n != 2 {
 			t.Errorf("the preview and the acceptance have %d audit entries", n)
 		}
 
