@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
 )
@@ -215,7 +216,7 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 	if m == nil {
 		return ""
 	}
-	return p.findDisk(n, m, m.Requests.TransientMiB, pl.Disk)
+	return p.findDisk(n, m, module.TransientDisk, pl.Disk)
 }
 
 // switchTransient restarts a placement with another transient disk.

@@ -188,6 +188,7 @@ var (
 	_ agent.Resources         = (*Resources)(nil)
 	_ agent.DeclarationReader = (*Resources)(nil)
 	_ agent.KeyRestorer       = (*Resources)(nil)
+	_ agent.PackageMarker     = (*Resources)(nil)
 	_ agent.Remarker          = (*Resources)(nil)
 )
 
@@ -287,6 +288,14 @@ func (m *Resources) Remarks(ref resource.Ref) []string {
 		return m.disks.Remarks.Take(ref.Key())
 	}
 	return nil
+}
+
+// IsAutomatic implements agent.PackageMarker.
+func (m *Resources) IsAutomatic(name string) (bool, error) { return m.packages.IsAutomatic(name) }
+
+// SetAutomatic implements agent.PackageMarker.
+func (m *Resources) SetAutomatic(name string, automatic bool) error {
+	return m.packages.SetAutomatic(name, automatic)
 }
 
 // Now returns the current time.

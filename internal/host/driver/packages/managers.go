@@ -24,7 +24,11 @@ type manager struct {
 	list func(root string) (map[string]string, error)
 	// collect, if set, fills in the packages and their updates.
 	collect func(*Driver, *manager, *api.Software) error
-	// state holds the paths that change with the installed packages or the package lists.
+	// listAutomatic, if set, returns the packages that are marked as automatically installed, keyed like list.
+	// mark holds the commands that set and clear that mark. Each is tried until one works.
+	listAutomatic func(*Driver, *manager) (map[string]bool, error)
+	mark          map[bool][][]string
+	// state holds the patterns of the paths that change with the result of collect.
 	state []string
 	// refresh updates the package lists, and sources are the paths that configure it.
 	refresh, sources []string
@@ -80,11 +84,11 @@ func (p pattern) matches(output string) bool {
 
 const providerMark = "provider"
 
-// aptGet keeps locally modified configuration files, waits briefly for dpkg's lock,
+// aptGet keeps locally modified configuration files, gives scripts no terminal, waits briefly for dpkg's lock,
 // does not read a name as a regular expression, and deletes the downloads that it has installed.
 var aptGet = []string{"apt-get", "-q", "-y", "-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold",
 	"-o", "DPkg::Lock::Timeout=20", "-o", "APT::Color=0", "-o", "APT::Cmd::Pattern-Only=true", "-o", "APT::Get::AutomaticRemove=false",
-	"-o", "APT::Keep-Downloaded-Packages=false"}
+	"-o", "APT::Keep-Downloaded-Packages=false", "-o", "Dpkg::Use-Pty=0"}
 
 var dnf = []string{"dnf", "-q", "-y", "--setopt=exit_on_lock=True"}
 
@@ -93,7 +97,6 @@ var managers = map[string]*manager{
 	"apt": {
 		list:         readDpkg,
 		collect:      (*Driver).collectApt,
-		state:        []string{"var/lib/dpkg/status", "var/lib/apt/lists", "etc/apt/preferences.d"},
 		format:       api.DebPackage,
 		describeFile: []string{"dpkg-deb", "--show", "--showformat=${Package} ${Version} ${Architecture}\n"},
 		installFile:  []string{"dpkg", "--force-confdef", "--force-confold", "--install"},
@@ -103,6 +106,11 @@ var managers = map[string]*manager{
 
 		skipRecommended: []string{"--no-install-recommends"},
 
+		listAutomatic: (*Driver).listAutomaticDebs,
+		mark:          map[bool][][]string{true: {{"apt-mark", "auto"}}, false: {{"apt-mark", "manual"}}},
+		state: append(timerFiles("apt-daily-upgrade"), "var/lib/dpkg/status", "var/lib/dpkg/updates", "var/lib/apt/lists",
+			"etc/apt/preferences", "etc/apt/preferences.d/*", "etc/apt/apt.conf", "etc/apt/apt.conf.d/*"),
+
 		argument:    equalsArgument,
 		fetchFailed: `(?m)^[WE]: Failed to fetch `,
 		unknown:     `is not installable|Unable to fetch some archives`,
@@ -111,12 +119,12 @@ var managers = map[string]*manager{
 		broken:      `dpkg was interrupted`,
 		repair:      []string{"dpkg", "--configure", "-a", "--force-confdef", "--force-confold"},
 		environment: []string{"DEBIAN_FRONTEND=noninteractive", "DEBIAN_PRIORITY=critical", "APT_LISTCHANGES_FRONTEND=none",
+			"APT_LISTBUGS_FRONTEND=none", "UCF_FORCE_CONFFOLD=1",
 			"NEEDRESTART_SUSPEND=1"}, // needrestart would restart services, including the agent
 	},
 	"dnf": {
 		list:         readRPM,
 		collect:      (*Driver).collectDnf,
-		state:        []string{"var/lib/rpm/rpmdb.sqlite", "var/lib/rpm/Packages", "usr/lib/sysimage/rpm/rpmdb.sqlite", "var/cache/dnf/*.solv"},
 		format:       api.RPMPackage,
 		describeFile: []string{"rpm", "--query", "--queryformat=%{NAME} %{VERSION}-%{RELEASE} %{ARCH}\n", "--package"},
 		installFile:  []string{"rpm", "--upgrade", "--oldpackage"},
@@ -126,6 +134,14 @@ var managers = map[string]*manager{
 		upgrade:      slices.Concat(dnf, []string{"upgrade"}),
 
 		skipRecommended: []string{"--setopt=install_weak_deps=False"},
+
+		listAutomatic: (*Driver).listAutomaticRPMs,
+		mark: map[bool][][]string{ // for dnf 4 and dnf 5
+			true:  {dnfMark("remove"), dnfMark("dependency")},
+			false: {dnfMark("install"), dnfMark("user")},
+		},
+		state: append(timerFiles("dnf*-automatic*"), "var/lib/rpm/rpmdb.sqlite", "var/lib/rpm/Packages", "usr/lib/sysimage/rpm/rpmdb.sqlite",
+			"var/cache/dnf/*.solv", "etc/dnf/*.conf", "etc/dnf/plugins/versionlock.list", "etc/yum.repos.d/*"),
 
 		remove:   []string{"rpm", "--erase"}, // dnf would remove the dependents too
 		argument: dnfArgument,
@@ -180,6 +196,10 @@ var managers = map[string]*manager{
 	},
 }
 
+func dnfMark(word string) []string {
+	return slices.Concat(dnf, []string{"--disablerepo=*", "mark", word})
+}
+
 func equalsArgument(name, version string) string { return joinVersion(name, "=", version) }
 
 // dnfArgument returns NAME-VERSION.ARCHITECTURE, without the parts that are not declared.
@@ -216,8 +236,11 @@ func readDpkg(root string) (map[string]string, error) {
 	return parseDpkg(f)
 }
 
-// A dpkgRecord is one package in dpkg's status file.
-type dpkgRecord struct{ name, arch, version, source, status string }
+// A dpkgRecord is one package in dpkg's status file, or in apt's extended_states.
+type dpkgRecord struct {
+	name, arch, version, source, status string
+	automatic                           bool
+}
 
 func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 	var r dpkgRecord
@@ -245,6 +268,8 @@ func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 					r.source = string(value)
 				case "Status":
 					r.status = string(value)
+				case "Auto-Installed":
+					r.automatic = string(value) == "1"
 				}
 			}
 		}
