@@ -68,7 +68,8 @@ type Node struct {
 	Disconnected bool                // the agent is not connected
 	Floor        int64               // the newest generation declared for the node from any source
 	Planned      int64               // the blueprint generation that declaration Floor contains
-	Own          []resource.Resource // the node's own resources, which no module may conflict with
+	Own          blueprint.Own       // the node's own resources, which no module may conflict with
+	OwnDisks     []blueprint.OwnDisk // the disks that they mount, including those that have left Disks
 	Seen         *Seen               // nil if the agent has never reported
 
 	// EvidenceLeeway is added to the age that evidence may have. It is negative to leave time for storing
@@ -183,13 +184,14 @@ type SeenPlacement struct {
 	Answers bool
 	// Outdated means that Healthy and CaughtUp come from a probe made before the
 	// placement's current revision was applied.
-	Outdated bool
-	Failing  bool      // the latest probe failed, although the verdict is still healthy
-	Failed   bool      // one of its resources could not be applied
-	Kept     bool      // the agent leaves one of its resources different from the declaration, until a person acts
-	Locked   bool      // it is waiting for the key of an encrypted disk
-	Shared   bool      // it should have stopped, but others on its node keep its workloads running
-	Since    time.Time // start of the current healthy period, by the node's clock
+	Outdated  bool
+	Failing   bool         // the latest probe failed, although the verdict is still healthy
+	Failed    bool         // one of its resources could not be applied
+	Kept      bool         // the agent leaves one of its resources different from the declaration, until a person acts
+	Locked    bool         // it is waiting for the key of an encrypted disk
+	CanGiveUp resource.Ref // a resource that the agent cannot remove or stop, if it should have
+	Shared    bool         // it should have stopped, but others on its node keep its workloads running
+	Since     time.Time    // start of the current healthy period, by the node's clock
 	// HealthyFor is a lower bound on the length of that period, from the node's reports.
 	HealthyFor time.Duration
 	// Guest is the state of its virtual machine, or nil. GuestOutdated is like Outdated.
