@@ -24,6 +24,8 @@ type Problem struct {
 	Errors []FieldError `json:"errors,omitempty"`
 	// Impacts accompanies TypeUnconfirmed.
 	Impacts []Impact `json:"impacts,omitempty"`
+	// Patch accompanies TypeUnconfirmedPatch.
+	Patch *RecurringPatch `json:"patch,omitempty"`
 	// Unable accompanies the CodeConflict of a reboot or patch. It lists up to MaxUnableNodes of the
 	// requested nodes that cannot begin it.
 	Unable []UnableNode `json:"unable,omitempty"`

@@ -13,10 +13,10 @@ import (
 var (
 	// OldForcedRebootsQuery selects the nodes for ExpireForcedReboot.
 	OldForcedRebootsQuery = db.Define("expiry/forced-reboots", `SELECT node_id FROM node_commands WHERE kind = 'reboot' AND requested_at <= $1`)
-	// A rollout reports the commands that wait for a drain, and the patch instructions that it follows.
+	// A rollout has its own deadline for a download, and deletes that instruction when it ends.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
 SELECT node_id, kind, requested_at, delivered_at FROM node_commands
-WHERE kind IN ('report_now', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch_drained') AND requested_at <= $1 AND result = ''
+WHERE kind > '' AND kind <> 'patch' AND requested_at <= $1 AND result = ''
 ORDER BY kind, requested_at`)
 )
 

@@ -149,6 +149,7 @@ func bindOperations(a *API) {
 	bindLinkProfile(a, api.OpLinkProfile)
 	bindLinkHardware(a, api.OpLinkHardware)
 	bindLinkSoftware(a, api.OpLinkSoftware)
+	bindLinkServices(a, api.OpLinkServices)
 	bindSetLinkOwned(a, api.OpSetLinkOwned)
 	bindLinkOwned(a, api.OpLinkOwned)
 	bindSetLinkHealth(a, api.OpSetLinkHealth)
@@ -242,6 +243,7 @@ func bindOperations(a *API) {
 	bindRecovery(a, api.OpRecovery)
 	bindResumeFromRecovery(a, api.OpResumeFromRecovery)
 	bindAcceptRollback(a, api.OpAcceptRollback)
+	bindConfirmClock(a, api.OpConfirmClock)
 	bindRegistrations(a, api.OpRegistrations)
 	bindRegistration(a, api.OpRegistration)
 	bindRegistrationHistory(a, api.OpRegistrationHistory)
@@ -1395,6 +1397,15 @@ func bindLinkSoftware(a *API, o *api.Operation) {
 	})
 }
 
+func bindLinkServices(a *API, o *api.Operation) {
+	type input struct {
+		Body api.Services
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.LinkServices(ctx, in.Body)
+	})
+}
+
 func bindSetLinkDigests(a *API, o *api.Operation) {
 	type input struct {
 		Body api.DeclarationDigests
@@ -2130,6 +2141,13 @@ func bindAcceptRollback(a *API, o *api.Operation) {
 	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
 		return s.AcceptRollback(ctx, in.Body)
+	})
+}
+
+func bindConfirmClock(a *API, o *api.Operation) {
+	type input struct{}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.ConfirmClock(ctx)
 	})
 }
 

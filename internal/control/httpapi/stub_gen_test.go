@@ -543,6 +543,10 @@ func (stub stub) LinkSoftware(ctx context.Context, s api.Software) (api.Software
 	return fakeResult[api.SoftwareReceipt](stub.fake, "LinkSoftware", s)
 }
 
+func (stub stub) LinkServices(ctx context.Context, s api.Services) error {
+	return stub.fake.recordCall("LinkServices", s)
+}
+
 func (stub stub) SetLinkOwned(ctx context.Context, owned []resource.Owned) error {
 	return stub.fake.recordCall("SetLinkOwned", owned)
 }
@@ -909,6 +913,10 @@ func (stub stub) ResumeFromRecovery(ctx context.Context) error {
 
 func (stub stub) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest) error {
 	return stub.fake.recordCall("AcceptRollback", r)
+}
+
+func (stub stub) ConfirmClock(ctx context.Context) error {
+	return stub.fake.recordCall("ConfirmClock")
 }
 
 func (stub stub) Registrations(ctx context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {

@@ -10,6 +10,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/membership"
 	"muster.internal/internal/domain/planner"
 )
@@ -24,7 +25,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && now.Sub(*b.LastSeen) < netboot.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {
@@ -32,7 +33,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		n := &in.Nodes[i]
 		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].Addr, Disputed: addresses[i].Disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
 			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Held: from.Held, Unchecked: from.Unchecked, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
-			Values: from.Own.Values, Own: from.Own.Resources}
+			Values: from.Own.Values, Own: from.Own.Resources, OwnDisks: from.OwnDisks}
 		if strings.HasPrefix(from.ReservedAddress, "127.") {
 			n.Loopback = from.ReservedAddress
 		}
@@ -135,6 +136,14 @@ func plannedBoot(from *FleetNode) planner.Boot {
 	r := &from.Reboot
 	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed, Patch: r.Patch,
 		RestartedAt: r.RestartedAt, ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
+	b.Services = r.Services
+	if b.ApplyFailed {
+		for _, l := range from.Report.Lines {
+			if l.Outcome == resource.OutcomeFailed {
+				b.FailedResources = append(b.FailedResources, l.Ref)
+			}
+		}
+	}
 	if local := from.System.LocalBoot; local.CanBoot() {
 		b.OnDisk = local.Image
 	}
@@ -166,6 +175,10 @@ func observedState(from *FleetNode, now time.Time) planner.Observed {
 	for _, d := range from.Disks {
 		if d.MissingSince == nil {
 			h.Disks = append(h.Disks, d.ID)
+		}
+		isMount := func(o planner.Owned) bool { return o.Applied.Identity != "" && d.Disk.IsNamedBy(o.Applied.Identity) }
+		if d.Policy != api.DiskPolicyInService && !d.Member && slices.ContainsFunc(from.Owned, isMount) {
+			h.Mounted = append(h.Mounted, d.ID)
 		}
 		if refs := PendingPoolChanges(from, d); refs != nil {
 			if h.Pooled == nil {

@@ -44,6 +44,7 @@ type RebootState struct {
 	Completed         int64        // number of drained reboots that it has completed
 	RestartedAt       time.Time    // see planner.Boot
 	Patch             planner.PatchCommand
+	Services          planner.Services
 }
 
 // hasReboots reports whether planning from b may reboot nodes. b may be nil.
@@ -69,6 +70,9 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 		return err
 	}
 	if err := loadPatches(r, all, at); err != nil {
+		return err
+	}
+	if err := loadServices(r, all, at); err != nil {
 		return err
 	}
 	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
@@ -110,8 +114,10 @@ func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Ca
 		}
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
-		r, err = s.addNodeRollout(t, b, req, patch)
-		return err
+		if r, err = s.addNodeRollout(t, b, req, patch); err != nil {
+			return err
+		}
+		return s.makeUpForMissedPatch(t, r)
 	})
 	return r, err
 }
@@ -155,6 +161,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		listed[nodeID] = true
 		n := nodes[nodeID]
 		entry := api.RolloutNode{ID: n.ID, Title: n.Title(), Step: api.RebootPending}
+		entry.GivenUp = slices.Compact(slices.Sorted(slices.Values(req.GiveUp[n.ID])))
 		if netbooted[nodeID] {
 			entry.Image = r.Image
 		} else if image.Digest != "" && patch == nil {

@@ -4,6 +4,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 // checkBootersKnowErasure refuses to power on an expunged machine for its erasure while a booter could start its node.
@@ -66,5 +67,5 @@ func wasOnToErase(t *store.Tx, uuid string) (bool, error) {
 		return false, err
 	}
 	x, err := store.FindMachineErasure(t, n.ID)
-	return x != nil && x.EndedAt != nil && t.Now.Sub(*x.EndedAt) < api.MaxPowerAge, err
+	return x != nil && x.EndedAt != nil && clock.Since(*x.EndedAt, t.Now) < api.MaxPowerAge, err
 }

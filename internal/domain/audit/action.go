@@ -44,6 +44,7 @@ var declarations = map[Effect]string{
 	KeepsAccess: `
 		create_key create_operator login refused issue_ticket read_logs open_serial_console close_serial_console
 		backup archive_audit reencrypt rotate_ca resume_from_recovery hold accept_rollback
+		clock_doubted clock_trusted confirm_clock rewind_times recurring_patch_blocked
 		allow_replica deliver_master_key replica_revoked add test redeliver skip_archived
 
 		add_image remove_image add_package remove_package remove_booter second_dhcp_server deliver_root_password
@@ -57,9 +58,9 @@ var declarations = map[Effect]string{
 		detect_conflict accept separate move_nic forget expire_conflict
 
 		confirm quiesce quiesced resume resumed no_provision graceful_remove retired rebooted patched
-		distrust_labels note rename reservoir fence override_budget acknowledge_foreign keep_boot_records
+		distrust_labels note rename reservoir fence override_budget acknowledge_foreign give_up_workloads keep_boot_records
 		command command_void next_key sign_certificate disconnected agent_rolled_back
-		declare declare_failed apply_failed recurring_drift reverted remove_secret
+		declare declare_failed apply_failed recurring_drift resource_given_up reverted remove_secret
 		add_provider remove_provider grant grant_live grant_revoked grant_failed
 		firmware_warning set_firmware_minimum remove_firmware_minimum accept_difference withdraw_acceptance
 		raised cleared acknowledged

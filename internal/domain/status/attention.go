@@ -167,7 +167,14 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	status := f.Health.Nodes[n.ID]
 	switch {
 	case status.Reverted != "":
-		l.add(api.AttentionApplyFailed, node, status.Reverted, "machine config report "+name)
+		l.add(api.AttentionApplyFailed, node, status.Reverted, resource.RetryCommand(name))
+	case status.Unreleased != "":
+		message := fmt.Sprintf("its agent cannot confirm that %s is removed or stopped; repair the cause, which "+
+			"muster machine config report shows, or give it up", status.Unreleased)
+		l.add(api.AttentionApplyFailed, node, message, resource.GiveUpCommand(name, status.Unreleased))
+	case status.Unenforced != "" && status.Outcome == resource.OutcomeKept:
+		message := fmt.Sprintf("something keeps changing %s, and its agent has stopped correcting that", status.Unenforced)
+		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {
@@ -188,6 +195,9 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	}
 	if problem := n.Link.ClockProblem(); problem != "" {
 		l.add(api.AttentionClockSkew, node, problem, "machine show "+name)
+	}
+	for _, reason := range f.Nodes[n.ID].OwnProblems { // a drain does not stop these
+		l.add(api.AttentionPlacementUnhealthy, node, "its own declaration is unhealthy: "+reason, "machine logs "+name)
 	}
 	if n.State == api.NodeQuiesced {
 		return
@@ -280,6 +290,8 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionSecretExposed, newSubject("secret "+name, api.RefSecret, name), e.String(), command)
 	}
 	f.checkLag(&l, controlPlane)
+	f.checkClock(&l, controlPlane)
+	f.checkMissedPatch(&l)
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")

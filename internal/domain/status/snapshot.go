@@ -10,6 +10,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/lag"
 )
@@ -32,6 +33,8 @@ type Fleet struct {
 
 	// ClockStep is how far the control plane's system clock has been set ahead of AsOf.
 	ClockStep time.Duration
+	// ClockDoubt is why the clock of a replica is implausible.
+	ClockDoubt clock.Doubt
 	// Behind holds the ways in which this replica and the others are behind now.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
@@ -90,6 +93,8 @@ type NodeFacts struct {
 	Claims []string
 	// OwnGuests names the virtual machines in the node's own declaration.
 	OwnGuests []string
+	// OwnProblems says why the workloads of that declaration are unhealthy.
+	OwnProblems []string
 }
 
 // BootSources lists what a node that runs one of muster's images can boot from.

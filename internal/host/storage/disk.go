@@ -34,6 +34,8 @@ type DataDisks struct {
 // DiskDriver manages declared data disks. It formats only blank disks, and disks that
 // it had already started to format.
 type DiskDriver struct {
+	Remarks tool.Remarks // by mount point
+
 	m *DataDisks
 	// stateDir is the agent's state directory, which holds the markers for formatting
 	// in progress.
@@ -110,7 +112,7 @@ func (k *DiskDriver) Read(at string) (resource.State, error) {
 		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; muster-host run will erase it")
 	}
 	s, d, err := k.m.mountedAt(at)
-	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.AnswersTo(declared.KnownAs) {
+	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.IsNamedBy(declared.KnownAs) {
 		s[resource.FieldIdentity] = declared.KnownAs
 	}
 	return s, err
@@ -196,7 +198,7 @@ func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error 
 func (k *DiskDriver) keepMount(want *resource.DataDisk, current resource.State) error {
 	_, d, err := k.m.mountedAt(want.Path)
 	switch {
-	case err != nil || !d.AnswersTo(want.Identity) || current[resource.FieldID] != want.ID || current[resource.FieldFilesystem] != want.Filesystem:
+	case err != nil || !d.IsNamedBy(want.Identity) || current[resource.FieldID] != want.ID || current[resource.FieldFilesystem] != want.Filesystem:
 		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], cmp.Or(current[resource.FieldID], "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
 	case !want.Encrypted:
 	case current[resource.FieldEncrypted] != resource.Yes:
@@ -289,6 +291,7 @@ func (k *DiskDriver) makeFilesystem(want *resource.DataDisk, device *os.File) er
 	if kind, id, err := ondisk.ReadSuperblock(device); err != nil || kind != want.Filesystem || id != want.ID {
 		return fmt.Errorf("the new file system reads back as %s %s, %v", kind, id, err)
 	}
+	k.Remarks.Add(want.Path, "it was formatted as %s", want.Filesystem)
 	if err := os.Remove(k.formatMark(want)); err != nil {
 		return err
 	}
