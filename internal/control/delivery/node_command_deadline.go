@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/work"
 )
 
@@ -22,7 +23,7 @@ ORDER BY kind, requested_at`)
 
 // hasExpired reports whether a command is too old to be carried out. Only a reboot does harm if it is late.
 func hasExpired(c api.NodeCommand, now time.Time) bool {
-	return c.Kind == api.CommandReboot && now.Sub(c.RequestedAt) >= work.ForcedRebootDeadline
+	return c.Kind == api.CommandReboot && clock.Since(c.RequestedAt, now) >= work.ForcedRebootDeadline
 }
 
 // ExpireForcedReboot cancels a node's reboot without a drain if its deadline has passed.

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -237,7 +238,8 @@ func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
 	onlyReboots := b.r.Patch == nil && entry.Image.Digest == "" && !entry.Repair
 	received := boot.Delivered || boot.Completed > entry.Reboots
 	waits := entry.Step == api.RebootPending || entry.Step == api.RebootDraining && !received
-	return onlyReboots && waits && boot.RestartedAt.After(b.r.StartedAt)
+	restarted := boot.RestartedAt.After(b.r.StartedAt) && !clock.IsFuture(boot.RestartedAt, b.in.CreatedAt)
+	return onlyReboots && waits && restarted
 }
 
 // awaitReturn waits for a node to connect from a new boot, and checks its image.
