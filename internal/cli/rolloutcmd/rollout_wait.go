@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 // WaitForModules returns the condition that each module runs the given version and is
@@ -59,6 +60,7 @@ func WaitForRollout(a *cmdutil.App, f api.Fleet, r *api.Rollout) cmdutil.Conditi
 			return "", err
 		}
 		*r = d.Rollout
+		cmdutil.NoteExit(ctx, work.RolloutExit(r))
 		return checkRollout(a, d)
 	}
 }
@@ -92,6 +94,7 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 	// changed the desired version since the caller read it.
 	if err == nil && d.To.Version == version && d.State != api.RolloutRolledBack && d.State != api.RolloutSuperseded {
 		started[name] = started[name] || d.ID != ""
+		cmdutil.NoteExit(ctx, work.RolloutExit(&d.Rollout))
 		return checkRollout(a, d)
 	}
 	plan, err := f.Plan(ctx, api.WhatIf{})
@@ -210,7 +213,7 @@ func rolloutFailure(r api.Rollout) error {
 		text += ": " + r.Reason
 	}
 	ref := rolloutRef(r)
-	hint := "muster rollout status " + ref + " shows what it is waiting for"
+	hint := "muster rollout status " + ref + " shows what it is waiting for" + work.RolloutExit(&r).Suffix()
 	switch {
 	case r.State.Ended():
 		hint = "muster rollout ls " + cmp.Or(r.Module, "--all")
@@ -229,7 +232,11 @@ func rolloutRef(r api.Rollout) string { return cmp.Or(r.Module, r.ID) }
 // and fails if that is all of them.
 func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	skipped := map[string][]string{} // many nodes skip the same
+	var unrebooted []string
 	for _, n := range r.Nodes {
+		if n.Patch.DeclinedReboot != "" {
+			unrebooted = append(unrebooted, n.Title)
+		}
 		if n.Patch.Skipped != "" {
 			skipped[n.Patch.Skipped] = append(skipped[n.Patch.Skipped], n.Title)
 		}
@@ -239,6 +246,9 @@ func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 	}
 	for _, what := range slices.Sorted(maps.Keys(skipped)) {
 		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)
+	}
+	if len(unrebooted) > 0 {
+		a.Warn(a.Stderr, "a reboot is still needed on %s; run muster machine reboot", api.ListSome(unrebooted))
 	}
 	if r.Patch != nil && len(r.Deferred) > 0 { // unlike a module, nothing catches up with them later
 		return cmdutil.WithHint(fmt.Errorf("the %s could not reach %s", r.Title(), api.Count(len(r.Deferred), "node")), "muster rollout status "+r.ID)

@@ -79,6 +79,9 @@ func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.
 		if err := checkNoConflict(t, m.Node, d); err != nil {
 			return err
 		}
+		if err := checkOwnDisks(t, m.Node, prev, d); err != nil {
+			return err
+		}
 		for _, at := range installcheck.StaticAddresses(d.Network()) {
 			err := netboot.CheckNotInstalled(t, at, m.UUID)
 			if api.IsCode(err, api.CodeConflict) && by.Selector != "" { // the machine may be somebody else's
@@ -130,7 +133,7 @@ func checkNoConflict(t *store.Tx, n api.Node, d resource.Declaration) error {
 	if c := r.OwnConflict(n.ID, d.Resources, share.Placements); c != nil {
 		return api.Problemf(api.CodeConflict, "cannot declare node %s: %v; remove the resource from the declaration, or use {{ values.NAME }} in the module and declare the node's value under values", n.Title(), c)
 	}
-	return nil
+	return checkNotTaken(t, n, b, d.Resources)
 }
 
 // findNodeDeclaration returns a node's latest declaration and its own declaration.
@@ -159,8 +162,14 @@ func (op Operations) Declaration(ctx context.Context, nodeID string) (api.NodeDe
 // ResolveConflict republishes the node's own declaration with the operator's
 // decision (take or keep) set on one conflicting resource.
 func (op Operations) ResolveConflict(ctx context.Context, nodeID string, r api.ConflictResolution) (api.NodeDeclaration, error) {
+	if r.Resolve == resource.ResolveForget {
+		if err := op.giveUp(ctx, nodeID, r); err != nil {
+			return api.NodeDeclaration{}, err
+		}
+		return op.Declaration(ctx, nodeID)
+	}
 	if r.Resolve != resource.ResolveTake && r.Resolve != resource.ResolveKeep {
-		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is neither take nor keep", r.Resolve)
+		return api.NodeDeclaration{}, api.Invalid("resolve", "%q is not take, keep or forget", r.Resolve)
 	}
 	current, err := op.LoadDeclaration(ctx, nodeID)
 	if err != nil {
@@ -210,6 +219,7 @@ type PendingUpdates struct {
 	Generation  int64                 // generation of the latest declaration, or 0
 	Declaration *resource.Declaration // set if newer than the agent's current generation
 	Commands    []api.NodeCommand     // commands waiting for the agent
+	GiveUp      []resource.Ref        // the resources of its api.CommandGiveUp
 	Erasures    []api.ErasureRequest  // erasures that the agent may start or resume
 	Patch       *api.PatchInstruction // due only if Commands has its kind
 	BurnIn      api.BurnInOrder       // zero unless one is open
@@ -257,6 +267,9 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		}
 		if hasCommands {
 			if n.Commands, err = store.FindCommands(r, dueCommandsQuery, nodeID); err != nil {
+				return err
+			}
+			if n.GiveUp, err = findGivenUp(r, nodeID); err != nil {
 				return err
 			}
 			if n.Patch, err = planning.FindPatchInstruction(r, nodeID); err != nil {

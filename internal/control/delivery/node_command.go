@@ -52,8 +52,13 @@ func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Call
 		if err != nil {
 			return err
 		}
-		o, err = queueCommand(t, m, kind)
-		return err
+		if o, err = queueCommand(t, m, kind); err != nil {
+			return err
+		}
+		if kind == api.CommandReportNow {
+			return t.RetryOwnDeclaration(nodeID)
+		}
+		return nil
 	})
 	return o, err
 }
@@ -69,6 +74,10 @@ func queueCommand(t *store.Tx, m *store.Machine, kind api.CommandKind) (o api.No
 	}
 	o = api.NodeCommand{Kind: kind, RequestedAt: t.Now, RequestedBy: t.Caller.String()}
 	switch kind {
+	case api.CommandReboot:
+		if err := planning.CheckForcedReboot(t, m); err != nil {
+			return o, err
+		}
 	case api.CommandRebootDrained:
 		return o, planning.QueueDrainedReboot(t, m)
 	case api.CommandRetire:
@@ -90,7 +99,7 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 	override := planning.Override{Impacts: impact.Impacts, Confirm: r.Confirm}
 	return s.Write(ctx, "forcing a reboot", now, by, func(t *store.Tx) error {
 		t.Cause.Reason = cmp.Or(r.Reason, t.Cause.Reason)
-		for _, id := range r.NodeIDs {
+		err := planning.CheckEachNode(r.NodeIDs, func(id string) error {
 			m, err := t.LoadMachineByNode(id)
 			if err != nil {
 				return err
@@ -98,9 +107,12 @@ func (s *Service) queueForcedReboots(ctx context.Context, now time.Time, by api.
 			if _, err := queueCommand(t, m, api.CommandReboot); err != nil {
 				return err
 			}
-			if _, err := t.Audit(planning.ActionOverride, store.NodeSubject(id), db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}); err != nil {
-				return err
-			}
+			detail := db.Detail{"operation": api.CommandReboot, "reason": r.Reason, "impacts": override.Describe()}
+			_, err = t.Audit(planning.ActionOverride, store.NodeSubject(id), detail)
+			return err
+		})
+		if err != nil {
+			return err
 		}
 		return override.Check()
 	})
@@ -135,12 +147,33 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 	return s.Write(ctx, "marking commands as delivered", now, by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // it answers a command
 		for _, kind := range kinds {
-			if _, err := t.Exec(markCommandsDeliveredQuery, by.NodeID, db.Micros(t.Now), bootID, string(kind)); err != nil {
+			if err := markDelivered(t, by.NodeID, bootID, kind); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) error {
+	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, db.Micros(t.Now), bootID, string(command))
+	if err != nil {
+		return err
+	}
+	kind, isWork := store.CommandWork(command)
+	if marked == 0 || !isWork {
+		return nil
+	}
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return err
+	}
+	cause, err := store.FindCommandCause(t, nodeID, command)
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(cause)()
+	return t.BeginWork(m, kind, "the agent was asked to "+command.Describe())
 }
 
 // commandAnsweredBy returns the agent command that an apply report completes, or "" if
@@ -158,6 +191,11 @@ func commandAnsweredBy(r resource.Report) api.CommandKind {
 // completeCommand deletes the agent command that an apply report completes. After a
 // completed retire, it advances the node's removal.
 func completeCommand(t *store.Tx, r resource.Report) error {
+	if r.Trigger == resource.TriggerRetire { // a retiring agent answers a request for a report with this trigger too
+		if _, err := t.Exec(store.DeleteCommandQuery, t.Caller.NodeID, string(api.CommandReportNow)); err != nil {
+			return err
+		}
+	}
 	kind := commandAnsweredBy(r)
 	if kind == "" {
 		return nil

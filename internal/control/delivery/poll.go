@@ -221,8 +221,12 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if q.rebootWaits, err = q.mustHoldReboot(ctx, n.Commands); err != nil {
 		return a, false, err
 	}
+	a.GiveUp = n.GiveUp
 	var undelivered []api.CommandKind
 	for _, o := range n.Commands {
+		if hasExpired(o, q.service.Now()) { // after an outage, a poll can come before the expiry
+			continue
+		}
 		kind := o.Kind
 		if kind == api.CommandPatch || kind == api.CommandPatchDrained {
 			if n.Patch != nil && n.Patch.ID != q.request.Patching {

@@ -44,12 +44,21 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 			return d, err
 		}
 	}
-	if w.Event == lifecycle.Expunge {
-		if err := op.addExposures(ctx, d.Impact.Nodes); err != nil {
+	if w.Event == api.WhatIfReboot && !w.NoReboot {
+		if err := op.addLosses(ctx, &d.Impact); err != nil {
 			return d, err
 		}
 	}
-	if err := op.addHardwareWarnings(ctx, d.Impact.Nodes, in, w.Event); err != nil {
+	named := d.Impact.Nodes
+	if len(w.Nodes) == 0 { // the change reaches them only through a disk or a secret
+		named = nil
+	}
+	if w.Event == lifecycle.Expunge {
+		if err := op.addExposures(ctx, named); err != nil {
+			return d, err
+		}
+	}
+	if err := op.addHardwareWarnings(ctx, named, in, w.Event); err != nil {
 		return d, err
 	}
 	d.Last, d.DeliveryFailures = op.LastRun(), undelivered
@@ -121,13 +130,13 @@ func isMaintenance(w api.WhatIf) bool {
 		return reflect.DeepEqual(w, api.WhatIf{Placement: w.Placement, Request: w.Request, Nodes: w.Nodes})
 	}
 	events := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, api.WhatIfReboot}
-	return slices.Contains(events, w.Event) && reflect.DeepEqual(w, api.WhatIf{Event: w.Event, Nodes: w.Nodes})
+	return slices.Contains(events, w.Event) && reflect.DeepEqual(w, api.WhatIf{Event: w.Event, Nodes: w.Nodes, NoReboot: w.NoReboot})
 }
 
 // GuardLoss returns the context for a request that treats nodes or disks as lost. Its transaction
 // fails if one that still works has the last copy of a module's data, unless abandon names that module.
 func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
-	seen, _, err := s.ReadInput(ctx, false)
+	seen, _, err := s.ReadInput(ctx, true)
 	return store.WithGuard(ctx, func(t *store.Tx) error { return checkLoss(t, seen, nodeIDs, diskIDs, abandon) }), err
 }
 

@@ -109,6 +109,12 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
 		return nil, err
 	}
+	if f.ClockDoubt, err = c.ClockDoubt(ctx); err != nil {
+		return nil, err
+	}
+	if f.Budget.MissedPatch, err = c.planning.MissedPatch(ctx, f.AsOf); err != nil {
+		return nil, err
+	}
 	key, err := c.keys.MasterKey(ctx)
 	if err != nil {
 		return nil, err
@@ -124,6 +130,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 		return nil, err
 	}
 	if f.BurnIns, err = c.burnin.WaitingStates(ctx); err != nil {
+		return nil, err
+	}
+	if f.OverdueCommands, err = c.delivery.OverdueCommands(ctx, f.AsOf); err != nil {
 		return nil, err
 	}
 	if f.Revocations, err = c.grants.Revocations(ctx); err != nil {
@@ -221,7 +230,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
 				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software,
-				DiskScrubs: n.System.DiskScrubs}
+				DiskScrubs: n.System.DiskScrubs, Claims: in.Nodes[i].Claims}
 			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
 				facts.Load = new(*load)
 				facts.Load.Filesystems = nil
@@ -231,6 +240,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 					facts.OwnGuests = append(facts.OwnGuests, vm.Name)
 				}
 			}
+			facts.OwnProblems = ownProblems(n)
 			if q := in.Nodes[i].Quorum; q == nil {
 				facts.QuorumObstacle = in.Nodes[i].QuorumWait
 			} else if !described[q.Name()] {

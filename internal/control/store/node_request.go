@@ -81,7 +81,7 @@ func (t *Tx) withdrawDrainCommands(n api.Node) error {
 		if !needsDrain || o.DeliveredAt != nil {
 			continue
 		}
-		if err := t.cancelCommand(n, o); err != nil {
+		if err := t.CancelCommand(&n, o); err != nil {
 			return err
 		}
 	}

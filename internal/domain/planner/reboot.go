@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 )
@@ -44,7 +46,12 @@ type Boot struct {
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
+	RestartedAt       time.Time    // when it last received a forced reboot, or its power was cut
+	OtherWork         string       // describes the work for which its turn has to wait, or is ""
 	Patch             PatchCommand
+
+	FailedResources []resource.Ref // in that apply
+	Services        Services
 }
 
 // changesImage reports whether the node's next boot uses another image, and so another root.
@@ -74,6 +81,7 @@ func (p *plan) markRebooting() {
 	}
 	for i := range p.rollouts {
 		r := &p.rollouts[i]
+		p.reportLeftAlone(r)
 		if r.State.Ended() {
 			continue
 		}
@@ -97,6 +105,7 @@ func (p *plan) markRebooting() {
 func (p *plan) advanceReboots() {
 	for _, b := range p.reboots {
 		b.startNodes()
+		b.wakeAtEndOfWindow()
 		b.recordProgress()
 	}
 }
@@ -133,7 +142,7 @@ func (b *reboot) followNodes() {
 	for i := range b.r.Nodes {
 		entry := &b.r.Nodes[i]
 		if retry && entry.Step == api.RebootFailed {
-			b.setStep(entry, api.RebootPending, "")
+			b.retry(entry, b.findNode(entry.ID))
 		}
 		if !entry.Step.Finished() {
 			b.followNode(entry, b.findNode(entry.ID))
@@ -142,6 +151,7 @@ func (b *reboot) followNodes() {
 	if !b.r.State.Running() {
 		b.withdrawDrains()
 	}
+	b.withdrawLateDrains()
 }
 
 func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
@@ -149,6 +159,7 @@ func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason str
 		entry.Patch.Stage = ""
 	}
 	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
+	entry.Difference, entry.LastStart = nil, 0
 	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
 	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
 	b.transition(b.r, lifecycle.AdvanceRollout, "")
@@ -185,6 +196,10 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 		return
 	}
 	boot := &n.in.Boot
+	if b.wasRestartedInstead(entry, boot) {
+		b.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
+		return
+	}
 	if entry.Step == api.RebootDraining {
 		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
 		patches, patch := b.r.Patches(*entry), b.commandOf(entry, n)
@@ -218,6 +233,15 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 	}
 }
 
+// wasRestartedInstead reports whether the reboot that a node is waiting for has lost its purpose.
+func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
+	onlyReboots := b.r.Patch == nil && entry.Image.Digest == "" && !entry.Repair
+	received := boot.Delivered || boot.Completed > entry.Reboots
+	waits := entry.Step == api.RebootPending || entry.Step == api.RebootDraining && !received
+	restarted := boot.RestartedAt.After(b.r.StartedAt) && !clock.IsFuture(boot.RestartedAt, b.in.CreatedAt)
+	return onlyReboots && waits && restarted
+}
+
 // awaitReturn waits for a node to connect from a new boot, and checks its image.
 func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 	boot, want := &n.in.Boot, entry.Image
@@ -249,9 +273,17 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	if b.r.Patches(*entry) {
 		change = "its updates"
 	}
+	services := b.checkServices(entry, n)
+	if b.failForServices(entry, n, services, change) {
+		return
+	}
+	if problem != "" && len(services.units) > 0 {
+		problem += "; " + services.problem
+	}
+	problem = cmp.Or(problem, services.problem)
 	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {
 		if entry.HealthyAt, b.rolloutsChanged = (time.Time{}), true; healthy {
-			entry.HealthyAt = b.in.CreatedAt
+			entry.HealthyAt, entry.LastStart = b.in.CreatedAt, services.lastStart
 		}
 		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, cmp.Or(problem, "healthy"))
 	}
@@ -273,7 +305,7 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 		b.requestProbe(n)
 		b.wait(entry, "has to confirm its health")
 	default:
-		b.setStep(entry, api.RebootDone, "")
+		b.setStep(entry, api.RebootDone, verifiedReason(n))
 	}
 }
 
@@ -296,7 +328,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 			unverified = pl
 		}
 	}
-	if n.in.Boot.ApplyFailed && !entry.ApplyFailed {
+	if n.in.Boot.ApplyFailed && !entry.ApplyFailed && !n.in.Boot.failsOnlyIn(entry.GivenUp) {
 		return "its declaration could not be applied; see muster machine config report", nil
 	}
 	return "", unverified
@@ -347,6 +379,8 @@ func (b *reboot) startNodes() {
 		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
+		case boot.OtherWork != "" && entry.Patch.Stage == "": // a retry replaces the node's own installation
+			b.wait(entry, "cannot %s yet: %s", b.verb(entry), boot.OtherWork)
 		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !r.Forced && !passed[entry.Patch.Sources]:
@@ -354,7 +388,7 @@ func (b *reboot) startNodes() {
 			if reason := b.reserveNode(entry, n); reason == "" {
 				b.startNode(entry, n)
 				busy = true
-			} else if !blocked { // one line is enough for a large fleet
+			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
 				b.wait(entry, "cannot %s yet: %s", b.verb(entry), reason)
 				blocked = true
 			}
@@ -405,7 +439,13 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 	if entry.Repair || !b.r.FollowsWindows() {
 		cause = forUrgentReboot
 	}
-	return b.requestStop(stop{cause: cause, n: n, at: stopping, ready: func() string { return b.aliveWait(n) }}).reason
+	ready := func() string {
+		if wait := b.aliveWait(n); wait != "" {
+			return wait
+		}
+		return b.lossBlocker(entry, n) // the answer came with its current services
+	}
+	return b.requestStop(stop{cause: cause, n: n, at: stopping, ready: ready}).reason
 }
 
 // aliveWait returns "" if a node has just answered, and otherwise asks it to.
@@ -500,6 +540,8 @@ func (b *reboot) recordProgress() {
 	switch timeout := max(r.Deadline(), minStallTime) + b.maxDNSWait(); {
 	case left == 0 && !untried:
 		b.transition(r, lifecycle.CompleteRollout, "")
+	case left == 0 && r.State.Running() && b.stallReason(timeout) != "": // nobody would expect the turn when the node returns
+		b.transition(r, lifecycle.CompleteRollout, "it reached no node, so repeat the request later: "+b.obstacle)
 	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
 		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
 	case r.State == api.RolloutHalted:

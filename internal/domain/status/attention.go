@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/work"
 )
 
 // A subject is what attention items are about.
@@ -47,9 +48,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
 		f.checkFirstBoot(&l, s, v)
-		if len(l) == 0 && s.node.State != api.NodeQuiesced { // or the wait has a known cause
-			f.addLongWaits(&l, f.long[s.node.ID])
-		}
+		f.checkWaits(&l, &s.node, v)
 		f.checkCanBoot(&l, s)
 		l.checkNames(s, v)
 	}
@@ -151,11 +150,6 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
-	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced ||
-		n.Policy == api.PolicyGracefulRemove && !f.awaitsRelease[n.ID]
-	if wait := f.waits[n.ID]; draining && wait != "" {
-		l.add(api.AttentionDrainWaiting, node, wait, explain)
-	}
 	for _, key := range n.LostLabels {
 		message := "a restore lost a change to its label " + key + ", which counts for no operator's selector until it is set or removed again"
 		l.add(api.AttentionLabelsLost, node, message, "machine label "+name+" "+key+"=VALUE")
@@ -173,7 +167,14 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	status := f.Health.Nodes[n.ID]
 	switch {
 	case status.Reverted != "":
-		l.add(api.AttentionApplyFailed, node, status.Reverted, "machine config report "+name)
+		l.add(api.AttentionApplyFailed, node, status.Reverted, resource.RetryCommand(name))
+	case status.Unreleased != "":
+		message := fmt.Sprintf("its agent cannot confirm that %s is removed or stopped; repair the cause, which "+
+			"muster machine config report shows, or give it up", status.Unreleased)
+		l.add(api.AttentionApplyFailed, node, message, resource.GiveUpCommand(name, status.Unreleased))
+	case status.Unenforced != "" && status.Outcome == resource.OutcomeKept:
+		message := fmt.Sprintf("something keeps changing %s, and its agent has stopped correcting that", status.Unenforced)
+		l.add(api.AttentionApplyFailed, node, message, resource.RetryCommand(name))
 	case status.Outcome != "" && status.Outcome != resource.OutcomeOK && status.Outcome != resource.OutcomeChanged:
 		message := "last apply: " + string(status.Outcome)
 		if status.Cause != "" {
@@ -194,6 +195,9 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	}
 	if problem := n.Link.ClockProblem(); problem != "" {
 		l.add(api.AttentionClockSkew, node, problem, "machine show "+name)
+	}
+	for _, reason := range f.Nodes[n.ID].OwnProblems { // a drain does not stop these
+		l.add(api.AttentionPlacementUnhealthy, node, "its own declaration is unhealthy: "+reason, "machine logs "+name)
 	}
 	if n.State == api.NodeQuiesced {
 		return
@@ -267,7 +271,8 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	kinds := map[api.RolloutState]api.AttentionKind{api.RolloutHalted: api.AttentionRolloutHalted, api.RolloutStalled: api.AttentionRolloutStalled, api.RolloutPaused: api.AttentionRolloutPaused}
 	for _, r := range f.Rollouts {
 		if kind := kinds[r.State]; kind != "" {
-			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), string(r.State)+": "+r.Reason, "rollout status "+cmp.Or(r.Module, r.ID))
+			message := string(r.State) + ": " + r.Reason + work.RolloutExit(&r).Suffix()
+			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), message, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
 	}
 	f.checkRollbacks(&l)
@@ -290,6 +295,8 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionSecretExposed, newSubject("secret "+name, api.RefSecret, name), e.String(), command)
 	}
 	f.checkLag(&l, controlPlane)
+	f.checkClock(&l, controlPlane)
+	f.checkMissedPatch(&l)
 	if f.ClockStep != 0 {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")

@@ -188,6 +188,7 @@ var (
 	_ agent.Resources         = (*Resources)(nil)
 	_ agent.DeclarationReader = (*Resources)(nil)
 	_ agent.KeyRestorer       = (*Resources)(nil)
+	_ agent.PackageMarker     = (*Resources)(nil)
 	_ agent.Remarker          = (*Resources)(nil)
 )
 
@@ -273,7 +274,29 @@ func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
 }
 
 // Remarks implements agent.Remarker.
-func (m *Resources) Remarks(path string) []string { return m.paths.TakeRemarks(path) }
+func (m *Resources) Remarks(ref resource.Ref) []string {
+	switch kind := ref.Kind(); {
+	case kind.IsPath():
+		return m.paths.TakeRemarks(ref.Key())
+	case kind == resource.KindUser:
+		return m.accounts.Remarks.Take(ref.Key())
+	case kind == resource.KindService:
+		return m.services.Remarks.Take(ref.Key())
+	case kind == resource.KindContainer:
+		return m.containers.TakeRemarks(ref.Key())
+	case kind == resource.KindDisk:
+		return m.disks.Remarks.Take(ref.Key())
+	}
+	return nil
+}
+
+// IsAutomatic implements agent.PackageMarker.
+func (m *Resources) IsAutomatic(name string) (bool, error) { return m.packages.IsAutomatic(name) }
+
+// SetAutomatic implements agent.PackageMarker.
+func (m *Resources) SetAutomatic(name string, automatic bool) error {
+	return m.packages.SetAutomatic(name, automatic)
+}
 
 // Now returns the current time.
 func (m *Resources) Now() time.Time { return time.Now().UTC() }

@@ -595,6 +595,7 @@ CREATE TABLE nodes (
     lost_labels        text NOT NULL DEFAULT '',       -- keys whose change a restore lost, separated by spaces
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots
+    restarted_at       bigint NOT NULL DEFAULT 0,      -- when it last received a forced reboot, or its power was cut
     force_reason       text NOT NULL DEFAULT '',       -- the reason for overriding the disruption budget
     ca_version         bigint NOT NULL DEFAULT 0, -- the CA that signed its last certificate, if the node also trusts it
     fence              text NOT NULL DEFAULT '', -- evidence that an expunged node has stopped; empty for other nodes
@@ -957,7 +958,7 @@ CREATE INDEX node_links_boot_id ON node_links (boot_id);
 -- Commands for an agent, until it has carried them out.
 CREATE TABLE node_commands (
     node_id      text NOT NULL REFERENCES nodes (node_id),
-    kind         text NOT NULL CHECK (kind IN ('report_now', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch', 'patch_drained')),
+    kind         text NOT NULL CHECK (kind IN ('report_now', 'give_up', 'retire', 'rekey', 'reboot', 'reboot_drained', 'patch', 'patch_drained')),
     requested_at bigint NOT NULL,
     requested_by text NOT NULL,
     delivered_at bigint,                   -- the first time
@@ -966,10 +967,11 @@ CREATE TABLE node_commands (
     replaces     text NOT NULL DEFAULT '', -- the key that the new one replaces when it is first used
     boot_id      text NOT NULL DEFAULT '', -- the boot in which it was delivered; another one completes a reboot
     policy       text NOT NULL DEFAULT '', -- the node's policy to restore after a drained reboot or patch
-    instruction  text NOT NULL DEFAULT '', -- of a patch, as JSON
+    instruction  text NOT NULL DEFAULT '', -- of a patch, or the resources of a give_up, as JSON
     result       text NOT NULL DEFAULT '', -- the agent's answer to it
     PRIMARY KEY (node_id, kind)
 );
+CREATE INDEX node_commands_by_kind ON node_commands (kind, requested_at);
 CREATE UNIQUE INDEX node_commands_key ON node_commands (key_id) WHERE key_id <> '';
 
 -- A node's newest apply report, and the newest in which something was not ok.
@@ -987,7 +989,7 @@ CREATE TABLE node_reports (
 -- Each agent's latest report of its owned resources, system profile, software and placement health.
 CREATE TABLE node_mirrors (
     node_id     text NOT NULL REFERENCES nodes (node_id),
-    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health')),
+    kind        text NOT NULL CHECK (kind IN ('owned', 'profile', 'software', 'health', 'services', 'services_before')),
     reported_at bigint NOT NULL,
     digest      bytea NOT NULL,
     document    text NOT NULL,
@@ -1243,8 +1245,12 @@ CREATE INDEX rollouts_active ON rollouts (seq) WHERE active;
 
 -- The disruption budget. Empty until an operator sets it.
 CREATE TABLE budget (
-    id       bigint PRIMARY KEY CHECK (id = 1),
-    document text NOT NULL -- api.Budget as JSON
+    id                bigint PRIMARY KEY CHECK (id = 1),
+    document          text NOT NULL,             -- api.Budget as JSON
+    patch_due_from    bigint NOT NULL DEFAULT 0, -- maintenance windows that opened before this owe no recurring patch
+    patched_at        bigint NOT NULL DEFAULT 0, -- when a window last had its one attempt
+    patch_obstacle    text NOT NULL DEFAULT '',  -- why a window has had no patch
+    patch_obstacle_at bigint NOT NULL DEFAULT 0
 );
 
 --
@@ -1361,6 +1367,12 @@ CREATE TABLE key_holders (
 --
 -- Recovery
 --
+
+-- The latest time that is known to have passed, and whether a replica doubts its clock.
+CREATE TABLE clock (
+    id       bigint PRIMARY KEY CHECK (id = 1),
+    document text NOT NULL -- clock.Record
+);
 
 -- The latest time that the database went back in time. Empty if it never has.
 CREATE TABLE recovery (
