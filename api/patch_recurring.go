@@ -42,7 +42,7 @@ func (p RecurringPatch) WhatIf() *WhatIf {
 	if len(p.NodeIDs) == 0 {
 		return nil
 	}
-	return &WhatIf{Event: WhatIfReboot, Nodes: p.NodeIDs}
+	return &WhatIf{Event: WhatIfReboot, Nodes: p.NodeIDs, NoReboot: p.NoReboot}
 }
 
 // UnconfirmedPatch returns the problem that refuses a change which starts p.
@@ -64,10 +64,10 @@ func RecurringPatchOf(err error) *RecurringPatch {
 type MissedPatch struct {
 	Window time.Time `json:"window"` // when it opened
 	Cause  string    `json:"cause"`
-	// Rollout is set if a patch has started, and continues in the next window.
+	// Rollout is set if a patch has started.
 	Rollout string `json:"rollout_id,omitempty"`
 }
 
 func (m MissedPatch) String() string {
-	return "the maintenance window of " + m.Window.Format(windowLayout) + " passed without its patch: " + m.Cause
+	return "the maintenance window of " + m.Window.Format(windowLayout) + " went without its patch: " + m.Cause
 }

@@ -36,21 +36,22 @@ func (s *Service) MissedPatch(ctx context.Context, now time.Time) (*api.MissedPa
 	return p.findUnfinished(target, b.Rollouts), nil
 }
 
-// findUnstarted returns the last window that has passed, if no patch has started since it opened.
+// findUnstarted returns the last window that can no longer start its patch, if none has started since it opened.
 func (p patchSchedule) findUnstarted() *api.MissedPatch {
-	passed := p.window.OpenedAt
-	if !p.window.Closed {
-		passed = windowStatus(p.Windows, passed.Add(-time.Second)).OpenedAt
+	gaveUp := p.obstacle != "" && p.obstacleAt.Equal(p.patchedAt)
+	isOver := p.window.Closed || gaveUp && !p.isDue()
+	last := p.window.OpenedAt
+	if !isOver {
+		last = windowStatus(p.Windows, last.Add(-time.Second)).OpenedAt
 	}
+	started := !p.patchedAt.Before(last) && !gaveUp
 	switch {
-	case passed.Before(p.dueFrom):
+	case started || last.Before(p.dueFrom):
 		return nil
-	case p.obstacle != "" && !p.obstacleAt.Before(passed):
-		return &api.MissedPatch{Window: passed, Cause: p.obstacle}
-	case p.patchedAt.Before(passed):
-		return &api.MissedPatch{Window: passed, Cause: "musterd was not running, was in recovery mode, or could not write to its database"}
+	case p.obstacleAt.Before(last):
+		return &api.MissedPatch{Window: last, Cause: "musterd was not running, was in recovery mode, or could not write to its database"}
 	}
-	return nil
+	return &api.MissedPatch{Window: last, Cause: p.obstacle}
 }
 
 // findUnfinished returns the last window, which has closed, if nodes of a recurring patch still wait for their turn.
@@ -62,8 +63,12 @@ func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api
 				waiting++
 			}
 		}
-		isOwed := r.Recurring && r.FollowsWindows() && !r.State.Ended()
-		if !isOwed || waiting == 0 {
+		if !r.Recurring || waiting == 0 {
+			continue
+		}
+		continues := r.FollowsWindows() && !r.State.Ended()
+		reachedNone := r.State == api.RolloutCompleted && r.Verified == 0
+		if !continues && !reachedNone {
 			continue
 		}
 		cause := "it is " + string(r.State) + ": " + cmp.Or(r.Reason, "other nodes are finishing their turns")

@@ -25,7 +25,8 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
+		running := !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence
+		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: running, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {

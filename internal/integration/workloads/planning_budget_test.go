@@ -165,6 +165,7 @@ func TestPausedRolloutHoldsOnlyItsNodes(t *testing.T) {
 		c.wantMissed(2, "")
 		c.wantMissed(4, "1 node of the patch rollout "+all[0].ID+" had no turn")
 		c.patchAt(25)
+		c.wantMissed(26, "") // the nodes may yet become free
 		c.wantMissed(28, "every selected node was part of another rollout")
 	})
 }
@@ -197,6 +198,17 @@ func TestWindowPassesDuringDowntime(t *testing.T) {
 		c.wantMissed(4, "musterd was not running")
 		Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), hoursLater(4), Ada, api.PatchRequest{NodeIDs: c.nodes}))
 		c.wantMissed(5, "")
+	})
+}
+
+func TestWindowWithoutMatchingNodes(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c := newPatchCalendar(t, s)
+		change := api.BudgetChange{PatchSelector: new("policy=quiesce"), Confirm: true}
+		Must[api.Budget](t)(s.At(StartTime, Ada).SetBudget(t.Context(), change))
+		c.patchAt(1)
+		c.wantMissed(2, "matched no node")
+		c.wantMissed(25, "matched no node")
 	})
 }
 
