@@ -85,7 +85,8 @@ func TestAptBlockedUpdates(t *testing.T) {
 	}
 
 	packagetest.WriteBelow(t, root, map[string]string{"etc/apt/preferences.d/pins": "", "etc/apt/apt.conf.d/release": `APT::Default-Release "one";`})
-	h.expectUpdates("held 2 security=true outranked", "kept 2 security=true outranked", "partly 3 security=true outranked",
+	// apt prefers the default release only for the packages whose version it still has.
+	h.expectUpdates("free 9 security=false", "held 2 security=true outranked", "kept 2 security=true outranked", "partly 3 security=true",
 		"pinned 2 security=true outranked", "removes 2 security=true outranked")
 }
 

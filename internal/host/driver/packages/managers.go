@@ -128,7 +128,7 @@ var managers = map[string]*manager{
 		format:       api.RPMPackage,
 		describeFile: []string{"rpm", "--query", "--queryformat=%{NAME} %{VERSION}-%{RELEASE} %{ARCH}\n", "--package"},
 		installFile:  []string{"rpm", "--upgrade", "--oldpackage"},
-		refresh:      slices.Concat(dnf, []string{"makecache", "--refresh"}),
+		refresh:      []string{"dnf", "-y", "--setopt=exit_on_lock=True", "makecache", "--refresh"}, // -q would hide a skipped repository
 		sources:      []string{"etc/yum.repos.d", "etc/dnf", "etc/pki/rpm-gpg"},
 		install:      slices.Concat(dnf, []string{"install"}),
 		upgrade:      slices.Concat(dnf, []string{"upgrade"}),
