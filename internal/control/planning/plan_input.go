@@ -89,6 +89,7 @@ type FleetNode struct {
 	// blueprint was not, each with its PlannedGeneration.
 	Lagging         map[int64]int64
 	Own             resource.Declaration // the node's own declaration that is in effect
+	OwnReverted     bool                 // its agent has reverted a newer one
 	DeliveryFailure *api.DeliveryFailure
 	KeyHolder       bool      // an admin has allowed it to run the control plane
 	Held            bool      // its agent keeps a declaration that the database lost

@@ -41,7 +41,8 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 		var id, state string
 		var digest []byte
 		err := scan(&id, &state, &digest)
-		if _, exists := at[id]; exists {
+		if i, exists := at[id]; exists {
+			all[i].OwnReverted = state == store.OwnReverted
 			if k, revision := f.cacheFor(id), state+string(digest); k.ownRevision != revision {
 				k.ownRevision, outdated = revision, append(outdated, id)
 			}

@@ -32,6 +32,9 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 		return s
 	}
 	s.Outcome, s.Reverted, s.AgentRollback = r.Outcome, explain.Reverts(r.Reverts), r.AgentRollback
+	if n.OwnReverted && s.Reverted == "" { // later declarations lack the change, so the agent no longer reports it
+		s.Reverted = "reverted the change to its own resources"
+	}
 	for _, l := range r.Lines {
 		if l.Withheld && s.Withheld == "" {
 			s.Withheld = l.Ref

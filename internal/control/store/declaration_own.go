@@ -30,7 +30,7 @@ ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = ex
 const (
 	ownPending  = "pending"  // the agent has not reported on it
 	ownApplied  = "applied"  // the agent has reported on it, which also confirms it
-	ownReverted = "reverted" // the agent could not confirm it; the fallback is in effect
+	OwnReverted = "reverted" // the agent could not confirm it; the fallback is in effect
 )
 
 // OwnDeclarationRow is a row of the own_declarations table. Its declaration is not
@@ -50,7 +50,7 @@ func ownDeclarationOwner(nodeID string) string { return "own declaration " + nod
 func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, err error) {
 	var at int64
 	o.Found, err = from.Get(getOwnDeclarationQuery, []any{nodeID}, &o.Generation, &o.state, &at, &o.DeclaredBy, &o.Digest, &o.sealed, &o.fallback)
-	o.nodeID, o.DeclaredAt, o.Reverted = nodeID, db.FromMicros(at), o.state == ownReverted
+	o.nodeID, o.DeclaredAt, o.Reverted = nodeID, db.FromMicros(at), o.state == OwnReverted
 	return o, err
 }
 
@@ -61,7 +61,7 @@ func FindActiveOwnDeclarations(from db.Querier) (map[string]OwnDeclarationRow, e
 	err := from.Each(activeOwnDeclarationsQuery, nil, func(scan func(...any) error) error {
 		o := OwnDeclarationRow{Found: true}
 		err := scan(&o.nodeID, &o.state, &o.sealed, &o.fallback)
-		o.Reverted = o.state == ownReverted
+		o.Reverted = o.state == OwnReverted
 		all[o.nodeID] = o
 		return err
 	})
@@ -190,7 +190,7 @@ func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	case revert == nil || revert.Retrying:
 		return nil
 	}
-	if n, err := t.Exec(settleOwnQuery, nodeID, revert.Generation, ownReverted); err != nil || n == 0 {
+	if n, err := t.Exec(settleOwnQuery, nodeID, revert.Generation, OwnReverted); err != nil || n == 0 {
 		return err
 	}
 	if published, err := FindLatestGeneration(t, nodeID); err != nil || published <= r.Generation {

@@ -383,6 +383,9 @@ func (n *node) keepReport(r resource.Report) {
 		}
 	}
 	if n.report != nil {
+		if n.report.Trigger == resource.TriggerRequested && r.Trigger == resource.TriggerRevert {
+			r.Trigger = resource.TriggerRequested // it ends the command, which would otherwise retry this revert too
+		}
 		earlier := resource.Report{Started: r.Started, Lines: slices.DeleteFunc(n.report.Lines, func(l resource.Line) bool {
 			return l.Outcome != resource.OutcomeChanged || l.Withheld
 		})}

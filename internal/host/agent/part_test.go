@@ -176,6 +176,15 @@ func TestRequestedApplyRetriesOwnResourcesWithConfirmation(t *testing.T) {
 	}
 }
 
+func TestRevertOfRequestedApplyAnswersTheRequest(t *testing.T) {
+	l := deliver(t, declare(t, 1, fileIn("fw", 1, "f1")))
+	l.plane, l.ends = serving(declare(t, 2, fileIn("fw", 2, "typo")), api.CommandReportNow), l.now.Up+reconcileInterval/2
+	Run(l)
+	if r := l.lastReport; r.Trigger != resource.TriggerRequested || len(r.Reverts) != 1 {
+		t.Errorf("%+v", r)
+	}
+}
+
 func TestRevertKeepsResourceThatChangedHands(t *testing.T) {
 	renamed := placement{"new", 1, `{file: {path: /old, content: typo}}`}
 	deliver(t, declare(t, 1, fileIn("old", 1, "o1")), declare(t, 2, renamed)).expect(t, "typo, o1", "new")

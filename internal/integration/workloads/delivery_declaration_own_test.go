@@ -195,3 +195,53 @@ func TestRevertedOwnDeclarationIsNotSentAgain(t *testing.T) {
 		n.wantDelivered("10 v3 better")
 	})
 }
+
+func TestRequestedReportRetriesOwnDeclaration(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		ExerciseLink(n.T, n.s, n.id)
+		n.report("declaration", n.declare("good"), 0)
+		n.declare("bad")
+		n.report(resource.TriggerRevert, 3, 3)
+		n.plan(4, "v2")
+		n.publish()
+		if !n.plannerView().OwnReverted {
+			n.Error("the status does not know of the revert")
+		}
+		for range 2 {
+			Must[api.NodeCommand](n)(n.s.Delivery.EnqueueCommand(n.Context(), StartTime, Ada, n.id, api.CommandReportNow))
+			n.wantDelivered("5 v2 bad")
+		}
+	})
+}
+
+func TestGivingUpLastsWhileTheAgentWaits(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		const web resource.Ref = "container:web"
+		ctx, by := n.Context(), api.Caller{NodeID: n.id}
+		giveUp := func(stopped bool) error {
+			_, err := n.s.Delivery.As(Root).ResolveConflict(ctx, n.id, api.ConflictResolution{Ref: web, Resolve: resource.ResolveForget, Stopped: stopped})
+			return err
+		}
+		wantPending := func(want string) {
+			n.Helper()
+			if got := fmt.Sprint(Must[delivery.PendingUpdates](n)(n.s.Delivery.PendingUpdates(ctx, n.id, 1)).GiveUp); got != want {
+				n.Errorf("the agent is told to give up %s, want %s", got, want)
+			}
+		}
+		WantCode(n.T, giveUp(true), api.CodeConflict) // the agent does not wait for it
+
+		r := SampleReport(0, resource.OutcomeUnknown, resource.Line{Ref: web, Outcome: resource.OutcomeUnknown, CanGiveUp: true})
+		ledger := `[{"ref":"container:web","origin":"created","exclusive":true}]`
+		if err := errors.Join(n.s.Delivery.SaveReport(ctx, StartTime, by, r), n.s.Delivery.SaveOwnedJSON(ctx, StartTime, by, ledger)); err != nil {
+			n.Fatal(err)
+		}
+		WantCode(n.T, giveUp(false), api.CodeConflict) // its replacement would start
+		wantPending("[]")
+		if err := errors.Join(giveUp(true), giveUp(true)); err != nil {
+			n.Fatal(err)
+		}
+		wantPending("[container:web]")
+		n.report("give_up", 1, 0)
+		wantPending("[]")
+	})
+}
