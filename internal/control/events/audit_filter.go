@@ -181,7 +181,35 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 		})
 		return mapTo(disks, func(d api.NodeDisk) string { return d.ID }), err
 	}
-	return nil, nil
+	if !requested {
+		return nil, nil
+	}
+	return s.expandShortID(ctx, subjectType, name)
+}
+
+var shortIDQuery = db.Define("audit/short-id", `SELECT DISTINCT subject FROM audit WHERE subject LIKE $1`)
+
+// expandShortID returns the IDs of the subjects of one type that the list of entries abbreviates to short.
+func (s *Service) expandShortID(ctx context.Context, subjectType, short string) (ids []string, _ error) {
+	if len(short) != api.ShortIDLength || strings.Trim(short, "0123456789abcdef") != "" {
+		return nil, nil
+	}
+	subjects, err := db.Load(ctx, s.Read, "searching for a short ID", func(r *db.ReadTx) ([]string, error) {
+		return db.Column[string](r, shortIDQuery, []any{subjectType + "/%" + short})
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, subject := range subjects {
+		visible, err := s.HasAuditSubject(ctx, subject)
+		if err != nil {
+			return nil, err
+		}
+		if visible {
+			ids = append(ids, strings.TrimPrefix(subject, subjectType+"/"))
+		}
+	}
+	return ids, nil
 }
 
 // nodesNamed returns the nodes with a name or, if there are none, the decommissioned ones.

@@ -72,11 +72,11 @@ var rewindRules = slices.Concat(
 		registrations.last_seen registrations.approved_at machines.last_seen
 		nodes.last_seen nodes.fence_since nodes.disconnected_since disks.missing_since disk_health.checked_at
 		conditions.since conditions.observed_at conditions.phase_since condition_checks.checked_at claims.since
-		bmcs.due_at bmcs.refused_at bmcs.check_due_at bmcs.inventory_due_at
+		bmc_refusals.refused_at bmcs.due_at bmcs.check_due_at bmcs.inventory_due_at
 		node_commands.requested_at node_commands.delivered_at node_reports.reported_at node_mirrors.reported_at
 		grants.changed_at budget.patch_due_from`),
 	forgotten(`bmcs.observed_at node_links.polled_at node_links.broken_at node_links.probed_at
-		nodes.restarted_at budget.patched_at budget.patch_obstacle_at`),
+		node_links.restarted_at nodes.restarted_at budget.patched_at budget.patch_obstacle_at`),
 	[]rewindRule{
 		lifetime("tokens.created_at", "expires_at"),
 		lifetime("api_keys.created_at", "expires_at"),

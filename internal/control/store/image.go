@@ -89,8 +89,13 @@ func ImageExists(from db.Querier, digest string) (bool, error) {
 // MinDigestDigits is the length of the shortest digest that selects an image.
 const MinDigestDigits = 12
 
-// FindImageByReference finds an image by name or by the digest of its manifest, which may be short.
+// FindImageByReference finds an image by name or by the digest of its manifest, which may be short,
+// or follow the name as in NAME@DIGEST.
 func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) {
+	if named := api.ParseImageRef(ref); named.Digest != "" {
+		i, found, err := FindImageByReference(from, "sha256:"+api.DigestDigits(named.Digest, MinDigestDigits))
+		return i, found && i.Name == named.Name, err
+	}
 	if digits := api.DigestDigits(ref, MinDigestDigits); digits != "" { // first, so that nobody can divert a digest by using it as a name
 		prefix := "sha256:" + digits
 		if len(digits) == 2*sha256.Size {
