@@ -105,7 +105,7 @@ func (l *loginRecord) Lock(ctx context.Context) (unlock func(), _ error) {
 func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool, _ error) {
 	l.proven, l.sent = proven, false
 	exists := true
-	if err := l.s.Read(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) (err error) {
+	if err := l.s.Snapshot(ctx, "reading a BMC's refused logins", func(r *db.ReadTx) (err error) {
 		if l.bmc != nil {
 			if exists, err = r.Get(bmcExistsQuery, []any{l.bmc.ID}, new(int)); err != nil {
 				return err

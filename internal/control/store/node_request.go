@@ -29,11 +29,12 @@ func audited(name string, f func(*Tx) error) func(*Tx) error {
 		if !isRequest || !isSilent || t.loaded == nil {
 			return nil
 		}
-		subject := RegistrationSubject(t.loaded.UUID)
-		if t.loaded.Node.ID != "" {
-			subject = NodeSubject(t.loaded.Node.ID)
+		var err error
+		if node := t.loaded.Node.ID; node != "" {
+			_, err = t.Audit(actionRequest, NodeSubject(node), db.Detail{"operation": name})
+		} else {
+			_, err = t.Audit(actionRequest, RegistrationSubject(t.loaded.UUID), db.Detail{"operation": name})
 		}
-		_, err := t.Audit(actionRequest, subject, db.Detail{"operation": name})
 		return err
 	}
 }

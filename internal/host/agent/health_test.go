@@ -70,11 +70,11 @@ func TestHealthAcrossDeclarations(t *testing.T) {
 	up := Probe{Healthy: true, CaughtUp: true}
 	w.Applied(withChecks(1, "b", "a"), resource.Report{}, Moment{})
 	w.Record([]Probe{up, {Reason: "x"}}, time.Unix(1, 0))
-	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1 false <nil> false [] [] false []} {b true true  1970-01-01 00:00:01 +0000 UTC 1 false <nil> false [] [] false []}] true" {
+	if got := fmt.Sprint(w.Health()); got != "[{a false false x 1970-01-01 00:00:01 +0000 UTC 1 false  <nil> false [] [] false []} {b true true  1970-01-01 00:00:01 +0000 UTC 1 false  <nil> false [] [] false []}] true" {
 		t.Error(got)
 	}
 	w.Applied(withChecks(1, "c", "b"), resource.Report{}, Moment{})
-	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1 false <nil> false [] [] false []}] false" {
+	if got := fmt.Sprint(w.Health()); got != "[{b true true  1970-01-01 00:00:01 +0000 UTC 1 false  <nil> false [] [] false []}] false" {
 		t.Error(got)
 	}
 	if !w.Record([]Probe{up}, time.Unix(2, 0)) {

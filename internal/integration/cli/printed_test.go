@@ -14,13 +14,13 @@ import (
 func TestPrintedValuesAreAccepted(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 1)
-	f.Succeed("module add " + f.ModuleFile("web", "{replicas: 1}") + " --yes --wait")
+	f.Succeed("module add " + f.ModuleFile("web", "replicas: 1") + " --wait --timeout 5m")
 	const shortID = `\b[0-9a-f]{10}\b`
 	for _, c := range []struct{ prints, pattern, accepts string }{
 		{"image ls", `\b[0-9a-f]{16}\b`, "image show VALUE"},
 		{"admin blueprint ls -o wide", shortID, "admin blueprint show VALUE"},
-		{"rollout ls -o wide", shortID, "rollout status VALUE"},
-		{"disk ls -o wide", shortID, "disk show VALUE"},
+		{"rollout ls --all -o wide", shortID, "rollout status VALUE"},
+		{"disk ls -o wide", shortID, "disk label VALUE use=test"},
 		{"machine ls -o wide", `\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b`, "machine show VALUE"},
 		{"audit ls --limit 100", `\b[a-z]+/` + shortID[2:], "audit ls --subject VALUE"},
 	} {
@@ -34,5 +34,5 @@ func TestPrintedValuesAreAccepted(t *testing.T) {
 		}
 	}
 	fingerprint := regexp.MustCompile(`sha256:\w+`).FindString(f.Succeed("admin ca show"))
-	f.Expect(cmdutil.ExitOK, f.AdminPassword()+"\n", "auth login --name admin --url "+f.Vars["MUSTER_URL"]+" --fingerprint "+fingerprint)
+	f.Expect(cmdutil.ExitOK, f.AdminPassword(), "auth login --name admin --url "+f.Vars["MUSTER_URL"]+" --fingerprint "+fingerprint)
 }
