@@ -201,15 +201,11 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 // findRebootable returns those of the nodes that can be drained and rebooted, by ID. Like findNetbooted, it
 // reads many at once, because all other writers wait meanwhile.
 func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
-	check, err := newTurnCheck(t)
-	if err != nil {
-		return nil, err
-	}
 	nodes := map[string]api.Node{}
-	err = t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan func(...any) error) error {
+	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan func(...any) error) error {
 		n, err := store.ScanNode(scan)
 		drainable := n.State != api.NodeDecommissioned && (n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy))
-		if drainable && check.refusal(&n) == "" {
+		if drainable {
 			nodes[n.ID] = n
 		}
 		return err
@@ -218,14 +214,13 @@ func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
 }
 
 // explainNotRebootable returns the problem of a node that findRebootable has left out.
-func explainNotRebootable(t *store.Tx, nodeID string, check turnCheck, verb string) error {
+func explainNotRebootable(t *store.Tx, nodeID string) error {
 	m, err := t.LoadMachineByNode(nodeID)
 	if err != nil {
 		return err
 	}
 	_, _, refusal := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{})
-	reason := cmp.Or(check.refusal(&m.Node), "it cannot be drained")
-	return cmp.Or[error](CheckCommandable(t, m), refusal, api.Problemf(api.CodeConflict, "cannot %s node %s: %s", verb, m.Node.Title(), reason))
+	return cmp.Or[error](CheckCommandable(t, m), refusal, api.Problemf(api.CodeConflict, "cannot drain node %s", m.Node.Title()))
 }
 
 // findNetbooted returns the IDs of those nodes that boot an image, or a problem if one of them cannot boot

@@ -45,31 +45,17 @@ func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
 	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())
 }
 
-// A turnCheck decides whether nodes can take a turn in a rollout. It reads the whole fleet's exceptions at once.
-type turnCheck struct {
-	held      map[string]bool
-	obstacles map[string]work.Obstacle
-}
-
-func newTurnCheck(from db.Querier) (c turnCheck, err error) {
-	if c.held, err = findRollbackHolds(from); err != nil {
-		return c, err
-	}
-	c.obstacles, err = store.FindTurnObstacles(from, work.Reboot) // a patch has the same row
-	return c, err
-}
-
-// refusal returns why a node is known to be unable to take a turn, or "". A disconnected node may return
-// by itself, so the rollout defers it.
-func (c turnCheck) refusal(n *api.Node) string {
-	if reason := whyUnreachable(n, c.held[n.ID]); reason != "" {
+// whyNoTurn returns why a node is known to be unable to take a turn in a rollout, or "". A disconnected
+// node may return by itself, so the rollout defers it.
+func whyNoTurn(n *api.Node, held bool, obstacle work.Obstacle) string {
+	if reason := whyUnreachable(n, held); reason != "" {
 		return reason
 	}
 	if n.State == api.NodeInitializing {
 		return "it is not in service yet (see muster machine explain " + n.Ref() + "); to restart it anyway, run muster machine reboot " + n.Ref() + " --now"
 	}
-	if o := c.obstacles[n.ID]; o.Outcome == work.Refuse {
-		return o.Item.String()
+	if obstacle.Outcome == work.Refuse {
+		return obstacle.Item.String()
 	}
 	return ""
 }
@@ -101,16 +87,26 @@ func CheckEachNode(nodeIDs []string, check func(nodeID string) error) error {
 	return first
 }
 
-// checkAllRebootable returns a conflict if findRebootable has left out some of the requested nodes.
-func checkAllRebootable(t *store.Tx, requested []string, rebootable map[string]api.Node, verb string) error {
-	check, err := newTurnCheck(t)
+// checkAllRebootable returns a conflict if some of the requested nodes cannot take a turn. drainable is the
+// result of findRebootable. A recurring patch has nobody to tell, so its rollout keeps such nodes and says why they wait.
+func checkAllRebootable(t *store.Tx, requested []string, drainable map[string]api.Node, verb string) error {
+	held, err := findRollbackHolds(t)
+	if err != nil {
+		return err
+	}
+	obstacles, err := store.FindTurnObstacles(t, work.Reboot) // a patch has the same row
 	if err != nil {
 		return err
 	}
 	return CheckEachNode(requested, func(id string) error {
-		if _, found := rebootable[id]; found {
+		n, found := drainable[id]
+		if !found {
+			return explainNotRebootable(t, id)
+		}
+		reason := whyNoTurn(&n, held[id], obstacles[id])
+		if reason == "" || t.Caller == api.SystemCaller {
 			return nil
 		}
-		return explainNotRebootable(t, id, check, verb)
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: %s", verb, n.Title(), reason)
 	})
 }

@@ -297,7 +297,7 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, r *Records) {
 			f.Waits, r.Nodes[0].Policy = []api.PlanLine{{Node: "n1", Text: "waits"}}, api.PolicyQuiesce
 		},
-			"drain_waiting|node n1|m001-id|node web01: waits|muster machine explain web01"},
+			"drain_waiting|node n1|m001-id|node web01: waits; to cancel the drain, run muster machine uncordon web01|muster machine explain web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
 		{func(f *Fleet, _ *Records) { f.Revocations = []Revocation{{Grant: api.Grant{ChangedAt: f.AsOf}}} }, ""},
 		{func(f *Fleet, _ *Records) {

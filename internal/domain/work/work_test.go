@@ -28,3 +28,10 @@ func TestRefusalComesBeforeAWait(t *testing.T) {
 		t.Errorf("got %+v", o)
 	}
 }
+
+// The planner and the check of a new rollout consult only the row of a reboot.
+func TestPatchAndRebootHaveTheSameRow(t *testing.T) {
+	if table[Patch] != table[Reboot] {
+		t.Errorf("got %q and %q", table[Patch], table[Reboot])
+	}
+}

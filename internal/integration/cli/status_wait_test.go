@@ -114,7 +114,7 @@ func startWaitFleet(t *testing.T) *waitFleet {
 	f.AddNode("SIM00001", "web1", "--disks SIM00001-1")
 	f.Eventually("disk ls --unadopted", "SIM00001-2")
 	_, address := f.Dev.BMC(1)
-	f.expand = strings.NewReplacer("MODULE", f.ModuleFile("app", "replicas: 1, minimum: 1"), "DISK", "SIM00001-2",
+	f.expand = strings.NewReplacer("MODULE", f.ModuleFile("app", "each_node: true, minimum: 1"), "DISK", "SIM00001-2",
 		"BMC", "--address "+address+" --username "+dev.BMCUser+" --password-file "+f.Dev.BMCPasswordFile())
 	return f
 }
@@ -175,6 +175,6 @@ func TestSelectorLeavesOutNodesThatCannotBegin(t *testing.T) {
 	for _, command := range []string{"machine reboot", "machine reboot --now", "machine patch"} {
 		f.Expect(cmdutil.ExitConflict, "", command+" web1 web2 --dry-run", refusal)
 		f.Expect(cmdutil.ExitConflict, "", command+" --selector host=web2 --dry-run", refusal)
-		f.Succeed(command+" --selector host!=none --dry-run", "left out: .*"+refusal, "would .* node web1")
+		f.Succeed(command+" --selector policy=in_service --dry-run", "left out: .*"+refusal, "would .* node web1")
 	}
 }
