@@ -23,9 +23,13 @@ func TestAuditHowTo(t *testing.T) {
 	old, err := db.Open(ctx, filepath.Join(d.dir, "muster.db"), nil)
 	check(t, err)
 	check(t, old.Write(ctx, "adding old entries", time.Now().AddDate(0, 0, -40), api.SystemCaller, func(tx *db.Tx) (err error) {
-		for i := 0; i < 150 && err == nil; i++ {
+		for i := 0; i < 149 && err == nil; i++ {
 			_, err = tx.Audit("login", "operator/admin", db.Detail{"n": i})
 		}
+		return err
+	}))
+	check(t, old.Write(ctx, "adding a recent entry, without which the clock is implausible", time.Now(), api.SystemCaller, func(tx *db.Tx) error {
+		_, err := tx.Audit("login", "operator/admin", db.Detail{"n": 149})
 		return err
 	}))
 	check(t, old.Close())

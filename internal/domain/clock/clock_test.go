@@ -3,8 +3,6 @@ package clock
 import (
 	"testing"
 	"time"
-
-	"muster.internal/api"
 )
 
 const (
@@ -69,29 +67,5 @@ func TestTimeInDoubtIsNoDowntime(t *testing.T) {
 	}
 	if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime)}); r.Doubt.Exists() || !r.MustRewind {
 		t.Errorf("after the correction: %+v", r)
-	}
-}
-
-func TestRewind(t *testing.T) {
-	past, future := start.Add(-day), start.Add(year)
-	original := api.Blueprint{
-		DNS:      &api.DNSZone{ChangedAt: future},
-		Rollouts: []api.Rollout{{StartedAt: past, Nodes: []api.RolloutNode{{StepAt: future}}}},
-	}
-	b, changed := Rewind(original, start)
-	if !changed || !b.DNS.ChangedAt.Equal(start) {
-		t.Errorf("the zone was changed at %v", b.DNS.ChangedAt)
-	}
-	if r := b.Rollouts[0]; !r.StartedAt.Equal(past) || !r.Nodes[0].StepAt.Equal(start) {
-		t.Errorf("the rollout is %+v", r)
-	}
-	if !original.DNS.ChangedAt.Equal(future) || !original.Rollouts[0].Nodes[0].StepAt.Equal(future) {
-		t.Error("the original was modified")
-	}
-	if _, changed := Rewind(b, start); changed {
-		t.Error("a second rewind changed something")
-	}
-	if got, _ := Rewind(map[string]time.Time{"a": future}, start); !got["a"].Equal(start) {
-		t.Errorf("a map has %v", got)
 	}
 }

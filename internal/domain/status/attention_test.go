@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/lag"
@@ -276,6 +277,16 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 2), 1 },
 			"faulty_limit|planner ||planner: 2 nodes have a critical condition, but the budget lets it avoid only 1; " +
 				"the others still get new placements|muster rollout budget show"},
+		{func(f *Fleet, _ *Records) {
+			f.ClockDoubt = clock.Doubt{Cause: clock.Jumped, Offset: 30 * 24 * time.Hour}
+		},
+			"clock_implausible|control_plane ||control plane: musterd's clock is 30 days ahead of the last time that it recorded, " +
+				"so no record is deleted as expired; correct the system clock and restart musterd, or confirm it if it is right|muster admin clock confirm"},
+		{func(f *Fleet, _ *Records) {
+			f.Budget.PatchSelector = "rack=r1"
+			f.Budget.MissedPatch = &api.MissedPatch{Window: time.Date(2027, 1, 2, 2, 0, 0, 0, time.UTC), Cause: "planning was stopped"}
+		}, "patch_missed|planner ||recurring patch: the maintenance window of Sat 2027-01-02 02:00 Z went without its patch: " +
+			"planning was stopped|muster machine patch --selector 'rack=r1'"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
 			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster admin recovery show"},
 		{func(f *Fleet, _ *Records) {

@@ -88,6 +88,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"admin ca retire":            "--force",
 		"apply":                      "-f " + f.ModuleFile("issue", "each_node: true"),
 		"admin blueprint prune":      "",
+		"admin clock confirm":        "",
+		"rollout budget set":         `--window "mon 02:00 1h UTC" --patch host=web1`,
 		"admin blueprint set":        "1 --reason test",
 		"boot disable":               "web1",
 		"boot booter rm":             "dev",

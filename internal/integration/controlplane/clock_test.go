@@ -179,7 +179,7 @@ func TestTimesFromTheFutureAreRewound(t *testing.T) {
 	p.OK(err)
 	restartWithClock(p, year)
 	admin := p.Control.As(api.SystemCaller)
-	p.OK(ErrorOf(admin.SetBudget(ctx, api.BudgetChange{Windows: &windows, PatchSelector: new("host=none"), Confirm: true})))
+	p.OK(ErrorOf(admin.SetBudget(ctx, api.BudgetChange{Windows: &windows, PatchSelector: new("policy=quiesce"), Confirm: true})))
 	p.OK(p.Control.Planning.PatchInWindow(ctx, p.Control.Core.Now()))
 	p.OK(ErrorOf(admin.OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 3600})))
 
