@@ -55,7 +55,9 @@ func TestOwnResourcesInPreviews(t *testing.T) {
 			}
 		}
 	}
-	got := describePreview(t, ownDiskFleet(t), api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
+	f := ownDiskFleet(t)
+	f.node("n1").Seen.Disks[0].InUse, f.node("n1").Seen.CurrentGeneration = true, 5
+	got := describePreview(t, f, api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
 	want := []string{lost + "; muster knows of no other copy", "n1: removes disk:/srv/d", "n1: stops its own service:db.service"}
 	if !slices.Equal(got, want) {
 		t.Errorf("expunging the disk: got %q, want %q", got, want)

@@ -187,6 +187,14 @@ func (n *Node) assumeDisk(k int, w api.WhatIf) error {
 		return api.Problemf(api.CodeConflict, "cannot remove disk %s of node %s: %s; replace it instead (muster disk replace)", d.title(), api.NodeTitle(n.ID, n.Hostname, n.Serial), reason)
 	}
 	d.Policy = policy
+	if n.Seen != nil && n.ownDisk(d.ID) != nil && !n.Disconnected { // no blueprint shows that the agent unmounts it
+		seen := *n.Seen
+		seen.Disks = slices.Clone(seen.Disks)
+		if i := slices.Index(seen.Disks, SeenDisk{ID: d.ID, InUse: true}); i >= 0 {
+			seen.Disks[i].InUse = false
+		}
+		n.Seen = &seen
+	}
 	return nil
 }
 

@@ -163,3 +163,20 @@ func TestLockedDisk(t *testing.T) {
 	lock()
 	apply(resource.OutcomeUnknown, 5, "halt service:objects.service, halt container:cc, halt service:found.service")
 }
+
+// The control plane declares this after a disk was expunged.
+func TestStoppedWorkloadStopsBeforeItsDiskIsUnmounted(t *testing.T) {
+	m, l := newFake(), newLedger(&powerSupply{1 << 30})
+	stopped := parseDeclaration(t, "resources: [{service: {name: objects}}]")
+	stopped.Resources[0].Stopped = true
+	for _, d := range []*resource.Declaration{parseDeclaration(t, onDisk), stopped} {
+		m.log = nil
+		if _, err := Apply(Work{Declaration: d}, m, l); err != nil {
+			t.Fatal(err)
+		}
+	}
+	log := strings.Join(m.log, ", ")
+	if stop := strings.Index(log, "service:objects.service"); stop < 0 || stop > strings.Index(log, "disk:/srv/d") {
+		t.Errorf("the agent did: %s; want the service to stop before the disk is unmounted", log)
+	}
+}

@@ -20,7 +20,13 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 		return nil, nil
 	}
 	all, unclear := a.ledger.All(), a.Declaration.FirstUnidentified()
-	for _, o := range a.undeclared(all) {
+	undeclared := a.undeclared(all)
+	if slices.ContainsFunc(undeclared, func(o resource.Owned) bool { return o.Ref.Kind() == resource.KindDisk }) {
+		if err := a.stopDeclared(); err != nil { // a workload that still runs would keep the disk busy
+			return nil, err
+		}
+	}
+	for _, o := range undeclared {
 		if unclear != "" {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
 		} else if a.Trigger == resource.TriggerRetire && mayDisconnect(o) {
