@@ -78,12 +78,13 @@ func (n *node) eligibility(m *module.Module) (reason string, deferred bool) {
 	early := kind == api.PlacementBase || kind == api.PlacementPerDisk
 	// A node may stay cordoned or drained for weeks, and needs its accounts and its firewall meanwhile.
 	configuresHost := m.RunsWhileDrained()
-	accepts, drained := false, false
+	accepts, drained, avoided := false, false, n.avoided
 	switch n.in.Policy {
 	case api.PolicyInService:
 		accepts = true
 	case api.PolicyNoProvision:
 		accepts, deferred = early || configuresHost, true
+		avoided = !early && !n.in.FaultySince.IsZero() // avoidFaulty passes over a cordoned node
 	case api.PolicyQuiesce:
 		drained = n.in.State == api.NodeQuiesced && n.now.State == api.NodeQuiesced && !n.rebooting
 		accepts, deferred = drained && configuresHost, true
@@ -96,7 +97,7 @@ func (n *node) eligibility(m *module.Module) (reason string, deferred bool) {
 		return "still " + n.in.State.Describe(), false
 	case n.in.Seen == nil:
 		return "missing an inventory", false
-	case n.avoided && kind != api.PlacementBase: // it still needs its accounts and its firewall
+	case avoided && kind != api.PlacementBase: // it still needs its accounts and its firewall
 		return faultyReason, true
 	}
 	return "", false

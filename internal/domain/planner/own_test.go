@@ -30,9 +30,10 @@ func ownDiskFleet(t *testing.T) *fleet {
 	return f
 }
 
+// diskUser returns a module that mounts its disk. The IDs of a test fleet's disks are not UUIDs.
 func diskUser(name, fields, path, filesystem string) string {
 	return fmt.Sprintf(`{module: %s, version: 1, %s, resources: [
-		{disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: %q, filesystem: %s}}]}`, name, fields, path, filesystem)
+		{disk: {id: 00112233-4455-4677-8899-aabbccddee00, identity: "{{ disk.identity }}", path: %q, filesystem: %s}}]}`, name, fields, path, filesystem)
 }
 
 const oneReplicaOnADisk = "place: {replicas: 1}, asks: {durable_mib: 1}"

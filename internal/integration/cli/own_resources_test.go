@@ -35,15 +35,15 @@ func TestOwnDiskCountsUntilItIsExpunged(t *testing.T) {
   after: ["disk:/srv/data"]
 `, disk.ID, serial))
 	}
-	f.Expect(1, "", declare("SIM00001-9"), "none of its disks has the identity")
+	f.Expect(6, "", declare("SIM00001-9"), "none of its disks has the identity")
 	f.Succeed(declare("SIM00001-3") + " --wait")
-	f.Expect(1, "", "machine remove web1 --yes", "keeps data in disk:/srv/data")
+	f.Expect(6, "", "machine remove web1 --yes", "keeps data in disk:/srv/data")
 
 	const expunge = "disk expunge SIM00001-3 --yes --serial SIM00001-3 --reason broken"
 	f.Expect(1, "", expunge, "would lose the data in disk:/srv/data", "stops its own service:db.service", "--abandon-data own/web1")
 	f.Succeed(expunge + " --abandon-data own/web1 --wait --timeout 1m")
 	f.Eventually("status", "SIM00001-3.* is expunged, so node .* does not get its own disk:/srv/data, and does not run service:db.service")
-	f.Expect(1, "", declare("SIM00001-3"), "which is expunged")
+	f.Expect(6, "", declare("SIM00001-3"), "which is expunged")
 }
 
 func TestOwnServiceThatDiedNeedsAttention(t *testing.T) {
