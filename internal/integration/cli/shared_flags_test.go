@@ -186,6 +186,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 			name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
 			return
 		}
+		if name == "machine config resolve" { // it asks only about an exclusive workload; see declare.txtar
+			return
+		}
 		if name == "init" { // it would set up the computer that runs the tests
 			return
 		}
