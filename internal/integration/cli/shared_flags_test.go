@@ -88,6 +88,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		"admin ca retire":            "--force",
 		"apply":                      "-f " + f.ModuleFile("issue", "each_node: true"),
 		"admin blueprint prune":      "",
+		"admin clock confirm":        "",
+		"rollout budget set":         `--window "mon 02:00 1h UTC" --patch host=web1`,
 		"admin blueprint set":        "1 --reason test",
 		"boot disable":               "web1",
 		"boot booter rm":             "dev",
@@ -182,6 +184,9 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		name := strings.Join(path, " ")
 		if !trait.Has(c, trait.Previewable) || slices.Contains([]string{"recovery", "power", "bmc", "erasure"}, c.Parent().Name()) ||
 			name == "disk erase" || name == "machine erase" || name == "disk encryption rotate" || name == "module release" { // their own tests cover those
+			return
+		}
+		if name == "machine config resolve" { // it asks only about an exclusive workload; see declare.txtar
 			return
 		}
 		if name == "init" { // it would set up the computer that runs the tests
