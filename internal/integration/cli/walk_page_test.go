@@ -24,6 +24,7 @@ var (
 	booters    = regexp.MustCompile(`confirmed by \d of \d booters?.*`)
 	anyLoad    = regexp.MustCompile(`\nload  .*\ncpu .*\nmemory .*\nfilesystems .*\nuptime .*\n`) // absent until the agent's first poll
 	anyKey     = regexp.MustCompile(`(?m)(^key +|by key:)\w+`)
+	busLost    = regexp.MustCompile(`(?m)^12:00:00 .*the machine disconnected from the boot bus: .*\n`)
 	cellBreak  = regexp.MustCompile(` {2,}`)
 )
 
@@ -52,6 +53,8 @@ func (w *walk) normalize(out string) string {
 	out = anyLoad.ReplaceAllString(out, "")
 	out = anyTime.ReplaceAllString(out, "2026-03-01T12:00:00Z")
 	out = anyClock.ReplaceAllString(out, "12:00:00 ")
+	// A machine may reboot before its booter has reported the end of the setup.
+	out = busLost.ReplaceAllString(out, "")
 	out = anyAgo.ReplaceAllString(out, "now")
 	out = anyLeft.ReplaceAllStringFunc(out, func(left string) string { return anyMinutes.ReplaceAllString(left, "a while") })
 	out = anyReview.ReplaceAllString(out, "--confirm 9f86d081884c7d65")
