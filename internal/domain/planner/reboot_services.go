@@ -73,7 +73,7 @@ func (p *plan) reportLeftAlone(r *api.Rollout) {
 	for _, entry := range r.Nodes {
 		if entry.Step == api.RebootSkipped && len(entry.Difference) > 0 && p.findNode(entry.ID) != nil {
 			p.reportAdvice(subject{node: entry.ID}, api.AttentionSecurityUpdates, "machine patch "+entry.ID,
-				"the recurring patch left node %s alone, because %s; to patch it all the same", entry.Title, describeLosses(entry.Difference))
+				"the recurring patch left it alone, because %s; to patch it all the same", describeLosses(entry.Difference))
 		}
 	}
 }
