@@ -42,7 +42,7 @@ func (p RecurringPatch) WhatIf() *WhatIf {
 	if len(p.NodeIDs) == 0 {
 		return nil
 	}
-	return &WhatIf{Event: WhatIfReboot, Nodes: p.NodeIDs}
+	return &WhatIf{Event: WhatIfReboot, Nodes: p.NodeIDs, NoReboot: p.NoReboot}
 }
 
 // UnconfirmedPatch returns the problem that refuses a change which starts p.
