@@ -209,7 +209,10 @@ type document struct {
 
 // reviewedFields lists the fields of the changes that limited operators can request. The gate checks node_ids,
 // and none of the others selects a node.
-var reviewedFields = []string{"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows", "conditions", "duration_seconds"}
+var reviewedFields = []string{
+	"node_ids", "image", "deadline_seconds", "force", "reason", "confirm", "old", "new", "cancel", "all", "packages", "ignore_windows",
+	"conditions", "duration_seconds", "no_reboot", "give_up", "accept_differences",
+}
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)
 
