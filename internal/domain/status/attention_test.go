@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/comparison"
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/lag"
@@ -207,7 +208,15 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Reverted: "reverted the change to module ssh"}
 		},
-			"apply_failed|node n1|m001-id|node web01: reverted the change to module ssh|muster machine config report web01"},
+			"apply_failed|node n1|m001-id|node web01: reverted the change to module ssh|muster machine config report web01 --now"},
+		{func(f *Fleet, _ *Records) {
+			f.Health.Nodes["n1"] = api.NodeStatus{Outcome: "kept", Unenforced: "file:/etc/motd"}
+		},
+			"apply_failed|node n1|m001-id|node web01: something keeps changing file:/etc/motd, and its agent has stopped correcting that|" +
+				"muster machine config report web01 --now"},
+		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Unreleased: "file:/a b"} },
+			"apply_failed|node n1|m001-id|node web01: its agent cannot confirm that file:/a b is removed or stopped; repair the cause, " +
+				"which muster machine config report shows, or give it up|muster machine config resolve web01 'file:/a b' forget"},
 		{func(f *Fleet, _ *Records) { f.Health.Nodes["n1"] = api.NodeStatus{Withheld: "user:ops"} },
 			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) {
@@ -276,6 +285,16 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 2), 1 },
 			"faulty_limit|planner ||planner: 2 nodes have a critical condition, but the budget lets it avoid only 1; " +
 				"the others still get new placements|muster rollout budget show"},
+		{func(f *Fleet, _ *Records) {
+			f.ClockDoubt = clock.Doubt{Cause: clock.Jumped, Offset: 30 * 24 * time.Hour}
+		},
+			"clock_implausible|control_plane ||control plane: musterd's clock is 30 days ahead of the last time that it recorded, " +
+				"so no record is deleted as expired; correct the system clock and restart musterd, or confirm it if it is right|muster admin clock confirm"},
+		{func(f *Fleet, _ *Records) {
+			f.Budget.PatchSelector = "rack=r1"
+			f.Budget.MissedPatch = &api.MissedPatch{Window: time.Date(2027, 1, 2, 2, 0, 0, 0, time.UTC), Cause: "planning was stopped"}
+		}, "patch_missed|planner ||recurring patch: the maintenance window of Sat 2027-01-02 02:00 Z went without its patch: " +
+			"planning was stopped|muster machine patch --selector 'rack=r1'"},
 		{func(f *Fleet, _ *Records) { f.HeldNodes = 2 },
 			"nodes_held|control_plane ||control plane: holds 2 nodes whose declaration the database lost; a held node receives nothing|muster admin recovery show"},
 		{func(f *Fleet, _ *Records) {
@@ -297,7 +316,7 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, r *Records) {
 			f.Waits, r.Nodes[0].Policy = []api.PlanLine{{Node: "n1", Text: "waits"}}, api.PolicyQuiesce
 		},
-			"drain_waiting|node n1|m001-id|node web01: waits|muster machine explain web01"},
+			"drain_waiting|node n1|m001-id|node web01: waits; to cancel the drain, run muster machine uncordon web01|muster machine explain web01"},
 		{func(f *Fleet, _ *Records) { f.Waits = []api.PlanLine{{Node: "n1", Text: "waits"}} }, ""},
 		{func(f *Fleet, _ *Records) { f.Revocations = []Revocation{{Grant: api.Grant{ChangedAt: f.AsOf}}} }, ""},
 		{func(f *Fleet, _ *Records) {
