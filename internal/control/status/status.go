@@ -230,7 +230,10 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
 				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software,
-				DiskScrubs: n.System.DiskScrubs, Claims: in.Nodes[i].Claims}
+				DiskScrubs: n.System.DiskScrubs}
+			for _, claim := range n.Claims {
+				facts.Claims = append(facts.Claims, claim.Holder)
+			}
 			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
 				facts.Load = new(*load)
 				facts.Load.Filesystems = nil

@@ -89,7 +89,7 @@ type NodeFacts struct {
 	OS         string
 	Software   *api.SoftwareSummary // nil if the agent has sent none
 	Load       *api.Load
-	// Claims names the holders of the workload claims on the node.
+	// Claims names the holders of the workload claims on the node and its disks.
 	Claims []string
 	// OwnGuests names the virtual machines in the node's own declaration.
 	OwnGuests []string

@@ -138,7 +138,7 @@ func (f *fleetFacts) checkDrain(l *itemList, n *api.Node, node subject, name str
 		return false
 	}
 	facts, line, exit := f.Nodes[n.ID], f.waits[n.ID], work.NodeExit(n, name)
-	if line.Text == "" && len(facts.Claims) > 0 { // a fleet without modules is not planned
+	if line.Text == "" && len(facts.Claims) > 0 { // the planner does not run without modules, nor report the claims on disks
 		line.Text = strings.Join(facts.Claims, ", ") + " still needs it"
 	}
 	if line.Text == "" {

@@ -54,9 +54,13 @@ var waitCases = map[string]waitCase{
 		text:  "nomad.* still needs it",
 	},
 	"removal of a disk from a drained node": {
-		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "machine drain web1 --yes" + clitest.Wait,
-			"disk remove DISK --yes"},
-		overdue: true, text: "cannot be removed yet: ceph",
+		reach: []string{"disk adopt web1 DISK", "machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait,
+			"machine power off web1 --yes", "disk remove DISK --yes"},
+		overdue: true, text: "is not decommissioned yet",
+	},
+	"drain for a claim on a disk": {
+		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "machine drain web1 --yes"},
+		text:  "ceph still needs it",
 	},
 	"removal of a disk with --wait": {
 		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h"},
@@ -69,7 +73,7 @@ var waitCases = map[string]waitCase{
 		check: "disk erasure ls", ended: "canceled",
 	},
 	"restart of a placement": {
-		reach:   []string{"module add MODULE" + clitest.Wait, "module restart app-1 --yes"},
+		reach:   []string{"module add MODULE" + clitest.Wait, "module restart app-1"},
 		overdue: true, text: "cannot be restarted yet",
 	},
 	"stalled reboot": {
