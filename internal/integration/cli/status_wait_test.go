@@ -53,9 +53,9 @@ var waitCases = map[string]waitCase{
 		reach: []string{"module claim add web1 --holder nomad --for 1h", "machine remove web1 --yes"},
 		text:  "nomad.* still needs it",
 	},
-	"removal of a disk from a drained node": {
-		reach: []string{"disk adopt web1 DISK", "machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait,
-			"machine power off web1 --yes", "disk remove DISK --yes"},
+	"replacement of a disk in a drained node that is off": {
+		reach: []string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes",
+			"disk replace SIM00001-1 --by DISK --yes"},
 		overdue: true, text: "is not decommissioned yet",
 	},
 	"drain for a claim on a disk": {
@@ -73,7 +73,10 @@ var waitCases = map[string]waitCase{
 		check: "disk erasure ls", ended: "canceled",
 	},
 	"restart of a placement": {
-		reach:   []string{"module add MODULE" + clitest.Wait, "module restart app-1"},
+		prepare: func(f *waitFleet) {
+			f.Succeed(f.expand.Replace("module add MODULE" + clitest.Wait))
+			f.Succeed("module restart " + strings.Fields(f.Succeed("module placements --no-headers"))[0])
+		},
 		overdue: true, text: "cannot be restarted yet",
 	},
 	"stalled reboot": {
