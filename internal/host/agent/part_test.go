@@ -68,6 +68,7 @@ func (l *partLink) Apply(d *resource.Declaration, trigger string) (r resource.Re
 	if l.state = describe(d); trigger == triggerDeclaration || trigger == resource.TriggerRevert {
 		l.applied = append(l.applied, l.state)
 	}
+	r.Trigger = trigger
 	for _, x := range d.Resources {
 		if x.File != nil && x.File.Content == "typo" {
 			r.Fail(x.Ref(), "invalid")

@@ -201,15 +201,15 @@ func TestRequestedReportRetriesOwnDeclaration(t *testing.T) {
 		ExerciseLink(n.T, n.s, n.id)
 		n.report("declaration", n.declare("good"), 0)
 		n.declare("bad")
-		n.report(resource.TriggerRevert, 3, 3)
-		n.plan(4, "v2")
+		n.report(resource.TriggerRevert, 4, 4)
+		n.plan(5, "v2")
 		n.publish()
 		if !n.plannerView().OwnReverted {
 			n.Error("the status does not know of the revert")
 		}
 		for range 2 {
 			Must[api.NodeCommand](n)(n.s.Delivery.EnqueueCommand(n.Context(), StartTime, Ada, n.id, api.CommandReportNow))
-			n.wantDelivered("5 v2 bad")
+			n.wantDelivered("6 v2 bad")
 		}
 	})
 }
