@@ -85,7 +85,7 @@ func TestOwnDiskIsNotOfferedAndBlocksItsRemoval(t *testing.T) {
 func TestOwnPortsAndGuestsCount(t *testing.T) {
 	f := newFleet(t)
 	f.add("n1", 0, "")
-	f.declareOwn("n1", `{container: {name: c, image: i, ports: [{host: 8000, container: 80}]}},
+	f.declareOwn("n1", `{container: {name: web, image: i, ports: [{host: 8000, container: 80}]}},
 		{vm: {name: g, cpus: 1, memory_mib: 60000, disks: [{name: root, size_mib: 16}]}}`)
 	f.want(`{module: ranged, version: 1, place: {replicas: 1}, ports: {from: 8000, to: 8001}, resources: [{service: {name: a}}]}`)
 	f.want(`{module: big, version: 1, place: {replicas: 1}, asks: {memory_mib: 10000}, resources: [{service: {name: b}}]}`)
@@ -94,10 +94,10 @@ func TestOwnPortsAndGuestsCount(t *testing.T) {
 		t.Errorf("the placement got port %d, want 8001", got)
 	}
 	f.expectReport("short of memory")
-	f.declareOwn("n1", `{container: {name: c, image: i, ports: [{host: 5432, container: 80}]}}`)
+	f.declareOwn("n1", `{container: {name: web, image: i, ports: [{host: 5432, container: 80}]}}`)
 	f.want(`{module: fixed, version: 1, place: {replicas: 1}, listens: [5432/tcp], resources: [{service: {name: c}}]}`)
 	f.converge()
-	f.expectReport("using port 5432/tcp for container:c in its own declaration")
+	f.expectReport("using port 5432/tcp for container:web in its own declaration")
 }
 
 func TestDiskClaims(t *testing.T) {
