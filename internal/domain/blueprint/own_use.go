@@ -44,7 +44,7 @@ func (o Own) Demand() (sum module.Capacity) {
 		if v == nil || o[i].Absent {
 			continue
 		}
-		demand := (&module.Module{Resources: o[i : i+1]}).Demand()
+		demand := (&module.Module{Moves: module.Live, Resources: o[i : i+1]}).Demand() // as for a module's guest
 		if slices.ContainsFunc(o, func(r resource.Resource) bool { return r.Disk != nil && isWithin(v.Path(), r.Disk.Path) }) {
 			demand.DiskMiB = 0 // it is not in the pool
 		}

@@ -121,7 +121,11 @@ func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 			entry.Other = append(entry.Other, "cannot be removed while its own declaration keeps data in "+api.JoinList(data))
 		}
 	case api.WhatIfReboot:
-		entry.Restarted = own.Running()
+		if c.NoReboot {
+			entry.Kept = own.Running()
+		} else {
+			entry.Restarted = own.Running()
+		}
 	case api.WhatIfCutPower, lifecycle.Expunge, lifecycle.FactoryReset:
 		entry.Stopped = own.Running()
 	case lifecycle.Quiesce, lifecycle.Disable, lifecycle.Delete:
