@@ -207,4 +207,5 @@ func testDnfSoftware(t *testing.T, p *packages.Driver) {
 		t.Error("a refresh without the repository succeeded")
 	}
 	hosttest.Sh(t, "mv /opt/gone /opt/repo")
+	packagetest.MustRefresh(t, p)
 }
