@@ -30,9 +30,10 @@ func ownDiskFleet(t *testing.T) *fleet {
 	return f
 }
 
+// diskUser returns a module that mounts its disk. The IDs of a test fleet's disks are not UUIDs.
 func diskUser(name, fields, path, filesystem string) string {
 	return fmt.Sprintf(`{module: %s, version: 1, %s, resources: [
-		{disk: {id: "{{ disk.id }}", identity: "{{ disk.identity }}", path: %q, filesystem: %s}}]}`, name, fields, path, filesystem)
+		{disk: {id: 00112233-4455-4677-8899-aabbccddee00, identity: "{{ disk.identity }}", path: %q, filesystem: %s}}]}`, name, fields, path, filesystem)
 }
 
 const oneReplicaOnADisk = "place: {replicas: 1}, asks: {durable_mib: 1}"
@@ -55,7 +56,9 @@ func TestOwnResourcesInPreviews(t *testing.T) {
 			}
 		}
 	}
-	got := describePreview(t, ownDiskFleet(t), api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
+	f := ownDiskFleet(t)
+	f.node("n1").Seen.Disks[0].InUse, f.node("n1").Seen.CurrentGeneration = true, 5
+	got := describePreview(t, f, api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
 	want := []string{lost + "; muster knows of no other copy", "n1: removes disk:/srv/d", "n1: stops its own service:db.service"}
 	if !slices.Equal(got, want) {
 		t.Errorf("expunging the disk: got %q, want %q", got, want)

@@ -54,9 +54,13 @@ var waitCases = map[string]waitCase{
 		text:  "nomad.* still needs it",
 	},
 	"removal of a disk from a drained node": {
-		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "machine drain web1 --yes" + clitest.Wait,
-			"disk remove DISK --yes"},
-		overdue: true, text: "cannot be removed yet: ceph",
+		reach: []string{"disk adopt web1 DISK", "machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait,
+			"machine power off web1 --yes", "disk remove DISK --yes"},
+		overdue: true, text: "is not decommissioned yet",
+	},
+	"drain for a claim on a disk": {
+		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "machine drain web1 --yes"},
+		text:  "ceph still needs it",
 	},
 	"removal of a disk with --wait": {
 		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h"},
@@ -69,7 +73,7 @@ var waitCases = map[string]waitCase{
 		check: "disk erasure ls", ended: "canceled",
 	},
 	"restart of a placement": {
-		reach:   []string{"module add MODULE" + clitest.Wait, "module restart app-1 --yes"},
+		reach:   []string{"module add MODULE" + clitest.Wait, "module restart app-1"},
 		overdue: true, text: "cannot be restarted yet",
 	},
 	"stalled reboot": {
@@ -114,7 +118,7 @@ func startWaitFleet(t *testing.T) *waitFleet {
 	f.AddNode("SIM00001", "web1", "--disks SIM00001-1")
 	f.Eventually("disk ls --unadopted", "SIM00001-2")
 	_, address := f.Dev.BMC(1)
-	f.expand = strings.NewReplacer("MODULE", f.ModuleFile("app", "replicas: 1, minimum: 1"), "DISK", "SIM00001-2",
+	f.expand = strings.NewReplacer("MODULE", f.ModuleFile("app", "each_node: true, minimum: 1"), "DISK", "SIM00001-2",
 		"BMC", "--address "+address+" --username "+dev.BMCUser+" --password-file "+f.Dev.BMCPasswordFile())
 	return f
 }
@@ -175,6 +179,6 @@ func TestSelectorLeavesOutNodesThatCannotBegin(t *testing.T) {
 	for _, command := range []string{"machine reboot", "machine reboot --now", "machine patch"} {
 		f.Expect(cmdutil.ExitConflict, "", command+" web1 web2 --dry-run", refusal)
 		f.Expect(cmdutil.ExitConflict, "", command+" --selector host=web2 --dry-run", refusal)
-		f.Succeed(command+" --selector host!=none --dry-run", "left out: .*"+refusal, "would .* node web1")
+		f.Succeed(command+" --selector policy=in_service --dry-run", "left out: .*"+refusal, "would .* node web1")
 	}
 }
