@@ -183,7 +183,8 @@ func (f *realFleet) addMachine(disks int) *realMachine {
 		f.debian = debianRoot(f.whole)
 	}
 	m.dir, m.root = filepath.Join(f.shared, m.name), hosttest.Overlay(f.whole, f.debian)
-	unit := "[Service]\nExecStartPre=/bin/mount --bind " + "/shared/" + m.name + "/block /sys/block\nExecStart=/shared/muster-host run\n"
+	unit := "[Unit]\nConditionPathExists=" + addressMark + "\n[Install]\nWantedBy=multi-user.target\n" +
+		"[Service]\nExecStartPre=/bin/mount --bind /shared/" + m.name + "/block /sys/block\nExecStart=/shared/muster-host run\n"
 	if err := errors.Join(os.MkdirAll(filepath.Join(m.dir, "block"), 0o755), os.WriteFile(filepath.Join(m.root, "etc/hostname"), []byte(m.name+"\n"), 0o644),
 		os.WriteFile(filepath.Join(m.root, "etc/systemd/system/muster-host.service"), []byte(unit), 0o644)); err != nil {
 		f.Fatal(err)
@@ -200,6 +201,9 @@ func (f *realFleet) addMachine(disks int) *realMachine {
 	m.powerOn()
 	return m
 }
+
+// addressMark exists once powerOn has given the machine its address. The agent is enabled, but waits for that.
+const addressMark = "/run/has-address"
 
 // powerOn boots the machine, and starts the agent if it is enrolled.
 func (m *realMachine) powerOn() {
@@ -239,6 +243,7 @@ func (m *realMachine) powerOn() {
 		state, _ := m.exec("systemctl", "is-system-running")
 		return state == "running" || state == "degraded"
 	})
+	m.mustExec("touch", addressMark)
 	if _, err := os.Lstat(filepath.Join(m.root, stateDir, "credential")); err == nil {
 		m.mustExec("systemctl", "start", "muster-host")
 	}
@@ -311,6 +316,7 @@ func (m *realMachine) enroll(labels map[string]string) {
 	if len(labels) > 0 {
 		m.mustSucceed(m.Admin.LabelNode(m.Context(), m.node, api.LabelChange{Set: labels}))
 	}
+	m.mustExec("systemctl", "enable", "muster-host")
 	m.mustExec("systemctl", "restart", "muster-host")
 }
 
