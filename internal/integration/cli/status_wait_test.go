@@ -121,7 +121,8 @@ func startWaitFleet(t *testing.T) *waitFleet {
 	f.AddNode("SIM00001", "web1", "--disks SIM00001-1")
 	f.Eventually("disk ls --unadopted", "SIM00001-2")
 	_, address := f.Dev.BMC(1)
-	f.expand = strings.NewReplacer("MODULE", f.ModuleFile("app", "each_node: true, minimum: 1"), "DISK", "SIM00001-2",
+	module := f.WriteFile("app.yaml", "module: app\nplace: {each_node: true, minimum: 1}\nresources:\n- service: {name: app}\n")
+	f.expand = strings.NewReplacer("MODULE", module, "DISK", "SIM00001-2",
 		"BMC", "--address "+address+" --username "+dev.BMCUser+" --password-file "+f.Dev.BMCPasswordFile())
 	return f
 }
