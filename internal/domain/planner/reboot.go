@@ -277,6 +277,11 @@ func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	if b.failForServices(entry, n, services, change) {
 		return
 	}
+	if services.restarted { // the minimum healthy time begins again
+		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, services.problem)
+		entry.HealthyAt, b.rolloutsChanged = time.Time{}, true
+		services = serviceVerdict{lastStart: services.lastStart}
+	}
 	if problem != "" && len(services.units) > 0 {
 		problem += "; " + services.problem
 	}

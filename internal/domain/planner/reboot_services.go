@@ -96,6 +96,7 @@ type serviceVerdict struct {
 	// settled is set if the units had their time to come up, and are not starting.
 	settled   bool
 	lastStart int64 // see api.RolloutNode.LastStart
+	restarted bool  // all of them run, but one has started again since the node became healthy
 }
 
 // checkServices compares the services of a node that is being verified, and asks for a probe until they agree.
@@ -162,6 +163,7 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 	v.settled, v.lastStart = len(v.units) > 0 && !starting, newest.StartedAt
 	if len(v.units) == 0 && !entry.HealthyAt.IsZero() && newest.StartedAt > entry.LastStart {
 		add(newest.Name, "has restarted")
+		v.restarted = true
 	}
 	slices.Sort(v.units)
 	if len(problems) > 0 {
