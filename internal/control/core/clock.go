@@ -64,15 +64,19 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 		return err
 	}
 	record, err := c.ClockRecord(ctx)
+	if err != nil {
+		return err
+	}
 	floor := pki.EarliestTime
 	if at := record.SeenAt.Add(-clock.MaxSkew); at.After(floor) { // another replica may have written it
 		floor = at
 	}
-	if c.Clock.steady.SetFloor(floor); c.Now().Before(floor) {
+	c.Clock.steady.SetFloor(floor)
+	if c.Now().Before(floor) {
 		c.Log.Warn("the system clock reads a time that has already passed; musterd will follow it once it is corrected",
 			"system_clock", c.Now().UTC(), "passed", floor.UTC())
 	}
-	return err
+	return nil
 }
 
 // LogClockStep logs a step of the system clock once. It is not safe for concurrent use.

@@ -73,23 +73,8 @@ func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.
 		if err := checkBaseGeneration(t, m.Node, prev, d.Generation); err != nil {
 			return err
 		}
-		if err := store.CheckSecretsExist(t, d.Secrets()); err != nil {
+		if err := checkOwn(t, m, prev, d); err != nil {
 			return err
-		}
-		if err := checkNoConflict(t, m.Node, d); err != nil {
-			return err
-		}
-		if err := checkOwnDisks(t, m.Node, prev, d); err != nil {
-			return err
-		}
-		for _, at := range installcheck.StaticAddresses(d.Network()) {
-			err := netboot.CheckNotInstalled(t, at, m.UUID)
-			if api.IsCode(err, api.CodeConflict) && by.Selector != "" { // the machine may be somebody else's
-				err = api.Problemf(api.CodeConflict, "%s is a static address of another machine; choose another", at)
-			}
-			if err != nil {
-				return err
-			}
 		}
 		if err := t.PutOwnDeclaration(prev, d); err != nil {
 			return err
@@ -103,6 +88,65 @@ func (s *Service) SaveOwnDeclaration(ctx context.Context, now time.Time, by api.
 		return err
 	})
 	return out, err
+}
+
+// checkOwn returns a problem if d cannot take effect as the own declaration of m's node, in place of prev.
+func checkOwn(t *store.Tx, m *store.Machine, prev store.OwnDeclarationRow, d resource.Declaration) error {
+	if data := blueprint.Own(d.Resources).Data(); len(data) > 0 && m.Node.Policy == api.PolicyGracefulRemove {
+		return api.Problemf(api.CodeConflict, "cannot declare node %s: it is being removed, and the declaration keeps data in %s; "+
+			"cancel the removal first (muster machine uncordon %s)", m.Node.Title(), api.JoinList(data), m.Node.Ref())
+	}
+	if err := store.CheckSecretsExist(t, d.Secrets()); err != nil {
+		return err
+	}
+	if err := checkNoConflict(t, m.Node, d); err != nil {
+		return err
+	}
+	if err := checkOwnDisks(t, m.Node, prev, d); err != nil {
+		return err
+	}
+	for _, at := range installcheck.StaticAddresses(d.Network()) {
+		err := netboot.CheckNotInstalled(t, at, m.UUID)
+		if api.IsCode(err, api.CodeConflict) && t.Caller.Selector != "" { // the machine may be somebody else's
+			err = api.Problemf(api.CodeConflict, "%s is a static address of another machine; choose another", at)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// retryOwnDeclaration delivers a reverted own declaration again. It is checked like a new one, because
+// its ports, disks and addresses have counted as free since the revert.
+func retryOwnDeclaration(t *store.Tx, m *store.Machine) error {
+	own, err := store.FindOwnDeclaration(t, m.Node.ID)
+	if err != nil {
+		return err
+	}
+	if !own.Reverted {
+		return nil
+	}
+	retire, err := store.FindCommand(t, m.Node.ID, api.CommandRetire)
+	if err != nil {
+		return err
+	}
+	if retire != nil {
+		return nil // its agent would not apply it, but can still report
+	}
+	d, err := t.Store.OpenOwn(own)
+	if err != nil {
+		return err
+	}
+	err = checkOwn(t, m, own, d)
+	if p, isProblem := errors.AsType[*api.Problem](err); isProblem {
+		return api.Problemf(p.Code, "the reverted declaration cannot be tried again, so replace it (muster machine config set %s FILE): %s",
+			m.Node.Ref(), p.Detail)
+	}
+	if err != nil {
+		return err
+	}
+	return t.RetryOwnDeclaration(m.Node.ID)
 }
 
 // checkBaseGeneration returns a conflict unless own was the node's own declaration in

@@ -30,6 +30,11 @@ func (op Operations) giveUp(ctx context.Context, nodeID string, r api.ConflictRe
 	}
 	isShared := slices.ContainsFunc(mirror.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && !o.Exclusive })
 	mayBeReplaced := r.Ref.RunsProgram() && !isShared
+	if mayBeReplaced { // that has the effect of a fence
+		if err := op.by.Require(api.ActExpunge, "confirm that "+string(r.Ref)+" does not run"); err != nil {
+			return err
+		}
+	}
 	return op.Write(ctx, "giving up a resource", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
@@ -77,9 +82,13 @@ func canGiveUp(r resource.Report, ref resource.Ref) bool {
 
 // findGivenUp returns the resources of a node's pending api.CommandGiveUp.
 func findGivenUp(from db.Querier, nodeID string) (refs []resource.Ref, err error) {
-	list := "null"
-	if _, err := from.Get(givenUpQuery, []any{nodeID}, &list); err != nil {
+	var list string
+	found, err := from.Get(givenUpQuery, []any{nodeID}, &list)
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 	err = json.Unmarshal([]byte(list), &refs)
 	return refs, err

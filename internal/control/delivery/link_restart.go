@@ -34,6 +34,9 @@ func (s *Service) trackPoll(ctx context.Context, nodeID string, p api.LinkPoll, 
 	if s.Presence.KnowsBoot(nodeID, p.BootID) {
 		return s.Presence.BeginPoll(s.Now, nodeID, p, skew)
 	}
+	if err := s.Presence.CheckPollRate(s.Now(), nodeID); err != nil { // a refused poll must cost no transaction
+		return nil, err
+	}
 	previous, err := s.findLink(ctx, nodeID)
 	if err != nil {
 		return nil, err

@@ -56,7 +56,7 @@ func (s *Service) EnqueueCommand(ctx context.Context, now time.Time, by api.Call
 			return err
 		}
 		if kind == api.CommandReportNow {
-			return t.RetryOwnDeclaration(nodeID)
+			return retryOwnDeclaration(t, m)
 		}
 		return nil
 	})
@@ -256,7 +256,10 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.kind}); err != nil {
 				return err
 			}
-			if r.kind != api.CommandRebootDrained {
+			if r.kind == api.CommandReboot {
+				if err := t.MarkRestarted(by.NodeID); err != nil {
+					return err
+				}
 				continue
 			}
 			if err := t.UpdateOne(countRebootQuery, by.NodeID); err != nil {

@@ -78,7 +78,7 @@ var RetentionRules = []retentionRule{
 	{"disk_locations", "One per disk and machine, until " + days(HistoryRetention) + " after the disk left it. At most 1024 former disks per machine."},
 	{"install_logs install_lines", fmt.Sprintf("The last %d logs of each machine, with %d lines each. A deleted machine's are kept for %s.", store.MaxInstallLogs, store.InstallLogHeadLines+store.InstallLogTailLines, days(HistoryRetention))},
 	{"enrollment_tokens windows claims", "Until " + days(store.EndedRetention) + " after they end."},
-	{"bmc_refusals", "One per user and BMC, until a login is accepted. A row that is 16 minutes old is deleted with the next refusal."},
+	{"bmc_refusals", "One per user and BMC, until a login is accepted. A row that is 32 minutes old is deleted with the next refusal."},
 	{"bmcs machine_ownership", "One per machine, until it is deleted. A graceful removal also deletes its BMC."},
 	{"conditions condition_checks", fmt.Sprintf("Per machine and source, one check and at most %d conditions, "+
 		"until the machine's registration is deleted.", 2*condition.MaxPerSource)},

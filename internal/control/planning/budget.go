@@ -22,10 +22,15 @@ INSERT INTO budget (id, document, patch_due_from) VALUES (1, $1, $2) ON CONFLICT
 // ActionSetBudget is the audit action for a change of the disruption budget.
 const ActionSetBudget = "set_budget"
 
-func (s *Service) findBudget(from db.Querier) (b api.Budget, err error) {
+func (s *Service) findBudget(from db.Querier) (api.Budget, error) {
+	return findBudgetOr(from, s.InitialBudget)
+}
+
+// findBudgetOr returns the stored budget, or initial if none has been set.
+func findBudgetOr(from db.Querier, initial api.Budget) (b api.Budget, err error) {
 	var document string
 	if found, err := from.Get(getBudgetQuery, nil, &document); err != nil || !found {
-		return s.InitialBudget, err
+		return initial, err
 	}
 	err = json.Unmarshal([]byte(document), &b)
 	return b, err

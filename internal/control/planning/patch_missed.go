@@ -81,17 +81,24 @@ func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api
 	return nil
 }
 
-// makeUpForMissedPatch lets an operator's patch of all selected nodes stand in for that of a window which has passed.
-func (s *Service) makeUpForMissedPatch(t *store.Tx, r api.Rollout) error {
-	if r.Patch == nil || len(r.Patch.Packages) > 0 {
+// makeUpForMissedPatch lets an operator's patch of all selected nodes stand in for that of a window which has
+// passed, when its rollout completes. old is the previous version of r.
+func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
+	completes := r.State == api.RolloutCompleted && old.State != api.RolloutCompleted
+	isFullPatch := r.Patch != nil && len(r.Patch.Packages) == 0
+	if !completes || !isFullPatch || r.Recurring {
 		return nil
 	}
-	p, err := s.findSchedule(t, t.Now)
+	budget, err := findBudgetOr(t, api.Budget{}) // only a stored budget has a schedule
 	if err != nil {
 		return err
 	}
-	if p.PatchSelector == "" {
+	if budget.PatchSelector == "" {
 		return nil
+	}
+	p, err := findScheduleOf(t, budget, t.Now)
+	if err != nil {
+		return err
 	}
 	missed := p.findUnstarted()
 	if missed == nil {
@@ -103,7 +110,7 @@ func (s *Service) makeUpForMissedPatch(t *store.Tx, r api.Rollout) error {
 	}
 	patched := map[string]bool{}
 	for _, n := range r.Nodes {
-		patched[n.ID] = true
+		patched[n.ID] = n.Step == api.RebootDone || n.Step == api.RebootUnchanged
 	}
 	if len(selected) == 0 || slices.ContainsFunc(selected, func(id string) bool { return !patched[id] }) {
 		return nil

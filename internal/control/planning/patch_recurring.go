@@ -38,10 +38,16 @@ type patchSchedule struct {
 	obstacleAt time.Time
 }
 
-func (s *Service) findSchedule(from db.Querier, now time.Time) (p patchSchedule, err error) {
-	if p.Budget, err = s.findBudget(from); err != nil {
-		return p, err
+func (s *Service) findSchedule(from db.Querier, now time.Time) (patchSchedule, error) {
+	budget, err := s.findBudget(from)
+	if err != nil {
+		return patchSchedule{}, err
 	}
+	return findScheduleOf(from, budget, now)
+}
+
+func findScheduleOf(from db.Querier, budget api.Budget, now time.Time) (p patchSchedule, err error) {
+	p.Budget = budget
 	var dueFrom, patchedAt, obstacleAt int64
 	_, err = from.Get(getScheduleQuery, nil, &dueFrom, &patchedAt, &p.obstacle, &obstacleAt)
 	p.dueFrom, p.patchedAt, p.obstacleAt = db.FromMicros(dueFrom), db.FromMicros(patchedAt), db.FromMicros(obstacleAt)
@@ -96,7 +102,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 		return p.recordObstacle(t, obstacle)
 	}
 	_, err = s.addNodeRollout(t, b, api.RebootRequest{NodeIDs: free}, &api.Patch{NoReboot: p.PatchNoReboot})
-	if refusal := new(api.Problem); errors.As(err, &refusal) && refusal.Code == api.CodeConflict {
+	if refusal, isProblem := errors.AsType[*api.Problem](err); isProblem && refusal.Code == api.CodeConflict {
 		return p.recordObstacle(t, refusal.Detail)
 	}
 	if err != nil {
@@ -118,7 +124,8 @@ func findFreeNodes(target api.BlueprintTarget, rollouts []api.Rollout, selected 
 	holders := map[string]*api.Rollout{}
 	for i := range rollouts {
 		r := &rollouts[i]
-		if r.Patch != nil && r.State == api.RolloutHalted { // it may have met a bad update
+		hasFailed := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
+		if r.Patch != nil && r.State == api.RolloutHalted && hasFailed { // it may have met a bad update
 			return nil, "the " + r.Title() + " was halted, which stops recurring patches until it is resumed or undone"
 		}
 		for _, n := range r.Nodes {

@@ -114,10 +114,8 @@ func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Ca
 		}
 	}
 	err = s.ChangeRollouts(ctx, now, by, nil, func(t *store.Tx, b *api.Blueprint) (err error) {
-		if r, err = s.addNodeRollout(t, b, req, patch); err != nil {
-			return err
-		}
-		return s.makeUpForMissedPatch(t, r)
+		r, err = s.addNodeRollout(t, b, req, patch)
+		return err
 	})
 	return r, err
 }
@@ -175,10 +173,11 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		}
 	}
 	r.Nodes, r.Total = append(r.Nodes, drained...), len(listed)
-	if b.Rollouts, err = makeRoomForReboot(b.Rollouts, &r); err != nil {
+	kept, err := makeRoomForReboot(b.Rollouts, &r)
+	if err != nil {
 		return r, err
 	}
-	b.Rollouts, b.Reason = append(b.Rollouts, r), "the "+r.Title()+" was started by "+t.Caller.String()
+	b.Rollouts, b.Reason = append(kept, r), "the "+r.Title()+" was started by "+t.Caller.String()
 	return r, nil
 }
 

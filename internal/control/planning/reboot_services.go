@@ -166,13 +166,19 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 			return err
 		}
 	}
-	var unchecked []string
+	var unchecked, unreported []string
 	for i := range p.Nodes {
 		n := &p.Nodes[i]
 		n.Lost = services[n.ID].Losses
-		if services[n.ID].Unchecked != "" {
+		switch {
+		case !services[n.ID].Reported:
+			unreported = append(unreported, n.Name)
+		case services[n.ID].Unchecked != "":
 			unchecked = append(unchecked, n.Name)
 		}
+	}
+	if len(unreported) > 0 {
+		p.Unchecked = append(p.Unchecked, "which services would start again on "+api.JoinNames(unreported)+", whose services have not been reported")
 	}
 	if len(unchecked) > 0 {
 		p.Unchecked = append(p.Unchecked, "which services would start again on "+api.JoinNames(unchecked)+", whose units cannot be read from systemd")

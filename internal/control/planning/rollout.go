@@ -158,6 +158,9 @@ func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error
 	if err := applyRebootSteps(t, old, r); err != nil {
 		return err
 	}
+	if err := makeUpForMissedPatch(t, old, r); err != nil {
+		return err
+	}
 	if r.IgnoresWindows && !old.IgnoresWindows {
 		if _, err := auditRollout(t, ActionOverride, r, b.Reason); err != nil {
 			return err

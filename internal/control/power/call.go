@@ -9,6 +9,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/work"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -93,7 +95,12 @@ func (s *Service) callBMC(ctx context.Context, l BMCLease, h *heldLease) (PowerO
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	controller, err := s.connectBMC(ctx, l.BMC, bmcUse{isPoll: l.Run == nil, legacyBoot: l.LegacyBoot})
+	use := bmcUse{isPoll: l.Run == nil, legacyBoot: l.LegacyBoot}
+	if l.Run != nil {
+		kind, _ := store.PowerWork(l.Run)
+		use.isFence = kind == work.Fence
+	}
+	controller, err := s.connectBMC(ctx, l.BMC, use)
 	if err != nil {
 		if l.Run != nil && !l.Run.OffAt.IsZero() { // another replica began the cycle
 			err = fmt.Errorf("%w: %w", errLeftOff, err)

@@ -47,6 +47,7 @@ func (s *Service) dialBMC(ctx context.Context, r api.ConfirmBMCRequest, id bmc.I
 // A bmcUse says what a connection is for. The zero value is for an action or a console.
 type bmcUse struct {
 	isPoll     bool // or a health check
+	isFence    bool
 	legacyBoot bool // matters only to SetNextBoot
 	beforeRead func(context.Context)
 }
@@ -58,7 +59,8 @@ func (s *Service) connectBMC(ctx context.Context, b *store.BMC, use bmcUse) (bmc
 	if err != nil {
 		return nil, err
 	}
-	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, &loginRecord{bmc: b, isPoll: use.isPoll}, bmc.Endpoint{
+	logins := &loginRecord{bmc: b, isPoll: use.isPoll, isFence: use.isFence}
+	return s.dialBMC(ctx, credentials, bmc.Identity{UUID: b.UUID, Serial: b.Serial}, logins, bmc.Endpoint{
 		Dialect:    bmc.Dialect{CipherSuite: b.CipherSuite, SystemPath: b.SystemPath, Sessions: b.Sessions},
 		LegacyBoot: use.legacyBoot, BeforeRead: use.beforeRead,
 		BeforeRequest: func(ctx context.Context) error { return s.CheckPowerAction(ctx, b, s.MarkConnected) },

@@ -13,15 +13,16 @@ import (
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/sys/ctxtime"
 )
 
 var (
-	bmcExistsQuery    = db.Define("bmcs/exists", `SELECT 1 FROM bmcs WHERE bmc_id = $1`)
-	refusalsQuery     = db.Define("bmc-refusals/get", `SELECT refusals, proven, refused_at FROM bmc_refusals WHERE account = $1`)
-	countRefusalQuery = db.Define("bmc-refusals/count", `
-INSERT INTO bmc_refusals (account, refusals, proven, refused_at) VALUES ($1, 1, $2, $3)
-ON CONFLICT (account) DO UPDATE SET refusals = bmc_refusals.refusals + 1, proven = bmc_refusals.proven + $2, refused_at = $3`)
+	bmcExistsQuery   = db.Define("bmcs/exists", `SELECT 1 FROM bmcs WHERE bmc_id = $1`)
+	refusalsQuery    = db.Define("bmc-refusals/get", `SELECT refusals, proven, outdated, refused_at FROM bmc_refusals WHERE account = $1`)
+	putRefusalsQuery = db.Define("bmc-refusals/put", `
+INSERT INTO bmc_refusals (account, refusals, proven, outdated, refused_at) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (account) DO UPDATE SET refusals = $2, proven = $3, outdated = $4, refused_at = $5`)
 	clearRefusalsQuery  = db.Define("bmc-refusals/clear", `DELETE FROM bmc_refusals WHERE account = $1`)
 	expireRefusalsQuery = db.Define("bmc-refusals/expire", `DELETE FROM bmc_refusals WHERE refused_at <= $1 OR refused_at > $2`)
 )
@@ -43,24 +44,57 @@ func accountNames(username string, addresses ...string) (names []string) {
 type refusals struct {
 	count  int
 	proven int // those of a password that had worked before
-	lastAt time.Time
+	// outdated is set if that password has used up all attempts of an earlier window.
+	outdated bool
+	lastAt   time.Time
+}
+
+// refusalRetention covers the window after the last refusal, and the next one, which needs refusals.outdated.
+const refusalRetention = 2 * bmc.LockoutWindow
+
+// findNameRefusals returns what still counts of the refusals under one name of an account.
+func findNameRefusals(from db.Querier, now time.Time, name string) (r refusals, _ error) {
+	var micros int64
+	if _, err := from.Get(refusalsQuery, []any{name}, &r.count, &r.proven, &r.outdated, &micros); err != nil {
+		return r, err
+	}
+	r.lastAt = db.FromMicros(micros)
+	switch age := clock.Since(r.lastAt, now); {
+	case age >= refusalRetention:
+		return refusals{}, nil
+	case age >= bmc.LockoutWindow:
+		return refusals{outdated: r.outdated || r.proven >= bmc.MaxRefusedLogins}, nil
+	}
+	return r, nil
+}
+
+// countRefusal adds a refusal under one name of an account.
+func countRefusal(t *store.Tx, name string, proven bool) error {
+	r, err := findNameRefusals(t, t.Now, name)
+	if err != nil {
+		return err
+	}
+	if proven {
+		r.proven++
+	}
+	_, err = t.Exec(putRefusalsQuery, name, int64(r.count+1), int64(r.proven), r.outdated, db.Micros(t.Now))
+	return err
 }
 
 // findRefusals returns the highest count among the names of an account.
 func findRefusals(from db.Querier, now time.Time, names []string) (most refusals, _ error) {
+	outdated := false
 	for _, name := range names {
-		var r refusals
-		var micros int64
-		if _, err := from.Get(refusalsQuery, []any{name}, &r.count, &r.proven, &micros); err != nil {
+		r, err := findNameRefusals(from, now, name)
+		if err != nil {
 			return most, err
 		}
-		r.lastAt = db.FromMicros(micros)
-		age := now.Sub(r.lastAt)
-		counts := age < bmc.LockoutWindow && age >= -store.MaxClockSkew
-		if counts && r.count > most.count {
+		if r.count > most.count {
 			most = r
 		}
+		outdated = outdated || r.outdated
 	}
+	most.outdated = outdated
 	return most, nil
 }
 
@@ -72,12 +106,14 @@ func (r refusals) end() string { return r.lastAt.Add(bmc.LockoutWindow).UTC().Fo
 // The count starts at zero after an accepted login, or bmc.LockoutWindow without a refusal.
 //
 // Polls and health checks get only the first attempt, so that they never use up the one that a fence needs. If only
-// other passwords were refused, the stored one keeps an attempt beyond the limit, so no typing error stops a fence.
+// other passwords were refused, a fence keeps an attempt beyond the limit, so no typing error stops it.
+// Once the stored password is outdated, it gets one attempt in each window, which leaves the other to a confirmation.
 type loginRecord struct {
 	s       *Service
 	account []string   // see accountNames
 	bmc     *store.BMC // nil during a confirmation
 	isPoll  bool
+	isFence bool
 
 	seen   refusals // as Check last read them, and Save has changed them
 	proven bool     // as Check was last told
@@ -117,19 +153,23 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 		return false, bmc.Temporary(err)
 	}
 	age := max(l.s.Now().Sub(l.seen.lastAt), 0)
-	hasSpareAttempt := proven && l.seen.proven == 0
+	onlyOthersRefused := proven && l.seen.proven == 0
+	hasSpareAttempt := l.isFence && onlyOthersRefused
 	switch {
 	case !exists: // its password may be outdated
 		return false, errors.New("the BMC was removed or confirmed again meanwhile")
 	case l.seen.count == 0:
 		return false, nil
-	case l.seen.count >= bmc.MaxRefusedLogins && (l.isPoll || !hasSpareAttempt):
+	case l.seen.count >= bmc.MaxRefusedLogins && !hasSpareAttempt:
 		return false, fmt.Errorf("%w, so muster does not log in before %s, to keep the account from being locked%s",
 			bmc.ErrCredentials, l.seen.end(), l.describeRemedy())
+	case l.bmc != nil && l.seen.outdated && l.seen.proven > 0:
+		return false, fmt.Errorf("%w, so until %s muster keeps the last attempt for a new password; run muster machine bmc confirm %s",
+			bmc.ErrCredentials, l.seen.end(), l.bmc.MachineID())
 	case l.isPoll:
 		return false, fmt.Errorf("%w, so until %s muster keeps the last attempt for an action or a fence; "+
 			"to end that, run muster machine bmc confirm %s", bmc.ErrCredentials, l.seen.end(), l.bmc.MachineID())
-	case !proven || hasSpareAttempt: // there is no sign that the BMC is starting
+	case !proven || onlyOthersRefused: // there is no sign that the BMC is starting
 		return false, nil
 	case age < bmc.LoginPause && !l.paused:
 		if err := ctxtime.Sleep(ctx, bmc.LoginPause-age); err != nil {
@@ -147,7 +187,7 @@ func (l *loginRecord) describeRemedy() string {
 	case l.bmc == nil:
 		return "; confirm the BMC again then"
 	case l.seen.proven == 0:
-		return "; power actions and fences still use the stored password"
+		return "; a fence still uses the stored password"
 	}
 	return "; then run muster machine bmc confirm " + l.bmc.MachineID()
 }
@@ -163,23 +203,20 @@ func (l *loginRecord) describeAttemptsLeft() string {
 
 func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	l.paused, l.sent = false, true
-	if accepted && l.seen.count == 0 {
+	if accepted && l.seen.count == 0 && !l.seen.outdated {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
 	defer cancel()
 	return l.s.Write(ctx, "saving a BMC's login", l.s.Now(), api.SystemCaller, func(t *store.Tx) (err error) {
-		if _, err := t.Exec(expireRefusalsQuery, db.Micros(t.Now.Add(-bmc.LockoutWindow)), db.Micros(t.Now.Add(store.MaxClockSkew))); err != nil {
+		if _, err := t.Exec(expireRefusalsQuery, db.Micros(t.Now.Add(-refusalRetention)), db.Micros(t.Now.Add(clock.MaxSkew))); err != nil {
 			return err
 		}
 		for _, name := range l.account {
-			switch {
-			case accepted:
+			if accepted {
 				_, err = t.Exec(clearRefusalsQuery, name)
-			case l.proven:
-				_, err = t.Exec(countRefusalQuery, name, int64(1), db.Micros(t.Now))
-			default:
-				_, err = t.Exec(countRefusalQuery, name, int64(0), db.Micros(t.Now))
+			} else {
+				err = countRefusal(t, name, l.proven)
 			}
 			if err != nil {
 				return err

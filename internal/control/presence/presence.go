@@ -116,17 +116,8 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 		n = new(nodePresence)
 		p.nodes[node] = n
 	}
-	wait := pollRate.Wait(n.arrival, now())
-	if n.polls >= maxConcurrentPolls {
-		wait = max(wait, pollRetryDelay)
-	}
-	if wait > 0 {
-		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit (%s, with at most %d open); "+
-			"check for cloned machines that share its certificate. If there are any, run \"muster machine retire\" or "+
-			"\"muster machine disable\" and enroll each machine separately",
-			node, pollRate.Describe(), maxConcurrentPolls)
-		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
-		return nil, q
+	if err := n.checkPollRate(now(), node); err != nil {
+		return nil, err
 	}
 	n.arrival = pollRate.Add(n.arrival, now())
 	n.polls++
@@ -147,6 +138,32 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	n.latest, n.polledAt, n.broken = n.latest+1, n.last, false
 	n.recordEvidence(reported)
 	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed}, nil
+}
+
+// CheckPollRate returns the problem with which BeginPoll would refuse a node's poll, and records nothing.
+func (p *Tracker) CheckPollRate(now time.Time, node string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if n := p.nodes[node]; n != nil {
+		return n.checkPollRate(now, node)
+	}
+	return nil
+}
+
+func (n *nodePresence) checkPollRate(now time.Time, node string) error {
+	wait := pollRate.Wait(n.arrival, now)
+	if n.polls >= maxConcurrentPolls {
+		wait = max(wait, pollRetryDelay)
+	}
+	if wait > 0 {
+		q := api.Problemf(api.CodeTooMany, "node %s exceeded its poll rate limit (%s, with at most %d open); "+
+			"check for cloned machines that share its certificate. If there are any, run \"muster machine retire\" or "+
+			"\"muster machine disable\" and enroll each machine separately",
+			node, pollRate.Describe(), maxConcurrentPolls)
+		q.RetryAfter = int((wait + time.Second - 1) / time.Second)
+		return q
+	}
+	return nil
 }
 
 // RecordMissedTurn records that a node's request got no turn. An agent polls only once its reports are accepted,

@@ -44,7 +44,7 @@ func (s *Service) CheckClock(ctx context.Context) error {
 		s.clockSavedAt = o.Now
 	}
 	if next.MustRewind && !next.Doubt.Exists() {
-		return s.History.UnlessRecovering(ctx, s.rewindTimes)
+		return s.History.UnlessRecovering(ctx, func(ctx context.Context) error { return s.RewindTimes(ctx, s.Now()) })
 	}
 	return nil
 }
@@ -57,14 +57,21 @@ func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
 	if o.Now.Before(pki.EarliestTime) {
 		o.Nodes.Agree = false // they have lost their time too
 	}
-	if o.Now.Sub(s.History.Opened()) >= presence.Grace {
+	isStarting := o.Now.Sub(s.History.Opened()) < presence.Grace
+	disagree := o.Nodes.Count > 0 && !o.Nodes.Agree
+	if !isStarting && !disagree {
 		return o, nil
 	}
 	total, err := s.delivery.CountNodes(ctx)
-	if total > 0 && o.Nodes.Count <= total/2 { // the first to connect do not speak for all
-		o.Nodes = clock.Nodes{Awaited: true}
+	if err != nil {
+		return o, err
 	}
-	return o, err
+	if isStarting && total > 0 && o.Nodes.Count <= total/2 { // the first to connect do not speak for all
+		o.Nodes = clock.Nodes{Awaited: true}
+	} else {
+		o.Nodes = o.Nodes.Among(total)
+	}
+	return o, nil
 }
 
 func (s *Service) logDoubt(d clock.Doubt) {

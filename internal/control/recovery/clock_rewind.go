@@ -27,6 +27,7 @@ type rewindRule struct {
 	longest time.Duration // how far ahead of the clock the time can rightly be
 	forget  bool          // the new time is 0, and not the latest that it can rightly be
 	query   *db.Query
+	shift   *db.Query // if set, it runs first, and moves the times back by $1
 }
 
 // newRewindRule returns the rule for a column, which also makes the assignments in more.
@@ -60,13 +61,19 @@ func deadline(column string, longest time.Duration) rewindRule {
 	return rule
 }
 
-// lifetime returns the rule for the start of something that ends at another column. It keeps its length.
+// lifetime returns the rule for the start of something that ends at another column. Both move back by the
+// clock's lead, so that what had ended by the wrong clock stays ended. What is still ahead then starts now.
 func lifetime(start, end string) rewindRule {
-	_, name, _ := strings.Cut(start, ".")
-	return newRewindRule(start, fmt.Sprintf(`, %s = %[1]s - (%s - $1)`, end, name))
+	table, name, _ := strings.Cut(start, ".")
+	rule := newRewindRule(start, fmt.Sprintf(`, %s = %[1]s - (%s - $1)`, end, name))
+	rule.shift = db.Define("rewind/shift/"+start, fmt.Sprintf(`UPDATE %s SET %s = %[2]s - $1, %s = %[3]s - $1 WHERE %[2]s > $2`, table, name, end))
+	return rule
 }
 
 var rewindRules = slices.Concat(
+	// A forced reboot of unknown age must expire, and not become recent like the other commands.
+	[]rewindRule{{column: "node_commands.requested_at", forget: true, query: db.Define("rewind/forced-reboots", `
+UPDATE node_commands SET requested_at = $1 WHERE kind = 'reboot' AND requested_at > $2`)}},
 	restarted(`api_keys.last_used idempotency_keys.created_at enrollment_tokens.used_at
 		boot_records.probe_since boot_records.last_seen booters.last_seen boot_traces.at
 		registrations.last_seen registrations.approved_at machines.last_seen
@@ -82,7 +89,7 @@ var rewindRules = slices.Concat(
 		lifetime("api_keys.created_at", "expires_at"),
 		lifetime("enrollment_tokens.created_at", "expires_at"),
 		lifetime("windows.opened_at", "closes_at"),
-		deadline("api_keys.old_until", api.MaxKeyOverlap),
+		lifetime("api_keys.rotated_at", "old_until"),
 		deadline("blob_leases.expires_at", images.BlobGrace),
 		deadline("boot_records.rescue_until", lifecycle.MaxRescue),
 		deadline("registrations.code_expires", lifecycle.CodeDeadline),
@@ -94,9 +101,26 @@ UPDATE claims SET expires_at = $1 + lease_seconds * 1000000 WHERE expires_at > $
 	},
 )
 
-// rewindTimes corrects the tables and the target blueprint, if the clock's record still asks for that.
-func (s *Service) rewindTimes(ctx context.Context) error {
-	return s.Write(ctx, "correcting times from the future", s.Now(), api.SystemCaller, func(t *store.Tx) error {
+// apply corrects the times of a clock that was ahead by lead, and returns the number of corrections.
+func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, err error) {
+	latest := t.Now.Add(rule.longest)
+	plausible := db.Micros(latest.Add(clock.MaxSkew))
+	if rule.shift != nil && lead > 0 {
+		if shifted, err = t.Exec(rule.shift, lead.Microseconds(), plausible); err != nil {
+			return 0, err
+		}
+	}
+	corrected := db.Micros(latest)
+	if rule.forget {
+		corrected = 0
+	}
+	n, err := t.Exec(rule.query, corrected, plausible)
+	return shifted + n, err
+}
+
+// RewindTimes corrects the tables and the target blueprint, if the clock's record still asks for that.
+func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
+	return s.Write(ctx, "correcting times from the future", now, api.SystemCaller, func(t *store.Tx) error {
 		r, err := store.FindClockRecord(t)
 		if err != nil {
 			return err
@@ -106,12 +130,7 @@ func (s *Service) rewindTimes(ctx context.Context) error {
 		}
 		var total int64
 		for _, rule := range rewindRules {
-			latest := t.Now.Add(rule.longest)
-			corrected := db.Micros(latest)
-			if rule.forget {
-				corrected = 0
-			}
-			n, err := t.Exec(rule.query, corrected, db.Micros(latest.Add(clock.MaxSkew)))
+			n, err := rule.apply(t, r.Lead(t.Now))
 			if err != nil {
 				return err
 			}
@@ -123,7 +142,7 @@ func (s *Service) rewindTimes(ctx context.Context) error {
 		if _, err := t.Audit(actionRewindTimes, "store", db.Detail{"times": total}); err != nil {
 			return err
 		}
-		r.MustRewind = false
+		r.MustRewind, r.AheadUntil = false, time.Time{}
 		return t.PutClockRecord(r)
 	})
 }

@@ -13,18 +13,20 @@ import (
 // notRewound lists the columns of times that have no rule, under the reason.
 var notRewound = map[string]string{
 	"it is only shown, or only postpones the deletion of a record": `
-audit.at audit_excerpts.at authorities.created_at authorities.retired_at operators.created_at operators.last_login api_keys.rotated_at
+audit.at audit_excerpts.at authorities.created_at authorities.retired_at operators.created_at operators.last_login
 images.added_at packages.added_at boot_records.first_seen registrations.registered_at registrations.refreshed_at registrations.surveyed_at
 root_passwords.set_at root_passwords.fetched_at windows.ended_at enrollment_tokens.revoked_at install_logs.started_at install_logs.ended_at
 install_lines.at machines.first_seen shared_identities.added_at expected_machines.matched_at expected_machines.imported_at tombstones.at
 revoked_keys.revoked_at nodes.created_at nodes.taken_over_at nodes.fenced_at disks.created_at conditions.acknowledged_at
 disk_locations.since disk_locations.until collections.collected_at accepted_differences.accepted_at firmware_minimums.set_at
 foreign_workloads.first_seen foreign_workloads.acknowledged_at claims.created_at erasures.created_at burn_ins.requested_at
-declarations.declared_at own_declarations.declared_at package_lists.added_at node_packages.changed_at secrets.set_at providers.added_at
+declarations.declared_at package_lists.added_at node_packages.changed_at secrets.set_at providers.added_at
 grants.created_at modules.added_at blueprints.created_at blueprint_target.set_at last_pass.planned_at placements.created_at
 placements.changed_at moves.started_at moves.ended_at webhooks.created_at webhooks.delivered_at webhook_deliveries.created_at
 webhook_deliveries.attempted_at key_holders.changed_at recovery.since recovery.restored_at`,
-	"it moves with the start of its lifetime": `tokens.expires_at api_keys.expires_at enrollment_tokens.expires_at windows.closes_at`,
+	"it moves with the start of its lifetime": `
+tokens.expires_at api_keys.expires_at api_keys.old_until enrollment_tokens.expires_at windows.closes_at`,
+	"it orders revocations, and so only moves forward": `own_declarations.declared_at`,
 	"its reader allows for the future": `
 serial_sessions.expires_at log_streams.expires_at delivery_failures.retry_at grants.retry_at node_links.linked_at
 webhooks.lease_until webhooks.retry_at webhook_deliveries.retry_at`,

@@ -127,7 +127,11 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(putOwnDeclarationQuery, id, 0, ownPending, db.Micros(t.Now), t.Caller.String(), digest, sealed, fallback); err != nil {
+	declaredAt := db.Micros(t.Now)
+	if prev.Found { // the agent orders revocations by this time, so it must advance even if the clock was set back
+		declaredAt = max(declaredAt, db.Micros(prev.DeclaredAt)+1)
+	}
+	if _, err := t.Exec(putOwnDeclarationQuery, id, 0, ownPending, declaredAt, t.Caller.String(), digest, sealed, fallback); err != nil {
 		return err
 	}
 	generation, err := t.AmendDeclaration(id)

@@ -182,9 +182,11 @@ func (t *Tx) WithdrawNodeErasures(nodeID, problem string) error {
 	return t.withdrawErasures(open, problem)
 }
 
-func (t *Tx) withdrawErasures(open []api.Erasure, problem string) (err error) {
-	for i := 0; i < len(open) && err == nil; i++ {
-		err = t.TransitionErasure(&open[i], lifecycle.WithdrawErasure, problem)
+func (t *Tx) withdrawErasures(open []api.Erasure, problem string) error {
+	for i := range open {
+		if err := t.TransitionErasure(&open[i], lifecycle.WithdrawErasure, problem); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }

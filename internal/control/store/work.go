@@ -137,6 +137,11 @@ func FindTurnObstacles(from db.Querier, turn work.Kind) (map[string]work.Obstacl
 	return obstacles, nil
 }
 
+// MarkRestarted records a restart outside a rollout. The planner then drops the reboot that the node is waiting for.
+func (t *Tx) MarkRestarted(nodeID string) error {
+	return t.UpdateOne(markRestartedQuery, nodeID, db.Micros(t.Now))
+}
+
 // BeginWork ends the work that has to make way for new work. Call it when the new work is carried out, and
 // never when it is only requested. reason says what has happened, as in "its power was cut".
 func (t *Tx) BeginWork(m *Machine, newcomer work.Kind, reason string) error {
@@ -149,8 +154,8 @@ func (t *Tx) BeginWork(m *Machine, newcomer work.Kind, reason string) error {
 	if !m.HasLiveNode() {
 		return nil
 	}
-	if ends(work.Reboot) { // the planner then drops the turn that the node is waiting for
-		if err := t.UpdateOne(markRestartedQuery, m.Node.ID, db.Micros(t.Now)); err != nil {
+	if ends(work.Reboot) && newcomer != work.ForcedReboot { // the agent may never act on that, so only its next boot counts
+		if err := t.MarkRestarted(m.Node.ID); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package clock
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -67,5 +68,18 @@ func TestTimeInDoubtIsNoDowntime(t *testing.T) {
 	}
 	if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime)}); r.Doubt.Exists() || !r.MustRewind {
 		t.Errorf("after the correction: %+v", r)
+	}
+}
+
+func TestFewNodesDoNotContradictAFleet(t *testing.T) {
+	for _, c := range []struct {
+		connected, total int
+		want             Cause
+	}{{1, 1, Contradicted}, {1, 2, ""}, {2, 3, Contradicted}, {2, 100, ""}, {3, 100, Contradicted}} {
+		wrong := nodes(slices.Repeat([]time.Duration{2 * day}, c.connected)...)
+		r := Record{SeenAt: start}.Next(Observation{Now: start, Nodes: wrong.Among(c.total)})
+		if r.Doubt.Cause != c.want {
+			t.Errorf("%d of %d nodes raise the doubt %q, want %q", c.connected, c.total, r.Doubt.Cause, c.want)
+		}
 	}
 }

@@ -64,6 +64,8 @@ type Record struct {
 	AcceptedSkew time.Duration `json:"accepted_skew,omitempty"`
 	// MustRewind is set while the database may have times from the future.
 	MustRewind bool `json:"must_rewind,omitempty"`
+	// AheadUntil is the last time that any clock recorded before MustRewind was set.
+	AheadUntil time.Time `json:"ahead_until,omitzero"`
 }
 
 // Nodes summarizes the clocks of the nodes that are connected to a replica.
@@ -87,6 +89,19 @@ func Summarize(skews []time.Duration) Nodes {
 	return n
 }
 
+// minWitnesses is how many nodes it takes to contradict a clock, unless they are most of the fleet.
+const minWitnesses = 3
+
+// Among returns what n proves in a fleet of total nodes. A node chooses its replica, so one that is alone
+// there must not be able to stop the expiry of everyone's records.
+func (n Nodes) Among(total int) Nodes {
+	isFew := n.Count < minWitnesses && n.Count <= total/2
+	if isFew && !n.Agree {
+		return Nodes{}
+	}
+	return n
+}
+
 // An Observation is what one replica knows about the time.
 type Observation struct {
 	Replica string // empty if there can be no other
@@ -104,7 +119,7 @@ func (r Record) Next(o Observation) Record {
 		return r.withDoubt(doubt)
 	}
 	if r.Doubt.Exists() || IsFuture(r.SeenAt, o.Now) {
-		return Record{SeenAt: o.Now, AcceptedSkew: r.AcceptedSkew, MustRewind: true}
+		return r.trusting(o.Now, r.AcceptedSkew)
 	}
 	isDue := o.Now.Sub(r.SeenAt) >= SaveInterval && o.Now.Sub(o.SavedAt) >= SaveInterval
 	if isDue && !o.Nodes.Awaited {
@@ -158,7 +173,21 @@ func (r Record) Confirm(o Observation) Record {
 	if r.Doubt.Cause == Contradicted && o.Nodes.Count == 0 {
 		accepted = -r.Doubt.Offset
 	}
-	return Record{SeenAt: o.Now, AcceptedSkew: accepted, MustRewind: true}
+	return r.trusting(o.Now, accepted)
+}
+
+// trusting returns the record that has no doubt about a clock which reads now.
+func (r Record) trusting(now time.Time, acceptedSkew time.Duration) Record {
+	latest := slices.MaxFunc([]time.Time{r.AheadUntil, r.SeenAt, r.Doubt.At}, time.Time.Compare)
+	return Record{SeenAt: now, AcceptedSkew: acceptedSkew, MustRewind: true, AheadUntil: latest}
+}
+
+// Lead returns how far ahead the corrected clock was at most, or 0 if it was not ahead.
+func (r Record) Lead(now time.Time) time.Duration {
+	if !IsFuture(r.AheadUntil, now) {
+		return 0
+	}
+	return r.AheadUntil.Sub(now) + SaveInterval // it may have run for that long without saving
 }
 
 // DoubtAt returns the stored doubt, or else one that the clock which reads now has yet to store.

@@ -46,7 +46,7 @@ type Boot struct {
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
-	RestartedAt       time.Time    // when it last received a forced reboot, or its power was cut
+	RestartedAt       time.Time    // when it last completed a forced reboot, or its power was cut
 	OtherWork         string       // describes the work for which its turn has to wait, or is ""
 	Patch             PatchCommand
 

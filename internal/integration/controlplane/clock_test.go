@@ -195,3 +195,27 @@ func TestTimesFromTheFutureAreRewound(t *testing.T) {
 		t.Errorf("the open window owes no patch: %v", err)
 	}
 }
+
+func TestRewindRevivesNothing(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := t.Context()
+	restartWithClock(p, year)
+	admin := p.Control.As(Root)
+	create := func(lifetime time.Duration) api.CreatedKey {
+		return Must[api.CreatedKey](t)(admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly, ExpiresIn: int(lifetime.Seconds())}))
+	}
+	expired, leaked := create(time.Hour), create(30*24*time.Hour)
+	rotated := Must[api.CreatedKey](t)(admin.RotateKey(ctx, leaked.ID, api.KeyRotation{Overlap: 3600}))
+	restartWithClock(p, year+72*time.Hour)
+
+	restartWithClock(p, 0)
+	use := func(k api.CreatedKey) error {
+		c := Must[*client.Client](t)(client.New(p.Control.URL(), k.Secret, client.Trust{CA: p.Control.CA()}))
+		defer c.Close()
+		return ErrorOf(c.Budget(ctx))
+	}
+	WantCode(t, use(expired), api.CodeUnauthenticated)
+	WantCode(t, use(leaked), api.CodeUnauthenticated)
+	p.OK(use(rotated))
+}

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/work"
 )
@@ -146,6 +147,16 @@ func checkPair(t *testing.T, w *workbench, newcomer, current work.Kind) {
 func TestForcedRebootDoesNotHappenLongAfterwards(t *testing.T) {
 	for name, outlive := range map[string]func(*workbench){
 		"deadline": func(w *workbench) { w.Fixture.MustExpire(w.T, w.Now.Add(work.ForcedRebootDeadline)) },
+		"corrected clock": func(w *workbench) {
+			ExecSQL(w.T, w.Fixture, fmt.Sprint(`UPDATE node_commands SET requested_at = `, db.Micros(w.Now.AddDate(1, 0, 0))))
+			rewind := func(t *store.Tx) error {
+				t.LastSeenOnly = true
+				return t.PutClockRecord(clock.Record{SeenAt: w.Now, MustRewind: true})
+			}
+			MustSucceed(w.T, w.Fixture.Write(w.ctx, "trusting the clock", w.Now, Ada, rewind))
+			MustSucceed(w.T, w.Fixture.Recovery.RewindTimes(w.ctx, w.Now))
+			w.Fixture.MustExpire(w.T, w.Now)
+		},
 		"power cut": func(w *workbench) {
 			MustSucceed(w.T, w.ask(work.PowerCut))
 			lease := LeaseBMCs(w.T, w.Fixture, w.Now, 1)[0]
@@ -164,6 +175,24 @@ func TestForcedRebootDoesNotHappenLongAfterwards(t *testing.T) {
 				t.Errorf("pending commands afterwards: %q", got)
 			}
 		})
+	}
+}
+
+func TestForcedRebootCountsOnlyAfterTheBoot(t *testing.T) {
+	w := newWorkbench(t, false)
+	s, agent := w.Fixture, api.Caller{NodeID: w.node}
+	restartedAt := func() (micros int64) {
+		MustSucceed(t, RawDB(t, s).QueryRow(`SELECT MAX(restarted_at) FROM nodes`).Scan(&micros))
+		return micros
+	}
+	MustSucceed(t, w.ask(work.ForcedReboot))
+	MustSucceed(t, s.Delivery.MarkCommandsDelivered(w.ctx, w.Now, agent, "first", []api.CommandKind{api.CommandReboot}))
+	if restartedAt() != 0 {
+		t.Error("the delivery alone counts as a restart")
+	}
+	MustSucceed(t, s.Delivery.RecordReboot(w.ctx, w.Now, agent, "second"))
+	if got := restartedAt(); got != db.Micros(w.Now) {
+		t.Errorf("after the boot, the time of the restart is %d", got)
 	}
 }
 

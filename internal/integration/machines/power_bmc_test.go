@@ -268,6 +268,42 @@ func TestConfirmationWaitsAfterTwoRefusals(t *testing.T) {
 	r.OK(r.confirm())
 }
 
+func TestOutdatedPasswordLeavesAnAttemptToAConfirmation(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	for _, wait := range []time.Duration{time.Minute, bmc.LockoutWindow} {
+		before := r.query(refusedAtQuery)
+		r.waitUntilIdle()
+		r.Advance(wait)
+		testbed.WaitFor(r, "a refused poll", func() bool { return r.query(refusedAtQuery) != before })
+		r.Advance(bmc.LoginPause)
+		r.powerOff()
+	}
+	if n := r.bmc.State().FailedLogins; n != 3 {
+		t.Errorf("%d logins were refused, want two in the first window and one in the second", n)
+	}
+	r.request.Password = "changed"
+	r.OK(r.confirm())
+}
+
+func TestOnlyAFenceHasTheSpareAttempt(t *testing.T) {
+	t.Parallel()
+	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	r.bmc.SetPassword("changed")
+	r.request.Password = "mistyped"
+	for range bmc.MaxRefusedLogins {
+		r.WantProblem(r.confirm(), api.CodeConflict)
+	}
+	if failure := r.powerOff(); !strings.Contains(failure, "does not log in before") || r.bmc.State().Locked {
+		t.Errorf("got %q and %+v", failure, r.bmc.State())
+	}
+}
+
 func TestMistypedConfirmationsDoNotLockTheAccount(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		confirmed, unconfirmed := newRack(p, 1, redfish.Traits{LockAfter: 3}), newRack(p, 2, redfish.Traits{LockAfter: 3})

@@ -214,6 +214,42 @@ func TestRequestedReportRetriesOwnDeclaration(t *testing.T) {
 	})
 }
 
+func TestRetryOfOwnDeclarationIsChecked(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		ExerciseLink(n.T, n.s, n.id)
+		n.report(resource.TriggerRevert, n.declare("bad"), 2)
+		b := n.next(3, "v2")
+		b.Modules[0].Resources = fileDeclaration("/etc/own", "the module's").Resources
+		n.target = n.s.MustSetTarget(n, b)
+		n.publish()
+		_, err := n.s.Delivery.EnqueueCommand(n.Context(), StartTime, Ada, n.id, api.CommandReportNow)
+		WantCode(n.T, err, api.CodeConflict)
+		WantErrorText(n.T, err, "file:/etc/own")
+		n.wantDelivered("3 the module's")
+	})
+}
+
+func TestOwnVersionAdvancesAfterTheClockIsSetBack(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		declareAt := func(now time.Time) time.Time {
+			d := fileDeclaration("/etc/own", now.String())
+			return Must[api.NodeDeclaration](n)(n.s.Delivery.SaveOwnDeclaration(n.Context(), now, Ada, n.id, d)).Own.DeclaredAt
+		}
+		first := declareAt(StartTime.AddDate(1, 0, 0))
+		if second := declareAt(StartTime); !second.After(first) {
+			n.Errorf("the version %v follows %v", second, first)
+		}
+	})
+}
+
+func TestLeavingNodeGetsNoOwnData(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		Must[api.Node](n)(n.s.At(StartTime, Ada).RemoveNode(n.Context(), n.id, api.RemoveNodeRequest{}))
+		d := resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{Path: "/srv/data", Identity: "serial A1"}}}}
+		WantErrorText(n.T, ErrorOf(n.s.Delivery.SaveOwnDeclaration(n.Context(), StartTime, Ada, n.id, d)), "it is being removed")
+	})
+}
+
 func TestGivingUpLastsWhileTheAgentWaits(t *testing.T) {
 	forEachMixedNode(t, func(n *mixedNode) {
 		const web resource.Ref = "container:web"
@@ -236,6 +272,9 @@ func TestGivingUpLastsWhileTheAgentWaits(t *testing.T) {
 			n.Fatal(err)
 		}
 		WantCode(n.T, giveUp(false), api.CodeConflict) // its replacement would start
+		deployKey := n.s.Delivery.As(api.Caller{KeyID: "ci", Scope: api.ScopeDeploy})
+		vouch := api.ConflictResolution{Ref: web, Resolve: resource.ResolveForget, Stopped: true}
+		WantCode(n.T, ErrorOf(deployKey.ResolveConflict(ctx, n.id, vouch)), api.CodeForbidden)
 		wantPending("[]")
 		if err := errors.Join(giveUp(true), giveUp(true)); err != nil {
 			n.Fatal(err)

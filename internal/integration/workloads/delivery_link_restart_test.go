@@ -46,3 +46,22 @@ func TestHealthFromBeforeARestartIsUnknown(t *testing.T) {
 	poll(restarted, "third")
 	expect("after the agent has returned", restarted, false)
 }
+
+func TestRefusedPollRecordsNoRestart(t *testing.T) {
+	f := NewReplicaPair(t)
+	f.OK(ErrorOf(f.A.Delivery.SaveHealth(t.Context(), f.Now(), f.Node, []api.PlacementHealth{{ID: "p", Healthy: true, Since: StartTime}}, true)))
+	request := api.LinkPoll{Capability: api.Capability, BootID: "first"}
+	f.Poll(f.A, request).End()
+	for {
+		poll, err := f.A.Delivery.BeginPoll(t.Context(), f.Node, request)
+		if err != nil {
+			break // the clock stands still, so the limit is reached
+		}
+		poll.End()
+	}
+	request.BootID = "clone"
+	WantCode(t, ErrorOf(f.A.Delivery.BeginPoll(t.Context(), f.Node, request)), api.CodeTooMany)
+	if h := Must[api.NodeHealth](t)(f.A.Delivery.LoadHealth(t.Context(), f.Node.NodeID)); h.Placements[0].Unknown != "" {
+		t.Errorf("the refused poll has changed the health: %+v", h)
+	}
+}

@@ -150,6 +150,29 @@ func (c patchCalendar) wantMissed(hours time.Duration, cause string) {
 	}
 }
 
+// moveLastRollout stands in for the planner, and gives all nodes of the newest rollout the same step.
+func (c patchCalendar) moveLastRollout(hours time.Duration, state api.RolloutState, step api.RebootStep) {
+	MustSucceed(c.t, c.Planning.ChangeRollouts(c.t.Context(), hoursLater(hours), Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
+		r := &b.Rollouts[len(b.Rollouts)-1]
+		r.State, r.Nodes = state, slices.Clone(r.Nodes)
+		for i := range r.Nodes {
+			r.Nodes[i].Step = step
+		}
+		return nil
+	}))
+}
+
+func TestPatchThatHaltedBeforeItsTurnHoldsOnlyItsNodes(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c := newPatchCalendar(t, s)
+		Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), StartTime, Ada, api.PatchRequest{NodeIDs: c.nodes[:1]}))
+		c.moveLastRollout(0, api.RolloutHalted, api.RebootPending)
+		if all := c.patchAt(1); len(all) != 1 || all[0].Total != 1 {
+			t.Errorf("got %+v, want a recurring patch of the other node", all)
+		}
+	})
+}
+
 func TestPausedRolloutHoldsOnlyItsNodes(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		c := newPatchCalendar(t, s)
@@ -174,10 +197,7 @@ func TestHaltedPatchStopsRecurringPatches(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		c := newPatchCalendar(t, s)
 		r := Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), StartTime, Ada, api.PatchRequest{NodeIDs: c.nodes[:1]}))
-		MustSucceed(t, s.Planning.ChangeRollouts(t.Context(), StartTime, Ada, nil, func(_ *store.Tx, b *api.Blueprint) error {
-			b.Rollouts[len(b.Rollouts)-1].State = api.RolloutHalted
-			return nil
-		}))
+		c.moveLastRollout(0, api.RolloutHalted, api.RebootFailed)
 		if all := c.patchAt(1); len(all) != 0 {
 			t.Fatalf("%+v has started beside a halted patch", all)
 		}
@@ -197,6 +217,8 @@ func TestWindowPassesDuringDowntime(t *testing.T) {
 		c.wantMissed(2, "")
 		c.wantMissed(4, "musterd was not running")
 		Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), hoursLater(4), Ada, api.PatchRequest{NodeIDs: c.nodes}))
+		c.wantMissed(5, "musterd was not running") // nothing is installed yet
+		c.moveLastRollout(5, api.RolloutCompleted, api.RebootDone)
 		c.wantMissed(5, "")
 	})
 }

@@ -2,6 +2,7 @@ package workloads_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -74,4 +75,14 @@ func TestServicesBeforeATurn(t *testing.T) {
 			t.Errorf("a finished turn keeps %+v", before)
 		}
 	})
+}
+
+func TestPreviewNamesNodeWithoutReportedServices(t *testing.T) {
+	s := NewFixture(t, SQLiteURL(t))
+	node := TwoNodes(t, s)[0]
+	ExerciseLink(t, s, node)
+	preview := Must[api.PlanPreview](t)(s.At(StartTime, Ada).Plan(t.Context(), api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{node}}))
+	if got := strings.Join(preview.Impact.Unchecked, "; "); !strings.Contains(got, "whose services have not been reported") {
+		t.Errorf("the preview lists %q as unchecked", got)
+	}
 }

@@ -595,7 +595,7 @@ CREATE TABLE nodes (
     lost_labels        text NOT NULL DEFAULT '',       -- keys whose change a restore lost, separated by spaces
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots
-    restarted_at       bigint NOT NULL DEFAULT 0,      -- when it last received a forced reboot, or its power was cut
+    restarted_at       bigint NOT NULL DEFAULT 0,      -- when it last completed a forced reboot, or its power was cut
     force_reason       text NOT NULL DEFAULT '',       -- the reason for overriding the disruption budget
     ca_version         bigint NOT NULL DEFAULT 0, -- the CA that signed its last certificate, if the node also trusts it
     fence              text NOT NULL DEFAULT '', -- evidence that an expunged node has stopped; empty for other nodes
@@ -816,6 +816,7 @@ CREATE TABLE bmc_refusals (
     account    text PRIMARY KEY,
     refusals   bigint NOT NULL, -- in a row
     proven     bigint NOT NULL, -- how many of them refused a password that had worked before
+    outdated   boolean NOT NULL DEFAULT FALSE, -- that password has used up all attempts of an earlier window
     refused_at bigint NOT NULL
 );
 
