@@ -20,6 +20,9 @@ type FakeResources struct {
 	Entries map[resource.Ref]Entry
 	// Faults configures injected faults. The zero value injects none.
 	Faults ResourceFaults
+	// Unwritable is a resource whose changes fail, and Unreadable one whose readings fail. Unlike
+	// Faults, they outlast a power cut.
+	Unwritable, Unreadable resource.Ref
 	// Changed, if set, is called with the old and new entry on every change.
 	Changed func(ref resource.Ref, was, is Entry)
 	// Mount, if set, mounts a disk or returns why it cannot. It is also called for a
@@ -140,6 +143,9 @@ func (g *FakeResources) setEntry(ref resource.Ref, t Entry) {
 // applyEffect makes one change. An injected power cut strikes either just before or
 // just after it.
 func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
+	if ref == g.Unwritable {
+		return fmt.Errorf("changing %s: input/output error", ref)
+	}
 	g.effects++
 	cut := g.Faults.PowerCutAt == 1
 	if g.Faults.PowerCutAt > 0 {
@@ -164,6 +170,9 @@ func (g *FakeResources) applyEffect(ref resource.Ref, t Entry) error {
 
 // Read implements agent.Resources.
 func (g *FakeResources) Read(ref resource.Ref) (resource.State, error) {
+	if ref == g.Unreadable {
+		return nil, fmt.Errorf("reading %s: input/output error", ref)
+	}
 	if g.isInPool(ref) {
 		return g.Pool.ReadMembership(ref), nil
 	}

@@ -11,6 +11,9 @@ import (
 // secretName is the secret that catalog modules use.
 const secretName = "token"
 
+// wholeDiskModule claims each of its disks for itself.
+const wholeDiskModule = "osd"
+
 // Templates of a module's configuration file.
 const (
 	peerList    = "{{ peers.names }}"
@@ -42,6 +45,7 @@ var catalog = map[string]catalogEntry{
 	"pinned": {fields: `"place":{"pinned":["none"]}`},
 	"access": {fields: `"place":{"each_node":true},"confirm":"2m"`},
 	"volume": {fields: `"place":{"each_disk":true}`},
+	"osd":    {fields: `"place":{"each_disk":true}`},
 	"shard":  {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]}`},
 	"vault":  {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
 }
@@ -85,6 +89,9 @@ func catalogModule(name string, version int, d defect) (*module.Module, error) {
 		// Modules that share a disk must declare it alike. Their checks say which of them hold data.
 		first = `{"disk":{"id":"{{ disk.id }}","identity":"{{ disk.identity }}","path":"/srv/{{ disk.id }}","filesystem":"ext4","disposable":true}},`
 		diskID = "{{ disk.id }}"
+	}
+	if name == wholeDiskModule {
+		first = strings.Replace(first, "/srv/{{ disk.id }}", "/srv/{{ placement.name }}", 1)
 	}
 	if name == "access" {
 		first = fmt.Sprintf(`{"user":{"name":"ops","ssh_keys":[%q]}},`, sshKey(version))

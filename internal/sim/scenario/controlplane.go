@@ -316,6 +316,10 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 			p.w.invariants.disks.onHardwareReport(by, q, err)
 			return nil, err
 		})
+	case sim.CallSoftware:
+		return decodeAndCall(ctx, s, a, func(q api.Software) (any, error) { return s.LinkSoftware(ctx, q) })
+	case callPatch:
+		return decodeAndCall(ctx, s, a, func(q api.PatchResult) (any, error) { return nil, s.LinkPatch(ctx, q) })
 	case sim.CallServices:
 		return decodeAndCall(ctx, s, a, func(q api.Services) (any, error) { return nil, s.LinkServices(ctx, q) })
 	case sim.CallOwned:

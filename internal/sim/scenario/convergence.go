@@ -3,6 +3,7 @@ package scenario
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -80,10 +81,14 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 			h, err := m.session.Load()
 			w.must(err)
 			w.checkGeneration(m, h, target.Nodes[i].Generation)
+			m.checkOwnFileReleased(h.Declaration)
 			w.checkSharedConverged(m, target, &target.Nodes[i])
 		}
 	}
 	w.checkCommandsDone(m)
+	if n.Policy == api.PolicyNoProvision {
+		w.checkConfigured(m)
+	}
 	for _, image := range m.runningImages() {
 		w.finalCounts[image]++
 	}
@@ -91,6 +96,17 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	w.logf("%s is %s: %s", m.name, n.State, cmp.Or(strings.Join(there, ", "), "nothing"))
 	if !slices.Equal(there, should) {
 		w.fail("%s runs %s, want %s", m.name, there, should)
+	}
+}
+
+// checkConfigured fails if a cordoned machine lacks a module of host configuration.
+func (w *simulation) checkConfigured(m *machine) {
+	for _, name := range slices.Sorted(maps.Keys(w.invariants.desired)) {
+		def := w.invariants.desired[name]
+		runs := slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool { return p.module == name })
+		if def.Place.EachNode && def.RunsWhileDrained() && !runs {
+			w.fail("%s is cordoned, and lacks its host configuration %s", m.name, name)
+		}
 	}
 }
 

@@ -142,6 +142,16 @@ func (m *machine) isMounted(d *drive) bool {
 	return false
 }
 
+// findDiskInService returns the control plane's record of one of the machine's disks.
+func (m *machine) findDiskInService(d *drive) (api.NodeDisk, error) {
+	for _, k := range m.w.allDisks() {
+		if k.NodeID == m.nodeID && k.Disk.Matches(d.disk) && k.State == api.DiskInService {
+			return k, nil
+		}
+	}
+	return api.NodeDisk{}, fmt.Errorf("disk %s is not in service on %s", d.name, m.name)
+}
+
 // transitionDisk performs an operator action on one of the machine's disks.
 func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 	w := m.w
@@ -149,24 +159,18 @@ func (m *machine) transitionDisk(s api.Fleet, d *drive, event string) error {
 		_, err := s.AdoptDisk(w.ctx, m.nodeID, api.AdoptDiskRequest{Disk: d.disk.Serial})
 		return err
 	}
-	all, err := api.All(w.ctx, s.Disks, api.DiskFilter{})
+	disk, err := m.findDiskInService(d)
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(all, func(k api.NodeDisk) bool {
-		return k.NodeID == m.nodeID && k.Disk.Matches(d.disk) && k.State == api.DiskInService
-	})
-	if at < 0 {
-		return fmt.Errorf("disk %s is not in service on %s", d.name, m.name)
-	}
 	if event == "expunge" {
 		err = acceptImpacts(func(abandon []string) error {
-			_, err := s.ExpungeDisk(w.ctx, all[at].ID, api.ExpungeRequest{Confirm: all[at].ID, Reason: "scenario step", AbandonData: abandon})
+			_, err := s.ExpungeDisk(w.ctx, disk.ID, api.ExpungeRequest{Confirm: disk.ID, Reason: "scenario step", AbandonData: abandon})
 			return err
 		})
 		return err
 	}
 	e := map[string]api.Event{"remove": lifecycle.RemoveDisk, "keep": lifecycle.KeepDisk}[event]
-	_, err = s.TransitionDisk(w.ctx, all[at].ID, e)
+	_, err = s.TransitionDisk(w.ctx, disk.ID, e)
 	return err
 }

@@ -23,6 +23,7 @@ type generator struct {
 	pins     int // versions of the module pinned
 	disks    []*generatedDisk
 	ends     time.Duration // when the last temporary fault ends
+	cleanups []string      // steps for the end
 }
 
 // minMachines is the number of machines needed to spread all replicas over the racks.
@@ -65,7 +66,7 @@ func Generate(seed uint64) Scenario {
 	for range 10 + g.rng.IntN(16) {
 		// Half of the steps come while the previous one is still in progress.
 		g.now += g.upTo([]time.Duration{30 * time.Second, 3 * time.Minute, 5 * time.Hour, 5 * time.Hour}[g.rng.IntN(4)])
-		switch n := g.rng.IntN(20); {
+		switch n := g.rng.IntN(25); {
 		case n < 5:
 			g.addFault()
 		case n < 10:
@@ -74,12 +75,15 @@ func Generate(seed uint64) Scenario {
 			g.addDisruption()
 		case n < 19:
 			g.addHazard()
+		case n < 24:
+			g.addRequest()
 		default:
 			g.addRestore()
 		}
 	}
 	g.now += g.upTo(time.Hour)
 	g.addStep("net")
+	g.addCleanups()
 	slices.SortStableFunc(g.s.Steps, func(a, b Step) int { return int(a.At - b.At) })
 	g.s.Until = max(g.now, g.ends) + 9*time.Hour
 	return g.s

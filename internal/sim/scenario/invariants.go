@@ -156,6 +156,7 @@ func (b *invariants) checkTarget(w *simulation) {
 	w.checkStoredTarget(target)
 	b.trackRollouts(w, target)
 	w.checkData(target)
+	w.checkTurns(target)
 	for i := range target.Nodes {
 		b.recordDecisions(w, target, &target.Nodes[i])
 		for _, p := range target.Nodes[i].Placements {

@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim"
 )
 
 // diskInvariants tracks adopted disks and checks that each change to one has a cause.
@@ -122,6 +123,23 @@ func (b *diskInvariants) checkUnused(w *simulation, d api.NodeDisk) {
 		}
 		if _, name, runs := runningPlacement(t); runs && b.placementDisk[t.From.Container.Environment["PLACEMENT"]] == d.ID {
 			w.fail("disk %s is decommissioned but still used by %s on %s", d.ID, name, m.name)
+		}
+	}
+}
+
+// checkDiskUse fails if a change mounts a decommissioned disk, or lets a process share a disk that is claimed whole.
+func (m *machine) checkDiskUse(changed sim.Entry) {
+	w := m.w
+	if changed.From == nil || m.gone || w.recovering {
+		return
+	}
+	if k := changed.From.Disk; k != nil && w.invariants.disks.tracked[k.ID].disk.State == api.DiskDecommissioned {
+		w.fail("%s mounts disk %s, which is decommissioned", m.name, k.ID)
+	}
+	all := m.sortedProcesses()
+	for _, p := range all {
+		if p.module == wholeDiskModule && slices.ContainsFunc(all, func(o *process) bool { return o != p && o.disk == p.disk }) {
+			w.fail("%s on %s shares disk %s, which it claims whole", p.name, m.name, p.disk)
 		}
 	}
 }

@@ -70,6 +70,7 @@ type machine struct {
 	removal      *removal            // nil unless the node's policy is graceful_remove
 	rebooting    bool                // muster chose the reboot that is in progress
 	forcedReboot bool                // an operator has forced the next reboot
+	mayLeaveFile bool                // an operator has given up ownFile, or the agent has lost its ledger
 }
 
 // A request is a sleep or a call for which an agent is waiting.
@@ -115,10 +116,11 @@ func (m *machine) wipe() {
 		}
 	}
 	m.node.Resources.Mount = m.mountDisk
-	m.sshKeys, m.leaving, m.cutOff = 0, false, false
+	m.sshKeys, m.leaving, m.cutOff, m.mayLeaveFile = 0, false, false, false
 	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) {
 		m.w.invariants.onChange(m, was, is)
 		m.checkChange(was, is)
+		m.checkDiskUse(is)
 		m.noteReload(ref)
 	}
 	for _, d := range m.installedDrives() {

@@ -68,6 +68,7 @@ func (m *machine) loseAgentState() {
 	}
 	m.node.SavedState = nil
 	m.node.Resources.LoseLedger()
+	m.mayLeaveFile = true
 	m.w.scheduleAfter(time.Minute, m.powerOn)
 }
 

@@ -86,14 +86,18 @@ func (w *simulation) setBudget(maxUnavailable module.Amount) error {
 	return err
 }
 
-func (w *simulation) rebootNodes(names []string) error {
-	var r api.RebootRequest
+// nodeIDs returns the IDs of those of the named machines that are nodes.
+func (w *simulation) nodeIDs(names []string) (ids []string) {
 	for _, name := range names {
 		if m := w.names[name]; m != nil && m.nodeID != "" {
-			r.NodeIDs = append(r.NodeIDs, m.nodeID)
+			ids = append(ids, m.nodeID)
 		}
 	}
-	_, err := w.plane.as(operator).RebootNodes(w.ctx, r)
+	return ids
+}
+
+func (w *simulation) rebootNodes(names []string) error {
+	_, err := w.plane.as(operator).RebootNodes(w.ctx, api.RebootRequest{NodeIDs: w.nodeIDs(names)})
 	return err
 }
 
@@ -191,8 +195,8 @@ const (
 
 // repairRollouts does what an operator must before the fleet can converge: it corrects
 // the defective versions that are still desired, resumes paused, halted and reverted rollouts,
-// retries reverted removals, abandons reboots that the budget can never allow, and releases data that
-// was left behind.
+// retries reverted removals, abandons reboots that the budget can never allow, gives up files that
+// cannot be removed, and releases data that was left behind.
 func (w *simulation) repairRollouts() {
 	for i := 0; i < maxRepairs && len(w.failures) == 0 && w.plane.c != nil; i++ {
 		_, target, err := w.plane.anchor.Planning.LoadTarget(w.ctx)
@@ -214,6 +218,11 @@ func (w *simulation) repairRollouts() {
 		for _, l := range report.Waits {
 			if strings.HasPrefix(l.Command, "muster machine config report") {
 				steps = append(steps, "command "+w.nodes[l.Node].name+" report_now")
+			}
+		}
+		for _, m := range w.machines {
+			if !m.gone && m.awaitsGivingUp() {
+				steps = append(steps, "give_up "+m.name)
 			}
 		}
 		released := false
@@ -284,8 +293,10 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 }
 
 // moduleNames returns the sorted names of the modules that generated scenarios deploy. They leave
-// out shard, because the invariants do not expect a removal to wait for an application, and pinned,
-// which has its own step.
+// out shard, because the invariants do not expect a removal to wait for an application, and pinned
+// and wholeDiskModule, which are drawn separately.
 func moduleNames() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool { return name == "shard" || name == "pinned" || sharedSets[name] != "" })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool {
+		return slices.Contains([]string{"shard", "pinned", wholeDiskModule}, name) || sharedSets[name] != ""
+	})
 }

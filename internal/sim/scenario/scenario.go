@@ -70,6 +70,12 @@ func (s Scenario) String() string {
 //	accept MACHINE                         accept a held node before its turn
 //	lie MACHINE                            claim every guest, and a generation that was never issued
 //	reboot MACHINE...                      start a rolling reboot
+//	patch MACHINE...                       offer them updates, and start a patch
+//	patch_no_reboot MACHINE...             the same, but decline the reboot
+//	window D                               open a daily window now, with a recurring patch of rack r1; 0s removes both
+//	declare MACHINE nothing|file|DISK      replace its own declaration
+//	jam MACHINE write|read                 from now on, that file cannot be changed, or not even read
+//	give_up MACHINE                        give up that file
 //	rollout MODULE|reboot ACTION           pause, resume, force or undo
 //	secret VALUE                           rotate the secret that the catalog's modules use
 //	budget AMOUNT                          set how many nodes may be unavailable at once
@@ -140,6 +146,7 @@ var stepSyntax = map[string]struct {
 	"duplicate_nic": {2, ""}, "command": {3, ""}, "claim": {3, "time"}, "slow": {4, "time"}, "lose_state": {2, ""},
 	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""}, "reboot": {2, ""},
 	"pin": {3, "number"}, "key": {2, ""}, "backup": {1, ""}, "restore": {1, ""}, "accept": {2, ""}, "lie": {2, ""},
+	"patch": {2, ""}, "patch_no_reboot": {2, ""}, "window": {2, "time"}, "declare": {3, ""}, "jam": {3, ""}, "give_up": {2, ""},
 }
 
 func (s Step) checkSyntax() error {

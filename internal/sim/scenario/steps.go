@@ -18,7 +18,7 @@ import (
 
 // operatorSteps are the steps that need the control plane.
 var operatorSteps = []string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot",
-	"pin", "key", "backup", "restore", "accept", "lie"}
+	"pin", "key", "backup", "restore", "accept", "lie", "patch", "patch_no_reboot", "window", "declare", "give_up"}
 
 // playStep executes a step. An operator's step waits for the control plane and for the
 // operator's earlier steps, so that a resume cannot overtake its quiesce.
@@ -73,6 +73,10 @@ func (w *simulation) executeStep(s Step) {
 		w.logRejection(w.controlRollouts(rest[0], rest[1]))
 	case "reboot":
 		w.logRejection(w.rebootNodes(rest))
+	case "patch", "patch_no_reboot":
+		w.logRejection(w.patchNodes(rest, api.Patch{NoReboot: verb == "patch_no_reboot"}))
+	case "window":
+		w.logRejection(w.setWindow(parseDuration(rest[0])))
 	case "net":
 		n, err := parseNetwork(rest)
 		w.must(err)
@@ -123,6 +127,12 @@ func (m *machine) playStep(verb string, rest []string) {
 		w.logRejection(m.accept())
 	case "lie":
 		m.lie()
+	case "declare":
+		w.logRejection(m.declare(rest[0]))
+	case "jam":
+		m.jam(rest[0])
+	case "give_up":
+		w.logRejection(m.giveUp())
 	case "readd":
 		w.logRejection(m.readd(parseLabels(rest)))
 	case "duplicate_uuid":

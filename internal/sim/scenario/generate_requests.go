@@ -1,0 +1,85 @@
+package scenario
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// addRequest adds a request together with something that could keep it from finishing.
+func (g *generator) addRequest() {
+	switch name := g.pickOne(g.active); g.rng.IntN(9) {
+	case 0, 1:
+		g.addStep("%s %s", g.pickOne([]string{"patch", "patch_no_reboot"}), strings.Join(g.active[slices.Index(g.active, name):], " "))
+		g.addLater(3*time.Minute, g.pickOne([]string{"command %s reboot", "command %s reboot_drained", "reboot %s"}), name)
+	case 2:
+		g.addStep("reboot %s", name)
+		g.addStep("rollout reboot pause")
+		g.addWindow()
+	case 3: // the claim keeps the drain waiting
+		g.addStep("claim %s %s", name, formatDuration(g.faultDuration(3*time.Hour)))
+		g.addWindow()
+		g.addStep("reboot %s", name)
+	case 4:
+		g.deployNextVersion("access", cutsOff)
+		g.addLater(time.Hour, "command %s report_now", name)
+	case 5:
+		g.addJammedFile(name)
+	case 6:
+		g.addOwnDisk()
+	case 7:
+		if len(g.active) > minMachines {
+			g.addStep("node %s no_provision", name)
+			g.active = slices.DeleteFunc(g.active, func(o string) bool { return o == name })
+			g.deployNextVersion(g.pickOne([]string{"access", "time"}), "")
+		}
+	case 8:
+		g.deployNextVersion(wholeDiskModule, "")
+		g.addLater(time.Hour, "undeploy %s", wholeDiskModule)
+	}
+}
+
+func (g *generator) addWindow() {
+	g.addStep("window %dm", 2+g.rng.IntN(60))
+	g.addLater(30*time.Hour, "window 0s")
+	g.cleanups = append(g.cleanups, "window 0s")
+}
+
+// addJammedFile declares a file that can never be created, or that becomes unreadable, and undeclares it.
+func (g *generator) addJammedFile(name string) {
+	if g.rng.IntN(2) == 0 {
+		g.addStep("jam %s write", name)
+	}
+	g.addStep("declare %s file", name)
+	g.now += g.upTo(10 * time.Minute)
+	g.addStep("jam %s %s", name, g.pickOne([]string{"read", "write"}))
+	g.addStep("declare %s nothing", name)
+	g.addLater(time.Hour, "give_up %s", name)
+	g.cleanups = append(g.cleanups, "declare "+name+" nothing")
+}
+
+// addOwnDisk has a node's own declaration mount a disk, which is then expunged.
+func (g *generator) addOwnDisk() {
+	d := g.idleDisk()
+	if d == nil {
+		return
+	}
+	if !d.adopted {
+		g.blankAndAdopt(d)
+	}
+	g.addStep("declare %s %s", d.in, d.name)
+	g.scheduleDiskSteps(d, time.Hour, func() { g.addStep("disk %s %s expunge", d.in, d.name) })
+	d.adopted = false
+	g.cleanups = append(g.cleanups, "declare "+d.in+" nothing")
+}
+
+// addCleanups ends what would keep the fleet from converging. It comes last, because a restore can undo it.
+func (g *generator) addCleanups() {
+	if len(g.cleanups) == 0 {
+		return
+	}
+	g.now = max(g.now, g.ends) + time.Hour
+	for _, step := range g.cleanups {
+		g.addStep("%s", step)
+	}
+}

@@ -1,0 +1,78 @@
+package scenario
+
+import (
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// This file has the steps and checks for a node's own declaration.
+
+// ownFile is the file that the step declare declares, and that the step jam affects.
+var ownFile = resource.NewRef(resource.KindFile, "/etc/own.conf")
+
+// declare replaces the node's own declaration with nothing, a file, or the mount of an adopted disk.
+func (m *machine) declare(what string) error {
+	var d resource.Declaration
+	switch what {
+	case "nothing":
+	case "file":
+		d.Resources = []resource.Resource{{File: &resource.File{Path: ownFile.Key(), Content: "own"}}}
+	default:
+		drive := m.findDrive(what)
+		if drive == nil {
+			return fmt.Errorf("unknown disk %q", what)
+		}
+		disk, err := m.findDiskInService(drive)
+		if err != nil {
+			return err
+		}
+		mount := &resource.DataDisk{ID: disk.ID, Identity: drive.disk.Identity(), Path: "/srv/own", Filesystem: "ext4", Disposable: true}
+		d.Resources = []resource.Resource{{Disk: mount}}
+	}
+	_, err := m.w.plane.as(operator).Declare(m.w.ctx, m.nodeID, d)
+	return err
+}
+
+// jam keeps the agent from changing the own file for good, and perhaps from reading it.
+func (m *machine) jam(access string) {
+	m.node.Resources.Unwritable = ownFile
+	if access == "read" {
+		m.node.Resources.Unreadable = ownFile
+	}
+}
+
+func (m *machine) giveUp() error {
+	_, err := m.w.plane.as(operator).ResolveConflict(m.w.ctx, m.nodeID, api.ConflictResolution{Ref: ownFile, Resolve: resource.ResolveForget})
+	m.mayLeaveFile = m.mayLeaveFile || err == nil
+	return err
+}
+
+// awaitsGivingUp reports whether the agent rightly asks an operator to give up the own file. It must
+// not need one for a file that it can read as absent.
+func (m *machine) awaitsGivingUp() bool {
+	r := m.node.Resources
+	if _, exists := r.Entries[ownFile]; !exists && r.Unreadable != ownFile {
+		return false
+	}
+	newest, err := m.w.plane.as(operator).NodeReport(m.w.ctx, m.nodeID)
+	if err != nil {
+		return false
+	}
+	return slices.ContainsFunc(newest.Report.Lines, func(l resource.Line) bool { return l.Ref == ownFile && l.CanGiveUp })
+}
+
+// checkOwnFileReleased fails if the agent still owns the undeclared file, or has left it behind without permission.
+func (m *machine) checkOwnFileReleased(d *resource.Declaration) {
+	if d != nil && d.Find(ownFile) != nil {
+		return
+	}
+	_, exists := m.node.Resources.Entries[ownFile]
+	if _, owned := m.node.Resources.Get(ownFile); owned {
+		m.w.fail("%s still owns %s, which is no longer declared", m.name, ownFile)
+	} else if exists && !m.mayLeaveFile {
+		m.w.fail("%s has forgotten %s, although it exists and nobody gave it up", m.name, ownFile)
+	}
+}
