@@ -184,6 +184,9 @@ func (p *controlPlane) scheduleTick(loop int) {
 		}
 		p.w.must(p.c.Expiry.Tick(p.w.ctx))
 		p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
+		if !p.w.recovering {
+			p.w.must(p.c.Planning.PatchInWindow(p.w.ctx, p.w.now))
+		}
 		p.auditPending = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
 			p.runPlanner()

@@ -15,7 +15,7 @@ var ownFile = resource.NewRef(resource.KindFile, "/etc/own.conf")
 
 // declare replaces the node's own declaration with nothing, a file, or the mount of an adopted disk.
 func (m *machine) declare(what string) error {
-	var d resource.Declaration
+	d := resource.Declaration{Resources: []resource.Resource{}}
 	switch what {
 	case "nothing":
 	case "file":

@@ -36,7 +36,7 @@ func TestReal(t *testing.T) {
 	}
 	forEachScenario(t, func(t *testing.T, _, _ string, s Scenario) {
 		for _, step := range s.Steps {
-			if slices.Contains([]string{"backup", "lie", "pin", "power_cut"}, step.Words[0]) {
+			if slices.Contains([]string{"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up"}, step.Words[0]) {
 				testbed.RunsElsewhere(t, "in the simulation, which alone has the step "+step.Words[0])
 			}
 		}
