@@ -111,6 +111,13 @@ func (w *simulation) checkConfigured(m *machine) {
 }
 
 func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generation int64) {
+	newest, err := w.plane.as(operator).Declaration(w.ctx, m.nodeID)
+	if !api.IsCode(err, api.CodeNotFound) {
+		w.must(err)
+	}
+	if newest.Own != nil { // a change of the node's own resources makes a generation without a new target
+		generation = max(generation, newest.Generation, newest.Own.Generation)
+	}
 	if h.Newest < generation || h.Newest > generation && !m.wasHeld {
 		w.fail("%s is at generation %d, but the target has %d", m.name, h.Newest, generation)
 	}
