@@ -28,7 +28,7 @@ func (w *simulation) checkConverged() {
 	for _, l := range report.Waits {
 		// A pinned module stays on its old node for as long as the new one is refused.
 		m := w.invariants.desired[l.Module]
-		if staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module); !refused(l.Node) && !staysPinned {
+		if staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module); !refused(l.Node) && !staysPinned && !w.isKeptOffByCordon(l) {
 			w.fail("the fleet has not converged: %s", l.Text)
 		}
 	}
@@ -54,6 +54,17 @@ func (w *simulation) checkConverged() {
 			w.fail("%d replicas of %s are running, want %d, and the plan gives no reason", n, name, m.Place.Replicas)
 		}
 	}
+}
+
+// isKeptOffByCordon reports whether a wait is that of new work for a node that an operator has left cordoned.
+func (w *simulation) isKeptOffByCordon(l api.PlanLine) bool {
+	m := w.invariants.desired[l.Module]
+	if m == nil || l.Node == "" {
+		return false
+	}
+	n, err := w.plane.as(operator).Node(w.ctx, l.Node)
+	w.must(err)
+	return n.Policy == api.PolicyNoProvision && m.Place.EachNode && !m.RunsWhileDrained()
 }
 
 // finalStates maps each node policy to the state that it must lead to.
