@@ -181,9 +181,13 @@ func (w *simulation) checkDisksConverged(nodes []api.Node, target *api.Blueprint
 		if w.invariants.desired["volume"] == nil || d.State != api.DiskInService || d.MissingSince != nil || nodes[n].State != api.NodeInService || refused || target == nil {
 			continue
 		}
+		holder := "volume"
+		if slices.ContainsFunc(report.Notes, func(l api.PlanLine) bool { return l.Module == "volume" && l.Disk == d.ID }) {
+			holder = wholeDiskModule // the only good reason
+		}
 		if !slices.ContainsFunc(target.Nodes, func(b api.BlueprintNode) bool {
 			return slices.ContainsFunc(b.Placements, func(p api.BlueprintPlacement) bool {
-				return p.Module == "volume" && p.Disk == d.ID && p.State == api.PlacementPlaced
+				return p.Module == holder && p.Disk == d.ID && p.State == api.PlacementPlaced
 			})
 		}) {
 			w.fail("disk %s has no volume, and the plan gives no reason", d.ID)
