@@ -217,15 +217,16 @@ func TestRequestedReportRetriesOwnDeclaration(t *testing.T) {
 func TestRetryOfOwnDeclarationIsChecked(t *testing.T) {
 	forEachMixedNode(t, func(n *mixedNode) {
 		ExerciseLink(n.T, n.s, n.id)
-		n.report(resource.TriggerRevert, n.declare("bad"), 2)
-		b := n.next(3, "v2")
+		bad := n.declare("bad")
+		n.report(resource.TriggerRevert, bad, bad)
+		b := n.next(bad+1, "v2")
 		b.Modules[0].Resources = fileDeclaration("/etc/own", "the module's").Resources
 		n.target = n.s.MustSetTarget(n, b)
 		n.publish()
 		_, err := n.s.Delivery.EnqueueCommand(n.Context(), StartTime, Ada, n.id, api.CommandReportNow)
 		WantCode(n.T, err, api.CodeConflict)
 		WantErrorText(n.T, err, "file:/etc/own")
-		n.wantDelivered("3 the module's")
+		n.wantDelivered("4 the module's")
 	})
 }
 
