@@ -254,6 +254,7 @@ labels.`,
 // diskIsDecommissioned waits until *d has left the fleet, and keeps *d up to date.
 func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.DiskExit(d))
 		n, err := f.Node(ctx, d.NodeID)
 		if err != nil {
 			return "", err
@@ -268,7 +269,6 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 		case d.Policy == api.DiskPolicyInService:
 			return "", fmt.Errorf("stopped waiting for disk %s: its removal was canceled", name)
 		}
-		cmdutil.NoteExit(ctx, work.DiskExit(d))
 		return cmdutil.WithBlocker(ctx, f, api.SubjectDisk, d.ID, "disk "+name+" to become decommissioned")
 	}
 }

@@ -139,6 +139,7 @@ func ErasedDiskName(d api.Disk) string {
 // erasureSucceeds waits until *e is verified, and keeps *e up to date.
 func erasureSucceeds(f api.Fleet, e *api.Erasure) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.ErasureExit(e)) // the request may time out
 		now, err := f.Erasure(ctx, e.ID)
 		if err != nil {
 			return "", err

@@ -190,7 +190,7 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 		if v.stage == stageSetup {
 			cmdutil.NoteExit(ctx, work.SetupExit(v.registration.ServerUUID))
 		} else {
-			cmdutil.NoteExit(ctx, work.Exit{Purpose: "to give up the node", Command: "machine remove " + v.registration.ServerUUID})
+			cmdutil.NoteExit(ctx, work.NewNodeExit(v.registration.ServerUUID))
 		}
 		if v.stage == stageDone {
 			return "", nil

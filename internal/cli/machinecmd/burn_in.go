@@ -117,6 +117,7 @@ func awaitBurnIns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []a
 	var conditions []cmdutil.Condition
 	for i, was := range runs {
 		conditions = append(conditions, func(ctx context.Context) (string, error) {
+			cmdutil.NoteExit(ctx, work.BurnInExit(was.ServerUUID))
 			b, err := f.BurnIn(ctx, was.ServerUUID)
 			switch {
 			case err != nil:
@@ -124,7 +125,6 @@ func awaitBurnIns(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, runs []a
 			case b.ID != was.ID:
 				return "", fmt.Errorf("stopped waiting for %s: a newer burn-in has replaced this one", display.Clean(b.Name))
 			case b.State.IsOpen():
-				cmdutil.NoteExit(ctx, work.BurnInExit(b.ServerUUID))
 				return "the burn-in of " + b.Name + ": " + burnin.Summary(b), nil
 			}
 			runs[i] = b

@@ -65,6 +65,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 		want = api.NodeInService
 	}
 	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.NodeExit(n, n.Ref()))
 		d, err := f.Node(ctx, n.ID)
 		if err != nil {
 			return "", err
@@ -74,7 +75,6 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
 		}
 		if n.State != want {
-			cmdutil.NoteExit(ctx, work.NodeExit(n, n.Ref()))
 			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
 		}
 		return "", nil

@@ -109,7 +109,7 @@ A percentage is rounded down, but always allows one node. With --domain, all una
 nodes must have the same value of that label, so muster works on one rack at a time.
 
 With --window, a node begins its turn in a rollout of reboots or patches only while a
-window is open. A turn goes on once its node is drained. Rollbacks, retries on a failed node,
+window is open. A turn goes on once its agent has begun it. Rollbacks, retries on a failed node,
 drains and modules' rollouts do not wait. The windows that you name replace all others.
 
 With --patch, each window installs the security updates of the selected nodes, and reboots

@@ -243,6 +243,9 @@ func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 		if n.Step != api.RebootDone && n.Step != api.RebootUnchanged {
 			a.Warn(a.Stderr, "node %s was not verified: %s", n.Title, n.Reason)
 		}
+		if n.Step == api.RebootDone && n.Reason != "" {
+			a.Warn(a.Stderr, "node %s is done, but %s", n.Title, n.Reason)
+		}
 	}
 	for _, what := range slices.Sorted(maps.Keys(skipped)) {
 		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)

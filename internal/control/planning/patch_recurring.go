@@ -103,6 +103,9 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 		return err
 	}
 	b.Rollouts[len(b.Rollouts)-1].Recurring = true
+	b.Rollouts = slices.DeleteFunc(b.Rollouts, func(old api.Rollout) bool { // see explainsUnpatchedNodes
+		return old.Recurring && old.State == api.RolloutCompleted && !old.ChangedImages()
+	})
 	if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now)); err != nil {
 		return err
 	}
@@ -195,4 +198,28 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 	}
 	return dueFrom, api.UnconfirmedPatch(api.RecurringPatch{Selector: next.PatchSelector, NoReboot: next.PatchNoReboot, NodeIDs: ids,
 		Now: after.isDue(), NextWindow: after.window.OpensAt})
+}
+
+// explainsUnpatchedNodes reports whether the status still needs an ended rollout once next has started. It is
+// the only record of why a recurring patch left a node alone, or reached none, until the next one starts.
+func explainsUnpatchedNodes(ended api.Rollout, next *api.Rollout) bool {
+	if !ended.Recurring {
+		return false
+	}
+	reachedNone := ended.Verified == 0 && len(ended.Deferred) > 0
+	if reachedNone && next.Patch == nil {
+		return true
+	}
+	return slices.ContainsFunc(ended.Nodes, func(n api.RolloutNode) bool { return len(n.Difference) > 0 })
+}
+
+// withoutDifferences returns a copy of nodes in which those that are being patched no longer count as left alone.
+func withoutDifferences(nodes []api.RolloutNode, patched map[string]int) []api.RolloutNode {
+	nodes = slices.Clone(nodes)
+	for i := range nodes {
+		if _, found := patched[nodes[i].ID]; found {
+			nodes[i].Difference = nil
+		}
+	}
+	return nodes
 }

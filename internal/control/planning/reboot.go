@@ -277,7 +277,11 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 				continue
 			}
 		case old.State.Ended(): // an upgrade can be undone until the next one starts
-			if !old.ChangedImages() || r.Image.Digest != "" {
+			canBeUndone := old.ChangedImages() && r.Image.Digest == ""
+			if r.Patch != nil {
+				old.Nodes = withoutDifferences(old.Nodes, at)
+			}
+			if !canBeUndone && !explainsUnpatchedNodes(old, r) {
 				continue
 			}
 		case shared < 0:

@@ -102,9 +102,11 @@ func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 				return err
 			}
 		}
+		isFirstAttempt := was.BootID == "" && n.BootID != ""
+		beginsAfresh := n.Step == api.RebootDraining && was.Step != api.RebootDraining && !n.Repair // after it was withdrawn
 		var err error
 		switch {
-		case was.BootID == "" && n.BootID != "": // only the first attempt
+		case isFirstAttempt || beginsAfresh:
 			err = saveServices(t, n.ID, n.Repair || r.RollbackOf != "")
 		case n.Step.Finished() && !was.Step.Finished():
 			_, err = t.Exec(dropServicesQuery, n.ID)

@@ -69,3 +69,18 @@ func TestTimeInDoubtIsNoDowntime(t *testing.T) {
 		t.Errorf("after the correction: %+v", r)
 	}
 }
+
+func TestLongDoubtOfAnyCauseEndsWithTheCorrection(t *testing.T) {
+	for cause, wrong := range map[Cause]time.Duration{Behind: -year, Contradicted: 3 * time.Hour} {
+		r := Record{SeenAt: start}
+		for elapsed := time.Duration(0); elapsed < 2*MaxDowntime; elapsed += time.Minute {
+			r = r.Next(Observation{Now: start.Add(wrong + elapsed), Nodes: nodes(-wrong, -wrong, -wrong)})
+		}
+		if r.Doubt.Cause != cause {
+			t.Errorf("the doubt is %+v, want %s", r.Doubt, cause)
+		}
+		if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime), Nodes: nodes(0, 0, 0)}); r.Doubt.Exists() {
+			t.Errorf("after the correction of %s: %+v", cause, r)
+		}
+	}
+}

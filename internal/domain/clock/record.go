@@ -115,11 +115,12 @@ func (r Record) Next(o Observation) Record {
 
 func (r Record) withDoubt(d Doubt) Record {
 	elapsed := d.At.Sub(r.Doubt.At)
+	mayCatchUp := d.Cause == Behind && d.Offset.Abs() < MaxDowntime-maxError // which ends the doubt before it can look like downtime
 	switch {
 	case d.Cause != r.Doubt.Cause:
 	case elapsed.Abs() < SaveInterval:
 		return r
-	case d.Cause == Jumped && elapsed > 0 && elapsed < 2*SaveInterval:
+	case !mayCatchUp && elapsed > 0 && elapsed < 2*SaveInterval:
 		// A wrong clock still measures time, and that time must not count as downtime after its correction.
 		r.SeenAt = r.SeenAt.Add(elapsed)
 	}

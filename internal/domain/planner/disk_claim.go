@@ -84,3 +84,8 @@ func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, rea
 	}
 	return reason
 }
+
+// wouldUseIfHealthy reports whether d is failing, and could otherwise take a placement of m.
+func (n *node) wouldUseIfHealthy(d *Disk, m *module.Module) bool {
+	return d.Failing && n.diskOffered(d) && module.Selects(m.Place.WhereDisk, d.Labels)
+}

@@ -6,6 +6,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/work"
 )
 
 // startupGrace is how long after its start, or that of its node, an unhealthy placement is shown as starting.
@@ -124,6 +125,11 @@ func (n *node) hasJustRestarted(now time.Time) bool {
 // isReturning reports whether a placement with the given health has yet to report or to start after a restart.
 func (n *node) isReturning(pl *api.BlueprintPlacement, health api.HealthStatus, now time.Time) bool {
 	if !n.isReachable() || n.in.Seen == nil || !pl.Declared() {
+		return false
+	}
+	restartedAt := n.in.Seen.RestartedAt
+	isLate := !restartedAt.IsZero() && now.Sub(restartedAt) >= work.LongWait
+	if isLate && n.in.Seen.Unknown == api.HealthBeforeRestart { // it may never report, and must not hide a missed minimum
 		return false
 	}
 	// The planner knows of the starts that it has caused, such as the one after a drained reboot.

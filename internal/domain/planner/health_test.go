@@ -30,6 +30,9 @@ func TestHealthOfPlacements(t *testing.T) {
 		{"disconnected", func(n *N, _ *P) { n.Disconnected = true }, api.HealthUnknown, 1},
 		{"outdated verdict", func(n *N, _ *P) { n.Seen.Placements[0].Outdated = true }, api.HealthUnknown, 1},
 		{"before a restart", func(n *N, _ *P) { n.Seen.Unknown = api.HealthBeforeRestart }, api.HealthUnknown, 1},
+		{"silent long after a restart", func(n *N, _ *P) {
+			n.Seen.Unknown, n.Seen.RestartedAt = api.HealthBeforeRestart, now.Add(-time.Hour)
+		}, api.HealthUnknown, 1},
 		{"node has just restarted", func(n *N, _ *P) { crash(n); n.Seen.RestartedAt = now }, api.HealthStarting, 1},
 		{"node has restarted long ago", func(n *N, _ *P) { crash(n); n.Seen.RestartedAt = now.Add(-time.Minute) }, api.Unhealthy, 1},
 		{"guest has just booted", func(n *N, _ *P) { n.Seen.Placements[0].BootedAt = now }, api.HealthStarting, 1},

@@ -129,7 +129,14 @@ func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle a
 		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
 	}
 	if obstacle.Attention == "" {
+		exit := work.PhaseExit(pl, n.now.ID, p.moduleState(pl.Module).hasNeverServed())
 		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementOverdue, "module explain "+pl.ID,
-			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, reason, work.PhaseExit(pl, n.now.ID).Suffix())
+			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, reason, exit.Suffix())
 	}
+}
+
+// hasNeverServed reports whether a module is in its first rollout, and has no placement that is available.
+func (k *moduleState) hasNeverServed() bool {
+	isNew := k.rollout != nil && k.rollout.From.Version == 0
+	return isNew && !k.rollout.State.Ended() && k.available == 0
 }

@@ -30,6 +30,21 @@ func (f *fleet) expectNeed(kind api.AttentionKind, texts ...string) {
 	}
 }
 
+func TestOverdueReplicaIsNoReasonToRemoveItsModule(t *testing.T) {
+	f := appFleet(t, 3, "x", `"place":{"replicas":2,"minimum":1},"rollout":{"deadline":"45s"}`+holdsData)
+	id := f.on("app", "n1").ID
+	f.node("n1").Policy = api.PolicyQuiesce
+	f.converge()
+	f.hosts["n1"].behind[id], f.node("n1").Policy = true, api.PolicyInService
+	for range 10 {
+		f.advance(time.Minute)
+	}
+	f.expectNeed(api.AttentionPlacementOverdue, "still starting")
+	if got := f.needs(api.AttentionPlacementOverdue); strings.Contains(got, "module rm") {
+		t.Errorf("the advice is %q", got)
+	}
+}
+
 func TestEveryTransitionalPhaseBecomesOverdue(t *testing.T) {
 	const replicas = `"place":{"replicas":2,"minimum":1},"rollout":{"deadline":"45s"}`
 	for phase, c := range map[api.PlacementPhase]struct {

@@ -197,8 +197,13 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 	}
 	boot := &n.in.Boot
 	if b.wasRestartedInstead(entry, boot) {
-		b.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
-		return
+		if entry.Step == api.RebootPending || boot.ID != entry.BootID {
+			b.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
+			return
+		}
+		if entry.Step == api.RebootDraining { // its command is canceled, but it keeps its share of the budget until it returns
+			b.setStep(entry, api.RebootRebooting, "")
+		}
 	}
 	if entry.Step == api.RebootDraining {
 		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
@@ -237,7 +242,8 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
 	onlyReboots := b.r.Patch == nil && entry.Image.Digest == "" && !entry.Repair
 	received := boot.Delivered || boot.Completed > entry.Reboots
-	waits := entry.Step == api.RebootPending || entry.Step == api.RebootDraining && !received
+	hasBegun := entry.Step == api.RebootDraining || entry.Step == api.RebootRebooting
+	waits := entry.Step == api.RebootPending || hasBegun && !received
 	restarted := boot.RestartedAt.After(b.r.StartedAt) && !clock.IsFuture(boot.RestartedAt, b.in.CreatedAt)
 	return onlyReboots && waits && restarted
 }
@@ -399,6 +405,9 @@ func (b *reboot) startNodes() {
 			}
 		}
 	}
+	if !r.State.Running() { // a node may have halted it after others had begun
+		b.withdrawDrains()
+	}
 }
 
 func (b *reboot) verb(entry *api.RolloutNode) string {
@@ -501,9 +510,9 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	if entry.Image.Digest != "" && b.r.RollbackOf == "" {
 		entry.Previous = cmp.Or(entry.Previous, boot.Running, boot.Assigned)
 	}
-	// A retry must not excuse what the failed attempt broke.
-	if entry.BootID == "" {
-		entry.ApplyFailed = boot.ApplyFailed
+	// A retry must not excuse what the failed attempt broke. A turn that was withdrawn may be days old, so it begins afresh.
+	if entry.BootID == "" || !entry.Repair {
+		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
 		for at, pl := range n.now.Placements {
 			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.Suspended || n.in.Policy != api.PolicyQuiesce) {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)

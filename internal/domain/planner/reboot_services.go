@@ -33,9 +33,9 @@ func (b *reboot) endsInReboot(entry *api.RolloutNode) bool {
 }
 
 // lossBlocker returns why a turn that is otherwise ready must not begin, or "". A recurring patch then
-// skips the node, and any other rollout halts.
+// skips the node, and any other rollout halts. That holds for a forced one too, because forcing names no workloads.
 func (b *reboot) lossBlocker(entry *api.RolloutNode, n *node) string {
-	if !b.endsInReboot(entry) || b.r.Forced || b.r.RollbackOf != "" {
+	if !b.endsInReboot(entry) || b.r.RollbackOf != "" {
 		return ""
 	}
 	losses := withoutGivenUp(n.in.Boot.Services.Losses, entry)
@@ -208,7 +208,10 @@ func (b *Boot) failsOnlyIn(services []string) bool {
 
 // verifiedReason returns the reason of a node whose turn is done, which says what was not checked.
 func verifiedReason(n *node) string {
-	if before := n.in.Boot.Services.Before; before != nil && before.Unchecked != "" {
+	switch before := n.in.Boot.Services.Before; {
+	case before == nil:
+		return "its services are unchecked: its agent had not reported them"
+	case before.Unchecked != "":
 		return "its services are unchecked: " + before.Unchecked
 	}
 	return ""

@@ -169,3 +169,31 @@ func TestRecurringPatchLeavesANodeAloneUnlessItDeclinesTheReboot(t *testing.T) {
 		}
 	}
 }
+
+func TestForcedTurnStopsOnlyWhatWasGivenUp(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.target.Rollouts[len(u.target.Rollouts)-1].Forced = true
+	u.node("n1").Boot.Services.Losses = []string{"vm:foreign"}
+	u.expect(api.RolloutHalted, "pending pending")
+	u.expectReport("a reboot would stop vm:foreign for good")
+}
+
+func TestHaltForLossesWithdrawsTheTurnsOfTheSamePlan(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.target.Rollouts[len(u.target.Rollouts)-1].Forced = true // there is no canary
+	u.node("n2").Boot.Services.Losses = []string{"vm:foreign"}
+	u.plan()
+	if r := u.rollout(); r.State != api.RolloutHalted || r.Nodes[0].Step != api.RebootPending {
+		t.Errorf("rollout is %s with %+v", r.State, r.Nodes)
+	}
+}
+
+func TestTurnWithoutAReportOfServicesSaysSo(t *testing.T) {
+	u := newUpgrade(t, 1, eachNode)
+	u.expect(api.RolloutProgressing, "rebooting")
+	u.boot("n1", newImage)
+	u.expect(api.RolloutCompleted, "done")
+	if reason := u.rollout().Nodes[0].Reason; !strings.Contains(reason, "its services are unchecked") {
+		t.Errorf("reason = %q", reason)
+	}
+}

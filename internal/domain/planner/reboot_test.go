@@ -357,6 +357,38 @@ func TestRestartTakesThePlaceOfAnAwaitedReboot(t *testing.T) {
 	u.expect(api.RolloutProgressing, "done skipped rebooting")
 }
 
+func TestNodeRestartedDuringItsDrainKeepsTheBudget(t *testing.T) {
+	for _, returns := range []bool{true, false} {
+		u := newReboot(t, 2, eachNode)
+		u.node("n1").Claims = []string{"kubernetes"}
+		u.expect(api.RolloutProgressing, "draining pending")
+		u.node("n1").Boot.RestartedAt = u.now
+		u.expect(api.RolloutProgressing, "rebooting pending")
+		if returns {
+			u.node("n1").Boot.ID = "another"
+			u.expect(api.RolloutProgressing, "skipped rebooting")
+			continue
+		}
+		u.settle(30 * time.Minute)
+		u.expect(api.RolloutHalted, "failed pending")
+	}
+}
+
+func TestWithdrawnTurnExcusesNothingLater(t *testing.T) {
+	u := newUpgrade(t, 2, eachNode)
+	u.node("n1").Claims, u.node("n1").Boot.ApplyFailed = []string{"kubernetes"}, true
+	u.expect(api.RolloutProgressing, "draining pending")
+	u.raise(lifecycle.PauseRollout)
+	u.expect(api.RolloutPaused, "pending pending")
+	u.node("n1").Claims, u.node("n1").Boot.ApplyFailed = nil, false
+	u.raise(lifecycle.ResumeRollout)
+	u.expect(api.RolloutProgressing, "rebooting pending")
+	u.boot("n1", newImage)
+	u.node("n1").Boot.ApplyFailed = true
+	u.settle(30 * time.Minute)
+	u.expect(api.RolloutHalted, "failed pending")
+}
+
 func TestDeferredRebootDoesNotHappenLongAfterwards(t *testing.T) {
 	u := newReboot(t, 1, eachNode)
 	u.node("n1").Disconnected = true

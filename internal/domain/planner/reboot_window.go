@@ -24,7 +24,6 @@ func (b *reboot) withdrawLateDrains() {
 			continue
 		}
 		b.setStep(entry, api.RebootPending, "")
-		entry.BootID, entry.AlreadyDown = "", nil // its next turn is compared with the state of that day
 		b.transition(b.r, lifecycle.StallRollout, "node "+entry.Title+" returned to service, because its drain was still waiting "+
 			"when the maintenance window closed; it gets another turn in the next one")
 	}

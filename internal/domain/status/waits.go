@@ -82,12 +82,33 @@ func (f *Fleet) requestExit(line api.PlanLine) work.Exit {
 	return work.RequestExit(f.findPlacement(line))
 }
 
-// moduleExit returns the exit of the wait for a placement that does not exist yet.
+// awaitsPlacement reports whether a wait is for a placement that does not exist yet.
+func (f *Fleet) awaitsPlacement(line api.PlanLine) bool {
+	_, desired := f.Health.Modules[line.Module]
+	return desired && line.Placement == ""
+}
+
+// moduleExit returns the exit of the wait of a module that has no placement on any node.
 func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
-	if _, desired := f.Health.Modules[line.Module]; desired && line.Placement == "" {
+	if f.awaitsPlacement(line) && !f.hasPlacements(line.Module) {
 		return work.ModuleExit(line.Module)
 	}
 	return work.Exit{}
+}
+
+// hasPlacements is isPlaced, but also counts the placements that are stopped.
+func (f *Fleet) hasPlacements(module string) bool {
+	return f.Target != nil && slices.ContainsFunc(f.Target.Nodes, func(n api.BlueprintNode) bool {
+		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && !p.HasEnded() })
+	})
+}
+
+// nodeExit returns the exit of a wait on node n that belongs to no request.
+func (f *Fleet) nodeExit(line api.PlanLine, n *api.Node, name string) work.Exit {
+	if f.awaitsPlacement(line) && n.Policy == api.PolicyNoProvision {
+		return work.CordonExit(name)
+	}
+	return cmp.Or(f.moduleExit(line), work.NodeExit(n, name))
 }
 
 // addLongWait lists a wait that has passed its deadline. Whatever it waits for goes on waiting.
@@ -116,7 +137,7 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 		if exit := f.requestExit(line); exit != (work.Exit{}) {
 			f.addLongWait(l, f.subjectOf(line), line, exit)
 		} else if !hidesOthers {
-			f.addLongWait(l, f.subjectOf(line), line, cmp.Or(f.moduleExit(line), work.NodeExit(n, name)))
+			f.addLongWait(l, f.subjectOf(line), line, f.nodeExit(line, n, name))
 		}
 	}
 	for _, c := range f.OverdueCommands[n.ID] {

@@ -40,10 +40,16 @@ func NodeExit(n *api.Node, ref string) Exit {
 	case n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced:
 		return Exit{"to cancel the drain", "machine uncordon " + ref}
 	case n.State == api.NodeInitializing:
-		return Exit{"to give up the node", "machine remove " + ref}
+		return NewNodeExit(ref)
 	}
 	return Exit{}
 }
+
+// NewNodeExit ends the wait for a node to enter service for the first time.
+func NewNodeExit(ref string) Exit { return Exit{"to give up the node", "machine remove " + ref} }
+
+// CordonExit ends the wait of a module for a cordoned node.
+func CordonExit(ref string) Exit { return Exit{"to end the cordon", "machine uncordon " + ref} }
 
 // LostNodeExit ends any wait for a node's agent.
 func LostNodeExit(ref string) Exit {
@@ -92,7 +98,8 @@ func BurnInExit(ref string) Exit {
 	return Exit{"to cancel the burn-in", "machine burn-in cancel " + ref}
 }
 
-// ModuleExit ends the wait for a module to be placed or to come up.
+// ModuleExit ends the wait for a module to be placed or to come up. It removes the module from every node,
+// so it is no advice for one placement of a module that serves.
 func ModuleExit(name string) Exit { return Exit{"to give up the module", "module rm " + name} }
 
 // RequestExit ends an operator's request to restart or move a placement.
@@ -106,14 +113,17 @@ func RequestExit(p *api.BlueprintPlacement) Exit {
 	return Exit{}
 }
 
-// PhaseExit ends the transitional phase of a placement on the given node.
-func PhaseExit(p *api.BlueprintPlacement, nodeRef string) Exit {
+// PhaseExit ends the transitional phase of a placement on the given node. isNew says that its module has
+// never served.
+func PhaseExit(p *api.BlueprintPlacement, nodeRef string, isNew bool) Exit {
 	if p.Progress == nil {
 		return Exit{}
 	}
 	switch p.Progress.Phase {
 	case api.PhasePending, api.PhaseStarting:
-		return ModuleExit(p.Module)
+		if isNew {
+			return ModuleExit(p.Module)
+		}
 	case api.PhaseStopping, api.PhaseRemoving:
 		return LostNodeExit(nodeRef)
 	}

@@ -145,6 +145,9 @@ func TestEveryWaitEnds(t *testing.T) {
 			}
 			for _, command := range c.reach {
 				f.Succeed(f.expand.Replace(command))
+				if strings.HasPrefix(command, "machine power off") { // or its agent might answer the next command
+					f.Eventually("machine ls", "web1 .*disconnected")
+				}
 			}
 			command := f.awaitExit(c)
 			f.Expect(cmdutil.ExitOK, cmp.Or(c.answer, "y")+"\n", command)
@@ -160,15 +163,23 @@ func TestEveryWaitEnds(t *testing.T) {
 
 // awaitExit returns the command that is printed with a wait.
 func (f *waitFleet) awaitExit(c waitCase) (command string) {
-	printed := regexp.MustCompile(c.text + `(?s:.*?)run muster ([^;\n]+)`)
+	gap := `.*?` // an item of the status has one line
+	if c.show != "" {
+		gap = `(?s:.*?)` // the hint follows the error
+	}
+	printed := regexp.MustCompile(c.text + gap + `run muster ([^;\n]+)`)
+	began, nextJump := time.Now(), time.Duration(0)
 	testbed.WaitForSuccess(f.T, "the wait and its command", func() error {
 		out := f.print(cmp.Or(c.show, "status"))
 		if match := printed.FindStringSubmatch(out); match != nil {
 			command = match[1]
 			return nil
 		}
-		if c.overdue { // the minutes begin only when the planner has seen the wait
-			f.ahead.Add(int64(work.LongWait / 10))
+		// The minutes begin only when the planner has seen the wait, so one jump may not be enough. They
+		// become rarer, because hours of them would pass other deadlines too.
+		if waited := time.Since(began); c.overdue && waited >= nextJump {
+			f.ahead.Add(int64(work.LongWait + time.Minute))
+			nextJump = 2*waited + time.Second
 		}
 		return errors.New(out)
 	})

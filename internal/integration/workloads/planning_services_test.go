@@ -31,6 +31,9 @@ func TestServicesBeforeATurn(t *testing.T) {
 				next := &b.Rollouts[len(b.Rollouts)-1]
 				next.State, next.Nodes = state, slices.Clone(next.Nodes)
 				next.Nodes[0].Step, next.Nodes[0].BootID, next.Nodes[0].Difference = step, "boot", difference
+				if step == api.RebootFailed {
+					next.Nodes[0].Repair = true
+				}
 				r, b.Reason = *next, "a step"
 				return nil
 			}))
@@ -48,7 +51,16 @@ func TestServicesBeforeATurn(t *testing.T) {
 		}
 
 		move(api.RolloutProgressing, api.RebootDraining)
+		move(api.RolloutProgressing, api.RebootPending)
+		running = append(running, api.RunningService{Name: "new.service"})
+		MustSucceed(t, agent.LinkServices(ctx, api.Services{Running: running}))
+		move(api.RolloutProgressing, api.RebootDraining)
+		if before := saved(); before == nil || !slices.Equal(before.Running, running) {
+			t.Fatalf("a turn that was withdrawn begins again with the services %+v", before)
+		}
+
 		MustSucceed(t, agent.LinkServices(ctx, api.Services{Failed: []string{"api.service"}}))
+		move(api.RolloutProgressing, api.RebootFailed)
 		move(api.RolloutProgressing, api.RebootPending)
 		move(api.RolloutProgressing, api.RebootDraining)
 		if before := saved(); before == nil || !slices.Equal(before.Running, running) {
