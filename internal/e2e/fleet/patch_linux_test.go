@@ -101,7 +101,7 @@ dpkg -i /shared/fixes/demo.deb; systemctl stop moved; systemctl enable --now dem
 	for _, m := range f.machines {
 		demos[m] = m.invocation("demo")
 	}
-	n1, n2, n3 := f.machines[0], f.machines[1], f.machines[2]
+	held := f.machines[2]
 	f.invariants["one node at a time"] = func() string {
 		all, _ := api.All(f.Context(), f.Admin.Nodes, api.NodeFilter{})
 		drained := 0
@@ -112,9 +112,10 @@ dpkg -i /shared/fixes/demo.deb; systemctl stop moved; systemctl enable --now dem
 		}
 		return map[bool]string{true: "several nodes are drained"}[drained > 1]
 	}
-	n1.mustExec("touch", "/etc/demo-wait")
-	n2.mustExec("touch", "/etc/demo-wait")
-	n3.mustExec("apt-mark", "hold", "demo")
+	for _, m := range f.machines {
+		m.mustExec("touch", "/etc/demo-wait")
+	}
+	held.mustExec("apt-mark", "hold", "demo")
 	f.offerDemo("2")
 
 	r, err := f.Admin.PatchNodes(f.Context(), api.PatchRequest{NodeIDs: nodes})
@@ -128,17 +129,30 @@ dpkg -i /shared/fixes/demo.deb; systemctl stop moved; systemctl enable --now dem
 		}
 	}
 	await("the hold halts it", func() bool { return strings.Contains(r.Reason, "a hold prevents the update of demo") })
-	n3.mustExec("apt-mark", "unhold", "demo")
+	held.mustExec("apt-mark", "unhold", "demo")
 	f.mustSucceed(f.Admin.ResumeRollout(f.Context(), r.ID, api.ResumeRolloutRequest{}))
 
-	await("the canary runs the script", func() bool { return n1.hasPath("etc/demo-waiting") })
+	// The node that first confirms that it is alive takes the next turn.
+	waiting := slices.Clone(f.machines)
+	awaitScript := func(which string) *realMachine {
+		t.Helper()
+		runsScript := func(m *realMachine) bool { return m.hasPath("etc/demo-waiting") }
+		await(which+" runs the script", func() bool { return slices.ContainsFunc(waiting, runsScript) })
+		i := slices.IndexFunc(waiting, runsScript)
+		m := waiting[i]
+		waiting = slices.Delete(waiting, i, i+1)
+		return m
+	}
+	n1 := awaitScript("the canary")
 	if n1.state() != api.NodeQuiesced || n1.invocation("demo") == demos[n1] {
 		t.Errorf("n1 is %s, and the script may not have restarted its service", n1.state())
 	}
 	f.offerDemo("3")
 	n1.mustExec("sh", "-c", "systemctl restart muster-host; rm /etc/demo-wait")
 
-	await("the second node runs the script", func() bool { return n2.hasPath("etc/demo-waiting") })
+	n2 := awaitScript("the second node")
+	n3 := waiting[0]
+	n3.mustExec("rm", "/etc/demo-wait")
 	if runs := n1.mustExec("cat", "/var/log/demo-upgrades"); runs != "1" {
 		t.Errorf("the restart of the agent interrupted the script, which ran for the versions %q", runs)
 	}
@@ -164,7 +178,7 @@ dpkg -i /shared/fixes/demo.deb; systemctl stop moved; systemctl enable --now dem
 
 	patch := func(noReboot bool, want api.RebootStep) {
 		t.Helper()
-		r, err = f.Admin.PatchNodes(f.Context(), api.PatchRequest{NodeIDs: nodes[:1], Patch: api.Patch{NoReboot: noReboot}})
+		r, err = f.Admin.PatchNodes(f.Context(), api.PatchRequest{NodeIDs: []string{n1.node}, Patch: api.Patch{NoReboot: noReboot}})
 		f.mustSucceed(nil, err)
 		await("the rollout is complete", func() bool { return r.State == api.RolloutCompleted })
 		if r.Nodes[0].Step != want {
