@@ -25,7 +25,7 @@ type savedPatch struct {
 // patch is the machine's patchjob.Func.
 func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
 	if l.e.machine.Profile().ServiceManager != "systemd" {
-		return api.PatchResult{Error: "it does not run systemd, so package scripts could restart its services at will", Unsupported: true}
+		return api.PatchResult{Error: "it does not run systemd, so package scripts could start the services of stopped and moved placements", Unsupported: true}
 	}
 	defer debug.FreeOSMemory() // the next instruction may be hours away
 	defer l.packages.Request(false)
@@ -56,8 +56,8 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 }
 
 // beginInstallation saves what the next apply must know, and keeps package scripts from starting the
-// units of stopped and moved placements. A later attempt keeps the baseline of the first, so that it
-// does not excuse what that one broke.
+// units of stopped and moved placements. A later attempt keeps the first one's list of faults, so
+// that it does not excuse what that one broke.
 func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent.PatchBaseline, error) {
 	s, err := openStore(l.dir)
 	if err != nil {
@@ -67,6 +67,8 @@ func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent
 	saved := loadRecord[savedPatch](l.e, s, patchRecord)
 	if saved.Rollout != rollout {
 		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: l.patches.Faulty()}}
+	}
+	if !saved.AwaitsApply { // otherwise workloads have yet to react to what an earlier attempt updated
 		if saved.Versions, err = declaredPackageVersions(d); err != nil {
 			return agent.PatchBaseline{}, err
 		}
@@ -118,7 +120,7 @@ func endSuspension(w agent.Work) error {
 	if len(systemd.SuspendedUnits()) == 0 {
 		return nil
 	}
-	if w.Trigger != agent.TriggerPatch && packages.New().IsRunning() {
+	if packages.New().IsRunning() {
 		return nil
 	}
 	services := systemd.New()

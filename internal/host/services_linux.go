@@ -22,7 +22,12 @@ func (l *link) sendServices() error {
 	}
 	s := systemd.Survey(l.ctx, w.declared)
 	s.BootID = l.boot
-	err := l.upload(l.ctx, s, func() error { return l.certClient.LinkServices(l.ctx, s) })
+	send := func() error { return l.certClient.LinkServices(l.ctx, s) }
+	err := l.upload(l.ctx, s, send)
+	if api.IsCode(err, api.CodeInvalid) || api.IsCode(err, api.CodeTooLarge) { // the same list would be rejected again
+		s = api.Services{BootID: l.boot, Unchecked: "the control plane rejected their list: " + err.Error()}
+		err = l.upload(l.ctx, s, send)
+	}
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return err
 	}

@@ -176,7 +176,7 @@ dpkg -i /shared/fixes/demo.deb; systemctl stop moved; systemctl enable --now dem
 	if n1.bootID() != boot || n1.invocation("bystander") != bystander {
 		t.Error("n1 was rebooted, or restarted a service that has no update")
 	}
-	if !allHave("cat /opt/demo.conf; find /etc/demo-started-moved /run/systemd/system/*/muster-patch.conf 2>/dev/null", "declared")() {
+	if !allHave("cat /opt/demo.conf; find /etc/demo-started-moved /etc/systemd/system/*/muster-patch.conf 2>/dev/null", "declared")() {
 		t.Error("a node has the package's settings, has started the service that left, or has kept a drop-in")
 	}
 	n1.mustExec("systemctl", "restart", "muster-host")

@@ -288,10 +288,13 @@ func (a *applier) recordIntents() error {
 			continue
 		}
 		o, owned, err := a.claimResource(r)
-		if err != nil || !owned {
-			continue // applyResource reports the reason later
+		switch {
+		case err != nil: // applyResource reports it later
+			err = a.recordUnreadAdoption(r)
+		case owned:
+			err = a.record(o)
 		}
-		if err := a.record(o); err != nil {
+		if err != nil {
 			return ledgerError(ref, err)
 		}
 	}

@@ -185,11 +185,12 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 		stop = a.machine.Pause
 	}
 	was, err := a.machine.Read(ref)
+	stopErr := stop(ref)
 	if why := whyNotAwaited(o); err != nil && why != "" {
 		return resource.Line{Outcome: resource.OutcomeKept, Reason: why + ", and its state is unknown: " + err.Error()}
 	}
-	if err := stop(ref); err != nil {
-		return failedLine("%s, but stopping this resource failed and will be retried: %v", reason, err)
+	if stopErr != nil {
+		return failedLine("%s, but stopping this resource failed and will be retried: %v", reason, stopErr)
 	}
 	switch current, err := a.machine.Read(ref); {
 	case err != nil:

@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal/api/resource"
@@ -149,10 +150,136 @@ func TestGivingUpCoversOneStop(t *testing.T) {
 	l := newLedger(m.powerSupply)
 	apply(t, m, l, webContainer)
 	m.unreadable["container:web"] = always
-	giveUp := func(w *Work) { w.Declaration.GiveUp = []resource.Ref{"container:web"} }
-	expect(t, apply(t, m, l, webContainer, asStopped, giveUp), "ok", "ok container:web")
+	expect(t, apply(t, m, l, webContainer, asStopped, giveUpWeb), "ok", "ok container:web")
 	apply(t, m, l, webContainer)
 	expect(t, apply(t, m, l, webContainer, asStopped), "failed", "failed container:web")
+}
+
+func giveUpWeb(w *Work) { w.Declaration.GiveUp = []resource.Ref{"container:web"} }
+
+func expectAwaited(t *testing.T, r resource.Report) {
+	t.Helper()
+	if r.Outcome != resource.OutcomeFailed || !r.Lines[0].CanGiveUp {
+		t.Fatalf("it does not wait for a person: %+v", r.Lines)
+	}
+}
+
+const adoptedWebContainer = `{"resources":[{"container":{"name":"web","image":"web"},"adopt":true}]}`
+
+func TestUnreadableWorkloadToAdoptMayRun(t *testing.T) {
+	m := newFake()
+	apply(t, m, newLedger(m.powerSupply), webContainer)
+	m.unreadable["container:web"] = always
+	for text, want := range map[string]string{adoptedWebContainer: "ok container:web", noResources: "ok container:web forgotten"} {
+		l := newLedger(m.powerSupply)
+		apply(t, m, l, adoptedWebContainer, asExclusive)
+		expectAwaited(t, apply(t, m, l, text, declaredAs(true, true)))
+		expect(t, apply(t, m, l, text, declaredAs(true, true), giveUpWeb), "ok", want)
+	}
+
+	l := newLedger(m.powerSupply)
+	expectAwaited(t, apply(t, m, l, adoptedWebContainer, declaredAs(true, true)))
+	m.unreadable["container:web"] = 0
+	apply(t, m, l, adoptedWebContainer, asExclusive)
+	if o, _ := l.Get("container:web"); o.Origin != resource.OriginAdopted {
+		t.Errorf("it is not adopted once it can be read: %+v", o)
+	}
+}
+
+func TestUnreadableWorkloadMayRunAfterLedgerIsLost(t *testing.T) {
+	for _, o := range []resource.Owned{
+		{Origin: resource.OriginAdopted}, {Origin: resource.OriginFound},
+		{Origin: resource.OriginCreated, Pending: true, NotCreated: true}, {Origin: resource.OriginCreated, Stopped: true, GivenUp: true},
+	} {
+		o.Ref, o.Exclusive = "container:web", true
+		m := newFake()
+		l := newLedger(m.powerSupply)
+		m.unreadable[o.Ref] = always
+		if _, _, err := Recover([]resource.Owned{o}, m, l, nil); err != nil {
+			t.Fatal(err)
+		}
+		expectAwaited(t, apply(t, m, l, webContainer, declaredAs(true, true)))
+	}
+}
+
+func TestStopThatKeepsFailingCanBeGivenUp(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	apply(t, m, l, webContainer)
+	m.broken["container:web"] = "the runtime cannot kill it"
+	expectAwaited(t, apply(t, m, l, webContainer, declaredAs(true, true)))
+	expect(t, apply(t, m, l, webContainer, declaredAs(true, true), giveUpWeb), "ok", "ok container:web")
+	expect(t, apply(t, m, l, noResources), "ok", "ok container:web forgotten")
+}
+
+func TestExpungedMachineStopsWhatWasGivenUp(t *testing.T) {
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	apply(t, m, l, webContainer)
+	m.unreadable["container:web"] = always
+	apply(t, m, l, webContainer, asStopped, giveUpWeb)
+	apply(t, m, l, noResources, func(w *Work) { w.Trigger = TriggerCutOff })
+	if isActive(m.resources["container:web"]) {
+		t.Error("it still runs")
+	}
+}
+
+func TestRuntimeStopsBetweenItsContainerAndDisk(t *testing.T) {
+	const runtime = `{"resources":[{"service":{"name":"docker"}}]}`
+	m := newFake()
+	l := newLedger(m.powerSupply)
+	apply(t, m, l, `{"resources":[{"service":{"name":"docker"}},{"container":{"name":"web","image":"web"}}]}`)
+	m.resources["disk:/srv/d"] = resource.State{resource.FieldID: "1"}
+	l.now["disk:/srv/d"] = resource.Owned{Ref: "disk:/srv/d", Origin: resource.OriginCreated, Applied: m.resources["disk:/srv/d"]}
+	m.log = nil
+	apply(t, m, l, runtime, asStopped)
+	if want := []string{"remove container:web", "pause service:docker.service", "remove disk:/srv/d"}; !slices.Equal(m.log, want) {
+		t.Errorf("got %q, want %q", m.log, want)
+	}
+}
+
+func TestRetirementDefersWhatDeferredWorkloadsNeed(t *testing.T) {
+	const unit, key, disk = "file:/etc/systemd/system/a.service", "file:/srv/key", "disk:/srv/d"
+	running := resource.State{resource.FieldRunning: resource.Yes}
+	for name, c := range map[string]struct {
+		workload resource.Owned
+		want     []resource.Ref
+	}{
+		"reads host names": {resource.Owned{Ref: "service:a.service", RestartOn: []resource.Ref{"file:/etc/hosts"}}, nil},
+		"keeps running": {
+			resource.Owned{Ref: "service:b.service", RestartOn: []resource.Ref{"file:/etc/hosts"}, Found: running},
+			[]resource.Ref{"service:b.service"},
+		},
+		"sets up links": {
+			resource.Owned{Ref: "service:a.service", RestartOn: []resource.Ref{"file:/etc/network/interfaces"}},
+			[]resource.Ref{"service:a.service", unit, disk},
+		},
+		"is a VPN": {resource.Owned{Ref: "service:openvpn.service", ReloadOn: []resource.Ref{key}}, []resource.Ref{"service:openvpn.service", key}},
+	} {
+		got := findDeferred([]resource.Owned{c.workload, {Ref: unit}, {Ref: key}, {Ref: disk}, {Ref: "file:/etc/hosts.allow"}})
+		isMissing := func(ref resource.Ref) bool { return !got[ref] }
+		if len(got) != len(c.want) || slices.ContainsFunc(c.want, isMissing) {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// A stuckLink cannot remove a key.
+type stuckLink struct{ Link }
+
+func (stuckLink) DeleteIdentity() error { return nil }
+
+func (stuckLink) Apply(*resource.Declaration, string) (resource.Report, error) {
+	line := resource.Line{Ref: "file:/etc/wireguard/wg0.conf", Outcome: resource.OutcomeFailed, Reason: "read-only file system"}
+	return resource.Report{Outcome: resource.OutcomeFailed, Lines: []resource.Line{line}}, nil
+}
+
+func TestRetirementNamesWhatStays(t *testing.T) {
+	n := &node{link: stuckLink{}, hasDeferred: true}
+	err := n.finishRetirement()
+	if !errors.Is(err, ErrRetired) || !strings.Contains(err.Error(), "file:/etc/wireguard/wg0.conf: read-only file system") {
+		t.Error(err)
+	}
 }
 
 func TestRetirementReleasesNetworkAfterItsReport(t *testing.T) {

@@ -87,6 +87,22 @@ func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) erro
 	return a.record(o)
 }
 
+// recordUnreadAdoption runs for a resource that could not be claimed. An exclusive workload that is to be
+// adopted may already run, and without a ledger entry it would count as stopped. It is therefore recorded
+// as found, and claimed once it can be read.
+func (a *applier) recordUnreadAdoption(r *resource.Resource) error {
+	if !r.Exclusive || !r.Adopt {
+		return nil
+	}
+	if o, known := a.ledgerEntry(r.Ref()); known {
+		return a.noteDeclared(r, o)
+	}
+	return a.record(resource.Owned{
+		Ref: r.Ref(), Origin: resource.OriginFound, Exclusive: true,
+		Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Root: a.Root,
+	})
+}
+
 // recordGivenUp records the resources that an operator has given up.
 func (a *applier) recordGivenUp() error {
 	for _, ref := range a.Declaration.GiveUp {

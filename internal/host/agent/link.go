@@ -107,7 +107,7 @@ type Link interface {
 
 // ErrRetired means that the node has released all its resources and deleted its
 // identity.
-var ErrRetired = errors.New("this machine was retired: it has no managed resources and is no longer a node")
+var ErrRetired = errors.New("this machine was retired and is no longer a node")
 
 // ErrReplaced means that the machine was re-enrolled while the agent was running. The
 // agent must start over with the new credential.

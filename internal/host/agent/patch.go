@@ -33,7 +33,7 @@ func FaultyResources(r resource.Report) (refs []resource.Ref) {
 // running is judged at the end of the turn.
 func (b PatchBaseline) Check(r resource.Report) error {
 	for _, l := range r.Lines {
-		failed := l.Outcome == resource.OutcomeFailed && !l.Crashed
+		failed := l.Outcome == resource.OutcomeUnknown || l.Outcome == resource.OutcomeFailed && !l.Crashed
 		unrepaired := l.Outcome == resource.OutcomeKept && !l.Ref.Kind().IsWorkload() && len(l.Differences) > 0
 		if (failed || unrepaired) && !slices.Contains(b.Faulty, l.Ref) {
 			return fmt.Errorf("%s: %s", l.Ref, l.Reason)

@@ -46,6 +46,7 @@ func TestPatchFailsOnlyForNewFaults(t *testing.T) {
 	}{
 		"repaired":          {resource.Line{Ref: "file:/a", Outcome: resource.OutcomeChanged, Differences: differs}, false},
 		"failed":            {resource.Line{Ref: "file:/a", Outcome: resource.OutcomeFailed}, true},
+		"unreadable":        {resource.Line{Ref: "file:/a", Outcome: resource.OutcomeUnknown}, true},
 		"may not repair":    {resource.Line{Ref: "file:/a", Outcome: resource.OutcomeKept, Differences: differs}, true},
 		"cannot restart":    {resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeFailed}, true},
 		"awaits the reboot": {resource.Line{Ref: "service:a.service", Outcome: resource.OutcomeKept, Differences: differs}, false},

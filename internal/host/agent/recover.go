@@ -59,9 +59,10 @@ func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(orig
 		}
 		if reason == nil {
 			o, reason = Confirm(o, current, o.Original != "" && kept(o.Original))
-		} else if o.Exclusive && o.Origin == resource.OriginCreated {
+		} else if o.Exclusive {
 			// Without an entry it would count as stopped. As an intent, it is checked once it can be read.
-			o.Pending, reason = true, nil
+			o.Pending, reason = o.Origin == resource.OriginCreated, nil
+			o.NotCreated, o.Stopped, o.GivenUp = false, false, false // it may have started since the mirror was sent
 		}
 		if reason != nil {
 			line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason.Error()}

@@ -21,15 +21,21 @@ func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
 	}
 	all, unclear := a.ledger.All(), a.Declaration.FirstUnidentified()
 	undeclared := a.undeclared(all)
-	if slices.ContainsFunc(undeclared, func(o resource.Owned) bool { return o.Ref.Kind() == resource.KindDisk }) {
-		if err := a.stopDeclared(); err != nil { // a workload that still runs would keep the disk busy
-			return nil, err
-		}
+	var deferred map[resource.Ref]bool
+	if a.Trigger == resource.TriggerRetire {
+		deferred = findDeferred(undeclared)
 	}
 	for _, o := range undeclared {
+		// A workload that still runs would keep a disk busy. It stops no earlier, because it may be the
+		// runtime of an undeclared one.
+		if o.Ref.Kind() == resource.KindDisk {
+			if err := a.stopDeclared(); err != nil {
+				return nil, err
+			}
+		}
 		if unclear != "" {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
-		} else if a.Trigger == resource.TriggerRetire && mayDisconnect(o) {
+		} else if deferred[o.Ref] {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reasonDeferred, Deferred: true})
 		} else if in, found := a.findOwnedChild(o, all); found {
 			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})

@@ -75,10 +75,16 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 			return line, err
 		}
 		if err := a.pause(o.Ref); err != nil {
-			if !a.isAbsent(o.Ref) {
-				return failedLine("stopping it failed and will be retried: %v", err), nil
+			switch {
+			case a.isAbsent(o.Ref):
+				line.Reason = "it does not exist, but keeping it from starting failed: " + err.Error()
+			case o.GivenUp:
+				line = resource.Line{Outcome: resource.OutcomeOK, Reason: "an operator gave it up, and stopping it failed: " + err.Error()}
+			default:
+				line = failedLine("stopping it failed and will be retried: %v", err)
+				line.CanGiveUp = true
+				return line, nil
 			}
-			line.Reason = "it does not exist, but keeping it from starting failed: " + err.Error()
 		}
 	}
 	o.Stopped = true

@@ -235,6 +235,7 @@ func testSuspendedUnits(t *testing.T, s *Driver) {
 
 	suspend()
 	hosttest.Sh(t, "systemctl enable --now moved.socket moved && systemctl restart moved job.timer job shard@1 shard@2 taken")
+	hosttest.Sh(t, "rm -rf /run/systemd/system/moved.service.d && systemctl daemon-reload && systemctl start moved") // as after a boot
 	if err := s.EndSuspension(); err != nil {
 		t.Fatal(err)
 	}

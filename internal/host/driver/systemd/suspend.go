@@ -11,10 +11,11 @@ import (
 )
 
 // While a patch runs package scripts, the units of stopped and moved placements are suspended: a drop-in
-// with a condition that fails makes every start succeed without effect. No drop-in outlasts a boot.
+// with a condition that fails makes every start succeed without effect. The drop-ins outlast a boot,
+// because a script may have enabled their units, and only EndSuspension undoes that.
 
 func suspendFile(name string) string {
-	return path.Join("/run/systemd/system", name+".d", "muster-patch.conf")
+	return path.Join(UnitDir, name+".d", "muster-patch.conf")
 }
 
 func isSuspended(name string) bool {
@@ -105,7 +106,11 @@ func (s *Driver) EndSuspension() error {
 	}
 	err := s.loadUnits()
 	for _, name := range names {
-		err = errors.Join(err, s.disableUndeclared(name), os.Remove(suspendFile(name)))
+		if failure := s.disableUndeclared(name); failure != nil {
+			err = errors.Join(err, failure) // it stays suspended, so the next call tries again
+			continue
+		}
+		err = errors.Join(err, os.Remove(suspendFile(name)))
 		_ = os.Remove(path.Dir(suspendFile(name))) // fails if it has other drop-ins
 	}
 	err = errors.Join(err, s.loadUnits())
