@@ -3,6 +3,7 @@ package scenario
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -27,7 +28,7 @@ func (w *simulation) checkConverged() {
 	for _, l := range report.Waits {
 		// A pinned module stays on its old node for as long as the new one is refused.
 		m := w.invariants.desired[l.Module]
-		if staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module); !refused(l.Node) && !staysPinned {
+		if staysPinned := m != nil && len(m.Place.Pinned) > 0 && refusedModule(l.Module); !refused(l.Node) && !staysPinned && !w.isKeptOffByCordon(l) {
 			w.fail("the fleet has not converged: %s", l.Text)
 		}
 	}
@@ -55,6 +56,17 @@ func (w *simulation) checkConverged() {
 	}
 }
 
+// isKeptOffByCordon reports whether a wait is that of new work for a node that an operator has left cordoned.
+func (w *simulation) isKeptOffByCordon(l api.PlanLine) bool {
+	m := w.invariants.desired[l.Module]
+	if m == nil || l.Node == "" {
+		return false
+	}
+	n, err := w.plane.as(operator).Node(w.ctx, l.Node)
+	w.must(err)
+	return n.Policy == api.PolicyNoProvision && m.Place.EachNode && !m.RunsWhileDrained()
+}
+
 // finalStates maps each node policy to the state that it must lead to.
 var finalStates = map[api.NodePolicy]api.NodeState{
 	api.PolicyInService: api.NodeInService, api.PolicyNoProvision: api.NodeInService, api.PolicyQuiesce: api.NodeQuiesced,
@@ -80,10 +92,14 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 			h, err := m.session.Load()
 			w.must(err)
 			w.checkGeneration(m, h, target.Nodes[i].Generation)
+			m.checkOwnFileReleased(h.Declaration)
 			w.checkSharedConverged(m, target, &target.Nodes[i])
 		}
 	}
 	w.checkCommandsDone(m)
+	if n.Policy == api.PolicyNoProvision {
+		w.checkConfigured(m)
+	}
 	for _, image := range m.runningImages() {
 		w.finalCounts[image]++
 	}
@@ -94,7 +110,25 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 	}
 }
 
+// checkConfigured fails if a cordoned machine lacks a module of host configuration.
+func (w *simulation) checkConfigured(m *machine) {
+	for _, name := range slices.Sorted(maps.Keys(w.invariants.desired)) {
+		def := w.invariants.desired[name]
+		runs := slices.ContainsFunc(m.sortedProcesses(), func(p *process) bool { return p.module == name })
+		if def.Place.EachNode && def.RunsWhileDrained() && !runs {
+			w.fail("%s is cordoned, and lacks its host configuration %s", m.name, name)
+		}
+	}
+}
+
 func (w *simulation) checkGeneration(m *machine, h agent.PersistedState, generation int64) {
+	newest, err := w.plane.as(operator).Declaration(w.ctx, m.nodeID)
+	if !api.IsCode(err, api.CodeNotFound) {
+		w.must(err)
+	}
+	if newest.Own != nil { // a change of the node's own resources makes a generation without a new target
+		generation = max(generation, newest.Generation, newest.Own.Generation)
+	}
 	if h.Newest < generation || h.Newest > generation && !m.wasHeld {
 		w.fail("%s is at generation %d, but the target has %d", m.name, h.Newest, generation)
 	}

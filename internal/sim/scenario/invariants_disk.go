@@ -7,6 +7,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim"
 )
 
 // diskInvariants tracks adopted disks and checks that each change to one has a cause.
@@ -126,6 +127,23 @@ func (b *diskInvariants) checkUnused(w *simulation, d api.NodeDisk) {
 	}
 }
 
+// checkDiskUse fails if a change mounts a decommissioned disk, or lets a process share a disk that is claimed whole.
+func (m *machine) checkDiskUse(changed sim.Entry) {
+	w := m.w
+	if changed.From == nil || m.gone || w.recovering {
+		return
+	}
+	if k := changed.From.Disk; k != nil && w.invariants.disks.tracked[k.ID].disk.State == api.DiskDecommissioned {
+		w.fail("%s mounts disk %s, which is decommissioned", m.name, k.ID)
+	}
+	all := m.sortedProcesses()
+	for _, p := range all {
+		if p.module == wholeDiskModule && slices.ContainsFunc(all, func(o *process) bool { return o != p && o.disk == p.disk }) {
+			w.fail("%s on %s shares disk %s, which it claims whole", p.name, m.name, p.disk)
+		}
+	}
+}
+
 // checkPlacement fails if a placement is assigned to a disk that is not in service or
 // is missing from the agent's last report.
 func (b *diskInvariants) checkPlacement(w *simulation, node string, p *api.BlueprintPlacement) {
@@ -163,9 +181,13 @@ func (w *simulation) checkDisksConverged(nodes []api.Node, target *api.Blueprint
 		if w.invariants.desired["volume"] == nil || d.State != api.DiskInService || d.MissingSince != nil || nodes[n].State != api.NodeInService || refused || target == nil {
 			continue
 		}
+		holder := "volume"
+		if slices.ContainsFunc(report.Notes, func(l api.PlanLine) bool { return l.Module == "volume" && l.Disk == d.ID }) {
+			holder = wholeDiskModule // the only good reason
+		}
 		if !slices.ContainsFunc(target.Nodes, func(b api.BlueprintNode) bool {
 			return slices.ContainsFunc(b.Placements, func(p api.BlueprintPlacement) bool {
-				return p.Module == "volume" && p.Disk == d.ID && p.State == api.PlacementPlaced
+				return p.Module == holder && p.Disk == d.ID && p.State == api.PlacementPlaced
 			})
 		}) {
 			w.fail("disk %s has no volume, and the plan gives no reason", d.ID)
