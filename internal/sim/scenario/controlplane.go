@@ -184,6 +184,9 @@ func (p *controlPlane) scheduleTick(loop int) {
 		}
 		p.w.must(p.c.Expiry.Tick(p.w.ctx))
 		p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
+		if !p.w.recovering {
+			p.w.must(p.c.Planning.PatchInWindow(p.w.ctx, p.w.now))
+		}
 		p.auditPending = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
 			p.runPlanner()
@@ -316,6 +319,10 @@ func (p *controlPlane) serveCall(s httpapi.Session, by string, a request) (out a
 			p.w.invariants.disks.onHardwareReport(by, q, err)
 			return nil, err
 		})
+	case sim.CallSoftware:
+		return decodeAndCall(ctx, s, a, func(q api.Software) (any, error) { return s.LinkSoftware(ctx, q) })
+	case callPatch:
+		return decodeAndCall(ctx, s, a, func(q api.PatchResult) (any, error) { return nil, s.LinkPatch(ctx, q) })
 	case sim.CallServices:
 		return decodeAndCall(ctx, s, a, func(q api.Services) (any, error) { return nil, s.LinkServices(ctx, q) })
 	case sim.CallOwned:
