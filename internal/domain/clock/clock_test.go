@@ -71,6 +71,7 @@ func TestTimeInDoubtIsNoDowntime(t *testing.T) {
 	}
 }
 
+<<<<<<< HEAD
 func TestFewNodesDoNotContradictAFleet(t *testing.T) {
 	for _, c := range []struct {
 		connected, total int
@@ -80,6 +81,19 @@ func TestFewNodesDoNotContradictAFleet(t *testing.T) {
 		r := Record{SeenAt: start}.Next(Observation{Now: start, Nodes: wrong.Among(c.total)})
 		if r.Doubt.Cause != c.want {
 			t.Errorf("%d of %d nodes raise the doubt %q, want %q", c.connected, c.total, r.Doubt.Cause, c.want)
+=======
+func TestLongDoubtOfAnyCauseEndsWithTheCorrection(t *testing.T) {
+	for cause, wrong := range map[Cause]time.Duration{Behind: -year, Contradicted: 3 * time.Hour} {
+		r := Record{SeenAt: start}
+		for elapsed := time.Duration(0); elapsed < 2*MaxDowntime; elapsed += time.Minute {
+			r = r.Next(Observation{Now: start.Add(wrong + elapsed), Nodes: nodes(-wrong, -wrong, -wrong)})
+		}
+		if r.Doubt.Cause != cause {
+			t.Errorf("the doubt is %+v, want %s", r.Doubt, cause)
+		}
+		if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime), Nodes: nodes(0, 0, 0)}); r.Doubt.Exists() {
+			t.Errorf("after the correction of %s: %+v", cause, r)
+>>>>>>> patching
 		}
 	}
 }
