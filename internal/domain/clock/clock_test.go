@@ -71,7 +71,6 @@ func TestTimeInDoubtIsNoDowntime(t *testing.T) {
 	}
 }
 
-<<<<<<< HEAD
 func TestFewNodesDoNotContradictAFleet(t *testing.T) {
 	for _, c := range []struct {
 		connected, total int
@@ -81,7 +80,10 @@ func TestFewNodesDoNotContradictAFleet(t *testing.T) {
 		r := Record{SeenAt: start}.Next(Observation{Now: start, Nodes: wrong.Among(c.total)})
 		if r.Doubt.Cause != c.want {
 			t.Errorf("%d of %d nodes raise the doubt %q, want %q", c.connected, c.total, r.Doubt.Cause, c.want)
-=======
+		}
+	}
+}
+
 func TestLongDoubtOfAnyCauseEndsWithTheCorrection(t *testing.T) {
 	for cause, wrong := range map[Cause]time.Duration{Behind: -year, Contradicted: 3 * time.Hour} {
 		r := Record{SeenAt: start}
@@ -93,7 +95,6 @@ func TestLongDoubtOfAnyCauseEndsWithTheCorrection(t *testing.T) {
 		}
 		if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime), Nodes: nodes(0, 0, 0)}); r.Doubt.Exists() {
 			t.Errorf("after the correction of %s: %+v", cause, r)
->>>>>>> patching
 		}
 	}
 }
