@@ -131,6 +131,11 @@ func TestAgentLeaksForReal(t *testing.T) {
 	m := f.addMachine(2)
 	prepareChurn(m)
 	m.enroll(nil)
+	m.waitUntil("the disks that it will declare are reported", func() bool {
+		_, first := m.unadoptedDisk(0)
+		_, second := m.unadoptedDisk(1)
+		return first && second
+	})
 	agent.More = func(u leak.Usage) {
 		for _, dir := range []string{stateDir, "/srv", "/tmp", "/var/tmp", "/var/cache/apt/archives", "/etc/systemd", "/run/systemd/network", "/home"} {
 			u.AddFiles(fmt.Sprintf("/proc/%s/root%s", m.leader, dir))
@@ -191,8 +196,8 @@ func followLog(m *realMachine) {
 
 // prepareChurn gives a machine what the churns need.
 func prepareChurn(m *realMachine) {
-	m.plugAndWait(0)
-	m.plugAndWait(1)
+	m.plug(0)
+	m.plug(1)
 	archives, err := net.Listen("tcp", segment+"1:80")
 	m.mustSucceed(nil, err)
 	m.Cleanup(func() { archives.Close() })
