@@ -1,0 +1,192 @@
+package planner
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/clock"
+	"muster.internal/internal/domain/display"
+)
+
+// This file follows a node's turn in a reboot rollout, from its drain until it is verified.
+
+func (b *reboot) followNodes() {
+	// A failure halts the rollout, so a running one has been resumed since.
+	retry := b.r.State.Running() && !b.r.Forced
+	for i := range b.r.Nodes {
+		entry := &b.r.Nodes[i]
+		if retry && entry.Step == api.RebootFailed {
+			b.retry(entry, b.findNode(entry.ID))
+		}
+		if !entry.Step.Finished() {
+			b.followNode(entry, b.findNode(entry.ID))
+		}
+	}
+	if !b.r.State.Running() {
+		b.withdrawDrains()
+	}
+	b.withdrawLateDrains()
+}
+
+// isOverdue reports whether a node has been at its step for longer than the deadline.
+func (b *reboot) isOverdue(entry *api.RolloutNode) bool {
+	return b.hasMissed(entry.StepAt, b.r.Deadline()) && b.hasMissed(b.r.ResumedAt, b.r.Deadline())
+}
+
+// followNode moves a node whose turn has begun through its steps. n may be nil.
+func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
+	if n == nil || n.isGone() || n.in.Policy == api.PolicyGracefulRemove && !n.in.Boot.Delivered {
+		b.setStep(entry, api.RebootSkipped, "it is leaving the fleet")
+		return
+	}
+	boot := &n.in.Boot
+	if b.wasRestartedInstead(entry, boot) {
+		if entry.Step == api.RebootPending || boot.ID != entry.BootID {
+			b.setStep(entry, api.RebootSkipped, "it was restarted with --now or through its BMC instead")
+			return
+		}
+		if entry.Step == api.RebootDraining { // its command is canceled, but it keeps its share of the budget until it returns
+			b.setStep(entry, api.RebootRebooting, "")
+		}
+	}
+	if entry.Step == api.RebootDraining {
+		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
+		patches, patch := b.r.Patches(*entry), b.commandOf(entry, n)
+		switch {
+		case patch.Delivered:
+			b.setStep(entry, api.RebootInstalling, "")
+		case !patches && (boot.Delivered || boot.Completed > entry.Reboots):
+			b.setStep(entry, api.RebootRebooting, "")
+		case !boot.Queued && patch.ID == "" && b.hasPassed(entry.StepAt.Add(time.Microsecond)): // the command is queued with the plan that begins the turn
+			b.setStep(entry, api.RebootSkipped, "its drain was canceled")
+		case !n.isReachable():
+			b.setStep(entry, api.RebootPending, "it disconnected while draining")
+		case patches:
+			b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
+		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
+			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls", b.in.Booters[stale].Name)
+		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
+			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
+		default:
+			b.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
+		}
+	}
+	if b.r.Patches(*entry) {
+		b.followPatch(entry, n)
+	}
+	if entry.Step == api.RebootRebooting {
+		b.awaitReturn(entry, n)
+	}
+	if entry.Step == api.RebootVerifying && (!b.r.Patches(*entry) || b.isPatchVerified(entry, n)) {
+		b.verifyNode(entry, n)
+	}
+}
+
+// wasRestartedInstead reports whether the reboot that a node is waiting for has lost its purpose.
+func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
+	onlyReboots := b.r.Patch == nil && entry.Image.Digest == "" && !entry.Repair
+	received := boot.Delivered || boot.Completed > entry.Reboots
+	hasBegun := entry.Step == api.RebootDraining || entry.Step == api.RebootRebooting
+	waits := entry.Step == api.RebootPending || hasBegun && !received
+	restarted := boot.RestartedAt.After(b.r.StartedAt) && !clock.IsFuture(boot.RestartedAt, b.in.CreatedAt)
+	return onlyReboots && waits && restarted
+}
+
+// awaitReturn waits for a node to connect from a new boot, and checks its image.
+func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
+	boot, want := &n.in.Boot, entry.Image
+	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
+	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node is at this step before the delivery
+		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s", b.r.Deadline(), entry.ID)
+	case !returned && b.isOverdue(entry):
+		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
+	case !returned:
+		b.wait(entry, "has not returned from its reboot yet")
+	case b.r.Patches(*entry):
+		b.setStep(entry, api.RebootVerifying, "")
+		b.instruct(entry, api.PatchVerify)
+	case want.Digest == "" || boot.Running.Digest == want.Digest:
+		b.setStep(entry, api.RebootVerifying, "")
+	case boot.Running.Digest == "":
+		b.fail(entry, "it returned without reporting its image, so %s is not confirmed; see muster boot explain", want.Name)
+	default:
+		b.fail(entry, "it returned with image %s (%s) instead of %s (%s); see muster boot explain",
+			boot.Running.Name, display.ShortDigest(boot.Running.Digest), want.Name, display.ShortDigest(want.Digest))
+	}
+}
+
+// verifyNode finishes a node's turn once it has stayed healthy for the minimum time. The
+// placements that were paused have their own verification, but its other resources do not.
+func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
+	problem, unverified := n.rebootProblem(entry)
+	change := "its reboot"
+	if b.r.Patches(*entry) {
+		change = "its updates"
+	}
+	services := b.checkServices(entry, n)
+	if b.failForServices(entry, n, services, change) {
+		return
+	}
+	if services.restarted { // the minimum healthy time begins again
+		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, services.problem)
+		entry.HealthyAt, b.rolloutsChanged = time.Time{}, true
+		services = serviceVerdict{lastStart: services.lastStart}
+	}
+	if problem != "" && len(services.units) > 0 {
+		problem += "; " + services.problem
+	}
+	problem = cmp.Or(problem, services.problem)
+	if healthy := problem == ""; healthy == entry.HealthyAt.IsZero() {
+		if entry.HealthyAt, b.rolloutsChanged = (time.Time{}), true; healthy {
+			entry.HealthyAt, entry.LastStart = b.in.CreatedAt, services.lastStart
+		}
+		b.reportDone(subject{node: entry.ID}, "node %s after %s: %s", entry.Title, change, cmp.Or(problem, "healthy"))
+	}
+	due := entry.HealthyAt.Add(time.Duration(b.in.Budget.MinHealthySeconds) * time.Second)
+	switch {
+	case problem != "" && b.isOverdue(entry):
+		b.fail(entry, "it was not healthy within %v of returning: %s", b.r.Deadline(), problem)
+	case problem != "":
+		b.wait(entry, "is not healthy after %s yet: %s", change, problem)
+	case unverified != nil:
+		if m := b.versionOf(unverified); m != nil && unverified.Unverified.Interruptions >= maxInterruptions {
+			b.fail(entry, "%s keeps restarting or failing its check", unverified.Name)
+			return
+		}
+		b.wait(entry, "is waiting for %s to be verified", unverified.Name)
+	case !b.hasPassed(due):
+		b.wait(entry, "must stay healthy for %v after %s", due.Sub(entry.HealthyAt), change)
+	case b.in.Budget.MinHealthySeconds > 0 && b.in.CreatedAt.Add(-n.in.Seen.Age).Before(due):
+		b.requestProbe(n)
+		b.wait(entry, "has to confirm its health")
+	default:
+		b.setStep(entry, api.RebootDone, verifiedReason(n))
+	}
+}
+
+// rebootProblem returns what is wrong with a node that was not wrong before its reboot.
+// If nothing is, it returns a placement that is not verified yet, or nil.
+func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified *api.BlueprintPlacement) {
+	drained := n.in.Policy == api.PolicyQuiesce
+	switch {
+	case !n.isReachable() || n.in.Seen == nil:
+		return "it is disconnected", nil
+	case !drained && n.in.State == api.NodeQuiesced:
+		return "it has not returned to service", nil
+	}
+	for at := range n.now.Placements {
+		switch pl := &n.now.Placements[at]; {
+		case !pl.Declared() && (!pl.Suspended || drained || n.keepsStopped(pl)), slices.Contains(entry.AlreadyDown, pl.ID):
+		case !n.up[at]:
+			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
+		case !n.isVerified(at):
+			unverified = pl
+		}
+	}
+	if n.in.Boot.ApplyFailed && !entry.ApplyFailed && !n.in.Boot.failsOnlyIn(entry.GivenUp) {
+		return "its declaration could not be applied; see muster machine config report", nil
+	}
+	return "", unverified
+}
