@@ -245,10 +245,10 @@ type Revert struct {
 	Module     string `json:"module,omitempty"`
 	Generation int64  `json:"generation"` // the declaration in which it was reverted
 	Reason     string `json:"reason"`
-	// Retrying means that the agent does not know yet whether this change is to blame. It tries such
-	// changes again, one at a time.
+	// Retrying means that the agent does not know yet whether this change is to blame. Such changes
+	// are tried again, one at a time.
 	Retrying bool `json:"retrying,omitempty"`
-	// Requested means that an operator has asked for another attempt. That restarts the placement, so
+	// Requested means that another attempt is due and restarts a running placement, so
 	// the planner begins it, within the disruption budget.
 	Requested bool `json:"requested,omitempty"`
 }

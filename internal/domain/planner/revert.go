@@ -115,8 +115,8 @@ func (p *plan) retryReverted(k *moduleState) {
 	}
 }
 
-// retryRequested restarts the placements whose reverted change an operator has asked to try again,
-// whatever that change was.
+// retryRequested restarts the placements whose agent asks to try a reverted change again. A node
+// gets one attempt at a time, so that it can tell which change cuts it off.
 func (p *plan) retryRequested(k *moduleState) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
@@ -127,13 +127,19 @@ func (p *plan) retryRequested(k *moduleState) {
 		if n.keepsPlacements() || !n.isReachable() {
 			continue
 		}
-		if reason := p.stopPlacement(forRetry, r, ""); reason != "" {
+		var reason string
+		if latest := max(n.now.Generation, n.newGeneration); n.seen().Reconciled < latest {
+			reason = n.lagReason(latest)
+		} else {
+			reason = p.stopPlacement(forRetry, r, "")
+		}
+		if reason != "" {
 			p.reportWait(n.subjectOf(pl), "%s on %s cannot be applied again yet: %s", pl.Name, n.title(), reason)
 			continue
 		}
 		pl = n.editPlacement(r.at)
 		n.noteFailingNode(pl)
-		p.reportDone(n.subjectOf(pl), "%s on %s is applied again: an operator asked for it", pl.Name, n.title())
+		p.reportDone(n.subjectOf(pl), "%s on %s is applied again: its node had reverted the change", pl.Name, n.title())
 	}
 }
 

@@ -109,6 +109,31 @@ func TestChangeIsNotBlamedWhileAnotherMayHaveCutItsNodeOff(t *testing.T) {
 	}
 }
 
+func TestNodeRetriesOneRevertAtATime(t *testing.T) {
+	f := sshFleet(t)
+	since := map[string]int64{}
+	for _, name := range []string{"app", "ssh"} {
+		r := f.revert("n1", name, "no connection")
+		r.Retrying, r.Requested, since[name] = true, true, f.on(name, "n1").Since
+	}
+	expectRetried := func(want int) {
+		t.Helper()
+		retried := slices.DeleteFunc([]string{"app", "ssh"}, func(name string) bool { return f.on(name, "n1").Since == since[name] })
+		if len(retried) != want {
+			t.Fatalf("retried %v, want %d\n%s", retried, want, f.lastReport())
+		}
+	}
+	for range 2 {
+		f.plan()
+		expectRetried(1)
+	}
+	seen := f.node("n1").Seen
+	seen.Reconciled = f.targetNode("n1").Generation
+	seen.Reverts = slices.DeleteFunc(seen.Reverts, func(r resource.Revert) bool { return f.on(r.Module, "n1").Since != since[r.Module] })
+	f.plan()
+	expectRetried(2)
+}
+
 func TestRevertedLabelDoesNotBlockNewVersions(t *testing.T) {
 	f := sshFleet(t)
 	f.want(sshModule(2, aliceKey))

@@ -41,6 +41,14 @@ func declare(t *testing.T, generation int64, all ...placement) *resource.Declara
 	return d
 }
 
+// started sets the generations in which the planner last started the placements of d.
+func started(d *resource.Declaration, since ...int64) *resource.Declaration {
+	for i, generation := range since {
+		d.Parts[i+1].Since = generation
+	}
+	return d
+}
+
 // describe returns the contents of the files of d, and the access that its users have.
 func describe(d *resource.Declaration) string {
 	var words []string
@@ -142,9 +150,30 @@ func TestChangesAreRetriedOneAtATime(t *testing.T) {
 		expect(t, "drop f1 s1, a1 f1 s1, drop f1 s1, a1 f1 s1", "app")
 }
 
+func TestOnlyThePlannerRepeatsARestart(t *testing.T) {
+	both := func(generation int64, app string, since ...int64) *resource.Declaration {
+		return started(declare(t, generation, fileIn("app", 2, app), fileIn("ssh", 2, "s2")), since...)
+	}
+	first := started(declare(t, 1, fileIn("app", 1, "a1"), fileIn("ssh", 1, "s1")), 1, 1)
+	expectRequests := func(l *partLink, applied string, want int) {
+		t.Helper()
+		requests := slices.DeleteFunc(l.lastReport.Reverts, func(r resource.Revert) bool { return !r.Requested })
+		if got := strings.Join(l.applied[1:], ", "); got != applied || len(requests) != want {
+			t.Errorf("applied %q and asked for %v\nwant    %q and %d requests", got, requests, applied, want)
+		}
+	}
+	expectRequests(deliver(t, first, both(2, "drop", 2, 2)), "drop s2, a1 s1", 2)
+	// The planner starts one after the other, and the second failure is blamed.
+	deliver(t, first, both(2, "drop", 2, 2), both(3, "drop", 3, 2), both(4, "drop", 3, 4)).
+		expect(t, "drop s2, a1 s1, drop s1, a1 s1, a1 s2", "app")
+	// A changed value, which the planner does not pace, asks for an attempt too.
+	blamed := []*resource.Declaration{first, both(2, "drop", 2, 1), both(3, "drop", 3, 1)}
+	expectRequests(deliver(t, append(blamed, both(4, "a2", 3, 1))...), "drop s2, a1 s1, a1 s2, drop s2, a1 s2, a1 s2", 1)
+}
+
 func TestRequestedApplyRetriesRevertedRemoval(t *testing.T) {
 	before := declare(t, 1, fileIn("fw", 1, "f1"), fileIn("ssh", 1, "s1"))
-	after := declare(t, 2, fileIn("ssh", 2, "s2"))
+	after := started(declare(t, 2, fileIn("ssh", 2, "s2")), 2)
 	l := deliver(t, before)
 	l.saved.Delivered, l.saved.Newest, l.saved.PendingConfirm = after, 2, &PendingConfirm{Before: before}
 	l.saved = l.saved.reverting([]resource.Revert{{Part: "fw", Module: "fw"}, {Part: "ssh", Module: "ssh"}})

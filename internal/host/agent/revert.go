@@ -13,12 +13,14 @@ import (
 
 // This file decides which parts of a declaration are reverted. A reverted part stays as it was, also
 // in later declarations, until the control plane changes it again. So one mistake does not hold up
-// the node's other changes.
+// the node's other changes. A change that restarts a running placement takes effect again only when the
+// planner, which has the disruption budget, starts that placement anew.
 
 // A RevertedPart is a revert, with the change that it undid.
 type RevertedPart struct {
 	resource.Revert
-	Change string `json:"change"` // see changeDigest
+	Change string `json:"change"`          // see changeDigest
+	Since  int64  `json:"since,omitempty"` // the start of the placement that the change belongs to
 }
 
 // Sent returns the newest declaration as the control plane sent it, or nil.
@@ -62,7 +64,7 @@ func isDeclaredStopped(r *resource.Resource) bool { return r.Stopped }
 
 // changeDigest identifies what sent asks of a part. For a removal, that is which of the part's
 // resources in effect others take over. A pause does not count, or a drain would bring a reverted
-// change back.
+// change back. Neither does a new start, which asks for the same change again.
 func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 	var what []any
 	if c := sent.Split()[id]; c != nil {
@@ -70,6 +72,7 @@ func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 			c.All[i] = new(*r)
 			c.All[i].Stopped = false
 		}
+		c.Since = 0
 		what = []any{c.Part, c.Digest(sent.Values)}
 	} else if c := inEffect.Split()[id]; c != nil {
 		for _, ref := range c.Resources {
@@ -80,10 +83,42 @@ func changeDigest(sent, inEffect *resource.Declaration, id string) string {
 	return resource.Hash(string(text))
 }
 
-// standingReverts returns the reverts whose change d repeats.
-func (h PersistedState) standingReverts(d *resource.Declaration) []RevertedPart {
-	return slices.DeleteFunc(slices.Clone(h.Reverts), func(r RevertedPart) bool {
-		return r.Change != changeDigest(d, h.Declaration, r.Part)
+// startOf returns the generation that last started a part of d, or 0.
+func startOf(d *resource.Declaration, id string) int64 {
+	if c := d.Split()[id]; c != nil {
+		return c.Since
+	}
+	return 0
+}
+
+// restartsPlacement reports whether going from inEffect to sent restarts a running placement, so that
+// the planner has to allow it.
+func restartsPlacement(inEffect, sent *resource.Declaration, id string) bool {
+	was, is := inEffect.Split()[id], sent.Split()[id]
+	runs := func(c *resource.Contents) bool { return c != nil && !c.Has(isDeclaredStopped) }
+	return runs(was) && runs(is) && was.Since != is.Since
+}
+
+// standingReverts returns the reverts that remain with d.
+func (h PersistedState) standingReverts(d *resource.Declaration) (all []RevertedPart) {
+	for _, r := range h.Reverts {
+		switch change := changeDigest(d, h.Declaration, r.Part); {
+		case startOf(d, r.Part) != r.Since:
+		case change == r.Change:
+			all = append(all, r)
+		case restartsPlacement(h.Declaration, d, r.Part): // a new value would bring the reverted restart with it
+			r.Change, r.Requested = change, true
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+// isRetriedBy reports whether the planner begins, with d, the second attempt at a change that may have
+// cut the node off.
+func (h PersistedState) isRetriedBy(d *resource.Declaration) bool {
+	return slices.ContainsFunc(h.Reverts, func(r RevertedPart) bool {
+		return r.Retrying && startOf(d, r.Part) != r.Since && changeDigest(d, h.Declaration, r.Part) == r.Change
 	})
 }
 
@@ -137,7 +172,8 @@ func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
 	h.Reverts = slices.Clone(h.Reverts)
 	for _, r := range reverts {
 		r.Generation = h.Newest
-		h.Reverts = append(h.Reverts, RevertedPart{r, changeDigest(sent, before, r.Part)})
+		r.Requested = r.Retrying && restartsPlacement(before, sent, r.Part)
+		h.Reverts = append(h.Reverts, RevertedPart{r, changeDigest(sent, before, r.Part), startOf(sent, r.Part)})
 	}
 	h = h.withDeclaration(sent, before)
 	if len(h.unconfirmed()) == 0 {
@@ -192,29 +228,23 @@ func (h PersistedState) revertsForFailures(r resource.Report, failing []resource
 	return all
 }
 
-// retryingAll returns h with every revert due for another attempt. The agent begins it for a part that
-// has no running placement. For the others it asks the planner, which has the disruption budget.
+// retryingAll returns h with every revert due for another attempt.
 func (h PersistedState) retryingAll() PersistedState {
-	sent := h.Sent().Split()
 	h.Reverts = slices.Clone(h.Reverts)
 	for i := range h.Reverts {
 		r := &h.Reverts[i]
-		isRunningPlacement := r.Part != resource.OwnPart && sent[r.Part] != nil && !sent[r.Part].Has(isDeclaredStopped)
-		if isRunningPlacement {
-			r.Requested = !r.Retrying
-		} else {
-			r.Retrying = true
-		}
+		r.Requested = restartsPlacement(h.Declaration, h.Sent(), r.Part)
+		r.Retrying = r.Retrying || !r.Requested
 	}
 	return h
 }
 
-// nextRetry returns the index in h.Reverts of the change to try again now, or -1.
+// nextRetry returns the index in h.Reverts of the change that the agent may try again by itself now, or -1.
 func (h PersistedState) nextRetry() int {
 	if h.PendingConfirm != nil {
 		return -1
 	}
-	return slices.IndexFunc(h.Reverts, func(r RevertedPart) bool { return r.Retrying })
+	return slices.IndexFunc(h.Reverts, func(r RevertedPart) bool { return r.Retrying && !r.Requested })
 }
 
 // revert undoes changes that were not confirmed.

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"time"
@@ -132,8 +133,12 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	}
 	next.Reverts, next.Revocations = h.standingReverts(&d), h.revocationsAfter(&d)
 	next = next.withDeclaration(&d, h.Declaration)
-	if within := confirmTimeout(next.Declaration, h.Declaration); within > 0 {
-		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now}
+	within, retry := confirmTimeout(next.Declaration, h.Declaration), h.isRetriedBy(&d)
+	if retry {
+		within = cmp.Or(within, resource.NetworkConfirm)
+	}
+	if within > 0 {
+		next.PendingConfirm = &PendingConfirm{Before: h.Declaration, Within: within, Since: now, Retry: retry}
 		if len(next.unconfirmed()) == 0 {
 			next.PendingConfirm = nil
 		}
