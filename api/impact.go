@@ -41,6 +41,21 @@ func (p *ImpactPreview) Include(impacts []Impact) {
 	}
 }
 
+// IncludePatch adds the turns of the nodes that join the recurring patch. Call it after Include.
+func (p *ImpactPreview) IncludePatch(preview func(WhatIf) ImpactPreview) {
+	at := slices.IndexFunc(p.Modules, func(i Impact) bool { return i.Patch != nil })
+	if at < 0 {
+		return
+	}
+	turns := preview(*p.Modules[at].Patch.WhatIf())
+	for _, i := range turns.Modules {
+		if !slices.ContainsFunc(p.Modules, func(o Impact) bool { return o.Module == i.Module }) {
+			p.Modules = append(p.Modules, i)
+		}
+	}
+	p.Nodes, p.Unchecked = append(p.Nodes, turns.Nodes...), append(p.Unchecked, turns.Unchecked...)
+}
+
 // A NodeImpact is what a change means for one node.
 type NodeImpact struct {
 	ID   string `json:"node_id"`
@@ -86,7 +101,7 @@ type Impact struct {
 	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
 	// have too few members to unlock. Total, Ended and Effect then count members. The impact
 	// of an expunge, which has Ended set, is only a warning. For the data in a node's own declaration, it is
-	// OwnImpactPrefix and the node's name.
+	// OwnImpactPrefix and the node's name. For nodes that join the recurring patch, it is PatchImpact.
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
@@ -108,6 +123,8 @@ type Impact struct {
 	OwnData []resource.Ref `json:"own_data,omitempty"`
 	// Drops names data that the new version no longer has, or marks as disposable.
 	Drops string `json:"drops,omitempty"`
+	// Patch is set for PatchImpact, and lists only the nodes that join.
+	Patch *RecurringPatch `json:"patch,omitempty"`
 	// Effect is nil if only the placement rules were compared.
 	Effect *Effect `json:"effect,omitempty" limited:"node names"`
 }
@@ -117,6 +134,9 @@ const QuorumImpactPrefix = "quorum/"
 
 // OwnImpactPrefix marks the Impact on a node's own declaration.
 const OwnImpactPrefix = "own/"
+
+// PatchImpact names the Impact of labels that add nodes to the recurring patch.
+const PatchImpact = "patch/recurring"
 
 // ImpactKind returns what kind of object an Impact with this Module gives up the data of.
 func ImpactKind(name string) string {
@@ -180,6 +200,9 @@ func (i Impact) IsHarmful() bool {
 func (i Impact) String() string {
 	if name, isQuorum := strings.CutPrefix(i.Module, QuorumImpactPrefix); isQuorum && i.Effect != nil {
 		return i.describeQuorum(name)
+	}
+	if i.Patch != nil {
+		return "the recurring patch would " + i.Patch.schedule() + ", also on " + JoinNames(i.Nodes) + "; " + RecurringPatchWarning
 	}
 	if len(i.OwnData) > 0 {
 		return "declaration " + i.Module + " would lose the data in " + JoinList(i.OwnData) + "; muster knows of no other copy"

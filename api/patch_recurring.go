@@ -26,6 +26,10 @@ type RecurringPatch struct {
 
 // Action describes p, in words that complete "Would ...".
 func (p RecurringPatch) Action() string {
+	return p.schedule() + ", on the nodes that match " + p.Selector + " (" + Count(len(p.NodeIDs), "node") + " at present)"
+}
+
+func (p RecurringPatch) schedule() string {
 	what, first := "install security updates and reboot", p.NextWindow.Format(windowLayout)
 	if p.NoReboot {
 		what = "install security updates without a reboot"
@@ -33,8 +37,7 @@ func (p RecurringPatch) Action() string {
 	if p.Now {
 		first = "now"
 	}
-	return what + " in each maintenance window, beginning " + first + ", on the nodes that match " + p.Selector +
-		" (" + Count(len(p.NodeIDs), "node") + " at present)"
+	return what + " in each maintenance window, beginning " + first
 }
 
 // WhatIf returns the change whose preview shows the impact of p, or nil if no node matches.

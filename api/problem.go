@@ -3,6 +3,7 @@ package api
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api/resource"
@@ -38,6 +39,26 @@ type Problem struct {
 
 // MaxUnableNodes limits Problem.Unable.
 const MaxUnableNodes = 100
+
+// LeaveOutUnable repeats request without the nodes because of which it is refused. It returns those
+// nodes, and the last error. That is still a refusal if no node is left.
+func LeaveOutUnable(nodeIDs []string, request func(nodeIDs []string) error) (unable []UnableNode, err error) {
+	for {
+		err = request(nodeIDs)
+		p, isProblem := errors.AsType[*Problem](err)
+		if !isProblem || len(p.Unable) == 0 {
+			return unable, err
+		}
+		unable = append(unable, p.Unable...)
+		left := slices.DeleteFunc(slices.Clone(nodeIDs), func(id string) bool {
+			return slices.ContainsFunc(p.Unable, func(u UnableNode) bool { return u.NodeID == id })
+		})
+		if len(left) == 0 || len(left) == len(nodeIDs) {
+			return unable, err
+		}
+		nodeIDs = left
+	}
+}
 
 // An UnableNode is a node because of which a request is refused.
 type UnableNode struct {

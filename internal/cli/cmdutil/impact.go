@@ -49,6 +49,7 @@ func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)
 		})
 	}))
+	p.Impact.IncludePatch(func(w api.WhatIf) api.ImpactPreview { return a.PreviewChange(ctx, Change{WhatIf: &w}).Impact })
 	p.Impact.Nodes = append(p.Impact.Nodes, change.Impact.Nodes...)
 	p.Impact.Unchecked = append(p.Impact.Unchecked, change.Impact.Unchecked...)
 	return p

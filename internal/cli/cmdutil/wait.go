@@ -58,6 +58,7 @@ func WaitForAll(conditions []Condition) Condition {
 			if pending, err := conditions[0](ctx); pending != "" || err != nil {
 				return pending, err
 			}
+			NoteExit(ctx, work.Exit{}) // it would not end the next one
 		}
 		return "", nil
 	}

@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/work"
 	"muster.internal/internal/proto/yamlfmt"
 )
 
@@ -287,6 +288,7 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
 	name := n.Title()
 	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.LostNodeExit(n.Ref()))
 		r, err := f.NodeReport(ctx, n.ID)
 		switch {
 		case err != nil && !api.IsCode(err, api.CodeNotFound):

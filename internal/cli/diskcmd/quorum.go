@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 func encryptionCmd(a *cmdutil.App) *cobra.Command {
@@ -64,9 +65,11 @@ and every disk has the newest key.`,
 		Args:        optionalQuorum,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			var s api.QuorumStatus
-			read := func(ctx context.Context) (pending string, err error) {
+			read := func(ctx context.Context) (_ string, err error) {
 				s, err = f.QuorumStatus(ctx, api.QuorumFilter{Name: strings.Join(args, "")})
-				return quorumBacklog(s), err
+				pending, exit := quorumBacklog(s)
+				cmdutil.NoteExit(ctx, exit)
+				return pending, err
 			}
 			_, err := read(c.Context())
 			if err == nil && a.Flags.Wait {
@@ -80,24 +83,24 @@ and every disk has the newest key.`,
 	}
 }
 
-// quorumBacklog returns the first thing that is unfinished, or "".
-func quorumBacklog(s api.QuorumStatus) string {
+// quorumBacklog returns the first thing that is unfinished, or "", and the exit that its text does not name.
+func quorumBacklog(s api.QuorumStatus) (string, work.Exit) {
 	for _, q := range s.Quorums {
 		if q.Changing {
-			return fmt.Sprintf("quorum %s: %s", q.Name, cmp.Or(q.Next, "it is changing"))
+			return fmt.Sprintf("quorum %s: %s", q.Name, cmp.Or(q.Next, "it is changing")), work.Exit{}
 		}
 		for _, m := range q.Members {
 			if m.State != api.MemberUnlocked && !q.Closed {
-				return fmt.Sprintf("node %s, which is %s", m.Node, m.State)
+				return fmt.Sprintf("node %s, which is %s", m.Node, m.State), work.LostNodeExit(m.NodeID)
 			} else if len(m.NotRekeyed)+len(m.Locked) > 0 {
-				return "the disks of node " + m.Node
+				return "the disks of node " + m.Node, work.LostNodeExit(m.NodeID)
 			}
 		}
 	}
 	if len(s.Waiting) > 0 {
-		return fmt.Sprintf("node %s: %s", s.Waiting[0].Node, s.Waiting[0].Detail)
+		return fmt.Sprintf("node %s: %s", s.Waiting[0].Node, s.Waiting[0].Detail), work.NewNodeExit(s.Waiting[0].NodeID)
 	}
-	return ""
+	return "", work.Exit{}
 }
 
 func quorumPolicyFields(p api.QuorumPolicy) []any {
@@ -285,6 +288,7 @@ are then needed to unlock.`,
 func epochIsCommitted(f api.Fleet, q *api.Quorum) cmdutil.Condition {
 	old := q.Epoch
 	return func(ctx context.Context) (pending string, _ error) {
+		cmdutil.NoteExit(ctx, work.EpochExit(q.Name))
 		s, err := f.QuorumStatus(ctx, api.QuorumFilter{Name: q.Name})
 		if err != nil {
 			return "", err

@@ -164,6 +164,14 @@ func (v *arrival) notConnectedError(ctx context.Context, f api.Fleet, mac string
 	return cmdutil.WithHint(errors.New(text), "muster boot explain "+mac)
 }
 
+// exit returns the command that ends the wait for the machine.
+func (v *arrival) exit() work.Exit {
+	if v.stage == stageSetup {
+		return work.SetupExit(v.registration.ServerUUID)
+	}
+	return work.NewNodeExit(v.registration.ServerUUID)
+}
+
 // awaitOne prints a machine's progress until its node is in service.
 func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) error {
 	progress := a.Stderr
@@ -176,6 +184,7 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 		pending := v.name() + " to enter service (Ctrl-C only stops waiting)"
 		if !announced { // Print this even if the machine is done before the first poll.
 			announced = true
+			cmdutil.NoteExit(ctx, v.exit())
 			return pending, nil
 		}
 		before := v.stage
@@ -187,11 +196,7 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 		} else if before == stageConnecting && v.stage > before {
 			fmt.Fprintln(progress, "its agent is connected")
 		}
-		if v.stage == stageSetup {
-			cmdutil.NoteExit(ctx, work.SetupExit(v.registration.ServerUUID))
-		} else {
-			cmdutil.NoteExit(ctx, work.NewNodeExit(v.registration.ServerUUID))
-		}
+		cmdutil.NoteExit(ctx, v.exit())
 		if v.stage == stageDone {
 			return "", nil
 		} else if v.stage == stageJoining {
@@ -242,6 +247,7 @@ func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batc
 				r.Outcome, r.Reason = outcomeInService, ""
 			default:
 				r.Reason = "still " + v.describe() // in case the wait ends here
+				cmdutil.NoteExit(ctx, v.exit())
 				stages[v.describe()]++
 				waiting++
 			}

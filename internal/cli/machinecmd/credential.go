@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 )
 
 func credentialGrant(a *cmdutil.App) *cobra.Command {
@@ -113,6 +114,7 @@ because the provider has not responded yet.`,
 // login role *g, and keeps *g up to date.
 func grantIsSettled(f api.Fleet, g *api.Grant) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.GrantExit(g))
 		grants, err := f.NodeGrants(ctx, g.NodeID)
 		if err != nil {
 			return "", err

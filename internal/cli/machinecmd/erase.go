@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/status"
+	"muster.internal/internal/domain/work"
 )
 
 const eraseMachineUsage = `then erase all of the machine's disks and power it off, as "muster machine erase" does`
@@ -110,6 +111,9 @@ func machineIsErased(a *cmdutil.App, f api.Fleet, d *api.NodeDetail) cmdutil.Con
 			return "", err
 		}
 		*d = now
+		if i := slices.IndexFunc(d.Erasure.Erasures, func(e api.Erasure) bool { return !e.State.Ended() }); i >= 0 {
+			cmdutil.NoteExit(ctx, work.ErasureExit(&d.Erasure.Erasures[i]))
+		}
 		for steps := d.Erasure.Steps; printed < len(steps); printed++ {
 			if steps[printed].State == api.StepWaiting {
 				return "the step " + display.Clean(describeStep(steps[printed])), nil

@@ -29,7 +29,7 @@ Use labels for facts that cannot be detected, such as rack, row, power feed or o
 Modules select nodes by label and spread replicas across a label's values. Existing
 placements move only when the planner next runs. The command asks first if a module
 would match no node, lose most of its placements, abandon data, or take host configuration
-off a node.`,
+off a node. It also asks if a node would join the recurring patch.`,
 		Example: `  muster machine label 8CX2P53 rack=r1 power=a
   muster machine label web1 web2 rack=r2 power-
   muster machine ls --selector rack=r2`,

@@ -2,7 +2,6 @@ package machinecmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -95,24 +94,16 @@ type nodesRequest func(ctx context.Context, ids []string) error
 // leaveOutUnable returns the nodes for which a dry run of request is not refused, and warns about the
 // others. It fails if none is left. Any other error is left to the real request.
 func leaveOutUnable(ctx context.Context, a *cmdutil.App, nodes []api.Node, request nodesRequest) ([]api.Node, error) {
-	for {
-		ids, _ := describeNodes(nodes)
-		err := cmdutil.ValidateRequest(ctx, func(ctx context.Context) error { return request(ctx, ids) })
-		p, isProblem := errors.AsType[*api.Problem](err)
-		if !isProblem || len(p.Unable) == 0 {
-			return nodes, nil
+	ids, _ := describeNodes(nodes)
+	all, _ := api.LeaveOutUnable(ids, func(ids []string) error { return request(api.WithDryRun(ctx), ids) })
+	for _, unable := range all {
+		nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.ID == unable.NodeID })
+		if len(nodes) == 0 {
+			return nil, api.Problemf(api.CodeConflict, "%s", unable.Detail)
 		}
-		for _, unable := range p.Unable {
-			nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.ID == unable.NodeID })
-			if len(nodes) == 0 {
-				return nil, api.Problemf(api.CodeConflict, "%s", unable.Detail)
-			}
-			a.Warn(a.Stderr, "left out: %s", unable.Detail)
-		}
-		if len(p.Unable) < api.MaxUnableNodes {
-			return nodes, nil
-		}
+		a.Warn(a.Stderr, "left out: %s", unable.Detail)
 	}
+	return nodes, nil
 }
 
 // findRebootNodes returns the named nodes, or those matches of selector that can begin the request.

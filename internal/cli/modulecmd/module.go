@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
 	"muster.internal/internal/proto/yamlfmt"
 )
 
@@ -352,6 +353,7 @@ func completeVersions(ctx context.Context, f cmdutil.Fleet, now cmdutil.Completi
 // ModuleIsRemoved waits until a module has no placements left, and the agents have confirmed that.
 func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.Exit{Purpose: "to keep the module", Command: "module add FILE"})
 		left, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: name})
 		if err != nil {
 			return "", err
@@ -366,6 +368,7 @@ func ModuleIsRemoved(f api.Fleet, name string) cmdutil.Condition {
 		for _, n := range target.Blueprint.Nodes {
 			for _, p := range n.Placements {
 				if p.Module == name && p.State == api.PlacementRemoved && !p.Gone() {
+					cmdutil.NoteExit(ctx, work.LostNodeExit(n.ID))
 					pending := fmt.Sprintf("node %s to remove %s", display.Clean(api.NodeTitle(n.ID, n.Hostname, "")), p.Name)
 					return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, p.ID, pending)
 				}

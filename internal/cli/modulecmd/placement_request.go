@@ -152,6 +152,9 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, what api.PlacementReq
 		restartedIn--
 	}
 	return func(ctx context.Context) (string, error) {
+		if d.Target != nil {
+			cmdutil.NoteExit(ctx, work.RequestExit(d.Target))
+		}
 		now, err := f.Placement(ctx, d.ID)
 		if g := now.Guest; err == nil && what != api.RequestMove && g != nil && g.Placement != "" && g.Placement != now.ID {
 			now, err = f.Placement(ctx, g.Placement) // it has moved meanwhile
@@ -180,9 +183,6 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, what api.PlacementReq
 		if reason != "" {
 			err := fmt.Errorf("the %s of %s has not succeeded: %s", what, display.Clean(d.Name), display.Clean(reason))
 			return "", cmdutil.WithHint(err, "muster module explain "+d.ID)
-		}
-		if d.Target != nil {
-			cmdutil.NoteExit(ctx, work.RequestExit(d.Target))
 		}
 		return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, d.ID, fmt.Sprintf("%s to %s", d.Name, what))
 	}

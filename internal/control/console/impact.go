@@ -11,10 +11,7 @@ import (
 
 // previewImpact makes the dialog show the impact of w. It leaves a refusal to the request itself.
 func (d *dialog) previewImpact(w api.WhatIf) {
-	plan, err := d.request.api.Plan(d.request.ctx, w)
-	if d.impact = &plan.Impact; err != nil {
-		d.impact.Unchecked = []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}
-	}
+	d.impact = new(d.findImpact(w))
 	if losses := d.impact.Losses(); losses != nil { // what is given up must be what was shown
 		d.Revision += fmt.Sprint(losses)
 	}
@@ -23,6 +20,14 @@ func (d *dialog) previewImpact(w api.WhatIf) {
 			d.Revision += fmt.Sprint(i.Module, i.Ended, i.Nodes, i.Effect != nil && i.Effect.LastCopy)
 		}
 	}
+}
+
+func (d *dialog) findImpact(w api.WhatIf) api.ImpactPreview {
+	plan, err := d.request.api.Plan(d.request.ctx, w)
+	if err != nil {
+		return api.ImpactPreview{Unchecked: []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}}
+	}
+	return plan.Impact
 }
 
 // previewNodes is previewImpact for an event on the nodes of machines. It does nothing if none has a node.
@@ -66,6 +71,7 @@ func (d *dialog) showImpact() {
 	}
 	p := orZero(d.impact)
 	p.Include(d.Impacts)
+	p.IncludePatch(d.findImpact)
 	d.Preview = append(d.Preview, impactComponents(p, d.Impacts)...)
 }
 

@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"context"
 	"iter"
 	"slices"
 	"strconv"
@@ -20,6 +21,8 @@ type machineAction struct {
 	One     func(r *request, d *dialog, m api.MachineDetail) error
 	// Many may get machines without their records, unless the action is destructive.
 	Many func(r *request, d *dialog, s machineSelection) error
+	// Try, if set, sends the action's plainest request. A selection skips the nodes for which its dry run is refused.
+	Try func(ctx context.Context, r *request, nodeIDs []string) error
 }
 
 type machineSelection = selection[api.MachineDetail]
@@ -40,12 +43,13 @@ func allMachineActions() []*action {
 // build loads the machines, and passes those that can take the action to One or Many.
 func (a machineAction) build(r *request, d *dialog) error {
 	s, err := loadSelection(d, source[api.MachineDetail]{
-		noun:    "machine",
-		id:      func(m api.MachineDetail) string { return m.ID },
-		name:    func(m api.MachineDetail) string { return m.Name },
-		find:    func(id string) (api.MachineDetail, error) { return r.api.MachineView(r.ctx, id) },
-		all:     eachMachine(r, api.MachineViewFilter{}),
-		blocker: func(m api.MachineDetail) string { return a.Blocker(m.MachineView) },
+		noun:     "machine",
+		id:       func(m api.MachineDetail) string { return m.ID },
+		name:     func(m api.MachineDetail) string { return m.Name },
+		find:     func(id string) (api.MachineDetail, error) { return r.api.MachineView(r.ctx, id) },
+		all:      eachMachine(r, api.MachineViewFilter{}),
+		blocker:  func(m api.MachineDetail) string { return a.Blocker(m.MachineView) },
+		refusals: func(all []api.MachineDetail) map[string]string { return a.findRefusals(r, all) },
 	})
 	switch {
 	case err != nil || len(s.items) == 0:
@@ -65,6 +69,21 @@ func (a machineAction) build(r *request, d *dialog) error {
 		return a.Many(r, d, s)
 	}
 	return a.One(r, d, s.items[0])
+}
+
+// findRefusals returns why machines are unable to take the action, by their IDs. It leaves any other error to the request itself.
+func (a machineAction) findRefusals(r *request, machines []api.MachineDetail) map[string]string {
+	if a.Try == nil || len(machines) > maxDryRunNodes {
+		return nil
+	}
+	ids, reasons := nodeIDs(machines), map[string]string{}
+	all, _ := api.LeaveOutUnable(ids, func(ids []string) error { return a.Try(api.WithDryRun(r.ctx), r, ids) })
+	for _, m := range machines {
+		if i := slices.IndexFunc(all, func(u api.UnableNode) bool { return u.NodeID == m.NodeID }); i >= 0 {
+			reasons[m.ID] = sentence(all[i].Detail)
+		}
+	}
+	return reasons
 }
 
 // eachMachine yields the machines that a filter selects, without their records. The order is by

@@ -51,10 +51,16 @@ var nodeActions = []machineAction{
 		action:  action{ID: "node-reboot", Label: "Reboot", Operation: api.OpRebootNodes, Reason: true, DryRun: true},
 		Blocker: requireDrainable,
 		Many:    buildReboot,
+		Try: func(ctx context.Context, r *request, ids []string) error {
+			return errorOf(r.api.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids}))
+		},
 	}, {
 		action:  action{ID: "node-patch", Label: "Patch", Operation: api.OpPatchNodes, Reason: true, DryRun: true},
 		Blocker: requireDrainable,
 		Many:    buildPatch,
+		Try: func(ctx context.Context, r *request, ids []string) error {
+			return errorOf(r.api.PatchNodes(ctx, api.PatchRequest{NodeIDs: ids}))
+		},
 	}, {
 		action:  action{ID: "node-force-reboot", Label: "Reboot without draining", Operation: api.OpForceReboot, Destructive: true, DryRun: true},
 		Blocker: requireLiveNode,
@@ -272,12 +278,10 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 		toggle("no-reboot", request.NoReboot),
 		option("package", strings.Join(request.Packages, ",")), option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
-		if api.IsDryRun(ctx) && len(request.NodeIDs) > maxDryRunNodes {
-			return api.ErrDryRun
-		}
-		rollout, err := r.api.PatchNodes(ctx, request)
-		d.Done, d.Location = "Started to patch "+d.Subject, href("/rollouts", rollout.ID)
-		return err
+		return d.startTurns(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
+			request.NodeIDs = ids
+			return r.api.PatchNodes(ctx, request)
+		})
 	}
 	return nil
 }
@@ -308,14 +312,29 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	request.GiveUp = orZero(d.impact).Losses()
 	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
-		if api.IsDryRun(ctx) && len(request.NodeIDs) > maxDryRunNodes {
-			return api.ErrDryRun
-		}
-		rollout, err := r.api.RebootNodes(ctx, request)
-		d.Done, d.Location = "Started to reboot "+d.Subject, href("/rollouts", rollout.ID)
-		return err
+		return d.startTurns(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
+			request.NodeIDs = ids
+			return r.api.RebootNodes(ctx, request)
+		})
 	}
 	return nil
+}
+
+// startTurns sends the request of a reboot or patch. A selection that was too large for a dry run leaves
+// out its unable nodes only now.
+func (d *dialog) startTurns(ctx context.Context, verb string, nodeIDs []string, send func(nodeIDs []string) (api.Rollout, error)) error {
+	if api.IsDryRun(ctx) && len(nodeIDs) > maxDryRunNodes {
+		return api.ErrDryRun
+	}
+	unable, err := api.LeaveOutUnable(nodeIDs, func(ids []string) error {
+		rollout, err := send(ids)
+		d.Done, d.Location = "Started to "+verb+" "+d.Subject, href("/rollouts", rollout.ID)
+		return err
+	})
+	if len(unable) > 0 {
+		d.Done += ", without " + api.Count(len(unable), "node") + " that could not begin; " + unable[0].Detail
+	}
+	return err
 }
 
 // maxDryRunNodes keeps a dialog from blocking other changes whenever its input changes. The dry run

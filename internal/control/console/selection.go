@@ -21,6 +21,8 @@ type source[T any] struct {
 	find     func(id string) (T, error)
 	all      iter.Seq2[T, error] // read instead of finding each, if more than a page is selected
 	blocker  func(T) string      // why an object cannot take the action, or ""; may be nil
+	// refusals asks the API why some of several objects cannot take the action, by their IDs. It may be nil.
+	refusals func([]T) map[string]string
 }
 
 // A selection is the objects to which a dialog applies.
@@ -172,6 +174,16 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 		default:
 			skipped[s.blocker(item)] = append(skipped[s.blocker(item)], s.name(item))
 		}
+	}
+	if s.refusals != nil && len(s.ids) > 1 {
+		reasons := s.refusals(s.items)
+		s.items = slices.DeleteFunc(s.items, func(item T) bool {
+			reason, refused := reasons[s.id(item)]
+			if refused {
+				skipped[reason] = append(skipped[reason], s.name(item))
+			}
+			return refused
+		})
 	}
 	slices.SortStableFunc(s.items, func(a, b T) int { return cmp.Compare(s.name(a), s.name(b)) })
 	s.show(skipped)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/presence"
@@ -19,9 +20,18 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// mustHoldRetire reports whether the node has a placement whose application must be asked before
-// it stops. A retiring agent would remove it unasked.
+// mustHoldRetire reports whether the node has own data, or a placement whose application must be asked before
+// it stops. A retiring agent would remove either unasked. A removal does not start with own data, but a revert can bring it back.
 func (q *Poll) mustHoldRetire(ctx context.Context) (bool, error) {
+	own, err := db.Load(ctx, q.service.Read, "checking for own data", func(r *db.ReadTx) (blueprint.Own, error) {
+		return q.service.FindOwnInEffect(r, q.by.NodeID)
+	})
+	if err != nil {
+		return false, err
+	}
+	if len(own.Data()) > 0 {
+		return true, nil
+	}
 	_, target, err := q.service.planning.LoadTarget(ctx)
 	return err == nil && target != nil && blueprint.MustAskBeforeRemoval(target, q.by.NodeID), err
 }

@@ -63,11 +63,10 @@ func takesLabelAway(c api.LabelChange, labels map[string]string) bool {
 	return !module.Selects(labels, next)
 }
 
-// guardLabels makes a change to labels. A change that only adds labels cannot have an
-// impact, so it skips the review, which reads the whole fleet.
+// guardLabels makes a change to labels.
 func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() error) error {
 	if !takesAway {
-		return change()
+		return planning.GuardAddedLabels(t, confirm, change)
 	}
 	return planning.GuardChange(t, confirm, change)
 }

@@ -34,7 +34,8 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return Review{}, err
 	}
-	if err := change(); err != nil {
+	joiners, err := findPatchJoiners(t, change)
+	if err != nil {
 		return Review{}, err
 	}
 	after, err := loadPlacementRules(t)
@@ -43,7 +44,17 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	}
 	impacts := planner.Impacts(before, after)
 	fatal, err := t.Store.ControlPlane.Obstacles(t, before, after, impacts)
-	return Review{append(fatal, planner.Obstacles(before, after)...), impacts, planner.Abandonments(before, after)}, err
+	return Review{append(fatal, planner.Obstacles(before, after)...), append(impacts, joiners...), planner.Abandonments(before, after)}, err
+}
+
+// GuardAddedLabels is GuardChange for a change that only adds labels. That cannot harm a module, so it
+// skips the review, which reads the whole fleet.
+func GuardAddedLabels(t *store.Tx, confirm []string, change func() error) error {
+	joiners, err := findPatchJoiners(t, change)
+	if err != nil {
+		return err
+	}
+	return Review{Impacts: joiners}.Check(confirm)
 }
 
 // GuardChange runs change, and returns an error if it cannot take effect or has an

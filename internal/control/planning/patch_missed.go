@@ -104,7 +104,7 @@ func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
 	if missed == nil {
 		return nil
 	}
-	selected, err := selectPatchable(t, p.PatchSelector)
+	selected, err := p.selectNodes(t)
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 	if !p.isDue() {
 		return nil // another replica was first
 	}
-	selected, err := selectPatchable(t, p.PatchSelector)
+	selected, err := p.selectNodes(t)
 	if err != nil {
 		return err
 	}
@@ -170,6 +170,57 @@ func selectPatchable(t *store.Tx, selector string) ([]string, error) {
 	maps.DeleteFunc(selected, func(_ string, matches bool) bool { return !matches })
 	nodes, err := findRebootable(t, slices.Collect(maps.Keys(selected)))
 	return slices.Sorted(maps.Keys(nodes)), err
+}
+
+// selectNodes is selectPatchable for the stored selector. That matches nothing once the last node has lost
+// a label or a name that it mentions.
+func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
+	ids, err := selectPatchable(t, p.PatchSelector)
+	if api.IsCode(err, api.CodeInvalid) {
+		return nil, nil
+	}
+	return ids, err
+}
+
+// findPatchJoiners runs change. If that adds nodes to the recurring patch, it returns the impact to confirm.
+func findPatchJoiners(t *store.Tx, change func() error) ([]api.Impact, error) {
+	budget, err := findBudgetOr(t, api.Budget{}) // only a stored budget has a schedule
+	if err != nil {
+		return nil, err
+	}
+	if budget.PatchSelector == "" {
+		return nil, change()
+	}
+	p, err := findScheduleOf(t, budget, t.Now)
+	if err != nil {
+		return nil, err
+	}
+	before, err := p.selectNodes(t)
+	if err != nil {
+		return nil, err
+	}
+	if err := change(); err != nil {
+		return nil, err
+	}
+	ids, err := p.selectNodes(t)
+	if err != nil {
+		return nil, err
+	}
+	ids = slices.DeleteFunc(ids, func(id string) bool { _, was := slices.BinarySearch(before, id); return was })
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	nodes, err := findRebootable(t, ids)
+	if err != nil {
+		return nil, err
+	}
+	impact := api.Impact{Module: api.PatchImpact,
+		Patch: &api.RecurringPatch{Selector: p.PatchSelector, NoReboot: p.PatchNoReboot, NodeIDs: ids, Now: p.isDue(), NextWindow: p.window.OpensAt}}
+	for _, n := range nodes {
+		impact.Nodes = append(impact.Nodes, n.Title())
+	}
+	slices.Sort(impact.Nodes)
+	return []api.Impact{impact}, nil
 }
 
 // reschedulePatch prepares for a change of the budget to next. It refuses one that starts patching

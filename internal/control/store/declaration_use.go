@@ -52,22 +52,22 @@ func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resourc
 	return all, nil
 }
 
-// findOwnInEffect returns the own resources that a node receives.
-func (t *Tx) findOwnInEffect(nodeID string) (blueprint.Own, error) {
-	row, err := FindOwnDeclaration(t, nodeID)
+// FindOwnInEffect returns the own resources that a node receives.
+func (s *Store) FindOwnInEffect(from db.Querier, nodeID string) (blueprint.Own, error) {
+	row, err := FindOwnDeclaration(from, nodeID)
 	if err != nil {
 		return nil, err
 	}
-	d, err := t.Store.OpenOwnInEffect(row)
+	d, err := s.OpenOwnInEffect(row)
 	if err != nil {
 		return nil, err
 	}
-	return withoutExpungedDisks(t, nodeID, d.Resources)
+	return withoutExpungedDisks(from, nodeID, d.Resources)
 }
 
 // CheckNoOwnData returns a conflict if a node's own resources keep data. verb is what would end the node.
 func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
-	own, err := t.findOwnInEffect(n.ID)
+	own, err := t.Store.FindOwnInEffect(t, n.ID)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
 
 // DescribeOwnUse says how a node's own resources use an attached disk, or returns "".
 func (t *Tx) DescribeOwnUse(nodeID string, d api.Disk) (string, error) {
-	own, err := t.findOwnInEffect(nodeID)
+	own, err := t.Store.FindOwnInEffect(t, nodeID)
 	if err != nil {
 		return "", err
 	}

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/quorum"
+	"muster.internal/internal/domain/work"
 )
 
 const (
@@ -285,7 +286,8 @@ func (s *Stepper) propose(force bool) error {
 	var blocked error
 	if kept := min(len(r.leaving), minSize-len(members)); kept > 0 {
 		members = append(members, r.leaving[:kept]...)
-		blocked = fmt.Errorf("removing %s would leave fewer than %d members; add a node first, or remove all the members", s.titles(r.leaving[:kept]...), minSize)
+		blocked = fmt.Errorf("removing %s would leave fewer than %d members; add a node first, or remove all the members%s",
+			s.titles(r.leaving[:kept]...), minSize, work.RemovalExit(r.leaving[0].Node()).Suffix())
 	}
 	slices.Sort(members)
 	if s.Group.Committed != nil && s.Rotate == "" && slices.Equal(members, s.Committed()) {
@@ -331,13 +333,14 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 	}
 	switch present := len(p.Members) - len(disconnected); {
 	case present < p.Required:
-		next := "start them, or expunge those that are lost"
+		next := "start them, or expunge those that are lost, as in muster " + work.LostNodeExit(disconnected[0].Node()).Command
 		if present >= p.Threshold {
 			next = "start them, expunge those that are lost, or run muster disk encryption rotate " + s.Name() + " --force"
 		}
 		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, s.titles(disconnected...), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:
-		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; uncordon %s", p.Threshold, present-len(drained), s.titles(drained...))
+		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; drained: %s%s",
+			p.Threshold, present-len(drained), s.titles(drained...), work.DrainExit(drained[0].Node()).Suffix())
 	}
 	return nil
 }

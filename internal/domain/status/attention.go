@@ -155,7 +155,7 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 		l.add(api.AttentionLabelsLost, node, message, "machine label "+name+" "+key+"=VALUE")
 	}
 	if facts.QuorumObstacle != "" && connected {
-		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle, "disk encryption status")
+		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle+work.NodeExit(n, name).Suffix(), "disk encryption status")
 	}
 	if d := facts.DeliveryFailure; d != nil {
 		l.add(api.AttentionDeliveryFailed, node, "cannot deliver its declaration: "+d.Error, explain)
@@ -275,6 +275,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), message, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
 	}
+	f.checkUnreached(&l)
 	f.checkRollbacks(&l)
 	f.checkWarnings(&l)
 	controlPlane := newSubject("control plane", api.RefControlPlane, "")
@@ -315,6 +316,20 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkWebhooks(&l)
 	f.checkRevocations(&l)
 	return l
+}
+
+// unreachedNotice is how long the status shows a rollout that reached no node, unless another starts first.
+const unreachedNotice = 24 * time.Hour
+
+// checkUnreached lists an operator's reboots and patches that ended without a turn. A recurring patch has checkMissedPatch.
+func (f *Fleet) checkUnreached(l *itemList) {
+	for _, r := range valueOrZero(f.Target).Rollouts {
+		isRequest := r.Kind == api.RolloutReboot && !r.Recurring && r.RollbackOf == ""
+		reachedNone := r.State == api.RolloutCompleted && r.Verified == 0 && len(r.Deferred) > 0
+		if isRequest && reachedNone && f.AsOf.Sub(r.ProgressAt) < unreachedNotice {
+			l.add(api.AttentionRolloutStalled, newSubject(r.Title(), api.RefRollout, r.ID), "ended: "+r.Reason, "rollout status "+r.ID)
+		}
+	}
 }
 
 // checkRollbacks lists the modules that run an older version than the one that was last added,
@@ -381,7 +396,7 @@ func (f *Fleet) checkQuorums(l *itemList) {
 
 func (f *Fleet) checkRevocations(l *itemList) {
 	for _, r := range f.Revocations {
-		reason := r.Error
+		reason := cmp.Or(r.Error, "the provider has not responded") + work.ProviderExit(r.Provider).Suffix()
 		switch {
 		case f.Recovering:
 			reason = "revocations are paused in recovery mode"
@@ -389,7 +404,7 @@ func (f *Fleet) checkRevocations(l *itemList) {
 			continue
 		}
 		l.add(api.AttentionRevocationOverdue, newSubject("node "+r.NodeTitle, api.RefNode, r.NodeID),
-			"its credential at provider "+r.Provider+" may still work: "+cmp.Or(reason, "the provider has not responded"), "machine credential ls "+r.NodeID)
+			"its credential at provider "+r.Provider+" may still work: "+reason, "machine credential ls "+r.NodeID)
 	}
 }
 

@@ -74,7 +74,7 @@ func TestAttention(t *testing.T) {
 		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
 	}
 	longWaitItem := "plan_waiting|placement p1|m001-id|module app: has been waiting since " + now.Add(-work.LongWait).UTC().Format(time.DateTime) +
-		" UTC: no room|muster machine explain n1"
+		" UTC: no room; to give app a version that does not need that, run muster module add FILE|muster machine explain n1"
 	awaitWindow := func(f *Fleet, others ...api.PlanLine) {
 		f.Target.Rollouts = []api.Rollout{{ID: "ro", Kind: api.RolloutReboot, State: api.RolloutProgressing, Nodes: []api.RolloutNode{{ID: "n1", Step: api.RebootPending}}}}
 		f.Rollouts = f.Target.Rollouts
@@ -240,7 +240,8 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { awaitWindow(f) }, ""},
 		{func(f *Fleet, _ *Records) {
 			awaitWindow(f, api.PlanLine{Node: "n1", Disk: "d1", Text: "it is in use", Since: now.Add(-work.LongWait)})
-		}, "plan_waiting|node n1|m001-id|node n1: has been waiting since 2026-05-04 09:50:00 UTC: it is in use|muster machine explain n1"},
+		}, "plan_waiting|node n1|m001-id|node n1: has been waiting since 2026-05-04 09:50:00 UTC: it is in use; " +
+			"to give up the node, run muster machine remove web01|muster machine explain n1"},
 		{func(f *Fleet, r *Records) {
 			r.Nodes[0].Policy = api.PolicyQuiesce
 			awaitWindow(f, api.PlanLine{Node: "n1", Text: "a claim needs it"})
@@ -322,7 +323,8 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Revocations = []Revocation{{api.Grant{NodeID: "n9", Provider: "mq", ChangedAt: f.AsOf, Attempts: 1, Error: "refused"}, "web09"}}
 		},
-			"revocation_overdue|node n9||node web09: its credential at provider mq may still work: refused|muster machine credential ls n9"},
+			"revocation_overdue|node n9||node web09: its credential at provider mq may still work: refused; " +
+				"if the provider's address or password has changed, run muster secret provider add mq --replace|muster machine credential ls n9"},
 		{func(f *Fleet, _ *Records) { f.Health.HandOvers = []api.HandOverStatus{{Step: api.HandOverEvacuating}} }, ""},
 		{func(f *Fleet, _ *Records) {
 			f.Health.HandOvers = []api.HandOverStatus{{Placement: "p1", Name: "db-1", Module: "db", NodeName: "web01", Step: api.HandOverEvacuating, Progress: "7 left", Stalled: true}}

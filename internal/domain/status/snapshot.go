@@ -157,7 +157,7 @@ func newFleetFacts(in Fleet) *fleetFacts {
 	}
 	f.long = f.longWaits()
 	for _, line := range f.long[""] {
-		f.addLongWait((*itemList)(&f.items), f.subjectOf(line), line, f.moduleExit(line))
+		f.addLongWait((*itemList)(&f.items), f.subjectOf(line), line, f.fleetExit(line))
 	}
 	for i := range in.Booters {
 		if b := &in.Booters[i]; in.booterStatus(b) == BooterRunning {

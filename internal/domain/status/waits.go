@@ -88,12 +88,21 @@ func (f *Fleet) awaitsPlacement(line api.PlanLine) bool {
 	return desired && line.Placement == ""
 }
 
-// moduleExit returns the exit of the wait of a module that has no placement on any node.
+// moduleExit returns the exit of a module's wait, and is zero for any other.
 func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
-	if f.awaitsPlacement(line) && !f.hasPlacements(line.Module) {
+	switch {
+	case line.Module == "":
+		return work.Exit{}
+	case f.awaitsPlacement(line) && !f.hasPlacements(line.Module):
 		return work.ModuleExit(line.Module)
 	}
-	return work.Exit{}
+	return work.VersionExit(line.Module)
+}
+
+// fleetExit returns the exit of a wait that concerns no node. It is never zero.
+func (f *Fleet) fleetExit(line api.PlanLine) work.Exit {
+	collectsDNSChanges := work.Exit{Purpose: "that ends by itself; to follow it", Command: "rollout plan"}
+	return cmp.Or(f.moduleExit(line), collectsDNSChanges)
 }
 
 // hasPlacements is isPlaced, but also counts the placements that are stopped.
@@ -103,12 +112,12 @@ func (f *Fleet) hasPlacements(module string) bool {
 	})
 }
 
-// nodeExit returns the exit of a wait on node n that belongs to no request.
+// nodeExit returns the exit of a wait on node n that belongs to no request. It is never zero.
 func (f *Fleet) nodeExit(line api.PlanLine, n *api.Node, name string) work.Exit {
 	if f.awaitsPlacement(line) && n.Policy == api.PolicyNoProvision {
 		return work.CordonExit(name)
 	}
-	return cmp.Or(f.moduleExit(line), work.NodeExit(n, name))
+	return cmp.Or(f.moduleExit(line), work.NodeExit(n, name), work.NewNodeExit(name))
 }
 
 // addLongWait lists a wait that has passed its deadline. Whatever it waits for goes on waiting.

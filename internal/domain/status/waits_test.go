@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/work"
@@ -16,7 +17,7 @@ func TestOnlyAModuleWithoutPlacementsIsGivenUp(t *testing.T) {
 		want   string
 	}{
 		{"app", api.PolicyNoProvision, "it is pending; to end the cordon, run muster machine uncordon web01"},
-		{"app", api.PolicyInService, "it is pending"},
+		{"app", api.PolicyInService, "it is pending; to give app a version that does not need that, run muster module add FILE"},
 		{"new", api.PolicyInService, "it is pending; to give up the module, run muster module rm new"},
 	} {
 		f, r := healthyFleet(2)
@@ -25,6 +26,34 @@ func TestOnlyAModuleWithoutPlacementsIsGivenUp(t *testing.T) {
 		items := New(f, r).Status(api.StatusFilter{}).Attention
 		if !slices.ContainsFunc(items, func(i api.AttentionItem) bool { return strings.HasSuffix(i.Message, c.want) }) {
 			t.Errorf("%s on a node that is %s: got %+v, want %q", c.module, c.policy, items, c.want)
+		}
+	}
+}
+
+// TestEveryLongWaitNamesAnExit tries each combination of the objects that a wait of the planner can be about.
+func TestEveryLongWaitNamesAnExit(t *testing.T) {
+	for objects := range 1 << 4 {
+		pick := func(bit int, id string) string { return strings.Repeat(id, objects>>bit&1) }
+		line := api.PlanLine{Node: pick(0, "n1"), Disk: pick(1, "d1"), Module: pick(2, "app"), Placement: pick(3, "p1"),
+			Text: "it waits", Since: now.Add(-work.LongWait)}
+		for _, policy := range []api.NodePolicy{api.PolicyInService, api.PolicyNoProvision, api.PolicyQuiesce, api.PolicyGracefulRemove} {
+			f, r := healthyFleet(1)
+			f.Waits, r.Nodes[0].Policy = []api.PlanLine{line}, policy
+			items := New(f, r).Status(api.StatusFilter{}).Attention
+			if len(items) != 1 || !strings.Contains(items[0].Message, ", run muster ") {
+				t.Errorf("%+v on a node that is %s: got %+v", line, policy, items)
+			}
+		}
+	}
+}
+
+func TestRequestThatReachedNoNodeIsShownForADay(t *testing.T) {
+	for age, want := range map[time.Duration]int{time.Hour: 1, unreachedNotice: 0} {
+		f, r := healthyFleet(1)
+		f.Target.Rollouts = []api.Rollout{{ID: "ro", Kind: api.RolloutReboot, State: api.RolloutCompleted, Deferred: []string{"n1"},
+			Reason: "it reached no node", ProgressAt: now.Add(-age)}}
+		if items := New(f, r).Status(api.StatusFilter{}).Attention; len(items) != want {
+			t.Errorf("after %v: got %+v, want %d items", age, items, want)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package work
 
 import (
+	"cmp"
 	"time"
 
 	"muster.internal/api"
@@ -36,16 +37,22 @@ func NodeExit(n *api.Node, ref string) Exit {
 	switch {
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
 	case n.Policy == api.PolicyGracefulRemove:
-		return Exit{"to cancel the removal", "machine uncordon " + ref}
+		return RemovalExit(ref)
 	case n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced:
-		return Exit{"to cancel the drain", "machine uncordon " + ref}
+		return DrainExit(ref)
 	case n.State == api.NodeInitializing:
 		return NewNodeExit(ref)
 	}
 	return Exit{}
 }
 
-// NewNodeExit ends the wait for a node to enter service for the first time.
+// DrainExit ends the drain of a node.
+func DrainExit(ref string) Exit { return Exit{"to cancel the drain", "machine uncordon " + ref} }
+
+// RemovalExit ends the removal of a node.
+func RemovalExit(ref string) Exit { return Exit{"to cancel the removal", "machine uncordon " + ref} }
+
+// NewNodeExit ends the wait for a node to enter service for the first time, or to get its address.
 func NewNodeExit(ref string) Exit { return Exit{"to give up the node", "machine remove " + ref} }
 
 // CordonExit ends the wait of a module for a cordoned node.
@@ -63,23 +70,50 @@ func CommandExit(c api.NodeCommand, ref string, hasBMC bool) Exit {
 	case c.Kind == api.CommandRetire && delivered:
 		return LostNodeExit(ref)
 	case c.Kind == api.CommandRetire:
-		return Exit{"to cancel the removal", "machine uncordon " + ref}
+		return RemovalExit(ref)
 	case !delivered && (c.Kind == api.CommandRebootDrained || c.Kind == api.CommandPatchDrained):
 		return Exit{"to cancel that and the drain", "machine uncordon " + ref}
 	case hasBMC:
 		return Exit{"if it is stuck", "machine power cycle " + ref + " --now"}
 	}
+	return stuckAgentExit(ref)
+}
+
+func stuckAgentExit(ref string) Exit {
 	exit := LostNodeExit(ref)
 	exit.Purpose = "if it is stuck, restart the machine by hand; " + exit.Purpose
 	return exit
 }
 
-// DiskExit ends the removal or replacement of a disk.
+// DiskExit ends the removal, replacement or expunge of a disk.
 func DiskExit(d *api.NodeDisk) Exit {
-	if d.Policy != api.DiskPolicyGracefulRemove || d.State == api.DiskDecommissioned {
-		return Exit{}
+	switch {
+	case d.State == api.DiskDecommissioned:
+	case d.Policy == api.DiskPolicyGracefulRemove:
+		return Exit{"to cancel the disk's removal", "disk keep " + d.ID}
+	case d.Policy == api.DiskPolicyExpunged: // that cannot be canceled, and waits only for the agent
+		return stuckAgentExit(d.NodeID)
 	}
-	return Exit{"to cancel the disk's removal", "disk keep " + d.ID}
+	return Exit{}
+}
+
+// EpochExit ends the wait for a quorum to commit an epoch.
+func EpochExit(quorum string) Exit {
+	return Exit{"to abort the epoch", "disk encryption abort " + quorum}
+}
+
+// GrantExit ends the wait for a provider to create or delete a node's account. A revocation cannot be
+// given up, because the account would go on working.
+func GrantExit(g *api.Grant) Exit {
+	if g.State == api.GrantRevoking {
+		return ProviderExit(g.Provider)
+	}
+	return Exit{"to give up the grant", "machine credential revoke " + g.NodeID + " " + g.Provider}
+}
+
+// ProviderExit ends the wait for a provider that muster can no longer use.
+func ProviderExit(name string) Exit {
+	return Exit{"if the provider's address or password has changed", "secret provider add " + name + " --replace"}
 }
 
 // ErasureExit ends an erasure.
@@ -101,6 +135,12 @@ func BurnInExit(ref string) Exit {
 // ModuleExit ends the wait for a module to be placed or to come up. It removes the module from every node,
 // so it is no advice for one placement of a module that serves.
 func ModuleExit(name string) Exit { return Exit{"to give up the module", "module rm " + name} }
+
+// VersionExit ends any wait of a module that serves or is being removed, because a new version takes
+// the place of what waits.
+func VersionExit(name string) Exit {
+	return Exit{"to give " + name + " a version that does not need that", "module add FILE"}
+}
 
 // RequestExit ends an operator's request to restart or move a placement.
 func RequestExit(p *api.BlueprintPlacement) Exit {
@@ -124,6 +164,7 @@ func PhaseExit(p *api.BlueprintPlacement, nodeRef string, isNew bool) Exit {
 		if isNew {
 			return ModuleExit(p.Module)
 		}
+		return cmp.Or(RequestExit(p), VersionExit(p.Module))
 	case api.PhaseStopping, api.PhaseRemoving:
 		return LostNodeExit(nodeRef)
 	}

@@ -96,4 +96,12 @@ func TestRecurringPatchHowTo(t *testing.T) {
 	f.Eventually("rollout ls --all", "completed")
 	f.Succeed("rollout status "+f.LatestRollout().ID, `web1 \(\w+\) +done`)
 	f.Eventually("machine software -l security_updates=yes", `^[^\n]*\nweb2 [^\n]*\n$`)
+
+	// The selector stays valid without any node that has its label, and a label that adds a node asks.
+	f.Succeed("machine label web1 patch-")
+	const joins = "the recurring patch would install security updates and reboot .* also on web2"
+	f.Expect(cmdutil.ExitFailed, "", "machine label web2 patch=auto", joins, "web2: can boot again", "not confirmed")
+	f.Expect(cmdutil.ExitFailed, "", "apply -f "+f.WriteFile("labels.yaml", "node: web2\nlabels: {patch: auto}\n"), joins, "not confirmed")
+	f.Succeed("machine label web2 patch=auto --yes", joins)
+	f.Succeed("machine label web2 rack=r1")
 }

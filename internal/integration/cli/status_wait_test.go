@@ -2,13 +2,17 @@ package cli_test
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/work"
@@ -19,20 +23,43 @@ import (
 // A waitCase is a state in which muster waits, and prints the command that ends the wait.
 type waitCase struct {
 	// reach holds the commands that lead to the state, from a fleet with the node web1. MODULE is the file
-	// of a module that needs its only placement, DISK is an unused disk, and BMC has the flags of web1's BMC.
+	// of a module that needs its only placement, and the other files are in waitModules. DISK is an unused disk,
+	// and BMC has the flags of web1's BMC.
 	reach []string
 	// prepare may do what commands cannot. It runs first.
 	prepare func(*waitFleet)
+	// spare adds the machine SIM00002, which awaits its setup.
+	spare bool
 	// overdue is set if the wait is printed only after work.LongWait.
 	overdue bool
 	// show is the command that prints the wait. The default is "status".
 	show string
 	// text is a regular expression for the wait. The command follows it, after "run muster".
 	text string
+	// needsPerson is set if the command is instead the next step of the status item.
+	needsPerson bool
+	// repair removes the cause before the command runs.
+	repair func(*waitFleet)
 	// answer is typed at the prompt of that command. The default is "y".
 	answer string
 	// check is a command whose output matches ended once the wait is over. By default, the status must lose text.
 	check, ended string
+}
+
+// waitModules has versions of the module app, by the word that stands for their file.
+var waitModules = map[string]string{
+	"MODULE":  "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}]",
+	"UPDATE":  "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}, {file: {path: /etc/app, content: new}}]",
+	"SECRET":  "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}, {file: {path: /etc/app, template: '{{ secret_token }}', secret: true}}]",
+	"FILE":    "place: {replicas: 1}, resources: [{service: {name: app}}]", // as the exit of a module that serves calls it
+	"TWICE":   "place: {replicas: 2, minimum: 0}, resources: [{service: {name: app}}]",
+	"CONFIG":  "place: {each_node: true}, resources: [{file: {path: /etc/app, content: old}}]",
+	"STORAGE": "place: {replicas: 1}, resources: [{container: {name: app, image: app, mounts: [{source: store, target: /data}]}}]",
+}
+
+// whenOff returns the commands that drain web1 and switch it off, followed by more.
+func whenOff(more ...string) []string {
+	return append([]string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes"}, more...)
 }
 
 var waitCases = map[string]waitCase{
@@ -54,8 +81,7 @@ var waitCases = map[string]waitCase{
 		text:  "nomad.* still needs it",
 	},
 	"replacement of a disk in a drained node that is off": {
-		reach: []string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes",
-			"disk replace SIM00001-1 --by DISK --yes"},
+		reach:   whenOff("disk replace SIM00001-1 --by DISK --yes"),
 		overdue: true, text: "is not decommissioned yet",
 	},
 	"drain for a claim on a disk": {
@@ -92,12 +118,11 @@ var waitCases = map[string]waitCase{
 		text: "paused: ",
 	},
 	"command to a node that is off": {
-		reach:   []string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes", "machine credential rekey web1"},
+		reach:   whenOff("machine credential rekey web1"),
 		overdue: true, text: "asked to generate a new key pair",
 	},
 	"command to a node that is lost": {
-		reach: []string{"machine bmc confirm web1 BMC --yes", "machine drain web1 --yes" + clitest.Wait, "machine power off web1 --yes",
-			"machine bmc rm web1 --yes", "machine credential rekey web1"},
+		reach:   whenOff("machine bmc rm web1 --yes", "machine credential rekey web1"),
 		overdue: true, text: "asked to generate a new key pair", answer: "SIM00001",
 	},
 	"burn-in with --wait": {
@@ -105,25 +130,120 @@ var waitCases = map[string]waitCase{
 		show:  "machine burn-in start web1 --duration 8h --wait --timeout 1s", text: "timed out",
 		check: "machine burn-in ls", ended: "canceled",
 	},
+	"setup with --wait": {
+		spare: true, prepare: func(f *waitFleet) { f.holdsSetups.Store(true) },
+		show: "machine approve SIM00002 --yes --serial SIM00002 --wait --timeout 1s", text: "timed out",
+		check: "machine ls", ended: "SIM00002 +awaiting_setup",
+	},
+	"new node without a quorum": {
+		spare: true,
+		reach: []string{"disk encryption enable --label rack --yes --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
+			"machine approve SIM00002 --hostname web2 --yes --serial SIM00002"},
+		text: "web2.* has no label rack.*=VALUE",
+	},
+	"retirement of a node that is off": {
+		reach:   whenOff("machine retire web1 --yes --serial SIM00001"),
+		overdue: true, text: "has been waiting since",
+	},
+	"expunged disk in a node that is off": {
+		reach:   append([]string{"disk adopt web1 DISK"}, whenOff("disk expunge DISK --reason dead --yes --serial DISK")...),
+		overdue: true, text: "is not decommissioned yet", answer: "SIM00001",
+	},
+	"overdue removal of a placement": {
+		reach:   append([]string{"module add CONFIG" + clitest.Wait}, whenOff("module rm app --yes")...),
+		overdue: true, text: "past its deadline", answer: "SIM00001",
+	},
+	"fence": {
+		reach: []string{"module add FILE" + clitest.Wait, "machine bmc confirm web1 BMC --yes", "machine power off web1 --now --yes",
+			"machine bmc rm web1 --yes", "machine expunge web1 --reason dead --yes --serial SIM00001"},
+		text: "must not run twice", needsPerson: true,
+	},
+	"release of data": {
+		reach: []string{"module add STORAGE" + clitest.Wait, "machine remove web1 --yes --force --reason test"},
+		text:  "needs an operator", needsPerson: true, answer: "app",
+	},
+	"move with --wait": {
+		reach: []string{"module add FILE" + clitest.Wait, "admin blueprint disable --reason test"},
+		show:  "module move app-1 --wait --timeout 1s", text: "timed out",
+		check: "audit ls", ended: "cancel",
+	},
+	"first rollout of a module": {
+		prepare: func(f *waitFleet) {
+			f.Succeed(f.expand.Replace("module add TWICE"))
+			f.Eventually("module placements", "placed")
+		},
+		overdue: true, text: "stalled: ",
+	},
+	"replica of a module that serves": {
+		reach:   []string{"module add FILE" + clitest.Wait, "module add TWICE --yes"},
+		overdue: true, text: "has been waiting since",
+	},
+	"stalled update": {
+		reach:   []string{"module add MODULE" + clitest.Wait, "module add UPDATE --yes"},
+		overdue: true, text: "stalled: ",
+	},
+	"stalled change of a secret": {
+		prepare: func(f *waitFleet) {
+			f.Expect(cmdutil.ExitOK, "old\n", "secret set token")
+			f.Succeed(f.expand.Replace("module add SECRET" + clitest.Wait))
+			f.Expect(cmdutil.ExitOK, "new\n", "secret set token --yes")
+		},
+		overdue: true, text: "stalled: ",
+	},
+	"halted patch": {
+		prepare: func(f *waitFleet) { f.WriteFile("dev/mirror-down", "") },
+		reach:   []string{"machine patch web1 --all-updates --yes"},
+		text:    "halted: ",
+		repair: func(f *waitFleet) {
+			if err := os.Remove(filepath.Join(f.Dir, "dev/mirror-down")); err != nil {
+				f.T.Fatal(err)
+			}
+		},
+		check: "rollout ls --all", ended: "completed",
+	},
 }
 
 // A waitFleet is a fleet whose control plane's clock can be advanced.
 type waitFleet struct {
 	*clitest.Fleet
-	ahead  atomic.Int64
-	expand *strings.Replacer
+	ahead       atomic.Int64
+	holdsSetups atomic.Bool
+	expand      *strings.Replacer
 }
 
-func startWaitFleet(t *testing.T) *waitFleet {
+// heldSetups is a booter's control plane that may withhold the scripts of setups.
+type heldSetups struct {
+	api.BooterService
+	hold *atomic.Bool
+}
+
+func (s heldSetups) TakeBundle(ctx context.Context, uuid string, r api.TakeRequest) (api.TakenBundle, error) {
+	if s.hold.Load() {
+		<-ctx.Done()
+	}
+	return s.BooterService.TakeBundle(ctx, uuid, r)
+}
+
+func startWaitFleet(t *testing.T, spare bool) *waitFleet {
 	f := new(waitFleet)
-	now := func() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
-	f.Fleet = clitest.Start(t, 1, func(c *dev.Config) { c.Now = now })
+	f.Fleet = clitest.Start(t, 1, func(c *dev.Config) {
+		c.Now = func() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
+		c.Intercept = func(s api.BooterService) api.BooterService { return heldSetups{s, &f.holdsSetups} }
+		if spare {
+			c.Machines++
+		}
+	})
 	f.AddNode("SIM00001", "web1", "--disks SIM00001-1")
 	f.Eventually("disk ls --unadopted", "SIM00001-2")
+	if spare {
+		f.Eventually("machine approve SIM00002 --dry-run", "dry run")
+	}
 	_, address := f.Dev.BMC(1)
-	module := f.WriteFile("app.yaml", "module: app\nplace: {each_node: true, minimum: 1}\nresources:\n- service: {name: app}\n")
-	f.expand = strings.NewReplacer("MODULE", module, "DISK", "SIM00001-2",
-		"BMC", "--address "+address+" --username "+dev.BMCUser+" --password-file "+f.Dev.BMCPasswordFile())
+	words := []string{"DISK", "SIM00001-2", "BMC", "--address " + address + " --username " + dev.BMCUser + " --password-file " + f.Dev.BMCPasswordFile()}
+	for word, fields := range waitModules {
+		words = append(words, word, f.WriteFile(strings.ToLower(word)+".yaml", "{module: app, "+fields+"}"))
+	}
+	f.expand = strings.NewReplacer(words...)
 	return f
 }
 
@@ -139,7 +259,7 @@ func TestEveryWaitEnds(t *testing.T) {
 	for name, c := range waitCases {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := startWaitFleet(t)
+			f := startWaitFleet(t, c.spare)
 			if c.prepare != nil {
 				c.prepare(f)
 			}
@@ -149,7 +269,10 @@ func TestEveryWaitEnds(t *testing.T) {
 					f.Eventually("machine ls", "web1 .*disconnected")
 				}
 			}
-			command := f.awaitExit(c)
+			command := f.expand.Replace(f.awaitExit(c))
+			if c.repair != nil {
+				c.repair(f)
+			}
 			f.Expect(cmdutil.ExitOK, cmp.Or(c.answer, "y")+"\n", command)
 			if c.check != "" {
 				f.Eventually(c.check, f.expand.Replace(c.ended))
@@ -167,7 +290,11 @@ func (f *waitFleet) awaitExit(c waitCase) (command string) {
 	if c.show != "" {
 		gap = `(?s:.*?)` // the hint follows the error
 	}
-	printed := regexp.MustCompile(c.text + gap + `run muster ([^;\n]+)`)
+	gap += "run "
+	if c.needsPerson {
+		gap = `.*\n.*?`
+	}
+	printed := regexp.MustCompile(c.text + gap + `muster ([^;\n]+)`)
 	began, nextJump := time.Now(), time.Duration(0)
 	testbed.WaitForSuccess(f.T, "the wait and its command", func() error {
 		out := f.print(cmp.Or(c.show, "status"))

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -13,6 +14,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/console"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/sim/dev"
 )
 
 // The API is a stub, because enrolling this many nodes takes minutes.
@@ -76,5 +79,21 @@ func TestUpgradeOfTenThousandNodes(t *testing.T) {
 	const power = "/actions/power-on?list=/machines"
 	if r := v.post(power, opened.form("preview", "true"), session...); !strings.Contains(textOf(r.element("dialog-blocked")), "at most 1000") {
 		t.Errorf("the limit of a power request is not named: %.2000s", textOf(r.root))
+	}
+}
+
+func TestSelectionSkipsNodesThatCannotBegin(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 217, dev.Config{Machines: 2, Auto: true})
+	v := f.signIn(f.URL(), "alice", api.Admin)
+	inService := api.MachineStatus(api.NodeInService)
+	one, two := f.waitForStatus("SIM00001", inService), f.waitForStatus("SIM00002", inService)
+	check(t, errorOf(f.admin.TransitionRegistration(t.Context(), two.ServerUUID, lifecycle.Disable)))
+	for _, action := range []string{"node-patch", "node-reboot"} {
+		path := "/actions/" + action + "?" + url.Values{"id": {one.ID, two.ID}}.Encode()
+		text := textOf(v.get(path).root)
+		if !strings.Contains(text, "1 of the 2 selected machines will be skipped") || !strings.Contains(text, "its registration is disabled") {
+			t.Errorf("the dialog %s says: %s", action, text)
+		}
 	}
 }

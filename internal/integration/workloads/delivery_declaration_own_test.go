@@ -3,6 +3,7 @@ package workloads_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -248,6 +249,29 @@ func TestLeavingNodeGetsNoOwnData(t *testing.T) {
 		Must[api.Node](n)(n.s.At(StartTime, Ada).RemoveNode(n.Context(), n.id, api.RemoveNodeRequest{}))
 		d := resource.Declaration{Resources: []resource.Resource{{Disk: &resource.DataDisk{Path: "/srv/data", Identity: "serial A1"}}}}
 		WantErrorText(n.T, ErrorOf(n.s.Delivery.SaveOwnDeclaration(n.Context(), StartTime, Ada, n.id, d)), "it is being removed")
+	})
+}
+
+func TestRevertToOwnDataHoldsTheRetirement(t *testing.T) {
+	forEachMixedNode(t, func(n *mixedNode) {
+		ctx := n.Context()
+		ExerciseLink(n.T, n.s, n.id)
+		mounts := []resource.Mount{{Source: "store", Target: "/data"}}
+		d := resource.Declaration{Resources: []resource.Resource{{Container: &resource.Container{Name: "db", Image: "db", Mounts: mounts}}}}
+		n.report("declaration", Must[api.NodeDeclaration](n)(n.s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, n.id, d)).Generation, 0)
+		without := n.declare("no data")
+		Must[api.NodeCommand](n)(n.s.Delivery.EnqueueCommand(ctx, StartTime, Ada, n.id, api.CommandRetire))
+		n.report(resource.TriggerRevert, without, without)
+
+		q := Must[*delivery.Poll](n)(n.s.Delivery.BeginPoll(ctx, api.Caller{NodeID: n.id}, api.LinkPoll{Capability: api.Capability}))
+		defer q.End()
+		response, _, err := q.Check(ctx)
+		if err != nil {
+			n.Fatal(err)
+		}
+		if slices.Contains(response.Commands, api.CommandRetire) {
+			n.Error("the agent is told to retire, which removes the data")
+		}
 	})
 }
 
