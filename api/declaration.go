@@ -21,7 +21,8 @@ type DeclarationService interface {
 	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
 	// ResolveConflict records an operator's decision on an adopted resource that differs from its
 	// declaration. The agent receives it with the next generation. The decision "forget" gives up a
-	// resource that the agent cannot remove or stop, and reaches the agent as a command.
+	// resource that the agent cannot remove or stop, and reaches the agent as a command. Vouching that
+	// a workload has stopped lets its replacement start, as a fence does, and so also needs ActExpunge.
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
@@ -51,7 +52,8 @@ var (
 	OpResolveConflict = &Operation{
 		Route: "POST /v1/nodes/{id}/resolve", Actions: []Action{ActDeclare},
 		ID:      "resolve-conflict",
-		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is, or give up a resource",
+		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is, or give up a resource; " +
+			"vouching that a workload has stopped also needs the permission to expunge",
 	}
 	OpNodeReport = &Operation{
 		Route: "GET /v1/nodes/{id}/report", Actions: []Action{ActNodeRead},

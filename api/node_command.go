@@ -62,7 +62,7 @@ type NodeCommand struct {
 type RebootTurn struct {
 	Rollout string `json:"rollout_id"`
 	Image   string `json:"image,omitempty"` // the name of the image that it will boot, if the rollout selects one
-	Patch   bool   `json:"patch,omitempty"` // it installs updates, and reboots only if they need it
+	Patch   bool   `json:"patch,omitempty"` // it installs updates first
 }
 
 // Describe returns what the node is doing.

@@ -26,8 +26,14 @@ type RecoveryService interface {
 	// is not held, and if a claimed guest may also be running elsewhere.
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
 	// ConfirmClock ends the control plane's doubt about its clock, during which it deletes no record as
-	// expired. It does nothing if there is no doubt.
-	ConfirmClock(ctx context.Context) error
+	// expired. It does nothing if there is no doubt. It returns CodeConflict if the replica that receives
+	// the request, or a running one whose clock is in doubt, does not have the confirmed time.
+	ConfirmClock(ctx context.Context, r ConfirmClockRequest) error
+}
+
+// A ConfirmClockRequest names the time that a person was shown and found right.
+type ConfirmClockRequest struct {
+	Time time.Time `json:"time" doc:"The present time. It must be within five minutes of the control plane's."`
 }
 
 // ConfirmClockWarning is what an admin should know before ConfirmClock.

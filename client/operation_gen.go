@@ -1229,8 +1229,8 @@ func (c *Client) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 }
 
 // ConfirmClock implements [api.RecoveryService].
-func (c *Client) ConfirmClock(ctx context.Context) error {
-	k := newCall(api.OpConfirmClock)
+func (c *Client) ConfirmClock(ctx context.Context, r api.ConfirmClockRequest) error {
+	k := newCall(api.OpConfirmClock).withBody(r)
 	return c.do(ctx, k)
 }
 

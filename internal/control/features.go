@@ -94,7 +94,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Nodes = nodes.New(c, f.Auth, f.Quorums, f.Planning, f.Power, f.Erasure)
 	f.Delivery = delivery.New(c, cfg.DisconnectAfter,
 		f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Power, f.Nodes)
-	f.Recovery = recovery.New(c, f.Keys, f.Planning, f.Delivery)
+	f.Recovery = recovery.New(c, f.Replicas, f.Keys, f.Planning, f.Delivery)
 	f.Apply = apply.New(c)
 	f.Events = events.New(c, cfg.AuditRetention, f.Auth, f.Planning, f.Registration, f.Hardware, f.Nodes, f.Recovery)
 	f.Expiry = expiry.New(c, f.Netboot, f.Registration, f.Nodes, f.Delivery, f.Events)

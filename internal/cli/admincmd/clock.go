@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,7 +31,8 @@ it and restart musterd instead.`,
 			}
 			now := cmdutil.OrZero(v.Time).UTC()
 			change := cmdutil.Change{Action: "confirm that it is " + now.Format(time.DateTime) + " UTC", Warning: api.ConfirmClockWarning}
-			if err := a.Send(c, change, f.ConfirmClock); err != nil {
+			confirm := func(ctx context.Context) error { return f.ConfirmClock(ctx, api.ConfirmClockRequest{Time: now}) }
+			if err := a.Send(c, change, confirm); err != nil {
 				return err
 			}
 			return a.PrintResultf(map[string]time.Time{"confirmed": now}, "confirmed that it is %s UTC", now.Format(time.DateTime))

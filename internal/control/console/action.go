@@ -55,7 +55,9 @@ type dialog struct {
 	Submit   string    // text of the submit button; default: the action's label
 	Blocked  string    // why the action cannot be submitted
 	Wide     bool
-	ReadOnly bool // there is nothing to submit
+	// ShownTime returns with the form, so that an action can confirm the time that the operator saw.
+	ShownTime string
+	ReadOnly  bool // there is nothing to submit
 	// Run makes the change. It must pass ctx to the API, because it may be a dry run.
 	Run func(ctx context.Context) error
 
@@ -85,6 +87,7 @@ const (
 	revisionField    = "revision"
 	previewField     = "preview"
 	typingField      = "typing" // in a preview, the name of the one-line field that has the focus
+	shownTimeField   = "shown-time"
 	impactField      = "accept-impact"
 	idempotencyField = "idempotency-key"
 )

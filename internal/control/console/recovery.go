@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -51,6 +52,19 @@ func revocationWarning(state api.Recovery) []component {
 	return []component{notice{Tone: display.Warning, Title: "Revoked access may be valid again", Text: sentence(state.Warning())}}
 }
 
+// shownTime returns the control plane's time when a dialog opens, and afterwards the time that it showed then.
+func shownTime(r *request) (time.Time, error) {
+	if r.Method == http.MethodPost {
+		shown, err := time.Parse(time.DateTime, r.PostForm.Get(shownTimeField))
+		if err != nil {
+			return shown, api.Problemf(api.CodeConflict, "nothing was changed, because the form names no time; open the dialog again")
+		}
+		return shown, nil
+	}
+	v, err := r.api.Version(r.ctx)
+	return orZero(v.Time).UTC(), err
+}
+
 var recoveryActions = []*action{{
 	ID: "recovery-resume", Label: "End recovery mode", Operation: api.OpResumeFromRecovery, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
@@ -66,12 +80,14 @@ var recoveryActions = []*action{{
 }, {
 	ID: "clock-confirm", Label: "Confirm the clock", Operation: api.OpConfirmClock, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
-		s, err := r.api.FleetStatus(r.ctx, api.StatusFilter{})
+		shown, err := shownTime(r)
 		if err != nil {
 			return err
 		}
-		d.Text = "Confirm that it is " + s.AsOf.UTC().Format(time.DateTime) + " UTC. " + sentence(api.ConfirmClockWarning)
-		d.Command, d.Done, d.Run = command("admin", "clock", "confirm"), "Confirmed the clock", r.api.ConfirmClock
+		d.ShownTime = shown.Format(time.DateTime)
+		d.Text = "Confirm that it is " + d.ShownTime + " UTC. " + sentence(api.ConfirmClockWarning)
+		d.Command, d.Done = command("admin", "clock", "confirm"), "Confirmed the clock"
+		d.Run = func(ctx context.Context) error { return r.api.ConfirmClock(ctx, api.ConfirmClockRequest{Time: shown}) }
 		return nil
 	},
 }, {

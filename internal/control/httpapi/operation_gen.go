@@ -2145,9 +2145,11 @@ func bindAcceptRollback(a *API, o *api.Operation) {
 }
 
 func bindConfirmClock(a *API, o *api.Operation) {
-	type input struct{}
+	type input struct {
+		Body api.ConfirmClockRequest
+	}
 	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
-		return s.ConfirmClock(ctx)
+		return s.ConfirmClock(ctx, in.Body)
 	})
 }
 

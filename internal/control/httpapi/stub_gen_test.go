@@ -915,8 +915,8 @@ func (stub stub) AcceptRollback(ctx context.Context, r api.AcceptRollbackRequest
 	return stub.fake.recordCall("AcceptRollback", r)
 }
 
-func (stub stub) ConfirmClock(ctx context.Context) error {
-	return stub.fake.recordCall("ConfirmClock")
+func (stub stub) ConfirmClock(ctx context.Context, r api.ConfirmClockRequest) error {
+	return stub.fake.recordCall("ConfirmClock", r)
 }
 
 func (stub stub) Registrations(ctx context.Context, f api.RegistrationFilter) (api.Page[api.Registration], error) {

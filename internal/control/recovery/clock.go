@@ -107,8 +107,16 @@ func (s *Service) saveObservation(ctx context.Context, o clock.Observation) erro
 	})
 }
 
-func (op Operations) ConfirmClock(ctx context.Context) error {
+func (op Operations) ConfirmClock(ctx context.Context, confirmed api.ConfirmClockRequest) error {
 	o, err := op.observeClock(ctx)
+	if err != nil {
+		return err
+	}
+	if o.Now.Sub(confirmed.Time).Abs() > clock.MaxConfirmationAge {
+		return api.Problemf(api.CodeConflict, "cannot confirm that it is %s UTC: the clock of the replica that answers reads %s UTC; "+
+			"if that is right, run muster %s again", confirmed.Time.UTC().Format(time.DateTime), o.Now.Format(time.DateTime), clock.ConfirmCommand)
+	}
+	replicas, err := op.replicas.Replicas(ctx)
 	if err != nil {
 		return err
 	}
@@ -121,7 +129,10 @@ func (op Operations) ConfirmClock(ctx context.Context) error {
 		if op.Clock.Simulated() || !doubt.Exists() {
 			return nil
 		}
-		if _, err := t.Audit(actionConfirmClock, "store", db.Detail{"doubt": doubt.String()}); err != nil {
+		if err := doubt.CheckConfirmable(replicas); err != nil {
+			return err
+		}
+		if _, err := t.Audit(actionConfirmClock, "store", db.Detail{"doubt": doubt.String(), "time": confirmed.Time.UTC()}); err != nil {
 			return err
 		}
 		return t.PutClockRecord(r.Confirm(o))

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/delivery"
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/replicas"
 	"muster.internal/internal/control/task"
 	"muster.internal/internal/domain/clock"
 )
@@ -18,6 +19,7 @@ import (
 // A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
+	replicas *replicas.Service
 	keys     *keys.Service
 	planning *planning.Service
 	delivery *delivery.Service
@@ -30,8 +32,8 @@ type Service struct {
 }
 
 // New returns the service, and adds its tasks to c.
-func New(c *core.Core, keys *keys.Service, planning *planning.Service, delivery *delivery.Service) *Service {
-	s := &Service{Core: c, keys: keys, planning: planning, delivery: delivery}
+func New(c *core.Core, replicas *replicas.Service, keys *keys.Service, planning *planning.Service, delivery *delivery.Service) *Service {
+	s := &Service{Core: c, replicas: replicas, keys: keys, planning: planning, delivery: delivery}
 	s.Tasks.Add(task.Task{
 		Name: "checkpoint", Interval: task.Tick, Run: s.saveLocalHistory,
 		DuringRecovery: true, // revocations made during it must not be lost either

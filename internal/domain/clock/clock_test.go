@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"muster.internal/api"
 )
 
 const (
@@ -39,6 +41,12 @@ func TestDoubt(t *testing.T) {
 		"the nodes are wrong": {
 			{nodes: nodes(0, 3*time.Hour, 4*time.Hour), want: Contradicted}, {nodes: nodes(0, 3*time.Hour, 4*time.Hour), confirm: true, expires: true},
 			{nodes: nodes(0, 3*time.Hour, 4*time.Hour), expires: true}},
+		"the nodes alternate": {
+			{nodes: nodes(2 * day), want: Contradicted}, {clock: time.Minute, nodes: nodes(0), want: Contradicted},
+			{clock: 2 * time.Minute, nodes: nodes(2 * day), want: Contradicted}, {clock: SaveInterval, nodes: nodes(0), expires: true}},
+		"a confirmation of another time does not excuse a replica": {
+			{clock: 2 * day, replica: "b", nodes: nodes(-2 * day), want: Contradicted}, {replica: "a", confirm: true, expires: true},
+			{clock: 2 * day, replica: "b", nodes: nodes(-2 * day), want: Contradicted}},
 		"one node is wrong": {{nodes: nodes(day), expires: true}, {nodes: nodes(0, year), expires: true}},
 		"one replica is wrong": {
 			{clock: year, replica: "b", want: Jumped}, {replica: "a", nodes: nodes(0), want: Jumped}, {replica: "b", expires: true}},
@@ -95,6 +103,28 @@ func TestLongDoubtOfAnyCauseEndsWithTheCorrection(t *testing.T) {
 		}
 		if r = r.Next(Observation{Now: start.Add(2 * MaxDowntime), Nodes: nodes(0, 0, 0)}); r.Doubt.Exists() {
 			t.Errorf("after the correction of %s: %+v", cause, r)
+		}
+	}
+}
+
+func TestConfirmationCoversOnlyTheSameTime(t *testing.T) {
+	for name, c := range map[string]struct {
+		status  api.ReplicaStatus
+		ahead   time.Duration
+		refused bool
+	}{
+		"the same time": {api.ReplicaRunning, time.Minute, false},
+		"ahead":         {api.ReplicaRunning, year, true},
+		"behind":        {api.ReplicaRunning, -time.Hour, true},
+		"stopped":       {api.ReplicaStopped, year, false},
+		"silent":        {api.ReplicaSilent, year, false},
+	} {
+		err := Doubt{Cause: Jumped, Replica: "b"}.CheckConfirmable([]api.Replica{
+			{ID: "a", Status: api.ReplicaRunning, Answering: true, ClockOffsetMillis: day.Milliseconds()},
+			{ID: "b", Status: c.status, ClockOffsetMillis: (day + c.ahead).Milliseconds()},
+		})
+		if api.IsCode(err, api.CodeConflict) != c.refused {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }

@@ -12,6 +12,8 @@ const (
 	MaxDowntime = 5 * 24 * time.Hour
 	// SaveInterval is how often a running control plane records its time.
 	SaveInterval = 5 * time.Minute
+	// MaxConfirmationAge is how long a person may take to confirm the time that was shown.
+	MaxConfirmationAge = 5 * time.Minute
 	// maxError is the error of the clock that does no harm to retention.
 	maxError = time.Hour
 )
@@ -53,6 +55,26 @@ func (d Doubt) String() string {
 		reference = "the clocks of most connected nodes"
 	}
 	return whose + " is " + api.DescribeClockSkew(d.Offset) + " " + reference + ", so no record is deleted as expired"
+}
+
+// CheckConfirmable returns a conflict if the clock in doubt still runs, and differs from that of the answering
+// replica, whose time was confirmed. The doubt of a replica that has gone can be ended on any other.
+func (d Doubt) CheckConfirmable(replicas []api.Replica) error {
+	var doubted, answering api.Replica
+	for _, r := range replicas {
+		if r.ID == d.Replica {
+			doubted = r
+		}
+		if r.Answering {
+			answering = r
+		}
+	}
+	difference := time.Duration(doubted.ClockOffsetMillis-answering.ClockOffsetMillis) * time.Millisecond
+	if doubted.Status != api.ReplicaRunning || difference.Abs() <= MaxSkew {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot confirm the clock of replica %s on %s: it is %s the confirmed time; "+
+		"correct the system clock there and restart musterd, or stop it", api.ShortID(doubted.ID), doubted.Host, api.DescribeClockSkew(difference))
 }
 
 // A Record is what the replicas share about the time.
@@ -152,7 +174,12 @@ func (r Record) judge(o Observation) Doubt {
 		d.Cause = Behind
 	case r.isContradicted(o.Nodes):
 		d.Cause, d.Offset = Contradicted, -o.Nodes.Skew
-	case r.Doubt.Cause == Contradicted && o.Nodes.Count == 0:
+	case r.Doubt.Cause != Contradicted:
+		return Doubt{}
+	case o.Nodes.Count == 0:
+		return r.Doubt
+	case o.Now.Sub(r.Doubt.At).Abs() < SaveInterval:
+		// The nodes have changed, and not this clock. Each end of a doubt costs a rewind, so they must not decide how often it ends.
 		return r.Doubt
 	default:
 		return Doubt{}
@@ -171,7 +198,8 @@ func (r Record) isContradicted(n Nodes) bool {
 // Confirm returns the record after an admin has confirmed the observer's clock.
 func (r Record) Confirm(o Observation) Record {
 	accepted := o.Nodes.Skew
-	if r.Doubt.Cause == Contradicted && o.Nodes.Count == 0 {
+	isSameClock := o.Now.Sub(r.Doubt.At).Abs() <= maxError || r.Doubt.Replica == o.Replica
+	if r.Doubt.Cause == Contradicted && o.Nodes.Count == 0 && isSameClock {
 		accepted = -r.Doubt.Offset
 	}
 	return r.trusting(o.Now, accepted)

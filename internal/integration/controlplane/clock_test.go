@@ -163,7 +163,13 @@ func TestImplausibleClockDeletesNothing(t *testing.T) {
 	}
 
 	restartWithClock(p, 2*year)
-	p.OK(p.Control.As(api.SystemCaller).ConfirmClock(ctx))
+	admin := p.Control.As(api.SystemCaller)
+	WantCode(t, admin.ConfirmClock(ctx, api.ConfirmClockRequest{Time: time.Now()}), api.CodeConflict) // as another replica would show it
+	expireByClock(p)
+	if !isRegistered() {
+		t.Fatal("the waiting machine has expired by a time that nobody confirmed")
+	}
+	p.OK(admin.ConfirmClock(ctx, api.ConfirmClockRequest{Time: p.Control.Core.Now()}))
 	expireByClock(p)
 	if isRegistered() {
 		t.Error("the waiting machine has not expired by the confirmed clock")
