@@ -28,6 +28,8 @@ type FakeResources struct {
 	// Mount, if set, mounts a disk or returns why it cannot. It is also called for a
 	// mounted disk, which may have been pulled.
 	Mount func(*resource.DataDisk) error
+	// Pull, if set, returns why a container cannot be created at all, or nil.
+	Pull func(*resource.Container) error
 	// Start, if set, returns why a container exits right after its start, or nil.
 	Start func(*resource.Container) error
 	// Pool, if set, holds the state of the pool membership resources, in place of Entries.
@@ -199,6 +201,11 @@ func (g *FakeResources) Update(r *resource.Resource, text string, _ resource.Sta
 	}
 	if r.Disk != nil && g.Mount != nil {
 		if err := g.Mount(r.Disk); err != nil {
+			return err
+		}
+	}
+	if r.Container != nil && g.Pull != nil {
+		if err := g.Pull(r.Container); err != nil {
 			return err
 		}
 	}

@@ -15,7 +15,10 @@ import (
 // A Clock is the source of every stored time and deadline. It ignores steps of the system clock.
 // Setting the system clock therefore neither expires nor prolongs anything.
 type Clock struct {
-	Now        func() time.Time
+	Now func() time.Time
+	// Checked says that the clock can be in doubt. A simulated one may jump as it likes, unless its
+	// simulation sets this and checks the clock itself.
+	Checked    bool
 	steady     *steady.Clock // nil if the clock is simulated
 	loggedStep time.Duration
 }
@@ -30,7 +33,7 @@ func NewClock(simulated, system func() time.Time) *Clock {
 		system = time.Now
 	}
 	s := steady.New(system)
-	return &Clock{Now: s.Now, steady: s}
+	return &Clock{Now: s.Now, Checked: true, steady: s}
 }
 
 // Simulated reports whether the clock is a simulation's.
@@ -94,9 +97,9 @@ func (c *Core) LogClockStep() {
 	c.Presence.Changes.Add(1) // the cached status shows the step
 }
 
-// ClockRecord returns what the replicas share about the time. It is zero for a simulated clock, which may jump as it likes.
+// ClockRecord returns what the replicas share about the time. It is zero unless the clock is Checked.
 func (c *Core) ClockRecord(ctx context.Context) (clock.Record, error) {
-	if c.Clock.Simulated() {
+	if !c.Clock.Checked {
 		return clock.Record{}, nil
 	}
 	return db.Load(ctx, c.Read, "reading the recorded time", func(r *db.ReadTx) (clock.Record, error) { return store.FindClockRecord(r) })

@@ -126,7 +126,7 @@ func (op Operations) ConfirmClock(ctx context.Context, confirmed api.ConfirmCloc
 			return err
 		}
 		doubt := r.DoubtAt(o.Now)
-		if op.Clock.Simulated() || !doubt.Exists() {
+		if !op.Clock.Checked || !doubt.Exists() {
 			return nil
 		}
 		if err := doubt.CheckConfirmable(replicas); err != nil {

@@ -14,6 +14,9 @@ const secretName = "token"
 // wholeDiskModule claims each of its disks for itself.
 const wholeDiskModule = "osd"
 
+// missingModule has an image that does not exist, so its containers can never be created.
+const missingModule = "missing"
+
 // Templates of a module's configuration file.
 const (
 	peerList    = "{{ peers.names }}"
@@ -31,23 +34,24 @@ type catalogEntry struct {
 // image. Only replicated modules list their peers; otherwise each new node would change
 // every other node.
 var catalog = map[string]catalogEntry{
-	"time":   {fields: `"base":true,"place":{"each_node":true}`},
-	"dns":    {fields: `"base":true,"place":{"each_node":true},"dns":{"domain":"fleet.internal","ttl":"5s"}`},
-	"mesh":   {fields: `"base":true,"place":{"each_node":true},"overlay":{"network":"10.213.0.0/16","port":51820}`},
-	"agent":  {fields: `"place":{"each_node":true},"on_drain":"stop","after":["time"]`},
-	"proxy":  {`"place":{"each_node":true,"minimum":2}`, secretValue, true},
-	"db":     {fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
-	"web":    {fields: `"place":{"replicas":2,"minimum":1}`, config: peerList},
-	"cache":  {`"place":{"replicas":3,"minimum":2},"ports":{"from":6379,"to":6442},"health":{"path":"/up","caught_up":"/caught-up"}`, peerList, true},
-	"queue":  {`"place":{"replicas":3,"minimum":2},"moves":"restart"`, peerList + " " + secretValue, true},
-	"one":    {fields: `"place":{"replicas":1,"minimum":0},"moves":"restart"`, config: peerList},
-	"solo":   {fields: `"place":{"replicas":1,"where":{"rack":"r1"}}`},
-	"pinned": {fields: `"place":{"pinned":["none"]}`},
-	"access": {fields: `"place":{"each_node":true},"confirm":"2m"`},
-	"volume": {fields: `"place":{"each_disk":true}`},
-	"osd":    {fields: `"place":{"each_disk":true}`},
-	"shard":  {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]}`},
-	"vault":  {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
+	"time":    {fields: `"base":true,"place":{"each_node":true}`},
+	"dns":     {fields: `"base":true,"place":{"each_node":true},"dns":{"domain":"fleet.internal","ttl":"5s"}`},
+	"mesh":    {fields: `"base":true,"place":{"each_node":true},"overlay":{"network":"10.213.0.0/16","port":51820}`},
+	"agent":   {fields: `"place":{"each_node":true},"on_drain":"stop","after":["time"]`},
+	"proxy":   {`"place":{"each_node":true,"minimum":2}`, secretValue, true},
+	"db":      {fields: `"place":{"replicas":3,"spread":"rack","minimum":2},"moves":"surge","ports":{"from":5432,"to":5495},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
+	"web":     {fields: `"place":{"replicas":2,"minimum":1}`, config: peerList},
+	"cache":   {`"place":{"replicas":3,"minimum":2},"ports":{"from":6379,"to":6442},"health":{"path":"/up","caught_up":"/caught-up"}`, peerList, true},
+	"queue":   {`"place":{"replicas":3,"minimum":2},"moves":"restart"`, peerList + " " + secretValue, true},
+	"one":     {fields: `"place":{"replicas":1,"minimum":0},"moves":"restart"`, config: peerList},
+	"missing": {fields: `"place":{"replicas":4,"minimum":0},"moves":"restart"`},
+	"solo":    {fields: `"place":{"replicas":1,"where":{"rack":"r1"}}`},
+	"pinned":  {fields: `"place":{"pinned":["none"]}`},
+	"access":  {fields: `"place":{"each_node":true},"confirm":"2m"`},
+	"volume":  {fields: `"place":{"each_disk":true}`},
+	"osd":     {fields: `"place":{"each_disk":true}`},
+	"shard":   {fields: `"place":{"each_disk":true},"health":{"ok_to_stop":["ok"]},"hand_over":{"evacuate":["evacuate"],"cancel":["cancel"],"forget":["forget"]}`},
+	"vault":   {fields: `"place":{"replicas":2,"spread":"rack","minimum":1},"moves":"surge","asks":{"durable_mib":1024},"ports":{"from":7000,"to":7063},"health":{"path":"/up","caught_up":"/caught-up"}`, config: peerList},
 }
 
 func (e catalogEntry) usesSecret() bool { return strings.Contains(e.config, secretValue) }

@@ -40,6 +40,9 @@ type controlPlane struct {
 	auditPending bool                         // whether the audit log may have new entries
 	shared       map[string]api.SharedVersion // the versions for which the polls were woken
 
+	ahead          time.Duration // the error of its clock
+	confirmedAhead time.Duration // the largest that an operator has confirmed
+
 	killOnCommit time.Duration  // if nonzero, crash for this long after the next commit that would wake a node
 	tick         time.Duration  // interval of the background loops; longer when idle
 	tickLoop     int            // identifies the current tick loop; older loops stop
@@ -89,7 +92,7 @@ func (p *controlPlane) create(w *simulation, seed uint64) error {
 		return err
 	}
 	defer release()
-	p.config = control.Config{Dir: w.dir, Store: db.Memory + name, Now: func() time.Time { return w.now }, Rand: rand.NewChaCha8(key)}
+	p.config = control.Config{Dir: w.dir, Store: db.Memory + name, Now: p.now, Rand: rand.NewChaCha8(key)}
 	if err := p.open(); err != nil {
 		return err
 	}
@@ -117,6 +120,7 @@ func (p *controlPlane) open() (err error) {
 	if p.c, err = control.Open(p.w.ctx, p.config); err != nil {
 		return err
 	}
+	p.c.Core.Clock.Checked = true
 	p.ca = p.c.CA()
 	p.parked = map[string][]*parkedPoll{}
 	p.tick = 0
@@ -182,10 +186,11 @@ func (p *controlPlane) scheduleTick(loop int) {
 		if loop != p.tickLoop || p.c == nil {
 			return
 		}
-		p.w.must(p.c.Expiry.Tick(p.w.ctx))
+		p.expire()
+		p.w.must(p.c.Core.History.UnlessRecovering(p.w.ctx, p.callBMCs))
 		p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
 		if !p.w.recovering {
-			p.w.must(p.c.Planning.PatchInWindow(p.w.ctx, p.w.now))
+			p.w.must(p.c.Planning.PatchInWindow(p.w.ctx, p.now()))
 		}
 		p.auditPending = true
 		if p.w.now.Sub(p.plannedAt) >= planLate {
@@ -233,7 +238,7 @@ func (p *controlPlane) runPlanner() {
 		}
 	}
 	if !report.RetryAt.IsZero() {
-		p.schedulePlan(max(report.RetryAt.Sub(p.w.now), planSoon))
+		p.schedulePlan(max(report.RetryAt.Sub(p.now()), planSoon))
 	}
 	if len(report.Probes) > 0 {
 		p.schedulePlan(planProbing)

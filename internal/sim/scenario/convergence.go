@@ -17,6 +17,8 @@ func (w *simulation) checkConverged() {
 		w.fail("the control plane is still down at the end of the scenario")
 		return
 	}
+	w.plane.checkClockTrusted()
+	w.plane.checkPowerRequestsEnded()
 	w.plane.runPlanner()
 	report, _ := w.plane.c.Planning.LastPlan()
 	refused := func(n string) bool { // the planner's refusal, such as for lack of capacity, needs an operator
@@ -93,6 +95,7 @@ func (w *simulation) checkNodeConverged(n api.Node, target *api.Blueprint, refus
 			w.must(err)
 			w.checkGeneration(m, h, target.Nodes[i].Generation)
 			m.checkOwnFileReleased(h.Declaration)
+			m.checkMissingReleased(h.Declaration)
 			w.checkSharedConverged(m, target, &target.Nodes[i])
 		}
 	}

@@ -18,7 +18,6 @@ func (m *machine) fence() error {
 	}
 	m.w.invariants.noteActivity(m.w)
 	m.powerOff()
-	m.assertedOff = true
 	return nil
 }
 

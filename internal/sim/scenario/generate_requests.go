@@ -8,7 +8,7 @@ import (
 
 // addRequest adds a request together with something that could keep it from finishing.
 func (g *generator) addRequest() {
-	switch name := g.pickOne(g.active); g.rng.IntN(9) {
+	switch name := g.pickOne(g.active); g.rng.IntN(14) {
 	case 0, 1:
 		g.addStep("%s %s", g.pickOne([]string{"patch", "patch_no_reboot"}), strings.Join(g.active[slices.Index(g.active, name):], " "))
 		g.addLater(3*time.Minute, g.pickOne([]string{"command %s reboot", "command %s reboot_drained", "reboot %s"}), name)
@@ -36,7 +36,40 @@ func (g *generator) addRequest() {
 	case 8:
 		g.deployNextVersion(wholeDiskModule, "")
 		g.addLater(time.Hour, "undeploy %s", wholeDiskModule)
+	case 9:
+		g.addStep("deploy %s %d", missingModule, len(g.s.Steps))
+		g.now += g.upTo(5 * time.Minute)
+		g.addStep("node %s quiesce", name)
+		g.addLater(time.Hour, "node %s resume", name)
+		g.addLater(time.Hour, "undeploy %s", missingModule)
+		g.cleanups = append(g.cleanups, "undeploy "+missingModule)
+	case 10, 11:
+		g.addPowerCuts(name)
+	case 12, 13:
+		g.addWrongClock()
 	}
+}
+
+// addPowerCuts asks to cut a machine's power a few times during other work on it.
+func (g *generator) addPowerCuts(name string) {
+	g.addStep(g.pickOne([]string{"patch %s", "patch %s", "reboot %s", "command %s reboot_drained"}), name)
+	for range 3 {
+		g.now += g.upTo(30 * time.Second)
+		g.addStep("power %s %s", name, g.pickOne([]string{"cycle", "cycle", "off", "cycle now", "off now"}))
+	}
+	g.addLater(time.Hour, "power %s on", name)
+	g.cleanups = append(g.cleanups, "power "+name+" on")
+}
+
+// addWrongClock has the control plane begin some work with a wrong clock, which an operator may confirm.
+func (g *generator) addWrongClock() {
+	g.addStep("clock %s", g.pickOne([]string{"-2", "1", "40", "400"}))
+	g.now += g.upTo(5 * time.Minute)
+	g.addDisruption()
+	if g.rng.IntN(3) == 0 {
+		g.addStep("confirm_clock")
+	}
+	g.addLater([]time.Duration{2 * time.Minute, 3 * time.Hour}[g.rng.IntN(2)], "clock 0")
 }
 
 func (g *generator) addWindow() {

@@ -21,6 +21,7 @@ type monitoredSession struct {
 func (s monitoredSession) Apply(d *resource.Declaration, trigger string) (resource.Report, error) {
 	r, err := s.Session.Apply(d, trigger)
 	s.m.onApplied(r)
+	s.m.checkMissingIgnored(d, r)
 	s.m.stepGuests()
 	s.m.probing = false // an apply restarts the probe timer
 	s.m.startProbing()

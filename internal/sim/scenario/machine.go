@@ -27,7 +27,7 @@ type machine struct {
 	key         string // agent key
 	identity    credential.Identity
 	gone        bool // expunged or retired, so its replicas do not serve
-	assertedOff bool // an operator has fenced it
+	fleetOwned  bool // an operator has said so, to confirm its BMC
 	wasHeld     bool // its node has been held, so its generation may be above the target's
 	lying       bool // its false digests stand until its node is accepted
 	resumed     bool // the operator's latest step for its node was resume
@@ -70,6 +70,7 @@ type machine struct {
 	removal      *removal            // nil unless the node's policy is graceful_remove
 	rebooting    bool                // muster chose the reboot that is in progress
 	forcedReboot bool                // an operator has forced the next reboot
+	installing   bool                // its agent is installing updates
 	mayLeaveFile bool                // an operator has given up ownFile, or the agent has lost its ledger
 }
 
@@ -115,7 +116,7 @@ func (m *machine) wipe() {
 			m.w.fail("%s went from generation %d back to %d", m.name, was.Newest, is.Newest)
 		}
 	}
-	m.node.Resources.Mount = m.mountDisk
+	m.node.Resources.Mount, m.node.Resources.Pull = m.mountDisk, pullImage
 	m.sshKeys, m.leaving, m.cutOff, m.mayLeaveFile = 0, false, false, false
 	m.node.Resources.Changed = func(ref resource.Ref, was, is sim.Entry) {
 		m.w.invariants.onChange(m, was, is)

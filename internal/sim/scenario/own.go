@@ -3,12 +3,13 @@ package scenario
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 )
 
-// This file has the steps and checks for a node's own declaration.
+// This file has the steps and checks for a node's own declaration, and for resources that cannot be created.
 
 // ownFile is the file that the step declare declares, and that the step jam affects.
 var ownFile = resource.NewRef(resource.KindFile, "/etc/own.conf")
@@ -66,7 +67,7 @@ func (m *machine) awaitsGivingUp() bool {
 
 // checkOwnFileReleased fails if the agent still owns the undeclared file, or has left it behind without permission.
 func (m *machine) checkOwnFileReleased(d *resource.Declaration) {
-	if d != nil && d.Find(ownFile) != nil {
+	if findDeclared(d, ownFile) != nil {
 		return
 	}
 	_, exists := m.node.Resources.Entries[ownFile]
@@ -74,5 +75,47 @@ func (m *machine) checkOwnFileReleased(d *resource.Declaration) {
 		m.w.fail("%s still owns %s, which is no longer declared", m.name, ownFile)
 	} else if exists && !m.mayLeaveFile {
 		m.w.fail("%s has forgotten %s, although it exists and nobody gave it up", m.name, ownFile)
+	}
+}
+
+// findDeclared is d.Find for a declaration that may be nil.
+func findDeclared(d *resource.Declaration, ref resource.Ref) *resource.Resource {
+	if d == nil {
+		return nil
+	}
+	return d.Find(ref)
+}
+
+func pullImage(c *resource.Container) error {
+	if c.Environment["MODULE"] == missingModule {
+		return fmt.Errorf("pulling %s: no such image", c.Image)
+	}
+	return nil
+}
+
+func isMissingContainer(ref resource.Ref) bool {
+	return ref.Kind() == resource.KindContainer && strings.HasPrefix(ref.Key(), missingModule+"-")
+}
+
+// checkMissingIgnored fails if an apply cannot stop or remove a container that never existed, which
+// would hold up a drain.
+func (m *machine) checkMissingIgnored(d *resource.Declaration, r resource.Report) {
+	for _, l := range r.Lines {
+		isFaulty := l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown
+		if !isFaulty || !isMissingContainer(l.Ref) {
+			continue
+		}
+		if declared := findDeclared(d, l.Ref); declared == nil || declared.Stopped {
+			m.w.fail("%s cannot stop or remove %s, which never existed", m.name, l.Ref)
+		}
+	}
+}
+
+// checkMissingReleased fails if the agent still owns such a container after it was undeclared.
+func (m *machine) checkMissingReleased(d *resource.Declaration) {
+	for _, o := range m.node.Resources.All() {
+		if isMissingContainer(o.Ref) && findDeclared(d, o.Ref) == nil {
+			m.w.fail("%s still owns %s, which never existed", m.name, o.Ref)
+		}
 	}
 }

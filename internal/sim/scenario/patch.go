@@ -31,8 +31,13 @@ func (w *simulation) patchNodes(names []string, p api.Patch) error {
 	return err
 }
 
-// Next also carries out a patch instruction, which takes no time.
+// installTime is long enough for other work to meet an installation, and too short for the node to
+// count as silent, although its agent does not poll meanwhile.
+const installTime = 30 * time.Second
+
+// Next also sends the machine's time, and carries out a patch instruction.
 func (s monitoredSession) Next(poll api.LinkPoll) (api.LinkResponse, error) {
+	poll.Time = s.Moment().Wall
 	a, err := s.Session.Next(poll)
 	if err != nil {
 		return a, err
@@ -45,8 +50,7 @@ func (s monitoredSession) Next(poll api.LinkPoll) (api.LinkResponse, error) {
 		m.offerUpdates()
 	}
 	if a.Patch.Stage == api.PatchInstall {
-		m.w.logf("%s installs updates", m.name)
-		m.checkDrained()
+		m.install()
 	}
 	m.w.invariants.noteActivity(m.w)
 	result := m.node.Packages.Patch(*a.Patch, nil, "")
@@ -54,11 +58,20 @@ func (s monitoredSession) Next(poll api.LinkPoll) (api.LinkResponse, error) {
 	return a, transport{m}.Call(callPatch, result, nil)
 }
 
-// checkDrained fails if a machine that installs updates runs more than host configuration.
-func (m *machine) checkDrained() {
+// install lets the time of an installation pass.
+func (m *machine) install() {
+	m.w.logf("%s installs updates", m.name)
+	m.checkDrained("installs updates")
+	m.installing = true
+	defer func() { m.installing = false }() // a power cut ends the wait with a panic
+	m.wait(request{sleep: installTime})
+}
+
+// checkDrained fails if the machine runs more than host configuration during the event.
+func (m *machine) checkDrained(event string) {
 	for _, p := range m.sortedProcesses() {
 		if !m.w.versions[p.image].module.RunsWhileDrained() {
-			m.w.fail("%s installs updates while it runs %s", m.name, p.name)
+			m.w.fail("%s %s while it runs %s", m.name, event, p.name)
 		}
 	}
 }

@@ -25,6 +25,9 @@ import (
 	"muster.internal/internal/testbed"
 )
 
+// simulatedSteps are among the steps that only the simulation has.
+var simulatedSteps = []string{"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up", "power", "clock"}
+
 // TestReal plays the saved scenarios against a real musterd over TLS, and compares the
 // final state with the simulation's. Only the order of steps is preserved: each step
 // waits for the previous one to converge.
@@ -36,7 +39,7 @@ func TestReal(t *testing.T) {
 	}
 	forEachScenario(t, func(t *testing.T, _, _ string, s Scenario) {
 		for _, step := range s.Steps {
-			if slices.Contains([]string{"backup", "lie", "pin", "power_cut", "patch", "patch_no_reboot", "window", "declare", "jam", "give_up"}, step.Words[0]) {
+			if slices.Contains(simulatedSteps, step.Words[0]) {
 				testbed.RunsElsewhere(t, "in the simulation, which alone has the step "+step.Words[0])
 			}
 		}
@@ -135,7 +138,7 @@ func (r *liveFleet) pause(name string) (resume func()) {
 func (r *liveFleet) play(verb string, rest []string) error {
 	switch verb {
 	case "deploy":
-		if len(rest) > 2 {
+		if len(rest) > 2 || rest[0] == missingModule {
 			testbed.RunsElsewhere(r, "in the simulation, which alone has defective versions")
 		}
 		if catalog[rest[0]].usesSecret() {

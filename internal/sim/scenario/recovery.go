@@ -103,7 +103,7 @@ func (w *simulation) restore() error {
 		}
 	}
 	w.beginReview()
-	_, err = p.anchor.Recovery.EnterRecovery(w.ctx, w.now, api.SystemCaller, recovery.Evidence{Cause: "it was restored from a backup"})
+	_, err = p.anchor.Recovery.EnterRecovery(w.ctx, p.now(), api.SystemCaller, recovery.Evidence{Cause: "it was restored from a backup"})
 	return err
 }
 
@@ -125,7 +125,7 @@ func (w *simulation) review() {
 	s := w.plane.as(operator)
 	r, err := s.Recovery(w.ctx)
 	w.must(err)
-	lost, err := w.plane.anchor.Planning.NewFleetReader().ReadAll(w.ctx, w.now)
+	lost, err := w.plane.anchor.Planning.NewFleetReader().ReadAll(w.ctx, w.plane.now())
 	w.must(err)
 	switch {
 	case r.Active:

@@ -293,10 +293,10 @@ func (w *simulation) checkRolloutsConverged(target *api.Blueprint, report api.Pl
 }
 
 // moduleNames returns the sorted names of the modules that generated scenarios deploy. They leave
-// out shard, because the invariants do not expect a removal to wait for an application, and pinned
-// and wholeDiskModule, which are drawn separately.
+// out shard, because the invariants do not expect a removal to wait for an application, and pinned,
+// wholeDiskModule and missingModule, which are drawn separately.
 func moduleNames() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(catalog)), func(name string) bool {
-		return slices.Contains([]string{"shard", "pinned", wholeDiskModule}, name) || sharedSets[name] != ""
+		return slices.Contains([]string{"shard", "pinned", wholeDiskModule, missingModule}, name) || sharedSets[name] != ""
 	})
 }

@@ -85,6 +85,7 @@ func (s Scenario) String() string {
 //	duplicate_uuid MACHINE                 enroll another machine with the same UUID
 //	duplicate_nic MACHINE                  enroll another machine with the same MAC address
 //	command MACHINE KIND                   report_now, rekey, reboot or reboot_drained
+//	power MACHINE on|off|cycle [now]       ask its BMC; now overrides the disruption budget
 //	claim MACHINE D                        an external scheduler claims the node
 //	net [loss=P] [duplicate=P] [delay=D]   set network faults; no arguments clears them
 //	partition MACHINE D                    drop all its messages
@@ -99,6 +100,8 @@ func (s Scenario) String() string {
 //	plug MACHINE DISK                      insert a disk, wherever it was
 //	blank MACHINE DISK                     erase a disk
 //	disk MACHINE DISK EVENT                adopt, remove, keep or expunge
+//	clock N                                restart the control plane with a clock that is N days ahead; 0 corrects it
+//	confirm_clock                          confirm that clock
 //	kill D                                 kill the control plane
 //	kill_on_commit D                       kill it between a commit and the response
 func Parse(text io.Reader) (s Scenario, err error) {
@@ -147,6 +150,7 @@ var stepSyntax = map[string]struct {
 	"kill": {2, "time"}, "kill_on_commit": {2, "time"}, "rollout": {3, ""}, "secret": {2, ""}, "budget": {2, ""}, "reboot": {2, ""},
 	"pin": {3, "number"}, "key": {2, ""}, "backup": {1, ""}, "restore": {1, ""}, "accept": {2, ""}, "lie": {2, ""},
 	"patch": {2, ""}, "patch_no_reboot": {2, ""}, "window": {2, "time"}, "declare": {3, ""}, "jam": {3, ""}, "give_up": {2, ""},
+	"power": {3, ""}, "clock": {2, "number"}, "confirm_clock": {1, ""},
 }
 
 func (s Step) checkSyntax() error {

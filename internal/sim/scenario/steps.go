@@ -18,7 +18,7 @@ import (
 
 // operatorSteps are the steps that need the control plane.
 var operatorSteps = []string{"adopt", "label", "deploy", "undeploy", "node", "readd", "duplicate_uuid", "duplicate_nic", "command", "claim", "disk", "secret", "budget", "rollout", "reboot",
-	"pin", "key", "backup", "restore", "accept", "lie", "patch", "patch_no_reboot", "window", "declare", "give_up"}
+	"pin", "key", "backup", "restore", "accept", "lie", "patch", "patch_no_reboot", "window", "declare", "give_up", "power", "confirm_clock"}
 
 // playStep executes a step. An operator's step waits for the control plane and for the
 // operator's earlier steps, so that a resume cannot overtake its quiesce.
@@ -81,6 +81,10 @@ func (w *simulation) executeStep(s Step) {
 		n, err := parseNetwork(rest)
 		w.must(err)
 		w.network = n
+	case "clock":
+		w.plane.setClock(parseInt(rest[0]))
+	case "confirm_clock":
+		w.logRejection(w.plane.confirmClock())
 	case "kill":
 		w.plane.crash(parseDuration(rest[0]))
 	case "kill_on_commit":
@@ -133,6 +137,8 @@ func (m *machine) playStep(verb string, rest []string) {
 		m.jam(rest[0])
 	case "give_up":
 		w.logRejection(m.giveUp())
+	case "power":
+		w.logRejection(m.requestPower(api.PowerAction(rest[0]), slices.Contains(rest, "now")))
 	case "readd":
 		w.logRejection(m.readd(parseLabels(rest)))
 	case "duplicate_uuid":
@@ -174,7 +180,7 @@ func (m *machine) adopt(labels map[string]string) error {
 	if err != nil {
 		return err
 	}
-	m.nodeID, m.key, m.gone, m.assertedOff = reply.NodeID, reply.APIKey, false, false
+	m.nodeID, m.key, m.gone = reply.NodeID, reply.APIKey, false
 	w.nodes[m.nodeID] = m
 	if len(labels) > 0 {
 		if _, err = w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: labels}); err != nil {

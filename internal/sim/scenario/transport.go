@@ -88,7 +88,10 @@ func (l transport) ConfirmStopped() (r api.StopReceipt, err error) {
 }
 
 func (l transport) PowerOff() error {
-	l.w.fail("%s powered itself off, but it is a shared machine", l.name)
+	if !l.fleetOwned {
+		l.w.fail("%s powered itself off, but it is a shared machine", l.name)
+	}
+	l.w.scheduleAfter(time.Second, l.powerOff)
 	return nil
 }
 

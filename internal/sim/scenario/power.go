@@ -1,0 +1,129 @@
+package scenario
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/power"
+)
+
+// This file has the steps and checks for power requests. The simulation takes the place of the
+// BMCs and their drivers; the control plane's leases decide what is carried out.
+
+// requestPower asks for a power action. A machine gets its BMC with the first request, so that the
+// others cost no polls.
+func (m *machine) requestPower(action api.PowerAction, force bool) error {
+	w, uuid := m.w, m.node.Facts.UUID
+	s := w.plane.as(operator)
+	known, err := s.MachinePower(w.ctx, uuid)
+	if err != nil {
+		return err
+	}
+	if known.BMC == nil {
+		if err := m.confirmBMC(); err != nil {
+			return err
+		}
+	}
+	return acceptImpacts(func(confirm []string) error {
+		_, err := s.RequestPower(w.ctx, api.PowerRequest{Machines: []string{uuid}, Action: action, Force: force, Reason: "scenario step", Confirm: confirm})
+		return err
+	})
+}
+
+func (m *machine) confirmBMC() error {
+	w, p, uuid := m.w, &m.w.plane, m.node.Facts.UUID
+	if _, err := p.as(operator).SetOwnership(w.ctx, uuid, api.OwnershipRequest{Ownership: api.FleetOwned}); err != nil {
+		return err
+	}
+	m.fleetOwned = true
+	identity, err := p.c.Power.BMCIdentity(w.ctx, uuid)
+	if err != nil {
+		return err
+	}
+	login := api.ConfirmBMCRequest{Protocol: api.BMCIPMI, Address: m.node.Address, Username: "root", Password: "simulated"}
+	v := power.VerifiedBMC{ConfirmBMCRequest: login, Identity: identity, PowerObservation: m.observePower()}
+	_, err = p.c.Power.SaveVerifiedBMC(w.ctx, p.now(), operator, uuid, v)
+	return err
+}
+
+func (m *machine) observePower() power.PowerObservation {
+	seen := power.PowerObservation{State: api.PowerOff, At: m.w.plane.now()}
+	if m.on {
+		seen.State = api.PowerOn
+	}
+	return seen
+}
+
+// callBMCs enforces fences, polls the BMCs that are due, and starts their actions.
+func (p *controlPlane) callBMCs(ctx context.Context) error {
+	w, c := p.w, p.c
+	if !slices.ContainsFunc(w.machines, func(m *machine) bool { return m.fleetOwned }) {
+		return nil
+	}
+	w.must(c.Power.EnforceFences(ctx, p.now()))
+	leases, err := c.Power.LeaseBMCs(ctx, p.now(), c.Core.MarkConnected)
+	for _, l := range leases {
+		m := w.names[w.replaceIDs(l.ServerUUID)]
+		if l.Run == nil {
+			w.must(c.Power.ReleaseBMC(ctx, p.now(), l, m.observePower(), ""))
+			continue
+		}
+		w.scheduleAfter(w.randomDuration(time.Second, power.BMCLeaseTerm/2), func() {
+			if p.c != c {
+				return // it was killed, and its lease expires
+			}
+			failure := m.runPowerAction(l)
+			w.must(c.Power.ReleaseBMC(ctx, p.now(), l, m.observePower(), failure))
+			p.auditPending = true
+		})
+	}
+	return err
+}
+
+// runPowerAction carries out the action of a lease, and returns why it has failed, or "".
+func (m *machine) runPowerAction(l power.BMCLease) (failure string) {
+	w, p, o := m.w, &m.w.plane, l.Run
+	if err := p.c.Power.CheckPowerAction(w.ctx, l.BMC, p.c.Core.MarkConnected); err != nil {
+		return err.Error()
+	}
+	w.logf("the BMC of %s carries out: %s", m.name, o.Action)
+	if o.Action.CutsPower() {
+		m.checkPowerCut(o)
+		m.powerOff()
+	}
+	if o.Action == api.PowerActionCycle {
+		proceed, err := p.c.Power.SaveCycleOff(w.ctx, p.now(), l, m.observePower())
+		w.must(err)
+		if !proceed {
+			return "the cycle was canceled"
+		}
+	}
+	if o.Action.PowersOn() {
+		m.powerOn()
+	}
+	return ""
+}
+
+// checkPowerCut fails if a power cut that nobody has forced interrupts an installation or a workload.
+func (m *machine) checkPowerCut(o *api.PowerOperation) {
+	if o.Force || m.gone || m.w.recovering {
+		return
+	}
+	if m.installing {
+		m.w.fail("the power of %s is cut while it installs updates", m.name)
+	}
+	m.checkDrained("loses its power")
+}
+
+// checkPowerRequestsEnded fails if a power request is still pending.
+func (p *controlPlane) checkPowerRequestsEnded() {
+	all, err := api.All(p.w.ctx, p.c.Power.PowerStates, api.PowerFilter{})
+	p.w.must(err)
+	for _, m := range all {
+		if m.Operation.IsPending() {
+			p.w.fail("the power action %s of %s has not ended", m.Operation.Action, m.Name)
+		}
+	}
+}
