@@ -64,6 +64,8 @@ type VerifiedBMC struct {
 	ReportedUUID, ReportedSerial string
 	ClockSkew                    time.Duration
 	PowerObservation
+
+	account []string // see accountNames
 }
 
 // bmcOwner returns the name to which the vault binds a BMC's sealed credentials.
@@ -132,6 +134,9 @@ func (s *Service) SaveVerifiedBMC(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		if err := t.PutBMC(b); err != nil {
+			return err
+		}
+		if err := clearRefusals(t, v.account); err != nil {
 			return err
 		}
 		if _, err := t.Exec(saveCheckQuery, b.ID, logCursor, 0); err != nil {
@@ -315,6 +320,7 @@ func (s *Service) verifyBMC(ctx context.Context, v *VerifiedBMC) error {
 		return err
 	}
 	defer controller.Close()
+	v.account = logins.account
 	info := controller.Info()
 	v.Dialect, v.ReportedUUID, v.ReportedSerial = info.Dialect, info.UniqueUUID(), inventory.RealSerial(info.Serial)
 	if clock := controller.Clock(ctx); !clock.IsZero() {

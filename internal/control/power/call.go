@@ -14,8 +14,16 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// savePowerTimeout limits saving a result, which continues during a shutdown.
-const savePowerTimeout = 5 * time.Second
+// withTimeToSave returns a context that ends five seconds after ctx. A result is then saved during a
+// shutdown too, and is not lost at other times only because the database is slow.
+func withTimeToSave(ctx context.Context) (context.Context, context.CancelFunc) {
+	saving, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(5*time.Second, cancel) })
+	return saving, func() {
+		stop()
+		cancel()
+	}
+}
 
 // lastReadingTimeout limits reading the power state after an action.
 const lastReadingTimeout = 30 * time.Second
@@ -71,7 +79,7 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 	stop()
 	renewal.Wait()
 	l = h.current
-	saveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
+	saveCtx, cancel := withTimeToSave(ctx)
 	defer cancel()
 	var err error
 	switch {

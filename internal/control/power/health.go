@@ -125,7 +125,7 @@ func (s *Service) checkDueBMCs(ctx context.Context) error {
 
 func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error) {
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
+		ctx, cancel := withTimeToSave(ctx)
 		defer cancel()
 		err = cmp.Or(err, s.AbandonBMC(ctx, s.Now(), c.BMCLease))
 	}()

@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/control/task"
 	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -79,6 +80,16 @@ func countRefusal(t *store.Tx, name string, proven bool) error {
 	}
 	_, err = t.Exec(putRefusalsQuery, name, int64(r.count+1), int64(r.proven), r.outdated, db.Micros(t.Now))
 	return err
+}
+
+// clearRefusals starts the count of an account anew.
+func clearRefusals(t *store.Tx, names []string) error {
+	for _, name := range names {
+		if _, err := t.Exec(clearRefusalsQuery, name); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // findRefusals returns the highest count among the names of an account.
@@ -152,7 +163,8 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 	}); err != nil {
 		return false, bmc.Temporary(err)
 	}
-	age := max(l.s.Now().Sub(l.seen.lastAt), 0)
+	now := l.s.Now()
+	age := max(now.Sub(l.seen.lastAt), 0)
 	onlyOthersRefused := proven && l.seen.proven == 0
 	hasSpareAttempt := l.isFence && onlyOthersRefused
 	switch {
@@ -172,8 +184,10 @@ func (l *loginRecord) Check(ctx context.Context, proven bool) (justRefused bool,
 	case !proven || onlyOthersRefused: // there is no sign that the BMC is starting
 		return false, nil
 	case age < bmc.LoginPause && !l.paused:
-		if err := ctxtime.Sleep(ctx, bmc.LoginPause-age); err != nil {
-			return false, err
+		for end := now.Add(bmc.LoginPause - age); l.s.Now().Before(end); {
+			if err := ctxtime.Sleep(ctx, task.Tick); err != nil {
+				return false, err
+			}
 		}
 		l.paused = true
 		return l.Check(ctx, proven)
@@ -206,19 +220,22 @@ func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	if accepted && l.seen.count == 0 && !l.seen.outdated {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), savePowerTimeout)
+	if accepted && l.bmc == nil && l.seen.proven > 0 {
+		// Polls would send the refused password again, so the count stays until SaveVerifiedBMC replaces that password.
+		return nil
+	}
+	ctx, cancel := withTimeToSave(ctx)
 	defer cancel()
 	return l.s.Write(ctx, "saving a BMC's login", l.s.Now(), api.SystemCaller, func(t *store.Tx) (err error) {
 		if _, err := t.Exec(expireRefusalsQuery, db.Micros(t.Now.Add(-refusalRetention)), db.Micros(t.Now.Add(clock.MaxSkew))); err != nil {
 			return err
 		}
+		if accepted {
+			l.seen = refusals{}
+			return clearRefusals(t, l.account)
+		}
 		for _, name := range l.account {
-			if accepted {
-				_, err = t.Exec(clearRefusalsQuery, name)
-			} else {
-				err = countRefusal(t, name, l.proven)
-			}
-			if err != nil {
+			if err := countRefusal(t, name, l.proven); err != nil {
 				return err
 			}
 		}

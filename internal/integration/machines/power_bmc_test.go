@@ -16,7 +16,9 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// A rack is a fleet-owned node with a simulated BMC, which is not confirmed yet.
+// A rack is a fleet-owned node with a simulated BMC, which is not confirmed yet. Its methods confirm, Advance
+// and powerOff return once the calls that they cause have ended. The clock stands still, so no other call
+// begins, and none sees a test's next change to the BMC or the clock only in part.
 type rack struct {
 	*Server
 	uuid, node string
@@ -34,7 +36,7 @@ func newRack(p *Server, n int, traits redfish.Traits) *rack {
 	p.OK(r.power.PowerOn(""))
 	r.request = api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Username: "root", Password: "secret"}
 	r.bmc = redfish.New(redfish.Config{
-		UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits, IsHot: r.hot.Load,
+		UUID: r.uuid, Username: "root", Password: "secret", Machine: r.power, Traits: traits, IsHot: r.hot.Load, Now: p.Clock,
 	})
 	l := testbed.Listen(p)
 	r.request.Address = l.Addr().String()
@@ -43,19 +45,45 @@ func newRack(p *Server, n int, traits redfish.Traits) *rack {
 	return r
 }
 
-func (r *rack) confirm() error { return ErrorOf(r.Admin.ConfirmBMC(r.Context(), r.uuid, r.request)) }
+// newCheckedRack returns a rack whose BMC is confirmed, and has passed its first health check.
+func newCheckedRack(p *Server, traits redfish.Traits) *rack {
+	p.Helper()
+	r := newRack(p, 1, traits)
+	r.OK(r.confirm())
+	r.waitForCheck("~")
+	return r
+}
+
+func (r *rack) confirm() error {
+	r.Helper()
+	err := ErrorOf(r.Admin.ConfirmBMC(r.Context(), r.uuid, r.request))
+	r.waitUntilIdle()
+	return err
+}
+
+func (r *rack) Advance(d time.Duration) {
+	r.Helper()
+	r.Server.Advance(d)
+	r.waitUntilIdle()
+}
+
+func (r *rack) readPower() api.MachinePower {
+	r.Helper()
+	return Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))
+}
+
+func (r *rack) requestPowerOff() {
+	r.Helper()
+	request := api.PowerRequest{Machines: []string{r.uuid}, Action: api.PowerActionOff, Force: true}
+	r.OK(ErrorOf(r.Admin.RequestPower(r.Context(), request)))
+}
 
 // powerOff returns the error of the operation.
 func (r *rack) powerOff() string {
 	r.Helper()
-	request := api.PowerRequest{Machines: []string{r.uuid}, Action: api.PowerActionOff, Force: true}
-	r.OK(ErrorOf(r.Admin.RequestPower(r.Context(), request)))
-	var o *api.PowerOperation
-	testbed.WaitFor(r, "the power-off", func() bool {
-		o = Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid)).Operation
-		return !o.IsPending()
-	})
-	return o.Error
+	r.requestPowerOff()
+	r.waitUntilIdle()
+	return r.readPower().Operation.Error
 }
 
 func TestAcceptedIdentity(t *testing.T) {
@@ -111,17 +139,17 @@ func TestAcceptedIdentity(t *testing.T) {
 
 func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
-		r := newRack(p, 1, redfish.Traits{LockAfter: 3})
-		p.OK(r.confirm())
-		r.waitForCheck("~")
+		r := newCheckedRack(p, redfish.Traits{LockAfter: 3})
 		r.bmc.SetPassword("changed")
-		r.powerOff()
+		r.requestPowerOff()
+		testbed.WaitFor(r, "a refused login", func() bool { return r.query(refusalsQuery) != "0" })
+		r.Advance(bmc.LoginPause)
 		p.WantProblem(p.Admin.OpenSerialConsole(p.Context(), r.uuid, api.SerialConsoleRequest{}, nil), api.CodeConflict)
 		if failure := r.powerOff(); !strings.Contains(failure, "does not log in before") || r.bmc.State().FailedLogins != 2 {
 			p.Errorf("got %q and %+v", failure, r.bmc.State())
 		}
 		r.bmc.SetPassword("secret")
-		p.Advance(bmc.LockoutWindow)
+		r.Advance(bmc.LockoutWindow)
 		if failure := r.powerOff(); failure != "" {
 			p.Errorf("after the pause: %q", failure)
 		}
@@ -130,14 +158,13 @@ func TestCallersTogetherDoNotLockTheAccount(t *testing.T) {
 
 var (
 	refusalsQuery  = db.Define("test/refusals", `SELECT CAST(COALESCE(MAX(refusals), 0) AS text) FROM bmc_refusals WHERE $1 <> ''`)
+	actingQuery    = db.Define("test/acting", `SELECT bmc_id FROM bmcs WHERE server_uuid = $1 AND pending AND leased_until > due_at`)
 	refusedAtQuery = db.Define("test/refused-at", `SELECT CAST(COALESCE(MAX(refused_at), 0) AS text) FROM bmc_refusals WHERE $1 <> ''`)
 )
 
 // newRefusingRack returns a rack whose BMC has another password now, and has refused one poll.
 func newRefusingRack(t *testing.T) *rack {
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
+	r := newCheckedRack(NewServer(t, ""), redfish.Traits{LockAfter: 3})
 	r.bmc.SetPassword("changed")
 	r.Advance(time.Minute)
 	testbed.WaitFor(r, "a refused poll", func() bool { return r.query(refusalsQuery) == "1" })
@@ -148,51 +175,37 @@ func TestPollsResumeWhenTheWindowEnds(t *testing.T) {
 	t.Parallel()
 	r := newRefusingRack(t)
 	r.bmc.SetPassword("secret")
-	read := func() api.MachinePower { return Must[api.MachinePower](r)(r.Admin.MachinePower(t.Context(), r.uuid)) }
-	testbed.WaitFor(r, "the refused poll's result", func() bool { return read().State == api.PowerUnknown })
+	testbed.WaitFor(r, "the refused poll's result", func() bool { return r.readPower().State == api.PowerUnknown })
 	for _, backoff := range []time.Duration{1, 2, 4, 8} {
-		last := read().ObservedAt
+		last := r.readPower().ObservedAt
 		r.Advance(backoff * time.Minute)
-		testbed.WaitFor(r, "a poll that does not log in", func() bool { return read().ObservedAt.After(last) })
+		testbed.WaitFor(r, "a poll that does not log in", func() bool { return r.readPower().ObservedAt.After(last) })
 	}
 	r.Advance(bmc.LockoutWindow - 15*time.Minute)
-	testbed.WaitFor(r, "the power state", func() bool { return read().State == api.PowerOn })
+	testbed.WaitFor(r, "the power state", func() bool { return r.readPower().State == api.PowerOn })
 }
 
 func TestFenceOutlastsABriefRefusal(t *testing.T) {
 	t.Parallel()
 	r := newRefusingRack(t)
-
-	const rest = 3 * time.Second // of the pause
-	r.Advance(bmc.LoginPause - rest)
+	r.Advance(bmc.LoginPause - time.Second)
+	r.requestPowerOff()
+	testbed.WaitFor(r, "the power-off to begin", func() bool { return r.query(actingQuery) != "" })
 	r.bmc.SetPassword("secret")
-	refusalEnds := time.Now().Add(rest - time.Second)
-	r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
-		isLogin := req.Method == http.MethodPost || req.Header.Get("Authorization") != ""
-		if isLogin && time.Now().Before(refusalEnds) {
-			return &redfish.Answer{Status: http.StatusUnauthorized}
-		}
-		return nil
-	}})
-	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 1 {
+	r.Advance(time.Second)
+	if failure := r.readPower().Operation.Error; failure != "" || r.bmc.State().FailedLogins != 1 {
 		t.Errorf("got %q and %+v", failure, r.bmc.State())
 	}
 }
 
 func TestPollsLeaveTheLastAttemptToAFence(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
+	r := newCheckedRack(NewServer(t, ""), redfish.Traits{LockAfter: 3})
 	r.bmc.SetPassword("changed")
 	r.Advance(2 * power.HealthInterval) // a poll and a health check are due at once
 	r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
-	r.waitUntilIdle() // a poll that ended after the next advance would put off the one that follows
 	r.Advance(bmc.LockoutWindow - time.Minute)
-	testbed.WaitFor(r, "another poll", func() bool {
-		m := Must[api.MachinePower](r)(r.Admin.MachinePower(r.Context(), r.uuid))
-		return r.Control.Core.Now().Sub(m.ObservedAt) < time.Minute
-	})
+	testbed.WaitFor(r, "another poll", func() bool { return r.Clock().Sub(r.readPower().ObservedAt) < time.Minute })
 	if n := r.bmc.State().FailedLogins; n != 1 {
 		t.Fatalf("%d logins were refused", n)
 	}
@@ -226,18 +239,14 @@ func TestMachinesOfOneEnclosureDoNotLockItsAccount(t *testing.T) {
 			machines = append(machines, r.uuid)
 		}
 		enclosure.bmc.SetPassword("changed")
-		p.Advance(2 * power.HealthInterval)
+		enclosure.Advance(2 * power.HealthInterval)
 		for _, r := range racks {
 			r.waitForCheck("(warning access; )?~.*keeps the last attempt.*")
 		}
-		p.Advance(bmc.LoginPause)
+		enclosure.Advance(bmc.LoginPause)
 		request := api.PowerRequest{Machines: machines, Action: api.PowerActionOff, Force: true}
 		p.OK(ErrorOf(p.Admin.RequestPower(p.Context(), request)))
-		for _, r := range racks {
-			testbed.WaitFor(r, "the power-off to fail", func() bool {
-				return !Must[api.MachinePower](p)(p.Admin.MachinePower(p.Context(), r.uuid)).Operation.IsPending()
-			})
-		}
+		enclosure.waitUntilIdle()
 		if s := enclosure.bmc.State(); s.FailedLogins != 2 || s.Locked {
 			p.Errorf("%+v", s)
 		}
@@ -248,7 +257,15 @@ func TestNewPasswordEndsTheWait(t *testing.T) {
 	t.Parallel()
 	r := newRefusingRack(t)
 	r.request.Password = "changed"
+
+	// A poll that comes after the new password was accepted, but before it is stored, must not send the old one.
+	r.request.AcceptIdentity = "1/BOARD77"
+	WantErrorText(t, r.confirm(), "the accepted identity is")
+	r.Advance(time.Minute)
+
+	r.request.AcceptIdentity = ""
 	r.OK(r.confirm())
+	r.waitForCheck("~")
 	if failure := r.powerOff(); failure != "" || r.bmc.State().FailedLogins != 1 {
 		t.Errorf("got %q and %+v", failure, r.bmc.State())
 	}
@@ -270,13 +287,10 @@ func TestConfirmationWaitsAfterTwoRefusals(t *testing.T) {
 
 func TestOutdatedPasswordLeavesAnAttemptToAConfirmation(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
+	r := newCheckedRack(NewServer(t, ""), redfish.Traits{LockAfter: 3})
 	r.bmc.SetPassword("changed")
 	for _, wait := range []time.Duration{time.Minute, bmc.LockoutWindow} {
 		before := r.query(refusedAtQuery)
-		r.waitUntilIdle()
 		r.Advance(wait)
 		testbed.WaitFor(r, "a refused poll", func() bool { return r.query(refusedAtQuery) != before })
 		r.Advance(bmc.LoginPause)
@@ -291,9 +305,7 @@ func TestOutdatedPasswordLeavesAnAttemptToAConfirmation(t *testing.T) {
 
 func TestOnlyAFenceHasTheSpareAttempt(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{LockAfter: 3})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
+	r := newCheckedRack(NewServer(t, ""), redfish.Traits{LockAfter: 3})
 	r.bmc.SetPassword("changed")
 	r.request.Password = "mistyped"
 	for range bmc.MaxRefusedLogins {
@@ -343,6 +355,7 @@ func TestOperationTakesTheLeaseOfAPoll(t *testing.T) {
 }
 
 // The clock stands still, so no lease expires. The poll's request blocks the BMC, and would last for 30 seconds.
+// Only an earlier power-off proves that the poll was stopped, so an attempt that took longer is repeated.
 func TestFenceStopsAPollThatHangs(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -351,24 +364,22 @@ func TestFenceStopsAPollThatHangs(t *testing.T) {
 	}{"power": {"/Systems/1", time.Minute}, "health": {"/Thermal", 2 * power.HealthInterval}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRack(NewServer(t, ""), 1, redfish.Traits{})
-			r.OK(r.confirm())
-			r.waitForCheck("~")
-			var polling atomic.Bool
-			r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
-				if strings.HasSuffix(req.URL.Path, c.path) && polling.CompareAndSwap(false, true) {
-					return &redfish.Answer{Hang: true}
-				}
-				return nil
-			}})
-			r.Advance(c.after)
-			testbed.WaitFor(r, "a poll", polling.Load)
-			r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
-			began := time.Now()
-			testbed.WaitFor(r, "the power-off", func() bool { return !r.power.PoweredOn() })
-			if took := time.Since(began); took > 20*time.Second {
-				t.Errorf("the power-off took %v", took)
-			}
+			testbed.WaitFor(t, "a power-off before the poll's request times out", func() bool {
+				r := newCheckedRack(NewServer(t, ""), redfish.Traits{})
+				var polling atomic.Bool
+				r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
+					if strings.HasSuffix(req.URL.Path, c.path) && polling.CompareAndSwap(false, true) {
+						return &redfish.Answer{Hang: true}
+					}
+					return nil
+				}})
+				began := time.Now()
+				r.Server.Advance(c.after)
+				testbed.WaitFor(r, "a poll", polling.Load)
+				r.OK(ErrorOf(r.Admin.ExpungeNode(t.Context(), r.node, api.ExpungeRequest{Confirm: r.uuid, Reason: "burnt"})))
+				testbed.WaitFor(r, "the power-off", func() bool { return !r.power.PoweredOn() })
+				return time.Since(began) < 30*time.Second
+			})
 		})
 	}
 }

@@ -27,7 +27,7 @@ UNION ALL SELECT '~' || unchecked FROM condition_checks WHERE server_uuid = $1 A
 SELECT s.document || m.own FROM machine_settings m JOIN setting_sets s ON s.set_id = m.set_id
 WHERE m.server_uuid = $1 AND m.kind = 'bmc_firmware'`)
 	busyBMCQuery = db.Define("test/busy-bmc", `
-SELECT 1 FROM bmcs WHERE server_uuid = $1 AND (due_at <= $2 OR check_due_at <= $2 OR leased_until > $2)`)
+SELECT 1 FROM bmcs WHERE pending OR due_at <= $1 OR check_due_at <= $1 OR leased_until > $1 LIMIT 1`)
 )
 
 func (r *rack) query(q *db.Query) string {
@@ -51,13 +51,12 @@ func (r *rack) waitForCheck(want string) {
 	})
 }
 
-// waitUntilIdle waits until no poll or check is due or running. One that is would see the test's next
-// change to the BMC or the clock only in part.
+// waitUntilIdle waits until no operation, poll or check of any BMC is due or running.
 func (r *rack) waitUntilIdle() {
 	r.Helper()
 	testbed.WaitFor(r, "the calls to the BMC to end", func() bool {
 		busy, err := db.Load(r.Context(), r.Control.Core.Snapshot, "testing", func(tx *db.ReadTx) (bool, error) {
-			return tx.Get(busyBMCQuery, []any{r.uuid, db.Micros(r.Clock())}, new(int))
+			return tx.Get(busyBMCQuery, []any{db.Micros(r.Clock())}, new(int))
 		})
 		r.OK(err)
 		return !busy
@@ -69,7 +68,7 @@ func TestHealthBecomesConditions(t *testing.T) {
 		r := newRack(p, 1, redfish.Traits{})
 		next := func(want string) {
 			p.Helper()
-			p.Advance(2 * power.HealthInterval)
+			r.Advance(2 * power.HealthInterval)
 			r.waitForCheck(want)
 		}
 		p.OK(r.confirm())
@@ -81,7 +80,6 @@ func TestHealthBecomesConditions(t *testing.T) {
 		r.bmc.Log("Critical", "Uncorrectable ECC error in DIMM A1")
 		const all = `critical health/system; critical log/memory/\w+; critical sensor/1/CPU1-Temp; `
 		next(all + "~")
-		r.waitUntilIdle() // a second failed poll would add a warning
 
 		// A BMC that cannot be read ends no condition.
 		r.bmc.SetFaults(redfish.Faults{Intercept: func(*http.Request) *redfish.Answer {
@@ -96,19 +94,15 @@ func TestHealthBecomesConditions(t *testing.T) {
 
 func TestUnreachableBMCIsUnchecked(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
+	r := newCheckedRack(NewServer(t, ""), redfish.Traits{})
 	r.stop()
-	r.Advance(2 * power.HealthInterval)
+	r.Server.Advance(2 * power.HealthInterval)
 	r.waitForCheck("~.*does not answer.*")
 }
 
 func TestUnusableBMCIsAWarning(t *testing.T) {
 	t.Parallel()
-	r := newRack(NewServer(t, ""), 1, redfish.Traits{})
-	r.OK(r.confirm())
-	r.waitForCheck("~")
+	r := newCheckedRack(NewServer(t, ""), redfish.Traits{})
 	r.bmc.SetIdentity("", "BOARD77")
 	for _, failures := range []string{"1", "2"} {
 		r.Advance(time.Minute)
@@ -116,10 +110,7 @@ func TestUnusableBMCIsAWarning(t *testing.T) {
 	}
 	r.Advance(2 * power.HealthInterval)
 	r.waitForCheck("warning access; ~.*BOARD77.*")
-	status := ToJSON(r.Server, Must[api.FleetStatus](r)(r.Admin.FleetStatus(t.Context(), api.StatusFilter{})))
-	if !strings.Contains(status, "cannot use its BMC") {
-		t.Errorf("status: %s", status)
-	}
+	testbed.WaitFor(r, "the warning in the status", func() bool { return strings.Contains(ToJSON(r.Server, r.FleetStatus()), "cannot use its BMC") })
 	r.bmc.SetIdentity(r.uuid, "")
 	r.OK(r.confirm())
 	r.waitForCheck("~")
@@ -151,7 +142,7 @@ func TestLongCheckReadsThePower(t *testing.T) {
 	r.bmc.SetFaults(redfish.Faults{Intercept: func(req *http.Request) *redfish.Answer {
 		if strings.HasSuffix(req.URL.Path, "/Thermal") {
 			r.power.PowerOff()
-			r.Advance(2 * time.Minute)
+			r.Server.Advance(2 * time.Minute)
 		} else if strings.HasSuffix(req.URL.Path, "/Storage") {
 			if m, _ := r.Admin.MachinePower(req.Context(), r.uuid); m.State != api.PowerOff {
 				t.Errorf("during the check, the power is %s", m.State)

@@ -39,6 +39,8 @@ type Config struct {
 	Machine            Machine
 	Traits             Traits
 	IPMIPort           int // the port that it names for IPMI, if any
+	// Now, if set, is the clock by which it forgets wrong passwords after 15 minutes.
+	Now func() time.Time
 	// IsHot, if set, says whether the processor is too hot.
 	IsHot func() bool
 	// DriveFails, if set, says whether the second of the two drives behind a RAID controller predicts its failure.
@@ -146,6 +148,7 @@ type Server struct {
 	revision   int
 	log        []object
 	failures   int // of logins, in a row
+	failedAt   time.Time
 }
 
 var plainResetTypes = []string{"On", "ForceOff", "GracefulShutdown", "PowerCycle"}

@@ -157,6 +157,13 @@ func (s *Server) checkPassword(username, password string) bool {
 	if ok {
 		s.failures = 0
 	} else {
+		if s.config.Now != nil {
+			now := s.config.Now()
+			if now.Sub(s.failedAt) > 15*time.Minute {
+				s.failures = 0
+			}
+			s.failedAt = now
+		}
 		s.state.FailedLogins++
 		s.failures++
 		s.state.Locked = s.state.Locked || s.failures == s.config.Traits.LockAfter
