@@ -96,7 +96,9 @@ func blueprintShow(a *cmdutil.App) *cobra.Command {
 // findBlueprint expands an ID prefix. Numbers, "target" and the empty string are
 // returned unchanged for the server to resolve.
 func findBlueprint(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	if _, err := strconv.ParseInt(ref, 10, 64); err == nil || ref == "" || ref == "target" {
+	_, err := strconv.ParseInt(ref, 10, 64)
+	isNumber := err == nil && len(ref) < api.ShortIDLength // one short ID in 110 has only digits
+	if isNumber || ref == "" || ref == "target" {
 		return ref, nil
 	}
 	return find.ByIDPrefix("blueprint", "muster admin blueprint ls", ref, func() ([]api.BlueprintEntry, error) { return api.All(ctx, f.Blueprints, api.BlueprintFilter{}) },
