@@ -41,7 +41,7 @@ func TestOwnDiskCountsUntilItIsExpunged(t *testing.T) {
 
 	const expunge = "disk expunge SIM00001-3 --yes --serial SIM00001-3 --reason broken"
 	f.Expect(1, "", expunge, "would lose the data in disk:/srv/data", "stops its own service:db.service", "--abandon-data own/web1")
-	f.Succeed(expunge + " --abandon-data own/web1 --wait --timeout 1m")
+	f.Succeed(expunge + " --abandon-data own/web1" + clitest.Wait)
 	f.Eventually("status", "SIM00001-3.* is expunged, so node .* does not get its own disk:/srv/data, and does not run service:db.service")
 	f.Expect(6, "", declare("SIM00001-3"), "which is expunged")
 }

@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"errors"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/domain/work"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
@@ -116,8 +119,7 @@ type waitFleet struct {
 
 func startWaitFleet(t *testing.T) *waitFleet {
 	f := new(waitFleet)
-	now := func() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
-	f.Fleet = clitest.Start(t, 1, func(c *dev.Config) { c.Now = now })
+	f.Fleet = clitest.Start(t, 1, func(c *dev.Config) { c.Now = f.now })
 	f.AddNode("SIM00001", "web1", "--disks SIM00001-1")
 	f.Eventually("disk ls --unadopted", "SIM00001-2")
 	_, address := f.Dev.BMC(1)
@@ -125,6 +127,26 @@ func startWaitFleet(t *testing.T) *waitFleet {
 	f.expand = strings.NewReplacer("MODULE", module, "DISK", "SIM00001-2",
 		"BMC", "--address "+address+" --username "+dev.BMCUser+" --password-file "+f.Dev.BMCPasswordFile())
 	return f
+}
+
+func (f *waitFleet) now() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
+
+// advance moves the clock in steps, and hears from the connected agents before each. One jump between two
+// polls would disconnect a node, and the planner stops the placements of such a node without waiting.
+func (f *waitFleet) advance(d time.Duration) {
+	const step = presence.Grace / 4
+	for ; d > 0; d -= step {
+		now := f.now()
+		isSilent := func(n api.Node) bool { return n.Link != nil && n.Link.Linked && n.Link.LastLinked.Before(now) }
+		testbed.WaitFor(f.T, "the connected agents to poll", func() bool {
+			nodes, err := api.All(f.T.Context(), f.Dev.Fleet().Nodes, api.NodeFilter{})
+			if err != nil {
+				f.T.Fatal(err)
+			}
+			return !slices.ContainsFunc(nodes, isSilent)
+		})
+		f.ahead.Add(int64(step))
+	}
 }
 
 // print returns all that a command prints, whatever its exit code.
@@ -178,7 +200,7 @@ func (f *waitFleet) awaitExit(c waitCase) (command string) {
 		// The minutes begin only when the planner has seen the wait, so one jump may not be enough. They
 		// become rarer, because hours of them would pass other deadlines too.
 		if waited := time.Since(began); c.overdue && waited >= nextJump {
-			f.ahead.Add(int64(work.LongWait + time.Minute))
+			f.advance(work.LongWait + time.Minute)
 			nextJump = 2*waited + time.Second
 		}
 		return errors.New(out)

@@ -188,6 +188,11 @@ func TestTimesFromTheFutureAreRewound(t *testing.T) {
 	p.OK(ErrorOf(admin.SetBudget(ctx, api.BudgetChange{Windows: &windows, PatchSelector: new("policy=quiesce"), Confirm: true})))
 	p.OK(p.Control.Planning.PatchInWindow(ctx, p.Control.Core.Now()))
 	p.OK(ErrorOf(admin.OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 3600})))
+	countAttempts := func() int { // the selector matches no node, so each is blocked
+		entries := Must[[]api.AuditEntry](t)(api.All(ctx, admin.Audit, api.AuditFilter{Subject: "budget/fleet"}))
+		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "recurring_patch_blocked" }))
+	}
+	attempts := countAttempts()
 
 	restartWithClock(p, 0)
 	admin = p.Control.As(api.SystemCaller)
@@ -196,9 +201,9 @@ func TestTimesFromTheFutureAreRewound(t *testing.T) {
 	if left := time.Until(*w.ClosesAt); left > time.Hour {
 		t.Errorf("an enrollment window of an hour stays open for %v", left)
 	}
-	_, err = admin.SetBudget(ctx, api.BudgetChange{PatchSelector: new("policy=in_service")})
-	if patch := api.RecurringPatchOf(err); patch == nil || !patch.Now {
-		t.Errorf("the open window owes no patch: %v", err)
+	p.OK(p.Control.Planning.PatchInWindow(ctx, p.Control.Core.Now())) // the background task may have been first
+	if countAttempts() == attempts {
+		t.Error("the open window has had no attempt at a patch")
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/testbed"
@@ -330,7 +331,14 @@ func testSurvey(t *testing.T) {
 	writeUnit(t, "bad.service", "[Service]\nType=oneshot\nExecStart=/bin/false\n")
 	hosttest.Sh(t, "systemctl enable --now booted; systemctl start byhand; ! systemctl start bad")
 	defer hosttest.Sh(t, "systemctl stop booted byhand")
-	s := Survey(t.Context(), nil)
+	var s api.Services
+	testbed.WaitForSuccess(t, "a survey within its time limit", func() error {
+		s = Survey(t.Context(), nil)
+		if s.Unchecked != "" {
+			return errors.New(s.Unchecked)
+		}
+		return nil
+	})
 	losses := s.Losses(nil)
 	if !slices.Contains(losses, "byhand.service") || slices.Contains(losses, "booted.service") {
 		t.Errorf("a reboot would stop %v", losses)
