@@ -306,9 +306,7 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	delete(i.bundles, e.ServerUUID)
 	i.mu.Unlock()
 	e.Request = newNonce()
-	if end := i.o.Now().Add(api.SetupDeadline); end.After(e.GiveUp) {
-		e.GiveUp = end // the local clock may be ahead of the control plane's
-	}
+	e.GiveUp = i.o.Now().Add(api.SetupDeadline) // the control plane's clock may be ahead of the local one, or behind it
 	if err := i.writeStep(&e, stepSent); err != nil {
 		return err
 	}

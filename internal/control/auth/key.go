@@ -69,9 +69,9 @@ func AddKey(t *store.Tx, n api.CreateKeyRequest) (k api.CreatedKey, err error) {
 	if err != nil {
 		return k, err
 	}
-	k.APIKey = api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Now, CreatedBy: t.Caller.String()}
+	k.APIKey = api.APIKey{ID: id, Scope: n.Scope, Comment: n.Comment, CreatedAt: t.Store.CredentialTime(t.Now), CreatedBy: t.Caller.String()}
 	if n.ExpiresIn > 0 {
-		at := t.Now.Add(time.Duration(n.ExpiresIn) * time.Second)
+		at := k.CreatedAt.Add(time.Duration(n.ExpiresIn) * time.Second)
 		k.ExpiresAt = &at
 	}
 	if k.Secret, err = MintKey(t, k.APIKey); err != nil {
@@ -255,7 +255,7 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 		if err != nil {
 			return err
 		}
-		if until != nil && !now.Before(*until) {
+		if until != nil && !s.CredentialTime(now).Before(*until) {
 			return Unauthenticated()
 		}
 		c = api.Caller{KeyID: k.ID, Scope: k.Scope, ServerUUID: k.ServerUUID, Source: source}
@@ -281,24 +281,25 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 		if err != nil {
 			return err
 		}
+		now := op.CredentialTime(t.Now)
 		switch {
 		case !found:
 			return api.Problemf(api.CodeNotFound, "there is no key %.64q: it was revoked or never existed", id)
 		case old.Scope == api.ScopeAgent:
 			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s, and only that machine may hold its secret; to replace the key, disable its registration and register it again", id, old.ServerUUID)
-		case old.ExpiresAt != nil && !t.Now.Before(*old.ExpiresAt):
+		case old.ExpiresAt != nil && !now.Before(*old.ExpiresAt):
 			return api.Problemf(api.CodeConflict, "key %s has expired; create a new one", id)
 		}
 		secret, hash, err := op.NewSecret(store.KeyPrefix, id)
 		if err != nil {
 			return err
 		}
-		old.RotatedAt, old.OldUntil = &t.Now, nil
+		old.RotatedAt, old.OldUntil = &now, nil
 		if overlap > 0 {
-			at := t.Now.Add(overlap)
+			at := now.Add(overlap)
 			old.OldUntil = &at
 		}
-		if err := t.UpdateOne(rotateKeyQuery, id, hash, db.Micros(t.Now), db.NullableMicros(old.OldUntil)); err != nil {
+		if err := t.UpdateOne(rotateKeyQuery, id, hash, db.Micros(now), db.NullableMicros(old.OldUntil)); err != nil {
 			return err
 		}
 		k = api.CreatedKey{APIKey: old, Secret: secret}

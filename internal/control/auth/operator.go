@@ -263,8 +263,9 @@ func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token
 	if err != nil {
 		return api.Token{}, err
 	}
-	tok := api.Token{Token: secret, Operator: name, Role: role, ExpiresAt: t.Now.Add(tokenTTL)}
-	if _, err := t.Exec(addTokenQuery, id, name, hash, db.Micros(t.Now), db.Micros(tok.ExpiresAt)); err != nil {
+	now := s.CredentialTime(t.Now)
+	tok := api.Token{Token: secret, Operator: name, Role: role, ExpiresAt: now.Add(tokenTTL)}
+	if _, err := t.Exec(addTokenQuery, id, name, hash, db.Micros(now), db.Micros(tok.ExpiresAt)); err != nil {
 		return api.Token{}, err
 	}
 	if _, err := t.Exec(operatorLoginQuery, name, db.Micros(t.Now)); err != nil {
@@ -295,7 +296,7 @@ func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secr
 			return err
 		}
 		at := db.FromMicros(expires)
-		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !now.Before(at) {
+		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !s.CredentialTime(now).Before(at) {
 			return Unauthenticated()
 		}
 		c, until = caller, &at

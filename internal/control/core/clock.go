@@ -75,6 +75,9 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 		floor = at
 	}
 	c.Clock.steady.SetFloor(floor)
+	if clock.IsFuture(record.SeenAt, c.Now()) {
+		c.SetPassedTime(record.SeenAt)
+	}
 	if c.Now().Before(floor) {
 		c.Log.Warn("the system clock reads a time that has already passed; musterd will follow it once it is corrected",
 			"system_clock", c.Now().UTC(), "passed", floor.UTC())

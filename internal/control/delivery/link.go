@@ -9,6 +9,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 var (
@@ -77,7 +78,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 			// has broken long after the agent moved to another.
 			at, polledAt, brokenAt := db.Micros(n.At), microsOrZero(n.PolledAt), int64(0)
 			superseded := prev.polledAt > polledAt || prev.polledAt == polledAt && prev.at > at
-			if superseded && max(prev.at, prev.polledAt) <= db.Micros(now.Add(store.MaxClockSkew)) {
+			if superseded && max(prev.at, prev.polledAt) <= db.Micros(clock.Horizon(now, 0)) {
 				continue
 			}
 			if n.Broken {

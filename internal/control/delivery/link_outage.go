@@ -8,6 +8,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 // contactsTable has the last contact with each node in the fleet: its agent's last poll, its
@@ -50,7 +51,7 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 		}
 		for _, c := range changes {
 			switch {
-			case c.contact.After(now.Add(store.MaxClockSkew)):
+			case clock.IsFuture(c.contact, now):
 				err = resetFutureContact(t, c.node)
 			case c.since != nil:
 				err = recordOutage(t, c.node, nil, "reconnected", db.Detail{"away_since": *c.since})
@@ -73,7 +74,7 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 	if threshold > 0 {
 		silentSince = db.Micros(now.Add(-threshold))
 	}
-	err = from.Each(outageChangesQuery, []any{silentSince, db.Micros(now.Add(store.MaxClockSkew))}, func(scan func(...any) error) error {
+	err = from.Each(outageChangesQuery, []any{silentSince, db.Micros(clock.Horizon(now, 0))}, func(scan func(...any) error) error {
 		var node string
 		var contact int64
 		var since *int64

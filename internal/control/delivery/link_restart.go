@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 // findLink returns what the replicas know about a node's connection, or nil if it has never had one.
@@ -75,7 +76,7 @@ func (s *Service) outdateHealth(ctx context.Context, nodeID string, lastPoll tim
 			return err
 		}
 		// A poll in the future was dated by a clock that was ahead, and cannot be compared.
-		isOld := found && stored.reportedAt < db.Micros(lastPoll) && !lastPoll.After(t.Now)
+		isOld := found && stored.reportedAt < db.Micros(lastPoll) && !clock.IsFuture(lastPoll, t.Now)
 		if !isOld {
 			return nil
 		}

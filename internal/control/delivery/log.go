@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/proto/ticket"
 )
 
@@ -88,7 +89,7 @@ func (s *Service) addLogStream(t *store.Tx, n api.Node, kind api.TicketKind, r a
 // checkLogStreamLimits deletes abandoned streams, and returns a problem if there is no
 // room for another one to node n.
 func checkLogStreamLimits(t *store.Tx, n api.Node) error {
-	if _, err := t.Exec(expireLogStreamsQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, LogStreamLease))); err != nil {
+	if _, err := t.Exec(expireLogStreamsQuery, db.Micros(t.Now), db.Micros(clock.Horizon(t.Now, LogStreamLease))); err != nil {
 		return err
 	}
 	var all, ofNode int

@@ -187,7 +187,8 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 	return s.expandShortID(ctx, subjectType, name)
 }
 
-var shortIDQuery = db.Define("audit/short-id", `SELECT DISTINCT subject FROM audit WHERE subject LIKE $1`)
+// The range keeps the search to the index entries of one type.
+var shortIDQuery = db.Define("audit/short-id", `SELECT DISTINCT subject FROM audit WHERE subject > $1 AND subject < $2 AND subject LIKE $3`)
 
 // expandShortID returns the IDs of the subjects of one type that the list of entries abbreviates to short.
 func (s *Service) expandShortID(ctx context.Context, subjectType, short string) (ids []string, _ error) {
@@ -195,7 +196,7 @@ func (s *Service) expandShortID(ctx context.Context, subjectType, short string) 
 		return nil, nil
 	}
 	subjects, err := db.Load(ctx, s.Read, "searching for a short ID", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, shortIDQuery, []any{subjectType + "/%" + short})
+		return db.Column[string](r, shortIDQuery, []any{subjectType + "/", subjectType + "/z", subjectType + "/%" + short})
 	})
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/status"
 )
 
@@ -44,7 +45,7 @@ func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork
 	err = s.Snapshot(ctx, "finding due grants", func(r *db.ReadTx) error {
 		due = nil
 		for _, q := range []*db.Query{grantsDueQuery, grantsToRecheckQuery} {
-			all, err := findGrants(r, q, db.Micros(now), db.Micros(store.RetryHorizon(now, maxGrantRetryDelay)))
+			all, err := findGrants(r, q, db.Micros(now), db.Micros(clock.Horizon(now, maxGrantRetryDelay)))
 			if err != nil {
 				return err
 			}

@@ -35,7 +35,8 @@ func (s *Service) RewindTarget(t *store.Tx) error {
 }
 
 // withoutFuture returns a document in which every time from the future is now, and reports whether there was any. All
-// its times must be those of events. It copies the parts that it changes, so the original stays as it is.
+// its times must be those of events, which a test checks for blueprints. It copies the parts that it changes, so the
+// original stays as it is.
 func withoutFuture[T any](document T, now time.Time) (T, bool) {
 	changed := rewind(reflect.ValueOf(&document).Elem(), now)
 	return document, changed

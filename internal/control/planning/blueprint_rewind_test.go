@@ -1,6 +1,9 @@
 package planning
 
 import (
+	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -30,4 +33,32 @@ func TestTimesFromTheFutureBecomeThePresent(t *testing.T) {
 	if got, _ := withoutFuture(map[string]time.Time{"a": future}, start); !got["a"].Equal(start) {
 		t.Errorf("a map has %v", got)
 	}
+}
+
+// eventTimes lists the times in a blueprint. Each says when something happened, so none is rightly in the future.
+var eventTimes = strings.Fields(`
+Blueprint.CreatedAt BlueprintNode.AddressAt OverlayMember.KeyAt Verification.StartedAt Verification.HealthyAt
+Verification.HealthySince PhaseProgress.BeganAt Flaps.At Evacuation.StartedAt StopCheck.AskedAt Forget.EndedAt Forget.AskedAt
+RolloutNode.StepAt RolloutNode.HealthyAt Rollout.StartedAt Rollout.ProgressAt Rollout.ResumedAt MigrationAttempt.ProgressAt
+DNSZone.ChangedAt DNSZone.ReconnectedAt Withdrawal.At Withdrawal.ConfirmedAt Withdrawal.IdleAt`)
+
+func TestBlueprintHasOnlyTimesOfEvents(t *testing.T) {
+	seen := map[reflect.Type]bool{}
+	var visit func(name string, typ reflect.Type)
+	visit = func(name string, typ reflect.Type) {
+		switch kind := typ.Kind(); {
+		case typ == reflect.TypeFor[time.Time]():
+			if !slices.Contains(eventTimes, name) {
+				t.Errorf("RewindTarget would cut %s short if it is a deadline; store when the wait began, and add that to eventTimes", name)
+			}
+		case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Map:
+			visit(name, typ.Elem())
+		case kind == reflect.Struct && !seen[typ]:
+			seen[typ] = true
+			for i := range typ.NumField() {
+				visit(typ.Name()+"."+typ.Field(i).Name, typ.Field(i).Type)
+			}
+		}
+	}
+	visit("", reflect.TypeFor[api.Blueprint]())
 }

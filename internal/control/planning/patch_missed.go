@@ -38,13 +38,12 @@ func (s *Service) MissedPatch(ctx context.Context, now time.Time) (*api.MissedPa
 
 // findUnstarted returns the last window that can no longer start its patch, if none has started since it opened.
 func (p patchSchedule) findUnstarted() *api.MissedPatch {
-	gaveUp := p.obstacle != "" && p.obstacleAt.Equal(p.patchedAt)
-	isOver := p.window.Closed || gaveUp && !p.isDue()
+	isOver := p.window.Closed || p.gaveUp && !p.isDue()
 	last := p.window.OpenedAt
 	if !isOver {
 		last = windowStatus(p.Windows, last.Add(-time.Second)).OpenedAt
 	}
-	started := !p.patchedAt.Before(last) && !gaveUp
+	started := !p.patchedAt.Before(last) && !p.gaveUp
 	switch {
 	case started || last.Before(p.dueFrom):
 		return nil

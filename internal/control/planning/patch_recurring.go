@@ -22,9 +22,9 @@ const (
 const recurringPatchInterval = 10 * time.Second
 
 var (
-	getScheduleQuery = db.Define("budget/get-schedule", `SELECT patch_due_from, patched_at, patch_obstacle, patch_obstacle_at FROM budget WHERE id = 1`)
+	getScheduleQuery = db.Define("budget/get-schedule", `SELECT patch_due_from, patched_at, patch_given_up, patch_obstacle, patch_obstacle_at FROM budget WHERE id = 1`)
 	setDueFromQuery  = db.Define("budget/set-due-from", `UPDATE budget SET patch_due_from = $1 WHERE id = 1`)
-	setPatchedQuery  = db.Define("budget/set-patched", `UPDATE budget SET patched_at = $1, patch_obstacle = '' WHERE id = 1`)
+	setPatchedQuery  = db.Define("budget/set-patched", `UPDATE budget SET patched_at = $1, patch_given_up = $2, patch_obstacle = '' WHERE id = 1`)
 	setObstacleQuery = db.Define("budget/set-obstacle", `UPDATE budget SET patch_obstacle = $1, patch_obstacle_at = $2 WHERE id = 1`)
 )
 
@@ -34,6 +34,7 @@ type patchSchedule struct {
 	window     api.WindowStatus
 	dueFrom    time.Time // windows that opened before this owe no patch
 	patchedAt  time.Time // when a window last had its one attempt
+	gaveUp     bool      // that attempt started no patch
 	obstacle   string    // why a window has had no patch, as last seen at obstacleAt
 	obstacleAt time.Time
 }
@@ -49,7 +50,7 @@ func (s *Service) findSchedule(from db.Querier, now time.Time) (patchSchedule, e
 func findScheduleOf(from db.Querier, budget api.Budget, now time.Time) (p patchSchedule, err error) {
 	p.Budget = budget
 	var dueFrom, patchedAt, obstacleAt int64
-	_, err = from.Get(getScheduleQuery, nil, &dueFrom, &patchedAt, &p.obstacle, &obstacleAt)
+	_, err = from.Get(getScheduleQuery, nil, &dueFrom, &patchedAt, &p.gaveUp, &p.obstacle, &obstacleAt)
 	p.dueFrom, p.patchedAt, p.obstacleAt = db.FromMicros(dueFrom), db.FromMicros(patchedAt), db.FromMicros(obstacleAt)
 	p.window = windowStatus(p.Windows, now)
 	return p, err
@@ -88,7 +89,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 		return err
 	}
 	if len(selected) == 0 { // this ends the window's attempt, so that a later change of a label starts nothing unasked
-		if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now), true); err != nil {
 			return err
 		}
 		return p.recordObstacle(t, "the selector "+p.PatchSelector+" matched no node that can be patched")
@@ -112,7 +113,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 	b.Rollouts = slices.DeleteFunc(b.Rollouts, func(old api.Rollout) bool { // see explainsUnpatchedNodes
 		return old.Recurring && old.State == api.RolloutCompleted && !old.ChangedImages()
 	})
-	if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now), false); err != nil {
 		return err
 	}
 	_, err = t.Audit(actionRecurringPatch, "budget/fleet", db.Detail{"selector": p.PatchSelector, "nodes": len(free), "held": len(selected) - len(free)})

@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
@@ -111,7 +112,7 @@ func declarationAuthor(d store.DeclarationSummary) string {
 
 // RetryDue reports whether the failed delivery of a declaration should be retried now.
 func RetryDue(e api.DeliveryFailure, now time.Time) bool {
-	return !e.RetryAt.After(now) || e.RetryAt.After(store.RetryHorizon(now, DeliverySlowRetryInterval))
+	return !e.RetryAt.After(now) || clock.IsFuture(e.RetryAt, now.Add(DeliverySlowRetryInterval))
 }
 
 // RecordDeliveryFailure records that a node's declaration could not be published, and

@@ -9,6 +9,8 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
+var nodeHeldQuery = db.Define("node-holds/is-held", `SELECT 1 FROM node_holds WHERE node_id = $1 AND generation >= 0`)
+
 // findRollbackHolds returns the nodes whose agents receive nothing until an admin accepts their rollback.
 func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 	held := map[string]bool{}
@@ -35,11 +37,11 @@ func whyUnreachable(n *api.Node, held bool) string {
 
 // CheckForcedReboot returns a conflict if a node is known to be unable to reboot at once.
 func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
-	held, err := findRollbackHolds(t)
+	held, err := t.Get(nodeHeldQuery, []any{m.Node.ID}, new(int))
 	if err != nil {
 		return err
 	}
-	if reason := whyUnreachable(&m.Node, held[m.Node.ID]); reason != "" {
+	if reason := whyUnreachable(&m.Node, held); reason != "" {
 		return api.Problemf(api.CodeConflict, "cannot reboot node %s: %s", m.Node.Title(), reason)
 	}
 	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())

@@ -227,7 +227,7 @@ func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	ctx, cancel := withTimeToSave(ctx)
 	defer cancel()
 	return l.s.Write(ctx, "saving a BMC's login", l.s.Now(), api.SystemCaller, func(t *store.Tx) (err error) {
-		if _, err := t.Exec(expireRefusalsQuery, db.Micros(t.Now.Add(-refusalRetention)), db.Micros(t.Now.Add(clock.MaxSkew))); err != nil {
+		if _, err := t.Exec(expireRefusalsQuery, db.Micros(t.Now.Add(-refusalRetention)), db.Micros(clock.Horizon(t.Now, 0))); err != nil {
 			return err
 		}
 		if accepted {

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/clock"
 )
 
 var (
@@ -92,7 +93,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 
 // Reserve stores the session for the transaction's caller, and audits that with the given detail.
 func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, detail db.Detail) (err error) {
-	if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(store.RetryHorizon(t.Now, serialLease))); err != nil {
+	if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(clock.Horizon(t.Now, serialLease))); err != nil {
 		return err
 	}
 	var other, holder string

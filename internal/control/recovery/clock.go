@@ -43,10 +43,14 @@ func (s *Service) CheckClock(ctx context.Context) error {
 		}
 		s.clockSavedAt = o.Now
 	}
-	if next.MustRewind && !next.Doubt.Exists() {
-		return s.History.UnlessRecovering(ctx, func(ctx context.Context) error { return s.RewindTimes(ctx, s.Now()) })
+	if next.Doubt.Exists() {
+		return nil
 	}
-	return nil
+	if !next.MustRewind {
+		s.SetPassedTime(time.Time{}) // another replica may have rewound
+		return nil
+	}
+	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error { return s.RewindTimes(ctx, s.Now()) })
 }
 
 func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {

@@ -76,8 +76,8 @@ var rewindRules = slices.Concat(
 UPDATE node_commands SET requested_at = $1 WHERE kind = 'reboot' AND requested_at > $2`)}},
 	restarted(`api_keys.last_used idempotency_keys.created_at enrollment_tokens.used_at
 		boot_records.probe_since boot_records.last_seen booters.last_seen boot_traces.at
-		registrations.last_seen registrations.approved_at machines.last_seen
-		nodes.last_seen nodes.fence_since nodes.disconnected_since disks.missing_since disk_health.checked_at
+		registrations.last_seen registrations.approved_at registrations.refreshed_at machines.last_seen tombstones.at
+		nodes.created_at nodes.last_seen nodes.fence_since nodes.disconnected_since disks.missing_since disk_health.checked_at
 		conditions.since conditions.observed_at conditions.phase_since condition_checks.checked_at claims.since
 		bmcs.due_at bmc_refusals.refused_at node_links.restarted_at bmcs.check_due_at bmcs.inventory_due_at
 		node_commands.requested_at node_commands.delivered_at node_reports.reported_at node_mirrors.reported_at
@@ -104,7 +104,7 @@ UPDATE claims SET expires_at = $1 + lease_seconds * 1000000 WHERE expires_at > $
 // apply corrects the times of a clock that was ahead by lead, and returns the number of corrections.
 func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, err error) {
 	latest := t.Now.Add(rule.longest)
-	plausible := db.Micros(latest.Add(clock.MaxSkew))
+	plausible := db.Micros(clock.Horizon(t.Now, rule.longest))
 	if rule.shift != nil && lead > 0 {
 		if shifted, err = t.Exec(rule.shift, lead.Microseconds(), plausible); err != nil {
 			return 0, err
@@ -120,7 +120,9 @@ func (rule rewindRule) apply(t *store.Tx, lead time.Duration) (shifted int64, er
 
 // RewindTimes corrects the tables and the target blueprint, if the clock's record still asks for that.
 func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
-	return s.Write(ctx, "correcting times from the future", now, api.SystemCaller, func(t *store.Tx) error {
+	rewound := false
+	err := s.Write(ctx, "correcting times from the future", now, api.SystemCaller, func(t *store.Tx) error {
+		rewound = false
 		r, err := store.FindClockRecord(t)
 		if err != nil {
 			return err
@@ -136,6 +138,12 @@ func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
 			}
 			total += n
 		}
+		if err := t.RewindErasures(); err != nil {
+			return err
+		}
+		if err := t.RewindBurnIns(r.Lead(t.Now)); err != nil {
+			return err
+		}
 		if err := s.planning.RewindTarget(t); err != nil {
 			return err
 		}
@@ -143,6 +151,14 @@ func (s *Service) RewindTimes(ctx context.Context, now time.Time) error {
 			return err
 		}
 		r.MustRewind, r.AheadUntil = false, time.Time{}
+		rewound = true
 		return t.PutClockRecord(r)
 	})
+	if err != nil {
+		return err
+	}
+	if rewound { // the credentials are now dated by this clock
+		s.SetPassedTime(time.Time{})
+	}
+	return nil
 }

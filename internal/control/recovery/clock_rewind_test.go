@@ -14,12 +14,12 @@ import (
 var notRewound = map[string]string{
 	"it is only shown, or only postpones the deletion of a record": `
 audit.at audit_excerpts.at authorities.created_at authorities.retired_at operators.created_at operators.last_login
-images.added_at packages.added_at boot_records.first_seen registrations.registered_at registrations.refreshed_at registrations.surveyed_at
+images.added_at packages.added_at boot_records.first_seen registrations.registered_at registrations.surveyed_at
 root_passwords.set_at root_passwords.fetched_at windows.ended_at enrollment_tokens.revoked_at install_logs.started_at install_logs.ended_at
-install_lines.at machines.first_seen shared_identities.added_at expected_machines.matched_at expected_machines.imported_at tombstones.at
-revoked_keys.revoked_at nodes.created_at nodes.taken_over_at nodes.fenced_at disks.created_at conditions.acknowledged_at
+install_lines.at machines.first_seen shared_identities.added_at expected_machines.matched_at expected_machines.imported_at
+revoked_keys.revoked_at nodes.taken_over_at nodes.fenced_at disks.created_at conditions.acknowledged_at
 disk_locations.since disk_locations.until collections.collected_at accepted_differences.accepted_at firmware_minimums.set_at
-foreign_workloads.first_seen foreign_workloads.acknowledged_at claims.created_at erasures.created_at burn_ins.requested_at
+foreign_workloads.first_seen foreign_workloads.acknowledged_at claims.created_at erasures.created_at
 declarations.declared_at package_lists.added_at node_packages.changed_at secrets.set_at providers.added_at
 grants.created_at modules.added_at blueprints.created_at blueprint_target.set_at last_pass.planned_at placements.created_at
 placements.changed_at moves.started_at moves.ended_at webhooks.created_at webhooks.delivered_at webhook_deliveries.created_at
@@ -30,8 +30,8 @@ tokens.expires_at api_keys.expires_at api_keys.old_until enrollment_tokens.expir
 	"its reader allows for the future": `
 serial_sessions.expires_at log_streams.expires_at delivery_failures.retry_at grants.retry_at node_links.linked_at
 webhooks.lease_until webhooks.retry_at webhook_deliveries.retry_at`,
-	"it is by another clock":             `node_reports.finished_at replicas.started_at replicas.last_seen`,
-	"an operator can end what it limits": `erasures.deadline burn_ins.deadline`,
+	"it is by another clock":          `node_reports.finished_at replicas.started_at replicas.last_seen`,
+	"it is rewound with its document": `erasures.deadline burn_ins.deadline burn_ins.requested_at`,
 }
 
 func TestEveryStoredTimeIsConsidered(t *testing.T) {
@@ -47,7 +47,7 @@ func TestEveryStoredTimeIsConsidered(t *testing.T) {
 		considered = append(considered, strings.Fields(columns)...)
 	}
 	tables := regexp.MustCompile(`(?s)CREATE TABLE (\w+) \((.*?)\n\)`)
-	times := regexp.MustCompile(`(?m)^ +((?:\w+_)?(?:at|since|until|deadline|expires|seen|login)|last_used) +bigint`)
+	times := regexp.MustCompile(`(?m)^ +((?:\w+_)?(?:at|since|until|deadline|expires|seen|login|from)|last_used) +bigint`)
 	for _, table := range tables.FindAllStringSubmatch(string(schema), -1) {
 		for _, column := range times.FindAllStringSubmatch(table[2], -1) {
 			if name := table[1] + "." + column[1]; !slices.Contains(considered, name) {

@@ -67,7 +67,7 @@ func TokenSubject(id string) string { return "enrollment-token/" + id }
 
 // EnrollmentTokens returns one page of enrollment tokens, without secrets.
 func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilter) (page api.Page[api.EnrollmentToken], err error) {
-	now := s.Now()
+	now := s.CredentialTime(s.Now())
 	q := tokenList.Page(f.Paging)
 	if f.State != "" {
 		if err := api.OneOf("state", f.State, []api.TokenState{api.TokenUnused, api.TokenUsed, api.TokenExpired, api.TokenRevoked}); err != nil {
@@ -152,9 +152,10 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 	if secret, err = t.Store.RandomBytes(32); err != nil {
 		return issued, nil, err
 	}
+	now := t.Store.CredentialTime(t.Now)
 	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
-		CreatedAt: t.Now, CreatedBy: t.Caller.String(), ExpiresAt: t.Now.Add(ttl)}
-	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(t.Now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
+		CreatedAt: now, CreatedBy: t.Caller.String(), ExpiresAt: now.Add(ttl)}
+	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
 		return issued, nil, err
 	}
 	d := db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode}
@@ -284,7 +285,7 @@ func authenticateToken(from db.Querier, id string, secret []byte, now time.Time)
 // A conflict is returned separately from err because the conflicting machine must be
 // committed.
 func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
-	e, err := authenticateToken(t, q.TokenID, secret, t.Now)
+	e, err := authenticateToken(t, q.TokenID, secret, t.Store.CredentialTime(t.Now))
 	if err != nil {
 		return reply, nil, err
 	}

@@ -3,10 +3,12 @@ package store
 import (
 	"encoding/json"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/burnin"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -75,6 +77,26 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 			db.Micros(b.RequestedAt), db.NullableMicros(b.Deadline), b.Execution, string(document), b.Parts)
 	}
 	return err
+}
+
+// RewindBurnIns corrects the open burn-ins that a clock stored while it was ahead by lead. They keep the time that they have run.
+func (t *Tx) RewindBurnIns(lead time.Duration) error {
+	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
+	if err != nil {
+		return err
+	}
+	for _, b := range open {
+		requestedInFuture := clock.IsFuture(b.RequestedAt, t.Now)
+		if requestedInFuture {
+			b.RequestedAt = b.RequestedAt.Add(-max(lead, b.RequestedAt.Sub(t.Now)))
+		}
+		if requestedInFuture || clock.IsFuture(*b.Deadline, *burnin.Deadline(&b.BurnIn, t.Now)) {
+			if err := t.PutBurnIn(b); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // IsBurnInAction reports whether an audit action is about a burn-in.

@@ -60,3 +60,29 @@ func (t *Tx) PutClockRecord(r clock.Record) error {
 	_, err = t.Exec(putClockQuery, string(document))
 	return err
 }
+
+// A passedTime is a time that is known to have passed, and the moment at which that was learned.
+type passedTime struct{ at, learned time.Time }
+
+// SetPassedTime tells CredentialTime that a time has passed. The zero time withdraws that.
+func (s *Store) SetPassedTime(at time.Time) {
+	if at.IsZero() {
+		s.passed.Store(nil)
+		return
+	}
+	s.passed.Store(&passedTime{at: at, learned: time.Now()})
+}
+
+// CredentialTime returns the time by which sessions, API keys and enrollment tokens are dated and expire. It is now,
+// unless the clock started behind the record. It then counts on from the record, so that nothing expired becomes
+// valid again, and an admin can still sign in.
+func (s *Store) CredentialTime(now time.Time) time.Time {
+	passed := s.passed.Load()
+	if passed == nil {
+		return now
+	}
+	if recorded := passed.at.Add(time.Since(passed.learned)); recorded.After(now) {
+		return recorded
+	}
+	return now
+}

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -97,6 +98,34 @@ func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
 		return err
 	}
 	return t.UpdateOne(setErasureQuery, e.ID, string(from), string(e.State), deadline, document)
+}
+
+// RewindErasures restarts the timeouts that a clock set while it was ahead, and dates the machines that became due then.
+func (t *Tx) RewindErasures() error {
+	open, err := findErasures(t, allOpenErasuresQuery)
+	if err != nil {
+		return err
+	}
+	for _, e := range open {
+		if clock.IsFuture(*e.Deadline, t.Now.Add(lifecycle.ErasureTimeout(e.State))) {
+			if err := t.PutErasure(&e, e.State); err != nil {
+				return err
+			}
+		}
+	}
+	machines, err := findMachineErasures(t, allOpenMachineErasuresQuery)
+	if err != nil {
+		return err
+	}
+	for _, x := range machines {
+		if x.IsDue() && clock.IsFuture(*x.DueAt, t.Now) { // no power action would count as having come after it
+			x.DueAt = new(t.Now.UTC())
+			if err := t.PutMachineErasure(&x); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // TransitionErasure applies and audits an event. If the event ends the erasure without a

@@ -5,7 +5,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/domain/clock"
 )
 
 const (
@@ -21,20 +20,9 @@ var (
 	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
-// RetryHorizon returns the latest plausible retry time, given the longest backoff. A later
-// time was written by a clock that was ahead, and must be treated as due or it would
-// wait out the clock error.
-func RetryHorizon(now time.Time, longest time.Duration) time.Time {
-	return now.Add(longest + MaxClockSkew)
-}
-
 // WorkLease is how long a replica keeps a webhook or a hook call without renewing its lease.
 // With the interval at which the others look for work, it bounds the delay by a frozen replica.
 const WorkLease = 8 * time.Second
-
-// MaxClockSkew is the tolerated clock skew between replicas. A timestamp further in the
-// future came from a clock that was ahead and has since been corrected.
-const MaxClockSkew = clock.MaxSkew
 
 func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
 	var l api.NodeLink

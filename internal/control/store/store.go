@@ -76,6 +76,8 @@ type Store struct {
 	rand   io.Reader
 	randMu sync.Mutex
 
+	passed atomic.Pointer[passedTime] // see CredentialTime
+
 	Seen LastSeenBuffer
 	// CachedTarget caches the most recent target blueprint.
 	CachedTarget atomic.Pointer[api.Blueprint]

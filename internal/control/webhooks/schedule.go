@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/clock"
 )
 
 // A failed attempt delays both its delivery and, for less time, the whole webhook. An event
@@ -44,7 +45,7 @@ WHERE webhook = $1 AND number = $2`)
 // isAhead reports whether a stored time is in the future. A time that is further ahead than
 // longest allows came from a wrong clock, and is ignored.
 func isAhead(at int64, now time.Time, longest time.Duration) bool {
-	return at > db.Micros(now) && at <= db.Micros(store.RetryHorizon(now, longest))
+	return at > db.Micros(now) && at <= db.Micros(clock.Horizon(now, longest))
 }
 
 // nextDue returns the number of the delivery that w should attempt now, or 0.
@@ -52,7 +53,7 @@ func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
 	if w.Pending == 0 || isAhead(w.leaseUntil, now, Lease) || isAhead(w.retryAt, now, maxWebhookDelay) {
 		return 0, nil
 	}
-	_, err = r.Get(nextDueQuery, []any{w.Name, db.Micros(now), db.Micros(store.RetryHorizon(now, MaxDeliveryDelay))}, &number)
+	_, err = r.Get(nextDueQuery, []any{w.Name, db.Micros(now), db.Micros(clock.Horizon(now, MaxDeliveryDelay))}, &number)
 	return number, err
 }
 

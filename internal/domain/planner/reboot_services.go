@@ -18,6 +18,14 @@ import (
 // Many fail a few times until the network and their peers are there.
 const servicesGrace = time.Minute
 
+// maxDifference limits the names, which a node chooses, that a blueprint stores as its difference. Once a person
+// has accepted them, the rollout halts for the next ones.
+const maxDifference = 100
+
+func limitDifference(names []string) []string {
+	return slices.Clone(names[:min(len(names), maxDifference)])
+}
+
 // Services is what a node's agent has reported on its units.
 type Services struct {
 	Reported  bool
@@ -38,7 +46,7 @@ func (b *reboot) lossBlocker(entry *api.RolloutNode, n *node) string {
 	if !b.endsInReboot(entry) || b.r.RollbackOf != "" {
 		return ""
 	}
-	losses := withoutGivenUp(n.in.Boot.Services.Losses, entry)
+	losses := limitDifference(withoutGivenUp(n.in.Boot.Services.Losses, entry))
 	if len(losses) == 0 {
 		return ""
 	}
@@ -189,12 +197,13 @@ func (b *reboot) failForServices(entry *api.RolloutNode, n *node, v serviceVerdi
 	if other, _ := n.rebootProblem(new(differing.AcceptingDifference())); other != "" {
 		return false
 	}
+	differing.Difference = limitDifference(v.units)
 	advice := b.acceptAdvice(&differing)
 	if b.r.Forced { // it does not halt
 		advice = ""
 	}
 	b.fail(entry, "after %s, %s%s", change, v.problem, advice)
-	entry.Difference = v.units
+	entry.Difference = differing.Difference
 	return true
 }
 

@@ -289,7 +289,8 @@ func TestAttention(t *testing.T) {
 			f.ClockDoubt = clock.Doubt{Cause: clock.Jumped, Offset: 30 * 24 * time.Hour}
 		},
 			"clock_implausible|control_plane ||control plane: musterd's clock is 30 days ahead of the last time that it recorded, " +
-				"so no record is deleted as expired; correct the system clock and restart musterd, or confirm it if it is right|muster admin clock confirm"},
+				"so no record is deleted as expired; correct the system clock and restart musterd, " +
+				"or run muster admin clock confirm if it is right|muster admin clock confirm"},
 		{func(f *Fleet, _ *Records) {
 			f.Budget.PatchSelector = "rack=r1"
 			f.Budget.MissedPatch = &api.MissedPatch{Window: time.Date(2027, 1, 2, 2, 0, 0, 0, time.UTC), Cause: "planning was stopped"}

@@ -9,8 +9,7 @@ import (
 
 func (f *Fleet) checkClock(l *itemList, controlPlane subject) {
 	if f.ClockDoubt.Exists() {
-		message := f.ClockDoubt.String() + "; correct the system clock and restart musterd, or confirm it if it is right"
-		l.add(api.AttentionClockImplausible, controlPlane, message, clock.ConfirmCommand)
+		l.add(api.AttentionClockImplausible, controlPlane, f.ClockDoubt.String()+"; "+clock.Advice, clock.ConfirmCommand)
 	}
 }
 

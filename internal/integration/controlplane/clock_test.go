@@ -230,3 +230,34 @@ func TestRewindRevivesNothing(t *testing.T) {
 	WantCode(t, use(leaked), api.CodeUnauthenticated)
 	p.OK(use(rotated))
 }
+
+func TestClockThatIsBehindRevivesNothing(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := t.Context()
+	create := func() api.CreatedKey {
+		return Must[api.CreatedKey](t)(p.Control.As(Root).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly, ExpiresIn: 24 * 3600}))
+	}
+	use := func(secret string) error {
+		c := Must[*client.Client](t)(client.New(p.Control.URL(), secret, client.Trust{CA: p.Control.CA()}))
+		defer c.Close()
+		return ErrorOf(c.Budget(ctx))
+	}
+	expired := create()
+	restartWithClock(p, 72*time.Hour)
+	WantCode(t, use(expired.Secret), api.CodeUnauthenticated)
+
+	restartWithClock(p, 0)
+	WantCode(t, use(expired.Secret), api.CodeUnauthenticated)
+	fresh := create()
+	p.OK(use(fresh.Secret))
+	anonymous := Must[*client.Client](t)(client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA()}))
+	defer anonymous.Close()
+	p.OK(use(Must[api.Token](t)(anonymous.Login(ctx, p.FirstLogin)).Token))
+
+	// The record was wrong, and not the clock.
+	p.OK(p.Control.As(Root).ConfirmClock(ctx, api.ConfirmClockRequest{Time: p.Control.Core.Now()}))
+	expireByClock(p)
+	p.OK(use(fresh.Secret))
+	p.OK(use(expired.Secret))
+}

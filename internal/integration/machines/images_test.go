@@ -60,6 +60,11 @@ func TestImageNameInUse(t *testing.T) {
 		want("web", "b2", false)
 		want(first, "a1", true)
 		want("sha256:"+first[:12], "a1", true)
+		want("web@"+first[:12], "a1", true)
+		want("web@sha256:"+strings.Repeat("b2", 32), "b2", false)
+		for _, ref := range []string{"other@" + first, "web@" + first[:11], "web@" + strings.Repeat("c3", 8), "web@web"} {
+			WantCode(t, ErrorOf(admin.Image(ctx, ref)), api.CodeNotFound)
+		}
 		listed := Must[api.Page[api.Image]](t)(admin.Images(ctx, api.ImageFilter{Search: "web"})).Items
 		if len(listed) != 2 || !listed[0].Replaced || listed[1].Replaced {
 			t.Errorf("listed: %+v", listed)

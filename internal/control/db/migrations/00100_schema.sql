@@ -1251,7 +1251,8 @@ CREATE TABLE budget (
     patch_due_from    bigint NOT NULL DEFAULT 0, -- maintenance windows that opened before this owe no recurring patch
     patched_at        bigint NOT NULL DEFAULT 0, -- when a window last had its one attempt
     patch_obstacle    text NOT NULL DEFAULT '',  -- why a window has had no patch
-    patch_obstacle_at bigint NOT NULL DEFAULT 0
+    patch_obstacle_at bigint NOT NULL DEFAULT 0,
+    patch_given_up    boolean NOT NULL DEFAULT FALSE -- the attempt at patched_at started no patch
 );
 
 --
