@@ -96,6 +96,8 @@ type Faults struct {
 	// LossyDisk is the path of a disk that acknowledges writes but drops them. A pool
 	// that includes it is gone after a power cycle.
 	LossyDisk string
+	// ErasureHangs keeps each erasure running until it is abandoned.
+	ErasureHangs bool
 	// Swapped is the path of a disk that is replaced by another of the same size just
 	// after the disk survey.
 	Swapped string

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,7 +16,9 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/control/presence"
 	"muster.internal/internal/domain/work"
+	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
 )
@@ -97,6 +100,14 @@ var waitCases = map[string]waitCase{
 		reach: []string{"disk adopt web1 DISK", "module claim add DISK --holder ceph --for 1h", "disk remove DISK --erase --yes --serial DISK"},
 		show:  "disk erasure show DISK --wait --timeout 1s", text: "timed out",
 		check: "disk erasure ls", ended: "canceled",
+	},
+	"running erasure with --wait": {
+		prepare: func(f *waitFleet) {
+			f.Succeed(f.expand.Replace("disk erase web1 DISK --yes --serial DISK"))
+			f.Eventually("disk erasure ls", "running")
+		},
+		show: "disk erasure show DISK --wait --timeout 1s", text: "timed out",
+		check: "disk erasure ls", ended: "failed",
 	},
 	"restart of a placement": {
 		prepare: func(f *waitFleet) {
@@ -227,7 +238,12 @@ func (s heldSetups) TakeBundle(ctx context.Context, uuid string, r api.TakeReque
 func startWaitFleet(t *testing.T, spare bool) *waitFleet {
 	f := new(waitFleet)
 	f.Fleet = clitest.Start(t, 1, func(c *dev.Config) {
-		c.Now = func() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
+		c.Now = f.now
+		c.Hardware = func(n int) *sim.Machine {
+			m := sim.Hardware(n)
+			m.Faults.ErasureHangs = true
+			return m
+		}
 		c.Intercept = func(s api.BooterService) api.BooterService { return heldSetups{s, &f.holdsSetups} }
 		if spare {
 			c.Machines++
@@ -245,6 +261,26 @@ func startWaitFleet(t *testing.T, spare bool) *waitFleet {
 	}
 	f.expand = strings.NewReplacer(words...)
 	return f
+}
+
+func (f *waitFleet) now() time.Time { return time.Now().Add(time.Duration(f.ahead.Load())) }
+
+// advance moves the clock in steps, and hears from the connected agents before each. One jump between two
+// polls would disconnect a node, and the planner stops the placements of such a node without waiting.
+func (f *waitFleet) advance(d time.Duration) {
+	const step = presence.Grace / 4
+	for ; d > 0; d -= step {
+		now := f.now()
+		isSilent := func(n api.Node) bool { return n.Link != nil && n.Link.Linked && n.Link.LastLinked.Before(now) }
+		testbed.WaitFor(f.T, "the connected agents to poll", func() bool {
+			nodes, err := api.All(f.T.Context(), f.Dev.Fleet().Nodes, api.NodeFilter{})
+			if err != nil {
+				f.T.Fatal(err)
+			}
+			return !slices.ContainsFunc(nodes, isSilent)
+		})
+		f.ahead.Add(int64(step))
+	}
 }
 
 // print returns all that a command prints, whatever its exit code.
@@ -305,7 +341,7 @@ func (f *waitFleet) awaitExit(c waitCase) (command string) {
 		// The minutes begin only when the planner has seen the wait, so one jump may not be enough. They
 		// become rarer, because hours of them would pass other deadlines too.
 		if waited := time.Since(began); c.overdue && waited >= nextJump {
-			f.ahead.Add(int64(work.LongWait + time.Minute))
+			f.advance(work.LongWait + time.Minute)
 			nextJump = 2*waited + time.Second
 		}
 		return errors.New(out)

@@ -163,7 +163,13 @@ func TestImplausibleClockDeletesNothing(t *testing.T) {
 	}
 
 	restartWithClock(p, 2*year)
-	p.OK(p.Control.As(api.SystemCaller).ConfirmClock(ctx))
+	admin := p.Control.As(api.SystemCaller)
+	WantCode(t, admin.ConfirmClock(ctx, api.ConfirmClockRequest{Time: time.Now()}), api.CodeConflict) // as another replica would show it
+	expireByClock(p)
+	if !isRegistered() {
+		t.Fatal("the waiting machine has expired by a time that nobody confirmed")
+	}
+	p.OK(admin.ConfirmClock(ctx, api.ConfirmClockRequest{Time: p.Control.Core.Now()}))
 	expireByClock(p)
 	if isRegistered() {
 		t.Error("the waiting machine has not expired by the confirmed clock")
@@ -182,6 +188,11 @@ func TestTimesFromTheFutureAreRewound(t *testing.T) {
 	p.OK(ErrorOf(admin.SetBudget(ctx, api.BudgetChange{Windows: &windows, PatchSelector: new("policy=quiesce"), Confirm: true})))
 	p.OK(p.Control.Planning.PatchInWindow(ctx, p.Control.Core.Now()))
 	p.OK(ErrorOf(admin.OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 3600})))
+	countAttempts := func() int { // the selector matches no node, so each is blocked
+		entries := Must[[]api.AuditEntry](t)(api.All(ctx, admin.Audit, api.AuditFilter{Subject: "budget/fleet"}))
+		return len(slices.DeleteFunc(entries, func(e api.AuditEntry) bool { return e.Action != "recurring_patch_blocked" }))
+	}
+	attempts := countAttempts()
 
 	restartWithClock(p, 0)
 	admin = p.Control.As(api.SystemCaller)
@@ -190,9 +201,9 @@ func TestTimesFromTheFutureAreRewound(t *testing.T) {
 	if left := time.Until(*w.ClosesAt); left > time.Hour {
 		t.Errorf("an enrollment window of an hour stays open for %v", left)
 	}
-	_, err = admin.SetBudget(ctx, api.BudgetChange{PatchSelector: new("policy=in_service")})
-	if patch := api.RecurringPatchOf(err); patch == nil || !patch.Now {
-		t.Errorf("the open window owes no patch: %v", err)
+	p.OK(p.Control.Planning.PatchInWindow(ctx, p.Control.Core.Now())) // the background task may have been first
+	if countAttempts() == attempts {
+		t.Error("the open window has had no attempt at a patch")
 	}
 }
 
@@ -218,4 +229,35 @@ func TestRewindRevivesNothing(t *testing.T) {
 	WantCode(t, use(expired), api.CodeUnauthenticated)
 	WantCode(t, use(leaked), api.CodeUnauthenticated)
 	p.OK(use(rotated))
+}
+
+func TestClockThatIsBehindRevivesNothing(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	ctx := t.Context()
+	create := func() api.CreatedKey {
+		return Must[api.CreatedKey](t)(p.Control.As(Root).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly, ExpiresIn: 24 * 3600}))
+	}
+	use := func(secret string) error {
+		c := Must[*client.Client](t)(client.New(p.Control.URL(), secret, client.Trust{CA: p.Control.CA()}))
+		defer c.Close()
+		return ErrorOf(c.Budget(ctx))
+	}
+	expired := create()
+	restartWithClock(p, 72*time.Hour)
+	WantCode(t, use(expired.Secret), api.CodeUnauthenticated)
+
+	restartWithClock(p, 0)
+	WantCode(t, use(expired.Secret), api.CodeUnauthenticated)
+	fresh := create()
+	p.OK(use(fresh.Secret))
+	anonymous := Must[*client.Client](t)(client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA()}))
+	defer anonymous.Close()
+	p.OK(use(Must[api.Token](t)(anonymous.Login(ctx, p.FirstLogin)).Token))
+
+	// The record was wrong, and not the clock.
+	p.OK(p.Control.As(Root).ConfirmClock(ctx, api.ConfirmClockRequest{Time: p.Control.Core.Now()}))
+	expireByClock(p)
+	p.OK(use(fresh.Secret))
+	p.OK(use(expired.Secret))
 }

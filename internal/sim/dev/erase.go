@@ -57,6 +57,13 @@ func (e erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progr
 		}
 	}
 	e.m.mu.Lock()
+	hangs := e.m.hw.Faults.ErasureHangs
+	e.m.mu.Unlock()
+	if hangs {
+		<-ctx.Done()
+		return api.ErasureResult{}, ctx.Err()
+	}
+	e.m.mu.Lock()
 	defer e.m.mu.Unlock()
 	result, err := e.m.hw.EraseDisk(req, started, time.Now().UTC())
 	return result, errors.Join(err, e.m.save())
