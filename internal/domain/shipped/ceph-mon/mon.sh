@@ -85,6 +85,7 @@ drop_others() {
 
 run() {
 	mkdir -p "$state"
+	rm -f "$state/in-quorum"
 	wait_for "$state/reason" create_store
 	touch "$state/was-member"
 	if [ -e "$recovering" ]; then
@@ -101,9 +102,14 @@ run() {
 	exec ceph-mon -f --conf "$here/ceph.conf" --id "$name" --mon-data "$store" --mon-host "$(setting monitors)" --setuser ceph --setgroup ceph
 }
 
+# health allows for an election, which every monitor that joins or leaves causes among the others.
 health() {
 	status=$(ask_daemon "$socket" mon_status) || not_running "$state/reason"
-	echo "$status" | grep -qE '"state": *"(leader|peon)"' || no "mon.$name is not in a quorum"
+	if echo "$status" | grep -qE '"state": *"(leader|peon)"'; then
+		touch "$state/in-quorum"
+	elif [ -z "$(find "$state/in-quorum" -newermt '30 seconds ago' 2>/dev/null)" ]; then
+		no "mon.$name is not in a quorum"
+	fi
 	[ -e "$state/configured" ] || no "creating the pool: $(cat "$state/configuring" 2>/dev/null)"
 }
 
