@@ -270,6 +270,9 @@ type PendingUpdates struct {
 	// Rebooting is set if a reboot has been delivered, even one that is no longer in
 	// Commands because an operator has ended the node's drain.
 	Rebooting bool
+	// PatchWithheld is set if Patch is an installation that was delivered, and is not repeated because an
+	// operator has ended the node's drain.
+	PatchWithheld bool
 	// LogsRequested is set if PendingLogRequests may return something.
 	LogsRequested bool
 	// QuorumVersion is the version of the node's api.QuorumAssignment.
@@ -319,6 +322,9 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 			if n.Patch, err = planning.FindPatchInstruction(r, nodeID); err != nil {
 				return err
 			}
+			if n.PatchWithheld, err = isPatchWithheld(r, nodeID, n); err != nil {
+				return err
+			}
 			reboots, err := findReboots(r, nodeID)
 			if n.Rebooting = len(reboots) > 0; err != nil {
 				return err
@@ -342,6 +348,15 @@ func (s *Service) PendingUpdates(ctx context.Context, nodeID string, agentGenera
 		return err
 	})
 	return n, err
+}
+
+func isPatchWithheld(from db.Querier, nodeID string, n PendingUpdates) (bool, error) {
+	isDue := slices.ContainsFunc(n.Commands, func(c api.NodeCommand) bool { return c.Kind == api.CommandPatchDrained })
+	if n.Patch == nil || isDue {
+		return false, nil
+	}
+	c, err := store.FindCommand(from, nodeID, api.CommandPatchDrained)
+	return c != nil && c.DeliveredAt != nil, err
 }
 
 // awaitsFirstBoot reports whether a declaration could get in the way of cloud-init, or reach the wrong system.

@@ -155,6 +155,7 @@ type Poll struct {
 	request api.LinkPoll
 	handle  *presence.Poll
 
+	wasChecked     bool            // so the request may no longer say what the agent is doing
 	rebootWaits    bool            // the last Check withheld a drained reboot
 	sharedOutdated <-chan struct{} // closed once a shared set has changed since the last Check
 	missedTurn     bool            // the last checkInTurn checked nothing
@@ -202,6 +203,10 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 	if n.Declaration != nil {
 		q.service.generations.raise(q.by.NodeID, n.Generation)
 	}
+	if err := q.endInterruptedPatch(ctx, n); err != nil {
+		return a, false, err
+	}
+	q.wasChecked = true
 	if n.Rebooting {
 		if rebooted, err := q.completeReboot(ctx); err != nil {
 			return a, false, err
@@ -307,6 +312,19 @@ func (q *Poll) mustHoldReboot(ctx context.Context, due []api.NodeCommand) (bool,
 		since = time.Time{}
 	}
 	return q.service.hasStaleBooter(ctx, q.by.NodeID, since)
+}
+
+// endInterruptedPatch fails an installation that the agent is not running and will not receive again. It
+// would otherwise never end, and exclude other work for good.
+func (q *Poll) endInterruptedPatch(ctx context.Context, n PendingUpdates) error {
+	if !n.PatchWithheld || q.wasChecked {
+		return nil
+	}
+	if q.request.Busy || n.Patch.ID == q.request.Patching { // a keepalive does not name the instruction
+		return nil
+	}
+	result := api.PatchResult{ID: n.Patch.ID, Error: "its installation was interrupted, and its drain was ended before that could be repeated"}
+	return q.service.History.UnlessRecovering(ctx, func(ctx context.Context) error { return q.service.planning.As(q.by).LinkPatch(ctx, result) })
 }
 
 // saveEvidence saves the node's connection state now rather than with the next batch,

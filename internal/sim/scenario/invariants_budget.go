@@ -146,6 +146,9 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 	if m.drain != nil && !d.at.Before(m.drain.requestedAt) && m.drain.decided {
 		b.markDrained(m)
 	}
+	if v := w.versions[p.image]; m.drain != nil && !b.stable[p.module] {
+		v.drained = append(v.drained, p.placement)
+	}
 	if r := m.removal; r != nil && r.decided && b.desired[p.module] != nil && b.desired[p.module].Place.Replicas == 0 {
 		r.stopped = true
 		b.checkUnavailable(w)
@@ -164,6 +167,9 @@ func (b *invariants) checkStop(p *process) (disruptive bool) {
 // checkReboot checks a reboot that muster chose, which stops everything on the machine.
 func (b *invariants) checkReboot(m *machine) {
 	for _, p := range m.sortedProcesses() {
+		if m.drain != nil && p.listensAt.After(m.drain.requestedAt) { // the budget was asked at the drain, and has not counted it since
+			m.decisions[p.placement] = decision{at: m.w.now}
+		}
 		b.checkStop(p)
 	}
 	m.rebooting = !m.gone // it may have been expunged since it took the command
@@ -213,6 +219,7 @@ func (b *invariants) checkRestarts(p *process) {
 // checkCanary fails if a version that cannot pass verification runs on more placements
 // than its canary. A failure on a node that was failing before says nothing about the version, so
 // the sound nodes get a canary of their own. A canary that is leaving with its node is replaced.
+// So is one that a drain stops, and that of a first version has nothing else to run when it resumes.
 func (b *invariants) checkCanary(p *process) {
 	w := p.m.w
 	v := w.versions[p.image]
@@ -222,7 +229,8 @@ func (b *invariants) checkCanary(p *process) {
 	var nodes []string
 	for _, other := range w.processesOf(p.module) {
 		leaves := other.m.removal != nil && other.m.removal.decided
-		if other.image == p.image && other.onFailingNode == p.onFailingNode && !leaves {
+		replaced := leaves || slices.Contains(v.drained, other.placement)
+		if other.image == p.image && other.onFailingNode == p.onFailingNode && !replaced {
 			nodes = append(nodes, other.m.name)
 		}
 	}

@@ -20,6 +20,8 @@ type version struct {
 	defect defect
 	// confined is set if the version must reach no more than its canary.
 	confined bool
+	// drained has the IDs of the placements that a drain stopped while no other version was there to fall back on.
+	drained []string
 }
 
 func imageOf(name string, version int64) string { return fmt.Sprintf("%s:%d", name, version) }
@@ -55,7 +57,7 @@ func (w *simulation) deployModule(name string, number int, d defect) error {
 	hasCanary := m.Place.Replicas == 0 || w.invariants.stable[name]
 	lifetime, _ := d.lifetime() // checked by Parse
 	failsEarly := d != "" && lifetime < time.Duration(w.invariants.budget.MinHealthySeconds)*time.Second
-	w.versions[imageOf(name, m.Version)] = &version{m, d, failsEarly && hasCanary}
+	w.versions[imageOf(name, m.Version)] = &version{module: m, defect: d, confined: failsEarly && hasCanary}
 	w.invariants.desired[name] = m
 	return nil
 }
