@@ -148,7 +148,7 @@ var waitCases = map[string]waitCase{
 	},
 	"new node without a quorum": {
 		spare: true,
-		reach: []string{"disk encryption enable --label rack --yes --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
+		reach: []string{"disk encryption enable --label rack --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
 			"machine approve SIM00002 --hostname web2 --yes --serial SIM00002"},
 		text: "web2.* has no label rack.*=VALUE",
 	},
@@ -197,7 +197,7 @@ var waitCases = map[string]waitCase{
 		prepare: func(f *waitFleet) {
 			f.Expect(cmdutil.ExitOK, "old\n", "secret set token")
 			f.Succeed(f.expand.Replace("module add SECRET" + clitest.Wait))
-			f.Expect(cmdutil.ExitOK, "new\n", "secret set token --yes")
+			f.Expect(cmdutil.ExitOK, "new\n", "secret set token")
 		},
 		overdue: true, text: "stalled: ",
 	},
