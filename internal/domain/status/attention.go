@@ -500,6 +500,9 @@ func (f *Fleet) checkPlan(l *itemList) {
 		if line.Module != "" {
 			s = moduleSubject(line.Module)
 		}
+		if f.awaitsPlacement(line) {
+			line.Text += f.moduleExit(line).Suffix()
+		}
 		l.add(api.AttentionPlanRefused, s, line.Text, "rollout plan")
 	}
 }

@@ -51,9 +51,10 @@ type waitCase struct {
 
 // waitModules has versions of the module app, by the word that stands for their file.
 var waitModules = map[string]string{
-	"MODULE":  "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}]",
-	"UPDATE":  "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}, {file: {path: /etc/app, content: new}}]",
-	"SECRET":  "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}, {file: {path: /etc/app, template: '{{ secret_token }}', secret: true}}]",
+	"MODULE": "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}]",
+	"UPDATE": "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}, {file: {path: /etc/app, content: new}}]",
+	"SECRET": "place: {each_node: true, minimum: 1}, resources: [{service: {name: app, restart_on: ['file:/etc/app']}}, " +
+		"{file: {path: /etc/app, template: '{{ secret_token }}', secret: true}}]",
 	"FILE":    "place: {replicas: 1}, resources: [{service: {name: app}}]", // as the exit of a module that serves calls it
 	"TWICE":   "place: {replicas: 2, minimum: 0}, resources: [{service: {name: app}}]",
 	"CONFIG":  "place: {each_node: true}, resources: [{file: {path: /etc/app, content: old}}]",
@@ -144,20 +145,21 @@ var waitCases = map[string]waitCase{
 	"setup with --wait": {
 		spare: true, prepare: func(f *waitFleet) { f.holdsSetups.Store(true) },
 		show: "machine approve SIM00002 --yes --serial SIM00002 --wait --timeout 1s", text: "timed out",
-		check: "machine ls", ended: "SIM00002 +awaiting_setup",
+		check: "machine ls", ended: "SIM00002 +setup_failed",
 	},
 	"new node without a quorum": {
 		spare: true,
 		reach: []string{"disk encryption enable --label rack --recovery-key age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p",
 			"machine approve SIM00002 --hostname web2 --yes --serial SIM00002"},
-		text: "web2.* has no label rack.*=VALUE",
+		text: "web2.* has no label rack.*=VALUE", answer: "SIM00002",
 	},
 	"retirement of a node that is off": {
 		reach:   whenOff("machine retire web1 --yes --serial SIM00001"),
 		overdue: true, text: "has been waiting since",
 	},
 	"expunged disk in a node that is off": {
-		reach:   append([]string{"disk adopt web1 DISK"}, whenOff("disk expunge DISK --reason dead --yes --serial DISK")...),
+		reach: append([]string{"module add CONFIG" + clitest.Wait, "disk adopt web1 DISK"},
+			whenOff("disk expunge DISK --reason dead --yes --serial DISK")...),
 		overdue: true, text: "is not decommissioned yet", answer: "SIM00001",
 	},
 	"overdue removal of a placement": {
@@ -186,8 +188,8 @@ var waitCases = map[string]waitCase{
 		overdue: true, text: "stalled: ",
 	},
 	"replica of a module that serves": {
-		reach:   []string{"module add FILE" + clitest.Wait, "module add TWICE --yes"},
-		overdue: true, text: "has been waiting since",
+		reach: []string{"module add FILE" + clitest.Wait, "module add TWICE --yes"},
+		text:  "module app: app has 1/2 replicas",
 	},
 	"stalled update": {
 		reach:   []string{"module add MODULE" + clitest.Wait, "module add UPDATE --yes"},
