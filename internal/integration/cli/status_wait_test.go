@@ -53,8 +53,8 @@ type waitCase struct {
 var waitModules = map[string]string{
 	"MODULE": "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}]",
 	"UPDATE": "place: {each_node: true, minimum: 1}, resources: [{service: {name: app}}, {file: {path: /etc/app, content: new}}]",
-	"SECRET": "place: {each_node: true, minimum: 1}, resources: [{service: {name: app, restart_on: ['file:/etc/app']}}, " +
-		"{file: {path: /etc/app, template: '{{ secret_token }}', secret: true}}]",
+	"SECRET": "place: {each_node: true, minimum: 1}, resources: [{file: {path: /etc/app, template: '{{ secret_token }}', secret: true}}, " +
+		"{service: {name: app, restart_on: ['file:/etc/app']}}]",
 	"FILE":    "place: {replicas: 1}, resources: [{service: {name: app}}]", // as the exit of a module that serves calls it
 	"TWICE":   "place: {replicas: 2, minimum: 0}, resources: [{service: {name: app}}]",
 	"CONFIG":  "place: {each_node: true}, resources: [{file: {path: /etc/app, content: old}}]",
