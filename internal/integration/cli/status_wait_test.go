@@ -58,6 +58,7 @@ var waitModules = map[string]string{
 	"FILE":    "place: {replicas: 1}, resources: [{service: {name: app}}]", // as the exit of a module that serves calls it
 	"TWICE":   "place: {replicas: 2, minimum: 0}, resources: [{service: {name: app}}]",
 	"CONFIG":  "place: {each_node: true}, resources: [{file: {path: /etc/app, content: old}}]",
+	"SHARD":   "place: {each_disk: true, minimum: 0}, resources: [{file: {path: '/etc/{{ placement.name }}', content: x}}]",
 	"STORAGE": "place: {replicas: 1}, resources: [{container: {name: app, image: app, mounts: [{source: store, target: /data}]}}]",
 }
 
@@ -158,7 +159,7 @@ var waitCases = map[string]waitCase{
 		overdue: true, text: "has been waiting since",
 	},
 	"expunged disk in a node that is off": {
-		reach: append([]string{"module add CONFIG" + clitest.Wait, "disk adopt web1 DISK"},
+		reach: append([]string{"disk adopt web1 DISK", "module add SHARD" + clitest.Wait},
 			whenOff("disk expunge DISK --reason dead --yes --serial DISK")...),
 		overdue: true, text: "is not decommissioned yet", answer: "SIM00001",
 	},
