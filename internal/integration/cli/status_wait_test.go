@@ -145,7 +145,7 @@ var waitCases = map[string]waitCase{
 	},
 	"setup with --wait": {
 		spare: true, prepare: func(f *waitFleet) { f.holdsSetups.Store(true) },
-		show: "machine approve SIM00002 --yes --serial SIM00002 --wait --timeout 1s", text: "timed out",
+		show: "machine approve SIM00002 --yes --serial SIM00002 --wait --timeout 3s", text: "timed out",
 		check: "machine ls", ended: "SIM00002 +setup_failed",
 	},
 	"new node without a quorum": {
@@ -170,7 +170,7 @@ var waitCases = map[string]waitCase{
 	"fence": {
 		reach: []string{"module add FILE" + clitest.Wait, "machine bmc confirm web1 BMC --yes", "machine power off web1 --now --yes",
 			"machine bmc rm web1 --yes", "machine expunge web1 --reason dead --yes --serial SIM00001"},
-		text: "must not run twice", needsPerson: true,
+		text: "must not run twice.* if you know that it is off", needsPerson: true,
 	},
 	"release of data": {
 		reach: []string{"module add STORAGE" + clitest.Wait, "machine remove web1 --yes --force --reason test"},
